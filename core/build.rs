@@ -9,8 +9,15 @@ use std::path::Path;
 use std::process::Command;
 
 /// The sources and manifests of the server, as pathspecs relative to this directory.
-const SOURCES: [&str; 7] =
-    ["*src/*", "../net/*src/*", "../raft/src/*", "../wal/*src/*", "*Cargo.toml", "../Cargo.toml", "../Cargo.lock"];
+const SOURCES: [&str; 7] = [
+    "*src/*",
+    "../net/*src/*",
+    "../raft/src/*",
+    "../wal/*src/*",
+    "*Cargo.toml",
+    "../Cargo.toml",
+    "../Cargo.lock",
+];
 
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
@@ -25,7 +32,10 @@ fn checked_out_commit() -> Option<String> {
     // Cargo names the profile only in the output path.
     if Path::new(&env::var_os("OUT_DIR")?).ancestors().nth(3)?.ends_with("dist") {
         // HEAD changes with the branch, its reflog with every commit.
-        watched.extend([git(&["rev-parse", "--git-path", "HEAD"])?, git(&["rev-parse", "--git-path", "logs/HEAD"])?]);
+        watched.extend([
+            git(&["rev-parse", "--git-path", "HEAD"])?,
+            git(&["rev-parse", "--git-path", "logs/HEAD"])?,
+        ]);
     }
     for path in watched.iter().filter(|path| Path::new(path).exists()) {
         println!("cargo::rerun-if-changed={path}");
@@ -37,8 +47,8 @@ fn checked_out_commit() -> Option<String> {
 
 fn main() {
     println!("cargo::rerun-if-env-changed=GIT_COMMIT");
-    let given = env::var("GIT_COMMIT").ok().filter(|commit| !commit.is_empty());
-    let commit = given.unwrap_or_else(|| match env::var("PROFILE").as_deref() {
+    let commit_from_env = env::var("GIT_COMMIT").ok().filter(|commit| !commit.is_empty());
+    let commit = commit_from_env.unwrap_or_else(|| match env::var("PROFILE").as_deref() {
         Ok("debug") => "not recorded (debug build)".to_owned(),
         _ => checked_out_commit().unwrap_or_else(|| "unknown (not built from a Git checkout)".to_owned()),
     });

@@ -38,21 +38,21 @@ impl BrokerProcess {
     pub fn read(pid: u32) -> Self {
         let proc_path = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
         let command_line = arguments(&fs::read(proc_path("cmdline")).unwrap_or_default());
-        let open = open_files(&proc_path("fd"));
+        let descriptors = open_files(&proc_path("fd"));
         let is_java = fs::read_link(proc_path("exe")).is_ok_and(|path| path.ends_with("java"));
         let version = match is_java {
             true => {
-                let paths = open.iter().filter_map(|(_, path)| path.to_str());
+                let paths = descriptors.iter().filter_map(|(_, path)| path.to_str());
                 kafka_version(command_line.iter().flat_map(|text| text.split(':')).chain(paths))
             }
             false => version_of_executable(&proc_path("exe")),
         };
         let directory =
-            data_directory(&command_line).and_then(|path| absolute(&proc_path("cwd"), Path::new(path)));
+            data_directory(&command_line).and_then(|path| absolute_path(&proc_path("cwd"), Path::new(path)));
         // The process may have its own mount namespace, so its paths are resolved against its own mounts.
         let mounts = fs::read_to_string(proc_path("mountinfo")).unwrap_or_default();
         let file_system =
-            data_file(&open, directory.as_deref()).and_then(|path| file_system_of(&mounts, path));
+            data_file(&descriptors, directory.as_deref()).and_then(|path| file_system_of(&mounts, path));
         Self { version, file_system }
     }
 }
@@ -72,7 +72,7 @@ fn open_files(directory: &Path) -> Vec<(u32, PathBuf)> {
     files
 }
 
-fn absolute(working_directory_link: &Path, path: &Path) -> Option<PathBuf> {
+fn absolute_path(working_directory_link: &Path, path: &Path) -> Option<PathBuf> {
     // Joining an absolute path gives that path.
     Some(fs::read_link(working_directory_link).ok()?.join(path))
 }
@@ -92,8 +92,9 @@ fn data_directory(command_line: &[String]) -> Option<&str> {
 
 /// Picks an open file that holds the broker's data. Prefers a file in the data directory, then a file named
 /// like a segment, then any other `.log` or `.wal` file.
-fn data_file<'a>(open: &'a [(u32, PathBuf)], data_directory: Option<&Path>) -> Option<&'a Path> {
-    let files = || open.iter().filter(|(number, _)| *number >= STANDARD_STREAMS).map(|(_, path)| &**path);
+fn data_file<'a>(descriptors: &'a [(u32, PathBuf)], data_directory: Option<&Path>) -> Option<&'a Path> {
+    let files =
+        || descriptors.iter().filter(|(number, _)| *number >= STANDARD_STREAMS).map(|(_, path)| &**path);
     let in_directory = |path: &&Path| data_directory.is_some_and(|directory| path.starts_with(directory));
     let has_data_extension = |path: &&Path| {
         let file_extension = path.extension().and_then(|file_extension| file_extension.to_str());
@@ -166,8 +167,9 @@ fn has_subcommands(errors: &str) -> bool {
 /// Returns the first line of `output` if it looks like a version.
 fn version_line(output: &str) -> Option<String> {
     let line = output.lines().map(str::trim).find(|line| !line.is_empty())?;
-    let fits = line.chars().count() <= VERSION_CHARS_MAX && line.contains(|c: char| c.is_ascii_digit());
-    fits.then(|| line.to_owned())
+    let is_version_line =
+        line.chars().count() <= VERSION_CHARS_MAX && line.contains(|c: char| c.is_ascii_digit());
+    is_version_line.then(|| line.to_owned())
 }
 
 #[cfg(test)]
@@ -176,7 +178,7 @@ mod tests {
 
     use super::*;
 
-    fn texts(line: &str) -> Vec<String> {
+    fn split_arguments(line: &str) -> Vec<String> {
         line.split(' ').map(str::to_owned).collect()
     }
 
@@ -196,10 +198,10 @@ mod tests {
 
     #[test]
     fn reads_data_directory_from_command_line() {
-        assert_eq!(data_directory(&texts("x start --data-dir /d -v")), Some("/d"));
-        assert_eq!(data_directory(&texts("x --data-dir=d")), Some("d"));
-        assert_eq!(data_directory(&texts("x --data-directory d")), None);
-        assert_eq!(data_directory(&texts("x --data-dir")), None);
+        assert_eq!(data_directory(&split_arguments("x start --data-dir /d -v")), Some("/d"));
+        assert_eq!(data_directory(&split_arguments("x --data-dir=d")), Some("d"));
+        assert_eq!(data_directory(&split_arguments("x --data-directory d")), None);
+        assert_eq!(data_directory(&split_arguments("x --data-dir")), None);
     }
 
     #[test]

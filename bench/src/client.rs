@@ -16,7 +16,7 @@ use rdkafka::producer::{DeliveryResult, ProducerContext};
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
 use crate::cli::Options;
-use crate::topic_config::{self, Described, TopicConfig};
+use crate::topic_config::{self, DescribedConfigs, TopicConfig};
 
 /// Timeout of an admin request.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,12 +32,12 @@ const LOG_LINES_MAX: usize = 100;
 const LOG_LINE_IDENTITY_CHARS: usize = 72;
 
 /// Log lines printed so far. The lock is not on the hot path, because librdkafka logs only problems.
-static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+static LOGGED_LINES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Prints librdkafka's log to standard error. Duplicate lines are suppressed, except at debug level.
-pub struct Log;
+pub struct LogContext;
 
-impl ClientContext for Log {
+impl ClientContext for LogContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
         print_log(matches!(level, RDKafkaLogLevel::Debug), &format!("librdkafka: {facility} {message}"));
     }
@@ -50,28 +50,28 @@ impl ClientContext for Log {
 /// Delivery callback. Receives the delivery result and the message's intended send time.
 type OnDelivery = dyn Fn(&DeliveryResult<'_>, u64) + Send + Sync;
 
-/// librdkafka's producer callbacks: logs like [`Log`], and calls a function for each delivery on the polling
+/// librdkafka's producer callbacks: logs like [`LogContext`], and calls a function for each delivery on the polling
 /// thread.
-pub struct Deliveries(Box<OnDelivery>);
+pub struct DeliveryContext(Box<OnDelivery>);
 
-impl Deliveries {
-    /// Calls `each` for each delivery.
-    pub fn new(each: impl Fn(&DeliveryResult<'_>, u64) + Send + Sync + 'static) -> Self {
-        Self(Box::new(each))
+impl DeliveryContext {
+    /// Calls `on_delivery` for each delivery.
+    pub fn new(on_delivery: impl Fn(&DeliveryResult<'_>, u64) + Send + Sync + 'static) -> Self {
+        Self(Box::new(on_delivery))
     }
 }
 
-impl ClientContext for Deliveries {
+impl ClientContext for DeliveryContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        Log.log(level, facility, message);
+        LogContext.log(level, facility, message);
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        Log.error(error, reason);
+        LogContext.error(error, reason);
     }
 }
 
-impl ProducerContext for Deliveries {
+impl ProducerContext for DeliveryContext {
     type DeliveryOpaque = usize;
 
     fn delivery(&self, result: &DeliveryResult<'_>, intended_ns: usize) {
@@ -82,14 +82,15 @@ impl ProducerContext for Deliveries {
 /// Prints a client log line to standard error. Duplicates are suppressed unless `always` is set.
 pub fn print_log(always: bool, line: &str) {
     let identity = line.chars().take(LOG_LINE_IDENTITY_CHARS).collect();
-    let fresh = LOGGED.lock().is_ok_and(|mut lines| lines.len() < LOG_LINES_MAX && lines.insert(identity));
-    if always || fresh {
+    let is_new =
+        LOGGED_LINES.lock().is_ok_and(|mut lines| lines.len() < LOG_LINES_MAX && lines.insert(identity));
+    if always || is_new {
         // If standard error cannot be written, there is nowhere else to report that.
         let _ = writeln!(std::io::stderr(), "{}", chronik_text::terminal::printable(line));
     }
 }
 
-impl ConsumerContext for Log {}
+impl ConsumerContext for LogContext {}
 
 fn base_config(options: &Options) -> ClientConfig {
     let mut config = ClientConfig::new();
@@ -104,7 +105,7 @@ fn base_config(options: &Options) -> ClientConfig {
 }
 
 /// Applies the properties from `-X` and `--command-config`, which override this tool's own settings.
-fn with_access(mut config: ClientConfig, options: &Options) -> ClientConfig {
+fn with_user_properties(mut config: ClientConfig, options: &Options) -> ClientConfig {
     for (key, value) in options.access.properties() {
         config.set(key, value);
     }
@@ -124,7 +125,7 @@ pub fn producer_config(options: &Options) -> ClientConfig {
         .set("message.timeout.ms", options.message_timeout_ms.to_string())
         .set("message.max.bytes", message_bytes_max(options).to_string())
         .set("queue.buffering.max.messages", queue_messages.to_string());
-    with_access(config, options)
+    with_user_properties(config, options)
 }
 
 /// Returns the client's message size limit. It grows with the message size, so that a run hits the broker's
@@ -134,31 +135,35 @@ fn message_bytes_max(options: &Options) -> usize {
 }
 
 /// Creates a consumer that fetches records as soon as they are available.
-pub fn consumer(options: &Options) -> Result<BaseConsumer<Log>> {
+pub fn consumer(options: &Options) -> Result<BaseConsumer<LogContext>> {
     let group = options.consumer_group.as_deref();
-    let commits = group.is_some() && !options.disable_auto_commit;
+    let is_auto_commit = group.is_some() && !options.disable_auto_commit;
     let mut config = base_config(options);
     config
         .set("group.id", group.unwrap_or("chronik-bench"))
-        .set("enable.auto.commit", if commits { "true" } else { "false" })
+        .set("enable.auto.commit", if is_auto_commit { "true" } else { "false" })
         .set("auto.offset.reset", "earliest")
         .set("enable.partition.eof", "false")
         .set("fetch.error.backoff.ms", "20")
         .set("isolation.level", options.isolation.name());
-    with_access(config, options).create_with_context(Log).context("cannot create a consumer")
+    with_user_properties(config, options).create_with_context(LogContext).context("cannot create a consumer")
 }
 
 /// Returns the log start offset and the end offset of a partition.
-pub fn watermarks(consumer: &BaseConsumer<Log>, topic: &str, partition: i32) -> Result<(i64, i64)> {
+pub fn watermarks(consumer: &BaseConsumer<LogContext>, topic: &str, partition: i32) -> Result<(i64, i64)> {
     consumer
         .fetch_watermarks(topic, partition, ADMIN_TIMEOUT)
         .with_context(|| format!("cannot read the offsets of {topic}-{partition}"))
 }
 
 /// Assigns partitions to a consumer, starting at the given offsets.
-pub fn assign(consumer: &BaseConsumer<Log>, topic: &str, starts: &[(i32, Offset)]) -> Result<()> {
+pub fn assign(
+    consumer: &BaseConsumer<LogContext>,
+    topic: &str,
+    start_offsets: &[(i32, Offset)],
+) -> Result<()> {
     let mut list = TopicPartitionList::new();
-    for &(partition, offset) in starts {
+    for &(partition, offset) in start_offsets {
         list.add_partition_offset(topic, partition, offset)?;
     }
     consumer.assign(&list).context("cannot assign partitions")
@@ -178,7 +183,7 @@ pub fn metadata<C: ClientContext>(
 
 /// Returns the topic's partition count. Returns 0 while some partition has no leader, and `None` if the topic
 /// does not exist.
-pub fn partition_count(consumer: &BaseConsumer<Log>, options: &Options) -> Result<Option<i32>> {
+pub fn partition_count(consumer: &BaseConsumer<LogContext>, options: &Options) -> Result<Option<i32>> {
     let topic = options.topic.as_str();
     let metadata = metadata(consumer.client(), options, Some(topic))?;
     let found = metadata.topics().iter().find(|t| t.name() == topic);
@@ -195,9 +200,9 @@ pub fn partition_count(consumer: &BaseConsumer<Log>, options: &Options) -> Resul
 }
 
 /// Creates an admin client.
-pub fn admin(options: &Options) -> Result<AdminClient<Log>> {
-    let config = with_access(base_config(options), options);
-    config.create_with_context(Log).context("cannot create an admin client")
+pub fn admin(options: &Options) -> Result<AdminClient<LogContext>> {
+    let config = with_user_properties(base_config(options), options);
+    config.create_with_context(LogContext).context("cannot create an admin client")
 }
 
 /// Builds the specification of a new topic, with the partition count and replication factor from the flags.
@@ -209,7 +214,7 @@ pub fn new_topic<'a>(options: &Options, name: &'a str, configs: &'a [TopicConfig
 
 /// Creates the topic. Succeeds if another client has just created it.
 pub fn create_topic(options: &Options) -> Result<()> {
-    let configs = topic_config::effective(&options.topic_config);
+    let configs = topic_config::effective_configs(&options.topic_config);
     let topic = new_topic(options, &options.topic, &configs);
     let admin_options = AdminOptions::new().operation_timeout(Some(ADMIN_TIMEOUT));
     let results = block_on(admin(options)?.create_topics([&topic], &admin_options))?;
@@ -219,7 +224,7 @@ pub fn create_topic(options: &Options) -> Result<()> {
         Some(Err((name, code))) if !configs.is_empty() => {
             bail!(
                 "cannot create the topic {name} with --topic-config {}: {code}",
-                topic_config::listed(&configs)
+                topic_config::format_configs(&configs)
             )
         }
         Some(Err((name, code))) => bail!("cannot create the topic {name}: {code}"),
@@ -229,7 +234,7 @@ pub fn create_topic(options: &Options) -> Result<()> {
 
 /// Returns the topic's configs. The result is empty if the broker returns an error for the topic, because the
 /// rdkafka crate drops that error.
-pub fn topic_configs(options: &Options) -> Result<Described> {
+pub fn topic_configs(options: &Options) -> Result<DescribedConfigs> {
     let admin_options = AdminOptions::new().request_timeout(Some(ADMIN_TIMEOUT));
     let topic = ResourceSpecifier::Topic(&options.topic);
     let results = block_on(admin(options)?.describe_configs([&topic], &admin_options))?;

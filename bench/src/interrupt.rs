@@ -45,12 +45,12 @@ pub fn install_handlers() -> Result<()> {
     }
     // If another thread won the race, both sets of handlers receive every signal.
     let _ = INTERRUPT.set(interrupt);
-    let notice = || {
+    let poll_flag = || {
         while !is_requested() {
             thread::sleep(POLL_INTERVAL);
         }
     };
-    thread::Builder::new().name("interrupt".to_owned()).spawn(notice).context("cannot start a thread")?;
+    thread::Builder::new().name("interrupt".to_owned()).spawn(poll_flag).context("cannot start a thread")?;
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::schedule::{Phase, Span};
+use crate::schedule::{IntervalSpan, Phase};
 use crate::scrape;
 use crate::stats::{Part, Sample};
 
@@ -90,7 +90,7 @@ impl LiveMetrics {
     }
 
     /// Updates the gauges from a completed interval.
-    pub fn interval(&self, span: Span, sample: &Sample) {
+    pub fn record_interval(&self, span: IntervalSpan, sample: &Sample) {
         self.messages_per_second.set(sample.message_count as f64 / span.seconds());
         for (name, quantile) in QUANTILES {
             let latency_us = sample.latency_us.value_at_quantile(quantile);
@@ -109,7 +109,7 @@ mod tests {
         let live = LiveMetrics::default();
         let mut sample = Totals::default().measured;
         sample.message_count = 500;
-        live.interval(Span { start_ns: 3_000_000_000, end_ns: 3_250_000_000 }, &sample);
+        live.record_interval(IntervalSpan { start_ns: 3_000_000_000, end_ns: 3_250_000_000 }, &sample);
         assert_eq!(live.messages_per_second.get(), 2_000.0);
     }
 }

@@ -91,7 +91,7 @@ fn main() -> ExitCode {
     chronik_net::rt::panics::abort_on_panic();
     let matches = Options::command().get_matches();
     let options = Options::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    match bench(options, &matches) {
+    match run_benchmark(options, &matches) {
         Ok(_) if interrupt::is_requested() => ExitCode::from(interrupt::EXIT_INTERRUPTED),
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(EXIT_UNCLEAN),
@@ -106,9 +106,9 @@ fn main() -> ExitCode {
 }
 
 /// Runs the benchmark. Returns true if nothing failed and validation found no problem.
-fn bench(mut options: Options, command_line: &ArgMatches) -> Result<bool> {
+fn run_benchmark(mut options: Options, command_line: &ArgMatches) -> Result<bool> {
     options.check()?;
-    options.find_access(command_line)?;
+    options.load_access(command_line)?;
     let options = &options;
     let planned = options.scenario.as_deref().map(|path| scenario::read(path, command_line)).transpose()?;
     let mut outputs = Outputs::prepare(options, planned.as_deref())?;
@@ -118,7 +118,7 @@ fn bench(mut options: Options, command_line: &ArgMatches) -> Result<bool> {
         return outputs.finish();
     };
     let mut outcome = Ok(());
-    for scenario::Planned { name, options: planned } in planned {
+    for scenario::PlannedRun { name, options: planned } in planned {
         match modes::execute(&planned, live.as_ref()).with_context(|| format!("run \"{name}\"")) {
             Ok(report) => outputs.add(name, report)?,
             Err(error) => {

@@ -6,7 +6,7 @@ use crate::payload::{Keys, Payloads};
 use crate::run::Run;
 
 /// Message generator of one client.
-pub struct Messages {
+pub struct MessageGenerator {
     payloads: Payloads,
     keys: Keys,
     next_sequence: u64,
@@ -22,7 +22,7 @@ pub struct Message<'a> {
     pub value: &'a [u8],
 }
 
-impl Messages {
+impl MessageGenerator {
     /// Creates the generator for client `client`. All random data is generated here, in advance.
     pub fn new(options: &Options, run: &Run, client: u32) -> Self {
         Self {
@@ -33,8 +33,8 @@ impl Messages {
     }
 
     /// Returns the next message, with the intended time `intended_wall_ns`. The sequence number does not
-    /// advance until `take` is called.
-    pub fn next(&mut self, intended_wall_ns: u64) -> Message<'_> {
+    /// advance until `advance` is called.
+    pub fn peek(&mut self, intended_wall_ns: u64) -> Message<'_> {
         let sequence = self.next_sequence;
         Message {
             sequence,
@@ -43,8 +43,8 @@ impl Messages {
         }
     }
 
-    /// Marks the message last returned by `next` as sent.
-    pub fn take(&mut self) {
+    /// Marks the message last returned by `peek` as sent.
+    pub fn advance(&mut self) {
         self.next_sequence += 1;
     }
 }
@@ -59,17 +59,17 @@ mod tests {
     use crate::payload::read_checked;
 
     #[test]
-    fn a_message_stays_until_it_is_taken() {
+    fn peek_does_not_advance_the_sequence() {
         let options = Options::parse_from(["chronik-bench", "-s", "64", "--key-pattern", "sequential"]);
         let run = Run::new(&options, mpsc::channel().0);
-        let mut messages = Messages::new(&options, &run, 3);
+        let mut messages = MessageGenerator::new(&options, &run, 3);
         let mut sequence_in_value = |take: bool| {
-            let message = messages.next(7);
+            let message = messages.peek(7);
             let header = read_checked(message.value).unwrap();
             assert_eq!((header.sequence, header.client, header.run), (message.sequence, 3, run.id));
             assert_eq!(message.key, Some(format!("{:016x}", message.sequence).as_bytes()));
             if take {
-                messages.take();
+                messages.advance();
             }
             header.sequence
         };

@@ -8,23 +8,23 @@ use std::path::{Path, PathBuf};
 /// the mount namespace that `mountinfo` describes.
 pub fn file_system_of(mountinfo: &str, path: &Path) -> Option<String> {
     // A later mount hides an earlier one at the same mount point, and `max_by_key` returns the last maximum.
-    let holder = mountinfo
+    let containing_mount = mountinfo
         .lines()
         .filter_map(parse)
         .filter(|(mount_point, _)| path.starts_with(mount_point))
         .max_by_key(|(mount_point, _)| mount_point.components().count());
-    holder.map(|(_, kind)| kind.to_owned())
+    containing_mount.map(|(_, kind)| kind.to_owned())
 }
 
 /// Mount point and type of one line: `36 35 98:0 /root /mount/point options tags… - type source …`.
 fn parse(line: &str) -> Option<(PathBuf, &str)> {
     let (mount, file_system) = line.split_once(" - ")?;
     let mount_point = mount.split(' ').nth(4)?;
-    Some((PathBuf::from(unescaped(mount_point)), file_system.split(' ').next()?))
+    Some((PathBuf::from(unescape(mount_point)), file_system.split(' ').next()?))
 }
 
 /// The kernel writes space, tab, newline and backslash as `\` and three octal digits.
-fn unescaped(text: &str) -> OsString {
+fn unescape(text: &str) -> OsString {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let [first, tail @ ..] = rest {

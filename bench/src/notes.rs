@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::cli::{Mode, Options};
 
 /// Fraction of the target rate at which the rate counts as reached.
-const RATE_REACHED: f64 = 0.95;
+const RATE_REACHED_FRACTION: f64 = 0.95;
 
 /// How a measurement ended.
 #[derive(Clone, Copy, Debug)]
@@ -19,12 +19,12 @@ pub struct RunOutcome {
 }
 
 /// Returns a warning, before the run starts, if its tasks cannot reach the target rate.
-pub fn before(options: &Options) -> Option<String> {
+pub fn warning_before_run(options: &Options) -> Option<String> {
     let rate = options.rate_limit?;
-    let ceiling = linger_ceiling(options).filter(|ceiling| *ceiling < rate)?;
+    let max_rate = linger_limited_rate(options).filter(|max_rate| *max_rate < rate)?;
     Some(format!(
         "--rate-limit {rate} cannot be reached: with {} task(s) and --linger-ms {}, the maximum is \
-         {ceiling} messages per second; {}",
+         {max_rate} messages per second; {}",
         options.concurrency,
         options.linger_ms,
         advice_for(options, rate)
@@ -32,15 +32,15 @@ pub fn before(options: &Options) -> Option<String> {
 }
 
 /// Returns the notes for a finished run.
-pub fn after(options: &Options, outcome: RunOutcome) -> Vec<String> {
+pub fn notes_after_run(options: &Options, outcome: RunOutcome) -> Vec<String> {
     let interrupted = outcome
         .is_interrupted
         .then(|| format!("interrupted after {:.1} s of {:?}", outcome.elapsed_seconds, options.duration));
-    let nothing = (outcome.messages == 0).then(|| match options.warmup_duration {
+    let empty_run_note = (outcome.messages == 0).then(|| match options.warmup_duration {
         Duration::ZERO => "nothing was measured".to_owned(),
         warmup => format!("nothing was measured after the --warmup-duration of {warmup:?}"),
     });
-    interrupted.into_iter().chain(nothing.or_else(|| behind_schedule_note(options, outcome))).collect()
+    interrupted.into_iter().chain(empty_run_note.or_else(|| behind_schedule_note(options, outcome))).collect()
 }
 
 /// Returns a note if an open-loop run fell behind its schedule. Latency is measured from the intended times,
@@ -49,13 +49,13 @@ fn behind_schedule_note(options: &Options, outcome: RunOutcome) -> Option<String
     // In backlog mode the rate applies to the producers that write during the read, not to the read that is
     // measured.
     let rate = options.rate_limit.filter(|_| options.mode != Mode::Backlog)?;
-    let reached = outcome.messages as f64 / outcome.elapsed_seconds.max(1e-9);
-    if reached >= RATE_REACHED * rate as f64 || options.message_count.is_some() {
+    let actual_rate = outcome.messages as f64 / outcome.elapsed_seconds.max(1e-9);
+    if actual_rate >= RATE_REACHED_FRACTION * rate as f64 || options.message_count.is_some() {
         return None;
     }
-    let advice = match linger_ceiling(options) {
-        Some(ceiling) if ceiling < rate => format!(
-            "with {} task(s) and --linger-ms {}, the maximum is {ceiling} messages per second; {}",
+    let advice = match linger_limited_rate(options) {
+        Some(max_rate) if max_rate < rate => format!(
+            "with {} task(s) and --linger-ms {}, the maximum is {max_rate} messages per second; {}",
             options.concurrency,
             options.linger_ms,
             advice_for(options, rate)
@@ -63,7 +63,7 @@ fn behind_schedule_note(options: &Options, outcome: RunOutcome) -> Option<String
         _ => format!("lower --rate-limit, or raise --concurrency above {}", options.concurrency),
     };
     Some(format!(
-        "behind schedule: reached {reached:.0} of {rate} messages per second, so latency includes the time \
+        "behind schedule: reached {actual_rate:.0} of {rate} messages per second, so latency includes the time \
          spent waiting to be sent; {advice}"
     ))
 }
@@ -75,13 +75,14 @@ fn advice_for(options: &Options, rate: u64) -> String {
 
 /// Returns the maximum number of messages per second if every message waits for the linger time, and `None`
 /// otherwise. Every message waits when the tasks of a client together do not fill a batch.
-fn linger_ceiling(options: &Options) -> Option<u64> {
-    let sends = matches!(options.mode, Mode::Produce | Mode::EndToEnd | Mode::RoundTrip);
+fn linger_limited_rate(options: &Options) -> Option<u64> {
+    let is_producing = matches!(options.mode, Mode::Produce | Mode::EndToEnd | Mode::RoundTrip);
     let tasks = u64::from(options.concurrency);
     let tasks_per_client = tasks.div_ceil(u64::from(options.clients));
     let fills_batches =
         tasks_per_client.saturating_mul(options.message_size as u64) >= options.batch_size.into();
-    (sends && options.linger_ms > 0 && !fills_batches).then(|| tasks * 1_000 / u64::from(options.linger_ms))
+    (is_producing && options.linger_ms > 0 && !fills_batches)
+        .then(|| tasks * 1_000 / u64::from(options.linger_ms))
 }
 
 #[cfg(test)]
@@ -95,13 +96,13 @@ mod tests {
     }
 
     fn after_a_second(line: &str, messages: u64) -> Vec<String> {
-        after(&options(line), RunOutcome { messages, elapsed_seconds: 1.0, is_interrupted: false })
+        notes_after_run(&options(line), RunOutcome { messages, elapsed_seconds: 1.0, is_interrupted: false })
     }
 
     #[test]
     fn warns_before_and_after_a_run_with_too_few_tasks_for_linger_and_rate() {
         let line = "-c 64 --linger-ms 5 --rate-limit 20000";
-        let notes_before = before(&options(line)).unwrap();
+        let notes_before = warning_before_run(&options(line)).unwrap();
         let notes_after = after_a_second(line, 12_000).concat();
         for text in [&notes_before, &notes_after] {
             assert!(
@@ -127,7 +128,7 @@ mod tests {
             "-c 64 --linger-ms 5",
             "-m metadata -c 64 --linger-ms 5 --rate-limit 20000",
         ] {
-            assert_eq!(before(&options(line)), None, "{line}");
+            assert_eq!(warning_before_run(&options(line)), None, "{line}");
         }
         let other = after_a_second("-c 64 --rate-limit 20000", 5).concat();
         assert!(other.ends_with("lower --rate-limit, or raise --concurrency above 64"), "{other}");
@@ -145,6 +146,6 @@ mod tests {
         let warm = after_a_second("-d 5s -w 3s", 0);
         assert_eq!(warm, ["nothing was measured after the --warmup-duration of 3s"]);
         let outcome = RunOutcome { messages: 9, elapsed_seconds: 1.25, is_interrupted: true };
-        assert_eq!(after(&options("-d 5s"), outcome), ["interrupted after 1.2 s of 5s"]);
+        assert_eq!(notes_after_run(&options("-d 5s"), outcome), ["interrupted after 1.2 s of 5s"]);
     }
 }

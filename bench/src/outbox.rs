@@ -1,4 +1,4 @@
-//! Sends messages with librdkafka. An [`Outbox`] combines a producer with the message generator of one
+//! Sends messages with librdkafka. An [`MessageSender`] combines a producer with the message generator of one
 //! client. With `--rate-limit`, a thread called the pacer sends the messages on an open-loop schedule.
 //!
 //! A message's intended time is passed to librdkafka as the opaque value of its delivery report, so no table
@@ -13,10 +13,10 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord};
 
 use crate::cli::Options;
-use crate::client::Deliveries;
-use crate::message::Messages;
+use crate::client::DeliveryContext;
+use crate::message::MessageGenerator;
 use crate::run::Run;
-use crate::schedule::{LATE_MAX_NS, Schedule, Window};
+use crate::schedule::{LATE_SEND_GRACE_NS, Schedule, Window};
 
 /// Maximum time that the pacer sleeps before it checks whether the run was stopped.
 const PACER_SLEEP_MAX: Duration = Duration::from_millis(20);
@@ -24,49 +24,54 @@ const PACER_SLEEP_MAX: Duration = Duration::from_millis(20);
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(1);
 
 /// One client's sending side.
-pub struct Outbox {
-    producer: Arc<BaseProducer<Deliveries>>,
+pub struct MessageSender {
+    producer: Arc<BaseProducer<DeliveryContext>>,
     run: Arc<Run>,
     topic: String,
-    messages: Messages,
+    messages: MessageGenerator,
 }
 
 /// Result of an attempt to send a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub enum SendOutcome {
     /// The client has queued the message and will report its delivery.
     Queued,
     /// The client's queue is full: try again later.
-    Full,
+    QueueFull,
     /// The client rejected the message permanently.
     Rejected,
 }
 
-impl Outbox {
+impl MessageSender {
     /// Creates the sending side of client `client`.
     pub fn new(
-        producer: Arc<BaseProducer<Deliveries>>,
+        producer: Arc<BaseProducer<DeliveryContext>>,
         run: Arc<Run>,
         options: &Options,
         client: u32,
     ) -> Self {
-        Self { producer, topic: options.topic.clone(), messages: Messages::new(options, &run, client), run }
+        Self {
+            producer,
+            topic: options.topic.clone(),
+            messages: MessageGenerator::new(options, &run, client),
+            run,
+        }
     }
 
     /// Sends the next message, whose intended time is `intended_ns`.
-    pub fn send(&mut self, intended_ns: u64) -> Sent {
-        let message = self.messages.next(self.run.clock.wall_ns(intended_ns));
+    pub fn send(&mut self, intended_ns: u64) -> SendOutcome {
+        let message = self.messages.peek(self.run.clock.wall_ns(intended_ns));
         let mut record = BaseRecord::with_opaque_to(&self.topic, intended_ns as usize).payload(message.value);
         if let Some(key) = message.key {
             record = record.key(key);
         }
         match self.producer.send(record) {
             Ok(()) => {
-                self.messages.take();
-                Sent::Queued
+                self.messages.advance();
+                SendOutcome::Queued
             }
-            Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => Sent::Full,
-            Err(_) => Sent::Rejected,
+            Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => SendOutcome::QueueFull,
+            Err(_) => SendOutcome::Rejected,
         }
     }
 }
@@ -75,7 +80,7 @@ impl Outbox {
 pub struct Permits {
     free: AtomicU32,
     total: u32,
-    waiting: AtomicBool,
+    is_pacer_waiting: AtomicBool,
     pacer: std::sync::OnceLock<Thread>,
 }
 
@@ -85,7 +90,7 @@ impl Permits {
         Arc::new(Self {
             free: AtomicU32::new(total),
             total,
-            waiting: AtomicBool::new(false),
+            is_pacer_waiting: AtomicBool::new(false),
             pacer: std::sync::OnceLock::new(),
         })
     }
@@ -102,7 +107,7 @@ impl Permits {
     /// Returns a permit and wakes the pacer if it is waiting.
     pub fn release(&self) {
         self.free.fetch_add(1, Ordering::AcqRel);
-        if self.waiting.swap(false, Ordering::AcqRel)
+        if self.is_pacer_waiting.swap(false, Ordering::AcqRel)
             && let Some(pacer) = self.pacer.get()
         {
             pacer.unpark();
@@ -110,30 +115,35 @@ impl Permits {
     }
 
     /// Returns the number of permits in use.
-    pub fn taken_count(&self) -> u32 {
+    pub fn acquired_count(&self) -> u32 {
         self.total - self.free.load(Ordering::Acquire)
     }
 
     fn wait(&self) {
         self.pacer.get_or_init(thread::current);
-        self.waiting.store(true, Ordering::Release);
-        // A permit returned before `waiting` was set is seen here. A permit returned later unparks this
+        self.is_pacer_waiting.store(true, Ordering::Release);
+        // A permit returned before `is_pacer_waiting` was set is seen here. A permit returned later unparks this
         // thread. The timeout is needed only to notice a stopped run.
         if self.free.load(Ordering::Acquire) == 0 {
             thread::park_timeout(PACER_SLEEP_MAX);
         }
-        self.waiting.store(false, Ordering::Release);
+        self.is_pacer_waiting.store(false, Ordering::Release);
     }
 }
 
 /// Sends messages on the schedule until the window ends. A message that has to wait for a permit is sent late
 /// but keeps its intended time.
-pub fn pace(outbox: &mut Outbox, schedule: &mut Schedule, window: Window, permits: &Permits) -> u64 {
-    let run = Arc::clone(&outbox.run);
-    let mut rejected = 0;
-    while !run.stopped() && schedule.next_ns() < window.end_ns {
+pub fn pace(
+    message_sender: &mut MessageSender,
+    schedule: &mut Schedule,
+    window: Window,
+    permits: &Permits,
+) -> u64 {
+    let run = Arc::clone(&message_sender.run);
+    let mut rejected_count = 0;
+    while !run.is_stopped() && schedule.next_ns() < window.end_ns {
         let now_ns = run.clock.now_ns();
-        if now_ns >= window.end_ns + LATE_MAX_NS {
+        if now_ns >= window.end_ns + LATE_SEND_GRACE_NS {
             break;
         }
         let next_ns = schedule.next_ns();
@@ -146,22 +156,22 @@ pub fn pace(outbox: &mut Outbox, schedule: &mut Schedule, window: Window, permit
             continue;
         }
         let Some(intended_ns) = schedule.take_due(now_ns) else { continue };
-        if !run.admit(window, intended_ns) {
+        if !run.try_admit_message(window, intended_ns) {
             permits.release();
             break;
         }
-        rejected += u64::from(send_blocking(outbox, &run, intended_ns, permits));
+        rejected_count += u64::from(send_blocking(message_sender, &run, intended_ns, permits));
     }
-    rejected
+    rejected_count
 }
 
 /// Sends one message, waiting while the client's queue is full. Returns true if the message was rejected.
-fn send_blocking(outbox: &mut Outbox, run: &Run, intended_ns: u64, permits: &Permits) -> bool {
+fn send_blocking(message_sender: &mut MessageSender, run: &Run, intended_ns: u64, permits: &Permits) -> bool {
     loop {
-        match outbox.send(intended_ns) {
-            Sent::Queued => return false,
-            Sent::Full if !run.stopped() => thread::sleep(QUEUE_FULL_PAUSE),
-            Sent::Full | Sent::Rejected => {
+        match message_sender.send(intended_ns) {
+            SendOutcome::Queued => return false,
+            SendOutcome::QueueFull if !run.is_stopped() => thread::sleep(QUEUE_FULL_PAUSE),
+            SendOutcome::QueueFull | SendOutcome::Rejected => {
                 permits.release();
                 return true;
             }
@@ -177,15 +187,15 @@ mod tests {
     fn permits_limit_outstanding_messages_and_wake_the_pacer() {
         let permits = Permits::new(2);
         assert!(permits.try_acquire() && permits.try_acquire() && !permits.try_acquire());
-        let given = Arc::clone(&permits);
-        let helper = thread::spawn(move || given.release());
+        let shared_permits = Arc::clone(&permits);
+        let helper = thread::spawn(move || shared_permits.release());
         while !permits.try_acquire() {
             permits.wait();
         }
         helper.join().unwrap();
-        assert_eq!(permits.taken_count(), 2);
+        assert_eq!(permits.acquired_count(), 2);
         permits.release();
         permits.release();
-        assert_eq!(permits.taken_count(), 0);
+        assert_eq!(permits.acquired_count(), 0);
     }
 }

@@ -12,40 +12,40 @@ use anyhow::{Context, Result, bail};
 use chronik_text::terminal::printable_lines;
 
 use crate::cli::Options;
-use crate::report::compare::{Baseline, Comparison, Planned};
-use crate::report::{Named, Report, compare, csv, json, page, table};
+use crate::report::compare::{Baseline, Comparison, PlannedRuns};
+use crate::report::{NamedReport, Report, compare, csv, json, page, table};
 use crate::scenario;
 
 /// The results so far.
 pub struct Outputs<'a> {
     options: &'a Options,
     is_scenario: bool,
-    earlier: Option<Baseline>,
-    runs: Vec<Named>,
+    baseline: Option<Baseline>,
+    runs: Vec<NamedReport>,
     comparisons: Vec<Option<Comparison>>,
 }
 
 impl<'a> Outputs<'a> {
     /// Checks the output files before the run, or before the first run of a scenario.
-    pub fn prepare(options: &'a Options, scenario: Option<&[scenario::Planned]>) -> Result<Self> {
+    pub fn prepare(options: &'a Options, scenario: Option<&[scenario::PlannedRun]>) -> Result<Self> {
         for path in [&options.csv_output, &options.json_output, &options.report].into_iter().flatten() {
             check_writable(path)?;
         }
         if let Some(path) = &options.csv_output {
             csv::check_header(path)?;
         }
-        let planned = scenario.map_or(Planned::Single(options), Planned::Scenario);
-        let earlier = options.compare.as_deref().map(|path| Baseline::read(path, planned)).transpose()?;
+        let planned = scenario.map_or(PlannedRuns::Single(options), PlannedRuns::Scenario);
+        let baseline = options.compare.as_deref().map(|path| Baseline::read(path, planned)).transpose()?;
         let is_scenario = scenario.is_some();
-        Ok(Self { options, is_scenario, earlier, runs: Vec::new(), comparisons: Vec::new() })
+        Ok(Self { options, is_scenario, baseline, runs: Vec::new(), comparisons: Vec::new() })
     }
 
     /// Adds the result of a finished run. `name` is empty outside a scenario.
     pub fn add(&mut self, name: String, report: Report) -> Result<()> {
         let mut text = if self.is_scenario { format!("== {name}\n") } else { String::new() };
         text.push_str(&table::render(&report));
-        let comparison = match &self.earlier {
-            Some(earlier) => earlier.compare(&name, &report)?,
+        let comparison = match &self.baseline {
+            Some(baseline) => baseline.compare(&name, &report)?,
             None => None,
         };
         match (&comparison, &self.options.compare) {
@@ -60,7 +60,7 @@ impl<'a> Outputs<'a> {
         if let Some(path) = &self.options.csv_output {
             csv::append(&report, path)?;
         }
-        self.runs.push(Named { name, report });
+        self.runs.push(NamedReport { name, report });
         self.comparisons.push(comparison);
         Ok(())
     }

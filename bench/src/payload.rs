@@ -106,7 +106,7 @@ impl Payloads {
     pub fn new(pattern: PayloadPattern, size: usize, run: u64, client: u32) -> Self {
         let count = (POOL_BYTES_MAX / size.max(1)).clamp(1, POOL_COUNT_MAX);
         let mut random = SmallRng::seed_from_u64(run ^ u64::from(client));
-        let pool: Vec<Vec<u8>> = (0..count).map(|_| fill(pattern, size, &mut random)).collect();
+        let pool: Vec<Vec<u8>> = (0..count).map(|_| generate_value(pattern, size, &mut random)).collect();
         let body_crcs =
             pool.iter().map(|value| crc32c::crc32c(value.get(HEADER_BYTES..).unwrap_or(&[]))).collect();
         Self { pool, body_crcs, run, client }
@@ -124,7 +124,7 @@ impl Payloads {
     }
 }
 
-fn fill(pattern: PayloadPattern, size: usize, random: &mut SmallRng) -> Vec<u8> {
+fn generate_value(pattern: PayloadPattern, size: usize, random: &mut SmallRng) -> Vec<u8> {
     let mut value = vec![0; size];
     match pattern {
         PayloadPattern::Zeros => {}
@@ -254,11 +254,13 @@ mod tests {
     #[test]
     fn patterns_differ_as_named() {
         let mut random = SmallRng::seed_from_u64(1);
-        assert_eq!(fill(PayloadPattern::Zeros, 8, &mut random), [0; 8]);
+        assert_eq!(generate_value(PayloadPattern::Zeros, 8, &mut random), [0; 8]);
         assert!(
-            fill(PayloadPattern::Text, 200, &mut random).iter().all(|b| b.is_ascii_lowercase() || *b == b' ')
+            generate_value(PayloadPattern::Text, 200, &mut random)
+                .iter()
+                .all(|b| b.is_ascii_lowercase() || *b == b' ')
         );
-        let noise = fill(PayloadPattern::Random, 4096, &mut random);
+        let noise = generate_value(PayloadPattern::Random, 4096, &mut random);
         let distinct: std::collections::BTreeSet<u8> = noise.iter().copied().collect();
         assert!(distinct.len() > 200);
     }

@@ -21,7 +21,7 @@ pub struct Usage {
 
 /// The broker's resource usage during a run.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Cost {
+pub struct ResourceCost {
     /// CPU seconds that the broker used during the measurement.
     pub cpu_seconds: f64,
     /// CPU seconds per 10^9 bytes of values.
@@ -45,9 +45,9 @@ impl Usage {
     }
 
     /// Returns the resources used between this reading and the later reading `end`.
-    pub fn cost_until(&self, end: &Usage, byte_count: u64, message_count: u64) -> Cost {
+    pub fn cost_until(&self, end: &Usage, byte_count: u64, message_count: u64) -> ResourceCost {
         let cpu_seconds = end.cpu_ticks.saturating_sub(self.cpu_ticks) as f64 / ticks_per_second();
-        Cost {
+        ResourceCost {
             cpu_seconds,
             cpu_seconds_per_gb: cpu_seconds / (byte_count.max(1) as f64 / 1e9),
             cpu_seconds_per_million: cpu_seconds / (message_count.max(1) as f64 / 1e6),
@@ -64,13 +64,13 @@ fn parse(stat: &str, status: &str) -> Option<Usage> {
     let ticks = |at: usize| fields.get(at)?.parse::<u64>().ok();
     Some(Usage {
         cpu_ticks: ticks(11)? + ticks(12)?,
-        resident_bytes: kilobytes(status, "VmRSS:")?,
-        anonymous_bytes: kilobytes(status, "RssAnon:")?,
-        resident_peak_bytes: kilobytes(status, "VmHWM:")?,
+        resident_bytes: status_field_bytes(status, "VmRSS:")?,
+        anonymous_bytes: status_field_bytes(status, "RssAnon:")?,
+        resident_peak_bytes: status_field_bytes(status, "VmHWM:")?,
     })
 }
 
-fn kilobytes(status: &str, name: &str) -> Option<u64> {
+fn status_field_bytes(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }

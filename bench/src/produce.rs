@@ -17,8 +17,8 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, DeliveryResult, Producer};
 
 use crate::cli::Options;
-use crate::client::{Deliveries, metadata, producer_config};
-use crate::outbox::{Outbox, Permits, Sent, pace};
+use crate::client::{DeliveryContext, metadata, producer_config};
+use crate::outbox::{MessageSender, Permits, SendOutcome, pace};
 use crate::payload::read_header;
 use crate::run::{Event, Run, spawn};
 use crate::schedule::{Schedule, Window};
@@ -47,24 +47,24 @@ thread_local! {
 }
 
 /// The trigger for a client's next message.
-enum Sending {
+enum SendMode {
     /// Closed loop: send as soon as a task is idle.
-    Closed { outbox: Outbox, idle: u32, outstanding: u32 },
+    ClosedLoop { outbox: MessageSender, idle: u32, outstanding: u32 },
     /// Open loop: the pacer sends on the schedule.
-    Open(Arc<Permits>),
+    OpenLoop(Arc<Permits>),
 }
 
 struct Client {
     run: Arc<Run>,
     window: Window,
     recorder: Recorder,
-    sending: Sending,
+    send_mode: SendMode,
     acknowledged: Option<SequenceSet>,
     errors: BTreeSet<String>,
 }
 
 impl Client {
-    fn delivered(&mut self, result: &DeliveryResult<'_>, intended_ns: u64) {
+    fn on_delivery(&mut self, result: &DeliveryResult<'_>, intended_ns: u64) {
         let now_ns = self.run.clock.now_ns();
         match result {
             Ok(message) => {
@@ -76,12 +76,12 @@ impl Client {
                 self.errors.insert(error.to_string());
             }
         }
-        match &mut self.sending {
-            Sending::Open(permits) => permits.release(),
-            Sending::Closed { idle, outstanding, .. } => {
+        match &mut self.send_mode {
+            SendMode::OpenLoop(permits) => permits.release(),
+            SendMode::ClosedLoop { idle, outstanding, .. } => {
                 *outstanding -= 1;
                 *idle += 1;
-                self.fill();
+                self.send_for_idle_tasks();
             }
         }
     }
@@ -95,20 +95,22 @@ impl Client {
     }
 
     /// Gives each idle task its next message.
-    fn fill(&mut self) {
-        let Sending::Closed { outbox, idle, outstanding } = &mut self.sending else { return };
+    fn send_for_idle_tasks(&mut self) {
+        let SendMode::ClosedLoop { outbox: message_sender, idle, outstanding } = &mut self.send_mode else {
+            return;
+        };
         while *idle > 0 {
             let now_ns = self.run.clock.now_ns();
-            if !self.run.admit(self.window, now_ns) {
+            if !self.run.try_admit_message(self.window, now_ns) {
                 return;
             }
-            match outbox.send(now_ns) {
-                Sent::Queued => {
+            match message_sender.send(now_ns) {
+                SendOutcome::Queued => {
                     *idle -= 1;
                     *outstanding += 1;
                 }
-                Sent::Full => return,
-                Sent::Rejected => {
+                SendOutcome::QueueFull => return,
+                SendOutcome::Rejected => {
                     self.recorder.fail(now_ns);
                     return;
                 }
@@ -117,9 +119,9 @@ impl Client {
     }
 
     fn outstanding_count(&self) -> u32 {
-        match &self.sending {
-            Sending::Closed { outstanding, .. } => *outstanding,
-            Sending::Open(permits) => permits.taken_count(),
+        match &self.send_mode {
+            SendMode::ClosedLoop { outstanding, .. } => *outstanding,
+            SendMode::OpenLoop(permits) => permits.acquired_count(),
         }
     }
 
@@ -133,39 +135,42 @@ impl Client {
     }
 
     /// Returns whether sending has ended.
-    fn ended(&self) -> bool {
-        self.run.ended(self.window)
+    fn has_ended(&self) -> bool {
+        self.run.has_ended(self.window)
     }
 }
 
 /// Passes a delivery report to the client of this thread.
-fn delivered(result: &DeliveryResult<'_>, intended_ns: u64) {
+fn on_delivery(result: &DeliveryResult<'_>, intended_ns: u64) {
     CLIENT.with_borrow_mut(|client| {
         if let Some(client) = client {
-            client.delivered(result, intended_ns);
+            client.on_delivery(result, intended_ns);
         }
     });
 }
 
 /// Creates a producer and fetches its metadata, so that connecting is not part of the measurement.
-pub fn connected_producer(options: &Options, context: Deliveries) -> Result<Arc<BaseProducer<Deliveries>>> {
-    connected(&producer_config(options), options, context)
+pub fn connected_producer(
+    options: &Options,
+    context: DeliveryContext,
+) -> Result<Arc<BaseProducer<DeliveryContext>>> {
+    connected_producer_with_config(&producer_config(options), options, context)
 }
 
 /// Like [`connected_producer`], with the given configuration.
-pub fn connected(
+pub fn connected_producer_with_config(
     config: &ClientConfig,
     options: &Options,
-    context: Deliveries,
-) -> Result<Arc<BaseProducer<Deliveries>>> {
-    let producer: BaseProducer<Deliveries> =
+    context: DeliveryContext,
+) -> Result<Arc<BaseProducer<DeliveryContext>>> {
+    let producer: BaseProducer<DeliveryContext> =
         config.create_with_context(context).context("cannot create a producer")?;
     metadata(producer.client(), options, Some(&options.topic))?;
     Ok(Arc::new(producer))
 }
 
 /// Returns the number of tasks of client `client`, which is its share of `options.concurrency`.
-pub fn tasks_of(options: &Options, client: u32) -> u32 {
+pub fn client_task_count(options: &Options, client: u32) -> u32 {
     options.concurrency / options.clients + u32::from(client < options.concurrency % options.clients)
 }
 
@@ -173,46 +178,46 @@ pub fn tasks_of(options: &Options, client: u32) -> u32 {
 /// `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>, part: Part) -> Result<Vec<thread::JoinHandle<Outcome>>> {
     let producers: Vec<_> = (0..options.clients)
-        .map(|client| Ok((client, connected_producer(options, Deliveries::new(delivered))?)))
+        .map(|client| Ok((client, connected_producer(options, DeliveryContext::new(on_delivery))?)))
         .collect::<Result<_>>()?;
-    run.producers_start(options.clients);
+    run.register_producers(options.clients);
     let window = run.begin();
-    let begin = |(client, producer)| {
+    let spawn_client = |(client, producer)| {
         let (options, run) = (options.clone(), Arc::clone(run));
         spawn(format!("produce-{client}"), move || {
             let recorder = run.recorder(part, window);
             let outcome = produce(&options, &run, client, producer, window, recorder);
-            run.producer_ended();
+            run.mark_producer_finished();
             run.notify(Event::Done(Ok(())));
             outcome
         })
     };
-    producers.into_iter().map(begin).collect()
+    producers.into_iter().map(spawn_client).collect()
 }
 
 fn produce(
     options: &Options,
     run: &Arc<Run>,
     client: u32,
-    producer: Arc<BaseProducer<Deliveries>>,
+    producer: Arc<BaseProducer<DeliveryContext>>,
     window: Window,
     recorder: Recorder,
 ) -> Outcome {
-    let outbox = Outbox::new(Arc::clone(&producer), Arc::clone(run), options, client);
-    let tasks = tasks_of(options, client);
-    let (sending, pacer) = match Schedule::of(options, window, client, options.clients) {
-        None => (Sending::Closed { outbox, idle: tasks, outstanding: 0 }, None),
+    let message_sender = MessageSender::new(Arc::clone(&producer), Arc::clone(run), options, client);
+    let tasks = client_task_count(options, client);
+    let (send_mode, pacer) = match Schedule::from_options(options, window, client, options.clients) {
+        None => (SendMode::ClosedLoop { outbox: message_sender, idle: tasks, outstanding: 0 }, None),
         Some(schedule) => {
             let permits = Permits::new(tasks);
-            let pacer = spawn_pacer(outbox, schedule, window, &permits);
-            (Sending::Open(permits), Some(pacer))
+            let pacer = spawn_pacer(message_sender, schedule, window, &permits);
+            (SendMode::OpenLoop(permits), Some(pacer))
         }
     };
     let state = Client {
         run: Arc::clone(run),
         window,
         recorder,
-        sending,
+        send_mode,
         acknowledged: options.validate.then(SequenceSet::default),
         errors: BTreeSet::new(),
     };
@@ -226,38 +231,38 @@ fn produce(
 /// Spawns a thread that sends on the schedule. The thread returns the number of messages that the client
 /// rejected.
 pub fn spawn_pacer(
-    mut outbox: Outbox,
+    mut message_sender: MessageSender,
     mut schedule: Schedule,
     window: Window,
     permits: &Arc<Permits>,
 ) -> thread::JoinHandle<u64> {
     let permits = Arc::clone(permits);
-    thread::spawn(move || pace(&mut outbox, &mut schedule, window, &permits))
+    thread::spawn(move || pace(&mut message_sender, &mut schedule, window, &permits))
 }
 
 /// Polls until no message is outstanding or the message timeout has passed.
 fn receive_deliveries(
     options: &Options,
-    producer: &BaseProducer<Deliveries>,
+    producer: &BaseProducer<DeliveryContext>,
     pacer: Option<thread::JoinHandle<u64>>,
 ) {
     let mut pacer = pacer;
     let mut drain_deadline = None;
-    with_client(Client::fill);
+    with_client(Client::send_for_idle_tasks);
     loop {
         producer.poll(POLL_TIMEOUT);
-        let rejected = match pacer.take_if(|handle| handle.is_finished()) {
+        let rejected_count = match pacer.take_if(|handle| handle.is_finished()) {
             Some(handle) => handle.join().unwrap_or(0),
             None => 0,
         };
-        let (ended, outstanding_count) = with_client(|client| {
+        let (has_ended, outstanding_count) = with_client(|client| {
             let now_ns = client.run.clock.now_ns();
             client.recorder.advance(now_ns);
-            (0..rejected).for_each(|_| client.recorder.fail(now_ns));
-            client.fill();
-            (client.ended(), client.outstanding_count())
+            (0..rejected_count).for_each(|_| client.recorder.fail(now_ns));
+            client.send_for_idle_tasks();
+            (client.has_ended(), client.outstanding_count())
         });
-        if !ended || pacer.is_some() {
+        if !has_ended || pacer.is_some() {
             continue;
         }
         let timeout = Duration::from_millis(options.message_timeout_ms.into());
@@ -297,15 +302,15 @@ mod tests {
             run: Arc::clone(&run),
             window,
             recorder: run.recorder(Part::Main, window),
-            sending: Sending::Open(permits),
+            send_mode: SendMode::OpenLoop(permits),
             acknowledged: None,
             errors: BTreeSet::new(),
         };
         CLIENT.set(Some(client));
         run.stop();
         // This producer has sent nothing, so the two outstanding messages never get a delivery report.
-        let producer: BaseProducer<Deliveries> =
-            ClientConfig::new().create_with_context(Deliveries::new(delivered)).unwrap();
+        let producer: BaseProducer<DeliveryContext> =
+            ClientConfig::new().create_with_context(DeliveryContext::new(on_delivery)).unwrap();
         receive_deliveries(&options, &producer, None);
         let client = CLIENT.take().unwrap();
         client.recorder.finish();

@@ -8,7 +8,7 @@ use chronik_text::terminal::printable;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::cli::{Mode, Options};
-use crate::schedule::Span;
+use crate::schedule::IntervalSpan;
 use crate::stats::Sample;
 
 /// Shows progress.
@@ -38,7 +38,7 @@ impl Progress {
     }
 
     /// Shows a completed interval.
-    pub fn interval(&self, span: Span, sample: &Sample) {
+    pub fn show_interval(&self, span: IntervalSpan, sample: &Sample) {
         let line = line(span, sample);
         match &self.bar {
             Some(bar) => {
@@ -67,7 +67,7 @@ impl Progress {
     }
 }
 
-fn line(span: Span, sample: &Sample) -> String {
+fn line(span: IntervalSpan, sample: &Sample) -> String {
     let seconds = span.seconds();
     let phase = if span.start_ns < 0 { "warm-up " } else { "" };
     // A full-length interval ends on a whole second.
@@ -96,7 +96,7 @@ mod tests {
         let mut sample = Totals::default().measured;
         (sample.message_count, sample.byte_count) = (500, 500_000);
         let text = |start_ms: i64, end_ms: i64| {
-            line(Span { start_ns: start_ms * 1_000_000, end_ns: end_ms * 1_000_000 }, &sample)
+            line(IntervalSpan { start_ns: start_ms * 1_000_000, end_ns: end_ms * 1_000_000 }, &sample)
         };
         let whole = text(2_000, 3_000);
         assert!(whole.starts_with("    3s        500 msg/s       0.5 MB/s"), "{whole}");

@@ -27,9 +27,9 @@ const FIRST_RECORD_TIMEOUT_NS: u64 = 30_000_000_000;
 /// Number of records that existed at the start, minus those that the threads have reported as read. Negative
 /// if more records have arrived since.
 #[derive(Debug)]
-pub struct Unread(AtomicI64);
+pub struct UnreadCounter(AtomicI64);
 
-impl Unread {
+impl UnreadCounter {
     /// Creates a counter of `count` unread records.
     pub fn new(count: i64) -> Arc<Self> {
         Arc::new(Self(AtomicI64::new(count)))
@@ -37,7 +37,7 @@ impl Unread {
 
     /// Subtracts `count` records that were read. Returns the remainder, based on what all threads have
     /// reported so far.
-    fn report(&self, count: i64) -> i64 {
+    fn subtract(&self, count: i64) -> i64 {
         self.0.fetch_sub(count, Ordering::AcqRel) - count
     }
 }
@@ -46,42 +46,43 @@ impl Unread {
 pub struct RecordHandler {
     run: Arc<Run>,
     /// `None` for a consumer group member.
-    unread: Option<Arc<Unread>>,
+    unread: Option<Arc<UnreadCounter>>,
     /// Records read since the last report. The thread reports them when it is idle, to avoid updating a
     /// shared counter for every record.
     unreported_count: i64,
     checker: Option<Checker>,
-    measuring: Option<(Window, Recorder)>,
-    last_ns: u64,
+    window_and_recorder: Option<(Window, Recorder)>,
+    last_record_ns: u64,
 }
 
 impl RecordHandler {
     /// Creates a handler. `unread` counts the records that all threads together have to read. Records
     /// are validated if `validate` is set.
-    pub fn new(run: &Arc<Run>, validate: bool, unread: Option<Arc<Unread>>) -> Self {
+    pub fn new(run: &Arc<Run>, validate: bool, unread: Option<Arc<UnreadCounter>>) -> Self {
         Self {
             run: Arc::clone(run),
             unread,
             unreported_count: 0,
             checker: validate.then(|| Checker::new(None)),
-            measuring: None,
-            last_ns: run.clock.now_ns(),
+            window_and_recorder: None,
+            last_record_ns: run.clock.now_ns(),
         }
     }
 
     /// Handles a record received at `now_ns`. Returns false, without counting the record, if the run is over.
-    pub fn record(&mut self, now_ns: u64, partition: i32, timestamp_ms: i64, value: &[u8]) -> bool {
-        let (window, recorder) = measuring(&self.run, &mut self.measuring, &mut self.last_ns);
+    pub fn on_record(&mut self, now_ns: u64, partition: i32, timestamp_ms: i64, value: &[u8]) -> bool {
+        let (window, recorder) =
+            get_or_start_measurement(&self.run, &mut self.window_and_recorder, &mut self.last_record_ns);
         // If this record has just started the run, the record must fall inside the measurement window.
-        let now_ns = now_ns.max(self.last_ns);
+        let now_ns = now_ns.max(self.last_record_ns);
         recorder.advance(now_ns);
-        if !self.run.admit(*window, now_ns) {
+        if !self.run.try_admit_message(*window, now_ns) {
             return false;
         }
-        self.last_ns = now_ns;
+        self.last_record_ns = now_ns;
         self.unreported_count += 1;
         let header = match &mut self.checker {
-            Some(checker) => checker.record(partition, value),
+            Some(checker) => checker.check_record(partition, value),
             None => read_header(value).ok(),
         };
         let age_ns = age_ns(&self.run, header, timestamp_ms, now_ns);
@@ -90,22 +91,23 @@ impl RecordHandler {
     }
 
     /// Handles a poll that returned no records. Returns false if the run is over.
-    pub fn idle(&mut self, now_ns: u64) -> Result<bool> {
-        let idle_timeout_ns = self.report();
+    pub fn on_empty_poll(&mut self, now_ns: u64) -> Result<bool> {
+        let idle_timeout_ns = self.flush_count_and_get_idle_timeout_ns();
         if !self.run.has_started() {
             if now_ns > FIRST_RECORD_TIMEOUT_NS {
                 let seconds = FIRST_RECORD_TIMEOUT_NS / 1_000_000_000;
                 bail!("no record was received within {seconds} s: is the topic empty?");
             }
-            self.last_ns = now_ns;
+            self.last_record_ns = now_ns;
             return Ok(true);
         }
-        let (window, recorder) = measuring(&self.run, &mut self.measuring, &mut self.last_ns);
+        let (window, recorder) =
+            get_or_start_measurement(&self.run, &mut self.window_and_recorder, &mut self.last_record_ns);
         recorder.advance(now_ns);
         if now_ns >= window.end_ns {
             return Ok(false);
         }
-        if now_ns.saturating_sub(self.last_ns) > idle_timeout_ns {
+        if now_ns.saturating_sub(self.last_record_ns) > idle_timeout_ns {
             // Other threads may still have records to read. The run ends when all threads have stopped.
             self.run.end_at_last_record();
             return Ok(false);
@@ -115,9 +117,9 @@ impl RecordHandler {
 
     /// Subtracts the records read since the last call from the shared count of unread records. Returns the
     /// idle time after which the topic counts as finished.
-    fn report(&mut self) -> u64 {
+    fn flush_count_and_get_idle_timeout_ns(&mut self) -> u64 {
         let count = std::mem::take(&mut self.unreported_count);
-        match self.unread.as_ref().map(|unread| unread.report(count)) {
+        match self.unread.as_ref().map(|unread| unread.subtract(count)) {
             None => MEMBER_IDLE_TIMEOUT_NS,
             Some(1..) => UNREAD_IDLE_TIMEOUT_NS,
             Some(_) => IDLE_TIMEOUT_NS,
@@ -126,7 +128,7 @@ impl RecordHandler {
 
     /// Submits the measurements and returns the checker.
     pub fn finish(self) -> Option<Checker> {
-        if let Some((_, recorder)) = self.measuring {
+        if let Some((_, recorder)) = self.window_and_recorder {
             recorder.finish();
         }
         self.checker
@@ -144,14 +146,14 @@ pub fn age_ns(run: &Run, header: Option<Header>, timestamp_ms: i64, now_ns: u64)
 }
 
 /// Returns the window and the recorder, starting both on first use.
-fn measuring<'a>(
+fn get_or_start_measurement<'a>(
     run: &Run,
     measuring: &'a mut Option<(Window, Recorder)>,
-    last_ns: &mut u64,
+    last_record_ns: &mut u64,
 ) -> &'a mut (Window, Recorder) {
     measuring.get_or_insert_with(|| {
         let window = run.begin();
-        *last_ns = run.clock.now_ns();
+        *last_record_ns = run.clock.now_ns();
         (window, run.recorder(Part::Main, window))
     })
 }
@@ -176,15 +178,15 @@ mod tests {
         let (run, events) = run("chronik-bench -w 0s -d 60s");
         let mut handler = RecordHandler::new(&run, true, None);
         let early_ns = run.clock.now_ns();
-        assert!(handler.idle(early_ns).unwrap() && !run.has_started());
-        assert!(handler.idle(FIRST_RECORD_TIMEOUT_NS + 1).is_err());
+        assert!(handler.on_empty_poll(early_ns).unwrap() && !run.has_started());
+        assert!(handler.on_empty_poll(FIRST_RECORD_TIMEOUT_NS + 1).is_err());
         let mut handler = RecordHandler::new(&run, true, None);
         let now_ns = run.clock.now_ns();
-        assert!(handler.record(now_ns, 0, 5, b"foreign"));
+        assert!(handler.on_record(now_ns, 0, 5, b"foreign"));
         assert!(run.has_started());
-        assert!(handler.idle(now_ns + MEMBER_IDLE_TIMEOUT_NS).unwrap());
-        assert!(!handler.idle(now_ns + 2 * MEMBER_IDLE_TIMEOUT_NS).unwrap());
-        assert_eq!(handler.finish().unwrap().against_gaps().damaged, 1);
+        assert!(handler.on_empty_poll(now_ns + MEMBER_IDLE_TIMEOUT_NS).unwrap());
+        assert!(!handler.on_empty_poll(now_ns + 2 * MEMBER_IDLE_TIMEOUT_NS).unwrap());
+        assert_eq!(handler.finish().unwrap().finish_counting_gaps().damaged, 1);
         let samples = events.try_iter().filter(|event| matches!(event, Event::Sample(_))).count();
         assert_eq!(samples, 1);
     }
@@ -192,24 +194,27 @@ mod tests {
     #[test]
     fn idle_timeout_is_longer_while_records_remain_unread() {
         let (run, _events) = run("chronik-bench -w 0s -d 60s");
-        let unread = Unread::new(3);
+        let unread = UnreadCounter::new(3);
         let handler = || RecordHandler::new(&run, false, Some(Arc::clone(&unread)));
         let (mut one, mut two, mut three) = (handler(), handler(), handler());
         let now_ns = run.clock.now_ns();
-        assert!(one.record(now_ns, 0, 0, b"") && two.record(now_ns, 1, 0, b""));
+        assert!(one.on_record(now_ns, 0, 0, b"") && two.on_record(now_ns, 1, 0, b""));
         // Each handler started counting its idle time no later than this.
         let started_ns = run.clock.now_ns();
         assert!(
-            one.idle(started_ns + 2 * IDLE_TIMEOUT_NS).unwrap(),
+            one.on_empty_poll(started_ns + 2 * IDLE_TIMEOUT_NS).unwrap(),
             "this intake still counts two records as unread"
         );
-        assert!(two.record(now_ns, 1, 0, b"") && two.idle(started_ns).unwrap(), "all records have been read");
-        assert!(!one.idle(started_ns + 2 * IDLE_TIMEOUT_NS).unwrap());
-        unread.report(-1);
-        assert!(three.idle(started_ns).unwrap());
-        assert!(three.idle(started_ns + UNREAD_IDLE_TIMEOUT_NS).unwrap());
         assert!(
-            !three.idle(run.clock.now_ns() + 2 * UNREAD_IDLE_TIMEOUT_NS).unwrap(),
+            two.on_record(now_ns, 1, 0, b"") && two.on_empty_poll(started_ns).unwrap(),
+            "all records have been read"
+        );
+        assert!(!one.on_empty_poll(started_ns + 2 * IDLE_TIMEOUT_NS).unwrap());
+        unread.subtract(-1);
+        assert!(three.on_empty_poll(started_ns).unwrap());
+        assert!(three.on_empty_poll(started_ns + UNREAD_IDLE_TIMEOUT_NS).unwrap());
+        assert!(
+            !three.on_empty_poll(run.clock.now_ns() + 2 * UNREAD_IDLE_TIMEOUT_NS).unwrap(),
             "records that never arrive are assumed to be compacted"
         );
     }
@@ -220,7 +225,7 @@ mod tests {
         let mut handler = RecordHandler::new(&run, false, None);
         let now_ns = run.clock.now_ns();
         // The first record opens the window, and all records fall inside it.
-        let taken = (0..4).filter(|_| handler.record(now_ns, 0, 0, b"")).count();
+        let taken = (0..4).filter(|_| handler.on_record(now_ns, 0, 0, b"")).count();
         assert_eq!(taken, 2);
     }
 }

@@ -16,22 +16,22 @@ use anyhow::{Result, anyhow};
 use rdkafka::producer::{BaseProducer, DeliveryResult};
 
 use crate::cli::Options;
-use crate::client::Deliveries;
-use crate::outbox::{Outbox, Permits, Sent};
+use crate::client::DeliveryContext;
+use crate::outbox::{MessageSender, Permits, SendOutcome};
 use crate::payload::{Header, read_header};
-use crate::produce::{Outcome, connected_producer, spawn_pacer, tasks_of};
+use crate::produce::{Outcome, client_task_count, connected_producer, spawn_pacer};
 use crate::run::{Event, Run, spawn};
 use crate::schedule::{Schedule, Window};
-use crate::source::{Received, Source};
+use crate::source::{ReceivedRecord, RecordSource};
 use crate::stats::{Part, Recorder};
-use crate::topic::next_offsets;
+use crate::topic::query_end_offsets;
 use crate::validation::Checker;
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
-enum Sending {
-    Closed { outbox: Outbox, idle: u32 },
-    Open { permits: Arc<Permits>, pacer: Option<JoinHandle<u64>> },
+enum SendMode {
+    ClosedLoop { outbox: MessageSender, idle: u32 },
+    OpenLoop { permits: Arc<Permits>, pacer: Option<JoinHandle<u64>> },
 }
 
 struct Client {
@@ -39,7 +39,7 @@ struct Client {
     id: u32,
     window: Window,
     recorder: Recorder,
-    sending: Sending,
+    send_mode: SendMode,
     outstanding_max: u32,
     checker: Option<Checker>,
     /// One error message per failed delivery.
@@ -49,21 +49,26 @@ struct Client {
 
 /// Starts the clients. Each client sends `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<JoinHandle<Outcome>>> {
-    let starts = next_offsets(options, partitions)?;
+    let start_offsets = query_end_offsets(options, partitions)?;
     let mut clients = Vec::new();
     for id in 0..options.clients {
-        let (failed, failures) = mpsc::channel();
+        let (failure_sender, failures) = mpsc::channel();
         let note_failure = move |result: &DeliveryResult<'_>, _intended_ns| {
             if let Err((error, _)) = result {
                 // The receiver is dropped when the client finishes.
-                let _ = failed.send(error.to_string());
+                let _ = failure_sender.send(error.to_string());
             }
         };
-        let producer = connected_producer(options, Deliveries::new(note_failure))?;
-        clients.push((id, failures, producer, Source::for_all_partitions(options, run.clock, &starts)?));
+        let producer = connected_producer(options, DeliveryContext::new(note_failure))?;
+        clients.push((
+            id,
+            failures,
+            producer,
+            RecordSource::for_all_partitions(options, run.clock, &start_offsets)?,
+        ));
     }
     let window = run.begin();
-    let begin = |(id, failures, producer, mut source)| {
+    let spawn_client = |(id, failures, producer, mut source)| {
         let (options, run) = (options.clone(), Arc::clone(run));
         let work = move || {
             let client = Client::new(&options, &run, (id, window), failures, &producer);
@@ -75,7 +80,7 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
         };
         spawn(format!("round-trip-{id}"), work)
     };
-    clients.into_iter().map(begin).collect()
+    clients.into_iter().map(spawn_client).collect()
 }
 
 /// Returns the error to report when a client does not consume its own messages in time.
@@ -83,7 +88,7 @@ pub fn round_trip_timeout(timeout: Duration) -> anyhow::Error {
     anyhow!("some messages were sent but were not consumed within {timeout:?}")
 }
 
-fn poll_in_background(producer: &Arc<BaseProducer<Deliveries>>) -> Arc<AtomicBool> {
+fn poll_in_background(producer: &Arc<BaseProducer<DeliveryContext>>) -> Arc<AtomicBool> {
     let stop = Arc::new(AtomicBool::new(false));
     let (stopped, producer) = (Arc::clone(&stop), Arc::clone(producer));
     thread::spawn(move || {
@@ -100,16 +105,16 @@ impl Client {
         run: &Arc<Run>,
         (id, window): (u32, Window),
         failures: Receiver<String>,
-        producer: &Arc<BaseProducer<Deliveries>>,
+        producer: &Arc<BaseProducer<DeliveryContext>>,
     ) -> Self {
-        let outbox = Outbox::new(Arc::clone(producer), Arc::clone(run), options, id);
-        let tasks = tasks_of(options, id);
-        let sending = match Schedule::of(options, window, id, options.clients) {
-            None => Sending::Closed { outbox, idle: tasks },
+        let message_sender = MessageSender::new(Arc::clone(producer), Arc::clone(run), options, id);
+        let tasks = client_task_count(options, id);
+        let send_mode = match Schedule::from_options(options, window, id, options.clients) {
+            None => SendMode::ClosedLoop { outbox: message_sender, idle: tasks },
             Some(schedule) => {
                 let permits = Permits::new(tasks);
-                let pacer = Some(spawn_pacer(outbox, schedule, window, &permits));
-                Sending::Open { permits, pacer }
+                let pacer = Some(spawn_pacer(message_sender, schedule, window, &permits));
+                SendMode::OpenLoop { permits, pacer }
             }
         };
         Self {
@@ -117,7 +122,7 @@ impl Client {
             id,
             window,
             recorder: run.recorder(Part::Main, window),
-            sending,
+            send_mode,
             outstanding_max: tasks,
             checker: options.validate.then(|| Checker::for_client(run.id, id)),
             failures,
@@ -125,13 +130,13 @@ impl Client {
         }
     }
 
-    fn receive(mut self, options: &Options, source: &mut Source) -> (Result<()>, Outcome) {
+    fn receive(mut self, options: &Options, source: &mut RecordSource) -> (Result<()>, Outcome) {
         let timeout = Duration::from_millis(options.message_timeout_ms.into());
         let mut drain_deadline = None;
-        self.fill();
+        self.send_for_idle_tasks();
         let result = loop {
             let polled = source.poll(|record| {
-                self.received(&record);
+                self.on_record(&record);
                 true
             });
             if let Err(error) = polled {
@@ -139,11 +144,11 @@ impl Client {
             }
             self.note_failures();
             self.recorder.advance(self.run.clock.now_ns());
-            if !self.ended() {
+            if !self.poll_has_ended() {
                 continue;
             }
             let deadline = *drain_deadline.get_or_insert_with(|| Instant::now() + timeout);
-            if !self.outstanding() {
+            if !self.has_outstanding() {
                 break Ok(());
             }
             if Instant::now() > deadline {
@@ -158,50 +163,50 @@ impl Client {
         (result, Outcome { acknowledged: None, checker: self.checker, errors: self.errors })
     }
 
-    fn received(&mut self, record: &Received<'_>) {
+    fn on_record(&mut self, record: &ReceivedRecord<'_>) {
         let header = match &mut self.checker {
-            Some(checker) => checker.record(record.partition, record.value),
+            Some(checker) => checker.check_record(record.partition, record.value),
             None => read_header(record.value).ok(),
         };
         let Some(Header { run, client, intended_wall_ns, .. }) = header else { return };
         if run != self.run.id || client != self.id {
             return;
         }
-        let intended_ns = self.run.clock.intended_ns(intended_wall_ns);
-        self.recorder.complete(record.now_ns, intended_ns, record.value.len());
-        self.release();
+        let intended_ns = self.run.clock.from_wall_ns(intended_wall_ns);
+        self.recorder.complete(record.received_ns, intended_ns, record.value.len());
+        self.release_task();
     }
 
     fn note_failures(&mut self) {
         while let Ok(error) = self.failures.try_recv() {
             self.recorder.fail(self.run.clock.now_ns());
             self.errors.insert(error);
-            self.release();
+            self.release_task();
         }
-        self.fill();
+        self.send_for_idle_tasks();
     }
 
-    fn release(&mut self) {
-        match &mut self.sending {
-            Sending::Open { permits, .. } => permits.release(),
-            Sending::Closed { idle, .. } => {
+    fn release_task(&mut self) {
+        match &mut self.send_mode {
+            SendMode::OpenLoop { permits, .. } => permits.release(),
+            SendMode::ClosedLoop { idle, .. } => {
                 *idle += 1;
-                self.fill();
+                self.send_for_idle_tasks();
             }
         }
     }
 
-    fn fill(&mut self) {
-        let Sending::Closed { outbox, idle } = &mut self.sending else { return };
+    fn send_for_idle_tasks(&mut self) {
+        let SendMode::ClosedLoop { outbox: message_sender, idle } = &mut self.send_mode else { return };
         while *idle > 0 {
             let now_ns = self.run.clock.now_ns();
-            if !self.run.admit(self.window, now_ns) {
+            if !self.run.try_admit_message(self.window, now_ns) {
                 return;
             }
-            match outbox.send(now_ns) {
-                Sent::Queued => *idle -= 1,
-                Sent::Full => return,
-                Sent::Rejected => {
+            match message_sender.send(now_ns) {
+                SendOutcome::Queued => *idle -= 1,
+                SendOutcome::QueueFull => return,
+                SendOutcome::Rejected => {
                     self.recorder.fail(now_ns);
                     return;
                 }
@@ -209,20 +214,20 @@ impl Client {
         }
     }
 
-    fn ended(&mut self) -> bool {
-        let over = self.run.ended(self.window);
-        let Sending::Open { pacer, .. } = &mut self.sending else { return over };
+    fn poll_has_ended(&mut self) -> bool {
+        let is_over = self.run.has_ended(self.window);
+        let SendMode::OpenLoop { pacer, .. } = &mut self.send_mode else { return is_over };
         if let Some(handle) = pacer.take_if(|handle| handle.is_finished()) {
             let rejected = handle.join().unwrap_or(0);
             (0..rejected).for_each(|_| self.recorder.fail(self.run.clock.now_ns()));
         }
-        over && pacer.is_none()
+        is_over && pacer.is_none()
     }
 
-    fn outstanding(&self) -> bool {
-        match &self.sending {
-            Sending::Closed { idle, .. } => *idle < self.outstanding_max,
-            Sending::Open { permits, .. } => permits.taken_count() > 0,
+    fn has_outstanding(&self) -> bool {
+        match &self.send_mode {
+            SendMode::ClosedLoop { idle, .. } => *idle < self.outstanding_max,
+            SendMode::OpenLoop { permits, .. } => permits.acquired_count() > 0,
         }
     }
 }

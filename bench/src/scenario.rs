@@ -33,7 +33,7 @@ const SCENARIO_WIDE_FLAGS: [&str; 7] =
 
 /// One run of the file.
 #[derive(Debug)]
-pub struct Planned {
+pub struct PlannedRun {
     /// Its name, which is unique.
     pub name: String,
     /// Its settings.
@@ -41,13 +41,13 @@ pub struct Planned {
 }
 
 /// Reads the runs of a scenario file and applies the command-line overrides.
-pub fn read(path: &Path, command_line: &ArgMatches) -> Result<Vec<Planned>> {
+pub fn read(path: &Path, command_line: &ArgMatches) -> Result<Vec<PlannedRun>> {
     let text =
         file::read(path, Latin1::InComments).with_context(|| format!("cannot read {}", path.display()))?;
-    plan(&text, command_line).with_context(|| format!("in {}", path.display()))
+    parse_runs(&text, command_line).with_context(|| format!("in {}", path.display()))
 }
 
-fn plan(text: &str, command_line: &ArgMatches) -> Result<Vec<Planned>> {
+fn parse_runs(text: &str, command_line: &ArgMatches) -> Result<Vec<PlannedRun>> {
     let mut file: Table = text.parse()?;
     let defaults = match file.remove("defaults") {
         None => Table::new(),
@@ -61,19 +61,19 @@ fn plan(text: &str, command_line: &ArgMatches) -> Result<Vec<Planned>> {
     if let Some(key) = file.keys().next() {
         bail!("unknown key `{key}`: only [defaults] and [[run]] are allowed");
     }
-    let overrides = given(command_line);
-    let mut planned: Vec<Planned> = Vec::new();
+    let overrides = explicit_flags(command_line);
+    let mut planned_runs: Vec<PlannedRun> = Vec::new();
     for (at, run) in (1..).zip(runs) {
         let Value::Table(mut run) = run else { bail!("run {at} is not a table: write [[run]]") };
         let name = match run.remove("name") {
             Some(Value::String(name)) if !name.is_empty() => name,
             _ => bail!("run {at} has no name: write name = \"…\""),
         };
-        ensure!(planned.iter().all(|other| other.name != name), "two runs have the name \"{name}\"");
+        ensure!(planned_runs.iter().all(|other| other.name != name), "two runs have the name \"{name}\"");
         let options = options_of(&defaults, &run, &overrides).with_context(|| format!("run \"{name}\""))?;
-        planned.push(Planned { name, options });
+        planned_runs.push(PlannedRun { name, options });
     }
-    Ok(planned)
+    Ok(planned_runs)
 }
 
 fn options_of(defaults: &Table, run: &Table, overrides: &[OsString]) -> Result<Options> {
@@ -101,7 +101,7 @@ fn options_of(defaults: &Table, run: &Table, overrides: &[OsString]) -> Result<O
         anyhow::anyhow!("{}", first.trim_start_matches("error: ").replace('\n', " "))
     })?;
     options.check()?;
-    options.find_access(&matches)?;
+    options.load_access(&matches)?;
     Ok(options)
 }
 
@@ -119,10 +119,10 @@ fn flag(key: &str, value: &Value) -> Result<Option<OsString>> {
         Value::String(text) => text.clone(),
         Value::Integer(number) => number.to_string(),
         Value::Float(number) => number.to_string(),
-        Value::Boolean(yes) if takes_no_value(argument.get_action()) => {
-            return Ok(yes.then(|| format!("--{key}").into()));
+        Value::Boolean(is_set) if takes_no_value(argument.get_action()) => {
+            return Ok(is_set.then(|| format!("--{key}").into()));
         }
-        Value::Boolean(yes) => yes.to_string(),
+        Value::Boolean(is_set) => is_set.to_string(),
         _ => bail!("`{key}` must be a string, a number, true or false"),
     };
     ensure!(
@@ -144,7 +144,7 @@ fn takes_no_value(action: &ArgAction) -> bool {
 }
 
 /// Returns the flags given explicitly on the command line, except those that apply to the whole scenario.
-fn given(command_line: &ArgMatches) -> Vec<OsString> {
+fn explicit_flags(command_line: &ArgMatches) -> Vec<OsString> {
     let mut flags = Vec::new();
     for argument in Options::command().get_arguments() {
         let id = argument.get_id().as_str();
@@ -177,9 +177,9 @@ fn given(command_line: &ArgMatches) -> Vec<OsString> {
 mod tests {
     use super::*;
 
-    fn plan_with(text: &str, line: &str) -> Result<Vec<Planned>> {
+    fn plan_with(text: &str, line: &str) -> Result<Vec<PlannedRun>> {
         let matches = Options::command().try_get_matches_from(line.split(' ')).unwrap();
-        plan(text, &matches)
+        parse_runs(text, &matches)
     }
 
     const LINE: &str = "chronik-bench -m scenario runs.toml";
@@ -219,7 +219,7 @@ mod tests {
         let text =
             "[defaults]\ntopic-config = ['a=1', 'b=1', 'c=1']\n[[run]]\nname = 'one'\ntopic-config = 'b=2'";
         let runs = plan_with(text, &format!("{LINE} --topic-config c=3")).unwrap();
-        assert_eq!(crate::topic_config::listed(&runs[0].options.topic_config), "a=1, b=2, c=3");
+        assert_eq!(crate::topic_config::format_configs(&runs[0].options.topic_config), "a=1, b=2, c=3");
         assert!(plan_with("[[run]]\nname = 'one'\nconcurrency = [1, 2]", LINE).is_err());
     }
 

@@ -12,7 +12,7 @@ use crate::cli::Options;
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 /// Grace period after the measurement window. Messages that were due within the window are still sent during
 /// this period.
-pub const LATE_MAX_NS: u64 = 10_000_000_000;
+pub const LATE_SEND_GRACE_NS: u64 = 10_000_000_000;
 
 /// An open-loop schedule of one client.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub struct Schedule {
     rate_per_second: u64,
     client: u64,
     client_count: u64,
-    next: u64,
+    next_index: u64,
 }
 
 impl Schedule {
@@ -30,24 +30,30 @@ impl Schedule {
     /// that the combined load is evenly spaced.
     pub fn new(start_ns: u64, rate_per_second: u64, client: u32, client_count: u32) -> Self {
         assert!(rate_per_second > 0 && client < client_count);
-        Self { start_ns, rate_per_second, client: client.into(), client_count: client_count.into(), next: 0 }
+        Self {
+            start_ns,
+            rate_per_second,
+            client: client.into(),
+            client_count: client_count.into(),
+            next_index: 0,
+        }
     }
 
     /// Returns the schedule that `--rate-limit` sets for client `client` out of `client_count`, or `None`
     /// without a rate. The schedule starts with the warm-up.
-    pub fn of(options: &Options, window: Window, client: u32, client_count: u32) -> Option<Self> {
+    pub fn from_options(options: &Options, window: Window, client: u32, client_count: u32) -> Option<Self> {
         let start_ns = window.start_ns - options.warmup_duration.as_nanos() as u64;
         Some(Self::new(start_ns, options.rate_limit?, client, client_count))
     }
 
     /// Intended time of the next message, in nanoseconds since the run's base.
     pub fn next_ns(&self) -> u64 {
-        self.intended_ns(self.next)
+        self.intended_ns(self.next_index)
     }
 
     fn intended_ns(&self, message: u64) -> u64 {
-        let global = u128::from(message * self.client_count + self.client);
-        self.start_ns + (global * NANOS_PER_SECOND / u128::from(self.rate_per_second)) as u64
+        let global_index = u128::from(message * self.client_count + self.client);
+        self.start_ns + (global_index * NANOS_PER_SECOND / u128::from(self.rate_per_second)) as u64
     }
 
     /// Takes the next message if it is due, and returns its intended time.
@@ -56,7 +62,7 @@ impl Schedule {
         if intended_ns > now_ns {
             return None;
         }
-        self.next += 1;
+        self.next_index += 1;
         Some(intended_ns)
     }
 }
@@ -95,7 +101,7 @@ impl Window {
 
     /// Returns the number of the report interval that contains an instant. Intervals are counted from the
     /// start of the measurement, so those of the warm-up are negative.
-    pub fn interval(&self, at_ns: u64, interval_ns: u64) -> i64 {
+    pub fn interval_index(&self, at_ns: u64, interval_ns: u64) -> i64 {
         (at_ns as i64 - self.start_ns as i64).div_euclid(interval_ns as i64)
     }
 }
@@ -103,7 +109,7 @@ impl Window {
 /// The time range of a run, divided into report intervals. The first and the last interval may be shorter
 /// than the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Extent {
+pub struct RunTimeRange {
     /// Length of the warm-up.
     pub warmup_ns: u64,
     /// End of the run, relative to the start of the measurement. Negative if the run ended during its
@@ -115,21 +121,21 @@ pub struct Extent {
 
 /// The actual time range of a report interval, in nanoseconds since the start of the measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct IntervalSpan {
     /// Start of the interval. Negative during the warm-up.
     pub start_ns: i64,
     /// End of the interval.
     pub end_ns: i64,
 }
 
-impl Extent {
+impl RunTimeRange {
     /// Returns the length of the measurement, or zero if the run ended before it.
     pub fn elapsed_ns(&self) -> u64 {
         self.end_ns.max(0) as u64
     }
 
     /// Returns the numbers of the intervals that the run covered, including a partial first and last one.
-    pub fn numbers(&self) -> Range<i64> {
+    pub fn interval_indexes(&self) -> Range<i64> {
         let (begin_ns, interval_ns) = (-(self.warmup_ns as i64), self.interval_ns as i64);
         let first = begin_ns.div_euclid(interval_ns);
         if self.end_ns <= begin_ns {
@@ -139,19 +145,20 @@ impl Extent {
         }
     }
 
-    /// Returns the time range of interval `number`, numbered as in [`Window::interval`].
-    pub fn span(&self, number: i64) -> Span {
-        let whole_ns = number * self.interval_ns as i64;
-        let whole = Span { start_ns: whole_ns, end_ns: whole_ns + self.interval_ns as i64 };
-        let start_ns = whole.start_ns.max(-(self.warmup_ns as i64));
-        let end_ns = whole.end_ns.min(self.end_ns);
+    /// Returns the time range of interval `number`, numbered as in [`Window::interval_index`].
+    pub fn span(&self, number: i64) -> IntervalSpan {
+        let full_start_ns = number * self.interval_ns as i64;
+        let full_interval =
+            IntervalSpan { start_ns: full_start_ns, end_ns: full_start_ns + self.interval_ns as i64 };
+        let start_ns = full_interval.start_ns.max(-(self.warmup_ns as i64));
+        let end_ns = full_interval.end_ns.min(self.end_ns);
         // An interval may lie entirely outside the run's time range. This happens if its sample holds only
         // failures that occurred after the last message.
-        if end_ns > start_ns { Span { start_ns, end_ns } } else { whole }
+        if end_ns > start_ns { IntervalSpan { start_ns, end_ns } } else { full_interval }
     }
 }
 
-impl Span {
+impl IntervalSpan {
     /// Returns the length in seconds.
     pub fn seconds(&self) -> f64 {
         (self.end_ns - self.start_ns) as f64 / 1e9
@@ -167,7 +174,7 @@ pub struct Pacing {
 impl Pacing {
     /// Creates the pacing that the flags set for client `client` out of `client_count`.
     pub fn new(options: &Options, window: Window, client: u32, client_count: u32) -> Self {
-        Self { schedule: Schedule::of(options, window, client, client_count), window }
+        Self { schedule: Schedule::from_options(options, window, client, client_count), window }
     }
 
     /// Takes the next message if one is due, and returns its intended time.
@@ -193,16 +200,16 @@ impl Pacing {
         let schedule = self.schedule.as_ref()?;
         Some(
             schedule
-                .intended_ns(schedule.next + capacity.saturating_sub(1))
+                .intended_ns(schedule.next_index + capacity.saturating_sub(1))
                 .min(schedule.next_ns() + linger_ns),
         )
     }
 
     /// Returns whether no more messages are to be sent. Messages that were due within the window are still
-    /// sent for `LATE_MAX_NS` after the window ends.
+    /// sent for `LATE_SEND_GRACE_NS` after the window ends.
     pub fn is_over(&self, now_ns: u64) -> bool {
         let is_behind = self.next_ns().is_some_and(|next_ns| next_ns < self.window.end_ns);
-        now_ns >= self.window.end_ns + if is_behind { LATE_MAX_NS } else { 0 }
+        now_ns >= self.window.end_ns + if is_behind { LATE_SEND_GRACE_NS } else { 0 }
     }
 }
 
@@ -261,29 +268,33 @@ mod tests {
         assert_eq!(window.phase(2_999), Phase::Warmup);
         assert_eq!(window.phase(3_000), Phase::Measured);
         assert_eq!(window.phase(5_000), Phase::Drain);
-        assert_eq!(window.interval(2_999, 1_000), -1);
-        assert_eq!(window.interval(3_000, 1_000), 0);
-        assert_eq!(window.interval(4_999, 1_000), 1);
+        assert_eq!(window.interval_index(2_999, 1_000), -1);
+        assert_eq!(window.interval_index(3_000, 1_000), 0);
+        assert_eq!(window.interval_index(4_999, 1_000), 1);
     }
 
     #[test]
     fn first_and_last_intervals_have_their_actual_length() {
-        let extent = Extent { warmup_ns: 250, end_ns: 2_500, interval_ns: 1_000 };
-        let spans = [-1, 0, 1, 2].map(|number| extent.span(number)).map(|span| (span.start_ns, span.end_ns));
+        let time_range = RunTimeRange { warmup_ns: 250, end_ns: 2_500, interval_ns: 1_000 };
+        let spans =
+            [-1, 0, 1, 2].map(|number| time_range.span(number)).map(|span| (span.start_ns, span.end_ns));
         assert_eq!(spans, [(-250, 0), (0, 1_000), (1_000, 2_000), (2_000, 2_500)]);
-        assert_eq!(extent.span(2).seconds(), 500e-9);
-        assert_eq!(extent.span(7), Span { start_ns: 7_000, end_ns: 8_000 });
-        assert_eq!((extent.numbers(), extent.elapsed_ns()), (-1..3, 2_500));
+        assert_eq!(time_range.span(2).seconds(), 500e-9);
+        assert_eq!(time_range.span(7), IntervalSpan { start_ns: 7_000, end_ns: 8_000 });
+        assert_eq!((time_range.interval_indexes(), time_range.elapsed_ns()), (-1..3, 2_500));
     }
 
     #[test]
     fn a_run_that_ends_in_its_warm_up_has_no_later_interval() {
-        let ended = |end_ns| Extent { warmup_ns: 4_500, end_ns, interval_ns: 1_000 };
-        assert_eq!((ended(-2_750).numbers(), ended(-2_750).elapsed_ns()), (-5..-2, 0));
-        assert_eq!(ended(-2_750).span(-3), Span { start_ns: -3_000, end_ns: -2_750 });
+        let ended = |end_ns| RunTimeRange { warmup_ns: 4_500, end_ns, interval_ns: 1_000 };
+        assert_eq!((ended(-2_750).interval_indexes(), ended(-2_750).elapsed_ns()), (-5..-2, 0));
+        assert_eq!(ended(-2_750).span(-3), IntervalSpan { start_ns: -3_000, end_ns: -2_750 });
         // The end instant is not part of any interval.
-        assert_eq!([ended(-4_000), ended(-3_999)].map(|extent| extent.numbers()), [-5..-4, -5..-3]);
-        assert!(ended(-4_500).numbers().is_empty() && ended(-6_000).numbers().is_empty());
+        assert_eq!(
+            [ended(-4_000), ended(-3_999)].map(|time_range| time_range.interval_indexes()),
+            [-5..-4, -5..-3]
+        );
+        assert!(ended(-4_500).interval_indexes().is_empty() && ended(-6_000).interval_indexes().is_empty());
     }
 
     #[test]
@@ -295,7 +306,7 @@ mod tests {
             (pacing.take_due(0), pacing.take_due(0), pacing.next_ns()),
             (Some(0), None, Some(250_000_000))
         );
-        let late_ns = window.end_ns + LATE_MAX_NS;
+        let late_ns = window.end_ns + LATE_SEND_GRACE_NS;
         assert!(!pacing.is_over(late_ns - 1) && pacing.is_over(late_ns));
         let due = std::iter::from_fn(|| pacing.take_due(late_ns - 1)).collect::<Vec<_>>();
         assert_eq!(due, (1..8).map(|quarter| quarter * 250_000_000).collect::<Vec<_>>());

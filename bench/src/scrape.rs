@@ -15,7 +15,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of request headers.
 const HEADERS_MAX: usize = 64;
 /// Pause after a failed accept, such as when no file descriptor is left.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Serves the text that `metrics` returns until the process exits.
 pub fn serve(listener: &TcpListener, metrics: impl Fn() -> String) {
@@ -23,18 +23,19 @@ pub fn serve(listener: &TcpListener, metrics: impl Fn() -> String) {
         match stream {
             // A client that disconnects or stalls does not affect the run.
             Ok(stream) => drop(respond(stream, &metrics)),
-            Err(_) => std::thread::sleep(ACCEPT_RETRY),
+            Err(_) => std::thread::sleep(ACCEPT_BACKOFF),
         }
     }
 }
 
 fn respond(mut stream: TcpStream, metrics: &impl Fn() -> String) -> io::Result<()> {
-    let (status, kind, body) = match is_metrics_request(&mut stream)? {
+    let (status, content_type, body) = match is_metrics_request(&mut stream)? {
         Some(true) => ("200 OK", CONTENT_TYPE, metrics()),
         Some(false) => ("404 Not Found", "text/plain", "the metrics are at /metrics\n".to_owned()),
         None => ("400 Bad Request", "text/plain", "the request is malformed or too long\n".to_owned()),
     };
-    let headers = format!("Content-Type: {kind}\r\nContent-Length: {}\r\nConnection: close", body.len());
+    let headers =
+        format!("Content-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close", body.len());
     stream.set_write_timeout(Some(TIMEOUT))?;
     stream.write_all(format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}").as_bytes())
 }

@@ -8,8 +8,8 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 
 use crate::cli::{Client, Options};
-use crate::client::{Log, assign, consumer};
-use crate::native::fetch::{Fetcher, lanes};
+use crate::client::{LogContext, assign, consumer};
+use crate::native::fetch::{Fetcher, connection_sets};
 use crate::run::Clock;
 
 /// Timeout of one poll. Records are returned immediately, so this only limits how late the end of the run is
@@ -17,9 +17,9 @@ use crate::run::Clock;
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A record that was received.
-pub struct Received<'a> {
+pub struct ReceivedRecord<'a> {
     /// Time of receipt, in nanoseconds since the clock's base.
-    pub now_ns: u64,
+    pub received_ns: u64,
     /// Its partition.
     pub partition: i32,
     /// Its offset.
@@ -32,41 +32,41 @@ pub struct Received<'a> {
 
 /// Result of one poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Polled {
+pub enum PollOutcome {
     /// No record arrived.
-    Nothing,
+    Empty,
     /// Records arrived, and the callback accepted all of them.
-    Taken,
+    Accepted,
     /// The callback rejected a record, which means that the callback wants no more records.
     Rejected,
 }
 
 /// The record source of one thread.
-pub struct Source {
+pub struct RecordSource {
     clock: Clock,
     client: SourceClient,
 }
 
 enum SourceClient {
-    Librdkafka(BaseConsumer<Log>),
+    Librdkafka(BaseConsumer<LogContext>),
     Native(Box<Fetcher>),
 }
 
-impl Source {
+impl RecordSource {
     /// Creates a member of the consumer group. The group assigns its partitions.
-    pub fn member(options: &Options, clock: Clock) -> Result<Self> {
+    pub fn group_member(options: &Options, clock: Clock) -> Result<Self> {
         let consumer = consumer(options)?;
         consumer.subscribe(&[&options.topic]).context("cannot subscribe")?;
         Ok(Self { clock, client: SourceClient::Librdkafka(consumer) })
     }
 
     /// Creates `consumer_count` consumers that divide the partitions among them and start at the offsets in
-    /// `starts`. Returns one source per thread. With librdkafka each consumer has its own thread. With the
+    /// `start_offsets`. Returns one source per thread. With librdkafka each consumer has its own thread. With the
     /// native client the consumers are divided among at most `thread_count` threads.
-    pub fn shared(
+    pub fn split_partitions(
         options: &Options,
         clock: Clock,
-        starts: &[i64],
+        start_offsets: &[i64],
         (consumer_count, thread_count): (usize, usize),
     ) -> Result<Vec<Self>> {
         let thread_count = match options.client {
@@ -74,11 +74,13 @@ impl Source {
             Client::Native => consumer_count.min(thread_count),
         };
         let source = |index| {
-            let lanes = lanes(index, thread_count, consumer_count, starts.len());
+            let lanes = connection_sets(index, thread_count, consumer_count, start_offsets.len());
             let client = match options.client {
-                Client::Librdkafka => SourceClient::Librdkafka(assigned(options, &lanes, starts)?),
+                Client::Librdkafka => {
+                    SourceClient::Librdkafka(assigned_consumer(options, &lanes, start_offsets)?)
+                }
                 Client::Native => {
-                    SourceClient::Native(Box::new(Fetcher::connect(options, clock, lanes, starts)?))
+                    SourceClient::Native(Box::new(Fetcher::connect(options, clock, lanes, start_offsets)?))
                 }
             };
             Ok(Self { clock, client })
@@ -86,39 +88,47 @@ impl Source {
         (0..thread_count).map(source).collect()
     }
 
-    /// Creates one consumer that reads all partitions, starting at the offsets in `starts`.
-    pub fn for_all_partitions(options: &Options, clock: Clock, starts: &[i64]) -> Result<Self> {
-        let only = Self::shared(options, clock, starts, (1, 1))?.pop();
+    /// Creates one consumer that reads all partitions, starting at the offsets in `start_offsets`.
+    pub fn for_all_partitions(options: &Options, clock: Clock, start_offsets: &[i64]) -> Result<Self> {
+        let only = Self::split_partitions(options, clock, start_offsets, (1, 1))?.pop();
         only.context("expected one consumer")
     }
 
-    /// Passes the available records to `each` until it returns false. Waits briefly for the first record.
-    pub fn poll(&mut self, mut each: impl FnMut(Received<'_>) -> bool) -> Result<Polled> {
+    /// Passes the available records to `on_record` until it returns false. Waits briefly for the first record.
+    pub fn poll(&mut self, mut on_record: impl FnMut(ReceivedRecord<'_>) -> bool) -> Result<PollOutcome> {
         let consumer = match &mut self.client {
-            SourceClient::Native(fetcher) => return fetcher.poll(POLL_TIMEOUT.as_nanos() as u64, &mut each),
+            SourceClient::Native(fetcher) => {
+                return fetcher.poll(POLL_TIMEOUT.as_nanos() as u64, &mut on_record);
+            }
             SourceClient::Librdkafka(consumer) => consumer,
         };
         let Some(message) = consumer.poll(POLL_TIMEOUT).transpose().context("the consumer failed")? else {
-            return Ok(Polled::Nothing);
+            return Ok(PollOutcome::Empty);
         };
-        let received = Received {
-            now_ns: self.clock.now_ns(),
+        let received = ReceivedRecord {
+            received_ns: self.clock.now_ns(),
             partition: message.partition(),
             offset: message.offset(),
             timestamp_ms: message.timestamp().to_millis().unwrap_or(0),
             value: message.payload().unwrap_or(&[]),
         };
-        Ok(if each(received) { Polled::Taken } else { Polled::Rejected })
+        Ok(if on_record(received) { PollOutcome::Accepted } else { PollOutcome::Rejected })
     }
 }
 
-/// Creates a consumer and assigns it every partition whose entry in `lanes` is `Some`.
-fn assigned(options: &Options, lanes: &[Option<usize>], starts: &[i64]) -> Result<BaseConsumer<Log>> {
+/// Creates a consumer and assigns it every partition whose entry in `connection_sets` is `Some`.
+fn assigned_consumer(
+    options: &Options,
+    connection_sets: &[Option<usize>],
+    start_offsets: &[i64],
+) -> Result<BaseConsumer<LogContext>> {
     let consumer = consumer(options)?;
-    let partitions = (0..).zip(lanes.iter().zip(starts));
-    let mine: Vec<_> = partitions
-        .filter_map(|(partition, (lane, start))| lane.map(|_| (partition, Offset::Offset(*start))))
+    let partitions = (0..).zip(connection_sets.iter().zip(start_offsets));
+    let assignment: Vec<_> = partitions
+        .filter_map(|(partition, (connection_set, start))| {
+            connection_set.map(|_| (partition, Offset::Offset(*start)))
+        })
         .collect();
-    assign(&consumer, &options.topic, &mine)?;
+    assign(&consumer, &options.topic, &assignment)?;
     Ok(consumer)
 }

@@ -94,7 +94,7 @@ impl Recorder {
         interval_ns: u64,
         send: impl FnMut(Sample) + Send + 'static,
     ) -> Self {
-        let current = Sample::new(part, window.phase(0), window.interval(0, interval_ns));
+        let current = Sample::new(part, window.phase(0), window.interval_index(0, interval_ns));
         Self { window, interval_ns, current, send: Box::new(send) }
     }
 
@@ -115,11 +115,11 @@ impl Recorder {
         self.current.message_count += 1;
         self.current.byte_count += byte_count as u64;
         self.current.last_ns = now_ns;
-        let counted = match self.current.phase {
+        let should_record_latency = match self.current.phase {
             Phase::Warmup => true,
             Phase::Measured | Phase::Drain => self.window.phase(intended_ns) != Phase::Warmup,
         };
-        if counted {
+        if should_record_latency {
             self.current.latency_us.saturating_record(latency_ns / 1_000);
         }
     }
@@ -133,7 +133,7 @@ impl Recorder {
     /// Advances to `now_ns`, and sends the current sample if its interval or phase has ended.
     pub fn advance(&mut self, now_ns: u64) {
         let phase = self.window.phase(now_ns);
-        let interval = self.window.interval(now_ns, self.interval_ns);
+        let interval = self.window.interval_index(now_ns, self.interval_ns);
         if interval == self.current.interval && phase == self.current.phase {
             return;
         }
@@ -164,7 +164,7 @@ pub struct Totals {
     /// The measured phase of the secondary measurement. Empty in modes that have none.
     pub secondary: Sample,
     /// Number of completions after the end of the measurement. Throughput excludes them.
-    pub drained_count: u64,
+    pub late_completion_count: u64,
     /// Failures in any phase.
     pub failure_count: u64,
     /// Samples per report interval, for the timeline.
@@ -176,7 +176,7 @@ impl Default for Totals {
         Self {
             measured: Sample::new(Part::Main, Phase::Measured, 0),
             secondary: Sample::new(Part::Secondary, Phase::Measured, 0),
-            drained_count: 0,
+            late_completion_count: 0,
             failure_count: 0,
             intervals: BTreeMap::new(),
         }
@@ -193,13 +193,13 @@ impl Totals {
             Phase::Measured => total.merge(sample),
             Phase::Drain => {
                 total.latency_us.add(&sample.latency_us).expect("histograms have the same bounds");
-                self.drained_count += if is_main { sample.message_count } else { 0 };
+                self.late_completion_count += if is_main { sample.message_count } else { 0 };
             }
             Phase::Warmup => {}
         }
         if is_main && sample.phase != Phase::Drain {
-            let fresh = || Sample::new(Part::Main, sample.phase, sample.interval);
-            self.intervals.entry(sample.interval).or_insert_with(fresh).merge(sample);
+            let empty_sample = || Sample::new(Part::Main, sample.phase, sample.interval);
+            self.intervals.entry(sample.interval).or_insert_with(empty_sample).merge(sample);
         }
     }
 }
@@ -239,7 +239,7 @@ mod tests {
         receiver.iter().for_each(|sample| totals.add(&sample));
         assert_eq!((totals.measured.message_count, totals.measured.latency_us.max()), (1, 100));
         assert_eq!((totals.secondary.message_count, totals.secondary.latency_us.len()), (1, 2));
-        assert_eq!(totals.drained_count, 0);
+        assert_eq!(totals.late_completion_count, 0);
         assert_eq!(totals.intervals.values().map(|s| s.message_count).sum::<u64>(), 1);
     }
 
@@ -255,10 +255,10 @@ mod tests {
     }
 
     #[test]
-    fn stragglers_count_in_latency_and_not_in_throughput() {
+    fn late_completions_count_in_latency_and_not_in_throughput() {
         let (_, totals) = run(&[(1_500_000, 1_400_000), (9_000_000, 2_000_000)]);
         assert_eq!(totals.measured.message_count, 1);
-        assert_eq!(totals.drained_count, 1);
+        assert_eq!(totals.late_completion_count, 1);
         assert_eq!(totals.measured.latency_us.len(), 2);
         assert!(totals.measured.latency_us.max() >= 7_000 - 7);
     }

@@ -10,11 +10,11 @@ use anyhow::{Context, Result, bail};
 use rdkafka::consumer::BaseConsumer;
 
 use crate::cli::Options;
-use crate::client::{self, Log};
+use crate::client::{self, LogContext};
 use crate::native::admin::Admin;
-use crate::native::offsets::{OffsetSpec, Offsets};
+use crate::native::offsets::{OffsetSpec, OffsetsClient};
 use crate::run::Clock;
-use crate::topic_config::{self, Described};
+use crate::topic_config::{self, DescribedConfigs};
 
 /// Maximum time to wait until every partition of a new topic has a leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,12 +22,12 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client that creates and describes topics.
-enum Administrator {
-    Librdkafka(BaseConsumer<Log>),
+enum TopicAdmin {
+    Librdkafka(BaseConsumer<LogContext>),
     Native(Box<Admin>),
 }
 
-impl Administrator {
+impl TopicAdmin {
     fn connect(options: &Options) -> Result<Self> {
         Ok(match options.uses_native_admin() {
             true => Self::Native(Box::new(Admin::connect_any(options, Clock::start())?)),
@@ -52,7 +52,7 @@ impl Administrator {
     }
 
     /// Returns the topic's configs. The result is empty while the broker does not know the topic.
-    fn configs(&mut self, options: &Options) -> Result<Described> {
+    fn configs(&mut self, options: &Options) -> Result<DescribedConfigs> {
         match self {
             Self::Librdkafka(_) => client::topic_configs(options),
             Self::Native(admin) => admin.configs(&options.topic),
@@ -66,9 +66,9 @@ impl Administrator {
         let failure = || format!("cannot check --topic-config against the topic {topic}");
         let deadline = Instant::now() + DESCRIBE_TIMEOUT;
         while Instant::now() < deadline {
-            let described = self.configs(options).with_context(failure)?;
-            if !described.is_empty() {
-                return topic_config::verify(topic, &options.topic_config, &described);
+            let described_configs = self.configs(options).with_context(failure)?;
+            if !described_configs.is_empty() {
+                return topic_config::verify(topic, &options.topic_config, &described_configs);
             }
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -79,28 +79,30 @@ impl Administrator {
 /// Ensures that the topic exists, that all its partitions have leaders, and that its partition count and
 /// configs match the flags. Returns the partition count.
 pub fn prepare(options: &Options) -> Result<i32> {
-    let mut administrator = Administrator::connect(options)?;
+    let mut topic_admin = TopicAdmin::connect(options)?;
     let topic = options.topic.as_str();
-    if administrator.partition_count(options)?.is_none() {
+    if topic_admin.partition_count(options)?.is_none() {
         if !options.create_topic {
             bail!("there is no topic {topic}, and --create-topic is false");
         }
-        administrator.create(options)?;
+        topic_admin.create(options)?;
     }
     let deadline = Instant::now() + READY_TIMEOUT;
     let partitions = loop {
-        match administrator.partition_count(options)? {
+        match topic_admin.partition_count(options)? {
             Some(count) if count > 0 => break count,
             _ if Instant::now() > deadline => bail!("the topic {topic} has partitions without a leader"),
             _ => std::thread::sleep(Duration::from_millis(20)),
         }
     };
     if !options.topic_config.is_empty() {
-        administrator.verify_configs(options)?;
+        topic_admin.verify_configs(options)?;
     }
     match options.partitions {
-        Some(wanted) if wanted as i32 != partitions => {
-            bail!("the topic {topic} has {partitions} partitions, not {wanted}: choose another with --topic")
+        Some(expected_count) if expected_count as i32 != partitions => {
+            bail!(
+                "the topic {topic} has {partitions} partitions, not {expected_count}: choose another with --topic"
+            )
         }
         _ => Ok(partitions),
     }
@@ -115,36 +117,38 @@ pub fn delete(options: &Options) -> Result<()> {
 }
 
 /// Queries the topic's offsets. Stays connected, so that queries are fast.
-pub struct Watermarks {
+pub struct WatermarkClient {
     topic: String,
     partitions: i32,
     source: WatermarkSource,
 }
 
 enum WatermarkSource {
-    Librdkafka(BaseConsumer<Log>),
-    Native(Box<Mutex<Offsets>>),
+    Librdkafka(BaseConsumer<LogContext>),
+    Native(Box<Mutex<OffsetsClient>>),
 }
 
-impl Watermarks {
+impl WatermarkClient {
     /// Creates a client for the run's topic, which has `partitions` partitions.
-    pub fn of(options: &Options, partitions: i32) -> Result<Self> {
+    pub fn connect(options: &Options, partitions: i32) -> Result<Self> {
         let source = match options.uses_native_admin() {
-            true => WatermarkSource::Native(Box::new(Mutex::new(Offsets::connect(options, partitions)?))),
+            true => {
+                WatermarkSource::Native(Box::new(Mutex::new(OffsetsClient::connect(options, partitions)?)))
+            }
             false => WatermarkSource::Librdkafka(client::consumer(options)?),
         };
         Ok(Self { topic: options.topic.clone(), partitions, source })
     }
 
     /// Returns the log start offset and the end offset of each partition.
-    pub fn all(&self) -> Result<Vec<(i64, i64)>> {
-        (0..self.partitions).map(|partition| self.both(partition)).collect()
+    pub fn all_offset_ranges(&self) -> Result<Vec<(i64, i64)>> {
+        (0..self.partitions).map(|partition| self.offset_range(partition)).collect()
     }
 
     /// Returns the end offset of a partition.
-    pub fn next(&self, partition: i32) -> Result<i64> {
+    pub fn end_offset(&self, partition: i32) -> Result<i64> {
         match &self.source {
-            WatermarkSource::Librdkafka(_) => Ok(self.both(partition)?.1),
+            WatermarkSource::Librdkafka(_) => Ok(self.offset_range(partition)?.1),
             WatermarkSource::Native(offsets) => offsets
                 .lock()
                 .expect("no thread panics while holding the lock")
@@ -152,7 +156,7 @@ impl Watermarks {
         }
     }
 
-    fn both(&self, partition: i32) -> Result<(i64, i64)> {
+    fn offset_range(&self, partition: i32) -> Result<(i64, i64)> {
         match &self.source {
             WatermarkSource::Librdkafka(consumer) => client::watermarks(consumer, &self.topic, partition),
             WatermarkSource::Native(offsets) => {
@@ -167,7 +171,7 @@ impl Watermarks {
 }
 
 /// Returns the end offset of each partition of the topic.
-pub fn next_offsets(options: &Options, partitions: i32) -> Result<Vec<i64>> {
-    let watermarks = Watermarks::of(options, partitions)?;
-    (0..partitions).map(|partition| watermarks.next(partition)).collect()
+pub fn query_end_offsets(options: &Options, partitions: i32) -> Result<Vec<i64>> {
+    let watermarks = WatermarkClient::connect(options, partitions)?;
+    (0..partitions).map(|partition| watermarks.end_offset(partition)).collect()
 }

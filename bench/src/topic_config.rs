@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use serde::{Serialize, Serializer};
 
 /// A topic's configs as DescribeConfigs reports them. A sensitive or unset config has no value.
-pub type Described = BTreeMap<String, Option<String>>;
+pub type DescribedConfigs = BTreeMap<String, Option<String>>;
 
 /// One topic config.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,21 +43,21 @@ impl Serialize for TopicConfig {
 }
 
 /// Returns the last value of each name, so that the command line overrides a scenario file.
-pub fn effective(configs: &[TopicConfig]) -> Vec<TopicConfig> {
+pub fn effective_configs(configs: &[TopicConfig]) -> Vec<TopicConfig> {
     let by_name: BTreeMap<&str, &TopicConfig> =
         configs.iter().map(|config| (config.name.as_str(), config)).collect();
     by_name.into_values().cloned().collect()
 }
 
 /// Lists the effective configs for a report or an error.
-pub fn listed(configs: &[TopicConfig]) -> String {
-    effective(configs).iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+pub fn format_configs(configs: &[TopicConfig]) -> String {
+    effective_configs(configs).iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Fails unless each of the `wanted` values applies to the topic, either as a topic config or as a broker
+/// Fails unless each of the `expected` values applies to the topic, either as a topic config or as a broker
 /// default.
-pub fn verify(topic: &str, wanted: &[TopicConfig], described: &Described) -> Result<()> {
-    for TopicConfig { name, value } in effective(wanted) {
+pub fn verify(topic: &str, expected: &[TopicConfig], described: &DescribedConfigs) -> Result<()> {
+    for TopicConfig { name, value } in effective_configs(expected) {
         match described.get(&name) {
             Some(Some(actual)) if is_same_value(actual, &value) => {}
             Some(Some(actual)) => bail!(
@@ -75,16 +75,16 @@ pub fn verify(topic: &str, wanted: &[TopicConfig], described: &Described) -> Res
 
 /// Returns whether two config values are equivalent. Brokers normalize values: `TRUE` is reported as `true`,
 /// `0.50` as `0.5`, and `a, b` as `a,b`.
-fn is_same_value(actual: &str, wanted: &str) -> bool {
+fn is_same_value(actual: &str, expected: &str) -> bool {
     // Large integers that differ can be equal as floats.
-    if let (Ok(actual), Ok(wanted)) = (actual.parse::<i64>(), wanted.parse::<i64>()) {
-        return actual == wanted;
+    if let (Ok(actual), Ok(expected)) = (actual.parse::<i64>(), expected.parse::<i64>()) {
+        return actual == expected;
     }
-    if let (Ok(actual), Ok(wanted)) = (actual.parse::<f64>(), wanted.parse::<f64>()) {
-        return actual.total_cmp(&wanted).is_eq();
+    if let (Ok(actual), Ok(expected)) = (actual.parse::<f64>(), expected.parse::<f64>()) {
+        return actual.total_cmp(&expected).is_eq();
     }
     let items = |list: &str| list.split(',').map(|item| item.trim().to_lowercase()).collect::<Vec<_>>();
-    items(actual) == items(wanted)
+    items(actual) == items(expected)
 }
 
 #[cfg(test)]
@@ -97,24 +97,26 @@ mod tests {
 
     #[test]
     fn the_last_value_of_a_name_wins() {
-        assert_eq!(listed(&configs(&["b=1", "a = x=y", "b=2", "c="])), "a=x=y, b=2, c=");
+        assert_eq!(format_configs(&configs(&["b=1", "a = x=y", "b=2", "c="])), "a=x=y, b=2, c=");
     }
 
     #[test]
     fn values_are_compared_as_the_broker_parses_them() {
-        for (actual, wanted) in [("true", "TRUE"), ("0.5", "0.50"), ("1.0", "1"), ("a,b", "a, b"), ("", "")] {
-            assert!(is_same_value(actual, wanted), "{actual} and {wanted}");
+        for (actual, expected) in [("true", "TRUE"), ("0.5", "0.50"), ("1.0", "1"), ("a,b", "a, b"), ("", "")]
+        {
+            assert!(is_same_value(actual, expected), "{actual} and {expected}");
         }
-        for (actual, wanted) in
+        for (actual, expected) in
             [("true", "false"), ("a,b", "a"), ("9223372036854775807", "9223372036854775806")]
         {
-            assert!(!is_same_value(actual, wanted), "{actual} and {wanted}");
+            assert!(!is_same_value(actual, expected), "{actual} and {expected}");
         }
     }
 
     #[test]
     fn a_different_or_missing_config_is_named() {
-        let described = Described::from([("a".to_owned(), Some("1".to_owned())), ("b".to_owned(), None)]);
+        let described =
+            DescribedConfigs::from([("a".to_owned(), Some("1".to_owned())), ("b".to_owned(), None)]);
         let error = |text| verify("t", &configs(&[text]), &described).unwrap_err().to_string();
         verify("t", &configs(&["a=2", "a=1"]), &described).unwrap();
         assert!(error("a=2").contains("the topic t has a=1, not a=2"));

@@ -12,7 +12,7 @@ use futures_lite::future::block_on;
 use rdkafka::admin::{AdminClient, AdminOptions};
 
 use crate::cli::{Client, Options};
-use crate::client::{Log, admin, metadata, new_topic};
+use crate::client::{LogContext, admin, metadata, new_topic};
 use crate::run::{Event, Run, spawn};
 use crate::stats::Part;
 use crate::{native, topic_config};
@@ -22,7 +22,7 @@ pub const TOPICS_DEFAULT: u64 = 1_000;
 
 /// The operation applied to the topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum TopicOperation {
     /// Create the topics.
     Create,
     /// Delete the topics.
@@ -48,13 +48,14 @@ pub fn names(options: &Options, run: &Run) -> Vec<String> {
 pub fn start(
     options: &Options,
     run: &Arc<Run>,
-    step: Step,
+    operation: TopicOperation,
     topics: Vec<String>,
 ) -> Result<Vec<JoinHandle<Outcome>>> {
     let count = (u64::from(options.concurrency)).min(topics.len() as u64).max(1) as usize;
     // Connecting is not part of the measurement.
     let admins = admins(options, run, count)?;
-    let work = Arc::new(Work { topics, next: AtomicU64::new(0), failed: Mutex::default() });
+    let topic_queue =
+        Arc::new(TopicQueue { topics, next_index: AtomicU64::new(0), seen_errors: Mutex::default() });
     // The step's elapsed time ends when its last topic completes.
     run.end_at_last_record();
     let window = run.begin();
@@ -62,13 +63,13 @@ pub fn start(
         .into_iter()
         .enumerate()
         .map(|(index, mut admin)| {
-            let (options, run, work) = (options.clone(), Arc::clone(run), Arc::clone(&work));
+            let (options, run, topic_queue) = (options.clone(), Arc::clone(run), Arc::clone(&topic_queue));
             let body = move || {
                 let mut recorder = run.recorder(Part::Main, window);
                 let mut outcome = Outcome::default();
-                while let Some(topic) = work.take(&run, window.end_ns) {
+                while let Some(topic) = topic_queue.take(&run, window.end_ns) {
                     let started_ns = run.clock.now_ns();
-                    let result = admin.execute(&options, step, topic);
+                    let result = admin.execute(&options, operation, topic);
                     let now_ns = run.clock.now_ns();
                     match result {
                         Ok(()) => {
@@ -77,7 +78,7 @@ pub fn start(
                         }
                         Err(error) => {
                             recorder.fail(now_ns);
-                            work.record_error(&mut outcome.errors, format!("{error:#}"));
+                            topic_queue.record_error(&mut outcome.errors, format!("{error:#}"));
                         }
                     }
                 }
@@ -91,27 +92,27 @@ pub fn start(
 }
 
 /// The topics of a step, shared by its threads.
-struct Work {
+struct TopicQueue {
     topics: Vec<String>,
-    next: AtomicU64,
+    next_index: AtomicU64,
     /// Error messages so far. The lock is not on the hot path, because only failures take it.
-    failed: Mutex<Vec<String>>,
+    seen_errors: Mutex<Vec<String>>,
 }
 
-impl Work {
+impl TopicQueue {
     /// Returns the next topic, or `None` if none is left or the run is over.
     fn take(&self, run: &Run, end_ns: u64) -> Option<&String> {
-        if run.stopped() || run.clock.now_ns() >= end_ns {
+        if run.is_stopped() || run.clock.now_ns() >= end_ns {
             return None;
         }
-        self.topics.get(self.next.fetch_add(1, Ordering::Relaxed) as usize)
+        self.topics.get(self.next_index.fetch_add(1, Ordering::Relaxed) as usize)
     }
 
     /// Adds an error message to `errors` unless some thread has already recorded it.
     fn record_error(&self, errors: &mut Vec<String>, text: String) {
-        let mut known = self.failed.lock().expect("no thread panics while holding the lock");
-        if !known.contains(&text) && known.len() < ERRORS_MAX {
-            known.push(text.clone());
+        let mut seen_errors = self.seen_errors.lock().expect("no thread panics while holding the lock");
+        if !seen_errors.contains(&text) && seen_errors.len() < ERRORS_MAX {
+            seen_errors.push(text.clone());
             errors.push(text);
         }
     }
@@ -123,7 +124,7 @@ const ERRORS_MAX: usize = 20;
 /// The admin client of one task.
 enum Admin {
     /// Shared by the tasks of a client.
-    Librdkafka(Arc<AdminClient<Log>>),
+    Librdkafka(Arc<AdminClient<LogContext>>),
     Native(Box<native::admin::Admin>),
 }
 
@@ -134,7 +135,7 @@ fn admins(options: &Options, run: &Run, count: usize) -> Result<Vec<Admin>> {
             |index| Ok(Admin::Native(Box::new(native::admin::Admin::connect(options, run.clock, index)?)));
         return (0..count).map(admin).collect();
     }
-    let clients: Vec<Arc<AdminClient<Log>>> =
+    let clients: Vec<Arc<AdminClient<LogContext>>> =
         (0..options.clients).map(|_| Ok(Arc::new(admin(options)?))).collect::<Result<_>>()?;
     for client in &clients {
         metadata(client.inner(), options, None)?;
@@ -143,26 +144,31 @@ fn admins(options: &Options, run: &Run, count: usize) -> Result<Vec<Admin>> {
 }
 
 impl Admin {
-    fn execute(&mut self, options: &Options, step: Step, topic: &str) -> Result<()> {
-        match (self, step) {
-            (Admin::Native(admin), Step::Create) => admin.create(topic),
-            (Admin::Native(admin), Step::Delete) => admin.delete(topic),
-            (Admin::Librdkafka(admin), step) => execute(admin, options, step, topic),
+    fn execute(&mut self, options: &Options, operation: TopicOperation, topic: &str) -> Result<()> {
+        match (self, operation) {
+            (Admin::Native(admin), TopicOperation::Create) => admin.create(topic),
+            (Admin::Native(admin), TopicOperation::Delete) => admin.delete(topic),
+            (Admin::Librdkafka(admin), operation) => execute(admin, options, operation, topic),
         }
     }
 }
 
-fn execute(admin: &AdminClient<Log>, options: &Options, step: Step, topic: &str) -> Result<()> {
+fn execute(
+    admin: &AdminClient<LogContext>,
+    options: &Options,
+    operation: TopicOperation,
+    topic: &str,
+) -> Result<()> {
     let timeout = Some(Duration::from_millis(options.request_timeout_ms.into()));
     let admin_options = AdminOptions::new().request_timeout(timeout).operation_timeout(timeout);
-    let response = match step {
-        Step::Create => {
-            let configs = topic_config::effective(&options.topic_config);
+    let response = match operation {
+        TopicOperation::Create => {
+            let configs = topic_config::effective_configs(&options.topic_config);
             let new = new_topic(options, topic, &configs);
             let results = block_on(admin.create_topics([&new], &admin_options))?;
             results.into_iter().next()
         }
-        Step::Delete => {
+        TopicOperation::Delete => {
             let results = block_on(admin.delete_topics(&[topic], &admin_options))?;
             results.into_iter().next()
         }

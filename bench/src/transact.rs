@@ -16,9 +16,9 @@ use rdkafka::error::KafkaError;
 use rdkafka::producer::{BaseProducer, DeliveryResult, Producer};
 
 use crate::cli::Options;
-use crate::client::{Deliveries, producer_config};
-use crate::outbox::{Outbox, Sent};
-use crate::produce::{Outcome, connected};
+use crate::client::{DeliveryContext, producer_config};
+use crate::outbox::{MessageSender, SendOutcome};
+use crate::produce::{Outcome, connected_producer_with_config};
 use crate::run::{Event, Run, spawn};
 use crate::schedule::{Pacing, Window};
 use crate::stats::{Part, Recorder};
@@ -30,25 +30,25 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 const END_TXN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of one poll for deliveries. Deliveries are reported immediately, so this only limits how late the
 /// end of the run is noticed.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// One client.
 struct Client {
     run: Arc<Run>,
     window: Window,
     recorder: Recorder,
-    producer: Arc<BaseProducer<Deliveries>>,
-    outbox: Outbox,
+    producer: Arc<BaseProducer<DeliveryContext>>,
+    message_sender: MessageSender,
     pacing: Pacing,
     options: Options,
-    delivered: Arc<Delivered>,
+    delivery_tracker: Arc<DeliveryTracker>,
     sent_count: u64,
     outcome: Outcome,
 }
 
 /// Delivery progress of a client.
 #[derive(Default)]
-struct Delivered {
+struct DeliveryTracker {
     progress: Mutex<Progress>,
     all_delivered: Condvar,
 }
@@ -57,49 +57,54 @@ struct Delivered {
 struct Progress {
     count: u64,
     /// Number of deliveries that the client is waiting for.
-    awaited: u64,
+    awaited_count: u64,
     failures: BTreeSet<String>,
 }
 
-impl Delivered {
-    fn note(&self, failure: Option<String>) {
+impl DeliveryTracker {
+    fn record_delivery(&self, failure: Option<String>) {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         progress.count += 1;
         progress.failures.extend(failure);
-        if progress.count == progress.awaited {
+        if progress.count == progress.awaited_count {
             self.all_delivered.notify_one();
         }
     }
 
-    /// Waits until the total number of deliveries reaches `awaited`. Returns the errors of failed deliveries.
-    fn wait_for(&self, awaited: u64, timeout: Duration) -> BTreeSet<String> {
+    /// Waits until the total number of deliveries reaches `awaited_count`. Returns the errors of failed deliveries.
+    fn wait_for(&self, awaited_count: u64, timeout: Duration) -> BTreeSet<String> {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        progress.awaited = awaited;
-        let is_incomplete = |progress: &mut Progress| progress.count < awaited;
-        let woken = self.all_delivered.wait_timeout_while(progress, timeout, is_incomplete);
-        let (mut progress, _) = woken.unwrap_or_else(PoisonError::into_inner);
+        progress.awaited_count = awaited_count;
+        let is_incomplete = |progress: &mut Progress| progress.count < awaited_count;
+        let wait_result = self.all_delivered.wait_timeout_while(progress, timeout, is_incomplete);
+        let (mut progress, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut progress.failures)
     }
 }
 
 /// A client's number, producer and delivery progress.
-type Prepared = (u32, Arc<BaseProducer<Deliveries>>, Arc<Delivered>);
+type PreparedClient = (u32, Arc<BaseProducer<DeliveryContext>>, Arc<DeliveryTracker>);
 
-fn prepare(options: &Options, run: &Run, client: u32) -> Result<Prepared> {
-    let delivered = Arc::new(Delivered::default());
-    let shared = Arc::clone(&delivered);
-    let note = move |result: &DeliveryResult<'_>, _intended_ns| {
-        shared.note(result.as_ref().err().map(|(error, _)| error.to_string()));
+fn prepare(options: &Options, run: &Run, client: u32) -> Result<PreparedClient> {
+    let delivery_tracker = Arc::new(DeliveryTracker::default());
+    let shared = Arc::clone(&delivery_tracker);
+    let on_delivery = move |result: &DeliveryResult<'_>, _intended_ns| {
+        shared.record_delivery(result.as_ref().err().map(|(error, _)| error.to_string()));
     };
     let mut config = producer_config(options);
     config.set("transactional.id", format!("chronik-bench-{:x}-{client}", run.id));
-    let producer = connected(&config, options, Deliveries::new(note))?;
+    let producer = connected_producer_with_config(&config, options, DeliveryContext::new(on_delivery))?;
     producer.init_transactions(INIT_TIMEOUT).context("cannot initialize transactions")?;
-    Ok((client, producer, delivered))
+    Ok((client, producer, delivery_tracker))
 }
 
 /// Starts the run's producers, as [`crate::produce::start`] does.
-pub fn start(options: &Options, run: &Arc<Run>, size: usize, part: Part) -> Result<Vec<JoinHandle<Outcome>>> {
+pub fn start(
+    options: &Options,
+    run: &Arc<Run>,
+    transaction_size: usize,
+    part: Part,
+) -> Result<Vec<JoinHandle<Outcome>>> {
     // Prepare the producers in parallel, because each takes half a second to find its coordinator.
     let producers: Vec<_> = thread::scope(|scope| {
         let prepare = |client| scope.spawn(move || prepare(options, run, client));
@@ -111,18 +116,18 @@ pub fn start(options: &Options, run: &Arc<Run>, size: usize, part: Part) -> Resu
             })
             .collect()
     });
-    let producers: Vec<Prepared> = producers.into_iter().collect::<Result<_>>()?;
-    run.producers_start(options.clients);
+    let producers: Vec<PreparedClient> = producers.into_iter().collect::<Result<_>>()?;
+    run.register_producers(options.clients);
     let window = run.begin();
-    let begin = |(number, producer, delivered): Prepared| {
+    let spawn_client = |(number, producer, delivery_tracker): PreparedClient| {
         let client = Client {
-            outbox: Outbox::new(Arc::clone(&producer), Arc::clone(run), options, number),
+            message_sender: MessageSender::new(Arc::clone(&producer), Arc::clone(run), options, number),
             pacing: Pacing::new(options, window, number, options.clients),
             run: Arc::clone(run),
             window,
             producer,
             options: options.clone(),
-            delivered,
+            delivery_tracker,
             sent_count: 0,
             outcome: Outcome {
                 acknowledged: options.validate.then(SequenceSet::default),
@@ -131,23 +136,23 @@ pub fn start(options: &Options, run: &Arc<Run>, size: usize, part: Part) -> Resu
             },
             recorder: run.recorder(part, window),
         };
-        spawn(format!("transact-{number}"), move || client.work(size))
+        spawn(format!("transact-{number}"), move || client.run_transactions(transaction_size))
     };
-    producers.into_iter().map(begin).collect()
+    producers.into_iter().map(spawn_client).collect()
 }
 
 impl Client {
-    fn work(mut self, size: usize) -> Outcome {
+    fn run_transactions(mut self, transaction_size: usize) -> Outcome {
         let (producer, has_ended) = (Arc::clone(&self.producer), AtomicBool::new(false));
         let result = thread::scope(|scope| {
             scope.spawn(|| {
                 while !has_ended.load(Ordering::Relaxed) {
-                    producer.poll(POLL);
+                    producer.poll(POLL_TIMEOUT);
                 }
             });
             let mut result = Ok(true);
             while let Ok(true) = result {
-                result = self.transact(size);
+                result = self.run_transaction(transaction_size);
             }
             has_ended.store(true, Ordering::Relaxed);
             result
@@ -156,39 +161,39 @@ impl Client {
             self.run.stop();
         }
         self.recorder.finish();
-        self.run.producer_ended();
+        self.run.mark_producer_finished();
         self.run.notify(Event::Done(result.map(drop)));
         self.outcome
     }
 
     /// Runs one transaction. Returns false when the run is over.
-    fn transact(&mut self, size: usize) -> Result<bool> {
+    fn run_transaction(&mut self, transaction_size: usize) -> Result<bool> {
         self.producer.begin_transaction().context("cannot begin a transaction")?;
         let first = self.sent_count;
-        let mut intended = Vec::with_capacity(size);
-        while intended.len() < size
+        let mut intended_times_ns = Vec::with_capacity(transaction_size);
+        while intended_times_ns.len() < transaction_size
             && let Some(intended_ns) =
-                self.run.next_message(self.window, &mut self.pacing, &mut self.recorder)
+                self.run.wait_for_next_send(self.window, &mut self.pacing, &mut self.recorder)
         {
             match self.send(intended_ns) {
-                Sent::Queued => intended.push(intended_ns),
-                Sent::Full | Sent::Rejected => self.recorder.fail(self.run.clock.now_ns()),
+                SendOutcome::Queued => intended_times_ns.push(intended_ns),
+                SendOutcome::QueueFull | SendOutcome::Rejected => self.recorder.fail(self.run.clock.now_ns()),
             }
         }
-        let is_over = intended.len() < size;
-        if intended.is_empty() {
+        let is_over = intended_times_ns.len() < transaction_size;
+        if intended_times_ns.is_empty() {
             self.abort()?;
             return Ok(false);
         }
-        let committed = self.commit();
+        let commit_result = self.commit();
         let now_ns = self.run.clock.now_ns();
-        if let Err(error) = committed {
+        if let Err(error) = commit_result {
             self.outcome.errors.insert(error.to_string());
-            intended.iter().for_each(|_| self.recorder.fail(now_ns));
+            intended_times_ns.iter().for_each(|_| self.recorder.fail(now_ns));
             self.abort()?;
             return Ok(!is_over);
         }
-        for intended_ns in intended {
+        for intended_ns in intended_times_ns {
             self.recorder.complete(now_ns, intended_ns, self.options.message_size);
         }
         if let Some(acknowledged) = &mut self.outcome.acknowledged {
@@ -201,12 +206,12 @@ impl Client {
     }
 
     /// Sends one message, waiting while the client's queue is full.
-    fn send(&mut self, intended_ns: u64) -> Sent {
+    fn send(&mut self, intended_ns: u64) -> SendOutcome {
         loop {
-            match self.outbox.send(intended_ns) {
-                Sent::Full if !self.run.stopped() => thread::sleep(Duration::from_millis(1)),
+            match self.message_sender.send(intended_ns) {
+                SendOutcome::QueueFull if !self.run.is_stopped() => thread::sleep(Duration::from_millis(1)),
                 sent => {
-                    self.sent_count += u64::from(sent == Sent::Queued);
+                    self.sent_count += u64::from(sent == SendOutcome::Queued);
                     return sent;
                 }
             }
@@ -216,7 +221,7 @@ impl Client {
     fn commit(&mut self) -> Result<(), KafkaError> {
         let timeout = Duration::from_millis(self.options.message_timeout_ms.into());
         let deadline = Instant::now() + timeout;
-        self.outcome.errors.extend(self.delivered.wait_for(self.sent_count, timeout));
+        self.outcome.errors.extend(self.delivery_tracker.wait_for(self.sent_count, timeout));
         // librdkafka counts the last message as in flight until just after its delivery callback. A commit
         // that starts before then waits a long time.
         while self.producer.in_flight_count() > 0 && Instant::now() < deadline {

@@ -24,10 +24,10 @@ impl SequenceSet {
             self.words.resize(word + 1, 0);
         }
         let bit = 1 << (sequence % 64);
-        let fresh = self.words[word] & bit == 0;
+        let is_new = self.words[word] & bit == 0;
         self.words[word] |= bit;
-        self.len += u64::from(fresh);
-        fresh
+        self.len += u64::from(is_new);
+        is_new
     }
 
     /// Returns the size of the set.
@@ -37,17 +37,17 @@ impl SequenceSet {
 
     /// Adds all numbers of another set. Returns how many numbers were in both sets.
     pub fn union(&mut self, other: &SequenceSet) -> u64 {
-        let both = other.len - other.missing_from(self);
+        let overlap_count = other.len - other.count_missing_from(self);
         if self.words.len() < other.words.len() {
             self.words.resize(other.words.len(), 0);
         }
         self.words.iter_mut().zip(&other.words).for_each(|(mine, theirs)| *mine |= theirs);
-        self.len += other.len - both;
-        both
+        self.len += other.len - overlap_count;
+        overlap_count
     }
 
     /// Returns how many numbers of this set are missing from `other`.
-    pub fn missing_from(&self, other: &SequenceSet) -> u64 {
+    pub fn count_missing_from(&self, other: &SequenceSet) -> u64 {
         let other_word = |at: usize| other.words.get(at).copied().unwrap_or(0);
         self.words.iter().enumerate().map(|(at, word)| u64::from((word & !other_word(at)).count_ones())).sum()
     }
@@ -92,7 +92,7 @@ pub struct Checker {
     run: Option<u64>,
     client: Option<u32>,
     seen: BTreeMap<(u64, u32), SequenceSet>,
-    last: BTreeMap<(u64, u32, i32), u64>,
+    highest_sequences: BTreeMap<(u64, u32, i32), u64>,
     findings: Findings,
 }
 
@@ -118,23 +118,24 @@ impl Checker {
 
     /// Checks a record. Returns its header if the record is valid, belongs to the selected run and client,
     /// and is not a duplicate.
-    pub fn record(&mut self, partition: i32, value: &[u8]) -> Option<Header> {
+    pub fn check_record(&mut self, partition: i32, value: &[u8]) -> Option<Header> {
         let Ok(header) = read_checked(value) else {
             self.findings.damaged += 1;
             return None;
         };
-        let other_run = self.run.is_some_and(|run| run != header.run);
-        if other_run || self.client.is_some_and(|client| client != header.client) {
+        let is_other_run = self.run.is_some_and(|run| run != header.run);
+        if is_other_run || self.client.is_some_and(|client| client != header.client) {
             return None;
         }
         self.findings.checked += 1;
         let source = (header.run, header.client);
-        let fresh = self.seen.entry(source).or_default().insert(header.sequence);
-        if !fresh {
+        let is_new = self.seen.entry(source).or_default().insert(header.sequence);
+        if !is_new {
             self.findings.duplicated += 1;
             return None;
         }
-        let last = self.last.entry((header.run, header.client, partition)).or_insert(header.sequence);
+        let last =
+            self.highest_sequences.entry((header.run, header.client, partition)).or_insert(header.sequence);
         if header.sequence < *last {
             self.findings.out_of_order += 1;
         }
@@ -143,18 +144,18 @@ impl Checker {
     }
 
     /// Returns the findings, given the acknowledged sequence numbers of each client of the run.
-    pub fn against_acknowledged(mut self, run: u64, acknowledged: &[SequenceSet]) -> Findings {
+    pub fn finish_with_acknowledged(mut self, run: u64, acknowledged: &[SequenceSet]) -> Findings {
         let none = SequenceSet::default();
         for (client, set) in acknowledged.iter().enumerate() {
             let seen = self.seen.get(&(run, client as u32)).unwrap_or(&none);
-            self.findings.lost += set.missing_from(seen);
+            self.findings.lost += set.count_missing_from(seen);
         }
         self.findings
     }
 
     /// Returns the findings when the acknowledgements are unknown. Any gap between a client's first and last
     /// sequence number counts as loss.
-    pub fn against_gaps(mut self) -> Findings {
+    pub fn finish_counting_gaps(mut self) -> Findings {
         for set in self.seen.values() {
             let first = set.words.iter().position(|word| *word != 0);
             let last = set.words.iter().rposition(|word| *word != 0);
@@ -187,11 +188,11 @@ mod tests {
     fn a_clean_run_is_clean() {
         let mut checker = Checker::new(Some(1));
         for sequence in 0..200 {
-            assert!(checker.record((sequence % 3) as i32, &value(0, sequence)).is_some());
-            assert!(checker.record(0, &value(1, sequence)).is_some());
+            assert!(checker.check_record((sequence % 3) as i32, &value(0, sequence)).is_some());
+            assert!(checker.check_record(0, &value(1, sequence)).is_some());
         }
         let all: Vec<u64> = (0..200).collect();
-        let findings = checker.against_acknowledged(1, &[set(&all), set(&all)]);
+        let findings = checker.finish_with_acknowledged(1, &[set(&all), set(&all)]);
         assert!(findings.is_clean());
         assert_eq!(findings.checked, 400);
     }
@@ -201,8 +202,8 @@ mod tests {
         let mut checker = Checker::new(Some(1));
         let mut tampered = value(0, 0);
         tampered[77] ^= 1;
-        assert_eq!(checker.record(0, &tampered), None);
-        let findings = checker.against_acknowledged(1, &[set(&[0])]);
+        assert_eq!(checker.check_record(0, &tampered), None);
+        let findings = checker.finish_with_acknowledged(1, &[set(&[0])]);
         assert_eq!((findings.damaged, findings.lost), (1, 1));
         assert!(!findings.is_clean());
     }
@@ -211,9 +212,9 @@ mod tests {
     fn loss_duplicates_and_order_are_caught() {
         let mut checker = Checker::new(Some(1));
         for sequence in [0, 2, 1, 4, 4] {
-            checker.record(0, &value(0, sequence));
+            checker.check_record(0, &value(0, sequence));
         }
-        let findings = checker.against_acknowledged(1, &[set(&[0, 1, 2, 3, 4])]);
+        let findings = checker.finish_with_acknowledged(1, &[set(&[0, 1, 2, 3, 4])]);
         let expected = Findings { checked: 5, damaged: 0, out_of_order: 1, duplicated: 1, lost: 1 };
         assert_eq!(findings, expected);
     }
@@ -221,33 +222,33 @@ mod tests {
     #[test]
     fn order_is_by_partition() {
         let mut checker = Checker::new(None);
-        checker.record(0, &value(0, 5));
-        checker.record(1, &value(0, 4));
-        assert!(checker.against_gaps().is_clean());
+        checker.check_record(0, &value(0, 5));
+        checker.check_record(1, &value(0, 4));
+        assert!(checker.finish_counting_gaps().is_clean());
     }
 
     #[test]
     fn merges_checkers_of_different_partitions() {
         let (mut one, mut two) = (Checker::new(None), Checker::new(None));
-        [0, 2, 4].iter().for_each(|s| assert!(one.record(0, &value(0, *s)).is_some()));
-        [1, 3, 4, 200].iter().for_each(|s| assert!(two.record(1, &value(0, *s)).is_some()));
+        [0, 2, 4].iter().for_each(|s| assert!(one.check_record(0, &value(0, *s)).is_some()));
+        [1, 3, 4, 200].iter().for_each(|s| assert!(two.check_record(1, &value(0, *s)).is_some()));
         one.merge(two);
-        let findings = one.against_gaps();
+        let findings = one.finish_counting_gaps();
         let expected = Findings { checked: 7, damaged: 0, out_of_order: 0, duplicated: 1, lost: 195 };
         assert_eq!(findings, expected);
         let mut mine = Checker::for_client(1, 7);
-        assert_eq!(mine.record(0, &value(6, 0)), None);
-        assert!(mine.record(0, &value(7, 0)).is_some());
-        assert_eq!(mine.against_gaps().checked, 1);
+        assert_eq!(mine.check_record(0, &value(6, 0)), None);
+        assert!(mine.check_record(0, &value(7, 0)).is_some());
+        assert_eq!(mine.finish_counting_gaps().checked, 1);
     }
 
     #[test]
     fn ignores_other_runs_and_counts_gaps_as_loss() {
         let mut other = Checker::new(Some(2));
-        assert_eq!(other.record(0, &value(0, 5)), None);
-        assert_eq!(other.against_acknowledged(2, &[]), Findings::default());
+        assert_eq!(other.check_record(0, &value(0, 5)), None);
+        assert_eq!(other.finish_with_acknowledged(2, &[]), Findings::default());
         let mut gaps = Checker::new(None);
-        [10, 11, 150].iter().for_each(|s| assert!(gaps.record(0, &value(0, *s)).is_some()));
-        assert_eq!(gaps.against_gaps().lost, 138);
+        [10, 11, 150].iter().for_each(|s| assert!(gaps.check_record(0, &value(0, *s)).is_some()));
+        assert_eq!(gaps.finish_counting_gaps().lost, 138);
     }
 }

@@ -8,8 +8,8 @@ use clap::{Parser, Subcommand};
 
 use crate::commands::config::ConfigCommand;
 use crate::config::cli::{ClusterArgs, LogCommand, StartArgs, StoreArgs};
-use crate::console::args::{ConsumeArgs, GroupArgs, ProduceArgs, TopicArgs};
-use crate::security_command::args::{AclArgs, SecurityCommand, UserArgs};
+use chronik_core_cli::args::{ConsumeArgs, GroupArgs, ProduceArgs, TopicArgs};
+use chronik_core_cli::security::args::{AclArgs, SecurityCommand, UserArgs};
 
 /// A Kafka-compatible broker.
 #[derive(Clone, Debug, Parser)]
@@ -121,8 +121,8 @@ mod tests {
         assert_eq!(start("chronik-server --kafka h:1 --shards 2").given()["bind.kafka"], "h:1");
         assert_eq!(start("chronik-server --kafka=h:1").given()["bind.kafka"], "h:1");
         assert!(read("chronik-server").unwrap().command.is_none());
-        let wrong = read("chronik-server --kafak h:1").unwrap_err().to_string();
-        assert!(wrong.contains("'--kafka'"), "{wrong}");
+        let error_text = read("chronik-server --kafak h:1").unwrap_err().to_string();
+        assert!(error_text.contains("'--kafka'"), "{error_text}");
         for (word, kind) in [
             ("--help", clap::error::ErrorKind::DisplayHelp),
             ("--version", clap::error::ErrorKind::DisplayVersion),

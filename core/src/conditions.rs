@@ -52,15 +52,15 @@ impl NodeState<'_> {
             );
         }
         let stats: Vec<_> = self.shards.iter().filter_map(|shard| shard.tiering.as_ref()).collect();
-        let of_store = match self.store_url {
+        let store_warnings = match self.store_url {
             Some(url) => TieringStats::warnings(url, &stats, self.shows_store_details),
             None => Vec::from_iter(
                 self.snapshot
-                    .topic_in_store()
+                    .topic_needing_object_store()
                     .map(|_| "a topic is tiered, but this node has no store.url".to_owned()),
             ),
         };
-        of_store.iter().for_each(|warning| found.add(Kind::StoreProblem, node, warning));
+        store_warnings.iter().for_each(|warning| found.add(Kind::StoreProblem, node, warning));
         found
     }
 }

@@ -44,13 +44,19 @@ impl Service for Echo {
     fn closed(&self, (): (), _: &CloseReason) {}
 }
 
-/// Runs one measurement: `requests` requests of `bytes` bytes each, with `window` requests in flight.
-fn measure(client: &mut TcpStream, cpu_ns: &dyn Fn() -> u64, requests: usize, bytes: usize, window: usize) {
+/// Runs one measurement: `requests` requests of `bytes` bytes each, with `in_flight` requests in flight.
+fn measure(
+    client: &mut TcpStream,
+    cpu_ns: &dyn Fn() -> u64,
+    requests: usize,
+    bytes: usize,
+    in_flight: usize,
+) {
     let mut request = (bytes as u32).to_be_bytes().to_vec();
     request.resize(4 + bytes, 1);
-    let mut burst = request.repeat(window);
-    let mut responses = vec![0; window * (4 + bytes.min(32))];
-    let rounds = requests / window;
+    let mut burst = request.repeat(in_flight);
+    let mut responses = vec![0; in_flight * (4 + bytes.min(32))];
+    let rounds = requests / in_flight;
     let before_ns = cpu_ns();
     let start = Instant::now();
     for _ in 0..rounds {
@@ -58,16 +64,16 @@ fn measure(client: &mut TcpStream, cpu_ns: &dyn Fn() -> u64, requests: usize, by
         client.read_exact(&mut responses).expect("the server answers");
     }
     let elapsed = start.elapsed();
-    let done = (rounds * window) as f64;
+    let request_count = (rounds * in_flight) as f64;
     let cpu_us = (cpu_ns() - before_ns) as f64 / 1e3;
     burst.clear();
     println!(
-        "{bytes:>8} bytes, {window:>4} in flight: {:>8.2} us per round, {:>8.3} us of shard CPU per \
+        "{bytes:>8} bytes, {in_flight:>4} in flight: {:>8.2} us per round, {:>8.3} us of shard CPU per \
          request, {:>8.1} MB/s, {:.3} s of CPU per GB",
         elapsed.as_secs_f64() * 1e6 / rounds as f64,
-        cpu_us / done,
-        done * bytes as f64 / elapsed.as_secs_f64() / 1e6,
-        cpu_us / 1e6 / (done * bytes as f64 / 1e9)
+        cpu_us / request_count,
+        request_count * bytes as f64 / elapsed.as_secs_f64() / 1e6,
+        cpu_us / 1e6 / (request_count * bytes as f64 / 1e9)
     );
 }
 
@@ -75,7 +81,7 @@ fn main() {
     let address = ([127, 0, 0, 1], 0).into();
     let listener = bind(&ListenerConfig { name: "ECHO".to_owned(), address }).expect("a free port");
     let address = listener.address();
-    let (accepted, inbox) = mailbox(64).expect("an eventfd");
+    let (accepted_sender, inbox) = mailbox(64).expect("an eventfd");
     let (cpu_queries, cpu_query_inbox) = mailbox::<std::sync::mpsc::Sender<u64>>(4).expect("an eventfd");
     let shard_params = vec![(inbox, cpu_query_inbox)];
     let _shards = run_shards(&ShardsConfig::new(1), shard_params, |_, (inbox, cpu_queries)| async move {
@@ -90,8 +96,8 @@ fn main() {
         or(connections.serve(inbox.bind().expect("a descriptor")), responding).await
     })
     .expect("a shard");
-    let _acceptor =
-        Acceptor::start(vec![listener], vec![accepted], ConnectionLimits::default()).expect("a thread");
+    let _acceptor = Acceptor::start(vec![listener], vec![accepted_sender], ConnectionLimits::default())
+        .expect("a thread");
     let cpu_ns = || {
         let (sender, receiver) = std::sync::mpsc::channel();
         cpu_queries.try_send(sender).expect("room");

@@ -49,6 +49,10 @@ pub(crate) mod rt_panics {
     pub use crate::rt::panics::abort_on_panic as end_the_process;
 }
 
+pub(crate) mod rt_wakeup_timer {
+    pub use crate::rt::wakeup_timer::WakeupTimerStats as SafetyStats;
+}
+
 mod methods {
     use crate::connection::ConnectionConfig;
     use crate::connection::Connections;

@@ -36,7 +36,7 @@ pub struct FrameError {
 }
 
 #[derive(Debug)]
-struct Partial {
+struct PartialFrame {
     /// A `Vec`, because unlike `BytesMut` it can grow by exactly the requested amount.
     buffer: Vec<u8>,
     length: usize,
@@ -47,15 +47,15 @@ struct Partial {
 pub struct FrameReader {
     max_bytes: usize,
     prefix: [u8; PREFIX_BYTES],
-    prefix_bytes: usize,
-    partial: Option<Partial>,
+    prefix_filled_bytes: usize,
+    partial: Option<PartialFrame>,
 }
 
 impl FrameReader {
     /// Creates a reader that rejects frames larger than `max_bytes`.
     #[must_use]
     pub fn new(max_bytes: usize) -> Self {
-        Self { max_bytes, prefix: [0; PREFIX_BYTES], prefix_bytes: 0, partial: None }
+        Self { max_bytes, prefix: [0; PREFIX_BYTES], prefix_filled_bytes: 0, partial: None }
     }
 
     /// Sets the maximum frame size, starting with the next frame.
@@ -72,29 +72,30 @@ impl FrameReader {
             return Ok(None);
         }
         if let Some(partial) = self.partial.as_mut() {
-            let take = input.len().min(partial.length - partial.buffer.len());
-            partial.reserve(take);
-            partial.buffer.extend_from_slice(&input[..take]);
-            *input = &input[take..];
+            let take_bytes = input.len().min(partial.length - partial.buffer.len());
+            partial.reserve(take_bytes);
+            partial.buffer.extend_from_slice(&input[..take_bytes]);
+            *input = &input[take_bytes..];
         }
         Ok(self.take_complete())
     }
 
     /// Reads the length prefix. Returns true once the prefix is complete.
     fn feed_prefix(&mut self, input: &mut &[u8]) -> Result<bool, FrameError> {
-        let take = input.len().min(PREFIX_BYTES - self.prefix_bytes);
-        self.prefix[self.prefix_bytes..self.prefix_bytes + take].copy_from_slice(&input[..take]);
-        self.prefix_bytes += take;
-        *input = &input[take..];
-        if self.prefix_bytes < PREFIX_BYTES {
+        let take_bytes = input.len().min(PREFIX_BYTES - self.prefix_filled_bytes);
+        self.prefix[self.prefix_filled_bytes..self.prefix_filled_bytes + take_bytes]
+            .copy_from_slice(&input[..take_bytes]);
+        self.prefix_filled_bytes += take_bytes;
+        *input = &input[take_bytes..];
+        if self.prefix_filled_bytes < PREFIX_BYTES {
             return Ok(false);
         }
-        self.prefix_bytes = 0;
+        self.prefix_filled_bytes = 0;
         let length = i32::from_be_bytes(self.prefix);
         match usize::try_from(length) {
             Ok(bytes) if bytes > 0 && bytes <= self.max_bytes => {
                 let buffer = Vec::with_capacity(bytes.min(FIRST_STEP_BYTES));
-                self.partial = Some(Partial { buffer, length: bytes });
+                self.partial = Some(PartialFrame { buffer, length: bytes });
                 Ok(true)
             }
             _ => Err(FrameError { length, max_bytes: self.max_bytes }),
@@ -135,7 +136,7 @@ impl FrameReader {
     /// Whether a frame is partially received.
     #[must_use]
     pub fn is_within_frame(&self) -> bool {
-        self.partial.is_some() || self.prefix_bytes > 0
+        self.partial.is_some() || self.prefix_filled_bytes > 0
     }
 
     /// Bytes allocated for the frame that is being received.
@@ -151,15 +152,15 @@ impl FrameReader {
     }
 }
 
-impl Partial {
-    /// Ensures that `more` additional bytes fit, doubling the buffer up to the frame's length.
-    fn reserve(&mut self, more: usize) {
-        let held = self.buffer.len();
-        if self.buffer.capacity() - held >= more {
+impl PartialFrame {
+    /// Ensures that `additional` additional bytes fit, doubling the buffer up to the frame's length.
+    fn reserve(&mut self, additional: usize) {
+        let filled_bytes = self.buffer.len();
+        if self.buffer.capacity() - filled_bytes >= additional {
             return;
         }
-        let wanted = (self.buffer.capacity() * 2).max(held + more).min(self.length);
-        self.buffer.reserve_exact(wanted - held);
+        let new_capacity = (self.buffer.capacity() * 2).max(filled_bytes + additional).min(self.length);
+        self.buffer.reserve_exact(new_capacity - filled_bytes);
     }
 }
 
@@ -168,7 +169,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn wire(frames: &[Vec<u8>]) -> Vec<u8> {
+    fn encode_frames(frames: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = Vec::new();
         for frame in frames {
             bytes.extend_from_slice(&i32::try_from(frame.len()).unwrap().to_be_bytes());
@@ -186,9 +187,9 @@ mod tests {
     }
 
     #[test]
-    fn frames_split_at_every_byte_come_out_whole() {
+    fn frames_split_at_every_byte_are_reassembled() {
         let frames = vec![vec![1], vec![2; 300], vec![3, 4, 5], vec![6; 70]];
-        let bytes = wire(&frames);
+        let bytes = encode_frames(&frames);
         for split in 0..=bytes.len() {
             let mut reader = FrameReader::new(FRAME_BYTES_MAX);
             let mut got = read(&mut reader, &bytes[..split]).unwrap();
@@ -263,7 +264,7 @@ mod tests {
             frames in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..200), 0..20),
             pieces in prop::collection::vec(1usize..150, 1..50),
         ) {
-            let bytes = wire(&frames);
+            let bytes = encode_frames(&frames);
             let mut reader = FrameReader::new(1_000);
             let (mut got, mut rest) = (Vec::new(), &bytes[..]);
             for piece in pieces.iter().cycle() {

@@ -18,9 +18,9 @@ use chronik_net::rt::mailbox::{Full, Outbox, Receiver, Sender, Unbound, mailbox}
 use chronik_net::rt::{clock, wakeup_timer};
 
 /// No wake-up may be later than this on an idle machine.
-const LATE_NS: u64 = 20_000_000;
+const ROUND_TRIP_NS_MAX: u64 = 20_000_000;
 /// The run counts as hung if it makes no progress for this long.
-const HANG: Duration = Duration::from_secs(20);
+const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time at which the ping was sent, echoed by the other shard.
 type Ping = u64;
@@ -28,13 +28,13 @@ type Ping = u64;
 #[derive(Clone, Copy, Debug, Default)]
 struct Report {
     trips: u64,
-    worst_ns: u64,
+    max_round_trip_ns: u64,
     total_ns: u64,
-    late: u64,
+    late_count: u64,
     missed_wakeups: u64,
     /// The longest time that a shard's loop was blocked. This delay is caused by the machine, not the
     /// mailbox.
-    worst_tick_late_ns: u64,
+    max_tick_delay_ns: u64,
 }
 
 struct ShardParams {
@@ -43,7 +43,7 @@ struct ShardParams {
 }
 
 /// Lock that lets only one test at a time use the two cores.
-static MACHINE: Mutex<()> = Mutex::new(());
+static TEST_LOCK: Mutex<()> = Mutex::new(());
 
 /// Sends `trips` pings, with at most `window` in flight, and measures each.
 async fn ping(
@@ -51,7 +51,7 @@ async fn ping(
     peer: Sender<Ping>,
     trips: u64,
     window: u64,
-    done: &AtomicU64,
+    completed_trips: &AtomicU64,
 ) -> Report {
     let mut report = Report::default();
     let mut outbox = Outbox::new(peer);
@@ -65,14 +65,14 @@ async fn ping(
         let first = inbox.recv().await;
         let mut next = Some(first);
         while let Some(sent_ns) = next {
-            let took_ns = clock::monotonic_ns() - sent_ns;
+            let round_trip_ns = clock::monotonic_ns() - sent_ns;
             report.trips += 1;
-            report.total_ns += took_ns;
-            report.worst_ns = report.worst_ns.max(took_ns);
-            report.late += u64::from(took_ns > LATE_NS);
+            report.total_ns += round_trip_ns;
+            report.max_round_trip_ns = report.max_round_trip_ns.max(round_trip_ns);
+            report.late_count += u64::from(round_trip_ns > ROUND_TRIP_NS_MAX);
             next = inbox.try_recv();
         }
-        done.store(report.trips, Ordering::Relaxed);
+        completed_trips.store(report.trips, Ordering::Relaxed);
     }
     report
 }
@@ -95,22 +95,22 @@ fn soak(runtime: Runtime, trips: u64, window: u64) -> Report {
         ShardParams { inbox: inbox_zero, peer: to_one },
         ShardParams { inbox: inbox_one, peer: to_zero },
     ];
-    let done = Arc::new(AtomicU64::new(0));
+    let completed_trips = Arc::new(AtomicU64::new(0));
     let report = Arc::new(Mutex::new(Report::default()));
     let config = ShardsConfig { runtime, ..ShardsConfig::new(2) };
-    let (shard_done, shard_report) = (done.clone(), report.clone());
+    let (shard_done, shard_report) = (completed_trips.clone(), report.clone());
     let shards = run_shards(&config, shard_params, move |context, params| {
-        let (done, report) = (shard_done.clone(), shard_report.clone());
+        let (completed_trips, report) = (shard_done.clone(), shard_report.clone());
         async move {
             let _outstanding = wakeup_timer::outstanding();
             let inbox = params.inbox.bind().unwrap();
             if context.shard == 0 {
-                let measured = ping(inbox, params.peer, trips, window, &done).await;
+                let measured = ping(inbox, params.peer, trips, window, &completed_trips).await;
                 let mut report = report.lock().unwrap();
                 let other = *report;
                 *report = Report {
                     missed_wakeups: other.missed_wakeups,
-                    worst_tick_late_ns: other.worst_tick_late_ns,
+                    max_tick_delay_ns: other.max_tick_delay_ns,
                     ..measured
                 };
             } else {
@@ -119,28 +119,28 @@ fn soak(runtime: Runtime, trips: u64, window: u64) -> Report {
             let stats = wakeup_timer::stats();
             let mut report = report.lock().unwrap();
             report.missed_wakeups += stats.rescues;
-            report.worst_tick_late_ns = report.worst_tick_late_ns.max(stats.worst_tick_late_ns);
+            report.max_tick_delay_ns = report.max_tick_delay_ns.max(stats.worst_tick_late_ns);
         }
     })
     .unwrap();
-    watch(&done, trips);
+    assert_progress_until_done(&completed_trips, trips);
     shards.join();
     let report = *report.lock().unwrap();
     assert_eq!(report.trips, trips);
     report
 }
 
-fn watch(done: &AtomicU64, trips: u64) {
+fn assert_progress_until_done(completed_trips: &AtomicU64, trips: u64) {
     let mut last = (0, Instant::now());
     loop {
-        let now = done.load(Ordering::Relaxed);
-        if now >= trips {
+        let trip_count = completed_trips.load(Ordering::Relaxed);
+        if trip_count >= trips {
             return;
         }
-        if now != last.0 {
-            last = (now, Instant::now());
+        if trip_count != last.0 {
+            last = (trip_count, Instant::now());
         }
-        assert!(last.1.elapsed() < HANG, "hung after {now} of {trips} round trips");
+        assert!(last.1.elapsed() < HANG_TIMEOUT, "hung after {trip_count} of {trips} round trips");
         thread::sleep(Duration::from_millis(20));
     }
 }
@@ -151,28 +151,28 @@ fn print_report(runtime: Runtime, name: &str, report: Report) {
          safety timer, worst timer delay {:.2} ms",
         report.trips,
         report.total_ns as f64 / report.trips as f64 / 1e3,
-        report.worst_ns as f64 / 1e6,
-        report.late,
+        report.max_round_trip_ns as f64 / 1e6,
+        report.late_count,
         report.missed_wakeups,
-        report.worst_tick_late_ns as f64 / 1e6
+        report.max_tick_delay_ns as f64 / 1e6
     );
 }
 
 #[test]
 fn two_million_round_trips_none_lost() {
-    let _machine = MACHINE.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _test_guard = TEST_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let strict = std::env::var_os("CHRONIK_SOAK_STRICT").is_some();
-    let (one_by_one, together) = if strict { (500_000, 2_000_000) } else { (60_000, 1_940_000) };
+    let (sequential_trips, pipelined_trips) = if strict { (500_000, 2_000_000) } else { (60_000, 1_940_000) };
     for runtime in Runtime::ALL {
         // Run the full length only on the default runtime.
         let divisor = if strict || runtime == Runtime::default() { 1 } else { 20 };
-        let single = soak(runtime, one_by_one / divisor, 1);
+        let single = soak(runtime, sequential_trips / divisor, 1);
         print_report(runtime, "one at a time", single);
-        let parallel = soak(runtime, together / divisor, 64);
+        let parallel = soak(runtime, pipelined_trips / divisor, 64);
         print_report(runtime, "64 at a time", parallel);
         if strict {
             assert_eq!(
-                single.late + parallel.late,
+                single.late_count + parallel.late_count,
                 0,
                 "round trips took longer than 20 ms on an idle machine"
             );
@@ -181,8 +181,8 @@ fn two_million_round_trips_none_lost() {
 }
 
 #[test]
-fn nothing_hangs_when_every_core_is_taken() {
-    let _machine = MACHINE.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+fn nothing_hangs_when_every_core_is_busy() {
+    let _test_guard = TEST_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let stop = Arc::new(AtomicBool::new(false));
     let spinners: Vec<_> = (0..thread::available_parallelism().map_or(2, usize::from))
         .map(|_| {

@@ -74,32 +74,32 @@ fn step(driver: &mut Driver, sink: &mut CountingSink, out: &mut DriverOutput) ->
     committed
 }
 
-fn measure(groups: u64, per_write: usize) {
+fn measure(groups: u64, proposals_per_step: usize) {
     let mut driver = Driver::new(DriverConfig { tail_budget_bytes: 8 << 20, ..DriverConfig::default() });
     let (mut sink, mut out) = (CountingSink::default(), DriverOutput::default());
     for group in 1..=groups {
-        let new = NewGroup {
+        let new_group = NewGroup {
             group: RaftGroupId(group),
             peer: PeerId(1),
             voters: vec![PeerId(1)],
             configuration_index: RaftIndex(0),
             snapshot_data: Bytes::new(),
         };
-        driver.create_group(new, &mut sink).expect("a new group");
+        driver.create_group(new_group, &mut sink).expect("a new group");
     }
     for _ in 0..4 {
         step(&mut driver, &mut sink, &mut out);
     }
-    let rounds = PROPOSALS / per_write;
-    let mut next = vec![0i64; usize::try_from(groups).unwrap_or(0) + 1];
-    let (mut committed, mut group, mut spent) = (0, 0u64, std::time::Duration::ZERO);
+    let rounds = PROPOSALS / proposals_per_step;
+    let mut next_offsets = vec![0i64; usize::try_from(groups).unwrap_or(0) + 1];
+    let (mut committed, mut group, mut elapsed) = (0, 0u64, std::time::Duration::ZERO);
     for _ in 0..rounds {
-        let proposals: Vec<_> = (0..per_write)
+        let proposals: Vec<_> = (0..proposals_per_step)
             .map(|_| {
                 group = group % groups + 1;
                 let slot = usize::try_from(group).unwrap_or(0);
-                next[slot] += 1;
-                (RaftGroupId(group), batch(next[slot] - 1))
+                next_offsets[slot] += 1;
+                (RaftGroupId(group), batch(next_offsets[slot] - 1))
             })
             .collect();
         let start = Instant::now();
@@ -109,31 +109,33 @@ fn measure(groups: u64, per_write: usize) {
                 .expect("the leader accepts the proposal");
         }
         committed += step(&mut driver, &mut sink, &mut out);
-        spent += start.elapsed();
+        elapsed += start.elapsed();
     }
-    let micros = spent.as_secs_f64() * 1e6 / (rounds * per_write) as f64;
+    let micros = elapsed.as_secs_f64() * 1e6 / (rounds * proposals_per_step) as f64;
     println!(
-        "{groups:5} groups, {per_write:5} proposals per step: {micros:6.3} us per proposal ({committed} \
+        "{groups:5} groups, {proposals_per_step:5} proposals per step: {micros:6.3} us per proposal ({committed} \
          committed)"
     );
 }
 
 fn main() {
-    for (groups, per_write) in [(1, 1), (1, 16), (1, 128), (1, 1024), (1000, 1), (1000, 128), (1000, 1000)] {
-        measure(groups, per_write);
+    for (groups, proposals_per_step) in
+        [(1, 1), (1, 16), (1, 128), (1, 1024), (1000, 1), (1000, 128), (1000, 1000)]
+    {
+        measure(groups, proposals_per_step);
     }
     let before = resident_bytes();
     let mut driver = Driver::new(DriverConfig::default());
     let (mut sink, mut out) = (CountingSink::default(), DriverOutput::default());
     for group in 1..=3000 {
-        let new = NewGroup {
+        let new_group = NewGroup {
             group: RaftGroupId(group),
             peer: PeerId(1),
             voters: vec![PeerId(1)],
             configuration_index: RaftIndex(0),
             snapshot_data: Bytes::new(),
         };
-        driver.create_group(new, &mut sink).expect("a new group");
+        driver.create_group(new_group, &mut sink).expect("a new group");
     }
     for _ in 0..8 {
         step(&mut driver, &mut sink, &mut out);

@@ -128,9 +128,13 @@ pub(crate) fn is_batch(batch: &[u8]) -> bool {
         return false;
     }
     let length = i32::from_be_bytes(batch[8..12].try_into().expect("four bytes"));
-    let is_whole = usize::try_from(length).is_ok_and(|length| length + BATCH_PREFIX_BYTES == batch.len());
+    let has_valid_length =
+        usize::try_from(length).is_ok_and(|length| length + BATCH_PREFIX_BYTES == batch.len());
     let base = batch_base_offset(batch).0;
-    is_whole && batch[16] == 2 && (0..OFFSET_MAX).contains(&base) && batch_last_offset_delta(batch) >= 0
+    has_valid_length
+        && batch[16] == 2
+        && (0..OFFSET_MAX).contains(&base)
+        && batch_last_offset_delta(batch) >= 0
 }
 
 /// Returns whether this entry from a peer can be stored and applied.
@@ -152,7 +156,7 @@ pub(crate) fn configuration_change(entry: &Entry) -> Option<ConfChangeV2> {
         EntryConfChange => {
             let mut change = ConfChange::default();
             change.merge_from_bytes(&entry.data).ok()?;
-            Some(raft_v2(&change))
+            Some(to_conf_change_v2(&change))
         }
         EntryConfChangeV2 => {
             let mut change = ConfChangeV2::default();
@@ -163,7 +167,7 @@ pub(crate) fn configuration_change(entry: &Entry) -> Option<ConfChangeV2> {
     }
 }
 
-fn raft_v2(change: &ConfChange) -> ConfChangeV2 {
+fn to_conf_change_v2(change: &ConfChange) -> ConfChangeV2 {
     let mut single = raft::eraftpb::ConfChangeSingle::default();
     single.set_change_type(change.get_change_type());
     single.node_id = change.node_id;
@@ -206,10 +210,10 @@ mod tests {
         assert!(
             !is_overlapping_empty_batch(&entry.data, base) && !is_overlapping_empty_batch(&entry.data, next)
         );
-        for has in [KafkaOffset(4), KafkaOffset(5), KafkaOffset(8)] {
-            let taken = from_raft(to_raft(&entry), has);
-            assert_eq!((taken.base_offset, taken.next_offset()), (has, next));
-            chronik_wal::batch::check_crc(&taken.data).unwrap();
+        for log_end_offset in [KafkaOffset(4), KafkaOffset(5), KafkaOffset(8)] {
+            let converted = from_raft(to_raft(&entry), log_end_offset);
+            assert_eq!((converted.base_offset, converted.next_offset()), (log_end_offset, next));
+            chronik_wal::batch::check_crc(&converted.data).unwrap();
         }
         assert!(
             !is_overlapping_empty_batch(&batch_bytes(4, 5, 2, 10), KafkaOffset(6)),
@@ -225,9 +229,9 @@ mod tests {
         let mut short = Entry::default();
         short.data = Bytes::from_static(&[0; 60]);
         assert!(!is_well_formed(&short));
-        let mut cut = Entry::default();
-        cut.data = batch_bytes(0, 1, 1, 10).slice(..70);
-        assert!(!is_well_formed(&cut));
+        let mut truncated = Entry::default();
+        truncated.data = batch_bytes(0, 1, 1, 10).slice(..70);
+        assert!(!is_well_formed(&truncated));
         let mut start = to_proposal(EntryKind::LogStart, Bytes::from_static(&[1, 2]));
         start.index = 1;
         assert!(!is_well_formed(&start));

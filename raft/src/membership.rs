@@ -54,16 +54,19 @@ where
     }
     // Do not remove a voter while too few of the other voters are caught up. The group would have no quorum
     // until those voters return, and they may never return.
-    let leaves_a_quorum = |voter: &PeerId| {
-        let stays = |other: &&PeerId| *other != voter;
-        let ready = voters.iter().filter(stays).filter(|other| (members.is_caught_up)(**other)).count();
+    let is_quorum_kept_without = |voter: &PeerId| {
+        let is_remaining = |other: &&PeerId| *other != voter;
+        let ready =
+            voters.iter().filter(is_remaining).filter(|other| (members.is_caught_up)(**other)).count();
         ready > (voters.len() - 1) / 2
     };
-    let is_gone = |voter: &&PeerId| {
+    let is_replaced = |voter: &&PeerId| {
         members.replaced.contains(voter) && !target.contains(voter) && !(members.is_caught_up)(**voter)
     };
-    if let Some(gone) = voters.iter().filter(is_gone).find(|voter| leaves_a_quorum(voter)) {
-        return Step::Change(MemberChange::Remove(*gone));
+    if let Some(replaced_voter) =
+        voters.iter().filter(is_replaced).find(|voter| is_quorum_kept_without(voter))
+    {
+        return Step::Change(MemberChange::Remove(*replaced_voter));
     }
     // Promote before adding more learners. Each promotion lets another replica start catching up, in this
     // group or another one.
@@ -82,8 +85,8 @@ where
     // leadership to a remaining voter.
     let mut unwanted: Vec<PeerId> = voters.iter().copied().filter(|voter| !target.contains(voter)).collect();
     unwanted.sort_by_key(|voter| (*voter == members.own, (members.is_caught_up)(*voter)));
-    match unwanted.iter().find(|voter| leaves_a_quorum(voter)) {
-        Some(goes) => Step::Change(MemberChange::Remove(*goes)),
+    match unwanted.iter().find(|voter| is_quorum_kept_without(voter)) {
+        Some(voter_to_remove) => Step::Change(MemberChange::Remove(*voter_to_remove)),
         None if unwanted.is_empty() => Step::Reached,
         None => Step::Wait,
     }
@@ -152,11 +155,11 @@ mod tests {
         let three = ConfState::from((vec![1, 2, 3], vec![]));
         assert_eq!(next_step(&three, &[PeerId(1), PeerId(3)], &members), Step::Wait);
         let with_its_successor = ConfState::from((vec![1, 2, 3, 4], vec![]));
-        let lost = Step::Change(MemberChange::Remove(PeerId(3)));
-        assert_eq!(next_step(&with_its_successor, &[PeerId(1), PeerId(4)], &members), lost);
-        let without = ConfState::from((vec![1, 2, 4], vec![]));
-        let second = Step::Change(MemberChange::Remove(PeerId(2)));
-        assert_eq!(next_step(&without, &[PeerId(1), PeerId(4)], &members), second);
+        let remove_unreachable = Step::Change(MemberChange::Remove(PeerId(3)));
+        assert_eq!(next_step(&with_its_successor, &[PeerId(1), PeerId(4)], &members), remove_unreachable);
+        let after_removal = ConfState::from((vec![1, 2, 4], vec![]));
+        let remove_peer_2 = Step::Change(MemberChange::Remove(PeerId(2)));
+        assert_eq!(next_step(&after_removal, &[PeerId(1), PeerId(4)], &members), remove_peer_2);
     }
 
     /// Peer 3 lost its disk, and peer 4 is its successor on the same node. If both were voters, losing one
@@ -165,16 +168,16 @@ mod tests {
     fn replica_that_lost_its_disk_is_removed_before_its_successor_is_added() {
         let [one, two, three, four] = [1, 2, 3, 4].map(PeerId);
         let replaced = [three];
-        let step = |voters: &[u64], caught_up: &[u64], may_be_filled: bool| {
+        let step = |voters: &[u64], caught_up: &[u64], may_add: bool| {
             let is_caught_up = |peer: PeerId| caught_up.contains(&peer.0);
             let members =
-                Members { own: one, replaced: &replaced, is_caught_up, may_add_learner: |_| may_be_filled };
+                Members { own: one, replaced: &replaced, is_caught_up, may_add_learner: |_| may_add };
             next_step(&ConfState::from((voters.to_vec(), vec![])), &[one, two, four], &members)
         };
         assert_eq!(step(&[1, 2, 3], &[1, 2], true), Step::Change(MemberChange::Remove(three)));
         assert_eq!(step(&[1, 2], &[1, 2], true), Step::Change(MemberChange::AddLearner(four)));
-        let lags = "the entries that peer 2 lacks may exist only on the leader's disk";
-        assert_eq!(step(&[1, 2, 3], &[1], true), Step::Change(MemberChange::AddLearner(four)), "{lags}");
+        let reason = "the entries that peer 2 lacks may exist only on the leader's disk";
+        assert_eq!(step(&[1, 2, 3], &[1], true), Step::Change(MemberChange::AddLearner(four)), "{reason}");
         assert_eq!(
             step(&[1, 2, 3], &[1, 2, 3], true),
             Step::Change(MemberChange::AddLearner(four)),
@@ -193,14 +196,14 @@ mod tests {
             is_caught_up: move |_| caught_up,
             may_add_learner: move |peer| peer == PeerId(addable),
         };
-        let half = ConfState::from((vec![1], vec![2]));
+        let with_learner = ConfState::from((vec![1], vec![2]));
         let promoted = Step::Change(MemberChange::Promote(PeerId(2)));
-        assert_eq!(next_step(&half, &target, &members(true, 0)), promoted);
-        let whole = ConfState::from((vec![1, 2], vec![]));
-        assert_eq!(next_step(&whole, &target, &members(true, 0)), Step::Wait);
+        assert_eq!(next_step(&with_learner, &target, &members(true, 0)), promoted);
+        let after_promotion = ConfState::from((vec![1, 2], vec![]));
+        assert_eq!(next_step(&after_promotion, &target, &members(true, 0)), Step::Wait);
         let other = Step::Change(MemberChange::AddLearner(PeerId(4)));
         assert_eq!(
-            next_step(&half, &target, &members(false, 4)),
+            next_step(&with_learner, &target, &members(false, 4)),
             other,
             "the first missing peer that may start catching up is added"
         );

@@ -62,18 +62,18 @@ pub(crate) fn read(snapshot: &Snapshot) -> Option<SnapshotContent> {
     if data.len() < HEADER_BYTES || data[0] != VERSION || meta.index == 0 || meta.term == 0 {
         return None;
     }
-    let number = |at: usize| -> [u8; 8] { data[at..at + 8].try_into().expect("eight bytes") };
+    let field_at = |at: usize| -> [u8; 8] { data[at..at + 8].try_into().expect("eight bytes") };
     let log_start = LogStart {
         index: RaftIndex(meta.index),
         term: Term(meta.term),
-        offset: KafkaOffset(i64::from_le_bytes(number(1))),
-        base_offset: KafkaOffset(i64::from_le_bytes(number(9))),
+        offset: KafkaOffset(i64::from_le_bytes(field_at(1))),
+        base_offset: KafkaOffset(i64::from_le_bytes(field_at(9))),
     };
     let in_range = 0 <= log_start.base_offset.0 && log_start.base_offset <= log_start.offset;
     if !in_range || configuration_error(meta.get_conf_state()).is_some() {
         return None;
     }
-    let configuration_index = RaftIndex(u64::from_le_bytes(number(17)));
+    let configuration_index = RaftIndex(u64::from_le_bytes(field_at(17)));
     Some(SnapshotContent { log_start, configuration_index, data: data.slice(HEADER_BYTES..) })
 }
 
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_it_wrote() {
+    fn snapshot_data_round_trips() {
         let content = read(&snapshot(encode_data(&state()))).unwrap();
         assert_eq!(content.log_start, state().log_start);
         assert_eq!(content.configuration_index, RaftIndex(12));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_what_is_malformed() {
+    fn rejects_malformed_snapshots() {
         let good = encode_data(&state());
         assert_eq!(read(&snapshot(good.slice(..24))), None);
         let mut newer = good.to_vec();

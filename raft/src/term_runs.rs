@@ -41,8 +41,8 @@ impl TermRuns {
 
     /// Drops the compacted part before `index`, so that the runs begin there.
     pub(crate) fn compact_to(&mut self, index: RaftIndex) {
-        let covering = self.runs.partition_point(|(first, _)| *first <= index);
-        self.runs.drain(..covering.saturating_sub(1));
+        let started_run_count = self.runs.partition_point(|(first, _)| *first <= index);
+        self.runs.drain(..started_run_count.saturating_sub(1));
         if let Some((first, _)) = self.runs.first_mut() {
             *first = (*first).max(index);
         }
@@ -51,8 +51,8 @@ impl TermRuns {
     /// Returns the term of the entry at this index, or `None` below the first run.
     #[must_use]
     pub(crate) fn term(&self, index: RaftIndex) -> Option<Term> {
-        let covering = self.runs.partition_point(|(first, _)| *first <= index);
-        covering.checked_sub(1).map(|run| self.runs[run].1)
+        let started_run_count = self.runs.partition_point(|(first, _)| *first <= index);
+        started_run_count.checked_sub(1).map(|run| self.runs[run].1)
     }
 
     /// Returns the runs, oldest first.

@@ -27,13 +27,13 @@ impl Replica {
     }
 
     /// Creates peer 4, which is about to join peers 1 to 3.
-    pub(crate) fn joiner() -> Self {
+    pub(crate) fn joining_peer() -> Self {
         Self::with_voters(PeerId(4), vec![PeerId(1), PeerId(2), PeerId(3)])
     }
 
     /// Creates peer 4, which is about to join a group whose only member is peer 2. The entry at `index`
     /// established that configuration.
-    pub(crate) fn joiner_of_one(index: RaftIndex) -> Self {
+    pub(crate) fn joining_sole_voter(index: RaftIndex) -> Self {
         Self::create(PeerId(4), vec![PeerId(2)], index)
     }
 
@@ -47,8 +47,9 @@ impl Replica {
             sink: TestSink::default(),
             out: DriverOutput::default(),
         };
-        let new = NewGroup { group: GROUP, peer, voters, configuration_index, snapshot_data: Bytes::new() };
-        replica.driver.create_group(new, &mut replica.sink).unwrap();
+        let new_group =
+            NewGroup { group: GROUP, peer, voters, configuration_index, snapshot_data: Bytes::new() };
+        replica.driver.create_group(new_group, &mut replica.sink).unwrap();
         replica.run_step();
         replica
     }
@@ -59,18 +60,18 @@ impl Replica {
     }
 
     /// Runs the ready loop until no work is left. The output is in `out`.
-    pub(crate) fn run(&mut self) {
+    pub(crate) fn run_ready_loop(&mut self) {
         while self.driver.run_ready(&mut self.sink, &mut self.out) {}
     }
 
     /// Runs a whole shard step and makes its WAL write durable.
     pub(crate) fn run_step(&mut self) {
-        self.run();
+        self.run_ready_loop();
         self.sink.submit();
         if let Some(write_number) = self.sink.complete() {
             self.driver.on_durable(write_number);
         }
-        self.run();
+        self.run_ready_loop();
         self.out.clear();
     }
 
@@ -101,9 +102,9 @@ impl Replica {
             assert_eq!(replica.step(message(kind, term)), Ok(()));
         }
         replica.run_step();
-        let mut accept = message(MessageType::MsgAppendResponse, 1);
-        accept.index = 1;
-        assert_eq!(replica.step(accept), Ok(()));
+        let mut append_response = message(MessageType::MsgAppendResponse, 1);
+        append_response.index = 1;
+        assert_eq!(replica.step(append_response), Ok(()));
         replica.run_step();
         assert!(matches!(replica.driver.leadership(GROUP), Some(Leadership::Leader { .. })));
         replica

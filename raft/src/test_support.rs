@@ -41,7 +41,7 @@ struct DurableGroup {
 pub(crate) struct TestSink {
     durable: BTreeMap<RaftGroupId, DurableGroup>,
     in_flight: Option<(u64, Vec<Record>)>,
-    filling: Vec<Record>,
+    buffered_records: Vec<Record>,
     writes_submitted: u64,
 }
 
@@ -49,11 +49,11 @@ impl TestSink {
     /// Starts a WAL write with the buffered records, unless a write is in flight. Returns its number, or
     /// `None` if no write was started.
     pub(crate) fn submit(&mut self) -> Option<WalWriteNumber> {
-        if self.in_flight.is_some() || self.filling.is_empty() {
+        if self.in_flight.is_some() || self.buffered_records.is_empty() {
             return None;
         }
         self.writes_submitted += 1;
-        self.in_flight = Some((self.writes_submitted, std::mem::take(&mut self.filling)));
+        self.in_flight = Some((self.writes_submitted, std::mem::take(&mut self.buffered_records)));
         Some(WalWriteNumber(self.writes_submitted))
     }
 
@@ -76,7 +76,7 @@ impl TestSink {
             self.complete();
         }
         self.in_flight = None;
-        self.filling.clear();
+        self.buffered_records.clear();
         // Write numbers keep increasing, so that writes of the new process are not mistaken for those of the
         // old one.
         self.writes_submitted += 1;
@@ -137,15 +137,15 @@ impl TestSink {
 
 impl LogSink for TestSink {
     fn put_entry(&mut self, group: RaftGroupId, commit: RaftIndex, entry: &LogEntry) {
-        self.filling.push(Record::Entry(group, commit, entry.clone()));
+        self.buffered_records.push(Record::Entry(group, commit, entry.clone()));
     }
 
     fn put_state(&mut self, group: RaftGroupId, state: &GroupState) {
-        self.filling.push(Record::State(group, state.clone()));
+        self.buffered_records.push(Record::State(group, state.clone()));
     }
 
     fn put_removed(&mut self, group: RaftGroupId) {
-        self.filling.push(Record::Removed(group));
+        self.buffered_records.push(Record::Removed(group));
     }
 
     fn filling_turn(&self) -> WalWriteNumber {
@@ -162,9 +162,9 @@ pub(crate) fn log_start_at(
     index_max: RaftIndex,
 ) -> LogStart {
     let offset = offset.max(old.offset);
-    let below = entries
+    let compacted_entries = entries
         .iter()
         .filter(|entry| entry.index > old.index && entry.index <= index_max && entry.next_offset() <= offset);
-    let Some(last) = below.last() else { return LogStart { offset, ..old } };
+    let Some(last) = compacted_entries.last() else { return LogStart { offset, ..old } };
     LogStart { index: last.index, term: last.term, offset, base_offset: last.next_offset() }
 }

@@ -5,7 +5,7 @@ use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::{CreateAclsRequest, CreateAclsResponse};
 
-use crate::topics::text;
+use crate::topics::str_bytes;
 use crate::wire::Connection;
 
 /// Broker configs that enable the authorizer and allow everyone to access resources that have no ACL.
@@ -25,10 +25,10 @@ pub fn binding(
 ) -> AclCreation {
     AclCreation::default()
         .with_resource_type(resource.code())
-        .with_resource_name(text(name))
+        .with_resource_name(str_bytes(name))
         .with_resource_pattern_type(PatternType::Literal.code())
-        .with_principal(text(&format!("User:{user}")))
-        .with_host(text("*"))
+        .with_principal(str_bytes(&format!("User:{user}")))
+        .with_host(str_bytes("*"))
         .with_operation(operation.code())
         .with_permission_type(permission.code())
 }

@@ -63,7 +63,7 @@ fn report_path(directory: &TempDir) -> PathBuf {
     directory.path().join("report.json")
 }
 
-fn finished(output: Output, directory: &TempDir) -> Run {
+fn read_run_result(output: Output, directory: &TempDir) -> Run {
     let report = std::fs::read(report_path(directory))
         .map_or(Value::Null, |bytes| serde_json::from_slice(&bytes).expect("the report is JSON"));
     Run { output, report }
@@ -71,7 +71,7 @@ fn finished(output: Output, directory: &TempDir) -> Run {
 
 /// Starts a broker and creates `topics`, each with `partitions` partitions.
 #[must_use]
-pub fn broker_with(name: &str, partitions: i32, topics: &[&str]) -> Broker {
+pub fn start_broker_with_topics(name: &str, partitions: i32, topics: &[&str]) -> Broker {
     let broker = Broker::start(name);
     let mut connection = broker.connect();
     topics.iter().for_each(|topic| create(&mut connection, topic, partitions, &[]));
@@ -85,7 +85,7 @@ pub fn bench(broker: &Broker, arguments: &str) -> Run {
     let output = command(&broker.address(), arguments, &report_path(&directory))
         .output()
         .expect("chronik-bench can be started");
-    finished(output, &directory)
+    read_run_result(output, &directory)
 }
 
 /// Starts chronik-bench, which writes its report to `directory`.
@@ -98,5 +98,5 @@ pub fn start(address: &str, arguments: &str, directory: &TempDir) -> Child {
 /// Waits for chronik-bench to exit and reads its report.
 #[must_use]
 pub fn wait_for_report(child: Child, directory: &TempDir) -> Run {
-    finished(child.wait_with_output().expect("chronik-bench exits"), directory)
+    read_run_result(child.wait_with_output().expect("chronik-bench exits"), directory)
 }

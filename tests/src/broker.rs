@@ -34,7 +34,7 @@ pub struct Options {
     /// Broker configs, under their Kafka names.
     pub kafka: Vec<(String, String)>,
     /// Further tables of the node file.
-    pub tables: String,
+    pub extra_toml_tables: String,
     /// Additional command line arguments.
     pub arguments: Vec<String>,
     /// The data directory. By default the broker gets a new one.
@@ -51,12 +51,12 @@ impl Default for Options {
     fn default() -> Self {
         // By default, Kafka waits three seconds for more members to join a new consumer group. Tests do not
         // need that delay, because they know when their members have joined.
-        let quick = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
+        let short_rebalance_delay = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
         Self {
             shards: 2,
             runtime: None,
-            kafka: vec![quick],
-            tables: String::new(),
+            kafka: vec![short_rebalance_delay],
+            extra_toml_tables: String::new(),
             arguments: Vec::new(),
             data_dir: None,
             open_files: None,
@@ -69,8 +69,10 @@ impl Default for Options {
 impl Options {
     /// Shortens the group intervals so that rebalances finish within a second.
     #[must_use]
-    pub fn quick_groups(self) -> Self {
-        crate::groups::QUICK.iter().fold(self, |options, (name, value)| options.kafka(name, value))
+    pub fn with_short_group_intervals(self) -> Self {
+        crate::groups::SHORT_GROUP_INTERVALS
+            .iter()
+            .fold(self, |options, (name, value)| options.kafka(name, value))
     }
 
     /// Sets the number of shards.
@@ -119,7 +121,7 @@ pub struct Broker {
     kafka_port: u16,
     admin_port: u16,
     /// Whether the server log is checked on drop. False if the test expects the broker to fail.
-    log_checked: bool,
+    should_check_log: bool,
 }
 
 impl Broker {
@@ -142,7 +144,7 @@ impl Broker {
     pub fn prepare(name: &str, options: Options) -> Self {
         let directory = paths::scratch(name);
         let (kafka_port, admin_port) = (free_port(), free_port());
-        Self { process: None, options, directory, kafka_port, admin_port, log_checked: true }
+        Self { process: None, options, directory, kafka_port, admin_port, should_check_log: true }
     }
 
     /// Restarts the broker on the same ports and data, and waits until it responds. Returns the time taken.
@@ -160,7 +162,7 @@ impl Broker {
     }
 
     /// Restarts the broker on a different runtime.
-    pub fn restart_on(&mut self, runtime: Runtime) -> Duration {
+    pub fn restart_with_runtime(&mut self, runtime: Runtime) -> Duration {
         self.options.runtime = Some(runtime);
         self.restart()
     }
@@ -206,7 +208,7 @@ impl Broker {
     }
 
     fn config_text(&self) -> String {
-        let mut text = format!("{}[kafka]\n", self.options.tables);
+        let mut text = format!("{}[kafka]\n", self.options.extra_toml_tables);
         for (name, value) in &self.options.kafka {
             writeln!(text, "\"{name}\" = \"{value}\"").expect("writing to a string succeeds");
         }
@@ -216,7 +218,7 @@ impl Broker {
     fn wait_until_ready(&mut self) {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
-            if let Some(status) = self.process().exited() {
+            if let Some(status) = self.process().exit_status() {
                 panic!("chronik-server exited with {status} during startup:\n{}", self.log_tail());
             }
             if Connection::try_open(&self.address())
@@ -261,9 +263,9 @@ impl Broker {
     /// after the WAL.
     pub fn wait_for_file(&self, topic: &str, partition: i32, bytes: &[u8]) {
         let path = self.first_segment(topic, partition);
-        let holds =
+        let contains_bytes =
             || std::fs::read(&path).is_ok_and(|file| file.windows(bytes.len()).any(|window| window == bytes));
-        eventually("the partition file contains the produced bytes", WRITE_BEHIND_TIMEOUT, holds);
+        eventually("the partition file contains the produced bytes", WRITE_BEHIND_TIMEOUT, contains_bytes);
     }
 
     /// Returns the broker's process. The broker must have been started.
@@ -304,7 +306,7 @@ impl Broker {
     /// Waits for the exit of a broker that is expected to refuse to start. Returns its exit status and server
     /// log.
     pub fn wait_for_failed_start(&mut self, timeout: Duration) -> (ExitStatus, String) {
-        self.log_checked = false;
+        self.should_check_log = false;
         let status = self.process().wait(timeout);
         let log = self.log();
         let status = status.unwrap_or_else(|| panic!("the broker did not refuse to start:\n{log}"));
@@ -342,7 +344,7 @@ impl Drop for Broker {
             eprintln!("--- log of the broker ---\n{}\n--- end ---", self.log_tail());
             return;
         }
-        if self.log_checked {
+        if self.should_check_log {
             let log = self.log();
             let bad = log.lines().find(|line| FORBIDDEN_IN_LOG.iter().any(|text| line.contains(text)));
             assert!(
@@ -360,8 +362,8 @@ impl Drop for Broker {
 #[must_use]
 pub fn server_binary() -> PathBuf {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    let given = || std::env::var_os("CHRONIK_SERVER").map(PathBuf::from);
-    BINARY.get_or_init(|| given().unwrap_or_else(|| build("chronik-core", "chronik-server"))).clone()
+    let path_override = || std::env::var_os("CHRONIK_SERVER").map(PathBuf::from);
+    BINARY.get_or_init(|| path_override().unwrap_or_else(|| build("chronik-core", "chronik-server"))).clone()
 }
 
 /// Returns the path of the chronik-bench binary, building it if it is out of date.

@@ -17,8 +17,9 @@ impl MemoryLimit {
     /// Creates the cgroup. Returns `None` if permission is denied or the memory controller is not delegated.
     #[must_use]
     pub fn create(bytes: u64) -> Option<Self> {
-        let own = fs::read_to_string("/proc/self/cgroup").ok()?;
-        let path_of = |controller: &str| own.lines().find_map(|line| Some(line.split_once(controller)?.1));
+        let own_cgroups = fs::read_to_string("/proc/self/cgroup").ok()?;
+        let path_of =
+            |controller: &str| own_cgroups.lines().find_map(|line| Some(line.split_once(controller)?.1));
         let (parent, file) = match path_of(":memory:/") {
             Some(path) => (Path::new("/sys/fs/cgroup/memory").join(path), "memory.limit_in_bytes"),
             None => (Path::new("/sys/fs/cgroup").join(path_of("0::/")?), "memory.max"),

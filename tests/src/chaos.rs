@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::cluster::{Cluster, FORM_TIMEOUT};
+use crate::cluster::{Cluster, FORMATION_TIMEOUT};
 use crate::workload::Load;
 
 /// Time between the starts of two faults.
@@ -43,7 +43,7 @@ pub enum Fault {
 
 /// The order of faults. Each round has a kill, a pause and a network fault, whose kind changes from round to
 /// round.
-const ORDER: [Fault; 15] = [
+const FAULT_ORDER: [Fault; 15] = [
     Fault::Kill,
     Fault::Pause,
     Fault::Isolate,
@@ -69,27 +69,31 @@ pub struct InjectedFault {
     /// The affected node.
     pub node: i32,
     /// Whether the node led the watched partition.
-    pub leader: bool,
+    pub was_leader: bool,
     /// Time of the injection, measured with the same clock as the events in the load's history.
-    pub at: Duration,
+    pub injected_at: Duration,
     /// Time until records were acknowledged again.
-    pub progress_after: Duration,
+    pub recovery_time: Duration,
 }
 
 /// A fault injector.
 #[derive(Debug)]
 pub struct FaultInjector {
-    random: SmallRng,
+    rng: SmallRng,
     count: usize,
     /// The partition whose leader is the target of some faults.
-    watched: (String, i32),
+    target_partition: (String, i32),
 }
 
 impl FaultInjector {
     /// Creates a fault injector from `seed`.
     #[must_use]
     pub fn new(seed: u64, topic: &str, partition: i32) -> Self {
-        Self { random: SmallRng::seed_from_u64(seed), count: 0, watched: (topic.to_string(), partition) }
+        Self {
+            rng: SmallRng::seed_from_u64(seed),
+            count: 0,
+            target_partition: (topic.to_string(), partition),
+        }
     }
 
     /// Injects faults under `load` until `duration` has elapsed. The last fault is always completed.
@@ -105,50 +109,54 @@ impl FaultInjector {
 
     /// Injects one fault, heals it, and waits until all nodes are healthy again.
     fn inject(&mut self, cluster: &mut Cluster, load: &Load) -> InjectedFault {
-        let fault = ORDER[self.count % ORDER.len()];
+        let fault = FAULT_ORDER[self.count % FAULT_ORDER.len()];
         self.count += 1;
-        let leader = cluster.leader(&self.watched.0, self.watched.1);
+        let leader = cluster.leader(&self.target_partition.0, self.target_partition.1);
         let ids = cluster.ids();
-        let node = if self.random.random_bool(0.5) {
+        let node = if self.rng.random_bool(0.5) {
             leader
         } else {
-            *ids.choose(&mut self.random).expect("a cluster has nodes")
+            *ids.choose(&mut self.rng).expect("a cluster has nodes")
         };
-        let fault_duration = Duration::from_millis(self.random.random_range(1000..4000));
-        let at = load.now();
-        self.begin(cluster, fault, node, &ids);
+        let fault_duration = Duration::from_millis(self.rng.random_range(1000..4000));
+        let injected_at = load.now();
+        self.start_fault(cluster, fault, node, &ids);
         let what = format!("{fault:?} of node {node}");
-        let progress_after = load.wait_progress(&what, PROGRESS_RECORDS, PROGRESS_TIMEOUT);
-        std::thread::sleep(fault_duration.saturating_sub(progress_after));
-        end(cluster, fault, node);
-        cluster.wait_formed(FORM_TIMEOUT);
-        cluster.wait_in_sync(&self.watched.0, FORM_TIMEOUT);
+        let recovery_time = load.wait_progress(&what, PROGRESS_RECORDS, PROGRESS_TIMEOUT);
+        std::thread::sleep(fault_duration.saturating_sub(recovery_time));
+        heal_fault(cluster, fault, node);
+        cluster.wait_formed(FORMATION_TIMEOUT);
+        cluster.wait_in_sync(&self.target_partition.0, FORMATION_TIMEOUT);
         load.wait_progress(&format!("after {what}"), PROGRESS_RECORDS, PROGRESS_TIMEOUT);
-        InjectedFault { fault, node, leader: node == leader, at, progress_after }
+        InjectedFault { fault, node, was_leader: node == leader, injected_at, recovery_time }
     }
 
-    fn begin(&mut self, cluster: &mut Cluster, fault: Fault, node: i32, ids: &[i32]) {
+    fn start_fault(&mut self, cluster: &mut Cluster, fault: Fault, node: i32, ids: &[i32]) {
         let others: Vec<i32> = ids.iter().copied().filter(|id| *id != node).collect();
-        let other = *others.choose(&mut self.random).expect("a cluster has other nodes");
+        let other = *others.choose(&mut self.rng).expect("a cluster has other nodes");
         match fault {
             Fault::Kill => cluster.kill(node),
             Fault::Pause => cluster.pause(node),
-            Fault::Isolate => cluster.cuts().isolate(node, &others),
-            Fault::BlockOutgoing => others.iter().for_each(|to| cluster.cuts().cut_one_way(node, *to)),
-            Fault::BlockIncoming => others.iter().for_each(|from| cluster.cuts().cut_one_way(*from, node)),
-            Fault::Split => cluster.cuts().cut_between(node, other),
+            Fault::Isolate => cluster.network_faults().isolate(node, &others),
+            Fault::BlockOutgoing => {
+                others.iter().for_each(|to| cluster.network_faults().cut_one_way(node, *to))
+            }
+            Fault::BlockIncoming => {
+                others.iter().for_each(|from| cluster.network_faults().cut_one_way(*from, node))
+            }
+            Fault::Split => cluster.network_faults().cut_between(node, other),
             Fault::Slow => {
-                let delay = Duration::from_millis(self.random.random_range(20..200));
-                cluster.cuts().delay_between(node, other, delay);
+                let delay = Duration::from_millis(self.rng.random_range(20..200));
+                cluster.network_faults().delay_between(node, other, delay);
             }
         }
     }
 }
 
-fn end(cluster: &mut Cluster, fault: Fault, node: i32) {
+fn heal_fault(cluster: &mut Cluster, fault: Fault, node: i32) {
     match fault {
         Fault::Kill => cluster.spawn(node),
         Fault::Pause => cluster.resume(node),
-        _ => cluster.cuts().heal(),
+        _ => cluster.network_faults().heal(),
     }
 }

@@ -74,7 +74,7 @@ impl Container {
     /// Waits until `probe` returns true. Panics with the container's output if it exits or the time is up.
     pub fn wait_until(&mut self, what: &str, mut probe: impl FnMut(&Self) -> bool) {
         let is_met = crate::process::poll_until(TIMEOUT, || {
-            assert_eq!(self.runc.exited(), None, "waiting until {what}:\n{}", self.log());
+            assert_eq!(self.runc.exit_status(), None, "waiting until {what}:\n{}", self.log());
             probe(self)
         });
         assert!(is_met, "timed out waiting until {what}:\n{}", self.log());
@@ -106,7 +106,7 @@ impl Container {
 impl Drop for Container {
     fn drop(&mut self) {
         // Killing runc would leave the container running.
-        if self.runc.exited().is_none() {
+        if self.runc.exit_status().is_none() {
             drop(runc(&self.bundle).args(["delete", "--force", &self.id]).output());
         }
     }
@@ -130,9 +130,9 @@ impl Namespace {
         let holder = Process::spawn("unshare", command.args(["--net", "sleep", HOLDER_LIFETIME_S]));
         let namespace = Self { holder: holder.expect("unshare starts") };
         // ORDER: until the holder has left the machine's namespace, `ip` would configure the machine.
-        let own = fs::read_link("/proc/self/ns/net").expect("the test has a network namespace");
+        let own_namespace = fs::read_link("/proc/self/ns/net").expect("the test has a network namespace");
         eventually("the network namespace exists", TIMEOUT, || {
-            fs::read_link(namespace.path()).is_ok_and(|other| other != own)
+            fs::read_link(namespace.path()).is_ok_and(|other| other != own_namespace)
         });
         namespace
     }

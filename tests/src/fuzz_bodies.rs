@@ -40,7 +40,7 @@ pub type Target = (&'static str, fn(&[u8]));
 /// All targets. The names are those of the binaries in `tests/fuzz`.
 pub const TARGETS: [Target; 21] = [
     ("request", request),
-    ("shape", shape),
+    ("shape", request_structure),
     ("produce_response", produce_response),
     ("fetch_response", fetch_response),
     ("metadata_response", metadata_response),
@@ -80,39 +80,39 @@ pub fn request(data: &[u8]) {
 
 /// Fuzzes the structural check that a request must pass before the general codec decodes it. Input: API key,
 /// version, body.
-pub fn shape(data: &[u8]) {
+pub fn request_structure(data: &[u8]) {
     let Some((head, body)) = data.split_at_checked(2) else { return };
     let Some(api) = ApiKey::from_key(i16::from(head[0])) else { return };
     let version = i16::from(head[1]);
     if api.serves(version)
-        && let Ok(taken) = check_request(api, version, body)
+        && let Ok(consumed_bytes) = check_request(api, version, body)
     {
-        assert!(taken <= body.len());
+        assert!(consumed_bytes <= body.len());
     }
 }
 
 /// Fuzzes the Produce response decoder of chronik's own clients. Input: version, body.
 pub fn produce_response(data: &[u8]) {
-    if let Some((version, body)) = versioned(data, ApiKey::Produce) {
+    if let Some((version, body)) = split_version(data, ApiKey::Produce) {
         let _ = ProduceResponse::decode_slice(body, version);
     }
 }
 
 /// Fuzzes the Fetch response decoder. Input: version, body.
 pub fn fetch_response(data: &[u8]) {
-    if let Some((version, body)) = versioned(data, ApiKey::Fetch) {
+    if let Some((version, body)) = split_version(data, ApiKey::Fetch) {
         let _ = FetchResponse::decode_slice(body, version);
     }
 }
 
 /// Fuzzes the Metadata response decoder. Input: version, body.
 pub fn metadata_response(data: &[u8]) {
-    if let Some((version, body)) = versioned(data, ApiKey::Metadata) {
+    if let Some((version, body)) = split_version(data, ApiKey::Metadata) {
         let _ = MetadataResponse::decode_slice(body, version);
     }
 }
 
-fn versioned(data: &[u8], api: ApiKey) -> Option<(i16, &[u8])> {
+fn split_version(data: &[u8], api: ApiKey) -> Option<(i16, &[u8])> {
     let (version, body) = data.split_first()?;
     let version = i16::from(*version);
     api.serves(version).then_some((version, body))
@@ -144,8 +144,8 @@ pub fn produced_batch(data: &[u8]) {
     let limits = ProduceLimits::default();
     let accepted = batch::validate_produced(&bytes, &limits);
     for item in batch::batches(&bytes) {
-        let Ok((info, one)) = item else { break };
-        assert_eq!(info.size_bytes, one.len());
+        let Ok((info, batch_bytes)) = item else { break };
+        assert_eq!(info.size_bytes, batch_bytes.len());
     }
     let Ok(records) = Records::open(&bytes, &CAPS) else { return };
     let count = records.iter().take_while(Result::is_ok).count();
@@ -185,16 +185,16 @@ pub fn producer_snapshot(data: &[u8]) {
         bytes[2..6].copy_from_slice(&crc.to_be_bytes());
     }
     if let Ok(table) = ProducerTable::decode_snapshot(&bytes, limits, 0) {
-        let again = ProducerTable::decode_snapshot(&table.encode_snapshot(), limits, 0);
-        assert_eq!(again.map(|again| again.len()).ok(), Some(table.len()));
+        let round_tripped = ProducerTable::decode_snapshot(&table.encode_snapshot(), limits, 0);
+        assert_eq!(round_tripped.map(|round_tripped| round_tripped.len()).ok(), Some(table.len()));
     }
 }
 
 /// Fuzzes the decoder of `leader-epoch-checkpoint`.
 pub fn epoch_checkpoint(data: &[u8]) {
     if let Ok(table) = EpochTable::decode(data) {
-        let again = EpochTable::decode(table.encode().as_bytes());
-        assert_eq!(again.ok().as_ref().map(EpochTable::entries), Some(table.entries()));
+        let round_tripped = EpochTable::decode(table.encode().as_bytes());
+        assert_eq!(round_tripped.ok().as_ref().map(EpochTable::entries), Some(table.entries()));
     }
 }
 
@@ -237,8 +237,9 @@ pub fn wal_identity() -> WalIdentity {
 /// Fuzzes the recovery of a WAL that has one segment.
 pub fn wal_image(data: &[u8]) {
     if let Ok(recovered) = recover_image(data, wal_identity()) {
-        for (group, found) in &recovered.groups {
-            let ordered = found.entries.windows(2).all(|pair| pair[0].index.next() == pair[1].index);
+        for (group, recovered_group) in &recovered.groups {
+            let ordered =
+                recovered_group.entries.windows(2).all(|pair| pair[0].index.next() == pair[1].index);
             assert!(ordered || recovered.damage.reason(*group).is_some(), "entries are consecutive");
         }
     }
@@ -260,12 +261,12 @@ pub fn partition_files(data: &[u8]) {
         let Some((length, after)) = rest.split_at_checked(2) else { return };
         let length = usize::from(u16::from_le_bytes([length[0], length[1]])).min(after.len());
         let (file, after) = after.split_at(length);
-        disk.plant(&dir.join(format!("{:020}.{extension}", 0)), file.to_vec());
+        disk.put_file(&dir.join(format!("{:020}.{extension}", 0)), file.to_vec());
         rest = after;
     }
     let topic_id = "CQkJCQkJCQkJCQkJCQkJCQ";
     let text = format!("version: 0\ntopic_id: {topic_id}\ngroup_id: 7\n");
-    disk.plant(&dir.join("partition.metadata"), text.into_bytes());
+    disk.put_file(&dir.join("partition.metadata"), text.into_bytes());
     let log_path = dir.join(format!("{:020}.log", 0));
     let mut dump = Vec::new();
     let _ = dump_log(&disk, &log_path, Detail::Records, &mut dump);
@@ -302,7 +303,7 @@ pub fn partition_files(data: &[u8]) {
 /// Fuzzes the parser of `meta.properties`.
 pub fn node_identity(data: &[u8]) {
     let disk = SimDisk::new(1);
-    disk.plant(&identity_path(Path::new("/data")), data.to_vec());
+    disk.put_file(&identity_path(Path::new("/data")), data.to_vec());
     if let Ok(Some(identity)) = Identity::load(&disk, Path::new("/data"), NodeId(1)) {
         assert!(identity.shards > 0);
     }
@@ -311,18 +312,18 @@ pub fn node_identity(data: &[u8]) {
 /// Fuzzes the decoder of Raft frames from a peer connection. Input: the frame's fixed 24 bytes, then its
 /// variable-length parts, each preceded by its length (two bytes).
 pub fn raft_frame(data: &[u8]) {
-    let Some((small, mut rest)) = data.split_first_chunk::<24>() else { return };
+    let Some((fixed_fields, mut rest)) = data.split_first_chunk::<24>() else { return };
     let mut parts = Vec::new();
     while let Some((length, after)) = rest.split_first_chunk::<2>() {
         let bytes = usize::from(u16::from_le_bytes(*length)).min(after.len());
         parts.push(bytes::Bytes::copy_from_slice(&after[..bytes]));
         rest = &after[bytes..];
     }
-    if let Ok(heartbeats) = frames::decode_heartbeats(small, &parts) {
+    if let Ok(heartbeats) = frames::decode_heartbeats(fixed_fields, &parts) {
         assert!(heartbeats.len() <= frames::HEARTBEATS_MAX);
     }
-    if let Ok(message) = frames::decode(RaftGroupId(1), small, parts) {
-        let again = frames::encode(message.clone());
-        assert_eq!(frames::decode(RaftGroupId(1), &again.small, again.parts), Ok(message));
+    if let Ok(message) = frames::decode(RaftGroupId(1), fixed_fields, parts) {
+        let round_tripped = frames::encode(message.clone());
+        assert_eq!(frames::decode(RaftGroupId(1), &round_tripped.small, round_tripped.parts), Ok(message));
     }
 }

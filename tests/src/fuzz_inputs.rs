@@ -30,7 +30,7 @@ const GOLDEN: &str = include_str!("../../net/codec/src/tests/golden.txt");
 #[must_use]
 pub fn inputs(target: &str) -> Vec<Vec<u8>> {
     match target {
-        "request" => golden("Request", |api, version, body| {
+        "request" => golden_inputs("Request", |api, version, body| {
             let header_version = api.request_header_version(version);
             let mut frame = [api.key().to_be_bytes(), version.to_be_bytes()].concat();
             frame.extend_from_slice(&[0, 0, 0, 1, 0, 1, b'c']);
@@ -38,15 +38,17 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
             frame.extend_from_slice(body);
             frame
         }),
-        "shape" => golden("Request", |api, version, body| [&[api.key() as u8, version as u8], body].concat())
-            .into_iter()
-            .chain(cold_bodies())
-            .collect(),
-        "produce_response" => response(ApiKey::Produce),
-        "fetch_response" => response(ApiKey::Fetch),
-        "metadata_response" => response(ApiKey::Metadata),
+        "shape" => {
+            golden_inputs("Request", |api, version, body| [&[api.key() as u8, version as u8], body].concat())
+                .into_iter()
+                .chain(empty_request_bodies())
+                .collect()
+        }
+        "produce_response" => response_inputs(ApiKey::Produce),
+        "fetch_response" => response_inputs(ApiKey::Fetch),
+        "metadata_response" => response_inputs(ApiKey::Metadata),
         "batch" => codecs().into_iter().map(|codec| batch(0, codec).to_vec()).collect(),
-        "decompress" => codecs().into_iter().map(compressed).collect(),
+        "decompress" => codecs().into_iter().map(compressed_input).collect(),
         "producer_snapshot" => vec![snapshot()],
         "epochs" => vec![epochs()],
         "group_records" => group_records(),
@@ -61,30 +63,30 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
     }
 }
 
-fn golden(kind: &str, create: impl Fn(ApiKey, i16, &[u8]) -> Vec<u8>) -> Vec<Vec<u8>> {
+fn golden_inputs(kind: &str, create: impl Fn(ApiKey, i16, &[u8]) -> Vec<u8>) -> Vec<Vec<u8>> {
     let line = |line: &str| {
         let mut words = line.split_whitespace();
         let (name, version, hex) = (words.next()?, words.next()?, words.next()?);
         let api = (0..80)
             .filter_map(ApiKey::from_key)
             .find(|api| api.name() == name.strip_suffix(kind).unwrap_or(""))?;
-        Some(create(api, version.parse().ok()?, &unhex(hex)))
+        Some(create(api, version.parse().ok()?, &decode_hex(hex)))
     };
-    let created: Vec<_> = GOLDEN.lines().filter_map(line).collect();
-    assert!(!created.is_empty(), "the golden file must contain at least one {kind}");
-    created
+    let inputs: Vec<_> = GOLDEN.lines().filter_map(line).collect();
+    assert!(!inputs.is_empty(), "the golden file must contain at least one {kind}");
+    inputs
 }
 
-fn response(wanted: ApiKey) -> Vec<Vec<u8>> {
-    let created = golden("Response", |api, version, body| match api == wanted {
+fn response_inputs(wanted: ApiKey) -> Vec<Vec<u8>> {
+    let inputs = golden_inputs("Response", |api, version, body| match api == wanted {
         true => [&[version as u8], body].concat(),
         false => Vec::new(),
     });
-    created.into_iter().filter(|bytes| !bytes.is_empty()).collect()
+    inputs.into_iter().filter(|bytes| !bytes.is_empty()).collect()
 }
 
 /// Returns empty requests for the general codec. The fuzzer's mutations add content to them.
-fn cold_bodies() -> Vec<Vec<u8>> {
+fn empty_request_bodies() -> Vec<Vec<u8>> {
     let apis = (0..80).filter_map(ApiKey::from_key);
     apis.flat_map(|api| {
         (0..12).filter(move |version| api.serves(*version)).map(move |version| (api, version))
@@ -93,7 +95,7 @@ fn cold_bodies() -> Vec<Vec<u8>> {
     .collect()
 }
 
-fn unhex(text: &str) -> Vec<u8> {
+fn decode_hex(text: &str) -> Vec<u8> {
     let digit = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal");
     (0..text.len() / 2).map(|number| digit(2 * number)).collect()
 }
@@ -115,7 +117,7 @@ fn batch(base: i64, codec: Compression) -> Bytes {
     builder.build().expect("a small batch").freeze()
 }
 
-fn compressed(codec: Compression) -> Vec<u8> {
+fn compressed_input(codec: Compression) -> Vec<u8> {
     let mut output = bytes::BytesMut::from(&[codec as u8][..]);
     if codec != Compression::None {
         let input: Vec<u8> = (0..2_000_u32).map(|number| (number / 9) as u8).collect();
@@ -264,7 +266,7 @@ fn raft_frames() -> Vec<Vec<u8>> {
     let heartbeats =
         frames::encode_heartbeats(&[(RaftGroupId(1), response.clone()), (RaftGroupId(2), response.clone())]);
     let frames = [append, snapshot, response].map(frames::encode).into_iter().chain(heartbeats);
-    let flat = |frame: frames::Encoded| {
+    let flatten_frame = |frame: frames::Encoded| {
         let mut bytes = frame.small.to_vec();
         for part in &frame.parts {
             bytes.extend_from_slice(&u16::try_from(part.len()).expect("small parts").to_le_bytes());
@@ -272,5 +274,5 @@ fn raft_frames() -> Vec<Vec<u8>> {
         }
         bytes
     };
-    frames.map(flat).collect()
+    frames.map(flatten_frame).collect()
 }

@@ -13,7 +13,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 /// The byte that separates the client's messages in the input for one SASL exchange.
-const CUT: u8 = 0xff;
+const MESSAGE_SEPARATOR: u8 = 0xff;
 /// The only user that the bodies know.
 const USER: &str = "alice";
 
@@ -46,12 +46,12 @@ impl Verifiers for OneUser {
 }
 
 /// Fuzzes a SASL exchange, which must never succeed on fuzzed input. Input: the mechanism, then the client's
-/// SASL messages separated by `CUT`.
+/// SASL messages separated by `MESSAGE_SEPARATOR`.
 pub fn login(data: &[u8]) {
     let Some((first, rest)) = data.split_first() else { return };
     let mechanism = Mechanism::ALL[usize::from(*first) % Mechanism::ALL.len()];
     let mut exchange = Exchange::new(mechanism);
-    for token in rest.split(|byte| *byte == CUT) {
+    for token in rest.split(|byte| *byte == MESSAGE_SEPARATOR) {
         match exchange.step(token, &OneUser, 0) {
             Step::Continue(_) => {}
             Step::Done { .. } => {
@@ -62,19 +62,19 @@ pub fn login(data: &[u8]) {
     }
 }
 
-/// Returns a TLS client and a server that requests a client certificate. They use TLS 1.3 if `is_newer`,
+/// Returns a TLS client and a server that requests a client certificate. They use TLS 1.3 if `is_tls13`,
 /// otherwise TLS 1.2.
-fn tls_endpoints(is_newer: bool) -> (Tls, Tls) {
+fn tls_endpoints(is_tls13: bool) -> (Tls, Tls) {
     type Make = Box<dyn Fn(bool) -> (Tls, Tls) + Send + Sync>;
     static MAKE: LazyLock<Make> = LazyLock::new(|| {
         let authority = Authority::new("tests", 30).expect("a CA");
         let node = authority.node(&["a.example".to_owned()], 30).expect("a certificate");
-        let kept = [node.certificate_pem, node.key_pem, authority.certificate_pem()].map(|pem| {
+        let pem_files = [node.certificate_pem, node.key_pem, authority.certificate_pem()].map(|pem| {
             let file = tempfile::NamedTempFile::new().expect("a file");
             std::fs::write(&file, pem).expect("the file can be written");
             file
         });
-        let [certificate, key, trusted] = kept.each_ref().map(|file| file.path().to_owned());
+        let [certificate, key, trusted] = pem_files.each_ref().map(|file| file.path().to_owned());
         let files = Files { certificate, key, trusted: Some(trusted), revoked: None, by_name: Vec::new() };
         let client = ClientSettings { trusted: files.trusted.clone(), identity: None, verify_host: true };
         let client = tls::client(&client).expect("valid PEM files");
@@ -89,36 +89,36 @@ fn tls_endpoints(is_newer: bool) -> (Tls, Tls) {
             .expect("valid PEM files")
             .config
         });
-        Box::new(move |is_newer| {
+        Box::new(move |is_tls13| {
             let client = Tls::client(client.clone(), "a.example".try_into().expect("a name"));
             (
                 client.expect("a client"),
-                Tls::server(servers[usize::from(is_newer)].clone()).expect("a server"),
+                Tls::server(servers[usize::from(is_tls13)].clone()).expect("a server"),
             )
         })
     });
-    MAKE(is_newer)
+    MAKE(is_tls13)
 }
 
 /// Feeds bytes to one TLS endpoint in chunks, as a socket would. Asserts that the endpoint decrypts no
 /// application data, since none was sent.
-fn tls_receive(end: &mut Tls, bytes: &[u8], piece_bytes: usize) {
-    for piece in bytes.chunks(piece_bytes) {
-        if end.is_ended {
+fn tls_receive(endpoint: &mut Tls, bytes: &[u8], chunk_bytes: usize) {
+    for chunk in bytes.chunks(chunk_bytes) {
+        if endpoint.is_ended {
             return;
         }
-        let mut input = [&end.tail, piece].concat();
+        let mut input = [&endpoint.tail, chunk].concat();
         let mut plain = vec![0; input.len()];
-        match end.receive(&mut input, &mut plain) {
+        match endpoint.receive(&mut input, &mut plain) {
             Ok(count) => assert_eq!(count, 0),
-            Err(_) => assert!(end.is_ended && !end.is_open() && end.tail.is_empty()),
+            Err(_) => assert!(endpoint.is_ended && !endpoint.is_open() && endpoint.tail.is_empty()),
         }
     }
 }
 
 /// Returns both endpoints after some valid handshake round trips. The lowest bit of `stage` selects the TLS
 /// version, and the other bits the number of round trips.
-fn tls_after(stage: u8) -> (Tls, Tls) {
+fn tls_endpoints_at_stage(stage: u8) -> (Tls, Tls) {
     let (mut client, mut server) = tls_endpoints(stage % 2 == 1);
     for _ in 0..stage / 2 % 3 {
         tls_receive(&mut server, client.unsent(), usize::MAX);
@@ -134,8 +134,8 @@ fn tls_after(stage: u8) -> (Tls, Tls) {
 /// chunk size, bytes.
 pub fn tls(data: &[u8]) {
     let [stage, size, bytes @ ..] = data else { return };
-    for mut end in <[Tls; 2]>::from(tls_after(*stage)) {
-        tls_receive(&mut end, bytes, usize::from(*size).pow(2) + 1);
+    for mut endpoint in <[Tls; 2]>::from(tls_endpoints_at_stage(*stage)) {
+        tls_receive(&mut endpoint, bytes, usize::from(*size).pow(2) + 1);
     }
 }
 
@@ -165,10 +165,10 @@ pub fn inputs(target: &str) -> Option<Vec<Vec<u8>>> {
                 _ => ClientExchange::new(mechanism, USER, "secret").first(),
             };
             let last: &[u8] = b"c=biws,r=abcdefghijklmnopqrstuvwxyz,p=AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
-            [&[number], &first[..], &[CUT], last].concat()
+            [&[number], &first[..], &[MESSAGE_SEPARATOR], last].concat()
         }).collect(),
         // The client's next handshake message, followed by an alert.
-        "tls" => (0..6).map(|stage| [&[stage, 20], tls_after(stage).0.unsent(), &[21, 3, 3, 0, 2, 1, 0]].concat()).collect(),
+        "tls" => (0..6).map(|stage| [&[stage, 20], tls_endpoints_at_stage(stage).0.unsent(), &[21, 3, 3, 0, 2, 1, 0]].concat()).collect(),
         "certificate" => {
             let authority = Authority::new("CA, of \"tests\"", 30).expect("a CA");
             let issued = authority.node(&["a.example".to_owned(), "10.0.0.1".to_owned()], 30);

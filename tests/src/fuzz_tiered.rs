@@ -13,14 +13,14 @@ const KEY: ObjectKey =
 /// Fuzzes the decoders of footers, backups, entries and checkpoints. The trailing checksum is corrected
 /// first, so that the decoders see the changed fields.
 pub(crate) fn formats(data: &[u8]) {
-    let mut sealed = data[..data.len().saturating_sub(4)].to_vec();
-    sealed.extend(crc32c::crc32c(&sealed).to_le_bytes());
-    if let Ok(footer) = Footer::decode(&sealed, &KEY) {
+    let mut checksummed = data[..data.len().saturating_sub(4)].to_vec();
+    checksummed.extend(crc32c::crc32c(&checksummed).to_le_bytes());
+    if let Ok(footer) = Footer::decode(&checksummed, &KEY) {
         assert!(footer.offsets_of(footer.block_at(KEY.from)).contains(&KEY.from));
     }
-    let sealed = Bytes::from(sealed);
-    if let Ok(backup) = Backup::decode(&sealed) {
-        assert_eq!(backup.encode(), sealed);
+    let checksummed = Bytes::from(checksummed);
+    if let Ok(backup) = Backup::decode(&checksummed) {
+        assert_eq!(backup.encode(), checksummed);
     }
     if let Ok(entry) = TieredEntry::decode(data) {
         assert_eq!(TieredEntry::decode(&entry.encode()), Ok(entry));

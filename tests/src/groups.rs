@@ -14,7 +14,7 @@ use crate::transactions::find_coordinator;
 use crate::wire::Connection;
 
 /// Broker configs that let groups rebalance within a second and allow short record locks.
-pub const QUICK: [(&str, &str); 14] = [
+pub const SHORT_GROUP_INTERVALS: [(&str, &str); 14] = [
     ("group.consumer.min.heartbeat.interval.ms", "300"),
     ("group.consumer.heartbeat.interval.ms", "300"),
     ("group.consumer.assignment.interval.ms", "100"),
@@ -32,7 +32,7 @@ pub const QUICK: [(&str, &str); 14] = [
 ];
 
 /// The group config that makes a share group start from the earliest offset.
-pub const FROM_START: (&str, &str) = ("share.auto.offset.reset", "earliest");
+pub const SHARE_RESET_EARLIEST: (&str, &str) = ("share.auto.offset.reset", "earliest");
 
 /// Acknowledgement type: the record was processed.
 pub const ACCEPT: i8 = 1;
@@ -96,11 +96,13 @@ pub fn init_share_group(addresses: &[String], group: &str, topic: &str, partitio
             topic_names: Some(vec![topic.into()]),
         };
         let request = ModernRequest::ShareGroupHeartbeat(request);
-        nodes.iter_mut().any(|node| matches!(node.send_modern_request(&request), ModernResponse::ShareGroupHeartbeat(response) if is_ok(response.clone())))
+        nodes.iter_mut().any(|node| matches!(node.call_group_api(&request), ModernResponse::ShareGroupHeartbeat(response) if is_ok(response.clone())))
     };
-    let is_all = |row: &Partitions<Uuid>| (row.of, row.partitions.len()) == (id, partitions);
+    let has_all_partitions = |row: &Partitions<Uuid>| (row.of, row.partitions.len()) == (id, partitions);
     eventually("the share group member is assigned its partitions", TIMEOUT, || {
-        heartbeat(0, &|response| response.assignment.is_some_and(|given| given.topics.iter().any(is_all)))
+        heartbeat(0, &|response| {
+            response.assignment.is_some_and(|assignment| assignment.topics.iter().any(has_all_partitions))
+        })
     });
     eventually("the member leaves the share group", TIMEOUT, || {
         heartbeat(-1, &|response| response.fault.is_none())
@@ -140,7 +142,11 @@ impl ShareTestMember {
 
     /// Acknowledges the offset ranges in `acknowledgements` and fetches up to `max_records` records. A request-level
     /// error is returned in both `fault` and `acknowledge_fault`.
-    pub fn exchange(&mut self, acknowledgements: &[(i64, i64, i8)], max_records: i32) -> Delivery {
+    pub fn acknowledge_and_fetch(
+        &mut self,
+        acknowledgements: &[(i64, i64, i8)],
+        max_records: i32,
+    ) -> Delivery {
         let mut request = ShareFetch { max_records, ..self.request.clone() };
         let batches = acknowledgements.iter().map(|&(first_offset, last_offset, kind)| Acknowledgement {
             first_offset,
@@ -152,7 +158,7 @@ impl ShareTestMember {
             request = ShareFetch { is_renewal: true, max_wait_ms: 0, min_bytes: 0, max_bytes: 0, ..request };
         }
         let ModernResponse::ShareFetch(ShareFetchResponse { fault, mut topics, .. }) =
-            self.connection.send_modern_request(&ModernRequest::ShareFetch(request))
+            self.connection.call_group_api(&ModernRequest::ShareFetch(request))
         else {
             unreachable!("the response is decoded as a ShareFetch")
         };
@@ -166,12 +172,12 @@ impl ShareTestMember {
 
     /// Acknowledges offset ranges and returns the error code.
     pub fn acknowledge(&mut self, acknowledgements: &[(i64, i64, i8)]) -> i16 {
-        self.exchange(acknowledgements, 0).acknowledge_fault.code
+        self.acknowledge_and_fetch(acknowledgements, 0).acknowledge_fault.code
     }
 
     /// Sends one fetch. Returns the first offset, last offset and delivery count of each acquired range.
     pub fn fetch_once(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
-        let acquired = self.exchange(&[], max_records).acquired;
+        let acquired = self.acknowledge_and_fetch(&[], max_records).acquired;
         acquired.iter().map(|range| (range.first_offset, range.last_offset, range.delivery_count)).collect()
     }
 
@@ -188,7 +194,7 @@ impl ShareTestMember {
     /// Sends one fetch and asserts that it returns neither records nor an error.
     #[track_caller]
     pub fn assert_fetch_empty(&mut self) {
-        let delivery = self.exchange(&[], 100);
+        let delivery = self.acknowledge_and_fetch(&[], 100);
         assert!(!delivery.has_records_or_error(), "{delivery:?}");
     }
 }

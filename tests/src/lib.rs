@@ -71,7 +71,7 @@ pub fn report(text: &str) {
 
 /// Parses an environment variable as a number. Returns `None` if the variable is not set.
 #[must_use]
-pub fn number<T: std::str::FromStr>(variable: &str) -> Option<T> {
+pub fn env_number<T: std::str::FromStr>(variable: &str) -> Option<T> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not '{text}'")))
 }

@@ -16,25 +16,25 @@ pub struct Guard {
 /// as other processes.
 #[must_use]
 pub fn acquire(name: &str) -> Guard {
-    hold(name, File::lock)
+    lock_file(name, File::lock)
 }
 
 /// Takes the machine-wide lock exclusively. Use it in a test that puts the broker under load or that needs
 /// responses within seconds. On two cores, two such tests running at once would make each other time out.
 #[must_use]
 pub fn machine_exclusive() -> Guard {
-    hold("machine", File::lock)
+    lock_file("machine", File::lock)
 }
 
 /// Takes the machine-wide lock in shared mode. Use it in a test whose programs are mostly idle. Such tests
 /// run concurrently with each other, but not with a test that holds [`machine_exclusive`].
 #[must_use]
 pub fn machine_shared() -> Guard {
-    hold("machine", File::lock_shared)
+    lock_file("machine", File::lock_shared)
 }
 
-fn hold(name: &str, lock: impl FnOnce(&File) -> std::io::Result<()>) -> Guard {
-    let path = paths::clients().join(format!("{name}.lock"));
+fn lock_file(name: &str, lock: impl FnOnce(&File) -> std::io::Result<()>) -> Guard {
+    let path = paths::clients_directory().join(format!("{name}.lock"));
     let file =
         File::create(&path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
     lock(&file).unwrap_or_else(|error| panic!("cannot lock {}: {error}", path.display()));

@@ -36,7 +36,7 @@ impl LoopDisk {
         Self::mount_with(mebibytes, Command::new("mkfs.btrfs").args(["-q", "-f"]))
     }
 
-    fn mount_with(mebibytes: u64, create: &mut Command) -> Option<Self> {
+    fn mount_with(mebibytes: u64, mkfs: &mut Command) -> Option<Self> {
         toolchain::assert_test_is_ignored("root");
         // SAFETY: geteuid has no preconditions and only reads this process's user id.
         if unsafe { libc::geteuid() } != 0 {
@@ -48,7 +48,7 @@ impl LoopDisk {
         std::fs::create_dir(directory.path().join("mount")).expect("the mount point can be created");
         let file = std::fs::File::create(&image).expect("the image can be created");
         file.set_len(mebibytes << 20).expect("the image can be sized");
-        run(create.arg(&image));
+        run(mkfs.arg(&image));
         let disk = Self { directory };
         run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(disk.path()));
         Some(disk)
@@ -70,36 +70,36 @@ impl LoopDisk {
     #[must_use]
     pub fn freeze(&self) -> impl Sized {
         run(Command::new("fsfreeze").arg("--freeze").arg(self.path()));
-        Frozen(self.path())
+        FreezeGuard(self.path())
     }
 
-    /// Fills the file system with one file, leaving `keep_kib` free. Returns the file's path; deleting the
+    /// Fills the file system with one file, leaving `free_kib_target` free. Returns the file's path; deleting the
     /// file frees the space.
     ///
     /// A broker may allocate space concurrently, so the free space is read again before each allocation, and
     /// an allocation that does not fit is retried with a smaller size.
     #[must_use]
-    pub fn fill(&self, keep_kib: u64) -> PathBuf {
+    pub fn fill(&self, free_kib_target: u64) -> PathBuf {
         let path = self.path().join("filler");
         let filler = std::fs::File::create(&path).expect("the filler file can be created");
-        let (mut length, mut most_kib) = (0, u64::MAX);
+        let (mut length, mut chunk_kib_max) = (0, u64::MAX);
         loop {
-            let piece_kib = free_kib(&self.path()).saturating_sub(keep_kib).min(most_kib);
-            if piece_kib < FILE_SYSTEM_BLOCK_KIB {
+            let chunk_kib = free_kib(&self.path()).saturating_sub(free_kib_target).min(chunk_kib_max);
+            if chunk_kib < FILE_SYSTEM_BLOCK_KIB {
                 return path;
             }
-            match allocate(&filler, length, piece_kib << 10) {
-                Ok(()) => length += piece_kib << 10,
-                Err(error) if error.raw_os_error() == Some(libc::ENOSPC) => most_kib = piece_kib / 2,
+            match allocate(&filler, length, chunk_kib << 10) {
+                Ok(()) => length += chunk_kib << 10,
+                Err(error) if error.raw_os_error() == Some(libc::ENOSPC) => chunk_kib_max = chunk_kib / 2,
                 Err(error) => panic!("{}: {error}", path.display()),
             }
         }
     }
 }
 
-struct Frozen(PathBuf);
+struct FreezeGuard(PathBuf);
 
-impl Drop for Frozen {
+impl Drop for FreezeGuard {
     fn drop(&mut self) {
         let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.0).status();
     }
@@ -118,8 +118,8 @@ fn allocate(file: &std::fs::File, offset: u64, bytes: u64) -> std::io::Result<()
     let off_t = |value: u64| libc::off_t::try_from(value).expect("an offset within a small disk");
     // SAFETY: the descriptor is open for the duration of the call, and the call accesses no memory of this
     // process.
-    let response = unsafe { libc::fallocate(file.as_raw_fd(), 0, off_t(offset), off_t(bytes)) };
-    if response == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+    let result = unsafe { libc::fallocate(file.as_raw_fd(), 0, off_t(offset), off_t(bytes)) };
+    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
 fn free_kib(path: &Path) -> u64 {

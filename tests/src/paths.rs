@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 /// The parent of this process's scratch directories. Set only if they are kept separate from those of other
 /// processes.
-static OWN_SCRATCH: OnceLock<PathBuf> = OnceLock::new();
+static PROCESS_SCRATCH: OnceLock<PathBuf> = OnceLock::new();
 
 /// Root of the repository.
 #[must_use]
@@ -16,10 +16,10 @@ pub fn repository() -> PathBuf {
 
 /// Returns the directory that caches client toolchains and libraries between runs. Git ignores it.
 #[must_use]
-pub fn clients() -> PathBuf {
+pub fn clients_directory() -> PathBuf {
     let directory =
         std::env::var_os("CHRONIK_CLIENTS_DIR").map_or_else(|| repository().join(".clients"), PathBuf::from);
-    make(directory)
+    ensure_directory(directory)
 }
 
 /// Returns the source directory of the client programs written in `language`.
@@ -31,11 +31,11 @@ pub fn client_source(language: &str) -> PathBuf {
 /// Returns the build directory of this binary's profile, such as `target/debug`.
 #[must_use]
 pub fn profile_directory() -> PathBuf {
-    let own = std::env::current_exe().expect("the test knows its own path");
-    let directory = own.parent().expect("a binary is in a directory");
+    let executable = std::env::current_exe().expect("the test knows its own path");
+    let directory = executable.parent().expect("a binary is in a directory");
     // Cargo puts test binaries one directory deeper than program binaries.
-    let of_tests = directory.file_name().is_some_and(|name| name == "deps");
-    if of_tests { directory.parent().expect("deps is in a profile's directory") } else { directory }
+    let is_test_binary = directory.file_name().is_some_and(|name| name == "deps");
+    if is_test_binary { directory.parent().expect("deps is in a profile's directory") } else { directory }
         .to_path_buf()
 }
 
@@ -43,7 +43,7 @@ pub fn profile_directory() -> PathBuf {
 /// because `/tmp` may be a tmpfs, which does not support direct I/O.
 #[must_use]
 pub fn scratch(name: &str) -> tempfile::TempDir {
-    let parent = make(OWN_SCRATCH.get().cloned().unwrap_or_else(shared_scratch));
+    let parent = ensure_directory(PROCESS_SCRATCH.get().cloned().unwrap_or_else(shared_scratch));
     tempfile::Builder::new()
         .prefix(&format!("{name}-"))
         .tempdir_in(parent)
@@ -53,15 +53,15 @@ pub fn scratch(name: &str) -> tempfile::TempDir {
 /// Puts all later scratch directories of this process under a directory called `name`, and returns its path.
 /// A program that does not unwind on panic runs no destructors, and can remove this one directory instead.
 #[must_use]
-pub fn own_scratch(name: &str) -> &'static Path {
-    OWN_SCRATCH.get_or_init(|| shared_scratch().join(name))
+pub fn set_process_scratch(name: &str) -> &'static Path {
+    PROCESS_SCRATCH.get_or_init(|| shared_scratch().join(name))
 }
 
 fn shared_scratch() -> PathBuf {
     profile_directory().parent().expect("a profile is in the target directory").join("scratch")
 }
 
-fn make(directory: PathBuf) -> PathBuf {
+fn ensure_directory(directory: PathBuf) -> PathBuf {
     std::fs::create_dir_all(&directory)
         .unwrap_or_else(|error| panic!("cannot create {}: {error}", directory.display()));
     directory

@@ -127,7 +127,7 @@ impl Process {
     }
 
     /// Returns the exit status if the process has exited.
-    pub fn exited(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("a child can be waited for")
     }
 
@@ -135,7 +135,7 @@ impl Process {
     pub fn wait(&mut self, timeout: Duration) -> Option<ExitStatus> {
         let deadline = Instant::now() + timeout;
         loop {
-            if let Some(status) = self.exited() {
+            if let Some(status) = self.exit_status() {
                 return Some(status);
             }
             if Instant::now() >= deadline {
@@ -147,7 +147,7 @@ impl Process {
 
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        if self.exited().is_none() {
+        if self.exit_status().is_none() {
             self.signal(libc::SIGKILL);
             self.child.wait().expect("a killed child can be waited for");
         }

@@ -109,8 +109,8 @@ fn read_text(pipe: &mut impl Read) -> String {
 
 /// Starts a new broker and runs one scenario of a client program against it. Does nothing if the program's
 /// toolchain is listed in `CHRONIK_SKIP_CLIENTS`.
-pub fn scenario(toolchain: Toolchain, command: impl FnOnce() -> Command, scenario: &str) {
-    if !toolchain.ready() {
+pub fn run_scenario(toolchain: Toolchain, command: impl FnOnce() -> Command, scenario: &str) {
+    if !toolchain.ensure_installed() {
         return;
     }
     let _machine = crate::lock::machine_shared();

@@ -27,7 +27,7 @@ const MAGIC: &[u8] = b"CHRK";
 const NODE_ID_OFFSET: usize = 64 + 4 + 8;
 const HANDSHAKE_BYTES: usize = NODE_ID_OFFSET + 4;
 /// Polling interval for noticing that a cut has started or ended, or that the proxy is stopping.
-const STEP: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Interval between attempts to connect to a dead node's port.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of bytes forwarded at once.
@@ -39,18 +39,18 @@ const DELAYED_CHUNKS_MAX: usize = 256;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NetworkFault {
     /// Whether all traffic is blocked.
-    pub cut: bool,
+    pub is_blocked: bool,
     /// The delay added to all traffic.
     pub delay: Duration,
 }
 
 /// The network faults between all nodes, keyed by direction: (from, to).
 #[derive(Debug, Default)]
-pub struct Cuts {
+pub struct NetworkFaults {
     table: Mutex<BTreeMap<(i32, i32), NetworkFault>>,
 }
 
-impl Cuts {
+impl NetworkFaults {
     /// Returns the fault applied to frames from one node to another.
     #[must_use]
     pub fn fault_between(&self, from: i32, to: i32) -> NetworkFault {
@@ -64,7 +64,7 @@ impl Cuts {
 
     /// Blocks frames from `from` to `to`. The opposite direction is unaffected.
     pub fn cut_one_way(&self, from: i32, to: i32) {
-        self.set(from, to, NetworkFault { cut: true, ..NetworkFault::default() });
+        self.set(from, to, NetworkFault { is_blocked: true, ..NetworkFault::default() });
     }
 
     /// Blocks frames between two nodes in both directions.
@@ -80,8 +80,8 @@ impl Cuts {
 
     /// Delays frames between two nodes in both directions.
     pub fn delay_between(&self, one: i32, other: i32, delay: Duration) {
-        self.set(one, other, NetworkFault { cut: false, delay });
-        self.set(other, one, NetworkFault { cut: false, delay });
+        self.set(one, other, NetworkFault { is_blocked: false, delay });
+        self.set(other, one, NetworkFault { is_blocked: false, delay });
     }
 
     /// Removes all cuts and delays.
@@ -101,31 +101,31 @@ pub struct Proxy {
 #[derive(Debug)]
 struct Shared {
     node: i32,
-    front: SocketAddr,
-    back: SocketAddr,
-    cuts: Arc<Cuts>,
+    listen_address: SocketAddr,
+    node_address: SocketAddr,
+    network_faults: Arc<NetworkFaults>,
     stopping: Arc<AtomicBool>,
     /// Set when the node is found to be dead. The accepting thread then closes its socket, and clears this
     /// flag before it listens again.
-    dead: AtomicBool,
-    /// Whether the listening socket may be open. `dead` is cleared before the socket is opened.
-    listening: AtomicBool,
+    is_node_dead: AtomicBool,
+    /// Whether the listening socket may be open. `is_node_dead` is cleared before the socket is opened.
+    is_listening: AtomicBool,
 }
 
 impl Proxy {
-    /// Starts a proxy for `node` that listens on port `front` and forwards to the node's port `back`.
+    /// Starts a proxy for `node` that listens on port `listen_address` and forwards to the node's port `node_address`.
     #[must_use]
-    pub fn start(node: i32, front: u16, back: u16, cuts: Arc<Cuts>) -> Self {
+    pub fn start(node: i32, front: u16, back: u16, network_faults: Arc<NetworkFaults>) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
         let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let shared = Arc::new(Shared {
             node,
-            front: address(front),
-            back: address(back),
-            cuts,
+            listen_address: address(front),
+            node_address: address(back),
+            network_faults,
             stopping: Arc::clone(&stopping),
-            dead: AtomicBool::new(false),
-            listening: AtomicBool::new(false),
+            is_node_dead: AtomicBool::new(false),
+            is_listening: AtomicBool::new(false),
         });
         let acceptor = std::thread::spawn(move || shared.accept_until_stopped());
         Self { stopping, acceptor: Some(acceptor) }
@@ -148,14 +148,14 @@ impl Shared {
 
     fn accept_until_stopped(self: &Arc<Self>) {
         while !self.is_stopping() {
-            if TcpStream::connect(self.back).is_err() {
+            if TcpStream::connect(self.node_address).is_err() {
                 std::thread::sleep(PROBE_INTERVAL);
                 continue;
             }
-            self.dead.store(false, Ordering::SeqCst);
-            self.listening.store(true, Ordering::SeqCst);
-            let bound = TcpListener::bind(self.front).map(|listener| self.accept(&listener));
-            self.listening.store(false, Ordering::SeqCst);
+            self.is_node_dead.store(false, Ordering::SeqCst);
+            self.is_listening.store(true, Ordering::SeqCst);
+            let bound = TcpListener::bind(self.listen_address).map(|listener| self.accept(&listener));
+            self.is_listening.store(false, Ordering::SeqCst);
             if bound.is_err() {
                 // Earlier connections may still hold the port briefly.
                 std::thread::sleep(PROBE_INTERVAL);
@@ -167,36 +167,38 @@ impl Shared {
     /// returns.
     fn accept(self: &Arc<Self>, listener: &TcpListener) {
         listener.set_nonblocking(true).expect("a listener can be set not to block");
-        while !self.is_stopping() && !self.dead.load(Ordering::SeqCst) {
+        while !self.is_stopping() && !self.is_node_dead.load(Ordering::SeqCst) {
             match listener.accept() {
                 Ok((front, _)) => {
                     let shared = Arc::clone(self);
                     std::thread::spawn(move || shared.serve(front));
                 }
-                Err(_) => std::thread::sleep(STEP),
+                Err(_) => std::thread::sleep(POLL_INTERVAL),
             }
         }
     }
 
     /// Marks the node as dead. Returns once the proxy refuses connections, or is already listening for the
     /// restarted node.
-    fn reject(&self) {
-        self.dead.store(true, Ordering::SeqCst);
-        while self.dead.load(Ordering::SeqCst) && self.listening.load(Ordering::SeqCst) && !self.is_stopping()
+    fn mark_node_dead(&self) {
+        self.is_node_dead.store(true, Ordering::SeqCst);
+        while self.is_node_dead.load(Ordering::SeqCst)
+            && self.is_listening.load(Ordering::SeqCst)
+            && !self.is_stopping()
         {
-            std::thread::sleep(STEP);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Serves one connection. Any failure closes both sides.
     fn serve(self: &Arc<Self>, mut front: TcpStream) {
-        let Some((from, hello)) = self.read_handshake(&mut front) else { return };
+        let Some((from, handshake)) = self.read_handshake(&mut front) else { return };
         self.wait_while_cut(from);
-        let Ok(mut back) = TcpStream::connect(self.back) else {
-            self.reject();
+        let Ok(mut back) = TcpStream::connect(self.node_address) else {
+            self.mark_node_dead();
             return;
         };
-        let ready = back.set_nodelay(true).and(front.set_nodelay(true)).and(back.write_all(&hello));
+        let ready = back.set_nodelay(true).and(front.set_nodelay(true)).and(back.write_all(&handshake));
         let (Ok(()), Ok(front_clone), Ok(back_clone)) = (ready, front.try_clone(), back.try_clone()) else {
             return;
         };
@@ -209,11 +211,11 @@ impl Shared {
     /// Reads the handshake. Returns the connecting node's id and the bytes read.
     fn read_handshake(&self, front: &mut TcpStream) -> Option<(i32, Vec<u8>)> {
         front.set_nonblocking(false).ok()?;
-        front.set_read_timeout(Some(STEP)).ok()?;
-        let mut hello = vec![0; HANDSHAKE_BYTES];
+        front.set_read_timeout(Some(POLL_INTERVAL)).ok()?;
+        let mut handshake = vec![0; HANDSHAKE_BYTES];
         let mut length = 0;
         while length < HANDSHAKE_BYTES {
-            match front.read(&mut hello[length..]) {
+            match front.read(&mut handshake[length..]) {
                 Ok(0) => return None,
                 Ok(count) => length += count,
                 Err(error) if is_retriable(&error) && !self.is_stopping() => {}
@@ -221,23 +223,23 @@ impl Shared {
             }
         }
         // Bytes that are not a frame are forwarded unchanged, for the node to handle.
-        let from = if hello.starts_with(MAGIC) {
-            i32::from_le_bytes(hello[NODE_ID_OFFSET..].try_into().expect("four bytes"))
+        let from = if handshake.starts_with(MAGIC) {
+            i32::from_le_bytes(handshake[NODE_ID_OFFSET..].try_into().expect("four bytes"))
         } else {
             -1
         };
-        Some((from, hello))
+        Some((from, handshake))
     }
 
     fn wait_while_cut(&self, from: i32) {
-        while self.cuts.fault_between(from, self.node).cut && !self.is_stopping() {
-            std::thread::sleep(STEP);
+        while self.network_faults.fault_between(from, self.node).is_blocked && !self.is_stopping() {
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Forwards bytes in one direction until one side closes. `backward` is true for the direction from the
+    /// Forwards bytes in one direction until one side closes. `is_from_node` is true for the direction from the
     /// proxied node to the connecting node.
-    fn forward(self: &Arc<Self>, from: i32, input: &TcpStream, output: &TcpStream, backward: bool) {
+    fn forward(self: &Arc<Self>, from: i32, input: &TcpStream, output: &TcpStream, is_from_node: bool) {
         let (sender, receiver) = mpsc::sync_channel::<(Instant, Vec<u8>)>(DELAYED_CHUNKS_MAX);
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -253,13 +255,13 @@ impl Shared {
                 let _ = output.shutdown(Shutdown::Write);
             });
             self.read_chunks(from, input, &sender);
-            if backward && !self.is_stopping() && TcpStream::connect(self.back).is_err() {
+            if is_from_node && !self.is_stopping() && TcpStream::connect(self.node_address).is_err() {
                 // ORDER: the proxy refuses connections before it closes those of the dead node.
-                self.reject();
+                self.mark_node_dead();
             }
             drop(sender);
         });
-        if backward || self.is_stopping() {
+        if is_from_node || self.is_stopping() {
             let _ = output.shutdown(Shutdown::Both);
             let _ = input.shutdown(Shutdown::Both);
         }
@@ -275,7 +277,7 @@ impl Shared {
             match input.read(&mut buffer) {
                 Ok(0) => return,
                 Ok(count) => {
-                    let due = Instant::now() + self.cuts.fault_between(from, self.node).delay;
+                    let due = Instant::now() + self.network_faults.fault_between(from, self.node).delay;
                     if sender.send((due, buffer[..count].to_vec())).is_err() {
                         return;
                     }
@@ -327,7 +329,7 @@ mod tests {
                 Ok(stream) => break stream,
                 Err(error) => assert!(Instant::now() < deadline, "the proxy does not listen: {error}"),
             }
-            std::thread::sleep(STEP);
+            std::thread::sleep(POLL_INTERVAL);
         };
         stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
         stream.write_all(&handshake_prefix(node, "")).expect("a hello can be sent");
@@ -342,18 +344,18 @@ mod tests {
     fn one_direction_is_cut_and_healed_and_nothing_is_lost() {
         let (front, back) = (free_port(), free_port());
         echo(back);
-        let cuts = Arc::new(Cuts::default());
-        let _proxy = Proxy::start(2, front, back, Arc::clone(&cuts));
+        let network_faults = Arc::new(NetworkFaults::default());
+        let _proxy = Proxy::start(2, front, back, Arc::clone(&network_faults));
         let (mut from_one, mut from_three) = (dial(front, 1), dial(front, 3));
         assert!(receives(&mut from_one, HANDSHAKE_BYTES) && receives(&mut from_three, HANDSHAKE_BYTES));
-        cuts.cut_one_way(1, 2);
-        std::thread::sleep(STEP * 50);
+        network_faults.cut_one_way(1, 2);
+        std::thread::sleep(POLL_INTERVAL * 50);
         from_one.write_all(b"held up").expect("the connection stays open");
         from_three.write_all(b"passes").expect("the connection stays open");
         assert!(receives(&mut from_three, 6), "the other direction is open");
         from_one.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout can be set");
         assert!(!receives(&mut from_one, 7), "nothing passes a cut");
-        cuts.heal();
+        network_faults.heal();
         from_one.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
         assert!(receives(&mut from_one, 7), "the blocked bytes must arrive after the cut is healed");
     }
@@ -365,8 +367,10 @@ mod tests {
         let _proxy = Proxy::start(2, front, back, Arc::default());
         let mut stream = dial(front, 1);
         // The first connections are the proxy's own probes.
-        let (mut accepted, mut hello) = (Vec::new(), vec![0; HANDSHAKE_BYTES]);
-        while accepted.last_mut().is_none_or(|stream: &mut TcpStream| stream.read_exact(&mut hello).is_err())
+        let (mut accepted, mut handshake) = (Vec::new(), vec![0; HANDSHAKE_BYTES]);
+        while accepted
+            .last_mut()
+            .is_none_or(|stream: &mut TcpStream| stream.read_exact(&mut handshake).is_err())
         {
             accepted.push(listener.accept().expect("a connection").0);
         }

@@ -87,7 +87,7 @@ pub fn read_from(
         for batch in chronik_wal::batch::batches(&bytes) {
             // The last batch of a response may be truncated.
             let Ok((_, batch)) = batch else { break };
-            collect(batch, &mut offset, &mut records)?;
+            append_records(batch, &mut offset, &mut records)?;
         }
         if offset >= response.high_watermark {
             return Ok(records);
@@ -105,20 +105,20 @@ pub fn read_all(connection: &mut Connection, topic: &str, partition: i32) -> Res
     read_from(connection, topic, partition, 0)
 }
 
-fn collect(batch: &[u8], offset: &mut i64, records: &mut Vec<ReadRecord>) -> Result<()> {
+fn append_records(batch: &[u8], offset: &mut i64, records: &mut Vec<ReadRecord>) -> Result<()> {
     chronik_wal::batch::check_crc(batch).context("a fetched batch fails its CRC check")?;
     let opened = Records::open(batch, &DecompressCaps::default()).context("cannot decode a fetched batch")?;
     let base = opened.info().base_offset.0;
     for record in opened.iter() {
         let record = record.context("cannot decode a fetched record")?;
-        let at = base + i64::from(record.offset_delta);
+        let record_offset = base + i64::from(record.offset_delta);
         // A batch may start before the requested offset.
-        if at < *offset {
+        if record_offset < *offset {
             continue;
         }
-        ensure!(at == *offset, "offset {at} where {offset} was expected");
+        ensure!(record_offset == *offset, "offset {record_offset} where {offset} was expected");
         *offset += 1;
-        records.push(ReadRecord { offset: at, value: record.value.unwrap_or_default().to_vec() });
+        records.push(ReadRecord { offset: record_offset, value: record.value.unwrap_or_default().to_vec() });
     }
     Ok(())
 }

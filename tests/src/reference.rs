@@ -29,10 +29,11 @@ const CLUSTER_ID: &str = "Y2hyb25pay10ZXN0cy0wMQ";
 const DIRECTORY_IDS: [&str; 3] =
     ["Y2hyb25pay1kaXItMDAwMQ", "Y2hyb25pay1kaXItMDAwMg", "Y2hyb25pay1kaXItMDAwMw"];
 
-const REPLICATED: [(&str, &str); 2] = [("default.replication.factor", "3"), ("min.insync.replicas", "2")];
+const REPLICATION_CONFIGS: [(&str, &str); 2] =
+    [("default.replication.factor", "3"), ("min.insync.replicas", "2")];
 
 /// The configs of tiered storage, with short intervals and with the plug-in's recommended read-ahead.
-const TIERED: [(&str, &str); 15] = [
+const TIERED_STORAGE_CONFIGS: [(&str, &str); 15] = [
     // With the default of 100, fetches of 64 tiered partitions fail.
     ("remote.log.reader.max.pending.tasks", "10000"),
     ("remote.log.storage.system.enable", "true"),
@@ -52,7 +53,7 @@ const TIERED: [(&str, &str); 15] = [
 ];
 
 /// The JVM options that Kafka's `kafka-server-start.sh` and `kafka-run-class.sh` use.
-const RELEASED: [&str; 9] = [
+const PRODUCTION_JVM_OPTIONS: [&str; 9] = [
     "-Xms1G",
     "-Xmx1G",
     "-server",
@@ -64,7 +65,7 @@ const RELEASED: [&str; 9] = [
     "-Djava.awt.headless=true",
 ];
 /// JVM options that are sufficient for tests and start quickly.
-const SMALL: [&str; 4] = ["-Xms256m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
+const SMALL_JVM_OPTIONS: [&str; 4] = ["-Xms256m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
 
 /// A running Apache Kafka cluster of one or three nodes, each a combined broker and controller.
 #[derive(Debug)]
@@ -72,8 +73,8 @@ pub struct ReferenceKafka {
     nodes: Vec<Node>,
     directory: TempDir,
     libraries: String,
-    jvm: &'static [&'static str],
-    _only_one: lock::Guard,
+    jvm_options: &'static [&'static str],
+    _lock: lock::Guard,
 }
 
 /// One Kafka node.
@@ -88,54 +89,54 @@ impl ReferenceKafka {
     /// until it responds.
     #[must_use]
     pub fn start(configs: &[(&str, &str)]) -> Self {
-        Self::start_nodes(1, &SMALL, configs)
+        Self::start_nodes(1, &SMALL_JVM_OPTIONS, configs)
     }
 
     /// Starts three nodes. Topics default to three replicas and `min.insync.replicas=2`.
     #[must_use]
     pub fn start_three(configs: &[(&str, &str)]) -> Self {
-        Self::start_nodes(3, &SMALL, &[&REPLICATED, configs].concat())
+        Self::start_nodes(3, &SMALL_JVM_OPTIONS, &[&REPLICATION_CONFIGS, configs].concat())
     }
 
     /// Starts one or three nodes with the JVM settings of Kafka's own scripts: heap size, garbage collector
     /// and both JIT compilers.
     #[must_use]
-    pub fn start_as_released(count: usize, configs: &[(&str, &str)]) -> Self {
-        let replicated: &[_] = if count == 3 { &REPLICATED } else { &[] };
-        Self::start_nodes(count, &RELEASED, &[replicated, configs].concat())
+    pub fn start_with_production_jvm(count: usize, configs: &[(&str, &str)]) -> Self {
+        let replicated: &[_] = if count == 3 { &REPLICATION_CONFIGS } else { &[] };
+        Self::start_nodes(count, &PRODUCTION_JVM_OPTIONS, &[replicated, configs].concat())
     }
 
-    /// Starts one node like [`Self::start_as_released`], with Aiven's tiered storage plug-in on `directory`.
+    /// Starts one node like [`Self::start_with_production_jvm`], with Aiven's tiered storage plug-in on `directory`.
     #[must_use]
     pub fn start_tiered(directory: &Path, configs: &[(&str, &str)]) -> Self {
         let (plugin, root) = (toolchain::tiered_storage_plugin(), directory.display().to_string());
-        let indexes =
+        let plugin_configs =
             [("remote.log.storage.manager.class.path", &*plugin), ("rsm.config.storage.root", &root)];
-        Self::start_from(
+        Self::start_with_class_path(
             toolchain::tiered_storage_broker(),
             1,
-            &RELEASED,
-            &[&TIERED[..], &indexes, configs].concat(),
+            &PRODUCTION_JVM_OPTIONS,
+            &[&TIERED_STORAGE_CONFIGS[..], &plugin_configs, configs].concat(),
         )
     }
 
-    fn start_nodes(count: usize, jvm: &'static [&'static str], configs: &[(&str, &str)]) -> Self {
-        Self::start_from(toolchain::java_libraries(), count, jvm, configs)
+    fn start_nodes(count: usize, jvm_options: &'static [&'static str], configs: &[(&str, &str)]) -> Self {
+        Self::start_with_class_path(toolchain::java_libraries(), count, jvm_options, configs)
     }
 
-    fn start_from(
+    fn start_with_class_path(
         libraries: String,
         count: usize,
-        jvm: &'static [&'static str],
+        jvm_options: &'static [&'static str],
         configs: &[(&str, &str)],
     ) -> Self {
-        let only_one = lock::acquire("reference-kafka");
+        let guard = lock::acquire("reference-kafka");
         let directory = paths::scratch("reference-kafka");
         let ports: Vec<(u16, u16)> = (0..count).map(|_| (free_port(), free_port())).collect();
         let nodes = ports.iter().map(|(port, _)| Node { process: None, port: *port }).collect();
-        let mut kafka = Self { nodes, directory, libraries, jvm, _only_one: only_one };
+        let mut kafka = Self { nodes, directory, libraries, jvm_options, _lock: guard };
         for number in 1..=count {
-            let home = kafka.home(number);
+            let home = kafka.node_directory(number);
             std::fs::create_dir_all(&home).expect("a node's directory can be created");
             let properties = write_configs(&home, number, &ports, configs);
             format_storage(&kafka.libraries, &home, &properties, &ports);
@@ -145,15 +146,15 @@ impl ReferenceKafka {
         kafka
     }
 
-    fn home(&self, number: usize) -> PathBuf {
+    fn node_directory(&self, number: usize) -> PathBuf {
         self.directory.path().join(format!("node{number}"))
     }
 
     /// Starts a stopped node. Nodes are numbered from 1.
     pub fn spawn(&mut self, number: usize) {
-        let home = self.home(number);
+        let home = self.node_directory(number);
         let mut command = java(&self.libraries, &home);
-        command.args(self.jvm).arg("kafka.Kafka").arg(home.join("server.properties"));
+        command.args(self.jvm_options).arg("kafka.Kafka").arg(home.join("server.properties"));
         let process = Process::start("kafka", &mut command, &home.join("kafka.log")).expect("java starts");
         self.nodes[number - 1].process = Some(process);
     }
@@ -173,7 +174,7 @@ impl ReferenceKafka {
     /// Waits until a node responds and lists all brokers in its metadata.
     pub fn wait_until_ready(&mut self, number: usize) {
         let (deadline, count) = (Instant::now() + READY_TIMEOUT, self.nodes.len());
-        let (address, log) = (self.address_of(number), self.home(number).join("kafka.log"));
+        let (address, log) = (self.address_of(number), self.node_directory(number).join("kafka.log"));
         let ready = || {
             let metadata =
                 Connection::try_open(&address).and_then(|mut connection| connection.metadata_all());
@@ -182,7 +183,7 @@ impl ReferenceKafka {
         while !ready() {
             let output = || std::fs::read_to_string(&log).unwrap_or_default();
             let process = self.nodes[number - 1].process.as_mut().expect("the node is running");
-            assert!(process.exited().is_none(), "Apache Kafka exited during startup:\n{}", output());
+            assert!(process.exit_status().is_none(), "Apache Kafka exited during startup:\n{}", output());
             assert!(Instant::now() < deadline, "no response from Apache Kafka:\n{}", output());
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -218,13 +219,13 @@ impl ReferenceKafka {
     /// Returns the path of a node's `server.properties`.
     #[must_use]
     pub fn properties(&self, number: usize) -> PathBuf {
-        self.home(number).join("server.properties")
+        self.node_directory(number).join("server.properties")
     }
 
     /// Returns the log directory of the first node.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
-        self.home(1).join("data")
+        self.node_directory(1).join("data")
     }
 }
 
@@ -237,17 +238,17 @@ fn write_configs(
 ) -> PathBuf {
     let (port, controller) = ports[node - 1];
     let controllers: Vec<String> = ports.iter().map(|(_, port)| format!("127.0.0.1:{port}")).collect();
-    let (copies, in_sync) = (ports.len(), (ports.len() / 2 + 1).min(ports.len()));
+    let (replication_factor, min_isr) = (ports.len(), (ports.len() / 2 + 1).min(ports.len()));
     let mut text = format!(
         "process.roles=broker,controller\nnode.id={node}\n\
          controller.quorum.bootstrap.servers={}\ncontroller.listener.names=CONTROLLER\n\
          listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\n\
          advertised.listeners=PLAINTEXT://127.0.0.1:{port}\n\
          listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT\n\
-         log.dirs={}\noffsets.topic.replication.factor={copies}\n\
-         transaction.state.log.replication.factor={copies}\ntransaction.state.log.min.isr={in_sync}\n\
-         share.coordinator.state.topic.replication.factor={copies}\n\
-         share.coordinator.state.topic.min.isr={in_sync}\nlog.cleaner.dedupe.buffer.size=2097152\n",
+         log.dirs={}\noffsets.topic.replication.factor={replication_factor}\n\
+         transaction.state.log.replication.factor={replication_factor}\ntransaction.state.log.min.isr={min_isr}\n\
+         share.coordinator.state.topic.replication.factor={replication_factor}\n\
+         share.coordinator.state.topic.min.isr={min_isr}\nlog.cleaner.dedupe.buffer.size=2097152\n",
         controllers.join(","),
         directory.join("data").display()
     );

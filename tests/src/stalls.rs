@@ -23,14 +23,14 @@ pub struct StallDetector {
 
 #[derive(Debug, Default)]
 struct Shared {
-    ended: AtomicBool,
-    worst_us: AtomicU64,
+    is_stopping: AtomicBool,
+    longest_stall_us: AtomicU64,
 }
 
 impl StallDetector {
     /// Starts watching all cores that this process may use.
     #[must_use]
-    pub fn watch() -> Self {
+    pub fn start() -> Self {
         let shared = Arc::new(Shared::default());
         let watch = |core: usize| {
             let shared = shared.clone();
@@ -46,14 +46,14 @@ impl StallDetector {
 
     /// Returns the longest stall of any core since the last call.
     #[must_use]
-    pub fn take_worst(&self) -> Duration {
-        Duration::from_micros(self.shared.worst_us.swap(0, Ordering::Relaxed))
+    pub fn take_longest_stall(&self) -> Duration {
+        Duration::from_micros(self.shared.longest_stall_us.swap(0, Ordering::Relaxed))
     }
 }
 
 impl Drop for StallDetector {
     fn drop(&mut self) {
-        self.shared.ended.store(true, Ordering::Relaxed);
+        self.shared.is_stopping.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             thread.join().expect("a monitoring thread does not panic");
         }
@@ -63,11 +63,12 @@ impl Drop for StallDetector {
 impl Shared {
     fn watch(&self) {
         let mut slept_at = Instant::now();
-        while !self.ended.load(Ordering::Relaxed) {
+        while !self.is_stopping.load(Ordering::Relaxed) {
             std::thread::sleep(CHECK_INTERVAL);
             let late = slept_at.elapsed().saturating_sub(CHECK_INTERVAL);
             slept_at = Instant::now();
-            self.worst_us.fetch_max(u64::try_from(late.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+            self.longest_stall_us
+                .fetch_max(u64::try_from(late.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
         }
     }
 }
@@ -89,21 +90,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn take_worst_resets_the_maximum() {
+    fn take_longest_stall_resets_the_maximum() {
         let shared = Arc::new(Shared::default());
         let stalls = StallDetector { shared: shared.clone(), threads: Vec::new() };
-        shared.worst_us.store(7, Ordering::Relaxed);
-        assert_eq!(stalls.take_worst(), Duration::from_micros(7));
-        assert_eq!(stalls.take_worst(), Duration::ZERO);
+        shared.longest_stall_us.store(7, Ordering::Relaxed);
+        assert_eq!(stalls.take_longest_stall(), Duration::from_micros(7));
+        assert_eq!(stalls.take_longest_stall(), Duration::ZERO);
     }
 
     #[test]
     fn watcher_measures_wakeup_delay_and_stops() {
-        let stalls = StallDetector::watch();
+        let stalls = StallDetector::start();
         crate::process::eventually(
             "a thread wakes up at least one microsecond late",
             CHECK_INTERVAL * 2_000,
-            || stalls.take_worst() > Duration::ZERO,
+            || stalls.take_longest_stall() > Duration::ZERO,
         );
     }
 }

@@ -16,7 +16,7 @@ use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListO
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse, TopicName};
 
 use crate::process::{Process, eventually, free_port};
-use crate::topics::text;
+use crate::topics::str_bytes;
 use crate::wire::Connection;
 use crate::{paths, toolchain};
 
@@ -26,7 +26,7 @@ pub const ACCESS_KEY: &str = "test-access-key";
 pub const SECRET_KEY: &str = "test-secret-key";
 
 /// The configs of a topic whose records leave the disks as soon as they are uploaded.
-pub const TIERED: [(&str, &str); 3] =
+pub const TIERED_TOPIC_CONFIGS: [(&str, &str); 3] =
     [("remote.storage.enable", "true"), ("local.retention.ms", "1"), ("file.delete.delay.ms", "0")];
 
 /// Time within which uploads and deletions must happen.
@@ -34,7 +34,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the flags of a node that uploads to `url` and deletes segments without delay.
 #[must_use]
-pub fn quick_flags(url: &str) -> [String; 3] {
+pub fn fast_upload_flags(url: &str) -> [String; 3] {
     [
         format!("--store-url={url}"),
         "--store-upload-interval-ms=300".into(),
@@ -46,7 +46,7 @@ pub fn quick_flags(url: &str) -> [String; 3] {
 pub fn list_offset(connection: &mut Connection, topic: &str, partition: i32, timestamp: i64) -> (i16, i64) {
     let partition = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp);
     let topic =
-        ListOffsetsTopic::default().with_name(TopicName(text(topic))).with_partitions(vec![partition]);
+        ListOffsetsTopic::default().with_name(TopicName(str_bytes(topic))).with_partitions(vec![partition]);
     let request = ListOffsetsRequest::default()
         .with_replica_id((-1).into())
         .with_topics(vec![topic])
@@ -194,7 +194,7 @@ struct ProxyConnection {
     /// `None` once the proxy is dropped.
     fault: Arc<Mutex<Option<StoreFault>>>,
     /// Whether a request has passed since the last bytes of a response.
-    is_requested: Arc<AtomicBool>,
+    is_awaiting_response: Arc<AtomicBool>,
 }
 
 impl StoreProxy {
@@ -208,7 +208,7 @@ impl StoreProxy {
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let proxy_connection =
-                    ProxyConnection { fault: shared.clone(), is_requested: Arc::default() };
+                    ProxyConnection { fault: shared.clone(), is_awaiting_response: Arc::default() };
                 if proxy_connection.fault().is_none() {
                     return;
                 }
@@ -225,7 +225,7 @@ impl StoreProxy {
     }
 
     /// Changes the fault, also for open connections.
-    pub fn set(&self, fault: StoreFault) {
+    pub fn set_fault(&self, fault: StoreFault) {
         *self.fault.lock().unwrap_or_else(PoisonError::into_inner) = Some(fault);
     }
 }
@@ -257,21 +257,21 @@ impl ProxyConnection {
     }
 
     fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, is_request: bool) -> std::io::Result<()> {
-        let (mut buffer, mut free_at) = (vec![0; 256 << 10], Instant::now());
+        let (mut buffer, mut next_send_at) = (vec![0; 256 << 10], Instant::now());
         loop {
             let count = from.read(&mut buffer)?;
             while self.fault() == Some(StoreFault::Stall) {
                 std::thread::sleep(Duration::from_millis(10));
             }
-            let is_first = self.is_requested.swap(is_request, Ordering::Relaxed) != is_request;
+            let is_first = self.is_awaiting_response.swap(is_request, Ordering::Relaxed) != is_request;
             match self.fault().filter(|_| count > 0) {
                 Some(StoreFault::HighLatency) => {
                     if is_first {
-                        free_at =
+                        next_send_at =
                             Instant::now() + if is_request { Duration::ZERO } else { HIGH_LATENCY_DELAY };
                     }
-                    free_at += Duration::from_secs_f64(count as f64 / HIGH_LATENCY_BYTES_PER_S);
-                    std::thread::sleep(free_at.saturating_duration_since(Instant::now()));
+                    next_send_at += Duration::from_secs_f64(count as f64 / HIGH_LATENCY_BYTES_PER_S);
+                    std::thread::sleep(next_send_at.saturating_duration_since(Instant::now()));
                 }
                 Some(StoreFault::Unavailable) if is_request => {
                     let body = "<Error><Code>SlowDown</Code></Error>";
@@ -282,8 +282,8 @@ impl ProxyConnection {
                     return from.write_all(format!("{head}\r\n\r\n{body}").as_bytes());
                 }
                 Some(StoreFault::EndlessBody(status)) if is_request => {
-                    let reads = buffer.starts_with(b"GET ") || buffer.starts_with(b"HEAD ");
-                    let status = if reads { status } else { 500 };
+                    let is_read = buffer.starts_with(b"GET ") || buffer.starts_with(b"HEAD ");
+                    let status = if is_read { status } else { 500 };
                     let head = "Content-Length: 1000000000000\r\nContent-Range: bytes 0-9/10\r\nETag: \"1\"";
                     from.write_all(format!("HTTP/1.1 {status} Endless\r\n{head}\r\n\r\n").as_bytes())?;
                     while self.fault().is_some() {

@@ -8,9 +8,9 @@ use crate::broker::{Broker, Options};
 use crate::program::run;
 
 /// Name of the data directory inside an archive.
-const NAME: &str = "chronik-data";
+const DATA_DIR_NAME: &str = "chronik-data";
 
-fn archive(commit: &str) -> PathBuf {
+fn archive_path(commit: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/{commit}.tar.gz"))
 }
 
@@ -24,13 +24,13 @@ pub fn options() -> Options {
 /// Unpacks the data directory written by `commit` under `directory`, and returns its path.
 #[must_use]
 pub fn unpack(commit: &str, directory: &Path) -> PathBuf {
-    run("tar", Command::new("tar").arg("-xzf").arg(archive(commit)).arg("-C").arg(directory));
-    directory.join(NAME)
+    run("tar", Command::new("tar").arg("-xzf").arg(archive_path(commit)).arg("-C").arg(directory));
+    directory.join(DATA_DIR_NAME)
 }
 
 /// Starts a broker on an unpacked copy of the data directory written by `commit`.
 #[must_use]
-pub fn open(commit: &str, directory: &Path) -> Broker {
+pub fn start_broker(commit: &str, directory: &Path) -> Broker {
     Broker::start_with(commit, options().data_dir(&unpack(commit, directory)))
 }
 
@@ -40,8 +40,8 @@ pub fn save_fixture(commit: &str, mut broker: Broker) {
     let data = broker.data_dir();
     let (parent, name) =
         (data.parent().expect("the data directory has a parent"), data.file_name().expect("a name"));
-    let rename = format!("s/^{}/{NAME}/", name.to_string_lossy());
+    let rename = format!("s/^{}/{DATA_DIR_NAME}/", name.to_string_lossy());
     let mut tar = Command::new("tar");
-    tar.arg("-czf").arg(archive(commit)).arg("--transform").arg(rename).arg("-C").arg(parent).arg(name);
+    tar.arg("-czf").arg(archive_path(commit)).arg("--transform").arg(rename).arg("-C").arg(parent).arg(name);
     run("tar", &mut tar);
 }

@@ -17,7 +17,7 @@ impl BrokerUnderTest {
     /// Starts the broker under test, with default settings except for short group intervals.
     #[must_use]
     pub fn start(name: &str) -> Self {
-        let options = Options::default().quick_groups();
+        let options = Options::default().with_short_group_intervals();
         if std::env::var("CHRONIK_TEST_SUBJECT").is_ok_and(|subject| subject == "kafka") {
             let configs: Vec<(&str, &str)> =
                 options.kafka.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();

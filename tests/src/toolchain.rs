@@ -18,7 +18,7 @@ const GO_REMEDY: &str = "install Go 1.26 or newer and make sure that it can reac
 const COPY_DEPENDENCIES: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies";
 
 /// The goal of the same Maven plugin that fetches a single file.
-const COPY: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy";
+const MAVEN_COPY_GOAL: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy";
 
 /// Maven coordinates of the schema registry, which requires a newer Java than Kafka does.
 const REGISTRY: &str = "io.apicurio:apicurio-registry-app:3.3.3:tar.gz:all";
@@ -71,7 +71,7 @@ impl Toolchain {
     /// Sets up the toolchain and returns true, or returns false if it is listed in `CHRONIK_SKIP_CLIENTS`.
     /// Panics with a one-line message if the setup fails.
     #[must_use]
-    pub fn ready(self) -> bool {
+    pub fn ensure_installed(self) -> bool {
         static DONE: [OnceLock<()>; 8] = [const { OnceLock::new() }; 8];
         assert_test_is_ignored(self.name());
         let skipped = std::env::var("CHRONIK_SKIP_CLIENTS").unwrap_or_default();
@@ -97,7 +97,7 @@ impl Toolchain {
         }
     }
 
-    fn missing(self, what: &str, remedy: &str) -> ! {
+    fn panic_missing(self, what: &str, remedy: &str) -> ! {
         panic!(
             "toolchain {}: {what}; {remedy}, or list it in CHRONIK_SKIP_CLIENTS to skip its tests",
             self.name()
@@ -108,11 +108,11 @@ impl Toolchain {
     fn run(self, command: &mut Command, remedy: &str) {
         let program = command.get_program().to_string_lossy().into_owned();
         match command.output() {
-            Err(error) => self.missing(&format!("`{program}` cannot be started ({error})"), remedy),
+            Err(error) => self.panic_missing(&format!("`{program}` cannot be started ({error})"), remedy),
             Ok(output) if !output.status.success() => {
                 let text = [output.stdout, output.stderr].concat();
                 eprintln!("{}", String::from_utf8_lossy(&text));
-                self.missing(&format!("`{program}` failed with {}", output.status), remedy);
+                self.panic_missing(&format!("`{program}` failed with {}", output.status), remedy);
             }
             Ok(_) => {}
         }
@@ -122,8 +122,8 @@ impl Toolchain {
 /// Panics in a test run that did not ask for ignored tests. A plain `cargo test` must need nothing but the
 /// build's own tools, so a test that needs more has to be marked `#[ignore]`.
 pub fn assert_test_is_ignored(needed: &str) {
-    let is_test =
-        std::env::current_exe().is_ok_and(|path| path.parent().is_some_and(|of| of.ends_with("deps")));
+    let is_test = std::env::current_exe()
+        .is_ok_and(|path| path.parent().is_some_and(|parent| parent.ends_with("deps")));
     let runs_ignored =
         std::env::args().any(|argument| argument == "--ignored" || argument == "--include-ignored");
     assert!(
@@ -135,35 +135,35 @@ pub fn assert_test_is_ignored(needed: &str) {
 /// Returns the interpreter of the virtual environment.
 #[must_use]
 pub fn python() -> PathBuf {
-    paths::clients().join("python/bin/python")
+    paths::clients_directory().join("python/bin/python")
 }
 
 /// Returns the class path of Kafka's jars, setting up the Java toolchain if needed.
 #[must_use]
 pub fn java_libraries() -> String {
-    assert!(Toolchain::Java.ready(), "this test needs the Java toolchain");
-    format!("{}/*", paths::clients().join("java/lib").display())
+    assert!(Toolchain::Java.ensure_installed(), "this test needs the Java toolchain");
+    format!("{}/*", paths::clients_directory().join("java/lib").display())
 }
 
 /// Returns the class path of Kafka Connect and MirrorMaker 2, setting up the Java toolchain if needed.
 #[must_use]
 pub fn connect_libraries() -> String {
-    assert!(Toolchain::Java.ready(), "this test needs the Java toolchain");
-    format!("{}/*", paths::clients().join("connect/lib").display())
+    assert!(Toolchain::Java.ensure_installed(), "this test needs the Java toolchain");
+    format!("{}/*", paths::clients_directory().join("connect/lib").display())
 }
 
 /// Class path of our Java programs and Kafka's jars.
 #[must_use]
 pub fn java_classes() -> String {
-    format!("{}:{}", paths::clients().join("java/classes").display(), java_libraries())
+    format!("{}:{}", paths::clients_directory().join("java/classes").display(), java_libraries())
 }
 
 /// Returns the `java` command for the schema registry, run in the registry's directory.
 #[must_use]
 pub fn registry() -> Command {
-    let directory = paths::clients().join("registry");
-    let own = directory.join("java/bin/java");
-    let mut command = Command::new(if own.exists() { own } else { "java".into() });
+    let directory = paths::clients_directory().join("registry");
+    let bundled_java = directory.join("java/bin/java");
+    let mut command = Command::new(if bundled_java.exists() { bundled_java } else { "java".into() });
     command.current_dir(&directory);
     command
 }
@@ -171,13 +171,13 @@ pub fn registry() -> Command {
 /// Returns the path of the Go client program, which uses franz-go, sarama and kafka-go.
 #[must_use]
 pub fn go_program() -> PathBuf {
-    paths::clients().join("go/clients")
+    paths::clients_directory().join("go/clients")
 }
 
 /// Returns the directory of the npm packages.
 #[must_use]
 pub fn node_modules() -> PathBuf {
-    paths::clients().join("node/node_modules")
+    paths::clients_directory().join("node/node_modules")
 }
 
 /// Returns the directory of the npm packages that drive Chromium, which are installed on first use.
@@ -190,25 +190,25 @@ pub fn browser_modules() -> PathBuf {
 fn npm_modules(name: &str) -> PathBuf {
     let _guard = lock::acquire(&format!("setup-{name}"));
     set_up_npm(name);
-    paths::clients().join(name).join("node_modules")
+    paths::clients_directory().join(name).join("node_modules")
 }
 
 /// Returns the path of `prometheus` or `promtool`. A program on `PATH` is used unless there is an unpacked one.
 #[must_use]
 pub fn prometheus(program: &str) -> PathBuf {
-    let unpacked = paths::clients().join("prometheus/usr/bin").join(program);
+    let unpacked = paths::clients_directory().join("prometheus/usr/bin").join(program);
     if unpacked.exists() { unpacked } else { program.into() }
 }
 
 /// Returns the S3 server versitygw, which is built from its Go module on first use.
 #[must_use]
 pub fn s3_server() -> PathBuf {
-    let (directory, _guard) = (paths::clients().join("s3"), lock::acquire("setup-s3"));
-    if !up_to_date(&directory, S3_SERVER.as_bytes()) {
+    let (directory, _guard) = (paths::clients_directory().join("s3"), lock::acquire("setup-s3"));
+    if !is_up_to_date(&directory, S3_SERVER.as_bytes()) {
         let mut install = Command::new("go");
         install.args(["install", S3_SERVER]).env("GOBIN", &directory).env("CGO_ENABLED", "0");
         Toolchain::Go.run(&mut install, GO_REMEDY);
-        stamp(&directory, S3_SERVER.as_bytes());
+        write_stamp(&directory, S3_SERVER.as_bytes());
     }
     directory.join("versitygw")
 }
@@ -219,7 +219,7 @@ pub fn s3_server() -> PathBuf {
 pub fn store_emulators() -> PathBuf {
     let _guard = lock::acquire("setup-emulators");
     set_up_python("emulators.txt", "emulators");
-    paths::clients().join("emulators/bin")
+    paths::clients_directory().join("emulators/bin")
 }
 
 /// Returns the emulator of Azure Blob Storage, which is installed on first use.
@@ -232,13 +232,14 @@ pub fn azurite() -> PathBuf {
 #[must_use]
 pub fn kubernetes() -> PathBuf {
     assert_test_is_ignored("Helm and Kubernetes");
-    let (directory, _guard) = (paths::clients().join("kubernetes"), lock::acquire("setup-kubernetes"));
-    if !up_to_date(&directory, KUBERNETES.as_bytes()) {
+    let (directory, _guard) =
+        (paths::clients_directory().join("kubernetes"), lock::acquire("setup-kubernetes"));
+    if !is_up_to_date(&directory, KUBERNETES.as_bytes()) {
         let _ = std::fs::remove_dir_all(&directory);
         let mut install = Command::new("micromamba");
         install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]).arg(&directory);
         crate::program::run("micromamba", install.args(KUBERNETES.split(' ')));
-        stamp(&directory, KUBERNETES.as_bytes());
+        write_stamp(&directory, KUBERNETES.as_bytes());
     }
     directory.join("bin")
 }
@@ -246,21 +247,22 @@ pub fn kubernetes() -> PathBuf {
 /// Returns the class path of Aiven's tiered storage plug-in for Kafka, which is downloaded on first use.
 #[must_use]
 pub fn tiered_storage_plugin() -> String {
-    jars_of("tiered-pom.xml", "tiered-storage", &["-DexcludeGroupIds=org.apache.kafka,org.slf4j"])
+    download_jars("tiered-pom.xml", "tiered-storage", &["-DexcludeGroupIds=org.apache.kafka,org.slf4j"])
 }
 
 /// Returns the class path of the newest Kafka broker that can load that plug-in, which is downloaded on first use.
 #[must_use]
 pub fn tiered_storage_broker() -> String {
-    jars_of("tiered-broker-pom.xml", "tiered-broker", &[])
+    download_jars("tiered-broker-pom.xml", "tiered-broker", &[])
 }
 
 /// Downloads the dependencies of a Maven project into the directory `name`, and returns their class path.
-fn jars_of(pom: &str, name: &str, options: &[&str]) -> String {
-    let (directory, _guard) = (paths::clients().join(name), lock::acquire(&format!("setup-{name}")));
+fn download_jars(pom: &str, name: &str, options: &[&str]) -> String {
+    let (directory, _guard) =
+        (paths::clients_directory().join(name), lock::acquire(&format!("setup-{name}")));
     let pom = paths::client_source("java").join(pom);
-    let wanted = contents(std::slice::from_ref(&pom));
-    if !up_to_date(&directory, &wanted) {
+    let expected_stamp = contents(std::slice::from_ref(&pom));
+    if !is_up_to_date(&directory, &expected_stamp) {
         let mut maven = Command::new("mvn");
         maven.args(["-q", "-B", "-f"]).arg(&pom).arg(COPY_DEPENDENCIES).arg("-DincludeScope=runtime");
         maven.args(options);
@@ -268,26 +270,26 @@ fn jars_of(pom: &str, name: &str, options: &[&str]) -> String {
             maven.arg(format!("-DoutputDirectory={}", directory.display())),
             "install Maven (Debian: maven)",
         );
-        stamp(&directory, &wanted);
+        write_stamp(&directory, &expected_stamp);
     }
     format!("{}/*", directory.display())
 }
 
 /// Returns whether a toolchain's directory was built from exactly these sources.
-fn up_to_date(directory: &Path, sources: &[u8]) -> bool {
+fn is_up_to_date(directory: &Path, sources: &[u8]) -> bool {
     std::fs::read(directory.join("stamp")).is_ok_and(|stamp| stamp == sources)
 }
 
-fn stamp(directory: &Path, sources: &[u8]) {
+fn write_stamp(directory: &Path, sources: &[u8]) {
     std::fs::write(directory.join("stamp"), sources).expect("the stamp can be written");
 }
 
 /// Returns the files in `directory` that have one of these suffixes, sorted.
-fn sources(directory: &Path, endings: &[&str]) -> Vec<PathBuf> {
+fn files_with_suffixes(directory: &Path, suffixes: &[&str]) -> Vec<PathBuf> {
     let entries =
         std::fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable directory").path()).collect();
-    files.retain(|path| endings.iter().any(|ending| path.to_string_lossy().ends_with(ending)));
+    files.retain(|path| suffixes.iter().any(|ending| path.to_string_lossy().ends_with(ending)));
     files.sort();
     files
 }
@@ -301,14 +303,14 @@ fn contents(files: &[PathBuf]) -> Vec<u8> {
 /// Installs the packages that a file in `tests/clients/python` lists, into the virtual environment `name`.
 fn set_up_python(file: &str, name: &str) {
     let requirements = paths::client_source("python").join(file);
-    let directory = paths::clients().join(name);
-    let wanted = contents(std::slice::from_ref(&requirements));
-    if up_to_date(&directory, &wanted) {
+    let directory = paths::clients_directory().join(name);
+    let expected_stamp = contents(std::slice::from_ref(&requirements));
+    if is_up_to_date(&directory, &expected_stamp) {
         return;
     }
-    let tool = Toolchain::Python;
+    let toolchain = Toolchain::Python;
     let remedy = "install python3 with venv and pip (Debian: python3-venv)";
-    tool.run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&directory), remedy);
+    toolchain.run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&directory), remedy);
     let mut pip = Command::new(directory.join("bin/python"));
     pip.args([
         "-m",
@@ -321,33 +323,34 @@ fn set_up_python(file: &str, name: &str) {
         "-r",
     ])
     .arg(&requirements);
-    tool.run(&mut pip, "make sure that pip can reach a package index");
-    stamp(&directory, &wanted);
+    toolchain.run(&mut pip, "make sure that pip can reach a package index");
+    write_stamp(&directory, &expected_stamp);
 }
 
 fn set_up_java() {
     let source = paths::client_source("java");
-    let directory = paths::clients().join("java");
-    let tool = Toolchain::Java;
+    let directory = paths::clients_directory().join("java");
+    let toolchain = Toolchain::Java;
     let remedy = "install a JDK 17 or newer and Maven (Debian: default-jdk-headless maven)";
-    for (pom, directory) in [("pom.xml", &directory), ("connect-pom.xml", &paths::clients().join("connect"))]
+    for (pom, directory) in
+        [("pom.xml", &directory), ("connect-pom.xml", &paths::clients_directory().join("connect"))]
     {
         let pom = source.join(pom);
-        let wanted = contents(std::slice::from_ref(&pom));
-        if !up_to_date(directory, &wanted) {
+        let expected_stamp = contents(std::slice::from_ref(&pom));
+        if !is_up_to_date(directory, &expected_stamp) {
             // Remove the old jars first. With two versions on the class path, either one might be loaded.
             let _ = std::fs::remove_dir_all(directory);
             let mut maven = Command::new("mvn");
             maven.args(["-q", "-B", "-f"]).arg(&pom).arg(COPY_DEPENDENCIES).arg("-DincludeScope=runtime");
             maven.arg(format!("-DoutputDirectory={}", directory.join("lib").display()));
-            tool.run(&mut maven, remedy);
-            stamp(directory, &wanted);
+            toolchain.run(&mut maven, remedy);
+            write_stamp(directory, &expected_stamp);
         }
     }
-    let programs = sources(&source, &[".java"]);
+    let programs = files_with_suffixes(&source, &[".java"]);
     let classes = directory.join("classes");
-    let wanted = contents(&programs);
-    if up_to_date(&classes, &wanted) {
+    let expected_stamp = contents(&programs);
+    if is_up_to_date(&classes, &expected_stamp) {
         return;
     }
     let _ = std::fs::remove_dir_all(&classes);
@@ -358,8 +361,8 @@ fn set_up_java() {
         .arg("-d")
         .arg(&classes)
         .args(&programs);
-    tool.run(&mut compiler, remedy);
-    stamp(&classes, &wanted);
+    toolchain.run(&mut compiler, remedy);
+    write_stamp(&classes, &expected_stamp);
 }
 
 /// Returns the major version that `java -version` prints, as in `openjdk version "21.0.10"`.
@@ -370,33 +373,33 @@ fn java_version() -> Option<u32> {
 }
 
 fn set_up_registry() {
-    let directory = paths::clients().join("registry");
-    if up_to_date(&directory, REGISTRY.as_bytes()) {
+    let directory = paths::clients_directory().join("registry");
+    if is_up_to_date(&directory, REGISTRY.as_bytes()) {
         return;
     }
-    let tool = Toolchain::Registry;
+    let toolchain = Toolchain::Registry;
     let remedy = format!("install Java {REGISTRY_JAVA} or newer, or micromamba, which can fetch it");
     let _ = std::fs::remove_dir_all(&directory);
     std::fs::create_dir_all(&directory).expect("the directory can be created");
     if java_version().is_none_or(|version| version < REGISTRY_JAVA) {
         let mut install = Command::new("micromamba");
         install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
-        tool.run(install.arg(directory.join("java")).arg(format!("openjdk={REGISTRY_JAVA}")), &remedy);
+        toolchain.run(install.arg(directory.join("java")).arg(format!("openjdk={REGISTRY_JAVA}")), &remedy);
     }
     let mut maven = Command::new("mvn");
-    maven.current_dir(&directory).args(["-q", "-B", COPY]).arg(format!("-Dartifact={REGISTRY}"));
+    maven.current_dir(&directory).args(["-q", "-B", MAVEN_COPY_GOAL]).arg(format!("-Dartifact={REGISTRY}"));
     maven.arg(format!("-DoutputDirectory={}", directory.display()));
-    tool.run(&mut maven, "install Maven (Debian: maven)");
-    let archive = sources(&directory, &[".tar.gz"]).pop().expect("Maven fetched the archive");
-    tool.run(Command::new("tar").current_dir(&directory).arg("-xzf").arg(&archive), "install tar");
+    toolchain.run(&mut maven, "install Maven (Debian: maven)");
+    let archive = files_with_suffixes(&directory, &[".tar.gz"]).pop().expect("Maven fetched the archive");
+    toolchain.run(Command::new("tar").current_dir(&directory).arg("-xzf").arg(&archive), "install tar");
     std::fs::remove_file(archive).expect("the archive can be removed");
-    stamp(&directory, REGISTRY.as_bytes());
+    write_stamp(&directory, REGISTRY.as_bytes());
 }
 
 /// Unpacks the package instead of installing it, because installing would add a user and start a service.
 fn set_up_prometheus() {
-    let directory = paths::clients().join("prometheus");
-    let tool = Toolchain::Prometheus;
+    let directory = paths::clients_directory().join("prometheus");
+    let toolchain = Toolchain::Prometheus;
     let remedy = "put prometheus and promtool on PATH";
     // Some releases of Debian have both programs in the first package.
     for program in ["prometheus", "promtool"] {
@@ -413,18 +416,19 @@ fn set_up_prometheus() {
             apt.current_dir(download.path());
             apt
         };
-        tool.run(apt().arg("update"), remedy);
-        tool.run(apt().args(["download", program]), remedy);
-        let package = sources(download.path(), &[".deb"]).pop().expect("apt-get fetched the package");
-        tool.run(Command::new("dpkg-deb").arg("--extract").arg(package).arg(&directory), remedy);
+        toolchain.run(apt().arg("update"), remedy);
+        toolchain.run(apt().args(["download", program]), remedy);
+        let package =
+            files_with_suffixes(download.path(), &[".deb"]).pop().expect("apt-get fetched the package");
+        toolchain.run(Command::new("dpkg-deb").arg("--extract").arg(package).arg(&directory), remedy);
     }
 }
 
 fn set_up_go() {
     let source = paths::client_source("go");
-    let directory = paths::clients().join("go");
-    let wanted = contents(&sources(&source, &[".go", "go.mod", "go.sum"]));
-    if up_to_date(&directory, &wanted) {
+    let directory = paths::clients_directory().join("go");
+    let expected_stamp = contents(&files_with_suffixes(&source, &[".go", "go.mod", "go.sum"]));
+    if is_up_to_date(&directory, &expected_stamp) {
         return;
     }
     let mut build = Command::new("go");
@@ -434,15 +438,15 @@ fn set_up_go() {
         .arg(go_program())
         .arg(".");
     Toolchain::Go.run(&mut build, GO_REMEDY);
-    stamp(&directory, &wanted);
+    write_stamp(&directory, &expected_stamp);
 }
 
 /// Installs the npm packages that `tests/clients/NAME` lists.
 fn set_up_npm(name: &str) {
-    let files = sources(&paths::client_source(name), &[".json"]);
-    let directory = paths::clients().join(name);
-    let wanted = contents(&files);
-    if up_to_date(&directory, &wanted) {
+    let files = files_with_suffixes(&paths::client_source(name), &[".json"]);
+    let directory = paths::clients_directory().join(name);
+    let expected_stamp = contents(&files);
+    if is_up_to_date(&directory, &expected_stamp) {
         return;
     }
     std::fs::create_dir_all(&directory).expect("the directory can be created");
@@ -453,5 +457,5 @@ fn set_up_npm(name: &str) {
     let mut npm = Command::new("npm");
     npm.current_dir(&directory).args(["ci", "--no-audit", "--no-fund", "--silent", "--ignore-scripts"]);
     Toolchain::Node.run(&mut npm, "install Node 18 or newer with npm (Debian: nodejs npm)");
-    stamp(&directory, &wanted);
+    write_stamp(&directory, &expected_stamp);
 }

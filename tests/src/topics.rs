@@ -30,28 +30,23 @@ const CREATE_TIMEOUT_MS: i32 = 60_000;
 
 /// Sends CreateTopics and returns the error code, 0 on success. Retries on NOT_CONTROLLER, as every client
 /// does.
-pub fn create_code(
-    connection: &mut Connection,
-    name: &str,
-    partitions: i32,
-    configs: &[(&str, &str)],
-) -> i16 {
-    create_code_within(connection, name, partitions, 1, configs, CREATE_TIMEOUT_MS)
+pub fn try_create(connection: &mut Connection, name: &str, partitions: i32, configs: &[(&str, &str)]) -> i16 {
+    try_create_with_timeout(connection, name, partitions, 1, configs, CREATE_TIMEOUT_MS)
 }
 
-/// Like `create_code`, with replication factor `replicas` (−1 for the broker's default).
-pub fn create_replicated_code(
+/// Like `try_create`, with replication factor `replicas` (−1 for the broker's default).
+pub fn try_create_replicated(
     connection: &mut Connection,
     name: &str,
     partitions: i32,
     replicas: i16,
     configs: &[(&str, &str)],
 ) -> i16 {
-    create_code_within(connection, name, partitions, replicas, configs, CREATE_TIMEOUT_MS)
+    try_create_with_timeout(connection, name, partitions, replicas, configs, CREATE_TIMEOUT_MS)
 }
 
-/// Like `create_replicated_code`, with a request timeout of `timeout_ms`.
-pub fn create_code_within(
+/// Like `try_create_replicated`, with a request timeout of `timeout_ms`.
+pub fn try_create_with_timeout(
     connection: &mut Connection,
     name: &str,
     partitions: i32,
@@ -60,10 +55,10 @@ pub fn create_code_within(
     timeout_ms: i32,
 ) -> i16 {
     let config = |(name, value): &(&str, &str)| {
-        CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+        CreatableTopicConfig::default().with_name(str_bytes(name)).with_value(Some(str_bytes(value)))
     };
     let topic = CreatableTopic::default()
-        .with_name(TopicName(text(name)))
+        .with_name(TopicName(str_bytes(name)))
         .with_num_partitions(partitions)
         .with_replication_factor(replicas)
         .with_configs(configs.iter().map(config).collect());
@@ -82,13 +77,13 @@ pub fn create_code_within(
 
 /// Creates a topic and waits until its partitions have leaders.
 pub fn create(connection: &mut Connection, name: &str, partitions: i32, configs: &[(&str, &str)]) {
-    assert_eq!(create_code(connection, name, partitions, configs), 0, "topic {name} can be created");
+    assert_eq!(try_create(connection, name, partitions, configs), 0, "topic {name} can be created");
     connection.ensure_topic(name);
 }
 
 /// Creates a topic with the broker's default replication factor and waits until its partitions have leaders.
 pub fn create_replicated(connection: &mut Connection, name: &str, partitions: i32, configs: &[(&str, &str)]) {
-    let code = create_replicated_code(connection, name, partitions, -1, configs);
+    let code = try_create_replicated(connection, name, partitions, -1, configs);
     assert_eq!(code, 0, "topic {name} can be created");
     connection.ensure_topic(name);
 }
@@ -96,7 +91,7 @@ pub fn create_replicated(connection: &mut Connection, name: &str, partitions: i3
 /// Deletes a topic.
 pub fn delete(connection: &mut Connection, name: &str) {
     let request = DeleteTopicsRequest::default()
-        .with_topic_names(vec![text(name).into()])
+        .with_topic_names(vec![str_bytes(name).into()])
         .with_timeout_ms(CREATE_TIMEOUT_MS);
     let response: DeleteTopicsResponse =
         connection.request(ApiKey::DeleteTopics, 5, &request).expect("a response");
@@ -105,7 +100,7 @@ pub fn delete(connection: &mut Connection, name: &str) {
 
 /// Converts `value` to a Kafka protocol string.
 #[must_use]
-pub fn text(value: &str) -> StrBytes {
+pub fn str_bytes(value: &str) -> StrBytes {
     StrBytes::from(value.to_string())
 }
 
@@ -115,7 +110,7 @@ pub fn alter(connection: &mut Connection, topic: &str, configs: &[(&str, &str)])
 }
 
 /// Tries to set configs of a topic, and returns the error code.
-pub fn alter_code(connection: &mut Connection, topic: &str, configs: &[(&str, &str)]) -> i16 {
+pub fn try_alter(connection: &mut Connection, topic: &str, configs: &[(&str, &str)]) -> i16 {
     let request = alter_request(TOPIC_RESOURCE, topic, configs);
     let response: IncrementalAlterConfigsResponse =
         connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
@@ -131,11 +126,11 @@ pub fn alter_group(connection: &mut Connection, group: &str, configs: &[(&str, &
 #[must_use]
 pub fn alter_request(kind: i8, name: &str, configs: &[(&str, &str)]) -> IncrementalAlterConfigsRequest {
     let config = |(name, value): &(&str, &str)| {
-        AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)))
+        AlterableConfig::default().with_name(str_bytes(name)).with_value(Some(str_bytes(value)))
     };
     let resource = AlterConfigsResource::default()
         .with_resource_type(kind)
-        .with_resource_name(text(name))
+        .with_resource_name(str_bytes(name))
         .with_configs(configs.iter().map(config).collect());
     IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
 }
@@ -155,7 +150,8 @@ pub fn delete_records(connection: &mut Connection, topic: &str, before: i64) {
 /// Sends DeleteRecords for a topic's partition 0. Returns the error code and the new log start offset.
 pub fn try_delete_records(connection: &mut Connection, topic: &str, before: i64) -> (i16, i64) {
     let partition = DeleteRecordsPartition::default().with_offset(before);
-    let topic = DeleteRecordsTopic::default().with_name(text(topic).into()).with_partitions(vec![partition]);
+    let topic =
+        DeleteRecordsTopic::default().with_name(str_bytes(topic).into()).with_partitions(vec![partition]);
     let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(20_000);
     let response: DeleteRecordsResponse =
         connection.request(ApiKey::DeleteRecords, 2, &request).expect("a response");

@@ -13,10 +13,10 @@ use crate::{paths, wire};
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The flag that turns the console on, on a port that the system chooses.
-pub const ON: &str = "--console=127.0.0.1:0";
+pub const CONSOLE_FLAG: &str = "--console=127.0.0.1:0";
 
 /// Returns the console's address from the server log, as a user would.
-pub fn url_in(log: impl Fn() -> String) -> String {
+pub fn console_url_from_log(log: impl Fn() -> String) -> String {
     const LINE: &str = "open the console at ";
     eventually("the server log has the console's address", TIMEOUT, || log().contains(LINE));
     log().rsplit(LINE).next().and_then(|rest| rest.split_whitespace().next()).expect("an address").to_owned()
@@ -42,15 +42,20 @@ impl HttpResponse {
 
     /// Returns each text that follows `before`, up to `after`, with its entities decoded.
     #[must_use]
-    pub fn all(&self, before: &str, after: &str) -> Vec<String> {
-        self.html.split(before).skip(1).filter_map(|rest| rest.split(after).next()).map(decoded).collect()
+    pub fn texts_between(&self, before: &str, after: &str) -> Vec<String> {
+        self.html
+            .split(before)
+            .skip(1)
+            .filter_map(|rest| rest.split(after).next())
+            .map(decode_entities)
+            .collect()
     }
 
     /// Returns the text of the page, with one space in place of its tags.
     #[must_use]
     pub fn text(&self) -> String {
         let pieces = self.html.split('<').filter_map(|piece| Some(piece.split_once('>')?.1.trim()));
-        decoded(&pieces.filter(|piece| !piece.is_empty()).collect::<Vec<_>>().join(" "))
+        decode_entities(&pieces.filter(|piece| !piece.is_empty()).collect::<Vec<_>>().join(" "))
     }
 
     /// Asserts that the response has this status, and that its text contains `text`.
@@ -68,7 +73,7 @@ impl HttpResponse {
     /// Returns the offsets of the records in a list.
     #[must_use]
     pub fn offsets(&self) -> Vec<i64> {
-        self.all("<span class=\"offset\">", "<")
+        self.texts_between("<span class=\"offset\">", "<")
             .iter()
             .map(|offset| offset.parse().expect("an offset"))
             .collect()
@@ -76,18 +81,18 @@ impl HttpResponse {
 
     /// Returns the query of the link to the next page.
     #[must_use]
-    pub fn next(&self) -> Option<String> {
-        self.html.split_once("\" rel=\"next\"")?.0.rsplit('"').next().map(decoded)
+    pub fn next_page_query(&self) -> Option<String> {
+        self.html.split_once("\" rel=\"next\"")?.0.rsplit('"').next().map(decode_entities)
     }
 }
 
-fn decoded(html: &str) -> String {
+fn decode_entities(html: &str) -> String {
     html.replace("&lt;", "<").replace("&gt;", ">").replace("&quot;", "\"").replace("&amp;", "&")
 }
 
 /// Percent-encodes a value for a query or a form.
 #[must_use]
-pub fn encoded(value: &str) -> String {
+pub fn percent_encode(value: &str) -> String {
     value
         .bytes()
         .map(
@@ -109,16 +114,16 @@ pub struct Browser {
 
 impl Browser {
     /// Creates a client for the console whose address is in this server log.
-    pub fn of(log: impl Fn() -> String) -> Self {
+    pub fn from_log(log: impl Fn() -> String) -> Self {
         Self {
-            address: url_in(log).strip_prefix("http://").expect("plain HTTP").to_owned(),
+            address: console_url_from_log(log).strip_prefix("http://").expect("plain HTTP").to_owned(),
             cookie: String::new(),
         }
     }
 
     /// Sends these bytes, and reads until the console closes the connection.
     #[must_use]
-    pub fn exchange(&self, request: &[u8]) -> HttpResponse {
+    pub fn send_raw(&self, request: &[u8]) -> HttpResponse {
         let mut stream = TcpStream::connect(&self.address).expect("the console accepts connections");
         stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout can be set");
         stream.write_all(request).expect("the request can be sent");
@@ -137,7 +142,7 @@ impl Browser {
         let head = format!(
             "{method} {target} HTTP/1.1\r\nHost: {address}\r\nCookie: {cookie}\r\nConnection: close\r\n"
         );
-        self.exchange(format!("{head}{headers}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes())
+        self.send_raw(format!("{head}{headers}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes())
     }
 
     /// Requests a page.
@@ -158,8 +163,9 @@ impl Browser {
     #[must_use]
     pub fn post(&self, target: &str, fields: &[(&str, &str)]) -> HttpResponse {
         let page = self.get(if target == "/login" { target } else { "/new-topic" });
-        let token = page.all("name=\"token\" value=\"", "\"").pop().unwrap_or_default();
-        let body: String = fields.iter().map(|(name, value)| format!("&{name}={}", encoded(value))).collect();
+        let token = page.texts_between("name=\"token\" value=\"", "\"").pop().unwrap_or_default();
+        let body: String =
+            fields.iter().map(|(name, value)| format!("&{name}={}", percent_encode(value))).collect();
         self.send(
             "POST",
             target,
@@ -176,13 +182,13 @@ impl Browser {
 
     /// Returns a client that has logged in, which is retried until this node knows the user.
     #[must_use]
-    pub fn logged_in(&self, user: &str, password: &str) -> Self {
-        self.logged_in_with(&[("user", user), ("password", password)])
+    pub fn log_in(&self, user: &str, password: &str) -> Self {
+        self.log_in_with(&[("user", user), ("password", password)])
     }
 
-    /// Like [`Self::logged_in`], with these fields of the login form.
+    /// Like [`Self::log_in`], with these fields of the login form.
     #[must_use]
-    pub fn logged_in_with(&self, fields: &[(&str, &str)]) -> Self {
+    pub fn log_in_with(&self, fields: &[(&str, &str)]) -> Self {
         let mut cookie = None;
         eventually("the user can log in", TIMEOUT, || {
             let response = self.post("/login", fields);
@@ -198,7 +204,7 @@ impl Browser {
 /// browser's toolchains are skipped.
 #[must_use]
 pub fn chromium(scenario: &str) -> Option<Command> {
-    (Toolchain::Chromium.ready() && Toolchain::Node.ready()).then(|| {
+    (Toolchain::Chromium.ensure_installed() && Toolchain::Node.ensure_installed()).then(|| {
         let mut command = Command::new("node");
         command.arg(paths::client_source("browser").join("console.mjs")).arg(scenario);
         command.env("CHRONIK_NODE_MODULES", toolchain::browser_modules());
@@ -208,17 +214,18 @@ pub fn chromium(scenario: &str) -> Option<Command> {
 
 /// Commits an offset of partition 0 for a group without members, at the group's coordinator. Returns whether it
 /// succeeded.
-pub fn commit(connection: &mut wire::Connection, group: &str, topic: &str, offset: i64) -> bool {
+pub fn commit_offset(connection: &mut wire::Connection, group: &str, topic: &str, offset: i64) -> bool {
     use kafka_protocol::messages::offset_commit_request::{
         OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     };
     use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 
-    use crate::topics::text;
+    use crate::topics::str_bytes;
     let partitions = vec![OffsetCommitRequestPartition::default().with_committed_offset(offset)];
-    let topics =
-        vec![OffsetCommitRequestTopic::default().with_name(text(topic).into()).with_partitions(partitions)];
-    let request = OffsetCommitRequest::default().with_group_id(text(group).into()).with_topics(topics);
+    let topics = vec![
+        OffsetCommitRequestTopic::default().with_name(str_bytes(topic).into()).with_partitions(partitions),
+    ];
+    let request = OffsetCommitRequest::default().with_group_id(str_bytes(group).into()).with_topics(topics);
     let response: OffsetCommitResponse =
         connection.request(chronik_net::codec::ApiKey::OffsetCommit, 8, &request).expect("a response");
     response.topics[0].partitions[0].error_code == 0

@@ -48,12 +48,12 @@ impl Connection {
 
     /// Connects to `address` (host:port).
     pub fn try_open(address: &str) -> Result<Self> {
-        Self::try_open_within(address, RESPONSE_TIMEOUT)
+        Self::try_open_with_timeout(address, RESPONSE_TIMEOUT)
     }
 
     /// Connects to `address` (host:port). `timeout` limits both the connection attempt and the wait for each
     /// response.
-    pub fn try_open_within(address: &str, timeout: Duration) -> Result<Self> {
+    pub fn try_open_with_timeout(address: &str, timeout: Duration) -> Result<Self> {
         let address: SocketAddr = address.parse().context("the address must be IP:PORT")?;
         let stream = TcpStream::connect_timeout(&address, timeout)?;
         stream.set_nodelay(true)?;
@@ -64,7 +64,7 @@ impl Connection {
 
     /// Sets the client's rack. Fetch requests include the rack, which allows a follower to serve them.
     #[must_use]
-    pub fn in_rack(self, rack: &'static str) -> Self {
+    pub fn with_rack(self, rack: &'static str) -> Self {
         Self { rack: StrBytes::from_static_str(rack), ..self }
     }
 
@@ -75,12 +75,12 @@ impl Connection {
 
     /// Sets the `client.id`.
     #[must_use]
-    pub fn named(self, client_id: &'static str) -> Self {
+    pub fn with_client_id(self, client_id: &'static str) -> Self {
         Self { client_id, ..self }
     }
 
     /// Returns the header for the next request.
-    pub fn header(&mut self, api: ApiKey, api_version: i16) -> RequestHeader {
+    pub fn next_header(&mut self, api: ApiKey, api_version: i16) -> RequestHeader {
         self.next_correlation_id += 1;
         let client_id = Some(StrBytes::from_static_str(self.client_id));
         RequestHeader { api, api_version, correlation_id: self.next_correlation_id, client_id }
@@ -146,15 +146,16 @@ impl Connection {
         version: i16,
         request: &A,
     ) -> Result<B> {
-        let header = self.header(api, version);
+        let header = self.next_header(api, version);
         let mut body = self.call(&header, &header.encode_request(request)?)?.into_rest().freeze();
         B::decode(&mut body, version)
     }
 
     /// Sends a consumer, share or streams group request in its newest version.
-    pub fn send_modern(&mut self, request: &ModernRequest) -> RequestHeader {
+    pub fn send_group_request(&mut self, request: &ModernRequest) -> RequestHeader {
         let (api, version) = (request.api(), newest_version(request.api()));
-        let (header, mut writer) = (self.header(api, version), chronik_net::codec::Writer::new(false, 256));
+        let (header, mut writer) =
+            (self.next_header(api, version), chronik_net::codec::Writer::new(false, 256));
         header.encode(&mut writer);
         request.write(&mut writer, version);
         self.send_raw(&writer.finish().expect("the request can be encoded").to_contiguous())
@@ -162,9 +163,9 @@ impl Connection {
         header
     }
 
-    /// Like `send_modern`, but waits for the response and returns it.
-    pub fn send_modern_request(&mut self, request: &ModernRequest) -> ModernResponse {
-        let header = self.send_modern(request);
+    /// Like `send_group_request`, but waits for the response and returns it.
+    pub fn call_group_api(&mut self, request: &ModernRequest) -> ModernResponse {
+        let header = self.send_group_request(request);
         let mut body = self.receive_body(&header).expect("a response");
         body.read(|reader| ModernResponse::read(header.api, reader, header.api_version))
             .expect("the response can be decoded")
@@ -190,7 +191,7 @@ impl Connection {
     }
 
     fn metadata_request(&mut self, request: &MetadataRequest) -> Result<MetadataResponse> {
-        let header = self.header(ApiKey::Metadata, METADATA_VERSION);
+        let header = self.next_header(ApiKey::Metadata, METADATA_VERSION);
         let mut reader = self.call(&header, &request.encode(&header)?)?;
         Ok(MetadataResponse::decode(&mut reader, METADATA_VERSION)?)
     }
@@ -217,18 +218,18 @@ impl Connection {
         partition: i32,
         batch: BytesMut,
     ) -> Result<ProducePartitionResponse> {
-        self.produce_within(topic, partition, batch, PRODUCE_TIMEOUT_MS)
+        self.produce_with_timeout(topic, partition, batch, PRODUCE_TIMEOUT_MS)
     }
 
     /// Like `produce`, with a request timeout of `timeout_ms`.
-    pub fn produce_within(
+    pub fn produce_with_timeout(
         &mut self,
         topic: &str,
         partition: i32,
         batch: BytesMut,
         timeout_ms: i32,
     ) -> Result<ProducePartitionResponse> {
-        let header = self.header(ApiKey::Produce, PRODUCE_VERSION);
+        let header = self.next_header(ApiKey::Produce, PRODUCE_VERSION);
         let request = ProduceRequest { timeout_ms, ..produce_request(topic, partition, batch, -1) };
         let frame = request.encode(&header)?;
         let mut reader = self.call(&header, &frame)?;
@@ -242,14 +243,14 @@ impl Connection {
     }
 
     /// Sends one batch without waiting. [`Connection::produce_response`] reads the responses in order.
-    pub fn produce_send(&mut self, topic: &str, partition: i32, batch: BytesMut) -> Result<RequestHeader> {
-        let header = self.header(ApiKey::Produce, PRODUCE_VERSION);
+    pub fn send_produce(&mut self, topic: &str, partition: i32, batch: BytesMut) -> Result<RequestHeader> {
+        let header = self.next_header(ApiKey::Produce, PRODUCE_VERSION);
         let frame = produce_request(topic, partition, batch, -1).encode(&header)?;
         self.send_raw(&frame.to_contiguous())?;
         Ok(header)
     }
 
-    /// Reads the response to the oldest batch sent with [`Connection::produce_send`].
+    /// Reads the response to the oldest batch sent with [`Connection::send_produce`].
     pub fn produce_response(&mut self, header: &RequestHeader) -> Result<ProducePartitionResponse> {
         let mut reader = self.receive_body(header)?;
         let mut response = ProduceResponse::decode(&mut reader, header.api_version)?;
@@ -278,19 +279,19 @@ impl Connection {
         offset: i64,
         max_wait_ms: i32,
     ) -> Result<FetchPartitionResponse> {
-        let header = self.fetch_send(topic, partition, offset, max_wait_ms)?;
+        let header = self.send_fetch(topic, partition, offset, max_wait_ms)?;
         self.fetch_response(&header)
     }
 
     /// Sends the request of `fetch` without waiting. [`Self::fetch_response`] reads its response.
-    pub fn fetch_send(
+    pub fn send_fetch(
         &mut self,
         topic: &str,
         partition: i32,
         offset: i64,
         max_wait_ms: i32,
     ) -> Result<RequestHeader> {
-        let header = self.header(ApiKey::Fetch, FETCH_VERSION);
+        let header = self.next_header(ApiKey::Fetch, FETCH_VERSION);
         let request = FetchRequest {
             cluster_id: None,
             replica_id: -1,
@@ -312,7 +313,7 @@ impl Connection {
         Ok(header)
     }
 
-    /// Reads the response to a request sent with [`Self::fetch_send`].
+    /// Reads the response to a request sent with [`Self::send_fetch`].
     pub fn fetch_response(&mut self, header: &RequestHeader) -> Result<FetchPartitionResponse> {
         let mut reader = self.receive_body(header)?;
         let mut response = FetchResponse::decode(&mut reader, FETCH_VERSION)?;

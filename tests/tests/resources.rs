@@ -10,7 +10,7 @@ use bytes::BufMut;
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::{Broker, Options, server_binary};
 use chronik_tests::cgroup::MemoryLimit;
-use chronik_tests::cluster::{self, Cluster, FORM_TIMEOUT};
+use chronik_tests::cluster::{self, Cluster, FORMATION_TIMEOUT};
 use chronik_tests::http::metric;
 use chronik_tests::loopdisk::LoopDisk;
 use chronik_tests::process::{Process, eventually, poll_until, set_open_files, status_kib};
@@ -47,12 +47,15 @@ fn thirty_two_idle_shards_are_small_also_after_restarts() {
         // 286 MiB is 300 MB.
         eventually("the data directory is small", TIMEOUT, || used_mib(&broker.data_dir()) <= 286);
         let (disk, memory) = (used_mib(&broker.data_dir()), broker.process().resident_bytes() >> 20);
-        let own_memory = status_kib(broker.process().id(), "RssAnon") >> 10;
+        let anonymous_memory_mib = status_kib(broker.process().id(), "RssAnon") >> 10;
         report(&format!(
-            "{disk} MiB on disk, {memory} MiB resident, {own_memory} MiB resident excluding the binary"
+            "{disk} MiB on disk, {memory} MiB resident, {anonymous_memory_mib} MiB resident excluding the binary"
         ));
         // Exclude the binary, which is several times larger in a debug build than in a release build.
-        assert!(own_memory <= 80, "the idle node uses {own_memory} MiB of anonymous memory");
+        assert!(
+            anonymous_memory_mib <= 80,
+            "the idle node uses {anonymous_memory_mib} MiB of anonymous memory"
+        );
         broker.stop_cleanly();
         broker.restart();
     }
@@ -97,32 +100,32 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     eventually("the node accepts connections", TIMEOUT, || Connection::try_open(&address).is_ok());
     assert!(broker.log().contains("memory_mib=512"), "{}", broker.log());
     command(&broker, "topic create load --partitions 24");
-    let own_mib = |server: &Process| status_kib(server.id(), "RssAnon") >> 10;
-    let initial_mib = own_mib(&server);
+    let anonymous_mib = |server: &Process| status_kib(server.id(), "RssAnon") >> 10;
+    let initial_mib = anonymous_mib(&server);
 
     let idle: Vec<_> =
         (0..10_000).map(|_| TcpStream::connect(&address).expect("the connection is accepted")).collect();
     eventually("all connections are open", TIMEOUT, || metric(&admin, "chronik_connections ") >= 10_000.0);
-    let with_connections = own_mib(&server);
+    let with_connections_mib = anonymous_mib(&server);
     let directory = paths::scratch("small-memory-load");
     let load = "-t load -p 24 --client native --clients 4 -s 4096 -c 16384 -w 0s -d 15s";
     let producers = bench_run::start(&address, load, &directory);
-    let end_of =
+    let mean_partition_metric =
         |series: &str| metric(&admin, &format!("chronik_partition_{series}{{topic=\"load\"")) as i64 / 24;
-    eventually("there are records", TIMEOUT, || end_of("high_watermark") > 600);
+    eventually("there are records", TIMEOUT, || mean_partition_metric("high_watermark") > 600);
     let (mut stalled, mut peak) = (Vec::new(), 0);
     for number in 0..200 {
         // Half of the consumers fetch recent records, which are in memory. The others fetch from partition
         // files.
-        let offset = if number % 2 == 0 { end_of("high_watermark") - 300 } else { 0 };
+        let offset = if number % 2 == 0 { mean_partition_metric("high_watermark") - 300 } else { 0 };
         stalled.push(stalled_consumer(&address, offset));
-        peak = peak.max(own_mib(&server));
+        peak = peak.max(anonymous_mib(&server));
         std::thread::sleep(Duration::from_millis(30));
     }
     let produced = bench_run::wait_for_report(producers, &directory).assert_success();
-    peak = peak.max(own_mib(&server));
+    peak = peak.max(anonymous_mib(&server));
     assert!(
-        server.exited().is_none() && peak < 400,
+        server.exit_status().is_none() && peak < 400,
         "the node exited or used too much memory (peak: {peak} MiB):\n{}",
         broker.log_tail()
     );
@@ -132,10 +135,10 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
 
     drop((idle, stalled));
     command(&broker, "topic delete load");
-    let has_shrunk = poll_until(Duration::from_secs(30), || own_mib(&server) <= initial_mib + 40);
-    let (final_mib, records) = (own_mib(&server), produced.number("messages"));
+    let has_shrunk = poll_until(Duration::from_secs(30), || anonymous_mib(&server) <= initial_mib + 40);
+    let (final_mib, records) = (anonymous_mib(&server), produced.number("messages"));
     report(&format!(
-        "memory: {initial_mib} MiB at the start, {with_connections} MiB with the idle connections, {peak} MiB \
+        "memory: {initial_mib} MiB at the start, {with_connections_mib} MiB with the idle connections, {peak} MiB \
          at the peak, {final_mib} MiB at the end; {records} records"
     ));
     assert!(has_shrunk, "freed memory must be returned to the operating system");
@@ -160,7 +163,7 @@ fn a_start_after_a_crash_keeps_within_the_memory_budget() {
     let (mut connection, value) = (broker.connect(), batch(&[vec![7; 32 << 10]]));
     for _ in 0..50 {
         let sent: Vec<_> = (0..100)
-            .map(|partition| connection.produce_send("wide", partition, value.clone()).unwrap())
+            .map(|partition| connection.send_produce("wide", partition, value.clone()).unwrap())
             .collect();
         sent.iter().for_each(|header| {
             assert_eq!(connection.produce_response(header).unwrap().error, ErrorCode::None)
@@ -209,9 +212,9 @@ fn deleting_part_of_the_records_frees_every_full_disk() {
     let options =
         (1..).zip(&disks).fold(options, |options, (id, disk)| options.data_dir(id, &disk.path().join("d")));
     let mut cluster = Cluster::start_with("full-disks", options);
-    cluster.command("topic create full --config segment.bytes=8388608");
-    cluster.wait_in_sync("full", FORM_TIMEOUT);
-    cluster.command("cluster move-leader full 0 3");
+    cluster.run_command("topic create full --config segment.bytes=8388608");
+    cluster.wait_in_sync("full", FORMATION_TIMEOUT);
+    cluster.run_command("cluster move-leader full 0 3");
     let (mut connection, value) = (cluster.connect(3), batch(&[vec![7; 256 << 10]]));
     let (mut end, started) = (0, Instant::now());
     loop {
@@ -224,14 +227,14 @@ fn deleting_part_of_the_records_frees_every_full_disk() {
             }
         }
     }
-    let of_node = |cluster: &Cluster, id, series: &str| metric(&cluster.admin_address(id), series);
+    let node_metric = |cluster: &Cluster, id, series: &str| metric(&cluster.admin_address(id), series);
     let ends =
-        [1, 2].map(|id| of_node(&cluster, id, "chronik_partition_log_end_offset{topic=\"full\"") as i64);
+        [1, 2].map(|id| node_metric(&cluster, id, "chronik_partition_log_end_offset{topic=\"full\"") as i64);
     assert!(
         ends[0] < end && ends[1] == end,
         "the followers' log end offsets are {ends:?}, and the leader's is {end}"
     );
-    assert!(of_node(&cluster, 3, "chronik_limit_hits_total{limit=\"disk_space\"") > 0.0);
+    assert!(node_metric(&cluster, 3, "chronik_limit_hits_total{limit=\"disk_space\"") > 0.0);
     assert!(cluster.log(1).contains("free disk space has reached disk_reserve"), "{}", cluster.log(1));
 
     // Delete up to an offset below node 1's log end offset, so that node 1 can catch up without a snapshot.
@@ -242,10 +245,10 @@ fn deleting_part_of_the_records_frees_every_full_disk() {
     let deleted: DeleteRecordsResponse =
         connection.request(ApiKey::DeleteRecords, 1, &request).expect("a response");
     assert_eq!(deleted.topics[0].partitions[0].error_code, 0);
-    cluster.wait("node 1 catches up", FORM_TIMEOUT, |cluster| {
-        of_node(cluster, 1, "chronik_partition_log_end_offset{topic=\"full\"") as i64 > ends[0] + 200
+    cluster.wait("node 1 catches up", FORMATION_TIMEOUT, |cluster| {
+        node_metric(cluster, 1, "chronik_partition_log_end_offset{topic=\"full\"") as i64 > ends[0] + 200
     });
-    eventually("produce resumes", FORM_TIMEOUT, || {
+    eventually("produce resumes", FORMATION_TIMEOUT, || {
         connection.produce("full", 0, value.clone()).expect("a response").error == ErrorCode::None
     });
 }

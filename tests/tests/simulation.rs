@@ -13,19 +13,19 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use chronik_sim::{Caching, Incident, LastingFault, Pairs, Report, RunPlan, run};
-use chronik_tests::number;
+use chronik_sim::{Caching, FeatureFaultCoverage, Incident, LastingFault, Report, RunPlan, run};
+use chronik_tests::env_number;
 
 /// Time spent on fresh seeds for a single node.
-const FRESH: Duration = Duration::from_secs(8);
+const SINGLE_NODE_TIME_BUDGET: Duration = Duration::from_secs(8);
 
 /// Time spent on fresh seeds for clusters.
-const FRESH_CLUSTERS: Duration = Duration::from_secs(16);
+const CLUSTER_TIME_BUDGET: Duration = Duration::from_secs(16);
 
 /// Runs the requested seed or fresh seeds, and prints statistics.
 #[expect(clippy::print_stderr, reason = "the developer needs to see the seeds")]
-fn fresh(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
-    if let Some(seed) = number("CHRONIK_SEED") {
+fn run_fresh_seeds(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
+    if let Some(seed) = env_number("CHRONIK_SEED") {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .try_init();
@@ -33,15 +33,15 @@ fn fresh(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
         eprintln!("{report:?}");
         return;
     }
-    let (started_at, count) = (Instant::now(), number("CHRONIK_SEEDS"));
-    let listed = number("CHRONIK_FIRST");
-    let first: u64 = listed.unwrap_or_else(|| rand::random::<u64>() >> 16);
+    let (started_at, count) = (Instant::now(), env_number("CHRONIK_SEEDS"));
+    let requested_first_seed = env_number("CHRONIK_FIRST");
+    let first: u64 = requested_first_seed.unwrap_or_else(|| rand::random::<u64>() >> 16);
     let (mut failures, mut counts) = (0, BTreeMap::<&str, u64>::new());
-    let (mut steps, mut faults, mut virtual_ms, mut pairs) = (0, 0, 0, Pairs::default());
-    for done in 0.. {
-        if count.map_or(started_at.elapsed() > duration, |count| done >= count) {
+    let (mut steps, mut faults, mut virtual_ms, mut pairs) = (0, 0, 0, FeatureFaultCoverage::default());
+    for completed_runs in 0.. {
+        if count.map_or(started_at.elapsed() > duration, |count| completed_runs >= count) {
             eprintln!(
-                "{done} seeds from {first}: {steps} steps, {faults} faults, {} s of virtual time",
+                "{completed_runs} seeds from {first}: {steps} steps, {faults} faults, {} s of virtual time",
                 virtual_ms / 1_000
             );
             eprintln!("{counts:?}");
@@ -53,20 +53,20 @@ fn fresh(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
             assert_eq!(failures, 0, "some seeds failed");
             return;
         }
-        let report = match run(&plan(first + done)) {
+        let report = match run(&plan(first + completed_runs)) {
             Ok(report) => report,
-            Err(reason) if listed.is_none() => panic!("{reason}"),
+            Err(reason) if requested_first_seed.is_none() => panic!("{reason}"),
             Err(reason) => {
                 failures += 1;
                 eprintln!("{reason}");
                 continue;
             }
         };
-        if listed.is_some() {
-            let Report { steps, trace, acknowledged, counts, .. } = &report;
+        if requested_first_seed.is_some() {
+            let Report { steps, trace_hash: trace, acknowledged, counts, .. } = &report;
             eprintln!(
                 "{}: {steps} steps, trace {trace:016x}, {acknowledged} acknowledged, {counts:?}",
-                first + done
+                first + completed_runs
             );
         }
         pairs.add(&report);
@@ -79,20 +79,20 @@ fn fresh(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
 
 #[test]
 fn fresh_seeds() {
-    fresh(FRESH, |seed| RunPlan::mixed(seed, 1));
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| RunPlan::mixed(seed, 1));
 }
 
 /// Three nodes, joined by a fourth in some runs.
 #[test]
 fn fresh_seeds_of_clusters() {
-    fresh(FRESH_CLUSTERS, |seed| RunPlan::mixed(seed, 3));
+    run_fresh_seeds(CLUSTER_TIME_BUDGET, |seed| RunPlan::mixed(seed, 3));
 }
 
 /// Simulates three nodes with one of two incidents: disks that fill up, or a node that is restored from an
 /// older copy of its disk.
 #[test]
 fn fresh_seeds_of_incidents() {
-    fresh(FRESH, |seed| {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| {
         RunPlan::with_incident(seed, [Incident::FullDisks, Incident::Restore][seed as usize % 2])
     });
 }
@@ -101,20 +101,22 @@ fn fresh_seeds_of_incidents() {
 #[test]
 fn fresh_seeds_of_mistakes() {
     let all = [
-        Incident::Denied,
+        Incident::WritesDenied,
         Incident::SegmentMissing,
         Incident::WalMissing,
         Incident::TakeOver,
         Incident::AbandonedHistory,
     ];
-    fresh(FRESH / 2, |seed| RunPlan::with_mistake(seed, all[seed as usize % all.len()]));
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, |seed| {
+        RunPlan::with_mistake(seed, all[seed as usize % all.len()])
+    });
 }
 
 /// Progress and health conditions while a fault lasts. Any 192 consecutive seeds have every set of firewall rules.
 #[test]
 fn fresh_seeds_of_lasting_faults() {
     use LastingFault::*;
-    fresh(FRESH, |seed| {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| {
         let corruption = if seed % 24 < 12 { Corruption } else { CrashDuringRepair };
         let others =
             [HungDisk, HungDataDisk, AllDisksHung, SlowDisk, AllDisksSlow, FullDisk, Starved, corruption];
@@ -125,17 +127,23 @@ fn fresh_seeds_of_lasting_faults() {
 
 #[test]
 fn fresh_seeds_of_lost_directories() {
-    fresh(FRESH / 10, |seed| RunPlan::with_lasting_fault(seed, LastingFault::LostDirectories));
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 10, |seed| {
+        RunPlan::with_lasting_fault(seed, LastingFault::LostDirectories)
+    });
 }
 
 #[test]
 fn fresh_seeds_of_removed_replicas() {
-    fresh(FRESH / 10, |seed| RunPlan::with_lasting_fault(seed, LastingFault::CorruptReplicaKept));
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 10, |seed| {
+        RunPlan::with_lasting_fault(seed, LastingFault::CorruptReplicaKept)
+    });
 }
 
 #[test]
 fn fresh_seeds_of_overload() {
-    fresh(FRESH / 10, |seed| RunPlan::with_lasting_fault(seed, LastingFault::Overloaded));
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 10, |seed| {
+        RunPlan::with_lasting_fault(seed, LastingFault::Overloaded)
+    });
 }
 
 /// In these runs, the overloaded node leads the metadata quorum or a partition, and its heartbeats arrive in time.
@@ -162,9 +170,11 @@ fn planted_bugs_of_lasting_faults_are_found() {
         (Bug::LostFilesIgnored, LastingFault::LostDirectories),
         (Bug::KeptCopyUnverified, LastingFault::CorruptReplicaKept),
     ] {
-        find_planted(PlantedBug::InBroker(bug), 0, |seed| RunPlan::with_lasting_fault(seed, fault));
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), 0, |seed| {
+            RunPlan::with_lasting_fault(seed, fault)
+        });
     }
-    find_planted(PlantedBug::CompletionsQueued, 0, |seed| {
+    assert_planted_bug_is_detected(PlantedBug::CompletionsQueued, 0, |seed| {
         RunPlan::with_lasting_fault(seed, LastingFault::Overloaded)
     });
 }
@@ -172,14 +182,14 @@ fn planted_bugs_of_lasting_faults_are_found() {
 /// Write caching, with kills and power cuts just after early acknowledgements.
 #[test]
 fn fresh_seeds_of_outages() {
-    fresh(FRESH / 2, RunPlan::with_outages);
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, RunPlan::with_lossy_caching);
 }
 
 /// Tiered storage with all other features and faults.
 #[test]
 #[ignore = "slow: run it by name"]
 fn on_demand_fresh_seeds_of_tiered_storage() {
-    fresh(FRESH_CLUSTERS, RunPlan::with_tiering);
+    run_fresh_seeds(CLUSTER_TIME_BUDGET, RunPlan::with_tiering);
 }
 
 /// In this run, a delayed write puts an older generation back into the store's `owner` object.
@@ -211,7 +221,7 @@ fn tiered_storage_survives_all_other_faults() {
 #[test]
 fn outages_lose_batches_that_were_acknowledged_early() {
     let loses = |seed| {
-        let report = run(&RunPlan::with_outages(seed)).unwrap_or_else(|reason| panic!("{reason}"));
+        let report = run(&RunPlan::with_lossy_caching(seed)).unwrap_or_else(|reason| panic!("{reason}"));
         ["early acknowledgements", "excused losses"].iter().all(|name| report.counts.contains_key(name))
     };
     assert!((0..40).any(loses));
@@ -221,24 +231,24 @@ fn outages_lose_batches_that_were_acknowledged_early() {
 fn plan_for_pair(seed: u64, missing: (&str, &str)) -> RunPlan {
     let mixed = RunPlan::mixed(seed, 3);
     let all = RunPlan {
-        transacts: true,
-        churns: true,
-        compacts: true,
+        has_transactions: true,
+        has_topic_churn: true,
+        has_compaction: true,
         direct_writes: true,
-        retains: true,
+        has_retention: true,
         deletes_records: true,
-        recreates: true,
-        reassigns: true,
+        has_topic_recreation: true,
+        has_reassignments: true,
         acls: true,
         groups: true,
         small_limits: true,
         caching: Some(Caching::Lossless),
-        pools: true,
-        reads_ahead: true,
-        tiers: true,
-        mirrors: true,
+        has_segment_pool: true,
+        has_read_ahead: true,
+        has_tiered_storage: true,
+        has_mirror_topics: true,
         dead_letters: true,
-        watches: true,
+        has_watching_consumers: true,
         ..mixed
     };
     match missing {
@@ -247,11 +257,11 @@ fn plan_for_pair(seed: u64, missing: (&str, &str)) -> RunPlan {
             nodes: 3,
             joining_nodes: 0,
             crashes: 20,
-            reassigns: feature == "reassignment",
+            has_reassignments: feature == "reassignment",
             bit_rot: true,
-            wipes: fault == "lost disk",
+            has_disk_wipes: fault == "lost disk",
             network_partitions: false,
-            reorders: false,
+            has_message_reordering: false,
             disk_faults: false,
             store_faults: false,
             ..all
@@ -263,8 +273,8 @@ fn plan_for_pair(seed: u64, missing: (&str, &str)) -> RunPlan {
 #[test]
 #[expect(clippy::print_stderr, reason = "shows which pairs are rare")]
 #[ignore = "slow: run tests/run-ignored"]
-fn every_feature_meets_every_fault() {
-    let mut pairs = Pairs::default();
+fn every_feature_fault_pair_is_covered() {
+    let mut pairs = FeatureFaultCoverage::default();
     for seed in 0..500 {
         let Some(&missing) = pairs.missing().first() else { return };
         let report = run(&plan_for_pair(seed, missing)).unwrap_or_else(|reason| panic!("{reason}"));
@@ -287,7 +297,7 @@ fn same_seed_gives_same_run() {
     for plan in [RunPlan::random(1), RunPlan::random(17), RunPlan::cluster(5, 3), with_acls] {
         let first = run(&plan).unwrap();
         let second = run(&plan).unwrap();
-        assert_eq!((first.trace, first.steps), (second.trace, second.steps));
+        assert_eq!((first.trace_hash, first.steps), (second.trace_hash, second.steps));
         assert_eq!(first.counts, second.counts);
         assert!(first.acknowledged > 100, "{first:?}");
     }
@@ -303,20 +313,21 @@ fn a_crash_at_every_write() {
         operations: 40,
         crashes: 0,
         disk_faults: false,
-        reshard: false,
+        has_resharding: false,
         crash_at_steps: crash,
         ..RunPlan::random(SCRIPT_SEED)
     };
-    let whole = run(&plan(Some((u64::MAX, None)))).unwrap();
-    let steps = whole.disk_steps;
-    assert!(steps > 300, "{whole:?}");
-    let stride = number("CHRONIK_STRIDE").unwrap_or(1);
+    let full_run = run(&plan(Some((u64::MAX, None)))).unwrap();
+    let steps = full_run.disk_steps;
+    assert!(steps > 300, "{full_run:?}");
+    let stride = env_number("CHRONIK_STRIDE").unwrap_or(1);
     let crash_at = |first: u64| {
         // The crash point in the recovery depends on the first crash point. Only every third crash point gets
         // a second crash, to keep the suite fast.
-        let again = first.is_multiple_of(3).then_some(1 + (first * 7) % 40);
-        let seconds = [None, again].into_iter().take(1 + usize::from(again.is_some()));
-        seconds.map(move |second| {
+        let second_crash_step = first.is_multiple_of(3).then_some(1 + (first * 7) % 40);
+        let second_crashes =
+            [None, second_crash_step].into_iter().take(1 + usize::from(second_crash_step.is_some()));
+        second_crashes.map(move |second| {
             run(&plan(Some((first, second))))
                 .unwrap_or_else(|reason| panic!("crash at step {first}, then {second:?}: {reason}"))
         })
@@ -361,16 +372,16 @@ fn planted_bugs_are_found() {
         PlantedBug::ResponseLost,
         PlantedBug::WatermarkAhead,
     ];
-    for planted in bugs {
+    for planted_bug in bugs {
         let found = (0..40).find_map(|seed| {
-            let plan = RunPlan { planted: Some(planted), ..RunPlan::random(seed) };
+            let plan = RunPlan { planted_bug: Some(planted_bug), ..RunPlan::random(seed) };
             let found = run(&plan).err()?;
             // Confirm that the planted bug caused the failure: the seed must pass without it.
             run(&RunPlan::random(seed)).unwrap_or_else(|reason| panic!("{reason}"));
             Some(found)
         });
-        let reason = found.unwrap_or_else(|| panic!("{planted:?} was not found within 40 seeds"));
-        eprintln!("{planted:?}: {}", &reason[..reason.len().min(160)]);
+        let reason = found.unwrap_or_else(|| panic!("{planted_bug:?} was not found within 40 seeds"));
+        eprintln!("{planted_bug:?}: {}", &reason[..reason.len().min(160)]);
     }
 }
 
@@ -390,15 +401,17 @@ fn planted_bugs_of_transactions_are_found() {
         (Bug::OpenCompacted, 1, 218),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
-        find_planted(PlantedBug::InBroker(bug), first, |seed| {
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| {
             let plan = match nodes {
                 1 => RunPlan::random(seed),
-                nodes => RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, nodes) },
+                nodes => {
+                    RunPlan { has_disk_wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, nodes) }
+                }
             };
             // This bug shows only if a leader fails just before a transaction marker is committed, which
             // takes many transactions.
-            let churns = bug == Bug::MarkerNotAwaited;
-            RunPlan { transacts: true, churns, compacts: !churns, ..plan }
+            let has_topic_churn = bug == Bug::MarkerNotAwaited;
+            RunPlan { has_transactions: true, has_topic_churn, has_compaction: !has_topic_churn, ..plan }
         });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
@@ -421,7 +434,7 @@ fn planted_bugs_of_producer_state_are_found() {
         (Bug::VerifiedByName, 1, 2),
     ];
     for (bug, nodes, first) in bugs {
-        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan::mixed(seed, nodes));
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan::mixed(seed, nodes));
     }
 }
 
@@ -433,8 +446,8 @@ fn planted_bugs_of_fetch_marks_are_found() {
     use chronik_sim::{Bug, PlantedBug};
     for (bug, nodes, first) in [(Bug::LeaderChangeNotMarked, 3, 0), (Bug::EarlyAckNotMarked, 1, 0)] {
         let caching = Some(Caching::Lossless);
-        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
-            watches: true,
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+            has_watching_consumers: true,
             caching,
             ..RunPlan::mixed(seed, nodes)
         });
@@ -456,7 +469,7 @@ fn planted_bugs_of_direct_writes_are_found() {
         (Bug::PlacedLeftBehind, 215),
     ];
     let find = |(bug, first): (Bug, u64)| {
-        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             direct_writes: true,
             ..RunPlan::random(seed)
         });
@@ -469,8 +482,8 @@ fn planted_bugs_of_direct_writes_are_found() {
 #[test]
 fn a_planted_bug_of_the_segment_pool_is_found() {
     use chronik_sim::{Bug, PlantedBug};
-    let plan = |seed| RunPlan { direct_writes: true, pools: true, ..RunPlan::random(seed) };
-    find_planted(PlantedBug::InBroker(Bug::StaleBytesExposed), 2, plan);
+    let plan = |seed| RunPlan { direct_writes: true, has_segment_pool: true, ..RunPlan::random(seed) };
+    assert_planted_bug_is_detected(PlantedBug::InBroker(Bug::StaleBytesExposed), 2, plan);
 }
 
 /// Bugs that only affect clusters. Most are planted inside the broker's code.
@@ -482,7 +495,7 @@ fn planted_bugs_of_clusters_are_found() {
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
-        (PlantedBug::WipedVotes, 4_001),
+        (PlantedBug::WipedNodeKeepsIdentity, 4_001),
         (PlantedBug::DurableBeforeWrite, 189),
         (PlantedBug::InBroker(Bug::HardStateDropped), 2),
         (PlantedBug::InBroker(Bug::TruncationSkipped), 3),
@@ -492,12 +505,17 @@ fn planted_bugs_of_clusters_are_found() {
         (PlantedBug::InBroker(Bug::TrimmedAlone), 7),
         (PlantedBug::InBroker(Bug::TombstoneRemovedEarly), 851),
     ];
-    let find = |(planted, first): (PlantedBug, u64)| {
+    let find = |(planted_bug, first): (PlantedBug, u64)| {
         // Wipe disks only for the bug that requires it. The other bugs are detected sooner without wipes.
-        let wipes = planted == PlantedBug::WipedVotes;
-        let compacts = planted == PlantedBug::InBroker(Bug::TombstoneRemovedEarly);
-        let plan = |seed| RunPlan { wipes, bit_rot: false, compacts, ..RunPlan::fixed_cluster(seed, 3) };
-        find_planted(planted, first, plan);
+        let has_disk_wipes = planted_bug == PlantedBug::WipedNodeKeepsIdentity;
+        let has_compaction = planted_bug == PlantedBug::InBroker(Bug::TombstoneRemovedEarly);
+        let plan = |seed| RunPlan {
+            has_disk_wipes,
+            bit_rot: false,
+            has_compaction,
+            ..RunPlan::fixed_cluster(seed, 3)
+        };
+        assert_planted_bug_is_detected(planted_bug, first, plan);
     };
     // The scope panics if any of its threads does.
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
@@ -519,9 +537,9 @@ fn planted_bugs_of_incidents_are_found() {
     for (bug, incident, first) in bugs {
         // Large batches fill a disk sooner.
         let plan = |seed| RunPlan { direct_writes: true, ..RunPlan::with_incident(seed, incident) };
-        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
-            transacts: false,
-            churns: false,
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+            has_transactions: false,
+            has_topic_churn: false,
             ..plan(seed)
         });
     }
@@ -535,14 +553,16 @@ fn planted_bugs_of_mistakes_are_found() {
     use chronik_sim::{Bug, PlantedBug};
     // Each bug has the seed that is known to detect it.
     let bugs = [
-        (Bug::UnopenedReplicaDeleted, Incident::Denied, 1),
+        (Bug::UnopenedReplicaDeleted, Incident::WritesDenied, 1),
         (Bug::UnopenedReplicaDeleted, Incident::SegmentMissing, 1),
         (Bug::MissingWalIsEmpty, Incident::WalMissing, 0),
         (Bug::DeletesWithoutOwnership, Incident::TakeOver, 1),
         (Bug::AbandonedHistoryRestored, Incident::AbandonedHistory, 0),
     ];
     for (bug, incident, first) in bugs {
-        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan::with_mistake(seed, incident));
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| {
+            RunPlan::with_mistake(seed, incident)
+        });
     }
 }
 
@@ -572,10 +592,10 @@ fn planted_bugs_of_write_caching_are_found() {
         // model tracks produced batches only in lossless runs.
         let caching =
             Some(if bug == Bug::LatestBehindAcknowledged { Caching::Lossless } else { Caching::Lossy });
-        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             caching,
-            forges_old_reports: bug == Bug::CachedInOldTerm,
-            ..RunPlan::with_outages(seed)
+            injects_stale_cache_reports: bug == Bug::CachedInOldTerm,
+            ..RunPlan::with_lossy_caching(seed)
         });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
@@ -591,8 +611,12 @@ fn planted_bugs_of_authorization_are_found() {
     // suite fast.
     let bugs = [(Bug::RightsOutlived, 43), (Bug::RightsOutliveImage, 112)];
     let find = |(bug, first): (Bug, u64)| {
-        let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
-        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan { acls: true, ..plan(seed) });
+        let plan =
+            |seed| RunPlan { has_disk_wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+            acls: true,
+            ..plan(seed)
+        });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
@@ -613,19 +637,19 @@ fn planted_bugs_of_groups_are_found() {
         (Bug::AcquiredCountAsDone, 1),
     ];
     for (bug, first) in bugs {
-        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             groups: true,
             ..RunPlan::random(seed)
         });
     }
-    find_planted(PlantedBug::InBroker(Bug::AssignedWhileOwned), 4, |seed| RunPlan {
+    assert_planted_bug_is_detected(PlantedBug::InBroker(Bug::AssignedWhileOwned), 4, |seed| RunPlan {
         groups: true,
-        streams: true,
+        has_streams_group: true,
         ..RunPlan::random(seed)
     });
-    find_planted(PlantedBug::InBroker(Bug::ClaimsForgotten), 15, |seed| RunPlan {
+    assert_planted_bug_is_detected(PlantedBug::InBroker(Bug::ClaimsForgotten), 15, |seed| RunPlan {
         groups: true,
-        migrates: true,
+        has_classic_members: true,
         ..RunPlan::random(seed)
     });
 }
@@ -664,16 +688,22 @@ fn planted_bugs_of_tiered_storage_are_found() {
         (Bug::BackupSweptEarly, 1, 129),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
-        find_planted(PlantedBug::InBroker(bug), first, |seed| {
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| {
             let plan = if nodes == 1 { RunPlan::random(seed) } else { RunPlan::fixed_cluster(seed, nodes) };
-            let transacts = matches!(bug, Bug::UploadsUnstable | Bug::AbortsByMarkerOnly);
-            let plan = RunPlan { tiers: true, store_faults: true, transacts, operations: 400, ..plan };
+            let has_transactions = matches!(bug, Bug::UploadsUnstable | Bug::AbortsByMarkerOnly);
+            let plan = RunPlan {
+                has_tiered_storage: true,
+                store_faults: true,
+                has_transactions,
+                operations: 400,
+                ..plan
+            };
             // Some bugs need rare sequences under one leader, such as disabling and enabling tiered storage.
             let long = RunPlan {
                 operations: 1_200,
                 crashes: 0,
                 disk_faults: false,
-                recreates: false,
+                has_topic_recreation: false,
                 ..plan.clone()
             };
             match bug {
@@ -681,8 +711,8 @@ fn planted_bugs_of_tiered_storage_are_found() {
                 | Bug::AnyObjectCounts
                 | Bug::BlockUnchecked
                 | Bug::DroppedUnseen => long,
-                Bug::TombstoneDropped => RunPlan { recreates: true, ..long },
-                Bug::BackupSweptEarly => RunPlan { compacts: true, ..long },
+                Bug::TombstoneDropped => RunPlan { has_topic_recreation: true, ..long },
+                Bug::BackupSweptEarly => RunPlan { has_compaction: true, ..long },
                 _ => plan,
             }
         });
@@ -706,8 +736,8 @@ fn planted_bugs_of_mirror_topics_are_found() {
         (Bug::MirrorRewindsGroup, 1),
     ];
     for (bug, first) in bugs {
-        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
-            mirrors: true,
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+            has_mirror_topics: true,
             operations: 400,
             ..RunPlan::random(seed)
         });
@@ -721,7 +751,7 @@ fn planted_bugs_of_dead_letter_topics_are_found() {
     use chronik_sim::{Bug, PlantedBug};
     // Each bug has the seed that is known to detect it.
     for (bug, first) in [(Bug::DeadLetterEarly, 92), (Bug::DeadLetterNotRepeated, 16)] {
-        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             groups: true,
             dead_letters: true,
             operations: 500,
@@ -733,21 +763,25 @@ fn planted_bugs_of_dead_letter_topics_are_found() {
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.
 #[cfg(debug_assertions)]
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
-fn find_planted(planted: chronik_sim::PlantedBug, first: u64, plan: impl Fn(u64) -> RunPlan) {
-    let seeds = number("CHRONIK_SEEDS").unwrap_or(SEEDS_FOR_A_BUG);
+fn assert_planted_bug_is_detected(
+    planted_bug: chronik_sim::PlantedBug,
+    first: u64,
+    plan: impl Fn(u64) -> RunPlan,
+) {
+    let seeds = env_number("CHRONIK_SEEDS").unwrap_or(SEEDS_PER_BUG);
     let found = (first..first + seeds).find_map(|seed| {
-        let unplanted = plan(seed);
-        let found = run(&RunPlan { planted: Some(planted), ..unplanted.clone() }).err()?;
+        let plan_without_bug = plan(seed);
+        let found = run(&RunPlan { planted_bug: Some(planted_bug), ..plan_without_bug.clone() }).err()?;
         // The failure is due to the planted bug only if the same run passes without it.
-        run(&unplanted).is_ok().then_some((seed, found))
+        run(&plan_without_bug).is_ok().then_some((seed, found))
     });
     let (seed, reason) = found.unwrap_or_else(|| {
-        panic!("{planted:?} was not found within {seeds} seeds; CHRONIK_SEEDS=n tries more")
+        panic!("{planted_bug:?} was not found within {seeds} seeds; CHRONIK_SEEDS=n tries more")
     });
-    eprintln!("{planted:?} detected by seed {seed}: {}", reason.chars().take(200).collect::<String>());
+    eprintln!("{planted_bug:?} detected by seed {seed}: {}", reason.chars().take(200).collect::<String>());
 }
 
 /// Number of seeds tried per planted bug. Most bugs are detected within eighty seeds. A change to the broker
 /// may require a new first seed.
 #[cfg(debug_assertions)]
-const SEEDS_FOR_A_BUG: u64 = 300;
+const SEEDS_PER_BUG: u64 = 300;

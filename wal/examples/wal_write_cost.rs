@@ -19,12 +19,12 @@ use chronik_wal::disk::AlignedBuffer;
 use glommio::io::{BufferedFile, OpenOptions};
 use glommio::{LocalExecutorBuilder, Placement};
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
+type BoxResult<T> = Result<T, Box<dyn Error>>;
 
 const FILE_BYTES: u64 = 64 << 20;
 
 /// Returns the CPU time of this process and the busy time of the machine, both in seconds.
-fn cpu() -> Outcome<(f64, f64)> {
+fn cpu_seconds() -> BoxResult<(f64, f64)> {
     // SAFETY: an all-zero rusage is a valid value to be written over.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
     // SAFETY: the pointer is to a live rusage.
@@ -40,36 +40,36 @@ fn cpu() -> Outcome<(f64, f64)> {
 /// Measures the time and CPU that a series of writes takes.
 struct Meter {
     started_at: Instant,
-    before: (f64, f64),
-    worst: f64,
+    cpu_at_start: (f64, f64),
+    max_latency_seconds: f64,
 }
 
 impl Meter {
-    fn new() -> Outcome<Self> {
-        Ok(Self { started_at: Instant::now(), before: cpu()?, worst: 0.0 })
+    fn new() -> BoxResult<Self> {
+        Ok(Self { started_at: Instant::now(), cpu_at_start: cpu_seconds()?, max_latency_seconds: 0.0 })
     }
 
     fn record(&mut self, started_at: Instant) {
-        self.worst = self.worst.max(started_at.elapsed().as_secs_f64());
+        self.max_latency_seconds = self.max_latency_seconds.max(started_at.elapsed().as_secs_f64());
     }
 
-    fn print(self, write_bytes: usize, what: &str, count: u64) -> Outcome<()> {
+    fn print(self, write_bytes: usize, label: &str, count: u64) -> BoxResult<()> {
         let wall = self.started_at.elapsed().as_secs_f64();
-        let after = cpu()?;
+        let after = cpu_seconds()?;
         let micros = 1e6 / count as f64;
         println!(
-            "{:5} KiB {what:24} own {:6.1} us   machine {:6.1} us   wall {:6.1} us per write, worst {:.1} ms",
+            "{:5} KiB {label:24} own {:6.1} us   machine {:6.1} us   wall {:6.1} us per write, worst {:.1} ms",
             write_bytes >> 10,
-            (after.0 - self.before.0) * micros,
-            (after.1 - self.before.1) * micros,
+            (after.0 - self.cpu_at_start.0) * micros,
+            (after.1 - self.cpu_at_start.1) * micros,
             wall * micros,
-            self.worst * 1e3,
+            self.max_latency_seconds * 1e3,
         );
         Ok(())
     }
 }
 
-async fn wal_writes(path: &Path, dsync: bool, write_bytes: usize, count: u64) -> Outcome<()> {
+async fn measure_uring_writes(path: &Path, dsync: bool, write_bytes: usize, count: u64) -> BoxResult<()> {
     let mut options = OpenOptions::new();
     options.read(true).write(true);
     if dsync {
@@ -82,7 +82,7 @@ async fn wal_writes(path: &Path, dsync: bool, write_bytes: usize, count: u64) ->
         if let Some(buffer) = Rc::get_mut(&mut buffer) {
             buffer.as_bytes_mut().fill(number as u8);
         }
-        let wal_write = Instant::now();
+        let write_started_at = Instant::now();
         let written = file.write_rc_at(buffer.clone(), number * write_bytes as u64 % FILE_BYTES).await?;
         if written != write_bytes {
             return Err("a short write".into());
@@ -90,7 +90,7 @@ async fn wal_writes(path: &Path, dsync: bool, write_bytes: usize, count: u64) ->
         if !dsync {
             file.fdatasync().await?;
         }
-        meter.record(wal_write);
+        meter.record(write_started_at);
     }
     meter.print(write_bytes, if dsync { "O_DSYNC" } else { "write, fdatasync" }, count)?;
     file.close().await?;
@@ -99,7 +99,7 @@ async fn wal_writes(path: &Path, dsync: bool, write_bytes: usize, count: u64) ->
 
 /// Measures writes on a blocking thread. A channel wakes the thread, which signals completion through an
 /// eventfd that the shard reads.
-async fn wal_writes_by_thread(path: &Path, write_bytes: usize, count: u64) -> Outcome<()> {
+async fn measure_thread_writes(path: &Path, write_bytes: usize, count: u64) -> BoxResult<()> {
     let file = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)?;
     let eventfd = rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC)?;
     let notifier = eventfd.try_clone()?;
@@ -118,10 +118,10 @@ async fn wal_writes_by_thread(path: &Path, write_bytes: usize, count: u64) -> Ou
     });
     let mut meter = Meter::new()?;
     for number in 0..count {
-        let wal_write = Instant::now();
+        let write_started_at = Instant::now();
         sender.send(number)?;
         eventfd.read_at(0, 8).await?;
-        meter.record(wal_write);
+        meter.record(write_started_at);
     }
     meter.print(write_bytes, "write, fdatasync, thread", count)?;
     drop(sender);
@@ -130,22 +130,22 @@ async fn wal_writes_by_thread(path: &Path, write_bytes: usize, count: u64) -> Ou
     Ok(())
 }
 
-fn main() -> Outcome<()> {
+fn main() -> BoxResult<()> {
     let mut arguments = std::env::args().skip(1);
     let directory = PathBuf::from(arguments.next().ok_or("usage: wal_write_cost DIR [WRITES]")?);
     let count = arguments.next().map_or(Ok(5000), |text| text.parse::<u64>())?;
     let path = directory.join("wal_write_cost.data");
     std::fs::write(&path, vec![0; FILE_BYTES as usize])?;
     std::fs::File::open(&path)?.sync_all()?;
-    let used = path.clone();
+    let executor_path = path.clone();
     let executor = LocalExecutorBuilder::new(Placement::Unbound).spawn(move || async move {
         for (write_bytes, count) in [(4 << 10, count), (64 << 10, count / 4), (1 << 20, count / 20)] {
             for dsync in [false, true, false, true] {
-                if let Err(error) = wal_writes(&used, dsync, write_bytes, count).await {
+                if let Err(error) = measure_uring_writes(&executor_path, dsync, write_bytes, count).await {
                     println!("{error}");
                 }
             }
-            if let Err(error) = wal_writes_by_thread(&used, write_bytes, count).await {
+            if let Err(error) = measure_thread_writes(&executor_path, write_bytes, count).await {
                 println!("{error}");
             }
         }

@@ -20,10 +20,10 @@ use std::time::Instant;
 
 use rustix::fs::FallocateFlags;
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
+type BoxResult<T> = Result<T, Box<dyn Error>>;
 
-const SYNC_EVERY: u64 = 64 << 20;
-const SLICE: usize = 16 << 10;
+const SYNC_INTERVAL_BYTES: u64 = 64 << 20;
+const SLICE_BYTES: usize = 16 << 10;
 const RWF_DONTCACHE: i32 = 0x80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ enum Method {
     /// fallocate of each chunk, then pwritev through the page cache.
     Buffered,
     /// Like `Buffered`, but over pages that are already in the page cache.
-    BufferedAgain,
+    BufferedOverwrite,
     /// fallocate of each chunk, then pwritev with RWF_DONTCACHE.
     DontCache,
     /// Like `DontCache`, but the bytes after the last page boundary of each chunk go through the page cache.
@@ -39,19 +39,19 @@ enum Method {
     /// fallocate of each chunk, a copy into an aligned buffer, one O_DIRECT write.
     Direct,
     /// Like `Direct`, but with one fallocate every 16 MiB.
-    DirectAhead,
+    DirectPreallocated,
     /// O_DIRECT writes over blocks that were written before.
-    DirectAgain,
+    DirectOverwrite,
 }
 
-fn aligned(len: usize) -> &'static mut [u8] {
+fn alloc_aligned(len: usize) -> &'static mut [u8] {
     let layout = Layout::from_size_align(len, 4096).expect("a layout");
     // SAFETY: a fresh zeroed allocation of this length, never freed.
     unsafe { std::slice::from_raw_parts_mut(alloc_zeroed(layout), len) }
 }
 
 /// Returns the CPU time of this process and the busy time of the machine, both in seconds.
-fn cpu() -> Outcome<(f64, f64)> {
+fn cpu_seconds() -> BoxResult<(f64, f64)> {
     // SAFETY: an all-zero rusage is a valid value to be written over.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
     // SAFETY: the pointer is to a live rusage.
@@ -64,25 +64,25 @@ fn cpu() -> Outcome<(f64, f64)> {
     Ok((seconds(usage.ru_utime) + seconds(usage.ru_stime), busy / 100.0))
 }
 
-struct Run {
+struct Measurement {
     started_at: Instant,
     cpu: (f64, f64),
 }
 
-impl Run {
-    fn begin() -> Outcome<Self> {
-        Ok(Self { started_at: Instant::now(), cpu: cpu()? })
+impl Measurement {
+    fn begin() -> BoxResult<Self> {
+        Ok(Self { started_at: Instant::now(), cpu: cpu_seconds()? })
     }
 
-    fn end(&self, what: &str, bytes: u64) -> Outcome<()> {
+    fn end(&self, label: &str, bytes: u64) -> BoxResult<()> {
         let wall = self.started_at.elapsed().as_secs_f64();
-        let (own, machine) = cpu()?;
-        let giga = bytes as f64 / 1e9;
+        let (process_cpu, machine) = cpu_seconds()?;
+        let gigabytes = bytes as f64 / 1e9;
         println!(
-            "{what:31} own {:6.3} s/GB   machine {:6.3} s/GB   wall {:6.3} s/GB",
-            (own - self.cpu.0) / giga,
-            (machine - self.cpu.1) / giga,
-            wall / giga
+            "{label:31} own {:6.3} s/GB   machine {:6.3} s/GB   wall {:6.3} s/GB",
+            (process_cpu - self.cpu.0) / gigabytes,
+            (machine - self.cpu.1) / gigabytes,
+            wall / gigabytes
         );
         Ok(())
     }
@@ -92,65 +92,66 @@ fn write(
     path: &Path,
     method: Method,
     total: u64,
-    piece: usize,
+    chunk_bytes: usize,
     source: &[u8],
     buffer: &mut [u8],
-) -> Outcome<()> {
-    let again = matches!(method, Method::BufferedAgain | Method::DirectAgain);
+) -> BoxResult<()> {
+    let is_overwrite = matches!(method, Method::BufferedOverwrite | Method::DirectOverwrite);
     let direct = !matches!(
         method,
-        Method::Buffered | Method::BufferedAgain | Method::DontCache | Method::DontCacheSplit
+        Method::Buffered | Method::BufferedOverwrite | Method::DontCache | Method::DontCacheSplit
     );
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(!again);
+    options.read(true).write(true).create(true).truncate(!is_overwrite);
     if direct {
         options.custom_flags(libc::O_DIRECT);
     }
     let file = options.open(path)?;
     // Batches can end at any byte; only O_DIRECT requires whole blocks.
-    let piece = if direct { piece } else { piece - 1000 };
-    let total = total / piece as u64 * piece as u64;
-    let run = Run::begin()?;
+    let chunk_bytes = if direct { chunk_bytes } else { chunk_bytes - 1000 };
+    let total = total / chunk_bytes as u64 * chunk_bytes as u64;
+    let measurement = Measurement::begin()?;
     let (mut at, mut synced, mut reserved) = (0u64, 0u64, 0u64);
     while at < total {
-        let from = (at % (source.len() - piece) as u64) as usize;
-        let bytes = &source[from..from + piece];
+        let from = (at % (source.len() - chunk_bytes) as u64) as usize;
+        let bytes = &source[from..from + chunk_bytes];
         match method {
             Method::Buffered | Method::DontCache | Method::DontCacheSplit | Method::Direct => {
-                rustix::fs::fallocate(&file, FallocateFlags::empty(), at, piece as u64)?;
+                rustix::fs::fallocate(&file, FallocateFlags::empty(), at, chunk_bytes as u64)?;
             }
-            Method::DirectAhead if at + piece as u64 > reserved => {
+            Method::DirectPreallocated if at + chunk_bytes as u64 > reserved => {
                 rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, at, 16 << 20)?;
                 reserved = at + (16 << 20);
             }
             _ => {}
         }
         if direct {
-            for (to, from) in buffer.chunks_mut(SLICE).zip(bytes.chunks(SLICE)) {
+            for (to, from) in buffer.chunks_mut(SLICE_BYTES).zip(bytes.chunks(SLICE_BYTES)) {
                 to.copy_from_slice(from);
             }
-            write_all(&file, &[IoSlice::new(&buffer[..piece])], at, 0)?;
+            write_all(&file, &[IoSlice::new(&buffer[..chunk_bytes])], at, 0)?;
         } else {
-            let past_page = if method == Method::DontCacheSplit { (at as usize + piece) % 4096 } else { 0 };
-            let (body, rest) = bytes.split_at(piece - past_page);
-            let slices: Vec<IoSlice<'_>> = body.chunks(SLICE).map(IoSlice::new).collect();
-            let around = matches!(method, Method::DontCache | Method::DontCacheSplit);
-            write_all(&file, &slices, at, if around { RWF_DONTCACHE } else { 0 })?;
+            let partial_page_bytes =
+                if method == Method::DontCacheSplit { (at as usize + chunk_bytes) % 4096 } else { 0 };
+            let (body, rest) = bytes.split_at(chunk_bytes - partial_page_bytes);
+            let slices: Vec<IoSlice<'_>> = body.chunks(SLICE_BYTES).map(IoSlice::new).collect();
+            let uses_dontcache = matches!(method, Method::DontCache | Method::DontCacheSplit);
+            write_all(&file, &slices, at, if uses_dontcache { RWF_DONTCACHE } else { 0 })?;
             if !rest.is_empty() {
                 write_all(&file, &[IoSlice::new(rest)], at + body.len() as u64, 0)?;
             }
         }
-        at += piece as u64;
-        if at - synced >= SYNC_EVERY {
+        at += chunk_bytes as u64;
+        if at - synced >= SYNC_INTERVAL_BYTES {
             file.sync_data()?;
             synced = at;
         }
     }
     file.sync_data()?;
-    run.end(&format!("{method:?}"), total)
+    measurement.end(&format!("{method:?}"), total)
 }
 
-fn write_all(file: &File, slices: &[IoSlice<'_>], at: u64, flags: i32) -> Outcome<()> {
+fn write_all(file: &File, slices: &[IoSlice<'_>], at: u64, flags: i32) -> BoxResult<()> {
     let total: usize = slices.iter().map(|slice| slice.len()).sum();
     // SAFETY: IoSlice has the layout of iovec, and the slices live through the call.
     let written = unsafe {
@@ -164,9 +165,9 @@ fn write_all(file: &File, slices: &[IoSlice<'_>], at: u64, flags: i32) -> Outcom
 }
 
 /// Reads the file into one reused buffer, as a buffer pool would.
-fn read_into(path: &Path, what: &str, total: u64, flags: (i32, i32), buffer: &mut [u8]) -> Outcome<()> {
+fn read_into(path: &Path, label: &str, total: u64, flags: (i32, i32), buffer: &mut [u8]) -> BoxResult<()> {
     let file = OpenOptions::new().read(true).custom_flags(flags.0).open(path)?;
-    let run = Run::begin()?;
+    let measurement = Measurement::begin()?;
     let mut sum = 0u64;
     let mut at = 0;
     while at < total {
@@ -178,22 +179,22 @@ fn read_into(path: &Path, what: &str, total: u64, flags: (i32, i32), buffer: &mu
         sum = sum.wrapping_add(buffer.iter().step_by(64).map(|&byte| u64::from(byte)).sum());
         at += count;
     }
-    run.end(what, total)?;
+    measurement.end(label, total)?;
     std::hint::black_box(sum);
     Ok(())
 }
 
-/// Reads the file through a mapping, 1 MiB at a time. If `leave` is set, each chunk is unmapped after use and
+/// Reads the file through a mapping, 1 MiB at a time. If `should_evict` is set, each chunk is unmapped after use and
 /// dropped from the page cache.
-fn read(path: &Path, what: &str, total: u64, leave: bool) -> Outcome<()> {
+fn read(path: &Path, label: &str, total: u64, should_evict: bool) -> BoxResult<()> {
     let file = File::open(path)?;
-    let run = Run::begin()?;
+    let measurement = Measurement::begin()?;
     // SAFETY: nothing truncates the file meanwhile.
     let map = unsafe { memmap2::Mmap::map(&file)? };
     let mut sum = 0u64;
     for step in (0..total as usize).step_by(1 << 20) {
         map.advise_range(memmap2::Advice::PopulateRead, step, 1 << 20)?;
-        if leave {
+        if should_evict {
             let mut resident = [0u8; 256];
             // SAFETY: the step lies within the mapping, and the vector holds one byte per page.
             unsafe {
@@ -203,51 +204,51 @@ fn read(path: &Path, what: &str, total: u64, leave: bool) -> Outcome<()> {
         }
         sum = sum
             .wrapping_add(map[step..step + (1 << 20)].iter().step_by(64).map(|&byte| u64::from(byte)).sum());
-        if leave {
+        if should_evict {
             // SAFETY: this is a shared file mapping, so its pages are loaded again on access.
             unsafe { libc::madvise(map.as_ptr().add(step).cast_mut().cast(), 1 << 20, libc::MADV_DONTNEED) };
             // SAFETY: a call that takes no pointer.
             unsafe { libc::posix_fadvise(file.as_raw_fd(), step as i64, 1 << 20, libc::POSIX_FADV_DONTNEED) };
         }
     }
-    run.end(what, total)?;
+    measurement.end(label, total)?;
     std::hint::black_box(sum);
     Ok(())
 }
 
-fn main() -> Outcome<()> {
+fn main() -> BoxResult<()> {
     let mut arguments = std::env::args().skip(1);
     let directory = arguments.next().ok_or("usage: write_cost DIR [MIB] [PIECE_KIB]")?;
     let total = arguments.next().map_or(Ok(2048), |text| text.parse::<u64>())? << 20;
-    let piece = arguments.next().map_or(Ok(1024), |text| text.parse::<usize>())? << 10;
-    let source = aligned(64 << 20);
+    let chunk_bytes = arguments.next().map_or(Ok(1024), |text| text.parse::<usize>())? << 10;
+    let source = alloc_aligned(64 << 20);
     for (number, byte) in source.iter_mut().enumerate() {
         *byte = (number * 31 % 251) as u8;
     }
-    let buffer = aligned(piece);
+    let buffer = alloc_aligned(chunk_bytes);
     let path = Path::new(&directory).join("write_cost.data");
     let methods = [
         Method::Buffered,
-        Method::BufferedAgain,
+        Method::BufferedOverwrite,
         Method::DontCache,
         Method::DontCacheSplit,
         Method::Direct,
-        Method::DirectAgain,
-        Method::DirectAhead,
+        Method::DirectOverwrite,
+        Method::DirectPreallocated,
     ];
     for method in methods {
-        if method != Method::BufferedAgain && method != Method::DirectAgain {
+        if method != Method::BufferedOverwrite && method != Method::DirectOverwrite {
             // In a virtual machine, freed pages are returned to the host after a delay, and reusing them
             // costs a page fault on the host.
             let _ = std::fs::remove_file(&path);
             std::thread::sleep(std::time::Duration::from_secs(5));
         }
-        write(&path, method, total, piece, source, buffer)?;
+        write(&path, method, total, chunk_bytes, source, buffer)?;
         // Round down to whole MiB, the chunk size of `read`.
         let total = std::fs::metadata(&path)?.len() >> 20 << 20;
         match method {
-            Method::BufferedAgain => read(&path, "  mmap read, cached", total, false)?,
-            Method::DirectAgain => {
+            Method::BufferedOverwrite => read(&path, "  mmap read, cached", total, false)?,
+            Method::DirectOverwrite => {
                 read_into(&path, "  O_DIRECT read", total, (libc::O_DIRECT, 0), buffer)?;
                 read_into(&path, "  RWF_DONTCACHE read", total, (0, RWF_DONTCACHE), buffer)?;
                 read(&path, "  mmap read, uncached, evicting", total, true)?;

@@ -62,7 +62,9 @@ mod methods {
     use crate::direct_write::DirectWriteRegion;
     use crate::direct_write::PendingDirectBatches;
     use crate::disk::Disk;
+    use crate::disk::sim::SimDisk;
     use crate::entry::LogEntry;
+    use crate::frame::SegmentHeader;
     use crate::partition::FileCache;
     use crate::partition::FileJob;
     use crate::partition::FileStore;
@@ -77,7 +79,9 @@ mod methods {
     use crate::shard_wal::WalError;
     use crate::shard_wal::WalWrite;
     use crate::types::RaftGroupId;
+    use crate::types::RaftIndex;
     use crate::types::WalWriteNumber;
+    use std::path::Path;
 
     #[doc(hidden)]
     impl FileCache {
@@ -232,6 +236,27 @@ mod methods {
     impl WalWrite {
         pub fn placed_len(&self) -> usize {
             self.direct_len()
+        }
+    }
+
+    #[doc(hidden)]
+    impl PartitionLog {
+        pub fn other_entries(&self, from: RaftIndex) -> impl Iterator<Item = &LogEntry> {
+            self.non_batch_entries(from)
+        }
+    }
+
+    #[doc(hidden)]
+    impl SegmentHeader {
+        pub fn is_claimed(block: &[u8]) -> bool {
+            Self::has_magic(block)
+        }
+    }
+
+    #[doc(hidden)]
+    impl SimDisk {
+        pub fn plant(&self, path: &Path, contents: Vec<u8>) {
+            self.put_file(path, contents);
         }
     }
 }

@@ -33,13 +33,13 @@ pub const DIRECTORY_VERSION: u32 = 3;
 /// Format version of a data directory whose WALs are elsewhere.
 const WAL_DIR_VERSION: u32 = 2;
 /// Format version of a data directory that contains its own WALs. Every release supports it.
-const WITH_WAL_VERSION: u32 = 1;
+const BASE_DIRECTORY_VERSION: u32 = 1;
 /// Maximum number of shards. It exceeds the core count of any machine.
 pub const SHARDS_MAX: u16 = 1024;
 /// Maximum file size to read. The format needs about 200 bytes plus a path.
-const FILE_MAX: usize = 8192;
+const FILE_BYTES_MAX: usize = 8192;
 /// Maximum length of a cluster id. Kafka's ids have 22 characters; ids from elsewhere may be longer.
-const CLUSTER_ID_MAX: usize = 64;
+const CLUSTER_ID_LEN_MAX: usize = 64;
 
 /// The owner of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,17 +130,17 @@ pub fn identity_path(data_directory: &Path) -> PathBuf {
 /// # Errors
 /// [`IdentityError::OfKafka`]. A directory that cannot be read is left to the caller's own checks.
 pub fn reject_kafka_directory(disk: &dyn Disk, directory: &Path) -> Result<(), IdentityError> {
-    let contents = read_file(disk, &identity_path(directory), FILE_MAX).unwrap_or_default();
+    let contents = read_file(disk, &identity_path(directory), FILE_BYTES_MAX).unwrap_or_default();
     let text = String::from_utf8_lossy(&contents);
     let value =
         |name: &str| text.split_inclusive('\n').find_map(|line| line.strip_prefix(name)?.strip_suffix('\n'));
     // Kafka's file begins with a comment, and has its directory id in base64. A truncated file of chronik has
     // neither.
-    let is_kafkas = text.starts_with('#')
+    let is_kafka_format = text.starts_with('#')
         || value("broker.id=").is_some()
         || value("directory.id=").is_some_and(|id| id.len() == 22);
     let has_checkpoint = || disk.exists(&directory.join("replication-offset-checkpoint")).unwrap_or(false);
-    match value("shards=").is_none() && (is_kafkas || has_checkpoint()) {
+    match value("shards=").is_none() && (is_kafka_format || has_checkpoint()) {
         true => Err(IdentityError::OfKafka(directory.to_owned())),
         false => Ok(()),
     }
@@ -199,8 +199,8 @@ impl Identity {
             path: data_directory.to_path_buf(),
             source,
         })?;
-        let contents = read_file(disk, &path, FILE_MAX).map_err(fail)?;
-        let identity = Self::parse(&contents).map_err(|fault| match fault {
+        let contents = read_file(disk, &path, FILE_BYTES_MAX).map_err(fail)?;
+        let identity = Self::parse(&contents).map_err(|parse_error| match parse_error {
             ParseError::Corrupt(reason) => IdentityError::Damaged { path: path.clone(), why: reason },
             ParseError::Version(version) => IdentityError::NewerVersion { path: path.clone(), version },
         })?;
@@ -253,7 +253,7 @@ impl Identity {
         let version = match self.wal_dir {
             _ if self.uses_store => DIRECTORY_VERSION,
             Some(_) => WAL_DIR_VERSION,
-            None => WITH_WAL_VERSION,
+            None => BASE_DIRECTORY_VERSION,
         };
         let mut text = format!(
             "version={version}\ncluster.id={}\nnode.id={}\ndirectory.id={directory}\nshards={}\nwal.switch={}\n",
@@ -300,7 +300,7 @@ impl Identity {
         if wal_dir.as_ref().is_some_and(|path| !is_storable(path)) {
             return Err(corrupt("wal.dir is not an absolute path"));
         }
-        if node < 0 || shards == 0 || shards > SHARDS_MAX || cluster_id.len() > CLUSTER_ID_MAX {
+        if node < 0 || shards == 0 || shards > SHARDS_MAX || cluster_id.len() > CLUSTER_ID_LEN_MAX {
             return Err(corrupt("a value is out of range"));
         }
         Ok(Self {
@@ -322,8 +322,8 @@ enum ParseError {
 }
 
 fn parse_hex(text: &str) -> Option<[u8; 16]> {
-    let digits = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let number = digits.then(|| u128::from_str_radix(text, 16).ok()).flatten()?;
+    let is_valid_hex = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let number = is_valid_hex.then(|| u128::from_str_radix(text, 16).ok()).flatten()?;
     Some(number.to_be_bytes())
 }
 
@@ -337,7 +337,7 @@ mod tests {
     use crate::disk::sim::CrashPolicy;
     use crate::types::RaftGroupId;
 
-    const DATA: &str = "/srv/chronik";
+    const DATA_DIR: &str = "/srv/chronik";
 
     fn sample() -> Identity {
         let mut identity = Identity::new(NodeId(3), *b"0123456789abcdef", 4);
@@ -346,14 +346,14 @@ mod tests {
     }
 
     fn load(disk: &SimDisk) -> Result<Option<Identity>, IdentityError> {
-        Identity::load(disk, Path::new(DATA), NodeId(3))
+        Identity::load(disk, Path::new(DATA_DIR), NodeId(3))
     }
 
     #[test]
     fn file_has_the_documented_format() {
         let disk = SimDisk::new(1);
-        sample().store(&disk, Path::new(DATA)).unwrap();
-        let contents = disk.contents(&identity_path(Path::new(DATA))).unwrap();
+        sample().store(&disk, Path::new(DATA_DIR)).unwrap();
+        let contents = disk.contents(&identity_path(Path::new(DATA_DIR))).unwrap();
         assert_eq!(
             String::from_utf8(contents).unwrap(),
             "version=1\ncluster.id=MkU3OEVBNTcwNTJENDM2Qg\nnode.id=3\n\
@@ -367,13 +367,13 @@ mod tests {
     fn separate_wal_dir_writes_a_version_that_older_releases_reject() {
         let identity = Identity { wal_dir: Some("/fast disk/a=b".into()), ..sample() };
         let disk = SimDisk::new(1);
-        identity.store(&disk, Path::new(DATA)).unwrap();
-        let text = String::from_utf8(disk.contents(&identity_path(Path::new(DATA))).unwrap()).unwrap();
+        identity.store(&disk, Path::new(DATA_DIR)).unwrap();
+        let text = String::from_utf8(disk.contents(&identity_path(Path::new(DATA_DIR))).unwrap()).unwrap();
         assert!(text.starts_with("version=2\n") && text.contains("\nwal.dir=/fast disk/a=b\n"), "{text}");
         let found = load(&disk).unwrap().unwrap();
         assert_eq!(found, identity);
-        assert_eq!(found.wal_root(Path::new(DATA)), Path::new("/fast disk/a=b"));
-        assert_eq!(sample().wal_root(Path::new(DATA)), Path::new(DATA));
+        assert_eq!(found.wal_root(Path::new(DATA_DIR)), Path::new("/fast disk/a=b"));
+        assert_eq!(sample().wal_root(Path::new(DATA_DIR)), Path::new(DATA_DIR));
         assert!(!is_storable(Path::new("relative")) && !is_storable(Path::new("/two\nlines")));
     }
 
@@ -383,9 +383,9 @@ mod tests {
         let new = Identity { shards: 2, cluster_id: None, ..sample() };
         for step in 1..10 {
             let disk = SimDisk::new(step);
-            old.store(&disk, Path::new(DATA)).unwrap();
+            old.store(&disk, Path::new(DATA_DIR)).unwrap();
             disk.crash_after(step);
-            let stored = new.store(&disk, Path::new(DATA)).is_ok();
+            let stored = new.store(&disk, Path::new(DATA_DIR)).is_ok();
             let found = load(&disk.crash(CrashPolicy::Random)).unwrap().unwrap();
             assert!(found == new || (found == old && !stored), "step {step}");
         }
@@ -394,18 +394,18 @@ mod tests {
     #[test]
     fn another_node_cluster_or_version_is_rejected() {
         let disk = SimDisk::new(1);
-        sample().store(&disk, Path::new(DATA)).unwrap();
-        let error = Identity::load(&disk, Path::new(DATA), NodeId(4)).unwrap_err().to_string();
+        sample().store(&disk, Path::new(DATA_DIR)).unwrap();
+        let error = Identity::load(&disk, Path::new(DATA_DIR), NodeId(4)).unwrap_err().to_string();
         assert!(error.contains("belongs to node 3, this is node 4"), "{error}");
-        let error = sample().check_cluster(Path::new(DATA), "other").unwrap_err();
+        let error = sample().check_cluster(Path::new(DATA_DIR), "other").unwrap_err();
         assert!(matches!(error, IdentityError::OtherCluster { .. }));
-        assert!(sample().check_cluster(Path::new(DATA), "MkU3OEVBNTcwNTJENDM2Qg").is_ok());
-        disk.plant(&identity_path(Path::new(DATA)), b"version=4\nnew.things=1\n".to_vec());
+        assert!(sample().check_cluster(Path::new(DATA_DIR), "MkU3OEVBNTcwNTJENDM2Qg").is_ok());
+        disk.put_file(&identity_path(Path::new(DATA_DIR)), b"version=4\nnew.things=1\n".to_vec());
         assert!(matches!(load(&disk), Err(IdentityError::NewerVersion { version: 4, .. })));
     }
 
     #[test]
-    fn a_flipped_bit_is_noticed() {
+    fn a_flipped_bit_is_detected() {
         let text = sample().to_text();
         for position in 0..text.len() - 1 {
             let mut bad = text.clone().into_bytes();

@@ -66,8 +66,8 @@ impl DirectoryLock {
             Err(error) => return Err(fail(error.into())),
         }
         // Some network file systems cannot lock a directory, so other errors are ignored.
-        let opened = File::open(directory).map_err(fail)?;
-        if rustix::fs::flock(&opened, FlockOperation::NonBlockingLockExclusive)
+        let directory_handle = File::open(directory).map_err(fail)?;
+        if rustix::fs::flock(&directory_handle, FlockOperation::NonBlockingLockExclusive)
             == Err(rustix::io::Errno::WOULDBLOCK)
         {
             return Err(LockError::Held { directory: directory.to_path_buf(), holder: None });
@@ -76,7 +76,7 @@ impl DirectoryLock {
         // lock itself is the flock, so the id need not be durable.
         file.set_len(0).map_err(fail)?;
         writeln!(file, "{}", std::process::id()).map_err(fail)?;
-        Ok(Self { _file: file, _directory: opened })
+        Ok(Self { _file: file, _directory: directory_handle })
     }
 }
 

@@ -68,7 +68,7 @@ pub fn reshard(
         to = shards,
         "redistributing the WALs because the number of shards changed"
     );
-    rewrite(disk, data_directory, identity, shards, template, None)
+    rewrite_wals(disk, data_directory, identity, shards, template, None)
 }
 
 /// The valid remainder of a corrupt Raft group. Replaces the group that recovery found.
@@ -97,10 +97,10 @@ pub fn repair_wals(
 ) -> Result<Identity, ReshardError> {
     let identity = finish_switch(disk, data_directory, identity)?;
     let shards = identity.shards;
-    rewrite(disk, data_directory, identity, shards, template, Some(repaired))
+    rewrite_wals(disk, data_directory, identity, shards, template, Some(repaired))
 }
 
-fn rewrite(
+fn rewrite_wals(
     disk: &dyn Disk,
     data_directory: &Path,
     identity: Identity,
@@ -125,7 +125,7 @@ fn rewrite(
         disk.sync_dir(&root)?;
     }
     create_dirs_durably(disk, &new)?;
-    write_all(disk, &root, &identity, shards, template, repaired)?;
+    write_new_wals(disk, &root, &identity, shards, template, repaired)?;
     // ORDER: every new WAL is durable, including its directory entries, before the identity file makes the
     // new WALs authoritative.
     let identity = Identity { shards, wal_switch: true, ..identity };
@@ -175,7 +175,7 @@ fn shard_config(template: &WalConfig, root: &Path, identity: &Identity, shard: S
 
 /// Writes a WAL for each new shard. The old shards are recovered one at a time, so peak memory use is that of
 /// a single recovery.
-fn write_all(
+fn write_new_wals(
     disk: &dyn Disk,
     wal_root: &Path,
     identity: &Identity,
@@ -206,14 +206,14 @@ fn write_all(
             }
         }
         let mut reader = EntryReader::new(disk, &config);
-        for (&group, from) in &groups {
+        for (&group, recovered_group) in &groups {
             let (wal, points) = &mut writers[usize::from(shard_of(group, shards).0)];
-            copy_group(disk, wal, &mut reader, group, from)?;
-            points.extend(from.flushed.map(|point| (group, point)));
+            copy_group(disk, wal, &mut reader, group, recovered_group)?;
+            points.extend(recovered_group.flushed.map(|point| (group, point)));
         }
     }
     for (wal, points) in &mut writers {
-        finish(disk, wal, points)?;
+        checkpoint_and_close(disk, wal, points)?;
     }
     Ok(())
 }
@@ -235,21 +235,21 @@ fn copy_group(
     wal: &mut ShardWal,
     reader: &mut EntryReader<'_>,
     group: RaftGroupId,
-    from: &RecoveredGroup,
+    recovered: &RecoveredGroup,
 ) -> Result<(), WalError> {
-    if let Some(state) = &from.state {
+    if let Some(state) = &recovered.state {
         let mut state = state.clone();
-        state.hard.commit = state.hard.commit.max(from.commit);
+        state.hard.commit = state.hard.commit.max(recovered.commit);
         wal.put_state(group, &state);
     }
-    let segment = from.flushed.map(|point| point.segment_base);
-    for location in &from.entries {
+    let segment = recovered.flushed.map(|point| point.segment_base);
+    for location in &recovered.entries {
         // Directly written batches stay where they are, because the partition files keep the same checkpoint.
         match location.place {
             Some(direct_location) if Some(direct_location.segment_base) == segment => {
                 wal.copy_direct_write(reader.frame(group, location)?);
             }
-            _ => wal.put_entry(group, from.commit, &reader.read(group, location)?),
+            _ => wal.put_entry(group, recovered.commit, &reader.read(group, location)?),
         }
         if wal.pending_bytes() > wal.write_bytes_max() {
             wal.write_pending(disk)?;
@@ -258,7 +258,11 @@ fn copy_group(
     Ok(())
 }
 
-fn finish(disk: &dyn Disk, wal: &mut ShardWal, points: &[(RaftGroupId, FlushPoint)]) -> Result<(), WalError> {
+fn checkpoint_and_close(
+    disk: &dyn Disk,
+    wal: &mut ShardWal,
+    points: &[(RaftGroupId, FlushPoint)],
+) -> Result<(), WalError> {
     wal.put_checkpoint(points);
     wal.close();
     wal.write_pending(disk)
@@ -284,16 +288,16 @@ mod tests {
     }
 
     /// Returns a data directory with one shard and a non-empty WAL, and a model of the WAL's contents.
-    fn with_a_log(seed: u64) -> (SimDisk, Model) {
+    fn disk_with_wal(seed: u64) -> (SimDisk, Model) {
         let mut rig = Rig::fresh(seed);
-        rig.script(25).unwrap();
+        rig.run_workload(25).unwrap();
         identity().store(&rig.disk, Path::new(DATA)).unwrap();
         let model = rig.model_at(rig.wal.durable_write());
         assert!(model.len() > 2);
         (rig.disk, model)
     }
 
-    fn start(disk: &SimDisk, shards: u16) -> Result<Identity, ReshardError> {
+    fn load_and_reshard(disk: &SimDisk, shards: u16) -> Result<Identity, ReshardError> {
         let identity = Identity::load(disk, Path::new(DATA), NodeId(1))?.unwrap();
         reshard(disk, Path::new(DATA), identity, shards, &small_config())
     }
@@ -324,9 +328,9 @@ mod tests {
 
     #[test]
     fn one_shard_to_four_to_two() {
-        let (disk, model) = with_a_log(1);
+        let (disk, model) = disk_with_wal(1);
         for shards in [1, 4, 2, 1] {
-            start(&disk, shards).unwrap();
+            load_and_reshard(&disk, shards).unwrap();
             assert_eq!(all_groups(&disk, shards), without_commit(model.clone()), "{shards} shards");
         }
         let names: Vec<String> =
@@ -338,23 +342,23 @@ mod tests {
     /// it.
     #[test]
     fn a_crash_at_any_write_of_the_change_loses_nothing() {
-        let (disk, model) = with_a_log(2);
+        let (disk, model) = disk_with_wal(2);
         let model = without_commit(model);
         let mut crashes = BTreeMap::new();
         for (from, to) in [(1, 4), (4, 2)] {
             let before = disk.crash(CrashPolicy::SyncedOnly);
-            start(&before, from).unwrap();
+            load_and_reshard(&before, from).unwrap();
             for step in 1.. {
                 let first = before.crash(CrashPolicy::SyncedOnly);
                 first.crash_after(step);
-                let done = start(&first, to).is_ok();
+                let done = load_and_reshard(&first, to).is_ok();
                 let crash_policy =
                     [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][(step % 3) as usize];
                 let second = first.crash(crash_policy);
                 second.crash_after(1 + step % 17);
-                let _ = start(&second, to);
+                let _ = load_and_reshard(&second, to);
                 let third = second.crash(crash_policy);
-                start(&third, to).unwrap();
+                load_and_reshard(&third, to).unwrap();
                 assert_eq!(all_groups(&third, to), model, "{from} to {to}, step {step}");
                 if done {
                     break;
@@ -367,12 +371,12 @@ mod tests {
 
     #[test]
     fn corrupt_wal_is_not_resharded() {
-        let (disk, _) = with_a_log(3);
+        let (disk, _) = disk_with_wal(3);
         let slots = disk.list_dir(Path::new("/data/wal/0")).unwrap();
         for entry in slots {
             disk.flip_bit(&Path::new("/data/wal/0").join(entry.name), 17, 1);
         }
-        assert!(matches!(start(&disk, 2), Err(ReshardError::Damaged(ShardId(0)))));
+        assert!(matches!(load_and_reshard(&disk, 2), Err(ReshardError::Damaged(ShardId(0)))));
         assert_eq!(Identity::load(&disk, Path::new(DATA), NodeId(1)).unwrap().unwrap().shards, 1);
     }
 }

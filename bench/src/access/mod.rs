@@ -36,7 +36,7 @@ pub struct Access {
     credentials: Option<ClientLogin>,
     /// Configuration properties for librdkafka, under librdkafka's names.
     properties: Vec<(String, String)>,
-    sessions: Arc<HandshakeCounters>,
+    handshake_counters: Arc<HandshakeCounters>,
 }
 
 impl fmt::Debug for Access {
@@ -48,15 +48,15 @@ impl fmt::Debug for Access {
 
 impl Access {
     /// Builds the settings from the flags and from the files that they refer to.
-    pub fn of(options: &Options) -> Result<Self> {
-        let (security_properties, others): (Vec<_>, Vec<_>) =
+    pub fn from_options(options: &Options) -> Result<Self> {
+        let (security_properties, other_properties): (Vec<_>, Vec<_>) =
             options.property.iter().cloned().partition(Property::is_security_setting);
-        let security = security(options.command_config.as_deref(), &security_properties)?;
+        let security = merge_security_settings(options.command_config.as_deref(), &security_properties)?;
         if options.client == Client::Librdkafka && !options.mode.is_native() {
-            let properties = for_librdkafka(&security, others)?;
+            let properties = librdkafka_properties(&security, other_properties)?;
             return Ok(Self { properties, ..Self::default() });
         }
-        if let Some(other) = others.first() {
+        if let Some(other) = other_properties.first() {
             bail!("-X {}: the native client supports only security.protocol, sasl.* and ssl.*", other.key);
         }
         let tls = match security.protocol.has_tls() {
@@ -106,8 +106,8 @@ impl Access {
     }
 
     /// Returns the TLS handshake counters.
-    pub fn sessions(&self) -> &Arc<HandshakeCounters> {
-        &self.sessions
+    pub fn handshake_counters(&self) -> &Arc<HandshakeCounters> {
+        &self.handshake_counters
     }
 }
 
@@ -122,7 +122,7 @@ fn read(file: &Path) -> Result<String> {
 }
 
 /// Merges the file's security settings with those of the command line, which take precedence.
-fn security(file: Option<&Path>, properties: &[Property]) -> Result<ClientSecurity> {
+fn merge_security_settings(file: Option<&Path>, properties: &[Property]) -> Result<ClientSecurity> {
     // Check each command-line property on its own first, so that an unknown key is attributed to `-X` and not
     // to the file.
     for Property { key, value } in properties {
@@ -140,7 +140,7 @@ fn security(file: Option<&Path>, properties: &[Property]) -> Result<ClientSecuri
     // any line continuation at the end of the file.
     text.push_str("\n\n");
     for Property { key, value } in properties {
-        text.push_str(&format!("{}={}\n", escaped(key), escaped(value)));
+        text.push_str(&format!("{}={}\n", escape_property(key), escape_property(value)));
     }
     ClientSecurity::from_properties(&text).map_err(|error| match error {
         PropertiesError { line: Some(line), problem, remedy } if line > line_count => {
@@ -151,15 +151,18 @@ fn security(file: Option<&Path>, properties: &[Property]) -> Result<ClientSecuri
 }
 
 /// Escapes arbitrary text for a properties file.
-fn escaped(text: &str) -> String {
+fn escape_property(text: &str) -> String {
     text.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect()
 }
 
-fn for_librdkafka(security: &ClientSecurity, others: Vec<Property>) -> Result<Vec<(String, String)>> {
+fn librdkafka_properties(
+    security: &ClientSecurity,
+    other_properties: Vec<Property>,
+) -> Result<Vec<(String, String)>> {
     if security.protocol.has_tls() {
         bail!("security.protocol={}: {NO_TLS_HINT}", security.protocol.name());
     }
-    let mut properties: Vec<_> = others.into_iter().map(|other| (other.key, other.value)).collect();
+    let mut properties: Vec<_> = other_properties.into_iter().map(|other| (other.key, other.value)).collect();
     let sasl_properties = match &security.login {
         None => return Ok(properties),
         Some(ClientLogin::Password { mechanism, user, password }) if mechanism == "PLAIN" => [

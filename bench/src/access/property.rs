@@ -83,8 +83,8 @@ mod tests {
             let formatted = format!("{property} {property:?} {}", serde_json::to_string(&property).unwrap());
             assert!(formatted.contains(key) && !formatted.contains("pencil"), "{formatted}");
         }
-        let open = Property::parse("ssl.ca.location = ca.pem").unwrap();
-        assert_eq!(open.to_string(), "ssl.ca.location=ca.pem");
+        let non_secret = Property::parse("ssl.ca.location = ca.pem").unwrap();
+        assert_eq!(non_secret.to_string(), "ssl.ca.location=ca.pem");
         assert_eq!(
             Property::parse("socket.nagle.disable=true").unwrap().to_string(),
             "socket.nagle.disable=true"

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default)]
 pub struct HandshakeCounters {
     /// Version and cipher suite, which are the same for all connections to a cluster.
-    negotiated: OnceLock<(String, String)>,
+    version_and_cipher: OnceLock<(String, String)>,
     full_count: AtomicU64,
     resumed_count: AtomicU64,
 }
@@ -31,13 +31,13 @@ pub struct TlsStats {
 
 impl HandshakeCounters {
     /// Counts a completed handshake.
-    pub fn count(&self, state: &CommonState) {
+    pub fn record_handshake(&self, state: &CommonState) {
         let count = match state.handshake_kind() {
             Some(HandshakeKind::Resumed) => &self.resumed_count,
             _ => &self.full_count,
         };
         count.fetch_add(1, Ordering::Relaxed);
-        self.negotiated.get_or_init(|| {
+        self.version_and_cipher.get_or_init(|| {
             let version = state.protocol_version().map(|version| format!("{version:?}"));
             let cipher = state.negotiated_cipher_suite().map(|suite| format!("{:?}", suite.suite()));
             // Convert rustls's names to the conventional spelling.
@@ -50,7 +50,7 @@ impl HandshakeCounters {
 
     /// Returns the statistics, or `None` if there was no handshake.
     pub fn stats(&self) -> Option<TlsStats> {
-        let (version, cipher) = self.negotiated.get()?.clone();
+        let (version, cipher) = self.version_and_cipher.get()?.clone();
         Some(TlsStats {
             version,
             cipher,

@@ -12,7 +12,7 @@ const PLAIN: &str = "-X security.protocol=SASL_PLAINTEXT -X sasl.mechanisms=PLAI
 
 fn access(line: &str) -> Result<Access> {
     let line = format!("chronik-bench {line}");
-    Access::of(&Options::try_parse_from(line.split_whitespace()).unwrap())
+    Access::from_options(&Options::try_parse_from(line.split_whitespace()).unwrap())
 }
 
 #[track_caller]
@@ -61,13 +61,13 @@ fn librdkafka_gets_its_settings_and_no_tls() {
 
 #[test]
 fn unknown_settings_are_rejected_by_name() {
-    let wrong = rejection("--client native -X security.protocol=SSL -X ssl.ca.locaton=pencil");
-    assert_eq!(wrong, "-X ssl.ca.locaton is not known; the nearest known key is ssl.ca.location");
+    let unknown_key_error = rejection("--client native -X security.protocol=SSL -X ssl.ca.locaton=pencil");
+    assert_eq!(unknown_key_error, "-X ssl.ca.locaton is not known; the nearest known key is ssl.ca.location");
     assert!(rejection("-X sasl.pasword=pencil").contains("sasl.pasword"));
     assert!(rejection("--client native -X linger.ms=5").contains("-X linger.ms"));
-    let open =
+    let verification_error =
         rejection("--client native -X security.protocol=SSL -X enable.ssl.certificate.verification=false");
-    assert!(open.contains("enable.ssl.certificate.verification"), "{open}");
+    assert!(verification_error.contains("enable.ssl.certificate.verification"), "{verification_error}");
 }
 
 #[test]

@@ -31,8 +31,8 @@ impl Options {
                 self.mode.name()
             );
         }
-        let has_followers = matches!(self.mode, Mode::EndToEnd | Mode::Backlog | Mode::Scenario);
-        if self.consumers.is_some() && !has_followers {
+        let has_consumers = matches!(self.mode, Mode::EndToEnd | Mode::Backlog | Mode::Scenario);
+        if self.consumers.is_some() && !has_consumers {
             anyhow::bail!("--consumers is for end-to-end and backlog mode, not for {}", self.mode.name());
         }
         if self.resume_sessions && !matches!(self.mode, Mode::Handshakes | Mode::Scenario) {

@@ -48,7 +48,7 @@ pub struct Options {
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub command_config: Option<PathBuf>,
 
-    /// Security settings from `-X` and `--command-config`. Set by [`Options::find_access`], which reads the
+    /// Security settings from `-X` and `--command-config`. Set by [`Options::load_access`], which reads the
     /// files.
     #[arg(skip)]
     #[serde(skip)]
@@ -170,7 +170,7 @@ pub struct Options {
     pub isolation: Isolation,
 
     /// How long the client waits to fill a batch, in milliseconds.
-    #[arg(long, default_value_t = 0, value_parser = milliseconds(0))]
+    #[arg(long, default_value_t = 0, value_parser = milliseconds_parser(0))]
     pub linger_ms: u32,
 
     /// Maximum size of a batch, in bytes.
@@ -179,11 +179,11 @@ pub struct Options {
     pub batch_size: u32,
 
     /// Request timeout, in milliseconds.
-    #[arg(long, default_value_t = 30_000, value_parser = milliseconds(1))]
+    #[arg(long, default_value_t = 30_000, value_parser = milliseconds_parser(1))]
     pub request_timeout_ms: u32,
 
     /// How long a message may stay unacknowledged before it counts as failed, in milliseconds.
-    #[arg(long, default_value_t = 60_000, value_parser = milliseconds(1))]
+    #[arg(long, default_value_t = 60_000, value_parser = milliseconds_parser(1))]
     pub message_timeout_ms: u32,
 
     /// Pattern of message keys. By default messages have no key and the client chooses the partitions.
@@ -378,12 +378,12 @@ pub enum KeyPattern {
 impl Options {
     /// Loads the security settings from the flags and the files that they refer to. `matches` shows which
     /// flags were given explicitly.
-    pub fn find_access(&mut self, matches: &ArgMatches) -> anyhow::Result<()> {
+    pub fn load_access(&mut self, matches: &ArgMatches) -> anyhow::Result<()> {
         if self.mode == Mode::Scenario {
             // Each run of the scenario loads its own settings.
             return Ok(());
         }
-        self.access = Access::of(self)?;
+        self.access = Access::from_options(self)?;
         let is_default = matches.value_source("bootstrap_servers") == Some(ValueSource::DefaultValue);
         if let Some(file) = self.command_config.as_deref().filter(|_| is_default)
             && let Some(servers) = access::bootstrap_servers(file)?
@@ -420,9 +420,9 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Returns a parser for a number of milliseconds that is at least `least`.
-fn milliseconds(least: i64) -> RangedI64ValueParser<u32> {
-    clap::value_parser!(u32).range(least..=MILLISECONDS_MAX)
+/// Returns a parser for a number of milliseconds that is at least `min_ms`.
+fn milliseconds_parser(min_ms: i64) -> RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(min_ms..=MILLISECONDS_MAX)
 }
 
 #[cfg(test)]

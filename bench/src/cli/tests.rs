@@ -93,7 +93,7 @@ fn values_out_of_range_are_rejected_with_the_name_of_the_flag() {
 
 #[test]
 fn flags_unsupported_by_the_native_client_give_a_one_line_error() {
-    for (line, named) in
+    for (line, expected_flag) in
         [("--compression zstd", "--compression zstd"), ("-m consume --consumer-group g", "--consumer-group")]
     {
         let parse = |client: &str| {
@@ -102,7 +102,7 @@ fn flags_unsupported_by_the_native_client_give_a_one_line_error() {
         };
         parse("librdkafka").unwrap();
         let error = parse("native").unwrap_err().to_string();
-        assert!(error.contains(named) && error.contains("--client librdkafka"), "{error}");
+        assert!(error.contains(expected_flag) && error.contains("--client librdkafka"), "{error}");
         assert!(!error.contains('\n'), "{error}");
     }
 }
@@ -148,15 +148,15 @@ fn the_manual_lists_the_flags() {
     let (begin, end) = ("<!-- table: flags -->\n", "<!-- end -->");
     let usage = page("docs/usage.md");
     let (before, rest) = usage.split_once(begin).expect("a table of flags");
-    let (shown, after) = rest.split_once(end).expect("the table of flags has an end marker");
+    let (documented_table, after) = rest.split_once(end).expect("the table of flags has an end marker");
     let table = table_of_flags();
-    if shown != table && std::env::var_os("UPDATE_DOCS").is_some() {
+    if documented_table != table && std::env::var_os("UPDATE_DOCS").is_some() {
         let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs/usage.md");
         std::fs::write(path, format!("{before}{begin}{table}{end}{after}")).unwrap();
         return;
     }
     assert_eq!(
-        shown, table,
+        documented_table, table,
         "run `UPDATE_DOCS=1 cargo test -p chronik-bench the_manual` to regenerate the table"
     );
 }

@@ -14,13 +14,13 @@ use chronik_net::codec::{
     ApiKey, EncodeError, ErrorCode, FrameReader, RequestHeader, ResponseFrame, StrBytes, WireError,
 };
 
-use super::channel::{Channel, Finished};
+use super::channel::{Channel, CompletedRequest};
 use super::cluster::{bootstrap_addresses, decode_metadata, metadata_request, response_timeout_ns};
 use super::poller::Poller;
 use super::{METADATA_VERSION, SLEEP_NS_MAX};
 use crate::cli::Options;
 use crate::run::Clock;
-use crate::topic_config::{self, Described, TopicConfig};
+use crate::topic_config::{self, DescribedConfigs, TopicConfig};
 
 const CREATE_TOPICS_VERSION: i16 = 4;
 const DELETE_TOPICS_VERSION: i16 = 3;
@@ -40,7 +40,7 @@ pub struct Admin {
     clock: Clock,
     timeout_ms: i32,
     partitions: i32,
-    replicas: i16,
+    replication_factor: i16,
     configs: Vec<TopicConfig>,
 }
 
@@ -56,8 +56,8 @@ impl Admin {
             clock,
             timeout_ms: options.request_timeout_ms as i32,
             partitions: options.partitions.unwrap_or(1) as i32,
-            replicas: options.replication_factor as i16,
-            configs: topic_config::effective(&options.topic_config),
+            replication_factor: options.replication_factor as i16,
+            configs: topic_config::effective_configs(&options.topic_config),
         };
         // Try each address of the host name, because the broker may not listen on all of them.
         let mut connect_result = admin.wait_until_connected();
@@ -73,14 +73,14 @@ impl Admin {
 
     /// Connects to the first bootstrap broker that accepts a connection.
     pub fn connect_any(options: &Options, clock: Clock) -> Result<Self> {
-        let mut first = Self::connect(options, clock, 0);
+        let mut connect_result = Self::connect(options, clock, 0);
         for index in 1..bootstrap_addresses(options).len() {
-            if first.is_ok() {
+            if connect_result.is_ok() {
                 break;
             }
-            first = Self::connect(options, clock, index).or(first);
+            connect_result = Self::connect(options, clock, index).or(connect_result);
         }
-        first
+        connect_result
     }
 
     /// Returns a topic's partition count. Returns 0 while some partition has no leader, and `None` if the
@@ -104,16 +104,17 @@ impl Admin {
 
     /// Creates a topic.
     pub fn create(&mut self, topic: &str) -> Result<()> {
-        let shape = (self.partitions, self.replicas);
+        let partitions_and_replicas = (self.partitions, self.replication_factor);
         let (configs, timeout_ms) = (self.configs.clone(), self.timeout_ms);
-        let encode =
-            |header: &RequestHeader| encode_create_topics(header, topic, shape, &configs, timeout_ms);
+        let encode = |header: &RequestHeader| {
+            encode_create_topics(header, topic, partitions_and_replicas, &configs, timeout_ms)
+        };
         let response = self.send((ApiKey::CreateTopics, CREATE_TOPICS_VERSION), encode)?;
-        check(response, topic, true)
+        check_topic_response(response, topic, true)
     }
 
     /// Returns a topic's configs. The result is empty if the broker does not know the topic.
-    pub fn configs(&mut self, topic: &str) -> Result<Described> {
+    pub fn configs(&mut self, topic: &str) -> Result<DescribedConfigs> {
         let encode = |header: &RequestHeader| encode_describe_configs(header, topic);
         decode_describe_configs(self.send((ApiKey::DescribeConfigs, DESCRIBE_CONFIGS_VERSION), encode)?)
     }
@@ -123,7 +124,7 @@ impl Admin {
         let timeout_ms = self.timeout_ms;
         let encode = |header: &RequestHeader| encode_delete_topics(header, topic, timeout_ms);
         let response = self.send((ApiKey::DeleteTopics, DELETE_TOPICS_VERSION), encode)?;
-        check(response, topic, false)
+        check_topic_response(response, topic, false)
     }
 
     /// Sends a request and waits for the response. A failed connection is closed, and the next request
@@ -145,7 +146,7 @@ impl Admin {
 
     fn receive(&mut self) -> Result<FrameReader> {
         loop {
-            if let Some(Finished { response, .. }) = self.channel.next_finished()? {
+            if let Some(CompletedRequest { response, .. }) = self.channel.next_completed()? {
                 return response.context("the broker sent no response");
             }
             self.wait()?;
@@ -159,7 +160,7 @@ impl Admin {
             if self.channel.can_connect(now_ns) {
                 self.channel.connect(&self.poller, now_ns)?;
             }
-            let connect_result = self.wait().and_then(|()| Ok(self.channel.advance()?));
+            let connect_result = self.wait().and_then(|()| Ok(self.channel.handle_pending_event()?));
             if let Err(error) = connect_result {
                 self.channel.close(self.clock.now_ns());
                 return Err(error);
@@ -171,7 +172,7 @@ impl Admin {
     /// Waits briefly for an event on the socket.
     fn wait(&mut self) -> Result<()> {
         if !self.poller.wait(SLEEP_NS_MAX).context("epoll failed")?.is_empty() {
-            self.channel.wake();
+            self.channel.mark_ready();
         }
         ensure!(
             !self.channel.has_timed_out(self.clock.now_ns()),
@@ -182,7 +183,7 @@ impl Admin {
     }
 }
 
-fn text(value: &str) -> StrBytes {
+fn str_bytes(value: &str) -> StrBytes {
     StrBytes::from_string(value.to_owned())
 }
 
@@ -194,10 +195,12 @@ fn encode_create_topics(
     timeout_ms: i32,
 ) -> Result<ResponseFrame, EncodeError> {
     let config = |config: &TopicConfig| {
-        CreatableTopicConfig::default().with_name(text(&config.name)).with_value(Some(text(&config.value)))
+        CreatableTopicConfig::default()
+            .with_name(str_bytes(&config.name))
+            .with_value(Some(str_bytes(&config.value)))
     };
     let topic = CreatableTopic::default()
-        .with_name(TopicName(text(topic)))
+        .with_name(TopicName(str_bytes(topic)))
         .with_num_partitions(partitions)
         .with_replication_factor(replicas)
         .with_configs(configs.iter().map(config).collect());
@@ -210,7 +213,7 @@ fn encode_delete_topics(
     topic: &str,
     timeout_ms: i32,
 ) -> Result<ResponseFrame, EncodeError> {
-    let names = vec![TopicName(text(topic))];
+    let names = vec![TopicName(str_bytes(topic))];
     header.encode_request(&DeleteTopicsRequest::default().with_topic_names(names).with_timeout_ms(timeout_ms))
 }
 
@@ -218,15 +221,15 @@ fn encode_describe_configs(header: &RequestHeader, topic: &str) -> Result<Respon
     // A null list of keys requests all configs.
     let resource = DescribeConfigsResource::default()
         .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(text(topic))
+        .with_resource_name(str_bytes(topic))
         .with_configuration_keys(None);
     header.encode_request(&DescribeConfigsRequest::default().with_resources(vec![resource]))
 }
 
-fn decode_describe_configs(mut response: FrameReader) -> Result<Described> {
+fn decode_describe_configs(mut response: FrameReader) -> Result<DescribedConfigs> {
     let decoded = response.read(|reader| {
         let _throttle_time_ms = reader.i32()?;
-        let (mut error, mut configs) = (ErrorCode::None, Described::new());
+        let (mut error, mut configs) = (ErrorCode::None, DescribedConfigs::new());
         for _ in 0..reader.array_length(RESPONSE_BYTES_MIN)? {
             error = ErrorCode::from_wire(reader.i16()?);
             let (_message, _resource_type, _topic) =
@@ -243,13 +246,13 @@ fn decode_describe_configs(mut response: FrameReader) -> Result<Described> {
     });
     match decoded.context("cannot decode the DescribeConfigs response")? {
         (ErrorCode::None, configs) => Ok(configs),
-        (ErrorCode::UnknownTopicOrPartition, _) => Ok(Described::new()),
+        (ErrorCode::UnknownTopicOrPartition, _) => Ok(DescribedConfigs::new()),
         (error, _) => bail!("{error}"),
     }
 }
 
 /// Checks that the response includes the topic and reports no error for it.
-fn check(mut response: FrameReader, topic: &str, has_message: bool) -> Result<()> {
+fn check_topic_response(mut response: FrameReader, topic: &str, has_message: bool) -> Result<()> {
     let (error, message) =
         decode_response(&mut response, topic, has_message).context("cannot decode the response")?;
     match (error, message) {
@@ -330,9 +333,10 @@ mod tests {
             .with_error_code(ErrorCode::InvalidPartitions.code())
             .with_error_message(Some(StrBytes::from_static_str("too many")));
         let response = |topic| CreateTopicsResponse::default().with_topics(vec![topic]);
-        check(frame_of(&response(good.clone()), version), "made", true).unwrap();
-        assert!(check(frame_of(&response(good), version), "other", true).is_err());
-        let error = check(frame_of(&response(bad), version), "made", true).unwrap_err().to_string();
+        check_topic_response(frame_of(&response(good.clone()), version), "made", true).unwrap();
+        assert!(check_topic_response(frame_of(&response(good), version), "other", true).is_err());
+        let error =
+            check_topic_response(frame_of(&response(bad), version), "made", true).unwrap_err().to_string();
         assert!(error.ends_with(": too many"), "{error}");
     }
 
@@ -360,7 +364,8 @@ mod tests {
                 version,
             ))
         };
-        let expected = Described::from([("a".to_owned(), Some("1".to_owned())), ("b".to_owned(), None)]);
+        let expected =
+            DescribedConfigs::from([("a".to_owned(), Some("1".to_owned())), ("b".to_owned(), None)]);
         assert_eq!(decoded(ErrorCode::None).unwrap(), expected);
         assert!(decoded(ErrorCode::UnknownTopicOrPartition).unwrap().is_empty());
         decoded(ErrorCode::TopicAuthorizationFailed).unwrap_err();
@@ -379,7 +384,7 @@ mod tests {
             DeletableTopicResult::default().with_name(Some(TopicName(StrBytes::from_static_str("gone"))));
         let bad = topic.clone().with_error_code(ErrorCode::UnknownTopicOrPartition.code());
         let response = |topic| DeleteTopicsResponse::default().with_responses(vec![topic]);
-        check(frame_of(&response(topic), version), "gone", false).unwrap();
-        check(frame_of(&response(bad), version), "gone", false).unwrap_err();
+        check_topic_response(frame_of(&response(topic), version), "gone", false).unwrap();
+        check_topic_response(frame_of(&response(bad), version), "gone", false).unwrap_err();
     }
 }

@@ -22,7 +22,7 @@ pub fn record_bytes(message: &Message<'_>) -> usize {
 
 /// Tracks one outstanding message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
+pub struct PendingMessage {
     /// Intended send time, in nanoseconds since the run's base.
     pub intended_ns: u64,
     /// Sequence number within the client.
@@ -32,8 +32,8 @@ pub struct Stamp {
 /// A batch that still accepts records.
 pub struct OpenBatch {
     builder: BatchBuilder,
-    stamps: Vec<Stamp>,
-    first_ns: u64,
+    messages: Vec<PendingMessage>,
+    created_ns: u64,
     record_bytes_max: usize,
 }
 
@@ -43,21 +43,21 @@ pub struct Batch {
     /// The encoded batch.
     pub bytes: Bytes,
     /// The batch's messages. The list is emptied when the messages time out.
-    pub stamps: Vec<Stamp>,
+    pub messages: Vec<PendingMessage>,
     /// Time at which the first message was added.
-    pub first_ns: u64,
+    pub created_ns: u64,
 }
 
 impl OpenBatch {
     /// Creates an empty batch.
     pub fn new(now_ns: u64) -> Self {
-        Self { builder: BatchBuilder::new(), stamps: Vec::new(), first_ns: now_ns, record_bytes_max: 0 }
+        Self { builder: BatchBuilder::new(), messages: Vec::new(), created_ns: now_ns, record_bytes_max: 0 }
     }
 
     /// Appends a message.
     pub fn push(&mut self, message: &Message<'_>, intended_ns: u64, timestamp_ms: i64) {
         self.builder.push(timestamp_ms, message.key, Some(message.value));
-        self.stamps.push(Stamp { intended_ns, sequence: message.sequence });
+        self.messages.push(PendingMessage { intended_ns, sequence: message.sequence });
         self.record_bytes_max = self.record_bytes_max.max(record_bytes(message));
     }
 
@@ -73,61 +73,64 @@ impl OpenBatch {
     }
 
     /// Returns the time at which the first message was added.
-    pub fn first_ns(&self) -> u64 {
-        self.first_ns
+    pub fn created_ns(&self) -> u64 {
+        self.created_ns
     }
 
-    /// Finishes the batch. For an idempotent producer, `numbered` holds the producer id and the base
+    /// Finishes the batch. For an idempotent producer, `producer_and_base_sequence` holds the producer id and the base
     /// sequence.
-    pub fn close(self, numbered: Option<(ProducerId, i32)>) -> Result<Batch, BatchError> {
-        let builder = match numbered {
-            Some((producer, number)) => self.builder.producer(producer.id, producer.epoch, number),
+    pub fn close(self, producer_and_base_sequence: Option<(ProducerId, i32)>) -> Result<Batch, BatchError> {
+        let builder = match producer_and_base_sequence {
+            Some((producer, base_sequence)) => {
+                self.builder.producer(producer.id, producer.epoch, base_sequence)
+            }
             None => self.builder,
         };
         let bytes = builder.build()?.freeze();
-        Ok(Batch { bytes, stamps: self.stamps, first_ns: self.first_ns })
+        Ok(Batch { bytes, messages: self.messages, created_ns: self.created_ns })
     }
 
     /// Discards the batch and returns its messages.
-    pub fn into_stamps(self) -> Vec<Stamp> {
-        self.stamps
+    pub fn into_messages(self) -> Vec<PendingMessage> {
+        self.messages
     }
 }
 
 impl Batch {
     /// Returns the client's sequence number of the first message, or `None` if the messages have timed out.
     pub fn first_sequence(&self) -> Option<u64> {
-        self.stamps.first().map(|stamp| stamp.sequence)
+        self.messages.first().map(|pending_message| pending_message.sequence)
     }
 }
 
-/// Calls `each` with the offset, timestamp and value of every record from `offset` on, in order, until `each`
-/// returns false. Returns the offset at which to continue. `name` supplies the partition's name for errors.
+/// Calls `on_record` with the offset, timestamp and value of every record from `offset` on, in order, until `on_record`
+/// returns false. Returns the offset at which to continue. `partition_name` supplies the partition's name for errors.
 pub fn read_records(
     bytes: &[u8],
     offset: i64,
-    name: &dyn Fn() -> String,
-    mut each: impl FnMut(i64, i64, &[u8]) -> bool,
+    partition_name: &dyn Fn() -> String,
+    mut on_record: impl FnMut(i64, i64, &[u8]) -> bool,
 ) -> Result<i64> {
     let mut next_offset = offset;
-    let broken =
-        |error: BatchError| anyhow!("cannot decode a batch in {} at offset {offset}: {error}", name());
+    let decode_error = |error: BatchError| {
+        anyhow!("cannot decode a batch in {} at offset {offset}: {error}", partition_name())
+    };
     for batch in batches(bytes) {
-        let (info, batch) = batch.map_err(broken)?;
+        let (info, batch) = batch.map_err(decode_error)?;
         if info.compression() != Ok(Compression::None) {
             bail!(
                 "{} holds compressed batches (at offset {}), which --client native cannot read: use --client librdkafka",
-                name(),
+                partition_name(),
                 info.base_offset.0
             );
         }
         if !info.is_control() {
-            let records = Records::open(batch, &DecompressCaps::default()).map_err(broken)?;
+            let records = Records::open(batch, &DecompressCaps::default()).map_err(decode_error)?;
             for record in &records {
-                let record = record.map_err(broken)?;
+                let record = record.map_err(decode_error)?;
                 // A batch may start before the requested offset.
                 if record.offset.0 >= next_offset
-                    && !each(record.offset.0, record.timestamp, record.value.unwrap_or_default())
+                    && !on_record(record.offset.0, record.timestamp, record.value.unwrap_or_default())
                 {
                     return Ok(record.offset.0);
                 }
@@ -138,7 +141,7 @@ pub fn read_records(
     if next_offset == offset && !bytes.is_empty() {
         bail!(
             "the Fetch response for {} at offset {offset} has {} bytes but no complete batch",
-            name(),
+            partition_name(),
             bytes.len()
         );
     }
@@ -158,10 +161,10 @@ mod tests {
     use super::*;
 
     /// Timestamp, key and value.
-    type Plain<'a> = (i64, Option<&'a [u8]>, &'a [u8]);
+    type TestRecord<'a> = (i64, Option<&'a [u8]>, &'a [u8]);
 
-    fn oracle(records: &[Plain<'_>]) -> BytesMut {
-        let record = |(at, (timestamp, key, value)): (usize, &Plain<'_>)| Record {
+    fn encode_with_reference_codec(records: &[TestRecord<'_>]) -> BytesMut {
+        let record = |(at, (timestamp, key, value)): (usize, &TestRecord<'_>)| Record {
             transactional: false,
             control: false,
             delete_horizon: false,
@@ -185,7 +188,7 @@ mod tests {
         bytes
     }
 
-    fn batch(records: &[Plain<'_>]) -> Batch {
+    fn batch(records: &[TestRecord<'_>]) -> Batch {
         let mut open = OpenBatch::new(5);
         for (sequence, (timestamp, key, value)) in records.iter().enumerate() {
             let message = Message { sequence: sequence as u64, key: *key, value };
@@ -197,19 +200,19 @@ mod tests {
     #[test]
     fn batch_bytes_match_the_reference_codec() {
         let (long, longer) = (vec![7; 200], vec![9; 20_000]);
-        let mut records: Vec<Plain<'_>> =
+        let mut records: Vec<TestRecord<'_>> =
             vec![(1_700_000_000_000, None, b""), (1_700_000_000_003, Some(b"key"), &long)];
-        assert_eq!(batch(&records[..1]).bytes, oracle(&records[..1]));
-        assert_eq!(batch(&records).bytes, oracle(&records));
+        assert_eq!(batch(&records[..1]).bytes, encode_with_reference_codec(&records[..1]));
+        assert_eq!(batch(&records).bytes, encode_with_reference_codec(&records));
         // More than 64 and more than 8192 records: offset deltas of two and three bytes.
         records.extend((0..9_000).map(|at| (1_700_000_000_003 + at, None, &b"x"[..])));
         records.push((1_700_000_100_000, Some(&long), &longer));
-        let ours = batch(&records);
-        assert_eq!(ours.bytes, oracle(&records));
-        let decoded = RecordBatchDecoder::decode(&mut ours.bytes.clone()).unwrap();
+        let actual = batch(&records);
+        assert_eq!(actual.bytes, encode_with_reference_codec(&records));
+        let decoded = RecordBatchDecoder::decode(&mut actual.bytes.clone()).unwrap();
         assert_eq!(decoded.records.len(), 9_003);
-        assert_eq!((ours.stamps.len(), ours.first_ns), (9_003, 5));
-        assert_eq!(ours.stamps[9_002], Stamp { intended_ns: 7, sequence: 9_002 });
+        assert_eq!((actual.messages.len(), actual.created_ns), (9_003, 5));
+        assert_eq!(actual.messages[9_002], PendingMessage { intended_ns: 7, sequence: 9_002 });
     }
 
     #[test]
@@ -231,9 +234,9 @@ mod tests {
     }
 
     /// Timestamps and values, and the offset at which to continue.
-    type Found = (Vec<(i64, Vec<u8>)>, i64);
+    type RecordsAndNextOffset = (Vec<(i64, Vec<u8>)>, i64);
 
-    fn read(bytes: &[u8], offset: i64) -> Result<Found> {
+    fn read(bytes: &[u8], offset: i64) -> Result<RecordsAndNextOffset> {
         let mut found = Vec::new();
         let next = read_records(bytes, offset, &|| "t-0".to_owned(), |_, timestamp, value| {
             found.push((timestamp, value.to_vec()));

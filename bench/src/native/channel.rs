@@ -36,14 +36,14 @@ pub struct Channel<T> {
     has_started_sasl: bool,
     connect_deadline_ns: u64,
     reconnect_at_ns: u64,
-    in_flight: VecDeque<InFlight<T>>,
+    in_flight: VecDeque<InFlightRequest<T>>,
     next_correlation_id: i32,
     response_timeout_ns: u64,
     /// Whether the poller has reported an event that is not handled yet.
-    woken: bool,
+    has_pending_event: bool,
 }
 
-struct InFlight<T> {
+struct InFlightRequest<T> {
     header: RequestHeader,
     context: T,
     completes_on: CompletesOn,
@@ -60,7 +60,7 @@ enum CompletesOn {
 }
 
 /// A completed request.
-pub struct Finished<T> {
+pub struct CompletedRequest<T> {
     /// The caller's context for the request.
     pub context: T,
     /// The response body, or `None` for a request that has no response.
@@ -85,7 +85,7 @@ impl<T> Channel<T> {
             in_flight: VecDeque::new(),
             next_correlation_id: 0,
             response_timeout_ns,
-            woken: false,
+            has_pending_event: false,
         })
     }
 
@@ -150,23 +150,23 @@ impl<T> Channel<T> {
         let header = RequestHeader { api, api_version, correlation_id: self.next_correlation_id, client_id };
         let frame = encode(&header).map_err(io::Error::other)?;
         let context = context(&frame);
-        let written_at = connection.queued_bytes() + frame.length() as u64;
+        let end_position = connection.queued_bytes() + frame.length() as u64;
         let completes_on =
-            if has_response { CompletesOn::Response } else { CompletesOn::Written(written_at) };
+            if has_response { CompletesOn::Response } else { CompletesOn::Written(end_position) };
         let response_deadline_ns = now_ns + self.response_timeout_ns;
-        self.in_flight.push_back(InFlight { header, context, completes_on, response_deadline_ns });
+        self.in_flight.push_back(InFlightRequest { header, context, completes_on, response_deadline_ns });
         connection.send(frame)
     }
 
     /// Notes that the poller reported an event on this connection.
-    pub fn wake(&mut self) {
-        self.woken = true;
+    pub fn mark_ready(&mut self) {
+        self.has_pending_event = true;
     }
 
     /// Handles a pending poller event: completes the connection setup and resumes queued writes.
-    pub fn advance(&mut self) -> io::Result<()> {
+    pub fn handle_pending_event(&mut self) -> io::Result<()> {
         match &mut self.connection {
-            Some(connection) if std::mem::take(&mut self.woken) => connection.on_ready()?,
+            Some(connection) if std::mem::take(&mut self.has_pending_event) => connection.on_ready()?,
             _ => return Ok(()),
         }
         self.authenticate()
@@ -179,7 +179,7 @@ impl<T> Channel<T> {
             return Ok(());
         }
         if !std::mem::replace(&mut self.has_started_sasl, true) {
-            connection.send(sasl.begin()?)?;
+            connection.send(sasl.handshake_request()?)?;
         }
         while let Some(frame) = connection.next_frame()? {
             match sasl.on_response(frame)? {
@@ -206,26 +206,28 @@ impl<T> Channel<T> {
     }
 
     /// Returns the next completed request, if any. After an error the caller must close the connection.
-    pub fn next_finished(&mut self) -> io::Result<Option<Finished<T>>> {
-        self.advance()?;
+    pub fn next_completed(&mut self) -> io::Result<Option<CompletedRequest<T>>> {
+        self.handle_pending_event()?;
         if self.sasl.is_some() {
             return Ok(None);
         }
         let Some(connection) = &mut self.connection else { return Ok(None) };
-        if let Some(InFlight { completes_on: CompletesOn::Written(at), .. }) = self.in_flight.front() {
+        if let Some(InFlightRequest { completes_on: CompletesOn::Written(at), .. }) = self.in_flight.front() {
             if connection.written_bytes() < *at {
                 // No response is expected, but reading detects whether the broker has closed the connection.
-                return unexpected(connection.next_frame()?.is_some()).map(|()| None);
+                return reject_unexpected_response(connection.next_frame()?.is_some()).map(|()| None);
             }
             let oldest = self.in_flight.pop_front();
-            return Ok(oldest.map(|request| Finished { context: request.context, response: None }));
+            return Ok(oldest.map(|request| CompletedRequest { context: request.context, response: None }));
         }
         let Some(frame) = connection.next_frame()? else { return Ok(None) };
-        let Some(request) = self.in_flight.pop_front() else { return unexpected(true).map(|()| None) };
+        let Some(request) = self.in_flight.pop_front() else {
+            return reject_unexpected_response(true).map(|()| None);
+        };
         let mut response = FrameReader::new(frame, false);
         match request.header.decode_response_header(&mut response) {
             Ok(id) if id == request.header.correlation_id => {
-                Ok(Some(Finished { context: request.context, response: Some(response) }))
+                Ok(Some(CompletedRequest { context: request.context, response: Some(response) }))
             }
             // Put the request back, so that its context is reported to the caller as lost.
             Ok(_) | Err(_) => {
@@ -242,19 +244,19 @@ impl<T> Channel<T> {
     /// uses the same socket address.
     pub fn disconnect(&mut self) {
         self.attempt_count -= 1;
-        (self.connection, self.woken) = (None, false);
+        (self.connection, self.has_pending_event) = (None, false);
         self.reconnect_at_ns = 0;
     }
 
     /// Closes the connection and returns the contexts of the outstanding requests.
     pub fn close(&mut self, now_ns: u64) -> Vec<T> {
-        (self.connection, self.woken) = (None, false);
+        (self.connection, self.has_pending_event) = (None, false);
         self.reconnect_at_ns = now_ns + RECONNECT_BACKOFF_NS;
         self.in_flight.drain(..).map(|request| request.context).collect()
     }
 }
 
-fn unexpected(is_response: bool) -> io::Result<()> {
+fn reject_unexpected_response(is_response: bool) -> io::Result<()> {
     match is_response {
         true => Err(io::Error::new(ErrorKind::InvalidData, "received a response while none was expected")),
         false => Ok(()),
@@ -269,11 +271,12 @@ fn host_of(address: &str) -> &str {
 
 /// Resolves `address` to all its socket addresses. Fails if there are none.
 fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    let rejected = |kind, reason: &str| io::Error::new(kind, format!("cannot resolve {address}: {reason}"));
-    let found = address.to_socket_addrs().map_err(|error| rejected(error.kind(), &error.to_string()))?;
+    let resolve_error =
+        |kind, reason: &str| io::Error::new(kind, format!("cannot resolve {address}: {reason}"));
+    let found = address.to_socket_addrs().map_err(|error| resolve_error(error.kind(), &error.to_string()))?;
     let found: Vec<SocketAddr> = found.collect();
     match found.is_empty() {
-        true => Err(rejected(ErrorKind::NotFound, "no address found")),
+        true => Err(resolve_error(ErrorKind::NotFound, "no address found")),
         false => Ok(found),
     }
 }

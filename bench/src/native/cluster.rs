@@ -16,7 +16,7 @@ use chronik_net::codec::{
     RequestHeader, ResponseFrame, StrBytes, Uuid,
 };
 
-use super::channel::{Channel, Finished};
+use super::channel::{Channel, CompletedRequest};
 use super::poller::Poller;
 use super::{METADATA_VERSION, NANOS_PER_MILLISECOND, SLEEP_NS_MAX};
 use crate::access::Access;
@@ -27,7 +27,7 @@ use crate::run::Clock;
 /// Timeout for establishing the initial connections.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before metadata is requested again after a failed or incomplete response.
-const RETRY_NS: u64 = 100 * NANOS_PER_MILLISECOND;
+const RETRY_BACKOFF_NS: u64 = 100 * NANOS_PER_MILLISECOND;
 /// Timeout of a Metadata request, after which another broker is tried.
 const METADATA_TIMEOUT_NS: u64 = 5_000 * NANOS_PER_MILLISECOND;
 /// Time added to the request timeout on the client side, so that the broker's timeout expires first.
@@ -45,32 +45,32 @@ pub struct Cluster<T> {
     access: Access,
     response_timeout_ns: u64,
     /// The connection set of each partition, or `None` for partitions that this thread does not use.
-    lanes: Vec<Option<usize>>,
+    connection_sets: Vec<Option<usize>>,
     channels: Vec<Channel<T>>,
     /// Indices of channels by node and connection set.
-    by_node: BTreeMap<(i32, usize), usize>,
+    channel_by_node: BTreeMap<(i32, usize), usize>,
     /// Channel of each partition's leader.
-    leaders: Vec<Option<usize>>,
+    leader_channels: Vec<Option<usize>>,
     /// Channels that may have pending events.
-    ready: VecDeque<usize>,
-    lookup: Lookup,
+    ready_channels: VecDeque<usize>,
+    lookup: MetadataLookup,
     lookup_count: usize,
     last_error: Option<String>,
 }
 
 /// State of the metadata lookup.
-enum Lookup {
+enum MetadataLookup {
     Idle,
-    At(u64),
+    ScheduledAt(u64),
     Requesting { channel: Box<Channel<()>>, is_requested: bool },
 }
 
 /// An event on a channel.
 pub enum Event<T> {
     /// A request completed.
-    Finished(Finished<T>),
+    Completed(CompletedRequest<T>),
     /// A connection was lost, along with its outstanding requests.
-    Lost {
+    Disconnected {
         /// Contexts of the lost requests.
         context: Vec<T>,
         /// Description of the failure.
@@ -80,24 +80,24 @@ pub enum Event<T> {
 
 impl<T> Cluster<T> {
     /// Connects to the leaders of all partitions that have a connection set.
-    pub fn connect(options: &Options, lanes: Vec<Option<usize>>, clock: &Clock) -> Result<Self> {
+    pub fn connect(options: &Options, connection_sets: Vec<Option<usize>>, clock: &Clock) -> Result<Self> {
         let mut cluster = Self {
             poller: Poller::new().context("cannot create an epoll instance")?,
             topic: options.topic.clone(),
             bootstrap: bootstrap_addresses(options),
             access: options.access.clone(),
             response_timeout_ns: response_timeout_ns(options),
-            leaders: vec![None; lanes.len()],
-            lanes,
+            leader_channels: vec![None; connection_sets.len()],
+            connection_sets,
             channels: Vec::new(),
-            by_node: BTreeMap::new(),
-            ready: VecDeque::new(),
-            lookup: Lookup::At(0),
+            channel_by_node: BTreeMap::new(),
+            ready_channels: VecDeque::new(),
+            lookup: MetadataLookup::ScheduledAt(0),
             lookup_count: 0,
             last_error: None,
         };
         let deadline_ns = clock.now_ns() + START_TIMEOUT.as_nanos() as u64;
-        while !cluster.is_complete() {
+        while !cluster.has_all_leaders() {
             let now_ns = clock.now_ns();
             if now_ns > deadline_ns {
                 let reason = cluster.last_error.unwrap_or_else(|| "no response".to_owned());
@@ -111,14 +111,14 @@ impl<T> Cluster<T> {
     }
 
     /// Returns whether every partition in use has a connected leader.
-    fn is_complete(&self) -> bool {
-        let in_use = (0..self.lanes.len()).filter(|at| self.lanes[*at].is_some());
-        in_use.into_iter().all(|partition| self.leader(partition).is_some())
+    fn has_all_leaders(&self) -> bool {
+        let in_use = (0..self.connection_sets.len()).filter(|at| self.connection_sets[*at].is_some());
+        in_use.into_iter().all(|partition| self.leader_channel(partition).is_some())
     }
 
     /// Returns the topic's partition count.
     pub fn partition_count(&self) -> usize {
-        self.lanes.len()
+        self.connection_sets.len()
     }
 
     /// Returns the number of channels. Their indices start at zero.
@@ -132,8 +132,8 @@ impl<T> Cluster<T> {
     }
 
     /// Returns the channel of a partition's leader, if the leader is known and connected.
-    pub fn leader(&self, partition: usize) -> Option<usize> {
-        self.leaders[partition].filter(|index| self.channels[*index].is_up())
+    pub fn leader_channel(&self, partition: usize) -> Option<usize> {
+        self.leader_channels[partition].filter(|index| self.channels[*index].is_up())
     }
 
     /// Returns the number of outstanding requests on a channel.
@@ -142,9 +142,9 @@ impl<T> Cluster<T> {
     }
 
     /// Schedules a metadata request, because leaders may have changed.
-    pub fn refresh(&mut self, now_ns: u64) {
-        if matches!(self.lookup, Lookup::Idle) {
-            self.lookup = Lookup::At(now_ns);
+    pub fn schedule_metadata_refresh(&mut self, now_ns: u64) {
+        if matches!(self.lookup, MetadataLookup::Idle) {
+            self.lookup = MetadataLookup::ScheduledAt(now_ns);
         }
     }
 
@@ -160,25 +160,25 @@ impl<T> Cluster<T> {
     ) -> Option<Event<T>> {
         let sent = self.channels[index].send(api, encode, context, has_response, now_ns);
         if !has_response {
-            self.ready.push_back(index);
+            self.ready_channels.push_back(index);
         }
         sent.err().map(|error| self.close_channel(index, &error, now_ns))
     }
 
     /// Sleeps until a socket is ready, for at most `timeout_ns`. Does not sleep while events are pending.
     pub fn wait(&mut self, timeout_ns: u64) -> Result<()> {
-        let timeout_ns = if self.ready.is_empty() { timeout_ns.min(SLEEP_NS_MAX) } else { 0 };
+        let timeout_ns = if self.ready_channels.is_empty() { timeout_ns.min(SLEEP_NS_MAX) } else { 0 };
         for &token in self.poller.wait(timeout_ns).context("epoll failed")? {
             match token {
                 METADATA_TOKEN => {
-                    if let Lookup::Requesting { channel, .. } = &mut self.lookup {
-                        channel.wake();
+                    if let MetadataLookup::Requesting { channel, .. } = &mut self.lookup {
+                        channel.mark_ready();
                     }
                 }
                 OTHER_CLUSTER_TOKEN => {}
                 index => {
-                    self.channels[index as usize].wake();
-                    self.ready.push_back(index as usize);
+                    self.channels[index as usize].mark_ready();
+                    self.ready_channels.push_back(index as usize);
                 }
             }
         }
@@ -186,7 +186,7 @@ impl<T> Cluster<T> {
     }
 
     /// Makes [`Cluster::wait`] also return when a socket of `other` is ready.
-    pub fn wake_for<U>(&self, other: &Cluster<U>) -> Result<()> {
+    pub fn watch_cluster<U>(&self, other: &Cluster<U>) -> Result<()> {
         self.poller.watch_poller(&other.poller, OTHER_CLUSTER_TOKEN).context("cannot watch an epoll instance")
     }
 
@@ -195,8 +195,9 @@ impl<T> Cluster<T> {
         self.request_metadata(now_ns)?;
         for index in 0..self.channels.len() {
             if self.channels[index].has_timed_out(now_ns) {
-                self.ready.push_back(index);
-            } else if self.channels[index].can_connect(now_ns) && self.leaders.contains(&Some(index)) {
+                self.ready_channels.push_back(index);
+            } else if self.channels[index].can_connect(now_ns) && self.leader_channels.contains(&Some(index))
+            {
                 // If connecting fails immediately, it is retried after the usual backoff.
                 if let Err(error) = self.channels[index].connect(&self.poller, now_ns) {
                     self.record_error(format!("{}: {error}", self.channels[index].address()));
@@ -208,18 +209,18 @@ impl<T> Cluster<T> {
 
     /// Returns the next event of any channel, or `None` if none is pending.
     pub fn next_event(&mut self, now_ns: u64) -> Option<Event<T>> {
-        while let Some(&index) = self.ready.front() {
+        while let Some(&index) = self.ready_channels.front() {
             let channel = &mut self.channels[index];
-            match channel.next_finished() {
-                Ok(Some(finished)) => return Some(Event::Finished(finished)),
+            match channel.next_completed() {
+                Ok(Some(finished)) => return Some(Event::Completed(finished)),
                 Ok(None) if channel.has_timed_out(now_ns) => {
-                    self.ready.pop_front();
+                    self.ready_channels.pop_front();
                     let error = io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
                     return Some(self.close_channel(index, &error, now_ns));
                 }
-                Ok(None) => drop(self.ready.pop_front()),
+                Ok(None) => drop(self.ready_channels.pop_front()),
                 Err(error) => {
-                    self.ready.pop_front();
+                    self.ready_channels.pop_front();
                     return Some(self.close_channel(index, &error, now_ns));
                 }
             }
@@ -233,8 +234,8 @@ impl<T> Cluster<T> {
         let reason = format!("{}: {error}", channel.address());
         let context = channel.close(now_ns);
         self.record_error(reason.clone());
-        self.refresh(now_ns);
-        Event::Lost { context, reason }
+        self.schedule_metadata_refresh(now_ns);
+        Event::Disconnected { context, reason }
     }
 
     fn record_error(&mut self, reason: String) {
@@ -244,17 +245,18 @@ impl<T> Cluster<T> {
 
     fn request_metadata(&mut self, now_ns: u64) -> Result<()> {
         match &mut self.lookup {
-            Lookup::At(at_ns) if now_ns >= *at_ns => {
+            MetadataLookup::ScheduledAt(at_ns) if now_ns >= *at_ns => {
                 let address = self.next_address();
                 match Channel::new(METADATA_TOKEN, &address, &self.access, METADATA_TIMEOUT_NS) {
                     Ok(channel) => {
-                        self.lookup = Lookup::Requesting { channel: Box::new(channel), is_requested: false };
+                        self.lookup =
+                            MetadataLookup::Requesting { channel: Box::new(channel), is_requested: false };
                     }
                     Err(error) => self.retry_metadata(error.to_string(), now_ns),
                 }
             }
-            Lookup::Idle | Lookup::At(_) => return Ok(()),
-            Lookup::Requesting { .. } => {}
+            MetadataLookup::Idle | MetadataLookup::ScheduledAt(_) => return Ok(()),
+            MetadataLookup::Requesting { .. } => {}
         }
         match self.poll_metadata(now_ns) {
             Ok(None) => Ok(()),
@@ -268,7 +270,7 @@ impl<T> Cluster<T> {
 
     fn retry_metadata(&mut self, reason: String, now_ns: u64) {
         self.record_error(reason);
-        self.lookup = Lookup::At(now_ns + RETRY_NS);
+        self.lookup = MetadataLookup::ScheduledAt(now_ns + RETRY_BACKOFF_NS);
     }
 
     /// Returns the next broker to query, rotating through the bootstrap brokers and those discovered since.
@@ -281,16 +283,19 @@ impl<T> Cluster<T> {
 
     /// Advances the metadata request. Returns the response once it has arrived.
     fn poll_metadata(&mut self, now_ns: u64) -> io::Result<Option<MetadataResponse>> {
-        let Lookup::Requesting { channel, is_requested } = &mut self.lookup else { return Ok(None) };
+        let MetadataLookup::Requesting { channel, is_requested } = &mut self.lookup else { return Ok(None) };
         let address = channel.address().to_owned();
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
+        let with_address = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
         if channel.can_connect(now_ns) {
-            channel.connect(&self.poller, now_ns).map_err(named)?;
+            channel.connect(&self.poller, now_ns).map_err(with_address)?;
         }
         if channel.has_timed_out(now_ns) {
-            return Err(named(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response")));
+            return Err(with_address(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out waiting for a response",
+            )));
         }
-        channel.advance().map_err(named)?;
+        channel.handle_pending_event().map_err(with_address)?;
         if !channel.is_up() {
             return Ok(None);
         }
@@ -298,29 +303,29 @@ impl<T> Cluster<T> {
             *is_requested = true;
             let request = metadata_request(&self.topic);
             let api = (ApiKey::Metadata, METADATA_VERSION);
-            channel.send(api, |header| request.encode(header), |_| (), true, now_ns).map_err(named)?;
+            channel.send(api, |header| request.encode(header), |_| (), true, now_ns).map_err(with_address)?;
         }
-        match channel.next_finished().map_err(named)? {
-            Some(Finished { response: Some(response), .. }) => decode_metadata(response).map(Some),
+        match channel.next_completed().map_err(with_address)? {
+            Some(CompletedRequest { response: Some(response), .. }) => decode_metadata(response).map(Some),
             _ => Ok(None),
         }
     }
 
     /// Updates the brokers and leaders from a Metadata response.
     fn apply_metadata(&mut self, response: &MetadataResponse, now_ns: u64) -> Result<()> {
-        self.lookup = Lookup::Idle;
-        let is_ours =
+        self.lookup = MetadataLookup::Idle;
+        let is_requested_topic =
             |listing: &&chronik_net::codec::TopicListing| listing.name.as_deref() == Some(&*self.topic);
-        let Some(listing) = response.topics.iter().find(is_ours) else {
+        let Some(listing) = response.topics.iter().find(is_requested_topic) else {
             self.retry_metadata(format!("the broker does not list {}", self.topic), now_ns);
             return Ok(());
         };
         if listing.error != ErrorCode::None && !listing.error.retriable() {
             bail!("the broker returned an error for the topic {}: {}", self.topic, listing.error);
         }
-        let mut missing = listing.error != ErrorCode::None;
-        for partition in 0..self.lanes.len() {
-            let Some(lane) = self.lanes[partition] else { continue };
+        let mut has_missing_leader = listing.error != ErrorCode::None;
+        for partition in 0..self.connection_sets.len() {
+            let Some(connection_set) = self.connection_sets[partition] else { continue };
             let found = listing.partitions.iter().find(|found| found.partition as usize == partition);
             let node = found.and_then(|found| response.brokers.iter().find(|b| b.node_id == found.leader_id));
             // If the leader is unknown, keep sending to the previous leader. That broker returns an error if
@@ -328,22 +333,23 @@ impl<T> Cluster<T> {
             match node {
                 Some(node) => {
                     let address = format!("{}:{}", &*node.host, node.port);
-                    self.leaders[partition] = Some(self.channel_of(node.node_id, lane, &address)?);
+                    self.leader_channels[partition] =
+                        Some(self.get_or_create_channel(node.node_id, connection_set, &address)?);
                 }
-                None => missing = true,
+                None => has_missing_leader = true,
             }
         }
-        if missing {
+        if has_missing_leader {
             self.last_error = Some(format!("{} has partitions without a leader", self.topic));
-            self.lookup = Lookup::At(now_ns + RETRY_NS);
+            self.lookup = MetadataLookup::ScheduledAt(now_ns + RETRY_BACKOFF_NS);
         }
         Ok(())
     }
 
     /// Returns the channel to a node in a connection set. If the node's address has changed, creates a new channel.
     /// Requests on the old channel end when its connection closes.
-    fn channel_of(&mut self, node: i32, lane: usize, address: &str) -> Result<usize> {
-        if let Some(&index) = self.by_node.get(&(node, lane))
+    fn get_or_create_channel(&mut self, node: i32, connection_set: usize, address: &str) -> Result<usize> {
+        if let Some(&index) = self.channel_by_node.get(&(node, connection_set))
             && self.channels[index].address() == address
         {
             return Ok(index);
@@ -351,7 +357,7 @@ impl<T> Cluster<T> {
         let index = self.channels.len();
         let channel = Channel::new(index as u64, address, &self.access, self.response_timeout_ns)?;
         self.channels.push(channel);
-        self.by_node.insert((node, lane), index);
+        self.channel_by_node.insert((node, connection_set), index);
         Ok(index)
     }
 }

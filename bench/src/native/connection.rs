@@ -30,9 +30,9 @@ pub struct Connection {
     tls: Option<Tls>,
     outbound: OutQueue,
     queued_bytes: u64,
-    inbound: Inbound,
+    inbound: ReceiveBuffer,
     /// Whether the last read emptied the socket. If so, nothing is read until the poller reports an event.
-    drained: bool,
+    is_socket_drained: bool,
 }
 
 impl Connection {
@@ -53,14 +53,14 @@ impl Connection {
             tls,
             outbound: OutQueue::new(),
             queued_bytes: 0,
-            inbound: Inbound::new(),
-            drained: true,
+            inbound: ReceiveBuffer::new(),
+            is_socket_drained: true,
         })
     }
 
     /// Returns whether the connection is established, including any TLS handshake.
     pub fn is_established(&self) -> bool {
-        self.is_connected && self.tls.as_ref().is_none_or(Tls::is_open)
+        self.is_connected && self.tls.as_ref().is_none_or(Tls::is_handshake_complete)
     }
 
     /// Handles a poller event by resuming the operations that would have blocked.
@@ -75,7 +75,7 @@ impl Connection {
                 Err(error) => return Err(error),
             }
         }
-        self.drained = false;
+        self.is_socket_drained = false;
         self.flush()?;
         if self.is_established() {
             return Ok(());
@@ -103,8 +103,8 @@ impl Connection {
 
     /// Returns how many of the queued bytes have been written to the socket.
     pub fn written_bytes(&self) -> u64 {
-        let encrypted = self.tls.as_ref().map_or(0, Tls::unsent_payload_bytes);
-        self.queued_bytes - (self.outbound.len_bytes() + encrypted) as u64
+        let unsent_tls_bytes = self.tls.as_ref().map_or(0, Tls::unsent_payload_bytes);
+        self.queued_bytes - (self.outbound.len_bytes() + unsent_tls_bytes) as u64
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -118,15 +118,15 @@ impl Connection {
     /// Returns the next frame without its length prefix, or `None` if no complete frame has arrived.
     pub fn next_frame(&mut self) -> io::Result<Option<BytesMut>> {
         loop {
-            if let Some(frame) = self.inbound.frame()? {
+            if let Some(frame) = self.inbound.next_frame()? {
                 return Ok(Some(frame));
             }
-            if self.drained {
+            if self.is_socket_drained {
                 return Ok(None);
             }
             match self.read() {
-                Ok(is_drained) => self.drained = is_drained,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.drained = true,
+                Ok(is_drained) => self.is_socket_drained = is_drained,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_socket_drained = true,
                 Err(error) => return Err(error),
             }
         }
@@ -143,7 +143,7 @@ impl Connection {
         match read {
             Ok(0) => Err(io::Error::new(ErrorKind::UnexpectedEof, "the broker closed the connection")),
             Ok(count) => {
-                self.inbound.filled(count);
+                self.inbound.mark_filled(count);
                 // With TLS, more data may already be decrypted and buffered.
                 Ok(self.tls.is_none() && count < buffer_len)
             }
@@ -156,30 +156,30 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         if let Some(tls) = &mut self.tls {
-            tls.end(&self.stream);
+            tls.send_close_notify(&self.stream);
         }
     }
 }
 
 /// Buffer of received bytes that have not been returned as frames yet. Pure.
-struct Inbound {
+struct ReceiveBuffer {
     chunk: Box<[u8]>,
     /// Start of the unconsumed bytes in `chunk`. They extend to `end`.
     start: usize,
     end: usize,
     /// A frame that is too large for `chunk`, and the number of its bytes received so far.
-    large: Option<(BytesMut, usize)>,
+    large_frame: Option<(BytesMut, usize)>,
 }
 
-impl Inbound {
+impl ReceiveBuffer {
     fn new() -> Self {
-        Self { chunk: vec![0; CHUNK_BYTES].into_boxed_slice(), start: 0, end: 0, large: None }
+        Self { chunk: vec![0; CHUNK_BYTES].into_boxed_slice(), start: 0, end: 0, large_frame: None }
     }
 
     /// Returns the buffer for the next read. It is never empty.
     fn free_space(&mut self) -> &mut [u8] {
-        match &mut self.large {
-            Some((frame, have)) => &mut frame[*have..],
+        match &mut self.large_frame {
+            Some((frame, received_len)) => &mut frame[*received_len..],
             None => {
                 self.chunk.copy_within(self.start..self.end, 0);
                 (self.start, self.end) = (0, self.end - self.start);
@@ -189,27 +189,27 @@ impl Inbound {
     }
 
     /// Records that `count` bytes were read into the buffer returned by `free_space`.
-    fn filled(&mut self, count: usize) {
-        match &mut self.large {
-            Some((_, have)) => *have += count,
+    fn mark_filled(&mut self, count: usize) {
+        match &mut self.large_frame {
+            Some((_, received_len)) => *received_len += count,
             None => self.end += count,
         }
     }
 
     /// Splits off the next frame if it is complete.
-    fn frame(&mut self) -> io::Result<Option<BytesMut>> {
-        if let Some((frame, have)) = &self.large {
-            let whole = *have == frame.len();
-            return Ok(if whole { self.large.take().map(|(frame, _)| frame) } else { None });
+    fn next_frame(&mut self) -> io::Result<Option<BytesMut>> {
+        if let Some((frame, received)) = &self.large_frame {
+            let is_complete = *received == frame.len();
+            return Ok(if is_complete { self.large_frame.take().map(|(frame, _)| frame) } else { None });
         }
-        let have = &self.chunk[self.start..self.end];
-        let Some((prefix, body)) = have.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
-        let announced = i32::from_be_bytes(*prefix);
-        let length = match usize::try_from(announced) {
+        let received = &self.chunk[self.start..self.end];
+        let Some((prefix, body)) = received.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
+        let declared_length = i32::from_be_bytes(*prefix);
+        let length = match usize::try_from(declared_length) {
             Ok(length) if length <= RESPONSE_BYTES_MAX => length,
             _ => {
                 let text = format!(
-                    "invalid response size of {announced} bytes: the maximum is {RESPONSE_BYTES_MAX}"
+                    "invalid response size of {declared_length} bytes: the maximum is {RESPONSE_BYTES_MAX}"
                 );
                 return Err(io::Error::new(ErrorKind::InvalidData, text));
             }
@@ -222,7 +222,7 @@ impl Inbound {
         if LENGTH_BYTES + length > CHUNK_BYTES {
             let mut frame = BytesMut::zeroed(length);
             frame[..body.len()].copy_from_slice(body);
-            self.large = Some((frame, body.len()));
+            self.large_frame = Some((frame, body.len()));
             (self.start, self.end) = (0, 0);
         }
         Ok(None)
@@ -241,9 +241,9 @@ mod tests {
 
     /// Feeds the bytes in reads of at most `piece` bytes, and collects the frames.
     fn frames(bytes: &[u8], piece: usize) -> Vec<BytesMut> {
-        let (mut inbound, mut found, mut rest) = (Inbound::new(), Vec::new(), bytes);
+        let (mut inbound, mut found, mut rest) = (ReceiveBuffer::new(), Vec::new(), bytes);
         loop {
-            while let Some(frame) = inbound.frame().unwrap() {
+            while let Some(frame) = inbound.next_frame().unwrap() {
                 found.push(frame);
             }
             if rest.is_empty() {
@@ -253,7 +253,7 @@ mod tests {
             let count = buffer.len().min(piece).min(rest.len());
             assert!(count > 0, "the read buffer must never be empty");
             buffer[..count].copy_from_slice(&rest[..count]);
-            inbound.filled(count);
+            inbound.mark_filled(count);
             rest = &rest[count..];
         }
     }
@@ -274,11 +274,11 @@ mod tests {
 
     #[test]
     fn an_impossible_length_is_an_error() {
-        for announced in [-1, i32::MIN, i32::MAX, RESPONSE_BYTES_MAX as i32 + 1] {
-            let mut inbound = Inbound::new();
-            inbound.free_space()[..4].copy_from_slice(&announced.to_be_bytes());
-            inbound.filled(4);
-            assert_eq!(inbound.frame().unwrap_err().kind(), ErrorKind::InvalidData);
+        for declared_length in [-1, i32::MIN, i32::MAX, RESPONSE_BYTES_MAX as i32 + 1] {
+            let mut inbound = ReceiveBuffer::new();
+            inbound.free_space()[..4].copy_from_slice(&declared_length.to_be_bytes());
+            inbound.mark_filled(4);
+            assert_eq!(inbound.next_frame().unwrap_err().kind(), ErrorKind::InvalidData);
         }
     }
 }

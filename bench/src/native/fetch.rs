@@ -9,12 +9,12 @@ use chronik_net::codec::{
 };
 
 use super::batch::read_records;
-use super::channel::Finished;
+use super::channel::CompletedRequest;
 use super::cluster::{Cluster, Event as ClusterEvent};
 use super::{FETCH_VERSION, NANOS_PER_MILLISECOND};
 use crate::cli::Options;
 use crate::run::Clock;
-use crate::source::{Polled, Received};
+use crate::source::{PollOutcome, ReceivedRecord};
 
 /// Maximum time that a broker may wait for records.
 const MAX_WAIT_MS: i32 = 500;
@@ -23,7 +23,7 @@ const RESPONSE_BYTES_MAX: i32 = 50 << 20;
 /// Maximum bytes per partition in a Fetch response.
 const PARTITION_BYTES_MAX: i32 = 1 << 20;
 /// Backoff after a partition could not be read. This tool configures the same value for librdkafka.
-const RETRY_NS: u64 = 20 * NANOS_PER_MILLISECOND;
+const RETRY_BACKOFF_NS: u64 = 20 * NANOS_PER_MILLISECOND;
 
 /// Fetch position of one partition.
 #[derive(Clone, Copy)]
@@ -44,7 +44,7 @@ pub struct Fetcher {
 
 /// Returns, for each partition, the consumer that reads it. The entry is `None` if that consumer does not run
 /// on thread `index`. Partitions are assigned round-robin to consumers, and consumers round-robin to threads.
-pub fn lanes(
+pub fn connection_sets(
     index: usize,
     thread_count: usize,
     consumer_count: usize,
@@ -57,25 +57,25 @@ pub fn lanes(
 }
 
 impl Fetcher {
-    /// Connects to the leaders of the partitions whose entry in `lanes` is `Some`, and starts fetching at the
-    /// offsets in `starts`.
+    /// Connects to the leaders of the partitions whose entry in `connection_sets` is `Some`, and starts fetching at the
+    /// offsets in `start_offsets`.
     pub fn connect(
         options: &Options,
         clock: Clock,
-        lanes: Vec<Option<usize>>,
-        starts: &[i64],
+        connection_sets: Vec<Option<usize>>,
+        start_offsets: &[i64],
     ) -> Result<Self> {
-        let position = |(lane, start): (&Option<usize>, &i64)| {
-            lane.map(|_| Position { next_offset: *start, retry_at_ns: 0 })
+        let position = |(connection_set, start): (&Option<usize>, &i64)| {
+            connection_set.map(|_| Position { next_offset: *start, retry_at_ns: 0 })
         };
         let mut fetcher = Self {
-            positions: lanes.iter().zip(starts).map(position).collect(),
-            cluster: Cluster::connect(options, lanes, &clock)?,
+            positions: connection_sets.iter().zip(start_offsets).map(position).collect(),
+            cluster: Cluster::connect(options, connection_sets, &clock)?,
             topic: options.topic.clone(),
             clock,
             fetch_count: 0,
         };
-        fetcher.fetch();
+        fetcher.send_fetches();
         Ok(fetcher)
     }
 
@@ -84,42 +84,46 @@ impl Fetcher {
         &self.cluster
     }
 
-    /// Waits at most `timeout_ns` for a response, passes the received records to `each` until it returns
+    /// Waits at most `timeout_ns` for a response, passes the received records to `on_record` until it returns
     /// false, and fetches more.
-    pub fn poll(&mut self, timeout_ns: u64, each: &mut impl FnMut(Received<'_>) -> bool) -> Result<Polled> {
+    pub fn poll(
+        &mut self,
+        timeout_ns: u64,
+        on_record: &mut impl FnMut(ReceivedRecord<'_>) -> bool,
+    ) -> Result<PollOutcome> {
         self.cluster.wait(timeout_ns)?;
         let now_ns = self.clock.now_ns();
         self.cluster.step(now_ns)?;
-        let mut found = Polled::Nothing;
+        let mut poll_outcome = PollOutcome::Empty;
         while let Some(event) = self.cluster.next_event(now_ns) {
-            match self.handle(event, each)? {
-                Polled::Nothing => {}
-                Polled::Taken => found = Polled::Taken,
-                Polled::Rejected => return Ok(Polled::Rejected),
+            match self.handle(event, on_record)? {
+                PollOutcome::Empty => {}
+                PollOutcome::Accepted => poll_outcome = PollOutcome::Accepted,
+                PollOutcome::Rejected => return Ok(PollOutcome::Rejected),
             }
         }
-        self.fetch();
-        Ok(found)
+        self.send_fetches();
+        Ok(poll_outcome)
     }
 
     /// Sends a Fetch on each idle channel, for all partitions that its broker leads.
-    fn fetch(&mut self) {
+    fn send_fetches(&mut self) {
         let now_ns = self.clock.now_ns();
-        let mut wanted: Vec<Vec<FetchPartition>> = Vec::new();
-        wanted.resize_with(self.cluster.channel_count(), Vec::new);
+        let mut partitions_by_channel: Vec<Vec<FetchPartition>> = Vec::new();
+        partitions_by_channel.resize_with(self.cluster.channel_count(), Vec::new);
         for (partition, position) in self.positions.iter().enumerate() {
-            let (Some(position), Some(channel)) = (position, self.cluster.leader(partition)) else {
+            let (Some(position), Some(channel)) = (position, self.cluster.leader_channel(partition)) else {
                 continue;
             };
             if position.retry_at_ns <= now_ns && self.cluster.in_flight_count(channel) == 0 {
-                wanted[channel].push(FetchPartition::from_offset(
+                partitions_by_channel[channel].push(FetchPartition::from_offset(
                     partition as i32,
                     position.next_offset,
                     PARTITION_BYTES_MAX,
                 ));
             }
         }
-        for (channel, mut partitions) in wanted.into_iter().enumerate() {
+        for (channel, mut partitions) in partitions_by_channel.into_iter().enumerate() {
             if !partitions.is_empty() {
                 // A response may fill up before the last partition, so rotate which partition comes first.
                 self.fetch_count += 1;
@@ -136,10 +140,10 @@ impl Fetcher {
     fn handle(
         &mut self,
         event: ClusterEvent<()>,
-        each: &mut impl FnMut(Received<'_>) -> bool,
-    ) -> Result<Polled> {
-        let ClusterEvent::Finished(Finished { response: Some(mut reply), .. }) = event else {
-            return Ok(Polled::Nothing);
+        on_record: &mut impl FnMut(ReceivedRecord<'_>) -> bool,
+    ) -> Result<PollOutcome> {
+        let ClusterEvent::Completed(CompletedRequest { response: Some(mut reply), .. }) = event else {
+            return Ok(PollOutcome::Empty);
         };
         let now_ns = self.clock.now_ns();
         let response =
@@ -147,23 +151,23 @@ impl Fetcher {
         if response.error != ErrorCode::None && !response.error.retriable() {
             bail!("the Fetch request failed: {}", response.error);
         }
-        let mut found = Polled::Nothing;
+        let mut poll_outcome = PollOutcome::Empty;
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            match self.received(partition, now_ns, each)? {
-                Polled::Nothing => {}
-                Polled::Taken => found = Polled::Taken,
-                Polled::Rejected => return Ok(Polled::Rejected),
+            match self.handle_partition_response(partition, now_ns, on_record)? {
+                PollOutcome::Empty => {}
+                PollOutcome::Accepted => poll_outcome = PollOutcome::Accepted,
+                PollOutcome::Rejected => return Ok(PollOutcome::Rejected),
             }
         }
-        Ok(found)
+        Ok(poll_outcome)
     }
 
-    fn received(
+    fn handle_partition_response(
         &mut self,
         response: &FetchPartitionResponse,
         now_ns: u64,
-        each: &mut impl FnMut(Received<'_>) -> bool,
-    ) -> Result<Polled> {
+        on_record: &mut impl FnMut(ReceivedRecord<'_>) -> bool,
+    ) -> Result<PollOutcome> {
         let partition = response.partition;
         let slot = usize::try_from(partition).ok().and_then(|at| self.positions.get_mut(at));
         let Some(Some(position)) = slot else {
@@ -173,9 +177,9 @@ impl Fetcher {
         match response.error {
             ErrorCode::None => {}
             error if error.retriable() => {
-                position.retry_at_ns = now_ns + RETRY_NS;
-                self.cluster.refresh(now_ns);
-                return Ok(Polled::Nothing);
+                position.retry_at_ns = now_ns + RETRY_BACKOFF_NS;
+                self.cluster.schedule_metadata_refresh(now_ns);
+                return Ok(PollOutcome::Empty);
             }
             ErrorCode::OffsetOutOfRange => bail!(
                 "{} no longer has offset {}: records were deleted before they were read",
@@ -184,19 +188,25 @@ impl Fetcher {
             ),
             error => bail!("cannot read {}: {error}", name()),
         }
-        let mut found = Polled::Nothing;
+        let mut poll_outcome = PollOutcome::Empty;
         for bytes in response.records.iter().filter(|bytes| !bytes.is_empty()) {
             position.next_offset =
                 read_records(bytes, position.next_offset, &name, |offset, timestamp_ms, value| {
-                    let is_taken = each(Received { now_ns, partition, offset, timestamp_ms, value });
-                    found = if is_taken { Polled::Taken } else { Polled::Rejected };
-                    is_taken
+                    let is_accepted = on_record(ReceivedRecord {
+                        received_ns: now_ns,
+                        partition,
+                        offset,
+                        timestamp_ms,
+                        value,
+                    });
+                    poll_outcome = if is_accepted { PollOutcome::Accepted } else { PollOutcome::Rejected };
+                    is_accepted
                 })?;
-            if found == Polled::Rejected {
+            if poll_outcome == PollOutcome::Rejected {
                 break;
             }
         }
-        Ok(found)
+        Ok(poll_outcome)
     }
 }
 
@@ -219,7 +229,7 @@ mod tests {
     fn every_partition_has_one_reader() {
         for (thread_count, consumer_count, partition_count) in [(1, 1, 3), (2, 3, 7), (3, 3, 3), (1, 4, 9)] {
             let threads: Vec<_> = (0..thread_count)
-                .map(|index| lanes(index, thread_count, consumer_count, partition_count))
+                .map(|index| connection_sets(index, thread_count, consumer_count, partition_count))
                 .collect();
             for partition in 0..partition_count {
                 let readers: Vec<usize> = threads.iter().filter_map(|lanes| lanes[partition]).collect();

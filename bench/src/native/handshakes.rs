@@ -12,14 +12,14 @@ use std::thread::JoinHandle;
 use anyhow::{Context, Result, ensure};
 use chronik_net::codec::{ApiKey, MetadataRequest};
 
-use super::channel::{Channel, Finished};
+use super::channel::{Channel, CompletedRequest};
 use super::cluster::{bootstrap_addresses, decode_metadata, metadata_request, response_timeout_ns};
-use super::metadata::check;
+use super::metadata::check_metadata_response;
 use super::poller::Poller;
 use super::{METADATA_VERSION, SLEEP_NS_MAX};
 use crate::cli::Options;
 use crate::client::print_log;
-use crate::produce::{Outcome, tasks_of};
+use crate::produce::{Outcome, client_task_count};
 use crate::run::{Event, Run, spawn};
 use crate::schedule::{Pacing, Window};
 use crate::stats::{Part, Recorder};
@@ -31,7 +31,7 @@ struct Tasks {
     channels: Vec<Channel<()>>,
     /// Intended start time of each connection in progress.
     intended_ns: Vec<u64>,
-    free: VecDeque<usize>,
+    idle_channels: VecDeque<usize>,
     topic: String,
     request: MetadataRequest,
     errors: BTreeSet<String>,
@@ -39,29 +39,29 @@ struct Tasks {
 
 /// Starts the threads. Each thread sends `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>) -> Result<Vec<JoinHandle<Outcome>>> {
-    let all: Vec<_> =
+    let client_tasks: Vec<_> =
         (0..options.clients).map(|client| Tasks::new(options, run, client)).collect::<Result<_>>()?;
     let window = run.begin();
-    let begin = |(client, mut tasks): (u32, Tasks)| {
+    let spawn_client = |(client, mut tasks): (u32, Tasks)| {
         let mut pacing = Pacing::new(options, window, client, options.clients);
         let run = Arc::clone(run);
         let work = move || {
             let mut recorder = run.recorder(Part::Main, window);
-            let result = tasks.connect(&mut pacing, window, &mut recorder);
+            let result = tasks.run_handshakes(&mut pacing, window, &mut recorder);
             recorder.finish();
             run.notify(Event::Done(result));
             Outcome { errors: tasks.errors, ..Outcome::default() }
         };
         spawn(format!("handshakes-{client}"), work)
     };
-    (0..).zip(all).map(begin).collect()
+    (0..).zip(client_tasks).map(spawn_client).collect()
 }
 
 impl Tasks {
     fn new(options: &Options, run: &Arc<Run>, client: u32) -> Result<Self> {
         let addresses = bootstrap_addresses(options);
         ensure!(!addresses.is_empty(), "--bootstrap-servers is empty");
-        let count = tasks_of(options, client) as usize;
+        let count = client_task_count(options, client) as usize;
         let channel = |index: usize| {
             let address = &addresses[(client as usize + index) % addresses.len()];
             // With a shared session cache, a task would sometimes find no session left to resume.
@@ -76,7 +76,7 @@ impl Tasks {
             poller: Poller::new().context("cannot create an epoll instance")?,
             channels: (0..count).map(channel).collect::<io::Result<_>>()?,
             intended_ns: vec![0; count],
-            free: (0..count).collect(),
+            idle_channels: (0..count).collect(),
             topic: options.topic.clone(),
             request: metadata_request(&options.topic),
             errors: BTreeSet::new(),
@@ -84,12 +84,12 @@ impl Tasks {
     }
 
     /// Runs the event loop until the window is over and every connection has completed or failed.
-    fn connect(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) -> Result<()> {
+    fn run_handshakes(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) -> Result<()> {
         let mut sleep_ns = 0;
         loop {
             let ready = self.poller.wait(sleep_ns).context("epoll failed")?;
             for index in ready.iter().map(|token| *token as usize).collect::<Vec<_>>() {
-                self.channels[index].wake();
+                self.channels[index].mark_ready();
                 self.on_ready(index, recorder);
             }
             let now_ns = self.run.clock.now_ns();
@@ -100,12 +100,13 @@ impl Tasks {
                     self.fail(index, &error, recorder);
                 }
             }
-            let ended = pacing.is_over(now_ns) || self.run.stopped() || self.run.count_reached();
-            if ended && self.free.len() == self.channels.len() {
+            let has_ended =
+                pacing.is_over(now_ns) || self.run.is_stopped() || self.run.is_message_count_reached();
+            if has_ended && self.idle_channels.len() == self.channels.len() {
                 return Ok(());
             }
             self.start_connections(pacing, window, recorder);
-            let next_ns = pacing.next_ns().filter(|_| !self.free.is_empty() && !ended);
+            let next_ns = pacing.next_ns().filter(|_| !self.idle_channels.is_empty() && !has_ended);
             sleep_ns = next_ns
                 .map_or(SLEEP_NS_MAX, |next_ns| next_ns.saturating_sub(self.run.clock.now_ns()))
                 .min(SLEEP_NS_MAX);
@@ -116,12 +117,14 @@ impl Tasks {
     /// first.
     fn start_connections(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) {
         let now_ns = self.run.clock.now_ns();
-        while let Some(at) = self.free.iter().position(|index| self.channels[*index].can_connect(now_ns)) {
+        while let Some(at) =
+            self.idle_channels.iter().position(|index| self.channels[*index].can_connect(now_ns))
+        {
             let Some(intended_ns) = pacing.take_due(now_ns) else { return };
-            if !self.run.admit(window, intended_ns) {
+            if !self.run.try_admit_message(window, intended_ns) {
                 return;
             }
-            let Some(index) = self.free.remove(at) else { return };
+            let Some(index) = self.idle_channels.remove(at) else { return };
             self.intended_ns[index] = intended_ns;
             if let Err(error) = self.channels[index].connect(&self.poller, now_ns) {
                 self.fail(index, &error, recorder);
@@ -136,7 +139,7 @@ impl Tasks {
             Ok(true) => {
                 recorder.complete(self.run.clock.now_ns(), self.intended_ns[index], 0);
                 self.channels[index].disconnect();
-                self.free.push_back(index);
+                self.idle_channels.push_back(index);
             }
             Err(error) => self.fail(index, &error, recorder),
         }
@@ -145,7 +148,7 @@ impl Tasks {
     /// Advances a connection. Returns true once the broker has responded.
     fn step(&mut self, index: usize) -> io::Result<bool> {
         let channel = &mut self.channels[index];
-        channel.advance()?;
+        channel.handle_pending_event()?;
         if !channel.is_up() {
             return Ok(false);
         }
@@ -153,10 +156,10 @@ impl Tasks {
             let (request, api) = (&self.request, (ApiKey::Metadata, METADATA_VERSION));
             channel.send(api, |header| request.encode(header), |_| (), true, self.run.clock.now_ns())?;
         }
-        let Some(Finished { response: Some(response), .. }) = channel.next_finished()? else {
+        let Some(CompletedRequest { response: Some(response), .. }) = channel.next_completed()? else {
             return Ok(false);
         };
-        check(&decode_metadata(response)?, &self.topic).map_err(io::Error::other)?;
+        check_metadata_response(&decode_metadata(response)?, &self.topic).map_err(io::Error::other)?;
         Ok(true)
     }
 
@@ -167,6 +170,6 @@ impl Tasks {
         let now_ns = self.run.clock.now_ns();
         self.channels[index].close(now_ns);
         recorder.fail(now_ns);
-        self.free.push_back(index);
+        self.idle_channels.push_back(index);
     }
 }

@@ -14,13 +14,13 @@ use anyhow::{Context, Result, bail};
 use chronik_net::codec::{ApiKey, ErrorCode, MetadataRequest, MetadataResponse};
 use hdrhistogram::Histogram;
 
-use super::channel::{Channel, Finished};
+use super::channel::{Channel, CompletedRequest};
 use super::cluster::{bootstrap_addresses, decode_metadata, metadata_request, response_timeout_ns};
 use super::poller::Poller;
 use super::{METADATA_VERSION, SLEEP_NS_MAX};
 use crate::cli::Options;
 use crate::client::print_log;
-use crate::produce::{Outcome, tasks_of};
+use crate::produce::{Outcome, client_task_count};
 use crate::run::{Event, Run, spawn};
 use crate::schedule::{Pacing, Window};
 use crate::stats::{Part, Recorder, histogram};
@@ -43,7 +43,7 @@ struct Tasks {
     run: Arc<Run>,
     poller: Poller,
     channels: Vec<Channel<u64>>,
-    free: Rotation,
+    idle_channels: RoundRobinQueue,
     topic: String,
     request: MetadataRequest,
     errors: BTreeSet<String>,
@@ -51,18 +51,18 @@ struct Tasks {
 
 /// Round-robin queue of the channels that have no outstanding request. It makes all channels send equally
 /// often. A channel in the queue may be disconnected.
-struct Rotation(VecDeque<usize>);
+struct RoundRobinQueue(VecDeque<usize>);
 
-impl Rotation {
+impl RoundRobinQueue {
     /// Rotates the first connected channel to the front and returns it. Skipped channels move to the back.
-    fn next(&mut self, is_up: impl Fn(usize) -> bool) -> Option<usize> {
+    fn rotate_to_connected(&mut self, is_up: impl Fn(usize) -> bool) -> Option<usize> {
         let at = self.0.iter().position(|index| is_up(*index))?;
         self.0.rotate_left(at);
         self.0.front().copied()
     }
 
     /// Removes the channel at the front, which is about to send a request.
-    fn take(&mut self) {
+    fn pop_front(&mut self) {
         self.0.pop_front();
     }
 
@@ -79,20 +79,20 @@ impl Rotation {
 /// Connection attempts in progress, by channel.
 struct ConnectAttempts<'a> {
     started_ns: BTreeMap<usize, u64>,
-    connecting: &'a mut ConnectStats,
+    connect_stats: &'a mut ConnectStats,
     last_connected_ns: u64,
 }
 
 /// Starts the threads. Each thread sends `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>) -> Result<(Vec<JoinHandle<Outcome>>, ConnectStats)> {
     let started_ns = run.clock.now_ns();
-    let mut connecting = ConnectStats { elapsed_ns: 0, latency_us: histogram() };
+    let mut connect_stats = ConnectStats { elapsed_ns: 0, latency_us: histogram() };
     let all: Vec<_> = (0..options.clients)
-        .map(|client| Ok((client, Tasks::connect(options, run, client, &mut connecting)?)))
+        .map(|client| Ok((client, Tasks::connect(options, run, client, &mut connect_stats)?)))
         .collect::<Result<_>>()?;
-    connecting.elapsed_ns = run.clock.now_ns() - started_ns;
+    connect_stats.elapsed_ns = run.clock.now_ns() - started_ns;
     let window = run.begin();
-    let begin = |(client, mut tasks): (u32, Tasks)| {
+    let spawn_client = |(client, mut tasks): (u32, Tasks)| {
         let mut pacing = Pacing::new(options, window, client, options.clients);
         let run = Arc::clone(run);
         let work = move || {
@@ -104,7 +104,7 @@ pub fn start(options: &Options, run: &Arc<Run>) -> Result<(Vec<JoinHandle<Outcom
         };
         spawn(format!("metadata-{client}"), work)
     };
-    Ok((all.into_iter().map(begin).collect::<Result<_>>()?, connecting))
+    Ok((all.into_iter().map(spawn_client).collect::<Result<_>>()?, connect_stats))
 }
 
 impl Tasks {
@@ -113,13 +113,13 @@ impl Tasks {
         options: &Options,
         run: &Arc<Run>,
         client: u32,
-        connecting: &mut ConnectStats,
+        connect_stats: &mut ConnectStats,
     ) -> Result<Self> {
         let addresses = bootstrap_addresses(options);
         if addresses.is_empty() {
             bail!("--bootstrap-servers is empty");
         }
-        let count = tasks_of(options, client) as usize;
+        let count = client_task_count(options, client) as usize;
         let channel = |index: usize| {
             let address = &addresses[(client as usize + index) % addresses.len()];
             Channel::new(index as u64, address, &options.access, response_timeout_ns(options))
@@ -128,14 +128,14 @@ impl Tasks {
             run: Arc::clone(run),
             poller: Poller::new().context("cannot create an epoll instance")?,
             channels: (0..count).map(channel).collect::<std::io::Result<_>>()?,
-            free: Rotation((0..count).collect()),
+            idle_channels: RoundRobinQueue((0..count).collect()),
             topic: options.topic.clone(),
             request: metadata_request(&options.topic),
             errors: BTreeSet::new(),
         };
         let mut attempts = ConnectAttempts {
             started_ns: BTreeMap::new(),
-            connecting,
+            connect_stats,
             last_connected_ns: run.clock.now_ns(),
         };
         while !tasks.channels.iter().all(Channel::is_up) {
@@ -146,7 +146,7 @@ impl Tasks {
             }
             tasks.start_connections(&mut attempts, now_ns);
             for index in tasks.wait(SLEEP_NS_MAX)? {
-                tasks.connected(index, &mut attempts);
+                tasks.on_connect_event(index, &mut attempts);
             }
         }
         tasks.errors.clear();
@@ -170,8 +170,8 @@ impl Tasks {
     }
 
     /// Handles a poller event on a connection attempt, which may have succeeded or failed.
-    fn connected(&mut self, index: usize, attempts: &mut ConnectAttempts<'_>) {
-        let result = self.channels[index].advance();
+    fn on_connect_event(&mut self, index: usize, attempts: &mut ConnectAttempts<'_>) {
+        let result = self.channels[index].handle_pending_event();
         let now_ns = self.run.clock.now_ns();
         if let Err(error) = result {
             attempts.started_ns.remove(&index);
@@ -179,7 +179,7 @@ impl Tasks {
         } else if self.channels[index].is_up()
             && let Some(started_ns) = attempts.started_ns.remove(&index)
         {
-            attempts.connecting.latency_us.saturating_record((now_ns - started_ns) / 1_000);
+            attempts.connect_stats.latency_us.saturating_record((now_ns - started_ns) / 1_000);
             attempts.last_connected_ns = now_ns;
         }
     }
@@ -194,13 +194,14 @@ impl Tasks {
             let now_ns = self.run.clock.now_ns();
             recorder.advance(now_ns);
             self.fail_timed_out(now_ns, recorder);
-            let ended = pacing.is_over(now_ns) || self.run.stopped() || self.run.count_reached();
-            if ended && self.free.count() == self.channels.len() {
+            let has_ended =
+                pacing.is_over(now_ns) || self.run.is_stopped() || self.run.is_message_count_reached();
+            if has_ended && self.idle_channels.count() == self.channels.len() {
                 return Ok(());
             }
             self.reconnect(now_ns);
             self.send(pacing, window, recorder);
-            let next_ns = pacing.next_ns().filter(|_| self.free.count() > 0 && !ended);
+            let next_ns = pacing.next_ns().filter(|_| self.idle_channels.count() > 0 && !has_ended);
             sleep_ns =
                 next_ns.map_or(SLEEP_NS_MAX, |next_ns| next_ns.saturating_sub(self.run.clock.now_ns()));
         }
@@ -209,12 +210,12 @@ impl Tasks {
     /// Sends the next request of each idle, connected task.
     fn send(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) {
         let now_ns = self.run.clock.now_ns();
-        while let Some(index) = self.free.next(|index| self.channels[index].is_up()) {
+        while let Some(index) = self.idle_channels.rotate_to_connected(|index| self.channels[index].is_up()) {
             let Some(intended_ns) = pacing.take_due(now_ns) else { return };
-            if !self.run.admit(window, intended_ns) {
+            if !self.run.try_admit_message(window, intended_ns) {
                 return;
             }
-            self.free.take();
+            self.idle_channels.pop_front();
             let (request, api) = (&self.request, (ApiKey::Metadata, METADATA_VERSION));
             let sent = self.channels[index].send(
                 api,
@@ -232,14 +233,14 @@ impl Tasks {
     /// Processes the responses received on a channel.
     fn receive(&mut self, index: usize, recorder: &mut Recorder) {
         loop {
-            let finished = self.channels[index].next_finished();
+            let finished = self.channels[index].next_completed();
             let now_ns = self.run.clock.now_ns();
             match finished {
                 Ok(None) => return,
-                Ok(Some(Finished { context: intended_ns, response: reply })) => {
-                    self.free.requeue(index);
+                Ok(Some(CompletedRequest { context: intended_ns, response: reply })) => {
+                    self.idle_channels.requeue(index);
                     let reply = reply.context("no response").and_then(|reply| Ok(decode_metadata(reply)?));
-                    match reply.and_then(|response| check(&response, &self.topic)) {
+                    match reply.and_then(|response| check_metadata_response(&response, &self.topic)) {
                         Ok(()) => recorder.complete(now_ns, intended_ns, 0),
                         Err(error) => {
                             recorder.fail(now_ns);
@@ -269,7 +270,7 @@ impl Tasks {
     fn fail(&mut self, index: usize, error: &std::io::Error, now_ns: u64, recorder: &mut Recorder) {
         for _intended_ns in self.close_channel(index, error, now_ns) {
             recorder.fail(now_ns);
-            self.free.requeue(index);
+            self.idle_channels.requeue(index);
         }
     }
 
@@ -294,13 +295,13 @@ impl Tasks {
     fn wait(&mut self, timeout_ns: u64) -> Result<Vec<usize>> {
         let tokens = self.poller.wait(timeout_ns.min(SLEEP_NS_MAX)).context("epoll failed")?;
         let ready: Vec<usize> = tokens.iter().map(|token| *token as usize).collect();
-        ready.iter().for_each(|index| self.channels[*index].wake());
+        ready.iter().for_each(|index| self.channels[*index].mark_ready());
         Ok(ready)
     }
 }
 
 /// Checks that the response lists the topic without an error.
-pub fn check(response: &MetadataResponse, topic: &str) -> Result<()> {
+pub fn check_metadata_response(response: &MetadataResponse, topic: &str) -> Result<()> {
     let listing = response.topics.iter().find(|listing| listing.name.as_deref() == Some(topic));
     match listing.map(|listing| listing.error) {
         Some(ErrorCode::None) => Ok(()),
@@ -315,11 +316,11 @@ mod tests {
 
     /// Returns the tasks that send the next `count` requests, if each response arrives before the next
     /// request.
-    fn next_tasks(rotation: &mut Rotation, count: usize, is_up: impl Fn(usize) -> bool) -> Vec<usize> {
+    fn next_tasks(queue: &mut RoundRobinQueue, count: usize, is_up: impl Fn(usize) -> bool) -> Vec<usize> {
         let next_task = |_| {
-            let index = rotation.next(&is_up)?;
-            rotation.take();
-            rotation.requeue(index);
+            let index = queue.rotate_to_connected(&is_up)?;
+            queue.pop_front();
+            queue.requeue(index);
             Some(index)
         };
         (0..count).map_while(next_task).collect()
@@ -327,16 +328,16 @@ mod tests {
 
     #[test]
     fn connections_send_round_robin() {
-        let mut rotation = Rotation((0..4).collect());
-        assert_eq!(next_tasks(&mut rotation, 9, |_| true), [0, 1, 2, 3, 0, 1, 2, 3, 0]);
+        let mut queue = RoundRobinQueue((0..4).collect());
+        assert_eq!(next_tasks(&mut queue, 9, |_| true), [0, 1, 2, 3, 0, 1, 2, 3, 0]);
     }
 
     #[test]
     fn disconnected_channels_are_skipped_but_stay_in_the_queue() {
-        let mut rotation = Rotation((0..5).collect());
-        assert_eq!(next_tasks(&mut rotation, 5, |index| index % 2 == 1), [1, 3, 1, 3, 1]);
-        assert!(next_tasks(&mut rotation, 5, |_| false).is_empty());
-        let mut all = next_tasks(&mut rotation, 5, |_| true);
+        let mut queue = RoundRobinQueue((0..5).collect());
+        assert_eq!(next_tasks(&mut queue, 5, |index| index % 2 == 1), [1, 3, 1, 3, 1]);
+        assert!(next_tasks(&mut queue, 5, |_| false).is_empty());
+        let mut all = next_tasks(&mut queue, 5, |_| true);
         all.sort_unstable();
         assert_eq!(all, [0, 1, 2, 3, 4]);
     }

@@ -8,7 +8,7 @@ use chronik_net::codec::{
     ApiKey, EncodeError, ErrorCode, FrameReader, RequestHeader, ResponseFrame, WireError,
 };
 
-use super::channel::Finished;
+use super::channel::CompletedRequest;
 use super::cluster::{Cluster, Event};
 use super::{NANOS_PER_MILLISECOND, SLEEP_NS_MAX};
 use crate::cli::Options;
@@ -32,7 +32,7 @@ pub enum OffsetSpec {
 }
 
 /// Connections to the leaders of a topic.
-pub struct Offsets {
+pub struct OffsetsClient {
     topic: String,
     clock: Clock,
     /// The context of each request is its number, so that a late response is not mistaken for the response to
@@ -41,7 +41,7 @@ pub struct Offsets {
     request_count: u64,
 }
 
-impl Offsets {
+impl OffsetsClient {
     /// Connects to the leaders of all partitions.
     pub fn connect(options: &Options, partitions: i32) -> Result<Self> {
         let clock = Clock::start();
@@ -50,7 +50,7 @@ impl Offsets {
     }
 
     /// Queries one offset, retrying until a leader returns it.
-    pub fn query(&mut self, partition: i32, position: OffsetSpec) -> Result<i64> {
+    pub fn query(&mut self, partition: i32, offset_spec: OffsetSpec) -> Result<i64> {
         let deadline_ns = self.clock.now_ns() + TIMEOUT_NS;
         let (mut is_requested, mut reason) = (false, "no response".to_owned());
         loop {
@@ -60,31 +60,32 @@ impl Offsets {
             }
             self.cluster.step(now_ns)?;
             let mut lost = None;
-            if !is_requested && let Some(channel) = self.cluster.leader(partition as usize) {
+            if !is_requested && let Some(channel) = self.cluster.leader_channel(partition as usize) {
                 is_requested = true;
                 self.request_count += 1;
                 let (topic, request) = (&self.topic, self.request_count);
-                let encode = |header: &RequestHeader| encode(header, topic, partition, position);
+                let encode = |header: &RequestHeader| encode(header, topic, partition, offset_spec);
                 let api = (ApiKey::ListOffsets, LIST_OFFSETS_VERSION);
                 lost = self.cluster.send(channel, api, encode, |_| request, true, now_ns);
             }
-            let current = self.request_count;
+            let current_request = self.request_count;
             match lost.or_else(|| self.cluster.next_event(now_ns)) {
                 None => self.cluster.wait(SLEEP_NS_MAX)?,
-                Some(Event::Lost { context: kept, reason: lost }) => {
-                    is_requested &= !kept.contains(&current);
+                Some(Event::Disconnected { context: request_context, reason: lost }) => {
+                    is_requested &= !request_context.contains(&current_request);
                     reason = lost;
                 }
-                Some(Event::Finished(Finished { context: kept, response: Some(mut response) }))
-                    if kept == current =>
-                {
+                Some(Event::Completed(CompletedRequest {
+                    context: request_context,
+                    response: Some(mut response),
+                })) if request_context == current_request => {
                     match decode(&mut response, partition)
                         .context("cannot decode the ListOffsets response")?
                     {
                         Some((ErrorCode::None, offset)) => return Ok(offset),
                         Some((error, _)) if error.retriable() => {
                             (is_requested, reason) = (false, error.to_string());
-                            self.cluster.refresh(now_ns);
+                            self.cluster.schedule_metadata_refresh(now_ns);
                             self.cluster.wait(SLEEP_NS_MAX)?;
                         }
                         Some((error, _)) => {
@@ -93,7 +94,7 @@ impl Offsets {
                         None => bail!("the ListOffsets response does not include {}-{partition}", self.topic),
                     }
                 }
-                Some(Event::Finished(_)) => {}
+                Some(Event::Completed(_)) => {}
             }
         }
     }
@@ -103,9 +104,9 @@ fn encode(
     header: &RequestHeader,
     topic: &str,
     partition: i32,
-    position: OffsetSpec,
+    offset_spec: OffsetSpec,
 ) -> Result<ResponseFrame, EncodeError> {
-    let timestamp = match position {
+    let timestamp = match offset_spec {
         OffsetSpec::Earliest => -2,
         OffsetSpec::Latest => -1,
     };

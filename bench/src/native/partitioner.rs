@@ -23,7 +23,7 @@ impl StickyPartitioner {
     /// Handles the closing of a batch for `partition`. If that is the current partition, moves to the next
     /// partition for which `has_leader` is true. If no partition has a leader, the current partition does not
     /// change.
-    pub fn batch_closed(&mut self, partition: usize, has_leader: impl Fn(usize) -> bool) {
+    pub fn on_batch_closed(&mut self, partition: usize, has_leader: impl Fn(usize) -> bool) {
         if partition == self.current {
             let others = (1..=self.partition_count).map(|step| (self.current + step) % self.partition_count);
             self.current = others.into_iter().find(|other| has_leader(*other)).unwrap_or(self.current);
@@ -37,15 +37,15 @@ mod tests {
 
     #[test]
     fn a_partition_is_kept_until_its_batch_is_closed() {
-        let mut sticky = StickyPartitioner::new(4, 3);
-        assert_eq!(sticky.current(), 1);
-        sticky.batch_closed(0, |_| true);
-        assert_eq!(sticky.current(), 1, "a batch of another partition changes nothing");
-        sticky.batch_closed(1, |_| true);
-        assert_eq!(sticky.current(), 2);
-        sticky.batch_closed(2, |partition| partition != 0);
-        assert_eq!(sticky.current(), 1, "a partition without a leader is skipped");
-        sticky.batch_closed(1, |_| false);
-        assert_eq!(sticky.current(), 1);
+        let mut partitioner = StickyPartitioner::new(4, 3);
+        assert_eq!(partitioner.current(), 1);
+        partitioner.on_batch_closed(0, |_| true);
+        assert_eq!(partitioner.current(), 1, "a batch of another partition changes nothing");
+        partitioner.on_batch_closed(1, |_| true);
+        assert_eq!(partitioner.current(), 2);
+        partitioner.on_batch_closed(2, |partition| partition != 0);
+        assert_eq!(partitioner.current(), 1, "a partition without a leader is skipped");
+        partitioner.on_batch_closed(1, |_| false);
+        assert_eq!(partitioner.current(), 1);
     }
 }

@@ -7,7 +7,7 @@ use chronik_net::codec::{
     ApiKey, EncodeError, ErrorCode, FrameReader, RequestHeader, ResponseFrame, WireError, Writer,
 };
 
-use super::channel::Finished;
+use super::channel::CompletedRequest;
 use super::cluster::{Cluster, Event};
 use super::{NANOS_PER_MILLISECOND, SLEEP_NS_MAX};
 use crate::run::Run;
@@ -56,8 +56,9 @@ pub fn request_producer_id<T: Default>(cluster: &mut Cluster<T>, run: &Run) -> R
             bail!("cannot obtain a producer id, which --validate needs: {reason}");
         }
         cluster.step(now_ns)?;
-        let up = (0..cluster.partition_count()).find_map(|partition| cluster.leader(partition));
-        let lost = match up {
+        let connected_channel =
+            (0..cluster.partition_count()).find_map(|partition| cluster.leader_channel(partition));
+        let lost = match connected_channel {
             Some(channel) if !is_requested => {
                 is_requested = true;
                 let api = (ApiKey::InitProducerId, INIT_PRODUCER_ID_VERSION);
@@ -68,9 +69,9 @@ pub fn request_producer_id<T: Default>(cluster: &mut Cluster<T>, run: &Run) -> R
         if let Some(event) = lost.or_else(|| cluster.next_event(now_ns)) {
             is_requested = false;
             match event {
-                Event::Lost { reason: lost, .. } => reason = lost,
-                Event::Finished(Finished { response: None, .. }) => {}
-                Event::Finished(Finished { response: Some(mut response), .. }) => {
+                Event::Disconnected { reason: lost, .. } => reason = lost,
+                Event::Completed(CompletedRequest { response: None, .. }) => {}
+                Event::Completed(CompletedRequest { response: Some(mut response), .. }) => {
                     match decode_response(&mut response)
                         .context("cannot decode the InitProducerId response")?
                     {

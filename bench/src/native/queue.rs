@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use chronik_wal::batch::{BatchError, sequence_plus};
 
-use super::batch::{Batch, OpenBatch, Stamp};
+use super::batch::{Batch, OpenBatch, PendingMessage};
 use super::producer_id::ProducerId;
 use crate::message::Message;
 
@@ -17,24 +17,24 @@ use crate::message::Message;
 pub struct Queue {
     /// Batches to retry. They are older than all other batches.
     retries: VecDeque<Batch>,
-    full: VecDeque<OpenBatch>,
-    open: Option<OpenBatch>,
+    full_batches: VecDeque<OpenBatch>,
+    open_batch: Option<OpenBatch>,
     /// Producer id for assigning sequence numbers. It becomes `None` when the client loses track of which
     /// batches the broker has stored.
-    producer: Option<ProducerId>,
+    producer_id: Option<ProducerId>,
     next_producer_sequence: i32,
     /// Number of in-flight requests that contain a batch of this partition.
     pub in_flight_count: u32,
     /// End of the retry backoff. Nothing is sent before this time.
     pub retry_at_ns: u64,
     /// Whether the partition is in the producer's list of partitions with pending batches.
-    pub is_listed: bool,
+    pub is_in_pending_list: bool,
 }
 
 impl Queue {
-    /// Creates an empty queue. `producer` is set for an idempotent producer.
+    /// Creates an empty queue. `producer_id` is set for an idempotent producer.
     pub fn new(producer: Option<ProducerId>) -> Self {
-        Self { producer, ..Self::default() }
+        Self { producer_id: producer, ..Self::default() }
     }
 
     /// Appends a message. Returns true if this filled a batch.
@@ -45,36 +45,36 @@ impl Queue {
         (now_ns, now_wall_ms): (u64, i64),
         batch_bytes_max: usize,
     ) -> bool {
-        let open = self.open.get_or_insert_with(|| OpenBatch::new(now_ns));
+        let open = self.open_batch.get_or_insert_with(|| OpenBatch::new(now_ns));
         open.push(message, intended_ns, now_wall_ms);
         let is_full = open.is_full(batch_bytes_max);
         if is_full {
-            self.full.extend(self.open.take());
+            self.full_batches.extend(self.open_batch.take());
         }
         is_full
     }
 
     /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
-        self.open.is_none() && self.full.is_empty() && self.retries.is_empty()
+        self.open_batch.is_none() && self.full_batches.is_empty() && self.retries.is_empty()
     }
 
     /// Returns the size of the open batch, or 0 if there is none.
     pub fn open_bytes(&self) -> usize {
-        self.open.as_ref().map_or(0, OpenBatch::size_bytes)
+        self.open_batch.as_ref().map_or(0, OpenBatch::size_bytes)
     }
 
     /// Returns whether the next batch to send is the open one.
     pub fn next_is_open(&self) -> bool {
-        self.retries.is_empty() && self.full.is_empty() && self.open.is_some()
+        self.retries.is_empty() && self.full_batches.is_empty() && self.open_batch.is_some()
     }
 
     /// Returns the time at which the next batch may be sent, or `None` if the queue is empty.
     pub fn due_ns(&self, linger_ns: u64) -> Option<u64> {
-        let is_closed = !self.retries.is_empty() || !self.full.is_empty();
-        let due_ns = match &self.open {
+        let is_closed = !self.retries.is_empty() || !self.full_batches.is_empty();
+        let due_ns = match &self.open_batch {
             _ if is_closed => 0,
-            Some(open) => open.first_ns() + linger_ns,
+            Some(open) => open.created_ns() + linger_ns,
             None => return None,
         };
         Some(due_ns.max(self.retry_at_ns))
@@ -85,9 +85,10 @@ impl Queue {
         if let Some(batch) = self.retries.pop_front() {
             return Ok(Some(batch));
         }
-        let numbered = self.producer.map(|producer| (producer, self.next_producer_sequence));
-        let open = self.full.pop_front().or_else(|| self.open.take());
-        open.map(|open| open.close(numbered)).transpose()
+        let producer_and_base_sequence =
+            self.producer_id.map(|producer| (producer, self.next_producer_sequence));
+        let open = self.full_batches.pop_front().or_else(|| self.open_batch.take());
+        open.map(|open| open.close(producer_and_base_sequence)).transpose()
     }
 
     /// Requeues a batch for a retry, ahead of all newer batches.
@@ -97,28 +98,28 @@ impl Queue {
     }
 
     /// Advances the sequence number after the broker has stored a batch.
-    pub fn stored(&mut self, record_count: i32) {
+    pub fn advance_sequence(&mut self, record_count: i32) {
         self.next_producer_sequence = sequence_plus(self.next_producer_sequence, record_count);
     }
 
     /// Stops assigning sequence numbers. Called when the broker rejects a batch or its outcome is unknown,
     /// because later sequence numbers would then have a gap.
     pub fn disable_idempotence(&mut self) {
-        self.producer = None;
+        self.producer_id = None;
     }
 
     /// Removes the batches whose first message was added before `oldest_ns`, and returns their messages.
-    pub fn expire(&mut self, oldest_ns: u64) -> Vec<Stamp> {
+    pub fn expire(&mut self, oldest_ns: u64) -> Vec<PendingMessage> {
         let mut expired = Vec::new();
-        while self.retries.front().is_some_and(|batch| batch.first_ns < oldest_ns) {
+        while self.retries.front().is_some_and(|batch| batch.created_ns < oldest_ns) {
             self.disable_idempotence();
-            expired.extend(self.retries.pop_front().into_iter().flat_map(|batch| batch.stamps));
+            expired.extend(self.retries.pop_front().into_iter().flat_map(|batch| batch.messages));
         }
-        while self.full.front().is_some_and(|batch| batch.first_ns() < oldest_ns) {
-            expired.extend(self.full.pop_front().into_iter().flat_map(OpenBatch::into_stamps));
+        while self.full_batches.front().is_some_and(|batch| batch.created_ns() < oldest_ns) {
+            expired.extend(self.full_batches.pop_front().into_iter().flat_map(OpenBatch::into_messages));
         }
-        if self.open.as_ref().is_some_and(|open| open.first_ns() < oldest_ns) {
-            expired.extend(self.open.take().into_iter().flat_map(OpenBatch::into_stamps));
+        if self.open_batch.as_ref().is_some_and(|open| open.created_ns() < oldest_ns) {
+            expired.extend(self.open_batch.take().into_iter().flat_map(OpenBatch::into_messages));
         }
         expired
     }
@@ -138,7 +139,7 @@ mod tests {
     }
 
     fn sequences(batch: &Batch) -> Vec<u64> {
-        batch.stamps.iter().map(|stamp| stamp.sequence).collect()
+        batch.messages.iter().map(|pending_message| pending_message.sequence).collect()
     }
 
     #[test]
@@ -182,7 +183,8 @@ mod tests {
         let first = queue.take().unwrap().unwrap();
         queue.requeue(first);
         assert_eq!(queue.expire(100), []);
-        let expired: Vec<u64> = queue.expire(201).iter().map(|stamp| stamp.sequence).collect();
+        let expired: Vec<u64> =
+            queue.expire(201).iter().map(|pending_message| pending_message.sequence).collect();
         assert_eq!(expired, [0, 1]);
         assert!(!queue.is_empty());
         assert_eq!(queue.expire(301).len(), 1);
@@ -193,22 +195,26 @@ mod tests {
     fn retried_batch_keeps_its_sequence_and_next_batch_follows_the_stored_one() {
         let mut queue = Queue::new(Some(ProducerId { id: 9, epoch: 2 }));
         (0..3).for_each(|sequence| assert!(!push(&mut queue, sequence, 100, 10_000)));
-        let number = |batch: &Batch| {
+        let producer_and_sequence = |batch: &Batch| {
             let info = peek(&batch.bytes).unwrap();
             (info.producer_id, info.producer_epoch, info.base_sequence)
         };
         let first = queue.take().unwrap().unwrap();
-        assert_eq!(number(&first), (9, 2, 0));
+        assert_eq!(producer_and_sequence(&first), (9, 2, 0));
         push(&mut queue, 3, 100, 10_000);
         queue.requeue(first);
-        assert_eq!(number(&queue.take().unwrap().unwrap()), (9, 2, 0), "a retry has the same base sequence");
-        queue.stored(3);
+        assert_eq!(
+            producer_and_sequence(&queue.take().unwrap().unwrap()),
+            (9, 2, 0),
+            "a retry has the same base sequence"
+        );
+        queue.advance_sequence(3);
         let second = queue.take().unwrap().unwrap();
-        assert_eq!(number(&second), (9, 2, 3));
+        assert_eq!(producer_and_sequence(&second), (9, 2, 3));
         // The batch expires with an unknown outcome, so later batches cannot get sequence numbers.
         queue.requeue(second);
         assert_eq!(queue.expire(101).len(), 1);
         push(&mut queue, 4, 200, 10_000);
-        assert_eq!(number(&queue.take().unwrap().unwrap()), (-1, -1, -1));
+        assert_eq!(producer_and_sequence(&queue.take().unwrap().unwrap()), (-1, -1, -1));
     }
 }

@@ -4,14 +4,14 @@
 use bytes::BytesMut;
 use chronik_net::codec::{ProducePartition, ProduceRequest, ProduceTopic, ResponseFrame, StrBytes, TopicRef};
 
-use super::batch::{Batch, Stamp};
+use super::batch::{Batch, PendingMessage};
 use crate::cli::Options;
 
 /// Wire value of `acks=all`.
 pub const ACKS_ALL: i16 = -1;
 
 /// A batch in flight.
-pub struct Sent {
+pub struct InFlightBatch {
     /// Its partition.
     pub partition: usize,
     /// The batch.
@@ -28,18 +28,18 @@ pub fn acks(options: &Options) -> i16 {
 }
 
 /// The bookkeeping of batches whose bytes have been moved into a request that is not encoded yet.
-pub struct Waiting(Vec<(usize, Vec<Stamp>, u64)>);
+pub struct BatchMetadata(Vec<(usize, Vec<PendingMessage>, u64)>);
 
-impl Waiting {
+impl BatchMetadata {
     /// Recovers the batches' bytes from the encoded frame, so that they can be retried.
-    pub fn into_sent(self, frame: &ResponseFrame) -> Vec<Sent> {
+    pub fn into_in_flight_batches(self, frame: &ResponseFrame) -> Vec<InFlightBatch> {
         // The frame's slices alternate: request fields, a batch, more request fields, the next batch, and so
         // on.
         let slices = frame.slices().iter().skip(1).step_by(2);
         assert_eq!(frame.slices().len(), 2 * self.0.len() + 1, "each batch is one slice between two others");
-        let sent = |((partition, stamps, first_ns), bytes): (_, &bytes::Bytes)| Sent {
+        let sent = |((partition, messages, created_ns), bytes): (_, &bytes::Bytes)| InFlightBatch {
             partition,
-            batch: Batch { bytes: bytes.clone(), stamps, first_ns },
+            batch: Batch { bytes: bytes.clone(), messages, created_ns },
         };
         self.0.into_iter().zip(slices).map(sent).collect()
     }
@@ -50,14 +50,14 @@ pub fn produce_request(
     options: &Options,
     acks: i16,
     batches: Vec<(usize, Batch)>,
-) -> (ProduceRequest, Waiting) {
+) -> (ProduceRequest, BatchMetadata) {
     let mut partitions = Vec::with_capacity(batches.len());
-    let mut waiting = Vec::with_capacity(batches.len());
+    let mut batch_metadata = Vec::with_capacity(batches.len());
     for (partition, batch) in batches {
         // This does not copy, because nothing else references the bytes.
         let records = Some(BytesMut::from(batch.bytes));
         partitions.push(ProducePartition { index: partition as i32, records });
-        waiting.push((partition, batch.stamps, batch.first_ns));
+        batch_metadata.push((partition, batch.messages, batch.created_ns));
     }
     let topic = TopicRef::Name(StrBytes::from_string(options.topic.clone()));
     let request = ProduceRequest {
@@ -66,7 +66,7 @@ pub fn produce_request(
         timeout_ms: i32::try_from(options.request_timeout_ms).unwrap_or(i32::MAX),
         topics: vec![ProduceTopic { topic, partitions }],
     };
-    (request, Waiting(waiting))
+    (request, BatchMetadata(batch_metadata))
 }
 
 #[cfg(test)]
@@ -86,13 +86,13 @@ mod tests {
     }
 
     #[test]
-    fn a_request_gives_its_batches_back_uncopied() {
+    fn batches_are_recovered_from_a_request_without_copying() {
         let options = Options::parse_from(["chronik-bench", "-t", "topic"]);
         let batches: Vec<(usize, Batch)> =
             [(4, 10), (0, 70_000), (9, 0)].map(|(at, size)| (at, batch(at as u64, size))).into();
         let addresses: Vec<*const u8> = batches.iter().map(|(_, batch)| batch.bytes.as_ptr()).collect();
         let contents: Vec<Vec<u8>> = batches.iter().map(|(_, batch)| batch.bytes.to_vec()).collect();
-        let (request, waiting) = produce_request(&options, -1, batches);
+        let (request, batch_metadata) = produce_request(&options, -1, batches);
         let client_id = Some(StrBytes::from_static_str("x"));
         let header = RequestHeader {
             api: ApiKey::Produce,
@@ -101,12 +101,15 @@ mod tests {
             client_id,
         };
         let frame = request.encode(&header).unwrap();
-        let sent = waiting.into_sent(&frame);
+        let sent = batch_metadata.into_in_flight_batches(&frame);
         assert_eq!(sent.iter().map(|sent| sent.partition).collect::<Vec<_>>(), [4, 0, 9]);
         for (at, sent) in sent.iter().enumerate() {
             assert_eq!(sent.batch.bytes, contents[at]);
             assert_eq!(sent.batch.bytes.as_ptr(), addresses[at]);
-            assert_eq!((sent.batch.first_ns, sent.batch.first_sequence()), (3, Some(sent.partition as u64)));
+            assert_eq!(
+                (sent.batch.created_ns, sent.batch.first_sequence()),
+                (3, Some(sent.partition as u64))
+            );
         }
     }
 }

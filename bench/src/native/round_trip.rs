@@ -16,49 +16,59 @@ use crate::payload::{Header, read_header};
 use crate::produce::Outcome;
 use crate::round_trip::round_trip_timeout;
 use crate::run::{Event, Run, spawn};
-use crate::source::{Polled, Received};
-use crate::topic::next_offsets;
+use crate::source::{PollOutcome, ReceivedRecord};
+use crate::topic::query_end_offsets;
 use crate::validation::Checker;
 
 /// Starts the clients. Each client sends `Event::Done` when it finishes.
 pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<JoinHandle<Outcome>>> {
-    let starts = next_offsets(options, partitions)?;
-    let lanes = vec![Some(0); partitions as usize];
+    let start_offsets = query_end_offsets(options, partitions)?;
+    let connection_sets = vec![Some(0); partitions as usize];
     let clients: Vec<_> = (0..options.clients)
         .map(|client| {
-            let connected = connect(options, run, partitions)?;
-            let fetcher = Fetcher::connect(options, run.clock, lanes.clone(), &starts)?;
-            connected.0.wake_for(fetcher.cluster())?;
-            Ok((client, connected, fetcher))
+            let connections = connect(options, run, partitions)?;
+            let fetcher = Fetcher::connect(options, run.clock, connection_sets.clone(), &start_offsets)?;
+            connections.0.watch_cluster(fetcher.cluster())?;
+            Ok((client, connections, fetcher))
         })
         .collect::<Result<_>>()?;
     let window = run.begin();
-    let begin = |(client, connected, mut fetcher)| {
+    let spawn_client = |(client, connections, mut fetcher)| {
         let (options, run) = (options.clone(), Arc::clone(run));
         let work = move || {
             let timeout = Duration::from_millis(options.message_timeout_ms.into());
             let mut checker = options.validate.then(|| Checker::for_client(run.id, client));
             let window_and_completion = (window, Completion::Receipt);
-            let mut producer = Producer::new(options, &run, client, connected, window_and_completion);
-            let take = |producer: &mut Producer, record: Received<'_>| {
+            let mut producer = Producer::new(options, &run, client, connections, window_and_completion);
+            let on_record = |producer: &mut Producer, record: ReceivedRecord<'_>| {
                 let header = match &mut checker {
-                    Some(checker) => checker.record(record.partition, record.value),
+                    Some(checker) => checker.check_record(record.partition, record.value),
                     None => read_header(record.value).ok(),
                 };
-                if let Some(Header { run: of, client: from, sequence, intended_wall_ns, .. }) = header
-                    && (of, from) == (run.id, client)
+                if let Some(Header {
+                    run: header_run_id,
+                    client: header_client,
+                    sequence,
+                    intended_wall_ns,
+                    ..
+                }) = header
+                    && (header_run_id, header_client) == (run.id, client)
                 {
-                    producer.received(sequence, run.clock.intended_ns(intended_wall_ns), record.now_ns);
+                    producer.on_receipt(
+                        sequence,
+                        run.clock.from_wall_ns(intended_wall_ns),
+                        record.received_ns,
+                    );
                 }
             };
-            let result = send_and_receive(&run, &mut producer, &mut fetcher, timeout, take);
+            let result = send_and_receive(&run, &mut producer, &mut fetcher, timeout, on_record);
             let outcome = producer.finish();
             run.notify(Event::Done(result));
             Outcome { checker, acknowledged: None, ..outcome }
         };
         spawn(format!("round-trip-{client}"), work)
     };
-    clients.into_iter().map(begin).collect()
+    clients.into_iter().map(spawn_client).collect()
 }
 
 /// Runs the event loop until the window is over and every message has been received or has failed.
@@ -67,14 +77,14 @@ fn send_and_receive(
     producer: &mut Producer,
     fetcher: &mut Fetcher,
     timeout: Duration,
-    mut take: impl FnMut(&mut Producer, Received<'_>),
+    mut on_record: impl FnMut(&mut Producer, ReceivedRecord<'_>),
 ) -> Result<()> {
     let timeout_ns = timeout.as_millis() as u64 * NANOS_PER_MILLISECOND;
     let mut drain_deadline_ns = None;
     loop {
         producer.step()?;
-        let received = fetcher.poll(0, &mut |record| {
-            take(producer, record);
+        let poll_outcome = fetcher.poll(0, &mut |record| {
+            on_record(producer, record);
             true
         })?;
         if producer.is_done() {
@@ -87,7 +97,7 @@ fn send_and_receive(
             }
         }
         // Do not sleep after receiving records, because their tasks can now send again.
-        if received == Polled::Nothing {
+        if poll_outcome == PollOutcome::Empty {
             producer.wait()?;
         }
     }

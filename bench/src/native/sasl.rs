@@ -23,15 +23,15 @@ pub struct SaslAuthenticator {
 
 impl SaslAuthenticator {
     /// Creates an exchange that has not sent anything yet.
-    pub fn new(authenticator: &ClientLogin) -> io::Result<Self> {
-        let exchange = authenticator.exchange().map_err(authentication_error)?;
+    pub fn new(credentials: &ClientLogin) -> io::Result<Self> {
+        let exchange = credentials.exchange().map_err(authentication_error)?;
         let client_id = Some(StrBytes::from_static_str("chronik-bench"));
         let (api, api_version) = (ApiKey::SaslHandshake, HANDSHAKE_VERSION);
         Ok(Self { exchange, header: RequestHeader { api, api_version, correlation_id: 0, client_id } })
     }
 
     /// Returns the first request to send.
-    pub fn begin(&self) -> io::Result<ResponseFrame> {
+    pub fn handshake_request(&self) -> io::Result<ResponseFrame> {
         let mechanism = StrBytes::from_string(self.exchange.mechanism().name().to_owned());
         let request = SaslHandshakeRequest::default().with_mechanism(mechanism);
         self.header.encode_request(&request).map_err(io::Error::other)
@@ -47,13 +47,13 @@ impl SaslAuthenticator {
         let mechanism = self.exchange.mechanism().name();
         let next = match self.header.api {
             ApiKey::SaslHandshake => {
-                let (error, known) = decode_handshake(&mut response).map_err(malformed)?;
+                let (error, supported_mechanisms) = decode_handshake(&mut response).map_err(malformed)?;
                 match error {
                     ErrorCode::None => {}
                     ErrorCode::UnsupportedSaslMechanism => {
-                        let known = known.join(", ");
+                        let supported_mechanisms = supported_mechanisms.join(", ");
                         return Err(authentication_error(format!(
-                            "the broker does not support {mechanism}; it supports {known}"
+                            "the broker does not support {mechanism}; it supports {supported_mechanisms}"
                         )));
                     }
                     error => {
@@ -118,7 +118,7 @@ mod tests {
 
     use super::*;
 
-    fn login() -> SaslAuthenticator {
+    fn plain_authenticator() -> SaslAuthenticator {
         let (user, password) = ("alice".to_owned(), "pencil".to_owned());
         SaslAuthenticator::new(&ClientLogin::Password { mechanism: "PLAIN".to_owned(), user, password })
             .unwrap()
@@ -140,8 +140,9 @@ mod tests {
 
     #[test]
     fn sasl_encoding_matches_the_reference_codec() {
-        let mut authenticator = login();
-        let first: SaslHandshakeRequest = body(&authenticator.begin().unwrap(), HANDSHAKE_VERSION);
+        let mut authenticator = plain_authenticator();
+        let first: SaslHandshakeRequest =
+            body(&authenticator.handshake_request().unwrap(), HANDSHAKE_VERSION);
         assert_eq!(&*first.mechanism, "PLAIN");
         let accepted = frame_of(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION);
         let next = authenticator.on_response(accepted).unwrap().expect("a token");
@@ -156,11 +157,11 @@ mod tests {
         let other = SaslHandshakeResponse::default()
             .with_error_code(ErrorCode::UnsupportedSaslMechanism.code())
             .with_mechanisms(vec![StrBytes::from_static_str("SCRAM-SHA-512")]);
-        let error = login().on_response(frame_of(0, &other, HANDSHAKE_VERSION)).err().unwrap();
+        let error = plain_authenticator().on_response(frame_of(0, &other, HANDSHAKE_VERSION)).err().unwrap();
         assert_eq!(error.kind(), ErrorKind::PermissionDenied);
         assert_eq!(error.to_string(), "the broker does not support PLAIN; it supports SCRAM-SHA-512");
 
-        let mut authenticator = login();
+        let mut authenticator = plain_authenticator();
         authenticator.on_response(frame_of(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION)).unwrap();
         let wrong =
             SaslAuthenticateResponse::default().with_error_code(ErrorCode::SaslAuthenticationFailed.code());

@@ -28,21 +28,21 @@ const RECORD_OVERHEAD_BYTES: usize = 64;
 /// The client side of a TLS connection.
 pub struct Tls {
     engine: Box<UnbufferedClientConnection>,
-    sessions: Arc<HandshakeCounters>,
+    handshake_counters: Arc<HandshakeCounters>,
     /// Receive buffer. Its first `received_bytes` bytes belong to an incomplete record or handshake message.
-    received: Box<[u8]>,
+    receive_buffer: Box<[u8]>,
     received_bytes: usize,
-    /// Plaintext that did not fit into the caller's buffer. The bytes before `rest_start` have been consumed.
-    rest: Vec<u8>,
-    rest_start: usize,
+    /// Plaintext that did not fit into the caller's buffer. The bytes before `overflow_start` have been consumed.
+    plaintext_overflow: Vec<u8>,
+    overflow_start: usize,
     ciphertext: Ciphertext,
     /// Number of plaintext bytes whose ciphertext is in `ciphertext`.
     encrypted_payload_bytes: usize,
-    is_open: bool,
-    is_ended: bool,
+    is_handshake_complete: bool,
+    is_peer_closed: bool,
 }
 
-/// Outgoing ciphertext. The bytes between `start` and `end` are unsent.
+/// Outgoing ciphertext. The bytes between `start` and `send_close_notify` are unsent.
 #[derive(Default)]
 struct Ciphertext {
     buffer: Vec<u8>,
@@ -57,18 +57,18 @@ impl Tls {
         let name = ServerName::try_from(host.to_owned()).map_err(|_| {
             io::Error::new(ErrorKind::InvalidInput, "the broker's host name is not a valid TLS server name")
         })?;
-        let engine = UnbufferedClientConnection::new(Arc::clone(config), name).map_err(explain)?;
+        let engine = UnbufferedClientConnection::new(Arc::clone(config), name).map_err(to_io_error)?;
         let mut tls = Self {
             engine: Box::new(engine),
-            sessions: Arc::clone(access.sessions()),
-            received: vec![0; RECEIVE_BYTES].into_boxed_slice(),
+            handshake_counters: Arc::clone(access.handshake_counters()),
+            receive_buffer: vec![0; RECEIVE_BYTES].into_boxed_slice(),
             received_bytes: 0,
-            rest: Vec::new(),
-            rest_start: 0,
+            plaintext_overflow: Vec::new(),
+            overflow_start: 0,
             ciphertext: Ciphertext::default(),
             encrypted_payload_bytes: 0,
-            is_open: false,
-            is_ended: false,
+            is_handshake_complete: false,
+            is_peer_closed: false,
         };
         // Produces the ClientHello.
         tls.decrypt(&mut [])?;
@@ -76,8 +76,8 @@ impl Tls {
     }
 
     /// Returns whether the handshake is complete, so that payload can be sent.
-    pub fn is_open(&self) -> bool {
-        self.is_open
+    pub fn is_handshake_complete(&self) -> bool {
+        self.is_handshake_complete
     }
 
     /// Returns the size of the payload that is encrypted but not yet completely written to the socket.
@@ -88,19 +88,19 @@ impl Tls {
     /// Reads like [`Read::read`] on a nonblocking socket.
     pub fn read(&mut self, mut socket: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            let rest = &self.rest[self.rest_start..];
+            let rest = &self.plaintext_overflow[self.overflow_start..];
             if !rest.is_empty() {
                 let count = rest.len().min(buffer.len());
                 buffer[..count].copy_from_slice(&rest[..count]);
-                self.rest_start += count;
+                self.overflow_start += count;
                 return Ok(count);
             }
-            self.rest.clear();
-            self.rest_start = 0;
-            if self.is_ended {
+            self.plaintext_overflow.clear();
+            self.overflow_start = 0;
+            if self.is_peer_closed {
                 return Ok(0);
             }
-            let space = &mut self.received[self.received_bytes..];
+            let space = &mut self.receive_buffer[self.received_bytes..];
             if space.is_empty() {
                 return Err(io::Error::new(
                     ErrorKind::InvalidData,
@@ -118,22 +118,22 @@ impl Tls {
         }
     }
 
-    /// Processes all complete records received so far. Plaintext goes to `buffer`, and any overflow to `rest`.
+    /// Processes all complete records received so far. Plaintext goes to `buffer`, and any overflow to `plaintext_overflow`.
     fn decrypt(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let (mut used, mut written) = (0, 0);
         loop {
-            let input = &mut self.received[used..self.received_bytes];
+            let input = &mut self.receive_buffer[used..self.received_bytes];
             let UnbufferedStatus { mut discard, state } = self.engine.process_tls_records(input);
-            let is_waiting = match state.map_err(explain)? {
+            let is_waiting = match state.map_err(to_io_error)? {
                 ConnectionState::ReadTraffic(mut traffic) => {
                     while let Some(record) = traffic.next_record() {
-                        let record = record.map_err(explain)?;
+                        let record = record.map_err(to_io_error)?;
                         discard += record.discard;
-                        let (now, later) =
+                        let (fitting, overflow) =
                             record.payload.split_at(record.payload.len().min(buffer.len() - written));
-                        buffer[written..][..now.len()].copy_from_slice(now);
-                        written += now.len();
-                        self.rest.extend_from_slice(later);
+                        buffer[written..][..fitting.len()].copy_from_slice(fitting);
+                        written += fitting.len();
+                        self.plaintext_overflow.extend_from_slice(overflow);
                     }
                     false
                 }
@@ -147,34 +147,34 @@ impl Tls {
                     false
                 }
                 ConnectionState::PeerClosed => {
-                    self.is_ended = true;
+                    self.is_peer_closed = true;
                     false
                 }
                 ConnectionState::WriteTraffic(_)
                 | ConnectionState::BlockedHandshake
                 | ConnectionState::Closed => true,
-                _ => return Err(unexpected()),
+                _ => return Err(unexpected_state_error()),
             };
             used += discard;
             if is_waiting {
                 break;
             }
         }
-        self.received.copy_within(used..self.received_bytes, 0);
+        self.receive_buffer.copy_within(used..self.received_bytes, 0);
         self.received_bytes -= used;
-        if !self.is_open && !self.engine.is_handshaking() {
-            self.is_open = true;
-            self.sessions.count(&self.engine);
+        if !self.is_handshake_complete && !self.engine.is_handshaking() {
+            self.is_handshake_complete = true;
+            self.handshake_counters.record_handshake(&self.engine);
         }
         Ok(written)
     }
 
     /// Encrypts and sends data from the queue until the queue is empty or the socket would block.
     pub fn flush(&mut self, socket: &TcpStream, queue: &mut OutQueue) -> io::Result<()> {
-        let mut joined = Vec::new();
+        let mut coalesced = Vec::new();
         while self.ciphertext.send(socket)? {
             self.encrypted_payload_bytes = 0;
-            if !self.is_open || queue.is_empty() {
+            if !self.is_handshake_complete || queue.is_empty() {
                 break;
             }
             while self.encrypted_payload_bytes < ENCRYPT_BYTES_MAX && !queue.is_empty() {
@@ -183,21 +183,21 @@ impl Tls {
                     let count = first.len().min(ENCRYPT_BYTES_MAX);
                     encrypt_payload(
                         &mut self.engine,
-                        &mut self.received[..self.received_bytes],
+                        &mut self.receive_buffer[..self.received_bytes],
                         &mut self.ciphertext,
                         &first[..count],
                     )?;
                     queue.advance(count);
                     count
                 } else {
-                    join(queue, &mut joined);
+                    coalesce_slices(queue, &mut coalesced);
                     encrypt_payload(
                         &mut self.engine,
-                        &mut self.received[..self.received_bytes],
+                        &mut self.receive_buffer[..self.received_bytes],
                         &mut self.ciphertext,
-                        &joined,
+                        &coalesced,
                     )?;
-                    joined.len()
+                    coalesced.len()
                 };
                 self.encrypted_payload_bytes += count;
             }
@@ -207,11 +207,11 @@ impl Tls {
 
     /// Sends `close_notify`, because closing without it looks like a truncation attack. Delivery is best
     /// effort.
-    pub fn end(&mut self, socket: &TcpStream) {
-        if !self.is_open || self.is_ended {
+    pub fn send_close_notify(&mut self, socket: &TcpStream) {
+        if !self.is_handshake_complete || self.is_peer_closed {
             return;
         }
-        let input = &mut self.received[..self.received_bytes];
+        let input = &mut self.receive_buffer[..self.received_bytes];
         if let Ok(ConnectionState::WriteTraffic(mut traffic)) = self.engine.process_tls_records(input).state {
             let space = self.ciphertext.free_space(RECORD_OVERHEAD_BYTES);
             if let Ok(count) = traffic.queue_close_notify(space) {
@@ -222,18 +222,18 @@ impl Tls {
     }
 }
 
-/// Copies small slices from the queue into `joined` until they fill a TLS record.
-fn join(queue: &mut OutQueue, joined: &mut Vec<u8>) {
-    joined.clear();
-    while joined.len() < RECORD_BYTES && !queue.is_empty() {
+/// Copies small slices from the queue into `coalesced` until they fill a TLS record.
+fn coalesce_slices(queue: &mut OutQueue, coalesced: &mut Vec<u8>) {
+    coalesced.clear();
+    while coalesced.len() < RECORD_BYTES && !queue.is_empty() {
         let first = queue.first();
-        let count = first.len().min(RECORD_BYTES - joined.len());
-        joined.extend_from_slice(&first[..count]);
+        let count = first.len().min(RECORD_BYTES - coalesced.len());
+        coalesced.extend_from_slice(&first[..count]);
         queue.advance(count);
     }
 }
 
-/// Encrypts `payload` and appends it to `ciphertext`. `received` holds no complete record, so this call decrypts
+/// Encrypts `payload` and appends it to `ciphertext`. `receive_buffer` holds no complete record, so this call decrypts
 /// nothing.
 fn encrypt_payload(
     engine: &mut UnbufferedClientConnection,
@@ -242,8 +242,8 @@ fn encrypt_payload(
     payload: &[u8],
 ) -> io::Result<()> {
     let state = engine.process_tls_records(received).state;
-    let ConnectionState::WriteTraffic(mut traffic) = state.map_err(explain)? else {
-        return Err(unexpected());
+    let ConnectionState::WriteTraffic(mut traffic) = state.map_err(to_io_error)? else {
+        return Err(unexpected_state_error());
     };
     let mut needed = payload.len() + payload.len().div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES;
     loop {
@@ -271,7 +271,7 @@ impl Ciphertext {
 
     fn encode<Data>(&mut self, data: &mut EncodeTlsData<'_, Data>) -> io::Result<()> {
         let Err(EncodeError::InsufficientSize(needed)) = data.encode(&mut []) else {
-            return Err(unexpected());
+            return Err(unexpected_state_error());
         };
         self.end += data.encode(self.free_space(needed.required_size)).map_err(io::Error::other)?;
         Ok(())
@@ -292,12 +292,12 @@ impl Ciphertext {
     }
 }
 
-fn unexpected() -> io::Error {
+fn unexpected_state_error() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "TLS: unexpected state")
 }
 
 /// Converts a rustls error, and adds advice on how to fix it where the cause is known.
-fn explain(error: Error) -> io::Error {
+fn to_io_error(error: Error) -> io::Error {
     let remedy = match &error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             ": set ssl.ca.location to the CA that signed the broker's certificate"

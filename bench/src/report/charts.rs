@@ -2,7 +2,7 @@
 
 use maud::Markup;
 
-use crate::report::format::{grouped, plain, short, significant};
+use crate::report::format::{format_compact, format_significant, format_thousands, format_trimmed};
 use crate::report::plot::{Axis, Plot, Series, Style, X_RANGE, Y_RANGE};
 use crate::report::scale::{
     Scale, logarithmic_domain, logarithmic_ticks, nines, nines_label, ticks_from_zero, time_label,
@@ -13,10 +13,10 @@ use crate::report::{Interval, Latency};
 /// Draws throughput over time, and marks the intervals that had failures.
 pub fn throughput(time_line: &[Interval], unit: &str) -> Markup {
     let rates: Vec<_> = time_line.iter().map(|interval| Some(interval.messages_per_second)).collect();
-    let ticks = ticks_from_zero(greatest(&rates));
+    let ticks = ticks_from_zero(max_value(&rates));
     let y = Axis {
         scale: Scale::linear((0.0, ticks[ticks.len() - 1]), Y_RANGE),
-        ticks: ticks.into_iter().map(|tick| (tick, short(tick))).collect(),
+        ticks: ticks.into_iter().map(|tick| (tick, format_compact(tick))).collect(),
         title: format!("{unit}/s"),
     };
     let mut series = vec![Series {
@@ -24,7 +24,7 @@ pub fn throughput(time_line: &[Interval], unit: &str) -> Markup {
         class: "rate",
         style: Style::Area,
         values: rates,
-        text: |rate| grouped(rate.round() as u64),
+        format_value: |rate| format_thousands(rate.round() as u64),
     }];
     let failures =
         time_line.iter().map(|interval| (interval.failures > 0).then_some(interval.failures as f64));
@@ -35,40 +35,40 @@ pub fn throughput(time_line: &[Interval], unit: &str) -> Markup {
             class: "failed",
             style: Style::Marks,
             values: failures,
-            text: |count| grouped(count as u64),
+            format_value: |count| format_thousands(count as u64),
         });
     }
-    over_time("throughput", "Throughput", time_line, y, series).figure("No interval was measured.")
+    time_series_plot("throughput", "Throughput", time_line, y, series).figure("No interval was measured.")
 }
 
 /// Draws the median and the 99th percentile of latency over time.
-pub fn latency(time_line: &[Interval], what: &str) -> Markup {
-    let of = |name: &str, class, values: Vec<Option<f64>>| Series {
+pub fn latency(time_line: &[Interval], latency_name: &str) -> Markup {
+    let line_series = |name: &str, class, values: Vec<Option<f64>>| Series {
         name: name.to_owned(),
         class,
         style: Style::Line,
         values,
-        text: milliseconds,
+        format_value: milliseconds,
     };
     let series = vec![
-        of("p99", "p99", time_line.iter().map(|interval| interval.p99_ms).collect()),
-        of("p50", "p50", time_line.iter().map(|interval| interval.p50_ms).collect()),
+        line_series("p99", "p99", time_line.iter().map(|interval| interval.p99_ms).collect()),
+        line_series("p50", "p50", time_line.iter().map(|interval| interval.p50_ms).collect()),
     ];
     let values: Vec<_> = series.iter().flat_map(|series| series.values.iter().copied()).collect();
     // If no interval has latencies, show a message instead of empty axes.
     let time_line = if values.iter().any(Option::is_some) { time_line } else { &[] };
-    let title = format!("Latency over time: {what}");
-    over_time("latency", &title, time_line, milliseconds_axis(&values), series)
+    let title = format!("Latency over time: {latency_name}");
+    time_series_plot("latency", &title, time_line, milliseconds_axis(&values), series)
         .figure("No latencies were measured.")
 }
 
 /// Draws latency by percentile.
-pub fn percentiles(latency: &Latency, what: &str) -> Markup {
+pub fn percentiles(latency: &Latency, latency_name: &str) -> Markup {
     let coordinate = |percentile| nines(percentile, latency.count);
     let label = |percentile: f64| match percentile {
         100.0 => "max".to_owned(),
         0.0 => "min".to_owned(),
-        _ => format!("{} %", plain(percentile)),
+        _ => format!("{} %", format_trimmed(percentile)),
     };
     let points: Vec<_> =
         latency.curve.iter().map(|(percentile, _)| (coordinate(*percentile), label(*percentile))).collect();
@@ -82,33 +82,40 @@ pub fn percentiles(latency: &Latency, what: &str) -> Markup {
     }
     let x = Axis { scale: Scale::linear((0.0, last), X_RANGE), ticks, title: "percentile (%)".to_owned() };
     let y = milliseconds_axis(&values);
-    let name = what.to_owned();
-    let series = vec![Series { name, class: "curve", style: Style::Line, values, text: milliseconds }];
-    let title = format!("Latency by percentile: {what}");
-    Plot { id: "percentiles", title, x, y, points, series, shaded: None }
+    let name = latency_name.to_owned();
+    let series =
+        vec![Series { name, class: "curve", style: Style::Line, values, format_value: milliseconds }];
+    let title = format!("Latency by percentile: {latency_name}");
+    Plot { id: "percentiles", title, x, y, points, series, shaded_range: None }
         .figure("No latencies were measured.")
 }
 
 fn milliseconds(value: f64) -> String {
-    format!("{} ms", significant(value))
+    format!("{} ms", format_significant(value))
 }
 
-fn greatest(values: &[Option<f64>]) -> f64 {
+fn max_value(values: &[Option<f64>]) -> f64 {
     values.iter().flatten().copied().fold(0.0, f64::max)
 }
 
 fn milliseconds_axis(values: &[Option<f64>]) -> Axis {
-    let least = values.iter().flatten().copied().fold(f64::INFINITY, f64::min);
-    let domain = logarithmic_domain(least.min(greatest(values)), greatest(values));
+    let min_value = values.iter().flatten().copied().fold(f64::INFINITY, f64::min);
+    let domain = logarithmic_domain(min_value.min(max_value(values)), max_value(values));
     Axis {
         scale: Scale::logarithmic(domain, Y_RANGE),
-        ticks: logarithmic_ticks(domain).into_iter().map(|tick| (tick, plain(tick))).collect(),
+        ticks: logarithmic_ticks(domain).into_iter().map(|tick| (tick, format_trimmed(tick))).collect(),
         title: "ms (logarithmic)".to_owned(),
     }
 }
 
 /// Builds a plot over the intervals of a run. Each interval is plotted at its midpoint.
-fn over_time(id: &'static str, title: &str, time_line: &[Interval], y: Axis, series: Vec<Series>) -> Plot {
+fn time_series_plot(
+    id: &'static str,
+    title: &str,
+    time_line: &[Interval],
+    y: Axis,
+    series: Vec<Series>,
+) -> Plot {
     let end = |interval: &Interval| interval.at_seconds + interval.seconds;
     let first = time_line.first().map_or(0.0, |interval| interval.at_seconds);
     let last = time_line.last().map_or(1.0, end);
@@ -126,7 +133,7 @@ fn over_time(id: &'static str, title: &str, time_line: &[Interval], y: Axis, ser
     let middle = |interval: &Interval| f64::midpoint(interval.at_seconds, end(interval));
     let points = time_line.iter().map(|interval| (middle(interval), label(interval))).collect();
     let shaded = (first < 0.0).then_some((first, 0.0_f64.min(last), "warm-up"));
-    Plot { id, title: title.to_owned(), x, y, points, series, shaded }
+    Plot { id, title: title.to_owned(), x, y, points, series, shaded_range: shaded }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::report::Report;
 
 /// Appends the report to a file.
 pub fn append(report: &Report, path: &Path) -> Result<()> {
-    let columns = COLUMNS.map(|(name, of)| (name, of(report)));
+    let columns = COLUMNS.map(|(name, extract)| (name, extract(report)));
     append_columns(&columns, path).with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -23,9 +23,9 @@ pub fn check_header(path: &Path) -> Result<()> {
     }
     let Ok(text) = file::read(path, Latin1::Everywhere) else { return Ok(()) };
     let names = join(COLUMNS.iter().map(|(name, _)| (*name).to_owned()));
-    let is_ours = text.is_empty() || text.lines().next() == Some(names.trim_end());
+    let has_same_columns = text.is_empty() || text.lines().next() == Some(names.trim_end());
     ensure!(
-        is_ours,
+        has_same_columns,
         "cannot append to {}: its columns differ from those of this version; use a new file",
         path.display()
     );

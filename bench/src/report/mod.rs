@@ -20,15 +20,15 @@ use crate::broker_process::BrokerProcess;
 use crate::cli::Options;
 use crate::host::Host;
 use crate::notes::{self, RunOutcome};
-use crate::proc::Cost;
+use crate::proc::ResourceCost;
 use crate::run::Measurement;
-use crate::schedule::{Extent, Span};
+use crate::schedule::{IntervalSpan, RunTimeRange};
 use crate::stats::Sample;
 use crate::validation::Findings;
 
 /// Percentiles of the latency curve. The tail has three points for each factor of ten (99 to 99.9, 99.9 to
 /// 99.99, and so on).
-const CURVE: [f64; 22] = [
+const CURVE_PERCENTILES: [f64; 22] = [
     0.0, 10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.75, 99.9, 99.95, 99.975, 99.99, 99.995,
     99.9975, 99.999, 99.9995, 99.99975, 99.9999, 100.0,
 ];
@@ -66,9 +66,9 @@ pub struct Report<S = Options, H = Host> {
     pub latency: Latency,
     /// Secondary measurements, taken during, before or after the main one.
     #[serde(default)]
-    pub beside: Vec<Secondary>,
+    pub beside: Vec<SecondaryResult>,
     /// The broker's resource usage, with `--broker-pid`.
-    pub broker: Option<Cost>,
+    pub broker: Option<ResourceCost>,
     /// The broker's name and version, with `--broker-pid`.
     pub broker_version: Option<String>,
     /// Type of the file system of the broker's data, with `--broker-pid`.
@@ -89,7 +89,7 @@ pub struct Report<S = Options, H = Host> {
 
 /// The report of a scenario's run.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Named<S = Options, H = Host> {
+pub struct NamedReport<S = Options, H = Host> {
     /// The run's name.
     pub name: String,
     /// The run's results.
@@ -117,7 +117,7 @@ pub struct Latency {
 
 /// A secondary measurement of a mode, such as acknowledgements, writing the backlog, or topic deletions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Secondary {
+pub struct SecondaryResult {
     /// Name of the measurement.
     pub name: String,
     /// Duration of the measurement in seconds.
@@ -132,23 +132,23 @@ pub struct Secondary {
     pub latency: Latency,
 }
 
-impl Secondary {
+impl SecondaryResult {
     /// Builds the result from the secondary part of a measurement, which ran concurrently with the main part.
-    pub fn of_part(name: &'static str, measurement: &Measurement) -> Self {
-        Self::of_sample(name, &measurement.totals.secondary, measurement.elapsed_ns)
+    pub fn from_secondary_part(name: &'static str, measurement: &Measurement) -> Self {
+        Self::from_sample(name, &measurement.totals.secondary, measurement.elapsed_ns)
     }
 
     /// Builds the result from the main part of a separate measurement.
-    pub fn of_step(name: &'static str, measurement: &Measurement) -> Self {
-        Self::of_sample(name, &measurement.totals.measured, measurement.elapsed_ns)
+    pub fn from_measurement(name: &'static str, measurement: &Measurement) -> Self {
+        Self::from_sample(name, &measurement.totals.measured, measurement.elapsed_ns)
     }
 
     /// Builds the result from operations that preceded the measurement, given one latency per operation.
-    pub fn of_latencies(name: &'static str, elapsed_ns: u64, latency_us: &Histogram<u64>) -> Self {
+    pub fn from_latencies(name: &'static str, elapsed_ns: u64, latency_us: &Histogram<u64>) -> Self {
         Self::new(name, (latency_us.len(), 0), latency_us, elapsed_ns)
     }
 
-    fn of_sample(name: &'static str, sample: &Sample, elapsed_ns: u64) -> Self {
+    fn from_sample(name: &'static str, sample: &Sample, elapsed_ns: u64) -> Self {
         Self::new(name, (sample.message_count, sample.byte_count), &sample.latency_us, elapsed_ns)
     }
 
@@ -193,10 +193,10 @@ impl Latency {
         let at = |percentile: f64| histogram_us.value_at_percentile(percentile) as f64 / 1e3;
         let count = histogram_us.len();
         let is_supported = |percentile: f64| {
-            let beyond = (1.0 - percentile / 100.0) * count as f64;
-            count > 0 && (percentile == 100.0 || beyond >= 1.0 - 1e-9)
+            let count_above = (1.0 - percentile / 100.0) * count as f64;
+            count > 0 && (percentile == 100.0 || count_above >= 1.0 - 1e-9)
         };
-        let percentiles = CURVE.into_iter().filter(|percentile| is_supported(*percentile));
+        let percentiles = CURVE_PERCENTILES.into_iter().filter(|percentile| is_supported(*percentile));
         Self {
             count,
             min_ms: histogram_us.min() as f64 / 1e3,
@@ -218,7 +218,7 @@ impl Report {
         options: &Options,
         partitions: i32,
         measurement: &Measurement,
-        secondary: Vec<Secondary>,
+        secondary: Vec<SecondaryResult>,
         validation: Option<Findings>,
         errors: Vec<String>,
     ) -> Self {
@@ -229,7 +229,7 @@ impl Report {
             start.cost_until(end, measured.byte_count, measured.message_count)
         };
         let process = options.broker_pid.map(BrokerProcess::read).unwrap_or_default();
-        let ending = RunOutcome {
+        let run_outcome = RunOutcome {
             messages: measured.message_count,
             elapsed_seconds,
             is_interrupted: measurement.is_interrupted,
@@ -244,7 +244,7 @@ impl Report {
             messages: measured.message_count,
             bytes: measured.byte_count,
             failures: measurement.totals.failure_count,
-            stragglers: measurement.totals.drained_count,
+            stragglers: measurement.totals.late_completion_count,
             messages_per_second: per_second(measured.message_count),
             megabytes_per_second: per_second(measured.byte_count) / 1e6,
             latency: Latency::new(&measured.latency_us),
@@ -252,11 +252,11 @@ impl Report {
             broker: measurement.usage.as_ref().map(cost),
             broker_version: process.version,
             broker_file_system: process.file_system,
-            tls: options.access.sessions().stats(),
+            tls: options.access.handshake_counters().stats(),
             validation,
             errors,
-            notes: notes::after(options, ending),
-            time_line: time_line(&measurement.totals.intervals, measurement.extent),
+            notes: notes::notes_after_run(options, run_outcome),
+            time_line: time_line(&measurement.totals.intervals, measurement.time_range),
         }
     }
 
@@ -275,17 +275,17 @@ impl Report {
 
 /// Returns all intervals from the start of the warm-up to the end of the run. Intervals without completions
 /// are included, so that stalls are visible.
-fn time_line(samples: &BTreeMap<i64, Sample>, extent: Extent) -> Vec<Interval> {
+fn time_line(samples: &BTreeMap<i64, Sample>, extent: RunTimeRange) -> Vec<Interval> {
     if samples.is_empty() && extent.elapsed_ns() == 0 {
         return Vec::new();
     }
-    let numbers = extent.numbers();
+    let numbers = extent.interval_indexes();
     let first = samples.keys().next().map_or(numbers.start, |first| numbers.start.min(*first));
     let end = samples.keys().next_back().map_or(numbers.end, |last| numbers.end.max(*last + 1));
     (first..end).map(|number| interval(extent.span(number), samples.get(&number))).collect()
 }
 
-fn interval(span: Span, sample: Option<&Sample>) -> Interval {
+fn interval(span: IntervalSpan, sample: Option<&Sample>) -> Interval {
     let latency = sample.map(|sample| &sample.latency_us).filter(|histogram| !histogram.is_empty());
     let at = |percentile: f64| Some(latency?.value_at_percentile(percentile) as f64 / 1e3);
     Interval {
@@ -316,8 +316,12 @@ mod tests {
         )
     }
 
-    fn extent(warmup_ms: u64, end_ms: i64) -> Extent {
-        Extent { warmup_ns: warmup_ms * 1_000_000, end_ns: end_ms * 1_000_000, interval_ns: 1_000_000_000 }
+    fn extent(warmup_ms: u64, end_ms: i64) -> RunTimeRange {
+        RunTimeRange {
+            warmup_ns: warmup_ms * 1_000_000,
+            end_ns: end_ms * 1_000_000,
+            interval_ns: 1_000_000_000,
+        }
     }
 
     fn starts_and_rates(time_line: &[Interval]) -> Vec<(f64, f64)> {
@@ -369,6 +373,6 @@ mod tests {
         let percentiles = |count| curve(count).into_iter().map(|(at, _)| at).collect::<Vec<_>>();
         assert_eq!(percentiles(1), [0.0, 100.0]);
         assert_eq!(percentiles(10), [0.0, 10.0, 25.0, 50.0, 75.0, 90.0, 100.0]);
-        assert_eq!(percentiles(1_000_000), CURVE);
+        assert_eq!(percentiles(1_000_000), CURVE_PERCENTILES);
     }
 }

@@ -61,7 +61,7 @@ pub struct Series {
     /// The values.
     pub values: Vec<Option<f64>>,
     /// Formats a value for the tooltip.
-    pub text: fn(f64) -> String,
+    pub format_value: fn(f64) -> String,
 }
 
 /// A plot.
@@ -79,7 +79,7 @@ pub struct Plot {
     /// The series to draw.
     pub series: Vec<Series>,
     /// A shaded range of the horizontal axis, with its label.
-    pub shaded: Option<(f64, f64, &'static str)>,
+    pub shaded_range: Option<(f64, f64, &'static str)>,
 }
 
 impl Plot {
@@ -95,9 +95,9 @@ impl Plot {
                     p.nothing { (nothing) }
                 } @else {
                     div.plot {
-                        (self.drawing())
+                        (self.render_svg())
                         div.tip role="status" hidden {}
-                        script type="application/json" { (PreEscaped(self.values())) }
+                        script type="application/json" { (PreEscaped(self.tooltip_json())) }
                     }
                 }
             }
@@ -114,7 +114,7 @@ impl Plot {
         }
     }
 
-    fn drawing(&self) -> Markup {
+    fn render_svg(&self) -> Markup {
         let label = format!(
             "{}. Use the arrow keys to move through the chart's {} points.",
             self.title,
@@ -134,11 +134,11 @@ impl Plot {
     }
 
     fn shade(&self) -> Markup {
-        let Some((from, to, name)) = self.shaded else { return html! {} };
+        let Some((from, to, name)) = self.shaded_range else { return html! {} };
         let (from, to) = (self.x.scale.coordinate(from), self.x.scale.coordinate(to));
         html! {
-            rect.shade x=(short(from)) width=(short(to - from)) y=(Y_RANGE.1) height=(Y_RANGE.0 - Y_RANGE.1) {}
-            @if to - from > 60.0 { text.shade x=(short(from + 6.0)) y=(Y_RANGE.1 + 14.0) { (name) } }
+            rect.shade x=(format_coordinate(from)) width=(format_coordinate(to - from)) y=(Y_RANGE.1) height=(Y_RANGE.0 - Y_RANGE.1) {}
+            @if to - from > 60.0 { text.shade x=(format_coordinate(from + 6.0)) y=(Y_RANGE.1 + 14.0) { (name) } }
         }
     }
 
@@ -147,12 +147,12 @@ impl Plot {
         html! {
             g.grid {
                 @for (value, label) in &self.y.ticks {
-                    @let y = short(self.y.scale.coordinate(*value));
+                    @let y = format_coordinate(self.y.scale.coordinate(*value));
                     line x1=(X_RANGE.0) x2=(X_RANGE.1) y1=(y) y2=(y) {}
                     text.y x=(X_RANGE.0 - 8.0) y=(y) dy="0.35em" { (label) }
                 }
                 @for (value, label) in &self.x.ticks {
-                    @let x = short(self.x.scale.coordinate(*value));
+                    @let x = format_coordinate(self.x.scale.coordinate(*value));
                     line x1=(x) x2=(x) y1=(Y_RANGE.0) y2=(Y_RANGE.0 + 5.0) {}
                     text.x x=(x) y=(Y_RANGE.0 + 18.0) { (label) }
                 }
@@ -165,13 +165,13 @@ impl Plot {
 
     fn path(&self, series: &Series) -> Markup {
         let coordinates = self.coordinates(series);
-        let circles = series.style == Style::Marks || coordinates.len() <= CIRCLES_MAX;
+        let has_circles = series.style == Style::Marks || coordinates.len() <= CIRCLES_MAX;
         html! {
             @if series.style == Style::Area { path class={ "area " (series.class) } d=(area(&coordinates)) {} }
             @if series.style != Style::Marks { path class={ "line " (series.class) } d=(line(&coordinates)) {} }
-            @if circles {
+            @if has_circles {
                 @for (x, y) in coordinates.iter().filter_map(|(x, y)| Some((x, (*y)?))) {
-                    circle class={ "point " (series.class) } cx=(short(*x)) cy=(short(y)) r="3" {}
+                    circle class={ "point " (series.class) } cx=(format_coordinate(*x)) cy=(format_coordinate(y)) r="3" {}
                 }
             }
         }
@@ -189,10 +189,10 @@ impl Plot {
 
     /// Returns the coordinates and tooltip texts as JSON for the page's script. `<` is escaped, because it
     /// could end the enclosing element.
-    fn values(&self) -> String {
+    fn tooltip_json(&self) -> String {
         let series = |series: &Series| {
             let ys: Vec<_> = self.coordinates(series).into_iter().map(|(_, y)| y.map(rounded)).collect();
-            let texts: Vec<_> = series.values.iter().map(|value| value.map(series.text)).collect();
+            let texts: Vec<_> = series.values.iter().map(|value| value.map(series.format_value)).collect();
             json!({ "name": series.name, "class": series.class, "y": ys, "text": texts })
         };
         let data = json!({
@@ -209,7 +209,7 @@ fn rounded(coordinate: f64) -> f64 {
     (coordinate * 10.0).round() / 10.0
 }
 
-fn short(coordinate: f64) -> String {
+fn format_coordinate(coordinate: f64) -> String {
     rounded(coordinate).to_string()
 }
 
@@ -222,7 +222,7 @@ fn line(coordinates: &[(f64, Option<f64>)]) -> String {
         if let Some(y) = y {
             let command = if is_drawing { 'L' } else { 'M' };
             // Writing to a string cannot fail.
-            let _ = write!(path, "{command}{} {}", short(*x), short(*y));
+            let _ = write!(path, "{command}{} {}", format_coordinate(*x), format_coordinate(*y));
             let is_last = coordinates.get(at + 1).is_none_or(|(_, next)| next.is_none());
             if !is_drawing && is_last {
                 path.push_str("h0");
@@ -237,11 +237,11 @@ fn area(coordinates: &[(f64, Option<f64>)]) -> String {
     let mut path = String::new();
     for run in coordinates.split(|(_, y)| y.is_none()) {
         let (Some((first, _)), Some((last, _))) = (run.first(), run.last()) else { continue };
-        let _ = write!(path, "M{} {}", short(*first), Y_RANGE.0);
+        let _ = write!(path, "M{} {}", format_coordinate(*first), Y_RANGE.0);
         for (x, y) in run.iter().filter_map(|(x, y)| Some((x, (*y)?))) {
-            let _ = write!(path, "L{} {}", short(*x), short(y));
+            let _ = write!(path, "L{} {}", format_coordinate(*x), format_coordinate(y));
         }
-        let _ = write!(path, "L{} {}Z", short(*last), Y_RANGE.0);
+        let _ = write!(path, "L{} {}Z", format_coordinate(*last), Y_RANGE.0);
     }
     path
 }
@@ -262,10 +262,10 @@ mod tests {
             class: "p50",
             style: Style::Line,
             values,
-            text: |v| v.to_string(),
+            format_value: |v| v.to_string(),
         };
         let title = "<b>".to_owned();
-        Plot { id: "t", title, x: axis(), y: axis(), points, series: vec![series], shaded: None }
+        Plot { id: "t", title, x: axis(), y: axis(), points, series: vec![series], shaded_range: None }
     }
 
     #[test]

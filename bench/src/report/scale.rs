@@ -3,7 +3,7 @@
 //! Invariants: a scale's domain is never empty. Coordinates are within the scale's range for any value. Ticks
 //! are ascending and within the domain.
 
-use crate::report::format::plain;
+use crate::report::format::format_trimmed;
 
 /// Smallest measurable latency (one microsecond), in milliseconds. Lower bound of logarithmic axes.
 const LATENCY_MS_MIN: f64 = 0.001;
@@ -22,10 +22,10 @@ const MINUTES_SHOWN_MAX: f64 = 10_800.0;
 /// A linear or logarithmic mapping from values to coordinates.
 #[derive(Clone, Copy, Debug)]
 pub struct Scale {
-    first: f64,
-    last: f64,
-    start: f64,
-    end: f64,
+    domain_min: f64,
+    domain_max: f64,
+    range_start: f64,
+    range_end: f64,
     logarithmic: bool,
 }
 
@@ -33,31 +33,33 @@ impl Scale {
     /// Creates a linear scale.
     pub fn linear((first, last): (f64, f64), (start, end): (f64, f64)) -> Self {
         let last = if last > first { last } else { first + 1.0 };
-        Self { first, last, start, end, logarithmic: false }
+        Self { domain_min: first, domain_max: last, range_start: start, range_end: end, logarithmic: false }
     }
 
     /// Creates a logarithmic scale. Its domain is positive.
     pub fn logarithmic((first, last): (f64, f64), (start, end): (f64, f64)) -> Self {
         let first = first.max(LATENCY_MS_MIN);
         let last = if last > first { last } else { first * 10.0 };
-        Self { first, last, start, end, logarithmic: true }
+        Self { domain_min: first, domain_max: last, range_start: start, range_end: end, logarithmic: true }
     }
 
     /// Returns the coordinate of a value.
     pub fn coordinate(&self, value: f64) -> f64 {
-        let part = match self.logarithmic {
-            false => (value - self.first) / (self.last - self.first),
-            true => (value.max(self.first) / self.first).ln() / (self.last / self.first).ln(),
+        let fraction = match self.logarithmic {
+            false => (value - self.domain_min) / (self.domain_max - self.domain_min),
+            true => {
+                (value.max(self.domain_min) / self.domain_min).ln() / (self.domain_max / self.domain_min).ln()
+            }
         };
-        self.start + part.clamp(0.0, 1.0) * (self.end - self.start)
+        self.range_start + fraction.clamp(0.0, 1.0) * (self.range_end - self.range_start)
     }
 }
 
-/// Returns about five ticks from zero to at least `greatest`. The last tick is the end of the axis.
-pub fn ticks_from_zero(greatest: f64) -> Vec<f64> {
-    let greatest = if greatest > 0.0 && greatest.is_finite() { greatest } else { 1.0 };
-    let step = round_step(greatest / 5.0);
-    let count = (greatest / step - 1e-9).ceil() as u32;
+/// Returns about five ticks from zero to at least `max_value`. The last tick is the end of the axis.
+pub fn ticks_from_zero(max_value: f64) -> Vec<f64> {
+    let max_value = if max_value > 0.0 && max_value.is_finite() { max_value } else { 1.0 };
+    let step = round_step(max_value / 5.0);
+    let count = (max_value / step - 1e-9).ceil() as u32;
     (0..=count).map(|number| f64::from(number) * step).collect()
 }
 
@@ -68,13 +70,13 @@ fn round_step(step: f64) -> f64 {
     multiples.into_iter().find(|round| *round >= step * (1.0 - 1e-9)).unwrap_or(power * 10.0)
 }
 
-/// Returns the ends of a logarithmic axis for values from `least` to `greatest`. Each end is 1, 2 or 5 times
+/// Returns the ends of a logarithmic axis for values from `min_value` to `max_value`. Each end is 1, 2 or 5 times
 /// a power of ten, and they are at least a factor of five apart.
-pub fn logarithmic_domain(least: f64, greatest: f64) -> (f64, f64) {
+pub fn logarithmic_domain(min_value: f64, max_value: f64) -> (f64, f64) {
     let marks = marks(&[1.0, 2.0, 5.0]);
-    let least = least.max(LATENCY_MS_MIN);
-    let below = marks.iter().rposition(|mark| *mark <= least).unwrap_or(0);
-    let above = marks.iter().position(|mark| *mark >= greatest).unwrap_or(marks.len() - 1);
+    let min_value = min_value.max(LATENCY_MS_MIN);
+    let below = marks.iter().rposition(|mark| *mark <= min_value).unwrap_or(0);
+    let above = marks.iter().position(|mark| *mark >= max_value).unwrap_or(marks.len() - 1);
     let above = above.max(below + 2).min(marks.len() - 1);
     (marks[below.min(above - 2)], marks[above])
 }
@@ -91,19 +93,19 @@ pub fn logarithmic_ticks((first, last): (f64, f64)) -> Vec<f64> {
 fn marks(multiples: &[f64]) -> Vec<f64> {
     let multiples_of = |power: f64| multiples.iter().map(move |multiple| multiple * power);
     // Round by formatting and parsing, because the computed value of 10^-3 differs from the literal 0.001.
-    EXPONENTS.flat_map(|exponent| multiples_of(10_f64.powi(exponent))).map(tidy).collect()
+    EXPONENTS.flat_map(|exponent| multiples_of(10_f64.powi(exponent))).map(round_to_decimal).collect()
 }
 
-fn tidy(number: f64) -> f64 {
-    plain(number).parse().unwrap_or(number)
+fn round_to_decimal(number: f64) -> f64 {
+    format_trimmed(number).parse().unwrap_or(number)
 }
 
 /// Returns the ticks of a time axis: at most ten, except for very long runs.
 pub fn time_ticks(first: f64, last: f64) -> Vec<f64> {
-    let wanted = (last - first) / 10.0;
+    let min_step = (last - first) / 10.0;
     let days = 86_400.0;
-    let step = TIME_STEPS_SECONDS.into_iter().find(|step| *step >= wanted);
-    let step = step.unwrap_or_else(|| (wanted / days).ceil() * days);
+    let step = TIME_STEPS_SECONDS.into_iter().find(|step| *step >= min_step);
+    let step = step.unwrap_or_else(|| (min_step / days).ceil() * days);
     let from = (first / step - 1e-9).ceil() as i64;
     let to = (last / step + 1e-9).floor() as i64;
     (from..=to).map(|number| number as f64 * step).collect()
@@ -115,7 +117,9 @@ pub fn time_label(seconds: f64, length_seconds: f64) -> String {
     let size = seconds.abs();
     let whole = size.round() as u64;
     match length_seconds {
-        length if length <= SECONDS_SHOWN_MAX => format!("{sign}{}", plain((size * 10.0).round() / 10.0)),
+        length if length <= SECONDS_SHOWN_MAX => {
+            format!("{sign}{}", format_trimmed((size * 10.0).round() / 10.0))
+        }
         length if length <= MINUTES_SHOWN_MAX => format!("{sign}{}:{:02}", whole / 60, whole % 60),
         _ => format!("{sign}{}:{:02}", whole / 3600, whole / 60 % 60),
     }
@@ -133,8 +137,8 @@ pub fn time_unit(length_seconds: f64) -> &'static str {
 /// Returns the position of a percentile as its number of nines: 90 % is 1 and 99 % is 2. The 100th percentile
 /// would have infinitely many nines, so it is placed at log10(`count`).
 pub fn nines(percentile: f64, count: u64) -> f64 {
-    let beyond = (1.0 - percentile / 100.0).max(1.0 / count.max(1) as f64);
-    -beyond.log10()
+    let fraction_above = (1.0 - percentile / 100.0).max(1.0 / count.max(1) as f64);
+    -fraction_above.log10()
 }
 
 /// Returns the label of the percentile with this number of nines: `90 %`, `99 %`, `99.9 %`.
@@ -182,10 +186,10 @@ mod tests {
         assert_eq!(ticks_from_zero(0.0), ticks_from_zero(1.0));
         assert_eq!(ticks_from_zero(f64::NAN), ticks_from_zero(1.0));
         for exponent in -30..200 {
-            let greatest = 1.17_f64.powi(exponent);
-            let ticks = ticks_from_zero(greatest);
-            assert!((3..=7).contains(&ticks.len()), "{greatest}: {ticks:?}");
-            assert!(*ticks.last().unwrap() >= greatest * (1.0 - 1e-9), "{greatest}: {ticks:?}");
+            let max_value = 1.17_f64.powi(exponent);
+            let ticks = ticks_from_zero(max_value);
+            assert!((3..=7).contains(&ticks.len()), "{max_value}: {ticks:?}");
+            assert!(*ticks.last().unwrap() >= max_value * (1.0 - 1e-9), "{max_value}: {ticks:?}");
         }
     }
 
@@ -197,9 +201,9 @@ mod tests {
         let (first, last) = logarithmic_domain(5e9, 5e9);
         assert!(first < last);
         for exponent in -33..80 {
-            let least = 1.23_f64.powi(exponent);
-            let (first, last) = logarithmic_domain(least, least * 37.0);
-            assert!(first <= least && last >= least * 37.0, "{least}: {first} to {last}");
+            let min_value = 1.23_f64.powi(exponent);
+            let (first, last) = logarithmic_domain(min_value, min_value * 37.0);
+            assert!(first <= min_value && last >= min_value * 37.0, "{min_value}: {first} to {last}");
         }
     }
 

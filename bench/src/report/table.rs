@@ -4,13 +4,13 @@ use std::fmt::Write;
 
 use crate::cli::{Client, Mode};
 use crate::metadata::THREADS_MAX;
-use crate::report::{Latency, Named, Report};
+use crate::report::{Latency, NamedReport, Report};
 
 /// Renders the summary table.
 pub fn render(report: &Report) -> String {
     let mut rows = Vec::new();
-    settings(report, &mut rows);
-    results(report, &mut rows);
+    append_settings_rows(report, &mut rows);
+    append_result_rows(report, &mut rows);
     if let Some(broker) = &report.broker {
         rows.push(("broker CPU", format!("{:.2} s", broker.cpu_seconds)));
         if report.bytes > 0 {
@@ -23,11 +23,11 @@ pub fn render(report: &Report) -> String {
         };
         rows.push((cpu_label, format!("{:.3} µs", broker.cpu_seconds_per_million)));
         let mebibytes = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-        let [all, own, peak] =
+        let [resident_mib, anonymous_mib, peak] =
             [broker.resident_bytes, broker.anonymous_bytes, broker.resident_peak_bytes].map(mebibytes);
         rows.push((
             "broker memory",
-            format!("{all:.0} MiB resident, {own:.0} MiB anonymous, {peak:.0} MiB peak"),
+            format!("{resident_mib:.0} MiB resident, {anonymous_mib:.0} MiB anonymous, {peak:.0} MiB peak"),
         ));
     }
     if let Some(version) = &report.broker_version {
@@ -39,11 +39,11 @@ pub fn render(report: &Report) -> String {
         let text = format!("{}, {}, {full} full handshakes, {resumed} resumed", tls.version, tls.cipher);
         rows.push(("TLS", text));
     }
-    if let Some(found) = &report.validation {
-        let result = if found.is_clean() { "clean" } else { "WRONG" };
+    if let Some(findings) = &report.validation {
+        let result = if findings.is_clean() { "clean" } else { "WRONG" };
         let text = format!(
             "{result}: {} checked, {} damaged, {} out of order, {} duplicated, {} lost",
-            found.checked, found.damaged, found.out_of_order, found.duplicated, found.lost
+            findings.checked, findings.damaged, findings.out_of_order, findings.duplicated, findings.lost
         );
         rows.push(("validation", text));
     }
@@ -57,13 +57,13 @@ pub fn render(report: &Report) -> String {
 }
 
 /// Renders one line per run of a scenario.
-pub fn overview(runs: &[Named]) -> String {
+pub fn overview(runs: &[NamedReport]) -> String {
     let width = runs.iter().map(|run| run.name.chars().count()).max().unwrap_or(0).max(4);
     let head = ["per second", "MB/s", "p50 ms", "p99 ms", "p99.9 ms", "failed", "broker µs", "verdict"];
     let mut text = format!("{:<width$}", "run");
     head.iter().for_each(|name| text.push_str(&format!("  {name:>10}")));
     text.push('\n');
-    for Named { name, report } in runs {
+    for NamedReport { name, report } in runs {
         let cost =
             report.broker.map_or("-".to_owned(), |cost| format!("{:.3}", cost.cpu_seconds_per_million));
         let cells = [
@@ -84,11 +84,11 @@ pub fn overview(runs: &[Named]) -> String {
 }
 
 /// Appends the settings that define the load, as rows of name and value.
-pub fn settings(report: &Report, rows: &mut Vec<(&str, String)>) {
+pub fn append_settings_rows(report: &Report, rows: &mut Vec<(&str, String)>) {
     let settings = &report.settings;
     rows.push(("mode", format!("{}, client {}", settings.mode.name(), settings.client.name())));
     if !settings.topic_config.is_empty() {
-        rows.push(("topic configs", crate::topic_config::listed(&settings.topic_config)));
+        rows.push(("topic configs", crate::topic_config::format_configs(&settings.topic_config)));
     }
     if settings.mode == Mode::Topics {
         let text = format!(
@@ -127,17 +127,17 @@ pub fn settings(report: &Report, rows: &mut Vec<(&str, String)>) {
     rows.push(("messages", text));
 }
 
-fn results<'a>(report: &'a Report, rows: &mut Vec<(&'a str, String)>) {
-    let what = match report.settings.mode {
+fn append_result_rows<'a>(report: &'a Report, rows: &mut Vec<(&'a str, String)>) {
+    let unit_label = match report.settings.mode {
         Mode::Topics => "topics created",
         Mode::Metadata | Mode::Connections => "responses",
         Mode::Handshakes => "connections",
         _ => "messages",
     };
-    rows.push(("measured", format!("{} {what} in {:.3} s", report.messages, report.elapsed_seconds)));
+    rows.push(("measured", format!("{} {unit_label} in {:.3} s", report.messages, report.elapsed_seconds)));
     rows.push(("throughput", rate(report, report.messages_per_second, report.megabytes_per_second)));
     rows.push(("failed", report.failures.to_string()));
-    rows.push((latency_name(report.settings.mode), curve(&report.latency)));
+    rows.push((latency_name(report.settings.mode), format_percentiles(&report.latency)));
     rows.extend(report.notes.iter().map(|note| ("note", note.clone())));
     for secondary in &report.beside {
         let rate = rate(report, secondary.messages_per_second, secondary.megabytes_per_second);
@@ -145,7 +145,7 @@ fn results<'a>(report: &'a Report, rows: &mut Vec<(&'a str, String)>) {
             &secondary.name,
             format!("{} in {:.3} s, {rate}", secondary.messages, secondary.elapsed_seconds),
         ));
-        rows.push(("  latency", curve(&secondary.latency)));
+        rows.push(("  latency", format_percentiles(&secondary.latency)));
     }
 }
 
@@ -180,7 +180,7 @@ fn rate(report: &Report, per_second: f64, megabytes_per_second: f64) -> String {
     }
 }
 
-fn curve(latency: &Latency) -> String {
+fn format_percentiles(latency: &Latency) -> String {
     format!(
         "p50 {:.3}  p90 {:.3}  p99 {:.3}  p99.9 {:.3}  p99.99 {:.3}  max {:.3}  mean {:.3} ms",
         latency.p50_ms,

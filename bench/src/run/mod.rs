@@ -49,7 +49,7 @@ impl Clock {
 
     /// Converts a wall-clock time, such as the one in a message header, to an instant. Times before the base
     /// map to the base.
-    pub fn intended_ns(&self, wall_ns: u64) -> u64 {
+    pub fn from_wall_ns(&self, wall_ns: u64) -> u64 {
         wall_ns.saturating_sub(self.base_wall_ns)
     }
 }
@@ -87,7 +87,7 @@ pub struct Run {
     stop: AtomicBool,
     /// Time at which a signal interrupted the run, or `NEVER`.
     interrupted_ns: AtomicU64,
-    at_last_record: AtomicBool,
+    ends_at_last_record: AtomicBool,
     /// Number of producers that have not finished. Consumers that read these producers' messages wait until
     /// it is zero.
     producers_left: AtomicU32,
@@ -111,7 +111,7 @@ impl Run {
             measured_count: AtomicU64::new(0),
             stop: AtomicBool::new(false),
             interrupted_ns: AtomicU64::new(NEVER),
-            at_last_record: AtomicBool::new(false),
+            ends_at_last_record: AtomicBool::new(false),
             producers_left: AtomicU32::new(0),
             readers_left: AtomicI64::new(0),
             events,
@@ -150,11 +150,11 @@ impl Run {
         let _ = self.events.send(event);
     }
 
-    /// Returns whether a message with the intended time `intended_ns` still belongs to the run. A producer
+    /// Returns whether a message with the intended time `from_wall_ns` still belongs to the run. A producer
     /// may then send it, and a consumer may count it. Also counts the message toward `--message-count` if
     /// that is set.
-    pub fn admit(&self, window: Window, intended_ns: u64) -> bool {
-        if intended_ns >= window.end_ns || self.stopped() {
+    pub fn try_admit_message(&self, window: Window, intended_ns: u64) -> bool {
+        if intended_ns >= window.end_ns || self.is_stopped() {
             return false;
         }
         let Some(limit) = self.message_count else { return true };
@@ -163,15 +163,20 @@ impl Run {
 
     /// Waits until a client's next message is due and returns its intended time. Returns `None` when the run
     /// is over.
-    pub fn next_message(&self, window: Window, pacing: &mut Pacing, recorder: &mut Recorder) -> Option<u64> {
+    pub fn wait_for_next_send(
+        &self,
+        window: Window,
+        pacing: &mut Pacing,
+        recorder: &mut Recorder,
+    ) -> Option<u64> {
         loop {
             let now_ns = self.clock.now_ns();
             recorder.advance(now_ns);
-            if pacing.is_over(now_ns) || self.stopped() || self.count_reached() {
+            if pacing.is_over(now_ns) || self.is_stopped() || self.is_message_count_reached() {
                 return None;
             }
             if let Some(intended_ns) = pacing.take_due(now_ns) {
-                return self.admit(window, intended_ns).then_some(intended_ns);
+                return self.try_admit_message(window, intended_ns).then_some(intended_ns);
             }
             let sleep_ns = pacing.next_ns().map_or(0, |next_ns| next_ns.saturating_sub(now_ns));
             thread::sleep(Duration::from_nanos(sleep_ns).min(SLEEP_MAX));
@@ -179,32 +184,32 @@ impl Run {
     }
 
     /// Returns whether `--message-count` has been reached.
-    pub fn count_reached(&self) -> bool {
+    pub fn is_message_count_reached(&self) -> bool {
         self.message_count.is_some_and(|limit| self.measured_count.load(Ordering::Relaxed) >= limit)
     }
 
     /// Returns whether no more messages will be sent, because the window or the run is over.
-    pub fn ended(&self, window: Window) -> bool {
-        self.clock.now_ns() >= window.end_ns || self.stopped() || self.count_reached()
+    pub fn has_ended(&self, window: Window) -> bool {
+        self.clock.now_ns() >= window.end_ns || self.is_stopped() || self.is_message_count_reached()
     }
 
     /// Makes the elapsed time end at the last record. Used when the topic has no more records.
     pub fn end_at_last_record(&self) {
-        self.at_last_record.store(true, Ordering::Release);
+        self.ends_at_last_record.store(true, Ordering::Release);
     }
 
     /// Registers `count` producers that are about to start.
-    pub fn producers_start(&self, count: u32) {
+    pub fn register_producers(&self, count: u32) {
         self.producers_left.fetch_add(count, Ordering::AcqRel);
     }
 
     /// Marks a producer as finished: each of its messages has been acknowledged, has failed or has timed out.
-    pub fn producer_ended(&self) {
+    pub fn mark_producer_finished(&self) {
         self.producers_left.fetch_sub(1, Ordering::AcqRel);
     }
 
     /// Returns whether all started producers have finished.
-    pub fn all_produced(&self) -> bool {
+    pub fn have_producers_finished(&self) -> bool {
         self.producers_left.load(Ordering::Acquire) == 0
     }
 
@@ -214,7 +219,7 @@ impl Run {
     }
 
     /// Marks a reader as finished.
-    pub fn reader_ended(&self) {
+    pub fn mark_reader_finished(&self) {
         if self.readers_left.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.stop();
         }
@@ -237,7 +242,7 @@ impl Run {
     }
 
     /// Returns whether the run was stopped early.
-    pub fn stopped(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Acquire)
     }
 }
@@ -271,10 +276,10 @@ mod tests {
     fn the_message_count_limits_what_is_measured_and_not_the_warm_up() {
         let (run, _events) = run(&["-n", "2", "-w", "1s"]);
         let window = run.begin();
-        assert!((0..5).all(|_| run.admit(window, window.start_ns - 1)));
-        let admitted = (0..5).filter(|_| run.admit(window, window.start_ns)).count();
+        assert!((0..5).all(|_| run.try_admit_message(window, window.start_ns - 1)));
+        let admitted = (0..5).filter(|_| run.try_admit_message(window, window.start_ns)).count();
         assert_eq!(admitted, 2);
-        assert!(run.count_reached());
-        assert!(!run.admit(window, window.end_ns));
+        assert!(run.is_message_count_reached());
+        assert!(!run.try_admit_message(window, window.end_ns));
     }
 }

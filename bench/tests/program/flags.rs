@@ -44,9 +44,9 @@ fn rejection(servers: &str, line: &str) -> String {
     let output = command(servers, line).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
     let text = String::from_utf8(output.stderr).unwrap();
-    let ours: Vec<&str> = text.lines().filter(|line| line.starts_with("chronik-bench: ")).collect();
-    assert_eq!(ours.len(), 1, "{line}: {text}");
-    ours[0].to_owned()
+    let error_lines: Vec<&str> = text.lines().filter(|line| line.starts_with("chronik-bench: ")).collect();
+    assert_eq!(error_lines.len(), 1, "{line}: {text}");
+    error_lines[0].to_owned()
 }
 
 fn interrupt(run: &Child) {
@@ -108,12 +108,12 @@ fn between_runs_first_signal_is_deferred_and_second_terminates() {
     for sends_second_signal in [false, true] {
         let (cluster, directory) = (cluster(), tempfile::tempdir().unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (servers, late) = (cluster.bootstrap_servers(), listener.local_addr().unwrap());
+        let (servers, delayed_address) = (cluster.bootstrap_servers(), listener.local_addr().unwrap());
         let (file, path) = (directory.path().join("runs.toml"), directory.path().join("runs.json"));
         let text = format!(
             "[defaults]\ntopic = \"t\"\nconcurrency = 4\nwarmup-duration = \"0s\"\nduration = \"600s\"\n\
             [[run]]\nname = \"one\"\nbootstrap-servers = \"{servers}\"\nmessage-count = 20\n\
-            [[run]]\nname = \"two\"\nbootstrap-servers = \"{late}\"\n"
+            [[run]]\nname = \"two\"\nbootstrap-servers = \"{delayed_address}\"\n"
         );
         std::fs::write(&file, text).unwrap();
         let mut run = Command::new(env!("CARGO_BIN_EXE_chronik-bench"))
@@ -163,16 +163,18 @@ fn unreachable_broker_is_named_in_a_one_line_error() {
 fn unusable_port_process_or_file_is_rejected_before_the_run() {
     // No broker listens here, so a run that started would report a connection error instead.
     let rejection = |line: &str| rejection("127.0.0.1:1", line);
-    let taken = TcpListener::bind("0.0.0.0:0").unwrap();
-    let port = taken.local_addr().unwrap().port();
+    let occupied_listener = TcpListener::bind("0.0.0.0:0").unwrap();
+    let port = occupied_listener.local_addr().unwrap().port();
     let output = rejection(&format!("--prometheus-port {port}"));
     assert!(output.contains(&format!("cannot listen on port {port}")), "{output}");
     let output = rejection("--broker-pid 4194305");
     assert!(output.contains("--broker-pid 4194305: cannot read this process"), "{output}");
     let directory = tempfile::tempdir().unwrap();
-    let here = directory.path().display();
+    let directory_path = directory.path().display();
     for flag in ["--csv-output", "--json-output", "--report"] {
-        for path in [format!("{here}/none/file"), format!("{here}"), "/proc/none".to_owned()] {
+        for path in
+            [format!("{directory_path}/none/file"), format!("{directory_path}"), "/proc/none".to_owned()]
+        {
             let output = rejection(&format!("{flag} {path}"));
             assert!(output.contains(&format!("cannot write {path}")), "{output}");
         }

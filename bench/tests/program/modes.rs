@@ -18,7 +18,7 @@ fn cluster(topic: &str, partitions: i32) -> MockCluster<'static, DefaultProducer
     cluster
 }
 
-fn bench(cluster: &MockCluster<'_, DefaultProducerContext>, arguments: &str) -> Output {
+fn run_bench(cluster: &MockCluster<'_, DefaultProducerContext>, arguments: &str) -> Output {
     Command::new(env!("CARGO_BIN_EXE_chronik-bench"))
         .args(["-b", &cluster.bootstrap_servers()])
         .args(arguments.split(' '))
@@ -30,7 +30,7 @@ fn bench(cluster: &MockCluster<'_, DefaultProducerContext>, arguments: &str) -> 
 fn report(cluster: &MockCluster<'_, DefaultProducerContext>, arguments: &str) -> serde_json::Value {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("run.json");
-    let output = bench(cluster, &format!("{arguments} --json-output {}", path.display()));
+    let output = run_bench(cluster, &format!("{arguments} --json-output {}", path.display()));
     assert!(output.status.success(), "{output:?}");
     json(&path)
 }
@@ -51,7 +51,7 @@ fn produce_validates_and_writes_every_output() {
             json_path.display(),
             csv_path.display()
         );
-        let output = bench(&cluster, &line);
+        let output = run_bench(&cluster, &line);
         assert!(output.status.success(), "{output:?}");
         let table = String::from_utf8(output.stdout).unwrap();
         assert!(table.contains("clean: "), "{table}");
@@ -77,7 +77,7 @@ fn records_lost_by_the_broker_are_detected() {
     let cluster = cluster("t", 1);
     let line =
         format!("-t t -c 64 -s 10000 -d 30s -w 0s -n 2000 --validate --json-output {}", path.display());
-    let output = bench(&cluster, &line);
+    let output = run_bench(&cluster, &line);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     let validation = &json(&path)["validation"];
     assert!(validation["lost"].as_u64() > Some(1_000), "{validation}");
@@ -89,22 +89,27 @@ fn rate_limit_and_message_count_are_respected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("run.json");
     let cluster = cluster("t", 1);
-    let rated = bench(
+    let rate_limited_run = run_bench(
         &cluster,
         &format!("-t t -c 8 -d 1s -w 200ms --rate-limit 500 --json-output {}", path.display()),
     );
-    assert!(rated.status.success(), "{rated:?}");
-    let rated = json(&path);
+    assert!(rate_limited_run.status.success(), "{rate_limited_run:?}");
+    let rate_limited_run = json(&path);
     // Latency covers every message scheduled in the measured second, even if it completes later. Throughput
     // may also include warm-up messages that complete during that second.
-    assert_eq!(rated["latency"]["count"], 500, "{rated}");
-    let responded = rated["messages"].as_u64().unwrap() + rated["stragglers"].as_u64().unwrap();
-    assert!((500..=600).contains(&responded), "{rated}");
+    assert_eq!(rate_limited_run["latency"]["count"], 500, "{rate_limited_run}");
+    let completed_count =
+        rate_limited_run["messages"].as_u64().unwrap() + rate_limited_run["stragglers"].as_u64().unwrap();
+    assert!((500..=600).contains(&completed_count), "{rate_limited_run}");
     // A single task cannot reach this rate, and the summary reports that.
-    let behind = bench(&cluster, "-t t -c 1 -d 1s -w 0 --rate-limit 1000000");
-    assert!(String::from_utf8_lossy(&behind.stdout).contains("of 1000000 messages per second"), "{behind:?}");
-    let counted = bench(&cluster, &format!("-t t -c 8 -d 60s -w 0s -n 100 --json-output {}", path.display()));
-    assert!(counted.status.success(), "{counted:?}");
+    let behind_schedule_run = run_bench(&cluster, "-t t -c 1 -d 1s -w 0 --rate-limit 1000000");
+    assert!(
+        String::from_utf8_lossy(&behind_schedule_run.stdout).contains("of 1000000 messages per second"),
+        "{behind_schedule_run:?}"
+    );
+    let count_limited_run =
+        run_bench(&cluster, &format!("-t t -c 8 -d 60s -w 0s -n 100 --json-output {}", path.display()));
+    assert!(count_limited_run.status.success(), "{count_limited_run:?}");
     assert_eq!(json(&path)["messages"], 100);
     assert!(json(&path)["elapsed_seconds"].as_f64() < Some(30.0));
 }
@@ -114,10 +119,10 @@ fn consume_reads_existing_records_and_detects_a_foreign_record() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("run.json");
     let cluster = cluster("t", 2);
-    let produced = bench(&cluster, "-t t -c 8 -s 200 -d 10s -w 0s -n 500");
+    let produced = run_bench(&cluster, "-t t -c 8 -s 200 -d 10s -w 0s -n 500");
     assert!(produced.status.success(), "{produced:?}");
     let consume = format!("-t t -m consume -c 2 -d 20s -w 0s --validate --json-output {}", path.display());
-    let output = bench(&cluster, &consume);
+    let output = run_bench(&cluster, &consume);
     assert!(output.status.success(), "{output:?}");
     let report = json(&path);
     assert_eq!((&report["messages"], &report["validation"]["checked"]), (&500.into(), &500.into()));
@@ -128,13 +133,13 @@ fn consume_reads_existing_records_and_detects_a_foreign_record() {
     let producer = BaseProducer::from_config(&config).unwrap();
     producer.send(BaseRecord::<(), str>::to("t").payload("tampered")).unwrap();
     producer.flush(std::time::Duration::from_secs(10)).unwrap();
-    let output = bench(&cluster, &consume);
+    let output = run_bench(&cluster, &consume);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert_eq!(json(&path)["validation"]["damaged"], 1);
 }
 
 #[test]
-fn round_trips_come_back_clean() {
+fn round_trip_mode_passes_validation() {
     let cluster = cluster("t", 2);
     for client in CLIENTS {
         for rate in ["", " --rate-limit 200"] {
@@ -189,7 +194,7 @@ fn scenario_executes_its_runs_in_order() {
         [[run]]\nname = \"checked\"\nmessage-size = 100\nvalidate = true\n";
     std::fs::write(&file, text).unwrap();
     let line = format!("-m scenario {} --json-output {}", file.display(), path.display());
-    let output = bench(&cluster, &line);
+    let output = run_bench(&cluster, &line);
     assert!(output.status.success(), "{output:?}");
     let runs = &json(&path)["runs"];
     assert_eq!((&runs[0]["name"], &runs[0]["bytes"]), (&"small".into(), &500.into()));
@@ -198,7 +203,7 @@ fn scenario_executes_its_runs_in_order() {
     assert_eq!(table.lines().filter(|line| line.ends_with("clean")).count(), 2, "{table}");
 
     std::fs::write(&file, "[[run]]\nname = \"a\"\nmesage-size = 1").unwrap();
-    let output = bench(&cluster, &format!("-m scenario {}", file.display()));
+    let output = run_bench(&cluster, &format!("-m scenario {}", file.display()));
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(text.contains("run \"a\": unknown flag `mesage-size`") && text.lines().count() == 1, "{text}");
@@ -235,31 +240,31 @@ fn serves_prometheus_metrics_during_the_run() {
         assert!(std::time::Instant::now() < deadline, "no metrics of the run: {text}");
         std::thread::sleep(std::time::Duration::from_millis(100));
     };
-    let elsewhere = get("/").unwrap();
+    let not_found_response = get("/").unwrap();
     run.kill().unwrap();
     run.wait().unwrap();
     assert!(text.starts_with("HTTP/1.1 200") && text.contains("application/openmetrics-text"), "{text}");
     assert!(text.ends_with("# EOF\n"), "{text}");
-    assert!(elsewhere.starts_with("HTTP/1.1 404"), "{elsewhere}");
+    assert!(not_found_response.starts_with("HTTP/1.1 404"), "{not_found_response}");
 }
 
 #[test]
 fn connections_mode_holds_connections_and_sends_periodic_requests() {
     let cluster = cluster("t", 1);
     let report = report(&cluster, "-t t -m connections -c 300 --clients 2 -d 1s -w 0 --rate-limit 200");
-    let created = &report["beside"][0];
-    assert_eq!((&created["name"], &created["messages"]), (&"connected".into(), &300.into()));
-    assert_eq!(created["latency"]["count"], 300);
+    let connect_result = &report["beside"][0];
+    assert_eq!((&connect_result["name"], &connect_result["messages"]), (&"connected".into(), &300.into()));
+    assert_eq!(connect_result["latency"]["count"], 300);
     // Every response belongs to a scheduled request.
     assert!((100..=200).contains(&report["latency"]["count"].as_u64().unwrap()), "{report}");
-    let rejected = bench(&cluster, "-t t -m connections -c 4 -d 1s --validate");
+    let rejected = run_bench(&cluster, "-t t -m connections -c 4 -d 1s --validate");
     assert_eq!(rejected.status.code(), Some(1));
 }
 
 #[test]
 fn a_wrong_number_of_partitions_is_rejected_with_one_line() {
     let cluster = cluster("t", 3);
-    let output = bench(&cluster, "-t t -p 5 -d 1s");
+    let output = run_bench(&cluster, "-t t -p 5 -d 1s");
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(
@@ -278,14 +283,14 @@ fn native_client_works_with_another_broker() {
         "-t t --client native -c 16 --clients 2 -s 100 -d 30s -w 0s -n 3000 --validate --json-output {}",
         path.display()
     );
-    let output = bench(&cluster, &line);
+    let output = run_bench(&cluster, &line);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(json(&path)["validation"]["checked"], 3000);
     let line = format!(
         "-t t --client native -m consume -c 2 --clients 2 -d 30s -w 0s --validate --json-output {}",
         path.display()
     );
-    let output = bench(&cluster, &line);
+    let output = run_bench(&cluster, &line);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(
         (&json(&path)["messages"], &json(&path)["validation"]["checked"]),
@@ -293,7 +298,7 @@ fn native_client_works_with_another_broker() {
     );
     let line =
         format!("-t t --client native -m metadata -c 3 -d 30s -w 0s -n 50 --json-output {}", path.display());
-    let output = bench(&cluster, &line);
+    let output = run_bench(&cluster, &line);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(json(&path)["messages"], 50);
 }

@@ -13,7 +13,7 @@ fn cluster() -> MockCluster<'static, DefaultProducerContext> {
     cluster
 }
 
-fn bench(servers: &str, arguments: &[&str]) -> Output {
+fn run_bench(servers: &str, arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_chronik-bench"))
         .args(["-b", servers, "-t", "t", "-c", "8", "-s", "100", "-w", "0s", "-n", "500"])
         .args(arguments)
@@ -28,21 +28,23 @@ fn text(path: &Path) -> String {
 #[test]
 fn a_run_is_compared_with_an_earlier_one_in_table_and_page() {
     let directory = tempfile::tempdir().unwrap();
-    let [then, now, page] = ["then.json", "now.json", "page.html"].map(|name| directory.path().join(name));
-    let [then, now, page] = [&then, &now, &page].map(|path| path.to_str().unwrap());
+    let [baseline, current, page] =
+        ["then.json", "now.json", "page.html"].map(|name| directory.path().join(name));
+    let [baseline, current, page] = [&baseline, &current, &page].map(|path| path.to_str().unwrap());
     let cluster = cluster();
     let servers = cluster.bootstrap_servers();
-    let first = bench(&servers, &["-d", "20s", "--json-output", then]);
+    let first = run_bench(&servers, &["-d", "20s", "--json-output", baseline]);
     assert!(first.status.success(), "{first:?}");
-    let arguments = ["-d", "20s", "--acks", "1", "--json-output", now, "--compare", then, "--report", page];
-    let second = bench(&servers, &arguments);
+    let arguments =
+        ["-d", "20s", "--acks", "1", "--json-output", current, "--compare", baseline, "--report", page];
+    let second = run_bench(&servers, &arguments);
     assert!(second.status.success(), "{second:?}");
 
     let rate = |path: &str| {
         let report: Value = serde_json::from_str(&text(Path::new(path))).unwrap();
         report["messages_per_second"].as_f64().unwrap()
     };
-    let ratio = format!("{:.2}", rate(now) / rate(then));
+    let ratio = format!("{:.2}", rate(current) / rate(baseline));
     let table = String::from_utf8(second.stdout).unwrap();
     let row = table.lines().find(|line| line.starts_with("messages/s ")).expect("a row of the comparison");
     assert_eq!(row.split_whitespace().last(), Some(ratio.as_str()), "{table}");
@@ -58,18 +60,20 @@ fn a_run_is_compared_with_an_earlier_one_in_table_and_page() {
 fn a_scenario_has_one_page_and_is_compared_by_names() {
     let directory = tempfile::tempdir().unwrap();
     let names = ["runs.toml", "more.toml", "then.json", "now.json", "page.html"];
-    let [runs, more, then, now, page] = names.map(|name| directory.path().join(name));
+    let [runs, more, baseline, current, page] = names.map(|name| directory.path().join(name));
     let run =
         |name: &str, mode: &str| format!("[[run]]\nname = \"{name}\"\nmode = \"{mode}\"\nduration = 20\n");
     std::fs::write(&runs, run("first", "produce") + &run("second", "consume")).unwrap();
     std::fs::write(&more, run("second", "consume") + &run("third <b>", "produce")).unwrap();
-    let [runs, more, then, now, page] = [&runs, &more, &then, &now, &page].map(|path| path.to_str().unwrap());
+    let [runs, more, baseline, current, page] =
+        [&runs, &more, &baseline, &current, &page].map(|path| path.to_str().unwrap());
     let cluster = cluster();
     let servers = cluster.bootstrap_servers();
-    let first = bench(&servers, &["-m", "scenario", runs, "--json-output", then]);
+    let first = run_bench(&servers, &["-m", "scenario", runs, "--json-output", baseline]);
     assert!(first.status.success(), "{first:?}");
-    let arguments = ["-m", "scenario", more, "--json-output", now, "--compare", then, "--report", page];
-    let second = bench(&servers, &arguments);
+    let arguments =
+        ["-m", "scenario", more, "--json-output", current, "--compare", baseline, "--report", page];
+    let second = run_bench(&servers, &arguments);
     assert!(second.status.success(), "{second:?}");
 
     let table = String::from_utf8(second.stdout).unwrap();
@@ -79,7 +83,7 @@ fn a_scenario_has_one_page_and_is_compared_by_names() {
     assert_eq!(page.matches("data-chart=\"throughput\"").count(), 2, "{page}");
     assert_eq!(page.matches("id=\"comparison\"").count(), 1, "{page}");
     assert!(page.contains("third &lt;b&gt;") && !page.contains("third <b>"), "{page}");
-    let single = bench(&servers, &["-d", "20s", "--compare", then]);
+    let single = run_bench(&servers, &["-d", "20s", "--compare", baseline]);
     assert_eq!(single.status.code(), Some(1), "{single:?}");
     assert!(String::from_utf8(single.stderr).unwrap().contains("the runs of a scenario"));
 }
@@ -92,7 +96,7 @@ fn file_problems_are_reported_before_the_run() {
     std::fs::write(other, "{}").unwrap();
     // No broker listens here, so a run that started would report a connection error instead.
     let rejection = |arguments: &[&str]| {
-        let output = bench("127.0.0.1:1", arguments);
+        let output = run_bench("127.0.0.1:1", arguments);
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
@@ -107,7 +111,8 @@ fn host_and_time_line_are_in_the_json() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("run.json");
     let cluster = cluster();
-    let output = bench(&cluster.bootstrap_servers(), &["-d", "20s", "--json-output", path.to_str().unwrap()]);
+    let output =
+        run_bench(&cluster.bootstrap_servers(), &["-d", "20s", "--json-output", path.to_str().unwrap()]);
     assert!(output.status.success(), "{output:?}");
     let report: Value = serde_json::from_str(&text(&path)).unwrap();
     assert!(report["host"]["memory_bytes"].as_u64() > Some(0), "{report}");

@@ -26,18 +26,21 @@ pub fn run() -> ExitCode {
 }
 
 fn check() -> Result<SocketAddr, String> {
-    let port_in = |name| std::env::var(name).ok()?.rsplit(':').next()?.parse::<u16>().ok();
+    let port_from_env = |name| std::env::var(name).ok()?.rsplit(':').next()?.parse::<u16>().ok();
     let listeners = local_listeners();
     // Containers on the host's network see each other's nodes. A flag may have overridden the variable.
-    let only = listeners.first().filter(|(_, first)| listeners.iter().all(|(_, admin)| admin == first));
-    let own = listeners.iter().find(|(_, admin)| Some(admin.port()) == port_in("CHRONIK_ADMIN")).or(only);
+    let sole_node = listeners.first().filter(|(_, first)| listeners.iter().all(|(_, admin)| admin == first));
+    let own_addresses = listeners
+        .iter()
+        .find(|(_, admin)| Some(admin.port()) == port_from_env("CHRONIK_ADMIN"))
+        .or(sole_node);
     // A node without an admin endpoint does not publish its ports.
-    let kafka = own.map_or_else(
-        || ([127, 0, 0, 1], port_in("CHRONIK_KAFKA").unwrap_or(9092)).into(),
+    let kafka = own_addresses.map_or_else(
+        || ([127, 0, 0, 1], port_from_env("CHRONIK_KAFKA").unwrap_or(9092)).into(),
         |(kafka, _)| *kafka,
     );
     TcpStream::connect_timeout(&kafka, TIMEOUT).map_err(|error| {
         format!("no node accepts Kafka connections on {kafka} ({error}); the server log says why")
     })?;
-    own.and_then(|(_, admin)| waiting::liveness_failure(*admin)).map_or(Ok(kafka), Err)
+    own_addresses.and_then(|(_, admin)| waiting::liveness_failure(*admin)).map_or(Ok(kafka), Err)
 }

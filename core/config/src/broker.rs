@@ -213,7 +213,7 @@ fn check_may_change(definition: &ConfigDefinition, for_all_brokers: bool) -> Res
 ///
 /// # Errors
 /// The first contradiction.
-pub fn check_together(layers: &BrokerLayers) -> Result<(), ConfigError> {
+pub fn check_consistency(layers: &BrokerLayers) -> Result<(), ConfigError> {
     let config = BrokerConfig::resolve(layers);
     if config.group_min_session_timeout_ms > config.group_max_session_timeout_ms {
         return Err(ConfigError::Contradiction(
@@ -269,6 +269,9 @@ fn check(definition: &'static ConfigDefinition, value: &str) -> Result<String, C
     }
 }
 
+#[doc(hidden)]
+pub use crate::former::broker::*;
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -276,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_are_kafkas() {
+    fn defaults_match_kafka() {
         let config = BrokerConfig::resolve(&BrokerLayers::default());
         assert_eq!((config.num_partitions, config.default_replication_factor), (1, 1));
         assert!(config.auto_create_topics_enable && config.delete_topic_enable);
@@ -321,6 +324,6 @@ mod tests {
     fn min_session_timeout_must_not_exceed_max() {
         let fixed = [("group.min.session.timeout.ms".to_owned(), "1800001".to_owned())].into();
         let layers = BrokerLayers { fixed: Arc::new(fixed), ..BrokerLayers::default() };
-        assert!(check_together(&layers).is_err());
+        assert!(check_consistency(&layers).is_err());
     }
 }

@@ -260,7 +260,7 @@ impl ConfigDefinition {
     }
 
     fn check_type(&self, value: &str) -> Result<(), ConfigError> {
-        let fits = match self.kind {
+        let is_valid = match self.kind {
             Kind::Boolean => {
                 if value == "true" || value == "false" {
                     return Ok(());
@@ -273,7 +273,7 @@ impl ConfigDefinition {
             Kind::Double => value.parse::<f64>().is_ok_and(f64::is_finite),
             Kind::String | Kind::List | Kind::Class | Kind::Password => true,
         };
-        if fits {
+        if is_valid {
             Ok(())
         } else {
             Err(self.invalid_value(value, format!("Not a number of type {}", self.kind.name())))
@@ -324,13 +324,13 @@ impl ConfigDefinition {
     }
 
     fn check_words(&self, value: &str, words: &[&'static str], ignore_case: bool) -> Result<(), ConfigError> {
-        let known =
+        let is_allowed =
             |word: &str| words.iter().any(|w| *w == word || (ignore_case && w.eq_ignore_ascii_case(word)));
-        let fits = match self.kind {
-            Kind::List => split_list(value).iter().all(|word| known(word)),
-            _ => known(value),
+        let is_valid = match self.kind {
+            Kind::List => split_list(value).iter().all(|word| is_allowed(word)),
+            _ => is_allowed(value),
         };
-        if fits {
+        if is_valid {
             Ok(())
         } else {
             Err(self.invalid_value(value, format!("String must be one of: {}", words.join(", "))))

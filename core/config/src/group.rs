@@ -40,11 +40,11 @@ pub fn check_group_config(name: &str, value: &str, layers: &BrokerLayers) -> Res
 ///
 /// # Errors
 /// The first contradiction.
-pub fn check_together(own: &ConfigMap, layers: &BrokerLayers) -> Result<(), ConfigError> {
+pub fn check_consistency(overrides: &ConfigMap, layers: &BrokerLayers) -> Result<(), ConfigError> {
     for kind in ["consumer", "share", "streams"] {
         let [interval, session] =
-            ["heartbeat.interval.ms", "session.timeout.ms"].map(|what| format!("{kind}.{what}"));
-        if number(&interval, own, layers) >= number(&session, own, layers) {
+            ["heartbeat.interval.ms", "session.timeout.ms"].map(|setting| format!("{kind}.{setting}"));
+        if number(&interval, overrides, layers) >= number(&session, overrides, layers) {
             return Err(ConfigError::Contradiction(format!("{interval} of groups must be below {session}")));
         }
     }
@@ -60,19 +60,19 @@ pub fn check_defaults(layers: &BrokerLayers) -> Result<(), ConfigError> {
         let Some(name) = definition.server_default else { continue };
         check_bounds(definition, name, &layers.effective(name).unwrap_or_default(), layers)?;
     }
-    check_together(&ConfigMap::new(), layers)
+    check_consistency(&ConfigMap::new(), layers)
 }
 
 /// Returns the effective value of a group config.
 #[must_use]
-pub fn text(name: &str, own: &ConfigMap, layers: &BrokerLayers) -> String {
-    group_config(name).map(|definition| topic_value(definition, own, layers)).unwrap_or_default()
+pub fn text(name: &str, overrides: &ConfigMap, layers: &BrokerLayers) -> String {
+    group_config(name).map(|definition| topic_value(definition, overrides, layers)).unwrap_or_default()
 }
 
 /// Returns the effective value of a numeric group config, clamped to its bounds.
 #[must_use]
-pub fn number(name: &str, own: &ConfigMap, layers: &BrokerLayers) -> u64 {
-    let value: u64 = text(name, own, layers).parse().unwrap_or(0);
+pub fn number(name: &str, overrides: &ConfigMap, layers: &BrokerLayers) -> u64 {
+    let value: u64 = text(name, overrides, layers).parse().unwrap_or(0);
     let value = bound(name, "min", layers).map_or(value, |(_, least)| value.max(least));
     bound(name, "max", layers).map_or(value, |(_, most)| value.min(most))
 }
@@ -108,9 +108,12 @@ fn check_bounds(
 
 /// Returns the name and value of the broker config that is the `min` or `max` bound of a group config.
 fn bound(name: &str, side: &str, layers: &BrokerLayers) -> Option<(&'static str, u64)> {
-    let (kind, what) = name.split_once('.')?;
-    let wanted = format!("group.{kind}.{side}.{}", what.trim_start_matches("num."));
+    let (kind, setting) = name.split_once('.')?;
+    let wanted = format!("group.{kind}.{side}.{}", setting.trim_start_matches("num."));
     let all = super::tables::broker_configs();
     let name = all[all.binary_search_by_key(&&*wanted, |definition| definition.name).ok()?].name;
     Some((name, layers.effective(name)?.parse().ok()?))
 }
+
+#[doc(hidden)]
+pub use crate::former::group::*;

@@ -101,7 +101,8 @@ impl BrokerLayers {
         if name == "default.replication.factor" {
             return Some(["1", "1", "2", "3"][self.members.min(3)]);
         }
-        let single_node = SINGLE_NODE_DEFAULTS.iter().find(|(of, _)| self.is_alone && *of == name);
+        let single_node =
+            SINGLE_NODE_DEFAULTS.iter().find(|(config_name, _)| self.is_alone && *config_name == name);
         match single_node {
             Some((_, value)) => Some(value),
             None => broker_config(name).ok().and_then(|definition| definition.default),

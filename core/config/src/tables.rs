@@ -17,7 +17,7 @@ static CLIENT_METRICS_TABLE: &str = include_str!("client_metrics_configs.tsv");
 
 /// Returns whether a config was added in Kafka 4.4, so that older nodes do not know it.
 #[must_use]
-pub fn is_of_kafka_4_4(name: &str) -> bool {
+pub fn is_new_in_kafka_4_4(name: &str) -> bool {
     let parts = [
         "errors.deadletterqueue.",
         "remote.copy.lag.",
@@ -138,7 +138,7 @@ fn broker_row(line: &'static str) -> ConfigDefinition {
         "cluster-wide" => UpdateMode::ClusterWide,
         other => panic!("update mode of {}: {other}", columns[0]),
     };
-    ConfigDefinition { update_mode, server_default: None, ..common(&columns) }
+    ConfigDefinition { update_mode, server_default: None, ..parse_common_columns(&columns) }
 }
 
 /// # Panics
@@ -146,10 +146,14 @@ fn broker_row(line: &'static str) -> ConfigDefinition {
 fn topic_row(line: &'static str) -> ConfigDefinition {
     let columns: Vec<&'static str> = line.split('\t').collect();
     let server_default = (columns[5] != "null").then_some(columns[5]);
-    ConfigDefinition { update_mode: UpdateMode::ClusterWide, server_default, ..common(&columns) }
+    ConfigDefinition {
+        update_mode: UpdateMode::ClusterWide,
+        server_default,
+        ..parse_common_columns(&columns)
+    }
 }
 
-fn common(columns: &[&'static str]) -> ConfigDefinition {
+fn parse_common_columns(columns: &[&'static str]) -> ConfigDefinition {
     let name = columns[0];
     let support = match columns[6] {
         "honoured" => Support::Honoured,
@@ -175,6 +179,9 @@ fn common(columns: &[&'static str]) -> ConfigDefinition {
         remedy: if support == Support::Unsupported { columns[7] } else { "" },
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::tables::*;
 
 #[cfg(test)]
 mod tests {

@@ -41,8 +41,8 @@ pub fn restore_grace_ms(layers: &BrokerLayers) -> i64 {
 const ENABLE: &str = "remote.storage.enable";
 const COPY_DISABLE: &str = "remote.log.copy.disable";
 const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
-const LOCAL_MS: &str = "local.retention.ms";
-const LOCAL_BYTES: &str = "local.retention.bytes";
+const LOCAL_RETENTION_MS: &str = "local.retention.ms";
+const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
 
 /// The value of a local limit that means "the same as the total limit".
 const SAME_AS_TOTAL: i64 = -2;
@@ -65,9 +65,9 @@ pub struct TieringConfig {
 }
 
 /// The configs of one topic, with the broker's as defaults.
-struct Values<'a>(&'a ConfigMap, &'a BrokerLayers);
+struct EffectiveConfigs<'a>(&'a ConfigMap, &'a BrokerLayers);
 
-impl Values<'_> {
+impl EffectiveConfigs<'_> {
     fn text(&self, name: &str) -> String {
         topic_value(topic_config(name).expect("a topic config of the table"), self.0, self.1)
     }
@@ -91,8 +91,8 @@ fn total_name(local: &str) -> &str {
 }
 
 impl TieringConfig {
-    pub(crate) fn resolve(own: &ConfigMap, layers: &BrokerLayers) -> Self {
-        let values = Values(own, layers);
+    pub(crate) fn resolve(overrides: &ConfigMap, layers: &BrokerLayers) -> Self {
+        let values = EffectiveConfigs(overrides, layers);
         let local_limit = |name| match values.limits(name) {
             (SAME_AS_TOTAL, total) => total,
             (local, _) => local,
@@ -101,8 +101,8 @@ impl TieringConfig {
             is_enabled: values.flag(ENABLE),
             is_copy_disabled: values.flag(COPY_DISABLE),
             deletes_on_disable: values.flag(DELETE_ON_DISABLE),
-            local_retention_ms: local_limit(LOCAL_MS),
-            local_retention_bytes: local_limit(LOCAL_BYTES),
+            local_retention_ms: local_limit(LOCAL_RETENTION_MS),
+            local_retention_bytes: local_limit(LOCAL_RETENTION_BYTES),
         }
     }
 }
@@ -119,9 +119,9 @@ pub fn check_change(
     blocked_reason: Option<&str>,
 ) -> Result<(), ConfigError> {
     let reject = |reason: String| Err(ConfigError::Contradiction(reason));
-    let values = Values(after, layers);
+    let values = EffectiveConfigs(after, layers);
     if !values.flag(ENABLE) {
-        if Values(before, layers).flag(ENABLE) && !values.flag(DELETE_ON_DISABLE) {
+        if EffectiveConfigs(before, layers).flag(ENABLE) && !values.flag(DELETE_ON_DISABLE) {
             return reject(format!(
                 "Disabling remote storage deletes the remote data. To do that, also set {DELETE_ON_DISABLE}=true. \
                  To keep the data readable and only stop uploads, leave {ENABLE}=true and set {COPY_DISABLE}=true."
@@ -129,14 +129,14 @@ pub fn check_change(
         }
         return Ok(());
     }
-    if let Some(reason) = blocked_reason.filter(|_| !Values(before, layers).flag(ENABLE)) {
+    if let Some(reason) = blocked_reason.filter(|_| !EffectiveConfigs(before, layers).flag(ENABLE)) {
         return reject(reason.to_owned());
     }
     // Replicas compact independently, and old objects would bring deleted keys back (rule 28).
     if is_compacting(&values.text("cleanup.policy")) {
         return reject("Remote log storage is unsupported for compacted topics.".to_owned());
     }
-    for name in [LOCAL_BYTES, LOCAL_MS] {
+    for name in [LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS] {
         let ((local, total), total_name) = (values.limits(name), total_name(name));
         if local == SAME_AS_TOTAL || local == total {
             continue;

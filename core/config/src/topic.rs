@@ -18,7 +18,7 @@ pub const MESSAGE_BYTES_MAX: i32 = 100 * 1024 * 1024;
 
 /// The batch size limit that applies while any node of the cluster runs an older chronik version, which
 /// rejects larger batches.
-pub const MESSAGE_BYTES_MAX_FIRST: i32 = 32 * 1024 * 1024;
+pub const LEGACY_MESSAGE_BYTES_MAX: i32 = 32 * 1024 * 1024;
 
 /// With `write.caching`, the longest window of acknowledged writes that a power failure can lose.
 pub const WRITE_CACHING_MS_MAX: u64 = 100;
@@ -153,7 +153,7 @@ impl TopicConfig {
         };
         let number = |name: &'static str| -> i64 { text(name).parse().expect("a checked number") };
         let unsigned = |name: &'static str| u64::try_from(number(name)).expect("a checked range");
-        let small = |name: &'static str| u32::try_from(number(name)).expect("a checked range");
+        let unsigned_32 = |name: &'static str| u32::try_from(number(name)).expect("a checked range");
         let level = |name: &'static str| i32::try_from(number(name)).expect("a checked range");
         let tiering = TieringConfig::resolve(overrides, layers);
         let policy = text("cleanup.policy");
@@ -167,8 +167,8 @@ impl TopicConfig {
             segment_ms: unsigned("segment.ms"),
             segment_jitter_ms: unsigned("segment.jitter.ms"),
             takes_dead_letters: text("errors.deadletterqueue.group.enable") == "true",
-            max_message_bytes: small("max.message.bytes"),
-            min_insync_replicas: small("min.insync.replicas"),
+            max_message_bytes: unsigned_32("max.message.bytes"),
+            min_insync_replicas: unsigned_32("min.insync.replicas"),
             write_caching: text("write.caching") == "true",
             // The value may be negative, because Kafka's broker-level default for this config has no lower
             // limit.
@@ -189,7 +189,7 @@ impl TopicConfig {
                 _ => Compression::Producer,
             },
             file_delete_delay_ms: unsigned("file.delete.delay.ms"),
-            index_interval_bytes: small("index.interval.bytes"),
+            index_interval_bytes: unsigned_32("index.interval.bytes"),
             delete_retention_ms: unsigned("delete.retention.ms"),
             min_cleanable_ratio: text("min.cleanable.dirty.ratio").parse().expect("a checked number"),
             min_compaction_lag_ms: number("min.compaction.lag.ms"),
@@ -229,14 +229,14 @@ pub fn check_topic_config(name: &str, value: &str) -> Result<String, ConfigError
 /// The first invalid config.
 pub fn check_topic_configs(configs: &ConfigMap) -> Result<(), ConfigError> {
     configs.iter().try_for_each(|(name, value)| check_topic_config(name, value).map(drop))?;
-    check_together(configs)
+    check_consistency(configs)
 }
 
 /// Checks that a topic's individually valid configs are consistent with each other.
 ///
 /// # Errors
 /// The first contradiction.
-pub fn check_together(configs: &ConfigMap) -> Result<(), ConfigError> {
+pub fn check_consistency(configs: &ConfigMap) -> Result<(), ConfigError> {
     let lag = |name: &str, default: i64| {
         configs.get(name).and_then(|value| value.parse::<i64>().ok()).unwrap_or(default)
     };
@@ -248,6 +248,9 @@ pub fn check_together(configs: &ConfigMap) -> Result<(), ConfigError> {
     Ok(())
 }
 
+#[doc(hidden)]
+pub use crate::former::topic::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -257,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_kafkas() {
+    fn defaults_match_kafka() {
         let config = TopicConfig::resolve(&ConfigMap::new(), &BrokerLayers::default());
         assert_eq!(config.retention_ms, Some(604_800_000));
         assert_eq!(config.retention_bytes, None);
@@ -273,15 +276,15 @@ mod tests {
 
     #[test]
     fn a_topics_own_values_are_resolved_into_types() {
-        let own = map(&[
+        let overrides = map(&[
             ("retention.ms", "-1"),
             ("retention.bytes", "1000"),
             ("compression.type", "zstd"),
             ("compression.zstd.level", "9"),
             ("message.timestamp.type", "LogAppendTime"),
         ]);
-        check_topic_configs(&own).unwrap();
-        let config = TopicConfig::resolve(&own, &BrokerLayers::default());
+        check_topic_configs(&overrides).unwrap();
+        let config = TopicConfig::resolve(&overrides, &BrokerLayers::default());
         assert_eq!(config.retention_ms, None);
         assert_eq!(config.retention_bytes, Some(1000));
         assert_eq!(config.compression, Compression::Zstd(9));
@@ -325,9 +328,9 @@ mod tests {
 
     #[test]
     fn an_empty_cleanup_policy_neither_deletes_nor_compacts() {
-        let own = map(&[("cleanup.policy", "")]);
-        check_topic_configs(&own).unwrap();
-        let config = TopicConfig::resolve(&own, &BrokerLayers::default());
+        let overrides = map(&[("cleanup.policy", "")]);
+        check_topic_configs(&overrides).unwrap();
+        let config = TopicConfig::resolve(&overrides, &BrokerLayers::default());
         assert!(!config.cleanup_delete && !config.cleanup_compact);
     }
 }

@@ -208,7 +208,7 @@ pub fn partition_for_group(group_id: &str, partition_count: i32) -> i32 {
 impl GroupRequest {
     /// Creates a request with an empty client id and host, for APIs that do not use them.
     #[must_use]
-    pub fn of_nobody(version: i16, kind: RequestKind) -> Self {
+    pub fn without_client(version: i16, kind: RequestKind) -> Self {
         Self { version, client_id: StrBytes::new(), client_host: StrBytes::new(), kind }
     }
 
@@ -311,7 +311,7 @@ impl GroupRequest {
 impl GroupResponse {
     /// Converts a prepared success response into an error response, because its records could not be made
     /// durable.
-    pub(super) fn failed(mut self, error: ResponseError) -> Self {
+    pub(super) fn into_error(mut self, error: ResponseError) -> Self {
         let code = error.code();
         match &mut self {
             Self::JoinGroup(response) => *response = join_error(response.member_id.clone(), error),
@@ -397,18 +397,18 @@ pub(super) fn fetch_groups(request: &OffsetFetchRequest, version: i16) -> Vec<Of
         return request.groups.clone();
     }
     let topics = request.topics.as_ref().map(|topics| {
-        let modern = topics.iter().map(|topic| {
+        let converted_topics = topics.iter().map(|topic| {
             OffsetFetchRequestTopics::default()
                 .with_name(topic.name.clone())
                 .with_partition_indexes(topic.partition_indexes.clone())
         });
-        modern.collect()
+        converted_topics.collect()
     });
     vec![OffsetFetchRequestGroup::default().with_group_id(request.group_id.clone()).with_topics(topics)]
 }
 
 /// First OffsetFetch version that supports UNSTABLE_OFFSET_COMMIT (KIP-447).
-const UNSTABLE_FROM: i16 = 7;
+const VERSION_WITH_UNSTABLE_OFFSET_COMMIT: i16 = 7;
 
 /// Returns the error response for one group of an OffsetFetch. Version 1 has only per-partition error codes.
 ///
@@ -426,7 +426,7 @@ pub(super) fn fetch_group_error(
     let has_moved = matches!(error, ResponseError::NotCoordinator | ResponseError::CoordinatorNotAvailable);
     if version < 2 {
         response.with_topics(rejected_topics(group, error))
-    } else if version >= UNSTABLE_FROM && has_moved {
+    } else if version >= VERSION_WITH_UNSTABLE_OFFSET_COMMIT && has_moved {
         let topics = rejected_topics(group, ResponseError::UnstableOffsetCommit);
         response.with_error_code(error.code()).with_topics(topics)
     } else {

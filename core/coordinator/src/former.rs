@@ -25,10 +25,13 @@ pub(crate) mod transaction {
 }
 
 mod methods {
+    use crate::AppendToken;
     use crate::TransactionCoordinator;
     use crate::api::GroupRequest;
     use crate::api::GroupResponse;
+    use crate::api::RequestKind;
     use crate::group::service::GroupCoordinator;
+    use crate::share::ShareCoordinator;
     use crate::share::ShareMessage;
     use crate::share::window::Holder;
     use crate::share::window::Window;
@@ -73,6 +76,20 @@ mod methods {
     impl Window {
         pub fn take_back(&mut self, from: &Holder, ranges: &[Acquired]) {
             self.release_undelivered(from, ranges);
+        }
+    }
+
+    #[doc(hidden)]
+    impl GroupRequest {
+        pub fn of_nobody(version: i16, kind: RequestKind) -> Self {
+            Self::without_client(version, kind)
+        }
+    }
+
+    #[doc(hidden)]
+    impl ShareCoordinator {
+        pub fn appended(&mut self, token: AppendToken, is_committed: bool) {
+            self.last_append(token, is_committed);
         }
     }
 }

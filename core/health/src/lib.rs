@@ -10,7 +10,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of partitions that a condition names. Its count includes all of them.
-const NAMED_MAX: usize = 10;
+const LISTED_PARTITIONS_MAX: usize = 10;
 
 /// How much a condition affects clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -128,10 +128,10 @@ impl Condition {
     }
 
     /// Names the partitions of users' topics first.
-    fn name_partitions(&mut self, names: impl IntoIterator<Item = String>) {
+    fn add_partition_names(&mut self, names: impl IntoIterator<Item = String>) {
         self.partitions.extend(names);
         self.partitions.sort_by_key(|name| is_internal(topic_of(name)));
-        self.partitions.truncate(NAMED_MAX);
+        self.partitions.truncate(LISTED_PARTITIONS_MAX);
     }
 }
 
@@ -175,8 +175,8 @@ impl Conditions {
         let condition = self.entry(kind.name(), kind.severity(), node, cause, kind.remedy());
         condition.count += 1;
         condition.internal_count += usize::from(is_internal(topic));
-        if condition.count - condition.internal_count <= NAMED_MAX {
-            condition.name_partitions([format!("{topic}-{index}")]);
+        if condition.count - condition.internal_count <= LISTED_PARTITIONS_MAX {
+            condition.add_partition_names([format!("{topic}-{index}")]);
         }
     }
 
@@ -186,7 +186,7 @@ impl Conditions {
             let condition = self.entry(&one.name, one.severity, one.node, &one.cause, &one.remedy);
             condition.count += one.count;
             condition.internal_count += one.internal_count;
-            condition.name_partitions(one.partitions.iter().cloned());
+            condition.add_partition_names(one.partitions.iter().cloned());
         }
     }
 
@@ -198,8 +198,8 @@ impl Conditions {
         cause: &str,
         remedy: &str,
     ) -> &mut Condition {
-        let known = self.iter().position(|one| one.node == node && one.name == name && one.cause == cause);
-        let position = known.unwrap_or_else(|| {
+        let existing = self.iter().position(|one| one.node == node && one.name == name && one.cause == cause);
+        let position = existing.unwrap_or_else(|| {
             let (name, cause, remedy) = (name.to_owned(), cause.to_owned(), remedy.to_owned());
             let position = self.0.partition_point(|one| one.severity >= severity);
             self.0.insert(

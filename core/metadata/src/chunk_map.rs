@@ -56,8 +56,8 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
         K: std::borrow::Borrow<Q>,
     {
         let chunk = &self.chunks[self.chunk_of(key)?];
-        let at = chunk.binary_search_by(|(k, _)| k.borrow().cmp(key)).ok()?;
-        Some(&chunk[at].1)
+        let position = chunk.binary_search_by(|(k, _)| k.borrow().cmp(key)).ok()?;
+        Some(&chunk[position].1)
     }
 
     /// Whether the map contains the key.
@@ -80,9 +80,9 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
         let index = chunks.partition_point(|chunk| chunk[0].0 <= key).saturating_sub(1);
         let chunk = Arc::make_mut(&mut chunks[index]);
         match chunk.binary_search_by(|(k, _)| k.cmp(&key)) {
-            Ok(at) => Some(std::mem::replace(&mut chunk[at].1, value)),
-            Err(at) => {
-                chunk.insert(at, (key, value));
+            Ok(position) => Some(std::mem::replace(&mut chunk[position].1, value)),
+            Err(position) => {
+                chunk.insert(position, (key, value));
                 self.len += 1;
                 if chunk.len() > CHUNK_ENTRIES_MAX {
                     let upper = chunk.split_off(CHUNK_ENTRIES_MAX / 2);
@@ -99,10 +99,10 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
         K: std::borrow::Borrow<Q>,
     {
         let index = self.chunk_of(key)?;
-        let at = self.chunks[index].binary_search_by(|(k, _)| k.borrow().cmp(key)).ok()?;
+        let position = self.chunks[index].binary_search_by(|(k, _)| k.borrow().cmp(key)).ok()?;
         let chunks = Arc::make_mut(&mut self.chunks);
         let chunk = Arc::make_mut(&mut chunks[index]);
-        let (_, value) = chunk.remove(at);
+        let (_, value) = chunk.remove(position);
         if chunk.is_empty() {
             chunks.remove(index);
         }
@@ -116,9 +116,9 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
         K: std::borrow::Borrow<Q>,
     {
         let index = self.chunk_of(key)?;
-        let at = self.chunks[index].binary_search_by(|(k, _)| k.borrow().cmp(key)).ok()?;
+        let position = self.chunks[index].binary_search_by(|(k, _)| k.borrow().cmp(key)).ok()?;
         let chunk = Arc::make_mut(&mut Arc::make_mut(&mut self.chunks)[index]);
-        Some(&mut chunk[at].1)
+        Some(&mut chunk[position].1)
     }
 
     /// Iterates over the entries in key order.
@@ -138,8 +138,8 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
     {
         let index = self.chunk_of(from).unwrap_or(0);
         let skipped = self.chunks.get(index).map_or(0, |c| c.partition_point(|(k, _)| k.borrow() < from));
-        let from_there = self.chunks[index..].iter().flat_map(|chunk| chunk.iter());
-        from_there.skip(skipped).map(|(key, value)| (key, value))
+        let entries = self.chunks[index..].iter().flat_map(|chunk| chunk.iter());
+        entries.skip(skipped).map(|(key, value)| (key, value))
     }
 
     /// Returns the chunk that would hold the key, or `None` if the key precedes all entries or the map is

@@ -408,29 +408,29 @@ pub(super) mod uuid_text {
     use serde::{Deserialize, Deserializer, Serializer};
     use uuid::Uuid;
 
-    pub(crate) fn serialize<S: Serializer>(id: &Uuid, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(id)
+    pub(crate) fn serialize<S: Serializer>(id: &Uuid, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(id)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Uuid, D::Error> {
-        let text = std::borrow::Cow::<'de, str>::deserialize(from)?;
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Uuid, D::Error> {
+        let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
         Uuid::parse_str(&text).map_err(serde::de::Error::custom)
     }
 }
 
 #[derive(Serialize)]
-struct RecordOut<'a> {
+struct SerializedRecord<'a> {
     version: u32,
     command: &'a Command,
 }
 
 #[derive(Deserialize)]
-struct VersionIn {
+struct RecordVersion {
     version: u32,
 }
 
 #[derive(Deserialize)]
-struct RecordIn {
+struct DeserializedRecord {
     command: Command,
 }
 
@@ -440,7 +440,8 @@ struct RecordIn {
 /// Never. JSON encoding can fail only on a map with non-string keys, and no command contains one.
 #[must_use]
 pub fn encode(commands: &[Command]) -> Vec<Vec<u8>> {
-    let record = |command: &Command| serde_json::to_vec(&RecordOut { version: command.version(), command });
+    let record =
+        |command: &Command| serde_json::to_vec(&SerializedRecord { version: command.version(), command });
     commands.iter().map(|command| record(command).expect("a command is plain data")).collect()
 }
 
@@ -449,11 +450,11 @@ pub fn encode(commands: &[Command]) -> Vec<Vec<u8>> {
 /// # Errors
 /// If the record has a newer version or is not a valid command.
 pub fn decode(record: &[u8]) -> Result<Command, DecodeError> {
-    let VersionIn { version } = serde_json::from_slice(record)?;
+    let RecordVersion { version } = serde_json::from_slice(record)?;
     if version > FORMAT_VERSION {
         return Err(DecodeError::Newer(version));
     }
-    let record: RecordIn = serde_json::from_slice(record)?;
+    let record: DeserializedRecord = serde_json::from_slice(record)?;
     Ok(record.command)
 }
 

@@ -26,7 +26,9 @@ pub(crate) mod controller {
 }
 
 pub(crate) mod controller_acls {
-    pub use crate::controller::acls::SECURITY_UNSUPPORTED_MESSAGE as NOT_YET;
+    pub use crate::controller::acls::{
+        SECURITY_UNSUPPORTED_MESSAGE as NOT_YET, parse_describe_filter as described,
+    };
 }
 
 pub(crate) mod forward {
@@ -41,6 +43,10 @@ pub(crate) mod freshness {
         FRESHNESS_CHECK_INTERVAL_MS as SURVEY_EVERY_MS, Freshness as Recency, FreshnessCheck as Survey,
         STALENESS_MAX_MS as RIGHTS_HOLD_MS,
     };
+}
+
+pub(crate) mod placement {
+    pub use crate::placement::interleave_racks as ring;
 }
 
 pub(crate) mod producer_ids {
@@ -58,16 +64,25 @@ mod methods {
     use crate::command::RequestId;
     use crate::controller::Controller;
     use crate::controller::Plan;
+    use crate::controller::PlanContext;
     use crate::freshness::Freshness;
     use crate::freshness::FreshnessCheck;
     use crate::requests::ControllerRequest;
+    use crate::security::SecurityState;
     use crate::snapshot::Snapshot;
     use crate::snapshot::SnapshotBuilder;
+    use crate::snapshot::TopicView;
+    use crate::state::MetadataReplicas;
     use crate::state::MetadataState;
     use chronik_core_config::endpoint::Endpoint;
+    use chronik_core_config::layers::ConfigMap;
+    use chronik_security::sasl::delegation::Token;
     use chronik_wal_format::types::NodeId;
     use chronik_wal_format::types::PeerId;
     use chronik_wal_format::types::RaftIndex;
+    use kafka_protocol::messages::AddRaftVoterRequest;
+    use kafka_protocol::messages::AddRaftVoterResponse;
+    use std::sync::Arc;
     use uuid::Uuid;
 
     #[doc(hidden)]
@@ -152,6 +167,68 @@ mod methods {
 
         pub fn shard_count_known(&mut self, node: NodeId, count: u16) {
             self.set_shard_count(node, count);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Controller {
+        pub fn committed(&mut self, state: &MetadataState) {
+            self.on_plan_committed(state);
+        }
+
+        pub fn planned(&self) -> &MetadataState {
+            self.speculative_state()
+        }
+
+        pub fn plan_voter(
+            &mut self,
+            request: &AddRaftVoterRequest,
+            context: &PlanContext<'_>,
+        ) -> Plan<AddRaftVoterResponse> {
+            self.plan_voter_addition(request, context)
+        }
+    }
+
+    #[doc(hidden)]
+    impl MetadataReplicas {
+        pub fn replaced(&self) -> Vec<PeerId> {
+            self.lost_peers()
+        }
+    }
+
+    #[doc(hidden)]
+    impl MetadataState {
+        pub fn set_for_broker(&self, node: NodeId) -> &ConfigMap {
+            self.broker_configs_ref(node)
+        }
+
+        pub fn compacts(&self) -> bool {
+            self.supports_compaction()
+        }
+    }
+
+    #[doc(hidden)]
+    impl SecurityState {
+        pub fn token_by(&self, fingerprint: &str) -> Option<&Token> {
+            self.token_by_fingerprint(fingerprint)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Snapshot {
+        pub fn topic_in_store(&self) -> Option<&Arc<TopicView>> {
+            self.topic_needing_object_store()
+        }
+    }
+
+    #[doc(hidden)]
+    impl SnapshotBuilder {
+        pub fn applied_to(&mut self, index: RaftIndex) {
+            self.set_applied_index(index);
+        }
+
+        pub fn broker_reachable(&mut self, node: NodeId, reachable: bool) {
+            self.set_broker_reachable(node, reachable);
         }
     }
 }

@@ -36,9 +36,9 @@ pub const FRESHNESS_CHECK_INTERVAL_MS: u64 = 2_000;
 
 /// Minimum interval between resends of a check's request while a node is rejecting clients. Resending is
 /// needed because members that are still forming the quorum do not reply.
-const REPEAT_MS: u64 = 50;
+const RESEND_INTERVAL_MS: u64 = 50;
 
-/// The value of [`Freshness::until_ms`] for a node whose metadata cannot be older than that of any other node.
+/// The value of [`Freshness::fresh_until_ms`] for a node whose metadata cannot be older than that of any other node.
 const ALWAYS_FRESH: u64 = u64::MAX;
 
 /// The time until which a node's ACLs and credentials may be used. There is one per node: shard 0 writes it
@@ -50,7 +50,7 @@ pub struct Freshness {
     /// Whether any listener authenticates or authorizes clients. If none does, no freshness checks are needed.
     is_needed: bool,
     /// The time until which the metadata is fresh; 0 until freshness is first confirmed.
-    until_ms: AtomicU64,
+    fresh_until_ms: AtomicU64,
 }
 
 impl Default for Freshness {
@@ -64,7 +64,7 @@ impl Freshness {
     /// Creates the value for a node that has just started.
     #[must_use]
     pub fn new(is_needed: bool) -> Self {
-        Self { is_needed, until_ms: AtomicU64::new(if is_needed { 0 } else { ALWAYS_FRESH }) }
+        Self { is_needed, fresh_until_ms: AtomicU64::new(if is_needed { 0 } else { ALWAYS_FRESH }) }
     }
 
     /// Whether the node must track metadata freshness.
@@ -78,22 +78,22 @@ impl Freshness {
     pub fn is_fresh(&self, now_ms: u64) -> bool {
         // ORDER: relaxed is sufficient. A shard that sees a new value late only rejects clients for a moment
         // longer.
-        now_ms < self.until_ms.load(Ordering::Relaxed) || is_planted(Bug::RightsOutlived)
+        now_ms < self.fresh_until_ms.load(Ordering::Relaxed) || is_planted(Bug::RightsOutlived)
     }
 
     /// Records that every change committed by `as_of_ms` has been published on this node.
     pub fn confirm(&self, as_of_ms: u64) {
-        self.until_ms.store(as_of_ms.saturating_add(STALENESS_MAX_MS), Ordering::Relaxed);
+        self.fresh_until_ms.store(as_of_ms.saturating_add(STALENESS_MAX_MS), Ordering::Relaxed);
     }
 
     /// Marks the metadata as always fresh, because no change can be committed without this node.
     pub fn mark_always_fresh(&self) {
-        self.until_ms.store(ALWAYS_FRESH, Ordering::Relaxed);
+        self.fresh_until_ms.store(ALWAYS_FRESH, Ordering::Relaxed);
     }
 
     /// Whether the metadata is marked as always fresh.
     pub fn is_always_fresh(&self) -> bool {
-        self.until_ms.load(Ordering::Relaxed) == ALWAYS_FRESH
+        self.fresh_until_ms.load(Ordering::Relaxed) == ALWAYS_FRESH
     }
 }
 
@@ -102,22 +102,22 @@ impl Freshness {
 pub struct FreshnessCheck {
     /// Distinguishes the replies to this check from those to other checks.
     number: u64,
-    requested_ms: u64,
-    repeated_ms: u64,
-    requested: BTreeSet<NodeId>,
+    started_at_ms: u64,
+    resent_at_ms: u64,
+    requested_nodes: BTreeSet<NodeId>,
     /// The last log index that each replica reported.
     last_indexes: BTreeMap<PeerId, RaftIndex>,
 }
 
 impl FreshnessCheck {
     /// Starts a check. The result for this node's own replica is recorded immediately.
-    pub fn new(number: u64, now_ms: u64, own: PeerId, end: RaftIndex) -> Self {
+    pub fn new(number: u64, now_ms: u64, own_peer: PeerId, last_index: RaftIndex) -> Self {
         Self {
             number,
-            requested_ms: now_ms,
-            repeated_ms: now_ms,
-            requested: BTreeSet::new(),
-            last_indexes: BTreeMap::from([(own, end)]),
+            started_at_ms: now_ms,
+            resent_at_ms: now_ms,
+            requested_nodes: BTreeSet::new(),
+            last_indexes: BTreeMap::from([(own_peer, last_index)]),
         }
     }
 
@@ -129,46 +129,46 @@ impl FreshnessCheck {
     /// Returns the start time of the check. A successful check proves that the metadata was current at that
     /// time.
     pub fn started_ms(&self) -> u64 {
-        self.requested_ms
+        self.started_at_ms
     }
 
     /// Whether the next check is due.
     pub fn is_next_due(&self, now_ms: u64) -> bool {
-        now_ms >= self.requested_ms + FRESHNESS_CHECK_INTERVAL_MS
+        now_ms >= self.started_at_ms + FRESHNESS_CHECK_INTERVAL_MS
     }
 
     /// Records that the request is sent to a node. Returns false if it had already been sent.
     pub fn mark_requested(&mut self, node: NodeId) -> bool {
-        self.requested.insert(node)
+        self.requested_nodes.insert(node)
     }
 
     /// Allows the request to be resent to all nodes, unless that was done very recently. The check keeps its
     /// number and start time.
     pub fn repeat(&mut self, now_ms: u64) {
-        if now_ms >= self.repeated_ms + REPEAT_MS {
-            self.repeated_ms = now_ms;
-            self.requested.clear();
+        if now_ms >= self.resent_at_ms + RESEND_INTERVAL_MS {
+            self.resent_at_ms = now_ms;
+            self.requested_nodes.clear();
         }
     }
 
     /// Allows the request to be resent to a node whose peer connection broke, since the request or the reply
     /// may have been lost.
     pub fn on_disconnect(&mut self, node: NodeId) {
-        self.requested.remove(&node);
+        self.requested_nodes.remove(&node);
     }
 
     /// Records the last log index reported by a replica.
-    pub fn on_last_index(&mut self, number: u64, peer: PeerId, end: RaftIndex) {
+    pub fn on_last_index(&mut self, number: u64, peer: PeerId, last_index: RaftIndex) {
         if number == self.number {
             // Keep only the first reply. If later replies replaced it, this node might never catch up with a
             // log that keeps growing.
-            self.last_indexes.entry(peer).or_insert(end);
+            self.last_indexes.entry(peer).or_insert(last_index);
         }
     }
 
     /// Whether this replica reported a last index of at most `index`.
     pub fn has_last_index_at_most(&self, peer: PeerId, index: RaftIndex) -> bool {
-        self.last_indexes.get(&peer).is_some_and(|end| *end <= index)
+        self.last_indexes.get(&peer).is_some_and(|last_index| *last_index <= index)
     }
 }
 
@@ -222,11 +222,14 @@ mod tests {
     #[test]
     fn a_repeated_freshness_check_keeps_its_start_time_and_replies() {
         let mut check = FreshnessCheck::new(1, 0, PeerId(1), RaftIndex(0));
-        for (now_ms, mark_requested) in
-            [(0, true), (REPEAT_MS - 1, false), (REPEAT_MS, true), (REPEAT_MS + 1, false)]
-        {
+        for (now_ms, should_send) in [
+            (0, true),
+            (RESEND_INTERVAL_MS - 1, false),
+            (RESEND_INTERVAL_MS, true),
+            (RESEND_INTERVAL_MS + 1, false),
+        ] {
             check.repeat(now_ms);
-            assert_eq!(check.mark_requested(NodeId(2)), mark_requested, "{now_ms}");
+            assert_eq!(check.mark_requested(NodeId(2)), should_send, "{now_ms}");
             check.on_last_index(1, PeerId(2), RaftIndex(now_ms));
         }
         assert!(check.started_ms() == 0 && check.has_last_index_at_most(PeerId(2), RaftIndex(0)));

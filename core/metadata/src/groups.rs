@@ -40,10 +40,10 @@ impl GroupRules {
     #[must_use]
     pub fn with_configs(&self, configs: &Arc<GroupConfigs>, layers: &BrokerLayers) -> Self {
         let mut by_configs = BTreeMap::new();
-        for own in configs.values() {
-            by_configs
-                .entry(own.clone())
-                .or_insert_with(|| self.by_configs.get(own).cloned().unwrap_or_else(|| resolve(own, layers)));
+        for overrides in configs.values() {
+            by_configs.entry(overrides.clone()).or_insert_with(|| {
+                self.by_configs.get(overrides).cloned().unwrap_or_else(|| resolve(overrides, layers))
+            });
         }
         let protocols = layers.effective("group.coordinator.rebalance.protocols").unwrap_or_default();
         let disabled_kinds = [Kind::Consumer, Kind::Streams]
@@ -61,18 +61,22 @@ impl GroupRules {
     /// Returns the settings of one group.
     #[must_use]
     pub fn settings(&self, group: &str) -> &Arc<Settings> {
-        self.configs.get(group).and_then(|own| self.by_configs.get(own)).unwrap_or(&self.default_settings)
+        self.configs
+            .get(group)
+            .and_then(|overrides| self.by_configs.get(overrides))
+            .unwrap_or(&self.default_settings)
     }
 }
 
-fn resolve(own: &ConfigMap, layers: &BrokerLayers) -> Arc<Settings> {
-    let (number, text) = (|name: &str| number(name, own, layers), |name: &str| text(name, own, layers));
-    let of_broker = |name| layers.effective(name).unwrap_or_default().to_ascii_lowercase();
+fn resolve(overrides: &ConfigMap, layers: &BrokerLayers) -> Arc<Settings> {
+    let (number, text) =
+        (|name: &str| number(name, overrides, layers), |name: &str| text(name, overrides, layers));
+    let broker_config = |name| layers.effective(name).unwrap_or_default().to_ascii_lowercase();
     let limits = |kind: Kind| Limits {
         session_timeout_ms: number(&format!("{}.session.timeout.ms", kind.name())),
         heartbeat_interval_ms: number(&format!("{}.heartbeat.interval.ms", kind.name())),
         assignment_interval_ms: number(&format!("{}.assignment.interval.ms", kind.name())),
-        members_max: of_broker(
+        members_max: broker_config(
             ["group.consumer.max.size", "group.share.max.size", "group.streams.max.size"][kind as usize],
         )
         .parse()
@@ -80,17 +84,17 @@ fn resolve(own: &ConfigMap, layers: &BrokerLayers) -> Arc<Settings> {
     };
     let assignor =
         |name: &str| if name == Assignor::Range.name() { Assignor::Range } else { Assignor::Uniform };
-    let policy = of_broker("group.consumer.migration.policy");
+    let policy = broker_config("group.consumer.migration.policy");
     let topic = text("errors.deadletterqueue.topic.name");
     let dead_letters = (!topic.is_empty()).then(|| DeadLetterSettings {
         topic,
         copies_records: text("errors.deadletterqueue.copy.record.enable") == "true",
         prefix: layers.effective("errors.deadletterqueue.topic.name.prefix").unwrap_or_default(),
-        creates_topic: of_broker("errors.deadletterqueue.auto.create.topics.enable") == "true",
+        creates_topic: broker_config("errors.deadletterqueue.auto.create.topics.enable") == "true",
     });
     Arc::new(Settings {
         limits: Kind::ALL.map(limits),
-        assignors: split_list(&of_broker("group.consumer.assignors")).into_iter().map(assignor).collect(),
+        assignors: split_list(&broker_config("group.consumer.assignors")).into_iter().map(assignor).collect(),
         may_upgrade: matches!(&*policy, "upgrade" | "bidirectional"),
         may_downgrade: matches!(&*policy, "downgrade" | "bidirectional"),
         standby_count: number("streams.num.standby.replicas") as usize,
@@ -123,11 +127,12 @@ mod tests {
 
     #[test]
     fn group_configs_are_clamped_to_the_broker_bounds() {
-        let own = map(&[
+        let overrides = map(&[
             ("share.record.lock.duration.ms", "2000"),
             ("share.auto.offset.reset", "by_duration:P1DT1.5S"),
         ]);
-        let rules = GroupRules::new(&Arc::new([("own".to_owned(), own)].into()), &BrokerLayers::default());
+        let rules =
+            GroupRules::new(&Arc::new([("own".to_owned(), overrides)].into()), &BrokerLayers::default());
         assert_eq!(**rules.settings("other"), Settings::default());
         let share = rules.settings("own").share;
         assert_eq!((share.lock_ms, share.start_at), (15_000, StartAt::Age(86_401_500)));
@@ -135,7 +140,7 @@ mod tests {
 
     #[test]
     fn out_of_bounds_errors_name_the_bounding_config() {
-        for (name, value, reported) in [
+        for (name, value, expected_message) in [
             (
                 "consumer.session.timeout.ms",
                 "6000",
@@ -146,7 +151,7 @@ mod tests {
             ("share.isolation.levels", "", "did you mean share.isolation.level?"),
         ] {
             let error = check_group_config(name, value, &BrokerLayers::default()).unwrap_err().to_string();
-            assert!(error.contains(reported), "{error}");
+            assert!(error.contains(expected_message), "{error}");
         }
         let layers = BrokerLayers {
             fixed: map(&[("group.share.heartbeat.interval.ms", "100")]),

@@ -118,7 +118,7 @@ struct ImagePartition {
     adding: Vec<Replica>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removing: Vec<Replica>,
-    #[serde(default, skip_serializing_if = "is_first")]
+    #[serde(default, skip_serializing_if = "is_initial_base_index")]
     base_index: RaftIndex,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     base: Vec<Replica>,
@@ -128,7 +128,7 @@ struct ImagePartition {
 }
 
 /// Whether the base membership is still the one that the Raft group was created with.
-fn is_first(index: &RaftIndex) -> bool {
+fn is_initial_base_index(index: &RaftIndex) -> bool {
     *index == RaftIndex(0)
 }
 
@@ -161,7 +161,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
         last_group: state.last_group,
         last_peer: state.last_peer,
         next_producer_id: state.next_producer_id,
-        requests: state.requests.order.iter().copied().collect(),
+        requests: state.completed_requests.order.iter().copied().collect(),
     };
     let mut bytes = MAGIC.to_vec();
     let mut partitions = image.topics.iter().flat_map(|topic| &topic.partitions);
@@ -216,7 +216,7 @@ pub fn decode(bytes: &[u8]) -> Result<MetadataState, ImageError> {
         last_group: image.last_group,
         last_peer: image.last_peer,
         next_producer_id: image.next_producer_id,
-        requests: Arc::new(CompletedRequests {
+        completed_requests: Arc::new(CompletedRequests {
             set: image.requests.iter().copied().collect(),
             order: image.requests.into(),
         }),

@@ -30,18 +30,18 @@ pub fn parse(text: &str) -> Result<Vec<PasswordChange>, String> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let at = |problem: String| format!("line {}: {problem}", index + 1);
-        let change = user(line).map_err(at)?;
+        let with_line_number = |problem: String| format!("line {}: {problem}", index + 1);
+        let change = parse_user_line(line).map_err(with_line_number)?;
         if changes.iter().any(|other| other.key == change.key) {
             let UserKey { user, mechanism } = &change.key;
-            return Err(at(format!("user {user} already has a password for {mechanism}")));
+            return Err(with_line_number(format!("user {user} already has a password for {mechanism}")));
         }
         changes.push(change);
     }
     Ok(changes)
 }
 
-fn user(line: &str) -> Result<PasswordChange, String> {
+fn parse_user_line(line: &str) -> Result<PasswordChange, String> {
     let format_error = || "is not of the form SCRAM-SHA-512=[name=NAME,password=PASSWORD]".to_owned();
     let (mechanism, rest) = line.split_once('=').ok_or_else(format_error)?;
     let fields = rest.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).ok_or_else(format_error)?;
@@ -62,7 +62,7 @@ fn user(line: &str) -> Result<PasswordChange, String> {
             // Check the iteration count before hashing, because a count such as a billion would take very
             // long to hash.
             if !ITERATIONS.contains(&iterations) {
-                return Err(out_of_bounds());
+                return Err(iterations_range_error());
             }
             let salt = salt.unwrap_or_else(|| random_text().into_bytes());
             let salted = salted_password(mechanism, password.as_bytes(), &salt, iterations);
@@ -76,7 +76,7 @@ fn user(line: &str) -> Result<PasswordChange, String> {
         (None, None) => return Err("has neither password nor saltedpassword".to_owned()),
     };
     if !ITERATIONS.contains(&iterations) {
-        return Err(out_of_bounds());
+        return Err(iterations_range_error());
     }
     let credential = Credential::of_salted_password(mechanism, salt, iterations, &salted)
         .map(Credential::with_decoy_secret)
@@ -109,7 +109,7 @@ impl<'a> Fields<'a> {
                 )
             };
             let (key, value) = field.split_once('=').ok_or_else(unknown)?;
-            let location = match key {
+            let field_value = match key {
                 "name" => &mut fields.name,
                 "password" => &mut fields.password,
                 "salt" => &mut fields.salt,
@@ -118,7 +118,7 @@ impl<'a> Fields<'a> {
                 _ => return Err(unknown()),
             };
             let unquoted = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
-            if location.replace(unquoted.unwrap_or(value)).is_some() {
+            if field_value.replace(unquoted.unwrap_or(value)).is_some() {
                 return Err(format!("has {key} twice"));
             }
         }
@@ -131,7 +131,7 @@ fn decode(field: &str, text: &str) -> Result<Vec<u8>, String> {
     STANDARD.decode(text).map_err(|_| format!("{field} is not valid base64"))
 }
 
-fn out_of_bounds() -> String {
+fn iterations_range_error() -> String {
     format!("iterations must be from {} to {}", ITERATIONS.start(), ITERATIONS.end())
 }
 
@@ -141,7 +141,7 @@ mod tests {
 
     const SHA_512: Mechanism = Mechanism::ScramSha512;
 
-    fn rejection(text: &str) -> String {
+    fn parse_error(text: &str) -> String {
         match parse(text) {
             Ok(changes) => panic!("{text} was accepted: {changes:?}"),
             Err(error) => error,
@@ -197,11 +197,11 @@ mod tests {
             ("SCRAM-SHA-512=[name=admin,password=secret,iterations=4294967295]", "from 4096 to 16384"),
             ("SCRAM-SHA-512=[name=admin,salt=YQ==,saltedpassword=YQ==,iterations=1]", "from 4096 to 16384"),
         ] {
-            let error = rejection(&format!("\n{line}"));
+            let error = parse_error(&format!("\n{line}"));
             assert!(error.starts_with("line 2: ") && error.contains(problem), "{line}: {error}");
             assert!(!error.contains("secret"), "{error}");
         }
         let twice = "SCRAM-SHA-512=[name=a,password=b]\nSCRAM-SHA-512=[name=a,password=c]";
-        assert_eq!(rejection(twice), "line 2: user a already has a password for SCRAM-SHA-512");
+        assert_eq!(parse_error(twice), "line 2: user a already has a password for SCRAM-SHA-512");
     }
 }

@@ -212,9 +212,9 @@ impl MirrorState {
             }
             MirrorChange::Topic { id, topic } => drop(self.topics.insert(id.0, Arc::new(topic.clone()))),
             MirrorChange::Acls { source, added, removed } => {
-                let own = Arc::make_mut(&mut self.acls).entry(source.clone()).or_default();
-                removed.iter().for_each(|binding| _ = own.remove(binding));
-                own.extend(added.iter().cloned());
+                let copied_acls = Arc::make_mut(&mut self.acls).entry(source.clone()).or_default();
+                removed.iter().for_each(|binding| _ = copied_acls.remove(binding));
+                copied_acls.extend(added.iter().cloned());
             }
         }
     }
@@ -224,9 +224,9 @@ impl MirrorState {
         let links = self.links.iter();
         let links = links
             .map(|(source, link)| MirrorChange::Link { source: source.clone(), link: Some(link.clone()) });
-        let acls = self.acls.iter().map(|(source, own)| MirrorChange::Acls {
+        let acls = self.acls.iter().map(|(source, copied_acls)| MirrorChange::Acls {
             source: source.clone(),
-            added: own.iter().cloned().collect(),
+            added: copied_acls.iter().cloned().collect(),
             removed: Vec::new(),
         });
         let topics = self.topics.iter();

@@ -25,7 +25,7 @@ pub enum ProducerIdAllocation {
 pub struct ProducerIds {
     next: i64,
     end: i64,
-    requested: bool,
+    is_block_requested: bool,
 }
 
 impl ProducerIds {
@@ -36,10 +36,10 @@ impl ProducerIds {
             self.next += 1;
             return ProducerIdAllocation::Id(self.next - 1);
         }
-        if self.requested || !is_registered {
+        if self.is_block_requested || !is_registered {
             return ProducerIdAllocation::Wait;
         }
-        self.requested = true;
+        self.is_block_requested = true;
         ProducerIdAllocation::RequestBlock
     }
 
@@ -47,12 +47,12 @@ impl ProducerIds {
     pub fn block_granted(&mut self, first: i64, count: i64) {
         self.next = first;
         self.end = first + count;
-        self.requested = false;
+        self.is_block_requested = false;
     }
 
     /// Records that the block request failed, so that the next [`Self::take`] requests a block again.
     pub fn block_failed(&mut self) {
-        self.requested = false;
+        self.is_block_requested = false;
     }
 }
 

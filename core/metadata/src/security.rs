@@ -131,7 +131,7 @@ impl SecurityState {
 
     /// The delegation token with this fingerprint.
     #[must_use]
-    pub fn token_by(&self, fingerprint: &str) -> Option<&Token> {
+    pub fn token_by_fingerprint(&self, fingerprint: &str) -> Option<&Token> {
         self.tokens.values().map(Arc::as_ref).find(|token| token.fingerprint == fingerprint)
     }
 

@@ -170,7 +170,7 @@ impl StoreState {
         }
     }
 
-    pub(crate) fn topic_deleted(&mut self, id: &Uuid) {
+    pub(crate) fn on_topic_deleted(&mut self, id: &Uuid) {
         let restored = self.restored.remove(id);
         let clusters = restored.iter().flat_map(|topic| topic.owned_clusters()).map(str::to_owned).collect();
         if self.deleted.len() < TOMBSTONES_MAX {

@@ -18,10 +18,10 @@ use chronik_security::acl::{AclSet, Binding, EVERY_NAME, PatternType, Permission
 use super::source::SourceClient;
 use super::{Source, topics};
 
-const EVERY_USER: &str = "User:*";
+const WILDCARD_PRINCIPAL: &str = "User:*";
 
 /// The error of [`read`] if the source denies the request.
-pub(super) const MAY_NOT_DESCRIBE: &str = "the source's ACLs do not allow DESCRIBE on the cluster";
+pub(super) const DESCRIBE_DENIED_ERROR: &str = "the source's ACLs do not allow DESCRIBE on the cluster";
 
 /// The ACLs of a source.
 #[derive(Default)]
@@ -37,7 +37,7 @@ pub(super) fn read(client: &mut SourceClient) -> Result<SourceAcls, String> {
     let response: DescribeAclsResponse = client.send_to_any(ApiKey::DescribeAcls, &all_acls())?;
     match ErrorCode::from_wire(response.error_code) {
         ErrorCode::None | ErrorCode::SecurityDisabled => {}
-        ErrorCode::ClusterAuthorizationFailed => return Err(MAY_NOT_DESCRIBE.to_owned()),
+        ErrorCode::ClusterAuthorizationFailed => return Err(DESCRIBE_DENIED_ERROR.to_owned()),
         _ => return Err(format!("DescribeAcls fails with {}", error_text(response.error_code, None))),
     }
     let mut found = SourceAcls::default();
@@ -72,63 +72,66 @@ pub(super) fn read(client: &mut SourceClient) -> Result<SourceAcls, String> {
 
 /// Makes the ACLs that were copied from a source equal to those that it has now, except for moved applications.
 pub(super) fn copy(source: &Source, client: &mut SourceClient, link: &Link) -> Result<(), String> {
-    topics::list(client, link, Some(&BTreeSet::new()))?;
+    topics::fetch_verified_metadata(client, link, Some(&BTreeSet::new()))?;
     // ORDER: the snapshot is taken last, so it has every promotion that preceded a change at the source.
-    let (SourceAcls { bindings: at_source, .. }, snapshot) = (read(client)?, source.local.snapshot());
-    let promoted =
+    let (SourceAcls { bindings: source_acls, .. }, snapshot) = (read(client)?, source.local.snapshot());
+    let promoted_topics =
         snapshot.mirrors.topics_of(&source.name).filter(|(_, topic)| topic.phase == Phase::Promoted);
-    let promoted = promoted.filter_map(|(id, _)| Some(&*snapshot.topic_by_id(id)?.name)).collect();
+    let promoted_topics =
+        promoted_topics.filter_map(|(id, _)| Some(&*snapshot.topic_by_id(id)?.name)).collect();
     let (local_acls, none) = (&snapshot.security.acls, BTreeSet::new());
     let copied = snapshot.mirrors.acls.get(&source.name).unwrap_or(&none);
-    let bindings = wanted(&at_source, copied, local_acls, &promoted);
-    source.shared_status().report.acl_changes_ignored = bindings.symmetric_difference(&at_source).count();
+    let bindings = desired_acls(&source_acls, copied, local_acls, &promoted_topics);
+    source.shared_status().report.acl_changes_ignored = bindings.symmetric_difference(&source_acls).count();
     if bindings.iter().all(|binding| local_acls.contains(binding)) && copied.is_subset(&bindings) {
         return Ok(());
     }
-    source.local.change(&MirrorRequest::Acls { source: source.name.clone(), bindings })
+    source.local.change_mirrors(&MirrorRequest::Acls { source: source.name.clone(), bindings })
 }
 
 /// Returns the ACLs that this cluster should have on behalf of the source. Pure.
-fn wanted(
-    at_source: &BTreeSet<Binding>,
+fn desired_acls(
+    source_acls: &BTreeSet<Binding>,
     copied: &BTreeSet<Binding>,
     local_acls: &AclSet,
-    promoted: &BTreeSet<&str>,
+    promoted_topics: &BTreeSet<&str>,
 ) -> BTreeSet<Binding> {
     let covers_promoted = |binding: &Binding| {
         let name = binding.name.as_str();
         binding.resource == ResourceType::Topic
             && match binding.pattern {
                 PatternType::Prefixed => {
-                    promoted.range(name..).next().is_some_and(|topic| topic.starts_with(name))
+                    promoted_topics.range(name..).next().is_some_and(|topic| topic.starts_with(name))
                 }
-                _ => promoted.contains(name) || (name == EVERY_NAME && !promoted.is_empty()),
+                _ => promoted_topics.contains(name) || (name == EVERY_NAME && !promoted_topics.is_empty()),
             }
     };
     let allowed = local_acls
         .iter()
         .filter(|binding| binding.permission == Permission::Allow && covers_promoted(binding));
-    let moved: BTreeSet<&str> = allowed.map(|binding| binding.principal.as_str()).collect();
+    let migrated_principals: BTreeSet<&str> = allowed.map(|binding| binding.principal.as_str()).collect();
     // The groups and transactional ids of a moved application cannot be told from its principal's others.
-    let is_of_moved = |binding: &Binding| {
-        let is_for_all = binding.principal == EVERY_USER && !promoted.is_empty();
+    let belongs_to_migrated_app = |binding: &Binding| {
+        let is_for_all = binding.principal == WILDCARD_PRINCIPAL && !promoted_topics.is_empty();
         binding.resource != ResourceType::Topic
-            && (is_for_all || moved.contains(&*binding.principal) || moved.contains(EVERY_USER))
+            && (is_for_all
+                || migrated_principals.contains(&*binding.principal)
+                || migrated_principals.contains(WILDCARD_PRINCIPAL))
     };
-    let kept = copied
-        .iter()
-        .filter(|binding| local_acls.contains(binding) && (covers_promoted(binding) || is_of_moved(binding)));
+    let retained_acls = copied.iter().filter(|binding| {
+        local_acls.contains(binding) && (covers_promoted(binding) || belongs_to_migrated_app(binding))
+    });
     // A new ALLOW rule with a pattern may be meant for a topic that is still to be moved.
-    let followed = at_source.iter().filter(|binding| match binding.permission {
+    let synced_acls = source_acls.iter().filter(|binding| match binding.permission {
         _ if local_acls.contains(binding) => true,
         Permission::Allow => {
             !(binding.pattern == PatternType::Literal
                 && binding.name != EVERY_NAME
                 && covers_promoted(binding))
         }
-        _ => !covers_promoted(binding) && !is_of_moved(binding),
+        _ => !covers_promoted(binding) && !belongs_to_migrated_app(binding),
     });
-    kept.chain(followed).cloned().collect()
+    retained_acls.chain(synced_acls).cloned().collect()
 }
 
 #[cfg(test)]
@@ -163,11 +166,11 @@ mod tests {
         let mut local_acls = AclSet::default();
         copied.iter().for_each(|binding| _ = local_acls.insert(binding.clone()));
         let followed = "+new:topic:later -other:group:h +shop:group:second +new:topic:o. +new:topic:*";
-        let at_source = rules(&format!("{followed} -shop:topic:orders -shop:group:g +new:topic:orders"));
+        let source_acls = rules(&format!("{followed} -shop:topic:orders -shop:group:g +new:topic:orders"));
         assert_eq!(
-            wanted(&at_source, &copied, &local_acls, &["orders"].into()),
+            desired_acls(&source_acls, &copied, &local_acls, &["orders"].into()),
             rules(&format!("{moved} {followed}"))
         );
-        assert_eq!(wanted(&at_source, &copied, &local_acls, &[].into()), at_source);
+        assert_eq!(desired_acls(&source_acls, &copied, &local_acls, &[].into()), source_acls);
     }
 }

@@ -15,7 +15,7 @@ use chronik_core_shard::message::{
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, ShardId, Term};
 
-use super::local::{Local, Pending, TIMEOUT_MS};
+use super::local::{Local, PendingReply, TIMEOUT_MS};
 
 /// Time that a fetcher waits for its appends before they are overdue.
 const OVERDUE_AFTER: Duration = Duration::from_millis(250);
@@ -26,30 +26,31 @@ pub(super) type AppendResult = (RaftGroupId, Result<KafkaOffset, ErrorCode>);
 /// The batches that one shard is committing.
 struct Append {
     /// The partition of each batch, in the order of the request.
-    batches: Vec<RaftGroupId>,
+    batch_partitions: Vec<RaftGroupId>,
     /// The term and the new end offset of each partition that has no result yet.
-    undecided: BTreeMap<RaftGroupId, (Term, KafkaOffset)>,
-    reply: Pending,
+    pending_partitions: BTreeMap<RaftGroupId, (Term, KafkaOffset)>,
+    reply: PendingReply,
 }
 
 impl Append {
     fn finish(&mut self, reply: Reply, results: &mut Vec<AppendResult>) {
         let outcomes = if let Reply::Produce(outcomes) = reply { outcomes } else { Vec::new() };
-        for (index, group) in self.batches.iter().enumerate() {
+        for (index, group) in self.batch_partitions.iter().enumerate() {
             let error = outcomes.get(index).map_or(ErrorCode::NotLeaderOrFollower, |outcome| outcome.error);
-            if error != ErrorCode::None && self.undecided.remove(group).is_some() {
+            if error != ErrorCode::None && self.pending_partitions.remove(group).is_some() {
                 results.push((*group, Err(error)));
             }
         }
-        results.extend(self.undecided.iter().map(|(group, (_, end))| (*group, Ok(*end))));
+        results.extend(self.pending_partitions.iter().map(|(group, (_, end))| (*group, Ok(*end))));
     }
 
     fn take_committed(&mut self, local: &Local, results: &mut Vec<AppendResult>) {
-        let queries = self.undecided.keys().map(|group| MirrorQuery { group: *group, source_start: None });
+        let queries =
+            self.pending_partitions.keys().map(|group| MirrorQuery { group: *group, source_start: None });
         for (group, position) in local.positions(queries) {
-            let (term, end) = self.undecided[&group];
+            let (term, end) = self.pending_partitions[&group];
             if position.term == term && position.high_watermark >= end {
-                self.undecided.remove(&group);
+                self.pending_partitions.remove(&group);
                 results.push((group, Ok(end)));
             }
         }
@@ -73,8 +74,8 @@ impl Appends {
         for (group, term, batches) in partitions {
             let Some(last) = batches.last() else { continue };
             let end = chronik_wal::batch::peek(last).expect("a converted batch").next_offset();
-            let (items, undecided) = by_shard.entry(local.owner(group)).or_default();
-            undecided.insert(group, (term, end));
+            let (items, pending_partitions) = by_shard.entry(local.owning_shard(group)).or_default();
+            pending_partitions.insert(group, (term, end));
             items.extend(batches.into_iter().map(|records| ProduceItem {
                 group,
                 records,
@@ -82,20 +83,24 @@ impl Appends {
                 transaction: None,
             }));
         }
-        for (shard, (items, undecided)) in by_shard {
+        for (shard, (items, pending_partitions)) in by_shard {
             let batches = items.iter().map(|item| item.group).collect();
             let request = Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: TIMEOUT_MS, items });
-            self.in_flight.push(Append { batches, undecided, reply: local.send(shard, request) });
+            self.in_flight.push(Append {
+                batch_partitions: batches,
+                pending_partitions,
+                reply: local.send(shard, request),
+            });
         }
     }
 
     /// Returns the partitions that must not be fetched now.
-    pub(super) fn delayed(&self) -> BTreeSet<RaftGroupId> {
-        self.overdue.iter().flat_map(|append| append.undecided.keys().copied()).collect()
+    pub(super) fn overdue_partitions(&self) -> BTreeSet<RaftGroupId> {
+        self.overdue.iter().flat_map(|append| append.pending_partitions.keys().copied()).collect()
     }
 
     /// Waits until each append in flight has its reply or is overdue.
-    pub(super) fn wait_briefly(&mut self, local: &Local) -> Vec<AppendResult> {
+    pub(super) fn wait_until_overdue(&mut self, local: &Local) -> Vec<AppendResult> {
         let (mut results, deadline) = (Vec::new(), Instant::now() + OVERDUE_AFTER);
         self.overdue.retain_mut(|append| {
             append.reply.poll().map(|reply| append.finish(reply, &mut results)).is_none()
@@ -153,7 +158,7 @@ mod tests {
         let snapshot = SnapshotBuilder::new(NodeId(1), 1, ConfigMap::new()).current().clone();
         let snapshot = Arc::new(ArcSwap::from_pointee(snapshot));
         let local = Local::new(vec![Box::new(sender)], snapshot, 0);
-        let next_caller = move || requests.recv().unwrap();
+        let next_reply_sender = move || requests.recv().unwrap();
         let groups @ [committed, stuck, re_elected] = [1, 2, 3].map(RaftGroupId);
         let batch = || {
             let mut builder = BatchBuilder::new();
@@ -162,22 +167,25 @@ mod tests {
         };
         let mut appends = Appends::default();
         appends.send(&local, groups.into_iter().map(|group| (group, Term(1), vec![batch()])));
-        let producer = next_caller();
+        let producer = next_reply_sender();
         let shard = std::thread::spawn(move || {
             let positions = [(1, 1), (1, 0), (2, 1)].map(|(term, high_watermark)| {
                 let [log_start, high_watermark, log_end] = [0, high_watermark, 1].map(KafkaOffset);
                 Some(MirrorPosition { term: Term(term), log_start, high_watermark, log_end })
             });
-            next_caller().send(Reply::MirrorPositions(positions.into())).unwrap();
+            next_reply_sender().send(Reply::MirrorPositions(positions.into())).unwrap();
         });
-        assert_eq!(appends.wait_briefly(&local), [(committed, Ok(KafkaOffset(1)))]);
+        assert_eq!(appends.wait_until_overdue(&local), [(committed, Ok(KafkaOffset(1)))]);
         shard.join().unwrap();
-        assert_eq!(appends.wait_briefly(&local), []);
-        assert_eq!(appends.delayed(), [stuck, re_elected].into());
+        assert_eq!(appends.wait_until_overdue(&local), []);
+        assert_eq!(appends.overdue_partitions(), [stuck, re_elected].into());
 
         let errors = [ErrorCode::None, ErrorCode::RequestTimedOut, ErrorCode::NotLeaderOrFollower];
         producer.send(Reply::Produce(errors.map(ProduceOutcome::rejected).into())).unwrap();
-        assert_eq!(appends.wait_briefly(&local), [(stuck, Err(errors[1])), (re_elected, Err(errors[2]))]);
-        assert!(appends.delayed().is_empty());
+        assert_eq!(
+            appends.wait_until_overdue(&local),
+            [(stuck, Err(errors[1])), (re_elected, Err(errors[2]))]
+        );
+        assert!(appends.overdue_partitions().is_empty());
     }
 }

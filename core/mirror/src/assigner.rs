@@ -15,30 +15,30 @@ use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_shard::message::MirrorQuery;
 use chronik_wal::types::RaftGroupId;
 
-use super::source::{Bound, Listing, SourceClient};
-use super::status::Progress;
+use super::source::{OffsetSpec, SourceClient, SourceMetadata};
+use super::status::PartitionProgress;
 use super::{Source, fetcher, spawn};
 
 /// Interval between Metadata requests, and the interval while a topic is draining or a request has failed.
 const REFRESH_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
 
-const RECREATED: &str = "the topic was deleted and created again at the source";
+const TOPIC_RECREATED_ERROR: &str = "the topic was deleted and created again at the source";
 
 /// A partition of a mirror topic that this node leads.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Target {
+pub(super) struct MirrorPartition {
     pub(super) group: RaftGroupId,
     pub(super) topic: Arc<str>,
     pub(super) topic_id: TopicId,
     pub(super) partition: i32,
     pub(super) mirror: Arc<MirrorTopic>,
     /// `delete.retention.ms`, if the topic is compacted.
-    pub(super) tombstones_kept_ms: Option<u64>,
+    pub(super) delete_retention_ms: Option<u64>,
 }
 
-impl Target {
+impl MirrorPartition {
     /// Returns the offset below which the source's records are not wanted.
-    pub(super) fn start(&self) -> i64 {
+    pub(super) fn start_offset(&self) -> i64 {
         self.mirror.starts.get(self.partition as usize).copied().unwrap_or(0)
     }
 
@@ -53,27 +53,27 @@ impl Target {
                 "a mirror topic has failed"
             );
             // If this is lost, the next attempt to copy finds the same defect.
-            drop(source.local.change(&MirrorRequest::Fail { topic: self.topic_id, why: reason }));
+            drop(source.local.change_mirrors(&MirrorRequest::Fail { topic: self.topic_id, why: reason }));
         }
     }
 }
 
 /// Returns the partitions of a source's topics that this node leads.
-pub(super) fn targets(snapshot: &Snapshot, source: &str) -> Vec<Target> {
+pub(super) fn targets(snapshot: &Snapshot, source: &str) -> Vec<MirrorPartition> {
     let mut targets = Vec::new();
     for (id, mirror) in snapshot.mirrors.topics_of(source) {
         let Some(view) = snapshot.topic_by_id(id) else { continue };
-        let kept_ms = view.config.cleanup_compact.then_some(view.config.delete_retention_ms);
+        let retention_ms = view.config.cleanup_compact.then_some(view.config.delete_retention_ms);
         let led = (0..).zip(&view.partitions);
         let led =
             led.filter(|(_, partition)| partition.leader.is_some_and(|leader| leader.node == snapshot.node));
-        targets.extend(led.map(|(index, partition)| Target {
+        targets.extend(led.map(|(index, partition)| MirrorPartition {
             group: partition.group,
             topic: view.name.clone(),
             topic_id: TopicId(*id),
             partition: index,
             mirror: mirror.clone(),
-            tombstones_kept_ms: kept_ms,
+            delete_retention_ms: retention_ms,
         }));
     }
     targets
@@ -82,25 +82,25 @@ pub(super) fn targets(snapshot: &Snapshot, source: &str) -> Vec<Target> {
 struct Assigner<'a> {
     source: &'a Arc<Source>,
     client: SourceClient,
-    listing: Option<Listing>,
-    targets: Vec<Target>,
+    source_metadata: Option<SourceMetadata>,
+    targets: Vec<MirrorPartition>,
     /// The fetchers by the address of their broker, with their current partitions. A fetcher ends when its
     /// sender is dropped.
-    fetchers: BTreeMap<String, (mpsc::Sender<Vec<Target>>, Vec<Target>)>,
+    fetchers: BTreeMap<String, (mpsc::Sender<Vec<MirrorPartition>>, Vec<MirrorPartition>)>,
 }
 
 pub(super) fn run(source: &Arc<Source>) {
     let client = SourceClient::new(&source.access);
     let mut assigner =
-        Assigner { source, client, listing: None, targets: Vec::new(), fetchers: BTreeMap::new() };
-    let (mut seen, mut refresh_at) = (None, Instant::now());
-    while source.pause() {
+        Assigner { source, client, source_metadata: None, targets: Vec::new(), fetchers: BTreeMap::new() };
+    let (mut last_snapshot, mut refresh_at) = (None, Instant::now());
+    while source.sleep_and_continue() {
         let snapshot = source.local.snapshot();
         let is_new_snapshot =
-            seen.replace(snapshot.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &snapshot));
-        let has_changed = is_new_snapshot && assigner.adopt(targets(&snapshot, &source.name));
-        let is_wanted = source.wants_metadata.swap(false, Ordering::Relaxed);
-        if has_changed || is_wanted || Instant::now() >= refresh_at {
+            last_snapshot.replace(snapshot.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &snapshot));
+        let has_changed = is_new_snapshot && assigner.set_targets(targets(&snapshot, &source.name));
+        let is_refresh_requested = source.needs_metadata_refresh.swap(false, Ordering::Relaxed);
+        if has_changed || is_refresh_requested || Instant::now() >= refresh_at {
             let cluster_id = snapshot.mirrors.links.get(&source.name).map(|link| &*link.cluster_id);
             let is_ok = assigner.refresh(cluster_id.unwrap_or_default());
             let is_draining = assigner.targets.iter().any(|target| target.mirror.phase == Phase::Draining);
@@ -112,11 +112,11 @@ pub(super) fn run(source: &Arc<Source>) {
 
 impl Assigner<'_> {
     /// Takes the partitions that this node leads now. Returns whether they have changed.
-    fn adopt(&mut self, targets: Vec<Target>) -> bool {
+    fn set_targets(&mut self, targets: Vec<MirrorPartition>) -> bool {
         let partitions = &mut self.source.shared_status().partitions;
         let mut before = std::mem::take(partitions);
-        for Target { group, .. } in &targets {
-            partitions.insert(*group, before.remove(group).unwrap_or_else(Progress::new));
+        for MirrorPartition { group, .. } in &targets {
+            partitions.insert(*group, before.remove(group).unwrap_or_else(PartitionProgress::new));
         }
         std::mem::replace(&mut self.targets, targets) != self.targets
     }
@@ -129,7 +129,11 @@ impl Assigner<'_> {
                 self.client.disconnect();
                 None
             }
-            false => self.client.list(Some(&names)).map(|listing| self.listing = Some(listing)).err(),
+            false => self
+                .client
+                .fetch_metadata(Some(&names))
+                .map(|source_metadata| self.source_metadata = Some(source_metadata))
+                .err(),
         };
         let is_ok = error.is_none();
         // After a promotion, the source is expected to go away.
@@ -148,38 +152,46 @@ impl Assigner<'_> {
 
     /// Records which topics do not exist at the source. A broker that is still starting lists no broker either.
     fn record_missing_topics(&self, is_current: bool) {
-        let listing = self.listing.as_ref().filter(|listing| is_current && !listing.brokers.is_empty());
+        let source_metadata = self
+            .source_metadata
+            .as_ref()
+            .filter(|source_metadata| is_current && !source_metadata.brokers.is_empty());
         let mut status = self.source.shared_status();
         for target in &self.targets {
             let Some(progress) = status.partitions.get_mut(&target.group) else { continue };
-            let is_absent = listing.is_some_and(|listing| listing.lacks(&target.topic));
+            let is_absent = source_metadata
+                .is_some_and(|source_metadata| source_metadata.is_topic_missing(&target.topic));
             progress.absent_since = progress.absent_since.or(Some(Instant::now())).filter(|_| is_absent);
             progress.was_absent = is_absent || (progress.was_absent && target.mirror.phase != Phase::Failed);
         }
     }
 
     fn assign(&mut self, cluster_id: &str, is_current: bool) {
-        let mut assigned: BTreeMap<String, Vec<Target>> = BTreeMap::new();
+        let mut assigned: BTreeMap<String, Vec<MirrorPartition>> = BTreeMap::new();
         let copied = self.targets.iter().filter(|target| target.mirror.phase.is_copying());
-        for (target, listing) in copied.filter_map(|target| Some((target, self.listing.as_ref()?))) {
-            let (leader, topic) =
-                (listing.leader(&target.topic, target.partition), listing.topic(&target.topic));
+        for (target, source_metadata) in
+            copied.filter_map(|target| Some((target, self.source_metadata.as_ref()?)))
+        {
+            let (leader, topic) = (
+                source_metadata.leader(&target.topic, target.partition),
+                source_metadata.topic(&target.topic),
+            );
             let was_absent = || {
                 self.source.shared_status().partitions.get(&target.group).is_some_and(|one| one.was_absent)
             };
-            let has_returned = topic.is_some() && target.mirror.source_topic_id.0.is_nil() && was_absent();
-            let replaced =
-                replacement(listing, cluster_id, target).or(has_returned.then(|| RECREATED.to_owned()));
-            if let Some(reason) = replaced.as_ref().filter(|_| is_current) {
+            let has_reappeared = topic.is_some() && target.mirror.source_topic_id.0.is_nil() && was_absent();
+            let replaced_reason = source_replaced_reason(source_metadata, cluster_id, target)
+                .or(has_reappeared.then(|| TOPIC_RECREATED_ERROR.to_owned()));
+            if let Some(reason) = replaced_reason.as_ref().filter(|_| is_current) {
                 target.fail(self.source, reason);
             }
             if let Some(progress) = self.source.shared_status().partitions.get_mut(&target.group) {
                 progress.source_partitions = topic.map_or(0, |topic| topic.leaders.len());
                 if leader.is_none() && is_current {
-                    progress.error = Some(no_leader_reason(listing, target));
+                    progress.error = Some(no_leader_reason(source_metadata, target));
                 }
             }
-            if let Some(leader) = leader.filter(|_| replaced.is_none()) {
+            if let Some(leader) = leader.filter(|_| replaced_reason.is_none()) {
                 assigned.entry(leader.clone()).or_default().push(target.clone());
             }
         }
@@ -211,12 +223,15 @@ impl Assigner<'_> {
                 progress.record_high_watermark(position.high_watermark.0);
             }
         }
-        let Some(listing) = self.listing.as_ref().filter(|_| is_current) else { return };
+        let Some(source_metadata) = self.source_metadata.as_ref().filter(|_| is_current) else { return };
         let idle = self.targets.iter().filter(|target| !target.mirror.phase.is_copying());
-        let idle: Vec<&Target> =
-            idle.filter(|target| replacement(listing, cluster_id, target).is_none()).collect();
-        let (name, at) = (|target: &&Target| (target.topic.to_string(), target.partition), Instant::now());
-        let ends = self.client.offsets(listing, idle.iter().map(name), Bound::HighWatermark);
+        let idle: Vec<&MirrorPartition> = idle
+            .filter(|target| source_replaced_reason(source_metadata, cluster_id, target).is_none())
+            .collect();
+        let (name, at) =
+            (|target: &&MirrorPartition| (target.topic.to_string(), target.partition), Instant::now());
+        let ends =
+            self.client.list_offsets(source_metadata, idle.iter().map(name), OffsetSpec::HighWatermark);
         let mut status = self.source.shared_status();
         for target in &idle {
             if let Some((progress, end)) =
@@ -231,38 +246,56 @@ impl Assigner<'_> {
     /// Records permanently that a compacted topic has been behind for so long that the source may have removed
     /// tombstones.
     fn record_missed_tombstones(&self) {
-        let is_late = |target: &&Target| {
-            let lag_ms =
-                self.source.shared_status().partitions.get(&target.group).map_or(0, Progress::lag_ms);
-            let is_open = target.mirror.phase != Phase::Promoted && !target.mirror.may_lack_tombstones;
+        let may_have_missed_tombstones = |target: &&MirrorPartition| {
+            let lag_ms = self
+                .source
+                .shared_status()
+                .partitions
+                .get(&target.group)
+                .map_or(0, PartitionProgress::lag_ms);
+            let is_unflagged_mirror =
+                target.mirror.phase != Phase::Promoted && !target.mirror.may_lack_tombstones;
             // A mirror that keeps up is still measured only once per fetch.
             let limit_ms = target
-                .tombstones_kept_ms
-                .map(|kept_ms| kept_ms.max(REFRESH_INTERVALS.0.as_millis() as u64 * 2));
-            is_open && limit_ms.is_some_and(|limit_ms| lag_ms > limit_ms)
+                .delete_retention_ms
+                .map(|retention_ms| retention_ms.max(REFRESH_INTERVALS.0.as_millis() as u64 * 2));
+            is_unflagged_mirror && limit_ms.is_some_and(|limit_ms| lag_ms > limit_ms)
         };
-        for topic in
-            self.targets.iter().filter(is_late).map(|target| target.topic_id).collect::<BTreeSet<_>>()
+        for topic in self
+            .targets
+            .iter()
+            .filter(may_have_missed_tombstones)
+            .map(|target| target.topic_id)
+            .collect::<BTreeSet<_>>()
         {
             // If this fails, the next refresh repeats it.
-            drop(self.source.local.change(&MirrorRequest::FellBehind { topic }));
+            drop(self.source.local.change_mirrors(&MirrorRequest::FellBehind { topic }));
         }
     }
 }
 
 /// Returns what has replaced the cluster or the topic that `target` was copied from, if anything has.
-pub(super) fn replacement(listing: &Listing, cluster_id: &str, target: &Target) -> Option<String> {
-    if listing.cluster_id != cluster_id {
-        return Some(format!("the source was the cluster {cluster_id}, but is now {}", listing.cluster_id));
+pub(super) fn source_replaced_reason(
+    source_metadata: &SourceMetadata,
+    cluster_id: &str,
+    target: &MirrorPartition,
+) -> Option<String> {
+    if source_metadata.cluster_id != cluster_id {
+        return Some(format!(
+            "the source was the cluster {cluster_id}, but is now {}",
+            source_metadata.cluster_id
+        ));
     }
-    let (before, now) = (target.mirror.source_topic_id.0, listing.topic(&target.topic)?.id);
-    (!before.is_nil() && !now.is_nil() && before != now).then(|| RECREATED.to_owned())
+    let (before, now) = (target.mirror.source_topic_id.0, source_metadata.topic(&target.topic)?.id);
+    (!before.is_nil() && !now.is_nil() && before != now).then(|| TOPIC_RECREATED_ERROR.to_owned())
 }
 
 /// Returns why the source names no leader for a partition.
-pub(super) fn no_leader_reason(listing: &Listing, target: &Target) -> String {
-    match listing.topics.get(&*target.topic) {
-        _ if listing.lacks(&target.topic) => "the topic does not exist at the source".to_owned(),
+pub(super) fn no_leader_reason(source_metadata: &SourceMetadata, target: &MirrorPartition) -> String {
+    match source_metadata.topics.get(&*target.topic) {
+        _ if source_metadata.is_topic_missing(&target.topic) => {
+            "the topic does not exist at the source".to_owned()
+        }
         Some(Err(error)) => format!("the source responds with {}", error.name()),
         _ => "the partition has no leader at the source".to_owned(),
     }

@@ -17,7 +17,7 @@ use chronik_wal::batch::mirrored::{Cursor, GAP_END_MAX};
 use chronik_wal::types::KafkaOffset;
 use serde::{Deserialize, Serialize};
 
-use super::source::{Bound, Configs, Listing, PartitionFetch, SourceClient, fetched};
+use super::source::{Configs, OffsetSpec, PartitionFetch, SourceClient, SourceMetadata, to_cursor_input};
 use super::topics::SearchResult;
 use super::{Source, acls, groups, topics};
 
@@ -57,45 +57,45 @@ pub(crate) struct CheckReport {
 
 pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
     let (client, snapshot) = (&mut SourceClient::new(&source.access), source.local.snapshot());
-    let listing = client.list(None)?;
-    if snapshot.cluster_id.as_deref() == Some(&listing.cluster_id) {
+    let source_metadata = client.fetch_metadata(None)?;
+    if snapshot.cluster_id.as_deref() == Some(&source_metadata.cluster_id) {
         return Err("it is this cluster itself".to_owned());
     }
     let SearchResult { topics, skipped } =
-        topics::search(&source.name, client, &listing, &snapshot, &link.topics)?;
-    let (cluster_id, brokers) = (listing.cluster_id.clone(), listing.brokers.len());
+        topics::search(&source.name, client, &source_metadata, &snapshot, &link.topics)?;
+    let (cluster_id, brokers) = (source_metadata.cluster_id.clone(), source_metadata.brokers.len());
     let mut report = CheckReport { cluster_id, brokers, skipped, ..CheckReport::default() };
-    let all = || {
+    let all_partitions = || {
         topics
             .iter()
             .flat_map(|(topic, _)| (0..).take(topic.partitions).map(|index| (topic.name.clone(), index)))
     };
-    let [starts, ends] =
-        [Bound::LogStart, Bound::HighWatermark].map(|bound| client.offsets(&listing, all(), bound));
+    let [starts, ends] = [OffsetSpec::LogStart, OffsetSpec::HighWatermark]
+        .map(|bound| client.list_offsets(&source_metadata, all_partitions(), bound));
     let collision_key = |name: &str| name.replace('.', "_");
     let existing: BTreeMap<String, &str> =
         snapshot.topics.iter().map(|(name, _)| (collision_key(name), &**name)).collect();
     for (topic, configs) in &topics {
-        let of_topic = (topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX);
+        let topic_range = (topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX);
         let ranges: Vec<_> = starts
-            .range(of_topic)
+            .range(topic_range)
             .filter_map(|(name, start)| Some((name.1, *start, *ends.get(name)?)))
             .map(|(index, start, end)| (index, if link.from_latest { end } else { start }, end))
             .collect();
-        let blocked_reason = match existing.get(&collision_key(&topic.name)) {
+        let check_result = match existing.get(&collision_key(&topic.name)) {
             Some(other) if *other != topic.name => {
                 Err(format!("its name collides with the topic {other} of this cluster"))
             }
             // The records that a mirror has already passed cannot stop it.
             Some(_) => probe(
                 client,
-                &listing,
+                &source_metadata,
                 topic,
                 &ranges.iter().map(|one| (one.0, one.2, one.2)).collect::<Vec<_>>(),
             ),
-            _ => check_format(configs).and_then(|()| probe(client, &listing, topic, &ranges)),
+            _ => check_format(configs).and_then(|()| probe(client, &source_metadata, topic, &ranges)),
         };
-        if let Err(reason) = blocked_reason {
+        if let Err(reason) = check_result {
             report.skipped.insert(topic.name.clone(), reason);
             continue;
         }
@@ -110,7 +110,8 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
             topic.configs.contains_key(name)
                 || local_topic.is_some_and(|view| view.overrides.contains_key(name))
         };
-        let left_out = configs.iter().filter(|(name, (_, is_own))| *is_own && !is_copied(name));
+        let left_out =
+            configs.iter().filter(|(name, (_, is_topic_override))| *is_topic_override && !is_copied(name));
         let checked = CheckedTopic {
             partitions: topic.partitions,
             offsets: ranges.iter().map(|(_, start, end)| end - start).fold(0, i64::saturating_add),
@@ -118,7 +119,7 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
         };
         report.topics.insert(topic.name.clone(), checked);
     }
-    add_hidden_topics(client, &listing, link, &mut report)?;
+    add_hidden_topics(client, &source_metadata, link, &mut report)?;
     add_groups(client, link, &mut report)?;
     add_acls(client, link, &snapshot, &mut report);
     add_users_and_quotas(client, &mut report);
@@ -138,7 +139,7 @@ fn check_format(configs: &Configs) -> Result<(), String> {
 /// Fetches the first wanted batch of each partition, which shows a missing READ permission or an old record format.
 fn probe(
     client: &mut SourceClient,
-    listing: &Listing,
+    source_metadata: &SourceMetadata,
     topic: &SourceTopic,
     ranges: &[(i32, i64, i64)],
 ) -> Result<(), String> {
@@ -146,14 +147,14 @@ fn probe(
         return Err("its log start offset is above 2^42".to_owned());
     }
     for (number, &(partition, start, end)) in ranges.iter().enumerate() {
-        let leader = listing.leader(&topic.name, partition).filter(|_| number == 0 || start < end);
+        let leader = source_metadata.leader(&topic.name, partition).filter(|_| number == 0 || start < end);
         let Some(leader) = leader else { continue };
         let (mut cursor, started_at) = (Cursor::new(KafkaOffset(0), None), Instant::now());
         cursor.skip_to(KafkaOffset(start));
         let row = loop {
-            let wanted =
+            let partition_fetch =
                 PartitionFetch { topic: &topic.name, topic_id: topic.id.0, partition, cursor: &cursor };
-            match client.fetch(leader, &[wanted], 1, 0)?.remove(&0) {
+            match client.fetch(leader, &[partition_fetch], 1, 0)?.remove(&0) {
                 Some(row) => break row,
                 None if started_at.elapsed() > PROBE_TIMEOUT => {
                     return Err("the source sends nothing for it".to_owned());
@@ -167,7 +168,7 @@ fn probe(
             }
             ErrorCode::None => {
                 cursor
-                    .convert(fetched(&row), &mut Vec::new())
+                    .convert(to_cursor_input(&row), &mut Vec::new())
                     .map_err(|reason| format!("partition {partition}: {reason}"))?;
             }
             _ => {}
@@ -179,24 +180,24 @@ fn probe(
 /// Reports the matching topics that a search passes over.
 fn add_hidden_topics(
     client: &mut SourceClient,
-    listing: &Listing,
+    source_metadata: &SourceMetadata,
     link: &Link,
     report: &mut CheckReport,
 ) -> Result<(), String> {
     let patterns = compile(&link.topics)?;
     let is_foreign = |name: &&String| is_reserved(name) && !is_internal(name) && *name != CLUSTER_METADATA;
-    let foreign = listing.topics.keys().filter(is_foreign).filter(|name| patterns.is_match(name));
+    let foreign = source_metadata.topics.keys().filter(is_foreign).filter(|name| patterns.is_match(name));
     report
         .left_out
         .extend(foreign.map(|name| format!("topic {name} (it holds the state of the source's brokers)")));
-    report.left_out.extend(hidden(client, link)?);
+    report.left_out.extend(visibility_warnings(client, link)?);
     Ok(())
 }
 
 /// Returns what the source may be hiding from the mirror's user.
-pub(super) fn hidden(client: &mut SourceClient, link: &Link) -> Result<Vec<String>, String> {
+pub(super) fn visibility_warnings(client: &mut SourceClient, link: &Link) -> Result<Vec<String>, String> {
     let (probed, mut hidden) =
-        (client.list(Some(&BTreeSet::from([ABSENT_TOPIC, CONSUMER_OFFSETS])))?, Vec::new());
+        (client.fetch_metadata(Some(&BTreeSet::from([ABSENT_TOPIC, CONSUMER_OFFSETS])))?, Vec::new());
     let is_hidden = |name| matches!(probed.topics.get(name), Some(Err(ErrorCode::TopicAuthorizationFailed)));
     if is_hidden(ABSENT_TOPIC) && !link.topics.is_empty() {
         hidden.push("any topic on which the source's ACLs do not allow DESCRIBE".to_owned());
@@ -208,8 +209,8 @@ pub(super) fn hidden(client: &mut SourceClient, link: &Link) -> Result<Vec<Strin
         let reason = format!("to notice that, the mirror needs DESCRIBE on {CONSUMER_OFFSETS}");
         hidden.push(format!("any group whose coordinator is offline during the promotion ({reason})"));
     }
-    if acls::read(client).is_err_and(|reason| reason == acls::MAY_NOT_DESCRIBE) {
-        hidden.push(format!("any group that the source hides, because {}", acls::MAY_NOT_DESCRIBE));
+    if acls::read(client).is_err_and(|reason| reason == acls::DESCRIBE_DENIED_ERROR) {
+        hidden.push(format!("any group that the source hides, because {}", acls::DESCRIBE_DENIED_ERROR));
     }
     Ok(hidden)
 }
@@ -221,9 +222,11 @@ fn add_groups(client: &mut SourceClient, link: &Link, report: &mut CheckReport) 
     let patterns = compile(&link.groups)?;
     match groups::list(client) {
         Ok(list) => {
-            report.left_out.extend(list.gap.map(|reason| format!("some groups for now, because {reason}")));
+            report.left_out.extend(
+                list.incomplete_reason.map(|reason| format!("some groups for now, because {reason}")),
+            );
             for group in list.groups.into_iter().filter(|group| patterns.is_match(&group.id)) {
-                match groups::committed(client, &group) {
+                match groups::fetch_committed_offsets(client, &group) {
                     Ok(_) => report.groups.push(group.id),
                     Err(reason) => report.problems.push(format!("group {}: {reason}", group.id)),
                 }

@@ -18,7 +18,7 @@ use chronik_wal::records::Records;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of unmatched records in one pass. They take about 32 MiB.
-const SUSPECTS_MAX: usize = if cfg!(test) { 4 } else { 450_000 };
+const UNMATCHED_RECORDS_MAX: usize = if cfg!(test) { 4 } else { 450_000 };
 
 /// The result for one partition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    fn differ(&mut self, offset: i64, what: &str) {
+    fn record_difference(&mut self, offset: i64, what: &str) {
         self.differences += 1;
         self.first_difference.get_or_insert_with(|| format!("the record at offset {offset} {what}"));
     }
@@ -76,7 +76,7 @@ struct Digest {
 struct Pass {
     hasher: RandomState,
     remainder: u64,
-    count: u64,
+    pass_count: u64,
 }
 
 /// The records of one side within a range. Decompresses one batch at a time.
@@ -84,7 +84,7 @@ struct Scan<'a> {
     log: &'a mut dyn Log,
     pass: &'a Pass,
     offsets: Range<i64>,
-    next_read: i64,
+    next_read_offset: i64,
     batches: VecDeque<Bytes>,
     records: VecDeque<Digest>,
 }
@@ -94,7 +94,7 @@ impl<'a> Scan<'a> {
         Self {
             log,
             pass,
-            next_read: offsets.start,
+            next_read_offset: offsets.start,
             offsets,
             batches: VecDeque::new(),
             records: VecDeque::new(),
@@ -104,10 +104,10 @@ impl<'a> Scan<'a> {
     fn peek(&mut self) -> Result<Option<Digest>, String> {
         while self.records.is_empty() {
             if let Some(batch) = self.batches.pop_front() {
-                self.digest(&batch).map_err(|error| error.to_string())?;
-            } else if self.next_read < self.offsets.end {
-                let (batches, next) = self.log.read(self.next_read)?;
-                (self.batches, self.next_read) = (batches.into(), next);
+                self.digest_batch(&batch).map_err(|error| error.to_string())?;
+            } else if self.next_read_offset < self.offsets.end {
+                let (batches, next) = self.log.read(self.next_read_offset)?;
+                (self.batches, self.next_read_offset) = (batches.into(), next);
             } else {
                 break;
             }
@@ -120,8 +120,8 @@ impl<'a> Scan<'a> {
         self.records.pop_front()
     }
 
-    fn digest(&mut self, batch: &[u8]) -> Result<(), BatchError> {
-        let Pass { hasher, remainder, count } = self.pass;
+    fn digest_batch(&mut self, batch: &[u8]) -> Result<(), BatchError> {
+        let Pass { hasher, remainder, pass_count: count } = self.pass;
         for record in &Records::open(batch, &DecompressCaps::default())? {
             let record = record?;
             let (offset, key, is_tombstone) =
@@ -139,22 +139,23 @@ impl<'a> Scan<'a> {
 const SOURCE: usize = 0;
 const MIRROR: usize = 1;
 
-struct Suspect {
+struct UnmatchedRecord {
     offset: i64,
     is_tombstone: bool,
     /// The side that has the record.
     side: usize,
     /// The offset of the key's last record on each side, and whether it is a tombstone.
-    last: [Option<(i64, bool)>; 2],
+    last_records: [Option<(i64, bool)>; 2],
 }
 
-impl Suspect {
+impl UnmatchedRecord {
     /// Returns what is wrong, if anything is.
     fn difference(&self) -> Option<&'static str> {
-        let later = self.last.map(|last| last.filter(|(offset, _)| *offset > self.offset));
+        let later = self.last_records.map(|last| last.filter(|(offset, _)| *offset > self.offset));
         let is_deleted_at_source = later[SOURCE].is_some_and(|(_, is_tombstone)| is_tombstone);
         let serves_older = |side: usize| {
-            self.last[side].is_some_and(|(offset, is_tombstone)| offset < self.offset && !is_tombstone)
+            self.last_records[side]
+                .is_some_and(|(offset, is_tombstone)| offset < self.offset && !is_tombstone)
         };
         match (self.is_tombstone, self.side) {
             (true, SOURCE) => serves_older(MIRROR).then_some("deletes a key that still exists here"),
@@ -175,23 +176,24 @@ pub(super) fn compare(
     scope: &Scope,
     result: &mut Comparison,
 ) -> Result<(), String> {
-    let (mut pass, before) = (Pass { hasher: RandomState::new(), remainder: 0, count: 1 }, result.clone());
-    while pass.remainder < pass.count {
+    let (mut pass, before) =
+        (Pass { hasher: RandomState::new(), remainder: 0, pass_count: 1 }, result.clone());
+    while pass.remainder < pass.pass_count {
         let scans =
             [Scan::new(source, &pass, scope.source.clone()), Scan::new(mirror, &pass, scope.mirror.clone())];
-        let Some(mut suspects) = merge(scans, scope, result)? else {
-            (pass.remainder, pass.count, *result) = (0, pass.count * 4, before.clone());
+        let Some(mut unmatched_records) = merge(scans, scope, result)? else {
+            (pass.remainder, pass.pass_count, *result) = (0, pass.pass_count * 4, before.clone());
             continue;
         };
-        if !suspects.is_empty() {
-            find_last(source, SOURCE, &pass, scope.source.end, &mut suspects)?;
-            find_last(mirror, MIRROR, &pass, scope.mirror.end, &mut suspects)?;
+        if !unmatched_records.is_empty() {
+            find_last(source, SOURCE, &pass, scope.source.end, &mut unmatched_records)?;
+            find_last(mirror, MIRROR, &pass, scope.mirror.end, &mut unmatched_records)?;
         }
-        let mut suspects: Vec<Suspect> = suspects.into_values().collect();
-        suspects.sort_unstable_by_key(|suspect| suspect.offset);
-        for suspect in suspects {
-            match suspect.difference() {
-                Some(what) => result.differ(suspect.offset, what),
+        let mut unmatched_records: Vec<UnmatchedRecord> = unmatched_records.into_values().collect();
+        unmatched_records.sort_unstable_by_key(|unmatched| unmatched.offset);
+        for unmatched in unmatched_records {
+            match unmatched.difference() {
+                Some(what) => result.record_difference(unmatched.offset, what),
                 None => result.compacted += 1,
             }
         }
@@ -205,36 +207,40 @@ fn merge(
     mut scans: [Scan<'_>; 2],
     scope: &Scope,
     result: &mut Comparison,
-) -> Result<Option<HashMap<u64, Suspect>>, String> {
-    let mut suspects = HashMap::new();
+) -> Result<Option<HashMap<u64, UnmatchedRecord>>, String> {
+    let mut unmatched_records = HashMap::new();
     while let Some(next) = [scans[SOURCE].peek()?, scans[MIRROR].peek()?]
         .into_iter()
         .flatten()
         .min_by_key(|record| record.offset)
     {
         let Digest { offset, key, is_tombstone, .. } = next;
-        result.compacted += u64::from(suspects.remove(&key).is_some());
+        result.compacted += u64::from(unmatched_records.remove(&key).is_some());
         match scans.each_mut().map(|scan| scan.take_at(offset)) {
-            [Some(theirs), Some(ours)] if theirs == ours => result.equal += 1,
-            [Some(_), Some(_)] => result.differ(offset, "differs"),
+            [Some(source_record), Some(mirror_record)] if source_record == mirror_record => result.equal += 1,
+            [Some(_), Some(_)] => result.record_difference(offset, "differs"),
             [Some(_), None] if offset >= scope.mirror.end => {
-                result.differ(offset, "was written to the source, but was not copied")
+                result.record_difference(offset, "was written to the source, but was not copied")
             }
-            [theirs, _] if scope.is_compacted && offset < scope.source.end => {
-                let side = if theirs.is_some() { SOURCE } else { MIRROR };
-                suspects.insert(key, Suspect { offset, is_tombstone, side, last: [None; 2] });
+            [source_record, _] if scope.is_compacted && offset < scope.source.end => {
+                let side = if source_record.is_some() { SOURCE } else { MIRROR };
+                unmatched_records
+                    .insert(key, UnmatchedRecord { offset, is_tombstone, side, last_records: [None; 2] });
             }
             [Some(_), None] if offset < scope.mirror.start => {
-                result.differ(offset, "was deleted here, by retention or on request, but not at the source");
+                result.record_difference(
+                    offset,
+                    "was deleted here, by retention or on request, but not at the source",
+                );
             }
-            [Some(_), None] => result.differ(offset, "is missing here"),
-            [None, _] => result.differ(offset, "is missing at the source"),
+            [Some(_), None] => result.record_difference(offset, "is missing here"),
+            [None, _] => result.record_difference(offset, "is missing at the source"),
         }
-        if suspects.len() > SUSPECTS_MAX {
+        if unmatched_records.len() > UNMATCHED_RECORDS_MAX {
             return Ok(None);
         }
     }
-    Ok(Some(suspects))
+    Ok(Some(unmatched_records))
 }
 
 /// Records the last record of each unmatched key on one side, which has been compared up to `compared_to`.
@@ -243,18 +249,19 @@ fn find_last(
     side: usize,
     pass: &Pass,
     compared_to: i64,
-    suspects: &mut HashMap<u64, Suspect>,
+    unmatched_records: &mut HashMap<u64, UnmatchedRecord>,
 ) -> Result<(), String> {
     let bounds = log.bounds()?;
     // Only a record that this side lacks can hide an older value here.
-    let needs_all =
-        suspects.values().any(|suspect| suspect.side != side && (suspect.is_tombstone || side == MIRROR));
+    let needs_full_scan = unmatched_records
+        .values()
+        .any(|unmatched| unmatched.side != side && (unmatched.is_tombstone || side == MIRROR));
     let mut scan =
-        Scan::new(log, pass, bounds.start.max(if needs_all { 0 } else { compared_to })..bounds.end);
+        Scan::new(log, pass, bounds.start.max(if needs_full_scan { 0 } else { compared_to })..bounds.end);
     while let Some(record) = scan.peek()? {
         scan.records.pop_front();
-        if let Some(suspect) = suspects.get_mut(&record.key) {
-            suspect.last[side] = Some((record.offset, record.is_tombstone));
+        if let Some(unmatched) = unmatched_records.get_mut(&record.key) {
+            unmatched.last_records[side] = Some((record.offset, record.is_tombstone));
         }
     }
     Ok(())
@@ -305,7 +312,7 @@ mod tests {
         }
 
         /// Returns the offset and the value that a consumer ends up with for each key.
-        fn table(&self) -> BTreeMap<u8, (i64, u8)> {
+        fn latest_values(&self) -> BTreeMap<u8, (i64, u8)> {
             let last: BTreeMap<_, _> =
                 self.0.iter().map(|(offset, (key, value))| (*key, (*offset, *value))).collect();
             last.into_iter().filter_map(|(key, (offset, value))| Some((key, (offset, value?)))).collect()
@@ -370,7 +377,7 @@ mod tests {
                 model.1 += later.len() as i64;
                 model.compacted(ends[side])
             });
-            if there.table() != here.table() {
+            if there.latest_values() != here.latest_values() {
                 prop_assert!(differences(there, here, written.len() as i64, true) > 0);
             }
         }

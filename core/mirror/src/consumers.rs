@@ -15,7 +15,7 @@ use super::{Source, check};
 
 /// The groups that use the topics.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Consumers {
+pub(crate) struct ConsumerReport {
     /// The selected groups that have a member on one of the topics.
     pub(crate) running: BTreeSet<String>,
     /// A hash of each selected group's offsets in the topics. It reveals consumers that commit without joining.
@@ -30,7 +30,7 @@ pub(crate) struct Consumers {
 
 /// How one group uses the topics.
 #[derive(Default)]
-struct Usage {
+struct GroupUsage {
     is_running: bool,
     /// The topic, partition and offset of each commit in the topics.
     offsets: BTreeSet<(String, i32, i64)>,
@@ -41,43 +41,43 @@ pub(super) fn run(
     source: &Source,
     topics: &BTreeSet<String>,
     lists_unselected: bool,
-) -> Result<Consumers, String> {
+) -> Result<ConsumerReport, String> {
     let snapshot = source.local.snapshot();
     let link = snapshot.mirrors.links.get(&source.name).ok_or("nothing is mirrored from it")?;
     let (client, brokers) =
         (&mut SourceClient::new(&source.access), &mut Brokers::new(source.access.clone()));
-    let (patterns, mut found) = (compile(&link.groups)?, Consumers::default());
+    let (patterns, mut report) = (compile(&link.groups)?, ConsumerReport::default());
     let groups = match groups::list(client) {
-        Ok(GroupList { groups, gap: None, .. }) => groups,
+        Ok(GroupList { groups, incomplete_reason: None, .. }) => groups,
         listed if link.groups.is_empty() => listed.map(|list| list.groups).unwrap_or_default(),
-        Ok(GroupList { gap: Some(reason), .. }) | Err(reason) => return Err(reason),
+        Ok(GroupList { incomplete_reason: Some(reason), .. }) | Err(reason) => return Err(reason),
     };
     if lists_unselected {
-        found.hidden = check::hidden(client, link).unwrap_or_default();
+        report.hidden = check::visibility_warnings(client, link).unwrap_or_default();
     }
     let is_mirror =
         |topic: &String| snapshot.topic(topic).is_some_and(|view| snapshot.mirrors.is_mirror(&view.id));
     for group in groups {
         if !patterns.is_match(&group.id) {
-            let is_user = lists_unselected
+            let uses_topics = lists_unselected
                 && usage(client, brokers, &group, topics)
                     .is_ok_and(|usage| usage.is_running || !usage.offsets.is_empty());
-            found.unselected.extend(is_user.then_some(group.id));
+            report.unselected.extend(uses_topics.then_some(group.id));
             continue;
         }
-        let Usage { is_running, offsets, other_topics } = usage(client, brokers, &group, topics)
+        let GroupUsage { is_running, offsets, other_topics } = usage(client, brokers, &group, topics)
             .map_err(|reason| format!("group {}: {reason}", group.id))?;
-        found.running.extend(is_running.then(|| group.id.clone()));
+        report.running.extend(is_running.then(|| group.id.clone()));
         if !offsets.is_empty() {
-            found
+            report
                 .split
                 .extend(other_topics.into_iter().find(is_mirror).map(|topic| (group.id.clone(), topic)));
             let mut hasher = DefaultHasher::new();
             offsets.hash(&mut hasher);
-            found.offsets.insert(group.id, hasher.finish());
+            report.offsets.insert(group.id, hasher.finish());
         }
     }
-    Ok(found)
+    Ok(report)
 }
 
 fn usage(
@@ -85,9 +85,13 @@ fn usage(
     brokers: &mut Brokers,
     group: &SourceGroup,
     topics: &BTreeSet<String>,
-) -> Result<Usage, String> {
-    let mut usage = Usage::default();
-    let committed = if group.is_share_group { Vec::new() } else { groups::committed(client, group)?.topics };
+) -> Result<GroupUsage, String> {
+    let mut usage = GroupUsage::default();
+    let committed = if group.is_share_group {
+        Vec::new()
+    } else {
+        groups::fetch_committed_offsets(client, group)?.topics
+    };
     for topic in committed {
         let name = topic.name.to_string();
         for row in topic.partitions.iter().filter(|row| row.committed_offset >= 0) {

@@ -23,10 +23,10 @@ use chronik_wal::batch::mirrored::Cursor;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::appends::{AppendResult, Appends};
-use super::assigner::Target;
+use super::assigner::MirrorPartition;
 use super::resume::{ResumeSearch, SearchProgress};
-use super::source::{Bound, PartitionFetch, SourceClient, fetched};
-use super::status::Progress;
+use super::source::{OffsetSpec, PartitionFetch, SourceClient, to_cursor_input};
+use super::status::PartitionProgress;
 use super::{Source, TICK, lock};
 
 /// Time for which the source may hold a fetch that finds no records.
@@ -39,7 +39,7 @@ const IDLE_FETCH_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Interval at which the log starts follow those of the source.
-const TRIM_INTERVAL: Duration = Duration::from_secs(1);
+const LOG_START_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of partitions whose last batch is being read.
 const RESUME_SEARCHES_MAX: usize = 32;
@@ -48,13 +48,13 @@ const RESUME_SEARCHES_MAX: usize = 32;
 const RESUME_SEARCH_TIME: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(20));
 
 struct Partition {
-    target: Target,
+    target: MirrorPartition,
     /// The term in which this node leads the partition, and the position in the source.
-    open: Option<(Term, Cursor)>,
+    term_and_cursor: Option<(Term, Cursor)>,
     source_start: KafkaOffset,
     retry_at: Instant,
     /// The number of the last fetch that had records for this partition. The others are requested first.
-    served: u64,
+    last_nonempty_fetch: u64,
 }
 
 struct Fetcher<'a> {
@@ -68,7 +68,7 @@ struct Fetcher<'a> {
     fetch_count: u64,
 }
 
-pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Target>>) {
+pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<MirrorPartition>>) {
     let client = SourceClient::new(&source.access);
     let mut fetcher = Fetcher {
         source,
@@ -83,12 +83,12 @@ pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Tar
     source.local.budget.fetchers.fetch_add(1, Ordering::Relaxed);
     while !source.is_stopped() {
         match assignments.try_recv() {
-            Ok(targets) => fetcher.adopt(targets),
+            Ok(targets) => fetcher.set_targets(targets),
             Err(TryRecvError::Disconnected) => break,
             Err(TryRecvError::Empty) => fetcher.step(),
         }
-        if trimmed_at.elapsed() >= TRIM_INTERVAL {
-            fetcher.trim();
+        if trimmed_at.elapsed() >= LOG_START_SYNC_INTERVAL {
+            fetcher.sync_log_starts();
             trimmed_at = Instant::now();
         }
     }
@@ -97,14 +97,20 @@ pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Tar
 }
 
 impl Fetcher<'_> {
-    fn adopt(&mut self, targets: Vec<Target>) {
+    fn set_targets(&mut self, targets: Vec<MirrorPartition>) {
         self.wait_for_appends();
         let mut before = std::mem::take(&mut self.partitions);
         for target in targets {
-            let (group, source_start) = (target.group, KafkaOffset(target.start()));
+            let (group, source_start) = (target.group, KafkaOffset(target.start_offset()));
             let partition = match before.remove(&group) {
                 Some(known) => Partition { target, ..known },
-                None => Partition { target, open: None, source_start, retry_at: Instant::now(), served: 0 },
+                None => Partition {
+                    target,
+                    term_and_cursor: None,
+                    source_start,
+                    retry_at: Instant::now(),
+                    last_nonempty_fetch: 0,
+                },
             };
             self.partitions.insert(group, partition);
         }
@@ -112,12 +118,12 @@ impl Fetcher<'_> {
     }
 
     fn step(&mut self) {
-        self.open();
+        self.start_resume_searches();
         self.poll_resume_searches();
-        let (max_bytes, pause) = self.allowance();
-        let delayed = self.appends.delayed();
+        let (max_bytes, pause) = self.fetch_size_and_delay();
+        let delayed = self.appends.overdue_partitions();
         let is_ready = |partition: &Partition| {
-            partition.open.is_some()
+            partition.term_and_cursor.is_some()
                 && partition.retry_at <= Instant::now()
                 && !delayed.contains(&partition.target.group)
         };
@@ -127,39 +133,41 @@ impl Fetcher<'_> {
             self.wait_for_appends();
             return std::thread::sleep(if pause.is_zero() { TICK / 4 } else { pause.min(TICK) });
         }
-        ready.sort_by_key(|partition| partition.served);
+        ready.sort_by_key(|partition| partition.last_nonempty_fetch);
         let groups: Vec<RaftGroupId> = ready.iter().map(|partition| partition.target.group).collect();
-        let at = Instant::now();
+        let requested_at = Instant::now();
         match self.fetch(&groups, max_bytes) {
             Ok(rows) => {
-                let before = self.fetch_offsets(&groups);
-                let converted =
-                    rows.iter().map(|(index, row)| (groups[*index], self.convert(groups[*index], row, at)));
+                let previous_offsets = self.fetch_offsets(&groups);
+                let converted = rows.iter().map(|(index, row)| {
+                    (groups[*index], self.handle_partition_response(groups[*index], row, requested_at))
+                });
                 let converted = converted.collect();
-                self.charge(rows.values().map(FetchPartitionResponse::record_bytes).sum());
+                self.record_fetched_bytes(rows.values().map(FetchPartitionResponse::record_bytes).sum());
                 drop(rows);
                 self.wait_for_appends();
                 self.append(converted);
-                if self.fetch_offsets(&groups) == before {
-                    std::thread::sleep(IDLE_FETCH_INTERVAL.saturating_sub(at.elapsed()));
+                if self.fetch_offsets(&groups) == previous_offsets {
+                    std::thread::sleep(IDLE_FETCH_INTERVAL.saturating_sub(requested_at.elapsed()));
                 }
             }
             Err(error) => {
                 self.wait_for_appends();
                 // The broker may come back with other records, so each last batch is compared again.
                 groups.iter().for_each(|group| self.close(*group, Some(error.clone()), RETRY_BACKOFF));
-                self.source.wants_metadata.store(true, Ordering::Relaxed);
+                self.source.needs_metadata_refresh.store(true, Ordering::Relaxed);
             }
         }
     }
 
     fn fetch_offsets(&self, groups: &[RaftGroupId]) -> Vec<Option<KafkaOffset>> {
-        let offset = |group| self.partitions[group].open.as_ref().map(|(_, cursor)| cursor.next_fetch().0);
+        let offset =
+            |group| self.partitions[group].term_and_cursor.as_ref().map(|(_, cursor)| cursor.next_fetch().0);
         groups.iter().map(offset).collect()
     }
 
     /// Returns the size of the next fetch, and the time until the rate limit allows it.
-    fn allowance(&self) -> (usize, Duration) {
+    fn fetch_size_and_delay(&self) -> (usize, Duration) {
         let max_bytes = self.source.local.budget.fetch_bytes();
         let Some(rate) = self.rate() else { return (max_bytes, Duration::ZERO) };
         let pause = lock(&self.source.next_fetch_at).saturating_duration_since(Instant::now());
@@ -170,7 +178,7 @@ impl Fetcher<'_> {
         self.source.local.snapshot.load().mirrors.links.get(&self.source.name)?.rate
     }
 
-    fn charge(&self, bytes: usize) {
+    fn record_fetched_bytes(&self, bytes: usize) {
         self.source.shared_status().report.fetched_bytes += bytes as u64;
         if let Some(rate) = self.rate() {
             let mut next = lock(&self.source.next_fetch_at);
@@ -179,9 +187,10 @@ impl Fetcher<'_> {
     }
 
     /// Begins to open the partitions that are closed and whose appends have all been committed.
-    fn open(&mut self) {
+    fn start_resume_searches(&mut self) {
         let now = Instant::now();
-        let closed = self.partitions.values_mut().filter(|one| one.open.is_none() && one.retry_at <= now);
+        let closed =
+            self.partitions.values_mut().filter(|one| one.term_and_cursor.is_none() && one.retry_at <= now);
         let queries: Vec<MirrorQuery> = closed
             .filter(|one| !self.resume_searches.contains_key(&one.target.group))
             .map(|partition| {
@@ -194,7 +203,7 @@ impl Fetcher<'_> {
         if positions.is_empty() {
             return;
         }
-        let snapshot = self.source.local.current_snapshot();
+        let snapshot = self.source.local.caught_up_snapshot();
         for (group, position) in positions {
             let target = &self.partitions[&group].target;
             match &snapshot {
@@ -205,7 +214,7 @@ impl Fetcher<'_> {
                     self.close(group, Some(reason.to_owned()), RETRY_BACKOFF);
                 }
             }
-            self.report(group, |progress| progress.record_high_watermark(position.high_watermark.0));
+            self.update_progress(group, |progress| progress.record_high_watermark(position.high_watermark.0));
         }
     }
 
@@ -229,7 +238,7 @@ impl Fetcher<'_> {
                 self.resume_searches.remove(&group);
                 match (cursor, self.partitions.get_mut(&group)) {
                     (Ok(cursor), Some(partition)) => {
-                        (partition.open, partition.retry_at) = (Some((term, cursor)), started_at)
+                        (partition.term_and_cursor, partition.retry_at) = (Some((term, cursor)), started_at)
                     }
                     (failure, _) => self.close(group, failure.err(), RETRY_BACKOFF),
                 }
@@ -247,15 +256,16 @@ impl Fetcher<'_> {
         max_bytes: usize,
     ) -> Result<BTreeMap<usize, FetchPartitionResponse>, String> {
         if !self.client.is_connected(self.address) {
-            let found = self.client.cluster_id_at(self.address)?;
+            let cluster_id = self.client.cluster_id_at(self.address)?;
             let snapshot = self.source.local.snapshot();
-            if snapshot.mirrors.links.get(&self.source.name).is_none_or(|link| link.cluster_id != found) {
+            if snapshot.mirrors.links.get(&self.source.name).is_none_or(|link| link.cluster_id != cluster_id)
+            {
                 self.client.disconnect();
-                return Err(format!("{} belongs to another cluster, {found}", self.address));
+                return Err(format!("{} belongs to another cluster, {cluster_id}", self.address));
             }
         }
-        let wanted = groups.iter().map(|group| {
-            let Partition { target, open, .. } = &self.partitions[group];
+        let partition_fetches = groups.iter().map(|group| {
+            let Partition { target, term_and_cursor: open, .. } = &self.partitions[group];
             let (_, cursor) = open.as_ref().expect("only open partitions are fetched");
             PartitionFetch {
                 topic: &target.topic,
@@ -266,19 +276,24 @@ impl Fetcher<'_> {
         });
         self.fetch_count += 1;
         let wait_ms = if self.resume_searches.is_empty() { MAX_WAIT_MS } else { 0 };
-        self.client.fetch(self.address, &wanted.collect::<Vec<_>>(), max_bytes, wait_ms)
+        self.client.fetch(self.address, &partition_fetches.collect::<Vec<_>>(), max_bytes, wait_ms)
     }
 
-    /// Handles one partition of a response that was requested at `at`. Returns the batches to append.
-    fn convert(&mut self, group: RaftGroupId, row: &FetchPartitionResponse, at: Instant) -> Vec<BytesMut> {
+    /// Handles one partition of a response that was requested at `requested_at`. Returns the batches to append.
+    fn handle_partition_response(
+        &mut self,
+        group: RaftGroupId,
+        row: &FetchPartitionResponse,
+        requested_at: Instant,
+    ) -> Vec<BytesMut> {
         let mut converted = Vec::new();
-        let failure = match row.error {
-            ErrorCode::None => self.accept(group, row, at, &mut converted),
+        let result = match row.error {
+            ErrorCode::None => self.handle_fetched_records(group, row, requested_at, &mut converted),
             ErrorCode::OffsetOutOfRange => self.check_range(group),
             error => {
-                self.source.wants_metadata.fetch_or(error.retriable(), Ordering::Relaxed);
+                self.source.needs_metadata_refresh.fetch_or(error.retriable(), Ordering::Relaxed);
                 let pause = if error == ErrorCode::NotLeaderOrFollower { TICK } else { RETRY_BACKOFF };
-                self.postpone(
+                self.back_off(
                     group,
                     format!("the source responds with {}", error_text(error.code(), None)),
                     pause,
@@ -290,7 +305,7 @@ impl Fetcher<'_> {
                 Ok(())
             }
         };
-        if let Err(reason) = failure {
+        if let Err(reason) = result {
             // The batches before the defect are valid, and are committed while the topic still accepts them.
             self.wait_for_appends();
             self.append(vec![(group, std::mem::take(&mut converted))]);
@@ -301,11 +316,11 @@ impl Fetcher<'_> {
         converted
     }
 
-    fn accept(
+    fn handle_fetched_records(
         &mut self,
         group: RaftGroupId,
         row: &FetchPartitionResponse,
-        at: Instant,
+        requested_at: Instant,
         out: &mut Vec<BytesMut>,
     ) -> Result<(), String> {
         if let Some(diverging) = row.diverging_epoch {
@@ -314,23 +329,27 @@ impl Fetcher<'_> {
         // A new leader of the source may briefly report such a high watermark.
         if row.log_start_offset > row.high_watermark {
             let reason = format!("the source reports the log start {} beyond its end", row.log_start_offset);
-            self.postpone(group, reason, RETRY_BACKOFF);
+            self.back_off(group, reason, RETRY_BACKOFF);
             return Ok(());
         }
         self.set_source_start(group, row.log_start_offset);
-        let Some(Partition { open: Some((_, cursor)), served, source_start, .. }) =
-            self.partitions.get_mut(&group)
+        let Some(Partition {
+            term_and_cursor: Some((_, cursor)),
+            last_nonempty_fetch: served,
+            source_start,
+            ..
+        }) = self.partitions.get_mut(&group)
         else {
             return Ok(());
         };
         if row.record_bytes() > 0 {
             *served = self.fetch_count;
         }
-        cursor.convert(fetched(row), out).map_err(|error| error.to_string())?;
+        cursor.convert(to_cursor_input(row), out).map_err(|error| error.to_string())?;
         let (is_ahead, source_start) = (cursor.end().0 > row.high_watermark, source_start.0);
-        self.report(group, |progress| {
+        self.update_progress(group, |progress| {
             (progress.error, progress.source_start) = (None, source_start);
-            progress.record_source_offsets(row.last_stable_offset, row.high_watermark, at);
+            progress.record_source_offsets(row.last_stable_offset, row.high_watermark, requested_at);
         });
         if is_ahead { self.check_range(group) } else { Ok(()) }
     }
@@ -338,13 +357,14 @@ impl Fetcher<'_> {
     /// Asks the source for its log start and its end, because they may not enclose the mirror's end. A new
     /// leader refuses this request until its high watermark is up to date.
     fn check_range(&mut self, group: RaftGroupId) -> Result<(), String> {
-        let Partition { target, open: Some((_, cursor)), .. } = &self.partitions[&group] else {
+        let Partition { target, term_and_cursor: Some((_, cursor)), .. } = &self.partitions[&group] else {
             return Ok(());
         };
         let (name, end, requested) =
             ([(target.topic.to_string(), target.partition)], cursor.end().0, cursor.next_fetch().0);
-        let [start, source_end] = [Bound::LogStart, Bound::HighWatermark]
-            .map(|bound| self.client.offsets_at(self.address, &name, bound).ok()?.into_values().next());
+        let [start, source_end] = [OffsetSpec::LogStart, OffsetSpec::HighWatermark].map(|bound| {
+            self.client.list_offsets_on_broker(self.address, &name, bound).ok()?.into_values().next()
+        });
         match (start, source_end) {
             (_, Some(source_end)) if source_end < end => {
                 return Err(format!(
@@ -352,7 +372,7 @@ impl Fetcher<'_> {
                 ));
             }
             (Some(start), _) if start > requested.0 => self.set_source_start(group, start),
-            _ => self.postpone(
+            _ => self.back_off(
                 group,
                 format!("the source does not serve offset {requested} now"),
                 RETRY_BACKOFF,
@@ -362,7 +382,7 @@ impl Fetcher<'_> {
     }
 
     fn set_source_start(&mut self, group: RaftGroupId, start: i64) {
-        let Some(Partition { target, open: Some((_, cursor)), source_start, .. }) =
+        let Some(Partition { target, term_and_cursor: Some((_, cursor)), source_start, .. }) =
             self.partitions.get_mut(&group)
         else {
             return;
@@ -386,27 +406,27 @@ impl Fetcher<'_> {
     }
 
     fn append(&mut self, converted: Vec<(RaftGroupId, Vec<BytesMut>)>) {
-        let open = converted
-            .into_iter()
-            .filter_map(|(group, batches)| Some((group, self.partitions[&group].open.as_ref()?.0, batches)));
+        let open = converted.into_iter().filter_map(|(group, batches)| {
+            Some((group, self.partitions[&group].term_and_cursor.as_ref()?.0, batches))
+        });
         self.appends.send(&self.source.local, open);
     }
 
     fn wait_for_appends(&mut self) {
-        let results = self.appends.wait_briefly(&self.source.local);
-        self.appended(results);
+        let results = self.appends.wait_until_overdue(&self.source.local);
+        self.handle_append_results(results);
     }
 
     fn wait_for_all_appends(&mut self) {
         let results = self.appends.wait_for_all();
-        self.appended(results);
+        self.handle_append_results(results);
     }
 
-    fn appended(&mut self, results: Vec<AppendResult>) {
+    fn handle_append_results(&mut self, results: Vec<AppendResult>) {
         use ErrorCode::{FencedLeaderEpoch, NotLeaderOrFollower, OffsetOutOfRange};
         for (group, result) in results {
             match result {
-                Ok(end) => self.report(group, |progress| progress.record_high_watermark(end.0)),
+                Ok(end) => self.update_progress(group, |progress| progress.record_high_watermark(end.0)),
                 Err(NotLeaderOrFollower | FencedLeaderEpoch | OffsetOutOfRange) => {
                     self.close(group, None, Duration::ZERO)
                 }
@@ -420,11 +440,11 @@ impl Fetcher<'_> {
     }
 
     /// Moves the log starts towards those of the source, and closes the partitions whose term has ended.
-    fn trim(&mut self) {
+    fn sync_log_starts(&mut self) {
         let open = self
             .partitions
             .iter()
-            .filter_map(|(group, one)| Some((*group, one.open.as_ref()?.0, one.source_start)));
+            .filter_map(|(group, one)| Some((*group, one.term_and_cursor.as_ref()?.0, one.source_start)));
         let open: Vec<_> = open.collect();
         let queries = open
             .iter()
@@ -437,20 +457,20 @@ impl Fetcher<'_> {
         }
     }
 
-    fn postpone(&mut self, group: RaftGroupId, error: String, pause: Duration) {
+    fn back_off(&mut self, group: RaftGroupId, error: String, pause: Duration) {
         self.partitions
             .get_mut(&group)
             .into_iter()
             .for_each(|partition| partition.retry_at = Instant::now() + pause);
-        self.report(group, |progress| progress.error = Some(error));
+        self.update_progress(group, |progress| progress.error = Some(error));
     }
 
     fn close(&mut self, group: RaftGroupId, error: Option<String>, pause: Duration) {
-        self.partitions.get_mut(&group).into_iter().for_each(|partition| partition.open = None);
-        error.into_iter().for_each(|error| self.postpone(group, error, pause));
+        self.partitions.get_mut(&group).into_iter().for_each(|partition| partition.term_and_cursor = None);
+        error.into_iter().for_each(|error| self.back_off(group, error, pause));
     }
 
-    fn report(&self, group: RaftGroupId, change: impl FnOnce(&mut Progress)) {
+    fn update_progress(&self, group: RaftGroupId, change: impl FnOnce(&mut PartitionProgress)) {
         if let Some(progress) = self.source.shared_status().partitions.get_mut(&group) {
             change(progress);
         }

@@ -12,7 +12,7 @@ use chronik_net_codec::messages::{
 };
 use chronik_net_codec::{ApiKey, ErrorCode};
 
-use super::source::{Listing, SourceClient};
+use super::source::{SourceClient, SourceMetadata};
 
 /// The last OffsetFetch version for a single group, and the first with `require_stable`.
 const FETCH_VERSION: i16 = 7;
@@ -30,13 +30,13 @@ pub(super) struct GroupList {
     pub(super) cluster_id: String,
     pub(super) groups: Vec<SourceGroup>,
     /// Why groups may be missing.
-    pub(super) gap: Option<String>,
+    pub(super) incomplete_reason: Option<String>,
 }
 
 /// Returns the groups of all brokers. No broker lists a group whose coordinator is offline or is moving.
 pub(super) fn list(client: &mut SourceClient) -> Result<GroupList, String> {
     let offsets_topic = BTreeSet::from([CONSUMER_OFFSETS]);
-    let (before, mut groups) = (client.list(Some(&offsets_topic))?, Vec::new());
+    let (before, mut groups) = (client.fetch_metadata(Some(&offsets_topic))?, Vec::new());
     for address in before.brokers.values() {
         let response: ListGroupsResponse =
             client.send(address, ApiKey::ListGroups, &ListGroupsRequest::default())?;
@@ -47,20 +47,20 @@ pub(super) fn list(client: &mut SourceClient) -> Result<GroupList, String> {
             ));
         }
         // The groups of Kafka Connect's workers and of schema registries commit no offsets.
-        let reading =
+        let consuming_groups =
             response.groups.iter().filter(|group| !matches!(&*group.protocol_type, "connect" | "sr"));
-        groups.extend(reading.map(|group| SourceGroup {
+        groups.extend(consuming_groups.map(|group| SourceGroup {
             id: group.group_id.to_string(),
             is_share_group: &*group.protocol_type == "share",
             is_empty: &*group.group_state == "Empty",
             coordinator: address.clone(),
         }));
     }
-    let gap = gap(&before, &client.list(Some(&offsets_topic))?);
-    Ok(GroupList { cluster_id: before.cluster_id, groups, gap })
+    let gap = incomplete_list_reason(&before, &client.fetch_metadata(Some(&offsets_topic))?);
+    Ok(GroupList { cluster_id: before.cluster_id, groups, incomplete_reason: gap })
 }
 
-fn gap(before: &Listing, after: &Listing) -> Option<String> {
+fn incomplete_list_reason(before: &SourceMetadata, after: &SourceMetadata) -> Option<String> {
     let mut partitions = before.topic(CONSUMER_OFFSETS)?.leaders.keys();
     let [before, after] = [before, after].map(|listing| move |index| listing.leader(CONSUMER_OFFSETS, index));
     let index = partitions.find(|index| before(**index).is_none() || before(**index) != after(**index))?;
@@ -68,11 +68,11 @@ fn gap(before: &Listing, after: &Listing) -> Option<String> {
 }
 
 /// Returns a group's offsets. A group that does not exist has none.
-pub(super) fn committed(
+pub(super) fn fetch_committed_offsets(
     client: &mut SourceClient,
     group: &SourceGroup,
 ) -> Result<OffsetFetchResponse, String> {
-    let response: OffsetFetchResponse = client.with(&group.coordinator, |connection| {
+    let response: OffsetFetchResponse = client.with_connection(&group.coordinator, |connection| {
         let version = connection.version(ApiKey::OffsetFetch, FETCH_VERSION).unwrap_or(FETCH_VERSION);
         let request = OffsetFetchRequest::default()
             .with_group_id(group_id(&group.id))
@@ -94,26 +94,30 @@ pub(super) fn committed(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::source::ListedTopic;
+    use crate::source::SourceTopicMetadata;
 
     #[test]
-    fn a_coordinator_that_is_offline_or_has_moved_leaves_a_gap() {
+    fn an_offline_or_moved_coordinator_makes_the_group_list_incomplete() {
         let listing = |leader| {
-            let topic = ListedTopic {
+            let topic = SourceTopicMetadata {
                 id: Default::default(),
                 is_internal: true,
                 leaders: [(0, 1), (1, leader)].into(),
             };
-            Listing {
+            SourceMetadata {
                 brokers: [(1, "a:1".to_owned()), (2, "b:1".to_owned())].into(),
                 topics: [(CONSUMER_OFFSETS.to_owned(), Ok(topic))].into(),
-                ..Listing::default()
+                ..SourceMetadata::default()
             }
         };
         for (before, after, has_gap) in
             [(2, 2, false), (-1, -1, true), (3, 3, true), (1, 2, true), (-1, 2, true)]
         {
-            assert_eq!(gap(&listing(before), &listing(after)).is_some(), has_gap, "{before}, {after}");
+            assert_eq!(
+                incomplete_list_reason(&listing(before), &listing(after)).is_some(),
+                has_gap,
+                "{before}, {after}"
+            );
         }
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use super::check::{CheckReport, CheckedTopic};
 pub(crate) use super::compare::Comparison;
-pub(crate) use super::consumers::Consumers;
+pub(crate) use super::consumers::ConsumerReport;
 use super::{Mirrors, check, consumers, lock, spawn, verify};
 
 /// Maximum number of running jobs on a node.
@@ -24,7 +24,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 /// The work of a job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Work {
+pub(crate) enum JobKind {
     /// Report what a mirror with these settings would copy.
     Check(Link),
     /// Compare the partitions of these topics that the node leads.
@@ -38,7 +38,7 @@ pub(crate) enum Work {
 pub(crate) struct JobRequest {
     pub(crate) id: u64,
     pub(crate) source: String,
-    pub(crate) work: Work,
+    pub(crate) work: JobKind,
 }
 
 /// The state of a job.
@@ -52,7 +52,7 @@ pub(crate) enum JobState {
     },
     Checked(Box<CheckReport>),
     Verified(Vec<Comparison>),
-    Consumers(Consumers),
+    Consumers(ConsumerReport),
     Failed(String),
 }
 
@@ -64,7 +64,7 @@ impl Job {
     ///
     /// # Errors
     /// If nobody waits for the result any more.
-    pub(super) fn advance(&self, done: u64, total: u64) -> Result<(), String> {
+    pub(super) fn record_progress(&self, done: u64, total: u64) -> Result<(), String> {
         lock(&self.0).0 = JobState::Running { done, total };
         if self.is_abandoned() { Err("the command has stopped".to_owned()) } else { Ok(()) }
     }
@@ -109,11 +109,11 @@ impl Mirrors {
         jobs.insert(id, job.clone());
         let run = move || {
             let result = match work {
-                Work::Check(link) => {
+                JobKind::Check(link) => {
                     check::run(&source, &link).map(|report| JobState::Checked(Box::new(report)))
                 }
-                Work::Verify(topics) => verify::run(&source, &topics, &job).map(JobState::Verified),
-                Work::Consumers { topics, lists_unselected } => {
+                JobKind::Verify(topics) => verify::run(&source, &topics, &job).map(JobState::Verified),
+                JobKind::Consumers { topics, lists_unselected } => {
                     consumers::run(&source, &topics, lists_unselected).map(JobState::Consumers)
                 }
             };

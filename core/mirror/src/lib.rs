@@ -56,11 +56,11 @@ use self::status::SharedStatus;
 const TICK: Duration = Duration::from_millis(200);
 
 /// The range of the size of one fetch.
-const FETCH_BYTES: (usize, usize) = (64 << 10, 8 << 20);
+const FETCH_BYTES_RANGE: (usize, usize) = (64 << 10, 8 << 20);
 
 /// Number of fetches whose bytes a fetcher holds at most: a response, its converted batches, and the batches
 /// that are being committed.
-const FETCHES_HELD: usize = 3;
+const BUFFERED_FETCHES_MAX: usize = 3;
 
 /// The mirror threads of a node.
 #[derive(Default)]
@@ -113,7 +113,7 @@ impl Mirrors {
                 access,
                 local: local.clone(),
                 is_stopped: AtomicBool::new(false),
-                wants_metadata: AtomicBool::new(false),
+                needs_metadata_refresh: AtomicBool::new(false),
                 next_fetch_at: Mutex::new(Instant::now()),
             });
             for run in [assigner::run, sync::run] {
@@ -144,7 +144,7 @@ struct Source {
     shared_status: Arc<Mutex<SharedStatus>>,
     is_stopped: AtomicBool,
     /// Set by a fetcher whose broker no longer leads a partition, or cannot be reached.
-    wants_metadata: AtomicBool,
+    needs_metadata_refresh: AtomicBool,
     /// The time until which the rate limit is used up.
     next_fetch_at: Mutex<Instant>,
 }
@@ -155,7 +155,7 @@ impl Source {
     }
 
     /// Sleeps for one tick. Returns whether the thread should go on.
-    fn pause(&self) -> bool {
+    fn sleep_and_continue(&self) -> bool {
         std::thread::sleep(TICK);
         !self.is_stopped()
     }
@@ -178,7 +178,7 @@ impl FetchBudget {
 
     fn fetch_bytes(&self) -> usize {
         let fetchers = self.fetchers.load(Ordering::Relaxed).max(1);
-        (self.bytes / fetchers / FETCHES_HELD).clamp(FETCH_BYTES.0, FETCH_BYTES.1)
+        (self.bytes / fetchers / BUFFERED_FETCHES_MAX).clamp(FETCH_BYTES_RANGE.0, FETCH_BYTES_RANGE.1)
     }
 }
 

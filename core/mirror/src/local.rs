@@ -40,9 +40,9 @@ pub struct Local {
 }
 
 /// A request whose reply has not been taken yet.
-pub(super) struct Pending(mpsc::Receiver<Reply>);
+pub(super) struct PendingReply(mpsc::Receiver<Reply>);
 
-impl Pending {
+impl PendingReply {
     pub(super) fn wait(&self) -> Reply {
         self.0.recv_timeout(REPLY_TIMEOUT).unwrap_or(Reply::Unavailable)
     }
@@ -75,15 +75,15 @@ impl Local {
         self.snapshot.load_full()
     }
 
-    pub(super) fn owner(&self, group: RaftGroupId) -> ShardId {
+    pub(super) fn owning_shard(&self, group: RaftGroupId) -> ShardId {
         shard_of(group, self.shards.len() as u16)
     }
 
     /// Sends a request. Requests of one thread reach a shard in order.
-    pub(super) fn send(&self, shard: ShardId, request: Request) -> Pending {
+    pub(super) fn send(&self, shard: ShardId, request: Request) -> PendingReply {
         let (sender, receiver) = mpsc::channel();
         self.shards[usize::from(shard.0)].send(request, sender, REPLY_TIMEOUT);
-        Pending(receiver)
+        PendingReply(receiver)
     }
 
     /// Returns the positions of those partitions that this node leads.
@@ -92,7 +92,7 @@ impl Local {
         queries: impl Iterator<Item = MirrorQuery>,
     ) -> BTreeMap<RaftGroupId, MirrorPosition> {
         let mut by_shard: BTreeMap<ShardId, Vec<MirrorQuery>> = BTreeMap::new();
-        queries.for_each(|query| by_shard.entry(self.owner(query.group)).or_default().push(query));
+        queries.for_each(|query| by_shard.entry(self.owning_shard(query.group)).or_default().push(query));
         let mut found = BTreeMap::new();
         for (shard, queries) in by_shard {
             if let Reply::MirrorPositions(positions) =
@@ -107,7 +107,7 @@ impl Local {
 
     /// Starts to read whole batches from `offset` on: at least one if there is any, and otherwise up to `max_bytes`.
     /// Pass the reply to [`records_in`].
-    pub(super) fn read(&self, group: RaftGroupId, offset: KafkaOffset, max_bytes: u32) -> Pending {
+    pub(super) fn start_read(&self, group: RaftGroupId, offset: KafkaOffset, max_bytes: u32) -> PendingReply {
         let unknown = LeaderEpoch::UNKNOWN;
         let slice = FetchSlice {
             min_bytes: 1,
@@ -124,7 +124,7 @@ impl Local {
             elsewhere: None,
         };
         // This form of the request never waits at a gap at the end of the log.
-        self.send(self.owner(group), Request::FetchFrom { slice, rack: "".into() })
+        self.send(self.owning_shard(group), Request::FetchFrom { slice, rack: "".into() })
     }
 
     pub(super) fn send_to_controller(&self, request: ControllerRequest) -> Option<ControllerReply> {
@@ -137,13 +137,13 @@ impl Local {
 
     /// Returns a snapshot with every change that was committed before this call, or `None` if the active
     /// controller cannot be reached.
-    pub(super) fn current_snapshot(&self) -> Option<Arc<Snapshot>> {
+    pub(super) fn caught_up_snapshot(&self) -> Option<Arc<Snapshot>> {
         let reply = self.send_to_controller(ControllerRequest::CATCH_UP)?;
         matches!(reply, ControllerReply::AutoCreate(_)).then(|| self.snapshot())
     }
 
     /// Changes the mirrors' metadata.
-    pub(super) fn change(&self, request: &MirrorRequest) -> Result<(), String> {
+    pub(super) fn change_mirrors(&self, request: &MirrorRequest) -> Result<(), String> {
         match self
             .send_to_controller(ControllerRequest::UpdateFeatures(to_update_features_request(request), 1))
         {
@@ -159,7 +159,7 @@ impl Local {
     }
 }
 
-/// Returns the batches in the reply to [`Local::read`].
+/// Returns the batches in the reply to [`Local::start_read`].
 pub(super) fn records_in(reply: Reply) -> Result<Vec<Bytes>, ErrorCode> {
     let Reply::Fetch(mut outcomes) = reply else { return Err(ErrorCode::NotLeaderOrFollower) };
     match outcomes.pop().ok_or(ErrorCode::UnknownServerError)? {

@@ -49,23 +49,23 @@ pub(super) type Offsets = BTreeMap<PartitionName, (i64, String)>;
 #[derive(Default)]
 pub(super) struct OffsetCopier {
     committed: BTreeMap<String, (LeaderEpoch, Instant, Offsets)>,
-    starts: shares::CopiedStarts,
+    share_start_offsets: shares::CopiedStartOffsets,
 }
 
 impl OffsetCopier {
     /// Copies the offsets of all groups that this node coordinates. A failure of one group does not stop the
     /// others, but the round is then not reported as complete.
-    pub(super) fn round(
+    pub(super) fn run_round(
         &mut self,
         source: &Source,
         client: &mut SourceClient,
         link: &Link,
     ) -> Result<(), String> {
         let started_at = Instant::now();
-        let (GroupList { cluster_id, mut groups, gap }, patterns) =
+        let (GroupList { cluster_id, mut groups, incomplete_reason: gap }, patterns) =
             (groups::list(client)?, compile(&link.groups)?);
-        topics::check_cluster(link, &cluster_id)?;
-        let is_promoting = round_of(&source.local.snapshot(), &source.name).draining > 0;
+        topics::check_cluster_id(link, &cluster_id)?;
+        let is_promoting = new_round(&source.local.snapshot(), &source.name).draining > 0;
         groups.retain(|group| patterns.is_match(&group.id) && (!group.is_share_group || is_promoting));
         if !groups.is_empty() && source.local.snapshot().topic(CONSUMER_OFFSETS).is_none() {
             source.local.send_to_controller(ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]));
@@ -81,35 +81,41 @@ impl OffsetCopier {
                 Err(reason) => failure = Some(format!("group {}: {reason}", group.id)),
             }
         }
-        let ends = high_watermarks(
+        let mirror_high_watermarks = high_watermarks(
             source,
             &snapshot,
             fetched.iter().flat_map(|(.., offsets)| offsets.keys()).collect(),
         );
-        let (mut round, mut before) =
-            (round_of(&snapshot, &source.name), std::mem::take(&mut self.committed));
+        let (mut round, mut previous_commits) =
+            (new_round(&snapshot, &source.name), std::mem::take(&mut self.committed));
         // A round that began before the promotion has no share groups, so it must not count as its last one.
         round.draining *= usize::from(is_promoting);
         for (group, (partition, epoch), mut offsets) in fetched {
-            if let Some((topic, index)) = offsets.keys().find(|name| !ends.contains_key(name)) {
+            if let Some((topic, index)) =
+                offsets.keys().find(|name| !mirror_high_watermarks.contains_key(name))
+            {
                 failure = Some(format!("{topic}-{index} has no leader in this cluster"));
                 continue;
             }
-            offsets.iter_mut().for_each(|(name, (offset, _))| *offset = ends[name].min(*offset));
+            offsets
+                .iter_mut()
+                .for_each(|(name, (offset, _))| *offset = mirror_high_watermarks[name].min(*offset));
             // The group may have been deleted here since, and a promotion is the last chance to copy it.
-            let known = before.remove(&group.id).filter(|_| round.draining == 0);
-            let known = known
-                .filter(|(was, at, same)| *was == epoch && at.elapsed() < RENEW_INTERVAL && *same == offsets);
-            let stored = match known {
+            let cached_commit = previous_commits.remove(&group.id).filter(|_| round.draining == 0);
+            let cached_commit = cached_commit.filter(|(cached_epoch, at, cached_offsets)| {
+                *cached_epoch == epoch && at.elapsed() < RENEW_INTERVAL && *cached_offsets == offsets
+            });
+            let commit_result = match cached_commit {
                 Some(_) => Ok(()),
                 None if group.is_share_group => {
-                    shares::store(source, partition, &group.id, &offsets, &mut self.starts)
+                    shares::store(source, partition, &group.id, &offsets, &mut self.share_start_offsets)
                 }
                 None => commit(source, partition, &group.id, &offsets),
             };
-            match stored {
+            match commit_result {
                 Ok(()) => drop(
-                    self.committed.insert(group.id.clone(), known.unwrap_or((epoch, started_at, offsets))),
+                    self.committed
+                        .insert(group.id.clone(), cached_commit.unwrap_or((epoch, started_at, offsets))),
                 ),
                 Err(ErrorCode::UnknownMemberId) => drop(round.running_here.insert(group.id.clone())),
                 Err(error) => {
@@ -119,7 +125,7 @@ impl OffsetCopier {
         }
         failure.map_or(Ok(()), Err)?;
         let mut status = source.shared_status();
-        (status.offsets_at, status.report.offsets) =
+        (status.offsets_copied_at, status.report.offsets) =
             (Some(started_at), Some(OffsetsRound { copied: self.committed.len(), ..round }));
         Ok(())
     }
@@ -134,7 +140,7 @@ fn local_coordinator(snapshot: &Snapshot, group: &str) -> Option<(RaftGroupId, L
         .map(|leader| (partition.group, leader.epoch))
 }
 
-fn round_of(snapshot: &Snapshot, source: &str) -> OffsetsRound {
+fn new_round(snapshot: &Snapshot, source: &str) -> OffsetsRound {
     let all = snapshot.topic(CONSUMER_OFFSETS).map_or(&[][..], |topic| &topic.partitions);
     let led =
         (0..).zip(all).filter(|(_, partition)| partition.leader.is_some_and(|one| one.node == snapshot.node));
@@ -153,7 +159,7 @@ fn fetch(
     snapshot: &Snapshot,
     source: &str,
 ) -> Result<Offsets, String> {
-    let response = groups::committed(client, group)?;
+    let response = groups::fetch_committed_offsets(client, group)?;
     let mut offsets = Offsets::new();
     for topic in &response.topics {
         let Some(view) = snapshot.topic(&topic.name) else { continue };
@@ -193,14 +199,16 @@ fn high_watermarks(
     let local_positions = source
         .local
         .positions(all.iter().map(|(_, _, group)| MirrorQuery { group: *group, source_start: None }));
-    let (led, others): (Vec<_>, Vec<_>) =
+    let (local_partitions, remote_partitions): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|(_, _, group)| local_positions.contains_key(group));
-    let mut found: BTreeMap<_, _> =
-        led.into_iter().map(|(name, _, group)| (name, local_positions[&group].high_watermark.0)).collect();
-    for some in others.chunks(WATERMARKS_MAX) {
-        let request = Request::Watermarks(some.iter().map(|(name, id, _)| (*id, name.1)).collect());
+    let mut found: BTreeMap<_, _> = local_partitions
+        .into_iter()
+        .map(|(name, _, group)| (name, local_positions[&group].high_watermark.0))
+        .collect();
+    for chunk in remote_partitions.chunks(WATERMARKS_MAX) {
+        let request = Request::Watermarks(chunk.iter().map(|(name, id, _)| (*id, name.1)).collect());
         if let Reply::Watermarks(ends) = source.local.send(ShardId(0), request).wait() {
-            found.extend(some.iter().zip(ends).filter_map(|((name, ..), end)| Some((name.clone(), end?.0))));
+            found.extend(chunk.iter().zip(ends).filter_map(|((name, ..), end)| Some((name.clone(), end?.0))));
         }
     }
     found
@@ -214,17 +222,20 @@ fn commit(source: &Source, partition: RaftGroupId, group: &str, offsets: &Offset
             .with_committed_offset(*offset)
             .with_committed_metadata(Some(metadata.clone().into()))
     };
-    for some in offsets.iter().collect::<Vec<_>>().chunks(COMMIT_OFFSETS_MAX) {
-        let topics = some.chunk_by(|one, next| one.0.0 == next.0.0).map(|run| {
+    for chunk in offsets.iter().collect::<Vec<_>>().chunks(COMMIT_OFFSETS_MAX) {
+        let topics = chunk.chunk_by(|one, next| one.0.0 == next.0.0).map(|run| {
             OffsetCommitRequestTopic::default()
                 .with_name(topic_name(&run[0].0.0))
                 .with_partitions(run.iter().map(row).collect())
         });
         let commit =
             OffsetCommitRequest::default().with_group_id(group_id(group)).with_topics(topics.collect());
-        let request = Box::new(GroupRequest::of_nobody(COMMIT_VERSION, RequestKind::MirroredCommit(commit)));
-        let reply =
-            source.local.send(source.local.owner(partition), Request::Group { partition, request }).wait();
+        let request =
+            Box::new(GroupRequest::without_client(COMMIT_VERSION, RequestKind::MirroredCommit(commit)));
+        let reply = source
+            .local
+            .send(source.local.owning_shard(partition), Request::Group { partition, request })
+            .wait();
         let Reply::Group(response) = reply else { return Err(ErrorCode::NotCoordinator) };
         let GroupResponse::OffsetCommit(response) = *response else { return Err(ErrorCode::NotCoordinator) };
         let mut codes = response.topics.iter().flat_map(|topic| &topic.partitions).map(|row| row.error_code);

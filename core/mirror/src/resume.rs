@@ -7,17 +7,17 @@ use chronik_wal::batch::batches;
 use chronik_wal::batch::mirrored::{Cursor, Fingerprint};
 use chronik_wal::types::KafkaOffset;
 
-use super::assigner::Target;
-use super::local::{Local, Pending, records_in};
+use super::assigner::MirrorPartition;
+use super::local::{Local, PendingReply, records_in};
 
 /// The batch is searched for within 2 to this power offsets before the end.
-const STEPS_MAX: u32 = 20;
+const LOOKBACK_EXPONENT_MAX: u32 = 20;
 
 /// The search in one partition.
 pub(super) struct ResumeSearch {
     pub(super) position: MirrorPosition,
-    step: u32,
-    read: Option<Pending>,
+    lookback_exponent: u32,
+    pending_read: Option<PendingReply>,
 }
 
 /// The result of [`ResumeSearch::poll`].
@@ -30,23 +30,23 @@ pub(super) enum SearchProgress {
 
 impl ResumeSearch {
     pub(super) fn new(position: MirrorPosition) -> Self {
-        Self { position, step: 0, read: None }
+        Self { position, lookback_exponent: 0, pending_read: None }
     }
 
     /// Starts the next read, or handles its result.
-    pub(super) fn poll(&mut self, local: &Local, target: &Target) -> SearchProgress {
+    pub(super) fn poll(&mut self, local: &Local, target: &MirrorPartition) -> SearchProgress {
         let MirrorPosition { log_start, log_end, .. } = self.position;
         let done = |last| {
             let mut cursor = Cursor::new(log_end, last);
-            cursor.skip_to(KafkaOffset(target.start()));
+            cursor.skip_to(KafkaOffset(target.start_offset()));
             SearchProgress::Done(Ok(cursor))
         };
         if log_start >= log_end {
             return done(None);
         }
-        let offset = log_end.plus(-(1 << self.step)).max(log_start);
-        let Some(read) = &self.read else {
-            self.read = Some(local.read(target.group, offset, 1));
+        let offset = log_end.plus(-(1 << self.lookback_exponent)).max(log_start);
+        let Some(read) = &self.pending_read else {
+            self.pending_read = Some(local.start_read(target.group, offset, 1));
             return SearchProgress::Advanced;
         };
         let read = match read.poll().map(records_in) {
@@ -61,13 +61,13 @@ impl ResumeSearch {
         };
         let mut found = read.iter().flat_map(|data| batches(data).flatten());
         match found.find(|(info, _)| !info.is_without_records() && !info.is_control()) {
-            Some((info, batch)) if target.tombstones_kept_ms.is_some() => {
+            Some((info, batch)) if target.delete_retention_ms.is_some() => {
                 done(Fingerprint::of_compacted(&info, batch))
             }
             Some((info, batch)) => done(Some(Fingerprint::of(&info, batch))),
-            None if offset == log_start || self.step == STEPS_MAX => done(None),
+            None if offset == log_start || self.lookback_exponent == LOOKBACK_EXPONENT_MAX => done(None),
             None => {
-                (self.step, self.read) = (self.step + 1, None);
+                (self.lookback_exponent, self.pending_read) = (self.lookback_exponent + 1, None);
                 SearchProgress::Advanced
             }
         }

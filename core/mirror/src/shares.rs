@@ -30,32 +30,32 @@ use super::offsets::Offsets;
 use super::source::{PartitionName, SourceClient};
 
 /// The start offsets that this node has set, by group and partition.
-pub(super) type CopiedStarts = BTreeMap<(String, PartitionName), i64>;
+pub(super) type CopiedStartOffsets = BTreeMap<(String, PartitionName), i64>;
 
-fn describe(group: &str) -> DescribeShareOffsets {
+fn describe_request(group: &str) -> DescribeShareOffsets {
     DescribeShareOffsets { groups: vec![DescribeShareOffsetsGroup { group_id: group.into(), topics: None }] }
 }
 
-fn checked(fault: &Fault) -> Result<(), ErrorCode> {
+fn fault_to_result(fault: &Fault) -> Result<(), ErrorCode> {
     if fault.is_none() { Ok(()) } else { Err(ErrorCode::from_wire(fault.code)) }
 }
 
 /// Returns the wanted topics' start offsets in a response. A group that does not exist has none.
-fn starts_in(
+fn start_offsets_in(
     response: &Described<GroupStarts>,
     is_wanted: impl Fn(&str, i32) -> bool,
 ) -> Result<Offsets, ErrorCode> {
     let mut starts = Offsets::new();
     for group in response.groups.iter().filter(|group| group.fault.code != ErrorCode::GroupIdNotFound.code())
     {
-        checked(&group.fault)?;
+        fault_to_result(&group.fault)?;
         for (topic, row) in
             group.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |row| (topic, row)))
         {
             if !is_wanted(&topic.topic_name, row.partition) {
                 continue;
             }
-            checked(&row.fault)?;
+            fault_to_result(&row.fault)?;
             if row.start_offset >= 0 {
                 starts
                     .insert((topic.topic_name.to_string(), row.partition), (row.start_offset, String::new()));
@@ -72,16 +72,21 @@ pub(super) fn fetch(
     snapshot: &Snapshot,
     source: &str,
 ) -> Result<Offsets, String> {
-    let response: Versioned<Described<GroupStarts>, 0> = client.with(&group.coordinator, |connection| {
-        connection.renew_session()?;
-        connection.call(ApiKey::DescribeShareGroupOffsets, 0, &Versioned::<_, 0>(describe(&group.id)))
-    })?;
+    let response: Versioned<Described<GroupStarts>, 0> =
+        client.with_connection(&group.coordinator, |connection| {
+            connection.renew_session()?;
+            connection.call(
+                ApiKey::DescribeShareGroupOffsets,
+                0,
+                &Versioned::<_, 0>(describe_request(&group.id)),
+            )
+        })?;
     let is_draining = |topic: &str, index| {
         let view = snapshot.topic(topic).filter(|view| view.partition(index).is_some());
         let mirror = view.and_then(|view| snapshot.mirrors.topics.get(&view.id));
         mirror.is_some_and(|mirror| mirror.source == source && mirror.phase == Phase::Draining)
     };
-    starts_in(&response.0, is_draining)
+    start_offsets_in(&response.0, is_draining)
         .map_err(|error| format!("DescribeShareGroupOffsets fails with {}", error_text(error.code(), None)))
 }
 
@@ -91,33 +96,36 @@ pub(super) fn store(
     partition: RaftGroupId,
     group: &str,
     starts: &Offsets,
-    copied: &mut CopiedStarts,
+    copied: &mut CopiedStartOffsets,
 ) -> Result<(), ErrorCode> {
     if source.local.snapshot().topic(SHARE_STATE).is_none() {
         source.local.send_to_controller(ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]));
     }
     let send = |request| {
-        let request = Box::new(GroupRequest::of_nobody(0, RequestKind::Modern(Arc::new(request), None)));
-        match source.local.send(source.local.owner(partition), Request::Group { partition, request }).wait() {
+        let request = Box::new(GroupRequest::without_client(0, RequestKind::Modern(Arc::new(request), None)));
+        match source
+            .local
+            .send(source.local.owning_shard(partition), Request::Group { partition, request })
+            .wait()
+        {
             Reply::Group(response) => Some(*response),
             _ => None,
         }
     };
     let Some(GroupResponse::Modern(ModernResponse::DescribeShareGroupOffsets(local_starts))) =
-        send(ModernRequest::DescribeShareGroupOffsets(describe(group)))
+        send(ModernRequest::DescribeShareGroupOffsets(describe_request(group)))
     else {
         return Err(ErrorCode::NotCoordinator);
     };
     let (local_starts, key) = (
-        starts_in(&local_starts, |topic, index| starts.contains_key(&(topic.to_owned(), index)))?,
+        start_offsets_in(&local_starts, |topic, index| starts.contains_key(&(topic.to_owned(), index)))?,
         |name: &PartitionName| (group.to_owned(), name.clone()),
     );
     let changed: Vec<_> =
         starts.iter().filter(|(name, start)| local_starts.get(name) != Some(start)).collect();
-    if changed
-        .iter()
-        .any(|(name, _)| local_starts.get(name).is_some_and(|(own, _)| copied.get(&key(name)) != Some(own)))
-    {
+    if changed.iter().any(|(name, _)| {
+        local_starts.get(name).is_some_and(|(local_offset, _)| copied.get(&key(name)) != Some(local_offset))
+    }) {
         return Err(ErrorCode::UnknownMemberId);
     }
     if changed.is_empty() {
@@ -137,7 +145,8 @@ pub(super) fn store(
         return Err(ErrorCode::NotCoordinator);
     };
     let mut rows = response.topics.iter().flat_map(|topic| &topic.partitions);
-    match checked(&response.fault).and_then(|()| rows.try_for_each(|row| checked(&row.fault))) {
+    match fault_to_result(&response.fault).and_then(|()| rows.try_for_each(|row| fault_to_result(&row.fault)))
+    {
         // The group has members here, or is of another type.
         Err(ErrorCode::NonEmptyGroup | ErrorCode::GroupIdNotFound) => Err(ErrorCode::UnknownMemberId),
         outcome => outcome.map(|()| copied.extend(changed.iter().map(|(name, start)| (key(name), start.0)))),

@@ -44,30 +44,30 @@ pub(super) type PartitionName = (String, i32);
 
 /// The source's metadata.
 #[derive(Debug, Default)]
-pub(super) struct Listing {
+pub(super) struct SourceMetadata {
     pub(super) cluster_id: String,
     /// The addresses of the brokers.
     pub(super) brokers: BTreeMap<i32, String>,
     /// The topics, each with its error if it cannot be described.
-    pub(super) topics: BTreeMap<String, Result<ListedTopic, ErrorCode>>,
+    pub(super) topics: BTreeMap<String, Result<SourceTopicMetadata, ErrorCode>>,
 }
 
 /// A topic of the source.
 #[derive(Debug)]
-pub(super) struct ListedTopic {
+pub(super) struct SourceTopicMetadata {
     pub(super) id: Uuid,
     pub(super) is_internal: bool,
     /// The broker that leads each partition.
     pub(super) leaders: BTreeMap<i32, i32>,
 }
 
-impl Listing {
-    pub(super) fn topic(&self, name: &str) -> Option<&ListedTopic> {
+impl SourceMetadata {
+    pub(super) fn topic(&self, name: &str) -> Option<&SourceTopicMetadata> {
         self.topics.get(name)?.as_ref().ok()
     }
 
     /// Returns whether a topic that was asked for does not exist.
-    pub(super) fn lacks(&self, name: &str) -> bool {
+    pub(super) fn is_topic_missing(&self, name: &str) -> bool {
         matches!(self.topics.get(name), None | Some(Err(ErrorCode::UnknownTopicOrPartition)))
     }
 
@@ -79,7 +79,7 @@ impl Listing {
 
 /// The offsets that ListOffsets can return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bound {
+pub(super) enum OffsetSpec {
     LogStart,
     LastStable,
     HighWatermark,
@@ -103,7 +103,7 @@ pub(super) struct SourceClient {
     /// The brokers of the last Metadata response, which are tried after the bootstrap addresses.
     known_addresses: Vec<String>,
     /// The broker that last responded to a request that any broker can serve.
-    preferred: Option<String>,
+    preferred_broker: Option<String>,
 }
 
 impl SourceClient {
@@ -112,7 +112,7 @@ impl SourceClient {
             access: access.clone(),
             connections: BTreeMap::new(),
             known_addresses: Vec::new(),
-            preferred: None,
+            preferred_broker: None,
         }
     }
 
@@ -125,18 +125,19 @@ impl SourceClient {
     }
 
     /// Calls `exchange` on the connection to one broker. After an error, the next call connects again.
-    pub(super) fn with<T>(
+    pub(super) fn with_connection<T>(
         &mut self,
         address: &str,
         exchange: impl FnOnce(&mut Connection) -> std::io::Result<T>,
     ) -> Result<T, String> {
-        let known = self.connections.remove(address);
-        let result =
-            known.map_or_else(|| Connection::open(address, &self.access), Ok).and_then(|mut connection| {
+        let open_connection = self.connections.remove(address);
+        let result = open_connection.map_or_else(|| Connection::open(address, &self.access), Ok).and_then(
+            |mut connection| {
                 let response = exchange(&mut connection)?;
                 self.connections.insert(address.to_owned(), connection);
                 Ok(response)
-            });
+            },
+        );
         result.map_err(|error| match error.kind() {
             std::io::ErrorKind::WouldBlock => format!("{address} does not respond"),
             _ => format!("{address}: {error}"),
@@ -150,7 +151,7 @@ impl SourceClient {
         api: ApiKey,
         request: &A,
     ) -> Result<B, String> {
-        let response = self.with(address, |connection| connection.send(api, request))?;
+        let response = self.with_connection(address, |connection| connection.send(api, request))?;
         response.ok_or_else(|| format!("{address} does not support {}", api.name()))
     }
 
@@ -161,13 +162,18 @@ impl SourceClient {
         request: &A,
     ) -> Result<B, String> {
         let bootstrap = self.access.bootstrap.split(',').map(|address| address.trim().to_owned());
-        let addresses: Vec<String> =
-            self.preferred.take().into_iter().chain(bootstrap).chain(self.known_addresses.clone()).collect();
+        let addresses: Vec<String> = self
+            .preferred_broker
+            .take()
+            .into_iter()
+            .chain(bootstrap)
+            .chain(self.known_addresses.clone())
+            .collect();
         let (mut tried, mut first_error) = (BTreeSet::new(), None);
         for address in addresses.into_iter().filter(|address| tried.insert(address.clone())) {
             match self.send(&address, api, request) {
                 Ok(response) => {
-                    self.preferred = Some(address);
+                    self.preferred_broker = Some(address);
                     return Ok(response);
                 }
                 Err(error) => first_error = first_error.or(Some(error)),
@@ -177,30 +183,34 @@ impl SourceClient {
     }
 
     /// Returns the metadata of these topics, or of all.
-    pub(super) fn list(&mut self, topics: Option<&BTreeSet<&str>>) -> Result<Listing, String> {
-        let listing = listing_of(self.send_to_any(ApiKey::Metadata, &metadata_request(topics))?)?;
-        self.known_addresses = listing.brokers.values().cloned().collect();
+    pub(super) fn fetch_metadata(
+        &mut self,
+        topics: Option<&BTreeSet<&str>>,
+    ) -> Result<SourceMetadata, String> {
+        let source_metadata =
+            parse_metadata_response(self.send_to_any(ApiKey::Metadata, &metadata_request(topics))?)?;
+        self.known_addresses = source_metadata.brokers.values().cloned().collect();
         let is_used = |address: &String| {
-            self.known_addresses.contains(address) || self.preferred.as_ref() == Some(address)
+            self.known_addresses.contains(address) || self.preferred_broker.as_ref() == Some(address)
         };
         self.connections.retain(|address, _| is_used(address));
-        Ok(listing)
+        Ok(source_metadata)
     }
 
     /// Returns the id of the cluster to which one broker belongs.
     pub(super) fn cluster_id_at(&mut self, address: &str) -> Result<String, String> {
         let request = metadata_request(Some(&BTreeSet::new()));
-        Ok(listing_of(self.send(address, ApiKey::Metadata, &request)?)?.cluster_id)
+        Ok(parse_metadata_response(self.send(address, ApiKey::Metadata, &request)?)?.cluster_id)
     }
 
     /// Returns an offset of each of the partitions for which this broker responds without an error.
-    pub(super) fn offsets_at(
+    pub(super) fn list_offsets_on_broker(
         &mut self,
         address: &str,
         partitions: &[PartitionName],
-        bound: Bound,
+        offset_spec: OffsetSpec,
     ) -> Result<BTreeMap<PartitionName, i64>, String> {
-        let timestamp = if bound == Bound::LogStart { -2 } else { -1 };
+        let timestamp = if offset_spec == OffsetSpec::LogStart { -2 } else { -1 };
         let mut topics: BTreeMap<&str, Vec<ListOffsetsPartition>> = BTreeMap::new();
         for (topic, index) in partitions {
             let row = ListOffsetsPartition::default().with_partition_index(*index).with_timestamp(timestamp);
@@ -210,7 +220,7 @@ impl SourceClient {
             |(name, rows)| ListOffsetsTopic::default().with_name(topic_name(name)).with_partitions(rows);
         let request = ListOffsetsRequest::default()
             .with_replica_id(BrokerId(-1))
-            .with_isolation_level(i8::from(bound == Bound::LastStable))
+            .with_isolation_level(i8::from(offset_spec == OffsetSpec::LastStable))
             .with_topics(topics.into_iter().map(topic).collect());
         let response: ListOffsetsResponse = self.send(address, ApiKey::ListOffsets, &request)?;
         let mut found = BTreeMap::new();
@@ -221,28 +231,28 @@ impl SourceClient {
         Ok(found)
     }
 
-    /// Like [`Self::offsets_at`], asking each partition's leader.
-    pub(super) fn offsets(
+    /// Like [`Self::list_offsets_on_broker`], asking each partition's leader.
+    pub(super) fn list_offsets(
         &mut self,
-        listing: &Listing,
+        source_metadata: &SourceMetadata,
         partitions: impl Iterator<Item = PartitionName>,
-        bound: Bound,
+        offset_spec: OffsetSpec,
     ) -> BTreeMap<PartitionName, i64> {
         let mut by_leader: BTreeMap<&String, Vec<PartitionName>> = BTreeMap::new();
         for partition in partitions {
-            if let Some(leader) = listing.leader(&partition.0, partition.1) {
+            if let Some(leader) = source_metadata.leader(&partition.0, partition.1) {
                 by_leader.entry(leader).or_default().push(partition);
             }
         }
         by_leader
             .into_iter()
-            .flat_map(|(leader, led)| self.offsets_at(leader, &led, bound))
+            .flat_map(|(leader, led)| self.list_offsets_on_broker(leader, &led, offset_spec))
             .flatten()
             .collect()
     }
 
     /// Returns the configs of each topic, or its error.
-    pub(super) fn configs(
+    pub(super) fn describe_topic_configs(
         &mut self,
         topics: &[&str],
     ) -> Result<BTreeMap<String, Result<Configs, String>>, String> {
@@ -259,8 +269,8 @@ impl SourceClient {
             let response: DescribeConfigsResponse = self.send_to_any(ApiKey::DescribeConfigs, &request)?;
             for result in response.results {
                 let rows = result.configs.iter().filter_map(|row| {
-                    let is_own = row.config_source == DYNAMIC_TOPIC_CONFIG;
-                    Some((row.name.to_string(), (row.value.as_ref()?.to_string(), is_own)))
+                    let is_topic_override = row.config_source == DYNAMIC_TOPIC_CONFIG;
+                    Some((row.name.to_string(), (row.value.as_ref()?.to_string(), is_topic_override)))
                 });
                 let configs = match result.error_code {
                     0 => Ok(rows.collect()),
@@ -272,16 +282,16 @@ impl SourceClient {
         Ok(found)
     }
 
-    /// Fetches as a `read_committed` consumer. Returns each partition of the response with its place in `wanted`.
+    /// Fetches as a `read_committed` consumer. Returns each partition of the response with its place in `partition_fetches`.
     pub(super) fn fetch(
         &mut self,
         address: &str,
-        wanted: &[PartitionFetch<'_>],
+        partition_fetches: &[PartitionFetch<'_>],
         max_bytes: usize,
         max_wait_ms: i32,
     ) -> Result<BTreeMap<usize, FetchPartitionResponse>, String> {
-        self.with(address, |connection| {
-            let has_ids = wanted.iter().all(|one| !one.topic_id.is_nil());
+        self.with_connection(address, |connection| {
+            let has_ids = partition_fetches.iter().all(|one| !one.topic_id.is_nil());
             let newest = if has_ids { FETCH_VERSIONS.1 } else { FETCH_VERSIONS.0 };
             let version = connection
                 .version(ApiKey::Fetch, newest)
@@ -289,13 +299,13 @@ impl SourceClient {
             let version =
                 version.ok_or_else(|| std::io::Error::other("the broker is older than Kafka 0.11"))?;
             let by_id = version == FETCH_VERSIONS.1;
-            let request = FetchRequest { max_wait_ms, ..fetch_request(wanted, by_id, max_bytes) };
+            let request = FetchRequest { max_wait_ms, ..fetch_request(partition_fetches, by_id, max_bytes) };
             let response = connection.fetch(version, &request)?;
             if response.error != ErrorCode::None {
                 return Err(std::io::Error::other(format!("Fetch fails with {}", response.error.name())));
             }
             let mut indexes = BTreeMap::new();
-            for (index, one) in wanted.iter().enumerate() {
+            for (index, one) in partition_fetches.iter().enumerate() {
                 let (id, name) = if by_id { (one.topic_id, "") } else { (Uuid::nil(), one.topic) };
                 indexes.insert((id, name, one.partition), index);
             }
@@ -305,16 +315,16 @@ impl SourceClient {
                     TopicRef::Id(id) => (*id, ""),
                     TopicRef::Name(name) => (Uuid::nil(), name.as_str()),
                 };
-                let partition_offset =
+                let with_request_index =
                     |row: FetchPartitionResponse| Some((*indexes.get(&(id, name, row.partition))?, row));
-                found.extend(topic.partitions.into_iter().filter_map(partition_offset));
+                found.extend(topic.partitions.into_iter().filter_map(with_request_index));
             }
             Ok(found)
         })
     }
 }
 
-fn fetch_request(wanted: &[PartitionFetch<'_>], by_id: bool, max_bytes: usize) -> FetchRequest {
+fn fetch_request(partition_fetches: &[PartitionFetch<'_>], by_id: bool, max_bytes: usize) -> FetchRequest {
     let max_bytes = i32::try_from(max_bytes).unwrap_or(i32::MAX);
     let row = |one: &PartitionFetch<'_>| {
         let (offset, epoch) = one.cursor.next_fetch();
@@ -327,12 +337,12 @@ fn fetch_request(wanted: &[PartitionFetch<'_>], by_id: bool, max_bytes: usize) -
         topic: if by_id { TopicRef::Id(run[0].topic_id) } else { TopicRef::Name(topic_name(run[0].topic).0) },
         partitions: run.iter().map(row).collect(),
     };
-    let topics = wanted.chunk_by(|one, next| one.topic == next.topic).map(topic).collect();
+    let topics = partition_fetches.chunk_by(|one, next| one.topic == next.topic).map(topic).collect();
     FetchRequest { min_bytes: 1, max_bytes, isolation_level: 1, topics, ..FetchRequest::default() }
 }
 
 /// Returns the input for a [`Cursor`] from one partition of a response.
-pub(super) fn fetched(row: &FetchPartitionResponse) -> Fetched<'_> {
+pub(super) fn to_cursor_input(row: &FetchPartitionResponse) -> Fetched<'_> {
     let aborted = row.aborted_transactions.iter().flatten();
     Fetched {
         // A decoded response has at most one slice per partition.
@@ -349,27 +359,28 @@ fn metadata_request(topics: Option<&BTreeSet<&str>>) -> MetadataRequest {
         .with_allow_auto_topic_creation(false)
 }
 
-fn listing_of(response: MetadataResponse) -> Result<Listing, String> {
+fn parse_metadata_response(response: MetadataResponse) -> Result<SourceMetadata, String> {
     let cluster_id =
         response.cluster_id.filter(|id| !id.is_empty()).ok_or("the source has no cluster id yet")?;
     if response.brokers.len() > BROKERS_MAX {
         return Err(format!("the source has more than {BROKERS_MAX} brokers"));
     }
-    let mut listing = Listing { cluster_id: cluster_id.to_string(), ..Listing::default() };
+    let mut source_metadata =
+        SourceMetadata { cluster_id: cluster_id.to_string(), ..SourceMetadata::default() };
     for broker in response.brokers {
         let (host, port) = (broker.host.as_str(), broker.port);
         let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        listing.brokers.insert(broker.node_id.0, address);
+        source_metadata.brokers.insert(broker.node_id.0, address);
     }
     for topic in response.topics {
         let leaders = topic.partitions.iter().map(|row| (row.partition_index, row.leader_id.0)).collect();
         let listed = match ErrorCode::from_wire(topic.error_code) {
             ErrorCode::None => {
-                Ok(ListedTopic { id: topic.topic_id, is_internal: topic.is_internal, leaders })
+                Ok(SourceTopicMetadata { id: topic.topic_id, is_internal: topic.is_internal, leaders })
             }
             error => Err(error),
         };
-        listing.topics.extend(topic.name.map(|name| (name.to_string(), listed)));
+        source_metadata.topics.extend(topic.name.map(|name| (name.to_string(), listed)));
     }
-    Ok(listing)
+    Ok(source_metadata)
 }

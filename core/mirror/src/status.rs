@@ -16,19 +16,19 @@ use super::{Mirrors, lock};
 /// The state of one source on this node.
 #[derive(Debug, Default)]
 pub(super) struct SharedStatus {
-    pub(super) partitions: BTreeMap<RaftGroupId, Progress>,
+    pub(super) partitions: BTreeMap<RaftGroupId, PartitionProgress>,
     pub(super) report: SourceStatus,
     /// The start of the last complete round of offsets.
-    pub(super) offsets_at: Option<Instant>,
+    pub(super) offsets_copied_at: Option<Instant>,
     /// The start of the last successful search for topics.
     pub(super) searched_at: Option<Instant>,
 }
 
 /// The progress of a partition that this node leads.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct PartitionProgress {
     /// The high watermark here.
-    pub(super) end: Option<i64>,
+    pub(super) high_watermark: Option<i64>,
     pub(super) error: Option<String>,
     pub(super) source_partitions: usize,
     pub(super) source_start: i64,
@@ -37,28 +37,28 @@ pub(super) struct Progress {
     /// Whether the topic has been absent at the source since the mirror last failed.
     pub(super) was_absent: bool,
     /// The source's last stable offset and high watermark, and the time at which they were requested.
-    source: Option<(i64, i64, Instant)>,
-    grown_at: Instant,
+    source_offsets: Option<(i64, i64, Instant)>,
+    source_grew_at: Instant,
     /// An end of the source that the mirror has not reached yet, and the time at which the source had it.
-    goal: Option<(i64, Instant)>,
+    catch_up_target: Option<(i64, Instant)>,
     /// The latest time whose records the mirror has completely.
     caught_up_at: Instant,
     pub(super) has_caught_up: bool,
 }
 
-impl Progress {
+impl PartitionProgress {
     pub(super) fn new() -> Self {
         let now = Instant::now();
         Self {
-            end: None,
+            high_watermark: None,
             error: None,
             source_partitions: 0,
             source_start: 0,
             absent_since: None,
             was_absent: false,
-            source: None,
-            grown_at: now,
-            goal: None,
+            source_offsets: None,
+            source_grew_at: now,
+            catch_up_target: None,
             caught_up_at: now,
             has_caught_up: false,
         }
@@ -66,27 +66,27 @@ impl Progress {
 
     /// Records the source's offsets, as of `at`.
     pub(super) fn record_source_offsets(&mut self, last_stable: i64, high_watermark: i64, at: Instant) {
-        if self.source.is_none_or(|(_, before, _)| before != high_watermark) {
-            self.grown_at = at;
+        if self.source_offsets.is_none_or(|(_, before, _)| before != high_watermark) {
+            self.source_grew_at = at;
         }
-        self.source = Some((last_stable, high_watermark, at));
-        self.goal.get_or_insert((high_watermark, at));
+        self.source_offsets = Some((last_stable, high_watermark, at));
+        self.catch_up_target.get_or_insert((high_watermark, at));
         self.update();
     }
 
     /// Records the high watermark here.
     pub(super) fn record_high_watermark(&mut self, end: i64) {
-        self.end = self.end.max(Some(end));
+        self.high_watermark = self.high_watermark.max(Some(end));
         self.update();
     }
 
     fn update(&mut self) {
-        let newest = self.source.map(|(_, high_watermark, at)| (high_watermark, at));
-        if let Some((_, at)) = self.goal.take_if(|(goal, _)| Some(*goal) <= self.end) {
+        let newest = self.source_offsets.map(|(_, high_watermark, at)| (high_watermark, at));
+        if let Some((_, at)) = self.catch_up_target.take_if(|(goal, _)| Some(*goal) <= self.high_watermark) {
             (self.caught_up_at, self.has_caught_up) = (at, true);
             match newest {
-                Some((goal, at)) if Some(goal) <= self.end => self.caught_up_at = at,
-                newest => self.goal = newest,
+                Some((goal, at)) if Some(goal) <= self.high_watermark => self.caught_up_at = at,
+                newest => self.catch_up_target = newest,
             }
         }
     }
@@ -99,14 +99,14 @@ impl Progress {
     fn status(&self, partition: i32) -> PartitionStatus {
         PartitionStatus {
             partition,
-            end: self.end,
-            source: self.source.map(|(last_stable, high_watermark, at)| SourceOffsets {
+            end: self.high_watermark,
+            source: self.source_offsets.map(|(last_stable, high_watermark, at)| SourceOffsets {
                 log_start: self.source_start,
                 last_stable,
                 high_watermark,
                 partitions: self.source_partitions,
                 age_ms: age_ms(at),
-                unchanged_ms: at.saturating_duration_since(self.grown_at).as_millis() as u64,
+                unchanged_ms: at.saturating_duration_since(self.source_grew_at).as_millis() as u64,
             }),
             lag_ms: self.lag_ms(),
             has_been_level: self.has_caught_up,
@@ -259,7 +259,7 @@ impl Mirrors {
             let source_status = source.shared_status();
             let mut report = source_status.report.clone();
             report.search_age_ms = source_status.searched_at.map(age_ms);
-            if let Some((round, at)) = report.offsets.as_mut().zip(source_status.offsets_at) {
+            if let Some((round, at)) = report.offsets.as_mut().zip(source_status.offsets_copied_at) {
                 round.age_ms = age_ms(at);
             }
             status.sources.insert(name.clone(), report);

@@ -21,9 +21,9 @@ const DRAINING_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) fn run(source: &Arc<Source>) {
     let (mut client, mut copier) = (SourceClient::new(&source.access), OffsetCopier::default());
     // The last search, with its revision and whether it succeeded, and the last round.
-    let mut searched: Option<(Instant, u64, bool)> = None;
-    let mut copied_at: Option<Instant> = None;
-    while source.pause() {
+    let mut last_search: Option<(Instant, u64, bool)> = None;
+    let mut offsets_copied_at: Option<Instant> = None;
+    while source.sleep_and_continue() {
         let snapshot = source.local.snapshot();
         let phases = || snapshot.mirrors.topics_of(&source.name).map(|(_, topic)| topic.phase);
         let link = snapshot.mirrors.links.get(&source.name);
@@ -38,18 +38,18 @@ pub(super) fn run(source: &Arc<Source>) {
                     revision == link.revision
                         && !is_due(at, if is_ok { TOPIC_SYNC_INTERVAL } else { DRAINING_SYNC_INTERVAL })
                 };
-                if !searched.is_some_and(is_current) {
+                if !last_search.is_some_and(is_current) {
                     let started_at = Instant::now();
                     let error = topics::sync_topics(source, &mut client, &snapshot, link).err();
                     source.shared_status().searched_at = error.is_none().then_some(started_at);
-                    searched = Some((Instant::now(), link.revision, error.is_none()));
+                    last_search = Some((Instant::now(), link.revision, error.is_none()));
                     source.shared_status().record_result(&source.name, "search for topics", error);
                     let error =
                         link.copies_acls.then(|| acls::copy(source, &mut client, link).err()).flatten();
                     source.shared_status().record_result(&source.name, COPY_ACLS, error);
                 }
             }
-            None if searched.take().is_some() => {
+            None if last_search.take().is_some() => {
                 let mut status = source.shared_status();
                 status.report.skipped.clear();
                 status.searched_at = None;
@@ -60,9 +60,9 @@ pub(super) fn run(source: &Arc<Source>) {
             None => {}
         }
         match link.filter(|link| !link.groups.is_empty()) {
-            Some(link) if copied_at.is_none_or(|at| is_due(at, OFFSET_SYNC_INTERVAL)) => {
-                let error = copier.round(source, &mut client, link).err();
-                copied_at = Some(Instant::now());
+            Some(link) if offsets_copied_at.is_none_or(|at| is_due(at, OFFSET_SYNC_INTERVAL)) => {
+                let error = copier.run_round(source, &mut client, link).err();
+                offsets_copied_at = Some(Instant::now());
                 source.shared_status().record_result(&source.name, "copy group offsets", error);
             }
             Some(_) => {}

@@ -12,7 +12,7 @@ use chronik_core_metadata::mirror::{FOLLOWED_CONFIGS, Link, TopicId, compile, is
 use chronik_core_metadata::snapshot::Snapshot;
 
 use super::Source;
-use super::source::{Bound, Configs, Listing, SourceClient};
+use super::source::{Configs, OffsetSpec, SourceClient, SourceMetadata};
 
 /// The configs that a new mirror gets if its source topic sets them. They decide when records expire after the
 /// promotion.
@@ -31,16 +31,16 @@ pub(super) struct SearchResult {
 }
 
 /// Returns the source's metadata, unless another cluster than the recorded one responds.
-pub(super) fn list(
+pub(super) fn fetch_verified_metadata(
     client: &mut SourceClient,
     link: &Link,
     topics: Option<&BTreeSet<&str>>,
-) -> Result<Listing, String> {
-    let listing = client.list(topics)?;
-    check_cluster(link, &listing.cluster_id).map(|()| listing)
+) -> Result<SourceMetadata, String> {
+    let source_metadata = client.fetch_metadata(topics)?;
+    check_cluster_id(link, &source_metadata.cluster_id).map(|()| source_metadata)
 }
 
-pub(super) fn check_cluster(link: &Link, cluster_id: &str) -> Result<(), String> {
+pub(super) fn check_cluster_id(link: &Link, cluster_id: &str) -> Result<(), String> {
     match cluster_id == link.cluster_id {
         true => Ok(()),
         false => Err(format!("the source was the cluster {}, but is now {cluster_id}", link.cluster_id)),
@@ -51,21 +51,21 @@ pub(super) fn check_cluster(link: &Link, cluster_id: &str) -> Result<(), String>
 pub(super) fn search(
     source: &str,
     client: &mut SourceClient,
-    listing: &Listing,
+    source_metadata: &SourceMetadata,
     snapshot: &Snapshot,
     patterns: &BTreeSet<String>,
 ) -> Result<SearchResult, String> {
     let (patterns, mut found, mut names) = (compile(patterns)?, SearchResult::default(), Vec::new());
-    for (name, listed) in listing.topics.iter().filter(|(name, _)| !is_reserved(name)) {
+    for (name, topic_metadata) in source_metadata.topics.iter().filter(|(name, _)| !is_reserved(name)) {
         let local_topic = snapshot.topic(name).map(|view| snapshot.mirrors.topics.get(&view.id));
-        let blocked_reason = match (local_topic, listed) {
+        let blocked_reason = match (local_topic, topic_metadata) {
             (Some(Some(mirror)), _) if mirror.source == source && !mirror.phase.is_copying() => continue,
             (Some(Some(mirror)), Ok(_)) if mirror.source == source => None,
             _ if !patterns.is_match(name) => continue,
-            (_, Ok(listed)) if listed.is_internal => continue,
+            (_, Ok(topic_metadata)) if topic_metadata.is_internal => continue,
             (_, Err(error)) => Some(format!("the source responds with {}", error.name())),
             (Some(_), _) => Some("this cluster already has a topic of that name".to_owned()),
-            (None, Ok(listed)) => (listed.leaders.len() > REQUEST_PARTITIONS_MAX)
+            (None, Ok(topic_metadata)) => (topic_metadata.leaders.len() > REQUEST_PARTITIONS_MAX)
                 .then(|| format!("it has more than {REQUEST_PARTITIONS_MAX} partitions")),
         };
         match blocked_reason {
@@ -73,18 +73,22 @@ pub(super) fn search(
             None => names.push(name.as_str()),
         }
     }
-    let mut all_configs = client.configs(&names)?;
-    for (name, listed) in names.into_iter().filter_map(|name| Some((name, listing.topic(name)?))) {
+    let mut all_configs = client.describe_topic_configs(&names)?;
+    for (name, topic_metadata) in
+        names.into_iter().filter_map(|name| Some((name, source_metadata.topic(name)?)))
+    {
         let configs =
             all_configs.remove(name).unwrap_or_else(|| Err("the source sends no configs".to_owned()));
         match configs.and_then(|configs| Ok((mirror_configs(&configs)?, configs))) {
             Ok((mut copied, configs)) => {
                 let initial = INITIAL_CONFIGS.into_iter().filter_map(|config| {
-                    let (value, _) = configs.get(config).filter(|(_, is_own)| *is_own)?;
+                    let (value, _) =
+                        configs.get(config).filter(|(_, is_topic_override)| *is_topic_override)?;
                     Some((config.to_owned(), check_topic_config(config, value).ok()?))
                 });
                 copied.extend(initial.filter(|_| snapshot.topic(name).is_none()));
-                let (name, id, partitions) = (name.to_owned(), TopicId(listed.id), listed.leaders.len());
+                let (name, id, partitions) =
+                    (name.to_owned(), TopicId(topic_metadata.id), topic_metadata.leaders.len());
                 found.topics.push((
                     SourceTopic { name, id, partitions, configs: copied, starts: Vec::new() },
                     configs,
@@ -116,9 +120,9 @@ pub(super) fn sync_topics(
     snapshot: &Snapshot,
     link: &Link,
 ) -> Result<(), String> {
-    let listing = list(client, link, None)?;
+    let source_metadata = fetch_verified_metadata(client, link, None)?;
     let SearchResult { topics, mut skipped } =
-        search(&source.name, client, &listing, snapshot, &link.topics)?;
+        search(&source.name, client, &source_metadata, snapshot, &link.topics)?;
     let differs = |topic: &SourceTopic| {
         snapshot.topic(&topic.name).is_none_or(|view| {
             view.partitions.len() < topic.partitions
@@ -128,14 +132,15 @@ pub(super) fn sync_topics(
     let mut topics: Vec<SourceTopic> = topics.into_iter().map(|(topic, _)| topic).filter(differs).collect();
     for topic in topics.iter_mut().filter(|topic| link.from_latest && snapshot.topic(&topic.name).is_none()) {
         let partitions = (0..).take(topic.partitions).map(|index| (topic.name.clone(), index));
-        topic.starts = client.offsets(&listing, partitions, Bound::LastStable).into_values().collect();
+        topic.starts =
+            client.list_offsets(&source_metadata, partitions, OffsetSpec::LastStable).into_values().collect();
         if topic.starts.len() != topic.partitions {
             return Err(format!("the source does not report the end of topic {}", topic.name));
         }
     }
     let change = |topics: &[SourceTopic], is_last| {
         let (name, revision) = (source.name.clone(), link.revision);
-        source.local.change(&MirrorRequest::Follow {
+        source.local.change_mirrors(&MirrorRequest::Follow {
             source: name,
             revision,
             topics: topics.to_vec(),
@@ -143,7 +148,7 @@ pub(super) fn sync_topics(
         })
     };
     // A rejected change is repeated topic by topic, so that one topic cannot hold back the others.
-    for topic in topics.chunks(TOPICS_PER_CHANGE).filter(|some| change(some, false).is_err()).flatten() {
+    for topic in topics.chunks(TOPICS_PER_CHANGE).filter(|chunk| change(chunk, false).is_err()).flatten() {
         skipped.extend(
             change(std::slice::from_ref(topic), false).err().map(|reason| (topic.name.clone(), reason)),
         );

@@ -14,72 +14,81 @@ use chronik_wal::batch::batches;
 use chronik_wal::batch::mirrored::Cursor;
 use chronik_wal::types::KafkaOffset;
 
-use super::assigner::{Target, no_leader_reason, replacement, targets};
+use super::assigner::{MirrorPartition, no_leader_reason, source_replaced_reason, targets};
 use super::compare::{Comparison, Log, Scope, compare};
 use super::jobs::Job;
 use super::local::records_in;
-use super::source::{Bound, PartitionFetch, SourceClient, fetched};
+use super::source::{OffsetSpec, PartitionFetch, SourceClient, to_cursor_input};
 use super::{Source, TICK, topics};
 
 /// Size of one read on either side.
 const READ_BYTES: u32 = 1 << 20;
 
 /// Time for which the job waits until the mirror has what the source had at the start.
-const CATCH_UP_TIME: Duration = Duration::from_secs(15);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for which a side may return nothing below its end, and for which the source may throttle a fetch.
-const EMPTY_TIME: Duration = Duration::from_secs(30);
-const THROTTLED_TIME: Duration = Duration::from_secs(300);
+const EMPTY_READ_TIMEOUT: Duration = Duration::from_secs(30);
+const THROTTLED_READ_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Reports the offset that the comparison has reached. Fails if no caller waits for the result.
-type Advance<'a> = &'a dyn Fn(i64) -> Result<(), String>;
+type ProgressCallback<'a> = &'a dyn Fn(i64) -> Result<(), String>;
 
 pub(super) fn run(source: &Source, names: &BTreeSet<String>, job: &Job) -> Result<Vec<Comparison>, String> {
     let (snapshot, client) = (source.local.snapshot(), &mut SourceClient::new(&source.access));
     let link = snapshot.mirrors.links.get(&source.name).ok_or("nothing is mirrored from it")?;
     let mut targets = targets(&snapshot, &source.name);
     targets.retain(|target| names.contains(&*target.topic));
-    let listing = topics::list(client, link, Some(&targets.iter().map(|target| &*target.topic).collect()))?;
+    let source_metadata = topics::fetch_verified_metadata(
+        client,
+        link,
+        Some(&targets.iter().map(|target| &*target.topic).collect()),
+    )?;
     // ORDER: the mirror's ends are taken first, so that they exceed the source's only if that has lost records.
     let positions = source
         .local
         .positions(targets.iter().map(|one| MirrorQuery { group: one.group, source_start: None }));
-    let name = |target: &Target| (target.topic.to_string(), target.partition);
-    let ends = client.offsets(&listing, targets.iter().map(name), Bound::LastStable);
-    let start =
-        |target: &Target| positions.get(&target.group).map_or(0, |local_position| local_position.log_start.0);
-    let span = |target: &Target| {
+    let name = |target: &MirrorPartition| (target.topic.to_string(), target.partition);
+    let ends = client.list_offsets(&source_metadata, targets.iter().map(name), OffsetSpec::LastStable);
+    let start = |target: &MirrorPartition| {
+        positions.get(&target.group).map_or(0, |local_position| local_position.log_start.0)
+    };
+    let span = |target: &MirrorPartition| {
         ends.get(&name(target)).map_or(0, |end| end.saturating_sub(start(target)).max(0).unsigned_abs())
     };
     let (mut done, total) = (0u64, targets.iter().map(span).fold(0, u64::saturating_add));
-    let (deadline, mut results) = (Instant::now() + CATCH_UP_TIME, Vec::new());
+    let (deadline, mut results) = (Instant::now() + CATCH_UP_TIMEOUT, Vec::new());
     for target in &targets {
         let mut result = Comparison {
             topic: target.topic.to_string(),
             partition: target.partition,
             ..Comparison::default()
         };
-        let advance = |offset: i64| {
-            job.advance(done.saturating_add(offset.abs_diff(start(target)).min(span(target))), total)
+        let report_progress = |offset: i64| {
+            job.record_progress(done.saturating_add(offset.abs_diff(start(target)).min(span(target))), total)
         };
         let partition_count = snapshot.topic(&target.topic).map_or(0, |view| view.partitions.len());
         let outcome = (|| {
-            replacement(&listing, &link.cluster_id, target).map_or(Ok(()), Err)?;
-            let leader = listing
+            source_replaced_reason(&source_metadata, &link.cluster_id, target).map_or(Ok(()), Err)?;
+            let leader = source_metadata
                 .leader(&target.topic, target.partition)
-                .ok_or_else(|| no_leader_reason(&listing, target))?;
+                .ok_or_else(|| no_leader_reason(&source_metadata, target))?;
             let mirror_end = positions.get(&target.group).ok_or(LEADER_CHANGED)?.high_watermark.0;
             let source_end = *ends.get(&name(target)).ok_or(NO_OFFSETS)?;
             let cursor = Cursor::new(KafkaOffset(0), None);
-            let source_log = &mut SourceLog { client, leader, target, cursor, advance: &advance };
+            let source_log =
+                &mut SourceLog { client, leader, target, cursor, report_progress: &report_progress };
             verify(
                 source_log,
-                &mut MirrorLog { source, target, advance: &advance },
+                &mut MirrorLog { source, target, report_progress: &report_progress },
                 (source_end, mirror_end),
                 deadline,
                 &mut result,
             )?;
-            match listing.topic(&target.topic).is_some_and(|topic| topic.leaders.len() > partition_count) {
+            match source_metadata
+                .topic(&target.topic)
+                .is_some_and(|topic| topic.leaders.len() > partition_count)
+            {
                 true if target.partition == 0 => {
                     Err("the source has more partitions than this cluster".to_owned())
                 }
@@ -109,18 +118,22 @@ fn verify(
         bounds = mirror_log.bounds()?;
     }
     // ORDER: the source's log start is taken last, because the mirror's follows it.
-    let from = source_log.bounds()?.start;
+    let start_offset = source_log.bounds()?.start;
     let is_promoted = target.mirror.phase == Phase::Promoted;
-    let promoted_at = target.mirror.ends.get(target.partition as usize).copied().filter(|end| *end >= 0);
-    let copied = promoted_at.unwrap_or(bounds.end.min(source_end).max(mirror_end)).max(from);
+    let promotion_end = target.mirror.ends.get(target.partition as usize).copied().filter(|end| *end >= 0);
+    let copied_end = promotion_end.unwrap_or(bounds.end.min(source_end).max(mirror_end)).max(start_offset);
     // The rest of a promoted topic's source is read, because it may hold only transaction markers.
-    let compared = if is_promoted { source_end } else { source_end.min(copied) };
-    (result.offsets, result.not_copied) = (from..copied, (source_end - copied).max(0));
-    let is_compacted = target.tombstones_kept_ms.is_some();
+    let compared_end = if is_promoted { source_end } else { source_end.min(copied_end) };
+    (result.offsets, result.not_copied) = (start_offset..copied_end, (source_end - copied_end).max(0));
+    let is_compacted = target.delete_retention_ms.is_some();
     compare(
         source_log,
         mirror_log,
-        &Scope { source: from..compared, mirror: from.max(bounds.start)..copied, is_compacted },
+        &Scope {
+            source: start_offset..compared_end,
+            mirror: start_offset.max(bounds.start)..copied_end,
+            is_compacted,
+        },
         result,
     )?;
     match result.not_copied {
@@ -134,22 +147,22 @@ fn verify(
 struct SourceLog<'a> {
     client: &'a mut SourceClient,
     leader: &'a str,
-    target: &'a Target,
+    target: &'a MirrorPartition,
     cursor: Cursor,
-    advance: Advance<'a>,
+    report_progress: ProgressCallback<'a>,
 }
 
 impl Log for SourceLog<'_> {
     fn bounds(&mut self) -> Result<Range<i64>, String> {
         let name = [(self.target.topic.to_string(), self.target.partition)];
-        let [start, end] = [Bound::LogStart, Bound::LastStable].map(|bound| {
+        let [start, end] = [OffsetSpec::LogStart, OffsetSpec::LastStable].map(|bound| {
             self.client
-                .offsets_at(self.leader, &name, bound)?
+                .list_offsets_on_broker(self.leader, &name, bound)?
                 .into_values()
                 .next()
                 .ok_or(NO_OFFSETS.to_owned())
         });
-        Ok(start?.max(self.target.start())..end?)
+        Ok(start?.max(self.target.start_offset())..end?)
     }
 
     fn read(&mut self, offset: i64) -> Result<(Vec<Bytes>, i64), String> {
@@ -159,15 +172,18 @@ impl Log for SourceLog<'_> {
         }
         let (started_at, mut converted, target) = (Instant::now(), Vec::new(), self.target);
         loop {
-            (self.advance)(offset)?;
+            (self.report_progress)(offset)?;
             let (topic_id, cursor) = (target.mirror.source_topic_id.0, &self.cursor);
-            let wanted =
+            let partition_fetch =
                 PartitionFetch { topic: &target.topic, topic_id, partition: target.partition, cursor };
             // A source that throttles the mirror responds without the partition.
-            let row = self.client.fetch(self.leader, &[wanted], READ_BYTES as usize, 200)?.remove(&0);
+            let row =
+                self.client.fetch(self.leader, &[partition_fetch], READ_BYTES as usize, 200)?.remove(&0);
             match &row {
                 Some(row) if row.error == ErrorCode::None => {
-                    self.cursor.convert(fetched(row), &mut converted).map_err(|error| error.to_string())?;
+                    self.cursor
+                        .convert(to_cursor_input(row), &mut converted)
+                        .map_err(|error| error.to_string())?;
                 }
                 Some(row) => return Err(format!("the source responds with {}", row.error.name())),
                 None => {}
@@ -176,7 +192,8 @@ impl Log for SourceLog<'_> {
             if next > offset {
                 return Ok((converted.into_iter().map(Into::into).collect(), next));
             }
-            if started_at.elapsed() > if row.is_some() { EMPTY_TIME } else { THROTTLED_TIME } {
+            if started_at.elapsed() > if row.is_some() { EMPTY_READ_TIMEOUT } else { THROTTLED_READ_TIMEOUT }
+            {
                 return Err(format!("the source sends nothing from offset {offset} on"));
             }
             std::thread::sleep(TICK);
@@ -186,8 +203,8 @@ impl Log for SourceLog<'_> {
 
 struct MirrorLog<'a> {
     source: &'a Source,
-    target: &'a Target,
-    advance: Advance<'a>,
+    target: &'a MirrorPartition,
+    report_progress: ProgressCallback<'a>,
 }
 
 impl Log for MirrorLog<'_> {
@@ -200,10 +217,11 @@ impl Log for MirrorLog<'_> {
 
     fn read(&mut self, offset: i64) -> Result<(Vec<Bytes>, i64), String> {
         let started_at = Instant::now();
-        while started_at.elapsed() < EMPTY_TIME {
-            (self.advance)(offset)?;
-            let read =
-                records_in(self.source.local.read(self.target.group, KafkaOffset(offset), READ_BYTES).wait());
+        while started_at.elapsed() < EMPTY_READ_TIMEOUT {
+            (self.report_progress)(offset)?;
+            let read = records_in(
+                self.source.local.start_read(self.target.group, KafkaOffset(offset), READ_BYTES).wait(),
+            );
             let (mut found, mut next) = (Vec::new(), offset);
             for data in read.map_err(|error| format!("this cluster responds with {}", error.name()))? {
                 for (info, batch) in batches(&data).flatten() {

@@ -75,7 +75,7 @@ impl Access {
 
     /// Returns whether ACLs are enabled.
     #[must_use]
-    pub fn is_limited(&self) -> bool {
+    pub fn is_acl_enabled(&self) -> bool {
         self.permissions.is_some()
     }
 
@@ -238,7 +238,7 @@ mod tests {
     fn everything_is_allowed_without_acls() {
         let all = Access::default();
         assert!(
-            !all.is_limited()
+            !all.is_acl_enabled()
                 && all.has_on_cluster(Operation::Alter)
                 && all.sees(Operation::Read, ResourceType::Group, "")
         );

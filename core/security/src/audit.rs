@@ -16,7 +16,7 @@ use chronik_security::principal::Principal;
 use chronik_text::terminal::printable;
 
 /// Maximum number of denials logged per principal in [`WINDOW_MS`].
-const LINES_MAX: u32 = 20;
+const DENIALS_PER_WINDOW_MAX: u32 = 20;
 const WINDOW_MS: u64 = 10_000;
 /// Maximum number of principals tracked. When it is reached, all counts are reset.
 const PRINCIPALS_MAX: usize = 10_000;
@@ -34,14 +34,14 @@ impl Audit {
     /// Counts a denial for this principal, and returns whether it is within the logging limit.
     pub fn may_log(&self, who: &Principal) -> bool {
         let now_ms = clock::monotonic_ms();
-        let mut rejections = self.denials.lock().unwrap_or_else(PoisonError::into_inner);
-        if rejections.len() >= PRINCIPALS_MAX {
-            rejections.clear();
+        let mut denials = self.denials.lock().unwrap_or_else(PoisonError::into_inner);
+        if denials.len() >= PRINCIPALS_MAX {
+            denials.clear();
         }
-        let (since_ms, count) = rejections.entry(who.clone()).or_insert((now_ms, 0));
-        if now_ms >= *since_ms + WINDOW_MS {
-            if *count > LINES_MAX {
-                let suppressed_count = *count - LINES_MAX;
+        let (window_start_ms, count) = denials.entry(who.clone()).or_insert((now_ms, 0));
+        if now_ms >= *window_start_ms + WINDOW_MS {
+            if *count > DENIALS_PER_WINDOW_MAX {
+                let suppressed_count = *count - DENIALS_PER_WINDOW_MAX;
                 tracing::info!(
                     target: "audit",
                     principal = %escaped(who),
@@ -49,11 +49,11 @@ impl Audit {
                     "some denials were not logged because of the audit log rate limit"
                 );
             }
-            (*since_ms, *count) = (now_ms, 0);
+            (*window_start_ms, *count) = (now_ms, 0);
         }
         *count = count.saturating_add(1);
-        self.counts.limits.hit(Limit::AuditLines, usize::from(*count > LINES_MAX), now_ms);
-        *count <= LINES_MAX
+        self.counts.limits.hit(Limit::AuditLines, usize::from(*count > DENIALS_PER_WINDOW_MAX), now_ms);
+        *count <= DENIALS_PER_WINDOW_MAX
     }
 
     /// Logs a denied operation.
@@ -104,7 +104,7 @@ impl Audit {
     }
 
     /// Logs a change. Changes are not rate-limited.
-    pub fn changed(&self, who: &Principal, client_address: IpAddr, what: &dyn std::fmt::Display) {
+    pub fn log_change(&self, who: &Principal, client_address: IpAddr, what: &dyn std::fmt::Display) {
         tracing::info!(
             target: "audit",
             principal = %escaped(who),

@@ -20,7 +20,7 @@ pub struct ConnectionRates {
     snapshot: Arc<ArcSwap<Snapshot>>,
     security: Arc<NodeSecurity>,
     /// The rate across all listeners.
-    all: Rate,
+    node_rate: Rate,
     /// The rate and limit of each listener that has its own limit.
     listeners: BTreeMap<String, (Rate, f64)>,
 }
@@ -33,7 +33,7 @@ impl ConnectionRates {
         let limited = security.limits.iter().filter_map(|(name, limits)| Some((name, limits.rate?)));
         let listeners =
             limited.map(|(name, limit)| (name.clone(), (rate(), f64::from(limit.max(1))))).collect();
-        Self { snapshot, security, all: rate(), listeners }
+        Self { snapshot, security, node_rate: rate(), listeners }
     }
 }
 
@@ -46,8 +46,11 @@ fn limit(snapshot: &Snapshot) -> Option<f64> {
 
 impl ConnectionRateLimiter for ConnectionRates {
     fn rest_ms(&mut self, listener: &str, now_ms: u64) -> u64 {
-        let own_ms = self.listeners.get(listener).map_or(0, |(rate, limit)| rate.throttle_ms(*limit, now_ms));
-        limit(&self.snapshot.load()).map_or(0, |limit| self.all.throttle_ms(limit, now_ms)).max(own_ms)
+        let listener_throttle_ms =
+            self.listeners.get(listener).map_or(0, |(rate, limit)| rate.throttle_ms(*limit, now_ms));
+        limit(&self.snapshot.load())
+            .map_or(0, |limit| self.node_rate.throttle_ms(limit, now_ms))
+            .max(listener_throttle_ms)
     }
 
     fn connections_max(&self, listener: &str) -> usize {
@@ -80,7 +83,7 @@ impl ConnectionRateLimiter for ConnectionRates {
             rate.record(1, now_ms);
         }
         if limit(&snapshot).is_some() {
-            self.all.record(1, now_ms);
+            self.node_rate.record(1, now_ms);
         }
         0
     }
@@ -122,18 +125,18 @@ mod tests {
 
     #[test]
     fn limits_node_rate_and_per_address_rates() {
-        let none = i32::MAX.to_string();
-        assert_eq!(accepted_count(&mut rates(&none, &[]), "10.0.0.1"), 10_000);
+        let unlimited = i32::MAX.to_string();
+        assert_eq!(accepted_count(&mut rates(&unlimited, &[]), "10.0.0.1"), 10_000);
         assert!((45..=60).contains(&accepted_count(&mut rates("5", &[]), "10.0.0.1")));
         assert!(
             (9..=13).contains(&accepted_count(&mut rates("0", &[]), "10.0.0.1")),
             "an administrator can still connect to raise the limit"
         );
-        let mut of_addresses = rates(&none, &[(None, 5.0), (Some("10.0.0.2"), 20.0)]);
+        let mut per_address_rates = rates(&unlimited, &[(None, 5.0), (Some("10.0.0.2"), 20.0)]);
         for (client_address, expected) in
             [("10.0.0.1", 45..=60), ("10.0.0.3", 45..=60), ("10.0.0.2", 180..=230)]
         {
-            let count = accepted_count(&mut of_addresses, client_address);
+            let count = accepted_count(&mut per_address_rates, client_address);
             assert!(expected.contains(&count), "{count} connections from {client_address} were accepted");
         }
     }

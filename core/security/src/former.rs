@@ -32,6 +32,7 @@ mod methods {
     use crate::access::Access;
     use crate::audit::Audit;
     use crate::authentication::Client;
+    use crate::authentication::FrameAction;
     use crate::authentication::Pending;
     use crate::authentication::Progress;
     use crate::identity::Identity;
@@ -167,6 +168,42 @@ mod methods {
             now_ms: u64,
         ) -> Result<u64, AuthenticationError> {
             self.complete(login, state, now_ms)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Access {
+        pub fn is_limited(&self) -> bool {
+            self.is_acl_enabled()
+        }
+    }
+
+    #[doc(hidden)]
+    impl Audit {
+        pub fn changed(&self, who: &Principal, client_address: IpAddr, what: &dyn std::fmt::Display) {
+            self.log_change(who, client_address, what);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Client {
+        pub fn admit(&mut self, key: Option<i16>, state: &SecurityState, now_ms: u64) -> FrameAction {
+            self.classify_frame(key, state, now_ms)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Limits {
+        pub fn produced(&self, bytes: u64, now_ms: u64) -> u64 {
+            self.record_produce(bytes, now_ms)
+        }
+
+        pub fn fetched(&self, bytes: u64, now_ms: u64) -> u64 {
+            self.try_record_fetch(bytes, now_ms)
+        }
+
+        pub fn delivered(&self, bytes: u64, now_ms: u64) -> u64 {
+            self.record_unthrottled_fetch(bytes, now_ms)
         }
     }
 }

@@ -58,13 +58,17 @@ impl Identity {
                 .is_some_and(|token| Some(token.grant.expires_at_ms) >= self.ends_at_ms);
         }
         let (Some(credential), Some(mechanism)) = (&self.credential, self.mechanism) else { return true };
-        password(state, self.principal.name(), mechanism) == Some(credential)
+        stored_credential(state, self.principal.name(), mechanism) == Some(credential)
     }
 }
 
 /// Returns the stored credential for a user and mechanism. PLAIN has no stored credential of its own, and
 /// uses one of the user's SCRAM credentials.
-fn password<'a>(state: &'a SecurityState, user: &str, mechanism: Mechanism) -> Option<&'a Credential> {
+fn stored_credential<'a>(
+    state: &'a SecurityState,
+    user: &str,
+    mechanism: Mechanism,
+) -> Option<&'a Credential> {
     match mechanism {
         Mechanism::OauthBearer => None,
         Mechanism::Plain => state

@@ -101,7 +101,7 @@ pub struct NodeSecurity {
 /// An authorizer, and the version of the security state that it was built from.
 struct CachedAuthorizer {
     /// [`SecurityState::changes`].
-    changes: u64,
+    security_version: u64,
     authorizer: Arc<Authorizer>,
 }
 
@@ -115,11 +115,11 @@ impl NodeSecurity {
     /// Creates the state that the shards share.
     #[must_use]
     pub fn new(
-        gates: BTreeMap<String, Arc<ListenerSecurityContext>>,
+        security_by_listener: BTreeMap<String, Arc<ListenerSecurityContext>>,
         authorization: Option<AuthorizationConfig>,
         bearer: Option<bearer::Keys>,
     ) -> Self {
-        Self { gates, authorization, bearer, ..Self::default() }
+        Self { gates: security_by_listener, authorization, bearer, ..Self::default() }
     }
 
     /// Returns a listener's security settings, or `None` for plaintext without authentication.
@@ -156,12 +156,12 @@ impl NodeSecurity {
     /// Returns the authorizer for the ACLs in `state`, rebuilding it if they have changed.
     fn authorizer(&self, state: &SecurityState, config: &AuthorizationConfig) -> Arc<Authorizer> {
         if let Some(cached) = &*self.authorizer.load()
-            && cached.changes == state.changes
+            && cached.security_version == state.changes
         {
             return cached.authorizer.clone();
         }
         let authorizer = Arc::new(Authorizer::new(&state.acls, &config.rules));
-        let cached = CachedAuthorizer { changes: state.changes, authorizer: authorizer.clone() };
+        let cached = CachedAuthorizer { security_version: state.changes, authorizer: authorizer.clone() };
         self.authorizer.store(Some(Arc::new(cached)));
         authorizer
     }

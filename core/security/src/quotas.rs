@@ -66,8 +66,8 @@ pub struct Limits {
     produce: Option<Limit>,
     fetch: Option<Limit>,
     /// The part of the `fetch` quota that a throttled fetch has reserved.
-    reserved: Reservation,
-    requests: Option<Limit>,
+    fetch_reservation: Reservation,
+    request_time: Option<Limit>,
     /// The user and client id that are sent to the active controller, which enforces the controller mutation
     /// quota.
     mutator: Option<Mutator>,
@@ -102,8 +102,8 @@ impl Limits {
         let limits = Self {
             produce: find(QuotaKey::ProducerByteRate),
             fetch: find(QuotaKey::ConsumerByteRate),
-            reserved: Reservation::default(),
-            requests: find(QuotaKey::RequestPercentage),
+            fetch_reservation: Reservation::default(),
+            request_time: find(QuotaKey::RequestPercentage),
             mutator: mutations.map(|_| Mutator {
                 user: user.to_owned(),
                 client_id: client_id.to_owned(),
@@ -112,14 +112,14 @@ impl Limits {
         };
         let has_any = limits.produce.is_some()
             || limits.fetch.is_some()
-            || limits.requests.is_some()
+            || limits.request_time.is_some()
             || limits.mutator.is_some();
         has_any.then_some(limits)
     }
 
     /// Charges produced bytes on arrival. Returns the throttle time in milliseconds.
     #[must_use]
-    pub fn produced(&self, bytes: u64, now_ms: u64) -> u64 {
+    pub fn record_produce(&self, bytes: u64, now_ms: u64) -> u64 {
         self.produce.as_ref().map_or(0, |limit| limit.record(bytes, now_ms))
     }
 
@@ -127,14 +127,14 @@ impl Limits {
     /// returns the throttle time in milliseconds instead; the client then gets an empty response and retries
     /// after that time.
     #[must_use]
-    pub fn fetched(&self, bytes: u64, now_ms: u64) -> u64 {
+    pub fn try_record_fetch(&self, bytes: u64, now_ms: u64) -> u64 {
         let Some(limit) = self.fetch.as_ref().filter(|_| bytes > 0) else { return 0 };
-        self.reserved.admit(&limit.rate, limit.per_second, bytes, now_ms)
+        self.fetch_reservation.admit(&limit.rate, limit.per_second, bytes, now_ms)
     }
 
     /// Charges a response that is sent regardless of the quota. Returns the throttle time in milliseconds.
     #[must_use]
-    pub fn delivered(&self, bytes: u64, now_ms: u64) -> u64 {
+    pub fn record_unthrottled_fetch(&self, bytes: u64, now_ms: u64) -> u64 {
         self.fetch.as_ref().map_or(0, |limit| limit.record(bytes, now_ms))
     }
 
@@ -147,13 +147,13 @@ impl Limits {
     /// Charges the time that the shard has spent on a request. Returns the throttle time in milliseconds.
     #[must_use]
     pub fn record_request_time(&self, nanoseconds: u64, now_ms: u64) -> u64 {
-        self.requests.as_ref().map_or(0, |limit| limit.record(nanoseconds, now_ms))
+        self.request_time.as_ref().map_or(0, |limit| limit.record(nanoseconds, now_ms))
     }
 
     /// Returns whether this client has a request time quota.
     #[must_use]
     pub fn has_request_time_quota(&self) -> bool {
-        self.requests.is_some()
+        self.request_time.is_some()
     }
 
     /// Returns the user and client id for the controller mutation quota, or `None` if the client has no such
@@ -167,7 +167,7 @@ impl Limits {
 impl Drop for Limits {
     fn drop(&mut self) {
         if let Some(limit) = &self.fetch {
-            self.reserved.cancel(&limit.rate);
+            self.fetch_reservation.cancel(&limit.rate);
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct Caching {
     /// The cache file is not created before this time (monotonic ms).
     create_after_ms: u64,
     /// Raft groups for which this or another node has cached more entries in this step.
-    advanced: Vec<RaftGroupId>,
+    advanced_groups: Vec<RaftGroupId>,
 }
 
 impl Shard {
@@ -34,7 +34,7 @@ impl Shard {
     /// producers, and a follower reports them to its leader.
     pub(super) fn fill_cache(&mut self) {
         self.create_cache_file();
-        let mut advanced = std::mem::take(&mut self.caching.advanced);
+        let mut advanced = std::mem::take(&mut self.caching.advanced_groups);
         self.context.wal.fill_cache(&mut advanced);
         advanced.sort_unstable();
         advanced.dedup();
@@ -45,7 +45,7 @@ impl Shard {
                 None => self.clients.acknowledge_early(&mut self.context, group),
             }
         }
-        self.caching.advanced = advanced;
+        self.caching.advanced_groups = advanced;
         for (node, reports) in reports {
             self.context.send_to_node(node, PeerMessage::Cached(reports));
         }
@@ -57,7 +57,7 @@ impl Shard {
         let Leadership::Follower { leader, term } = context.driver.leadership(group)? else { return None };
         let node = context
             .reachable_node(group, leader)
-            .filter(|node| !context.is_older_than(*node, WRITE_CACHING_FROM))?;
+            .filter(|node| !context.has_protocol_version_below(*node, WRITE_CACHING_FROM))?;
         let (peer, index) = (context.driver.state(group)?.peer, context.wal.cached_to(group, term)?);
         Some((node, CacheReport { group, peer, index, term }))
     }
@@ -69,14 +69,17 @@ impl Shard {
                 && self.context.reachable_node(group, peer) == Some(from)
             {
                 self.context.driver.note_cached(peer, group, index, term);
-                self.caching.advanced.push(group);
+                self.caching.advanced_groups.push(group);
             }
         }
     }
 
     fn create_cache_file(&mut self) {
         let context = &mut self.context;
-        if context.now.mono_ms < self.caching.create_after_ms || context.space.is_low() || !context.serves() {
+        if context.now.mono_ms < self.caching.create_after_ms
+            || context.disk_space.is_low()
+            || !context.is_serving()
+        {
             return;
         }
         if let Some(job) = context.wal.cache_job((self.start_seed >> 32) as u32) {
@@ -85,7 +88,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn cache_file_created(&mut self, file: io::Result<CacheFile>) {
+    pub(super) fn on_cache_file_created(&mut self, file: io::Result<CacheFile>) {
         match file {
             Ok(file) => self.context.wal.set_cache_file(file),
             Err(error) => {

@@ -19,7 +19,7 @@ const CATCH_UP_WRITES: u64 = 4;
 const STALL_MS: u64 = 5;
 
 /// Two stalls within this time indicate throttling. A period's stall goes unnoticed if no write is in flight.
-const REPEATED_WITHIN_MS: u64 = 500;
+const STALL_REPEAT_WINDOW_MS: u64 = 500;
 
 /// The interval is this fraction of the stalls that it is meant to prevent, within these bounds.
 const STALL_DIVISOR: u64 = 8;
@@ -42,7 +42,7 @@ struct Sample {
     elapsed_ms: u64,
     records: u64,
     writes: u64,
-    longest_ms: u64,
+    longest_write_ms: u64,
 }
 
 impl Sample {
@@ -51,12 +51,12 @@ impl Sample {
             elapsed_ms: self.elapsed_ms + other.elapsed_ms,
             records: self.records + other.records,
             writes: self.writes + other.writes,
-            longest_ms: self.longest_ms.max(other.longest_ms),
+            longest_write_ms: self.longest_write_ms.max(other.longest_write_ms),
         }
     }
 
     /// Returns the rate of records in percent of another sample's.
-    fn percent_of(self, other: Self) -> u64 {
+    fn rate_percent_of(self, other: Self) -> u64 {
         (self.records * 100).saturating_mul(other.elapsed_ms)
             / other.records.saturating_mul(self.elapsed_ms).max(1)
     }
@@ -66,20 +66,20 @@ impl Sample {
 #[derive(Clone, Copy, Debug)]
 struct Spacing {
     interval_ms: u64,
-    before: Sample,
-    since: Sample,
+    baseline: Sample,
+    spaced_total: Sample,
 }
 
 /// The timing of one shard's WAL writes.
 #[derive(Debug, Default)]
 pub(crate) struct CommitPacing {
     /// When the last WAL write began.
-    pub(crate) written_at_ms: u64,
+    pub(crate) write_started_ms: u64,
     sample_from_ms: u64,
     sample: Sample,
     /// Number of WAL writes since the last stall.
     writes_since_stall: u64,
-    previous: Sample,
+    previous_sample: Sample,
     /// The end and the longest write of the last two samples with a stall, the older one first.
     stalls: [(u64, u64); 2],
     spacing: Option<Spacing>,
@@ -93,26 +93,26 @@ impl CommitPacing {
         self.spacing.map_or(0, |spacing| spacing.interval_ms)
     }
 
-    pub(crate) fn committed(&mut self, records: u64) {
+    pub(crate) fn record_committed(&mut self, records: u64) {
         self.sample.records += records;
     }
 
     /// Records that the last WAL write is durable.
     pub(crate) fn write_done(&mut self, now_ms: u64) {
         self.sample.writes += 1;
-        self.sample.longest_ms = self.sample.longest_ms.max(now_ms - self.written_at_ms);
+        self.sample.longest_write_ms = self.sample.longest_write_ms.max(now_ms - self.write_started_ms);
         self.sample.elapsed_ms = now_ms - self.sample_from_ms;
         self.writes_since_stall =
-            if now_ms - self.written_at_ms < STALL_MS { self.writes_since_stall + 1 } else { 0 };
+            if now_ms - self.write_started_ms < STALL_MS { self.writes_since_stall + 1 } else { 0 };
         // Just after a stall, the records that it held up are not counted yet.
         let periods =
             if self.writes_since_stall < CATCH_UP_WRITES { 4 } else { 1 + u64::from(self.spacing.is_some()) };
         let is_complete = self.sample.elapsed_ms >= periods * SAMPLE_MS;
-        if is_complete || self.has_collapsed() {
+        if is_complete || self.has_rate_collapsed() {
             let sample = std::mem::take(&mut self.sample);
             self.sample_from_ms = now_ms;
-            if sample.longest_ms >= STALL_MS {
-                self.stalls = [self.stalls[1], (now_ms, sample.longest_ms)];
+            if sample.longest_write_ms >= STALL_MS {
+                self.stalls = [self.stalls[1], (now_ms, sample.longest_write_ms)];
             }
             match self.spacing.take() {
                 Some(spacing) => self.reevaluate_spacing(spacing, sample, now_ms),
@@ -121,40 +121,42 @@ impl CommitPacing {
         }
     }
 
-    fn has_collapsed(&self) -> bool {
-        self.spacing.is_some_and(|Spacing { interval_ms, before, since }| {
+    fn has_rate_collapsed(&self) -> bool {
+        self.spacing.is_some_and(|Spacing { interval_ms, baseline, spaced_total }| {
             // Stalls do not count, because the producers catch up after them.
             let spaced = Sample { elapsed_ms: self.sample.writes * interval_ms, ..self.sample };
-            since.writes == 0 && self.sample.writes >= EARLY_CHECK_INTERVALS && spaced.percent_of(before) < 70
+            spaced_total.writes == 0
+                && self.sample.writes >= EARLY_CHECK_INTERVALS
+                && spaced.rate_percent_of(baseline) < 70
         })
     }
 
     fn maybe_start_spacing(&mut self, sample: Sample, now_ms: u64) {
-        let previous = std::mem::replace(&mut self.previous, sample);
+        let previous = std::mem::replace(&mut self.previous_sample, sample);
         let [(older_at_ms, older_ms), (_, newer_ms)] = self.stalls;
-        let (before, stall_ms) = (previous.plus(sample), older_ms.min(newer_ms));
-        let is_throttled = stall_ms >= STALL_MS && now_ms - older_at_ms <= REPEATED_WITHIN_MS;
+        let (baseline, stall_ms) = (previous.plus(sample), older_ms.min(newer_ms));
+        let is_throttled = stall_ms >= STALL_MS && now_ms - older_at_ms <= STALL_REPEAT_WINDOW_MS;
         if self.writes_since_stall >= BACKOFF_RESET_WRITES {
             (self.backoff_ms, self.retry_at_ms) = (0, 0);
         }
         let interval_ms = (stall_ms / STALL_DIVISOR).clamp(*INTERVAL_MS.start(), *INTERVAL_MS.end());
-        let saves_writes = before.writes * interval_ms > before.elapsed_ms;
-        let is_steady = (85..=115).contains(&sample.percent_of(previous));
+        let saves_writes = baseline.writes * interval_ms > baseline.elapsed_ms;
+        let is_steady = (85..=115).contains(&sample.rate_percent_of(previous));
         if is_throttled && saves_writes && is_steady && now_ms >= self.retry_at_ms {
-            self.spacing = Some(Spacing { interval_ms, before, since: Sample::default() });
-            self.previous = Sample::default();
+            self.spacing = Some(Spacing { interval_ms, baseline, spaced_total: Sample::default() });
+            self.previous_sample = Sample::default();
         }
     }
 
     fn reevaluate_spacing(&mut self, spacing: Spacing, sample: Sample, now_ms: u64) {
-        let since = spacing.since.plus(sample);
-        if since.percent_of(spacing.before) < 95 {
+        let spaced_total = spacing.spaced_total.plus(sample);
+        if spaced_total.rate_percent_of(spacing.baseline) < 95 {
             self.backoff_ms = (self.backoff_ms * 2).clamp(SAMPLE_MS, BACKOFF_MS_MAX);
             self.retry_at_ms = now_ms + self.backoff_ms;
-        } else if since.elapsed_ms < INTERVAL_TTL_MS
-            && (75..=125).contains(&sample.percent_of(spacing.before))
+        } else if spaced_total.elapsed_ms < INTERVAL_TTL_MS
+            && (75..=125).contains(&sample.rate_percent_of(spacing.baseline))
         {
-            self.spacing = Some(Spacing { since, ..spacing });
+            self.spacing = Some(Spacing { spaced_total, ..spacing });
         }
     }
 }
@@ -164,26 +166,26 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Run {
+    struct Simulation {
         pacing: CommitPacing,
         now_ms: u64,
     }
 
-    impl Run {
+    impl Simulation {
         /// Writes for a minute to a disk that takes 1 ms, and allows `budget` writes in 100 ms. `records` gives
         /// a write's records from the time since the last one. Returns the numbers of records and stalls.
-        fn minute(&mut self, budget: u64, records: impl Fn(u64) -> u64) -> (u64, u64) {
+        fn run_one_minute(&mut self, budget: u64, records: impl Fn(u64) -> u64) -> (u64, u64) {
             let (mut total, mut stalls, mut period, mut used) = (0, 0, 0, 0);
             let end_ms = self.now_ms + 60_000;
             while self.now_ms < end_ms {
-                self.now_ms = self.now_ms.max(self.pacing.written_at_ms + self.pacing.interval_ms());
+                self.now_ms = self.now_ms.max(self.pacing.write_started_ms + self.pacing.interval_ms());
                 let count =
-                    records(self.now_ms - std::mem::replace(&mut self.pacing.written_at_ms, self.now_ms));
+                    records(self.now_ms - std::mem::replace(&mut self.pacing.write_started_ms, self.now_ms));
                 (used, period) = (if period == self.now_ms / 100 { used + 1 } else { 1 }, self.now_ms / 100);
                 stalls += u64::from(used > budget);
                 self.now_ms = if used > budget { (period + 1) * 100 } else { self.now_ms + 1 };
                 self.pacing.write_done(self.now_ms);
-                self.pacing.committed(count);
+                self.pacing.record_committed(count);
                 total += count;
             }
             (total, stalls)
@@ -193,7 +195,7 @@ mod tests {
     #[test]
     fn a_fixed_rate_on_a_throttled_disk_rarely_stalls() {
         for budget in [15, 40, 85] {
-            let (_, stalls) = Run::default().minute(budget, |waited_ms| 20 * waited_ms);
+            let (_, stalls) = Simulation::default().run_one_minute(budget, |waited_ms| 20 * waited_ms);
             assert!(stalls < 60, "{stalls} of 600 periods stalled with {budget} writes in each");
         }
     }
@@ -201,11 +203,11 @@ mod tests {
     #[test]
     fn producers_that_wait_for_acknowledgements_keep_their_rate() {
         for follows_a_fixed_rate in [false, true] {
-            let mut run = Run::default();
+            let mut simulation = Simulation::default();
             if follows_a_fixed_rate {
-                run.minute(85, |waited_ms| 20 * waited_ms);
+                simulation.run_one_minute(85, |waited_ms| 20 * waited_ms);
             }
-            let (records, _) = run.minute(85, |_| 100);
+            let (records, _) = simulation.run_one_minute(85, |_| 100);
             assert!(records >= 600 * 85 * 99, "{records}");
         }
     }
@@ -216,10 +218,10 @@ mod tests {
             let (mut pacing, mut now_ms) = (CommitPacing::default(), 0);
             while now_ms < 10_000 && pacing.interval_ms() == 0 {
                 let took_ms = if now_ms % apart_ms == 50 { 8 } else { 1 };
-                pacing.written_at_ms = now_ms;
+                pacing.write_started_ms = now_ms;
                 now_ms += took_ms;
                 pacing.write_done(now_ms);
-                pacing.committed(20 * took_ms);
+                pacing.record_committed(20 * took_ms);
             }
             assert_eq!(pacing.interval_ms() > 0, is_spaced, "{apart_ms} ms apart");
         }
@@ -227,7 +229,7 @@ mod tests {
 
     #[test]
     fn nothing_is_delayed_without_stalls() {
-        Run::default().minute(u64::MAX, |waited_ms| {
+        Simulation::default().run_one_minute(u64::MAX, |waited_ms| {
             assert!(waited_ms <= 1);
             20
         });

@@ -19,11 +19,12 @@ impl Shard {
     /// Returns the shard's health conditions. Shard 0 also reports those of the cluster as this node sees it.
     #[must_use]
     pub fn conditions(&self) -> Conditions {
-        let (mut found, node, disk) = (Conditions::default(), self.context.node.0, self.fitness.disk.last);
+        let (mut found, node, disk) =
+            (Conditions::default(), self.context.node.0, self.fitness.disk.last_sample);
         if disk.is_stalled {
-            found.add(Kind::DiskStalled, node, &stalled(node));
+            found.add(Kind::DiskStalled, node, &disk_stalled_message(node));
         }
-        if disk.is_full || self.context.space.is_low() {
+        if disk.is_full || self.context.disk_space.is_low() {
             found.add(
                 Kind::DiskFull,
                 node,
@@ -32,9 +33,9 @@ impl Shard {
                 ),
             );
         }
-        self.replica_conditions(&mut found);
+        self.add_replica_conditions(&mut found);
         if self.context.id == ShardId(0) {
-            self.cluster_conditions(&mut found);
+            self.add_cluster_conditions(&mut found);
         }
         found
     }
@@ -44,10 +45,10 @@ impl Shard {
         partition.leaderless_since_ms.is_some_and(|since_ms| since_ms + after_ms <= self.context.now.mono_ms)
     }
 
-    fn replica_conditions(&self, found: &mut Conditions) {
+    fn add_replica_conditions(&self, conditions: &mut Conditions) {
         let context = &self.context;
-        for identity in context.corrupt.values().map(|damaged| &damaged.identity) {
-            found.add_partition(
+        for identity in context.corrupt.values().map(|replica| &replica.identity) {
+            conditions.add_partition(
                 Kind::ReplicaCorrupt,
                 context.node.0,
                 "replicas on this node are corrupt and offline",
@@ -56,7 +57,7 @@ impl Shard {
         }
         let mut add = |kind, group, cause| {
             if let Some(Partition { name, .. }) = context.partitions.get(&group) {
-                found.add_partition(kind, context.node.0, cause, (&name.topic, name.index));
+                conditions.add_partition(kind, context.node.0, cause, (&name.topic, name.index));
             }
         };
         for (&group, partition) in
@@ -77,7 +78,7 @@ impl Shard {
                     "partitions led by this node reject records, because their quorum needs a hung disk",
                 );
             }
-            let Some(view) = context.placement(group).filter(|view| view.replicas.len() > 1) else {
+            let Some(view) = context.partition_view(group).filter(|view| view.replicas.len() > 1) else {
                 continue;
             };
             if partition.in_sync.count() < context.required_in_sync(group) {
@@ -113,25 +114,25 @@ impl Shard {
         }
     }
 
-    fn cluster_conditions(&self, found: &mut Conditions) {
-        let (context, own) = (&self.context, self.context.node);
+    fn add_cluster_conditions(&self, conditions: &mut Conditions) {
+        let (context, local_node) = (&self.context, self.context.node);
         if context.partitions.get(&RaftGroupId::METADATA).is_some_and(|metadata| self.is_leaderless(metadata))
         {
-            found.add(
+            conditions.add(
                 Kind::NoController,
-                own.0,
+                local_node.0,
                 "the metadata quorum has no leader that this node can reach",
             );
         }
-        for node in context.snapshot.brokers.keys().filter(|node| **node != own) {
+        for node in context.snapshot.brokers.keys().filter(|node| **node != local_node) {
             if !context.nodes_up.contains(node) {
-                found.add(
+                conditions.add(
                     Kind::NodeUnreachable,
                     node.0,
                     &format!("node {node} is unreachable from this node"),
                 );
-            } else if context.fitness.silent.contains(node) {
-                found.add(
+            } else if context.fitness.silent_nodes.contains(node) {
+                conditions.add(
                     Kind::NodeUnreachable,
                     node.0,
                     &format!("node {node} accepts connections from this node, but sends nothing to it"),
@@ -139,19 +140,24 @@ impl Shard {
             }
         }
         // A self-fenced node is not listed to clients, so its peers report the reason too.
-        for (node, fitness) in
-            context.fitness.nodes.iter().filter(|(node, fitness)| **node == own || fitness.is_withdrawn)
+        for (node, fitness) in context
+            .fitness
+            .nodes
+            .iter()
+            .filter(|(node, fitness)| **node == local_node || fitness.is_self_fenced)
         {
             match fitness.impairment {
-                Some(Impairment::DiskStalled) => found.add(Kind::DiskStalled, node.0, &stalled(node.0)),
-                Some(Impairment::DiskSlow) => found.add(
+                Some(Impairment::DiskStalled) => {
+                    conditions.add(Kind::DiskStalled, node.0, &disk_stalled_message(node.0))
+                }
+                Some(Impairment::DiskSlow) => conditions.add(
                     Kind::DiskSlow,
                     node.0,
                     &format!(
                         "WAL writes or queued requests take far longer on node {node} than on the other nodes"
                     ),
                 ),
-                Some(Impairment::PartialNetwork) => found.add(
+                Some(Impairment::PartialNetwork) => conditions.add(
                     Kind::PartialNetwork,
                     node.0,
                     &format!("node {node} cannot exchange messages with a node that other nodes can reach"),
@@ -162,15 +168,15 @@ impl Shard {
         // No replica is left to report these partitions.
         let fenced = &context.snapshot.fenced;
         // A node with a partial network also fences nodes that serve clients.
-        let is_reliable = context.fitness.of(own).impairment != Some(Impairment::PartialNetwork);
+        let is_reliable = context.fitness.of(local_node).impairment != Some(Impairment::PartialNetwork);
         for topic in context.snapshot.topics.values().filter(|_| is_reliable && !fenced.is_empty()) {
             for (index, _) in (0..)
                 .zip(&topic.partitions)
                 .filter(|(_, view)| view.nodes().all(|node| fenced.contains(&node)))
             {
-                found.add_partition(
+                conditions.add_partition(
                     Kind::PartitionsOffline,
-                    own.0,
+                    local_node.0,
                     "partitions have no leader, because all their replicas are down",
                     (&topic.name, index),
                 );
@@ -179,6 +185,6 @@ impl Shard {
     }
 }
 
-fn stalled(node: i32) -> String {
+fn disk_stalled_message(node: i32) -> String {
     format!("the disk of node {node} does not complete its operations")
 }

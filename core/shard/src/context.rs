@@ -2,7 +2,7 @@
 //! that state.
 //!
 //! Components receive the context as an argument and may modify it. Information for other components is
-//! recorded here ([`Changed`], [`MemoryUse`]). Work for other components is returned to [`super::Shard`],
+//! recorded here ([`StepChanges`], [`MemoryUse`]). Work for other components is returned to [`super::Shard`],
 //! which calls them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,12 +47,12 @@ const ISOLATION_DETECTION_MS: u64 = 10_000;
 
 /// Changes that components record for each other during a shard step.
 #[derive(Debug, Default)]
-pub(super) struct Changed {
+pub(super) struct StepChanges {
     /// Raft groups whose high watermark, log start or leader has changed. Fetches waiting on them are
     /// rechecked.
-    pub(super) touched: BTreeSet<RaftGroupId>,
+    pub(super) fetch_wakeups: BTreeSet<RaftGroupId>,
     /// Raft groups whose followers may have advanced since their waiting produce requests were last checked.
-    pub(super) progressed: BTreeSet<RaftGroupId>,
+    pub(super) follower_progress: BTreeSet<RaftGroupId>,
     /// Leader changes to report to shard 0 at the end of the step.
     pub(super) leaders: Vec<LeaderEvent>,
 }
@@ -62,7 +62,7 @@ pub(crate) struct ShardContext {
     pub(super) id: ShardId,
     pub(super) node: NodeId,
     /// The id of the node's data directory.
-    pub(super) directory: [u8; 16],
+    pub(super) directory_id: [u8; 16],
     pub(super) shard_count: u16,
     pub(super) limits: ShardLimits,
     pub(super) config: Arc<BrokerConfig>,
@@ -80,9 +80,9 @@ pub(crate) struct ShardContext {
     /// The subset of `nodes_up` that runs an older chronik version ([`super::Event::OlderNode`]).
     pub(super) older_nodes: BTreeMap<NodeId, u16>,
     pub(super) fitness: Arc<ClusterFitness>,
-    pub(super) changed: Changed,
+    pub(super) step_changes: StepChanges,
     pub(super) memory: MemoryUse,
-    pub(super) space: DiskSpace,
+    pub(super) disk_space: DiskSpace,
     pub(super) remote: Remote,
     pub(super) jobs: BTreeMap<JobId, JobOwner>,
     pub(super) timers: BTreeSet<(u64, Timer)>,
@@ -90,7 +90,7 @@ pub(crate) struct ShardContext {
     pub(super) now: Now,
     pub(super) stopping: Stopping,
     pub(super) metrics: Arc<ShardMetrics>,
-    pub(super) out: Outputs,
+    pub(super) outputs: Outputs,
 }
 
 impl ShardContext {
@@ -103,12 +103,12 @@ impl ShardContext {
             let first = partition.files.written().index.next().max(tail.first_index());
             tail.entries(first, partition.applied.next().max(first), u64::MAX)
         });
-        partition.files.other_entries(RaftIndex(0)).chain(unwritten)
+        partition.files.non_batch_entries(RaftIndex(0)).chain(unwritten)
     }
 
     /// Returns whether a node is known to use an inter-node protocol version below `version`.
-    pub(super) fn is_older_than(&self, node: NodeId, version: u16) -> bool {
-        self.older_nodes.get(&node).is_some_and(|own| *own < version)
+    pub(super) fn has_protocol_version_below(&self, node: NodeId, version: u16) -> bool {
+        self.older_nodes.get(&node).is_some_and(|node_version| *node_version < version)
     }
 
     /// Returns whether the shard was at its producer limit at the last count, which is at most a second old.
@@ -123,7 +123,7 @@ impl ShardContext {
 
     /// Queues the reply to a call.
     pub(super) fn reply(&mut self, call: Call, reply: Reply) {
-        self.out.replies.push((call, reply));
+        self.outputs.replies.push((call, reply));
     }
 
     /// Sends a message to the shard that owns the partition on `node`, which may be this node.
@@ -135,9 +135,9 @@ impl ShardContext {
                 if node == self.node =>
             {
                 let owner = shard_of(*group, self.shard_count);
-                self.out.messages.push((owner, Event::Peer { from: node, message }));
+                self.outputs.messages.push((owner, Event::Peer { from: node, message }));
             }
-            _ => self.out.peer.push(PeerOut { node, message }),
+            _ => self.outputs.peer.push(PeerOut { node, message }),
         }
     }
 
@@ -145,7 +145,7 @@ impl ShardContext {
     pub(super) fn start_job(&mut self, owner: JobOwner, job: Job) {
         let id = JobId(self.allocate_number());
         self.jobs.insert(id, owner);
-        self.out.jobs.push((id, job));
+        self.outputs.jobs.push((id, job));
     }
 
     /// Returns a number that this shard has not used before.
@@ -160,11 +160,11 @@ impl ShardContext {
 
     /// Reports a fatal error. The pump then terminates the process.
     pub(super) fn fail(&mut self, reason: String) {
-        self.out.fatal.get_or_insert(reason);
+        self.outputs.fatal.get_or_insert(reason);
     }
 
     /// Makes a request wait until an entry is applied.
-    pub(super) fn wait_for(&mut self, group: RaftGroupId, waiter: Waiter) {
+    pub(super) fn wait_until_applied(&mut self, group: RaftGroupId, waiter: Waiter) {
         if let Some(partition) = self.partitions.get_mut(&group) {
             partition.wait_applied(waiter);
         }
@@ -172,7 +172,7 @@ impl ShardContext {
 
     /// Records that a producer's batch was rejected or may have been sent to another leader. The producer's
     /// next batch may therefore arrive out of sequence.
-    pub(super) fn expect_gaps(&mut self, group: RaftGroupId) {
+    pub(super) fn expect_sequence_gaps(&mut self, group: RaftGroupId) {
         if let Some(partition) = self.partitions.get_mut(&group) {
             partition.gaps.expect(self.now.mono_ms);
         }
@@ -182,7 +182,7 @@ impl ShardContext {
     pub(super) fn leader_term(&self, group: RaftGroupId) -> Result<Term, ProduceOutcome> {
         match self.driver.leadership(group) {
             Some(Leadership::Leader { term }) => Ok(term),
-            Some(_) => Err(self.not_leader(group)),
+            Some(_) => Err(self.not_leader_outcome(group)),
             None => Err(ProduceOutcome::rejected(self.missing_partition_error(group))),
         }
     }
@@ -200,14 +200,14 @@ impl ShardContext {
     }
 
     /// Returns whether this replica is the leader but has no recent quorum contact to confirm it.
-    pub(super) fn lacks_contact(&self, group: RaftGroupId) -> bool {
+    pub(super) fn lacks_quorum_contact(&self, group: RaftGroupId) -> bool {
         matches!(self.driver.leadership(group), Some(Leadership::Leader { .. }))
             && self.voter_count(group) > 1
             && !self.driver.has_quorum_contact(group, self.now.mono_ms)
     }
 
     /// Returns the NOT_LEADER_OR_FOLLOWER outcome for a producer.
-    pub(super) fn not_leader(&self, group: RaftGroupId) -> ProduceOutcome {
+    pub(super) fn not_leader_outcome(&self, group: RaftGroupId) -> ProduceOutcome {
         let mut outcome = ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower);
         (outcome.leader, outcome.is_orphaned) = self.leader_hint_and_orphaned(group);
         outcome
@@ -220,16 +220,16 @@ impl ShardContext {
         // Of two replicas, the other cannot have a quorum without this one.
         let partition = self.partitions.get(&group).filter(|partition| partition.members.len() > 2);
         let since_ms = partition.and_then(|partition| partition.leaderless_since_ms);
-        let has_lasted = |ms| {
+        let is_leaderless_for = |ms| {
             since_ms.is_some_and(|since_ms| since_ms + self.limits.timing.scaled(ms) <= self.now.mono_ms)
         };
-        let is_offline_for_all = has_lasted(ISOLATION_DETECTION_MS) && self.is_well_connected();
-        (hint, hint.is_none() && has_lasted(ORPHANED_AFTER_MS) && !is_offline_for_all)
+        let is_offline_for_all = is_leaderless_for(ISOLATION_DETECTION_MS) && self.is_well_connected();
+        (hint, hint.is_none() && is_leaderless_for(ORPHANED_AFTER_MS) && !is_offline_for_all)
     }
 
     /// Returns whether this node is part of a majority, none of which reaches more nodes than it does.
     fn is_well_connected(&self) -> bool {
-        let peers = self.nodes_up.difference(&self.fitness.silent).count();
+        let peers = self.nodes_up.difference(&self.fitness.silent_nodes).count();
         2 * (peers + 1) > self.snapshot.brokers.len() && self.fitness.of(self.node).impairment.is_none()
     }
 
@@ -241,7 +241,7 @@ impl ShardContext {
         {
             return Some(LeaderHint { node, epoch: term.leader_epoch() });
         }
-        let leader = self.placement(group)?.leader?;
+        let leader = self.partition_view(group)?.leader?;
         (leader.node != self.node).then_some(LeaderHint { node: leader.node, epoch: leader.epoch })
     }
 
@@ -262,10 +262,10 @@ impl ShardContext {
                 let leaderless = matches!(self.driver.leadership(group), Some(Leadership::Unknown { .. }));
                 // Only a leader has a non-empty ISR. If the ISR is still set, this replica has just lost
                 // leadership, and will process that in the next step.
-                let expects = |partition: &Partition| {
+                let expects_successor = |partition: &Partition| {
                     self.now.mono_ms < partition.successor_until_ms || !partition.in_sync.nodes().is_empty()
                 };
-                leaderless && self.partitions.get(&group).is_some_and(expects)
+                leaderless && self.partitions.get(&group).is_some_and(expects_successor)
             }
             _ => false,
         }
@@ -287,7 +287,7 @@ impl ShardContext {
         if configured <= voter_count {
             return configured;
         }
-        let assigned = self.placement(group).map_or(0, |view| view.replicas.len() - view.adding.len());
+        let assigned = self.partition_view(group).map_or(0, |view| view.replicas.len() - view.adding.len());
         configured.min(assigned.max(voter_count))
     }
 
@@ -295,7 +295,7 @@ impl ShardContext {
     /// quorum.
     pub(super) fn on_follower_response(&mut self, group: RaftGroupId) {
         if self.partitions.get(&group).is_some_and(|partition| !partition.lagging_waiters.is_empty()) {
-            self.changed.progressed.insert(group);
+            self.step_changes.follower_progress.insert(group);
         }
     }
 
@@ -324,7 +324,7 @@ impl ShardContext {
     }
 
     /// Returns the partition's metadata, or `None` for the metadata Raft group or if the topic was deleted.
-    pub(super) fn placement(&self, group: RaftGroupId) -> Option<&PartitionView> {
+    pub(super) fn partition_view(&self, group: RaftGroupId) -> Option<&PartitionView> {
         let name = &self.partitions.get(&group)?.name;
         self.snapshot.partition(&name.topic_id, name.index)
     }
@@ -341,7 +341,7 @@ impl ShardContext {
 
     /// Returns whether this node is registered with its current data directory.
     pub(super) fn is_registered(&self, snapshot: &Snapshot) -> bool {
-        let directory = uuid::Uuid::from_bytes(self.directory);
+        let directory = uuid::Uuid::from_bytes(self.directory_id);
         snapshot.brokers.get(&self.node).is_some_and(|broker| broker.directory == directory)
     }
 
@@ -401,7 +401,7 @@ impl ShardContext {
         let data = offset_payload(target);
         match self.driver.propose(group, Proposal { kind: EntryKind::LogStart, data }) {
             Ok((index, term)) => {
-                self.wait_for(group, Waiter { index, term, who: waiting_request });
+                self.wait_until_applied(group, Waiter { index, term, who: waiting_request });
                 None
             }
             Err(_) => Some(Err(ErrorCode::NotLeaderOrFollower)),
@@ -431,7 +431,7 @@ impl ShardContext {
     }
 
     /// Returns whether requests are served normally.
-    pub(super) fn serves(&self) -> bool {
+    pub(super) fn is_serving(&self) -> bool {
         matches!(self.stopping, Stopping::No | Stopping::HandingOver)
     }
 
@@ -442,6 +442,6 @@ impl ShardContext {
     /// completing its requests. Meanwhile other nodes may send entries to this shard, and those entries must
     /// become durable.
     pub(super) fn is_file_work_enabled(&self) -> bool {
-        self.serves() || self.stopping == Stopping::Draining || self.wal.waits_for_release()
+        self.is_serving() || self.stopping == Stopping::Draining || self.wal.waits_for_release()
     }
 }

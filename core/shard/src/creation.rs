@@ -38,9 +38,9 @@ const RECHECK_MS: u64 = 10;
 
 /// A partition that is queued for creation.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Waiting {
-    pub(super) topic: Uuid,
-    pub(super) number: i32,
+pub(super) struct QueuedPartition {
+    pub(super) topic_id: Uuid,
+    pub(super) index: i32,
     /// Whether this replica campaigns first.
     pub(super) campaigns_first: bool,
     queued_at_ms: u64,
@@ -49,10 +49,10 @@ pub(super) struct Waiting {
 /// The partitions of this shard that are queued for creation.
 #[derive(Debug, Default)]
 pub struct PartitionCreation {
-    waiting: BTreeMap<RaftGroupId, Waiting>,
+    waiting: BTreeMap<RaftGroupId, QueuedPartition>,
     /// The queued replicas that campaign first, in arrival order. Entries that were created in the meantime
     /// are skipped.
-    candidates: VecDeque<RaftGroupId>,
+    first_candidates: VecDeque<RaftGroupId>,
     /// The other queued replicas, also in arrival order.
     followers: VecDeque<RaftGroupId>,
     /// Recently created Raft groups, with their creation times.
@@ -69,10 +69,15 @@ impl PartitionCreation {
         number: i32,
         campaigns_first: bool,
     ) {
-        let waiting = Waiting { topic, number, campaigns_first, queued_at_ms: context.now.mono_ms };
+        let waiting = QueuedPartition {
+            topic_id: topic,
+            index: number,
+            campaigns_first,
+            queued_at_ms: context.now.mono_ms,
+        };
         if self.waiting.insert(group, waiting).is_none() {
             match campaigns_first {
-                true => self.candidates.push_back(group),
+                true => self.first_candidates.push_back(group),
                 false => self.followers.push_back(group),
             }
         }
@@ -90,24 +95,24 @@ impl PartitionCreation {
             return false;
         }
         let (driver, now_ms) = (&context.driver, context.now.mono_ms);
-        let is_young = |group: RaftGroupId, created_ms: u64| {
+        let is_starting = |group: RaftGroupId, created_ms: u64| {
             created_ms + STARTING_MS > now_ms && driver.contains(group) && !driver.is_quiescent(group)
         };
-        self.starting.retain(|(group, created_ms)| is_young(*group, *created_ms));
+        self.starting.retain(|(group, created_ms)| is_starting(*group, *created_ms));
         true
     }
 
     /// Returns the next partition that may be created.
-    pub(super) fn next(&mut self, now_ms: u64) -> Option<RaftGroupId> {
+    pub(super) fn pop_due(&mut self, now_ms: u64) -> Option<RaftGroupId> {
         if self.starting.len() >= STARTING_MAX {
             return None;
         }
-        for queue in [&mut self.candidates, &mut self.followers] {
+        for queue in [&mut self.first_candidates, &mut self.followers] {
             while queue.front().is_some_and(|group| !self.waiting.contains_key(group)) {
                 queue.pop_front();
             }
         }
-        if let Some(group) = self.candidates.pop_front() {
+        if let Some(group) = self.first_candidates.pop_front() {
             return Some(group);
         }
         let first = self.waiting.get(self.followers.front()?)?;
@@ -117,7 +122,7 @@ impl PartitionCreation {
     }
 
     /// Removes a partition from the queue, so that the caller can create it now.
-    pub(super) fn take(&mut self, group: RaftGroupId) -> Option<Waiting> {
+    pub(super) fn take(&mut self, group: RaftGroupId) -> Option<QueuedPartition> {
         self.waiting.remove(&group)
     }
 

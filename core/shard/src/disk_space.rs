@@ -30,7 +30,7 @@ const MEASURE_EVERY_MS: u64 = 1_000;
 
 /// Interval of the measurements while a shard has used up its part of the free space and waits for its writes
 /// to finish.
-const MEASURE_SOON_MS: u64 = 20;
+const FAST_MEASURE_EVERY_MS: u64 = 20;
 
 /// A node counts as low on space for this long after its last report.
 const REPORT_TTL_MS: u64 = 2_500;
@@ -45,7 +45,7 @@ pub(super) struct DiskSpace {
     /// Bytes of entries accepted since then.
     accepted_bytes: u64,
     /// The unwritten and the accepted bytes at the start of the running measurement.
-    measuring: Option<(u64, u64)>,
+    measurement_baseline: Option<(u64, u64)>,
     measured_at_ms: Option<u64>,
     is_low: bool,
     /// Other nodes that are low on space, and the time of their last report.
@@ -72,7 +72,7 @@ impl DiskSpace {
 impl ShardContext {
     /// Whether this node or another one is low on space.
     pub(super) fn is_any_disk_low(&self) -> bool {
-        self.space.is_low || !self.space.low_nodes.is_empty()
+        self.disk_space.is_low || !self.disk_space.low_nodes.is_empty()
     }
 
     /// This shard's part of the reserve.
@@ -83,9 +83,9 @@ impl ShardContext {
     /// Returns this shard's part of the free space above `floor_bytes`, minus the bytes that the shard has
     /// yet to write.
     fn space_above(&self, floor_bytes: u64) -> u64 {
-        let Some(free_bytes) = self.space.free_bytes else { return u64::MAX };
+        let Some(free_bytes) = self.disk_space.free_bytes else { return u64::MAX };
         let share = free_bytes.saturating_sub(floor_bytes) / u64::from(self.shard_count);
-        share.saturating_sub(self.space.unwritten_bytes + self.space.accepted_bytes)
+        share.saturating_sub(self.disk_space.unwritten_bytes + self.disk_space.accepted_bytes)
     }
 
     /// Bytes of disk space that this shard may use for new records and preallocation.
@@ -115,19 +115,19 @@ impl ShardContext {
         }
         let Some(partition) = self.partitions.get(&group) else { return false };
         let is_low =
-            |node: &NodeId| self.space.low_nodes.contains_key(node) && !is_planted(Bug::DiskLowIgnored);
+            |node: &NodeId| self.disk_space.low_nodes.contains_key(node) && !is_planted(Bug::DiskLowIgnored);
         let can_accept =
             |node: &&NodeId| **node == self.node || (self.nodes_up.contains(node) && !is_low(node));
         let needed = (self.voter_count(group) / 2 + 1).max(self.required_in_sync(group));
-        self.space.is_low
+        self.disk_space.is_low
             || partition.members.iter().any(|member| is_low(&member.node))
                 && partition.in_sync.nodes().iter().filter(can_accept).count() < needed
     }
 
     /// When free space is to be measured next, in monotonic ms.
     pub(super) fn measurement_due_ms(&self) -> Option<u64> {
-        let space = &self.space;
-        if self.limits.disk_reserve_bytes == 0 || space.measuring.is_some() || !self.serves() {
+        let space = &self.disk_space;
+        if self.limits.disk_reserve_bytes == 0 || space.measurement_baseline.is_some() || !self.is_serving() {
             return None;
         }
         // The other shards write to the same disk, so a measurement soon becomes outdated under load.
@@ -136,19 +136,20 @@ impl ShardContext {
             return Some(0);
         };
         if !space.is_low && self.spare_space() == 0 {
-            return Some(at_ms + MEASURE_SOON_MS);
+            return Some(at_ms + FAST_MEASURE_EVERY_MS);
         }
         (space.is_low || space.accepted_bytes > 0).then_some(at_ms + MEASURE_EVERY_MS)
     }
 
     /// Starts a measurement if one is due, and forgets reports that have expired.
-    pub(super) fn watch_space(&mut self) {
+    pub(super) fn maybe_measure_disk_space(&mut self) {
         let now_ms = self.now.mono_ms;
-        self.space.low_nodes.retain(|_, at_ms| *at_ms + REPORT_TTL_MS > now_ms);
+        self.disk_space.low_nodes.retain(|_, at_ms| *at_ms + REPORT_TTL_MS > now_ms);
         if self.measurement_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
-            self.space.measuring = Some((self.unwritten_bytes(), self.space.accepted_bytes));
+            self.disk_space.measurement_baseline =
+                Some((self.unwritten_bytes(), self.disk_space.accepted_bytes));
             let directory = self.store.data_dir.parent().unwrap_or(&self.store.data_dir).to_owned();
-            self.start_job(JobOwner::Space, Job::FreeSpace(directory));
+            self.start_job(JobOwner::FreeSpace, Job::FreeSpace(directory));
         }
     }
 
@@ -156,7 +157,7 @@ impl ShardContext {
     /// of space.
     fn unwritten_bytes(&self) -> u64 {
         let max_bytes = self.limits.tail_bytes_max;
-        if self.space.free_bytes.is_some() && self.spare_space() > 4 * max_bytes {
+        if self.disk_space.free_bytes.is_some() && self.spare_space() > 4 * max_bytes {
             return max_bytes;
         }
         let partition_bytes = |(group, partition): (&RaftGroupId, &super::Partition)| {
@@ -174,16 +175,18 @@ impl ShardContext {
 
     /// Applies a finished measurement. The reserve does not apply if the file system does not report its free
     /// space.
-    pub(super) fn space_measured(&mut self, free_bytes: Option<u64>) {
-        let Some((unwritten_bytes, accepted_before)) = self.space.measuring.take() else { return };
+    pub(super) fn on_disk_space_measured(&mut self, free_bytes: Option<u64>) {
+        let Some((unwritten_bytes, accepted_before)) = self.disk_space.measurement_baseline.take() else {
+            return;
+        };
         let reserve_bytes = self.limits.disk_reserve_bytes;
         // The margin of 1/16 is needed because each shard's part of the remaining space only approaches zero.
         // Without it, batches could wait indefinitely instead of being rejected.
         let is_low = free_bytes.is_some_and(|free_bytes| free_bytes <= reserve_bytes + reserve_bytes / 16);
-        let has_changed = std::mem::replace(&mut self.space.is_low, is_low) != is_low;
-        self.space.accepted_bytes -= accepted_before;
-        (self.space.free_bytes, self.space.unwritten_bytes) = (free_bytes, unwritten_bytes);
-        self.space.measured_at_ms = Some(self.now.mono_ms);
+        let has_changed = std::mem::replace(&mut self.disk_space.is_low, is_low) != is_low;
+        self.disk_space.accepted_bytes -= accepted_before;
+        (self.disk_space.free_bytes, self.disk_space.unwritten_bytes) = (free_bytes, unwritten_bytes);
+        self.disk_space.measured_at_ms = Some(self.now.mono_ms);
         self.wal.set_disk_low(is_low);
         match (self.id.0, has_changed, is_low) {
             (0, true, true) => tracing::warn!(
@@ -198,13 +201,13 @@ impl ShardContext {
         if is_low && has_changed && self.id.0 != 0 {
             // Notify shard 0, which may be idle. Shard 0 logs the condition and repeats the report to other
             // nodes.
-            self.out
+            self.outputs
                 .messages
                 .push((ShardId(0), Event::Peer { from: self.node, message: PeerMessage::DiskLow }));
         }
         if is_low && (has_changed || self.id.0 == 0) {
             for node in self.nodes_up.clone() {
-                if !self.is_older_than(node, DISK_SPACE_FROM) {
+                if !self.has_protocol_version_below(node, DISK_SPACE_FROM) {
                     self.send_to_node(node, PeerMessage::DiskLow);
                 }
             }
@@ -214,13 +217,13 @@ impl ShardContext {
     /// Handles a report that a node is low on space. Sends the log start offset to that node's lagging
     /// replicas, so that they can free space without accepting entries. A report from another shard of this
     /// node triggers a measurement instead.
-    pub(super) fn disk_low_reported(&mut self, node: NodeId) {
+    pub(super) fn on_disk_low_reported(&mut self, node: NodeId) {
         if node == self.node {
-            self.space.measured_at_ms = None;
+            self.disk_space.measured_at_ms = None;
             return;
         }
         let now_ms = self.now.mono_ms;
-        let before_ms = self.space.low_nodes.insert(node, now_ms);
+        let before_ms = self.disk_space.low_nodes.insert(node, now_ms);
         if before_ms.is_some_and(|at_ms| now_ms < at_ms + MEASURE_EVERY_MS / 2)
             || is_planted(Bug::LogStartNotShared)
         {
@@ -240,7 +243,7 @@ impl ShardContext {
     }
 
     /// Applies a log start that the leader has committed. Returns this replica's new log start if it moved.
-    pub(super) fn log_start_reported(
+    pub(super) fn apply_leader_log_start(
         &mut self,
         from: NodeId,
         group: RaftGroupId,

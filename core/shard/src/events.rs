@@ -328,14 +328,14 @@ pub(crate) enum JobOwner {
     /// A read of the entries in `low..high` for a lagging follower.
     CatchUp { group: RaftGroupId, low: RaftIndex, high: RaftIndex },
     /// The replay of a coordinator's partition, from this offset on.
-    Load(RaftGroupId, KafkaOffset),
+    CoordinatorLoad(RaftGroupId, KafkaOffset),
     /// A job for the share group window (the in-flight records of one share group in one partition) with
     /// this number.
     Share(u64),
     /// Work on the WAL or its write cache.
     Wal,
     /// A measurement of free disk space.
-    Space,
+    FreeSpace,
     /// Decompression and validation of batches before they are proposed.
     Validation,
     /// A read-ahead for a consumer's next fetch, identified by its number.
@@ -345,21 +345,21 @@ pub(crate) enum JobOwner {
     /// A read of a partition's first batch that is not uploaded, for its timestamp.
     UploadLag(RaftGroupId),
     /// A read of the next block of a lost object.
-    Scrub,
+    LostObjectRead,
     /// A read of the scrubber.
-    Verify(Box<Verification>),
+    ScrubRead(Box<Verification>),
     /// A read for request `id` of a repair on `node`.
     RepairSource { group: RaftGroupId, node: NodeId, id: u64 },
     /// Other work for a repair or for the scrubber.
     Integrity,
     /// Deletion of dropped segment files.
-    Deleted,
+    SegmentDeletion,
     /// Removal of files that a replaced replica has left.
-    SetAside,
+    ReplacedFilesDeletion,
     /// One step of a partition's compaction.
     Compaction(RaftGroupId),
     /// Deletion of all files of a removed replica.
-    RemovedFiles(RaftGroupId),
+    ReplicaFilesDeletion(RaftGroupId),
 }
 
 /// The action to take when a timer fires.
@@ -370,7 +370,7 @@ pub(crate) enum Timer {
     Verification(RaftGroupId, i64),
     Fetch(u64),
     /// A request has waited too long for batches to be committed that write caching had already acknowledged.
-    Commit(Call),
+    CommitWait(Call),
     Delete(u64),
     Plan(u64),
     Forward(u64),
@@ -382,7 +382,7 @@ pub(crate) enum Timer {
     /// Other nodes did not report their high watermarks in time.
     Watermarks(u32),
     /// Transfer leaderships back to the preferred replicas.
-    Balance,
+    LeaderBalance,
     /// Take the next steps of ongoing replica reassignments.
     Membership,
     /// Continue reading entries for lagging followers.

@@ -97,7 +97,7 @@ use chronik_core_coordinator::share::{Operation, ShareMessage};
 
 use self::replication::Replication;
 use self::shares::ShareLeaders;
-use self::storage::{Storage, files_deleted};
+use self::storage::{Storage, on_files_deleted};
 use self::watermarks::WatermarkQueries;
 use crate::metrics::ShardMetrics;
 
@@ -114,7 +114,7 @@ pub struct Shard {
     creation: PartitionCreation,
     caching: Caching,
     pacing: CommitPacing,
-    fitness: fitness::Fitness,
+    fitness: fitness::FitnessMonitor,
     /// The controller, which runs the metadata quorum. Shard 0 only.
     controller: Option<ControllerHost>,
     /// Seed for member ids. Different at each startup.
@@ -132,10 +132,10 @@ impl Shard {
         // (core/docs/safety.md, rule 22).
         self.context.driver.tick(now.mono_ms);
         match event {
-            Event::Request { call, request } => self.request(call, request),
+            Event::Request { call, request } => self.on_request(call, request),
             Event::TurnDurable(write_number) => {
                 self.context.wal.on_write_done(write_number);
-                self.fitness.disk.write_done(now.mono_ms - self.pacing.written_at_ms);
+                self.fitness.disk.write_done(now.mono_ms - self.pacing.write_started_ms);
                 self.pacing.write_done(now.mono_ms);
                 self.context.metrics.wal_writes_spaced.add(u64::from(self.pacing.interval_ms() > 0));
                 self.context.driver.on_durable(write_number);
@@ -162,9 +162,9 @@ impl Shard {
                 self.coordinators.on_metadata_available(&mut self.context, wait, is_known);
             }
             Event::Leaders(events) => {
-                self.with_controller(|controller, context| controller.leaders_reported(context, events))
+                self.with_controller(|controller, context| controller.on_leaders_reported(context, events))
             }
-            Event::Peer { from, message } => self.peer_message(from, message),
+            Event::Peer { from, message } => self.on_peer_message(from, message),
             Event::OlderNode(node, version) => {
                 self.context.older_nodes.insert(node, version);
             }
@@ -172,11 +172,11 @@ impl Shard {
                 self.with_controller(|controller, _| controller.on_shard_count(node, count));
             }
             Event::NodeUp(node) => self.node_up(node),
-            Event::NodeDown { node, refused: rejected } => self.node_down(node, rejected),
+            Event::NodeDown { node, refused: is_process_down } => self.node_down(node, is_process_down),
             Event::IncomingDown { node, source, shard_count } => {
-                self.replication.incoming_down(&mut self.context, node, source, shard_count)
+                self.replication.on_incoming_link_down(&mut self.context, node, source, shard_count)
             }
-            Event::Fitness(update) => self.fitness.updated(&mut self.context, update),
+            Event::Fitness(update) => self.fitness.on_update(&mut self.context, update),
             Event::Expelled { by } => {
                 self.with_controller(|controller, context| controller.on_removal_reported(context, by))
             }
@@ -187,7 +187,7 @@ impl Shard {
 
     /// Answers a heartbeat of a stable consumer group between two shard steps, without running a step. If
     /// this returns `None`, nothing has changed and the caller must submit the heartbeat as an event.
-    pub fn renew(
+    pub fn try_fast_heartbeat(
         &mut self,
         partition: RaftGroupId,
         renewal: &Renewal<'_>,
@@ -196,22 +196,22 @@ impl Shard {
         // This path skips the tick that makes a suspended leader step down. That is safe, because a leader
         // that was suspended has no recent quorum contact (core/docs/safety.md, rule 22).
         let has_quorum_contact = self.context.driver.has_quorum_contact(partition, now_ms);
-        if !self.context.serves() || !has_quorum_contact {
+        if !self.context.is_serving() || !has_quorum_contact {
             return None;
         }
-        let response = self.coordinators.groups.renew(partition, renewal, now_ms)?;
+        let response = self.coordinators.groups.try_fast_heartbeat(partition, renewal, now_ms)?;
         self.context.metrics.heartbeats_at_rest.add(1);
         Some(response)
     }
 
-    fn request(&mut self, call: Call, request: Request) {
+    fn on_request(&mut self, call: Call, request: Request) {
         if let Some(request) = self.clients.delay_until_committed(&mut self.context, call, request) {
-            self.serve_with_contact(call, request);
+            self.serve_after_quorum_check(call, request);
         }
     }
 
-    fn serve_with_contact(&mut self, call: Call, request: Request) {
-        if let Some(request) = self.clients.delay_until_contact(&mut self.context, call, request) {
+    fn serve_after_quorum_check(&mut self, call: Call, request: Request) {
+        if let Some(request) = self.clients.delay_until_quorum_contact(&mut self.context, call, request) {
             self.serve(call, request);
         }
     }
@@ -252,22 +252,23 @@ impl Shard {
                 self.clients.mirror_positions(&mut self.context, call, &queries)
             }
             Request::Activity => {
-                let reply = Reply::Activity(Box::new(self.totals()), self.busiest());
+                let reply = Reply::Activity(Box::new(self.totals()), self.busiest_partitions());
                 self.context.reply(call, reply);
             }
             Request::Scrub { group, from } => {
                 self.storage.scrub_requested(&mut self.context, call, group, from)
             }
-            Request::Sizes => self.clients.sizes(&mut self.context, call),
+            Request::Sizes => self.clients.report_partition_sizes(&mut self.context, call),
             Request::Group { partition, request } => {
-                self.group_request(call, partition, request);
+                self.on_group_request(call, partition, request);
             }
             Request::GroupAll(request) => {
                 self.coordinators.groups.broadcast(&mut self.context, call, &request)
             }
             Request::Transaction { partition, request } => {
                 let transactions = &mut self.coordinators.transactions;
-                let wait = transactions.request(&mut self.context, Requester::One(call), partition, *request);
+                let wait =
+                    transactions.request(&mut self.context, Requester::Client(call), partition, *request);
                 self.request_metadata_for(wait);
             }
             Request::TransactionAll(request) => {
@@ -279,15 +280,17 @@ impl Shard {
                 controller.admin_request(context, call, *request, timeout_ms);
             }),
             Request::ProducerId => {
-                self.with_controller(|controller, context| controller.producer_id(context, call))
+                self.with_controller(|controller, context| controller.request_producer_id(context, call))
             }
-            Request::Watermarks(partitions) => self.watermarks.request(&mut self.context, call, &partitions),
+            Request::Watermarks(partitions) => {
+                self.watermarks.start_query(&mut self.context, call, &partitions)
+            }
         }
     }
 
     /// Passes a request to its group coordinator. If the request is part of a transaction, the transaction is
     /// verified first.
-    fn group_request(&mut self, call: Call, partition: RaftGroupId, request: Box<GroupRequest>) {
+    fn on_group_request(&mut self, call: Call, partition: RaftGroupId, request: Box<GroupRequest>) {
         let verified = self.clients.verify_offset_commit(&mut self.context, call, partition, request);
         if let Some(request) = verified {
             self.serve_group(call, partition, *request);
@@ -296,7 +299,7 @@ impl Shard {
 
     fn serve_group(&mut self, call: Call, partition: RaftGroupId, request: GroupRequest) {
         let groups = &mut self.coordinators.groups;
-        let wait = groups.request(&mut self.context, Requester::One(call), partition, request);
+        let wait = groups.request(&mut self.context, Requester::Client(call), partition, request);
         self.request_metadata_for(wait);
     }
 
@@ -308,7 +311,7 @@ impl Shard {
     }
 
     /// Handles a message between a partition leader and a transaction coordinator.
-    fn transaction_message(&mut self, from: NodeId, group: RaftGroupId, message: TransactionMessage) {
+    fn on_transaction_message(&mut self, from: NodeId, group: RaftGroupId, message: TransactionMessage) {
         match message {
             TransactionMessage::MayBegin(candidate) => {
                 let transactions = &mut self.coordinators.transactions;
@@ -335,7 +338,7 @@ impl Shard {
 
     /// Handles a message between a share group's coordinator, its share state coordinator and the partition
     /// leader.
-    fn share_message(&mut self, from: NodeId, group: RaftGroupId, message: ShareMessage) {
+    fn on_share_message(&mut self, from: NodeId, group: RaftGroupId, message: ShareMessage) {
         let context = &mut self.context;
         match (message.is_answer, message.operation) {
             (true, Operation::Read | Operation::Write | Operation::DeadLetters) => {
@@ -357,17 +360,17 @@ impl Shard {
     }
 
     /// Handles a message from a shard of another node.
-    fn peer_message(&mut self, from: NodeId, message: PeerMessage) {
+    fn on_peer_message(&mut self, from: NodeId, message: PeerMessage) {
         self.fitness.on_message(from);
         match message {
             PeerMessage::Status(body) => self.fitness.status_received(&mut self.context, from, &body),
             PeerMessage::Repair { group, body } => {
-                self.storage.repair_message(&mut self.context, from, group, body)
+                self.storage.on_repair_message(&mut self.context, from, group, body)
             }
-            PeerMessage::Raft { group, message } => self.raft_message(from, group, message),
+            PeerMessage::Raft { group, message } => self.on_raft_message(from, group, message),
             PeerMessage::Heartbeats(list) => {
                 for (group, message) in list {
-                    self.raft_message(from, group, message);
+                    self.on_raft_message(from, group, message);
                 }
             }
             PeerMessage::Leaders(events) => {
@@ -379,15 +382,15 @@ impl Shard {
                 self.storage.on_follower_compacted(&mut self.context, from, group, peer, up_to);
             }
             PeerMessage::Cached(reports) => self.on_cache_reports(from, &reports),
-            PeerMessage::DiskLow => self.context.disk_low_reported(from),
+            PeerMessage::DiskLow => self.context.on_disk_low_reported(from),
             PeerMessage::LogStart { group, offset } => {
-                if let Some(offset) = self.context.log_start_reported(from, group, offset) {
+                if let Some(offset) = self.context.apply_leader_log_start(from, group, offset) {
                     self.storage.log_start_moved(&mut self.context, group, offset);
-                    self.context.changed.touched.insert(group);
+                    self.context.step_changes.fetch_wakeups.insert(group);
                 }
             }
-            PeerMessage::Transaction { group, message } => self.transaction_message(from, group, message),
-            PeerMessage::Share { group, message } => self.share_message(from, group, message),
+            PeerMessage::Transaction { group, message } => self.on_transaction_message(from, group, message),
+            PeerMessage::Share { group, message } => self.on_share_message(from, group, message),
             PeerMessage::Ask { id, body } => {
                 let transfers = self.with_controller(|controller, context| {
                     controller.on_peer_request(context, from, id, &body)
@@ -400,7 +403,7 @@ impl Shard {
         }
     }
 
-    fn raft_message(&mut self, from: NodeId, group: RaftGroupId, message: Message) {
+    fn on_raft_message(&mut self, from: NodeId, group: RaftGroupId, message: Message) {
         if self.context.driver.is_expired(group, &message) {
             return;
         }
@@ -415,9 +418,9 @@ impl Shard {
 
     /// Called when the metadata contains all Raft groups up to `newest`. Delivers the messages that arrived
     /// before those Raft groups were known.
-    pub fn groups_known(&mut self, newest: RaftGroupId) {
+    pub fn on_groups_known(&mut self, newest: RaftGroupId) {
         for (from, group, message) in self.replication.take_early_messages(&mut self.context, newest) {
-            self.raft_message(from, group, message);
+            self.on_raft_message(from, group, message);
         }
     }
 
@@ -425,43 +428,48 @@ impl Shard {
     fn node_up(&mut self, node: NodeId) {
         self.replication.node_up(&mut self.context, node);
         self.fitness.connection_changed(&mut self.context, node);
-        self.storage.report_compacted_again();
-        self.with_controller(|controller, context| controller.reachable_changed(context, node, true, false));
+        self.storage.clear_reported_compacted_offsets();
+        self.with_controller(|controller, context| {
+            controller.on_reachability_changed(context, node, true, false)
+        });
     }
 
-    /// Handles a node becoming unreachable. `rejected` means that its process is known to be down.
-    fn node_down(&mut self, node: NodeId, rejected: bool) {
-        self.replication.node_down(&mut self.context, node, rejected);
+    /// Handles a node becoming unreachable. `is_process_down` means that its process is known to be down.
+    fn node_down(&mut self, node: NodeId, is_process_down: bool) {
+        self.replication.node_down(&mut self.context, node, is_process_down);
         self.fitness.connection_changed(&mut self.context, node);
         self.with_controller(|controller, context| {
-            controller.reachable_changed(context, node, false, rejected)
+            controller.on_reachability_changed(context, node, false, is_process_down)
         });
     }
 
     fn job_done(&mut self, id: JobId, done: JobDone) {
         let Some(owner) = self.context.jobs.remove(&id) else { return };
-        let corrupt = done.read_error().and_then(|error| self.storage.read_failed(&self.context, id, error));
+        let corrupt =
+            done.read_error().and_then(|error| self.storage.on_read_failed(&self.context, id, error));
         // Leadership moves only for a reader that is waiting, because the repair itself does not need that.
         if let Some(group) =
-            corrupt.filter(|_| !matches!(owner, JobOwner::Verify(_) | JobOwner::RepairSource { .. }))
+            corrupt.filter(|_| !matches!(owner, JobOwner::ScrubRead(_) | JobOwner::RepairSource { .. }))
         {
             self.replication.transfer_from_corrupt(&mut self.context, group, |node| {
                 self.storage.repairs.may_be_intact(group, node)
             });
         }
         match (owner, done) {
-            (JobOwner::Verify(run), JobDone::File(done)) => {
-                self.storage.verified(&mut self.context, run, done)
+            (JobOwner::ScrubRead(verification), JobDone::File(done)) => {
+                self.storage.on_verification_read(&mut self.context, verification, done)
             }
             (JobOwner::RepairSource { group, node, id }, JobDone::File(done)) => {
-                self.storage.repair_source_read(&mut self.context, node, group, id, done)
+                self.storage.on_repair_source_read(&mut self.context, node, group, id, done)
             }
             (JobOwner::Integrity, JobDone::Integrity(done)) => {
                 self.storage.integrity_job_done(&mut self.context, done)
             }
             (JobOwner::Wal, JobDone::Wal(done)) => self.wal_job_done(done),
-            (JobOwner::Wal, JobDone::Cache(file)) => self.cache_file_created(file),
-            (JobOwner::Space, JobDone::FreeSpace(free_bytes)) => self.context.space_measured(free_bytes),
+            (JobOwner::Wal, JobDone::Cache(file)) => self.on_cache_file_created(file),
+            (JobOwner::FreeSpace, JobDone::FreeSpace(free_bytes)) => {
+                self.context.on_disk_space_measured(free_bytes)
+            }
             (JobOwner::Validation, JobDone::Opened(batches)) => {
                 self.clients.on_validated(&mut self.context, batches)
             }
@@ -473,13 +481,13 @@ impl Shard {
             }
             (JobOwner::ReadAhead(number), JobDone::File(done)) => self.clients.read_ahead_done(number, done),
             (JobOwner::Offsets { request, item }, JobDone::File(done)) => {
-                self.clients.offset_found(&mut self.context, request, item, done);
+                self.clients.on_timestamp_search_done(&mut self.context, request, item, done);
             }
             (JobOwner::CatchUp { group, low, high }, JobDone::File(done)) => {
                 self.replication.read_for_follower_done(&mut self.context, group, low, high, done);
             }
-            (JobOwner::Load(group, from), JobDone::File(done)) => {
-                self.coordinators.log_read(&self.context, group, from, done);
+            (JobOwner::CoordinatorLoad(group, from), JobDone::File(done)) => {
+                self.coordinators.on_log_read(&self.context, group, from, done);
             }
             (JobOwner::Share(number), JobDone::File(done)) => {
                 self.shares.job_done(&mut self.context, number, done)
@@ -499,21 +507,25 @@ impl Shard {
             (JobOwner::UploadLag(group), JobDone::Block(read)) => {
                 self.tiering.on_inherited_batch_read(group, read)
             }
-            (JobOwner::Scrub, JobDone::Block(read)) => self.tiering.scrub_block_read(&mut self.context, read),
-            (JobOwner::Deleted | JobOwner::SetAside, JobDone::File(done)) => {
-                files_deleted(&mut self.context, done)
+            (JobOwner::LostObjectRead, JobDone::Block(read)) => {
+                self.tiering.scrub_block_read(&mut self.context, read)
+            }
+            (JobOwner::SegmentDeletion | JobOwner::ReplacedFilesDeletion, JobDone::File(done)) => {
+                on_files_deleted(&mut self.context, done)
             }
             (JobOwner::Compaction(group), JobDone::File(done)) => {
                 self.storage.on_compaction_step(&mut self.context, group, done);
             }
-            (JobOwner::RemovedFiles(group), JobDone::File(done)) => self.removed_files_done(group, done),
+            (JobOwner::ReplicaFilesDeletion(group), JobDone::File(done)) => {
+                self.removed_files_done(group, done)
+            }
             (owner, done) => unreachable!("a job of {owner:?} returned the mismatched result {done:?}"),
         }
     }
 
     /// Takes the outputs produced since the last call.
     pub fn take_outputs(&mut self) -> Outputs {
-        std::mem::take(&mut self.context.out)
+        std::mem::take(&mut self.context.outputs)
     }
 
     fn wal_job_done(&mut self, done: std::io::Result<()>) {
@@ -559,8 +571,8 @@ impl Shard {
     /// Returns whether requests are served normally. False once a shutdown has transferred this shard's
     /// leaderships.
     #[must_use]
-    pub fn serves(&self) -> bool {
-        self.context.serves()
+    pub fn is_serving(&self) -> bool {
+        self.context.is_serving()
     }
 
     /// Sets the maximum number of Raft groups that a step may visit.
@@ -570,7 +582,7 @@ impl Shard {
 
     /// Records that a step has taken `handled` events from the inbox, in which `queued` remain.
     pub fn report_inbox(&mut self, handled: usize, queued: usize) {
-        self.fitness.disk.backlog_seen(self.context.driver.backlog_ms());
+        self.fitness.disk.record_backlog(self.context.driver.backlog_ms());
         self.context.driver.report_inbox(handled, queued);
     }
 

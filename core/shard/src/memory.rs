@@ -40,11 +40,11 @@ pub(super) struct MemoryUse {
     /// (`clients/validation.rs`).
     pub(super) validating_bytes: u64,
     /// Bytes of entries received for Raft groups that have not been created yet (`replication/messages.rs`).
-    pub(super) early_bytes: u64,
+    pub(super) early_message_bytes: u64,
     /// Whether writes to partition files are in progress or due (`storage/write_behind.rs`).
-    pub(super) files_are_busy: bool,
+    pub(super) has_pending_file_writes: bool,
     /// Whether a write to a partition's files found the disk full.
-    pub(super) files_are_full: bool,
+    pub(super) has_disk_full_error: bool,
 }
 
 impl Shard {
@@ -53,7 +53,7 @@ impl Shard {
     #[must_use]
     pub fn backlog_percent(&self) -> u64 {
         let context = &self.context;
-        if self.waits_for_capacity() || !context.serves() || context.space.is_low() {
+        if self.waits_for_capacity() || !context.is_serving() || context.disk_space.is_low() {
             return 100;
         }
         // Write-behind keeps the tails at half the budget, and producers wait at three quarters.
@@ -67,8 +67,8 @@ impl ShardContext {
     /// Returns whether `bytes` more bytes may be proposed.
     pub(super) fn has_capacity(&self, bytes: u64) -> bool {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
-        let led = self.driver.led_bytes() as u64 + self.pending_produce_bytes();
-        let fits = in_memory + bytes <= budget && led + bytes <= share(budget);
+        let leader_bytes = self.driver.led_bytes() as u64 + self.pending_produce_bytes();
+        let fits = in_memory + bytes <= budget && leader_bytes + bytes <= role_budget(budget);
         let has_wal_space = self.has_wal_space(bytes);
         if !has_wal_space {
             self.wal.mark_urgent();
@@ -83,23 +83,24 @@ impl ShardContext {
     }
 
     pub(super) fn disk_is_full(&self) -> bool {
-        self.wal.disk_is_full() || self.memory.files_are_full
+        self.wal.disk_is_full() || self.memory.has_disk_full_error
     }
 
-    /// Returns how much of `wanted` bytes this shard can accept from leaders on other nodes.
-    pub(super) fn follower_capacity(&self, wanted: u64) -> MemoryCapacity {
+    /// Returns how much of `requested_bytes` bytes this shard can accept from leaders on other nodes.
+    pub(super) fn follower_capacity(&self, requested_bytes: u64) -> MemoryCapacity {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
-        let followed = in_memory - self.driver.led_bytes() as u64 - self.pending_produce_bytes();
-        let free_bytes = budget.saturating_sub(in_memory).min(share(budget).saturating_sub(followed));
+        let follower_bytes = in_memory - self.driver.led_bytes() as u64 - self.pending_produce_bytes();
+        let free_bytes =
+            budget.saturating_sub(in_memory).min(role_budget(budget).saturating_sub(follower_bytes));
         let space = self.follower_space_bytes();
-        let allowed = free_bytes.min(space).min(wanted);
+        let allowed = free_bytes.min(space).min(requested_bytes);
         let mut bytes = allowed;
         while bytes > 0 && !self.has_wal_space(bytes) {
             bytes /= 2;
         }
         // A WAL in low-traffic mode has little space and grows only under load. Make it grow now, because
         // otherwise every append would be cut to fit, and the WAL would never see that load.
-        if (bytes == 0 && wanted > 0 && space > 0) || (bytes < allowed && self.wal.is_quiet()) {
+        if (bytes == 0 && requested_bytes > 0 && space > 0) || (bytes < allowed && self.wal.is_quiet()) {
             self.wal.mark_urgent();
         }
         // Whenever a batch larger than the budget would be accepted from a client, one entry of any size is
@@ -121,9 +122,9 @@ impl ShardContext {
     /// Tells paused leaders to resume sending once enough of the budget is free.
     pub(super) fn resume_leaders(&mut self) {
         if self.driver.has_backpressure() {
-            let wanted = self.limits.tail_bytes_max / RESUME_FRACTION;
-            let free_bytes = self.follower_capacity(wanted);
-            if free_bytes.takes_one || free_bytes.bytes >= wanted {
+            let requested_bytes = self.limits.tail_bytes_max / RESUME_FRACTION;
+            let capacity = self.follower_capacity(requested_bytes);
+            if capacity.takes_one || capacity.bytes >= requested_bytes {
                 self.driver.clear_backpressure();
             }
         }
@@ -134,7 +135,7 @@ impl ShardContext {
     fn memory_bytes(&self) -> u64 {
         self.driver.tail_bytes() as u64
             + self.driver.taken_bytes() as u64
-            + self.memory.early_bytes
+            + self.memory.early_message_bytes
             + self.pending_produce_bytes()
     }
 
@@ -154,12 +155,12 @@ impl ShardContext {
     fn waits_for_disk(&self) -> bool {
         self.driver.awaits_wal_write()
             || self.memory.proposed_bytes > 0
-            || self.memory.files_are_busy
+            || self.memory.has_pending_file_writes
             || self.disk_is_full()
     }
 }
 
 /// Returns the part of the budget that either all leader replicas or all follower replicas may use.
-fn share(budget: u64) -> u64 {
+fn role_budget(budget: u64) -> u64 {
     budget - budget / 4
 }

@@ -138,7 +138,7 @@ pub struct CacheReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionMessage {
     /// Asks the coordinator whether the producer may write to this partition (transaction verification).
-    MayBegin(Candidate),
+    MayBegin(VerificationRequest),
     /// The coordinator's response to `MayBegin`.
     Begin {
         /// The producer.
@@ -168,7 +168,7 @@ pub enum TransactionMessage {
 
 /// A producer that wants to write to a partition within a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Candidate {
+pub struct VerificationRequest {
     /// The partition.
     pub group: RaftGroupId,
     /// The leader's id for the request.
@@ -440,12 +440,12 @@ pub struct SharedFetch {
 }
 
 impl SharedFetch {
-    pub(crate) fn watched(marks: Arc<Marks>) -> Self {
+    pub(crate) fn with_marks(marks: Arc<Marks>) -> Self {
         Self { found_bytes: Arc::default(), marks: Some(marks) }
     }
 
     /// Changes one part's contribution from `before` to `after` bytes, and returns the new total.
-    pub(crate) fn change(&self, before: u64, after: u64) -> u64 {
+    pub(crate) fn update_found_bytes(&self, before: u64, after: u64) -> u64 {
         let change = after.wrapping_sub(before);
         self.found_bytes.fetch_add(change, Ordering::AcqRel).wrapping_add(change)
     }

@@ -256,7 +256,7 @@ pub struct PartitionReport {
 }
 
 /// The replica count and ISR of a partition that this shard leads.
-struct InSync {
+struct IsrSummary {
     replica_count: usize,
     nodes: Vec<NodeId>,
 }
@@ -306,7 +306,7 @@ impl Shard {
     }
 
     /// Returns the partitions with the most client traffic, with their bytes per second in and out.
-    pub(crate) fn busiest(&self) -> Vec<(PartitionName, [u64; 2])> {
+    pub(crate) fn busiest_partitions(&self) -> Vec<(PartitionName, [u64; 2])> {
         let rates = |one: &Partition| {
             [one.traffic_in, one.traffic_out].map(|traffic| traffic.per_second(self.context.now.mono_ms))
         };
@@ -352,9 +352,9 @@ impl Shard {
                     let in_sync = self.isr_of(partition);
                     let count = in_sync.nodes.len();
                     totals.under_replicated += usize::from(count < in_sync.replica_count);
-                    let wanted = self.context.required_in_sync(*group);
-                    totals.under_min_isr += usize::from(count < wanted);
-                    totals.at_min_isr += usize::from(count == wanted);
+                    let min_isr = self.context.required_in_sync(*group);
+                    totals.under_min_isr += usize::from(count < min_isr);
+                    totals.at_min_isr += usize::from(count == min_isr);
                 }
                 Some(Leadership::Unknown { .. }) | None => totals.offline += 1,
                 Some(Leadership::Elected { .. } | Leadership::Follower { .. }) => {}
@@ -418,16 +418,16 @@ impl Shard {
     }
 
     /// Returns the ISR of a partition that this shard leads.
-    fn isr_of(&self, partition: &Partition) -> InSync {
+    fn isr_of(&self, partition: &Partition) -> IsrSummary {
         let Some(view) = self.context.snapshot.partition(&partition.name.topic_id, partition.name.index)
         else {
             // For the metadata Raft group or a topic that is being deleted, this is the only known replica.
-            return InSync { replica_count: 1, nodes: vec![self.context.node] };
+            return IsrSummary { replica_count: 1, nodes: vec![self.context.node] };
         };
         if let [only] = &*view.replicas {
-            return InSync { replica_count: 1, nodes: vec![only.node] };
+            return IsrSummary { replica_count: 1, nodes: vec![only.node] };
         }
-        InSync { replica_count: view.replicas.len(), nodes: partition.in_sync.nodes().to_vec() }
+        IsrSummary { replica_count: view.replicas.len(), nodes: partition.in_sync.nodes().to_vec() }
     }
 }
 

@@ -50,11 +50,11 @@ impl Shard {
         {
             self.drain();
         }
-        if !self.context.serves() {
+        if !self.context.is_serving() {
             self.clients.reject_unverified(&mut self.context);
         }
         let has_no_produces = self.clients.counts().produces == 0;
-        if !self.context.serves() && self.coordinators.deactivate_drained(&mut self.context) {
+        if !self.context.is_serving() && self.coordinators.deactivate_drained(&mut self.context) {
             self.run_coordinators();
         }
         if self.context.stopping == Stopping::Draining && has_no_produces {
@@ -100,16 +100,16 @@ impl Shard {
             matches!(
                 owner,
                 JobOwner::Wal
-                    | JobOwner::Space
-                    | JobOwner::Deleted
-                    | JobOwner::SetAside
+                    | JobOwner::FreeSpace
+                    | JobOwner::SegmentDeletion
+                    | JobOwner::ReplacedFilesDeletion
                     | JobOwner::Upload
                     | JobOwner::UploadLag(_)
-                    | JobOwner::Scrub
-                    | JobOwner::Verify(_)
+                    | JobOwner::LostObjectRead
+                    | JobOwner::ScrubRead(_)
                     | JobOwner::RepairSource { .. }
                     | JobOwner::Integrity
-                    | JobOwner::RemovedFiles(_)
+                    | JobOwner::ReplicaFilesDeletion(_)
                     | JobOwner::Compaction(_)
             )
         })
@@ -125,8 +125,8 @@ impl Shard {
 
     /// Returns whether partition files are written. During shutdown they are written only if the WAL needs to
     /// recycle a segment, or requests in flight wait for memory.
-    pub(crate) fn writes_files(&self) -> bool {
-        self.context.serves() || self.context.wal.waits_for_release() || self.clients.waits_for_capacity()
+    pub(crate) fn should_write_files(&self) -> bool {
+        self.context.is_serving() || self.context.wal.waits_for_release() || self.clients.waits_for_capacity()
     }
 
     /// Returns whether a client request, a job or a WAL write is in flight.

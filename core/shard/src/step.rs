@@ -20,11 +20,11 @@ use super::{Job, JobOwner, Now, Shard, Timer};
 use crate::partition::apply::Applied;
 use crate::partition::early_acks::EarlyAcks;
 use crate::partition::{Waiter, Waiting, producer_limits};
-use crate::storage::complete_snapshot;
+use crate::storage::fill_snapshot_producer_state;
 
 /// Maximum number of Raft ready passes per step. Remaining work waits for the next step, so that no step
 /// blocks the executor for long.
-const PASSES_MAX: usize = 8;
+const READY_PASSES_MAX: usize = 8;
 
 /// Interval of the periodic tasks. A renamed file is unlinked at most this long after its deletion delay
 /// expires.
@@ -53,11 +53,11 @@ impl Shard {
         self.coordinators.retry_appends();
         let waits_for_commits = self.clients.waits_for_capacity() && !self.context.has_space_to_produce();
         let has_more_to_create = self.create_partitions();
-        let mut more = true;
+        let mut has_more_work = true;
         let visits_before = self.context.driver.counters().visits;
-        for _ in 0..PASSES_MAX {
+        for _ in 0..READY_PASSES_MAX {
             let mut output = DriverOutput::default();
-            more = self.context.driver.run_ready(&mut self.context.wal, &mut output);
+            has_more_work = self.context.driver.run_ready(&mut self.context.wal, &mut output);
             self.context.memory.proposed_bytes = 0;
             self.handle_output(output);
             self.run_coordinators();
@@ -68,26 +68,26 @@ impl Shard {
             self.with_controller(|controller, context| controller.run(context, is_image_in_progress));
             // New proposals from coordinators and the controller must be handled in this step, because
             // nothing else would wake the shard for them.
-            more |= self.context.driver.has_work() || self.coordinators.has_work();
-            let is_full = self.context.driver.counters().visits - visits_before
+            has_more_work |= self.context.driver.has_work() || self.coordinators.has_work();
+            let is_visit_limit_reached = self.context.driver.counters().visits - visits_before
                 >= self.context.driver.visits_max() as u64;
-            if !more || is_full {
+            if !has_more_work || is_visit_limit_reached {
                 break;
             }
         }
-        if !more {
+        if !has_more_work {
             self.context.memory.proposed_bytes = 0;
         }
-        self.clients.recheck_lagging(&mut self.context);
+        self.clients.recheck_min_isr_waiters(&mut self.context);
         self.fill_cache();
-        self.wake_touched();
-        more |= self.run_tiering();
+        self.wake_changed_partitions();
+        has_more_work |= self.run_tiering();
         if self.context.is_file_work_enabled() {
             // Run compaction before write-behind. Otherwise compaction would have to wait for the append that
             // write-behind starts on the same partition.
             self.storage.advance_compaction(&mut self.context);
             self.storage.advance_repairs(&mut self.context);
-            if self.writes_files() {
+            if self.should_write_files() {
                 let is_low_on_capacity = self.waits_for_capacity();
                 self.storage.write_files(&mut self.context, is_low_on_capacity);
             }
@@ -97,7 +97,7 @@ impl Shard {
         self.advance_shutdown();
         self.report_leaders();
         self.with_controller(|controller, context| controller.announce_changes(context));
-        self.context.watch_space();
+        self.context.maybe_measure_disk_space();
         self.context.wal.idle_tick(now.mono_ms);
         while let Some(job) = self.context.wal.next_job(now.mono_ms) {
             self.context.start_job(JobOwner::Wal, Job::Wal(job));
@@ -105,15 +105,15 @@ impl Shard {
         if self.write_delayed_until_ms().is_none()
             && let Some(wal_write) = self.context.wal.start_write()
         {
-            self.pacing.written_at_ms = now.mono_ms;
+            self.pacing.write_started_ms = now.mono_ms;
             self.fitness.disk.write_started(wal_write.written_len());
             self.context.metrics.wal_bytes.add(wal_write.padded_len as u64);
             self.context.metrics.file_bytes.add(wal_write.direct_len() as u64);
             self.storage.count_direct_bytes(wal_write.direct_len());
-            self.context.out.turn = Some(wal_write);
+            self.context.outputs.turn = Some(wal_write);
         }
-        more |= has_more_to_create || self.clients.has_read_ahead_due();
-        more || (waits_for_commits && self.context.has_space_to_produce())
+        has_more_work |= has_more_to_create || self.clients.has_read_ahead_due();
+        has_more_work || (waits_for_commits && self.context.has_space_to_produce())
     }
 
     /// Returns when the next timer is due, in monotonic ms.
@@ -124,7 +124,7 @@ impl Shard {
         let files = self.storage.write_behind_due_ms(&self.context);
         let recycling = self.storage.recycle_due_ms(&self.context);
         let compaction = self.storage.compaction_due_ms(&self.context);
-        let log = [self.wal_idle_ms(), self.context.measurement_due_ms()];
+        let wal_and_space_deadlines = [self.closing_mark_due_ms(), self.context.measurement_due_ms()];
         [
             timer,
             raft,
@@ -135,7 +135,7 @@ impl Shard {
             self.creation.due_ms(self.context.now.mono_ms),
         ]
         .into_iter()
-        .chain(log)
+        .chain(wal_and_space_deadlines)
         .flatten()
         .min()
     }
@@ -148,13 +148,13 @@ impl Shard {
         }
         let paced_ms = if wal.pending_bytes() < PACED_BYTES_MAX { self.pacing.interval_ms() } else { 0 };
         let cached_ms = if wal.can_wait() { CACHED_WRITE_EVERY_MS } else { 0 };
-        Some(self.pacing.written_at_ms + paced_ms.max(cached_ms))
+        Some(self.pacing.write_started_ms + paced_ms.max(cached_ms))
             .filter(|until_ms| self.context.now.mono_ms < *until_ms)
     }
 
     /// Returns when the WAL may need its next closing mark, or `None` if nothing was written since the last
     /// one.
-    fn wal_idle_ms(&self) -> Option<u64> {
+    fn closing_mark_due_ms(&self) -> Option<u64> {
         const RECHECK_MS: u64 = 100;
         (!self.context.wal.is_closed()).then_some(self.context.now.mono_ms + RECHECK_MS)
     }
@@ -170,10 +170,10 @@ impl Shard {
                 Timer::Verification(group, producer_id) => {
                     self.clients.verification_timed_out(&mut self.context, group, producer_id);
                 }
-                Timer::Fetch(fetch) => self.clients.fetch_due(&mut self.context, fetch),
+                Timer::Fetch(fetch) => self.clients.force_complete_fetch(&mut self.context, fetch),
                 Timer::Offsets(request) => self.clients.searches_timed_out(&mut self.context, Some(request)),
-                Timer::Commit(call) => self.clients.commit_timed_out(&mut self.context, call),
-                Timer::Delete(request) => self.clients.finish_delete(&mut self.context, request, true),
+                Timer::CommitWait(call) => self.clients.commit_timed_out(&mut self.context, call),
+                Timer::Delete(request) => self.clients.try_complete_delete(&mut self.context, request, true),
                 Timer::Plan(plan) => {
                     self.with_controller(|controller, context| controller.plan_timed_out(context, plan))
                 }
@@ -196,22 +196,22 @@ impl Shard {
                 Timer::Coordinator(group) => self.coordinators.timer_due(&self.context, group),
                 Timer::Share(number) => self.shares.timer_due(&mut self.context, number),
                 Timer::Watermarks(number) => self.watermarks.finish(&mut self.context, number),
-                Timer::Balance => self.replication.balance(&mut self.context),
+                Timer::LeaderBalance => self.replication.balance(&mut self.context),
                 // Only replies to transfer requests that have timed out. The transfers of a shutdown are
                 // checked later in this step.
-                Timer::Transfers => self.replication.transfers_due(&mut self.context),
+                Timer::Transfers => self.replication.expire_transfer_requests(&mut self.context),
                 Timer::Membership => {
                     let mut round = self.replication.begin_round(&self.context);
-                    while let Some((request, ms)) =
+                    while let Some((request, timeout_ms)) =
                         self.replication.advance_round(&mut self.context, &mut round)
                     {
-                        self.send_to_controller(request, ms);
+                        self.send_to_controller(request, timeout_ms);
                     }
                 }
-                Timer::CatchUp => self.replication.catch_up_due(&mut self.context),
+                Timer::CatchUp => self.replication.start_queued_catch_ups(&mut self.context),
                 Timer::InSync => self.replication.run_isr_checks(&mut self.context),
                 Timer::Throttle => self.replication.throttle_due(&mut self.context),
-                Timer::StoreRate => self.context.remote.cache.wake_starved(),
+                Timer::StoreRate => self.context.remote.cache.wake_blocked(),
                 Timer::Scrub => self.storage.scrub_due(&mut self.context),
                 Timer::Periodic => self.run_periodic_tasks(),
             }
@@ -238,10 +238,10 @@ impl Shard {
         let mut messages = output.messages;
         for Outgoing { to, group, message } in messages.iter_mut().filter(|out| out.message.has_snapshot()) {
             if let Some(node) = self.context.reachable_node(*group, *to) {
-                complete_snapshot(&self.context, *group, node, message);
+                fill_snapshot_producer_state(&self.context, *group, node, message);
             }
         }
-        self.replication.send_out(&mut self.context, messages, output.heartbeats);
+        self.replication.send_messages(&mut self.context, messages, output.heartbeats);
         for fetch in output.fetches {
             self.replication.read_for_follower(&mut self.context, fetch);
         }
@@ -265,14 +265,14 @@ impl Shard {
         self.context.set_timer(now_ms + PERIODIC_TASKS_EVERY_MS, Timer::Periodic);
         // Leadership transfers get some time first, because their responses name the new leader.
         if self.fitness.disk.is_long_stalled() {
-            self.clients.end_hung_produces(&mut self.context);
+            self.clients.fail_produces_if_disk_hung(&mut self.context);
         }
-        self.clients.end_waits_for_hung_followers(&mut self.context);
+        self.clients.fail_waiters_on_hung_followers(&mut self.context);
         self.fitness.check(&mut self.context);
         self.advance_lost_files();
         self.storage.announce_corruption(&mut self.context);
         let requests = self.replication.request_new_peer_ids(&self.context);
-        requests.into_iter().for_each(|(request, ms)| self.send_to_controller(request, ms));
+        requests.into_iter().for_each(|(request, timeout_ms)| self.send_to_controller(request, timeout_ms));
         self.coordinators.retry_loading();
         let waits = self.coordinators.restart_metadata_waits(&mut self.context);
         waits.into_iter().for_each(|wait| self.request_metadata(wait));
@@ -304,13 +304,13 @@ impl Shard {
         for group in self.tiering.run(&mut self.context) {
             self.storage.delete_closed_segments(&mut self.context, group);
         }
-        self.clients.finish_deletes(&mut self.context);
+        self.clients.try_complete_deletes(&mut self.context);
         if let Some((is_identified, changes)) = self.tiering.take_progress(&self.context) {
             self.with_controller(|controller, context| {
-                controller.store_progressed(context, is_identified, changes)
+                controller.record_store_progress(context, is_identified, changes)
             });
         }
-        self.context.driver.has_work() || !self.context.remote.cache.woken.is_empty()
+        self.context.driver.has_work() || !self.context.remote.cache.woken_partitions.is_empty()
     }
 
     /// Handles a Raft snapshot that replaced a replica's entire log.
@@ -330,24 +330,24 @@ impl Shard {
         partition.logged_start = (log_start.offset, installed.turn);
         if *group == RaftGroupId::METADATA {
             self.with_controller(|controller, context| {
-                controller.metadata_installed(context, log_start.index, data);
+                controller.install_metadata_image(context, log_start.index, data);
             });
         }
         self.storage.snapshot_installed(installed);
-        self.context.changed.touched.insert(*group);
+        self.context.step_changes.fetch_wakeups.insert(*group);
         self.complete_waiters(*group, completed);
     }
 
     /// Moves the start of the metadata log to `offset`. A metadata image replaces everything before the entry
-    /// at `at`.
-    fn replace_metadata_log(&mut self, offset: KafkaOffset, at: RaftIndex) {
-        if self.controller.as_ref().is_some_and(|host| host.is_ahead_of(at)) {
+    /// at `image_index`.
+    fn replace_metadata_log(&mut self, offset: KafkaOffset, image_index: RaftIndex) {
+        if self.controller.as_ref().is_some_and(|host| host.is_ahead_of(image_index)) {
             // During startup, the metadata state may already include entries after this one, so an image of
             // that state would not match this entry.
             return;
         }
-        let image = self.with_controller(|controller, _| controller.metadata_image());
-        self.storage.on_metadata_image(&mut self.context, image, offset, at);
+        let image = self.with_controller(|controller, _| controller.create_metadata_image());
+        self.storage.on_metadata_image(&mut self.context, image, offset, image_index);
     }
 
     fn apply(&mut self, group: RaftGroupId, entries: &[LogEntry]) {
@@ -358,7 +358,7 @@ impl Shard {
             partition.take_waiters(entry.index, entry.term, &mut completed);
             if let Applied::Batch(info) = &applied {
                 // A batch of a mirror topic may skip a vast number of offsets.
-                self.pacing.committed(
+                self.pacing.record_committed(
                     info.next_offset().0.abs_diff(info.base_offset.0).min(entry.data.len() as u64),
                 );
             }
@@ -380,16 +380,16 @@ impl Shard {
         if group == RaftGroupId::METADATA {
             self.with_controller(|controller, context| controller.persist_metadata_commit(context, entries));
         }
-        let is_change =
+        let is_conf_change =
             |entry: &LogEntry| matches!(entry.kind, EntryKind::ConfChange | EntryKind::ConfChangeV2);
-        match entries.iter().any(is_change) {
+        match entries.iter().any(is_conf_change) {
             true => {
                 self.replication.refresh_isr(&mut self.context, group);
                 self.context.driver.resume_backpressured_voters(group);
             }
             false => self.replication.schedule_isr_check(&mut self.context, group),
         }
-        self.context.changed.touched.insert(group);
+        self.context.step_changes.fetch_wakeups.insert(group);
         self.storage.schedule_write(&mut self.context, group);
         self.complete_waiters(group, completed);
     }
@@ -401,9 +401,9 @@ impl Shard {
         if group == RaftGroupId::METADATA
             && matches!(self.context.driver.leadership(group), Some(Leadership::Leader { .. }))
         {
-            self.with_controller(|controller, context| controller.leadership_confirmed(context));
+            self.with_controller(|controller, context| controller.on_leadership_confirmed(context));
         }
-        for number in self.clients.waiting_for(group) {
+        for number in self.clients.take_quorum_waiters(group) {
             if let Some((call, request)) = self.clients.take_confirmed(number, group) {
                 self.serve(call, request);
             }
@@ -415,13 +415,13 @@ impl Shard {
         if matches!(leadership, Leadership::Leader { .. } | Leadership::Follower { .. }) {
             self.context.metrics.leadership_changes.add(1);
         }
-        let leads = matches!(leadership, Leadership::Leader { .. });
+        let is_leader = matches!(leadership, Leadership::Leader { .. });
         if let Some(partition) = self.context.partitions.get_mut(&group) {
             let is_leaderless = matches!(leadership, Leadership::Unknown { .. });
             let since_ms = partition.leaderless_since_ms.or(Some(self.context.now.mono_ms));
             partition.leaderless_since_ms = since_ms.filter(|_| is_leaderless);
         }
-        if !leads {
+        if !is_leader {
             let mut completed = Vec::new();
             if let Some(partition) = self.context.partitions.get_mut(&group) {
                 partition.fail_waiters(&mut completed);
@@ -440,30 +440,30 @@ impl Shard {
         } else {
             self.became_leader(group);
         }
-        if leads && is_planted(Bug::ProducersForgotten) {
+        if is_leader && is_planted(Bug::ProducersForgotten) {
             let limits = producer_limits(&self.context.config);
             if let Some(partition) = self.context.partitions.get_mut(&group) {
                 partition.producers = ProducerTable::new(limits);
             }
         }
-        self.clients.retry_held_of(&mut self.context, group);
-        self.context.changed.touched.insert(group);
-        match leads {
+        self.clients.retry_held_for_group(&mut self.context, group);
+        self.context.step_changes.fetch_wakeups.insert(group);
+        match is_leader {
             true => self.replication.init_isr(&mut self.context, group),
             false => self.replication.clear_isr(&mut self.context, group),
         }
         self.replication.leadership_changed(&mut self.context, group, leadership);
         self.replication.drive_membership(&mut self.context, group);
-        match leads {
-            true => self.coordinators.begin(&self.context, group),
-            false => self.coordinators.end(&mut self.context, group),
+        match is_leader {
+            true => self.coordinators.on_election(&self.context, group),
+            false => self.coordinators.on_resignation(&mut self.context, group),
         }
-        if !leads {
+        if !is_leader {
             self.on_quorum_contact(group);
         }
         if group == RaftGroupId::METADATA {
             let is_image_in_progress = self.storage.is_being_reset(group);
-            self.with_controller(|controller, context| match leads {
+            self.with_controller(|controller, context| match is_leader {
                 true => controller.become_active(context, is_image_in_progress),
                 false => controller.resign(context),
             });
@@ -499,7 +499,7 @@ impl Shard {
         for (waiter, applied) in completed {
             match waiter.who {
                 Waiting::Produce { .. } => {
-                    self.clients.produce_applied(&mut self.context, group, waiter, applied)
+                    self.clients.on_produce_applied(&mut self.context, group, waiter, applied)
                 }
                 Waiting::Delete { .. } => {
                     self.clients.on_delete_completed(&mut self.context, waiter.who, applied)
@@ -513,28 +513,28 @@ impl Shard {
                 }
                 Waiting::Metadata { plan } => {
                     self.with_controller(|controller, context| {
-                        controller.plan_committed(context, plan, applied)
+                        controller.on_plan_entry_completed(context, plan, applied)
                     });
                 }
             }
         }
     }
 
-    fn wake_touched(&mut self) {
-        let mut touched = std::mem::take(&mut self.context.changed.touched);
+    fn wake_changed_partitions(&mut self) {
+        let mut touched = std::mem::take(&mut self.context.step_changes.fetch_wakeups);
         if self.context.limits.tiering.is_some() {
-            touched.append(&mut self.context.remote.cache.woken);
+            touched.append(&mut self.context.remote.cache.woken_partitions);
             touched.iter().for_each(|group| self.tiering.on_partition_changed(&self.context, *group));
             self.clients.wake_searches(&mut self.context, &touched);
         }
         if !touched.is_empty() {
             self.clients.wake_fetches(&mut self.context, &touched);
             for (call, request) in self.clients.take_committed(&mut self.context) {
-                self.serve_with_contact(call, request);
+                self.serve_after_quorum_check(call, request);
             }
         }
         self.clients.deliver_read_aheads(&mut self.context);
-        touched.into_iter().for_each(|group| self.shares.partition_touched(group));
+        touched.into_iter().for_each(|group| self.shares.on_partition_changed(group));
         self.shares.run(&mut self.context);
     }
 

@@ -42,14 +42,14 @@ impl Shard {
             return controller.submit(&mut self.context, Requester::Client(call), request, timeout_ms);
         }
         let request = Request::Controller { request: Box::new(request), timeout_ms };
-        self.context.out.messages.push((ShardId(0), Event::Request { call, request }));
+        self.context.outputs.messages.push((ShardId(0), Event::Request { call, request }));
     }
 
     /// Requests the latest metadata for a waiting coordinator of this shard.
     pub(super) fn request_metadata(&mut self, wait: MetadataWait) {
         match &mut self.controller {
             Some(controller) => controller.request_metadata(&mut self.context, wait),
-            None => self.context.out.messages.push((ShardId(0), Event::AskMetadata(wait))),
+            None => self.context.outputs.messages.push((ShardId(0), Event::AskMetadata(wait))),
         }
     }
 
@@ -63,7 +63,7 @@ impl Shard {
             }
             return;
         }
-        self.context.changed.leaders.push(LeaderEvent {
+        self.context.step_changes.leaders.push(LeaderEvent {
             topic_id: partition.name.topic_id,
             partition: partition.name.index,
             term,
@@ -74,13 +74,13 @@ impl Shard {
 
     /// Reports the collected leader changes to the controller.
     pub(super) fn report_leaders(&mut self) {
-        if self.context.changed.leaders.is_empty() {
+        if self.context.step_changes.leaders.is_empty() {
             return;
         }
-        let events = std::mem::take(&mut self.context.changed.leaders);
+        let events = std::mem::take(&mut self.context.step_changes.leaders);
         match &mut self.controller {
-            Some(controller) => controller.leaders_reported(&self.context, events),
-            None => self.context.out.messages.push((ShardId(0), Event::Leaders(events))),
+            Some(controller) => controller.on_leaders_reported(&self.context, events),
+            None => self.context.outputs.messages.push((ShardId(0), Event::Leaders(events))),
         }
     }
 
@@ -96,7 +96,7 @@ impl Shard {
                 self.replication.request_transfer(&mut self.context, call, *group, Some(*to), is_full);
             } else {
                 let request = Request::TransferLeader { group: *group, to: Some(*to) };
-                self.context.out.messages.push((owner, Event::Request { call, request }));
+                self.context.outputs.messages.push((owner, Event::Request { call, request }));
             }
         }
     }

@@ -28,8 +28,8 @@ use crate::storage::Removal;
 impl Shard {
     /// Applies a newer metadata snapshot.
     pub(crate) fn apply_metadata(&mut self, snapshot: Arc<Snapshot>, changes: &[Change]) {
-        let (node, known) = (self.context.node, snapshot.brokers.contains_key(&self.context.node));
-        if known
+        let (node, is_known_broker) = (self.context.node, snapshot.brokers.contains_key(&self.context.node));
+        if is_known_broker
             && self.context.is_registered(&self.context.snapshot)
             && !self.context.is_registered(&snapshot)
         {
@@ -37,50 +37,52 @@ impl Shard {
             // data directory.
             return self.context.fail(replaced_directory_error(node));
         }
-        let before = self.context.config.clone();
+        let previous_config = self.context.config.clone();
         if !Arc::ptr_eq(&self.context.config, &snapshot.config) {
             self.context.config = snapshot.config.clone();
             self.coordinators.configure(&self.context);
         }
         self.context.snapshot = snapshot;
         self.coordinators.set_topics(&self.context);
-        let mut newest = None;
+        let mut newest_group = None;
         for change in changes {
             match change {
                 Change::TopicCreated(topic) => {
                     self.add_partitions(topic, 0);
-                    newest = newest.max(topic.partitions.iter().map(|partition| partition.group).max());
+                    newest_group =
+                        newest_group.max(topic.partitions.iter().map(|partition| partition.group).max());
                 }
                 Change::PartitionsAdded(topic, first) => {
                     self.add_partitions(topic, *first as usize);
-                    newest = newest.max(topic.partitions.iter().map(|partition| partition.group).max());
+                    newest_group =
+                        newest_group.max(topic.partitions.iter().map(|partition| partition.group).max());
                 }
-                Change::TopicDeleted(topic) => self.topic_deleted(topic),
+                Change::TopicDeleted(topic) => self.on_topic_deleted(topic),
                 Change::ReplicasPlaced(topic, number) => self.on_replicas_assigned(topic, *number),
                 Change::BrokerReturned(_, assigned) => {
                     assigned.iter().for_each(|(topic, number)| self.on_replicas_assigned(topic, *number));
                 }
                 Change::ConfigsChanged(ConfigScope::Topic(id)) => {
                     if let Some(topic) = self.context.snapshot.topic_by_id(id).cloned() {
-                        self.configure(&topic);
+                        self.configure_topic(&topic);
                     }
                 }
                 Change::ConfigsChanged(ConfigScope::Group(_) | ConfigScope::ClientMetrics(_)) => {}
-                Change::ConfigsChanged(_) | Change::FeatureChanged(_) => self.configure_all(),
+                Change::ConfigsChanged(_) | Change::FeatureChanged(_) => self.configure_all_topics(),
                 _ => {}
             }
         }
         let rates = |config: &BrokerConfig| {
             (config.leader_replication_throttled_rate, config.follower_replication_throttled_rate)
         };
-        if rates(&before) != rates(&self.context.config) {
+        if rates(&previous_config) != rates(&self.context.config) {
             self.replication.throttle_changed(&mut self.context);
         }
-        self.context.store_rates_changed(&before);
+        self.context.store_rates_changed(&previous_config);
         self.replication.resume_needed_leaders(&mut self.context);
-        if let Some(newest) = newest {
+        if let Some(newest_group) = newest_group {
             self.create_partitions();
-            self.groups_known(newest);
+            self.on_groups_known(newest_group);
         }
     }
 
@@ -91,7 +93,7 @@ impl Shard {
             if self.context.own_replica(partition).is_none() {
                 continue;
             }
-            let assigned = usize::try_from(number).ok().and_then(|at| topic.partitions.get(at));
+            let assigned = usize::try_from(number).ok().and_then(|index| topic.partitions.get(index));
             let campaigns_first = assigned.is_some_and(|assigned| assigned.first_leader == self.context.node);
             self.creation.queue(&self.context, partition.group, topic.id, number, campaigns_first);
         }
@@ -103,7 +105,7 @@ impl Shard {
             return false;
         }
         for _ in 0..CREATED_PER_STEP_MAX {
-            let Some(group) = self.creation.next(self.context.now.mono_ms) else { return false };
+            let Some(group) = self.creation.pop_due(self.context.now.mono_ms) else { return false };
             self.create_partition(group);
         }
         true
@@ -111,15 +113,17 @@ impl Shard {
 
     /// Creates a queued partition.
     pub(super) fn create_partition(&mut self, group: RaftGroupId) {
-        let Some(waiting) = self.creation.take(group) else { return };
-        let Some(view) = self.context.snapshot.topic_by_id(&waiting.topic).cloned() else { return };
-        let Ok(at) = usize::try_from(waiting.number) else { return };
-        if view.partitions.get(at).is_none_or(|partition| partition.group != group) {
+        let Some(queued_partition) = self.creation.take(group) else { return };
+        let Some(view) = self.context.snapshot.topic_by_id(&queued_partition.topic_id).cloned() else {
+            return;
+        };
+        let Ok(index) = usize::try_from(queued_partition.index) else { return };
+        if view.partitions.get(index).is_none_or(|partition| partition.group != group) {
             return;
         }
-        self.add_partition(&view, at);
+        self.add_partition(&view, index);
         self.creation.on_created(group, self.context.now.mono_ms);
-        if waiting.campaigns_first {
+        if queued_partition.campaigns_first {
             self.context.driver.campaign(group);
         }
     }
@@ -128,24 +132,24 @@ impl Shard {
     /// members.
     fn on_replicas_assigned(&mut self, topic: &Topic, number: i32) {
         let Some(view) = self.context.snapshot.topic_by_id(&topic.id).cloned() else { return };
-        let Ok(at) = usize::try_from(number) else { return };
-        let Some(partition) = view.partitions.get(at) else { return };
-        let (group, own) = (partition.group, self.context.own_replica(partition));
-        if own.is_some() && self.context.corrupt.get(&group).map(|corrupt| corrupt.peer) == own {
+        let Ok(index) = usize::try_from(number) else { return };
+        let Some(partition) = view.partitions.get(index) else { return };
+        let (group, own_peer) = (partition.group, self.context.own_replica(partition));
+        if own_peer.is_some() && self.context.corrupt.get(&group).map(|corrupt| corrupt.peer) == own_peer {
             // Only other replicas changed. This corrupt replica waits for a new peer id: it has lost its log
             // and its vote, so it must not restart under the old id.
             return;
         }
         let current_peer = self.context.driver.state(group).map(|state| state.peer);
-        if current_peer.is_some() && current_peer == own {
+        if current_peer.is_some() && current_peer == own_peer {
             self.context.apply_assignment(group, partition.replicas.to_vec());
             self.replication.drive_membership(&mut self.context, group);
-            self.replication.preference_changed(&self.context, group);
+            self.replication.recheck_preferred_leader(&self.context, group);
             return self.replication.refresh_isr(&mut self.context, group);
         }
         // Any local data belongs to a replica that was removed or has lost its log.
-        self.remove_partition(group, own.map_or(Removal::Reassigned, Removal::Replaced));
-        self.add_partition(&view, at);
+        self.remove_partition(group, own_peer.map_or(Removal::Reassigned, Removal::Replaced));
+        self.add_partition(&view, index);
     }
 
     pub(crate) fn add_partition(&mut self, topic: &TopicView, number: usize) {
@@ -202,22 +206,29 @@ impl Shard {
     pub(super) fn add_coordinator(&mut self, topic: &str, group: RaftGroupId, partition: i32) {
         match topic {
             CONSUMER_OFFSETS => {
-                self.coordinators.groups.add_groups(&mut self.context, group, partition, self.start_seed);
+                self.coordinators.groups.add_group_coordinator(
+                    &mut self.context,
+                    group,
+                    partition,
+                    self.start_seed,
+                );
             }
             SHARE_STATE => {
                 let coordinator = ShareCoordinator::new(self.context.snapshot.clone());
                 self.coordinators.shares.add(&self.context, group, coordinator);
             }
-            TRANSACTION_STATE => self.coordinators.transactions.add_transactions(&self.context, group),
+            TRANSACTION_STATE => {
+                self.coordinators.transactions.add_transaction_coordinator(&self.context, group)
+            }
             _ => {}
         }
     }
 
     pub(super) fn remove_coordinator(&mut self, group: RaftGroupId) {
-        self.coordinators.end(&mut self.context, group);
+        self.coordinators.on_resignation(&mut self.context, group);
         self.run_coordinators();
         self.coordinators.remove(group);
-        self.shares.partition_touched(group);
+        self.shares.on_partition_changed(group);
     }
 
     /// Applies a partition's configuration to the WAL and to Raft.
@@ -228,28 +239,29 @@ impl Shard {
         }
         // Followers need the latest commit index only if they serve reads: in the metadata quorum, or with
         // follower fetching. Otherwise announcing each commit would needlessly double the number of messages.
-        let is_served = group == RaftGroupId::METADATA || context.config.rack_aware_replica_selector;
-        context.driver.set_announces_commits(group, is_served);
+        let serves_follower_reads =
+            group == RaftGroupId::METADATA || context.config.rack_aware_replica_selector;
+        context.driver.set_announces_commits(group, serves_follower_reads);
     }
 
-    fn configure(&mut self, topic: &TopicView) {
+    fn configure_topic(&mut self, topic: &TopicView) {
         for partition in &topic.partitions {
-            if let Some(own) = self.context.partitions.get_mut(&partition.group) {
-                own.config = topic.config.clone();
+            if let Some(local_partition) = self.context.partitions.get_mut(&partition.group) {
+                local_partition.config = topic.config.clone();
                 self.configure_replica(partition.group);
-                self.replication.throttle_members(&mut self.context, partition.group);
+                self.replication.refresh_throttled_members(&mut self.context, partition.group);
             }
         }
     }
 
-    fn configure_all(&mut self) {
+    fn configure_all_topics(&mut self) {
         let limits = producer_limits(&self.context.config);
         self.context.partitions.values_mut().for_each(|partition| partition.producers.set_limits(limits));
         let snapshot = self.context.snapshot.clone();
-        snapshot.topics.values().for_each(|topic| self.configure(topic));
+        snapshot.topics.values().for_each(|topic| self.configure_topic(topic));
     }
 
-    fn topic_deleted(&mut self, topic: &Topic) {
+    fn on_topic_deleted(&mut self, topic: &Topic) {
         for partition in &topic.partitions {
             self.remove_partition(partition.group, Removal::TopicDeleted);
         }
@@ -263,10 +275,10 @@ impl Shard {
             return;
         };
         let view = self.context.snapshot.topic_by_id(&topic).cloned();
-        if let (Some(view), Ok(at)) = (view, usize::try_from(number))
-            && at < view.partitions.len()
+        if let (Some(view), Ok(index)) = (view, usize::try_from(number))
+            && index < view.partitions.len()
         {
-            self.add_partition(&view, at);
+            self.add_partition(&view, index);
         }
     }
 
@@ -279,19 +291,19 @@ impl Shard {
             return;
         }
         self.remove_coordinator(group);
-        let mut decided = Vec::new();
+        let mut completed_waiters = Vec::new();
         if let Some(partition) = self.context.partitions.get_mut(&group) {
-            partition.fail_waiters(&mut decided);
+            partition.fail_waiters(&mut completed_waiters);
         }
-        self.complete_waiters(group, decided);
+        self.complete_waiters(group, completed_waiters);
         let Some(mut partition) = self.context.partitions.remove(&group) else { return };
         self.context.driver.remove_group(group, &mut self.context.wal);
-        let mark = self.context.wal.filling_turn();
-        self.storage.keep_while_written(&self.context, group, mark);
+        let wal_write = self.context.wal.filling_turn();
+        self.storage.retain_files_until_durable(&self.context, group, wal_write);
         self.replication.stop_throttling(&mut self.context, group);
         self.on_quorum_contact(group);
         self.clients.reject_verifications(&mut self.context, group);
-        self.clients.partition_removed(&mut self.context, &mut partition);
+        self.clients.on_partition_removed(&mut self.context, &mut partition);
         self.storage.delete_replica(&mut self.context, group, partition, removal);
     }
 }

@@ -31,23 +31,23 @@ const QUERIES_MAX: usize = 64;
 /// The queries of one shard.
 #[derive(Default)]
 pub(super) struct WatermarkQueries {
-    last_number: u32,
-    open: BTreeMap<u32, Query>,
+    last_query_id: u32,
+    queries: BTreeMap<u32, Query>,
 }
 
 struct Query {
     call: Call,
-    number: u32,
+    id: u32,
     deadline_ms: u64,
     /// The high watermarks received so far, in request order.
-    found: Vec<Option<KafkaOffset>>,
+    watermarks: Vec<Option<KafkaOffset>>,
     /// Requests not yet sent, by leader node.
-    unsent: BTreeMap<NodeId, Vec<PendingQuery>>,
+    unsent: BTreeMap<NodeId, Vec<UnsentRequest>>,
     /// Requests in flight, by the partition's index in the query.
-    in_progress: BTreeMap<u32, ShareKey>,
+    in_flight: BTreeMap<u32, ShareKey>,
 }
 
-struct PendingQuery {
+struct UnsentRequest {
     index: u32,
     group: RaftGroupId,
     key: ShareKey,
@@ -55,59 +55,60 @@ struct PendingQuery {
 
 impl WatermarkQueries {
     /// Starts a query for these partitions, each given by topic id and partition index.
-    pub(super) fn request(&mut self, context: &mut ShardContext, call: Call, partitions: &[(Uuid, i32)]) {
-        if self.open.len() >= QUERIES_MAX {
+    pub(super) fn start_query(&mut self, context: &mut ShardContext, call: Call, partitions: &[(Uuid, i32)]) {
+        if self.queries.len() >= QUERIES_MAX {
             return context.reply(call, Reply::Unavailable);
         }
-        self.last_number = self.last_number.wrapping_add(1);
+        self.last_query_id = self.last_query_id.wrapping_add(1);
         let mut query = Query {
             call,
-            number: self.last_number,
+            id: self.last_query_id,
             deadline_ms: context.now.mono_ms + WAIT_MS,
-            found: vec![None; partitions.len()],
+            watermarks: vec![None; partitions.len()],
             unsent: BTreeMap::new(),
-            in_progress: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
         };
         for (index, &(topic_id, partition)) in (0..).zip(partitions) {
             let Some(view) = context.snapshot.partition(&topic_id, partition) else { continue };
-            let responses =
-                |node: &NodeId| context.nodes_up.contains(node) && !context.is_older_than(*node, GROUPS_FROM);
-            if let Some(node) = view.leader.map(|leader| leader.node).filter(responses) {
+            let can_respond = |node: &NodeId| {
+                context.nodes_up.contains(node) && !context.has_protocol_version_below(*node, GROUPS_FROM)
+            };
+            if let Some(node) = view.leader.map(|leader| leader.node).filter(can_respond) {
                 let key = ShareKey { topic_id, partition, ..ShareKey::default() };
-                query.unsent.entry(node).or_default().push(PendingQuery { index, group: view.group, key });
+                query.unsent.entry(node).or_default().push(UnsentRequest { index, group: view.group, key });
             }
         }
         for node in query.unsent.keys().copied().collect::<Vec<_>>() {
             query.send(context, node, IN_FLIGHT_MAX);
         }
-        if query.in_progress.is_empty() {
-            return context.reply(call, Reply::Watermarks(query.found));
+        if query.in_flight.is_empty() {
+            return context.reply(call, Reply::Watermarks(query.watermarks));
         }
-        context.set_timer(query.deadline_ms, Timer::Watermarks(query.number));
-        self.open.insert(query.number, query);
+        context.set_timer(query.deadline_ms, Timer::Watermarks(query.id));
+        self.queries.insert(query.id, query);
     }
 
     /// Handles one response from a node, and sends that node the next request.
     pub(super) fn on_response(&mut self, context: &mut ShardContext, from: NodeId, response: &ShareMessage) {
-        let (number, index) = ((response.number >> 32) as u32, response.number as u32);
+        let (query_id, index) = ((response.number >> 32) as u32, response.number as u32);
         // Query numbers restart when this node restarts. A late response to the previous process may
         // therefore have the same number but be about another partition, so compare the key too.
-        let is_awaited = |query: &&mut Query| query.in_progress.get(&index) == Some(&response.key);
-        let Some(query) = self.open.get_mut(&number).filter(is_awaited) else { return };
-        query.in_progress.remove(&index);
-        query.found[index as usize] =
+        let is_awaited = |query: &&mut Query| query.in_flight.get(&index) == Some(&response.key);
+        let Some(query) = self.queries.get_mut(&query_id).filter(is_awaited) else { return };
+        query.in_flight.remove(&index);
+        query.watermarks[index as usize] =
             (response.code() == ErrorCode::None).then_some(KafkaOffset(response.end_offset));
         query.send(context, from, 1);
-        if query.in_progress.is_empty() {
-            self.finish(context, number);
+        if query.in_flight.is_empty() {
+            self.finish(context, query_id);
         }
     }
 
     /// Replies to a query with the results received so far.
-    pub(super) fn finish(&mut self, context: &mut ShardContext, number: u32) {
-        let Some(query) = self.open.remove(&number) else { return };
-        context.timers.remove(&(query.deadline_ms, Timer::Watermarks(number)));
-        context.reply(query.call, Reply::Watermarks(query.found));
+    pub(super) fn finish(&mut self, context: &mut ShardContext, query_id: u32) {
+        let Some(query) = self.queries.remove(&query_id) else { return };
+        context.timers.remove(&(query.deadline_ms, Timer::Watermarks(query_id)));
+        context.reply(query.call, Reply::Watermarks(query.watermarks));
     }
 }
 
@@ -115,11 +116,11 @@ impl Query {
     /// Sends up to `count` of the unsent requests for a node.
     fn send(&mut self, context: &mut ShardContext, node: NodeId, count: usize) {
         let Some(unsent) = self.unsent.get_mut(&node) else { return };
-        for PendingQuery { index, group, key } in unsent.drain(unsent.len().saturating_sub(count)..) {
-            self.in_progress.insert(index, key.clone());
+        for UnsentRequest { index, group, key } in unsent.drain(unsent.len().saturating_sub(count)..) {
+            self.in_flight.insert(index, key.clone());
             let message = ShareMessage {
                 asker: RaftGroupId::METADATA.0.cast_signed(),
-                number: (i64::from(self.number) << 32) | i64::from(index),
+                number: (i64::from(self.id) << 32) | i64::from(index),
                 operation: Operation::End,
                 key,
                 ..ShareMessage::default()

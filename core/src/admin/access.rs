@@ -32,7 +32,7 @@ use crate::security::identity::Identity;
 use crate::security::verifiers::CredentialSource;
 
 /// The endpoint's name in the audit log.
-const NAME: &str = "admin endpoint";
+const AUDIT_LOG_NAME: &str = "admin endpoint";
 
 /// Minimum delay before the response to a failed authentication, measured from the request. The delay slows
 /// down password guessing, and keeps the response time from revealing why authentication failed.
@@ -40,7 +40,7 @@ const FAILURE_DELAY: Duration = Duration::from_millis(100);
 
 /// The security settings of the endpoint. The default is plain HTTP without authentication.
 #[derive(Default)]
-pub struct Protection {
+pub struct EndpointSecurity {
     /// The node's authentication and authorization settings.
     pub(super) security: Arc<NodeSecurity>,
     /// The endpoint's TLS certificate and key, or `None` for plain HTTP.
@@ -48,21 +48,21 @@ pub struct Protection {
     /// The TLS identity that the node presents on peer connections.
     pub(super) peer_identity: Option<Arc<ArcSwap<PeerIdentity>>>,
     /// The certificate of the console, whose expiry the admin endpoint reports.
-    pub(super) console: Option<Arc<ArcSwap<ServerIdentity>>>,
+    pub(super) console_identity: Option<Arc<ArcSwap<ServerIdentity>>>,
     /// The name of the port in the audit log; `None` for the admin endpoint.
     name: Option<&'static str>,
     /// Lock that allows only one password verification at a time. A verification takes milliseconds of CPU
     /// time away from the shards.
-    check: Mutex<()>,
+    password_check_lock: Mutex<()>,
 }
 
-impl std::fmt::Debug for Protection {
+impl std::fmt::Debug for EndpointSecurity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Protection({})", if self.identity.is_some() { "HTTPS" } else { "HTTP" })
     }
 }
 
-impl Protection {
+impl EndpointSecurity {
     /// Creates the settings. The endpoint uses HTTPS if `identity` is set. `peer_identity` is used only to report
     /// certificate expiry.
     #[must_use]
@@ -78,7 +78,7 @@ impl Protection {
     pub(crate) fn with_console(self, identity: Option<Arc<ArcSwap<ServerIdentity>>>) -> (Self, Self) {
         let console =
             Self { name: Some("console"), ..Self::new(self.security.clone(), identity.clone(), None) };
-        (Self { console: identity, ..self }, console)
+        (Self { console_identity: identity, ..self }, console)
     }
 
     /// Whether authentication is on.
@@ -95,16 +95,16 @@ impl Protection {
     ///
     /// # Errors
     /// The error response to send.
-    pub(super) fn admit(
+    pub(super) fn authorize_request(
         &self,
-        get: &GetRequest,
+        request: &GetRequest,
         client: &ClientInfo,
         state: &SecurityState,
     ) -> Result<(), Response> {
         if !self.is_enabled() {
             return Ok(());
         }
-        let authenticated = match (get.credentials(), &client.certificates) {
+        let authenticated = match (request.credentials(), &client.certificates) {
             (Some(credentials), _) => {
                 let rejected = || Response::error(401, "invalid password or token, or unknown user");
                 Some(self.authenticate(credentials, client.address, state).ok_or_else(rejected)?)
@@ -120,7 +120,7 @@ impl Protection {
             ));
         }
         let identity = authenticated.unwrap_or_else(Identity::anonymous);
-        let access = Access::new(&self.security, state, &identity, client.address, NAME);
+        let access = Access::new(&self.security, state, &identity, client.address, AUDIT_LOG_NAME);
         match access.may_on_cluster(Operation::Describe) {
             true => Ok(()),
             false if self.security.has_stale_acls(clock::boottime_ms) => {
@@ -160,26 +160,26 @@ impl Protection {
         token: &[u8],
         state: &SecurityState,
     ) -> Result<Login, AuthenticationError> {
-        let verifiers = CredentialSource { security: &self.security, state };
-        match Exchange::new(Mechanism::Plain).step(token, &verifiers, 0) {
-            Step::CheckPassword(check) => self.check(check),
+        let credential_source = CredentialSource { security: &self.security, state };
+        match Exchange::new(Mechanism::Plain).step(token, &credential_source, 0) {
+            Step::CheckPassword(check) => self.password_check_lock(check),
             Step::Refused(reason) => Err(reason),
             Step::Done { .. } | Step::Continue(_) => Err(AuthenticationError::Over),
         }
     }
 
-    fn check(&self, check: PasswordCheck) -> Result<Login, AuthenticationError> {
+    fn password_check_lock(&self, check: PasswordCheck) -> Result<Login, AuthenticationError> {
         let passwords = &self.security.passwords;
         if let Some(login) = check.cached(passwords) {
             return Ok(login);
         }
         // The number of waiters is bounded by the endpoint's thread limit.
-        let _guard = self.check.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.password_check_lock.lock().unwrap_or_else(PoisonError::into_inner);
         check.run(passwords)
     }
 }
 
-impl Authenticator for Protection {
+impl Authenticator for EndpointSecurity {
     fn tls(&self) -> Option<Arc<rustls::ServerConfig>> {
         self.identity.as_ref().map(|identity| identity.load().config.clone())
     }
@@ -207,15 +207,15 @@ impl Authenticator for Protection {
     ) -> Option<Arc<Identity>> {
         let received_at = Instant::now();
         let audit = &self.security.audit;
-        let (mechanism, found) = match credentials {
+        let (mechanism, login_result) = match credentials {
             Credentials::Password(token) => (Mechanism::Plain, self.authenticate_password(token, state)),
             Credentials::Token(token) => (Mechanism::OauthBearer, self.authenticate_token(token)),
         };
-        audit.counts.http_logins.count(found.is_ok());
-        match found {
+        audit.counts.http_logins.count(login_result.is_ok());
+        match login_result {
             Ok(login) => Some(Identity::of_login(&login, mechanism, login.expires_at_ms)),
             Err(reason) => {
-                audit.log_failed_authentication(from, self.name.unwrap_or(NAME), &reason);
+                audit.log_failed_authentication(from, self.name.unwrap_or(AUDIT_LOG_NAME), &reason);
                 thread::sleep(FAILURE_DELAY.saturating_sub(received_at.elapsed()));
                 None
             }

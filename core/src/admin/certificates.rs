@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use chronik_security::tls::expiry::{DAY_S, warning};
 use serde_json::{Value, json};
 
-use super::access::Protection;
+use super::access::EndpointSecurity;
 
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,18 +17,21 @@ pub(super) struct Certificate {
 }
 
 /// Returns the certificates that this node uses for new connections.
-pub(super) fn in_use(protection: &Protection) -> Vec<Certificate> {
+pub(super) fn in_use(endpoint_security: &EndpointSecurity) -> Vec<Certificate> {
     let certificate = |location: String, expires_at_s| Certificate { usage: location, expires_at_s };
-    let gates = protection.security.gates.iter();
-    let listeners = gates.filter_map(|(name, listener_security)| {
+    let listener_contexts = endpoint_security.security.gates.iter();
+    let listeners = listener_contexts.filter_map(|(name, listener_security)| {
         Some(certificate(
             format!("listener {name}"),
             listener_security.identity.as_ref()?.load().expires_at_s,
         ))
     });
-    let links =
-        protection.peer_identity.iter().map(|links| certificate("links".into(), links.load().expires_at_s));
-    let http = [("admin", &protection.identity), ("console", &protection.console)].into_iter();
+    let links = endpoint_security
+        .peer_identity
+        .iter()
+        .map(|links| certificate("links".into(), links.load().expires_at_s));
+    let http = [("admin", &endpoint_security.identity), ("console", &endpoint_security.console_identity)]
+        .into_iter();
     let http = http.filter_map(|(location, identity)| {
         Some(certificate(location.into(), identity.as_ref()?.load().expires_at_s))
     });
@@ -49,7 +52,7 @@ pub(super) fn warnings(certificates: &[Certificate], now_s: i64) -> Vec<String> 
 
 /// Returns the certificates as JSON for `/v1/status`.
 pub(super) fn json(certificates: &[Certificate], now_s: i64) -> Value {
-    let one = |certificate: &Certificate| {
+    let to_json = |certificate: &Certificate| {
         let end = jiff::Timestamp::from_second(certificate.expires_at_s);
         json!({
             "place": certificate.usage,
@@ -57,7 +60,7 @@ pub(super) fn json(certificates: &[Certificate], now_s: i64) -> Value {
             "days_left": certificate.expires_at_s.saturating_sub(now_s).div_euclid(DAY_S),
         })
     };
-    certificates.iter().map(one).collect()
+    certificates.iter().map(to_json).collect()
 }
 
 #[cfg(test)]
@@ -66,8 +69,13 @@ mod tests {
 
     #[test]
     fn certificate_used_in_several_places_gets_one_warning() {
-        let of = |location: &str, expires_at_s| Certificate { usage: location.to_owned(), expires_at_s };
-        let certificates = [of("listener A", DAY_S * 2), of("links", i64::MAX), of("admin", DAY_S * 2)];
+        let certificate =
+            |location: &str, expires_at_s| Certificate { usage: location.to_owned(), expires_at_s };
+        let certificates = [
+            certificate("listener A", DAY_S * 2),
+            certificate("links", i64::MAX),
+            certificate("admin", DAY_S * 2),
+        ];
         let reported = warnings(&certificates, 0);
         assert_eq!(reported.len(), 1);
         assert!(

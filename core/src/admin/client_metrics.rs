@@ -11,7 +11,7 @@ use super::request::Response;
 use crate::client_metrics::Rejection;
 
 /// `/metrics/clients`.
-pub(super) fn pushed(view: &NodeView) -> Response {
+pub(super) fn scrape(view: &NodeView) -> Response {
     Response::prometheus(view.client_metrics.text(clock::monotonic_ms()))
 }
 

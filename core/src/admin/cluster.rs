@@ -11,37 +11,37 @@ use crate::shard::report::{LinkReport, MemberReport, MetadataReport, RaftReport,
 
 /// `/v1/cluster`.
 pub(super) fn cluster(view: &NodeView) -> Response {
-    let responses = inspect(view, &ReportScope::default());
+    let replies = inspect(view, &ReportScope::default());
     let snapshot = view.snapshot.load();
-    let metadata = metadata(&responses);
+    let metadata = metadata_report(&replies);
     let blocked_reasons: Vec<&str> =
-        responses.reports.iter().filter_map(|report| report.obstacle.as_deref()).collect();
-    let nodes: Vec<Value> = snapshot.brokers.keys().map(|id| node(&snapshot, view.node, *id)).collect();
+        replies.reports.iter().filter_map(|report| report.obstacle.as_deref()).collect();
+    let nodes: Vec<Value> = snapshot.brokers.keys().map(|id| node_json(&snapshot, view.node, *id)).collect();
     let body = json!({
         "cluster_id": snapshot.cluster_id.as_deref(),
         "node": view.node.0,
         "metadata_leader": snapshot.controller.map(|node| node.0),
         "not_formed_because": blocked_reasons,
         "nodes": nodes,
-        "metadata_group": metadata.map(|metadata| raft(&metadata.raft)),
-        "links": peer_connections(&responses),
-        "silent_shards": responses.unresponsive.iter().map(|shard| shard.0).collect::<Vec<_>>(),
+        "metadata_group": metadata.map(|metadata| raft_json(&metadata.raft)),
+        "links": peer_connections_json(&replies),
+        "silent_shards": replies.unresponsive.iter().map(|shard| shard.0).collect::<Vec<_>>(),
     });
     Response::json(200, &body)
 }
 
 /// Returns shard 0's report on the metadata quorum.
-pub(super) fn metadata(responses: &Replies) -> Option<&MetadataReport> {
-    responses.reports.iter().find_map(|report| report.metadata.as_ref())
+pub(super) fn metadata_report(replies: &Replies) -> Option<&MetadataReport> {
+    replies.reports.iter().find_map(|report| report.metadata.as_ref())
 }
 
-fn node(snapshot: &Snapshot, own: NodeId, id: NodeId) -> Value {
+fn node_json(snapshot: &Snapshot, own_node: NodeId, id: NodeId) -> Value {
     let broker = &snapshot.brokers[&id];
     let text = |endpoint: &crate::config::endpoint::Endpoint| format!("{}:{}", endpoint.host, endpoint.port);
     let listeners = broker.listeners.iter().map(|(name, endpoint)| (name.clone(), json!(text(endpoint))));
     json!({
         "node": id.0,
-        "this": id == own,
+        "this": id == own_node,
         "up": !snapshot.fenced.contains(&id),
         "rack": broker.rack,
         "directory": broker.directory.to_string(),
@@ -51,7 +51,7 @@ fn node(snapshot: &Snapshot, own: NodeId, id: NodeId) -> Value {
 }
 
 /// Returns the state of a Raft group on this node as JSON.
-pub(super) fn raft(report: &RaftReport) -> Value {
+pub(super) fn raft_json(report: &RaftReport) -> Value {
     let member = |member: &MemberReport| {
         json!({
             "node": member.node.map(|node| node.0),
@@ -72,10 +72,10 @@ pub(super) fn raft(report: &RaftReport) -> Value {
     })
 }
 
-fn peer_connections(responses: &Replies) -> Vec<Value> {
+fn peer_connections_json(replies: &Replies) -> Vec<Value> {
     let all =
-        responses.reports.iter().flat_map(|report| report.links.iter().map(move |link| (report.shard, link)));
-    let one = |(shard, link): (chronik_wal::types::ShardId, &LinkReport)| {
+        replies.reports.iter().flat_map(|report| report.links.iter().map(move |link| (report.shard, link)));
+    let to_json = |(shard, link): (chronik_wal::types::ShardId, &LinkReport)| {
         json!({
             "shard": shard.0,
             "node": link.node.0,
@@ -87,5 +87,5 @@ fn peer_connections(responses: &Replies) -> Vec<Value> {
             "connections": link.connections,
         })
     };
-    all.map(one).collect()
+    all.map(to_json).collect()
 }

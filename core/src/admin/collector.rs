@@ -42,52 +42,52 @@ impl Families {
     /// Begins a counter. Its name ends in `_total`.
     pub(super) fn counter(&mut self, name: &'static str, help: &'static str) -> &mut Self {
         debug_assert!(name.ends_with("_total"), "counter {name} must end in _total");
-        self.family(name, help, MetricType::Counter)
+        self.begin_family(name, help, MetricType::Counter)
     }
 
     /// Begins a gauge.
     pub(super) fn gauge(&mut self, name: &'static str, help: &'static str) -> &mut Self {
-        self.family(name, help, MetricType::Gauge)
+        self.begin_family(name, help, MetricType::Gauge)
     }
 
     /// Begins a histogram. Its name ends in its unit.
     pub(super) fn histogram(&mut self, name: &'static str, help: &'static str) -> &mut Self {
-        self.family(name, help, MetricType::Histogram)
+        self.begin_family(name, help, MetricType::Histogram)
     }
 
-    fn family(&mut self, name: &'static str, help: &'static str, kind: MetricType) -> &mut Self {
+    fn begin_family(&mut self, name: &'static str, help: &'static str, kind: MetricType) -> &mut Self {
         self.families.push(Family { name, help, kind, samples: Vec::new() });
         self
     }
 
     /// Adds an integer sample to the most recently begun family.
     pub(super) fn set(&mut self, labels: Labels, value: impl TryInto<i64>) -> &mut Self {
-        self.sample(labels, Value::Integer(value.try_into().unwrap_or(i64::MAX)))
+        self.add_sample(labels, Value::Integer(value.try_into().unwrap_or(i64::MAX)))
     }
 
     /// Adds a floating-point sample to the most recently begun family.
     pub(super) fn set_float(&mut self, labels: Labels, value: f64) -> &mut Self {
-        self.sample(labels, Value::Float(value))
+        self.add_sample(labels, Value::Float(value))
     }
 
     /// Adds the sum of the given latency histograms, in seconds, to the most recently begun family.
     pub(super) fn set_latency<'a>(
         &mut self,
         labels: Labels,
-        of: impl IntoIterator<Item = &'a Latency>,
+        latencies: impl IntoIterator<Item = &'a Latency>,
     ) -> &mut Self {
         let mut counts = [0; LATENCY_BOUNDS_US.len() + 1];
         let mut sum_us = 0;
-        for latency in of {
+        for latency in latencies {
             counts.iter_mut().zip(latency.counts()).for_each(|(sum, count)| *sum += count);
             sum_us += latency.sum_us();
         }
         let bounds = LATENCY_BOUNDS_US.iter().map(|bound_us| *bound_us as f64 / 1e6).chain([f64::INFINITY]);
         let buckets = bounds.zip(counts).collect();
-        self.sample(labels, Value::Histogram { sum_seconds: sum_us as f64 / 1e6, buckets })
+        self.add_sample(labels, Value::Histogram { sum_seconds: sum_us as f64 / 1e6, buckets })
     }
 
-    fn sample(&mut self, labels: Labels, value: Value) -> &mut Self {
+    fn add_sample(&mut self, labels: Labels, value: Value) -> &mut Self {
         if let Some(family) = self.families.last_mut() {
             family.samples.push((labels, value));
         }

@@ -17,7 +17,7 @@ use chronik_wal::types::NodeId;
 use serde_json::{Value, json};
 
 use super::collector::Families;
-use super::inspect::{Replies, inspect, name_of};
+use super::inspect::{Replies, inspect, partition_name};
 use super::request::Response;
 use super::{NodeView, State, certificates};
 use crate::conditions::{NodeState, STALE_ACLS};
@@ -25,7 +25,7 @@ use crate::metadata::snapshot::{PartitionView, Snapshot};
 use crate::shard::report::{MetadataReport, ReportScope};
 
 /// Maximum number of corrupt partitions named in a response. The reported count always includes all of them.
-const DEGRADED_NAMED_MAX: usize = 100;
+const CORRUPT_PARTITIONS_LISTED_MAX: usize = 100;
 
 /// The result of a health check: the reasons why the node is not live or not ready, and its other faults.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ struct Health {
     warnings: Vec<String>,
     conditions: Conditions,
     /// Corrupt partitions: name and reason.
-    degraded: Vec<(String, String)>,
+    corrupt_partitions: Vec<(String, String)>,
 }
 
 impl Health {
@@ -43,13 +43,13 @@ impl Health {
         self.reasons.is_empty()
     }
 
-    fn json(&self, what: &str) -> Value {
-        let degraded = self.degraded.iter().take(DEGRADED_NAMED_MAX);
+    fn json(&self, check_name: &str) -> Value {
+        let degraded = self.corrupt_partitions.iter().take(CORRUPT_PARTITIONS_LISTED_MAX);
         let degraded =
             degraded.map(|(partition, reason)| json!({ "partition": partition, "reason": reason }));
         json!({
             "status": if self.is_ok() { "ok" } else { "failing" },
-            what: self.is_ok(),
+            check_name: self.is_ok(),
             "reasons": self.reasons,
             "warnings": self.warnings,
             "conditions": self.conditions,
@@ -70,17 +70,17 @@ pub(super) fn ready(state: &State) -> Response {
 
 /// `/health`.
 pub(super) fn live_and_ready(state: &State) -> Response {
-    let responses = inspect_shards(state);
-    let (live, ready) = (liveness(responses.as_ref()), readiness(state, responses.as_ref()));
-    let holds = live.is_ok() && ready.is_ok();
+    let replies = inspect_shards(state);
+    let (live, ready) = (liveness(replies.as_ref()), readiness(state, replies.as_ref()));
+    let is_healthy = live.is_ok() && ready.is_ok();
     let mut body = ready.json("ready");
-    body["status"] = json!(if holds { "ok" } else { "failing" });
+    body["status"] = json!(if is_healthy { "ok" } else { "failing" });
     body["live"] = json!(live.is_ok());
-    Response::json(if holds { 200 } else { 503 }, &body)
+    Response::json(if is_healthy { 200 } else { 503 }, &body)
 }
 
-fn respond(health: &Health, what: &str) -> Response {
-    Response::json(if health.is_ok() { 200 } else { 503 }, &health.json(what))
+fn respond(health: &Health, check_name: &str) -> Response {
+    Response::json(if health.is_ok() { 200 } else { 503 }, &health.json(check_name))
 }
 
 fn inspect_shards(state: &State) -> Option<Replies> {
@@ -88,16 +88,16 @@ fn inspect_shards(state: &State) -> Option<Replies> {
     state.view.get().filter(|_| !state.is_stopping()).map(|view| inspect(view, &ReportScope::default()))
 }
 
-fn unresponsive_shards(responses: &Replies) -> impl Iterator<Item = String> {
-    responses.unresponsive.iter().map(|shard| format!("shard {} did not respond within a second", shard.0))
+fn unresponsive_shards(replies: &Replies) -> impl Iterator<Item = String> {
+    replies.unresponsive.iter().map(|shard| format!("shard {} did not respond within a second", shard.0))
 }
 
-fn liveness(responses: Option<&Replies>) -> Health {
-    let reasons = responses.into_iter().flat_map(unresponsive_shards).collect();
+fn liveness(replies: Option<&Replies>) -> Health {
+    let reasons = replies.into_iter().flat_map(unresponsive_shards).collect();
     Health { reasons, ..Health::default() }
 }
 
-fn readiness(state: &State, responses: Option<&Replies>) -> Health {
+fn readiness(state: &State, replies: Option<&Replies>) -> Health {
     let mut health = Health { warnings: expiring_certificates(state), ..Health::default() };
     let reasons = &mut health.reasons;
     if state.is_stopping() {
@@ -112,37 +112,37 @@ fn readiness(state: &State, responses: Option<&Replies>) -> Health {
     // ORDER: read `is_open` before loading the snapshot. Once the node accepts clients, the snapshot contains
     // the node's registration. If the node has a new disk, the snapshot then also contains the replicas
     // assigned to that disk.
-    let is_open = state.is_open();
+    let is_open = state.accepts_clients();
     let snapshot = view.snapshot.load();
-    let Some(responses) = responses else {
+    let Some(replies) = replies else {
         if snapshot.controller.is_none() {
             reasons.push("the metadata quorum has no leader".to_owned());
         }
         return health;
     };
-    reasons.extend(unresponsive_shards(responses));
-    reasons.extend(leaderless(&snapshot, responses));
-    health.conditions = conditions(state, view, responses);
-    health.conditions.retain_topics(|_| !state.protection.is_enabled());
+    reasons.extend(unresponsive_shards(replies));
+    reasons.extend(no_leader_reason(&snapshot, replies));
+    health.conditions = conditions(state, view, replies);
+    health.conditions.retain_topics(|_| !state.endpoint_security.is_enabled());
     // These kinds are among the reasons instead.
-    let is_reason = |one: &Condition| {
+    let is_reason = |condition: &Condition| {
         [Kind::NoController, Kind::ShardUnresponsive, Kind::ReplicaCorrupt, Kind::AclsStale]
             .into_iter()
-            .any(|kind| one.is(kind))
+            .any(|kind| condition.is(kind))
     };
     health.warnings =
-        health.conditions.iter().filter(|one| !is_reason(one)).map(Condition::summary).collect();
-    reasons.extend(responses.reports.iter().filter_map(|report| report.obstacle.clone()));
-    health.degraded = corrupt(&snapshot, responses);
-    let count = health.degraded.len();
+        health.conditions.iter().filter(|condition| !is_reason(condition)).map(Condition::summary).collect();
+    reasons.extend(replies.reports.iter().filter_map(|report| report.obstacle.clone()));
+    health.corrupt_partitions = corrupt_partitions(&snapshot, replies);
+    let count = health.corrupt_partitions.len();
     if count > 0 {
         health.reasons.push(format!(
             "{count} corrupt partitions are offline; the server log explains how to repair each"
         ));
     }
-    if state.protection.is_enabled() {
+    if state.endpoint_security.is_enabled() {
         // Authorized users can get the names from `/v1/status`.
-        health.degraded.clear();
+        health.corrupt_partitions.clear();
     }
     if health.is_ok() && !is_open {
         let reason = "starting: clients are accepted once this node is registered in its cluster";
@@ -150,28 +150,28 @@ fn readiness(state: &State, responses: Option<&Replies>) -> Health {
     }
     // Checked only until the node has caught up once: a later lag or election must not take every node out of
     // service.
-    if health.is_ok() && !state.caught_up.load(Ordering::Relaxed) {
-        health.reasons.extend(catching_up(&snapshot, responses));
-        state.caught_up.fetch_or(health.is_ok(), Ordering::Relaxed);
+    if health.is_ok() && !state.has_caught_up.load(Ordering::Relaxed) {
+        health.reasons.extend(catching_up_reason(&snapshot, replies));
+        state.has_caught_up.fetch_or(health.is_ok(), Ordering::Relaxed);
     }
-    if health.is_ok() && state.protection.security.has_stale_acls(clock::boottime_ms) {
+    if health.is_ok() && state.endpoint_security.security.has_stale_acls(clock::boottime_ms) {
         health.reasons.push(STALE_ACLS.to_owned());
     }
     health
 }
 
 /// Returns a reason if this node is still catching up, in which case a rolling restart must not continue.
-fn catching_up(snapshot: &Snapshot, responses: &Replies) -> Option<String> {
-    if super::cluster::metadata(responses).is_some_and(|metadata| metadata.is_joining) {
+fn catching_up_reason(snapshot: &Snapshot, replies: &Replies) -> Option<String> {
+    if super::cluster::metadata_report(replies).is_some_and(|metadata| metadata.is_joining) {
         return Some("catching up: this node is not yet a voter in the metadata quorum".to_owned());
     }
     let partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
-    let here = partitions.filter(|partition| partition.replica_on(snapshot.node).is_some());
+    let local_partitions = partitions.filter(|partition| partition.replica_on(snapshot.node).is_some());
     let (with_quorum, without_quorum): (Vec<_>, Vec<_>) =
-        here.partition(|partition| has_quorum(snapshot, partition));
+        local_partitions.partition(|partition| has_quorum(snapshot, partition));
     // Until a partition's leader has contacted this node, the node knows only the ISR from before its
     // restart. Replicas without a known leader therefore also count as not in sync.
-    let leaderless: usize = responses.reports.iter().map(|report| report.totals.offline).sum();
+    let leaderless: usize = replies.reports.iter().map(|report| report.totals.offline).sum();
     let behind = with_quorum.into_iter().filter(|partition| is_behind(snapshot.node, partition)).count();
     let count = behind.max(leaderless.saturating_sub(without_quorum.len()));
     (count > 0).then(|| {
@@ -187,8 +187,8 @@ fn has_quorum(snapshot: &Snapshot, partition: &PartitionView) -> bool {
 /// Whether the node's replica is outside the ISR, or is still replacing a lost replica. A replica that a
 /// reassignment adds or removes does not count.
 fn is_behind(node: NodeId, partition: &PartitionView) -> bool {
-    let [is_joining, is_leaving] =
-        [&partition.adding, &partition.removing].map(|replicas| replicas.iter().any(|one| one.node == node));
+    let [is_joining, is_leaving] = [&partition.adding, &partition.removing]
+        .map(|replicas| replicas.iter().any(|replica| replica.node == node));
     match (is_joining, is_leaving) {
         (true, true) => true,
         (false, false) => partition.leader.is_none() || !partition.in_sync.contains(&node),
@@ -198,17 +198,17 @@ fn is_behind(node: NodeId, partition: &PartitionView) -> bool {
 
 /// Returns a reason if the metadata quorum has no leader. Metadata cannot be changed in that state, although
 /// clients that only produce and consume may not notice.
-fn leaderless(snapshot: &Snapshot, responses: &Replies) -> Option<String> {
-    let Some(metadata) = super::cluster::metadata(responses) else {
+fn no_leader_reason(snapshot: &Snapshot, replies: &Replies) -> Option<String> {
+    let Some(metadata) = super::cluster::metadata_report(replies) else {
         return snapshot.controller.is_none().then(|| "the metadata quorum has no leader".to_owned());
     };
     match metadata.raft.role {
         "leader" | "follower" => None,
         // A cluster that has not formed yet reports its own reason.
-        "absent" if responses.reports.iter().any(|report| report.obstacle.is_some()) => None,
+        "absent" if replies.reports.iter().any(|report| report.obstacle.is_some()) => None,
         _ => {
             let unreachable_nodes: Vec<String> =
-                unreachable(snapshot, metadata).iter().map(ToString::to_string).collect();
+                unreachable_brokers(snapshot, metadata).iter().map(ToString::to_string).collect();
             let members = snapshot.brokers.len();
             Some(match unreachable_nodes.len() * 2 >= members.max(1) && members > 1 {
                 true => format!(
@@ -226,54 +226,60 @@ fn leaderless(snapshot: &Snapshot, responses: &Replies) -> Option<String> {
     }
 }
 
-fn unreachable(snapshot: &Snapshot, metadata: &MetadataReport) -> Vec<NodeId> {
+fn unreachable_brokers(snapshot: &Snapshot, metadata: &MetadataReport) -> Vec<NodeId> {
     let others = snapshot.brokers.keys().copied().filter(|node| *node != snapshot.node);
     others.filter(|node| !metadata.nodes_up.contains(node)).collect()
 }
 
 fn expiring_certificates(state: &State) -> Vec<String> {
-    certificates::warnings(&certificates::in_use(&state.protection), clock::wall_ms() / 1_000)
+    certificates::warnings(&certificates::in_use(&state.endpoint_security), clock::wall_ms() / 1_000)
 }
 
 /// Returns the node's health conditions.
-fn conditions(state: &State, view: &NodeView, responses: &Replies) -> Conditions {
+fn conditions(state: &State, view: &NodeView, replies: &Replies) -> Conditions {
     let snapshot = view.snapshot.load();
     let node = NodeState {
         snapshot: &snapshot,
-        shards: responses.reports.iter().map(|report| &report.totals).collect(),
+        shards: replies.reports.iter().map(|report| &report.totals).collect(),
         mirrors: view.mirrors.status(&snapshot),
         store_url: view.store_url.as_deref(),
-        shows_store_details: !state.protection.is_enabled(),
-        has_stale_acls: state.protection.security.has_stale_acls(clock::boottime_ms),
+        shows_store_details: !state.endpoint_security.is_enabled(),
+        has_stale_acls: state.endpoint_security.security.has_stale_acls(clock::boottime_ms),
     };
-    let mut found = node.conditions();
+    let mut node_conditions = node.conditions();
     for warning in expiring_certificates(state) {
-        found.add(Kind::CertificateExpiring, view.node.0, &warning);
+        node_conditions.add(Kind::CertificateExpiring, view.node.0, &warning);
     }
-    found
+    node_conditions
 }
 
 /// Adds a series for each kind of condition.
-pub(super) fn metrics(families: &mut Families, state: &State, view: &NodeView, responses: &Replies) {
-    let found = conditions(state, view, responses);
+pub(super) fn metrics(families: &mut Families, state: &State, view: &NodeView, replies: &Replies) {
+    let node_conditions = conditions(state, view, replies);
     families.gauge("chronik_health_condition", "Partitions or nodes for which this node reports a health condition. /health has the cause and the remedy.");
     for kind in Kind::ALL {
         let labels =
             vec![("condition", kind.name().to_owned()), ("level", kind.severity().name().to_owned())];
-        families
-            .set(labels, found.iter().filter(|one| one.is(*kind)).map(|one| one.count.max(1)).sum::<usize>());
+        families.set(
+            labels,
+            node_conditions
+                .iter()
+                .filter(|condition| condition.is(*kind))
+                .map(|condition| condition.count.max(1))
+                .sum::<usize>(),
+        );
     }
 }
 
 /// `/metrics` while no ACL can be trusted. It reveals no more than `/health`, which is open to everyone.
-pub(super) fn metrics_only(state: &State, view: &NodeView) -> Response {
+pub(super) fn condition_metrics_only(state: &State, view: &NodeView) -> Response {
     let mut families = Families::default();
     metrics(&mut families, state, view, &inspect(view, &ReportScope::default()));
     families.encode().map_or_else(|_| Response::error(503, STALE_ACLS), Response::prometheus)
 }
 
 /// Returns the name and reason of each corrupt partition, across all shards.
-pub(super) fn corrupt(snapshot: &Snapshot, responses: &Replies) -> Vec<(String, String)> {
-    let corrupt = responses.reports.iter().flat_map(|report| &report.damaged);
-    corrupt.map(|(group, reason)| (name_of(snapshot, *group), reason.clone())).collect()
+pub(super) fn corrupt_partitions(snapshot: &Snapshot, replies: &Replies) -> Vec<(String, String)> {
+    let corrupt = replies.reports.iter().flat_map(|report| &report.damaged);
+    corrupt.map(|(group, reason)| (partition_name(snapshot, *group), reason.clone())).collect()
 }

@@ -35,20 +35,20 @@ pub(super) struct Replies {
 /// Requests a report from every shard.
 pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Replies {
     let deadline = Instant::now() + REPLY_TIMEOUT;
-    let (response, responses) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     for shard in &view.shards {
-        post(
+        send_until_deadline(
             shard,
-            MailboxItem::Inspect(ReportRequest { scope: scope.clone(), answer: response.clone() }),
+            MailboxItem::Inspect(ReportRequest { scope: scope.clone(), answer: sender.clone() }),
             deadline,
         );
     }
-    drop(response);
+    drop(sender);
     let mut reports = BTreeMap::new();
     while reports.len() < view.shards.len() {
         let left = deadline.saturating_duration_since(Instant::now());
         // Returns early when every shard has replied or exited.
-        let Ok(report) = responses.recv_timeout(left) else { break };
+        let Ok(report) = receiver.recv_timeout(left) else { break };
         reports.insert(report.shard, report);
     }
     let all = (0..view.shards.len()).map(|number| ShardId(number as u16));
@@ -60,33 +60,33 @@ pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Replies {
 /// not reply.
 pub(super) fn remote_watermarks(
     view: &NodeView,
-    responses: &Replies,
+    replies: &Replies,
     partitions: Vec<(Uuid, i32)>,
 ) -> Vec<Option<KafkaOffset>> {
-    let should_query = !partitions.is_empty() && !responses.unresponsive.contains(&ShardId(0));
+    let should_query = !partitions.is_empty() && !replies.unresponsive.contains(&ShardId(0));
     let Some(shard) = view.shards.first().filter(|_| should_query) else { return Vec::new() };
     let deadline = Instant::now() + REPLY_TIMEOUT;
-    let (response, reply) = mpsc::channel();
-    post(shard, MailboxItem::Request(Request::Watermarks(partitions), response), deadline);
-    match reply.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-        Ok(Reply::Watermarks(found)) => found,
+    let (sender, receiver) = mpsc::channel();
+    send_until_deadline(shard, MailboxItem::Request(Request::Watermarks(partitions), sender), deadline);
+    match receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+        Ok(Reply::Watermarks(watermarks)) => watermarks,
         _ => Vec::new(),
     }
 }
 
-fn post(shard: &Sender<MailboxItem>, mut messages: MailboxItem, deadline: Instant) {
-    while let Err(Full(returned)) = shard.try_send(messages) {
+fn send_until_deadline(shard: &Sender<MailboxItem>, mut item: MailboxItem, deadline: Instant) {
+    while let Err(Full(returned)) = shard.try_send(item) {
         if Instant::now() >= deadline || shard.is_closed() {
             return;
         }
-        messages = returned;
+        item = returned;
         thread::sleep(RETRY_PAUSE);
     }
 }
 
 /// Returns the name of a Raft group's partition, as `topic-partition`. Scans all topics, so use it only for
 /// the few corrupt partitions.
-pub(super) fn name_of(snapshot: &Snapshot, group: RaftGroupId) -> String {
+pub(super) fn partition_name(snapshot: &Snapshot, group: RaftGroupId) -> String {
     for (name, topic) in snapshot.topics.iter() {
         if let Some(index) = topic.partitions.iter().position(|partition| partition.group == group) {
             return format!("{name}-{index}");

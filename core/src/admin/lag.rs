@@ -26,40 +26,43 @@ impl Watermarks {
     /// partitions, waits for their responses.
     pub(super) fn find<'a>(
         view: &NodeView,
-        responses: &Replies,
+        replies: &Replies,
         offsets: impl Iterator<Item = &'a CommittedOffset>,
     ) -> Self {
         let snapshot = view.snapshot.load_full();
-        let here = responses.reports.iter().flat_map(|report| report.high_watermarks.iter().copied());
-        let mut by_group: BTreeMap<_, _> = here.collect();
+        let local_watermarks =
+            replies.reports.iter().flat_map(|report| report.high_watermarks.iter().copied());
+        let mut by_group: BTreeMap<_, _> = local_watermarks.collect();
         let led_elsewhere: BTreeSet<_> = offsets
-            .filter_map(|at| {
-                let topic = snapshot.topic(&at.topic)?;
-                let partition = topic.partition(at.partition)?;
-                (partition.leader?.node != view.node).then_some((partition.group, (topic.id, at.partition)))
+            .filter_map(|committed| {
+                let topic = snapshot.topic(&committed.topic)?;
+                let partition = topic.partition(committed.partition)?;
+                (partition.leader?.node != view.node)
+                    .then_some((partition.group, (topic.id, committed.partition)))
             })
             .collect();
         let (groups, partitions): (Vec<_>, Vec<_>) = led_elsewhere.into_iter().unzip();
-        let reported = groups.into_iter().zip(remote_watermarks(view, responses, partitions));
+        let reported = groups.into_iter().zip(remote_watermarks(view, replies, partitions));
         by_group.extend(reported.filter_map(|(group, end)| Some((group, end?))));
         Self { snapshot, by_group }
     }
 
     /// Returns the number of records that a group has not yet read in one partition, or `None` if the
     /// partition is deleted or its high watermark is unknown.
-    pub(super) fn lag(&self, at: &CommittedOffset) -> Option<i64> {
-        let end = self.by_group.get(&self.group_of(at)?)?;
-        Some(end.0.saturating_sub(at.offset).max(0))
+    pub(super) fn lag(&self, committed: &CommittedOffset) -> Option<i64> {
+        let end = self.by_group.get(&self.group_of(committed)?)?;
+        Some(end.0.saturating_sub(committed.offset).max(0))
     }
 
     /// Returns a group's total lag over its existing partitions, or `None` if any partition's lag is unknown.
     pub(super) fn total_lag(&self, group: &GroupReport) -> Option<i64> {
-        let mut existing = group.offsets.iter().filter(|at| self.group_of(at).is_some());
-        let total = existing.try_fold(0, |sum: i64, at| Some(sum.saturating_add(self.lag(at)?)));
+        let mut existing = group.offsets.iter().filter(|committed| self.group_of(committed).is_some());
+        let total =
+            existing.try_fold(0, |sum: i64, committed| Some(sum.saturating_add(self.lag(committed)?)));
         total.filter(|_| group.offsets_left_out == 0)
     }
 
-    fn group_of(&self, at: &CommittedOffset) -> Option<RaftGroupId> {
-        Some(self.snapshot.topic(&at.topic)?.partition(at.partition)?.group)
+    fn group_of(&self, committed: &CommittedOffset) -> Option<RaftGroupId> {
+        Some(self.snapshot.topic(&committed.topic)?.partition(committed.partition)?.group)
     }
 }

@@ -59,7 +59,7 @@ use chronik_net::rt::mailbox::Sender;
 use chronik_wal::types::NodeId;
 use rustls::ServerConfig;
 
-pub(crate) use self::access::Protection;
+pub(crate) use self::access::EndpointSecurity;
 use self::request::{GetRequest, Response};
 use crate::client_metrics::ClientMetrics;
 use crate::metadata::snapshot::Snapshot;
@@ -107,25 +107,25 @@ pub struct NodeView {
 #[derive(Debug)]
 struct State {
     started_ms: u64,
-    protection: Protection,
+    endpoint_security: EndpointSecurity,
     /// Empty until the shards run.
     view: OnceLock<NodeView>,
     /// Whether client connections are accepted.
-    open: AtomicBool,
+    is_accepting_clients: AtomicBool,
     /// Whether all replicas on this node have been in sync at some point since startup.
-    caught_up: AtomicBool,
+    has_caught_up: AtomicBool,
     stopping: AtomicBool,
 }
 
 impl State {
-    fn new(protection: Protection) -> Self {
+    fn new(endpoint_security: EndpointSecurity) -> Self {
         let started_ms = clock::boottime_ms();
         Self {
             started_ms,
-            protection,
+            endpoint_security,
             view: OnceLock::new(),
-            open: AtomicBool::new(false),
-            caught_up: AtomicBool::new(false),
+            is_accepting_clients: AtomicBool::new(false),
+            has_caught_up: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
         }
     }
@@ -134,8 +134,8 @@ impl State {
         clock::boottime_ms().saturating_sub(self.started_ms)
     }
 
-    fn is_open(&self) -> bool {
-        self.open.load(Ordering::Acquire)
+    fn accepts_clients(&self) -> bool {
+        self.is_accepting_clients.load(Ordering::Acquire)
     }
 
     fn is_stopping(&self) -> bool {
@@ -145,22 +145,22 @@ impl State {
 
 impl Site for State {
     fn tls(&self) -> Option<Arc<ServerConfig>> {
-        self.protection.tls()
+        self.endpoint_security.tls()
     }
 
     fn handshake_finished(&self, succeeded: bool) {
-        self.protection.security.audit.counts.admin.count(succeeded);
+        self.endpoint_security.security.audit.counts.admin.count(succeeded);
     }
 
     fn limits(&self) -> Limits {
         let head_bytes =
-            if self.protection.is_enabled() { HEAD_WITH_TOKEN_BYTES_MAX } else { HEAD_BYTES_MAX };
+            if self.endpoint_security.is_enabled() { HEAD_WITH_TOKEN_BYTES_MAX } else { HEAD_BYTES_MAX };
         Limits { head_bytes, body_bytes: 0, workers: WORKERS_MAX, keeps_alive: false, niceness: 0 }
     }
 
     fn respond(&self, request: &http::Request, client: &ClientInfo) -> http::Response {
         GetRequest::from_http(request)
-            .map_or_else(|rejection| rejection, |get| route(self, &get, client))
+            .map_or_else(|rejection| rejection, |get_request| route(self, &get_request, client))
             .into()
     }
 
@@ -183,12 +183,12 @@ impl AdminEndpoint {
     ///
     /// # Errors
     /// If the thread or its event loop cannot be created.
-    pub fn start(listener: BoundListener, protection: Protection) -> io::Result<Self> {
+    pub fn start(listener: BoundListener, endpoint_security: EndpointSecurity) -> io::Result<Self> {
         let address = listener.address();
-        if protection.accepts_plaintext_passwords() && !address.ip().is_loopback() {
+        if endpoint_security.accepts_plaintext_passwords() && !address.ip().is_loopback() {
             tracing::warn!(%address, "the admin endpoint accepts passwords over plain HTTP: set tls.admin = true");
         }
-        let state = Arc::new(State::new(protection));
+        let state = Arc::new(State::new(endpoint_security));
         let server = Server::start(listener, state.clone())?;
         Ok(Self { state, address, _server: server })
     }
@@ -207,7 +207,7 @@ impl AdminEndpoint {
 
     /// Records that client connections are accepted.
     pub fn set_open(&self) {
-        self.state.open.store(true, Ordering::Release);
+        self.state.is_accepting_clients.store(true, Ordering::Release);
     }
 
     /// Records that the node is shutting down. The readiness check fails from then on.
@@ -217,12 +217,12 @@ impl AdminEndpoint {
 }
 
 /// Routes a request to the handler of its path.
-fn route(state: &State, get: &GetRequest, client: &ClientInfo) -> Response {
-    match get.path() {
+fn route(state: &State, get_request: &GetRequest, client: &ClientInfo) -> Response {
+    match get_request.path() {
         "/health" => return health::live_and_ready(state),
         "/health/live" => return health::live(state),
         "/health/ready" => return health::ready(state),
-        "/" if !state.protection.is_enabled() => return Response::json(200, &status::index()),
+        "/" if !state.endpoint_security.is_enabled() => return Response::json(200, &status::index()),
         "/" | "/metrics" | "/v1/status" | "/v1/cluster" | "/v1/partitions" | "/v1/groups"
         | "/v1/transactions" | "/metrics/clients" => {}
         _ => return Response::error(404, "no such path; GET / lists the available paths"),
@@ -231,24 +231,24 @@ fn route(state: &State, get: &GetRequest, client: &ClientInfo) -> Response {
         return Response::error(503, "starting: recovery is in progress");
     };
     let security = view.snapshot.load().security.clone();
-    if let Err(rejection) = state.protection.admit(get, client, &security) {
+    if let Err(rejection) = state.endpoint_security.authorize_request(get_request, client, &security) {
         let is_stale =
-            rejection.status == 403 && state.protection.security.has_stale_acls(clock::boottime_ms);
-        return if is_stale && get.path() == "/metrics" {
-            health::metrics_only(state, view)
+            rejection.status == 403 && state.endpoint_security.security.has_stale_acls(clock::boottime_ms);
+        return if is_stale && get_request.path() == "/metrics" {
+            health::condition_metrics_only(state, view)
         } else {
             rejection
         };
     }
-    match get.path() {
+    match get_request.path() {
         "/" => Response::json(200, &status::index()),
         "/metrics" => prometheus::metrics(state, view),
-        "/metrics/clients" => client_metrics::pushed(view),
+        "/metrics/clients" => client_metrics::scrape(view),
         "/v1/status" => status::status(state, view),
         "/v1/cluster" => cluster::cluster(view),
-        "/v1/partitions" => status::partitions(view, get),
-        "/v1/transactions" => transactions::transactions(view, get),
-        _ => status::groups(view, get),
+        "/v1/partitions" => status::partitions(view, get_request),
+        "/v1/transactions" => transactions::transactions(view, get_request),
+        _ => status::groups(view, get_request),
     }
 }
 

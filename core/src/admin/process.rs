@@ -7,7 +7,7 @@ use chronik_net::rt::clock;
 
 /// Process statistics. A field is `None` if the OS does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Process {
+pub(super) struct ProcessStats {
     /// Resident memory, in bytes.
     pub(super) resident_bytes: Option<u64>,
     /// CPU time of all threads, in seconds.
@@ -20,7 +20,7 @@ pub(super) struct Process {
     pub(super) threads: Option<u64>,
 }
 
-impl Process {
+impl ProcessStats {
     /// Reads the current values.
     pub(super) fn read() -> Self {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -45,9 +45,9 @@ fn field(status: &str, name: &str) -> Option<u64> {
 }
 
 /// Returns the total and free bytes of the file system that holds `path`. Free means available to this user.
-pub(super) fn disk(path: &Path) -> Option<(u64, u64)> {
-    let found = rustix::fs::statvfs(path).ok()?;
-    Some((found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize))
+pub(super) fn disk_space(path: &Path) -> Option<(u64, u64)> {
+    let stats = rustix::fs::statvfs(path).ok()?;
+    Some((stats.f_blocks * stats.f_frsize, stats.f_bavail * stats.f_frsize))
 }
 
 #[cfg(test)]
@@ -56,13 +56,13 @@ mod tests {
 
     #[test]
     fn reads_statistics_of_this_process() {
-        let process = Process::read();
+        let process = ProcessStats::read();
         assert!(process.resident_bytes.unwrap() > 1 << 20);
         assert!(process.cpu_seconds.unwrap() > 0.0);
         assert!(process.open_files.unwrap() >= 3 && process.threads.unwrap() >= 1);
-        let (total, free) = disk(Path::new("/")).unwrap();
+        let (total, free) = disk_space(Path::new("/")).unwrap();
         assert!(total > 0 && free <= total);
-        assert_eq!(disk(Path::new("/no such directory")), None);
+        assert_eq!(disk_space(Path::new("/no such directory")), None);
     }
 
     #[test]

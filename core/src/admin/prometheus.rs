@@ -15,7 +15,7 @@ use chronik_net::codec::{ApiKey, SUPPORTED};
 use super::collector::{Families, Labels};
 use super::inspect::{Replies, inspect};
 use super::lag::Watermarks;
-use super::process::{Process, disk};
+use super::process::{ProcessStats, disk_space};
 use super::request::Response;
 use super::{NodeView, State, raft_metrics, security_metrics, transactions};
 use crate::coordinator::report::GroupReport;
@@ -46,12 +46,12 @@ const GROUP_STATES: [&str; 8] = [
 ];
 
 /// APIs whose latency series is always exported.
-const ALWAYS_TIMED: [ApiKey; 2] = [ApiKey::Produce, ApiKey::Fetch];
+const APIS_ALWAYS_EXPORTED: [ApiKey; 2] = [ApiKey::Produce, ApiKey::Fetch];
 
 /// A metric family: name, help text, and the function that reads its value.
 pub(super) type Family<Read> = (&'static str, &'static str, Read);
-type CounterOf = fn(&ShardMetrics) -> &Counter;
-type TotalOf = fn(&Totals) -> usize;
+type CounterGetter = fn(&ShardMetrics) -> &Counter;
+type TotalGetter = fn(&Totals) -> usize;
 type PartitionValue = fn(&PartitionReport) -> i64;
 
 /// `/metrics`.
@@ -61,27 +61,27 @@ pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
         groups: Some(GroupPage { after: None, limit: GROUPS_MAX, offsets_max: OFFSETS_MAX }),
         transactions: None,
     };
-    let responses = inspect(view, &scope);
+    let replies = inspect(view, &scope);
     let mut families = Families::default();
     node(&mut families, state, view);
-    shards(&mut families, view, &responses);
-    wal(&mut families, view, &responses);
+    shards(&mut families, view, &replies);
+    wal(&mut families, view, &replies);
     compaction(&mut families, view);
     integrity(&mut families, view);
-    super::health::metrics(&mut families, state, view, &responses);
-    transactions::metrics(&mut families, &responses);
-    super::shares::metrics(&mut families, &responses);
-    super::tiering::metrics(&mut families, &super::tiering::stats(&responses));
+    super::health::metrics(&mut families, state, view, &replies);
+    transactions::metrics(&mut families, &replies);
+    super::shares::metrics(&mut families, &replies);
+    super::tiering::metrics(&mut families, &super::tiering::stats(&replies));
     super::mirrors::metrics(&mut families, &view.mirrors.status(&view.snapshot.load()));
     super::client_metrics::metrics(&mut families, view);
     requests(&mut families, view);
     traffic(&mut families, view);
-    cluster(&mut families, view, &responses);
-    raft_metrics::raft(&mut families, view, &responses);
-    raft_metrics::peer_connections(&mut families, &responses);
-    security_metrics::security(&mut families, &state.protection, view);
-    let omitted_partitions = partitions(&mut families, &responses);
-    let (omitted_groups, omitted_offsets) = groups(&mut families, view, &responses);
+    cluster(&mut families, view, &replies);
+    raft_metrics::raft(&mut families, view, &replies);
+    raft_metrics::peer_connections(&mut families, &replies);
+    security_metrics::security(&mut families, &state.endpoint_security, view);
+    let omitted_partitions = partitions(&mut families, &replies);
+    let (omitted_groups, omitted_offsets) = groups(&mut families, view, &replies);
     families
         .gauge(
             "chronik_metrics_left_out",
@@ -113,7 +113,7 @@ fn node(families: &mut Families, state: &State, view: &NodeView) {
     families
         .gauge("chronik_uptime_seconds", "Time since this node was started.")
         .set_float(vec![], state.uptime_ms() as f64 / 1e3);
-    let process = Process::read();
+    let process = ProcessStats::read();
     if let Some(bytes) = process.resident_bytes {
         families
             .gauge("process_resident_memory_bytes", "Resident memory size of the process.")
@@ -133,7 +133,7 @@ fn node(families: &mut Families, state: &State, view: &NodeView) {
     if let Some(threads) = process.threads {
         families.gauge("process_threads", "Threads of the process.").set(vec![], threads);
     }
-    if let Some((total, free)) = disk(&view.data_dir) {
+    if let Some((total, free)) = disk_space(&view.data_dir) {
         families.gauge("chronik_disk_total_bytes", "Size of the data directory's disk.").set(vec![], total);
         families
             .gauge(
@@ -142,7 +142,7 @@ fn node(families: &mut Families, state: &State, view: &NodeView) {
             )
             .set(vec![], free);
     }
-    if let Some((_, free)) = view.wal_dir.as_deref().and_then(disk) {
+    if let Some((_, free)) = view.wal_dir.as_deref().and_then(disk_space) {
         families
             .gauge("chronik_wal_disk_free_bytes", "Free space on the disk of wal_dir, if wal_dir is set.")
             .set(vec![], free);
@@ -150,7 +150,7 @@ fn node(families: &mut Families, state: &State, view: &NodeView) {
 }
 
 /// Adds one sample per shard from a counter.
-pub(super) fn by_shard(
+pub(super) fn add_per_shard(
     families: &mut Families,
     view: &NodeView,
     counter: impl Fn(&ShardMetrics) -> &Counter,
@@ -161,14 +161,22 @@ pub(super) fn by_shard(
 }
 
 /// Adds one sample per shard, in seconds, from a counter of microseconds.
-fn seconds_by_shard(families: &mut Families, view: &NodeView, counter: impl Fn(&ShardMetrics) -> &Counter) {
+fn add_seconds_per_shard(
+    families: &mut Families,
+    view: &NodeView,
+    counter: impl Fn(&ShardMetrics) -> &Counter,
+) {
     for (number, metrics) in view.metrics.iter().enumerate() {
         families.set_float(label("shard", number), counter(metrics).get() as f64 / 1e6);
     }
 }
 
 /// Adds one sample per shard and pause cause.
-fn by_cause(families: &mut Families, view: &NodeView, set: impl Fn(&mut Families, Labels, &Pause)) {
+fn add_per_pause_cause(
+    families: &mut Families,
+    view: &NodeView,
+    set: impl Fn(&mut Families, Labels, &Pause),
+) {
     for (number, metrics) in view.metrics.iter().enumerate() {
         for cause in Cause::ALL {
             let labels = [label("shard", number), label("cause", cause.name())].concat();
@@ -178,31 +186,35 @@ fn by_cause(families: &mut Families, view: &NodeView, set: impl Fn(&mut Families
 }
 
 /// Adds one sample per shard from the shard's report.
-pub(super) fn by_shard_report(families: &mut Families, responses: &Replies, value: impl Fn(&Totals) -> u64) {
-    for report in &responses.reports {
+pub(super) fn add_per_shard_report(
+    families: &mut Families,
+    replies: &Replies,
+    value: impl Fn(&Totals) -> u64,
+) {
+    for report in &replies.reports {
         families.set(label("shard", report.shard.0), value(&report.totals));
     }
 }
 
-fn shards(families: &mut Families, view: &NodeView, responses: &Replies) {
+fn shards(families: &mut Families, view: &NodeView, replies: &Replies) {
     families
         .gauge("chronik_shard_up", "1 if the shard responded to this scrape within a second, otherwise 0.");
-    for report in &responses.reports {
+    for report in &replies.reports {
         families.set(label("shard", report.shard.0), 1);
     }
-    for shard in &responses.unresponsive {
+    for shard in &replies.unresponsive {
         families.set(label("shard", shard.0), 0);
     }
     families.counter(
         "chronik_shard_busy_seconds_total",
         "CPU time of the shard's thread. A rate of 1 per second is a fully used core.",
     );
-    seconds_by_shard(families, view, |metrics| &metrics.busy_us);
+    add_seconds_per_shard(families, view, |metrics| &metrics.busy_us);
     families.counter(
         "chronik_wal_spaced_writes_total",
         "WAL writes that were spaced apart because a limit on CPU time or disk operations stalled the shard.",
     );
-    by_shard(families, view, |metrics| &metrics.wal_writes_spaced);
+    add_per_shard(families, view, |metrics| &metrics.wal_writes_spaced);
     families
         .counter(
             "chronik_background_io_wait_seconds_total",
@@ -210,12 +222,12 @@ fn shards(families: &mut Families, view: &NodeView, responses: &Replies) {
         )
         .set_float(vec![], sum(view, |metrics| &metrics.background_wait_us) as f64 / 1e6);
     families.gauge("chronik_shard_leaders", "Partitions that the shard leads.");
-    by_shard_report(families, responses, |totals| totals.leaders as u64);
+    add_per_shard_report(families, replies, |totals| totals.leaders as u64);
     families.gauge("chronik_shard_partitions", "Partition replicas on the shard.");
-    by_shard_report(families, responses, |totals| totals.partitions as u64);
+    add_per_shard_report(families, replies, |totals| totals.partitions as u64);
     families.gauge("chronik_shard_size_bytes", "Size of the partition logs of all replicas on the shard.");
-    by_shard_report(families, responses, |totals| totals.log_bytes);
-    if let Some(report) = responses.reports.first() {
+    add_per_shard_report(families, replies, |totals| totals.log_bytes);
+    if let Some(report) = replies.reports.first() {
         families
             .gauge(
                 "chronik_disk_reserve_bytes",
@@ -228,72 +240,72 @@ fn shards(families: &mut Families, view: &NodeView, responses: &Replies) {
         "Message batches sent to other shards of this node. A request that arrives on the shard that owns \
          its partitions sends no such message.",
     );
-    by_shard(families, view, |metrics| &metrics.mail_out);
+    add_per_shard(families, view, |metrics| &metrics.mail_out);
     families.counter(
         "chronik_shard_safety_wakes_total",
         "Shard wake-ups caused only by the periodic timer that guards against lost wake-ups. These should \
          be rare.",
     );
-    by_shard(families, view, |metrics| &metrics.safety_wakes);
+    add_per_shard(families, view, |metrics| &metrics.safety_wakes);
     families.gauge(
         "chronik_shard_timer_late_seconds_max",
         "Longest time by which the shard's periodic timer has fired late since startup.",
     );
-    seconds_by_shard(families, view, |metrics| &metrics.safety_late_us);
+    add_seconds_per_shard(families, view, |metrics| &metrics.safety_late_us);
     families.counter(
         "chronik_shard_pauses_total",
         "Pauses of more than 10 ms that delayed the shard's responses, by cause.",
     );
-    by_cause(families, view, |families, labels, pause| {
+    add_per_pause_cause(families, view, |families, labels, pause| {
         families.set(labels, pause.count.get());
     });
     families.counter(
         "chronik_shard_pause_seconds_total",
         "Total duration of pauses of more than 10 ms that delayed the shard's responses, by cause.",
     );
-    by_cause(families, view, |families, labels, pause| {
+    add_per_pause_cause(families, view, |families, labels, pause| {
         families.set_float(labels, pause.took_us.get() as f64 / 1e6);
     });
     families.gauge(
         "chronik_tail_bytes",
         "Bytes of partition log entries in memory: not yet written to files, or cached for consumers.",
     );
-    by_shard_report(families, responses, |totals| totals.tail_bytes);
+    add_per_shard_report(families, replies, |totals| totals.tail_bytes);
     families.gauge(
         "chronik_produce_waiting",
         "Produce requests (counted per shard) waiting for their batches to become durable.",
     );
-    by_shard_report(families, responses, |totals| totals.produces as u64);
+    add_per_shard_report(families, replies, |totals| totals.produces as u64);
     families.gauge(
         "chronik_produce_stalled",
         "Produce requests (counted per shard) waiting for free memory or WAL space.",
     );
-    by_shard_report(families, responses, |totals| totals.stalled as u64);
+    add_per_shard_report(families, replies, |totals| totals.stalled as u64);
     families.gauge("chronik_fetch_waiting", "Fetch requests waiting for records or for a file read.");
-    by_shard_report(families, responses, |totals| totals.fetches as u64);
+    add_per_shard_report(families, replies, |totals| totals.fetches as u64);
     families.gauge(
         "chronik_file_jobs",
         "File operations that are queued for helper threads or are running on them.",
     );
-    by_shard_report(families, responses, |totals| totals.jobs as u64);
+    add_per_shard_report(families, replies, |totals| totals.jobs as u64);
 }
 
-fn wal(families: &mut Families, view: &NodeView, responses: &Replies) {
+fn wal(families: &mut Families, view: &NodeView, replies: &Replies) {
     families.histogram("chronik_wal_write_seconds", "Duration of one WAL write, including its fdatasync.");
     for (number, metrics) in view.metrics.iter().enumerate() {
         families.set_latency(label("shard", number), [&metrics.wal_sync]);
     }
     families.counter("chronik_wal_written_bytes_total", "Bytes written to the WAL, padding included.");
-    by_shard(families, view, |metrics| &metrics.wal_bytes);
+    add_per_shard(families, view, |metrics| &metrics.wal_bytes);
     families.counter(
         "chronik_file_written_bytes_total",
         "Record bytes written to partition files, by write-behind and by direct writes of large batches.",
     );
-    by_shard(families, view, |metrics| &metrics.file_bytes);
+    add_per_shard(families, view, |metrics| &metrics.file_bytes);
     families.gauge("chronik_wal_used_bytes", "Bytes of the WAL that a restart would read.");
-    by_shard_report(families, responses, |totals| totals.wal_used_bytes);
+    add_per_shard_report(families, replies, |totals| totals.wal_used_bytes);
     families.gauge("chronik_wal_pending_bytes", "Bytes waiting for the next WAL write.");
-    by_shard_report(families, responses, |totals| totals.wal_pending_bytes);
+    add_per_shard_report(families, replies, |totals| totals.wal_pending_bytes);
 }
 
 fn integrity(families: &mut Families, view: &NodeView) {
@@ -301,56 +313,56 @@ fn integrity(families: &mut Families, view: &NodeView) {
         "chronik_corrupt_segments_total",
         "Log segments that a reader or the scrubber found corrupt.",
     );
-    by_shard(families, view, |metrics| &metrics.corrupt_segments);
+    add_per_shard(families, view, |metrics| &metrics.corrupt_segments);
     families.counter(
         "chronik_repaired_segments_total",
         "Corrupt log segments that were repaired from other replicas.",
     );
-    by_shard(families, view, |metrics| &metrics.repaired_segments);
+    add_per_shard(families, view, |metrics| &metrics.repaired_segments);
     families.counter("chronik_scrub_bytes_total", "Bytes of log segments that the scrubber has verified.");
-    by_shard(families, view, |metrics| &metrics.scrubbed_bytes);
+    add_per_shard(families, view, |metrics| &metrics.scrubbed_bytes);
     families.gauge(
         "chronik_scrub_remaining_bytes",
         "Size of the closed segments that the scrubber's current pass has yet to finish.",
     );
-    by_shard(families, view, |metrics| &metrics.scrub_remaining_bytes);
+    add_per_shard(families, view, |metrics| &metrics.scrub_remaining_bytes);
     families.gauge(
         "chronik_scrub_completed_timestamp_seconds",
         "Unix time at which the scrubber last completed a pass, or 0.",
     );
-    by_shard(families, view, |metrics| &metrics.scrub_completed_s);
+    add_per_shard(families, view, |metrics| &metrics.scrub_completed_s);
 }
 
 fn compaction(families: &mut Families, view: &NodeView) {
     families.counter("chronik_compactions_total", "Completed compactions of partition logs.");
-    by_shard(families, view, |metrics| &metrics.compactions);
+    add_per_shard(families, view, |metrics| &metrics.compactions);
     families.counter("chronik_compaction_bytes_total", "Partition log bytes read by compaction.");
-    by_shard(families, view, |metrics| &metrics.compacted_bytes);
+    add_per_shard(families, view, |metrics| &metrics.compacted_bytes);
     families.gauge(
         "chronik_uncompactable_partitions",
         "Partitions that cannot be compacted because of an unreadable batch. The server log names the batch.",
     );
-    by_shard(families, view, |metrics| &metrics.uncompactable_partitions);
+    add_per_shard(families, view, |metrics| &metrics.uncompactable_partitions);
     families.gauge("chronik_uncompactable_bytes", "Size of the partition logs that cannot be compacted.");
-    by_shard(families, view, |metrics| &metrics.uncompactable_bytes);
+    add_per_shard(families, view, |metrics| &metrics.uncompactable_bytes);
     families.gauge("chronik_producers", "Producers with idempotence state, counted once for each partition.");
-    by_shard(families, view, |metrics| &metrics.producers);
+    add_per_shard(families, view, |metrics| &metrics.producers);
     families.gauge("chronik_aborted_transactions", "Aborted transactions in the retained partition logs.");
-    by_shard(families, view, |metrics| &metrics.aborted_transactions);
+    add_per_shard(families, view, |metrics| &metrics.aborted_transactions);
 }
 
 fn requests(families: &mut Families, view: &NodeView) {
-    let of = |api: ApiKey| {
+    let api_metrics = |api: ApiKey| {
         view.metrics.iter().filter_map(move |metrics| metrics.apis.get(usize::try_from(api.key()).ok()?))
     };
-    let count = |api: ApiKey| of(api).flat_map(|metrics| metrics.latency.counts()).sum::<u64>();
+    let count = |api: ApiKey| api_metrics(api).flat_map(|metrics| metrics.latency.counts()).sum::<u64>();
     let apis = || SUPPORTED.iter().map(|range| range.api);
     families.histogram(
         "chronik_request_seconds",
         "Time from receiving a complete request until its response is ready, by API.",
     );
-    for api in apis().filter(|api| ALWAYS_TIMED.contains(api) || count(*api) > 0) {
-        families.set_latency(label("api", api.name()), of(api).map(|metrics| &metrics.latency));
+    for api in apis().filter(|api| APIS_ALWAYS_EXPORTED.contains(api) || count(*api) > 0) {
+        families.set_latency(label("api", api.name()), api_metrics(api).map(|metrics| &metrics.latency));
     }
     families.counter("chronik_requests_total", "Requests completed, by API.");
     for api in apis() {
@@ -358,13 +370,13 @@ fn requests(families: &mut Families, view: &NodeView) {
     }
     families.counter("chronik_request_bytes_total", "Bytes of requests, by API.");
     for api in apis() {
-        let bytes: u64 = of(api).map(|metrics| metrics.request_bytes.get()).sum();
+        let bytes: u64 = api_metrics(api).map(|metrics| metrics.request_bytes.get()).sum();
         families.set(label("api", api.name()), bytes);
     }
 }
 
 fn traffic(families: &mut Families, view: &NodeView) {
-    let counters: [Family<CounterOf>; 5] = [
+    let counters: [Family<CounterGetter>; 5] = [
         ("chronik_record_bytes_in_total", "Bytes of record batches received.", |m| &m.bytes_in),
         ("chronik_records_in_total", "Records received.", |m| &m.records_in),
         ("chronik_record_bytes_out_total", "Bytes of record batches sent.", |m| &m.bytes_out),
@@ -386,31 +398,31 @@ fn traffic(families: &mut Families, view: &NodeView) {
         "chronik_connections_moved_total",
         "Kafka connections moved to this shard from another shard because their requests target this shard.",
     );
-    by_shard(families, view, |metrics| &metrics.connections_moved);
+    add_per_shard(families, view, |metrics| &metrics.connections_moved);
     families.counter(
         "chronik_group_heartbeats_at_rest_total",
         "Consumer and share group heartbeats that changed nothing and got an immediate response.",
     );
-    by_shard(families, view, |metrics| &metrics.heartbeats_at_rest);
+    add_per_shard(families, view, |metrics| &metrics.heartbeats_at_rest);
     families.counter(
         "chronik_write_cache_acks_total",
         "Batches of topics with write.caching that were acknowledged before they were synced and committed.",
     );
-    by_shard(families, view, |metrics| &metrics.early_acks);
+    add_per_shard(families, view, |metrics| &metrics.early_acks);
     families.counter(
         "chronik_write_cache_lost_replicas_total",
         "Replicas on this node that lost their write cache because the machine failed before the node last \
          started.",
     );
-    by_shard(families, view, |metrics| &metrics.cache_losses);
+    add_per_shard(families, view, |metrics| &metrics.cache_losses);
     families.counter(
         "chronik_read_ahead_bytes_total",
         "Bytes of fetched records that were read ahead from files before the fetch arrived.",
     );
-    by_shard(families, view, |metrics| &metrics.read_ahead_bytes);
+    add_per_shard(families, view, |metrics| &metrics.read_ahead_bytes);
     families
         .counter("chronik_segments_reused_total", "Log segments that reused the file of a deleted segment.");
-    by_shard(families, view, |metrics| &metrics.segments_reused);
+    add_per_shard(families, view, |metrics| &metrics.segments_reused);
     families
         .counter("chronik_connections_refused_total", "Kafka connections closed because a limit was reached.")
         .set(vec![], view.acceptor.refused.load(Ordering::Relaxed));
@@ -425,7 +437,7 @@ fn traffic(families: &mut Families, view: &NodeView) {
         .set(vec![], sum(view, |metrics| &metrics.leadership_changes));
 }
 
-fn cluster(families: &mut Families, view: &NodeView, responses: &Replies) {
+fn cluster(families: &mut Families, view: &NodeView, replies: &Replies) {
     let snapshot = view.snapshot.load();
     let is_controller = snapshot.controller == Some(view.node);
     families
@@ -438,8 +450,8 @@ fn cluster(families: &mut Families, view: &NodeView, responses: &Replies) {
     families
         .gauge("chronik_topics", "Topics of the cluster, internal ones included.")
         .set(vec![], snapshot.topics.len());
-    let all = |value_of: fn(&Totals) -> usize| {
-        responses.reports.iter().map(|report| value_of(&report.totals)).sum::<usize>()
+    let sum_over_shards = |value_of: fn(&Totals) -> usize| {
+        replies.reports.iter().map(|report| value_of(&report.totals)).sum::<usize>()
     };
     families
         .gauge(
@@ -447,7 +459,7 @@ fn cluster(families: &mut Families, view: &NodeView, responses: &Replies) {
             "Registered brokers that are fenced as unreachable, according to this node's metadata.",
         )
         .set(vec![], snapshot.fenced.len());
-    let gauges: [Family<TotalOf>; 9] = [
+    let gauges: [Family<TotalGetter>; 9] = [
         ("chronik_partitions", "Partition replicas on this node.", |t| t.partitions),
         ("chronik_leaders", "Partitions led by this node.", |t| t.leaders),
         (
@@ -482,9 +494,9 @@ fn cluster(families: &mut Families, view: &NodeView, responses: &Replies) {
         }),
     ];
     for (name, help, value_of) in gauges {
-        families.gauge(name, help).set(vec![], all(value_of));
+        families.gauge(name, help).set(vec![], sum_over_shards(value_of));
     }
-    let corrupt: usize = responses.reports.iter().map(|report| report.damaged.len()).sum();
+    let corrupt: usize = replies.reports.iter().map(|report| report.damaged.len()).sum();
     families
         .gauge(
             "chronik_damaged_partitions",
@@ -494,10 +506,10 @@ fn cluster(families: &mut Families, view: &NodeView, responses: &Replies) {
 }
 
 /// Adds the per-partition series. Returns the number of partitions omitted.
-fn partitions(families: &mut Families, responses: &Replies) -> usize {
+fn partitions(families: &mut Families, replies: &Replies) -> usize {
     let mut rows: Vec<&PartitionReport> =
-        responses.reports.iter().flat_map(|report| &report.partitions).collect();
-    let all: usize = responses.reports.iter().map(|report| report.high_watermarks.len()).sum();
+        replies.reports.iter().flat_map(|report| &report.partitions).collect();
+    let partition_count: usize = replies.reports.iter().map(|report| report.high_watermarks.len()).sum();
     rows.sort_unstable_by_key(|row| row.group);
     rows.truncate(PARTITIONS_MAX);
     rows.sort_unstable_by(|a, b| (&a.name.topic, a.name.index).cmp(&(&b.name.topic, b.name.index)));
@@ -519,41 +531,45 @@ fn partitions(families: &mut Families, responses: &Replies) -> usize {
             families.set(vec![topic, ("partition", row.name.index.to_string())], value(row));
         }
     }
-    all.saturating_sub(rows.len())
+    partition_count.saturating_sub(rows.len())
 }
 
 /// Adds the per-group series. Returns the number of groups and of committed offsets omitted.
-fn groups(families: &mut Families, view: &NodeView, responses: &Replies) -> (usize, usize) {
-    let totals = || responses.reports.iter().map(|report| &report.totals);
+fn groups(families: &mut Families, view: &NodeView, replies: &Replies) -> (usize, usize) {
+    let totals = || replies.reports.iter().map(|report| &report.totals);
     families.gauge("chronik_groups", "Groups of all types coordinated by this node, by state.");
     for state in GROUP_STATES {
         let count: usize = totals().filter_map(|totals| totals.group_states.get(state)).sum();
         families.set(label("state", state), count);
     }
-    let all: usize = totals().flat_map(|totals| totals.group_states.values()).sum();
-    let mut rows: Vec<&GroupReport> = responses.reports.iter().flat_map(|report| &report.groups).collect();
+    let group_count: usize = totals().flat_map(|totals| totals.group_states.values()).sum();
+    let mut rows: Vec<&GroupReport> = replies.reports.iter().flat_map(|report| &report.groups).collect();
     rows.sort_unstable_by_key(|row| &row.id);
     rows.truncate(GROUPS_MAX);
     families.gauge("chronik_group_members", "Members of the group.");
     for row in &rows {
         families.set(label("group", &row.id), row.member_count);
     }
-    let listed = || rows.iter().flat_map(|row| row.offsets.iter().map(move |at| (row, at))).take(OFFSETS_MAX);
+    let listed = || {
+        rows.iter()
+            .flat_map(|row| row.offsets.iter().map(move |committed| (row, committed)))
+            .take(OFFSETS_MAX)
+    };
     let labels = |group: &str, topic: &str, partition: i32| {
         let group = ("group", group.to_owned());
         vec![group, ("topic", topic.to_owned()), ("partition", partition.to_string())]
     };
     families.gauge("chronik_group_committed_offset", "The next offset that the group will read.");
-    for (row, at) in listed() {
-        families.set(labels(&row.id, &at.topic, at.partition), at.offset);
+    for (row, committed) in listed() {
+        families.set(labels(&row.id, &committed.topic, committed.partition), committed.offset);
     }
-    let watermarks = Watermarks::find(view, responses, listed().map(|(_, at)| at));
+    let watermarks = Watermarks::find(view, replies, listed().map(|(_, committed)| committed));
     families.gauge("chronik_group_lag", "Records between the committed offset and the high watermark.");
-    for (row, at) in listed() {
-        if let Some(lag) = watermarks.lag(at) {
-            families.set(labels(&row.id, &at.topic, at.partition), lag);
+    for (row, committed) in listed() {
+        if let Some(lag) = watermarks.lag(committed) {
+            families.set(labels(&row.id, &committed.topic, committed.partition), lag);
         }
     }
     let offsets: usize = rows.iter().map(|row| row.offsets.len() + row.offsets_left_out).sum();
-    (all.saturating_sub(rows.len()), offsets.saturating_sub(listed().count()))
+    (group_count.saturating_sub(rows.len()), offsets.saturating_sub(listed().count()))
 }

@@ -8,15 +8,15 @@ use chronik_raft::driver::DriverCounters;
 use super::NodeView;
 use super::collector::Families;
 use super::inspect::Replies;
-use super::prometheus::{Family, by_shard, by_shard_report, label};
+use super::prometheus::{Family, add_per_shard, add_per_shard_report, label};
 use crate::shard::report::{IncomingReport, LinkReport};
 
-type CountOf = fn(&DriverCounters) -> u64;
+type CounterGetter = fn(&DriverCounters) -> u64;
 type PeerConnectionValue = fn(&LinkReport) -> u64;
 
 /// Adds the Raft metrics, summed per shard. One series per Raft group would be too many.
-pub(super) fn raft(families: &mut Families, view: &NodeView, responses: &Replies) {
-    let counters: [Family<CountOf>; 6] = [
+pub(super) fn raft(families: &mut Families, view: &NodeView, replies: &Replies) {
+    let counters: [Family<CounterGetter>; 6] = [
         (
             "chronik_raft_elections_total",
             "Elections started on this node because the leader's node became unreachable.",
@@ -39,14 +39,14 @@ pub(super) fn raft(families: &mut Families, view: &NodeView, responses: &Replies
     ];
     for (name, help, counter) in counters {
         families.counter(name, help);
-        by_shard_report(families, responses, |totals| counter(&totals.raft));
+        add_per_shard_report(families, replies, |totals| counter(&totals.raft));
     }
     families.counter(
         "chronik_catch_up_bytes_total",
         "Partition log bytes read from files for lagging followers.",
     );
-    by_shard(families, view, |metrics| &metrics.catch_up_bytes);
-    if let Some(metadata) = super::cluster::metadata(responses) {
+    add_per_shard(families, view, |metrics| &metrics.catch_up_bytes);
+    if let Some(metadata) = super::cluster::metadata_report(replies) {
         let raft = &metadata.raft;
         families
             .gauge("chronik_metadata_log_end_offset", "Index of the last entry in this node's metadata log.")
@@ -67,9 +67,9 @@ pub(super) fn raft(families: &mut Families, view: &NodeView, responses: &Replies
 }
 
 /// Adds the peer connection metrics, per peer node and summed over all shards.
-pub(super) fn peer_connections(families: &mut Families, responses: &Replies) {
+pub(super) fn peer_connections(families: &mut Families, replies: &Replies) {
     let mut by_node: BTreeMap<i32, Vec<&LinkReport>> = BTreeMap::new();
-    for link in responses.reports.iter().flat_map(|report| &report.links) {
+    for link in replies.reports.iter().flat_map(|report| &report.links) {
         by_node.entry(link.node.0).or_default().push(link);
     }
     let gauges: [Family<PeerConnectionValue>; 2] = [
@@ -100,7 +100,7 @@ pub(super) fn peer_connections(families: &mut Families, responses: &Replies) {
         }
     }
     let sum = |value_of: fn(&IncomingReport) -> u64| -> u64 {
-        responses.reports.iter().map(|report| value_of(&report.incoming)).sum()
+        replies.reports.iter().map(|report| value_of(&report.incoming)).sum()
     };
     families
         .counter("chronik_link_frames_in_total", "Frames received from other nodes.")

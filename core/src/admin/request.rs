@@ -29,14 +29,15 @@ impl GetRequest {
                 "only GET and HEAD are allowed: the admin endpoint is read-only",
             ));
         }
-        let bad = || Response::error(400, "the path or the query has an invalid percent encoding");
+        let invalid_encoding =
+            || Response::error(400, "the path or the query has an invalid percent encoding");
         let parameter = |item: &str| {
             let (key, value) = item.split_once('=').unwrap_or((item, ""));
             Some((percent_decode(key)?, percent_decode(value)?))
         };
         let items = request.uri().query().unwrap_or_default().split('&').filter(|item| !item.is_empty());
-        let query = items.map(parameter).collect::<Option<Vec<_>>>().ok_or_else(bad)?;
-        let path = percent_decode(request.uri().path()).ok_or_else(bad)?;
+        let query = items.map(parameter).collect::<Option<Vec<_>>>().ok_or_else(invalid_encoding)?;
+        let path = percent_decode(request.uri().path()).ok_or_else(invalid_encoding)?;
         Ok(Self { path, query, credentials: Credentials::of(request.headers()) })
     }
 

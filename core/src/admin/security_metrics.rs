@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use chronik_net::rt::clock;
 use chronik_security::quota::{Filter, QuotaKey};
 
-use super::access::Protection;
+use super::access::EndpointSecurity;
 use super::collector::{Families, Labels};
 use super::prometheus::label;
 use super::{NodeView, certificates};
@@ -13,10 +13,10 @@ use crate::metrics::limits::Limit;
 use crate::metrics::security::Outcomes;
 
 /// Adds all security series.
-pub(super) fn security(families: &mut Families, protection: &Protection, view: &NodeView) {
-    certificates(families, protection);
-    connection_rate(families, protection);
-    let counts = &protection.security.audit.counts;
+pub(super) fn security(families: &mut Families, endpoint_security: &EndpointSecurity, view: &NodeView) {
+    certificates(families, endpoint_security);
+    connections_and_logins(families, endpoint_security);
+    let counts = &endpoint_security.security.audit.counts;
     families
         .counter("chronik_acl_refusals_total", "Operations that ACLs did not allow, by outcome.")
         .set(label("outcome", "refused"), counts.refused.get())
@@ -26,8 +26,8 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
         "Requests rejected and entries evicted because an internal limit was reached, by limit.",
     );
     for limit in Limit::ALL.iter().copied() {
-        let of_shards: u64 = view.metrics.iter().map(|metrics| metrics.limits.get(limit)).sum();
-        families.set(label("limit", limit.label()), of_shards + counts.limits.get(limit));
+        let shard_hits: u64 = view.metrics.iter().map(|metrics| metrics.limits.get(limit)).sum();
+        families.set(label("limit", limit.label()), shard_hits + counts.limits.get(limit));
     }
     let snapshot = view.snapshot.load();
     let state = &snapshot.security;
@@ -43,20 +43,20 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
     }
 }
 
-fn certificates(families: &mut Families, protection: &Protection) {
+fn certificates(families: &mut Families, endpoint_security: &EndpointSecurity) {
     families.gauge(
         "chronik_certificate_remaining_seconds",
         "Time until the certificate expires, by where it is used. A negative value means that it has \
          expired and is rejected.",
     );
-    for certificate in certificates::in_use(protection) {
-        let left_s = certificate.expires_at_s.saturating_sub(clock::wall_ms() / 1_000);
-        families.set(label("place", certificate.usage), left_s);
+    for certificate in certificates::in_use(endpoint_security) {
+        let remaining_s = certificate.expires_at_s.saturating_sub(clock::wall_ms() / 1_000);
+        families.set(label("place", certificate.usage), remaining_s);
     }
 }
 
-fn connection_rate(families: &mut Families, protection: &Protection) {
-    let counts = &protection.security.audit.counts;
+fn connections_and_logins(families: &mut Families, endpoint_security: &EndpointSecurity) {
+    let counts = &endpoint_security.security.audit.counts;
     families.gauge(
         "chronik_listener_connections",
         "Open Kafka connections, by listener and whether they use TLS.",
@@ -68,7 +68,7 @@ fn connection_rate(families: &mut Families, protection: &Protection) {
     }
     families.counter("chronik_tls_handshakes_total", "TLS handshakes with clients, by endpoint and outcome.");
     for (name, listener) in counts.listeners() {
-        if protection
+        if endpoint_security
             .security
             .listener_security(name)
             .is_some_and(|listener_security| listener_security.identity.is_some())
@@ -76,7 +76,7 @@ fn connection_rate(families: &mut Families, protection: &Protection) {
             outcomes(families, &label("place", format!("listener {name}")), &listener.handshakes);
         }
     }
-    if protection.identity.is_some() {
+    if endpoint_security.identity.is_some() {
         outcomes(families, &label("place", "admin"), &counts.admin);
     }
     families.counter(

@@ -6,9 +6,9 @@ use super::prometheus::label;
 use crate::shard::shares::ShareStats;
 
 /// Adds the share group series.
-pub(super) fn metrics(families: &mut Families, responses: &Replies) {
-    let sum = |of: &dyn Fn(&ShareStats) -> u64| -> u64 {
-        responses.reports.iter().map(|report| of(&report.totals.shares)).sum()
+pub(super) fn metrics(families: &mut Families, replies: &Replies) {
+    let sum = |value_of: &dyn Fn(&ShareStats) -> u64| -> u64 {
+        replies.reports.iter().map(|report| value_of(&report.totals.shares)).sum()
     };
     families.gauge(
         "chronik_share_partitions",

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::inspect::{Replies, inspect};
 use super::lag::Watermarks;
-use super::process::{Process, disk};
+use super::process::{ProcessStats, disk_space};
 use super::request::{GetRequest, Response};
 use super::{NodeView, State, certificates, health};
 use crate::coordinator::report::GroupReport;
@@ -36,18 +36,18 @@ pub(super) fn index() -> Value {
 
 /// `/v1/status`.
 pub(super) fn status(state: &State, view: &NodeView) -> Response {
-    let responses = inspect(view, &ReportScope::default());
+    let replies = inspect(view, &ReportScope::default());
     let snapshot = view.snapshot.load();
     let partition_count: usize = snapshot.topics.iter().map(|(_, topic)| topic.partitions.len()).sum();
     let listener = |(name, address): &(String, std::net::SocketAddr)| json!({ "name": name, "address": address.to_string() });
-    let corrupt = health::corrupt(&snapshot, &responses).into_iter();
+    let corrupt = health::corrupt_partitions(&snapshot, &replies).into_iter();
     let corrupt = corrupt.map(|(partition, reason)| json!({ "partition": partition, "reason": reason }));
     let mut body = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "node": view.node.0,
         "cluster_id": snapshot.cluster_id.as_deref(),
         "uptime_ms": state.uptime_ms(),
-        "state": match state.is_open() {
+        "state": match state.accepts_clients() {
             _ if state.is_stopping() => "stopping",
             true => "serving",
             false => "starting",
@@ -59,13 +59,13 @@ pub(super) fn status(state: &State, view: &NodeView) -> Response {
         "partitions": partition_count,
         "damaged": corrupt.collect::<Vec<_>>(),
         "connections": connections(view),
-        "shards": view.metrics.iter().enumerate().map(|(number, m)| shard(number, m, &responses)).collect::<Vec<_>>(),
+        "shards": view.metrics.iter().enumerate().map(|(number, m)| shard(number, m, &replies)).collect::<Vec<_>>(),
         "process": process(),
-        "disk": disk(&view.data_dir).map(|(total, free)| json!({
+        "disk": disk_space(&view.data_dir).map(|(total, free)| json!({
             "path": view.data_dir, "total_bytes": total, "free_bytes": free,
         })),
     });
-    let certificates = certificates::in_use(&state.protection);
+    let certificates = certificates::in_use(&state.endpoint_security);
     if !certificates.is_empty() {
         let now_s = clock::wall_ms() / 1_000;
         body["certificates"] = certificates::json(&certificates, now_s);
@@ -84,7 +84,7 @@ fn connections(view: &NodeView) -> Value {
 }
 
 fn process() -> Value {
-    let process = Process::read();
+    let process = ProcessStats::read();
     json!({
         "pid": std::process::id(),
         "resident_bytes": process.resident_bytes,
@@ -94,8 +94,8 @@ fn process() -> Value {
     })
 }
 
-fn shard(number: usize, metrics: &ShardMetrics, responses: &Replies) -> Value {
-    let found = responses.reports.iter().find(|report| usize::from(report.shard.0) == number);
+fn shard(number: usize, metrics: &ShardMetrics, replies: &Replies) -> Value {
+    let found = replies.reports.iter().find(|report| usize::from(report.shard.0) == number);
     let Some(ShardReport { totals, .. }) = found else {
         return json!({ "shard": number, "answers": false });
     };
@@ -122,36 +122,36 @@ fn shard(number: usize, metrics: &ShardMetrics, responses: &Replies) -> Value {
 }
 
 /// Returns the request's `limit` parameter, or the default.
-pub(super) fn limit(get: &GetRequest) -> Result<usize, Response> {
-    let Some(text) = get.parameter("limit") else { return Ok(PAGE_ROWS_DEFAULT) };
+pub(super) fn limit(request: &GetRequest) -> Result<usize, Response> {
+    let Some(text) = request.parameter("limit") else { return Ok(PAGE_ROWS_DEFAULT) };
     let limit = text.parse().ok().filter(|limit| (1..=PAGE_ROWS_MAX).contains(limit));
     limit.ok_or_else(|| Response::error(400, &format!("limit must be a number from 1 to {PAGE_ROWS_MAX}")))
 }
 
 /// Returns one page of rows, sorted by key. The caller must request `limit + 1` rows: the extra row shows
 /// whether there is a next page.
-pub(super) fn paged<'a, T, K: Ord + ToString>(
+pub(super) fn page_response<'a, T, K: Ord + ToString>(
     name: &str,
     mut rows: Vec<&'a T>,
     limit: usize,
     key: impl Fn(&'a T) -> K,
     to_json: impl FnOnce(Vec<&'a T>) -> Value,
-    responses: &Replies,
+    replies: &Replies,
 ) -> Response {
     rows.sort_unstable_by_key(|row| key(row));
-    let more = rows.len() > limit;
+    let has_next_page = rows.len() > limit;
     rows.truncate(limit);
-    let next = rows.last().filter(|_| more).map(|row| key(row).to_string());
+    let next = rows.last().filter(|_| has_next_page).map(|row| key(row).to_string());
     Response::json(
         200,
-        &json!({ name: to_json(rows), "next": next, "silent_shards": unresponsive_shards(responses) }),
+        &json!({ name: to_json(rows), "next": next, "silent_shards": unresponsive_shards(replies) }),
     )
 }
 
 /// `/v1/partitions`: paginated by Raft group id; `after` is a Raft group id.
-pub(super) fn partitions(view: &NodeView, get: &GetRequest) -> Response {
-    let after = get.parameter("after").map(|text| text.parse::<u64>().map(RaftGroupId));
-    let (limit, after) = match (limit(get), after.transpose()) {
+pub(super) fn partitions(view: &NodeView, request: &GetRequest) -> Response {
+    let after = request.parameter("after").map(|text| text.parse::<u64>().map(RaftGroupId));
+    let (limit, after) = match (limit(request), after.transpose()) {
         (Ok(limit), Ok(after)) => (limit, after),
         (Err(rejection), _) => return rejection,
         (_, Err(_)) => {
@@ -162,10 +162,10 @@ pub(super) fn partitions(view: &NodeView, get: &GetRequest) -> Response {
         }
     };
     let page = PartitionPage { after, limit: limit + 1 };
-    let responses = inspect(view, &ReportScope { partitions: Some(page), ..ReportScope::default() });
-    let rows = responses.reports.iter().flat_map(|report| &report.partitions).collect();
+    let replies = inspect(view, &ReportScope { partitions: Some(page), ..ReportScope::default() });
+    let rows = replies.reports.iter().flat_map(|report| &report.partitions).collect();
     let to_json = |rows: Vec<_>| rows.into_iter().map(partition).collect();
-    paged("partitions", rows, limit, |row: &PartitionReport| row.group.0, to_json, &responses)
+    page_response("partitions", rows, limit, |row: &PartitionReport| row.group.0, to_json, &replies)
 }
 
 fn partition(row: &PartitionReport) -> Value {
@@ -177,7 +177,7 @@ fn partition(row: &PartitionReport) -> Value {
         "shard": row.shard.0,
         "leader": row.raft.leader.map(|node| node.0),
         "term": row.raft.term.0,
-        "raft": super::cluster::raft(&row.raft),
+        "raft": super::cluster::raft_json(&row.raft),
         "log_start_offset": row.log_start.0,
         "high_watermark": row.high_watermark.0,
         "log_end_offset": row.log_end.0,
@@ -188,25 +188,25 @@ fn partition(row: &PartitionReport) -> Value {
     })
 }
 
-fn unresponsive_shards(responses: &Replies) -> Vec<u16> {
-    responses.unresponsive.iter().map(|shard| shard.0).collect()
+fn unresponsive_shards(replies: &Replies) -> Vec<u16> {
+    replies.unresponsive.iter().map(|shard| shard.0).collect()
 }
 
 /// `/v1/groups`: paginated by group id; `after` is a group id.
-pub(super) fn groups(view: &NodeView, get: &GetRequest) -> Response {
-    let limit = match limit(get) {
+pub(super) fn groups(view: &NodeView, request: &GetRequest) -> Response {
+    let limit = match limit(request) {
         Ok(limit) => limit,
         Err(rejection) => return rejection,
     };
-    let after = get.parameter("after").map(str::to_owned);
+    let after = request.parameter("after").map(str::to_owned);
     let page = GroupPage { after, limit: limit + 1, offsets_max: PAGE_OFFSETS_MAX };
-    let responses = inspect(view, &ReportScope { groups: Some(page), ..ReportScope::default() });
-    let rows = responses.reports.iter().flat_map(|report| &report.groups).collect();
+    let replies = inspect(view, &ReportScope { groups: Some(page), ..ReportScope::default() });
+    let rows = replies.reports.iter().flat_map(|report| &report.groups).collect();
     let to_json = |rows: Vec<&GroupReport>| {
-        let watermarks = Watermarks::find(view, &responses, rows.iter().flat_map(|row| &row.offsets));
+        let watermarks = Watermarks::find(view, &replies, rows.iter().flat_map(|row| &row.offsets));
         rows.into_iter().map(|row| group(row, &watermarks)).collect()
     };
-    paged("groups", rows, limit, |row: &GroupReport| &row.id, to_json, &responses)
+    page_response("groups", rows, limit, |row: &GroupReport| &row.id, to_json, &replies)
 }
 
 fn group(row: &GroupReport, watermarks: &Watermarks) -> Value {

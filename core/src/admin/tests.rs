@@ -28,34 +28,38 @@ use crate::shard::report::{
 
 mod secured;
 
-type Report = Box<dyn Fn(&ReportScope) -> ShardReport + Send>;
+type ReportScript = Box<dyn Fn(&ReportScope) -> ShardReport + Send>;
 
 /// A serving node whose shards return scripted reports. A shard without a report does not reply.
-struct World {
+struct TestNode {
     state: Arc<State>,
-    silent: Vec<Unbound<MailboxItem>>,
+    unresponsive_mailboxes: Vec<Unbound<MailboxItem>>,
     done: Arc<AtomicBool>,
 }
 
-impl Drop for World {
+impl Drop for TestNode {
     fn drop(&mut self) {
         self.done.store(true, Ordering::Release);
     }
 }
 
-impl World {
-    fn new(shards: Vec<Option<Report>>, controller: bool) -> Self {
-        Self::protected(shards, controller, Protection::default())
+impl TestNode {
+    fn new(shards: Vec<Option<ReportScript>>, has_controller: bool) -> Self {
+        Self::with_security(shards, has_controller, EndpointSecurity::default())
     }
 
-    fn protected(shards: Vec<Option<Report>>, controller: bool, protection: Protection) -> Self {
+    fn with_security(
+        shards: Vec<Option<ReportScript>>,
+        has_controller: bool,
+        endpoint_security: EndpointSecurity,
+    ) -> Self {
         let mut builder = SnapshotBuilder::new(NodeId(1), shards.len() as u16, ConfigMap::new());
-        if controller {
+        if has_controller {
             builder.controller_changed(NodeId(1));
         }
         let snapshot = Arc::new(builder.current().clone());
         let done = Arc::new(AtomicBool::new(false));
-        let mut silent = Vec::new();
+        let mut unresponsive_mailboxes = Vec::new();
         let mut senders = Vec::new();
         let metrics = shards.iter().map(|_| Arc::default()).collect();
         for report in shards {
@@ -63,10 +67,10 @@ impl World {
             senders.push(sender);
             match report {
                 Some(report) => run_scripted_shard(inbox, report, done.clone()),
-                None => silent.push(inbox),
+                None => unresponsive_mailboxes.push(inbox),
             }
         }
-        let state = Arc::new(State::new(protection));
+        let state = Arc::new(State::new(endpoint_security));
         let view = NodeView {
             node: NodeId(1),
             data_dir: "/".into(),
@@ -81,13 +85,13 @@ impl World {
             client_metrics: Arc::default(),
         };
         state.view.set(view).unwrap();
-        state.open.store(true, Ordering::Release);
-        Self { state, silent, done }
+        state.is_accepting_clients.store(true, Ordering::Release);
+        Self { state, unresponsive_mailboxes, done }
     }
 
     fn get(&self, target: &str) -> (u16, String) {
         let head = format!("GET {target} HTTP/1.1\r\n\r\n");
-        let response = route(&self.state, &request::parse(head.as_bytes()).unwrap(), &anonymous());
+        let response = route(&self.state, &request::parse(head.as_bytes()).unwrap(), &anonymous_client());
         (response.status, response.body)
     }
 
@@ -97,11 +101,11 @@ impl World {
     }
 }
 
-fn anonymous() -> ClientInfo {
+fn anonymous_client() -> ClientInfo {
     ClientInfo { address: IpAddr::from([127, 0, 0, 1]), certificates: None }
 }
 
-fn run_scripted_shard(inbox: Unbound<MailboxItem>, report: Report, done: Arc<AtomicBool>) {
+fn run_scripted_shard(inbox: Unbound<MailboxItem>, report: ReportScript, done: Arc<AtomicBool>) {
     thread::spawn(move || {
         while !done.load(Ordering::Acquire) {
             match inbox.try_recv() {
@@ -115,7 +119,7 @@ fn run_scripted_shard(inbox: Unbound<MailboxItem>, report: Report, done: Arc<Ato
     });
 }
 
-fn empty(shard: u16) -> ShardReport {
+fn empty_report(shard: u16) -> ShardReport {
     ShardReport {
         shard: ShardId(shard),
         totals: Totals::default(),
@@ -131,7 +135,7 @@ fn empty(shard: u16) -> ShardReport {
     }
 }
 
-fn raft(role: &'static str, members: Vec<MemberReport>) -> RaftReport {
+fn raft_report(role: &'static str, members: Vec<MemberReport>) -> RaftReport {
     let leader = (role == "leader").then_some(NodeId(1));
     let (commit, applied, last) = (RaftIndex(8), RaftIndex(7), RaftIndex(9));
     RaftReport { role, leader, term: Term(1), commit, applied, last, is_resting: false, members }
@@ -139,7 +143,7 @@ fn raft(role: &'static str, members: Vec<MemberReport>) -> RaftReport {
 
 /// Scripts shard 0 of a node in a three-node cluster. The node has `role` in the metadata quorum, and is
 /// connected to `nodes_up`.
-fn three_node_report(role: &'static str, nodes_up: &'static [i32]) -> Option<Report> {
+fn three_node_report(role: &'static str, nodes_up: &'static [i32]) -> Option<ReportScript> {
     Some(Box::new(move |_| {
         let member = MemberReport { node: Some(NodeId(2)), peer: PeerId(5), is_voter: true, lag: 3 };
         let up = |node: &i32| NodeId(*node);
@@ -169,21 +173,21 @@ fn three_node_report(role: &'static str, nodes_up: &'static [i32]) -> Option<Rep
         );
         ShardReport {
             metadata: Some(MetadataReport {
-                raft: raft(role, vec![member]),
+                raft: raft_report(role, vec![member]),
                 nodes_up: nodes_up.iter().map(up).collect(),
                 is_joining: false,
             }),
             links: vec![link(2), link(3)],
             incoming: IncomingReport { frames: 11, dropped_frames: 1, unsent_frames: 4 },
             totals: Totals { leaders: 5, under_replicated: 2, moving: 1, conditions, ..Totals::default() },
-            ..empty(0)
+            ..empty_report(0)
         }
     }))
 }
 
 /// Creates a node whose metadata has nodes 1 to 3 registered.
-fn three_node_world(role: &'static str, nodes_up: &'static [i32]) -> World {
-    let world = World::new(vec![three_node_report(role, nodes_up)], true);
+fn node_in_three_node_cluster(role: &'static str, nodes_up: &'static [i32]) -> TestNode {
+    let test_node = TestNode::new(vec![three_node_report(role, nodes_up)], true);
     let (mut state, mut builder) =
         (MetadataState::default(), SnapshotBuilder::new(NodeId(1), 1, ConfigMap::new()));
     for node in 1..=3 {
@@ -200,24 +204,24 @@ fn three_node_world(role: &'static str, nodes_up: &'static [i32]) -> World {
         builder.apply(&change, &state);
     }
     builder.controller_changed(NodeId(1));
-    world.state.view.get().unwrap().snapshot.store(Arc::new(builder.current().clone()));
-    world
+    test_node.state.view.get().unwrap().snapshot.store(Arc::new(builder.current().clone()));
+    test_node
 }
 
 #[test]
 fn lost_majority_reason_lists_the_unreachable_nodes() {
-    let (status, body) = three_node_world("unknown", &[]).json("/health");
+    let (status, body) = node_in_three_node_cluster("unknown", &[]).json("/health");
     assert_eq!(status, 503);
     let reason = body["reasons"][0].as_str().unwrap();
     assert!(reason.starts_with("the metadata quorum has lost its majority: of 3 nodes"), "{reason}");
     assert!(reason.contains(": 2, 3;") && reason.contains("recover --unsafe"), "{reason}");
-    let (status, body) = three_node_world("unknown", &[2, 3]).json("/health");
+    let (status, body) = node_in_three_node_cluster("unknown", &[2, 3]).json("/health");
     assert_eq!((status, body["reasons"][0].as_str().unwrap().contains("election")), (503, true));
 }
 
 #[test]
 fn problems_on_other_nodes_are_warnings_and_keep_the_node_ready() {
-    let (status, body) = three_node_world("leader", &[2]).json("/health/ready");
+    let (status, body) = node_in_three_node_cluster("leader", &[2]).json("/health/ready");
     assert_eq!((status, &body["reasons"]), (200, &serde_json::json!([])));
     let warnings = [
         "node 3 is unreachable from this node",
@@ -230,15 +234,15 @@ fn problems_on_other_nodes_are_warnings_and_keep_the_node_ready() {
 
 #[test]
 fn the_cluster_as_one_node_sees_it() {
-    let world = three_node_world("leader", &[2]);
-    let (status, body) = world.json("/v1/cluster");
+    let test_node = node_in_three_node_cluster("leader", &[2]);
+    let (status, body) = test_node.json("/v1/cluster");
     assert_eq!((status, &body["metadata_leader"]), (200, &1.into()));
     assert_eq!(body["nodes"].as_array().unwrap().len(), 3);
     assert_eq!(body["nodes"][0]["listeners"]["PLAINTEXT"], "h:9092");
     let member = serde_json::json!([{ "node": 2, "peer": 5, "voter": true, "lag_entries": 3 }]);
     assert_eq!(body["metadata_group"]["members"], member);
     assert_eq!(body["links"][1]["up"], false);
-    let (_, metrics) = world.get("/metrics");
+    let (_, metrics) = test_node.get("/metrics");
     for line in [
         "chronik_links_up{peer=\"2\"} 1",
         "chronik_links_up{peer=\"3\"} 0",
@@ -253,12 +257,12 @@ fn the_cluster_as_one_node_sees_it() {
     }
 }
 
-fn healthy(shard: u16) -> Option<Report> {
-    Some(Box::new(move |_| empty(shard)))
+fn healthy_shard(shard: u16) -> Option<ReportScript> {
+    Some(Box::new(move |_| empty_report(shard)))
 }
 
 /// A shard with `count` partitions that returns the requested page.
-fn full(shard: u16, count: u64) -> Option<Report> {
+fn shard_with_partitions(shard: u16, count: u64) -> Option<ReportScript> {
     Some(Box::new(move |scope| {
         let groups: Vec<RaftGroupId> =
             (1..=count).map(|number| RaftGroupId(number * 2 + u64::from(shard))).collect();
@@ -266,7 +270,7 @@ fn full(shard: u16, count: u64) -> Option<Report> {
             name: PartitionName { topic: "t".into(), topic_id: Uuid::nil(), index: group.0 as i32 },
             group,
             shard: ShardId(shard),
-            raft: raft("leader", Vec::new()),
+            raft: raft_report("leader", Vec::new()),
             log_start: KafkaOffset(0),
             high_watermark: KafkaOffset(5),
             log_end: KafkaOffset(6),
@@ -282,26 +286,26 @@ fn full(shard: u16, count: u64) -> Option<Report> {
         ShardReport {
             partitions: page.map(|group| row(*group)).collect(),
             high_watermarks: groups.iter().map(|group| (*group, KafkaOffset(5))).collect(),
-            ..empty(shard)
+            ..empty_report(shard)
         }
     }))
 }
 
 #[test]
 fn a_healthy_node_is_live_and_ready() {
-    let world = World::new(vec![healthy(0), healthy(1)], true);
+    let test_node = TestNode::new(vec![healthy_shard(0), healthy_shard(1)], true);
     for path in ["/health", "/health/live", "/health/ready"] {
-        let (status, body) = world.json(path);
+        let (status, body) = test_node.json(path);
         assert_eq!((status, &body["status"]), (200, &"ok".into()), "{path}");
     }
-    world.state.stopping.store(true, Ordering::Release);
-    assert_eq!(world.get("/health/live").0, 200, "a stopping node is still live");
-    assert_eq!(world.get("/health/ready").0, 503, "a stopping node is not ready");
+    test_node.state.stopping.store(true, Ordering::Release);
+    assert_eq!(test_node.get("/health/live").0, 200, "a stopping node is still live");
+    assert_eq!(test_node.get("/health/ready").0, 503, "a stopping node is not ready");
 }
 
 #[test]
 fn transactions_are_listed_page_by_page_and_counted() {
-    let with = |shard: u16, ids: &'static [&'static str]| -> Option<Report> {
+    let shard_with_transactions = |shard: u16, ids: &'static [&'static str]| -> Option<ReportScript> {
         Some(Box::new(move |scope| {
             let view = |id: &&str| TransactionView {
                 id: (*id).into(),
@@ -321,15 +325,18 @@ fn transactions_are_listed_page_by_page_and_counted() {
             });
             let stats = TransactionStats { open: ids.len(), oldest_ms: 1_500, committed: 5, aborted: 1 };
             let totals = Totals { transactions: stats, open_in_partitions: 2, ..Totals::default() };
-            ShardReport { transactions: page.map(view).collect(), totals, ..empty(shard) }
+            ShardReport { transactions: page.map(view).collect(), totals, ..empty_report(shard) }
         }))
     };
-    let world = World::new(vec![with(0, &["a", "d"]), with(1, &["b", "c", "e"])], true);
+    let test_node = TestNode::new(
+        vec![shard_with_transactions(0, &["a", "d"]), shard_with_transactions(1, &["b", "c", "e"])],
+        true,
+    );
     let ids = |body: &serde_json::Value| -> Vec<String> {
         let rows = body["transactions"].as_array().unwrap().iter();
         rows.map(|row| row["transactional_id"].as_str().unwrap().to_owned()).collect()
     };
-    let (status, body) = world.json("/v1/transactions?limit=3");
+    let (status, body) = test_node.json("/v1/transactions?limit=3");
     assert_eq!(
         (status, ids(&body), &body["next"]),
         (200, vec!["a".into(), "b".into(), "c".into()], &"c".into())
@@ -337,9 +344,9 @@ fn transactions_are_listed_page_by_page_and_counted() {
     let row = &body["transactions"][0];
     assert_eq!((&row["state"], &row["producer_epoch"]), (&"Ongoing".into(), &3.into()));
     assert_eq!(row["partitions"], serde_json::json!([{ "topic": "orders", "partition": 7 }]));
-    let (_, body) = world.json("/v1/transactions?limit=3&after=c");
+    let (_, body) = test_node.json("/v1/transactions?limit=3&after=c");
     assert_eq!((ids(&body), &body["next"]), (vec!["d".into(), "e".into()], &serde_json::Value::Null));
-    let metrics = world.get("/metrics").1;
+    let metrics = test_node.get("/metrics").1;
     for line in [
         "chronik_transactions_open 5",
         "chronik_transaction_oldest_seconds 1.5",
@@ -352,10 +359,10 @@ fn transactions_are_listed_page_by_page_and_counted() {
 
 #[test]
 fn a_node_that_still_recovers_is_live_but_not_ready() {
-    let state = State::new(Protection::default());
+    let state = State::new(EndpointSecurity::default());
     let get = |path: &str| {
         let head = format!("GET {path} HTTP/1.1\r\n\r\n");
-        route(&state, &request::parse(head.as_bytes()).unwrap(), &anonymous()).status
+        route(&state, &request::parse(head.as_bytes()).unwrap(), &anonymous_client()).status
     };
     assert_eq!(get("/health/live"), 200);
     for path in [
@@ -375,32 +382,35 @@ fn a_node_that_still_recovers_is_live_but_not_ready() {
 #[test]
 fn node_waiting_for_its_cluster_reports_why_and_serves_status() {
     let waiting_report =
-        |_: &ReportScope| ShardReport { obstacle: Some("waiting for node 2".into()), ..empty(0) };
+        |_: &ReportScope| ShardReport { obstacle: Some("waiting for node 2".into()), ..empty_report(0) };
     for (report, reason) in [
-        (Some(Box::new(waiting_report) as Report), "waiting for node 2"),
-        (healthy(0), "starting: clients are accepted once this node is registered in its cluster"),
+        (Some(Box::new(waiting_report) as ReportScript), "waiting for node 2"),
+        (healthy_shard(0), "starting: clients are accepted once this node is registered in its cluster"),
     ] {
-        let world = World::new(vec![report], true);
-        world.state.open.store(false, Ordering::Release);
-        let (status, body) = world.json("/health/ready");
+        let test_node = TestNode::new(vec![report], true);
+        test_node.state.is_accepting_clients.store(false, Ordering::Release);
+        let (status, body) = test_node.json("/health/ready");
         assert_eq!((status, &body["reasons"]), (503, &serde_json::json!([reason])));
-        assert_eq!(world.get("/health/live").0, 200);
-        assert_eq!(world.json("/v1/status").1["state"], "starting");
+        assert_eq!(test_node.get("/health/live").0, 200);
+        assert_eq!(test_node.json("/v1/status").1["state"], "starting");
     }
 }
 
 #[test]
 fn unresponsive_shard_fails_liveness_after_a_second() {
-    let world = World::new(vec![healthy(0), None], true);
+    let test_node = TestNode::new(vec![healthy_shard(0), None], true);
     let started_at = Instant::now();
-    let (status, body) = world.json("/health/live");
-    let took = started_at.elapsed();
-    assert!(took >= Duration::from_millis(900) && took < Duration::from_secs(4), "{took:?}");
+    let (status, body) = test_node.json("/health/live");
+    let elapsed = started_at.elapsed();
+    assert!(elapsed >= Duration::from_millis(900) && elapsed < Duration::from_secs(4), "{elapsed:?}");
     assert_eq!(status, 503);
     assert_eq!(body["reasons"], serde_json::json!(["shard 1 did not respond within a second"]));
-    assert!(world.silent[0].try_recv().is_some(), "the unresponsive shard must have received the request");
+    assert!(
+        test_node.unresponsive_mailboxes[0].try_recv().is_some(),
+        "the unresponsive shard must have received the request"
+    );
 
-    let (status, metrics) = world.get("/metrics");
+    let (status, metrics) = test_node.get("/metrics");
     assert_eq!(status, 200, "the available metrics are still served");
     assert!(metrics.contains("\nchronik_shard_up{shard=\"0\"} 1\n"));
     assert!(metrics.contains("\nchronik_shard_up{shard=\"1\"} 0\n"));
@@ -408,10 +418,10 @@ fn unresponsive_shard_fails_liveness_after_a_second() {
 
 #[test]
 fn full_mailbox_does_not_block_the_endpoint() {
-    let world = World::new(vec![None], true);
+    let test_node = TestNode::new(vec![None], true);
     let (sender, _inbox) = mailbox::<MailboxItem>(1).unwrap();
     sender.try_send(MailboxItem::Stop).unwrap();
-    let view = world.state.view.get().unwrap();
+    let view = test_node.state.view.get().unwrap();
     let view = NodeView {
         shards: vec![sender],
         data_dir: "/".into(),
@@ -446,24 +456,25 @@ fn empty_view() -> NodeView {
 fn readiness_reports_corruption_and_a_missing_controller() {
     let corrupt = |_: &ReportScope| ShardReport {
         damaged: vec![(RaftGroupId(9), "entries are lost".into())],
-        ..empty(0)
+        ..empty_report(0)
     };
-    let world = World::new(vec![Some(Box::new(corrupt))], false);
-    let (status, body) = world.json("/health/ready");
+    let test_node = TestNode::new(vec![Some(Box::new(corrupt))], false);
+    let (status, body) = test_node.json("/health/ready");
     assert_eq!(status, 503);
     assert_eq!(body["reasons"][0], "the metadata quorum has no leader");
     assert_eq!(
         body["degraded"],
         serde_json::json!([{ "partition": "group 9", "reason": "entries are lost" }])
     );
-    assert_eq!(world.get("/health/live").0, 200, "a restart would not fix corruption");
-    assert!(world.get("/metrics").1.contains("\nchronik_damaged_partitions 1\n"));
+    assert_eq!(test_node.get("/health/live").0, 200, "a restart would not fix corruption");
+    assert!(test_node.get("/metrics").1.contains("\nchronik_damaged_partitions 1\n"));
 }
 
 #[test]
 fn scrape_is_limited_and_counts_omitted_partitions() {
-    let world = World::new(vec![full(0, 3_000), full(1, 3_000)], true);
-    let (_, metrics) = world.get("/metrics");
+    let test_node =
+        TestNode::new(vec![shard_with_partitions(0, 3_000), shard_with_partitions(1, 3_000)], true);
+    let (_, metrics) = test_node.get("/metrics");
     let listed = metrics.lines().filter(|line| line.starts_with("chronik_partition_size_bytes{")).count();
     assert_eq!(listed, 5_000);
     assert!(metrics.contains("\nchronik_metrics_left_out{kind=\"partition\"} 1000\n"));
@@ -471,11 +482,11 @@ fn scrape_is_limited_and_counts_omitted_partitions() {
 
 #[test]
 fn pages_hold_each_partition_once() {
-    let world = World::new(vec![full(0, 25), full(1, 25)], true);
+    let test_node = TestNode::new(vec![shard_with_partitions(0, 25), shard_with_partitions(1, 25)], true);
     let mut seen = BTreeMap::new();
     let mut target = "/v1/partitions?limit=7".to_owned();
     loop {
-        let (status, page) = world.json(&target);
+        let (status, page) = test_node.json(&target);
         assert_eq!(status, 200);
         for row in page["partitions"].as_array().unwrap() {
             *seen.entry(row["group"].as_u64().unwrap()).or_insert(0) += 1;
@@ -486,6 +497,6 @@ fn pages_hold_each_partition_once() {
     assert_eq!(seen.len(), 50);
     assert!(seen.values().all(|times| *times == 1));
     for bad in ["limit=0", "limit=1001", "limit=x", "after=x"] {
-        assert_eq!(world.get(&format!("/v1/partitions?{bad}")).0, 400, "{bad}");
+        assert_eq!(test_node.get(&format!("/v1/partitions?{bad}")).0, 400, "{bad}");
     }
 }

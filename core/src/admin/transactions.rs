@@ -11,21 +11,21 @@ use crate::coordinator::transaction::{TopicPartition, TransactionStats, Transact
 use crate::shard::report::{ReportScope, TransactionPage};
 
 /// `/v1/transactions`: paginated by transactional id; `after` is a transactional id.
-pub(super) fn transactions(view: &NodeView, get: &GetRequest) -> Response {
-    let limit = match status::limit(get) {
+pub(super) fn transactions(view: &NodeView, request: &GetRequest) -> Response {
+    let limit = match status::limit(request) {
         Ok(limit) => limit,
         Err(rejection) => return rejection,
     };
-    let after = get.parameter("after").map(str::to_owned);
+    let after = request.parameter("after").map(str::to_owned);
     let page = TransactionPage { after, limit: limit + 1 };
-    let responses = inspect(view, &ReportScope { transactions: Some(page), ..ReportScope::default() });
-    let rows = responses.reports.iter().flat_map(|report| &report.transactions).collect();
+    let replies = inspect(view, &ReportScope { transactions: Some(page), ..ReportScope::default() });
+    let rows = replies.reports.iter().flat_map(|report| &report.transactions).collect();
     let to_json = |rows: Vec<_>| rows.into_iter().map(transaction).collect();
-    status::paged("transactions", rows, limit, |row: &TransactionView| &row.id, to_json, &responses)
+    status::page_response("transactions", rows, limit, |row: &TransactionView| &row.id, to_json, &replies)
 }
 
 fn transaction(row: &TransactionView) -> Value {
-    let partition = |known: &TopicPartition| json!({ "topic": &*known.topic, "partition": known.partition });
+    let partition = |topic_partition: &TopicPartition| json!({ "topic": &*topic_partition.topic, "partition": topic_partition.partition });
     json!({
         "transactional_id": &*row.id,
         "state": row.state.name(),
@@ -38,8 +38,8 @@ fn transaction(row: &TransactionView) -> Value {
 }
 
 /// Adds the transaction series.
-pub(super) fn metrics(families: &mut Families, responses: &Replies) {
-    let totals = || responses.reports.iter().map(|report| &report.totals);
+pub(super) fn metrics(families: &mut Families, replies: &Replies) {
+    let totals = || replies.reports.iter().map(|report| &report.totals);
     let all = totals().fold(TransactionStats::default(), |all, totals| all.and(totals.transactions));
     families
         .gauge("chronik_transactions_open", "Open transactions that this node coordinates.")

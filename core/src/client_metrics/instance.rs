@@ -32,13 +32,13 @@ pub struct Source {
     /// The metrics that the client is to push.
     pub selection: Selection,
     /// The time at which the client left; `u64::MAX` until then.
-    left_ms: AtomicU64,
+    terminated_at_ms: AtomicU64,
 }
 
 impl Source {
     /// Returns the time at which the client left, if it has.
-    pub(super) fn left_ms(&self) -> Option<u64> {
-        Some(self.left_ms.load(Ordering::Relaxed)).filter(|left_ms| *left_ms < u64::MAX)
+    pub(super) fn terminated_at_ms(&self) -> Option<u64> {
+        Some(self.terminated_at_ms.load(Ordering::Relaxed)).filter(|left_ms| *left_ms < u64::MAX)
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Instance {
     /// The subscriptions from which the selection was made.
     selected_from: Weak<Subscriptions>,
     /// The time from which any request is accepted.
-    due_ms: u64,
+    next_request_at_ms: u64,
     /// Whether a push is accepted before that. Clients send their first push after a random delay.
     may_push_early: bool,
     /// Whether the last error told the client to request its subscription again.
@@ -62,24 +62,27 @@ pub(crate) struct Instance {
 impl Instance {
     /// Returns the instance of a connection. Creates it if `slot` is empty, holds another instance, or holds a
     /// selection that is out of date. `describe` returns the client's principal and properties.
-    pub(crate) fn current<'a>(
+    pub(crate) fn get_or_create<'a>(
         slot: &'a mut Option<Box<Self>>,
         (id, subscriptions): (Uuid, &Arc<Subscriptions>),
         describe: impl FnOnce() -> (String, ClientProperties),
         now_ms: u64,
     ) -> &'a mut Self {
         let instance = match slot.take() {
-            Some(known) if known.source.key.1 == id && known.is_selected_from(subscriptions) => known,
-            known => {
+            Some(existing) if existing.source.key.1 == id && existing.is_selected_from(subscriptions) => {
+                existing
+            }
+            existing => {
                 let new = Box::new(Self::new(id, subscriptions, describe()));
-                match known {
-                    Some(known)
-                        if known.source.key.1 == id && known.source.selection == new.source.selection =>
+                match existing {
+                    Some(existing)
+                        if existing.source.key.1 == id
+                            && existing.source.selection == new.source.selection =>
                     {
-                        Box::new(Self { selected_from: new.selected_from, ..*known })
+                        Box::new(Self { selected_from: new.selected_from, ..*existing })
                     }
-                    known => {
-                        known.inspect(|known| known.leave(now_ms));
+                    existing => {
+                        existing.inspect(|existing| existing.mark_terminated(now_ms));
                         new
                     }
                 }
@@ -102,9 +105,14 @@ impl Instance {
         Self {
             // Builds that hash differently only make the client request its subscription again.
             subscription_id: BuildHasherDefault::<DefaultHasher>::default().hash_one((id, &selection)) as i32,
-            source: Arc::new(Source { key: (principal, id), labels, selection, left_ms: u64::MAX.into() }),
+            source: Arc::new(Source {
+                key: (principal, id),
+                labels,
+                selection,
+                terminated_at_ms: u64::MAX.into(),
+            }),
             selected_from: Arc::downgrade(subscriptions),
-            due_ms: 0,
+            next_request_at_ms: 0,
             may_push_early: false,
             may_subscribe_early: false,
         }
@@ -119,7 +127,7 @@ impl Instance {
     /// # Errors
     /// If it comes too early.
     pub(crate) fn subscribe(&mut self, now_ms: u64) -> Result<(), Rejection> {
-        if !std::mem::take(&mut self.may_subscribe_early) && now_ms < self.due_ms {
+        if !std::mem::take(&mut self.may_subscribe_early) && now_ms < self.next_request_at_ms {
             return Err(Rejection::TooEarly);
         }
         self.start_interval(now_ms);
@@ -137,12 +145,12 @@ impl Instance {
         bytes_max: usize,
         now_ms: u64,
     ) -> Result<Compression, Rejection> {
-        if self.source.left_ms().is_some() {
+        if self.source.terminated_at_ms().is_some() {
             return Err(Rejection::InvalidRequest);
         }
         if request.terminating {
-            self.leave(now_ms);
-        } else if !std::mem::take(&mut self.may_push_early) && now_ms < self.due_ms {
+            self.mark_terminated(now_ms);
+        } else if !std::mem::take(&mut self.may_push_early) && now_ms < self.next_request_at_ms {
             return Err(Rejection::TooEarly);
         }
         self.start_interval(now_ms);
@@ -157,11 +165,12 @@ impl Instance {
     }
 
     /// Records that the client will push no more. Its series then expire soon.
-    pub(crate) fn leave(&self, now_ms: u64) {
-        self.source.left_ms.fetch_min(now_ms, Ordering::Relaxed);
+    pub(crate) fn mark_terminated(&self, now_ms: u64) {
+        self.source.terminated_at_ms.fetch_min(now_ms, Ordering::Relaxed);
     }
 
     fn start_interval(&mut self, now_ms: u64) {
-        self.due_ms = now_ms + u64::from(self.source.selection.interval_ms) * INTERVAL_PERCENT_MIN / 100;
+        self.next_request_at_ms =
+            now_ms + u64::from(self.source.selection.interval_ms) * INTERVAL_PERCENT_MIN / 100;
     }
 }

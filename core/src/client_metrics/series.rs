@@ -30,7 +30,7 @@ const PREFIX: &str = "kafka_client_";
 /// The prefix of Kafka's standard metrics, which [`PREFIX`] replaces.
 const KAFKA_PREFIX: &str = "org.apache.kafka.";
 /// The suffix of a counter's name.
-const TOTAL: &str = "_total";
+const COUNTER_SUFFIX: &str = "_total";
 /// Label names that have a meaning to Prometheus.
 const RESERVED_LABELS: [&str; 4] = ["instance", "job", "le", "quantile"];
 
@@ -53,7 +53,7 @@ impl Series {
 
 /// The series of a push, and the numbers of those that were dropped.
 #[derive(Debug, Default)]
-pub(super) struct Converted {
+pub(super) struct ConversionResult {
     pub(super) series: Vec<Series>,
     pub(super) unrequested: usize,
     pub(super) unsupported: usize,
@@ -68,40 +68,45 @@ struct Converter<'a> {
     /// Number of data points that were decoded, including invalid ones.
     point_count: usize,
     bytes: usize,
-    converted: Converted,
+    converted: ConversionResult,
 }
 
 /// Converts a decompressed payload.
-pub(super) fn convert(payload: Bytes, source: &Source) -> Result<Converted, DecodeError> {
+pub(super) fn convert(payload: Bytes, source: &Source) -> Result<ConversionResult, DecodeError> {
     let mut converter = Converter {
         source,
         samples: BTreeMap::new(),
         point_count: 0,
         bytes: 0,
-        converted: Converted::default(),
+        converted: ConversionResult::default(),
     };
     for resource in MetricsData::decode(payload)?.resource_metrics {
         let ResourceMetrics { resource, scope_metrics } = ResourceMetrics::decode(resource)?;
-        let mut shared = Shared { encoded: resource.unwrap_or_default().attributes, labels: None };
+        let mut resource_attributes =
+            ResourceAttributes { encoded: resource.unwrap_or_default().attributes, labels: None };
         for scope in scope_metrics {
             for metric in ScopeMetrics::decode(scope)?.metrics {
-                converter.add_metric(Metric::decode(metric)?, &mut shared)?;
+                converter.add_metric(Metric::decode(metric)?, &mut resource_attributes)?;
             }
         }
     }
     let lines =
         converter.samples.into_iter().map(|(series, value)| Series(format!("{series} {value}\n").into()));
-    Ok(Converted { series: lines.collect(), ..converter.converted })
+    Ok(ConversionResult { series: lines.collect(), ..converter.converted })
 }
 
 /// The attributes of a resource, which all its metrics share. They are decoded at most once.
-struct Shared {
+struct ResourceAttributes {
     encoded: Vec<Bytes>,
     labels: Option<Labels>,
 }
 
 impl Converter<'_> {
-    fn add_metric(&mut self, metric: Metric, shared: &mut Shared) -> Result<(), DecodeError> {
+    fn add_metric(
+        &mut self,
+        metric: Metric,
+        resource_attributes: &mut ResourceAttributes,
+    ) -> Result<(), DecodeError> {
         let is_counter = metric
             .sum
             .as_ref()
@@ -119,11 +124,11 @@ impl Converter<'_> {
             return Ok(());
         }
         let name = series_name(&metric.name, is_counter);
-        let taken = points.len().min(CLIENT_SERIES_MAX - self.point_count);
-        self.converted.over_limit += points.len() - taken;
-        self.point_count += taken;
-        for point in points.into_iter().take(taken) {
-            self.add_point(&name, &NumberDataPoint::decode(point)?, shared)?;
+        let accepted_count = points.len().min(CLIENT_SERIES_MAX - self.point_count);
+        self.converted.over_limit += points.len() - accepted_count;
+        self.point_count += accepted_count;
+        for point in points.into_iter().take(accepted_count) {
+            self.add_point(&name, &NumberDataPoint::decode(point)?, resource_attributes)?;
         }
         Ok(())
     }
@@ -132,16 +137,18 @@ impl Converter<'_> {
         &mut self,
         name: &str,
         point: &NumberDataPoint,
-        shared: &mut Shared,
+        resource_attributes: &mut ResourceAttributes,
     ) -> Result<(), DecodeError> {
-        if shared.encoded.len() + point.attributes.len() > ATTRIBUTES_MAX {
+        if resource_attributes.encoded.len() + point.attributes.len() > ATTRIBUTES_MAX {
             self.converted.over_limit += 1;
             return Ok(());
         }
-        if shared.labels.is_none() {
-            shared.labels = Some(self.with_attributes(self.source.labels.clone(), &shared.encoded)?);
+        if resource_attributes.labels.is_none() {
+            resource_attributes.labels =
+                Some(self.with_attributes(self.source.labels.clone(), &resource_attributes.encoded)?);
         }
-        let labels = self.with_attributes(shared.labels.clone().unwrap_or_default(), &point.attributes)?;
+        let labels =
+            self.with_attributes(resource_attributes.labels.clone().unwrap_or_default(), &point.attributes)?;
         let series = format!("{name}{{{}}}", label_text(&labels));
         let value = point.as_double.map(float_text).or(point.as_int.map(|value| value.to_string()));
         let Some(value) = value.filter(|_| !self.samples.contains_key(&series)) else {
@@ -180,7 +187,7 @@ pub(super) fn text(mut all: Vec<&Series>) -> String {
     let mut text = String::with_capacity(all.iter().map(|series| series.bytes()).sum());
     for family in all.chunk_by(|one, next| one.name() == next.name()) {
         let name = family[0].name();
-        let kind = if name.ends_with(TOTAL) { "counter" } else { "gauge" };
+        let kind = if name.ends_with(COUNTER_SUFFIX) { "counter" } else { "gauge" };
         // Writing to a string cannot fail.
         let _ = write!(text, "# HELP {name} Reported by a Kafka client.\n# TYPE {name} {kind}\n");
         text.extend(family.iter().map(|series| &*series.0));
@@ -190,14 +197,14 @@ pub(super) fn text(mut all: Vec<&Series>) -> String {
 
 /// Cuts text to [`TEXT_BYTES_MAX`] and replaces its control characters.
 pub(super) fn label_value(text: &str) -> String {
-    let kept = text.char_indices().take_while(|(at, c)| at + c.len_utf8() <= TEXT_BYTES_MAX);
-    kept.map(|(_, c)| if c.is_control() { '?' } else { c }).collect()
+    let truncated_chars = text.char_indices().take_while(|(at, c)| at + c.len_utf8() <= TEXT_BYTES_MAX);
+    truncated_chars.map(|(_, c)| if c.is_control() { '?' } else { c }).collect()
 }
 
 fn series_name(metric: &str, is_counter: bool) -> String {
     let name = format!("{PREFIX}{}", identifier(metric.strip_prefix(KAFKA_PREFIX).unwrap_or(metric)));
-    match (is_counter, name.ends_with(TOTAL)) {
-        (true, false) => name + TOTAL,
+    match (is_counter, name.ends_with(COUNTER_SUFFIX)) {
+        (true, false) => name + COUNTER_SUFFIX,
         (false, true) => name + "_value",
         _ => name,
     }

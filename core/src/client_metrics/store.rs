@@ -19,7 +19,7 @@ pub(super) const BYTES_MAX: usize = 16 << 20;
 /// How long the series of a client that has left are kept, so that a scrape sees its last push.
 pub(super) const LINGER_MS: u64 = 60_000;
 /// Number of push intervals without a push after which the series of a connected client expire, as in Kafka.
-const SILENT_INTERVALS_MAX: u64 = 3;
+const MISSED_INTERVALS_MAX: u64 = 3;
 
 /// The used part of the node's limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,14 +50,15 @@ impl Store {
     pub(super) fn put(&mut self, source: &Arc<Source>, mut series: Vec<Series>, now_ms: u64) -> usize {
         self.0.remove(&source.key);
         self.expire(now_ms);
-        let before = self.usage();
-        let mut others = before;
-        if others.fitting(&series) < series.len() {
-            self.0.retain(|_, entry| entry.source.left_ms().is_none());
-            others = self.usage();
+        let usage_before = self.usage();
+        let mut other_clients_usage = usage_before;
+        if other_clients_usage.count_that_fits(&series) < series.len() {
+            self.0.retain(|_, entry| entry.source.terminated_at_ms().is_none());
+            other_clients_usage = self.usage();
         }
-        let fitting = others.fitting(&series);
-        let dropped = series.drain(fitting..).count() + before.series - others.series;
+        let accepted_count = other_clients_usage.count_that_fits(&series);
+        let dropped =
+            series.drain(accepted_count..).count() + usage_before.series - other_clients_usage.series;
         if !series.is_empty() {
             let bytes = series.iter().map(Series::bytes).sum();
             let entry = Entry { source: source.clone(), series: series.into(), bytes, pushed_ms: now_ms };
@@ -69,9 +70,12 @@ impl Store {
     /// Removes the series of clients that have left or stopped pushing.
     pub(super) fn expire(&mut self, now_ms: u64) {
         self.0.retain(|_, Entry { source, pushed_ms, .. }| {
-            let silent_ms = (u64::from(source.selection.interval_ms) * SILENT_INTERVALS_MAX).max(LINGER_MS);
-            now_ms < *pushed_ms + silent_ms
-                && source.left_ms().is_none_or(|left_ms| now_ms < left_ms + LINGER_MS)
+            let idle_timeout_ms =
+                (u64::from(source.selection.interval_ms) * MISSED_INTERVALS_MAX).max(LINGER_MS);
+            now_ms < *pushed_ms + idle_timeout_ms
+                && source
+                    .terminated_at_ms()
+                    .is_none_or(|terminated_at_ms| now_ms < terminated_at_ms + LINGER_MS)
         });
     }
 
@@ -91,7 +95,7 @@ impl Store {
 
 impl Usage {
     /// Returns how many of a further client's `series` fit within the limits.
-    fn fitting(self, series: &[Series]) -> usize {
+    fn count_that_fits(self, series: &[Series]) -> usize {
         let count_max = if self.instances < INSTANCES_MAX { SERIES_MAX - self.series } else { 0 };
         let totals = series.iter().take(count_max).scan(self.bytes, |bytes, one| {
             *bytes += one.bytes();

@@ -31,7 +31,9 @@ pub(crate) mod shard {
     }
 
     pub mod pump {
-        pub use crate::runtime::pump::{MailboxItem as Mail, Pump, Remaining, now, run_mailbox as take_mail};
+        pub use crate::runtime::pump::{
+            MailboxItem as Mail, Pump, ShutdownProgress as Remaining, now, run_mailbox as take_mail,
+        };
     }
 
     pub mod router {

@@ -43,12 +43,14 @@ mod methods {
     use crate::handlers::data::fetch_session::ReportedState;
     use crate::handlers::data::fetch_session::SessionCache;
     use crate::handlers::service::Connection;
+    use crate::metadata::snapshot::Snapshot;
     use crate::node::repair::RepairError;
     use crate::node::repair::Report;
     use crate::node::repair::recover::Recovery;
     use crate::node::repair::recover::RecoverySummary;
     use crate::runtime::peers::Peers;
     use crate::runtime::router::Router;
+    use crate::runtime::step_budget::StepBudget;
     use chronik_wal::types::NodeId;
     use chronik_wal::types::ShardId;
     use std::sync::Arc;
@@ -114,6 +116,20 @@ mod methods {
             has_records: bool,
         ) -> bool {
             self.record_reported(session_id, key, reported, has_records)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Peers {
+        pub fn metadata(&self, snapshot: &Arc<Snapshot>) {
+            self.apply_metadata(snapshot);
+        }
+    }
+
+    #[doc(hidden)]
+    impl StepBudget {
+        pub fn after(&mut self, visits: usize, took_ms: u64) -> usize {
+            self.adjust(visits, took_ms)
         }
     }
 }

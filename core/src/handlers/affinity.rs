@@ -17,7 +17,7 @@ const WINDOW_REQUESTS: u32 = 64;
 
 /// Maximum number of requests per window that may target anything but the candidate shard. At least fifteen
 /// of sixteen requests must target the shard that the connection moves to.
-const OTHERS_MAX: u32 = WINDOW_REQUESTS / 16;
+const OTHER_SHARD_REQUESTS_MAX: u32 = WINDOW_REQUESTS / 16;
 
 /// Minimum time between attempts to move a connection, so that it does not flap when the client's access
 /// pattern changes.
@@ -31,57 +31,57 @@ pub struct Affinity {
     /// Number of requests in the window.
     requests: u32,
     /// Number of requests in the window that did not target the candidate alone.
-    others: u32,
+    other_shard_requests: u32,
     /// Time of the last move or attempted move.
-    moved_ms: Option<u64>,
+    last_move_ms: Option<u64>,
 }
 
 impl Affinity {
     /// Records a request. `owner` is the only shard that the request targets, or `None` if it targets no
-    /// shard or several. `own` is the connection's current shard. Returns the shard to move to, if any.
+    /// shard or several. `current_shard` is the connection's current shard. Returns the shard to move to, if any.
     ///
     /// If the window can no longer lead to a move, it restarts with this request. A client's first requests
     /// (for example, the one that redirected it to the right partition) therefore delay the decision by only
     /// a few requests.
     pub fn record_request(
         &mut self,
-        own: ShardId,
+        current_shard: ShardId,
         owner: Option<ShardId>,
         now_ms: impl FnOnce() -> u64,
     ) -> Option<ShardId> {
         self.requests += 1;
         if owner.is_none() || owner != self.candidate {
-            self.others += 1;
-            if self.candidate.is_none() || self.others > OTHERS_MAX {
-                self.begin(owner);
+            self.other_shard_requests += 1;
+            if self.candidate.is_none() || self.other_shard_requests > OTHER_SHARD_REQUESTS_MAX {
+                self.start_window(owner);
             }
         }
         if self.requests < WINDOW_REQUESTS {
             return None;
         }
         let candidate = self.candidate;
-        self.begin(None);
-        let shard = candidate.filter(|shard| *shard != own)?;
+        self.start_window(None);
+        let shard = candidate.filter(|shard| *shard != current_shard)?;
         let now_ms = now_ms();
         let may_move =
-            self.moved_ms.is_none_or(|moved_ms| now_ms.saturating_sub(moved_ms) >= MOVE_COOLDOWN_MS);
+            self.last_move_ms.is_none_or(|moved_ms| now_ms.saturating_sub(moved_ms) >= MOVE_COOLDOWN_MS);
         if may_move {
-            self.moved_ms = Some(now_ms);
+            self.last_move_ms = Some(now_ms);
         }
         may_move.then_some(shard)
     }
 
     /// Records that the connection has moved to another shard.
     pub fn moved(&mut self, now_ms: u64) {
-        self.begin(None);
-        self.moved_ms = Some(now_ms);
+        self.start_window(None);
+        self.last_move_ms = Some(now_ms);
     }
 
     /// Starts a new window with one request for `owner`, or an empty window for `None`.
-    fn begin(&mut self, owner: Option<ShardId>) {
+    fn start_window(&mut self, owner: Option<ShardId>) {
         self.candidate = owner;
         self.requests = u32::from(owner.is_some());
-        self.others = 0;
+        self.other_shard_requests = 0;
     }
 }
 
@@ -96,26 +96,30 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const OWN: ShardId = ShardId(0);
-    const THERE: Option<ShardId> = Some(ShardId(1));
-    const ELSEWHERE: Option<ShardId> = Some(ShardId(2));
+    const CURRENT_SHARD: ShardId = ShardId(0);
+    const TARGET_SHARD: Option<ShardId> = Some(ShardId(1));
+    const OTHER_SHARD: Option<ShardId> = Some(ShardId(2));
 
     /// Records the requests in order, all at `now_ms`. Returns each proposed move as (1-based request number,
     /// shard).
     fn moves(affinity: &mut Affinity, now_ms: u64, owners: &[Option<ShardId>]) -> Vec<(usize, u16)> {
-        let destinations = owners.iter().map(|owner| affinity.record_request(OWN, *owner, || now_ms));
-        destinations.enumerate().filter_map(|(index, requested)| Some((index + 1, requested?.0))).collect()
+        let destinations =
+            owners.iter().map(|owner| affinity.record_request(CURRENT_SHARD, *owner, || now_ms));
+        destinations
+            .enumerate()
+            .filter_map(|(index, destination)| Some((index + 1, destination?.0)))
+            .collect()
     }
 
     #[test]
     fn a_window_of_requests_for_another_shard_moves_the_connection_there() {
-        assert_eq!(moves(&mut Affinity::default(), 0, &[THERE; 63]), []);
-        assert_eq!(moves(&mut Affinity::default(), 0, &[THERE; 64]), [(64, 1)]);
+        assert_eq!(moves(&mut Affinity::default(), 0, &[TARGET_SHARD; 63]), []);
+        assert_eq!(moves(&mut Affinity::default(), 0, &[TARGET_SHARD; 64]), [(64, 1)]);
     }
 
     #[test]
     fn local_and_multi_shard_requests_do_not_move_the_connection() {
-        assert_eq!(moves(&mut Affinity::default(), 0, &[Some(OWN); 1_000]), []);
+        assert_eq!(moves(&mut Affinity::default(), 0, &[Some(CURRENT_SHARD); 1_000]), []);
         assert_eq!(moves(&mut Affinity::default(), 0, &[None; 1_000]), []);
         let round_robin: Vec<_> = (0..1_000).map(|request| Some(ShardId(request % 3))).collect();
         assert_eq!(moves(&mut Affinity::default(), 0, &round_robin), []);
@@ -124,9 +128,9 @@ mod tests {
     #[test]
     fn tolerates_at_most_one_request_in_sixteen_for_other_shards() {
         let with_others = |others: &[usize]| {
-            let mut owners = [THERE; 64];
+            let mut owners = [TARGET_SHARD; 64];
             others.iter().enumerate().for_each(|(count, index)| {
-                owners[*index] = [Some(OWN), None, ELSEWHERE][count % 3];
+                owners[*index] = [Some(CURRENT_SHARD), None, OTHER_SHARD][count % 3];
             });
             moves(&mut Affinity::default(), 0, &owners)
         };
@@ -136,30 +140,30 @@ mod tests {
 
     #[test]
     fn early_requests_for_other_shards_delay_the_move_only_slightly() {
-        for first in [ELSEWHERE, Some(OWN)] {
+        for first in [OTHER_SHARD, Some(CURRENT_SHARD)] {
             let mut owners = vec![first];
-            owners.extend([THERE; 100]);
+            owners.extend([TARGET_SHARD; 100]);
             // Four requests count against the first candidate; the fifth restarts the window.
             assert_eq!(moves(&mut Affinity::default(), 0, &owners), [(1 + 4 + 64, 1)]);
         }
         let mut owners = vec![None; 10];
-        owners.extend([THERE; 64]);
+        owners.extend([TARGET_SHARD; 64]);
         assert_eq!(moves(&mut Affinity::default(), 0, &owners), [(74, 1)]);
     }
 
     #[test]
     fn a_connection_that_has_moved_or_tried_to_stays_for_a_while() {
         let mut affinity = Affinity::default();
-        assert_eq!(moves(&mut affinity, 1_000, &[THERE; 64]), [(64, 1)]);
+        assert_eq!(moves(&mut affinity, 1_000, &[TARGET_SHARD; 64]), [(64, 1)]);
         // The move failed.
-        assert_eq!(moves(&mut affinity, 5_999, &[THERE; 640]), []);
-        assert_eq!(moves(&mut affinity, 6_000, &[THERE; 640]), [(64, 1)]);
+        assert_eq!(moves(&mut affinity, 5_999, &[TARGET_SHARD; 640]), []);
+        assert_eq!(moves(&mut affinity, 6_000, &[TARGET_SHARD; 640]), [(64, 1)]);
         affinity.moved(6_500);
-        assert_eq!(moves(&mut affinity, 11_499, &[THERE; 640]), []);
-        assert_eq!(moves(&mut affinity, 11_500, &[THERE; 640]), [(64, 1)]);
+        assert_eq!(moves(&mut affinity, 11_499, &[TARGET_SHARD; 640]), []);
+        assert_eq!(moves(&mut affinity, 11_500, &[TARGET_SHARD; 640]), [(64, 1)]);
         affinity.moved(11_600);
         assert_eq!(
-            moves(&mut affinity, 11_500, &[THERE; 640]),
+            moves(&mut affinity, 11_500, &[TARGET_SHARD; 640]),
             [],
             "a clock that goes backwards must not cause a move"
         );
@@ -167,8 +171,8 @@ mod tests {
 
     #[test]
     fn sole_requires_exactly_one_owner() {
-        let of = |owners: &[u16]| sole(owners.iter().copied().map(ShardId));
-        assert_eq!((of(&[]), of(&[3]), of(&[3, 4])), (None, Some(ShardId(3)), None));
+        let sole_owner = |owners: &[u16]| sole(owners.iter().copied().map(ShardId));
+        assert_eq!((sole_owner(&[]), sole_owner(&[3]), sole_owner(&[3, 4])), (None, Some(ShardId(3)), None));
     }
 
     proptest! {
@@ -185,8 +189,8 @@ mod tests {
             let mut last_ms = None;
             for (index, owner) in owners.iter().enumerate() {
                 let now_ms = index as u64 * pause_ms;
-                let Some(shard) = affinity.record_request(OWN, *owner, || now_ms) else { continue };
-                prop_assert!(shard != OWN && index + 1 >= 64);
+                let Some(shard) = affinity.record_request(CURRENT_SHARD, *owner, || now_ms) else { continue };
+                prop_assert!(shard != CURRENT_SHARD && index + 1 >= 64);
                 let window = &owners[index + 1 - 64..=index];
                 prop_assert!(window.iter().filter(|owner| **owner == Some(shard)).count() >= 60);
                 prop_assert!(last_ms.is_none_or(|last_ms| now_ms - last_ms >= MOVE_COOLDOWN_MS));

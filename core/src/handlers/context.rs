@@ -41,7 +41,7 @@ use crate::shard::message::HeaderTrust;
 pub struct HandlerContext {
     /// Routes requests to the shards.
     pub router: Rc<Router>,
-    /// This thread's shard. Used only for [`Shard::renew`], which handles a group heartbeat directly. All
+    /// This thread's shard. Used only for [`Shard::try_fast_heartbeat`], which handles a group heartbeat directly. All
     /// other requests go through the router.
     pub own_shard: Weak<RefCell<Shard>>,
     /// Checks whether other nodes are reachable.
@@ -78,13 +78,13 @@ pub struct HandlerContext {
 /// Maximum load, in thousandths of a core, at which a shard still accepts connections from other shards.
 /// Above it, a connection stays where it is, because any shard can read requests, validate them and send
 /// responses.
-const JOIN_LOAD_MAX_PERMILLE: u64 = 700;
+const MOVE_TARGET_LOAD_MAX_PERMILLE: u64 = 700;
 
 impl HandlerContext {
     /// Returns whether the load of `shard` is low enough for one more connection.
-    pub(super) fn may_join(&self, shard: ShardId) -> bool {
+    pub(super) fn can_accept_connection(&self, shard: ShardId) -> bool {
         let metrics = self.of_all.get(usize::from(shard.0));
-        metrics.is_some_and(|metrics| metrics.load_permille.get() <= JOIN_LOAD_MAX_PERMILLE)
+        metrics.is_some_and(|metrics| metrics.load_permille.get() <= MOVE_TARGET_LOAD_MAX_PERMILLE)
     }
 
     /// Returns how many record bytes the memory budget currently allows in a response. With 0, the response
@@ -205,11 +205,11 @@ pub fn resolve(
     partition: i32,
     internal_allowed: bool,
 ) -> Result<RaftGroupId, ErrorCode> {
-    let (view, unknown) = match topic {
+    let (view, unknown_topic_error) = match topic {
         TopicRef::Name(name) => (snapshot.topic(name), ErrorCode::UnknownTopicOrPartition),
         TopicRef::Id(id) => (snapshot.topic_by_id(id), ErrorCode::UnknownTopicId),
     };
-    let view = view.ok_or(unknown)?;
+    let view = view.ok_or(unknown_topic_error)?;
     if !internal_allowed && is_internal(&view.name) {
         return Err(ErrorCode::InvalidTopicException);
     }

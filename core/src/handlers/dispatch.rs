@@ -110,7 +110,7 @@ pub fn dispatch(
     let started = Instant::now();
     let (header, request) = match decode_request(request_frame) {
         Ok(decoded) => decoded,
-        Err(error) => return undecodable(connection, &error),
+        Err(error) => return reject_undecodable(connection, &error),
     };
     tracing::debug!(
         connection = connection.id,
@@ -125,12 +125,13 @@ pub fn dispatch(
     let api_key = header.api.key();
     let meter = QuotaMeter::start(context, connection, &header, started);
     let counted = context.clone();
-    let count = move || counted.metrics.record_request(api_key, bytes, started.elapsed().as_micros() as u64);
+    let record_metrics =
+        move || counted.metrics.record_request(api_key, bytes, started.elapsed().as_micros() as u64);
     let response = match request {
         Request::Produce(request) => {
             let done = done();
             let counted = Box::new(move |outcome| {
-                count();
+                record_metrics();
                 done(outcome);
             });
             meter.charge_produce(bytes);
@@ -144,7 +145,7 @@ pub fn dispatch(
             match modern::start(context, connection, header, request, &meter) {
                 ControlFlow::Continue(response) => response,
                 ControlFlow::Break(outcome) => {
-                    count();
+                    record_metrics();
                     return Started::Ended(outcome.then_mute(meter.end()));
                 }
             }
@@ -154,12 +155,12 @@ pub fn dispatch(
     let response = meter.measure(response);
     Started::Later(Box::pin(async move {
         let outcome = response.await;
-        count();
+        record_metrics();
         outcome
     }))
 }
 
-fn undecodable(connection: &Connection, error: &DecodeError) -> Started {
+fn reject_undecodable(connection: &Connection, error: &DecodeError) -> Started {
     tracing::debug!(connection = connection.id, peer = %connection.peer, %error, "request refused");
     Started::Ended(error.reply().map_or(Outcome::Close, Outcome::Reply))
 }
@@ -171,7 +172,7 @@ fn start(
     request: Request,
     meter: &QuotaMeter,
 ) -> Later {
-    if is_for_another_node(context, connection, &header, &request) {
+    if is_rejected_while_fenced(context, connection, &header, &request) {
         return Box::pin(std::future::ready(Outcome::Close));
     }
     match request {
@@ -203,10 +204,10 @@ fn start(
             respond_now(&header, response)
         }
         Request::PushTelemetry(request) => {
-            let (stored, meter) =
+            let (pending_response, meter) =
                 (telemetry::push(context.clone(), connection, &header, &request), meter.clone());
             Box::pin(async move {
-                let mut response = stored.await;
+                let mut response = pending_response.await;
                 meter.set_throttle(&mut response);
                 frame(encode_response(&header, response))
             })
@@ -220,20 +221,21 @@ fn api_versions(snapshot: &Snapshot) -> ApiVersionsResponse {
     let FinalizedFeatures { transaction_version, group_versions, epoch } = snapshot.features;
     let group_features =
         Kind::ALL.map(|kind| (kind.feature(), kind.feature_max(), group_versions[kind as usize]));
-    let all = group_features.into_iter().chain([(
+    let features = group_features.into_iter().chain([(
         TRANSACTION_VERSION,
         TRANSACTION_VERSION_MAX,
         transaction_version,
     )]);
-    let all = all.map(|(name, max_level, level)| (StrBytes::from_static_str(name), max_level, level));
+    let features =
+        features.map(|(name, max_level, level)| (StrBytes::from_static_str(name), max_level, level));
     let supported =
-        all.clone().map(|(name, max_version, _)| SupportedFeature { name, min_version: 0, max_version });
+        features.clone().map(|(name, max_version, _)| SupportedFeature { name, min_version: 0, max_version });
     let mut response = ApiVersionsResponse::supported(supported.collect());
     telemetry::hide_unless_subscribed(snapshot, &mut response);
     if epoch > 0 {
         response.finalized_epoch = Some(i64::from(epoch));
     }
-    response.finalized_features = all
+    response.finalized_features = features
         .filter(|(.., level)| *level > 0)
         .map(|(name, _, level)| FinalizedFeature { name, level })
         .collect();
@@ -243,7 +245,7 @@ fn api_versions(snapshot: &Snapshot) -> ApiVersionsResponse {
 /// Returns whether a client must send this request elsewhere, because this node's disk hangs or it is cut off. Its
 /// metadata is then frozen, so it would deny that a new topic exists, and never see a requested change take effect.
 /// It still serves the console, and describes itself to `cluster health`.
-fn is_for_another_node(
+fn is_rejected_while_fenced(
     context: &HandlerContext,
     connection: &Connection,
     header: &RequestHeader,
@@ -271,9 +273,9 @@ fn start_slow_path(
     meter: QuotaMeter,
 ) -> Later {
     let access = connection.access(context, header.api.name());
-    let validated =
+    let authorization_result =
         authorization::authorize_request(&access, &context.router.snapshot(), header.api_version, request);
-    let (request, rejected) = match validated {
+    let (request, rejected) = match authorization_result {
         AuthorizationResult::Allowed(request) => (request, None),
         AuthorizationResult::PartlyAllowed(request, rejected) => (request, Some(rejected)),
         AuthorizationResult::Denied(Some(response)) => return respond_now(&header, response),
@@ -290,7 +292,7 @@ fn start_slow_path(
             change.audit(&context.security.audit, &reply);
         }
         meter.set_throttle(&mut reply);
-        frame(encode_response(&header, authorization::finish(&access, reply, rejected)))
+        frame(encode_response(&header, authorization::merge_response(&access, reply, rejected)))
     })
 }
 
@@ -352,7 +354,7 @@ async fn handle(
         | Request::ExpireDelegationToken(_)
         | Request::DescribeDelegationToken(_)) => {
             let groups::Caller { identity, from, .. } = caller;
-            return tokens::Requester { context: &context, access, identity, from, version }
+            return tokens::Requester { context: &context, access, identity, client_ip: from, version }
                 .handle(request)
                 .await;
         }

@@ -38,11 +38,11 @@ where
 pub(crate) fn slice_for<T>(
     slices: &mut Vec<(ShardId, T)>,
     shard: ShardId,
-    begin: impl FnOnce() -> T,
+    new_slice: impl FnOnce() -> T,
 ) -> &mut T {
-    let index = slices.iter().position(|(of, _)| *of == shard);
+    let index = slices.iter().position(|(slice_shard, _)| *slice_shard == shard);
     let index = index.unwrap_or_else(|| {
-        slices.push((shard, begin()));
+        slices.push((shard, new_slice()));
         slices.len() - 1
     });
     &mut slices[index].1

@@ -70,7 +70,7 @@ impl PartitionRow {
     /// Builds the response row for a partition.
     ///
     /// `version` is the Metadata API version. Below version 6, a leader that lacks the listener is reported
-    /// as LEADER_NOT_AVAILABLE. `lost` holds the nodes that were just found to be unreachable. A leader on
+    /// as LEADER_NOT_AVAILABLE. `unreachable_nodes` holds the nodes that were just found to be unreachable. A leader on
     /// such a node is reported as not available in every version.
     #[must_use]
     pub fn new(
@@ -79,10 +79,10 @@ impl PartitionRow {
         version: i16,
         partition: i32,
         view: &PartitionView,
-        lost: &BTreeSet<NodeId>,
+        unreachable_nodes: &BTreeSet<NodeId>,
     ) -> Self {
         let reachable = |node: NodeId| snapshot.endpoint(node, listener).is_some();
-        let leader = view.leader.filter(|leader| !lost.contains(&leader.node));
+        let leader = view.leader.filter(|leader| !unreachable_nodes.contains(&leader.node));
         let error_code = match leader {
             Some(leader) if reachable(leader.node) => NONE,
             Some(leader) if version >= 6 && is_up(snapshot, leader.node) => {

@@ -33,9 +33,9 @@ struct MeterState {
     /// Nanoseconds of work that have not been charged yet.
     uncharged_ns: Cell<u64>,
     /// Start of the current period of work; `None` while the request is waiting.
-    since: Cell<Option<Instant>>,
+    work_started_at: Cell<Option<Instant>>,
     /// The quota with the longest throttle time, and that time in milliseconds.
-    wait: Cell<Option<(QuotaKey, u64)>>,
+    longest_throttle: Cell<Option<(QuotaKey, u64)>>,
 }
 
 impl QuotaMeter {
@@ -56,43 +56,43 @@ impl QuotaMeter {
                 limits: limits.clone(),
                 metrics: context.metrics.clone(),
                 uncharged_ns: Cell::new(0),
-                since: Cell::new(limits.has_request_time_quota().then_some(started)),
-                wait: Cell::new(None),
+                work_started_at: Cell::new(limits.has_request_time_quota().then_some(started)),
+                longest_throttle: Cell::new(None),
             })
         }))
     }
 
     /// Charges a Produce request of `bytes` bytes.
     pub fn charge_produce(&self, bytes: usize) {
-        if let Some(running) = &self.0 {
-            let wait_ms = running.limits.produced(bytes as u64, clock::monotonic_ms());
-            running.wait_for(QuotaKey::ProducerByteRate, wait_ms);
+        if let Some(state) = &self.0 {
+            let wait_ms = state.limits.record_produce(bytes as u64, clock::monotonic_ms());
+            state.record_throttle(QuotaKey::ProducerByteRate, wait_ms);
         }
     }
 
     /// Returns the maximum number of bytes that a fetch may request.
     #[must_use]
     pub fn fetch_bytes_max(&self) -> u32 {
-        let bytes = self.0.as_ref().map_or(u64::MAX, |running| running.limits.fetch_bytes_max());
+        let bytes = self.0.as_ref().map_or(u64::MAX, |state| state.limits.fetch_bytes_max());
         u32::try_from(bytes).unwrap_or(u32::MAX)
     }
 
     /// Charges the record bytes of a fetch and returns true. If the client must be throttled instead, charges
     /// nothing and returns false, and the records must not be sent.
     #[must_use]
-    pub fn may_send(&self, bytes: impl FnOnce() -> usize) -> bool {
-        let Some(running) = &self.0 else { return true };
-        let wait_ms = running.limits.fetched(bytes() as u64, clock::monotonic_ms());
-        running.wait_for(QuotaKey::ConsumerByteRate, wait_ms);
+    pub fn try_charge_fetch(&self, bytes: impl FnOnce() -> usize) -> bool {
+        let Some(state) = &self.0 else { return true };
+        let wait_ms = state.limits.try_record_fetch(bytes() as u64, clock::monotonic_ms());
+        state.record_throttle(QuotaKey::ConsumerByteRate, wait_ms);
         wait_ms == 0
     }
 
     /// Charges the record bytes of a share fetch. The records are sent even if they exceed the quota, because
     /// they are already locked for this client.
     pub fn charge_share_fetch(&self, bytes: usize) {
-        if let Some(running) = &self.0 {
-            let wait_ms = running.limits.delivered(bytes as u64, clock::monotonic_ms());
-            running.wait_for(QuotaKey::ConsumerByteRate, wait_ms);
+        if let Some(state) = &self.0 {
+            let wait_ms = state.limits.record_unthrottled_fetch(bytes as u64, clock::monotonic_ms());
+            state.record_throttle(QuotaKey::ConsumerByteRate, wait_ms);
         }
     }
 
@@ -104,7 +104,7 @@ impl QuotaMeter {
         request: ControllerRequest,
         supports_rejection: bool,
     ) -> ControllerRequest {
-        match self.0.as_ref().and_then(|running| running.limits.mutator()) {
+        match self.0.as_ref().and_then(|state| state.limits.mutator()) {
             Some(mutator) => {
                 let mutator = Mutator { knows_refusal: supports_rejection, ..mutator.clone() };
                 ControllerRequest::Limited(mutator, Box::new(request))
@@ -116,14 +116,14 @@ impl QuotaMeter {
     /// Sets the throttle time in the response. If the active controller has already set one, the longer of
     /// the two is used.
     pub fn set_throttle(&self, response: &mut Response) {
-        let Some(running) = &self.0 else { return };
+        let Some(state) = &self.0 else { return };
         let requested_ms = match response {
             Response::CreateTopics(response) => response.throttle_time_ms,
             Response::DeleteTopics(response) => response.throttle_time_ms,
             Response::CreatePartitions(response) => response.throttle_time_ms,
             _ => 0,
         };
-        running.wait_for(QuotaKey::ControllerMutationRate, u64::try_from(requested_ms).unwrap_or(0));
+        state.record_throttle(QuotaKey::ControllerMutationRate, u64::try_from(requested_ms).unwrap_or(0));
         let wait_ms = self.throttle_ms();
         if wait_ms > 0 {
             response.set_throttle_ms(wait_ms);
@@ -133,35 +133,35 @@ impl QuotaMeter {
     /// Returns the `throttle_time_ms` for a response that is encoded now.
     #[must_use]
     pub fn throttle_ms(&self) -> i32 {
-        let Some(running) = &self.0 else { return 0 };
-        running.charge();
-        i32::try_from(running.wait_ms()).unwrap_or(i32::MAX)
+        let Some(state) = &self.0 else { return 0 };
+        state.charge();
+        i32::try_from(state.throttle_ms()).unwrap_or(i32::MAX)
     }
 
     /// Returns the time to mute the connection, in milliseconds. Called once per request: for Produce when it
     /// has been started, and for other requests when they have completed.
     #[must_use]
     pub fn end(&self) -> u64 {
-        let Some(running) = &self.0 else { return 0 };
-        running.charge();
-        running.since.set(None);
-        if let Some((quota, wait_ms)) = running.wait.get() {
-            running.metrics.throttled(quota, wait_ms);
+        let Some(state) = &self.0 else { return 0 };
+        state.charge();
+        state.work_started_at.set(None);
+        if let Some((quota, wait_ms)) = state.longest_throttle.get() {
+            state.metrics.record_throttle_time(quota, wait_ms);
         }
-        running.wait_ms()
+        state.throttle_ms()
     }
 
     /// Wraps the future so that the time spent polling it is charged, and the connection is muted for the
     /// throttle time afterwards.
     #[must_use]
     pub fn measure(self, mut response: Later) -> Later {
-        let Some(running) = self.0.clone() else { return response };
-        running.pause();
+        let Some(state) = self.0.clone() else { return response };
+        state.pause();
         Box::pin(async move {
             let outcome = poll_fn(|context| {
-                running.resume();
+                state.resume();
                 let polled = response.as_mut().poll(context);
-                running.pause();
+                state.pause();
                 polled
             });
             outcome.await.then_mute(self.end())
@@ -170,22 +170,22 @@ impl QuotaMeter {
 }
 
 impl MeterState {
-    fn wait_for(&self, quota: QuotaKey, wait_ms: u64) {
-        if wait_ms > self.wait_ms() {
-            self.wait.set(Some((quota, wait_ms)));
+    fn record_throttle(&self, quota: QuotaKey, wait_ms: u64) {
+        if wait_ms > self.throttle_ms() {
+            self.longest_throttle.set(Some((quota, wait_ms)));
         }
     }
 
-    fn wait_ms(&self) -> u64 {
-        self.wait.get().map_or(0, |(_, wait_ms)| wait_ms)
+    fn throttle_ms(&self) -> u64 {
+        self.longest_throttle.get().map_or(0, |(_, wait_ms)| wait_ms)
     }
 
     fn resume(&self) {
-        self.since.set(self.limits.has_request_time_quota().then(Instant::now));
+        self.work_started_at.set(self.limits.has_request_time_quota().then(Instant::now));
     }
 
     fn pause(&self) {
-        if let Some(since) = self.since.take() {
+        if let Some(since) = self.work_started_at.take() {
             let worked_ns = u64::try_from(since.elapsed().as_nanos()).unwrap_or(u64::MAX);
             self.uncharged_ns.set(self.uncharged_ns.get().saturating_add(worked_ns));
         }
@@ -193,14 +193,14 @@ impl MeterState {
 
     /// Charges the work done so far.
     fn charge(&self) {
-        if self.since.get().is_some() {
+        if self.work_started_at.get().is_some() {
             self.pause();
             self.resume();
         }
         let worked_ns = self.uncharged_ns.take();
         if worked_ns > 0 {
             let wait_ms = self.limits.record_request_time(worked_ns, clock::monotonic_ms());
-            self.wait_for(QuotaKey::RequestPercentage, wait_ms);
+            self.record_throttle(QuotaKey::RequestPercentage, wait_ms);
         }
     }
 }

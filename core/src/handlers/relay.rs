@@ -16,7 +16,7 @@ use chronik_security::principal::Principal;
 
 use super::context::{Connection, HandlerContext};
 use super::dispatch::{Done, Outcome, Started, dispatch};
-use crate::runtime::peers::relay::Serve;
+use crate::runtime::peers::relay::RelayHandler;
 use crate::security::identity::Identity;
 
 /// Maximum number of relayed requests that a shard serves at once.
@@ -26,7 +26,7 @@ const IN_FLIGHT_MAX: usize = 64;
 pub(super) const NO_LISTENER: &str = "";
 
 /// Returns the handler of relayed requests for a shard.
-pub(crate) fn server(context: &Rc<HandlerContext>) -> Serve {
+pub(crate) fn request_handler(context: &Rc<HandlerContext>) -> RelayHandler {
     let (context, in_flight) = (Rc::downgrade(context), Rc::new(Cell::new(0)));
     Box::new(move |request, done| {
         let Some(context) = context.upgrade().filter(|_| in_flight.get() < IN_FLIGHT_MAX) else {

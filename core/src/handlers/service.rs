@@ -44,12 +44,12 @@ impl Service for BrokerService {
         connection: &mut Connection,
         certificates: Option<Vec<CertificateDer<'static>>>,
     ) -> Result<(), CloseReason> {
-        connection.listener_stats_entry.secured();
+        connection.listener_stats_entry.record_handshake_success();
         let listener_security = self.0.security.listener_security(&connection.listener);
         if listener_security.is_some_and(|listener_security| listener_security.protocol.has_sasl()) {
             return Ok(());
         }
-        let ends_at_ms = certificates
+        let expires_at_ms = certificates
             .as_deref()
             .and_then(|chain| expires_at_s(chain.first()?))
             .map(|end_s| end_s.unsigned_abs() * 1_000);
@@ -64,7 +64,7 @@ impl Service for BrokerService {
             );
             return Err(CloseReason::Service(reason));
         };
-        connection.client.set_tls_identity(Identity::of_certificate(principal, ends_at_ms));
+        connection.client.set_tls_identity(Identity::of_certificate(principal, expires_at_ms));
         Ok(())
     }
 
@@ -87,7 +87,7 @@ impl Service for BrokerService {
             slot.mute(mute_ms);
         }
         if let Some(shard) = connection.destination.take()
-            && self.0.may_join(shard)
+            && self.0.can_accept_connection(shard)
         {
             slot.move_to(usize::from(shard.0));
         }
@@ -105,7 +105,7 @@ impl Service for BrokerService {
             share_fetch::release(&self.0, &session);
         }
         if let Some(instance) = &connection.telemetry {
-            instance.leave(clock::monotonic_ms());
+            instance.mark_terminated(clock::monotonic_ms());
         }
         if let CloseReason::Stalled = reason {
             self.0.metrics.limits.hit(Limit::RequestMemory, 1, clock::monotonic_ms());
@@ -114,7 +114,7 @@ impl Service for BrokerService {
             self.0.metrics.limits.hit(Limit::ResponseMemory, 1, clock::monotonic_ms());
         }
         if let CloseReason::Security(_) = reason {
-            connection.listener_stats_entry.failed();
+            connection.listener_stats_entry.record_tls_failure();
         }
         let is_rejected = matches!(
             reason,
@@ -145,21 +145,21 @@ impl Service for BrokerService {
 
     fn stays(&self, connection: &mut Connection) {
         self.0.metrics.connections.add(1);
-        self.keep_session(connection);
+        self.restore_fetch_session(connection);
     }
 
     fn arrives(&self, connection: &mut Connection) {
         self.0.metrics.connections.add(1);
         self.0.metrics.connections_moved.add(1);
         connection.affinity.moved(clock::monotonic_ms());
-        self.keep_session(connection);
+        self.restore_fetch_session(connection);
     }
 }
 
 impl BrokerService {
     /// Caches the fetch session that moved with a connection. If the cache is full, the client's next fetch
     /// gets FETCH_SESSION_ID_NOT_FOUND.
-    fn keep_session(&self, connection: &mut Connection) {
+    fn restore_fetch_session(&self, connection: &mut Connection) {
         if let Some(session) = connection.session.take() {
             self.0.sessions.borrow_mut().put(session, clock::monotonic_ms());
             self.0.count_sessions();

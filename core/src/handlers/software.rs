@@ -9,17 +9,17 @@ use crate::shard::message::HeaderTrust;
 
 /// Libraries that write the correct maximum timestamp, according to their source code and the client tests
 /// under `tests/`.
-const EXACT: [&str; 3] = ["apache-kafka-java", "librdkafka", "kgo"];
+const TRUSTED_LIBRARIES: [&str; 3] = ["apache-kafka-java", "librdkafka", "kgo"];
 
 /// Name prefix of librdkafka wrappers.
-const LIBRDKAFKA_WRAPPERS: &str = "confluent-kafka-";
+const LIBRDKAFKA_WRAPPER_PREFIX: &str = "confluent-kafka-";
 
 /// Returns the level of trust in the batch headers from this client library.
 #[must_use]
 pub(crate) fn header_trust(name: &str, version: &str) -> HeaderTrust {
     // Other wrappers mention librdkafka in their version: `0.36.2-librdkafka-2.3.0`.
-    let is_librdkafka = name.starts_with(LIBRDKAFKA_WRAPPERS) || version.contains("librdkafka");
-    match is_librdkafka || EXACT.contains(&name) {
+    let is_librdkafka = name.starts_with(LIBRDKAFKA_WRAPPER_PREFIX) || version.contains("librdkafka");
+    match is_librdkafka || TRUSTED_LIBRARIES.contains(&name) {
         true => HeaderTrust::Known,
         false => HeaderTrust::Claimed,
     }

@@ -28,9 +28,9 @@ use crate::metrics::limits::Limit;
 use crate::runtime::job_thread::JobThread;
 
 /// Maximum number of pushes that wait for a shard's telemetry thread. Each holds up to `telemetry.max.bytes`.
-const WAITING_MAX: usize = 32;
+const QUEUED_PUSHES_MAX: usize = 32;
 /// Maximum number of waiting pushes from one address, so that one host cannot fill the queue.
-const WAITING_OF_ADDRESS_MAX: usize = 16;
+const QUEUED_PUSHES_PER_ADDRESS_MAX: usize = 16;
 
 /// The accepted codecs, in Kafka's order of preference.
 const CODECS: [Compression; 4] =
@@ -99,7 +99,8 @@ pub(crate) fn push(
     header: &RequestHeader,
     request: &PushTelemetryRequest,
 ) -> impl Future<Output = Response> + use<> {
-    let (snapshot, from, now_ms) = (context.router.snapshot(), connection.peer.ip(), clock::monotonic_ms());
+    let (snapshot, client_ip, now_ms) =
+        (context.router.snapshot(), connection.peer.ip(), clock::monotonic_ms());
     let bytes_max = snapshot.config.telemetry_max_bytes.unsigned_abs() as usize;
     let checked = match request.client_instance_id {
         id if RESERVED_IDS.contains(&id) => Err(Rejection::InvalidRequest),
@@ -113,7 +114,9 @@ pub(crate) fn push(
     async move {
         let outcome = match checked {
             Ok((source, _, payload)) if payload.is_empty() || source.selection.is_empty() => Ok(()),
-            Ok((source, codec, payload)) => store(&context, from, source, (codec, payload), bytes_max).await,
+            Ok((source, codec, payload)) => {
+                store(&context, client_ip, source, (codec, payload), bytes_max).await
+            }
             Err(rejection) => Err(rejection),
         };
         let counts = &context.telemetry.metrics.counts;
@@ -125,7 +128,7 @@ pub(crate) fn push(
 
 async fn store(
     context: &HandlerContext,
-    from: IpAddr,
+    client_ip: IpAddr,
     source: Arc<Source>,
     (codec, payload): (Compression, Bytes),
     bytes_max: usize,
@@ -133,14 +136,14 @@ async fn store(
     let Telemetry { metrics, thread } = &context.telemetry;
     if thread.get().is_none() {
         let name = format!("telemetry-{}", context.router.shard());
-        match JobThread::start(&name, WAITING_MAX, WAITING_OF_ADDRESS_MAX) {
+        match JobThread::start(&name, QUEUED_PUSHES_MAX, QUEUED_PUSHES_PER_ADDRESS_MAX) {
             Ok(started) => _ = thread.set(started),
             Err(error) => tracing::debug!(%error, "cannot start the telemetry thread"),
         }
     }
     let metrics = metrics.clone();
     let job = move || metrics.receive(&source, (codec, &payload), bytes_max, clock::monotonic_ms());
-    let dropped = thread.get().ok_or(Rejection::Busy)?.run(from, job).await.ok_or(Rejection::Busy)??;
+    let dropped = thread.get().ok_or(Rejection::Busy)?.run(client_ip, job).await.ok_or(Rejection::Busy)??;
     context.metrics.limits.hit(Limit::ClientMetrics, dropped, clock::monotonic_ms());
     Ok(())
 }
@@ -167,5 +170,5 @@ fn instance<'a>(
         ];
         (principal.to_string(), properties)
     };
-    Instance::current(telemetry, (id, &snapshot.subscriptions), describe, now_ms)
+    Instance::get_or_create(telemetry, (id, &snapshot.subscriptions), describe, now_ms)
 }

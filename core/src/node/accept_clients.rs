@@ -64,7 +64,7 @@ const METADATA_POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), 
 /// Nothing waits for that write. The node may already vote and acknowledge entries before it, because those
 /// Raft groups exist only in this cluster. A node that exits before the write recovers the id from its own
 /// metadata log.
-pub(super) struct Notices<'a> {
+pub(super) struct NoticeHandler<'a> {
     pub(super) identity: Identity,
     pub(super) network: Option<&'a PeerNetwork>,
     pub(super) disk: &'a dyn Disk,
@@ -77,38 +77,38 @@ pub(super) struct Notices<'a> {
 /// The name of the signal that requested the shutdown.
 pub(super) type StopSignal = &'static str;
 
-impl Notices<'_> {
+impl NoticeHandler<'_> {
     /// Waits until this incarnation of the node is registered in a formed cluster. At that point the node has
     /// applied all metadata committed earlier. Returns the signal's name if a stop signal arrives first.
-    pub(super) fn until_registered(
+    pub(super) fn wait_until_registered(
         &mut self,
         published: &ArcSwap<Snapshot>,
         incarnation: Uuid,
     ) -> Result<Option<StopSignal>, StartError> {
         let node = self.config.node_id;
-        let is_fresh = self.identity.cluster_id.is_none();
+        let is_new_node = self.identity.cluster_id.is_none();
         let is_registered = |snapshot: &Snapshot| {
             snapshot.brokers.get(&node).is_some_and(|broker| broker.incarnation == incarnation)
         };
-        if let Some(requested_by) = self.until(|| is_registered(&published.load()))? {
-            return Ok(Some(requested_by));
+        if let Some(stop_signal) = self.wait_until(|| is_registered(&published.load()))? {
+            return Ok(Some(stop_signal));
         }
-        if !is_fresh {
+        if !is_new_node {
             return Ok(None);
         }
-        let (registered, config) = (Instant::now(), self.config);
+        let (registered_at, config) = (Instant::now(), self.config);
         let is_active_broker = |snapshot: &Snapshot, node: &NodeId| {
             snapshot.brokers.contains_key(node) && !snapshot.fenced.contains(node)
         };
-        self.until(|| {
+        self.wait_until(|| {
             let snapshot = published.load();
             config.peers.keys().all(|node| is_active_broker(&snapshot, node))
-                || registered.elapsed() >= PEERS_WAIT
+                || registered_at.elapsed() >= PEERS_WAIT
         })
     }
 
     /// Handles notices until `condition` returns true. Returns the signal's name if a stop signal arrives first.
-    fn until(&mut self, condition: impl Fn() -> bool) -> Result<Option<StopSignal>, StartError> {
+    fn wait_until(&mut self, condition: impl Fn() -> bool) -> Result<Option<StopSignal>, StartError> {
         let started_at = Instant::now();
         while !condition() {
             let (shortest, longest) = METADATA_POLL_INTERVAL;
@@ -124,13 +124,13 @@ impl Notices<'_> {
     }
 
     /// Handles notices until a stop signal arrives, and returns its name.
-    pub(super) fn until_stop(
+    pub(super) fn wait_for_stop(
         &mut self,
         published: &ArcSwap<Snapshot>,
         metrics: &[Arc<ShardMetrics>],
         history: &History,
     ) -> Result<StopSignal, StartError> {
-        let (mut trimmer, mut checked_at, mut certificates_at) =
+        let (mut trimmer, mut trim_checked_at, mut certificates_checked_at) =
             (Trimmer::new(), Instant::now(), Instant::now());
         let mut sampler = Sampler::new(history, metrics, Instant::now());
         loop {
@@ -140,16 +140,16 @@ impl Notices<'_> {
                 Ok(Notice::Stop(name)) => return Ok(name),
                 Err(RecvTimeoutError::Timeout) => {
                     sampler.sample(Instant::now());
-                    if checked_at.elapsed() < TRIM_CHECK_INTERVAL {
+                    if trim_checked_at.elapsed() < TRIM_CHECK_INTERVAL {
                         continue;
                     }
-                    checked_at = Instant::now();
+                    trim_checked_at = Instant::now();
                     let connections = metrics.iter().map(|shard| shard.connections.get()).sum();
                     let partitions =
                         published.load().topics.values().map(|topic| topic.partitions.len() as u64).sum();
-                    trimmer.check(connections, partitions);
-                    if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
-                        certificates_at = Instant::now();
+                    trimmer.trim_if_due(connections, partitions);
+                    if certificates_checked_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
+                        certificates_checked_at = Instant::now();
                         self.reload_certificates(false);
                     }
                 }

@@ -32,18 +32,20 @@ pub struct IncompleteWal {
 }
 
 /// Rejects a directory that has data but no `meta.properties`, instead of treating it as a new node.
-pub(super) fn check_new(disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
+pub(super) fn check_directory_is_new(disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
     let has_data = |path: &PathBuf| {
         disk.list_dir(path).is_ok_and(|all| {
             all.iter().any(|entry| entry.is_dir && entry.name.ends_with(|c: char| c.is_ascii_digit()))
         })
     };
-    let Some(used) = ["wal", PARTITIONS].map(|name| data_dir.join(name)).into_iter().find(has_data) else {
+    let Some(non_empty_directory) =
+        ["wal", PARTITIONS].map(|name| data_dir.join(name)).into_iter().find(has_data)
+    else {
         return Ok(());
     };
     let reason = format!(
         "the file is missing, although {} has data; put the file back, or move the whole data directory aside",
-        used.display()
+        non_empty_directory.display()
     );
     Err(IdentityError::Io { what: "read", path: identity_path(data_dir), source: io::Error::other(reason) })
 }
@@ -54,14 +56,14 @@ pub(super) fn check_shard_count(
     data_dir: &Path,
     identity: &Identity,
 ) -> Result<(), IdentityError> {
-    let next = shard_directory(identity.wal_root(data_dir), ShardId(identity.shards));
-    if disk.list_dir(&next).unwrap_or_default().is_empty() {
+    let extra_shard_directory = shard_directory(identity.wal_root(data_dir), ShardId(identity.shards));
+    if disk.list_dir(&extra_shard_directory).unwrap_or_default().is_empty() {
         return Ok(());
     }
     let reason = format!(
         "it says shards={}, but {} exists; put the current file back, or move that directory elsewhere if it is a copy",
         identity.shards,
-        next.display()
+        extra_shard_directory.display()
     );
     Err(IdentityError::Io { what: "use", path: identity_path(data_dir), source: io::Error::other(reason) })
 }
@@ -77,10 +79,11 @@ pub(super) fn check_wals(
     for wal in wals.iter_mut().filter(|wal| wal.last_turn.0 == 0 && identity.cluster_id.is_some()) {
         wal.mark_incomplete("it has no data, although this node has run before".to_owned());
     }
-    let (wal, nothing) = (&mut wals[0], RecoveredGroup::default());
-    let found = wal.groups.get(&RaftGroupId::METADATA).unwrap_or(&nothing);
+    let (wal, empty_group) = (&mut wals[0], RecoveredGroup::default());
+    let recovered_group = wal.groups.get(&RaftGroupId::METADATA).unwrap_or(&empty_group);
     if wal.damage.reason(RaftGroupId::METADATA).is_none()
-        && let Some(evidence) = PartitionLog::find_batch_beyond_wal(disk, store, &metadata_identity(), found)?
+        && let Some(evidence) =
+            PartitionLog::find_batch_beyond_wal(disk, store, &metadata_identity(), recovered_group)?
     {
         wal.mark_incomplete(evidence);
     }
@@ -95,23 +98,26 @@ pub(super) fn check_partitions(
     snapshot: &Snapshot,
     wals: &mut [Recovered],
 ) -> Result<(), FilesError> {
-    let nothing = RecoveredGroup::default();
+    let empty_group = RecoveredGroup::default();
     for topic in snapshot.topics.values() {
         for (view, index) in topic.partitions.iter().zip(0..) {
             let wal = &mut wals[usize::from(shard_of(view.group, identity.shards).0)];
-            let Some(own) =
+            let Some(local_replica) =
                 view.replica_on(identity.node).filter(|_| wal.damage.reason(view.group).is_none())
             else {
                 continue;
             };
             // The files of a joining replica may still be those of its predecessor, and are then set aside.
-            let found = wal.groups.get(&view.group).or((!view.adding.contains(&own)).then_some(&nothing));
-            if let Some(found) = found
+            let recovered_group = wal
+                .groups
+                .get(&view.group)
+                .or((!view.adding.contains(&local_replica)).then_some(&empty_group));
+            if let Some(recovered_group) = recovered_group
                 && let Some(evidence) = PartitionLog::find_batch_beyond_wal(
                     disk,
                     store,
                     &partition_identity(topic, index, view.group),
-                    found,
+                    recovered_group,
                 )?
             {
                 wal.mark_incomplete(evidence);
@@ -123,10 +129,12 @@ pub(super) fn check_partitions(
 
 /// Returns the Raft groups whose replicas were created after the last entry of the metadata. A node acts on an entry
 /// only once its commit is durable, so these groups prove that the metadata log has lost its end.
-pub(super) fn newer_groups(state: &MetadataState, wals: &[Recovered]) -> Vec<RaftGroupId> {
+pub(super) fn groups_newer_than_metadata(state: &MetadataState, wals: &[Recovered]) -> Vec<RaftGroupId> {
     let (_, next_peer) = state.next_ids();
     let all = wals.iter().flat_map(|wal| &wal.groups).filter(|(group, _)| **group != RaftGroupId::METADATA);
-    all.filter(|(_, found)| found.state.as_ref().is_some_and(|own| own.peer >= next_peer))
-        .map(|(group, _)| *group)
-        .collect()
+    all.filter(|(_, recovered_group)| {
+        recovered_group.state.as_ref().is_some_and(|group_state| group_state.peer >= next_peer)
+    })
+    .map(|(group, _)| *group)
+    .collect()
 }

@@ -21,22 +21,22 @@ const BCACHEFS: FsWord = 0xCA45_1A4E;
 
 /// How a file system overwrites existing blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Overwrites {
+enum OverwriteMode {
     /// In place.
     InPlace,
     /// In place, for files created in a directory with the `C` attribute (`chattr +C`).
     InPlaceWithAttribute,
     /// Always copy-on-write. Contains the file system's name.
-    Elsewhere(&'static str),
+    CopyOnWrite(&'static str),
 }
 
 /// Classifies a file system by its `statfs` type number.
-fn overwrites(file_system: FsWord) -> Overwrites {
+fn overwrite_mode(file_system: FsWord) -> OverwriteMode {
     match file_system {
-        BTRFS => Overwrites::InPlaceWithAttribute,
-        ZFS => Overwrites::Elsewhere("ZFS"),
-        BCACHEFS => Overwrites::Elsewhere("bcachefs"),
-        _ => Overwrites::InPlace,
+        BTRFS => OverwriteMode::InPlaceWithAttribute,
+        ZFS => OverwriteMode::CopyOnWrite("ZFS"),
+        BCACHEFS => OverwriteMode::CopyOnWrite("bcachefs"),
+        _ => OverwriteMode::InPlace,
     }
 }
 
@@ -47,13 +47,13 @@ fn overwrites(file_system: FsWord) -> Overwrites {
 /// If the WAL directory cannot be created.
 pub(super) fn prepare(data_dir: &Path) -> io::Result<()> {
     let file_system = rustix::fs::statfs(data_dir)?.f_type;
-    let reason = match overwrites(file_system) {
-        Overwrites::InPlace => return Ok(()),
-        Overwrites::Elsewhere(name) => format!("the file system is {name}"),
-        Overwrites::InPlaceWithAttribute => {
-            let log = data_dir.join("wal");
-            create_dirs_durably(&OsDisk, &log)?;
-            match disable_copy_on_write(&log) {
+    let reason = match overwrite_mode(file_system) {
+        OverwriteMode::InPlace => return Ok(()),
+        OverwriteMode::CopyOnWrite(name) => format!("the file system is {name}"),
+        OverwriteMode::InPlaceWithAttribute => {
+            let wal_directory = data_dir.join("wal");
+            create_dirs_durably(&OsDisk, &wal_directory)?;
+            match disable_copy_on_write(&wal_directory) {
                 Ok(true) => return Ok(()),
                 Ok(false) => {
                     "the file system is btrfs and the WAL was created without `chattr +C`".to_owned()
@@ -73,34 +73,35 @@ pub(super) fn prepare(data_dir: &Path) -> io::Result<()> {
 /// Returns whether the file system of `path` overwrites blocks in place, so that an overwrite cannot fail for
 /// lack of space.
 pub(super) fn writes_in_place(path: &Path) -> bool {
-    rustix::fs::statfs(path).is_ok_and(|system| overwrites(system.f_type) == Overwrites::InPlace)
+    rustix::fs::statfs(path).is_ok_and(|system| overwrite_mode(system.f_type) == OverwriteMode::InPlace)
 }
 
 /// Returns whether large batches can be written directly to partition files (core/docs/large-batches.md).
-/// This requires in-place overwrites of allocated blocks and `O_DIRECT`. `known` is the path of any existing
+/// This requires in-place overwrites of allocated blocks and `O_DIRECT`. `existing_file` is the path of any existing
 /// file in the data directory.
-pub(super) fn supports_direct_writes(known: &Path) -> bool {
-    writes_in_place(known)
-        && rustix::fs::open(known, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).is_ok()
+pub(super) fn supports_direct_writes(existing_file: &Path) -> bool {
+    writes_in_place(existing_file)
+        && rustix::fs::open(existing_file, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())
+            .is_ok()
 }
 
 /// Sets the `C` attribute on the WAL directory and its per-shard directories, so that new files inherit it.
 /// Returns false if a directory without the attribute already has files, because those keep their old
 /// attributes.
-fn disable_copy_on_write(log: &Path) -> io::Result<bool> {
-    let mut all_new = true;
-    let shards = OsDisk.list_dir(log)?.into_iter().filter(|entry| entry.is_dir);
-    let directories: Vec<PathBuf> = shards.map(|entry| log.join(entry.name)).collect();
-    for path in directories.iter().map(PathBuf::as_path).chain([log]) {
+fn disable_copy_on_write(wal_directory: &Path) -> io::Result<bool> {
+    let mut is_effective = true;
+    let shards = OsDisk.list_dir(wal_directory)?.into_iter().filter(|entry| entry.is_dir);
+    let directories: Vec<PathBuf> = shards.map(|entry| wal_directory.join(entry.name)).collect();
+    for path in directories.iter().map(PathBuf::as_path).chain([wal_directory]) {
         let directory =
             rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let flags = rustix::fs::ioctl_getflags(&directory)?;
         if !flags.contains(IFlags::NOCOW) {
             rustix::fs::ioctl_setflags(&directory, flags | IFlags::NOCOW)?;
-            all_new &= OsDisk.list_dir(path)?.iter().all(|entry| entry.is_dir);
+            is_effective &= OsDisk.list_dir(path)?.iter().all(|entry| entry.is_dir);
         }
     }
-    Ok(all_new)
+    Ok(is_effective)
 }
 
 #[cfg(test)]
@@ -109,17 +110,17 @@ mod tests {
 
     #[test]
     fn classifies_file_systems_by_how_they_overwrite() {
-        assert_eq!(overwrites(0x9123_683E), Overwrites::InPlaceWithAttribute);
-        assert_eq!(overwrites(0x2FC1_2FC1), Overwrites::Elsewhere("ZFS"));
-        assert_eq!(overwrites(0xEF53), Overwrites::InPlace, "ext4");
-        assert_eq!(overwrites(0x5846_5342), Overwrites::InPlace, "xfs");
+        assert_eq!(overwrite_mode(0x9123_683E), OverwriteMode::InPlaceWithAttribute);
+        assert_eq!(overwrite_mode(0x2FC1_2FC1), OverwriteMode::CopyOnWrite("ZFS"));
+        assert_eq!(overwrite_mode(0xEF53), OverwriteMode::InPlace, "ext4");
+        assert_eq!(overwrite_mode(0x5846_5342), OverwriteMode::InPlace, "xfs");
     }
 
     #[test]
-    fn a_file_system_that_writes_in_place_is_left_alone() {
+    fn prepare_does_nothing_on_an_in_place_file_system() {
         let directory = tempfile::tempdir().unwrap();
         prepare(directory.path()).unwrap();
-        if overwrites(rustix::fs::statfs(directory.path()).unwrap().f_type) == Overwrites::InPlace {
+        if overwrite_mode(rustix::fs::statfs(directory.path()).unwrap().f_type) == OverwriteMode::InPlace {
             assert!(!directory.path().join("wal").exists());
         }
     }

@@ -27,26 +27,26 @@ impl ShardCores {
         const PREFIX: &str = "chronik-core";
         let available = available_cpus();
         if !listed.is_empty() {
-            return Self::first_free(PREFIX, listed, shard_count)
+            return Self::reserve_first_free(PREFIX, listed, shard_count)
                 .unwrap_or_else(|| Self { cores: listed.to_vec(), ..Self::default() });
         }
         // Under a CPU quota, the cores are shared with unknown containers.
         if usable_cpu_count() < available.len() {
             return Self::default();
         }
-        Self::free_among(PREFIX, available, shard_count, node)
+        Self::reserve_for_node(PREFIX, available, shard_count, node)
     }
 
-    fn free_among(prefix: &str, mut cores: Vec<usize>, count: usize, node: NodeId) -> Self {
+    fn reserve_for_node(prefix: &str, mut cores: Vec<usize>, count: usize, node: NodeId) -> Self {
         // Core 0 comes last, because the system's own work favours it. Nodes in containers do not see each other's
         // reservations, so each node id starts elsewhere.
         cores.reverse();
         let start = ((i64::from(node.0) - 1) * count as i64).checked_rem_euclid(cores.len() as i64);
         cores.rotate_left(start.unwrap_or(0) as usize);
-        Self::first_free(prefix, &cores, count).unwrap_or_default()
+        Self::reserve_first_free(prefix, &cores, count).unwrap_or_default()
     }
 
-    fn first_free(prefix: &str, cores: &[usize], count: usize) -> Option<Self> {
+    fn reserve_first_free(prefix: &str, cores: &[usize], count: usize) -> Option<Self> {
         let mut chosen = Self::default();
         for &core in cores {
             match reserve(prefix, core) {
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn nodes_get_different_cores_until_too_few_are_free() {
         let prefix = format!("chronik-test-{}", std::process::id());
-        let choose = |node| ShardCores::free_among(&prefix, (0..5).collect(), 2, NodeId(node));
+        let choose = |node| ShardCores::reserve_for_node(&prefix, (0..5).collect(), 2, NodeId(node));
         assert_eq!([1, 1, 1].map(choose).map(|chosen| chosen.cores), [vec![4, 3], vec![2, 1], vec![]]);
     }
 
@@ -124,7 +124,7 @@ mod tests {
     fn nodes_that_cannot_see_each_other_get_different_cores_by_their_ids() {
         let choose = |node| {
             let prefix = format!("chronik-test-{}-node{node}", std::process::id());
-            ShardCores::free_among(&prefix, (0..6).collect(), 2, NodeId(node)).cores
+            ShardCores::reserve_for_node(&prefix, (0..6).collect(), 2, NodeId(node)).cores
         };
         assert_eq!([0, 1, 2].map(choose), [[1, 0], [5, 4], [3, 2]]);
     }

@@ -103,13 +103,13 @@ pub fn fit_shards(disk: &dyn Disk, setup: &DataSetup, identity: Identity) -> Res
     let identity = finish_switch(disk, &setup.data_dir, identity)?;
     if identity.shards != setup.shards {
         // The new WALs would no longer show that an old one was incomplete.
-        read_checked(disk, setup, &identity, &shard_params(setup, &identity))?;
+        recover_and_verify(disk, setup, &identity, &shard_params(setup, &identity))?;
     }
     Ok(reshard(disk, &setup.data_dir, identity, setup.shards, &setup.wal)?)
 }
 
 /// Reads the WALs and the metadata log, and checks that they are complete. Changes no WAL and no topic's files.
-fn read_checked(
+fn recover_and_verify(
     disk: &dyn Disk,
     setup: &DataSetup,
     identity: &Identity,
@@ -117,16 +117,16 @@ fn read_checked(
 ) -> Result<(Vec<Recovered>, MetadataLog, SnapshotBuilder), StartError> {
     let require_complete = |wals: &[Recovered]| {
         let incomplete =
-            wals.iter().zip(params).find_map(|(wal, seed)| Some((wal.incomplete()?, &seed.wal.directory)));
+            wals.iter().zip(params).find_map(|(wal, shard)| Some((wal.incomplete()?, &shard.wal.directory)));
         incomplete.map_or(Ok(()), |(evidence, directory)| {
             Err(IncompleteWal { directory: directory.clone(), evidence: evidence.to_owned() })
         })
     };
     let store = FileStore { data_dir: setup.data_dir.join(PARTITIONS), cache: setup.files.clone() };
-    let checks = !is_planted(Bug::MissingWalIsEmpty);
+    let is_check_enabled = !is_planted(Bug::MissingWalIsEmpty);
     completeness::check_shard_count(disk, &setup.data_dir, identity)?;
-    let mut wals = in_parallel(params.iter(), setup.recovery_threads, |seed| recover(disk, &seed.wal))?;
-    if checks {
+    let mut wals = in_parallel(params.iter(), setup.recovery_threads, |shard| recover(disk, &shard.wal))?;
+    if is_check_enabled {
         completeness::check_wals(disk, &store, identity, &mut wals)?;
     }
     require_complete(&wals)?;
@@ -134,11 +134,11 @@ fn read_checked(
     check_identity(identity, &log, &wals)?;
     let mut builder = SnapshotBuilder::new(setup.node, identity.shards, setup.configs.clone());
     builder.reset(&log.state);
-    builder.applied_to(log.applied);
-    if let Some(group) = completeness::newer_groups(&log.state, &wals).first() {
+    builder.set_applied_index(log.applied);
+    if let Some(group) = completeness::groups_newer_than_metadata(&log.state, &wals).first() {
         wals[0].mark_incomplete(format!("the replica of Raft group {group} is newer than the metadata log"));
     }
-    if checks {
+    if is_check_enabled {
         completeness::check_partitions(disk, &store, identity, builder.current(), &mut wals)?;
     }
     require_complete(&wals)?;
@@ -147,10 +147,10 @@ fn read_checked(
 
 /// Checks `meta.properties` against the metadata log.
 fn check_identity(identity: &Identity, log: &MetadataLog, wals: &[Recovered]) -> Result<(), StartError> {
-    if let (Some(named), Some(id)) = (log.state.cluster_id(), &identity.cluster_id)
-        && **named != **id
+    if let (Some(logged_id), Some(id)) = (log.state.cluster_id(), &identity.cluster_id)
+        && **logged_id != **id
     {
-        return Err(StartError::Cluster(format!("{named} and {id}")));
+        return Err(StartError::Cluster(format!("{logged_id} and {id}")));
     }
     if log.is_missing()
         && let Some(id) = &identity.cluster_id
@@ -167,14 +167,14 @@ fn check_identity(identity: &Identity, log: &MetadataLog, wals: &[Recovered]) ->
         .state
         .brokers()
         .get(&identity.node)
-        .is_some_and(|own| *own.directory.as_bytes() != identity.directory);
+        .is_some_and(|registration| *registration.directory.as_bytes() != identity.directory);
     if is_replaced && wals.iter().any(|wal| !wal.groups.is_empty()) {
         return Err(StartError::Replaced(replaced_directory_error(identity.node)));
     }
     Ok(())
 }
 
-/// Recovers the WALs and the metadata log, and cleans up the data directory. `own` is this node's broker
+/// Recovers the WALs and the metadata log, and cleans up the data directory. `own_registration` is this node's broker
 /// registration.
 ///
 /// # Errors
@@ -183,12 +183,12 @@ pub fn open_shards(
     disk: &dyn Disk,
     setup: &DataSetup,
     identity: &Identity,
-    own: Broker,
+    own_registration: Broker,
 ) -> Result<Vec<ShardStart>, StartError> {
     let disk = &RetryOnEmfile(disk);
     super::outdated::check(disk, &setup.data_dir)?;
     let params = shard_params(setup, identity);
-    let (wals, log, builder) = read_checked(disk, setup, identity, &params)?;
+    let (wals, log, builder) = recover_and_verify(disk, setup, identity, &params)?;
     let mut recovered = in_parallel(params.iter().zip(wals), setup.recovery_threads, |(seed, wal)| {
         restore_cache(disk, &seed.wal, wal)
     })?;
@@ -197,7 +197,7 @@ pub fn open_shards(
     let snapshot = Arc::new(builder.current().clone());
     clean_up(disk, setup, &snapshot, &recovered)?;
     let random = SmallRng::seed_from_u64(params[0].seed);
-    let mut host = ControllerHost::new(log.state.clone(), log.applied, builder, own, random);
+    let mut host = ControllerHost::new(log.state.clone(), log.applied, builder, own_registration, random);
     host.set_initial_users(setup.first_users.clone());
     host.set_freshness(setup.recency.clone());
     let mut metadata = Some(MetadataPart { log, host });
@@ -223,9 +223,9 @@ fn in_parallel<T: Send>(
     let (mut recovered, step) = (Vec::with_capacity(shards.len()), &step);
     while shards.len() > 0 {
         std::thread::scope(|scope| {
-            let reading: Vec<_> =
+            let handles: Vec<_> =
                 shards.by_ref().take(threads).map(|shard| scope.spawn(move || step(shard))).collect();
-            for thread in reading {
+            for thread in handles {
                 recovered.push(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
             }
             Ok::<_, OpenError>(())
@@ -236,7 +236,7 @@ fn in_parallel<T: Send>(
 
 fn shard_params(setup: &DataSetup, identity: &Identity) -> Vec<ShardParams> {
     let budgets = Arc::new(Budgets::default());
-    let seed = |number: u16| {
+    let params_for_shard = |number: u16| {
         let shard = ShardId(number);
         ShardParams {
             node: setup.node,
@@ -253,7 +253,7 @@ fn shard_params(setup: &DataSetup, identity: &Identity) -> Vec<ShardParams> {
             metrics: Arc::new(ShardMetrics::default()),
         }
     };
-    (0..identity.shards).map(seed).collect()
+    (0..identity.shards).map(params_for_shard).collect()
 }
 
 /// Completes pending deletions, and moves aside any partition directory that is not a replica of this node
@@ -266,20 +266,24 @@ fn clean_up(
     snapshot: &Snapshot,
     wals: &[Recovered],
 ) -> Result<(), StartError> {
-    let mut known = BTreeSet::from([metadata_identity()]);
+    let mut local_partitions = BTreeSet::from([metadata_identity()]);
     for topic in snapshot.topics.values() {
         let partitions = topic.partitions.iter().enumerate();
         let partitions = partitions.filter(|(_, view)| view.replica_on(setup.node).is_some());
-        known.extend(partitions.map(|(number, view)| partition_identity(topic, number as i32, view.group)));
+        local_partitions
+            .extend(partitions.map(|(number, view)| partition_identity(topic, number as i32, view.group)));
     }
     // If a checkpoint refers to a directory, another topic id in it is corruption, and not a deleted topic's.
     let has_checkpoint = |partition: &&PartitionIdentity| {
-        let found = wals.iter().find_map(|wal| wal.groups.get(&partition.group));
-        found.and_then(|found| Some(found.flushed?.index > found.state.as_ref()?.log_start.index))
-            == Some(true)
+        let recovered_group = wals.iter().find_map(|wal| wal.groups.get(&partition.group));
+        recovered_group.and_then(|recovered_group| {
+            Some(recovered_group.flushed?.index > recovered_group.state.as_ref()?.log_start.index)
+        }) == Some(true)
     };
-    let needed = known.iter().filter(has_checkpoint).map(PartitionIdentity::directory_name).collect();
-    let report = sweep_except(disk, &setup.data_dir.join(PARTITIONS), &known, &needed)?;
+    let checkpointed_directories =
+        local_partitions.iter().filter(has_checkpoint).map(PartitionIdentity::directory_name).collect();
+    let report =
+        sweep_except(disk, &setup.data_dir.join(PARTITIONS), &local_partitions, &checkpointed_directories)?;
     for path in &report.stray {
         tracing::warn!(path = %path.display(),
             "a directory that belongs to no replica of this node was renamed, and is never deleted"

@@ -11,10 +11,10 @@ use chronik_core_web::http;
 
 /// Descriptors that a node needs apart from its shards: standard streams, lock, listeners, signals, and the
 /// admin endpoint with its least number of connections.
-const NODE: usize = 64;
+const NODE_DESCRIPTORS: usize = 64;
 /// Descriptors per shard: three rings with their wake-up descriptors, mailboxes, the WAL, and the files that
 /// its helper threads usually have open at one time. A job that gets no descriptor is retried.
-const SHARD: usize = 24;
+const DESCRIPTORS_PER_SHARD: usize = 24;
 /// Minimum and maximum number of partition files that a node keeps open. More than the maximum brings no
 /// benefit.
 const FILES_MIN: usize = 32;
@@ -26,7 +26,7 @@ const PEER_CONNECTIONS_MAX: usize = 4_096;
 
 /// The number of descriptors assigned to each use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Descriptors {
+pub(super) struct DescriptorBudget {
     /// The process's open file limit.
     pub(super) limit: usize,
     /// Client connections.
@@ -49,7 +49,7 @@ pub struct TooFewDescriptors {
     needed: usize,
 }
 
-impl Descriptors {
+impl DescriptorBudget {
     /// Takes the descriptors for the object store's requests from those of client connections, as far as
     /// those can be spared.
     pub(super) fn with_store(self) -> Self {
@@ -73,9 +73,9 @@ impl Descriptors {
     /// If the limit is too low.
     pub(super) fn divide(limit: u64, shards: u16, has_peers: bool) -> Result<Self, TooFewDescriptors> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let own = NODE + SHARD * usize::from(shards);
+        let internal_count = NODE_DESCRIPTORS + DESCRIPTORS_PER_SHARD * usize::from(shards);
         let peer_connections = if has_peers { (limit / 8).min(PEER_CONNECTIONS_MAX) } else { 0 };
-        let minimum = own + FILES_MIN + CONNECTIONS_MIN;
+        let minimum = internal_count + FILES_MIN + CONNECTIONS_MIN;
         let Some(rest) = limit.checked_sub(minimum + 2 * peer_connections) else {
             let needed = if has_peers { (minimum * 4).div_ceil(3) } else { minimum };
             return Err(TooFewDescriptors { limit, shards, needed });
@@ -104,20 +104,20 @@ mod tests {
     fn all_shares_together_stay_below_the_limit() {
         for limit in [256, 300, 1_024, 4_096, 65_536, 1 << 20] {
             for (shards, has_peers) in [(1, false), (2, false), (2, true), (16, true), (64, false)] {
-                let own = NODE + SHARD * usize::from(shards);
-                match Descriptors::divide(limit, shards, has_peers) {
-                    Ok(shared) => {
-                        let Descriptors { connections, files, peer_connections, .. } = shared;
+                let internal_count = NODE_DESCRIPTORS + DESCRIPTORS_PER_SHARD * usize::from(shards);
+                match DescriptorBudget::divide(limit, shards, has_peers) {
+                    Ok(budget) => {
+                        let DescriptorBudget { connections, files, peer_connections, .. } = budget;
                         assert_eq!(
-                            own + connections + files + 2 * peer_connections,
-                            shared.limit,
-                            "{shared:?}"
+                            internal_count + connections + files + 2 * peer_connections,
+                            budget.limit,
+                            "{budget:?}"
                         );
                         assert!(connections >= CONNECTIONS_MIN && (FILES_MIN..=FILES_MAX).contains(&files));
                     }
                     Err(error) => {
                         assert!(error.needed > error.limit, "{error}");
-                        let enough = Descriptors::divide(error.needed as u64, shards, has_peers);
+                        let enough = DescriptorBudget::divide(error.needed as u64, shards, has_peers);
                         assert!(enough.is_ok(), "{error}");
                     }
                 }
@@ -127,10 +127,10 @@ mod tests {
 
     #[test]
     fn low_limit_suits_a_small_node_and_gives_a_large_node_a_helpful_error() {
-        let shared = Descriptors::divide(1_024, 2, false).unwrap();
-        assert!(shared.connections > 500 && shared.files > 200, "{shared:?}");
-        assert!(Descriptors::divide(256, 2, false).is_ok());
-        let error = Descriptors::divide(1_024, 64, false).unwrap_err().to_string();
+        let budget = DescriptorBudget::divide(1_024, 2, false).unwrap();
+        assert!(budget.connections > 500 && budget.files > 200, "{budget:?}");
+        assert!(DescriptorBudget::divide(256, 2, false).is_ok());
+        let error = DescriptorBudget::divide(1_024, 64, false).unwrap_err().to_string();
         assert!(
             error.contains("1024") && error.contains("64 shard(s)") && error.contains("LimitNOFILE"),
             "{error}"
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn unlimited_descriptors_give_the_maximum_shares() {
-        let shared = Descriptors::divide(u64::MAX, 4, true).unwrap();
-        assert_eq!((shared.files, shared.peer_connections), (FILES_MAX, PEER_CONNECTIONS_MAX));
+        let budget = DescriptorBudget::divide(u64::MAX, 4, true).unwrap();
+        assert_eq!((budget.files, budget.peer_connections), (FILES_MAX, PEER_CONNECTIONS_MAX));
     }
 }

@@ -24,21 +24,21 @@ const RETRIES_MAX: usize = 10;
 /// The operating system's disk, with retries when file descriptors run out.
 pub(crate) struct DescriptorRetryDisk {
     files: Arc<FileCache>,
-    warning: LogRateLimit,
+    warning_rate_limit: LogRateLimit,
 }
 
 impl DescriptorRetryDisk {
     /// Creates a disk that frees descriptors by closing idle files in `files`.
     #[must_use]
     pub(crate) fn new(files: Arc<FileCache>) -> Self {
-        Self { files, warning: LogRateLimit::default() }
+        Self { files, warning_rate_limit: LogRateLimit::default() }
     }
 
     fn with_retries<T>(&self, path: &Path, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
         for attempt in 0..RETRIES_MAX {
             match call() {
                 Err(error) if lacks_descriptor(&error) => {
-                    if self.warning.is_due() {
+                    if self.warning_rate_limit.is_due() {
                         tracing::warn!(path = %path.display(), %error, "out of file descriptors; partition files cannot be opened and reads are \
                              rejected: {DESCRIPTORS_REMEDY}");
                     }

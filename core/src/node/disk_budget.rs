@@ -25,8 +25,8 @@ const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
 
 /// Returns the size of the file system that holds `path`, or `u64::MAX` if the file system does not report a
 /// size.
-pub(super) fn size_bytes(path: &Path) -> u64 {
-    let size = rustix::fs::statvfs(path).map_or(0, |found| found.f_blocks.saturating_mul(found.f_frsize));
+pub(super) fn file_system_bytes(path: &Path) -> u64 {
+    let size = rustix::fs::statvfs(path).map_or(0, |stats| stats.f_blocks.saturating_mul(stats.f_frsize));
     if size == 0 { u64::MAX } else { size }
 }
 

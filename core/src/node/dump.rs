@@ -31,7 +31,7 @@ fn dump(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut Output<impl Writ
     }
     let Ok(_) = disk.list_dir(path) else { return dump_file(disk, path, detail, out) };
     let mut files = Vec::new();
-    find(disk, path, &mut files)?;
+    collect_segments(disk, path, &mut files)?;
     if files.is_empty() {
         return Err(format!("{} contains no segment files (*.log or *.wal)", path.display()));
     }
@@ -59,14 +59,14 @@ fn dump_file(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) 
 }
 
 /// Collects the segments below a directory, sorted by name.
-fn find(disk: &dyn Disk, directory: &Path, files: &mut Vec<PathBuf>) -> Result<(), String> {
+fn collect_segments(disk: &dyn Disk, directory: &Path, files: &mut Vec<PathBuf>) -> Result<(), String> {
     let entries = disk.list_dir(directory);
     let mut entries = entries.map_err(|error| format!("{}: {error}", directory.display()))?;
     entries.sort();
     for entry in entries {
         let path = directory.join(&entry.name);
         if entry.is_dir {
-            find(disk, &path, files)?;
+            collect_segments(disk, &path, files)?;
         } else if entry.name.ends_with(".log") || is_segment(disk, &path) {
             files.push(path);
         }
@@ -82,7 +82,7 @@ struct Output<W> {
 }
 
 impl<W> Output<W> {
-    fn watch<T>(&mut self, outcome: io::Result<T>) -> io::Result<T> {
+    fn record_broken_pipe<T>(&mut self, outcome: io::Result<T>) -> io::Result<T> {
         self.is_closed |= outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe);
         outcome
     }
@@ -91,11 +91,11 @@ impl<W> Output<W> {
 impl<W: Write> Write for Output<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes);
-        self.watch(written)
+        self.record_broken_pipe(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
         let flushed = self.out.flush();
-        self.watch(flushed)
+        self.record_broken_pipe(flushed)
     }
 }

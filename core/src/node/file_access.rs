@@ -34,23 +34,26 @@ pub(super) fn check(data_dir: &Path, wal_root: &Path) -> Result<(), Inaccessible
         let is_numbered =
             |path: &&PathBuf| path.as_os_str().as_encoded_bytes().last().is_some_and(u8::is_ascii_digit);
         for directory in entries(root)?.iter().filter(is_numbered).filter(|path| !path.is_file()) {
-            let is_own = |path: &&PathBuf| {
+            let is_node_file = |path: &&PathBuf| {
                 path.extension().is_some_and(|found| EXTENSIONS.iter().any(|own| found == *own))
             };
-            entries(directory)?.iter().filter(is_own).try_for_each(|path| require(path, Access::empty()))?;
+            entries(directory)?
+                .iter()
+                .filter(is_node_file)
+                .try_for_each(|path| require_access(path, Access::empty()))?;
         }
     }
     Ok(())
 }
 
 fn entries(directory: &Path) -> Result<Vec<PathBuf>, Inaccessible> {
-    require(directory, Access::EXEC_OK)?;
+    require_access(directory, Access::EXEC_OK)?;
     let listed = std::fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
     listed.map_err(|source| Inaccessible { path: directory.to_owned(), source })
 }
 
-fn require(path: &Path, more: Access) -> Result<(), Inaccessible> {
-    let access = Access::READ_OK | Access::WRITE_OK | more;
+fn require_access(path: &Path, extra_access: Access) -> Result<(), Inaccessible> {
+    let access = Access::READ_OK | Access::WRITE_OK | extra_access;
     // Older container runtimes reject the first system call itself. The second one ignores capabilities.
     let allowed = accessat(CWD, path, access, AtFlags::EACCESS).or_else(|_| rustix::fs::access(path, access));
     allowed.map_err(|error| Inaccessible { path: path.to_owned(), source: error.into() })

@@ -53,8 +53,8 @@ impl Trimmer {
 
     /// Trims the heap if either count has fallen by a quarter from its peak. A trim locks the allocator, so
     /// it is never done under steady load.
-    pub(super) fn check(&mut self, connections: u64, partitions: u64) {
-        if self.is_due([connections, partitions]) {
+    pub(super) fn trim_if_due(&mut self, connections: u64, partitions: u64) {
+        if self.update_and_check_due([connections, partitions]) {
             #[cfg(target_env = "gnu")]
             // SAFETY: malloc_trim takes a number, and releases only memory that no allocation uses.
             unsafe {
@@ -63,7 +63,7 @@ impl Trimmer {
         }
     }
 
-    fn is_due(&mut self, counts: [u64; 2]) -> bool {
+    fn update_and_check_due(&mut self, counts: [u64; 2]) -> bool {
         let has_shrunk = counts.iter().zip(self.peaks).any(|(count, peak)| count * 4 <= peak * 3 && peak > 0);
         self.peaks =
             std::array::from_fn(|at| if has_shrunk { counts[at] } else { counts[at].max(self.peaks[at]) });
@@ -85,7 +85,7 @@ mod tests {
         let counts =
             [[0, 0], [100, 8], [90, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 2]];
         assert_eq!(
-            counts.map(|counts| trimmer.is_due(counts)),
+            counts.map(|counts| trimmer.update_and_check_due(counts)),
             [true, false, false, true, true, true, true, true, false, true]
         );
     }
@@ -112,9 +112,9 @@ mod tests {
             for count in [1, 2, 5] {
                 let use_buffers = move || drop(black_box(vec![vec![1_u8; mib << 20]; count]));
                 std::thread::spawn(use_buffers).join().unwrap();
-                Trimmer::new().check(0, 0);
-                let kept = anonymous_mib().saturating_sub(before);
-                assert!(kept <= 9, "{kept} MiB remain of {count} buffers of {mib} MiB");
+                Trimmer::new().trim_if_due(0, 0);
+                let retained_mib = anonymous_mib().saturating_sub(before);
+                assert!(retained_mib <= 9, "{retained_mib} MiB remain of {count} buffers of {mib} MiB");
             }
         }
     }

@@ -69,7 +69,7 @@ impl MemoryBudget {
     }
 
     /// Returns `limits`, lowered to fit the budget of one shard.
-    pub(super) fn limit(&self, limits: ShardLimits) -> ShardLimits {
+    pub(super) fn fit_limits(&self, limits: ShardLimits) -> ShardLimits {
         ShardLimits {
             tail_bytes_max: limits.tail_bytes_max.min(self.shard_bytes / 5),
             fetch_bytes_max: self.response_bytes() as u64,
@@ -112,7 +112,7 @@ impl MemoryBudget {
     }
 
     /// Returns the maximum number of connections to the node.
-    pub(super) fn connections(&self) -> usize {
+    pub(super) fn connections_max(&self) -> usize {
         usize::try_from(self.total_bytes / 8 / CONNECTION_BYTES).unwrap_or(usize::MAX)
     }
 }
@@ -160,20 +160,21 @@ mod tests {
         for ((mib, shards), has_store) in sizes.into_iter().flat_map(|size| [(size, false), (size, true)]) {
             let budget = MemoryBudget::new(mib << 20, shards);
             let budget = if has_store { budget.with_store() } else { budget };
-            let limits = budget.limit(ShardLimits {
+            let limits = budget.fit_limits(ShardLimits {
                 tiering: has_store.then(TieringLimits::default),
                 ..ShardLimits::default()
             });
-            let of_shard = limits.tail_bytes_max
+            let shard_total_bytes = limits.tail_bytes_max
                 + limits.tiering.map_or(0, |tiering| tiering.upload_bytes_max + tiering.cache_bytes_max)
                 + limits.fetch_bytes_max
                 + limits.compaction_bytes_max
                 + limits.producers_max * PRODUCER_BYTES
                 + (budget.request_bytes() + budget.response_bytes() * 3 / 2) as u64;
-            let all = of_shard * u64::from(shards) + budget.connections() as u64 * CONNECTION_BYTES;
+            let node_total_bytes =
+                shard_total_bytes * u64::from(shards) + budget.connections_max() as u64 * CONNECTION_BYTES;
             assert!(
-                all <= (mib << 20) / 100 * 85,
-                "the limits add up to {all} bytes, too much for a budget of {mib} MiB with {shards} shards"
+                node_total_bytes <= (mib << 20) / 100 * 85,
+                "the limits add up to {node_total_bytes} bytes, too much for a budget of {mib} MiB with {shards} shards"
             );
         }
     }

@@ -41,7 +41,7 @@ use chronik_net::peer::listener::serve_port;
 use chronik_net::rt::executor::ShardsError;
 use chronik_net::rt::signal;
 
-use self::accept_clients::{ClientPorts, Notices};
+use self::accept_clients::{ClientPorts, NoticeHandler};
 use self::mailbox::ShardMailbox;
 use self::shards::{RunningShards, SharedState};
 use self::start::{Opened, StartError};
@@ -71,11 +71,11 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
     let peer_acceptor = peer_port
         .map(|port| serve_port(port, shards.peer_sockets.clone(), opened.descriptors.peer_connections));
     let peer_acceptor = peer_acceptor.transpose().map_err(StartError::Acceptor)?;
-    let reloads = notice_sender.clone();
+    let reload_sender = notice_sender.clone();
     // Send errors are ignored, because the receiver lives as long as this process serves clients.
     let on_stop = move |name| _ = notice_sender.send(Notice::Stop(name));
-    let _signals =
-        signal::listen(on_stop, move || _ = reloads.send(Notice::Reload)).map_err(StartError::Signals)?;
+    let _signals = signal::listen(on_stop, move || _ = reload_sender.send(Notice::Reload))
+        .map_err(StartError::Signals)?;
     let snapshot = shared.snapshot.clone();
     let _watchdog =
         Watchdog::start(opened.listeners.iter().map(ReservedPort::address).collect(), move || {
@@ -92,7 +92,7 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
     let local = Arc::new(Local::new(senders, shared.snapshot.clone(), opened.memory.mirror_bytes()));
     shared.mirrors.configure(opened.sources, &local);
 
-    let mut notices = Notices {
+    let mut notices = NoticeHandler {
         identity: opened.identity,
         network: network.as_deref(),
         disk: &*disk,
@@ -103,7 +103,7 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
     };
     let mut acceptor = None;
     let stop_signal =
-        notices.until_registered(&shared.snapshot, opened.incarnation).and_then(|stop_signal| {
+        notices.wait_until_registered(&shared.snapshot, opened.incarnation).and_then(|stop_signal| {
             if let Some(stop_signal) = stop_signal {
                 return Ok(stop_signal);
             }
@@ -113,7 +113,7 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
             if let (Some(console), Some(node)) = (&console, console_handle(config, &shared, &shards)) {
                 console.attach_node(node);
             }
-            notices.until_stop(&shared.snapshot, &metrics, &shared.history)
+            notices.wait_for_stop(&shared.snapshot, &metrics, &shared.history)
         });
     tracing::info!(
         signal = stop_signal.as_ref().ok().copied(),
@@ -168,7 +168,7 @@ fn client_ports(
         // current values for each new connection.
         limits: ConnectionLimits {
             by_open_files: opened.descriptors.connections,
-            by_memory: opened.memory.connections(),
+            by_memory: opened.memory.connections_max(),
             ..ConnectionLimits::default()
         },
         connection_rate: Box::new(ConnectionRates::new(shared.snapshot.clone(), opened.security.clone())),

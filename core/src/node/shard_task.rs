@@ -40,7 +40,7 @@ use crate::runtime::helpers::{JobQueues, start_threads};
 use crate::runtime::io_scheduler::SharedLoad;
 use crate::runtime::password_thread::PasswordThread;
 use crate::runtime::peers::{Notice, PeerNetwork, Peers};
-use crate::runtime::pump::{MailboxItem, Pump, Remaining, run_mailbox};
+use crate::runtime::pump::{MailboxItem, Pump, ShutdownProgress, run_mailbox};
 use crate::runtime::router::{Router, flush_outgoing};
 use crate::security::NodeSecurity;
 
@@ -97,7 +97,7 @@ pub struct ShardTask {
     /// Sender for notices to the main thread.
     pub notices: mpsc::Sender<Notice>,
     /// Counters of the shards that have not yet finished each shutdown phase.
-    pub remaining: Remaining,
+    pub remaining: ShutdownProgress,
     /// Reports that the shard is ready, or why it failed to start.
     pub ready: mpsc::Sender<Result<(), String>>,
 }
@@ -115,7 +115,7 @@ impl ShardTask {
     async fn serve(self) -> Result<(), String> {
         let Self {
             start,
-            mail: messages,
+            mail: unbound_mailbox,
             sockets,
             moved,
             ways: channels,
@@ -138,26 +138,26 @@ impl ShardTask {
             remaining,
             ready,
         } = self;
-        let (seed, first_snapshot) = (start.seed.clone(), start.snapshot.clone());
+        let (params, first_snapshot) = (start.seed.clone(), start.snapshot.clone());
         let config = &first_snapshot.config;
         // The mark of a corrupt WAL stays as it is, so that the operator can put an intact copy back.
-        let marked = start.recovered.damage.is_empty().then_some(&seed.wal);
-        let shard = Rc::new(RefCell::new(start.open(&*disk).map_err(text)?));
+        let wal_to_mark = start.recovered.damage.is_empty().then_some(&params.wal);
+        let shard = Rc::new(RefCell::new(start.open(&*disk).map_err(error_to_string)?));
         let opening_write = shard.borrow().durable_wal_write();
-        marked.iter().for_each(|wal| mark_wal(&*disk, wal, opening_write));
-        let mailbox = messages.bind().map_err(text)?;
-        let sockets = sockets.bind().map_err(text)?;
-        let own = &senders[usize::from(seed.shard.0)];
-        let helpers = start_threads(seed.shard, JobClass::Request, own).map_err(text)?;
+        wal_to_mark.iter().for_each(|wal| mark_wal(&*disk, wal, opening_write));
+        let mailbox = unbound_mailbox.bind().map_err(error_to_string)?;
+        let sockets = sockets.bind().map_err(error_to_string)?;
+        let own_sender = &senders[usize::from(params.shard.0)];
+        let helpers = start_threads(params.shard, JobClass::Request, own_sender).map_err(error_to_string)?;
         chronik_net::rt::writev::send_from_files(chronik_wal::disk::origin_of);
-        let router = Rc::new(Router::new(seed.shard, &senders, snapshot.clone()));
+        let router = Rc::new(Router::new(params.shard, &senders, snapshot.clone()));
 
         let (network, peer_sockets) = network.unzip();
         let peers = Peers::start(router.clone(), network, notices, &first_snapshot);
         peers.enable_connection_moves(&senders);
-        let takes_passwords = security.gates.values().any(|gate| gate.mechanisms.contains(&Mechanism::Plain));
-        let password_thread = match takes_passwords || security.token_secret.is_some() {
-            true => Some(PasswordThread::start(security.clone(), seed.shard.0).map_err(text)?),
+        let has_sasl_plain = security.gates.values().any(|gate| gate.mechanisms.contains(&Mechanism::Plain));
+        let password_thread = match has_sasl_plain || security.token_secret.is_some() {
+            true => Some(PasswordThread::start(security.clone(), params.shard.0).map_err(error_to_string)?),
             false => None,
         };
         let responses = Rc::new(ResponseBudget::new(memory.response_bytes()));
@@ -166,26 +166,30 @@ impl ShardTask {
             router: router.clone(),
             own_shard: Rc::downgrade(&shard),
             node_probe: Box::new(peers.clone()),
-            metrics: seed.metrics.clone(),
+            metrics: params.metrics.clone(),
             of_all,
             share_sessions,
             watches: RefCell::default(),
-            sessions: RefCell::new(sessions(config, &seed)),
+            sessions: RefCell::new(new_session_cache(config, &params)),
             security,
             password_thread,
             store: store_settings,
             mirrors,
             history,
             telemetry: Telemetry::new(client_metrics),
-            data_dir: seed.data_dir.clone(),
+            data_dir: params.data_dir.clone(),
         });
-        peers.serve_relayed(crate::handlers::relay::server(&context));
-        let bounds = connection_config(config, seed.shard_count, &memory);
-        let connections =
-            Connections::with_response_budget(Rc::new(BrokerService(context)), bounds, channels, responses);
+        peers.set_relay_handler(crate::handlers::relay::request_handler(&context));
+        let connection_limits = connection_config(config, params.shard_count, &memory);
+        let connections = Connections::with_response_budget(
+            Rc::new(BrokerService(context)),
+            connection_limits,
+            channels,
+            responses,
+        );
         let stop = Rc::new(Wake::new());
         if let Some(sockets) = peer_sockets {
-            let sockets = sockets.bind().map_err(text)?;
+            let sockets = sockets.bind().map_err(error_to_string)?;
             spawn(peers.clone().serve(sockets));
         }
         spawn(run_mailbox(mailbox, router.clone(), peers.clone(), stop.clone()));
@@ -194,33 +198,33 @@ impl ShardTask {
         }
         spawn(connections.clone().serve(sockets));
         if let Some(moved) = moved {
-            let moved = moved.bind().map_err(text)?;
+            let moved = moved.bind().map_err(error_to_string)?;
             spawn(connections.clone().serve_moved(moved));
         }
-        let Remaining { leading, serving: drained, .. } = remaining.clone();
+        let ShutdownProgress { leading: leading_shards, serving: serving_shards, .. } = remaining.clone();
         spawn(async move {
             stop.wait().await;
             // Keep serving clients until leadership has moved to other nodes. Clients then learn the new
             // leaders before their connections close.
-            while leading.load(Ordering::Acquire) > 0 {
+            while leading_shards.load(Ordering::Acquire) > 0 {
                 sleep(HANDOVER_POLL_INTERVAL).await;
             }
             connections.drain(DRAIN_GRACE).await;
-            drained.fetch_sub(1, Ordering::AcqRel);
+            serving_shards.fetch_sub(1, Ordering::AcqRel);
         });
         // Sending cannot fail, because the main thread is blocked waiting for this message.
         let _ = ready.send(Ok(()));
         let mut pump = Pump::new(shard.clone(), router, peers, snapshot, helpers, disk.clone(), remaining);
         let marker_disk = disk.clone();
-        pump.on_outdated = Box::new(move |evidence| exit_outdated(&*marker_disk, &seed.data_dir, evidence));
+        pump.on_outdated = Box::new(move |evidence| exit_outdated(&*marker_disk, &params.data_dir, evidence));
         pump.load = load;
-        pump.queues = JobQueues::new(seed.shard, own.clone());
+        pump.queues = JobQueues::new(params.shard, own_sender.clone());
         pump.uses_dsync = uses_dsync;
-        pump.store = store.map(|store| (store, own.clone()));
+        pump.store = store.map(|store| (store, own_sender.clone()));
         pump.run().await;
         // The last write only closes the WAL, so losing it loses nothing.
         let last_with_data = WalWriteNumber(shard.borrow().durable_wal_write().0.saturating_sub(1));
-        marked.iter().for_each(|wal| mark_wal(&*disk, wal, last_with_data.max(opening_write)));
+        wal_to_mark.iter().for_each(|wal| mark_wal(&*disk, wal, last_with_data.max(opening_write)));
         Ok(())
     }
 }
@@ -246,26 +250,26 @@ fn mark_wal(disk: &dyn Disk, wal: &WalConfig, write: WalWriteNumber) {
     }
 }
 
-fn text(error: impl std::fmt::Display) -> String {
+fn error_to_string(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-fn sessions(config: &BrokerConfig, seed: &crate::shard::open::ShardParams) -> SessionCache {
+fn new_session_cache(config: &BrokerConfig, params: &crate::shard::open::ShardParams) -> SessionCache {
     let slots = usize::try_from(config.max_incremental_fetch_session_cache_slots).unwrap_or(0);
-    let own = slots.div_ceil(usize::from(seed.shard_count).max(1));
+    let shard_slots = slots.div_ceil(usize::from(params.shard_count).max(1));
     // Use the low half of the seed, so that session ids differ between restarts.
-    SessionCache::new(own, seed.shard.0, seed.shard_count, (seed.seed & 0xffff_ffff) as u32)
+    SessionCache::new(shard_slots, params.shard.0, params.shard_count, (params.seed & 0xffff_ffff) as u32)
 }
 
 fn connection_config(config: &BrokerConfig, shard_count: u16, memory: &MemoryBudget) -> ConnectionConfig {
     let defaults = ConnectionConfig::default();
     let queued = usize::try_from(config.queued_max_request_bytes).unwrap_or(0);
-    let share = queued / usize::from(shard_count).max(1);
+    let shard_queued_bytes = queued / usize::from(shard_count).max(1);
     ConnectionConfig {
         frame_bytes_max: usize::try_from(config.socket_request_max_bytes).unwrap_or(defaults.frame_bytes_max),
         stranger_frame_bytes_max: usize::try_from(config.sasl_server_max_receive_size)
             .unwrap_or(defaults.stranger_frame_bytes_max),
-        shard_request_bytes_max: if queued == 0 { memory.request_bytes() } else { share.max(1) },
+        shard_request_bytes_max: if queued == 0 { memory.request_bytes() } else { shard_queued_bytes.max(1) },
         idle_ms: u64::try_from(config.connections_max_idle_ms).unwrap_or(u64::MAX),
         ..defaults
     }

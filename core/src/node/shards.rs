@@ -22,7 +22,7 @@ use crate::client_metrics::ClientMetrics;
 use crate::config::server::ServerConfig;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::peers::Notice;
-use crate::runtime::pump::{MailboxItem, Remaining};
+use crate::runtime::pump::{MailboxItem, ShutdownProgress};
 
 /// Maximum number of cross-shard messages in a shard's mailbox. Senders queue any excess in order.
 const MAILBOX_CAPACITY: usize = 2_048;
@@ -60,7 +60,7 @@ pub(super) struct RunningShards {
     /// Empty on a standalone node.
     pub(super) peer_sockets: Vec<Sender<Accepted>>,
     wal_directories: Vec<PathBuf>,
-    remaining: Remaining,
+    shutdown_progress: ShutdownProgress,
     threads: Shards,
     /// Keeps other nodes on this machine off the shards' cores.
     _cores: cores::ShardCores,
@@ -79,7 +79,8 @@ impl RunningShards {
         let wal_directories: Vec<_> = starts.iter().map(|start| start.seed.wal.directory.clone()).collect();
         let uses_dsync = wal_directories.first().is_some_and(|directory| dsync::is_faster(directory));
         let shards_left = || Arc::new(AtomicUsize::new(shard_count));
-        let remaining = Remaining { leading: shards_left(), serving: shards_left(), running: shards_left() };
+        let remaining =
+            ShutdownProgress { leading: shards_left(), serving: shards_left(), running: shards_left() };
         let network = opened.network.as_ref().map(|(_, network)| network.clone());
         let (senders, inboxes) = mailboxes(shard_count, MAILBOX_CAPACITY)?;
         let (client_sockets, client_inboxes) = mailboxes(shard_count, SOCKETS_CAPACITY)?;
@@ -93,7 +94,7 @@ impl RunningShards {
         let share_sessions = Arc::default();
         let tasks =
             starts.into_iter().zip(inboxes).zip(client_inboxes).map(|((start, inbox), sockets)| ShardTask {
-                load: opened.scheduler.load(start.seed.shard.0),
+                load: opened.scheduler.shard_load(start.seed.shard.0),
                 start,
                 mail: inbox,
                 sockets,
@@ -135,7 +136,7 @@ impl RunningShards {
             client_sockets,
             peer_sockets,
             wal_directories,
-            remaining,
+            shutdown_progress: remaining,
             threads,
             _cores: cores,
         })
@@ -158,7 +159,7 @@ impl RunningShards {
             }
         }
         debug_assert_eq!(
-            self.remaining.serving.load(Ordering::Acquire),
+            self.shutdown_progress.serving.load(Ordering::Acquire),
             0,
             "every shard must have drained its connections"
         );

@@ -33,13 +33,13 @@ use chronik_wal_remote::Store;
 use uuid::Uuid;
 
 use super::data::{self, DataSetup, ShardStart};
-use super::descriptors::{Descriptors, TooFewDescriptors};
+use super::descriptors::{DescriptorBudget, TooFewDescriptors};
 use super::disk::DescriptorRetryDisk;
 use super::memory::MemoryBudget;
 use super::outdated::Outdated;
 use super::wal_dir::{self, WalLocationError};
 use super::{copy_on_write, disk_budget};
-use crate::admin::{AdminEndpoint, Protection};
+use crate::admin::{AdminEndpoint, EndpointSecurity};
 use crate::config::endpoint::Endpoint;
 use crate::config::server::security::{LinksMode, SecurityConfig};
 use crate::config::server::{Listener, ServerConfig};
@@ -176,7 +176,7 @@ pub struct Opened {
     /// The sources of mirror topics.
     pub(super) sources: Sources,
     /// The file descriptor budget.
-    pub(super) descriptors: Descriptors,
+    pub(super) descriptors: DescriptorBudget,
     /// The memory budget.
     pub(super) memory: MemoryBudget,
     /// Locks on the node's directories, held for as long as the node runs.
@@ -211,7 +211,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         .iter()
         .chain([&config.data_dir])
         .try_for_each(|path| reject_kafka_directory(&OsDisk, path))?;
-    let open_directories = super::permissions::create_directories(config);
+    let permission_warnings = super::permissions::create_directories(config);
     let mut locks = vec![DirectoryLock::acquire(&config.data_dir)?];
     preflight::check_data_directory(&config.data_dir)?;
     // Lock `wal_dir` too, because two nodes may have been configured with the same one.
@@ -219,16 +219,22 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         locks.push(DirectoryLock::acquire(wal_dir)?);
         preflight::check_data_directory(wal_dir)?;
     }
-    let listeners = reserve_all(config)?;
+    let listeners = reserve_client_ports(config)?;
     let raft = bind_raft(config)?;
-    let protection = Protection::new(security.clone(), reloaders.admin(), reloaders.links_identity());
-    let (protection, console_protection) = protection.with_console(reloaders.console());
+    let endpoint_security =
+        EndpointSecurity::new(security.clone(), reloaders.admin(), reloaders.links_identity());
+    let (endpoint_security, console_security) = endpoint_security.with_console(reloaders.console());
     // ORDER: raise the limit first, because the HTTP servers derive their connection limit from it.
-    let open_files = preflight::raise_open_files();
-    let admin = open_admin(config, protection)?;
-    let console = open_console(config, console_protection)?;
+    let open_file_limit = preflight::raise_open_files();
+    let admin = open_admin(config, endpoint_security)?;
+    let console = open_console(config, console_security)?;
     log_startup(config, &listeners, raft.as_ref(), admin.address());
-    config.security.warnings.iter().chain(&open_directories).for_each(|warning| tracing::warn!("{warning}"));
+    config
+        .security
+        .warnings
+        .iter()
+        .chain(&permission_warnings)
+        .for_each(|warning| tracing::warn!("{warning}"));
     let local_admin_sockets =
         AdminAdvertisements::publish(listeners.iter().map(ReservedPort::address), admin.address());
     let identity = open_identity(config, &OsDisk)?;
@@ -240,8 +246,8 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     copy_on_write::prepare(wal_root)
         .map_err(|source| PreflightError::NotWritable { path: wal_root.to_owned(), source })?;
     let shards = config.shards.unwrap_or(identity.shards);
-    let descriptors =
-        Descriptors::divide(open_files, shards, config.raft.is_some())?.with_http(console.is_some());
+    let descriptors = DescriptorBudget::divide(open_file_limit, shards, config.raft.is_some())?
+        .with_http(console.is_some());
     let descriptors = if store.is_some() { descriptors.with_store() } else { descriptors };
     descriptors.log();
     let memory = MemoryBudget::choose(config.memory, shards);
@@ -255,12 +261,12 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let setup = DataSetup {
         first_users: initial_users,
         recency: freshness,
-        ..setup(config, &identity, files, &memory)
+        ..data_setup(config, &identity, files, &memory)
     };
     let identity = data::fit_shards(&*disk, &setup, identity)?;
-    let own = own_registration(config, &identity, &listeners, raft.as_ref());
-    let (advertised, incarnation) = (own.raft.clone(), own.incarnation);
-    let shards = data::open_shards(&*disk, &setup, &identity, own)?;
+    let registration = own_registration(config, &identity, &listeners, raft.as_ref());
+    let (advertised, incarnation) = (registration.raft.clone(), registration.incarnation);
+    let shards = data::open_shards(&*disk, &setup, &identity, registration)?;
     let snapshot = shards[0].snapshot.clone();
     let identity = mark_store_use(config, identity, &snapshot, &*disk)?;
     let metrics = shards.iter().map(|start| start.seed.metrics.clone()).collect();
@@ -303,15 +309,15 @@ fn mark_store_use(
     snapshot: &Snapshot,
     disk: &dyn Disk,
 ) -> Result<Identity, StartError> {
-    if let Some(topic) = snapshot.topic_in_store().filter(|_| config.store.is_none()) {
+    if let Some(topic) = snapshot.topic_needing_object_store().filter(|_| config.store.is_none()) {
         return Err(StartError::NoStore(topic.name.to_string()));
     }
-    let marked =
+    let updated_identity =
         Identity { uses_store: config.store.is_some() || snapshot.tiering_level > 0, ..identity.clone() };
-    if marked != identity {
-        marked.store(disk, &config.data_dir)?;
+    if updated_identity != identity {
+        updated_identity.store(disk, &config.data_dir)?;
     }
-    Ok(marked)
+    Ok(updated_identity)
 }
 
 /// Reads the initial users of a new cluster.
@@ -340,7 +346,7 @@ fn open_identity(config: &ServerConfig, disk: &dyn Disk) -> Result<Identity, Sta
     let loaded = Identity::load(disk, &config.data_dir, config.node_id)?;
     let is_new = loaded.is_none();
     if is_new {
-        super::completeness::check_new(disk, &config.data_dir)?;
+        super::completeness::check_directory_is_new(disk, &config.data_dir)?;
     }
     let identity = loaded.unwrap_or_else(|| {
         let shards = config.shards.unwrap_or_else(|| default_shard_count(usable_cpu_count()));
@@ -358,16 +364,16 @@ fn default_shard_count(cores: usize) -> u16 {
     if cores <= 2 { 1 } else { u16::try_from(cores.min(SHARDS_MAX)).unwrap_or(1) }
 }
 
-fn setup(
+fn data_setup(
     config: &ServerConfig,
     identity: &Identity,
     files: Arc<FileCache>,
     memory: &MemoryBudget,
 ) -> DataSetup {
     let shards = config.shards.unwrap_or(identity.shards);
-    let disk_reserve_bytes = config
-        .disk_reserve
-        .unwrap_or_else(|| disk_budget::default_reserve(disk_budget::size_bytes(&config.data_dir), shards));
+    let disk_reserve_bytes = config.disk_reserve.unwrap_or_else(|| {
+        disk_budget::default_reserve(disk_budget::file_system_bytes(&config.data_dir), shards)
+    });
     let mut segment_pool = PoolLimits::default();
     segment_pool.bytes_max = config.segment_pool.unwrap_or(segment_pool.bytes_max);
     DataSetup {
@@ -376,7 +382,7 @@ fn setup(
         data_dir: config.data_dir.clone(),
         shards,
         wal: wal_config(config, identity, shards, memory),
-        limits: memory.limit(ShardLimits {
+        limits: memory.fit_limits(ShardLimits {
             timing: config.timing,
             disk_reserve_bytes,
             segment_pool,
@@ -404,7 +410,11 @@ fn setup(
 /// the WAL like all others.
 fn wal_config(config: &ServerConfig, identity: &Identity, shards: u16, memory: &MemoryBudget) -> WalConfig {
     let mut wal = WalConfig::new(&config.data_dir, identity.wal(ShardId(0)));
-    disk_budget::fit_wal(&mut wal, disk_budget::size_bytes(identity.wal_root(&config.data_dir)), shards);
+    disk_budget::fit_wal(
+        &mut wal,
+        disk_budget::file_system_bytes(identity.wal_root(&config.data_dir)),
+        shards,
+    );
     if !copy_on_write::supports_direct_writes(&identity_path(&config.data_dir)) {
         wal.placed_bytes_min = usize::MAX;
     }
@@ -415,7 +425,7 @@ fn wal_config(config: &ServerConfig, identity: &Identity, shards: u16, memory: &
     wal
 }
 
-fn reserve_all(config: &ServerConfig) -> Result<Vec<ReservedPort>, StartError> {
+fn reserve_client_ports(config: &ServerConfig) -> Result<Vec<ReservedPort>, StartError> {
     let reserve = |(name, listener): (&String, &Listener)| {
         let address = resolve(name, &listener.bind)?;
         Ok(acceptor::reserve(&ListenerConfig { name: name.clone(), address })?)
@@ -462,18 +472,24 @@ fn peer_security(mode: LinksMode, reloaders: &CertificateReloaders) -> LinkSecur
 }
 
 /// Starts the admin endpoint early, so that health checks see the node as alive during a long recovery.
-fn open_admin(config: &ServerConfig, protection: Protection) -> Result<AdminEndpoint, StartError> {
+fn open_admin(
+    config: &ServerConfig,
+    endpoint_security: EndpointSecurity,
+) -> Result<AdminEndpoint, StartError> {
     let address = resolve(ADMIN_LISTENER, &config.admin)?;
     let listener = acceptor::bind(&ListenerConfig { name: ADMIN_LISTENER.to_owned(), address })?;
-    AdminEndpoint::start(listener, protection).map_err(StartError::Admin)
+    AdminEndpoint::start(listener, endpoint_security).map_err(StartError::Admin)
 }
 
 /// Starts the web console, if it is on. A console that nobody has requested does not prevent startup.
-fn open_console(config: &ServerConfig, protection: Protection) -> Result<Option<Console>, StartError> {
+fn open_console(
+    config: &ServerConfig,
+    endpoint_security: EndpointSecurity,
+) -> Result<Option<Console>, StartError> {
     let Some(console) = &config.console else { return Ok(None) };
     let address = resolve(CONSOLE_LISTENER, &console.bind)?;
     match acceptor::bind(&ListenerConfig { name: CONSOLE_LISTENER.to_owned(), address }) {
-        Ok(listener) => Console::start(listener, console.clone(), Box::new(protection))
+        Ok(listener) => Console::start(listener, console.clone(), Box::new(endpoint_security))
             .map(Some)
             .map_err(StartError::Console),
         Err(error) if console.is_default => {
@@ -531,9 +547,9 @@ fn own_registration(
     let mut listeners = BTreeMap::new();
     for (name, listener) in &config.listeners {
         let mut endpoint = listener.advertise.clone();
-        let chosen = bound.iter().find(|bound| bound.name() == name).map(|bound| bound.address().port());
+        let bound_port = bound.iter().find(|bound| bound.name() == name).map(|bound| bound.address().port());
         if endpoint.port == 0 {
-            endpoint.port = chosen.unwrap_or(0);
+            endpoint.port = bound_port.unwrap_or(0);
         }
         listeners.insert(name.clone(), endpoint);
     }
@@ -553,11 +569,11 @@ fn own_registration(
 fn static_configs(config: &ServerConfig) -> BTreeMap<String, String> {
     let mut configs = config.kafka.clone();
     let list = |endpoint: fn(&Listener) -> &Endpoint| {
-        let one = |(name, listener): (&String, &Listener)| {
+        let format_listener = |(name, listener): (&String, &Listener)| {
             let Endpoint { host, port } = endpoint(listener);
             format!("{name}://{host}:{port}")
         };
-        config.listeners.iter().map(one).collect::<Vec<_>>().join(",")
+        config.listeners.iter().map(format_listener).collect::<Vec<_>>().join(",")
     };
     let mut set = |name: &str, value: String| {
         configs.entry(name.to_owned()).or_insert(value);

@@ -57,11 +57,11 @@ mod tests {
         });
         let mut listed: Vec<(&str, u32)> =
             peers.chain(stored).map(|(name, level)| (name, level.parse().unwrap())).collect();
-        let mut read: Vec<(&str, u32)> =
+        let mut supported: Vec<(&str, u32)> =
             levels().flat_map(|(name, lowest, highest)| (lowest..=highest).map(move |n| (name, n))).collect();
         listed.sort_unstable();
-        read.sort_unstable();
-        assert_eq!(listed, read);
+        supported.sort_unstable();
+        assert_eq!(listed, supported);
     }
 
     #[test]

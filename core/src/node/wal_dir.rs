@@ -72,31 +72,36 @@ pub(super) fn locate(
     data_dir: &Path,
     identity: Identity,
     is_new: bool,
-    wanted: Option<&Path>,
+    configured_root: Option<&Path>,
 ) -> Result<Identity, WalLocationError> {
-    let known = identity.wal_root(data_dir).to_owned();
-    let wanted = wanted.unwrap_or(&known).to_owned();
-    if known == wanted {
+    let recorded_root = identity.wal_root(data_dir).to_owned();
+    let configured_root = configured_root.unwrap_or(&recorded_root).to_owned();
+    if recorded_root == configured_root {
         if is_new {
             identity.store(disk, data_dir)?;
-        } else if identity.wal_dir.is_some() && !has_log(disk, &known)? {
+        } else if identity.wal_dir.is_some() && !has_wal(disk, &recorded_root)? {
             // A missing WAL inside the data directory is detected by later checks.
-            return Err(WalLocationError::Missing(known.join("wal")));
+            return Err(WalLocationError::Missing(recorded_root.join("wal")));
         }
         return Ok(identity);
     }
-    match (has_log(disk, &known)?, has_log(disk, &wanted)?) {
-        (true, false) => return Err(WalLocationError::NotMoved { from: known.join("wal"), to: wanted }),
+    match (has_wal(disk, &recorded_root)?, has_wal(disk, &configured_root)?) {
+        (true, false) => {
+            return Err(WalLocationError::NotMoved { from: recorded_root.join("wal"), to: configured_root });
+        }
         (true, true) => {
-            return Err(WalLocationError::Duplicate { from: known.join("wal"), to: wanted.join("wal") });
+            return Err(WalLocationError::Duplicate {
+                from: recorded_root.join("wal"),
+                to: configured_root.join("wal"),
+            });
         }
         // ORDER: create the directory before recording its location, so that an interrupted first start does
         // not look like a lost WAL to the next start.
-        (false, _) if is_new => begin(disk, &wanted)?,
-        (false, false) => return Err(WalLocationError::Missing(wanted.join("wal"))),
-        (false, true) => sync(disk, &wanted).map_err(io_error(&wanted))?,
+        (false, _) if is_new => create_wal_directory(disk, &configured_root)?,
+        (false, false) => return Err(WalLocationError::Missing(configured_root.join("wal"))),
+        (false, true) => sync(disk, &configured_root).map_err(io_error(&configured_root))?,
     }
-    let wal_dir = (wanted != data_dir).then_some(wanted);
+    let wal_dir = (configured_root != data_dir).then_some(configured_root);
     let identity = Identity { wal_dir, ..identity };
     identity.store(disk, data_dir)?;
     Ok(identity)
@@ -108,13 +113,13 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> WalLocationError + '_ {
 
 /// Returns whether `root` contains a WAL. A `wal.new` directory also counts, because it is a complete WAL
 /// that resharding was about to rename to `wal`.
-fn has_log(disk: &dyn Disk, root: &Path) -> Result<bool, WalLocationError> {
+fn has_wal(disk: &dyn Disk, root: &Path) -> Result<bool, WalLocationError> {
     let exists = |name| disk.exists(&root.join(name)).map_err(io_error(root));
     Ok(exists("wal")? || exists("wal.new")?)
 }
 
 /// Creates the directory for a new WAL. An empty one left by an interrupted first start is accepted.
-fn begin(disk: &dyn Disk, root: &Path) -> Result<(), WalLocationError> {
+fn create_wal_directory(disk: &dyn Disk, root: &Path) -> Result<(), WalLocationError> {
     let directory = root.join("wal");
     create_dirs_durably(disk, &directory).map_err(io_error(root))?;
     match disk.list_dir(&directory).map_err(io_error(root))?.is_empty() {
@@ -151,21 +156,21 @@ mod tests {
 
     const DATA: &str = "/data";
 
-    /// Creates a WAL in each of `directories`, records `known` as its location, and starts the node with `wanted`.
+    /// Creates a WAL in each of `directories`, records `recorded_root` as its location, and starts the node with `configured_root`.
     fn start(
         directories: &[&str],
-        known: &str,
+        recorded_root: &str,
         is_new: bool,
-        wanted: Option<&str>,
+        configured_root: Option<&str>,
     ) -> Result<String, String> {
         let disk = SimDisk::new(1);
         for directory in directories {
             disk.create_dir_all(&Path::new(directory).join("wal/0")).unwrap();
         }
         let mut identity = Identity::new(NodeId(1), [7; 16], 1);
-        identity.wal_dir = (known != DATA).then(|| known.into());
+        identity.wal_dir = (recorded_root != DATA).then(|| recorded_root.into());
         identity.store(&disk, Path::new(DATA)).unwrap();
-        let located = locate(&disk, Path::new(DATA), identity, is_new, wanted.map(Path::new));
+        let located = locate(&disk, Path::new(DATA), identity, is_new, configured_root.map(Path::new));
         let located = located.map_err(|error| error.to_string())?;
         let stored = Identity::load(&disk, Path::new(DATA), NodeId(1)).unwrap();
         assert_eq!(stored.as_ref(), Some(&located), "the location in use is recorded");
@@ -198,23 +203,24 @@ mod tests {
         // identity.
         create_dirs_durably(&disk, &wal.join("wal")).unwrap();
         let identity = locate(&disk, data, fresh(), true, Some(wal)).unwrap();
-        for wanted in [Some(wal), None] {
-            assert_eq!(locate(&disk, data, identity.clone(), false, wanted).unwrap(), identity);
+        for configured_root in [Some(wal), None] {
+            assert_eq!(locate(&disk, data, identity.clone(), false, configured_root).unwrap(), identity);
         }
     }
 
     #[test]
     fn never_starts_a_second_wal() {
-        let rejected =
-            |directories, known, is_new, wanted| start(directories, known, is_new, wanted).unwrap_err();
+        let rejected = |directories, recorded_root, is_new, configured_root| {
+            start(directories, recorded_root, is_new, configured_root).unwrap_err()
+        };
         let text = rejected(&[DATA], DATA, false, Some("/fast"));
         assert!(text.contains("mv '/data/wal' '/fast/'"), "{text}");
         let text = rejected(&[DATA, "/fast"], DATA, false, Some("/fast"));
         assert!(text.contains("remove /fast/wal, move /data/wal again"), "{text}");
         let text = rejected(&["/fast"], DATA, true, Some("/fast"));
         assert!(text.contains("never run"), "{text}");
-        for wanted in [None, Some("/fast"), Some("/other")] {
-            let text = rejected(&[], "/fast", false, wanted);
+        for configured_root in [None, Some("/fast"), Some("/other")] {
+            let text = rejected(&[], "/fast", false, configured_root);
             assert!(text.contains("is its disk mounted?"), "{text}");
         }
     }

@@ -17,7 +17,7 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of consecutive checks that must find a thread in the same wait.
-const BLOCKED_CHECKS: u32 = 5;
+const BLOCKED_CHECKS_MIN: u32 = 5;
 
 /// Interval at which clients that have connected again are disconnected.
 const DISCONNECT_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,18 +29,18 @@ pub(super) struct Watchdog {
 
 struct ShardThread {
     /// The thread's directory in `/proc`.
-    task: PathBuf,
-    wait: Option<u64>,
-    checks: u32,
+    proc_path: PathBuf,
+    wait_id: Option<u64>,
+    same_wait_count: u32,
 }
 
 impl ShardThread {
-    fn is_blocked(&mut self) -> bool {
+    fn poll_blocked(&mut self) -> bool {
         let wait =
-            fs::read_to_string(self.task.join("status")).ok().as_deref().and_then(uninterruptible_wait);
-        self.checks = if wait == self.wait { self.checks.saturating_add(1) } else { 1 };
-        self.wait = wait;
-        wait.is_some() && self.checks >= BLOCKED_CHECKS
+            fs::read_to_string(self.proc_path.join("status")).ok().as_deref().and_then(uninterruptible_wait);
+        self.same_wait_count = if wait == self.wait_id { self.same_wait_count.saturating_add(1) } else { 1 };
+        self.wait_id = wait;
+        wait.is_some() && self.same_wait_count >= BLOCKED_CHECKS_MIN
     }
 }
 
@@ -58,7 +58,7 @@ impl Watchdog {
             |task: &PathBuf| fs::read(task.join("comm")).is_ok_and(|name| name.starts_with(b"shard-"));
         let mut threads: Vec<_> = entries("/proc/self/task")
             .filter(is_shard)
-            .map(|task| ShardThread { task, wait: None, checks: 0 })
+            .map(|task| ShardThread { proc_path: task, wait_id: None, same_wait_count: 0 })
             .collect();
         let (running, stopped) = mpsc::channel();
         let watch = move || {
@@ -67,7 +67,7 @@ impl Watchdog {
                 == Err(RecvTimeoutError::Timeout)
             {
                 let is_blocked =
-                    has_peers() && threads.iter_mut().fold(false, |any, thread| any | thread.is_blocked());
+                    has_peers() && threads.iter_mut().fold(false, |any, thread| any | thread.poll_blocked());
                 if is_blocked {
                     disconnect(&listeners);
                 } else if was_blocked {

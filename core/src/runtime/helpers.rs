@@ -22,7 +22,7 @@ const QUEUE_MAX: usize = 256;
 struct Queue {
     /// `None` if the class uses the threads for requests.
     threads: Option<HelperPool<MailboxItem>>,
-    held: VecDeque<helper::Job<MailboxItem>>,
+    pending_jobs: VecDeque<helper::Job<MailboxItem>>,
 }
 
 /// The jobs of a shard on their way to its helper threads.
@@ -43,22 +43,22 @@ impl JobQueues {
         &mut self,
         jobs: Vec<(JobId, Job)>,
         disk: &Arc<dyn Disk>,
-        for_requests: &HelperPool<MailboxItem>,
+        request_pool: &HelperPool<MailboxItem>,
     ) {
         for (id, job) in jobs {
             let queue = self.queues.entry(job.class()).or_insert_with_key(|&class| {
                 let owner = self.owner.as_ref().filter(|_| class != JobClass::Request);
                 let threads = owner.and_then(|(shard, results)| {
-                    start_threads(*shard, class, results).inspect_err(warn).ok()
+                    start_threads(*shard, class, results).inspect_err(warn_start_failed).ok()
                 });
-                Queue { threads, held: VecDeque::new() }
+                Queue { threads, pending_jobs: VecDeque::new() }
             });
             let disk = disk.clone();
-            queue.held.push_back(Box::new(move || MailboxItem::Done(id, job.run(&*disk))));
+            queue.pending_jobs.push_back(Box::new(move || MailboxItem::Done(id, job.run(&*disk))));
         }
-        for Queue { threads, held } in self.queues.values_mut() {
+        for Queue { threads, pending_jobs: held } in self.queues.values_mut() {
             while let Some(job) = held.pop_front() {
-                if let Err(job) = threads.as_ref().unwrap_or(for_requests).try_submit(job) {
+                if let Err(job) = threads.as_ref().unwrap_or(request_pool).try_submit(job) {
                     held.push_front(job);
                     break;
                 }
@@ -66,12 +66,12 @@ impl JobQueues {
         }
     }
 
-    pub(crate) fn holds_jobs(&self) -> bool {
-        self.queues.values().any(|queue| !queue.held.is_empty())
+    pub(crate) fn has_pending_jobs(&self) -> bool {
+        self.queues.values().any(|queue| !queue.pending_jobs.is_empty())
     }
 }
 
-fn warn(error: &io::Error) {
+fn warn_start_failed(error: &io::Error) {
     tracing::warn!(
         %error,
         "cannot start more helper threads, so background work may delay requests; raise the limit on \

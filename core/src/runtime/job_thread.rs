@@ -15,17 +15,17 @@ use chronik_net::rt::helper::HelperPool;
 use chronik_net::rt::mailbox::{Receiver, mailbox};
 
 /// A job's id and its result.
-type Finished = (u64, Box<dyn Any + Send>);
+type JobResult = (u64, Box<dyn Any + Send>);
 
 /// The address of a job's client, and the sender for its result.
 type Waiter = (IpAddr, OneShotSender<Box<dyn Any + Send>>);
 
 /// The thread and its queue.
 pub(crate) struct JobThread {
-    pool: HelperPool<Finished>,
-    waiting: RefCell<BTreeMap<u64, Waiter>>,
-    waiting_of_address_max: usize,
-    last: Cell<u64>,
+    pool: HelperPool<JobResult>,
+    waiters: RefCell<BTreeMap<u64, Waiter>>,
+    jobs_per_address_max: usize,
+    last_job_id: Cell<u64>,
 }
 
 impl JobThread {
@@ -33,46 +33,46 @@ impl JobThread {
     ///
     /// # Errors
     /// If a file descriptor or thread cannot be created.
-    pub(crate) fn start(
-        name: &str,
-        waiting_max: usize,
-        waiting_of_address_max: usize,
-    ) -> io::Result<Rc<Self>> {
-        let (sender, inbox) = mailbox::<Finished>(waiting_max)?;
+    pub(crate) fn start(name: &str, jobs_max: usize, waiting_of_address_max: usize) -> io::Result<Rc<Self>> {
+        let (sender, inbox) = mailbox::<JobResult>(jobs_max)?;
         let inbox = inbox.bind()?;
-        let pool = HelperPool::start(name, 1, waiting_max, &sender)?;
-        let thread =
-            Rc::new(Self { pool, waiting: RefCell::default(), waiting_of_address_max, last: Cell::new(0) });
+        let pool = HelperPool::start(name, 1, jobs_max, &sender)?;
+        let thread = Rc::new(Self {
+            pool,
+            waiters: RefCell::default(),
+            jobs_per_address_max: waiting_of_address_max,
+            last_job_id: Cell::new(0),
+        });
         spawn(thread.clone().dispatch_results(inbox));
         Ok(thread)
     }
 
-    /// Runs a job for the client at `from`. Returns `None` if too many jobs are queued.
+    /// Runs a job for the client at `client_ip`. Returns `None` if too many jobs are queued.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        from: IpAddr,
+        client_ip: IpAddr,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        if self.waiting.borrow().values().filter(|(address, _)| *address == from).count()
-            >= self.waiting_of_address_max
+        if self.waiters.borrow().values().filter(|(address, _)| *address == client_ip).count()
+            >= self.jobs_per_address_max
         {
             return None;
         }
-        let number = self.last.get() + 1;
-        self.last.set(number);
-        let job = Box::new(move || -> Finished { (number, Box::new(job())) });
+        let job_id = self.last_job_id.get() + 1;
+        self.last_job_id.set(job_id);
+        let job = Box::new(move || -> JobResult { (job_id, Box::new(job())) });
         if self.pool.try_submit(job).is_err() {
             return None;
         }
         let (sender, receiver) = oneshot();
-        self.waiting.borrow_mut().insert(number, (from, sender));
+        self.waiters.borrow_mut().insert(job_id, (client_ip, sender));
         receiver.await?.downcast().ok().map(|outcome| *outcome)
     }
 
-    async fn dispatch_results(self: Rc<Self>, mut inbox: Receiver<Finished>) {
+    async fn dispatch_results(self: Rc<Self>, mut inbox: Receiver<JobResult>) {
         loop {
-            let (number, result) = inbox.recv().await;
-            let sender = self.waiting.borrow_mut().remove(&number);
+            let (job_id, result) = inbox.recv().await;
+            let sender = self.waiters.borrow_mut().remove(&job_id);
             if let Some((_, sender)) = sender {
                 sender.send(result);
             }

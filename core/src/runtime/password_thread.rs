@@ -16,10 +16,10 @@ use crate::security::NodeSecurity;
 
 /// Maximum number of queued checks. A check takes about 3 ms, so the last client in a full queue still gets
 /// its response before the authentication timeout.
-const WAITING_MAX: usize = 1_024;
+const QUEUED_CHECKS_MAX: usize = 1_024;
 /// Maximum number of queued checks per address, so that someone guessing passwords cannot lock out other
 /// clients.
-const WAITING_OF_ADDRESS_MAX: usize = 64;
+const QUEUED_CHECKS_PER_ADDRESS_MAX: usize = 64;
 
 /// The thread that checks the passwords of a shard's clients.
 pub struct PasswordThread {
@@ -33,29 +33,30 @@ impl PasswordThread {
     /// # Errors
     /// If a file descriptor or thread cannot be created.
     pub fn start(security: Arc<NodeSecurity>, shard: u16) -> io::Result<Rc<Self>> {
-        let thread = JobThread::start(&format!("logins-{shard}"), WAITING_MAX, WAITING_OF_ADDRESS_MAX)?;
+        let thread =
+            JobThread::start(&format!("logins-{shard}"), QUEUED_CHECKS_MAX, QUEUED_CHECKS_PER_ADDRESS_MAX)?;
         Ok(Rc::new(Self { security, thread }))
     }
 
     /// Checks a password. Returns `None` if too many checks are queued.
     pub async fn check(
         &self,
-        from: IpAddr,
+        client_ip: IpAddr,
         check: PasswordCheck,
     ) -> Option<Result<Login, AuthenticationError>> {
         if let Some(login) = check.cached(&self.security.passwords) {
             return Some(Ok(login));
         }
         let security = self.security.clone();
-        self.run(from, move || check.run(&security.passwords)).await
+        self.run(client_ip, move || check.run(&security.passwords)).await
     }
 
     /// Runs a job on the thread. Returns `None` if too many jobs are queued.
     pub async fn run<T: Send + 'static>(
         &self,
-        from: IpAddr,
+        client_ip: IpAddr,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        self.thread.run(from, job).await
+        self.thread.run(client_ip, job).await
     }
 }

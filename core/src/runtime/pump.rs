@@ -45,21 +45,21 @@ use crate::shard::{Event, JobDone, JobId, Now, Outputs, Shard};
 const MESSAGES_PER_STEP: usize = 1024;
 
 /// Number of messages handled between two clock reads.
-const MESSAGES_AT_A_TIME: usize = 64;
+const MESSAGES_PER_CLOCK_READ: usize = 64;
 
 /// Time limit for handling messages before a step. The remaining messages wait for the next step.
-const INTAKE_MS: u64 = 5;
+const INBOX_TIME_LIMIT_MS: u64 = 5;
 
 /// Maximum time an idle shard sleeps before it checks its timers.
 const IDLE_WAIT_MS: u64 = 1000;
 
 /// Interval over which a shard's load is measured. The interval is longer while the shard is idle.
-const LOAD_MS: u64 = 500;
+const LOAD_INTERVAL_MS: u64 = 500;
 
 /// Minimum interval between reads of the thread's CPU time, because each read is a system call. A pause lasts
 /// much longer than this interval, so the last reading is still accurate enough to determine the cause of a
 /// pause.
-const CPU_READING_MS: u64 = PAUSE_MS / 4;
+const CPU_TIME_READ_INTERVAL_MS: u64 = PAUSE_MS / 4;
 
 /// Interval at which a stopped shard checks whether the other shards' connections are closed.
 const STOPPED_WAIT_MS: u64 = 5;
@@ -91,7 +91,7 @@ pub enum MailboxItem {
 
 /// Shutdown progress of a node's shards. The node may exit only when all shards have finished.
 #[derive(Clone, Debug)]
-pub struct Remaining {
+pub struct ShutdownProgress {
     /// Shards that are serving normally or still transferring their leaderships.
     pub leading: Arc<AtomicUsize>,
     /// Shards whose connections are still open.
@@ -102,7 +102,7 @@ pub struct Remaining {
 
 /// The driver of one shard, with the resources it needs to execute the shard's outputs.
 pub struct Pump {
-    /// The shard itself. Between steps its connections may call [`Shard::renew`].
+    /// The shard itself. Between steps its connections may call [`Shard::try_fast_heartbeat`].
     pub shard: Rc<RefCell<Shard>>,
     /// Routes messages to and from the other shards and this shard's connections.
     pub router: Rc<Router>,
@@ -115,7 +115,7 @@ pub struct Pump {
     /// The disk that jobs work on.
     pub disk: Arc<dyn Disk>,
     /// Shutdown progress of all shards, which keeps the pump running after its own shard has stopped.
-    pub remaining: Remaining,
+    pub remaining: ShutdownProgress,
     /// Callback that terminates the process when the data directory turns out to be an outdated copy. Its
     /// argument describes the evidence.
     pub on_outdated: Box<dyn Fn(&str)>,
@@ -127,14 +127,14 @@ pub struct Pump {
     is_stop_counted: bool,
     step_budget: StepBudget,
     /// Time of the last load measurement (monotonic ms), and the thread's CPU time at that point.
-    load_from: (u64, u64),
+    last_load_sample: (u64, u64),
     wal_writes: Rc<LocalQueue<WalWrite>>,
     pub(crate) queues: JobQueues,
     /// The shard's counters for the I/O scheduler.
     pub(crate) load: SharedLoad,
-    outstanding: Option<wakeup_timer::Outstanding>,
+    outstanding_io_guard: Option<wakeup_timer::Outstanding>,
     /// Time of the pump's next unconditional wake-up, and the timer task that triggers it.
-    alarm: Option<(u64, Task)>,
+    wake_timer: Option<(u64, Task)>,
 }
 
 /// Returns the current monotonic and wall-clock time.
@@ -153,7 +153,7 @@ impl Pump {
         snapshot: Arc<ArcSwap<Snapshot>>,
         helpers: HelperPool<MailboxItem>,
         disk: Arc<dyn Disk>,
-        remaining: Remaining,
+        remaining: ShutdownProgress,
     ) -> Self {
         Self {
             shard,
@@ -169,12 +169,12 @@ impl Pump {
             is_handover_counted: false,
             is_stop_counted: false,
             step_budget: StepBudget::default(),
-            load_from: (now().mono_ms, clock::thread_cpu_ns()),
+            last_load_sample: (now().mono_ms, clock::thread_cpu_ns()),
             wal_writes: Rc::new(LocalQueue::new(1)),
             queues: JobQueues::default(),
             load: SharedLoad::default(),
-            outstanding: None,
-            alarm: None,
+            outstanding_io_guard: None,
+            wake_timer: None,
         }
     }
 
@@ -190,29 +190,29 @@ impl Pump {
             files,
             self.uses_dsync,
         );
-        let (mut read_at_ms, mut ran_before_ns) = (0, 0);
+        let (mut cpu_read_at_ms, mut cpu_before_ns) = (0, 0);
         loop {
             // Read the clocks once at the start of a step and once at its end: on some machines each read is
             // a system call.
             let step_start = now();
-            if step_start.mono_ms > read_at_ms + CPU_READING_MS {
-                (read_at_ms, ran_before_ns) = (step_start.mono_ms, clock::thread_cpu_ns());
+            if step_start.mono_ms > cpu_read_at_ms + CPU_TIME_READ_INTERVAL_MS {
+                (cpu_read_at_ms, cpu_before_ns) = (step_start.mono_ms, clock::thread_cpu_ns());
             }
             let visits_before = self.shard.borrow().driver().counters().visits;
             let handled = self.handle_inbox(step_start);
-            self.router.caught_up();
+            self.router.notify_if_not_full();
             self.peers.resume();
-            let more = self.shard.borrow_mut().step(step_start);
-            self.shard.borrow_mut().report_inbox(handled, self.router.queued());
+            let has_more_work = self.shard.borrow_mut().step(step_start);
+            self.shard.borrow_mut().report_inbox(handled, self.router.inbox_len());
             let outputs = self.shard.borrow_mut().take_outputs();
             self.execute(outputs);
-            self.record_step_duration(step_start, ran_before_ns, visits_before);
+            self.record_step_duration(step_start, cpu_before_ns, visits_before);
             self.measure_load(step_start);
             let flushed = self.router.flush();
-            if self.is_done() {
+            if self.update_shutdown_progress() {
                 break;
             }
-            if more || self.router.has_inbound() {
+            if has_more_work || self.router.has_inbound() {
                 // Let other tasks on this executor run, and let io_uring completions be processed.
                 yield_now().await;
             } else {
@@ -224,19 +224,19 @@ impl Pump {
 
     /// Handles the items for one step. Returns how many it took from the queue.
     fn handle_inbox(&self, step_start: Now) -> usize {
-        std::iter::from_fn(|| self.router.next_urgent()).for_each(|inbound| self.handle(inbound, step_start));
-        let (mut handled, mut untimed) = (0, 0);
+        std::iter::from_fn(|| self.router.pop_urgent()).for_each(|inbound| self.handle(inbound, step_start));
+        let (mut handled, mut since_clock_read) = (0, 0);
         while handled < MESSAGES_PER_STEP
-            && let Some(inbound) = self.router.next()
+            && let Some(inbound) = self.router.pop_inbound()
         {
             handled += 1;
-            untimed += inbound.message_count();
+            since_clock_read += inbound.message_count();
             self.handle(inbound, step_start);
-            if untimed >= MESSAGES_AT_A_TIME {
-                if now().mono_ms > step_start.mono_ms + INTAKE_MS {
+            if since_clock_read >= MESSAGES_PER_CLOCK_READ {
+                if now().mono_ms > step_start.mono_ms + INBOX_TIME_LIMIT_MS {
                     break;
                 }
-                untimed = 0;
+                since_clock_read = 0;
             }
         }
         handled
@@ -246,7 +246,7 @@ impl Pump {
         match inbound {
             Inbound::Event(event) => {
                 if let Event::Metadata(snapshot, _) = &event {
-                    self.peers.metadata(snapshot);
+                    self.peers.apply_metadata(snapshot);
                 }
                 self.shard.borrow_mut().handle(event, step_start);
             }
@@ -256,38 +256,38 @@ impl Pump {
 
     /// Records a long step as a pause. If the step visited many Raft groups, also adapts the visit limit to
     /// the step's duration.
-    fn record_step_duration(&mut self, started_at: Now, ran_before_ns: u64, visits_before: u64) {
+    fn record_step_duration(&mut self, started_at: Now, cpu_before_ns: u64, visits_before: u64) {
         let took_ms = clock::boottime_ms().saturating_sub(started_at.mono_ms);
         if took_ms > PAUSE_MS {
-            let ran_ms = (clock::thread_cpu_ns() - ran_before_ns) / 1_000_000;
-            self.shard.borrow().metrics().pauses.record(Cause::of_step(took_ms, ran_ms), took_ms);
+            let cpu_ms = (clock::thread_cpu_ns() - cpu_before_ns) / 1_000_000;
+            self.shard.borrow().metrics().pauses.record(Cause::of_step(took_ms, cpu_ms), took_ms);
         }
         let visits = self.shard.borrow().driver().counters().visits - visits_before;
         let visits = usize::try_from(visits).unwrap_or(usize::MAX);
-        if visits >= MESSAGES_AT_A_TIME / 2 {
-            self.shard.borrow_mut().set_visits_max(self.step_budget.after(visits, took_ms));
+        if visits >= MESSAGES_PER_CLOCK_READ / 2 {
+            self.shard.borrow_mut().set_visits_max(self.step_budget.adjust(visits, took_ms));
         }
     }
 
     /// Measures this shard's load and publishes it for the other shards.
     fn measure_load(&mut self, step_start: Now) {
-        let (from_ms, from_ns) = self.load_from;
+        let (from_ms, from_ns) = self.last_load_sample;
         let took_ms = step_start.mono_ms.saturating_sub(from_ms);
-        if took_ms >= LOAD_MS {
+        if took_ms >= LOAD_INTERVAL_MS {
             let cpu_ns = clock::thread_cpu_ns();
             let permille = (cpu_ns - from_ns) / 1_000 / took_ms;
             self.shard.borrow().metrics().load_permille.set(permille.min(1_000));
-            self.load_from = (step_start.mono_ms, cpu_ns);
+            self.last_load_sample = (step_start.mono_ms, cpu_ns);
         }
     }
 
     /// Returns whether all shards have stopped and their connections are closed. Until then, frames and
     /// requests for other shards still pass through this one.
-    fn is_done(&mut self) -> bool {
-        if !self.shard.borrow().serves() && !std::mem::replace(&mut self.is_handover_counted, true) {
+    fn update_shutdown_progress(&mut self) -> bool {
+        if !self.shard.borrow().is_serving() && !std::mem::replace(&mut self.is_handover_counted, true) {
             self.remaining.leading.fetch_sub(1, Ordering::AcqRel);
         }
-        if !self.shard.borrow().has_stopped() || self.queues.holds_jobs() {
+        if !self.shard.borrow().has_stopped() || self.queues.has_pending_jobs() {
             return false;
         }
         if !std::mem::replace(&mut self.is_stop_counted, true) {
@@ -300,8 +300,11 @@ impl Pump {
     /// Sleeps until a message arrives or the next timer is due.
     async fn wait(&mut self, flushed: bool) {
         let busy = self.shard.borrow().has_work_in_flight();
-        self.outstanding =
-            if busy { self.outstanding.take().or_else(|| Some(wakeup_timer::outstanding())) } else { None };
+        self.outstanding_io_guard = if busy {
+            self.outstanding_io_guard.take().or_else(|| Some(wakeup_timer::outstanding()))
+        } else {
+            None
+        };
         let now_ms = now().mono_ms;
         let longest_ms = if self.shard.borrow().has_stopped() { STOPPED_WAIT_MS } else { IDLE_WAIT_MS };
         let latest_ms = now_ms + if flushed { longest_ms } else { 1 };
@@ -313,7 +316,11 @@ impl Pump {
     /// Ensures that the pump is woken at or before `at_ms`. A timer that is set for an earlier time is kept,
     /// because creating and dropping a timer in every step costs several system calls.
     fn wake_at(&mut self, at_ms: u64, now_ms: u64) {
-        if self.alarm.as_ref().is_some_and(|(set_ms, _)| *set_ms > now_ms && *set_ms <= at_ms) {
+        if self
+            .wake_timer
+            .as_ref()
+            .is_some_and(|(timer_at_ms, _)| *timer_at_ms > now_ms && *timer_at_ms <= at_ms)
+        {
             return;
         }
         let router = self.router.clone();
@@ -322,7 +329,7 @@ impl Pump {
             router.wake().notify();
         });
         // Dropping the previous timer task cancels it.
-        self.alarm = Some((at_ms, task));
+        self.wake_timer = Some((at_ms, task));
     }
 
     fn execute(&mut self, outputs: Outputs) {
@@ -398,18 +405,20 @@ pub async fn run_mailbox(
     on_stop: Rc<Wake>,
 ) {
     loop {
-        while let Some(items) = mailbox.try_recv() {
+        while let Some(item) = mailbox.try_recv() {
             router.wait_for_capacity().await;
-            match items {
+            match item {
                 MailboxItem::Message(message) => router.deliver(message),
                 MailboxItem::Messages(messages) => {
                     messages.into_iter().for_each(|message| router.deliver(message))
                 }
-                MailboxItem::Done(id, done) => router.receive(Inbound::Event(Event::JobDone(id, done))),
+                MailboxItem::Done(id, done) => router.push_inbound(Inbound::Event(Event::JobDone(id, done))),
                 MailboxItem::StoreDone(id, result) => {
-                    router.receive(Inbound::Event(Event::StoreDone(id, result)))
+                    router.push_inbound(Inbound::Event(Event::StoreDone(id, result)))
                 }
-                MailboxItem::Inspect(inspect_request) => router.receive(Inbound::Inspect(inspect_request)),
+                MailboxItem::Inspect(inspect_request) => {
+                    router.push_inbound(Inbound::Inspect(inspect_request))
+                }
                 MailboxItem::Request(request, response) => {
                     // The admin endpoint may have timed out.
                     router.request_with_callback(
@@ -422,7 +431,7 @@ pub async fn run_mailbox(
                 MailboxItem::Heard(node, address) => peers.on_peer_connected(node, address),
                 MailboxItem::MovedPeerConnection(link) => peers.serve_moved(*link),
                 MailboxItem::Stop => {
-                    router.receive(Inbound::Event(Event::Stop));
+                    router.push_inbound(Inbound::Event(Event::Stop));
                     on_stop.notify();
                 }
             }

@@ -76,20 +76,20 @@ impl PendingReplies {
             // The cast is lossless: `u32::MAX` pending requests would not fit in memory.
             (self.slots.len() - 1) as u32
         });
-        let (generation, kept) = &mut self.slots[index as usize];
+        let (generation, slot_callback) = &mut self.slots[index as usize];
         *generation = generation.wrapping_add(1).max(1);
-        *kept = Some(callback);
+        *slot_callback = Some(callback);
         self.count += 1;
         u64::from(*generation) << 32 | u64::from(index)
     }
 
     fn take(&mut self, id: u64) -> Option<ReplyCallback> {
         let index = (id & u64::from(u32::MAX)) as u32;
-        let (generation, kept) = self.slots.get_mut(index as usize)?;
+        let (generation, slot_callback) = self.slots.get_mut(index as usize)?;
         if u64::from(*generation) != id >> 32 {
             return None;
         }
-        let callback = kept.take()?;
+        let callback = slot_callback.take()?;
         self.free.push(index);
         self.count -= 1;
         Some(callback)
@@ -100,28 +100,28 @@ impl PendingReplies {
 struct ShardChannel {
     outbox: Outbox<MailboxItem>,
     /// Messages for the next batch.
-    gathered: Vec<Message>,
+    pending_batch: Vec<Message>,
     /// Number of batches sent so far.
-    posted: u64,
+    sent_batch_count: u64,
 }
 
 impl ShardChannel {
     fn new(mailbox: Sender<MailboxItem>) -> Self {
-        Self { outbox: Outbox::new(mailbox), gathered: Vec::new(), posted: 0 }
+        Self { outbox: Outbox::new(mailbox), pending_batch: Vec::new(), sent_batch_count: 0 }
     }
 
-    fn post_gathered(&mut self) {
-        let items = match self.gathered.len() {
-            0..=1 => self.gathered.pop().map(MailboxItem::Message),
-            _ => Some(MailboxItem::Messages(std::mem::take(&mut self.gathered))),
+    fn send_pending_batch(&mut self) {
+        let items = match self.pending_batch.len() {
+            0..=1 => self.pending_batch.pop().map(MailboxItem::Message),
+            _ => Some(MailboxItem::Messages(std::mem::take(&mut self.pending_batch))),
         };
         if let Some(items) = items {
-            self.post(items);
+            self.send_item(items);
         }
     }
 
-    fn post(&mut self, items: MailboxItem) {
-        self.posted += 1;
+    fn send_item(&mut self, items: MailboxItem) {
+        self.sent_batch_count += 1;
         self.outbox.send(items);
     }
 }
@@ -145,17 +145,17 @@ pub struct Router {
     shard_count: u16,
     snapshot: Arc<ArcSwap<Snapshot>>,
     /// The value of `snapshot` when it was last read.
-    latest: RefCell<Rc<LocalSnapshot>>,
+    cached_snapshot: RefCell<Rc<LocalSnapshot>>,
     inbox: RefCell<VecDeque<Inbound>>,
     /// Items that overtake the inbox.
     urgent: RefCell<VecDeque<Inbound>>,
     wake: Wake,
     /// Signalled when the inbox is no longer full.
-    has_drained: Wake,
+    capacity_signal: Wake,
     channels: RefCell<Vec<ShardChannel>>,
     /// Signalled when a message is queued for another shard.
-    gathered: Wake,
-    waiting: RefCell<PendingReplies>,
+    flush_signal: Wake,
+    pending_replies: RefCell<PendingReplies>,
 }
 
 impl Router {
@@ -165,22 +165,22 @@ impl Router {
         Self {
             shard,
             shard_count: senders.len() as u16,
-            latest: RefCell::new(Rc::new(LocalSnapshot(snapshot.load_full()))),
+            cached_snapshot: RefCell::new(Rc::new(LocalSnapshot(snapshot.load_full()))),
             snapshot,
             inbox: RefCell::default(),
             urgent: RefCell::default(),
             wake: Wake::new(),
-            has_drained: Wake::new(),
+            capacity_signal: Wake::new(),
             channels: RefCell::new(senders.iter().cloned().map(ShardChannel::new).collect()),
-            gathered: Wake::new(),
-            waiting: RefCell::default(),
+            flush_signal: Wake::new(),
+            pending_replies: RefCell::default(),
         }
     }
 
     /// Returns the latest metadata snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Rc<LocalSnapshot> {
-        let (newest, mut latest) = (self.snapshot.load(), self.latest.borrow_mut());
+        let (newest, mut latest) = (self.snapshot.load(), self.cached_snapshot.borrow_mut());
         if !Arc::ptr_eq(&newest, &latest) {
             *latest = Rc::new(LocalSnapshot(Arc::clone(&newest)));
         }
@@ -219,7 +219,7 @@ impl Router {
     /// Like [`Router::request`], but passes the reply to a callback. No task has to wait, which makes Produce
     /// cheaper.
     pub fn request_with_callback(&self, shard: ShardId, request: Request, callback: ReplyCallback) -> Call {
-        let id = self.waiting.borrow_mut().put(callback);
+        let id = self.pending_replies.borrow_mut().put(callback);
         let call = Call { origin: self.shard, id };
         self.send(shard, Message::Event(Event::Request { call, request }));
         call
@@ -238,18 +238,18 @@ impl Router {
         }
         let mut channels = self.channels.borrow_mut();
         let Some(channel) = channels.get_mut(usize::from(shard.0)) else { return };
-        channel.gathered.push(message);
-        if channel.gathered.len() == MESSAGES_PER_BATCH {
-            channel.post_gathered();
+        channel.pending_batch.push(message);
+        if channel.pending_batch.len() == MESSAGES_PER_BATCH {
+            channel.send_pending_batch();
         }
         // Notify even if the batch was just posted, because the mailbox may have been full.
-        self.gathered.notify();
+        self.flush_signal.notify();
     }
 
     /// Delivers a message addressed to this shard.
     pub(crate) fn deliver(&self, message: Message) {
         match message {
-            Message::Event(event) => self.receive(Inbound::Event(event)),
+            Message::Event(event) => self.push_inbound(Inbound::Event(event)),
             Message::Reply { id, reply } => self.deliver_reply(id, reply),
         }
     }
@@ -265,16 +265,16 @@ impl Router {
 
     /// Notifies the other shards that `node` has connected to this node.
     pub(crate) fn broadcast_connected(&self, node: NodeId, address: Option<&Arc<str>>) {
-        let own = usize::from(self.shard.0);
+        let own_index = usize::from(self.shard.0);
         let mut channels = self.channels.borrow_mut();
-        for (_, channel) in channels.iter_mut().enumerate().filter(|(shard, _)| *shard != own) {
-            channel.post(MailboxItem::Heard(node, address.cloned()));
+        for (_, channel) in channels.iter_mut().enumerate().filter(|(shard, _)| *shard != own_index) {
+            channel.send_item(MailboxItem::Heard(node, address.cloned()));
         }
-        self.gathered.notify();
+        self.flush_signal.notify();
     }
 
     /// Adds an item to the pump's queue and wakes the pump.
-    pub(crate) fn receive(&self, mut inbound: Inbound) {
+    pub(crate) fn push_inbound(&self, mut inbound: Inbound) {
         if let Inbound::Event(Event::Peer { from, message: PeerMessage::Heartbeats(list) }) = &mut inbound {
             for (group, message) in list.extract_if(.., |(group, _)| *group == RaftGroupId::METADATA) {
                 let message = PeerMessage::Raft { group, message };
@@ -289,48 +289,48 @@ impl Router {
 
     /// Delivers a reply to its caller.
     pub(crate) fn deliver_reply(&self, id: u64, reply: Reply) {
-        let requester = self.waiting.borrow_mut().take(id);
+        let requester = self.pending_replies.borrow_mut().take(id);
         if let Some(callback) = requester {
             callback(reply);
         }
     }
 
     /// Removes and returns the oldest item in the pump's queue.
-    pub(crate) fn next(&self) -> Option<Inbound> {
+    pub(crate) fn pop_inbound(&self) -> Option<Inbound> {
         self.inbox.borrow_mut().pop_front()
     }
 
     /// Removes and returns the oldest of the items that overtake that queue.
-    pub(crate) fn next_urgent(&self) -> Option<Inbound> {
+    pub(crate) fn pop_urgent(&self) -> Option<Inbound> {
         self.urgent.borrow_mut().pop_front()
     }
 
     /// Returns the length of the pump's queue.
-    pub(crate) fn queued(&self) -> usize {
+    pub(crate) fn inbox_len(&self) -> usize {
         self.inbox.borrow().len()
     }
 
     fn is_full(&self) -> bool {
-        self.queued() + self.urgent.borrow().len() >= INBOX_MAX
+        self.inbox_len() + self.urgent.borrow().len() >= INBOX_MAX
     }
 
     /// Returns whether the pump's queue has any items.
     pub(crate) fn has_inbound(&self) -> bool {
-        self.queued() > 0 || !self.urgent.borrow().is_empty()
+        self.inbox_len() > 0 || !self.urgent.borrow().is_empty()
     }
 
     /// Waits while the pump's queue is full. Incoming messages stay in the mailbox meanwhile.
     pub(crate) async fn wait_for_capacity(&self) {
         while self.is_full() {
-            self.has_drained.wait().await;
+            self.capacity_signal.wait().await;
         }
     }
 
     /// Called after the pump has dequeued the messages for a step. Resumes reading from the mailbox if the
     /// pump's queue is no longer full.
-    pub(crate) fn caught_up(&self) {
+    pub(crate) fn notify_if_not_full(&self) {
         if !self.is_full() {
-            self.has_drained.notify();
+            self.capacity_signal.notify();
         }
     }
 
@@ -345,7 +345,7 @@ impl Router {
         let mut channels = self.channels.borrow_mut();
         let mut flushed = true;
         for channel in channels.iter_mut() {
-            channel.post_gathered();
+            channel.send_pending_batch();
             flushed &= channel.outbox.flush();
         }
         flushed
@@ -354,7 +354,7 @@ impl Router {
     /// Returns the number of message batches sent to other shards.
     #[must_use]
     pub fn posted_count(&self) -> u64 {
-        self.channels.borrow().iter().map(|channel| channel.posted).sum()
+        self.channels.borrow().iter().map(|channel| channel.sent_batch_count).sum()
     }
 }
 
@@ -362,7 +362,7 @@ impl Router {
 /// ready tasks have run.
 pub(crate) async fn flush_outgoing(router: Rc<Router>) {
     loop {
-        router.gathered.wait().await;
+        router.flush_signal.wait().await;
         if !router.flush() {
             // A mailbox was full. The pump retries the unsent batches.
             router.wake.notify();
@@ -406,7 +406,7 @@ mod tests {
         send(1, 0..20);
         send(2, 20..21);
         assert!(received(1).is_empty(), "messages wait for the end of the loop iteration");
-        assert!(router.gathered.take() && router.flush());
+        assert!(router.flush_signal.take() && router.flush());
         assert_eq!(received(1), [(0..20).collect::<Vec<u64>>()]);
         assert_eq!(received(2), [[20]]);
         let batch_max = MESSAGES_PER_BATCH as u64;
@@ -428,13 +428,13 @@ mod tests {
         let heartbeats = PeerMessage::Heartbeats(groups.map(|group| (group, Default::default())).into());
         let others = groups.map(|group| PeerMessage::Raft { group, message: Default::default() });
         for message in [heartbeats].into_iter().chain(others) {
-            router.receive(Inbound::Event(Event::Peer { from: NodeId(2), message }));
+            router.push_inbound(Inbound::Event(Event::Peer { from: NodeId(2), message }));
         }
-        router.receive(Inbound::Event(Event::TurnDurable(chronik_wal::types::WalWriteNumber(1))));
-        let queued: Vec<usize> = std::iter::from_fn(|| Some(router.next()?.message_count())).collect();
+        router.push_inbound(Inbound::Event(Event::TurnDurable(chronik_wal::types::WalWriteNumber(1))));
+        let queued: Vec<usize> = std::iter::from_fn(|| Some(router.pop_inbound()?.message_count())).collect();
         assert_eq!(queued, [2, 1, 1]);
         assert!(router.has_inbound());
-        assert_eq!(std::iter::from_fn(|| router.next_urgent()).count(), 3);
+        assert_eq!(std::iter::from_fn(|| router.pop_urgent()).count(), 3);
     }
 
     #[test]

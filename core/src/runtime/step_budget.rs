@@ -7,7 +7,7 @@
 //! between.
 
 /// Target maximum duration of a step: a fraction of the keepalive interval of peer connections.
-const STEP_MS: u64 = 20;
+const STEP_TARGET_MS: u64 = 20;
 
 /// Upper bound of the limit on Raft group visits per step.
 const VISITS_MAX: usize = 1024;
@@ -29,10 +29,10 @@ impl Default for StepBudget {
 
 impl StepBudget {
     /// Returns how many Raft groups the next step may visit, given the last step's visits and duration.
-    pub fn after(&mut self, visits: usize, took_ms: u64) -> usize {
-        if took_ms > STEP_MS && visits >= VISITS_MIN {
+    pub fn adjust(&mut self, visits: usize, took_ms: u64) -> usize {
+        if took_ms > STEP_TARGET_MS && visits >= VISITS_MIN {
             self.visits_max = (visits.min(self.visits_max) / 2).max(VISITS_MIN);
-        } else if took_ms <= STEP_MS / 2 && visits >= self.visits_max {
+        } else if took_ms <= STEP_TARGET_MS / 2 && visits >= self.visits_max {
             self.visits_max = (self.visits_max * 2).min(VISITS_MAX);
         }
         self.visits_max
@@ -49,7 +49,7 @@ mod tests {
         let mut visits = 600;
         // A visit takes 0.2 ms.
         for _ in 0..10 {
-            visits = budget.after(visits, visits as u64 / 5);
+            visits = budget.adjust(visits, visits as u64 / 5);
         }
         assert_eq!(visits, 75);
     }
@@ -58,19 +58,19 @@ mod tests {
     fn short_full_steps_raise_the_limit() {
         let mut budget = StepBudget { visits_max: VISITS_MIN };
         assert_eq!(
-            budget.after(10, 0),
+            budget.adjust(10, 0),
             VISITS_MIN,
             "a step that stays below the visit limit must not raise the limit"
         );
-        assert_eq!(budget.after(VISITS_MIN, 1), 2 * VISITS_MIN);
+        assert_eq!(budget.adjust(VISITS_MIN, 1), 2 * VISITS_MIN);
         (0..10).for_each(|_| {
-            budget.after(VISITS_MAX, 1);
+            budget.adjust(VISITS_MAX, 1);
         });
         assert_eq!(budget.visits_max, VISITS_MAX);
     }
 
     #[test]
     fn long_step_with_few_visits_keeps_the_limit() {
-        assert_eq!(StepBudget::default().after(3, 1_000), VISITS_MAX);
+        assert_eq!(StepBudget::default().adjust(3, 1_000), VISITS_MAX);
     }
 }

@@ -26,7 +26,7 @@ use crate::runtime::DESCRIPTORS_REMEDY;
 use crate::shard::Event;
 
 /// Delay before a WAL write that failed with a transient error is retried.
-const WRITE_RETRY: Duration = Duration::from_millis(50);
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Starts the task on the calling shard.
 pub(crate) fn start(
@@ -59,10 +59,10 @@ async fn run_wal_writes(
     load: SharedLoad,
     files: Arc<FileCache>,
 ) {
-    let warning = LogRateLimit::default();
-    let mut again = None;
+    let warning_rate_limit = LogRateLimit::default();
+    let mut write_to_retry = None;
     loop {
-        let wal_write = match again.take() {
+        let wal_write = match write_to_retry.take() {
             Some(wal_write) => wal_write,
             None => wal_writes.pop().await,
         };
@@ -70,23 +70,23 @@ async fn run_wal_writes(
         match device.write_turn(&wal_write).await {
             Ok(number) => {
                 let took_us = (clock::monotonic_ns() - started_ns) / 1_000;
-                load.wal_written(wal_write.written_len(), took_us);
+                load.record_wal_write(wal_write.written_len(), took_us);
                 metrics.wal_sync.record(took_us);
                 metrics.pauses.record(Cause::Disk, took_us / 1_000);
-                router.receive(Inbound::Event(Event::TurnDurable(number)));
+                router.push_inbound(Inbound::Event(Event::TurnDurable(number)));
             }
             Err(error) if error.is_transient() => {
                 let is_full = error.is_full_disk();
-                if warning.is_due() {
+                if warning_rate_limit.is_due() {
                     let remedy = if is_full { "free some space" } else { DESCRIPTORS_REMEDY };
                     tracing::warn!(%error, "cannot write the WAL; nothing is acknowledged until a retry succeeds: {remedy}");
                 }
-                router.receive(Inbound::Event(Event::TurnRefused));
+                router.push_inbound(Inbound::Event(Event::TurnRefused));
                 if !is_full {
                     files.evict_half();
                 }
-                sleep(WRITE_RETRY).await;
-                again = Some(wal_write);
+                sleep(WRITE_RETRY_DELAY).await;
+                write_to_retry = Some(wal_write);
             }
             Err(error) => {
                 // The contents of the disk are unknown now, and a second fsync could falsely report success.

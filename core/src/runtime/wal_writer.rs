@@ -37,7 +37,7 @@ const DIRECT_FILES_MAX: usize = 256;
 pub(super) struct WalWriter {
     /// The slot number and the open file of the current WAL segment. The file is closed when a write goes to
     /// another slot, which happens once per segment.
-    open: Option<(u32, DirectFile)>,
+    current_segment: Option<(u32, DirectFile)>,
     direct_files: Rc<RefCell<Vec<OpenFile>>>,
     buffer: Rc<RefCell<WriteBuffer>>,
     /// Whether to use a single write with `RWF_DSYNC` instead of a write and a sync. Applies only to WAL
@@ -60,7 +60,7 @@ struct WriteBuffer {
     bytes: Option<Arc<AlignedBuffer>>,
     /// Whether a large write has used the buffer since the last check. `None` while no task is running to
     /// free the buffer.
-    is_needed: Option<bool>,
+    has_recent_large_write: Option<bool>,
 }
 
 /// An aligned buffer that is being written.
@@ -76,13 +76,13 @@ impl WalDevice for WalWriter {
     async fn write_turn(&mut self, wal_write: &WalWrite) -> Result<WalWriteNumber, WalError> {
         let path = &wal_write.path;
         let file = self
-            .file(wal_write.slot, path)
+            .segment_file(wal_write.slot, path)
             .await
             .and_then(check_still_linked)
             .map_err(WalError::io(OPENING, path))?;
         // ORDER: open all files before the first write, so that running out of file descriptors leaves the
         // disk unchanged.
-        let runs = runs(&wal_write.placed);
+        let runs = adjacent_runs(&wal_write.placed);
         let mut direct_files = Vec::with_capacity(runs.len());
         for run in &runs {
             let file = self.direct_file(&run[0].file).await.and_then(check_still_linked);
@@ -116,7 +116,7 @@ impl WalDevice for WalWriter {
 }
 
 /// Groups the writes into runs of adjacent blocks of one file. Each run takes one write.
-fn runs(writes: &[DirectWrite]) -> Vec<Vec<&DirectWrite>> {
+fn adjacent_runs(writes: &[DirectWrite]) -> Vec<Vec<&DirectWrite>> {
     let mut runs: Vec<Vec<&DirectWrite>> = Vec::new();
     for write in writes {
         let ends_here = |last: &&DirectWrite| {
@@ -134,8 +134,8 @@ fn runs(writes: &[DirectWrite]) -> Vec<Vec<&DirectWrite>> {
 async fn wait_for_all(submitted: Vec<(&Path, PendingIo)>) -> Result<(), WalError> {
     let mut outcome = Ok(());
     for (path, submitted) in submitted {
-        let ended = submitted.end().await.map_err(error_for_file(path));
-        outcome = outcome.and(ended);
+        let result = submitted.end().await.map_err(error_for_file(path));
+        outcome = outcome.and(result);
     }
     outcome
 }
@@ -152,14 +152,14 @@ impl WalWriter {
         Self { uses_dsync, ..Self::default() }
     }
 
-    async fn file(&mut self, slot: u32, path: &Path) -> io::Result<DirectFile> {
-        match &self.open {
+    async fn segment_file(&mut self, slot: u32, path: &Path) -> io::Result<DirectFile> {
+        match &self.current_segment {
             Some((open, file)) if *open == slot => Ok(file.clone()),
             _ => {
                 // Close the previous segment first, in case its file descriptor is the last one available.
-                self.open = None;
+                self.current_segment = None;
                 let file = DirectFile::open(path).await?;
-                self.open = Some((slot, file.clone()));
+                self.current_segment = Some((slot, file.clone()));
                 Ok(file)
             }
         }
@@ -167,19 +167,19 @@ impl WalWriter {
 
     async fn direct_file(&self, file: &Arc<DirectWriteFile>) -> io::Result<DirectFile> {
         // Compare by identity, not by path: the path may refer to another file by now.
-        let known = |open: &&mut OpenFile| Arc::ptr_eq(&open.file, file);
-        if let Some(open) = self.direct_files.borrow_mut().iter_mut().find(known) {
+        let is_same_file = |open: &&mut OpenFile| Arc::ptr_eq(&open.file, file);
+        if let Some(open) = self.direct_files.borrow_mut().iter_mut().find(is_same_file) {
             open.is_used = true;
             return Ok(open.direct.clone());
         }
         let direct = DirectFile::open(&file.path).await?;
-        let mut direct_writes = self.direct_files.borrow_mut();
-        if direct_writes.is_empty() {
+        let mut open_files = self.direct_files.borrow_mut();
+        if open_files.is_empty() {
             spawn(close_when_unused(self.direct_files.clone()));
-        } else if direct_writes.len() == DIRECT_FILES_MAX {
-            direct_writes.remove(0);
+        } else if open_files.len() == DIRECT_FILES_MAX {
+            open_files.remove(0);
         }
-        direct_writes.push(OpenFile { file: file.clone(), direct: direct.clone(), is_used: true });
+        open_files.push(OpenFile { file: file.clone(), direct: direct.clone(), is_used: true });
         Ok(direct)
     }
 
@@ -188,18 +188,19 @@ impl WalWriter {
     async fn encode(&self, wal_write: &WalWrite, runs: &[Vec<&DirectWrite>]) -> io::Result<Bytes> {
         let len = wal_write.written_len();
         if len > BUFFER_BYTES_MAX {
-            return Ok(fill(&mut Arc::new(AlignedBuffer::new(len)?), wal_write, runs).await);
+            return Ok(encode_into_buffer(&mut Arc::new(AlignedBuffer::new(len)?), wal_write, runs).await);
         }
         let reusable = self.buffer.borrow_mut().bytes.take_if(|buffer| buffer.as_bytes().len() >= len);
         let mut buffer = match reusable {
             Some(buffer) => buffer,
             None => Arc::new(AlignedBuffer::new(len.next_power_of_two().max(BUFFER_BYTES))?),
         };
-        let bytes = fill(&mut buffer, wal_write, runs).await;
-        let mut common = self.buffer.borrow_mut();
-        common.bytes = Some(buffer);
-        let is_cleanup_scheduled = len <= BUFFER_BYTES || common.is_needed.replace(true).is_some();
-        drop(common);
+        let bytes = encode_into_buffer(&mut buffer, wal_write, runs).await;
+        let mut shared_buffer = self.buffer.borrow_mut();
+        shared_buffer.bytes = Some(buffer);
+        let is_cleanup_scheduled =
+            len <= BUFFER_BYTES || shared_buffer.has_recent_large_write.replace(true).is_some();
+        drop(shared_buffer);
         if !is_cleanup_scheduled {
             spawn(free_when_unused(self.buffer.clone()));
         }
@@ -208,7 +209,11 @@ impl WalWriter {
 }
 
 /// Encodes a WAL write into a buffer that no earlier write still references.
-async fn fill(buffer: &mut Arc<AlignedBuffer>, wal_write: &WalWrite, runs: &[Vec<&DirectWrite>]) -> Bytes {
+async fn encode_into_buffer(
+    buffer: &mut Arc<AlignedBuffer>,
+    wal_write: &WalWrite,
+    runs: &[Vec<&DirectWrite>],
+) -> Bytes {
     let unshared = Arc::get_mut(buffer).expect("the previous WAL write has completed");
     let (frames, mut rest) = unshared.as_mut_bytes().split_at_mut(wal_write.padded_len);
     wal_write.encode_into(frames, &yield_now).await;
@@ -225,7 +230,7 @@ async fn free_when_unused(buffer: Rc<RefCell<WriteBuffer>>) {
     loop {
         sleep(LARGE_BUFFER_IDLE_TIMEOUT).await;
         let mut buffer = buffer.borrow_mut();
-        if !buffer.is_needed.replace(false).unwrap_or_default() {
+        if !buffer.has_recent_large_write.replace(false).unwrap_or_default() {
             // A write in flight keeps the buffer alive until it completes.
             *buffer = WriteBuffer::default();
             return;
@@ -320,7 +325,7 @@ mod tests {
             .map(|(file, position)| DirectWrite { file: file.clone(), position, data: vec![0; 4].into() });
         let positions = |run: &Vec<&DirectWrite>| run.iter().map(|write| write.position).collect::<Vec<_>>();
         assert_eq!(
-            runs(&writes).iter().map(positions).collect::<Vec<_>>(),
+            adjacent_runs(&writes).iter().map(positions).collect::<Vec<_>>(),
             [vec![0, 4], vec![4, 8], vec![12]]
         );
     }
@@ -338,15 +343,20 @@ mod tests {
             let mut recovered = recover(&OsDisk, &config).unwrap();
             let mut wal = ShardWal::open(&OsDisk, config, &mut recovered).unwrap();
             let mut file = WalWriter::default();
-            let common = |file: &WalWriter| file.buffer.borrow().bytes.as_ref().map(|it| it.as_bytes().len());
+            let shared_buffer =
+                |file: &WalWriter| file.buffer.borrow().bytes.as_ref().map(|it| it.as_bytes().len());
             for (index, bytes) in (1..).zip(sizes) {
                 wal.put_entry(GROUP, RaftIndex(0), &entry(index, bytes));
                 write_all(&mut wal, &mut file).await;
                 let expected = if index == 1 { BUFFER_BYTES } else { 4 << 20 };
-                assert_eq!(common(&file), Some(expected), "buffer size after entry {index}");
+                assert_eq!(shared_buffer(&file), Some(expected), "buffer size after entry {index}");
             }
             sleep(LARGE_BUFFER_IDLE_TIMEOUT * 5 / 2).await;
-            assert_eq!(common(&file), None, "the enlarged buffer is freed once WAL writes are small again");
+            assert_eq!(
+                shared_buffer(&file),
+                None,
+                "the enlarged buffer is freed once WAL writes are small again"
+            );
             wal.close();
             write_all(&mut wal, &mut file).await;
         });

@@ -46,7 +46,7 @@ impl Node {
         let child =
             command(&directory.path().join("data"), arguments).stderr(File::create(&log).unwrap()).spawn();
         let node = Self { child: child.unwrap(), log, directory };
-        node.wait_for("ready");
+        node.wait_for_log_line("ready");
         node
     }
 
@@ -54,17 +54,17 @@ impl Node {
         std::fs::read_to_string(&self.log).unwrap()
     }
 
-    /// Waits for and returns the first server log line that contains `what`.
-    fn wait_for(&self, what: &str) -> String {
+    /// Waits for and returns the first server log line that contains `needle`.
+    fn wait_for_log_line(&self, needle: &str) -> String {
         let started_at = Instant::now();
         loop {
             let log = self.log();
-            if let Some(line) = log.lines().find(|line| line.contains(what)) {
+            if let Some(line) = log.lines().find(|line| line.contains(needle)) {
                 return line.to_owned();
             }
             assert!(
                 started_at.elapsed() < TIMEOUT,
-                "no '{what}' in the log of {:?}:\n{log}",
+                "no '{needle}' in the log of {:?}:\n{log}",
                 self.directory.path()
             );
             sleep(Duration::from_millis(10));
@@ -72,22 +72,22 @@ impl Node {
     }
 
     /// The address in a line of the log.
-    fn address(&self, line: &str, before: &str) -> SocketAddr {
-        let line = self.wait_for(line);
-        let rest = &line[line.find(before).unwrap() + before.len()..];
+    fn logged_address(&self, line: &str, prefix: &str) -> SocketAddr {
+        let line = self.wait_for_log_line(line);
+        let rest = &line[line.find(prefix).unwrap() + prefix.len()..];
         rest.split(['"', '\\', ' ']).next().unwrap().parse().unwrap()
     }
 
-    fn admin(&self) -> SocketAddr {
-        self.address("admin endpoint listens", "address=")
+    fn admin_address(&self) -> SocketAddr {
+        self.logged_address("admin endpoint listens", "address=")
     }
 
-    fn kafka(&self) -> SocketAddr {
-        self.address("ready", "PLAINTEXT://")
+    fn kafka_address(&self) -> SocketAddr {
+        self.logged_address("ready", "PLAINTEXT://")
     }
 
     fn get(&self, path: &str) -> (u16, String) {
-        get(self.admin(), path)
+        get(self.admin_address(), path)
     }
 
     /// Sends SIGTERM and returns the exit status.
@@ -98,7 +98,7 @@ impl Node {
             rustix::process::Signal::TERM,
         )
         .unwrap();
-        wait(&mut self.child)
+        wait_for_exit(&mut self.child)
     }
 }
 
@@ -120,7 +120,7 @@ fn command(data: &std::path::Path, arguments: &[&str]) -> Command {
     command
 }
 
-fn wait(child: &mut Child) -> ExitStatus {
+fn wait_for_exit(child: &mut Child) -> ExitStatus {
     let started_at = Instant::now();
     loop {
         if let Some(status) = child.try_wait().unwrap() {
@@ -152,7 +152,7 @@ struct Client(TcpStream);
 
 impl Client {
     fn connect(node: &Node) -> Self {
-        let stream = TcpStream::connect(node.kafka()).unwrap();
+        let stream = TcpStream::connect(node.kafka_address()).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self(stream)
     }
@@ -176,10 +176,10 @@ impl Client {
         header.encode(&mut writer);
         let mut frame = BytesMut::from(&writer.finish().unwrap().to_contiguous()[4..]);
         request.encode(&mut frame, version).unwrap();
-        let mut whole = BytesMut::new();
-        whole.put_u32(frame.len() as u32);
-        whole.extend_from_slice(&frame);
-        let mut response = self.call(&header, &whole).into_rest();
+        let mut prefixed_frame = BytesMut::new();
+        prefixed_frame.put_u32(frame.len() as u32);
+        prefixed_frame.extend_from_slice(&frame);
+        let mut response = self.call(&header, &prefixed_frame).into_rest();
         A::decode(&mut response, version).unwrap()
     }
 
@@ -225,32 +225,35 @@ impl Client {
 
     /// Waits for the coordinator, then commits an offset.
     fn commit(&mut self, group: &str, topic: &str, offset: i64) {
-        let mut find = FindCoordinatorRequest::default();
-        find.key = text(group);
-        until(|| self.send::<_, FindCoordinatorResponse>(ApiKey::FindCoordinator, 3, &find).error_code == 0);
+        let mut find_request = FindCoordinatorRequest::default();
+        find_request.key = text(group);
+        wait_until(|| {
+            self.send::<_, FindCoordinatorResponse>(ApiKey::FindCoordinator, 3, &find_request).error_code == 0
+        });
         let mut partition = OffsetCommitRequestPartition::default();
         partition.committed_offset = offset;
-        let mut committed = OffsetCommitRequestTopic::default();
-        committed.name = TopicName(text(topic));
-        committed.partitions = vec![partition];
+        let mut request_topic = OffsetCommitRequestTopic::default();
+        request_topic.name = TopicName(text(topic));
+        request_topic.partitions = vec![partition];
         let mut request = OffsetCommitRequest::default();
         request.group_id = GroupId(text(group));
         request.generation_id_or_member_epoch = -1;
-        request.topics = vec![committed];
-        until(|| {
+        request.topics = vec![request_topic];
+        wait_until(|| {
             let response: OffsetCommitResponse = self.send(ApiKey::OffsetCommit, 8, &request);
             response.topics[0].partitions[0].error_code == 0
         });
     }
 
     /// Creates a topic by requesting its metadata, and waits until it has a leader.
-    fn create(&mut self, topic: &str) {
-        let mut wanted = chronik_net::codec::messages::metadata_request::MetadataRequestTopic::default();
-        wanted.name = Some(TopicName(text(topic)));
+    fn create_topic(&mut self, topic: &str) {
+        let mut request_topic =
+            chronik_net::codec::messages::metadata_request::MetadataRequestTopic::default();
+        request_topic.name = Some(TopicName(text(topic)));
         let mut request = MetadataRequest::default();
-        request.topics = Some(vec![wanted]);
+        request.topics = Some(vec![request_topic]);
         request.allow_auto_topic_creation = true;
-        until(|| {
+        wait_until(|| {
             let response: chronik_net::codec::messages::MetadataResponse =
                 self.send(ApiKey::Metadata, 9, &request);
             let partitions = &response.topics[0].partitions;
@@ -267,7 +270,7 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-fn until(mut condition: impl FnMut() -> bool) {
+fn wait_until(mut condition: impl FnMut() -> bool) {
     let started_at = Instant::now();
     while !condition() {
         assert!(started_at.elapsed() < TIMEOUT, "timed out waiting for the condition");
@@ -276,7 +279,7 @@ fn until(mut condition: impl FnMut() -> bool) {
 }
 
 /// Parses the samples of a scrape, keyed by name and labels. Fails on a line that violates the text format.
-fn samples(metrics: &str) -> BTreeMap<String, f64> {
+fn parse_samples(metrics: &str) -> BTreeMap<String, f64> {
     let mut types = BTreeMap::new();
     let mut samples = BTreeMap::new();
     for line in metrics.lines() {
@@ -290,9 +293,10 @@ fn samples(metrics: &str) -> BTreeMap<String, f64> {
             let (series, value) = line.rsplit_once(' ').unwrap_or_else(|| panic!("{line}"));
             let name = series.split('{').next().unwrap();
             let family = ["_bucket", "_sum", "_count"].iter().find_map(|suffix| name.strip_suffix(suffix));
-            let declared = types.get(name).or_else(|| types.get(family?).filter(|kind| *kind == "histogram"));
-            let declared = declared.unwrap_or_else(|| panic!("{name} has no TYPE"));
-            assert_eq!(declared == "counter", name.ends_with("_total"), "{line}");
+            let declared_type =
+                types.get(name).or_else(|| types.get(family?).filter(|kind| *kind == "histogram"));
+            let declared_type = declared_type.unwrap_or_else(|| panic!("{name} has no TYPE"));
+            assert_eq!(declared_type == "counter", name.ends_with("_total"), "{line}");
             assert!(series.len() == name.len() || series.ends_with("\"}"), "{line}");
             let value: f64 = value.parse().unwrap_or_else(|_| panic!("{line}"));
             assert!(samples.insert(series.to_owned(), value).is_none(), "{series} appears twice");
@@ -308,7 +312,7 @@ fn scrape_when_stable(node: &Node) -> (String, BTreeMap<String, f64>) {
     loop {
         let (status, metrics) = node.get("/metrics");
         assert_eq!(status, 200);
-        let samples = samples(&metrics);
+        let samples = parse_samples(&metrics);
         let sample = |series: &str| samples.get(series).copied();
         let transient_series = ["chronik_offline_partitions", "chronik_coordinators_loading"];
         let is_stable = transient_series.iter().all(|series| sample(series) == Some(0.0))
@@ -325,7 +329,7 @@ fn scrape_when_stable(node: &Node) -> (String, BTreeMap<String, f64>) {
 fn real_traffic_updates_every_documented_series() {
     let mut node = Node::start(&[]);
     let mut client = Client::connect(&node);
-    client.create("orders");
+    client.create_topic("orders");
     assert_eq!(client.produce("orders", 100), 0);
     let (error, bytes) = client.fetch("orders");
     assert!(error == 0 && bytes > 2_000);
@@ -335,7 +339,7 @@ fn real_traffic_updates_every_documented_series() {
 
     let (metrics, samples) = scrape_when_stable(&node);
     let value = |series: &str| *samples.get(series).unwrap_or_else(|| panic!("no {series} in:\n{metrics}"));
-    let exact = [
+    let exact_series = [
         ("chronik_records_in_total", 100.0),
         ("chronik_record_bytes_out_total", bytes as f64),
         ("chronik_produce_failed_total", 1.0),
@@ -379,10 +383,10 @@ fn real_traffic_updates_every_documented_series() {
         ("chronik_shard_up{shard=\"1\"}", 1.0),
         ("chronik_build_info{version=\"0.1.0\",node=\"1\"}", 1.0),
     ];
-    for (series, expected) in exact {
+    for (series, expected) in exact_series {
         assert_eq!(value(series), expected, "{series}");
     }
-    let positive = [
+    let positive_series = [
         "chronik_uptime_seconds",
         "chronik_record_bytes_in_total",
         "chronik_request_seconds_sum{api=\"Produce\"}",
@@ -406,7 +410,7 @@ fn real_traffic_updates_every_documented_series() {
         "process_max_fds",
         "process_threads",
     ];
-    for series in positive {
+    for series in positive_series {
         assert!(value(series) > 0.0, "{series}");
     }
     for cause in ["disk", "room", "work", "processor"] {
@@ -417,27 +421,28 @@ fn real_traffic_updates_every_documented_series() {
     for name in ["safety_wakes_total", "timer_late_seconds_max"] {
         assert!(value(&format!("chronik_shard_{name}{{shard=\"0\"}}")) >= 0.0);
     }
-    let idle = ["wal_pending_bytes", "produce_waiting", "produce_stalled", "fetch_waiting", "file_jobs"];
-    for name in idle {
+    let idle_gauges =
+        ["wal_pending_bytes", "produce_waiting", "produce_stalled", "fetch_waiting", "file_jobs"];
+    for name in idle_gauges {
         assert!(value(&format!("chronik_{name}{{shard=\"0\"}}")) >= 0.0);
     }
     assert!(value("chronik_partition_segments{topic=\"orders\",partition=\"0\"}") >= 0.0);
     assert_eq!(value("chronik_partitions"), value("chronik_leaders"));
 
-    status_agrees(&node);
+    assert_status_endpoints(&node);
     assert!(node.stop().success());
 }
 
 /// Checks `/health` and `/v1/…` after the traffic of the test above.
-fn status_agrees(node: &Node) {
+fn assert_status_endpoints(node: &Node) {
     let log = node.log();
-    let first = log.lines().next().unwrap();
-    for reported in
+    let first_line = log.lines().next().unwrap();
+    for expected in
         ["version=\"0.1.0\"", "PLAINTEXT://127.0.0.1:", "admin=", node.directory.path().to_str().unwrap()]
     {
         assert!(
-            first.contains(reported),
-            "the first line of the server log must contain {reported}: {first}"
+            first_line.contains(expected),
+            "the first line of the server log must contain {expected}: {first_line}"
         );
     }
     let json = |path: &str| {
@@ -454,7 +459,7 @@ fn status_agrees(node: &Node) {
         (&1.into(), &1.into(), &2.into())
     );
     assert_eq!(status["cluster_id"].as_str().unwrap().len(), 22);
-    assert_eq!(status["listeners"][0]["address"], node.kafka().to_string());
+    assert_eq!(status["listeners"][0]["address"], node.kafka_address().to_string());
     assert_eq!(status["shards"].as_array().unwrap().len(), 2);
     assert_eq!(status["shards"][1]["answers"], true);
     let partitions = json("/v1/partitions?limit=1000");
@@ -471,7 +476,7 @@ fn status_agrees(node: &Node) {
 #[test]
 fn bad_http_is_rejected_and_slow_clients_block_no_other() {
     let mut node = Node::start(&[]);
-    let admin = node.admin();
+    let admin = node.admin_address();
     let status = |request: &[u8]| exchange(admin, request).split(' ').nth(1).map(str::to_owned);
     assert_eq!(status(b"POST /metrics HTTP/1.1\r\nContent-Length: 3\r\n\r\nabc").as_deref(), Some("405"));
     assert_eq!(status(b"GET /nothing HTTP/1.1\r\n\r\n").as_deref(), Some("404"));
@@ -483,20 +488,20 @@ fn bad_http_is_rejected_and_slow_clients_block_no_other() {
     }
     assert_eq!(status(b"\x16\x03\x01\x02\x00\x01\x00\x01").as_deref(), Some("400"));
     assert_eq!(status(b"BREW / COFFEE\r\n\r\n").as_deref(), Some("400"));
-    let mut long = b"GET / HTTP/1.1\r\nX: ".to_vec();
-    long.resize(20_000, b'x');
-    assert_eq!(status(&long).as_deref(), Some("431"));
+    let mut oversized_request = b"GET / HTTP/1.1\r\nX: ".to_vec();
+    oversized_request.resize(20_000, b'x');
+    assert_eq!(status(&oversized_request).as_deref(), Some("431"));
     assert_eq!(status(b"GET /v1/partitions?limit=-1 HTTP/1.1\r\n\r\n").as_deref(), Some("400"));
 
-    let half = |_| {
+    let open_partial_request = |_| {
         let mut stream = TcpStream::connect(admin).unwrap();
         stream.write_all(b"GET /metr").unwrap();
         stream
     };
     // More slow clients than the endpoint has connections for.
-    let slow: Vec<TcpStream> = (0..600).map(half).collect();
+    let slow_clients: Vec<TcpStream> = (0..600).map(open_partial_request).collect();
     assert_eq!(node.get("/health/live").0, 200, "slow clients must not lock out other requests");
-    drop(slow);
+    drop(slow_clients);
     let mut concurrent_clients: Vec<TcpStream> =
         (0..200).map(|_| TcpStream::connect(admin).unwrap()).collect();
     concurrent_clients
@@ -507,7 +512,7 @@ fn bad_http_is_rejected_and_slow_clients_block_no_other() {
         client.read_to_string(&mut response).unwrap();
         assert!(response.starts_with("HTTP/1.1 200 "), "all simultaneous clients must be served: {response}");
     }
-    let _held = TcpStream::connect(admin).unwrap();
+    let _idle_client = TcpStream::connect(admin).unwrap();
     let started_at = Instant::now();
     assert!(node.stop().success());
     assert!(started_at.elapsed() < Duration::from_secs(5), "an idle client must not delay shutdown");
@@ -515,14 +520,14 @@ fn bad_http_is_rejected_and_slow_clients_block_no_other() {
 
 #[test]
 fn admin_port_in_use_gives_a_one_line_error() {
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = taken.local_addr().unwrap().to_string();
+    let occupying_listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = occupying_listener.local_addr().unwrap().to_string();
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let output = command(&directory.path().join("data"), &["--admin", &address]).output().unwrap();
     assert!(!output.status.success());
-    let reported = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(reported.lines().count(), 1, "{reported}");
-    assert!(reported.contains(&format!("listener admin: {address} is in use")), "{reported}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(stderr.lines().count(), 1, "{stderr}");
+    assert!(stderr.contains(&format!("listener admin: {address} is in use")), "{stderr}");
 }
 
 #[test]
@@ -532,28 +537,28 @@ fn the_endpoint_listens_on_ipv6() {
         return;
     }
     let node = Node::start(&["--admin", "[::1]:0"]);
-    assert!(node.admin().is_ipv6());
+    assert!(node.admin_address().is_ipv6());
     assert_eq!(node.get("/health").0, 200);
 }
 
 #[test]
 fn requests_are_logged_only_at_debug_and_without_colours() {
-    let quiet = Node::start(&[]);
-    let mut client = Client::connect(&quiet);
-    client.create("t");
+    let info_node = Node::start(&[]);
+    let mut client = Client::connect(&info_node);
+    client.create_topic("t");
     assert_eq!(client.produce("t", 1), 0);
-    assert_eq!(quiet.get("/metrics").0, 200);
-    let log = quiet.log();
+    assert_eq!(info_node.get("/metrics").0, 200);
+    let log = info_node.log();
     assert!(!log.contains(CLIENT_ID) && !log.contains("connection accepted"), "{log}");
     assert!(!log.contains('\x1b'), "the server log must have no colours when standard error is a file");
-    drop(quiet);
+    drop(info_node);
 
     let debug = ["--log", "info,chronik_core::handlers=debug", "--log-format", "json"];
     let debug_node = Node::start(&debug);
     let mut client = Client::connect(&debug_node);
-    client.create("t");
+    client.create_topic("t");
     assert_eq!(client.produce("t", 1), 0);
-    debug_node.wait_for("\"Produce\"");
+    debug_node.wait_for_log_line("\"Produce\"");
     let log = debug_node.log();
     let lines: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let count = |message: &str| lines.iter().filter(|line| line["fields"]["message"] == message).count();

@@ -61,11 +61,11 @@ impl Nodes {
         Self { directory, ports, children: (0..count).map(|_| None).collect() }
     }
 
-    fn data(&self, node: usize) -> PathBuf {
+    fn data_dir(&self, node: usize) -> PathBuf {
         self.directory.path().join(format!("node{node}"))
     }
 
-    fn kafka(&self, node: usize) -> String {
+    fn kafka_address(&self, node: usize) -> String {
         format!("127.0.0.1:{}", self.ports[node - 1][0])
     }
 
@@ -79,13 +79,13 @@ impl Nodes {
             "--node-id",
             &node.to_string(),
             "--kafka",
-            &self.kafka(node),
+            &self.kafka_address(node),
         ]);
-        command.args(["--admin", &format!("127.0.0.1:{admin}"), "--data-dir"]).arg(self.data(node));
+        command.args(["--admin", &format!("127.0.0.1:{admin}"), "--data-dir"]).arg(self.data_dir(node));
         if self.ports.len() > 1 {
             command.args(["--raft", &format!("127.0.0.1:{raft}")]);
-            for (at, [kafka, raft, _]) in self.ports.iter().enumerate() {
-                command.args(["--peer", &format!("{}=127.0.0.1:{kafka},127.0.0.1:{raft}", at + 1)]);
+            for (index, [kafka, raft, _]) in self.ports.iter().enumerate() {
+                command.args(["--peer", &format!("{}=127.0.0.1:{kafka},127.0.0.1:{raft}", index + 1)]);
             }
         }
         let log = File::create(self.directory.path().join(format!("log{node}"))).unwrap();
@@ -100,15 +100,20 @@ impl Nodes {
         }
     }
 
-    /// Runs a `cluster` command with this node as the bootstrap server.
-    fn cluster(&self, node: usize, arguments: &[&str]) -> Output {
+    /// Runs a `run_cluster_command` command with this node as the bootstrap server.
+    fn run_cluster_command(&self, node: usize, arguments: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_chronik-server"));
-        command.arg("cluster").args(arguments).args(["--bootstrap", &self.kafka(node), "--timeout", "60"]);
+        command.arg("cluster").args(arguments).args([
+            "--bootstrap",
+            &self.kafka_address(node),
+            "--timeout",
+            "60",
+        ]);
         command.stdin(Stdio::null()).output().unwrap()
     }
 
     fn run_ok(&self, node: usize, arguments: &[&str]) -> String {
-        let output = self.cluster(node, arguments);
+        let output = self.run_cluster_command(node, arguments);
         assert!(output.status.success(), "{arguments:?}: {output:?}\n{}", self.logs());
         String::from_utf8(output.stdout).unwrap()
     }
@@ -128,25 +133,26 @@ impl Nodes {
 
     fn wait_until_healthy(&self, node: usize) {
         let started_at = Instant::now();
-        while !self.cluster(node, &["health"]).status.success() {
-            let output = || String::from_utf8_lossy(&self.cluster(node, &["health"]).stdout).into_owned();
+        while !self.run_cluster_command(node, &["health"]).status.success() {
+            let output =
+                || String::from_utf8_lossy(&self.run_cluster_command(node, &["health"]).stdout).into_owned();
             assert!(started_at.elapsed() < TIMEOUT, "not healthy: {}\n{}", output(), self.logs());
             sleep(Duration::from_millis(100));
         }
     }
 
-    /// Waits until the output of `cluster health` through this node contains `printed`. Returns the exit code.
-    fn wait_for_health(&self, node: usize, printed: &str) -> Option<i32> {
+    /// Waits until the output of `cluster health` through this node contains `expected`. Returns the exit code.
+    fn wait_for_health(&self, node: usize, expected: &str) -> Option<i32> {
         let started_at = Instant::now();
         loop {
-            let output = self.cluster(node, &["health"]);
+            let output = self.run_cluster_command(node, &["health"]);
             let text = String::from_utf8_lossy(&output.stdout).into_owned();
-            if text.contains(printed) {
+            if text.contains(expected) {
                 return output.status.code();
             }
             assert!(
                 started_at.elapsed() < TIMEOUT,
-                "expected '{printed}' in the output, but got {output:?}\n{}",
+                "expected '{expected}' in the output, but got {output:?}\n{}",
                 self.logs()
             );
             sleep(Duration::from_millis(50));
@@ -154,24 +160,25 @@ impl Nodes {
     }
 
     fn refuses_connections(&self, node: usize) -> bool {
-        TcpStream::connect(self.kafka(node)).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        TcpStream::connect(self.kafka_address(node))
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     }
 
     /// Requests metadata as soon as the port opens. Returns the brokers listed, and whether the controller is
     /// among them.
-    fn first_response(&self, node: usize) -> (Vec<i32>, bool) {
+    fn wait_for_metadata(&self, node: usize) -> (Vec<i32>, bool) {
         let started_at = Instant::now();
         let mut stream = loop {
-            match TcpStream::connect(self.kafka(node)) {
+            match TcpStream::connect(self.kafka_address(node)) {
                 Ok(stream) => break stream,
                 Err(error) => assert!(started_at.elapsed() < TIMEOUT, "{error}\n{}", self.logs()),
             }
         };
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
         let response: MetadataResponse = send(&mut stream, ApiKey::Metadata, 5, &request);
-        let named: Vec<i32> = response.brokers.iter().map(|broker| broker.node_id.0).collect();
-        let has_controller = named.contains(&response.controller_id.0);
-        (named, has_controller)
+        let broker_ids: Vec<i32> = response.brokers.iter().map(|broker| broker.node_id.0).collect();
+        let has_controller = broker_ids.contains(&response.controller_id.0);
+        (broker_ids, has_controller)
     }
 
     fn log(&self, node: usize) -> String {
@@ -188,7 +195,7 @@ impl Nodes {
             .with_num_partitions(partitions)
             .with_replication_factor(replicas);
         let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
-        let mut stream = TcpStream::connect(self.kafka(node)).unwrap();
+        let mut stream = TcpStream::connect(self.kafka_address(node)).unwrap();
         let response: CreateTopicsResponse = send(&mut stream, ApiKey::CreateTopics, 7, &request);
         assert_eq!(response.topics[0].error_code, 0, "{response:?}");
     }
@@ -221,7 +228,7 @@ impl Drop for Nodes {
     }
 }
 
-fn any_file_contains(status: &Value, node: usize) -> u64 {
+fn replica_count(status: &Value, node: usize) -> u64 {
     let nodes = status["nodes"].as_array().unwrap();
     nodes.iter().find(|row| row["node"] == node).map_or(0, |row| row["holds"].as_u64().unwrap())
 }
@@ -237,28 +244,32 @@ fn commands_on_a_single_node() {
     assert!(nodes.run_ok(1, &["status"]).contains("METADATA QUORUM"));
     assert_eq!(nodes.run_ok(1, &["rebalance", "--dry-run"]), "balanced: nothing to move\n");
     assert!(nodes.run_ok(1, &["move-leader", "orders", "0", "1"]).contains("is led by node 1"));
-    for (rejected, reason) in [
+    for (arguments, reason) in [
         (&["drain", "1"][..], "no other node can take"),
         (&["remove", "1"], "holds replicas of 3 partition(s)"),
         (&["move-leader", "orders", "9", "1"], "there is no partition orders-9"),
         (&["drain", "7"], "there is no node 7; the nodes are [1]"),
     ] {
-        let output = nodes.cluster(1, rejected);
-        assert_eq!(output.status.code(), Some(1), "{rejected:?}: {output:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{rejected:?}: {output:?}");
+        let output = nodes.run_cluster_command(1, arguments);
+        assert_eq!(output.status.code(), Some(1), "{arguments:?}: {output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{arguments:?}: {output:?}");
     }
-    let data = nodes.data(1);
+    let data = nodes.data_dir(1);
     let recover = ["recover", "--unsafe", "--data-dir", data.to_str().unwrap(), "--yes"];
-    let running = nodes.cluster(1, &recover);
-    assert_eq!(running.status.code(), Some(1), "recover must reject a running node: {running:?}");
-    nodes.kill(1);
-    let unreachable = nodes.cluster(1, &["health"]);
-    assert_eq!(unreachable.status.code(), Some(3), "{unreachable:?}");
-    let unconfirmed = nodes.cluster(1, &recover[..4]);
+    let recover_output = nodes.run_cluster_command(1, &recover);
     assert_eq!(
-        unconfirmed.status.code(),
+        recover_output.status.code(),
         Some(1),
-        "recover must fail without the confirmation phrase: {unconfirmed:?}"
+        "recover must reject a running node: {recover_output:?}"
+    );
+    nodes.kill(1);
+    let health_output = nodes.run_cluster_command(1, &["health"]);
+    assert_eq!(health_output.status.code(), Some(3), "{health_output:?}");
+    let unconfirmed_output = nodes.run_cluster_command(1, &recover[..4]);
+    assert_eq!(
+        unconfirmed_output.status.code(),
+        Some(1),
+        "recover must fail without the confirmation phrase: {unconfirmed_output:?}"
     );
     assert!(nodes.run_ok(1, &recover).contains("is now the only node, with 3 partition(s)"));
     nodes.start_node(1);
@@ -275,22 +286,29 @@ fn node_accepts_clients_once_its_cluster_has_formed() {
     assert_eq!(nodes.wait_for_health(1, "not formed yet, waiting for nodes 2, 3"), Some(1));
     assert!(nodes.refuses_connections(1) && !nodes.log(1).contains(" ready "), "{}", nodes.log(1));
     assert!(nodes.log(1).contains("not formed yet, waiting for nodes 2, 3"), "{}", nodes.log(1));
-    let status = nodes.cluster(1, &["status"]);
+    let status = nodes.run_cluster_command(1, &["status"]);
     assert_eq!(status.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&status.stderr).contains("waiting for nodes 2, 3"), "{status:?}");
-    let health = nodes.cluster(1, &["health", "--json"]);
+    let health = nodes.run_cluster_command(1, &["health", "--json"]);
     let health: Value = serde_json::from_slice(&health.stdout).unwrap();
     assert_eq!(health["healthy"], false);
     assert!(health["problems"][0].as_str().unwrap().ends_with("waiting for nodes 2, 3"), "{health}");
 
     // A waiting node already holds its port, so a second node fails immediately with "in use".
-    let mut second = Command::new(env!("CARGO_BIN_EXE_chronik-server"));
-    second.args(["start", "--kafka", &nodes.kafka(1), "--admin", "127.0.0.1:0", "--data-dir"]);
-    let rejected = second.arg(nodes.data(9)).output().unwrap();
-    assert!(!rejected.status.success());
+    let mut second_command = Command::new(env!("CARGO_BIN_EXE_chronik-server"));
+    second_command.args([
+        "start",
+        "--kafka",
+        &nodes.kafka_address(1),
+        "--admin",
+        "127.0.0.1:0",
+        "--data-dir",
+    ]);
+    let second_output = second_command.arg(nodes.data_dir(9)).output().unwrap();
+    assert!(!second_output.status.success());
     assert!(
-        String::from_utf8_lossy(&rejected.stderr).contains("is in use by another process"),
-        "{rejected:?}"
+        String::from_utf8_lossy(&second_output.stderr).contains("is in use by another process"),
+        "{second_output:?}"
     );
 
     nodes.start_node(2);
@@ -298,7 +316,7 @@ fn node_accepts_clients_once_its_cluster_has_formed() {
     assert!(nodes.refuses_connections(1) && nodes.refuses_connections(2));
     nodes.start_node(3);
     for node in 1..=3 {
-        assert_eq!(nodes.first_response(node), (vec![1, 2, 3], true), "node {node}\n{}", nodes.logs());
+        assert_eq!(nodes.wait_for_metadata(node), (vec![1, 2, 3], true), "node {node}\n{}", nodes.logs());
     }
     nodes.wait_until_healthy(1);
 
@@ -308,8 +326,8 @@ fn node_accepts_clients_once_its_cluster_has_formed() {
     nodes.wait_for_health(1, "has lost its majority");
     assert!(nodes.refuses_connections(1));
     nodes.start_node(2);
-    let (named, has_controller) = nodes.first_response(1);
-    assert!(named.contains(&1) && has_controller, "{named:?}\n{}", nodes.logs());
+    let (broker_ids, has_controller) = nodes.wait_for_metadata(1);
+    assert!(broker_ids.contains(&1) && has_controller, "{broker_ids:?}\n{}", nodes.logs());
 }
 
 #[test]
@@ -318,17 +336,17 @@ fn one_of_three_nodes_is_drained_removed_and_added_again() {
     nodes.wait_until_healthy(1);
     nodes.create_topic(2, "orders", 6, 2);
     nodes.wait_until_healthy(2);
-    let all = nodes.status(3);
-    assert_eq!((1..=3).map(|node| any_file_contains(&all, node)).sum::<u64>(), 12);
+    let initial_status = nodes.status(3);
+    assert_eq!((1..=3).map(|node| replica_count(&initial_status, node)).sum::<u64>(), 12);
     assert_eq!(
-        nodes.cluster(1, &["remove", "3"]).status.code(),
+        nodes.run_cluster_command(1, &["remove", "3"]).status.code(),
         Some(1),
         "a node that has replicas must not be removed"
     );
 
     nodes.run_ok(1, &["drain", "3"]);
-    assert_eq!(any_file_contains(&nodes.status(1), 3), 0);
-    nodes.wait_for_status(2, |status| any_file_contains(status, 3) == 0);
+    assert_eq!(replica_count(&nodes.status(1), 3), 0);
+    nodes.wait_for_status(2, |status| replica_count(status, 3) == 0);
     nodes.run_ok(2, &["remove", "3"]);
     nodes.wait_for_status(1, |status| status["nodes"].as_array().unwrap().len() == 2);
 
@@ -347,11 +365,11 @@ fn one_of_three_nodes_is_drained_removed_and_added_again() {
     assert_eq!(nodes.status(1)["nodes"].as_array().unwrap().len(), 2);
 
     nodes.kill(3);
-    std::fs::remove_dir_all(nodes.data(3)).unwrap();
+    std::fs::remove_dir_all(nodes.data_dir(3)).unwrap();
     nodes.start_node(3);
     nodes.run_ok(1, &["add", "3", "--rebalance"]);
     nodes.wait_until_healthy(3);
-    assert_eq!((1..=3).map(|node| any_file_contains(&nodes.status(1), node)).collect::<Vec<_>>(), [4, 4, 4]);
-    nodes.wait_for_status(2, |status| (1..=3).all(|node| any_file_contains(status, node) == 4));
+    assert_eq!((1..=3).map(|node| replica_count(&nodes.status(1), node)).collect::<Vec<_>>(), [4, 4, 4]);
+    nodes.wait_for_status(2, |status| (1..=3).all(|node| replica_count(status, node) == 4));
     assert_eq!(nodes.run_ok(2, &["rebalance", "--dry-run"]), "balanced: nothing to move\n");
 }

@@ -11,7 +11,7 @@ use chronik_core::config::server::{ServerConfig, resolve};
 use chronik_wal::types::NodeId;
 use clap::Parser as _;
 
-fn deployed(name: &str) -> String {
+fn read_deploy_file(name: &str) -> String {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("deploy").join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
@@ -25,7 +25,7 @@ fn the_three_node_files_are_three_nodes_of_one_cluster() {
     let configs: Vec<ServerConfig> = (1..=3)
         .map(|node| {
             let name = format!("node{node}.toml");
-            let text = deployed(&name);
+            let text = read_deploy_file(&name);
             resolve(Some((&name, &text)), &BTreeMap::new(), &StartArgs::default()).unwrap()
         })
         .collect();
@@ -39,9 +39,9 @@ fn the_three_node_files_are_three_nodes_of_one_cluster() {
         assert_eq!(raft.bind, endpoint("127.0.0.1", 5000 + node));
         assert_eq!(config.admin, endpoint("127.0.0.1", 9643 + node));
         assert_eq!(config.peers, configs[0].peers, "all node files must have the same peer list");
-        let own = &config.peers[&config.node_id];
+        let own_peer = &config.peers[&config.node_id];
         assert_eq!(
-            (&own.kafka, &own.raft),
+            (&own_peer.kafka, &own_peer.raft),
             (&kafka.advertise, &raft.advertise),
             "the peer list matches the node's own addresses"
         );
@@ -53,7 +53,7 @@ fn the_three_node_files_are_three_nodes_of_one_cluster() {
 /// Returns the services of the compose file, each with its lines. Parsed manually, because the project has no
 /// YAML dependency.
 fn services() -> BTreeMap<String, Vec<String>> {
-    let text = deployed("compose.yaml");
+    let text = read_deploy_file("compose.yaml");
     let body = text.split("\nservices:\n").nth(1).and_then(|rest| rest.split("\nvolumes:\n").next()).unwrap();
     let mut services: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut current = String::new();
@@ -87,14 +87,14 @@ fn the_services_of_the_compose_file_are_three_nodes_of_one_cluster() {
             .collect();
         let config = resolve(None, &variables, &StartArgs::default()).unwrap();
         assert_eq!(config.node_id, NodeId(i32::from(node)));
-        let own = &config.peers[&config.node_id];
-        assert_eq!(own.raft, config.raft.as_ref().unwrap().advertise);
-        assert_eq!(own.kafka, config.listeners["PLAINTEXT"].advertise);
-        assert_eq!(own.kafka.host, *name, "the host name is the compose service name");
-        let outside = &config.listeners["EXTERNAL"];
-        assert_eq!(outside.advertise, endpoint("localhost", 9091 + node));
+        let own_peer = &config.peers[&config.node_id];
+        assert_eq!(own_peer.raft, config.raft.as_ref().unwrap().advertise);
+        assert_eq!(own_peer.kafka, config.listeners["PLAINTEXT"].advertise);
+        assert_eq!(own_peer.kafka.host, *name, "the host name is the compose service name");
+        let external_listener = &config.listeners["EXTERNAL"];
+        assert_eq!(external_listener.advertise, endpoint("localhost", 9091 + node));
         let ports = entries(service, "ports");
-        let port = outside.bind.port;
+        let port = external_listener.bind.port;
         assert!(ports.contains(&format!("- \"127.0.0.1:{port}:{port}\"").as_str()), "{ports:?}");
         assert!(ports.contains(&format!("- \"127.0.0.1:{}:9644\"", 9643 + node).as_str()), "{ports:?}");
         assert_eq!(entries(service, "security_opt"), ["- seccomp=unconfined"], "io_uring must be allowed");
@@ -104,12 +104,12 @@ fn the_services_of_the_compose_file_are_three_nodes_of_one_cluster() {
         assert!(config.data_dir.starts_with("/var/lib/chronik"), "the data is on the volume");
         peers.push(config.peers);
     }
-    assert!(peers.windows(2).all(|two| two[0] == two[1]));
+    assert!(peers.windows(2).all(|pair| pair[0] == pair[1]));
 }
 
 #[test]
-fn the_image_runs_our_command_line() {
-    let text = deployed("Dockerfile");
+fn dockerfile_command_and_environment_are_valid() {
+    let text = read_deploy_file("Dockerfile");
     assert!(text.contains("FROM rust:") && text.contains("AS build"));
     assert!(text.contains("COPY --from=build /src/target/dist/chronik-server /usr/local/bin/chronik-server"));
     assert!(text.contains("ENTRYPOINT [\"chronik-server\"]\nCMD [\"start\"]"));
@@ -127,8 +127,8 @@ fn the_image_runs_our_command_line() {
 }
 
 #[test]
-fn the_unit_starts_the_server_with_the_limits_that_it_needs() {
-    let text = deployed("chronik.service");
+fn systemd_unit_sets_required_limits() {
+    let text = read_deploy_file("chronik.service");
     let value = |key: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         line.unwrap_or_else(|| panic!("no {key}"))

@@ -18,7 +18,7 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// The module that only re-exports items under their former paths, from every layer.
-const FORMER: &str = "former";
+const FORMER_MODULE: &str = "former";
 
 fn layer(module: &str) -> usize {
     LAYERS
@@ -34,20 +34,20 @@ fn imports(source: &str) -> impl Iterator<Item = &str> {
         .map(|rest| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default())
 }
 
-fn check(directory: &Path, module: Option<&str>, violations: &mut Vec<String>) -> usize {
+fn check_imports(directory: &Path, module: Option<&str>, violations: &mut Vec<String>) -> usize {
     let mut count = 0;
     for entry in directory.read_dir().unwrap() {
         let path = entry.unwrap().path();
         let stem = path.file_stem().unwrap().to_str().unwrap().to_owned();
         let module = module.unwrap_or(&stem);
         if path.is_dir() {
-            count += check(&path, Some(module), violations);
+            count += check_imports(&path, Some(module), violations);
         } else if path.extension().is_some_and(|extension| extension == "rs")
             && module != "lib"
-            && module != FORMER
+            && module != FORMER_MODULE
         {
             let source = std::fs::read_to_string(&path).unwrap();
-            for import in imports(&source).filter(|import| ![module, FORMER].contains(import)) {
+            for import in imports(&source).filter(|import| ![module, FORMER_MODULE].contains(import)) {
                 count += 1;
                 if layer(import) <= layer(module) {
                     violations.push(format!("{}: crate::{import}", path.display()));
@@ -59,9 +59,9 @@ fn check(directory: &Path, module: Option<&str>, violations: &mut Vec<String>) -
 }
 
 #[test]
-fn imports_go_down_only() {
+fn modules_import_only_from_lower_layers() {
     let mut violations = Vec::new();
-    let count = check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), None, &mut violations);
+    let count = check_imports(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), None, &mut violations);
     assert!(count > 100, "only {count} imports were found");
     assert_eq!(violations, [""; 0], "these imports are from a higher layer or from the same layer");
 }
@@ -71,10 +71,11 @@ fn imports_go_down_only() {
 fn request_paths_in_the_header_name_existing_files() {
     let crate_root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let header = std::fs::read_to_string(crate_root.join("src/lib.rs")).unwrap();
-    let walks: Vec<&str> = header.split("```").skip(1).step_by(2).collect();
-    assert_eq!(walks.len(), 2, "the header must have two request paths: produce and fetch");
-    for walk in walks {
-        let words = walk.lines().filter_map(|line| line.strip_prefix("//! ")?.split_whitespace().next());
+    let request_paths: Vec<&str> = header.split("```").skip(1).step_by(2).collect();
+    assert_eq!(request_paths.len(), 2, "the header must have two request paths: produce and fetch");
+    for request_path in request_paths {
+        let words =
+            request_path.lines().filter_map(|line| line.strip_prefix("//! ")?.split_whitespace().next());
         let files: Vec<&str> = words.collect();
         assert!(files.len() >= 4, "{files:?}");
         for file in &files {
@@ -105,7 +106,7 @@ fn sources(directory: &Path) -> Vec<(String, String)> {
 /// Checks that new code cannot destroy data without naming a reason (core/docs/safety.md, rule 37).
 #[test]
 fn only_a_few_files_delete_data() {
-    let calls = [
+    let delete_calls = [
         ".remove_file(",
         "fs::remove_",
         ".remove_dir_all(",
@@ -114,7 +115,7 @@ fn only_a_few_files_delete_data() {
         "StoreRequest::Delete(",
         "StoreRequest::Sweep(",
     ];
-    let allowed = [
+    let allowed_paths = [
         // The functions that take a reason, and the disks below them.
         "wal/src/disk/",
         "src/node/disk.rs",
@@ -126,7 +127,7 @@ fn only_a_few_files_delete_data() {
         "wal/src/lock.rs",
         "src/node/outdated.rs",
     ];
-    let all = [
+    let all_sources = [
         "src",
         "shard/src",
         "shard/partition/src",
@@ -138,13 +139,13 @@ fn only_a_few_files_delete_data() {
     ]
     .map(|folder| sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)))
     .concat();
-    let deleting: Vec<_> = all
+    let deleting_files: Vec<_> = all_sources
         .iter()
-        .filter(|(_, source)| calls.iter().any(|call| source.contains(call)))
+        .filter(|(_, source)| delete_calls.iter().any(|call| source.contains(call)))
         .map(|(path, _)| path)
         .collect();
-    assert!(deleting.len() >= allowed.len(), "{deleting:?}");
+    assert!(deleting_files.len() >= allowed_paths.len(), "{deleting_files:?}");
     let violations: Vec<_> =
-        deleting.iter().filter(|path| !allowed.iter().any(|part| path.contains(part))).collect();
+        deleting_files.iter().filter(|path| !allowed_paths.iter().any(|part| path.contains(part))).collect();
     assert!(violations.is_empty(), "use wal/src/disk/destroy.rs or remote/deletions.rs in {violations:?}");
 }

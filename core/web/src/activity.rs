@@ -17,7 +17,7 @@ pub const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 pub(crate) const SAMPLES_MAX: usize = 300;
 
 /// The number of Produce requests in each bucket of [`LATENCY_BOUNDS_US`], and beyond the last one.
-pub(crate) type Latencies = [u64; LATENCY_BOUNDS_US.len() + 1];
+pub(crate) type LatencyCounts = [u64; LATENCY_BOUNDS_US.len() + 1];
 
 /// One second of a node. The short field names keep the report small.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct Sample {
     /// Bytes in, bytes out, records in and records out, per second.
     #[serde(rename = "r")]
     pub(crate) rates: [u64; 4],
-    /// The index and count of each bucket of [`Latencies`] that is not empty.
+    /// The index and count of each bucket of [`LatencyCounts`] that is not empty.
     #[serde(rename = "p")]
     pub(crate) produce_latencies: Vec<(u8, u64)>,
     /// The load of each shard, in percent of a core.
@@ -95,43 +95,48 @@ impl History {
 pub struct Sampler<'a> {
     history: &'a History,
     shards: &'a [Arc<ShardMetrics>],
-    last: Reading,
+    last_snapshot: CounterSnapshot,
 }
 
 /// The counters at one moment, summed over all shards.
-struct Reading {
+struct CounterSnapshot {
     at: Instant,
     totals: [u64; 4],
-    latencies: Latencies,
+    latencies: LatencyCounts,
 }
 
-impl Reading {
-    fn of(shards: &[Arc<ShardMetrics>], at: Instant) -> Self {
-        let mut reading = Self { at, totals: [0; 4], latencies: Latencies::default() };
+impl CounterSnapshot {
+    fn capture(shards: &[Arc<ShardMetrics>], at: Instant) -> Self {
+        let mut snapshot = Self { at, totals: [0; 4], latencies: LatencyCounts::default() };
         for shard in shards {
             let counters = [&shard.bytes_in, &shard.bytes_out, &shard.records_in, &shard.records_out];
-            reading.totals.iter_mut().zip(counters).for_each(|(sum, counter)| *sum += counter.get());
+            snapshot.totals.iter_mut().zip(counters).for_each(|(sum, counter)| *sum += counter.get());
             let produce = &shard.apis[usize::from(ApiKey::Produce.key().unsigned_abs())];
-            reading.latencies.iter_mut().zip(produce.latency.counts()).for_each(|(sum, count)| *sum += count);
+            snapshot
+                .latencies
+                .iter_mut()
+                .zip(produce.latency.counts())
+                .for_each(|(sum, count)| *sum += count);
         }
-        reading
+        snapshot
     }
 }
 
 impl<'a> Sampler<'a> {
     /// Starts sampling from the current values of the counters.
     pub fn new(history: &'a History, shards: &'a [Arc<ShardMetrics>], now: Instant) -> Self {
-        Self { history, shards, last: Reading::of(shards, now) }
+        Self { history, shards, last_snapshot: CounterSnapshot::capture(shards, now) }
     }
 
     /// Adds a sample for the time since the last one.
     pub fn sample(&mut self, now: Instant) {
-        let before = std::mem::replace(&mut self.last, Reading::of(self.shards, now));
-        let elapsed_ms = ((now - before.at).as_millis() as u64).max(1);
-        let counts = self.last.latencies.iter().zip(before.latencies).map(|(now, before)| now - before);
+        let previous = std::mem::replace(&mut self.last_snapshot, CounterSnapshot::capture(self.shards, now));
+        let elapsed_ms = ((now - previous.at).as_millis() as u64).max(1);
+        let counts =
+            self.last_snapshot.latencies.iter().zip(previous.latencies).map(|(now, previous)| now - previous);
         let sample = Sample {
             rates: std::array::from_fn(|index| {
-                (self.last.totals[index] - before.totals[index]) * 1_000 / elapsed_ms
+                (self.last_snapshot.totals[index] - previous.totals[index]) * 1_000 / elapsed_ms
             }),
             produce_latencies: (0..).zip(counts).filter(|(_, count)| *count > 0).collect(),
             loads: self.shards.iter().map(|shard| (shard.load_permille.get() / 10).min(100) as u8).collect(),

@@ -36,7 +36,7 @@ impl Credentials {
         let (scheme, value) = value.split_once(' ')?;
         match scheme.to_ascii_lowercase().as_str() {
             // A malformed value is treated as a wrong password: no user has an empty password.
-            "basic" => Some(basic(value.trim()).unwrap_or(Self::Password(Vec::new()))),
+            "basic" => Some(parse_basic(value.trim()).unwrap_or(Self::Password(Vec::new()))),
             "bearer" => Some(Self::Token(value.trim().to_owned())),
             _ => None,
         }
@@ -44,7 +44,7 @@ impl Credentials {
 }
 
 /// Decodes base64 `user:password`.
-fn basic(value: &str) -> Option<Credentials> {
+fn parse_basic(value: &str) -> Option<Credentials> {
     let pair = STANDARD.decode(value).ok()?;
     let colon = pair.iter().position(|byte| *byte == b':')?;
     Some(Credentials::password(&pair[..colon], &pair[colon + 1..]))
@@ -54,7 +54,7 @@ fn basic(value: &str) -> Option<Credentials> {
 mod tests {
     use super::*;
 
-    fn of(header: &str) -> Option<Credentials> {
+    fn parse_header(header: &str) -> Option<Credentials> {
         let (name, value) = header.split_once(':').unwrap();
         Credentials::of(&HeaderMap::from_iter([(name.parse().unwrap(), value.parse().unwrap())]))
     }
@@ -63,21 +63,21 @@ mod tests {
     fn parses_both_schemes_regardless_of_case_and_spacing() {
         let password = |text: &str| Some(Credentials::Password(text.as_bytes().to_vec()));
         for header in ["Authorization: Basic YWxpY2U6YTpi", "authorization:basic  YWxpY2U6YTpi "] {
-            assert_eq!(of(header), password("\0alice\0a:b"), "only the first colon ends the name");
+            assert_eq!(parse_header(header), password("\0alice\0a:b"), "only the first colon ends the name");
         }
-        assert_eq!(of("Authorization: Bearer a.b.c"), Some(Credentials::Token("a.b.c".to_owned())));
-        for broken in ["Authorization: Basic ~", "Authorization: Basic YWxpY2U="] {
-            assert_eq!(of(broken), password(""), "{broken}");
+        assert_eq!(parse_header("Authorization: Bearer a.b.c"), Some(Credentials::Token("a.b.c".to_owned())));
+        for malformed_header in ["Authorization: Basic ~", "Authorization: Basic YWxpY2U="] {
+            assert_eq!(parse_header(malformed_header), password(""), "{malformed_header}");
         }
-        for none in
+        for ignored_header in
             ["X-Authorization: Basic YTpi", "Authorization: Digest x=y", "Authorization: Basic", "A: b"]
         {
-            assert_eq!(of(none), None, "{none}");
+            assert_eq!(parse_header(ignored_header), None, "{ignored_header}");
         }
     }
 
     #[test]
     fn debug_output_hides_secrets() {
-        assert_eq!(format!("{:?}", of("Authorization: Basic YWxpY2U6YTpi")), "Some([hidden])");
+        assert_eq!(format!("{:?}", parse_header("Authorization: Basic YWxpY2U6YTpi")), "Some([hidden])");
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn size(bytes: impl TryInto<u64>) -> String {
 
 /// Returns a number with up to three significant digits, in the largest of the units that keeps it at 1 or more.
 /// Each unit is 1,000 times the previous one.
-pub(super) fn scaled(mut number: f64, units: &[&str]) -> String {
+pub(super) fn with_scaled_unit(mut number: f64, units: &[&str]) -> String {
     let mut unit = 0;
     while number >= 999.5 && unit + 1 < units.len() {
         (number, unit) = (number / 1e3, unit + 1);
@@ -46,15 +46,15 @@ pub(super) fn scaled(mut number: f64, units: &[&str]) -> String {
 }
 
 pub(super) fn byte_rate(per_second: f64) -> String {
-    scaled(per_second, &[" B/s", " kB/s", " MB/s", " GB/s"])
+    with_scaled_unit(per_second, &[" B/s", " kB/s", " MB/s", " GB/s"])
 }
 
 pub(super) fn record_rate(per_second: f64) -> String {
-    scaled(per_second, &["/s", "k/s", "M/s"])
+    with_scaled_unit(per_second, &["/s", "k/s", "M/s"])
 }
 
 pub(super) fn latency(microseconds: f64) -> String {
-    scaled(microseconds, &[" µs", " ms", " s"])
+    with_scaled_unit(microseconds, &[" µs", " ms", " s"])
 }
 
 /// Returns a duration in the largest unit of which it has at least two.
@@ -62,7 +62,7 @@ pub(super) fn duration(ms: u64) -> String {
     let units = [(86_400_000, "days"), (3_600_000, "h"), (60_000, "min")];
     match units.into_iter().find(|(length, _)| ms >= 2 * length) {
         Some((length, unit)) => format!("{} {unit}", count(ms / length)),
-        None => scaled(ms as f64, &[" ms", " s"]),
+        None => with_scaled_unit(ms as f64, &[" ms", " s"]),
     }
 }
 

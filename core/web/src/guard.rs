@@ -9,10 +9,10 @@ use hyper::http::uri::Authority;
 use hyper::{Method, StatusCode};
 use maud::Markup;
 
-use super::page_request::Problem;
+use super::page_request::PageError;
 use crate::http::{Request, Response};
 
-const HEADERS: [(&str, &str); 5] = [
+const SECURITY_HEADERS: [(&str, &str); 5] = [
     (
         "content-security-policy",
         "default-src 'self'; frame-ancestors 'none'; form-action 'self'; base-uri 'none'",
@@ -28,28 +28,28 @@ const HEADERS: [(&str, &str); 5] = [
 ///
 /// A foreign site can point a name of its own at the console's address (DNS rebinding), so only known names are
 /// accepted. It cannot do so with an IP address.
-pub(super) fn check(request: &Request, names: &[String]) -> Result<(), Problem> {
-    let host = header(request, HOST).unwrap_or_default().to_ascii_lowercase();
+pub(super) fn check(request: &Request, allowed_hosts: &[String]) -> Result<(), PageError> {
+    let host = single_header(request, HOST).unwrap_or_default().to_ascii_lowercase();
     let authority = host.parse::<Authority>().ok().filter(|_| !host.contains('@'));
     let name = authority.as_ref().map_or("", Authority::host);
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    if !is_address && name != "localhost" && !names.iter().any(|known| known == name) {
+    if !is_address && name != "localhost" && !allowed_hosts.iter().any(|known| known == name) {
         let text =
             format!("The console does not respond to the host name '{name}'. Add it to console.hosts.");
-        return Err(Problem::new(421, text));
+        return Err(PageError::new(421, text));
     }
     // The scheme is ignored, because a proxy may terminate TLS.
-    let origin = header(request, ORIGIN).and_then(|origin| origin.split_once("://"));
+    let origin = single_header(request, ORIGIN).and_then(|origin| origin.split_once("://"));
     match *request.method() {
         Method::GET | Method::HEAD => Ok(()),
         Method::POST if origin.is_some_and(|(_, origin)| origin.eq_ignore_ascii_case(&host)) => Ok(()),
-        Method::POST => Err(Problem::new(403, "The form was not sent from a page of this console.")),
-        _ => Err(Problem::new(405, "The console accepts only GET, HEAD and POST.")),
+        Method::POST => Err(PageError::new(403, "The form was not sent from a page of this console.")),
+        _ => Err(PageError::new(405, "The console accepts only GET, HEAD and POST.")),
     }
 }
 
 /// Returns the value of a header that occurs exactly once.
-fn header(request: &Request, name: HeaderName) -> Option<&str> {
+fn single_header(request: &Request, name: HeaderName) -> Option<&str> {
     let mut values = request.headers().get_all(name).iter();
     values.next().filter(|_| values.next().is_none())?.to_str().ok()
 }
@@ -61,7 +61,8 @@ pub(super) fn response(status: u16, media_type: &'static str, body: impl Into<By
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     headers.extend(
-        HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))),
+        SECURITY_HEADERS
+            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))),
     );
     if status == 405 {
         headers.insert(ALLOW, HeaderValue::from_static("GET, HEAD"));

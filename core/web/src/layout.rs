@@ -7,10 +7,10 @@ use maud::{DOCTYPE, Markup, html};
 
 use super::format::count;
 use super::login::User;
-use super::page_request::Problem;
+use super::page_request::PageError;
 use super::params::Params;
 
-pub(super) const READ_ONLY: &str = "This console is read-only (console.read_only).";
+pub(super) const READ_ONLY_NOTICE: &str = "This console is read-only (console.read_only).";
 
 /// Number of rows on one page of a list.
 const ROWS_PER_PAGE: usize = 50;
@@ -46,18 +46,18 @@ impl Page {
     }
 
     /// Creates a page that has only a title above its body.
-    pub(super) fn titled(title: &str, body: Markup) -> Self {
+    pub(super) fn with_title(title: &str, body: Markup) -> Self {
         Self::new(title, &html! {}, &html! {}, body)
     }
 
     /// Creates the page that is shown when the requested one has failed.
     pub(super) fn failed() -> Self {
-        Self::titled("This page cannot be shown", html! {})
+        Self::with_title("This page cannot be shown", html! {})
     }
 }
 
 /// The surroundings of a page.
-pub(super) struct Frame<'a> {
+pub(super) struct PageChrome<'a> {
     /// The path of the navigation entry that is current.
     pub(super) section: &'a str,
     pub(super) user: &'a User,
@@ -65,10 +65,10 @@ pub(super) struct Frame<'a> {
     pub(super) node: i32,
     pub(super) is_read_only: bool,
     pub(super) warnings: &'a BTreeSet<String>,
-    pub(super) failure: Option<&'a Problem>,
+    pub(super) failure: Option<&'a PageError>,
 }
 
-impl Frame<'_> {
+impl PageChrome<'_> {
     pub(super) fn render(&self, page: &Page) -> Markup {
         let body = html! {
             div.app {
@@ -113,7 +113,7 @@ pub(super) fn bare_page(title: &str, content: &Markup) -> Markup {
 }
 
 /// Returns the content of an error page without navigation.
-pub(super) fn problem(problem: &Problem) -> Markup {
+pub(super) fn error_content(problem: &PageError) -> Markup {
     html! { h1 { "Error " (problem.status) } p { (problem.text) } }
 }
 
@@ -164,15 +164,15 @@ pub(super) fn empty(title: &str, hint: &Markup) -> Markup {
 
 /// The meaning of a badge's colour.
 #[derive(Clone, Copy)]
-pub(super) enum Tone {
+pub(super) enum BadgeStyle {
     Good,
     Warn,
     Bad,
     Plain,
 }
 
-pub(super) fn badge(tone: Tone, text: impl Display) -> Markup {
-    let class = ["good", "warn", "bad", "plain"][tone as usize];
+pub(super) fn badge(style: BadgeStyle, text: impl Display) -> Markup {
+    let class = ["good", "warn", "bad", "plain"][style as usize];
     html! { span class={ "badge " (class) } { (text.to_string()) } }
 }
 
@@ -191,7 +191,7 @@ pub(super) fn tabs(tabs: &[(String, &str)], current: &str) -> Markup {
 }
 
 /// Returns a menu with these values and names.
-pub(super) fn menu(params: &Params, name: &str, options: &[(&str, &str)]) -> Markup {
+pub(super) fn select_menu(params: &Params, name: &str, options: &[(&str, &str)]) -> Markup {
     html! {
         select name=(name) {
             @for (value, text) in options { option value=(value) selected[params.get(name) == *value] { (text) } }
@@ -200,37 +200,37 @@ pub(super) fn menu(params: &Params, name: &str, options: &[(&str, &str)]) -> Mar
 }
 
 /// Returns the form that filters a list by the parameter `q`, with further fields.
-pub(super) fn filter(params: &Params, label: &str, more: &Markup) -> Markup {
+pub(super) fn filter_form(params: &Params, label: &str, extra_fields: &Markup) -> Markup {
     html! {
         form.toolbar role="search" {
             input.grow type="search" name="q" value=(params.get("q")) placeholder=(label) aria-label=(label);
-            (more)
+            (extra_fields)
             button { "Filter" }
         }
     }
 }
 
 /// Returns the test for the filter of a list, which ignores case.
-pub(super) fn matcher(params: &Params) -> impl Fn(&str) -> bool + use<> {
-    let wanted = params.get("q").trim().to_lowercase();
-    move |name| wanted.is_empty() || name.to_lowercase().contains(&wanted)
+pub(super) fn name_matcher(params: &Params) -> impl Fn(&str) -> bool + use<> {
+    let query = params.get("q").trim().to_lowercase();
+    move |name| query.is_empty() || name.to_lowercase().contains(&query)
 }
 
 /// Keeps the rows of the requested page, and returns the links to the other pages. The links keep the parameters in
-/// `kept`.
-pub(super) fn paginate<T>(rows: &mut Vec<T>, params: &Params, kept: &[&str]) -> Markup {
-    let (total, last) = (rows.len(), rows.len().div_ceil(ROWS_PER_PAGE).max(1));
-    let page = params.get("page").parse().unwrap_or(1).clamp(1, last);
+/// `preserved_params`.
+pub(super) fn paginate<T>(rows: &mut Vec<T>, params: &Params, preserved_params: &[&str]) -> Markup {
+    let (total, last_page) = (rows.len(), rows.len().div_ceil(ROWS_PER_PAGE).max(1));
+    let page = params.get("page").parse().unwrap_or(1).clamp(1, last_page);
     let skipped = (page - 1) * ROWS_PER_PAGE;
     rows.truncate(skipped + ROWS_PER_PAGE);
     rows.drain(..skipped);
-    let link = |page: usize| params.link(kept, &[("page", &page.to_string())]);
+    let link = |page: usize| params.link(preserved_params, &[("page", &page.to_string())]);
     html! {
-        @if last > 1 {
+        @if last_page > 1 {
             div.pager {
                 span { (count(skipped + 1)) "–" (count(skipped + rows.len())) " of " (count(total)) }
                 @if page > 1 { a.button href=(link(page - 1)) rel="prev" { "Previous" } }
-                @if page < last { a.button href=(link(page + 1)) rel="next" { "Next" } }
+                @if page < last_page { a.button href=(link(page + 1)) rel="next" { "Next" } }
             }
         }
     }

@@ -43,12 +43,12 @@ use chronik_net::acceptor::BoundListener;
 use hyper::Method;
 use rustls::ServerConfig;
 
-use self::layout::{Frame, Page};
+use self::layout::{Page, PageChrome};
 pub use self::login::Authenticator;
 use self::login::User;
-use self::page_request::{PageRequest, Problem};
+use self::page_request::{PageError, PageRequest};
 use self::params::Params;
-use self::records::Searches;
+use self::records::SearchLimiter;
 use self::relay::Relay;
 use self::sessions::Sessions;
 use self::tunnel::Throttles;
@@ -102,7 +102,7 @@ impl Console {
             authenticator,
             node: OnceLock::new(),
             sessions: Sessions::default(),
-            searches: Searches::default(),
+            searches: SearchLimiter::default(),
             throttles: Arc::default(),
         });
         Ok(Self { _server: Server::start(listener, state.clone())?, state, url })
@@ -122,7 +122,7 @@ struct State {
     /// Empty until the node accepts clients.
     node: OnceLock<Arc<NodeHandle>>,
     sessions: Sessions,
-    searches: Searches,
+    searches: SearchLimiter,
     throttles: Arc<Throttles>,
 }
 
@@ -140,24 +140,31 @@ impl Site for State {
     }
 
     fn reject(&self, status: u16, reason: &str) -> Response {
-        guard::html(status, layout::bare_page("Error", &layout::problem(&Problem::new(status, reason))))
+        guard::html(
+            status,
+            layout::bare_page("Error", &layout::error_content(&PageError::new(status, reason))),
+        )
     }
 }
 
 impl State {
-    fn try_respond(&self, request: &Request, client: &ClientInfo) -> Result<Response, Problem> {
+    fn try_respond(&self, request: &Request, client: &ClientInfo) -> Result<Response, PageError> {
         guard::check(request, &self.config.hosts)?;
         let (path, is_post) = (request.uri().path(), request.method() == Method::POST);
         if let Some((_, media_type, content)) = ASSETS.iter().find(|asset| asset.0 == path && !is_post) {
             return Ok(guard::response(200, media_type, *content));
         }
-        let node =
-            self.node.get().ok_or_else(|| Problem::new(503, "The node is starting. Reload in a moment."))?;
-        let params = Params::of(request);
+        let node = self
+            .node
+            .get()
+            .ok_or_else(|| PageError::new(503, "The node is starting. Reload in a moment."))?;
+        let params = Params::from_request(request);
         if path == login::PATH {
             return self.login_page(request, client, node, &params);
         }
-        let Some(user) = self.user_of(request, client, node)? else { return Ok(login::redirect(request)) };
+        let Some(user) = self.identify_user(request, client, node)? else {
+            return Ok(login::redirect_to_login(request));
+        };
         if is_post {
             self.sessions.check_token(&user.token_subject(), params.get("token"))?;
             if path == "/logout" {
@@ -182,9 +189,9 @@ impl State {
         let mut failure = None;
         if request.method() == Method::POST {
             let action_result = match route.action {
-                None => Err(Problem::new(405, "This page has no form.")),
-                Some(_) if self.config.is_read_only => Err(Problem::new(403, layout::READ_ONLY)),
-                Some(action) => page_request.change(action),
+                None => Err(PageError::new(405, "This page has no form.")),
+                Some(_) if self.config.is_read_only => Err(PageError::new(403, layout::READ_ONLY_NOTICE)),
+                Some(action) => page_request.run_action(action),
             };
             match action_result {
                 Ok(location) => return guard::redirect(&location),
@@ -196,7 +203,7 @@ impl State {
             Page::failed()
         });
         let failure = failure.or(page_request.failure);
-        let frame = Frame {
+        let chrome = PageChrome {
             section: route.section,
             user,
             token: &page_request.token,
@@ -205,6 +212,6 @@ impl State {
             warnings: &page_request.warnings,
             failure: failure.as_ref(),
         };
-        guard::html(failure.as_ref().map_or(200, |problem| problem.status), frame.render(&page))
+        guard::html(failure.as_ref().map_or(200, |problem| problem.status), chrome.render(&page))
     }
 }

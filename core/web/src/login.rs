@@ -14,7 +14,7 @@ use hyper::Method;
 use hyper::header::{COOKIE, HeaderValue, ORIGIN, SET_COOKIE};
 use maud::html;
 
-use super::page_request::Problem;
+use super::page_request::PageError;
 use super::params::{Params, link};
 use super::{NodeHandle, State, guard, layout};
 use crate::credentials::Credentials;
@@ -23,7 +23,7 @@ use crate::http::{ClientInfo, Request, Response};
 /// The path of the login form, which is also the subject of that form's token.
 pub(super) const PATH: &str = "/login";
 
-const REJECTED: &str = "The user name, password or token is not valid.";
+const INVALID_CREDENTIALS_TEXT: &str = "The user name, password or token is not valid.";
 
 /// The node's TLS settings for the console, and its checks of credentials.
 pub trait Authenticator: Send + Sync {
@@ -61,19 +61,19 @@ impl User {
 }
 
 /// Redirects to the login form, which returns to the requested page afterwards.
-pub(super) fn redirect(request: &Request) -> Response {
+pub(super) fn redirect_to_login(request: &Request) -> Response {
     let target = request.uri().path_and_query().filter(|target| target.path() != "/logout");
     guard::redirect(&link(PATH, &[("next", target.map_or("/", |target| target.as_str()))]))
 }
 
 impl State {
     /// Returns the user, or `None` if a login is required.
-    pub(super) fn user_of(
+    pub(super) fn identify_user(
         &self,
         request: &Request,
         client: &ClientInfo,
         node: &NodeHandle,
-    ) -> Result<Option<User>, Problem> {
+    ) -> Result<Option<User>, PageError> {
         let without_session = |identity| User { identity, session: None };
         if !self.config.requires_login {
             return Ok(Some(without_session(Identity::anonymous())));
@@ -95,7 +95,7 @@ impl State {
             return Ok(self.authenticator.certificate_identity(client).map(without_session));
         };
         let identity = self.authenticator.authenticate(&credentials, client.address, &security);
-        identity.map(without_session).map(Some).ok_or_else(|| Problem::new(403, REJECTED))
+        identity.map(without_session).map(Some).ok_or_else(|| PageError::new(403, INVALID_CREDENTIALS_TEXT))
     }
 
     /// Shows the login form, or starts a session for the credentials in it.
@@ -105,7 +105,7 @@ impl State {
         client: &ClientInfo,
         node: &NodeHandle,
         params: &Params,
-    ) -> Result<Response, Problem> {
+    ) -> Result<Response, PageError> {
         if !self.config.requires_login {
             return Ok(guard::redirect("/"));
         }
@@ -125,7 +125,7 @@ impl State {
         let form = html! {
             h1 { "Log in" }
             p.muted { "Use your account of the cluster. The console shows what your ACLs allow." }
-            @if is_post { p.banner.bad role="alert" { (REJECTED) } }
+            @if is_post { p.banner.bad role="alert" { (INVALID_CREDENTIALS_TEXT) } }
             form.fields method="post" action=(PATH) {
                 input type="hidden" name="token" value=(self.sessions.token(PATH));
                 input type="hidden" name="next" value=(params.get("next"));

@@ -13,7 +13,7 @@ use maud::{Markup, html};
 
 use super::login::User;
 use super::params::Params;
-use super::records::Searches;
+use super::records::SearchLimiter;
 use super::tunnel::NodeTunnel;
 use super::{NodeHandle, State};
 
@@ -26,13 +26,13 @@ pub(super) const CHANGE_TIMEOUT_MS: i32 = 15_000;
 
 /// The reason why a page or a change has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Problem {
+pub(super) struct PageError {
     /// The HTTP status.
     pub(super) status: u16,
     pub(super) text: String,
 }
 
-impl Problem {
+impl PageError {
     pub(super) fn new(status: u16, text: impl Into<String>) -> Self {
         Self { status, text: text.into() }
     }
@@ -42,7 +42,7 @@ impl Problem {
         let status = match ErrorCode::from_code(code) {
             Some(ErrorCode::None) => return Ok(()),
             Some(ErrorCode::UnknownTopicOrPartition | ErrorCode::GroupIdNotFound) => 404,
-            Some(error) if is_denial(error.name()) => 403,
+            Some(error) if is_authorization_error(error.name()) => 403,
             Some(error) if error.retriable() => 503,
             _ => 400,
         };
@@ -50,19 +50,19 @@ impl Problem {
     }
 }
 
-fn is_denial(error: &str) -> bool {
+fn is_authorization_error(error: &str) -> bool {
     error.contains("_AUTHORIZATION_FAILED")
 }
 
-impl From<chronik_net_client::Error> for Problem {
+impl From<chronik_net_client::Error> for PageError {
     fn from(error: chronik_net_client::Error) -> Self {
         let text = error.to_string();
-        Self::new(if is_denial(&text) { 403 } else { 503 }, text)
+        Self::new(if is_authorization_error(&text) { 403 } else { 503 }, text)
     }
 }
 
 /// A change. Returns the address of the page that shows its result.
-pub(super) type Action = fn(&mut PageRequest<'_>) -> Result<String, Problem>;
+pub(super) type Action = fn(&mut PageRequest<'_>) -> Result<String, PageError>;
 
 /// One request for a page.
 pub(super) struct PageRequest<'a> {
@@ -72,14 +72,14 @@ pub(super) struct PageRequest<'a> {
     /// A Kafka client that acts as the user.
     pub(super) brokers: Brokers,
     pub(super) tunnel: Arc<NodeTunnel>,
-    pub(super) searches: &'a Searches,
+    pub(super) searches: &'a SearchLimiter,
     /// The token for the page's forms.
     pub(super) token: String,
     pub(super) is_read_only: bool,
     /// Sentences that say what is missing from the page.
     pub(super) warnings: BTreeSet<String>,
     /// The reason why the page's form has failed. The rest of the page is still shown.
-    pub(super) failure: Option<Problem>,
+    pub(super) failure: Option<PageError>,
 }
 
 impl<'a> PageRequest<'a> {
@@ -87,14 +87,14 @@ impl<'a> PageRequest<'a> {
         state: &'a State,
         node: &Arc<NodeHandle>,
         user: &User,
-        from: IpAddr,
+        client_ip: IpAddr,
         params: Params,
         topic: &'a str,
     ) -> Self {
         let tunnel = Arc::new(NodeTunnel {
             node: node.clone(),
             user: user.identity.principal.name().to_owned(),
-            from,
+            client_ip,
             throttles: state.throttles.clone(),
             deadline: Mutex::new(Instant::now() + PAGE_TIME_LIMIT),
             unresponsive_nodes: Mutex::default(),
@@ -113,7 +113,7 @@ impl<'a> PageRequest<'a> {
     }
 
     /// Carries out a change, and leaves time to show a page afterwards.
-    pub(super) fn change(&mut self, action: Action) -> Result<String, Problem> {
+    pub(super) fn run_action(&mut self, action: Action) -> Result<String, PageError> {
         self.tunnel.set_timeout(CHANGE_TIME_LIMIT);
         let result = action(self);
         self.tunnel.set_timeout(PAGE_TIME_LIMIT);
@@ -125,7 +125,7 @@ impl<'a> PageRequest<'a> {
     pub(super) fn form(&self, action: &str, fields: &Markup) -> Markup {
         html! {
             @if self.is_read_only {
-                p.muted { (super::layout::READ_ONLY) }
+                p.muted { (super::layout::READ_ONLY_NOTICE) }
             } @else {
                 form.fields method="post" action=[Some(action).filter(|action| !action.is_empty())] {
                     input type="hidden" name="token" value=(self.token);
@@ -136,10 +136,10 @@ impl<'a> PageRequest<'a> {
     }
 
     /// Checks that the user has typed the name of the thing to delete.
-    pub(super) fn confirm(&self, name: &str) -> Result<(), Problem> {
+    pub(super) fn check_confirmation(&self, name: &str) -> Result<(), PageError> {
         match self.params.get("confirm").trim() == name.trim() {
             true => Ok(()),
-            false => Err(Problem::new(
+            false => Err(PageError::new(
                 400,
                 format!("Nothing was deleted. To confirm, type the name exactly: {name}"),
             )),

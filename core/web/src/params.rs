@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use super::page_request::Problem;
+use super::page_request::PageError;
 use crate::http::Request;
 
 /// Maximum number of parameters that are read from a request.
@@ -14,7 +14,7 @@ const PARAMETERS_MAX: usize = 64;
 pub(super) struct Params(Vec<(String, String)>);
 
 impl Params {
-    pub(super) fn of(request: &Request) -> Self {
+    pub(super) fn from_request(request: &Request) -> Self {
         let query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
         Self(
             form_urlencoded::parse(request.body())
@@ -36,7 +36,7 @@ impl Params {
     }
 
     /// Parses a whole number within a range. An empty parameter gives `None`.
-    pub(super) fn number<N>(&self, name: &str, min: N, max: N) -> Result<Option<N>, Problem>
+    pub(super) fn number<N>(&self, name: &str, min: N, max: N) -> Result<Option<N>, PageError>
     where
         N: FromStr + PartialOrd + Display,
     {
@@ -44,18 +44,20 @@ impl Params {
             "" => Ok(None),
             text => match text.parse() {
                 Ok(number) if min <= number && number <= max => Ok(Some(number)),
-                _ => Err(Problem::new(400, format!("'{name}' must be a whole number from {min} to {max}."))),
+                _ => {
+                    Err(PageError::new(400, format!("'{name}' must be a whole number from {min} to {max}.")))
+                }
             },
         }
     }
 
     /// Parses a text field with one `name=value` per line.
-    pub(super) fn pairs(&self, name: &str) -> Result<Vec<(&str, &str)>, Problem> {
+    pub(super) fn pairs(&self, name: &str) -> Result<Vec<(&str, &str)>, PageError> {
         let lines = (1..).zip(self.get(name).lines()).filter(|(_, line)| !line.trim().is_empty());
         lines
             .map(|(number, line)| match line.split_once('=') {
                 Some((key, value)) if !key.trim().is_empty() => Ok((key.trim(), value)),
-                _ => Err(Problem::new(
+                _ => Err(PageError::new(
                     400,
                     format!("Line {number} of '{name}' must have the form name=value."),
                 )),
@@ -63,10 +65,13 @@ impl Params {
             .collect()
     }
 
-    /// Returns a link to the current page with these parameters, and with the current values of those in `kept`.
-    pub(super) fn link(&self, kept: &[&str], added: &[(&str, &str)]) -> String {
-        let kept = kept.iter().map(|name| (*name, self.get(name))).filter(|(_, value)| !value.is_empty());
-        link("", &kept.chain(added.iter().copied()).collect::<Vec<_>>())
+    /// Returns a link to the current page with these parameters, and with the current values of those in `preserved_params`.
+    pub(super) fn link(&self, preserved_params: &[&str], extra_params: &[(&str, &str)]) -> String {
+        let preserved_params = preserved_params
+            .iter()
+            .map(|name| (*name, self.get(name)))
+            .filter(|(_, value)| !value.is_empty());
+        link("", &preserved_params.chain(extra_params.iter().copied()).collect::<Vec<_>>())
     }
 }
 

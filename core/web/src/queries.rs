@@ -19,7 +19,7 @@ use chronik_net_codec::{ApiKey, ErrorCode};
 use chronik_security::acl::Operation;
 use kafka_protocol::protocol::{Decodable, Encodable, Message};
 
-use super::page_request::{PageRequest, Problem};
+use super::page_request::{PageError, PageRequest};
 
 /// The timestamps with which ListOffsets returns the start and the end of a partition.
 pub(super) const EARLIEST: i64 = -2;
@@ -29,7 +29,7 @@ pub(super) const LATEST: i64 = -1;
 pub(super) type Topic = MetadataResponseTopic;
 
 /// A number for each partition.
-pub(super) type ByPartition = BTreeMap<TopicPartition, i64>;
+pub(super) type PartitionValues = BTreeMap<TopicPartition, i64>;
 
 /// Returns the name of a topic.
 pub(super) fn name_of(topic: &Topic) -> &str {
@@ -44,11 +44,11 @@ pub(super) struct Nodes {
     pub(super) all: Vec<DescribeClusterBroker>,
     /// Whether the user has DESCRIBE permission on the cluster. Pages leave out what needs this permission, so that
     /// browsing does not fill the audit log with denials.
-    pub(super) may_describe: bool,
+    pub(super) can_describe_cluster: bool,
 }
 
 impl Nodes {
-    pub(super) fn up(&self) -> impl Iterator<Item = i32> {
+    pub(super) fn live_ids(&self) -> impl Iterator<Item = i32> {
         self.all.iter().filter(|node| !node.is_fenced).map(|node| node.broker_id.0)
     }
 }
@@ -59,7 +59,7 @@ impl PageRequest<'_> {
         &mut self,
         api: ApiKey,
         request: &A,
-    ) -> Result<B, Problem> {
+    ) -> Result<B, PageError> {
         Ok(self.brokers.client.send(api, request)?)
     }
 
@@ -70,20 +70,20 @@ impl PageRequest<'_> {
         api: ApiKey,
         request: &A,
     ) -> Option<B> {
-        self.brokers.send(node, api, request).map_err(|error| self.warn_missing(&error.to_string())).ok()
+        self.brokers.send(node, api, request).map_err(|error| self.warn_incomplete(&error.to_string())).ok()
     }
 
-    pub(super) fn warn_missing(&mut self, reason: &str) {
+    pub(super) fn warn_incomplete(&mut self, reason: &str) {
         self.warnings.insert(format!("This page is incomplete: {reason}."));
     }
 
     /// Returns the nodes, and warns about those that are down.
-    pub(super) fn nodes(&mut self) -> Result<Nodes, Problem> {
+    pub(super) fn nodes(&mut self) -> Result<Nodes, PageError> {
         let request = DescribeClusterRequest::default()
             .with_include_cluster_authorized_operations(true)
             .with_include_fenced_brokers(true);
         let mut cluster: DescribeClusterResponse = self.send(ApiKey::DescribeCluster, &request)?;
-        Problem::check(cluster.error_code, cluster.error_message.as_ref())?;
+        PageError::check(cluster.error_code, cluster.error_message.as_ref())?;
         cluster.brokers.sort_by_key(|node| node.broker_id);
         for node in cluster.brokers.iter().filter(|node| node.is_fenced) {
             let id = node.broker_id.0;
@@ -93,16 +93,16 @@ impl PageRequest<'_> {
         Ok(Nodes {
             cluster_id: cluster.cluster_id.to_string(),
             controller: cluster.controller_id.0,
-            may_describe: cluster.cluster_authorized_operations & Operation::Describe.bit() != 0,
+            can_describe_cluster: cluster.cluster_authorized_operations & Operation::Describe.bit() != 0,
             all: cluster.brokers,
         })
     }
 
     /// Returns the named topics, or else all topics that the user may describe, sorted by name and partition. Creates
     /// no topic.
-    pub(super) fn topics(&mut self, names: Option<&[&str]>) -> Result<Vec<Topic>, Problem> {
-        let named = |name: &&str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-        let request = all_topics().with_topics(names.map(|names| names.iter().map(named).collect()));
+    pub(super) fn topics(&mut self, names: Option<&[&str]>) -> Result<Vec<Topic>, PageError> {
+        let request_topic = |name: &&str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+        let request = all_topics().with_topics(names.map(|names| names.iter().map(request_topic).collect()));
         let mut topics = self.send::<_, MetadataResponse>(ApiKey::Metadata, &request)?.topics;
         topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         topics.iter_mut().for_each(|topic| topic.partitions.sort_by_key(|row| row.partition_index));
@@ -110,24 +110,29 @@ impl PageRequest<'_> {
     }
 
     /// Returns the topic in the page's path.
-    pub(super) fn current_topic(&mut self) -> Result<Topic, Problem> {
+    pub(super) fn current_topic(&mut self) -> Result<Topic, PageError> {
         let name = self.topic;
         let topic = self.topics(Some(&[name]))?.pop().unwrap_or_default();
         match ErrorCode::from_code(topic.error_code) {
             Some(ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopicException) => {
-                Err(Problem::new(404, format!("There is no topic '{name}'.")))
+                Err(PageError::new(404, format!("There is no topic '{name}'.")))
             }
-            _ => Problem::check(topic.error_code, None).map(|()| topic),
+            _ => PageError::check(topic.error_code, None).map(|()| topic),
         }
     }
 
-    /// Returns the offset at `timestamp` of each partition whose leader responds. With `is_committed`, the end is
+    /// Returns the offset at `timestamp` of each partition whose leader responds. With `is_read_committed`, the end is
     /// the last stable offset.
-    pub(super) fn offsets(&mut self, topics: &[Topic], timestamp: i64, is_committed: bool) -> ByPartition {
+    pub(super) fn list_offsets(
+        &mut self,
+        topics: &[Topic],
+        timestamp: i64,
+        is_read_committed: bool,
+    ) -> PartitionValues {
         let mut by_leader: BTreeMap<i32, BTreeMap<&str, Vec<ListOffsetsPartition>>> = BTreeMap::new();
         for topic in topics {
             for row in &topic.partitions {
-                let requested = ListOffsetsPartition::default()
+                let request_partition = ListOffsetsPartition::default()
                     .with_partition_index(row.partition_index)
                     .with_timestamp(timestamp);
                 by_leader
@@ -135,17 +140,17 @@ impl PageRequest<'_> {
                     .or_default()
                     .entry(name_of(topic))
                     .or_default()
-                    .push(requested);
+                    .push(request_partition);
             }
         }
-        let (mut offsets, mut lacks_leader) = (ByPartition::new(), by_leader.remove(&-1).is_some());
+        let (mut offsets, mut lacks_leader) = (PartitionValues::new(), by_leader.remove(&-1).is_some());
         for (leader, topics) in by_leader {
             let topic = |(name, partitions)| {
                 ListOffsetsTopic::default().with_name(topic_name(name)).with_partitions(partitions)
             };
             let request = ListOffsetsRequest::default()
                 .with_replica_id(BrokerId(-1))
-                .with_isolation_level(is_committed.into())
+                .with_isolation_level(is_read_committed.into())
                 .with_topics(topics.into_iter().map(topic).collect());
             let response: Option<ListOffsetsResponse> =
                 self.send_to_node(leader, ApiKey::ListOffsets, &request);
@@ -156,17 +161,17 @@ impl PageRequest<'_> {
             }
         }
         if lacks_leader {
-            self.warn_missing("some partitions have no leader that can serve them");
+            self.warn_incomplete("some partitions have no leader that can serve them");
         }
         offsets
     }
 
     /// Returns the size of the largest replica of each partition; nothing if the user may not describe the cluster.
-    pub(super) fn sizes(&mut self, nodes: &Nodes, topics: &[Topic]) -> ByPartition {
-        let mut sizes = ByPartition::new();
-        if nodes.may_describe && !topics.is_empty() {
-            let request =
-                DescribeLogDirsRequest::default().with_topics(Some(topics.iter().map(describable).collect()));
+    pub(super) fn partition_sizes(&mut self, nodes: &Nodes, topics: &[Topic]) -> PartitionValues {
+        let mut sizes = PartitionValues::new();
+        if nodes.can_describe_cluster && !topics.is_empty() {
+            let request = DescribeLogDirsRequest::default()
+                .with_topics(Some(topics.iter().map(log_dir_topic).collect()));
             let responses = self.log_dirs(nodes, &request).unwrap_or_default();
             for topic in responses
                 .values()
@@ -184,14 +189,14 @@ impl PageRequest<'_> {
 
     /// Requests one of chronik's reports ([`chronik_net_codec::tags`]) about these topics from every node that is
     /// up.
-    pub(super) fn reports(
+    pub(super) fn fetch_reports(
         &mut self,
         nodes: &Nodes,
         tag: i32,
         topics: &[Topic],
-    ) -> Result<BTreeMap<i32, DescribeLogDirsResponse>, Problem> {
+    ) -> Result<BTreeMap<i32, DescribeLogDirsResponse>, PageError> {
         let request =
-            DescribeLogDirsRequest::default().with_topics(Some(topics.iter().map(describable).collect()));
+            DescribeLogDirsRequest::default().with_topics(Some(topics.iter().map(log_dir_topic).collect()));
         self.log_dirs(nodes, &request.with_unknown_tagged_field(tag, Bytes::new()))
     }
 
@@ -199,13 +204,13 @@ impl PageRequest<'_> {
         &mut self,
         nodes: &Nodes,
         request: &DescribeLogDirsRequest,
-    ) -> Result<BTreeMap<i32, DescribeLogDirsResponse>, Problem> {
+    ) -> Result<BTreeMap<i32, DescribeLogDirsResponse>, PageError> {
         let mut responses = BTreeMap::new();
-        for node in nodes.up() {
+        for node in nodes.live_ids() {
             if let Some(response) =
                 self.send_to_node::<_, DescribeLogDirsResponse>(node, ApiKey::DescribeLogDirs, request)
             {
-                Problem::check(response.error_code, None)?;
+                PageError::check(response.error_code, None)?;
                 responses.insert(node, response);
             }
         }
@@ -213,14 +218,14 @@ impl PageRequest<'_> {
     }
 }
 
-fn describable(topic: &Topic) -> DescribableLogDirTopic {
+fn log_dir_topic(topic: &Topic) -> DescribableLogDirTopic {
     DescribableLogDirTopic::default()
         .with_topic(topic_name(name_of(topic)))
         .with_partitions(topic.partitions.iter().map(|row| row.partition_index).collect())
 }
 
 /// Returns the sum over a topic's partitions, if it is known for all of them.
-pub(super) fn total(topic: &Topic, numbers: &ByPartition) -> Option<i64> {
+pub(super) fn sum_over_partitions(topic: &Topic, numbers: &PartitionValues) -> Option<i64> {
     let mut numbers =
         topic.partitions.iter().map(|row| numbers.get(&(name_of(topic).to_owned(), row.partition_index)));
     numbers.try_fold(0, |sum: i64, number| Some(sum.saturating_add(*number?)))

@@ -13,20 +13,20 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chronik_core_metadata::security::SecurityState;
 use chronik_core_security::identity::Identity;
 
-use super::page_request::Problem;
+use super::page_request::PageError;
 
 /// Maximum number of sessions on a node, and of one user. The least recently used session makes way.
 const SESSIONS_MAX: usize = 1_000;
 const SESSIONS_PER_USER_MAX: usize = 20;
 /// Time without a request after which a session ends.
-const IDLE_MS: u64 = 3_600_000;
+const IDLE_TIMEOUT_MS: u64 = 3_600_000;
 /// Time since the login after which a session ends.
 const LIFETIME_MS: u64 = 12 * 3_600_000;
 
 struct Session {
     identity: Arc<Identity>,
-    ends_at_ms: u64,
-    used_at_ms: u64,
+    expires_at_ms: u64,
+    last_used_at_ms: u64,
 }
 
 /// The sessions of a node. Times are Unix times.
@@ -55,11 +55,12 @@ impl Sessions {
         if has_too_many || sessions.len() >= SESSIONS_MAX {
             let candidates = sessions.iter().filter(|(_, session)| !has_too_many || is_same_user(session));
             let oldest =
-                candidates.min_by_key(|(_, session)| session.used_at_ms).map(|(hash, _)| hash.clone());
+                candidates.min_by_key(|(_, session)| session.last_used_at_ms).map(|(hash, _)| hash.clone());
             sessions.remove(&oldest.unwrap_or_default());
         }
         let ends_at_ms = identity.ends_at_ms.unwrap_or(u64::MAX).min(now_ms + LIFETIME_MS);
-        sessions.insert(self.hash(&id), Session { identity, ends_at_ms, used_at_ms: now_ms });
+        sessions
+            .insert(self.hash(&id), Session { identity, expires_at_ms: ends_at_ms, last_used_at_ms: now_ms });
         id
     }
 
@@ -67,13 +68,13 @@ impl Sessions {
     pub(super) fn resume(&self, id: &str, security: &SecurityState, now_ms: u64) -> Option<Arc<Identity>> {
         let (hash, mut sessions) = (self.hash(id), self.lock());
         let session = sessions.get_mut(&hash)?;
-        if now_ms >= session.ends_at_ms.min(session.used_at_ms + IDLE_MS)
+        if now_ms >= session.expires_at_ms.min(session.last_used_at_ms + IDLE_TIMEOUT_MS)
             || !session.identity.is_current(security)
         {
             sessions.remove(&hash);
             return None;
         }
-        session.used_at_ms = now_ms;
+        session.last_used_at_ms = now_ms;
         Some(session.identity.clone())
     }
 
@@ -87,10 +88,10 @@ impl Sessions {
     }
 
     /// Checks the token of a form, in constant time.
-    pub(super) fn check_token(&self, subject: &str, token: &str) -> Result<(), Problem> {
+    pub(super) fn check_token(&self, subject: &str, token: &str) -> Result<(), PageError> {
         let token = URL_SAFE_NO_PAD.decode(token).unwrap_or_default();
         hmac::verify(&self.key, subject.as_bytes(), &token)
-            .map_err(|_| Problem::new(403, "The form has expired. Go back, reload the page and try again."))
+            .map_err(|_| PageError::new(403, "The form has expired. Go back, reload the page and try again."))
     }
 
     fn hash(&self, id: &str) -> String {
@@ -118,13 +119,15 @@ mod tests {
         let is_valid = |id: &str, now_ms| sessions.resume(id, &state, now_ms).is_some();
         let [idle, active, expiring] = [None, None, Some(500)].map(|end| sessions.start(user("a", end), 0));
         assert!(is_valid(&expiring, 499) && !is_valid(&expiring, 500) && !is_valid("unknown", 0));
-        assert!(!is_valid(&idle, IDLE_MS));
-        assert!((0..LIFETIME_MS).step_by(IDLE_MS as usize / 2).all(|now_ms| is_valid(&active, now_ms)));
+        assert!(!is_valid(&idle, IDLE_TIMEOUT_MS));
+        assert!(
+            (0..LIFETIME_MS).step_by(IDLE_TIMEOUT_MS as usize / 2).all(|now_ms| is_valid(&active, now_ms))
+        );
         assert!(!is_valid(&active, LIFETIME_MS));
     }
 
     #[test]
-    fn one_user_cannot_push_out_the_sessions_of_others() {
+    fn one_user_cannot_evict_the_sessions_of_others() {
         let (sessions, state) = (Sessions::default(), SecurityState::default());
         let other = sessions.start(user("other", None), 0);
         (1..2_000).for_each(|now_ms| drop(sessions.start(user("busy", None), now_ms)));

@@ -34,16 +34,16 @@ pub(super) type Throttles = Mutex<BTreeMap<String, Instant>>;
 pub(super) struct NodeTunnel {
     pub(super) node: Arc<NodeHandle>,
     pub(super) user: String,
-    pub(super) from: IpAddr,
+    pub(super) client_ip: IpAddr,
     pub(super) throttles: Arc<Throttles>,
     pub(super) deadline: Mutex<Instant>,
     pub(super) unresponsive_nodes: Mutex<BTreeSet<i32>>,
 }
 
 impl NodeTunnel {
-    /// Sets the deadline to `time` from now.
-    pub(super) fn set_timeout(&self, time: Duration) {
-        *lock(&self.deadline) = Instant::now() + time;
+    /// Sets the deadline to `timeout` from now.
+    pub(super) fn set_timeout(&self, timeout: Duration) {
+        *lock(&self.deadline) = Instant::now() + timeout;
     }
 
     /// Returns the time until the deadline.
@@ -55,42 +55,44 @@ impl NodeTunnel {
     /// without its length prefix, and whether that is all of it.
     pub(super) fn call(&self, node: Option<i32>, frame: &[u8], bytes_max: u32) -> io::Result<(Bytes, bool)> {
         self.wait_for_quota()?;
-        let own = self.node.snapshot.load().node.0;
-        let node = node.unwrap_or(own);
+        let local_node = self.node.snapshot.load().node.0;
+        let node = node.unwrap_or(local_node);
         // Retrying helps only if another node can take over.
-        let failed = |reason: &str| {
-            let is_final = node == own || self.time_left().is_zero();
+        let to_error = |reason: &str| {
+            let is_final = node == local_node || self.time_left().is_zero();
             io::Error::new(if is_final { ErrorKind::PermissionDenied } else { ErrorKind::Other }, reason)
         };
-        let timeout_error = || failed("no response in time");
+        let timeout_error = || to_error("no response in time");
         let frame = Bytes::copy_from_slice(frame.get(size_of::<i32>()..).unwrap_or_default());
-        let is_first = node != own && frame.starts_with(&ApiKey::ApiVersions.key().to_be_bytes());
-        let timeout = self.time_left().min(if is_first { FIRST_RESPONSE_TIMEOUT } else { Duration::MAX });
+        let is_first_request =
+            node != local_node && frame.starts_with(&ApiKey::ApiVersions.key().to_be_bytes());
+        let timeout =
+            self.time_left().min(if is_first_request { FIRST_RESPONSE_TIMEOUT } else { Duration::MAX });
         if timeout.is_zero() || lock(&self.unresponsive_nodes).contains(&node) {
             return Err(timeout_error());
         }
         let request = Relayed {
             user: self.user.clone(),
-            from: self.from,
+            from: self.client_ip,
             listener: self.node.listener.clone(),
             bytes_max,
             frame,
         };
         let (reply, result) = mpsc::channel();
         if !self.node.shard.try_send(RelayCall { node: NodeId(node), request, reply }) {
-            return Err(failed("this node is overloaded or stopping"));
+            return Err(to_error("this node is overloaded or stopping"));
         }
         let result = result.recv_timeout(timeout).map_err(|_| {
             lock(&self.unresponsive_nodes).insert(node);
             timeout_error()
         })?;
-        let response = result.map_err(|reason| failed(&reason))?;
+        let response = result.map_err(|reason| to_error(&reason))?;
         if response.mute_ms > 0 {
             let until = Instant::now() + Duration::from_millis(response.mute_ms.into());
             lock(&self.throttles).insert(self.user.clone(), until);
         }
         let mut body = Bytes::from(response.slices.concat());
-        let length = body.try_get_u32().map_err(|_| failed("the response is empty"))?;
+        let length = body.try_get_u32().map_err(|_| to_error("the response is empty"))?;
         let is_complete = length as usize == body.len();
         Ok((body, is_complete))
     }

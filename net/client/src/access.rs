@@ -25,8 +25,8 @@ pub struct Access {
     /// The TLS configuration, if the security protocol uses TLS.
     pub tls: Option<Arc<ClientConfig>>,
     security: Arc<ClientSecurity>,
-    file: Option<PathBuf>,
-    tokens: Option<Arc<TokenSource>>,
+    properties_file: Option<PathBuf>,
+    token_source: Option<Arc<TokenSource>>,
     /// The remedies that error messages suggest.
     pub hints: Hints,
     /// If set, all requests go through this tunnel, and the client opens no socket.
@@ -65,8 +65,8 @@ impl Access {
             bootstrap: bootstrap.unwrap_or_else(|| DEFAULT_BOOTSTRAP.to_owned()),
             tls,
             security: Arc::new(security),
-            file,
-            tokens: tokens.map(Arc::new),
+            properties_file: file,
+            token_source: tokens.map(Arc::new),
             hints: Hints::default(),
             tunnel: None,
         })
@@ -78,8 +78,8 @@ impl Access {
             bootstrap: bootstrap.to_owned(),
             tls: None,
             security: Arc::default(),
-            file: None,
-            tokens: None,
+            properties_file: None,
+            token_source: None,
             hints: Hints::default(),
             tunnel: None,
         }
@@ -114,24 +114,24 @@ impl Access {
 
     /// Returns the SASL credentials for a new session. May request a token from an identity provider.
     pub(crate) fn current_login(&self) -> Result<Option<ClientLogin>, String> {
-        self.tokens.as_ref().map_or_else(|| Ok(self.login()), |tokens| tokens.login().map(Some))
+        self.token_source.as_ref().map_or_else(|| Ok(self.login()), |tokens| tokens.login().map(Some))
     }
 
     /// Makes the next session request a new token from the identity provider, if there is one.
     pub(crate) fn discard_token(&self) {
-        self.tokens.iter().for_each(|tokens| tokens.discard());
+        self.token_source.iter().for_each(|tokens| tokens.discard());
     }
 
     /// Returns the SASL credentials, if any. A token that comes from an identity provider is left empty.
     pub fn login(&self) -> Option<ClientLogin> {
         let login = self.security.login.clone()?;
         // Bearer tokens are short-lived, so re-read the file in case the token in it has been renewed.
-        let renewed = || {
-            let text = file::read(self.file.as_ref()?, Latin1::Everywhere).ok()?;
+        let reread_login = || {
+            let text = file::read(self.properties_file.as_ref()?, Latin1::Everywhere).ok()?;
             ClientSecurity::with_token_source(&text).ok()?.0.login
         };
         match login {
-            ClientLogin::Bearer { .. } => Some(renewed().unwrap_or(login)),
+            ClientLogin::Bearer { .. } => Some(reread_login().unwrap_or(login)),
             ClientLogin::Password { .. } | ClientLogin::Delegated { .. } => Some(login),
         }
     }
@@ -139,7 +139,7 @@ impl Access {
     /// Returns these settings without SASL credentials, to probe what a listener requires.
     pub(crate) fn without_login(&self) -> Self {
         let security = ClientSecurity { login: None, ..ClientSecurity::clone(&self.security) };
-        Self { security: Arc::new(security), tokens: None, ..self.clone() }
+        Self { security: Arc::new(security), token_source: None, ..self.clone() }
     }
 
     /// Returns these settings without TLS and SASL credentials.

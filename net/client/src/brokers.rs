@@ -17,7 +17,7 @@ use uuid::Uuid;
 use crate::Error;
 use crate::access::Access;
 use crate::client::Client;
-use crate::connection::{Connection, NODE_IN_TUNNEL};
+use crate::connection::{Connection, TUNNEL_ADDRESS_PREFIX};
 use crate::error::error_text;
 use crate::requests::{all_topics, topic_name};
 
@@ -60,9 +60,9 @@ impl Brokers {
     /// Returns the leader of each partition of a topic, indexed by partition. `None` if a partition currently
     /// has no leader.
     pub fn leaders(&mut self, topic: &str) -> Result<Vec<Option<i32>>, Error> {
-        let requested = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
+        let request_topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
         let request = MetadataRequest::default()
-            .with_topics(Some(vec![requested]))
+            .with_topics(Some(vec![request_topic]))
             .with_allow_auto_topic_creation(false);
         for _ in 0..METADATA_ATTEMPTS_MAX {
             let response: MetadataResponse = self.client.send(ApiKey::Metadata, &request)?;
@@ -128,7 +128,7 @@ impl Brokers {
     /// Records the address of a node.
     pub(crate) fn add_address(&mut self, node: i32, address: &str) {
         if self.access.tunnel.is_some() {
-            self.addresses.entry(node).or_insert_with(|| format!("{NODE_IN_TUNNEL}{node}"));
+            self.addresses.entry(node).or_insert_with(|| format!("{TUNNEL_ADDRESS_PREFIX}{node}"));
             return;
         }
         self.client.add_address(address);
@@ -149,14 +149,15 @@ impl Brokers {
         if self.access.tunnel.is_some() {
             self.add_address(node, "");
         }
-        let unknown = || io::Error::new(io::ErrorKind::NotFound, format!("node {node} has no known address"));
-        let address = self.addresses.get(&node).ok_or_else(unknown)?;
-        let result = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
+        let unknown_address_error =
+            || io::Error::new(io::ErrorKind::NotFound, format!("node {node} has no known address"));
+        let address = self.addresses.get(&node).ok_or_else(unknown_address_error)?;
+        let with_address = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
         let mut connection = match self.connections.remove(&node) {
             Some(connection) => connection,
-            None => Connection::open(address, &self.access).map_err(result)?,
+            None => Connection::open(address, &self.access).map_err(with_address)?,
         };
-        let response = connection.send(api, request).map_err(result)?;
+        let response = connection.send(api, request).map_err(with_address)?;
         let unsupported_error = || {
             io::Error::new(io::ErrorKind::Unsupported, format!("{address} does not support {}", api.name()))
         };

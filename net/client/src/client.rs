@@ -18,7 +18,7 @@ use crate::connection::Connection;
 use crate::transport::{is_authentication_failure, is_denied};
 
 /// Pause before all known nodes are tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// Maximum number of rounds over all known nodes for one request.
 const ROUNDS_MAX: usize = 25;
 
@@ -44,8 +44,8 @@ impl Client {
             access: access.clone(),
             has_connected: false,
         };
-        let addresses = access.bootstrap.split(',').map(str::trim).filter(|one| !one.is_empty());
-        addresses.for_each(|one| client.add_address(one));
+        let addresses = access.bootstrap.split(',').map(str::trim).filter(|address| !address.is_empty());
+        addresses.for_each(|address| client.add_address(address));
         client
     }
 
@@ -76,14 +76,14 @@ impl Client {
         api: ApiKey,
         request: &A,
     ) -> Result<B, Error> {
-        let mut last = String::new();
+        let mut last_error = String::new();
         for round in 0..ROUNDS_MAX {
             if round > 0 {
-                sleep(RETRY_PAUSE);
+                sleep(RETRY_BACKOFF);
             }
-            let mut denied = None;
+            let mut denial_reason = None;
             for address in self.ordered_addresses() {
-                match self.send_at_address(&address, api, request) {
+                match self.send_to_address(&address, api, request) {
                     Ok(Some(response)) => {
                         self.has_connected = true;
                         return Ok(response);
@@ -95,12 +95,13 @@ impl Client {
                         return Err(Error::Refused(format!("{address}: {error}")));
                     }
                     Err(error) => {
-                        last = format!("{address}: {error}");
-                        denied = denied.or_else(|| is_denied(&error).then(|| last.clone()));
+                        last_error = format!("{address}: {error}");
+                        denial_reason =
+                            denial_reason.or_else(|| is_denied(&error).then(|| last_error.clone()));
                     }
                 }
             }
-            if let Some(reason) = denied {
+            if let Some(reason) = denial_reason {
                 return Err(Error::Refused(reason));
             }
             // A client that has never reached the cluster fails at once.
@@ -108,7 +109,7 @@ impl Client {
                 break;
             }
         }
-        Err(Error::Unreachable(last))
+        Err(Error::Unreachable(last_error))
     }
 
     /// Sends a request to one specific node, without retries.
@@ -133,7 +134,7 @@ impl Client {
         current.chain(others.cloned()).collect()
     }
 
-    fn send_at_address<A: Encodable + Message, B: Decodable>(
+    fn send_to_address<A: Encodable + Message, B: Decodable>(
         &mut self,
         address: &str,
         api: ApiKey,
@@ -157,20 +158,20 @@ impl Client {
 pub struct Deadline(Instant);
 
 impl Deadline {
-    /// Creates a deadline `time` from now.
+    /// Creates a deadline `timeout` from now.
     #[must_use]
-    pub fn after(time: Duration) -> Self {
-        Self(Instant::now() + time)
+    pub fn after(timeout: Duration) -> Self {
+        Self(Instant::now() + timeout)
     }
 
     /// Sleeps for one poll interval. Returns `false` if the deadline has passed.
     #[must_use]
     pub fn pause(self) -> bool {
-        let left = self.0.saturating_duration_since(Instant::now());
-        sleep(left.min(POLL_PAUSE));
-        !left.is_zero()
+        let time_left = self.0.saturating_duration_since(Instant::now());
+        sleep(time_left.min(POLL_INTERVAL));
+        !time_left.is_zero()
     }
 }
 
 /// Interval between progress checks.
-const POLL_PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);

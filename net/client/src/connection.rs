@@ -34,7 +34,7 @@ pub const CLIENT_ID_IN_TUNNEL: &str = "chronik-console";
 /// The client id of all other connections.
 pub const CLIENT_ID: &str = "chronik-server";
 /// In a tunnel, the address of a node is this text followed by the node id.
-pub(crate) const NODE_IN_TUNNEL: &str = "node ";
+pub(crate) const TUNNEL_ADDRESS_PREFIX: &str = "node ";
 
 /// The way to a node.
 enum Channel {
@@ -47,11 +47,11 @@ pub struct Connection {
     channel: Channel,
     correlation_id: i32,
     /// Highest version of each API that the node supports.
-    versions: BTreeMap<i16, i16>,
+    max_versions: BTreeMap<i16, i16>,
     address: String,
     access: Access,
     /// Time of the next re-authentication, or `None` if the session does not expire or SASL is not used.
-    renew_at: Option<Instant>,
+    reauthenticate_at: Option<Instant>,
     /// Whether the node has responded to any request after the connection setup.
     has_served_request: bool,
 }
@@ -73,7 +73,7 @@ impl Connection {
         let channel = match &access.tunnel {
             Some(tunnel) => Channel::Tunnel(
                 tunnel.clone(),
-                address.strip_prefix(NODE_IN_TUNNEL).and_then(|id| id.parse().ok()),
+                address.strip_prefix(TUNNEL_ADDRESS_PREFIX).and_then(|id| id.parse().ok()),
             ),
             None => {
                 Channel::Socket(Transport::open(connect(address)?, host_of(address), access.tls.as_ref())?)
@@ -82,15 +82,15 @@ impl Connection {
         let mut connection = Self {
             channel,
             correlation_id: 0,
-            versions: BTreeMap::new(),
+            max_versions: BTreeMap::new(),
             address: address.to_owned(),
             access: access.clone(),
-            renew_at: None,
+            reauthenticate_at: None,
             has_served_request: false,
         };
         let request = ApiVersionsRequest::default();
         let response: ApiVersionsResponse = connection.call(ApiKey::ApiVersions, 0, &request)?;
-        connection.versions =
+        connection.max_versions =
             response.api_keys.iter().map(|range| (range.api_key, range.max_version)).collect();
         Ok(connection)
     }
@@ -98,7 +98,8 @@ impl Connection {
     fn authenticate(&mut self) -> io::Result<()> {
         let Some(credentials) = self.access.current_login().map_err(io::Error::other)? else { return Ok(()) };
         let lifetime = sasl::authenticate(self, &credentials).inspect_err(|_| self.access.discard_token())?;
-        self.renew_at = lifetime.and_then(|lifetime| Instant::now().checked_add(sasl::renew_after(lifetime)));
+        self.reauthenticate_at =
+            lifetime.and_then(|lifetime| Instant::now().checked_add(sasl::renew_after(lifetime)));
         Ok(())
     }
 
@@ -108,10 +109,10 @@ impl Connection {
         api: ApiKey,
         request: &A,
     ) -> io::Result<Option<B>> {
-        let by_name = VERSION_CAPS.iter().find(|(other, _)| *other == api).map(|(_, version)| *version);
-        let ours = by_name.unwrap_or(api.versions().max);
+        let version_cap = VERSION_CAPS.iter().find(|(other, _)| *other == api).map(|(_, version)| *version);
+        let client_max = version_cap.unwrap_or(api.versions().max);
         // For some APIs, the general-purpose codec supports fewer versions than the nodes do.
-        let Some(version) = self.version(api, ours.min(A::VERSIONS.max)) else { return Ok(None) };
+        let Some(version) = self.version(api, client_max.min(A::VERSIONS.max)) else { return Ok(None) };
         self.renew_session()?;
         match self.call(api, version, request) {
             // A listener that requires SASL closes the connection if an unauthenticated client sends an
@@ -130,24 +131,25 @@ impl Connection {
     pub fn fetch(&mut self, version: i16, request: &FetchRequest) -> io::Result<FetchResponse> {
         self.renew_session()?;
         let header = self.next_header(ApiKey::Fetch, version);
-        let body = self.exchange(&header, &request.encode(&header).map_err(malformed)?.to_contiguous())?;
+        let body =
+            self.exchange(&header, &request.encode(&header).map_err(invalid_data_error)?.to_contiguous())?;
         FetchResponse::decode(&mut FrameReader::new(body.into(), ApiKey::Fetch.flexible(version)), version)
-            .map_err(malformed)
+            .map_err(invalid_data_error)
     }
 
     /// Authenticates again if the session is about to expire.
     pub fn renew_session(&mut self) -> io::Result<()> {
-        if self.renew_at.is_some_and(|renew_at| Instant::now() >= renew_at) {
+        if self.reauthenticate_at.is_some_and(|renew_at| Instant::now() >= renew_at) {
             self.authenticate()
         } else {
             Ok(())
         }
     }
 
-    /// Returns the highest version up to `ours` that the node supports, or `None` if it does not support the
+    /// Returns the highest version up to `client_max` that the node supports, or `None` if it does not support the
     /// API.
-    pub fn version(&self, api: ApiKey, ours: i16) -> Option<i16> {
-        self.versions.get(&api.key()).map(|theirs| ours.min(*theirs))
+    pub fn version(&self, api: ApiKey, client_max: i16) -> Option<i16> {
+        self.max_versions.get(&api.key()).map(|broker_max| client_max.min(*broker_max))
     }
 
     /// Sends a request with exactly this version.
@@ -158,11 +160,13 @@ impl Connection {
         request: &A,
     ) -> io::Result<B> {
         let header = self.next_header(api, version);
-        let mut body =
-            self.exchange(&header, &header.encode_request(request).map_err(malformed)?.to_contiguous())?;
+        let mut body = self.exchange(
+            &header,
+            &header.encode_request(request).map_err(invalid_data_error)?.to_contiguous(),
+        )?;
         check_response(api, version, &body)
-            .map_err(|error| malformed(format!("the response is invalid: {error}")))?;
-        B::decode(&mut body, version).map_err(malformed)
+            .map_err(|error| invalid_data_error(format!("the response is invalid: {error}")))?;
+        B::decode(&mut body, version).map_err(invalid_data_error)
     }
 
     fn next_header(&mut self, api: ApiKey, api_version: i16) -> RequestHeader {
@@ -186,9 +190,9 @@ impl Connection {
         })?;
         let header =
             ResponseHeader::decode(&mut response, request.api.response_header_version(request.api_version))
-                .map_err(malformed)?;
+                .map_err(invalid_data_error)?;
         if header.correlation_id != self.correlation_id {
-            return Err(malformed("the response has the wrong correlation id"));
+            return Err(invalid_data_error("the response has the wrong correlation id"));
         }
         Ok(response)
     }
@@ -206,7 +210,7 @@ impl Connection {
         let length = (&length[..]).get_i32();
         let length = usize::try_from(length).ok().filter(|length| *length <= RESPONSE_BYTES_MAX);
         let mut frame =
-            BytesMut::zeroed(length.ok_or_else(|| malformed("the response has an invalid length"))?);
+            BytesMut::zeroed(length.ok_or_else(|| invalid_data_error("the response has an invalid length"))?);
         transport.read_exact(&mut frame)?;
         Ok(frame.freeze())
     }
@@ -217,7 +221,7 @@ const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
 /// Connects to a host, trying each of its addresses in order.
 pub fn connect(address: &str) -> io::Result<TcpStream> {
-    let mut last = io::Error::from(io::ErrorKind::NotFound);
+    let mut last_error = io::Error::from(io::ErrorKind::NotFound);
     for address in address.to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
             Ok(stream) => {
@@ -226,12 +230,12 @@ pub fn connect(address: &str) -> io::Result<TcpStream> {
                 stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
                 return Ok(stream);
             }
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-fn malformed(error: impl ToString) -> io::Error {
+fn invalid_data_error(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }

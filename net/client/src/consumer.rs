@@ -24,13 +24,13 @@ use crate::requests::topic_name;
 use crate::transport::is_denied;
 
 /// Maximum size of a fetch response, in bytes. A single larger batch is still returned.
-const RESPONSE_BYTES: i32 = 16 << 20;
+const FETCH_BYTES_MAX: i32 = 16 << 20;
 /// Maximum bytes per partition in a fetch response.
-const PARTITION_BYTES: i32 = 1 << 20;
+const PARTITION_FETCH_BYTES_MAX: i32 = 1 << 20;
 /// Generous decompression limits: only a decompression bomb exceeds them.
-const CAPS: DecompressCaps = DecompressCaps { bytes_max: 2 << 30, ratio_max: usize::MAX };
+const DECOMPRESS_CAPS: DecompressCaps = DecompressCaps { bytes_max: 2 << 30, ratio_max: usize::MAX };
 /// Time after which reading fails if a partition has no reachable leader.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How far a partition has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,11 +103,11 @@ impl Reader {
                 retriable_error = Some(format!("{}-{} has no leader", self.topic, position.partition));
                 continue;
             };
-            let requested = FetchPartition::default()
+            let request_partition = FetchPartition::default()
                 .with_partition(position.partition)
                 .with_fetch_offset(position.next)
-                .with_partition_max_bytes(PARTITION_BYTES);
-            by_leader.entry(leader).or_default().push(requested);
+                .with_partition_max_bytes(PARTITION_FETCH_BYTES_MAX);
+            by_leader.entry(leader).or_default().push(request_partition);
         }
         if by_leader.is_empty() && retriable_error.is_none() {
             // A member of a group may have no partition.
@@ -115,8 +115,8 @@ impl Reader {
             return Ok(false);
         }
         // Let the leaders wait for new records only if the previous round of fetches returned none.
-        let count = u32::try_from(by_leader.len()).unwrap_or(1).max(1);
-        let wait = if self.is_idle { wait / count } else { Duration::ZERO };
+        let leader_count = u32::try_from(by_leader.len()).unwrap_or(1).max(1);
+        let wait = if self.is_idle { wait / leader_count } else { Duration::ZERO };
         let mut has_records = false;
         for (leader, partitions) in by_leader {
             match self.fetch_from(brokers, leader, partitions, wait) {
@@ -139,7 +139,7 @@ impl Reader {
         if !self.positions.is_empty() {
             self.positions.rotate_left(1);
         }
-        self.recover(brokers, retriable_error)?;
+        self.refresh_leaders_on_error(brokers, retriable_error)?;
         Ok(has_records)
     }
 
@@ -158,21 +158,25 @@ impl Reader {
             .with_replica_id(BrokerId(-1))
             .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(0))
             .with_min_bytes(1)
-            .with_max_bytes(RESPONSE_BYTES)
+            .with_max_bytes(FETCH_BYTES_MAX)
             .with_session_epoch(-1)
             .with_topics(vec![topic]);
         brokers.send(leader, ApiKey::Fetch, &request)
     }
 
     /// Refreshes the leaders if some partition could not be read.
-    fn recover(&mut self, brokers: &mut Brokers, retriable_error: Option<String>) -> Result<(), Error> {
+    fn refresh_leaders_on_error(
+        &mut self,
+        brokers: &mut Brokers,
+        retriable_error: Option<String>,
+    ) -> Result<(), Error> {
         let Some(reason) = retriable_error else {
             self.stalled_since = None;
             return Ok(());
         };
         if !self.leaders.is_empty() {
             let since = *self.stalled_since.get_or_insert_with(Instant::now);
-            if since.elapsed() >= TIMEOUT {
+            if since.elapsed() >= STALL_TIMEOUT {
                 return Err(Error::NotInTime(format!("{} cannot be read: {reason}", self.topic)));
             }
             sleep(PAUSE);
@@ -255,12 +259,14 @@ fn deliver_records(
         if position.is_done() {
             break;
         }
-        let at = |reason: String| DeliveryError::Batch(format!("at offset {}: {reason}", info.base_offset));
+        let batch_error =
+            |reason: String| DeliveryError::Batch(format!("at offset {}: {reason}", info.base_offset));
         if !info.is_control() {
-            chronik_wal_format::batch::check_crc(batch).map_err(|error| at(error.to_string()))?;
-            let records = Records::open(batch, &CAPS).map_err(|error| at(error.to_string()))?;
+            chronik_wal_format::batch::check_crc(batch).map_err(|error| batch_error(error.to_string()))?;
+            let records =
+                Records::open(batch, &DECOMPRESS_CAPS).map_err(|error| batch_error(error.to_string()))?;
             for record in &records {
-                let record = record.map_err(|error| at(error.to_string()))?;
+                let record = record.map_err(|error| batch_error(error.to_string()))?;
                 let offset = record.offset.0;
                 // The broker returns the whole batch, even if the position is inside it.
                 if offset < position.next || position.end.is_some_and(|end| offset >= end) {
@@ -297,9 +303,9 @@ mod tests {
         let codecs =
             [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
         let mut log = BytesMut::new();
-        for (at, codec) in codecs.into_iter().enumerate() {
+        for (index, codec) in codecs.into_iter().enumerate() {
             let mut builder = BatchBuilder::new()
-                .base_offset(KafkaOffset(2 * at as i64))
+                .base_offset(KafkaOffset(2 * index as i64))
                 .compression(codec, CompressionLevels::default());
             builder.push(0, None, Some(b"a")).push(0, None, Some(b"b"));
             log.extend_from_slice(&builder.build().unwrap());
@@ -318,14 +324,14 @@ mod tests {
 
     #[test]
     fn reads_exactly_the_requested_records_with_any_codec() {
-        let at = |next, least, end| Position { partition: 0, next, least, end };
+        let position = |next, least, end| Position { partition: 0, next, least, end };
         let log = log();
-        assert_eq!(read(at(0, 0, None), &log, 99), ((0..10).collect(), 10, PartitionOutcome::Records));
-        assert_eq!(read(at(3, 0, Some(6)), &log, 99).0, [3, 4, 5]);
-        assert_eq!(read(at(3, 0, None), &log, 2), (vec![3, 4], 5, PartitionOutcome::Stopped));
-        assert_eq!(read(at(4, 8, None), &log, 99).0, [8, 9]);
+        assert_eq!(read(position(0, 0, None), &log, 99), ((0..10).collect(), 10, PartitionOutcome::Records));
+        assert_eq!(read(position(3, 0, Some(6)), &log, 99).0, [3, 4, 5]);
+        assert_eq!(read(position(3, 0, None), &log, 2), (vec![3, 4], 5, PartitionOutcome::Stopped));
+        assert_eq!(read(position(4, 8, None), &log, 99).0, [8, 9]);
         assert_eq!(
-            read(at(0, 0, None), &log[..log.len() - 1], 99).1,
+            read(position(0, 0, None), &log[..log.len() - 1], 99).1,
             8,
             "a truncated batch is fetched again"
         );

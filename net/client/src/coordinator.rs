@@ -40,20 +40,20 @@ impl Coordinator {
         Self { group: group_id(group), node: None }
     }
 
-    /// Sends a request to the coordinator. `code` extracts the response's error code. The request is retried
+    /// Sends a request to the coordinator. `error_code_of` extracts the response's error code. The request is retried
     /// if the code shows that the node is not the coordinator or is still loading.
     pub fn send<A: Encodable + Message, B: Decodable>(
         &mut self,
         brokers: &mut Brokers,
         api: ApiKey,
         request: &A,
-        code: impl Fn(&B) -> i16,
+        error_code_of: impl Fn(&B) -> i16,
     ) -> Result<B, Error> {
         let started_at = Instant::now();
         loop {
-            let reason = match self.find(brokers)? {
+            let reason = match self.find_coordinator(brokers)? {
                 Ok(node) => match brokers.send::<A, B>(node, api, request) {
-                    Ok(response) => match ResponseError::try_from_code(code(&response)) {
+                    Ok(response) => match ResponseError::try_from_code(error_code_of(&response)) {
                         Some(
                             error @ (ResponseError::NotCoordinator
                             | ResponseError::CoordinatorNotAvailable
@@ -78,7 +78,7 @@ impl Coordinator {
     }
 
     /// Returns the coordinator's node id, or the reason why there is currently none.
-    fn find(&mut self, brokers: &mut Brokers) -> Result<Result<i32, String>, Error> {
+    fn find_coordinator(&mut self, brokers: &mut Brokers) -> Result<Result<i32, String>, Error> {
         if let Some(node) = self.node {
             return Ok(Ok(node));
         }
@@ -105,20 +105,21 @@ impl Coordinator {
 
     /// All offsets that the group has committed.
     pub fn committed(&mut self, brokers: &mut Brokers) -> Result<Vec<(TopicPartition, i64)>, Error> {
-        let all = OffsetFetchRequestGroup::default()
+        let request_group = OffsetFetchRequestGroup::default()
             .with_group_id(self.group.clone())
             .with_member_epoch(-1)
             .with_topics(None);
-        let request = OffsetFetchRequest::default().with_groups(vec![all]);
-        let code =
+        let request = OffsetFetchRequest::default().with_groups(vec![request_group]);
+        let error_code_of =
             |response: &OffsetFetchResponse| response.groups.first().map_or(0, |group| group.error_code);
-        let response: OffsetFetchResponse = self.send(brokers, ApiKey::OffsetFetch, &request, code)?;
-        let reason = code(&response);
-        if reason != 0 && reason != ResponseError::GroupIdNotFound.code() {
+        let response: OffsetFetchResponse =
+            self.send(brokers, ApiKey::OffsetFetch, &request, error_code_of)?;
+        let error_code = error_code_of(&response);
+        if error_code != 0 && error_code != ResponseError::GroupIdNotFound.code() {
             return Err(Error::Refused(format!(
                 "group '{}': {}",
                 self.group.as_str(),
-                error_text(reason, None)
+                error_text(error_code, None)
             )));
         }
         let mut offsets = Vec::new();

@@ -24,7 +24,7 @@ const EMPTY: &str = "Empty";
 /// Kafka's limit on the length of a topic name.
 const TOPIC_BYTES_MAX: usize = 249;
 /// Maximum number of assigned partitions that are listed for a group.
-const READERS_MAX: usize = 100_000;
+const ASSIGNED_PARTITIONS_MAX: usize = 100_000;
 
 /// A group with its members and offsets.
 #[derive(Clone, Debug, Default)]
@@ -53,16 +53,16 @@ impl Group {
     /// Returns the member that is assigned to each partition.
     #[must_use]
     pub fn readers(&self) -> BTreeMap<TopicPartition, &DescribedGroupMember> {
-        let mut readers = BTreeMap::new();
+        let mut assignees = BTreeMap::new();
         for member in &self.description.members {
             for (topic, partitions) in assignment(member) {
-                let capacity = READERS_MAX - readers.len();
-                readers.extend(
+                let capacity = ASSIGNED_PARTITIONS_MAX - assignees.len();
+                assignees.extend(
                     partitions.into_iter().take(capacity).map(|index| ((topic.clone(), index), member)),
                 );
             }
         }
-        readers
+        assignees
     }
 }
 
@@ -74,7 +74,7 @@ impl Group {
 pub fn assignment(member: &DescribedGroupMember) -> Vec<(String, Vec<i32>)> {
     let decode = |mut bytes: &[u8]| {
         let (_version, mut topics) = (bytes.try_get_i16().ok()?, Vec::new());
-        for _ in 0..bytes.try_get_i32().ok()?.min(READERS_MAX as i32) {
+        for _ in 0..bytes.try_get_i32().ok()?.min(ASSIGNED_PARTITIONS_MAX as i32) {
             let length = bytes.try_get_u16().ok().filter(|length| usize::from(*length) <= TOPIC_BYTES_MAX)?;
             let name = std::str::from_utf8(bytes.split_off(..usize::from(length))?).ok()?;
             let partitions = (0..bytes.try_get_i32().ok()?).map(|_| bytes.try_get_i32().ok());
@@ -108,10 +108,10 @@ impl Coordinator {
             |response: &DescribeGroupsResponse| response.groups.first().map_or(0, |group| group.error_code);
         let mut response: DescribeGroupsResponse =
             self.send(brokers, ApiKey::DescribeGroups, &request, code)?;
-        let dead = || DescribedGroup::default().with_group_state(StrBytes::from_static_str(DEAD));
+        let dead_group = || DescribedGroup::default().with_group_state(StrBytes::from_static_str(DEAD));
         match code(&response) {
-            0 => Ok(response.groups.pop().unwrap_or_else(dead)),
-            code if code == ErrorCode::GroupIdNotFound.code() => Ok(dead()),
+            0 => Ok(response.groups.pop().unwrap_or_else(dead_group)),
+            code if code == ErrorCode::GroupIdNotFound.code() => Ok(dead_group()),
             code => {
                 Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), error_text(code, None))))
             }
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_huge_assignment_is_cut_off() {
-        let readers = |name_bytes: u16| {
+        let assigned_count = |name_bytes: u16| {
             let mut bytes =
                 [&[0, 0, 0, 0, 0, 1][..], &name_bytes.to_be_bytes(), &vec![b't'; name_bytes.into()]].concat();
             bytes.extend([150_000].into_iter().chain(0..150_000).flat_map(i32::to_be_bytes));
@@ -161,16 +161,16 @@ mod tests {
                 .readers()
                 .len()
         };
-        assert_eq!([readers(1), readers(u16::MAX)], [READERS_MAX, 0]);
+        assert_eq!([assigned_count(1), assigned_count(u16::MAX)], [ASSIGNED_PARTITIONS_MAX, 0]);
     }
 
     #[test]
     fn an_assignment_that_claims_a_huge_length_is_ignored() {
-        let of = |bytes: &'static [u8]| {
+        let decode_assignment = |bytes: &'static [u8]| {
             assignment(&DescribedGroupMember::default().with_member_assignment(bytes.into()))
         };
         assert_eq!(
-            of(b"\0\x01\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x07\xff\xff\xff\xff"),
+            decode_assignment(b"\0\x01\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x07\xff\xff\xff\xff"),
             [("t".to_owned(), vec![7])]
         );
         for bytes in [
@@ -179,7 +179,7 @@ mod tests {
             b"\0\0\0\0\0\x01\0\x01t\x7f\xff\xff\xff",
             b"\0\0\0\0\0\x01\xff\xff",
         ] {
-            assert_eq!(of(bytes), []);
+            assert_eq!(decode_assignment(bytes), []);
         }
     }
 }

@@ -42,14 +42,16 @@ impl AdminAdvertisements {
 #[must_use]
 pub fn admin_of(kafka: SocketAddr) -> Option<SocketAddr> {
     let names = std::fs::read_to_string(UNIX_SOCKETS_PATH).ok()?;
-    find(&names, kafka, is_local_address)
+    find_admin_address(&names, kafka, is_local_address)
 }
 
 /// Returns the Kafka address and the admin address of each listener of the local nodes.
 #[must_use]
 pub fn local_listeners() -> Vec<(SocketAddr, SocketAddr)> {
     let names = std::fs::read_to_string(UNIX_SOCKETS_PATH).unwrap_or_default();
-    parse_advertisements(&names).map(|(kafka, admin)| (connectable(kafka), connectable(admin))).collect()
+    parse_advertisements(&names)
+        .map(|(kafka, admin)| (connectable_address(kafka), connectable_address(admin)))
+        .collect()
 }
 
 fn parse_advertisements(names: &str) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
@@ -59,22 +61,28 @@ fn parse_advertisements(names: &str) -> impl Iterator<Item = (SocketAddr, Socket
     })
 }
 
-fn find(names: &str, wanted: SocketAddr, is_own: impl Fn(IpAddr) -> bool) -> Option<SocketAddr> {
+fn find_admin_address(
+    names: &str,
+    kafka_address: SocketAddr,
+    is_local: impl Fn(IpAddr) -> bool,
+) -> Option<SocketAddr> {
     let mut matching = parse_advertisements(names).filter(|(kafka, _)| {
-        let is_same_host = || kafka.ip() == wanted.ip() || kafka.ip().is_unspecified() && is_own(wanted.ip());
-        kafka.port() == wanted.port() && is_same_host()
+        let is_same_host = || {
+            kafka.ip() == kafka_address.ip() || kafka.ip().is_unspecified() && is_local(kafka_address.ip())
+        };
+        kafka.port() == kafka_address.port() && is_same_host()
     });
-    matching.next().map(|(_, admin)| connectable(admin))
+    matching.next().map(|(_, admin)| connectable_address(admin))
 }
 
 /// Replaces a wildcard address with the loopback address.
-fn connectable(bound: SocketAddr) -> SocketAddr {
-    let host = match bound.ip() {
+fn connectable_address(bound_address: SocketAddr) -> SocketAddr {
+    let host = match bound_address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
         ip => ip,
     };
-    SocketAddr::new(host, bound.port())
+    SocketAddr::new(host, bound_address.port())
 }
 
 /// Whether an address belongs to this machine. Only local addresses can be bound.
@@ -96,8 +104,8 @@ mod tests {
     #[test]
     fn advertisement_is_found_by_kafka_address_until_dropped() {
         // Keep the port bound during the test, so that no other test creates an advertisement for the same address.
-        let held = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (kafka, admin) = (held.local_addr().unwrap(), address("127.0.0.1:9644"));
+        let port_reservation = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (kafka, admin) = (port_reservation.local_addr().unwrap(), address("127.0.0.1:9644"));
         let advertisements = AdminAdvertisements::publish([kafka].into_iter(), admin);
         assert_eq!(admin_of(kafka), Some(admin));
         drop(advertisements);
@@ -111,11 +119,11 @@ mod tests {
                      0000: 00000002 00000000 00000000 0002 01 2 @chronik/10.0.0.7:9093/[::]:9645\n\
                      0000: 00000002 00000000 00000000 0002 01 3 @chronik/nonsense\n\
                      0000: 00000002 00000000 00000000 0002 01 4 /run/other.sock\n";
-        let own = |ip: IpAddr| ip.is_loopback();
-        let found = |kafka: &str| find(names, address(kafka), own);
-        assert_eq!(found("127.0.0.1:9092"), Some(address("127.0.0.1:9644")));
-        assert_eq!(found("10.0.0.7:9093"), Some(address("[::1]:9645")));
-        assert_eq!(found("10.0.0.8:9092"), None, "an address of another machine must not match");
-        assert_eq!(found("127.0.0.1:9093"), None);
+        let is_local = |ip: IpAddr| ip.is_loopback();
+        let lookup = |kafka: &str| find_admin_address(names, address(kafka), is_local);
+        assert_eq!(lookup("127.0.0.1:9092"), Some(address("127.0.0.1:9644")));
+        assert_eq!(lookup("10.0.0.7:9093"), Some(address("[::1]:9645")));
+        assert_eq!(lookup("10.0.0.8:9092"), None, "an address of another machine must not match");
+        assert_eq!(lookup("127.0.0.1:9093"), None);
     }
 }

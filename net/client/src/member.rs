@@ -32,11 +32,11 @@ use crate::requests::topic_name;
 /// The protocol type of consumer groups.
 const PROTOCOL_TYPE: &str = "consumer";
 /// The name of the partition assignor.
-const RANGE: &str = "range";
+const RANGE_ASSIGNOR: &str = "range";
 /// The session timeout, in milliseconds.
-const SESSION_MS: i32 = 30_000;
+const SESSION_TIMEOUT_MS: i32 = 30_000;
 /// The rebalance timeout, in milliseconds.
-const REBALANCE_MS: i32 = 30_000;
+const REBALANCE_TIMEOUT_MS: i32 = 30_000;
 /// The heartbeat interval.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -67,18 +67,18 @@ impl Member {
             let subscription = ConsumerProtocolSubscription::default()
                 .with_topics(vec![StrBytes::from_string(self.topic.clone())]);
             let protocol = JoinGroupRequestProtocol::default()
-                .with_name(StrBytes::from_static_str(RANGE))
-                .with_metadata(versioned(&subscription)?);
+                .with_name(StrBytes::from_static_str(RANGE_ASSIGNOR))
+                .with_metadata(encode_versioned(&subscription)?);
             let request = JoinGroupRequest::default()
                 .with_group_id(self.coordinator.group.clone())
-                .with_session_timeout_ms(SESSION_MS)
-                .with_rebalance_timeout_ms(REBALANCE_MS)
+                .with_session_timeout_ms(SESSION_TIMEOUT_MS)
+                .with_rebalance_timeout_ms(REBALANCE_TIMEOUT_MS)
                 .with_member_id(self.id.clone())
                 .with_protocol_type(StrBytes::from_static_str(PROTOCOL_TYPE))
                 .with_protocols(vec![protocol]);
-            let code = |response: &JoinGroupResponse| response.error_code;
+            let error_code_of = |response: &JoinGroupResponse| response.error_code;
             let response: JoinGroupResponse =
-                self.coordinator.send(brokers, ApiKey::JoinGroup, &request, code)?;
+                self.coordinator.send(brokers, ApiKey::JoinGroup, &request, error_code_of)?;
             match ResponseError::try_from_code(response.error_code) {
                 None => {}
                 Some(ResponseError::MemberIdRequired) => {
@@ -107,19 +107,19 @@ impl Member {
     fn sync(
         &mut self,
         brokers: &mut Brokers,
-        joined: &JoinGroupResponse,
+        join_response: &JoinGroupResponse,
         assignments: Vec<SyncGroupRequestAssignment>,
     ) -> Result<Option<Vec<i32>>, Error> {
         let request = SyncGroupRequest::default()
             .with_group_id(self.coordinator.group.clone())
             .with_generation_id(self.generation)
             .with_member_id(self.id.clone())
-            .with_protocol_type(joined.protocol_type.clone())
-            .with_protocol_name(joined.protocol_name.clone())
+            .with_protocol_type(join_response.protocol_type.clone())
+            .with_protocol_name(join_response.protocol_name.clone())
             .with_assignments(assignments);
-        let code = |response: &SyncGroupResponse| response.error_code;
+        let error_code_of = |response: &SyncGroupResponse| response.error_code;
         let response: SyncGroupResponse =
-            self.coordinator.send(brokers, ApiKey::SyncGroup, &request, code)?;
+            self.coordinator.send(brokers, ApiKey::SyncGroup, &request, error_code_of)?;
         if let Some(error) = ResponseError::try_from_code(response.error_code) {
             self.prepare_rejoin(error, "join")?;
             return Ok(None);
@@ -131,12 +131,15 @@ impl Member {
         let version = bytes.try_get_i16().map_err(decode_error)?;
         let assignment =
             ConsumerProtocolAssignment::decode(&mut bytes, version.clamp(0, 3)).map_err(decode_error)?;
-        let own = assignment.assigned_partitions.into_iter().filter(|one| one.topic.as_str() == self.topic);
-        Ok(Some(own.flat_map(|one| one.partitions).collect()))
+        let topic_assignments = assignment
+            .assigned_partitions
+            .into_iter()
+            .filter(|assigned| assigned.topic.as_str() == self.topic);
+        Ok(Some(topic_assignments.flat_map(|assigned| assigned.partitions).collect()))
     }
 
     /// Prepares to rejoin after this error, or fails if rejoining would not help.
-    fn prepare_rejoin(&mut self, error: ResponseError, what: &str) -> Result<(), Error> {
+    fn prepare_rejoin(&mut self, error: ResponseError, operation: &str) -> Result<(), Error> {
         match error {
             ResponseError::RebalanceInProgress | ResponseError::IllegalGeneration => {}
             // The group has evicted this member.
@@ -144,7 +147,7 @@ impl Member {
             error => {
                 let group = self.coordinator.group.as_str();
                 let reason = error_text(error.code(), None);
-                return Err(Error::Refused(format!("cannot {what} group '{group}': {reason}")));
+                return Err(Error::Refused(format!("cannot {operation} group '{group}': {reason}")));
             }
         }
         sleep(PAUSE);
@@ -160,9 +163,9 @@ impl Member {
             .with_group_id(self.coordinator.group.clone())
             .with_generation_id(self.generation)
             .with_member_id(self.id.clone());
-        let code = |response: &HeartbeatResponse| response.error_code;
+        let error_code_of = |response: &HeartbeatResponse| response.error_code;
         let response: HeartbeatResponse =
-            self.coordinator.send(brokers, ApiKey::Heartbeat, &request, code)?;
+            self.coordinator.send(brokers, ApiKey::Heartbeat, &request, error_code_of)?;
         self.last_heartbeat = Instant::now();
         match ResponseError::try_from_code(response.error_code) {
             None => Ok(true),
@@ -185,9 +188,9 @@ impl Member {
 
     /// Returns the group's committed offsets for the topic, by partition.
     pub fn committed(&mut self, brokers: &mut Brokers) -> Result<BTreeMap<i32, i64>, Error> {
-        let all = self.coordinator.committed(brokers)?;
-        let own = all.into_iter().filter(|((topic, _), _)| *topic == self.topic);
-        Ok(own.map(|((_, index), offset)| (index, offset)).collect())
+        let group_offsets = self.coordinator.committed(brokers)?;
+        let topic_offsets = group_offsets.into_iter().filter(|((topic, _), _)| *topic == self.topic);
+        Ok(topic_offsets.map(|((_, index), offset)| (index, offset)).collect())
     }
 
     /// Leaves the group, so that the other members need not wait for the session timeout. Errors are ignored.
@@ -196,8 +199,13 @@ impl Member {
         let request = LeaveGroupRequest::default()
             .with_group_id(self.coordinator.group.clone())
             .with_members(vec![member]);
-        let code = |response: &LeaveGroupResponse| response.error_code;
-        let _ = self.coordinator.send::<_, LeaveGroupResponse>(brokers, ApiKey::LeaveGroup, &request, code);
+        let error_code_of = |response: &LeaveGroupResponse| response.error_code;
+        let _ = self.coordinator.send::<_, LeaveGroupResponse>(
+            brokers,
+            ApiKey::LeaveGroup,
+            &request,
+            error_code_of,
+        );
     }
 }
 
@@ -206,7 +214,7 @@ fn decode_error(error: impl ToString) -> Error {
 }
 
 /// Encodes a consumer protocol message, prefixed with its version.
-fn versioned(message: &impl Encodable) -> Result<Bytes, Error> {
+fn encode_versioned(message: &impl Encodable) -> Result<Bytes, Error> {
     let mut bytes = BytesMut::new();
     bytes.put_i16(0);
     message.encode(&mut bytes, 0).map_err(decode_error)?;
@@ -237,24 +245,25 @@ fn assign_partitions(
             Err(Error::Refused(_)) => 0,
             Err(failure) => return Err(failure),
         };
-        for (subscriber, partitions) in subscribers.iter().zip(ranges(count, subscribers.len())) {
+        for (subscriber, partitions) in subscribers.iter().zip(range_assignment(count, subscribers.len())) {
             let assigned = Assigned::default().with_topic(topic_name(&topic)).with_partitions(partitions);
             assignments.entry(subscriber).or_default().push(assigned);
         }
     }
     let encode_assignment = |(member, assigned): (&StrBytes, Vec<Assigned>)| {
         let assignment = ConsumerProtocolAssignment::default().with_assigned_partitions(assigned);
-        let bytes = versioned(&assignment)?;
+        let bytes = encode_versioned(&assignment)?;
         Ok(SyncGroupRequestAssignment::default().with_member_id(member.clone()).with_assignment(bytes))
     };
     assignments.into_iter().map(encode_assignment).collect()
 }
 
 /// Splits the partitions into one range per member. Any remainder goes to the first members, one each.
-fn ranges(partitions: usize, members: usize) -> Vec<Vec<i32>> {
-    let mut all = (0..).take(partitions);
-    let length = |at: usize| partitions / members + usize::from(at < partitions % members);
-    (0..members).map(|at| all.by_ref().take(length(at)).collect()).collect()
+fn range_assignment(partitions: usize, members: usize) -> Vec<Vec<i32>> {
+    let mut partition_ids = (0..).take(partitions);
+    let length =
+        |member_index: usize| partitions / members + usize::from(member_index < partitions % members);
+    (0..members).map(|member_index| partition_ids.by_ref().take(length(member_index)).collect()).collect()
 }
 
 #[cfg(test)]
@@ -263,9 +272,9 @@ mod tests {
 
     #[test]
     fn every_partition_is_given_to_one_member() {
-        assert_eq!(ranges(5, 2), [vec![0, 1, 2], vec![3, 4]]);
-        assert_eq!(ranges(1, 2), [vec![0], vec![]]);
-        assert_eq!(ranges(4, 1), [[0, 1, 2, 3]]);
-        assert_eq!(ranges(0, 1), [[0_i32; 0]]);
+        assert_eq!(range_assignment(5, 2), [vec![0, 1, 2], vec![3, 4]]);
+        assert_eq!(range_assignment(1, 2), [vec![0], vec![]]);
+        assert_eq!(range_assignment(4, 1), [[0, 1, 2, 3]]);
+        assert_eq!(range_assignment(0, 1), [[0_i32; 0]]);
     }
 }

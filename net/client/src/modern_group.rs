@@ -52,27 +52,28 @@ impl<T: Wire, const VERSION: i16> Decodable for Versioned<T, VERSION> {
 impl Coordinator {
     /// Describes the group, if it is a consumer, share or streams group.
     pub fn modern_group(&mut self, brokers: &mut Brokers) -> Result<Option<DescribedGroup>, Error> {
-        let all = self.send(
+        let response = self.send(
             brokers,
             ApiKey::ListGroups,
             &ListGroupsRequest::default(),
-            |all: &ListGroupsResponse| all.error_code,
+            |response: &ListGroupsResponse| response.error_code,
         )?;
-        let Some(listed) = all.groups.into_iter().find(|one| one.group_id == self.group) else {
+        let Some(listed_group) = response.groups.into_iter().find(|entry| entry.group_id == self.group)
+        else {
             return Ok(None);
         };
         let request = DescribeGroups { group_ids: vec![self.group.as_str().into()], ..Default::default() };
-        let members = match listed.group_type.as_str() {
+        let members = match listed_group.group_type.as_str() {
             "consumer" => {
                 let group: ModernGroup<ConsumerMember> = self.send_for_one_group(
                     brokers,
                     ApiKey::ConsumerGroupDescribe,
                     &Versioned::<_, 0>(request),
-                    |one: &ModernGroup<_>| &one.fault,
+                    |entry: &ModernGroup<_>| &entry.fault,
                 )?;
-                let row = |one: ConsumerMember| {
-                    member([one.member_id, one.client_id, one.client_host], one.assignment)
-                        .with_group_instance_id(one.instance_id.map(text))
+                let row = |entry: ConsumerMember| {
+                    described_member([entry.member_id, entry.client_id, entry.client_host], entry.assignment)
+                        .with_group_instance_id(entry.instance_id.map(text))
                 };
                 group.members.into_iter().map(row).collect()
             }
@@ -81,26 +82,31 @@ impl Coordinator {
                     brokers,
                     ApiKey::ShareGroupDescribe,
                     &Versioned::<_, 1>(request),
-                    |one: &ModernGroup<_>| &one.fault,
+                    |entry: &ModernGroup<_>| &entry.fault,
                 )?;
                 group
                     .members
                     .into_iter()
-                    .map(|one| member([one.member_id, one.client_id, one.client_host], one.assignment))
+                    .map(|entry| {
+                        described_member(
+                            [entry.member_id, entry.client_id, entry.client_host],
+                            entry.assignment,
+                        )
+                    })
                     .collect()
             }
-            "streams" => threads(self.send_for_one_group(
+            "streams" => streams_members(self.send_for_one_group(
                 brokers,
                 ApiKey::StreamsGroupDescribe,
                 &Versioned::<_, 0>(request),
-                |one: &DescribedStreamsGroup| &one.fault,
+                |entry: &DescribedStreamsGroup| &entry.fault,
             )?),
             _ => return Ok(None),
         };
         Ok(Some(
             DescribedGroup::default()
-                .with_group_state(listed.group_state)
-                .with_protocol_type(listed.group_type)
+                .with_group_state(listed_group.group_state)
+                .with_protocol_type(listed_group.group_type)
                 .with_members(members),
         ))
     }
@@ -114,7 +120,7 @@ impl Coordinator {
             brokers,
             ApiKey::DescribeShareGroupOffsets,
             &Versioned::<_, 0>(request),
-            |one: &GroupStarts| &one.fault,
+            |group_offsets: &GroupStarts| &group_offsets.fault,
         )?;
         let rows = group.topics.iter().flat_map(|topic| {
             topic
@@ -131,7 +137,7 @@ impl Coordinator {
         brokers: &mut Brokers,
         offsets: &[(TopicPartition, i64)],
     ) -> Result<(), Error> {
-        let topics = offsets.chunk_by(|one, next| one.0.0 == next.0.0).map(|rows| NewStarts {
+        let topics = offsets.chunk_by(|previous, next| previous.0.0 == next.0.0).map(|rows| NewStarts {
             topic_name: rows[0].0.0.as_str().into(),
             partitions: rows
                 .iter()
@@ -142,10 +148,16 @@ impl Coordinator {
             group_id: self.group.as_str().into(),
             topics: topics.collect(),
         });
-        let code = |response: &Versioned<ChangedOffsets<TopicRows<AlteredStart>>, 0>| response.0.fault.code;
-        let Versioned(response) = self.send(brokers, ApiKey::AlterShareGroupOffsets, &request, code)?;
-        self.check(&response.fault)?;
-        response.topics.iter().flat_map(|topic| &topic.partitions).try_for_each(|row| self.check(&row.fault))
+        let error_code_of =
+            |response: &Versioned<ChangedOffsets<TopicRows<AlteredStart>>, 0>| response.0.fault.code;
+        let Versioned(response) =
+            self.send(brokers, ApiKey::AlterShareGroupOffsets, &request, error_code_of)?;
+        self.check_fault(&response.fault)?;
+        response
+            .topics
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .try_for_each(|row| self.check_fault(&row.fault))
     }
 
     /// Sends a request for one group and returns that group from the response.
@@ -156,13 +168,14 @@ impl Coordinator {
         request: &Versioned<impl Wire, VERSION>,
         fault: fn(&G) -> &Fault,
     ) -> Result<G, Error> {
-        let code =
-            |all: &Versioned<Described<G>, VERSION>| all.0.groups.last().map_or(0, |one| fault(one).code);
-        let group = self.send(brokers, api, request, code)?.0.groups.pop().unwrap_or_default();
-        self.check(fault(&group)).map(|()| group)
+        let error_code_of = |response: &Versioned<Described<G>, VERSION>| {
+            response.0.groups.last().map_or(0, |entry| fault(entry).code)
+        };
+        let group = self.send(brokers, api, request, error_code_of)?.0.groups.pop().unwrap_or_default();
+        self.check_fault(fault(&group)).map(|()| group)
     }
 
-    fn check(&self, fault: &Fault) -> Result<(), Error> {
+    fn check_fault(&self, fault: &Fault) -> Result<(), Error> {
         let reason = || error_text(fault.code, fault.message.clone().map(text).as_ref());
         if fault.is_none() {
             Ok(())
@@ -173,14 +186,17 @@ impl Coordinator {
 }
 
 /// Returns the members of a streams group, each with the partitions that its active tasks read.
-fn threads(group: DescribedStreamsGroup) -> Vec<DescribedGroupMember> {
-    let parts = group.topology.and_then(|topology| topology.subtopologies).unwrap_or_default();
-    let rows = group.members.into_iter().map(|one| {
+fn streams_members(group: DescribedStreamsGroup) -> Vec<DescribedGroupMember> {
+    let subtopologies = group.topology.and_then(|topology| topology.subtopologies).unwrap_or_default();
+    let rows = group.members.into_iter().map(|streams_member| {
         let mut topics = Vec::new();
-        for tasks in &one.assignment.active {
-            let own = parts.iter().filter(|part| part.id == tasks.of);
-            let inputs = own.flat_map(|part| {
-                part.sources.iter().chain(part.repartition_sources.iter().map(|topic| &topic.name))
+        for tasks in &streams_member.assignment.active {
+            let task_subtopologies = subtopologies.iter().filter(|subtopology| subtopology.id == tasks.of);
+            let inputs = task_subtopologies.flat_map(|subtopology| {
+                subtopology
+                    .sources
+                    .iter()
+                    .chain(subtopology.repartition_sources.iter().map(|topic| &topic.name))
             });
             topics.extend(inputs.map(|name| TopicPartitions {
                 topic_name: name.clone(),
@@ -188,12 +204,15 @@ fn threads(group: DescribedStreamsGroup) -> Vec<DescribedGroupMember> {
                 ..Default::default()
             }));
         }
-        member([one.member_id, one.client_id, one.client_host], Assignment { topics })
+        described_member(
+            [streams_member.member_id, streams_member.client_id, streams_member.client_host],
+            Assignment { topics },
+        )
     });
     rows.collect()
 }
 
-fn member(names: [Name; 3], assignment: Assignment<TopicPartitions>) -> DescribedGroupMember {
+fn described_member(names: [Name; 3], assignment: Assignment<TopicPartitions>) -> DescribedGroupMember {
     let rows = assignment.topics.into_iter().map(|row| {
         Assigned::default().with_topic(topic_name(&row.topic_name)).with_partitions(row.partitions)
     });

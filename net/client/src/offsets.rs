@@ -43,7 +43,9 @@ pub fn extents(
     let extents = extents_within(brokers, topic, partitions, TIMEOUT)?;
     match partitions.iter().find(|index| !extents.contains_key(index)) {
         None => Ok(extents),
-        Some(missing) => Err(Error::NotInTime(format!("{topic}-{missing} has no reachable leader"))),
+        Some(missing_partition) => {
+            Err(Error::NotInTime(format!("{topic}-{missing_partition} has no reachable leader")))
+        }
     }
 }
 
@@ -55,8 +57,8 @@ pub fn extents_within(
     timeout: Duration,
 ) -> Result<BTreeMap<i32, Extent>, Error> {
     let starts = query_leaders(brokers, topic, partitions, EARLIEST, timeout)?;
-    let responded: Vec<i32> = starts.keys().copied().collect();
-    let ends = query_leaders(brokers, topic, &responded, LATEST, timeout)?;
+    let responded_partitions: Vec<i32> = starts.keys().copied().collect();
+    let ends = query_leaders(brokers, topic, &responded_partitions, LATEST, timeout)?;
     let extent = |(index, end): (&i32, &i64)| {
         let start = starts.get(index).copied().unwrap_or(0);
         (*index, Extent { start, end: (*end).max(start) })
@@ -116,12 +118,12 @@ fn query_leaders(
     timeout: Duration,
 ) -> Result<BTreeMap<i32, i64>, Error> {
     let started_at = Instant::now();
-    let mut found = BTreeMap::new();
+    let mut offsets = BTreeMap::new();
     loop {
         let leaders = brokers.leaders(topic)?;
         let leader = |index: i32| usize::try_from(index).ok().and_then(|index| *leaders.get(index)?);
         let mut by_leader: BTreeMap<i32, Vec<ListOffsetsPartition>> = BTreeMap::new();
-        for index in partitions.iter().copied().filter(|index| !found.contains_key(index)) {
+        for index in partitions.iter().copied().filter(|index| !offsets.contains_key(index)) {
             let requested =
                 ListOffsetsPartition::default().with_partition_index(index).with_timestamp(timestamp);
             if let Some(leader) = leader(index) {
@@ -143,7 +145,7 @@ fn query_leaders(
             for row in response.topics.iter().flat_map(|topic| &topic.partitions) {
                 match ResponseError::try_from_code(row.error_code) {
                     None => {
-                        found.insert(row.partition_index, row.offset);
+                        offsets.insert(row.partition_index, row.offset);
                     }
                     Some(error) if error.is_retriable() => {}
                     Some(_) => {
@@ -153,8 +155,8 @@ fn query_leaders(
                 }
             }
         }
-        if found.len() == partitions.len() || started_at.elapsed() >= timeout {
-            return Ok(found);
+        if offsets.len() == partitions.len() || started_at.elapsed() >= timeout {
+            return Ok(offsets);
         }
         sleep(PAUSE);
     }

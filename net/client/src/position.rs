@@ -48,7 +48,7 @@ impl OffsetSpec {
         if is_number(text) {
             return text.parse().map(Self::Offset).map_err(|_| "the offset is too large".to_owned());
         }
-        let time = time(text, Timestamp::now(), zone);
+        let time = parse_time(text, Timestamp::now(), zone);
         time.map(|time| Self::Time(time.as_millisecond())).ok_or_else(|| {
             "must be beginning, end, an offset, a time (2026-01-31T12:00) or an age (10m, 2h, 1d)".to_owned()
         })
@@ -60,7 +60,7 @@ fn is_number(text: &str) -> bool {
 }
 
 /// Parses a time with a zone, a local time, or a duration before `now`.
-fn time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+fn parse_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
     if let Ok(time) = text.parse() {
         return Some(time);
     }
@@ -68,11 +68,11 @@ fn time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         return zone.to_timestamp(time).ok();
     }
     // A day is always 24 hours here.
-    let ago: SignedDuration = match text.strip_suffix('d').and_then(|days| days.parse::<u16>().ok()) {
+    let age: SignedDuration = match text.strip_suffix('d').and_then(|days| days.parse::<u16>().ok()) {
         Some(days) => SignedDuration::from_hours(24 * i64::from(days)),
         None => text.parse().ok()?,
     };
-    if ago.is_negative() { now.checked_add(ago) } else { now.checked_sub(ago) }.ok()
+    if age.is_negative() { now.checked_add(age) } else { now.checked_sub(age) }.ok()
 }
 
 #[doc(hidden)]
@@ -108,7 +108,7 @@ mod tests {
     fn parses_zoned_local_and_relative_times() {
         let now: Timestamp = "2026-03-01T12:00:00Z".parse().unwrap();
         let zone = TimeZone::fixed(jiff::tz::offset(1));
-        for (text, is) in [
+        for (text, expected) in [
             ("2026-02-01T10:00:00+02:00", "2026-02-01T08:00:00Z"),
             ("2026-02-01 10:00:00.5Z", "2026-02-01T10:00:00.5Z"),
             ("2026-02-01T10:00", "2026-02-01T09:00:00Z"),
@@ -118,7 +118,7 @@ mod tests {
             ("90s", "2026-03-01T11:58:30Z"),
             ("2d", "2026-02-27T12:00:00Z"),
         ] {
-            assert_eq!(time(text, now, &zone), Some(is.parse().unwrap()), "{text}");
+            assert_eq!(parse_time(text, now, &zone), Some(expected.parse().unwrap()), "{text}");
         }
     }
 }

@@ -34,9 +34,9 @@ pub(super) fn explain_rejection(address: &str, access: &Access, error: io::Error
     if access.login().is_some() {
         return error;
     }
-    let requested = Connection::connect_and_negotiate(address, &access.without_login())
+    let probe_result = Connection::connect_and_negotiate(address, &access.without_login())
         .and_then(|mut connection| sasl::mechanisms(&mut connection));
-    match requested {
+    match probe_result {
         Ok(Some(mechanisms)) => {
             let protocol = if access.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
             denied(format!(

@@ -26,7 +26,7 @@ use crate::requests::topic_name;
 use crate::transport::is_denied;
 
 /// Maximum batch size, in bytes: half of a topic's default limit.
-const BATCH_BYTES: usize = 512 << 10;
+const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Timeout of a produce request, in milliseconds.
 const REQUEST_TIMEOUT_MS: i32 = 30_000;
 
@@ -61,12 +61,12 @@ pub struct Unsent {
 }
 
 /// Batches of one partition, the next one first.
-type Queue = VecDeque<Vec<Outgoing>>;
+type BatchQueue = VecDeque<Vec<Outgoing>>;
 
 /// The classification of a batch's error code.
 #[derive(Debug, PartialEq, Eq)]
 enum ErrorClass {
-    Stored,
+    Success,
     /// Rejected because of its contents; retrying the same records cannot succeed.
     Rejected,
     /// A retry, possibly on another node, may succeed.
@@ -84,12 +84,12 @@ pub struct Sender<'a> {
     leaders: Vec<Option<i32>>,
     fixed_partition: Option<usize>,
     /// The next partition for records without a key.
-    next: usize,
+    next_keyless_partition: usize,
     codec: Compression,
     timeout: Duration,
-    producer: (i64, i16),
+    producer_id_and_epoch: (i64, i16),
     sequences: Vec<i32>,
-    batch_bytes: usize,
+    batch_bytes_max: usize,
 }
 
 impl<'a> Sender<'a> {
@@ -103,17 +103,17 @@ impl<'a> Sender<'a> {
         timeout: Duration,
     ) -> Result<Self, Error> {
         let leaders = brokers.leaders(topic)?;
-        let producer = new_producer(brokers)?;
+        let producer = init_producer_id(brokers)?;
         Ok(Self {
             topic: topic.to_owned(),
             fixed_partition: fixed_partition.and_then(|partition| usize::try_from(partition).ok()),
             // Vary the first partition between runs.
-            next: usize::try_from(producer.0).unwrap_or(0),
+            next_keyless_partition: usize::try_from(producer.0).unwrap_or(0),
             codec,
             timeout,
-            producer,
+            producer_id_and_epoch: producer,
             sequences: vec![0; leaders.len()],
-            batch_bytes: BATCH_BYTES,
+            batch_bytes_max: BATCH_BYTES_MAX,
             leaders,
             brokers,
         })
@@ -121,22 +121,23 @@ impl<'a> Sender<'a> {
 
     /// Sends these records. Returns those that were not stored, and the reason if the command should stop.
     pub fn store(&mut self, records: Vec<Outgoing>) -> (Vec<Unsent>, Option<String>) {
-        let mut queues = self.distribute(records);
+        let mut queues = self.partition_into_batches(records);
         let mut unsent = Vec::new();
-        let mut since = Instant::now();
-        let mut last = "no partition has a leader".to_owned();
+        let mut last_progress_at = Instant::now();
+        let mut last_error = "no partition has a leader".to_owned();
         while !queues.is_empty() {
-            let before = remaining_work(&queues);
-            let is_fatal = self.send_round(&mut queues, &mut unsent, &mut last);
+            let work_before = remaining_work(&queues);
+            let is_fatal = self.send_round(&mut queues, &mut unsent, &mut last_error);
             queues.retain(|_, queue| !queue.is_empty());
-            if remaining_work(&queues) < before {
-                since = Instant::now();
+            if remaining_work(&queues) < work_before {
+                last_progress_at = Instant::now();
                 continue;
             }
-            if is_fatal || since.elapsed() >= self.timeout {
-                let reason = if is_fatal { last } else { format!("not acknowledged in time: {last}") };
+            if is_fatal || last_progress_at.elapsed() >= self.timeout {
+                let reason =
+                    if is_fatal { last_error } else { format!("not acknowledged in time: {last_error}") };
                 let records = queues.into_values().flatten().flatten();
-                unsent.extend(records.map(|one| Unsent { line: one.line, why: reason.clone() }));
+                unsent.extend(records.map(|outgoing| Unsent { line: outgoing.line, why: reason.clone() }));
                 return (unsent, Some(reason));
             }
             sleep(PAUSE);
@@ -145,7 +146,7 @@ impl<'a> Sender<'a> {
                     self.sequences.resize(leaders.len().max(self.sequences.len()), 0);
                     self.leaders = leaders;
                 }
-                Err(failure) => last = failure.to_string(),
+                Err(failure) => last_error = failure.to_string(),
             }
         }
         (unsent, None)
@@ -155,9 +156,9 @@ impl<'a> Sender<'a> {
     /// succeed.
     fn send_round(
         &mut self,
-        queues: &mut BTreeMap<usize, Queue>,
+        queues: &mut BTreeMap<usize, BatchQueue>,
         unsent: &mut Vec<Unsent>,
-        last: &mut String,
+        last_error: &mut String,
     ) -> bool {
         let mut by_leader: BTreeMap<i32, Vec<PartitionProduceData>> = BTreeMap::new();
         for (partition, queue) in &*queues {
@@ -165,7 +166,7 @@ impl<'a> Sender<'a> {
             let Some(batch) = queue.front() else { continue };
             match self.encode(*partition, batch) {
                 Ok(data) => by_leader.entry(leader).or_default().push(data),
-                Err(reason) => *last = reason,
+                Err(reason) => *last_error = reason,
             }
         }
         let (mut is_unknown_producer, mut has_fatal_error) = (false, false);
@@ -180,7 +181,7 @@ impl<'a> Sender<'a> {
                 Ok(response) => response,
                 Err(error) => {
                     has_fatal_error |= is_denied(&error);
-                    *last = error.to_string();
+                    *last_error = error.to_string();
                     continue;
                 }
             };
@@ -188,19 +189,19 @@ impl<'a> Sender<'a> {
                 let Some(partition) = usize::try_from(row.index).ok() else { continue };
                 let Some(queue) = queues.get_mut(&partition) else { continue };
                 if row.error_code != 0 {
-                    *last = error_text(row.error_code, row.error_message.as_ref());
+                    *last_error = error_text(row.error_code, row.error_message.as_ref());
                 }
                 match classify(row.error_code) {
-                    ErrorClass::Stored => {
-                        let stored = queue.pop_front().map_or(0, |batch| batch.len());
-                        let stored = i32::try_from(stored).unwrap_or(i32::MAX);
+                    ErrorClass::Success => {
+                        let record_count = queue.pop_front().map_or(0, |batch| batch.len());
+                        let record_count = i32::try_from(record_count).unwrap_or(i32::MAX);
                         self.sequences[partition] =
-                            chronik_wal_format::batch::sequence_plus(self.sequences[partition], stored);
+                            chronik_wal_format::batch::sequence_plus(self.sequences[partition], record_count);
                     }
                     ErrorClass::Rejected => {
                         let is_single_record = queue.front().is_some_and(|batch| batch.len() == 1);
                         if row.error_code == ResponseError::MessageTooLarge.code() && !is_single_record {
-                            self.batch_bytes = (self.batch_bytes / 2).max(1);
+                            self.batch_bytes_max = (self.batch_bytes_max / 2).max(1);
                         }
                         unsent.extend(isolate_rejected(queue, row));
                     }
@@ -211,44 +212,44 @@ impl<'a> Sender<'a> {
             }
         }
         if is_unknown_producer {
-            match new_producer(self.brokers) {
+            match init_producer_id(self.brokers) {
                 Ok(producer) => {
-                    self.producer = producer;
+                    self.producer_id_and_epoch = producer;
                     self.sequences.fill(0);
                 }
-                Err(failure) => *last = failure.to_string(),
+                Err(failure) => *last_error = failure.to_string(),
             }
         }
         has_fatal_error
     }
 
     /// Assigns each record to a partition and groups the records into batches.
-    fn distribute(&mut self, records: Vec<Outgoing>) -> BTreeMap<usize, Queue> {
-        let count = self.leaders.len().max(1);
+    fn partition_into_batches(&mut self, records: Vec<Outgoing>) -> BTreeMap<usize, BatchQueue> {
+        let partition_count = self.leaders.len().max(1);
         // All records without a key in one call go to the same partition: a few large batches are cheaper
         // than many small ones.
-        let keyless = self.next % count;
-        self.next = keyless + 1;
-        let mut queues: BTreeMap<usize, (usize, Queue)> = BTreeMap::new();
-        for one in records {
-            let by_key = || one.record.key.as_ref().map(|key| partition_of_key(key, count));
-            let partition = self.fixed_partition.or_else(by_key).unwrap_or(keyless);
-            let bytes = size(&one.record);
-            let (filled, queue) = queues.entry(partition).or_default();
-            match queue.back_mut().filter(|_| *filled + bytes <= self.batch_bytes) {
-                Some(batch) => batch.push(one),
+        let keyless_partition = self.next_keyless_partition % partition_count;
+        self.next_keyless_partition = keyless_partition + 1;
+        let mut queues: BTreeMap<usize, (usize, BatchQueue)> = BTreeMap::new();
+        for outgoing in records {
+            let by_key = || outgoing.record.key.as_ref().map(|key| partition_of_key(key, partition_count));
+            let partition = self.fixed_partition.or_else(by_key).unwrap_or(keyless_partition);
+            let bytes = estimated_size(&outgoing.record);
+            let (open_batch_bytes, queue) = queues.entry(partition).or_default();
+            match queue.back_mut().filter(|_| *open_batch_bytes + bytes <= self.batch_bytes_max) {
+                Some(batch) => batch.push(outgoing),
                 None => {
-                    *filled = 0;
-                    queue.push_back(vec![one]);
+                    *open_batch_bytes = 0;
+                    queue.push_back(vec![outgoing]);
                 }
             }
-            *filled += bytes;
+            *open_batch_bytes += bytes;
         }
         queues.into_iter().map(|(partition, (_, queue))| (partition, queue)).collect()
     }
 
     fn encode(&self, partition: usize, batch: &[Outgoing]) -> Result<PartitionProduceData, String> {
-        let (id, epoch) = self.producer;
+        let (id, epoch) = self.producer_id_and_epoch;
         let mut builder = BatchBuilder::new()
             .producer(id, epoch, self.sequences[partition])
             .compression(self.codec, CompressionLevels::default());
@@ -268,7 +269,7 @@ impl<'a> Sender<'a> {
     }
 }
 
-fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Error> {
+fn init_producer_id(brokers: &mut Brokers) -> Result<(i64, i16), Error> {
     let request = InitProducerIdRequest::default()
         .with_transactional_id(None)
         .with_transaction_timeout_ms(REQUEST_TIMEOUT_MS)
@@ -290,7 +291,7 @@ fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Error> {
 
 /// Returns a measure of the remaining work: the number of records, and then the number of batches in reverse
 /// order. The measure decreases whenever records are stored or dropped, or a batch is split.
-fn remaining_work(queues: &BTreeMap<usize, Queue>) -> (usize, std::cmp::Reverse<usize>) {
+fn remaining_work(queues: &BTreeMap<usize, BatchQueue>) -> (usize, std::cmp::Reverse<usize>) {
     let batches = queues.values().flatten();
     let records = batches.clone().map(Vec::len).sum();
     (records, std::cmp::Reverse(batches.count()))
@@ -298,7 +299,7 @@ fn remaining_work(queues: &BTreeMap<usize, Queue>) -> (usize, std::cmp::Reverse<
 
 fn classify(code: i16) -> ErrorClass {
     match ResponseError::try_from_code(code) {
-        None | Some(ResponseError::DuplicateSequenceNumber) => ErrorClass::Stored,
+        None | Some(ResponseError::DuplicateSequenceNumber) => ErrorClass::Success,
         Some(
             ResponseError::MessageTooLarge
             | ResponseError::RecordListTooLarge
@@ -318,18 +319,18 @@ fn classify(code: i16) -> ErrorClass {
 /// Handles a rejected batch at the front of the queue. Removes the records that the response identifies as
 /// invalid. If the response identifies none, splits the batch in half, or drops the batch if it has a single
 /// record. Returns the removed records.
-fn isolate_rejected(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Unsent> {
+fn isolate_rejected(queue: &mut BatchQueue, row: &PartitionProduceResponse) -> Vec<Unsent> {
     let Some(mut batch) = queue.pop_front() else { return Vec::new() };
     let reason = error_text(row.error_code, row.error_message.as_ref());
-    let named: BTreeMap<i32, String> = row
+    let record_errors: BTreeMap<i32, String> = row
         .record_errors
         .iter()
         .map(|error| {
-            let reported = error.batch_index_error_message.as_ref().map(|text| text.to_string());
-            (error.batch_index, reported.unwrap_or_else(|| reason.clone()))
+            let message = error.batch_index_error_message.as_ref().map(|text| text.to_string());
+            (error.batch_index, message.unwrap_or_else(|| reason.clone()))
         })
         .collect();
-    if named.is_empty() && batch.len() > 1 {
+    if record_errors.is_empty() && batch.len() > 1 {
         let second = batch.split_off(batch.len() / 2);
         queue.push_front(second);
         queue.push_front(batch);
@@ -337,11 +338,11 @@ fn isolate_rejected(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Un
     }
     let mut unsent = Vec::new();
     let mut retained = Vec::new();
-    for (at, one) in batch.into_iter().enumerate() {
-        let reported = i32::try_from(at).ok().and_then(|at| named.get(&at));
-        match reported.or(named.is_empty().then_some(&reason)) {
-            Some(reason) => unsent.push(Unsent { line: one.line, why: reason.clone() }),
-            None => retained.push(one),
+    for (index, outgoing) in batch.into_iter().enumerate() {
+        let message = i32::try_from(index).ok().and_then(|index| record_errors.get(&index));
+        match message.or(record_errors.is_empty().then_some(&reason)) {
+            Some(reason) => unsent.push(Unsent { line: outgoing.line, why: reason.clone() }),
+            None => retained.push(outgoing),
         }
     }
     if !retained.is_empty() {
@@ -351,10 +352,10 @@ fn isolate_rejected(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Un
 }
 
 /// Returns the approximate size of a record in a batch.
-fn size(record: &Record) -> usize {
-    let of = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-    let headers: usize = record.headers.iter().map(|(name, value)| name.len() + of(value) + 4).sum();
-    of(&record.key) + of(&record.value) + headers + 24
+fn estimated_size(record: &Record) -> usize {
+    let length_of = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+    let headers: usize = record.headers.iter().map(|(name, value)| name.len() + length_of(value) + 4).sum();
+    length_of(&record.key) + length_of(&record.value) + headers + 24
 }
 
 #[cfg(test)]
@@ -367,15 +368,15 @@ mod tests {
         lines.map(|line| Outgoing { line, record: Record::default() }).collect()
     }
 
-    fn lines(queue: &Queue) -> Vec<Vec<u64>> {
-        queue.iter().map(|batch| batch.iter().map(|one| one.line).collect()).collect()
+    fn lines(queue: &BatchQueue) -> Vec<Vec<u64>> {
+        queue.iter().map(|batch| batch.iter().map(|outgoing| outgoing.line).collect()).collect()
     }
 
     #[test]
     fn bisecting_finds_the_rejected_record() {
         let too_large =
             PartitionProduceResponse::default().with_error_code(ResponseError::MessageTooLarge.code());
-        let mut queue = Queue::from([batch(1..=4), batch(5..=5)]);
+        let mut queue = BatchQueue::from([batch(1..=4), batch(5..=5)]);
         assert_eq!(isolate_rejected(&mut queue, &too_large), []);
         assert_eq!(lines(&queue), [vec![1, 2], vec![3, 4], vec![5]]);
         assert_eq!(isolate_rejected(&mut queue, &too_large), []);
@@ -386,11 +387,11 @@ mod tests {
 
     #[test]
     fn records_named_in_the_response_are_removed() {
-        let named = BatchIndexAndErrorMessage::default().with_batch_index(1);
+        let record_error = BatchIndexAndErrorMessage::default().with_batch_index(1);
         let row = PartitionProduceResponse::default()
             .with_error_code(ResponseError::InvalidRecord.code())
-            .with_record_errors(vec![named]);
-        let mut queue = Queue::from([batch(1..=3)]);
+            .with_record_errors(vec![record_error]);
+        let mut queue = BatchQueue::from([batch(1..=3)]);
         assert_eq!(
             isolate_rejected(&mut queue, &row),
             [Unsent { line: 2, why: "INVALID_RECORD".to_owned() }]
@@ -400,16 +401,16 @@ mod tests {
 
     #[test]
     fn error_codes_are_classified() {
-        for (error, decision) in [
-            (ResponseError::DuplicateSequenceNumber, ErrorClass::Stored),
+        for (error, expected_class) in [
+            (ResponseError::DuplicateSequenceNumber, ErrorClass::Success),
             (ResponseError::InvalidTimestamp, ErrorClass::Rejected),
             (ResponseError::NotLeaderOrFollower, ErrorClass::Retriable),
             (ResponseError::NotEnoughReplicasAfterAppend, ErrorClass::Retriable),
             (ResponseError::UnknownProducerId, ErrorClass::UnknownProducer),
             (ResponseError::TopicAuthorizationFailed, ErrorClass::Fatal),
         ] {
-            assert_eq!(classify(error.code()), decision, "{error:?}");
+            assert_eq!(classify(error.code()), expected_class, "{error:?}");
         }
-        assert_eq!(classify(0), ErrorClass::Stored);
+        assert_eq!(classify(0), ErrorClass::Success);
     }
 }

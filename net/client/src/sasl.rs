@@ -45,7 +45,7 @@ pub(super) fn authenticate(connection: &mut Connection, login: &ClientLogin) -> 
         }
     };
     let mechanism = exchange.mechanism().name();
-    choose_mechanism(connection, mechanism)?;
+    handshake(connection, mechanism)?;
     let version = connection.version(ApiKey::SaslAuthenticate, AUTHENTICATE_VERSION).unwrap_or(0);
     let mut token = exchange.first();
     loop {
@@ -78,7 +78,7 @@ pub(super) fn authenticate(connection: &mut Connection, login: &ClientLogin) -> 
     }
 }
 
-fn choose_mechanism(connection: &mut Connection, mechanism: &str) -> io::Result<()> {
+fn handshake(connection: &mut Connection, mechanism: &str) -> io::Result<()> {
     let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_string(mechanism.to_owned()));
     let response: SaslHandshakeResponse =
         connection.call(ApiKey::SaslHandshake, HANDSHAKE_VERSION, &request)?;
@@ -86,7 +86,7 @@ fn choose_mechanism(connection: &mut Connection, mechanism: &str) -> io::Result<
         None => Ok(()),
         Some(ResponseError::UnsupportedSaslMechanism) => Err(denied(format!(
             "the listener does not support {mechanism}: set sasl.mechanism to a supported mechanism ({})",
-            names(&response)
+            mechanism_list(&response)
         ))),
         Some(ResponseError::IllegalSaslState) => {
             Err(denied("the listener does not use SASL: set security.protocol to SSL or PLAINTEXT"))
@@ -100,16 +100,16 @@ pub(super) fn mechanisms(connection: &mut Connection) -> io::Result<Option<Strin
     let request = SaslHandshakeRequest::default();
     let response: SaslHandshakeResponse =
         connection.call(ApiKey::SaslHandshake, HANDSHAKE_VERSION, &request)?;
-    let wants_login = response.error_code == ResponseError::UnsupportedSaslMechanism.code();
-    Ok(wants_login.then(|| names(&response)))
+    let requires_sasl = response.error_code == ResponseError::UnsupportedSaslMechanism.code();
+    Ok(requires_sasl.then(|| mechanism_list(&response)))
 }
 
-fn names(response: &SaslHandshakeResponse) -> String {
+fn mechanism_list(response: &SaslHandshakeResponse) -> String {
     let names: Vec<&str> = response.mechanisms.iter().map(StrBytes::as_str).collect();
     let unsupported = [("GSSAPI", "Kerberos"), ("AWS_MSK_IAM", "AWS IAM")].into_iter();
     let notes = unsupported
         .filter(|(name, _)| names.contains(name))
-        .map(|(_, what)| format!("; chronik does not support {what}"));
+        .map(|(_, label)| format!("; chronik does not support {label}"));
     names.join(", ") + &notes.collect::<String>()
 }
 

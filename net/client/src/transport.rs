@@ -34,7 +34,7 @@ impl Transport {
         let client = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
         let mut stream = StreamOwned::new(client, stream);
         while stream.conn.is_handshaking() {
-            stream.conn.complete_io(&mut stream.sock).map_err(explain)?;
+            stream.conn.complete_io(&mut stream.sock).map_err(explain_tls_error)?;
         }
         Ok(Self::Tls(Box::new(stream)))
     }
@@ -45,7 +45,7 @@ impl Read for Transport {
         match self {
             Self::Plain(stream) => stream.read(buffer),
             // A server reports a rejected client certificate only on the first read.
-            Self::Tls(stream) => stream.read(buffer).map_err(explain),
+            Self::Tls(stream) => stream.read(buffer).map_err(explain_tls_error),
         }
     }
 }
@@ -54,14 +54,14 @@ impl Write for Transport {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(stream) => stream.write(bytes),
-            Self::Tls(stream) => stream.write(bytes).map_err(explain),
+            Self::Tls(stream) => stream.write(bytes).map_err(explain_tls_error),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
             Self::Plain(stream) => stream.flush(),
-            Self::Tls(stream) => stream.flush().map_err(explain),
+            Self::Tls(stream) => stream.flush().map_err(explain_tls_error),
         }
     }
 }
@@ -116,7 +116,7 @@ pub(crate) fn is_closed(error: &io::Error) -> bool {
 }
 
 /// Converts a rustls error to a message that says what to change.
-fn explain(error: io::Error) -> io::Error {
+fn explain_tls_error(error: io::Error) -> io::Error {
     let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) else { return error };
     match cause {
         Error::InvalidCertificate(certificate) => denied(certificate_error_text(certificate)),

@@ -24,7 +24,7 @@ pub struct ApiVersionRange {
 }
 
 /// Stands for "never flexible" in [`ApiVersionRange::flexible_from`].
-const NEVER: i16 = i16::MAX;
+const NEVER_FLEXIBLE: i16 = i16::MAX;
 
 macro_rules! apis {
     ($($name:ident = $key:literal: advertised $advertised:literal, served $served:literal to $max:literal, flexible $flexible:expr;)*) => {
@@ -98,7 +98,7 @@ apis! {
     SyncGroup = 14: advertised 0, served 0 to 5, flexible 4;
     DescribeGroups = 15: advertised 0, served 0 to 6, flexible 5;
     ListGroups = 16: advertised 0, served 0 to 5, flexible 3;
-    SaslHandshake = 17: advertised 0, served 0 to 1, flexible NEVER;
+    SaslHandshake = 17: advertised 0, served 0 to 1, flexible NEVER_FLEXIBLE;
     ApiVersions = 18: advertised 0, served 0 to 5, flexible 3;
     CreateTopics = 19: advertised 0, served 0 to 7, flexible 5;
     DeleteTopics = 20: advertised 1, served 1 to 6, flexible 4;
@@ -128,7 +128,7 @@ apis! {
     IncrementalAlterConfigs = 44: advertised 0, served 0 to 1, flexible 1;
     AlterPartitionReassignments = 45: advertised 0, served 0 to 1, flexible 0;
     ListPartitionReassignments = 46: advertised 0, served 0 to 0, flexible 0;
-    OffsetDelete = 47: advertised 0, served 0 to 0, flexible NEVER;
+    OffsetDelete = 47: advertised 0, served 0 to 0, flexible NEVER_FLEXIBLE;
     DescribeClientQuotas = 48: advertised 0, served 0 to 1, flexible 1;
     AlterClientQuotas = 49: advertised 0, served 0 to 1, flexible 1;
     DescribeUserScramCredentials = 50: advertised 0, served 0 to 0, flexible 0;
@@ -207,16 +207,16 @@ mod tests {
         for range in SUPPORTED.iter().filter(|range| is_known(range.api)) {
             let oracle = kafka_protocol::messages::ApiKey::try_from(range.api.key()).unwrap();
             for version in range.advertised_min..=range.max {
-                let at = (range.api, version);
+                let case = (range.api, version);
                 assert_eq!(
                     range.api.request_header_version(version),
                     oracle.request_header_version(version),
-                    "{at:?}"
+                    "{case:?}"
                 );
                 assert_eq!(
                     range.api.response_header_version(version),
                     oracle.response_header_version(version),
-                    "{at:?}"
+                    "{case:?}"
                 );
             }
         }

@@ -16,8 +16,8 @@ use super::writer::{EncodeError, ResponseFrame, Writer};
 
 const THROTTLE_FROM: i16 = 1;
 const FLEXIBLE_FROM: i16 = 3;
-const ZERO_FEATURES_FROM: i16 = 4;
-const TARGET_FROM: i16 = 5;
+const ZERO_MIN_VERSION_FROM: i16 = 4;
+const CLUSTER_AND_NODE_ID_FROM: i16 = 5;
 const TAG_SUPPORTED_FEATURES: u32 = 0;
 const TAG_FINALIZED_EPOCH: u32 = 1;
 const TAG_FINALIZED_FEATURES: u32 = 2;
@@ -45,7 +45,7 @@ impl ApiVersionsRequest {
         }
         let client_software_name = frame.string()?;
         let client_software_version = frame.string()?;
-        let (cluster_id, node_id) = match version >= TARGET_FROM {
+        let (cluster_id, node_id) = match version >= CLUSTER_AND_NODE_ID_FROM {
             true => {
                 (frame.nullable_string()?, Some(frame.read(|reader| reader.i32())?).filter(|id| *id != -1))
             }
@@ -65,16 +65,16 @@ impl ApiVersionsRequest {
     #[must_use]
     pub fn is_valid(&self, version: i16) -> bool {
         version < FLEXIBLE_FROM
-            || (is_software_word(&self.client_software_name)
-                && is_software_word(&self.client_software_version)
+            || (is_valid_software_field(&self.client_software_name)
+                && is_valid_software_field(&self.client_software_version)
                 && self.cluster_id.is_some() == self.node_id.is_some())
     }
 
     /// Whether the client expects another cluster or node. The broker then returns REBOOTSTRAP_REQUIRED.
     #[must_use]
     pub fn is_misrouted(&self, cluster_id: Option<&str>, node_id: i32) -> bool {
-        self.cluster_id.as_deref().zip(cluster_id).is_some_and(|(suggestion, own)| suggestion != own)
-            || self.node_id.is_some_and(|suggestion| suggestion != node_id)
+        self.cluster_id.as_deref().zip(cluster_id).is_some_and(|(expected, actual)| expected != actual)
+            || self.node_id.is_some_and(|expected| expected != node_id)
     }
 
     /// Writes the whole frame of a request, as a client does.
@@ -84,7 +84,7 @@ impl ApiVersionsRequest {
         if header.api_version >= FLEXIBLE_FROM {
             writer.string(&self.client_software_name);
             writer.string(&self.client_software_version);
-            if header.api_version >= TARGET_FROM {
+            if header.api_version >= CLUSTER_AND_NODE_ID_FROM {
                 writer.nullable_string(self.cluster_id.as_deref());
                 writer.i32(self.node_id.unwrap_or(-1));
             }
@@ -95,7 +95,7 @@ impl ApiVersionsRequest {
 }
 
 /// Whether `word` matches Kafka's pattern, `[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?`.
-fn is_software_word(word: &str) -> bool {
+fn is_valid_software_field(word: &str) -> bool {
     let bytes = word.as_bytes();
     let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else { return false };
     let inner_is_valid = bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'));
@@ -212,15 +212,16 @@ impl ApiVersionsResponse {
     }
 
     fn encode_features(&self, writer: &mut Writer, version: i16) {
-        let readable = |feature: &&SupportedFeature| version >= ZERO_FEATURES_FROM || feature.min_version > 0;
-        let count = self.supported_features.iter().filter(readable).count();
-        let finalized = self.finalized_features.len();
-        let fields = [count > 0, self.finalized_epoch.is_some(), finalized > 0];
+        let is_readable =
+            |feature: &&SupportedFeature| version >= ZERO_MIN_VERSION_FROM || feature.min_version > 0;
+        let supported_count = self.supported_features.iter().filter(is_readable).count();
+        let finalized_count = self.finalized_features.len();
+        let fields = [supported_count > 0, self.finalized_epoch.is_some(), finalized_count > 0];
         writer.unsigned_varint(fields.into_iter().map(u32::from).sum());
-        if count > 0 {
+        if supported_count > 0 {
             writer.tagged_field(TAG_SUPPORTED_FEATURES, |field| {
-                field.length(count);
-                for feature in self.supported_features.iter().filter(readable) {
+                field.length(supported_count);
+                for feature in self.supported_features.iter().filter(is_readable) {
                     field.string(&feature.name);
                     field.i16(feature.min_version);
                     field.i16(feature.max_version);
@@ -231,9 +232,9 @@ impl ApiVersionsResponse {
         if let Some(epoch) = self.finalized_epoch {
             writer.tagged_field(TAG_FINALIZED_EPOCH, |field| field.i64(epoch));
         }
-        if finalized > 0 {
+        if finalized_count > 0 {
             writer.tagged_field(TAG_FINALIZED_FEATURES, |field| {
-                field.length(finalized);
+                field.length(finalized_count);
                 for feature in &self.finalized_features {
                     field.string(&feature.name);
                     // The maximum and minimum finalized level.

@@ -16,7 +16,7 @@ use super::writer::{EncodeError, ResponseFrame};
 pub(super) const KAFKA_PROTOCOL_FROM: i16 = 2;
 
 /// Reads a body of version 0 or 1. The body must have passed shape validation and have no trailing bytes.
-pub(super) fn decode_old(mut body: BytesMut, version: i16) -> Result<CreateTopicsRequest, String> {
+pub(super) fn decode_v0_v1(mut body: BytesMut, version: i16) -> Result<CreateTopicsRequest, String> {
     if version == 0 {
         body.put_u8(u8::from(false));
     }
@@ -24,7 +24,7 @@ pub(super) fn decode_old(mut body: BytesMut, version: i16) -> Result<CreateTopic
 }
 
 /// Writes a frame of version 0 or 1.
-pub(super) fn encode_old(
+pub(super) fn encode_v0_v1(
     header: &RequestHeader,
     response: &CreateTopicsResponse,
 ) -> Result<ResponseFrame, EncodeError> {

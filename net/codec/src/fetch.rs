@@ -124,7 +124,7 @@ impl FetchRequest {
     /// Reads the body of a request of `version`.
     pub fn decode(frame: &mut FrameReader, version: i16) -> Result<Self, WireError> {
         let by_id = version >= BY_ID_FROM;
-        let mut request = frame.read(|reader| Self::decode_start(reader, version))?;
+        let mut request = frame.read(|reader| Self::decode_leading_fields(reader, version))?;
         let topic_bytes_min = TopicRef::bytes_min(by_id) + 1;
         request.topics = frame.array(topic_bytes_min, |frame| FetchTopic::decode(frame, version))?;
         if version >= SESSIONS_FROM {
@@ -150,7 +150,7 @@ impl FetchRequest {
         Self::decode(&mut FrameReader::new(bytes.into(), ApiKey::Fetch.flexible(version)), version)
     }
 
-    fn decode_start(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+    fn decode_leading_fields(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         let mut request = Self::default();
         if version < REPLICA_STATE_FROM {
             request.replica_id = reader.i32()?;
@@ -224,12 +224,12 @@ impl FetchRequest {
         }
         let cluster_id = self.cluster_id.as_deref();
         let is_replica = self.replica_id != -1 || self.replica_epoch != -1;
-        let has_state = version >= REPLICA_STATE_FROM && is_replica;
-        writer.unsigned_varint(u32::from(cluster_id.is_some()) + u32::from(has_state));
+        let has_replica_state = version >= REPLICA_STATE_FROM && is_replica;
+        writer.unsigned_varint(u32::from(cluster_id.is_some()) + u32::from(has_replica_state));
         if cluster_id.is_some() {
             writer.tagged_field(TAG_CLUSTER_ID, |field| field.nullable_string(cluster_id));
         }
-        if has_state {
+        if has_replica_state {
             writer.tagged_field(TAG_REPLICA_STATE, |field| {
                 field.i32(self.replica_id);
                 field.i64(self.replica_epoch);

@@ -173,7 +173,7 @@ impl FetchPartitionResponse {
     }
 
     fn decode(frame: &mut FrameReader, version: i16) -> Result<Self, WireError> {
-        let mut partition = frame.read(|reader| Self::decode_start(reader, version))?;
+        let mut partition = frame.read(|reader| Self::decode_leading_fields(reader, version))?;
         let records = frame.nullable_bytes()?.unwrap_or_default().freeze();
         if !records.is_empty() {
             partition.records.push(records);
@@ -200,7 +200,7 @@ impl FetchPartitionResponse {
         Ok(partition)
     }
 
-    fn decode_start(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+    fn decode_leading_fields(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         let index = reader.i32()?;
         let mut partition = Self::rejected(index, ErrorCode::from_wire(reader.i16()?));
         partition.high_watermark = reader.i64()?;

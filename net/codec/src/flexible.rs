@@ -99,7 +99,7 @@ macro_rules! flexible {
     )*};
 }
 
-macro_rules! fixed {
+macro_rules! impl_wire_for_primitives {
     ($($kind:ty: $method:ident),*) => {$(
         impl Wire for $kind {
             fn read(reader: &mut Reader<'_>, _: i16) -> Result<Self, WireError> {
@@ -113,7 +113,7 @@ macro_rules! fixed {
     )*};
 }
 
-fixed!(bool: bool, i8: i8, i16: i16, i32: i32, i64: i64, Uuid: uuid);
+impl_wire_for_primitives!(bool: bool, i8: i8, i16: i16, i32: i32, i64: i64, Uuid: uuid);
 
 impl<T: Wire> Wire for Option<T> {
     fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
@@ -176,7 +176,7 @@ impl Wire for Bytes {
 
     fn write(&self, writer: &mut Writer, _: i16) {
         writer.length(self.len());
-        writer.own_buffer().extend_from_slice(self);
+        writer.buffer_mut().extend_from_slice(self);
     }
 }
 

@@ -75,10 +75,10 @@ impl RequestHeader {
     /// Encodes a complete request frame, as a client does: this header, then a `kafka_protocol` message.
     pub fn encode_request(&self, body: &impl Encodable) -> Result<ResponseFrame, EncodeError> {
         let (api, version) = (self.api.name(), self.api_version);
-        let rejected = |reason: String| EncodeError::Refused { api, version, reason };
+        let encode_error = |reason: String| EncodeError::Refused { api, version, reason };
         let mut writer = Writer::new(false, 128);
         self.encode(&mut writer);
-        body.encode(writer.own_buffer(), version).map_err(|error| rejected(error.to_string()))?;
+        body.encode(writer.buffer_mut(), version).map_err(|error| encode_error(error.to_string()))?;
         writer.finish()
     }
 

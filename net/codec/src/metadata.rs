@@ -70,8 +70,8 @@ impl MetadataRequest {
         if version < NULL_MEANS_ALL_FROM {
             topics = match topics {
                 None => return Err(WireError::UnexpectedNull),
-                Some(named) if named.is_empty() => None,
-                named => named,
+                Some(requested_topics) if requested_topics.is_empty() => None,
+                requested_topics => requested_topics,
             };
         }
         frame.read(|reader| {

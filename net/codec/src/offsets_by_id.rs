@@ -27,7 +27,7 @@ pub(super) fn decode_commit(frame: &mut FrameReader) -> Result<OffsetCommitReque
     let group_instance_id = frame.nullable_string()?;
     let topics = frame.array(TOPIC_BYTES_MIN, |frame| {
         let topic_id = frame.read(|reader| reader.uuid())?;
-        let partitions = frame.array(PARTITION_BYTES_MIN, commit_partition)?;
+        let partitions = frame.array(PARTITION_BYTES_MIN, decode_commit_partition)?;
         frame.end_struct()?;
         Ok(OffsetCommitRequestTopic::default().with_topic_id(topic_id).with_partitions(partitions))
     })?;
@@ -40,7 +40,9 @@ pub(super) fn decode_commit(frame: &mut FrameReader) -> Result<OffsetCommitReque
         .with_topics(topics))
 }
 
-pub(super) fn commit_partition(frame: &mut FrameReader) -> Result<OffsetCommitRequestPartition, WireError> {
+pub(super) fn decode_commit_partition(
+    frame: &mut FrameReader,
+) -> Result<OffsetCommitRequestPartition, WireError> {
     let (index, offset, epoch) = frame.read(|reader| Ok((reader.i32()?, reader.i64()?, reader.i32()?)))?;
     let metadata = frame.nullable_string()?;
     frame.end_struct()?;
@@ -54,13 +56,13 @@ pub(super) fn commit_partition(frame: &mut FrameReader) -> Result<OffsetCommitRe
 /// Reads the body of an OffsetFetch.
 pub(super) fn decode_fetch(frame: &mut FrameReader) -> Result<OffsetFetchRequest, WireError> {
     // Minimum size: two empty strings, an epoch, a null and no tagged fields.
-    let groups = frame.array(8, fetch_group)?;
+    let groups = frame.array(8, decode_fetch_group)?;
     let require_stable = frame.read(|reader| reader.bool())?;
     frame.end_struct()?;
     Ok(OffsetFetchRequest::default().with_groups(groups).with_require_stable(require_stable))
 }
 
-fn fetch_group(frame: &mut FrameReader) -> Result<OffsetFetchRequestGroup, WireError> {
+fn decode_fetch_group(frame: &mut FrameReader) -> Result<OffsetFetchRequestGroup, WireError> {
     let group_id = GroupId(frame.string()?);
     let member_id = frame.nullable_string()?;
     let member_epoch = frame.read(|reader| reader.i32())?;
@@ -91,14 +93,14 @@ mod tests {
     const ID: Uuid = Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
     /// Encodes a version 9 body, and replaces the name of its only topic, `topic`, with the id.
-    fn by_id(request: &impl Encodable) -> BytesMut {
-        let mut named = BytesMut::new();
-        request.encode(&mut named, 9).unwrap();
-        let at = named.windows(6).position(|bytes| bytes == b"\x06topic").unwrap();
-        let mut body = named.split_to(at);
-        named.advance(6);
+    fn encode_with_topic_id(request: &impl Encodable) -> BytesMut {
+        let mut v9_body = BytesMut::new();
+        request.encode(&mut v9_body, 9).unwrap();
+        let position = v9_body.windows(6).position(|bytes| bytes == b"\x06topic").unwrap();
+        let mut body = v9_body.split_to(position);
+        v9_body.advance(6);
         body.put_slice(ID.as_bytes());
-        body.put_slice(&named);
+        body.put_slice(&v9_body);
         body
     }
 
@@ -121,8 +123,8 @@ mod tests {
             .with_generation_id_or_member_epoch(3)
             .with_member_id(text("member"))
             .with_group_instance_id(Some(text("instance")));
-        let named = request.clone().with_topics(vec![topic.clone().with_name(TopicName(text("topic")))]);
-        let body = by_id(&named);
+        let v9_request = request.clone().with_topics(vec![topic.clone().with_name(TopicName(text("topic")))]);
+        let body = encode_with_topic_id(&v9_request);
         assert_eq!(check_request(ApiKey::OffsetCommit, 10, &body), Ok(body.len()));
         let decoded = decode_commit(&mut FrameReader::new(body, true));
         assert_eq!(decoded, Ok(request.with_topics(vec![topic.with_topic_id(ID)])));
@@ -143,7 +145,7 @@ mod tests {
                 .with_groups(vec![group(Some(vec![topic])), group(None)])
                 .with_require_stable(true)
         };
-        let body = by_id(&request(topic.clone().with_name(TopicName(text("topic")))));
+        let body = encode_with_topic_id(&request(topic.clone().with_name(TopicName(text("topic")))));
         assert_eq!(check_request(ApiKey::OffsetFetch, 10, &body), Ok(body.len()));
         let decoded = decode_fetch(&mut FrameReader::new(body, true));
         assert_eq!(decoded, Ok(request(topic.with_topic_id(ID))));

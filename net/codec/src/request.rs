@@ -156,7 +156,7 @@ macro_rules! requests {
                 }
                 ApiKey::CreateTopics if version < create_topics::KAFKA_PROTOCOL_FROM => {
                     let body = checked_body(api, version, frame.into_rest())?;
-                    return create_topics::decode_old(body, version)
+                    return create_topics::decode_v0_v1(body, version)
                         .map(Request::CreateTopics)
                         .map_err(|reason| DecodeError::Refused { api, version, reason });
                 }
@@ -173,7 +173,7 @@ macro_rules! requests {
                 ApiKey::OffsetFetch if version >= offsets_by_id::BY_ID_FROM => {
                     offsets_by_id::decode_fetch(&mut frame).map(Request::OffsetFetch)
                 }
-                $(ApiKey::$name => return decode_cold(api, version, frame.into_rest()).map(Request::$name),)*
+                $(ApiKey::$name => return decode_with_kafka_protocol(api, version, frame.into_rest()).map(Request::$name),)*
             }
             .map_err(malformed)
         }
@@ -284,7 +284,11 @@ fn checked_body(api: ApiKey, version: i16, mut body: BytesMut) -> Result<BytesMu
     Ok(body)
 }
 
-fn decode_cold<M: Decodable>(api: ApiKey, version: i16, body: BytesMut) -> Result<M, DecodeError> {
+fn decode_with_kafka_protocol<M: Decodable>(
+    api: ApiKey,
+    version: i16,
+    body: BytesMut,
+) -> Result<M, DecodeError> {
     let mut body: Bytes = checked_body(api, version, body)?.freeze();
     M::decode(&mut body, kafka_4_4::kafka_protocol_version(api, version))
         .map_err(|error| DecodeError::Refused { api, version, reason: error.to_string() })

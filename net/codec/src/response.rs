@@ -85,7 +85,7 @@ macro_rules! responses {
                     writer.finish()
                 }
                 Response::CreateTopics(response) if header.api_version < create_topics::KAFKA_PROTOCOL_FROM => {
-                    create_topics::encode_old(header, &response)
+                    create_topics::encode_v0_v1(header, &response)
                 }
                 Response::DescribeLogDirs(response) if header.api_version >= kafka_4_4::DESCRIBE_LOG_DIRS_FROM => {
                     kafka_4_4::encode_describe_log_dirs(header, &response)
@@ -96,8 +96,8 @@ macro_rules! responses {
                 Response::TxnOffsetCommit(response) if header.api_version >= txn_offsets_by_id::BY_ID_FROM => {
                     txn_offsets_by_id::encode(header, &response)
                 }
-                $(Response::$name(response) => encode_cold(header, &response),)*
-                $(Response::$plain(response) => encode_cold(header, &response),)*
+                $(Response::$name(response) => encode_with_kafka_protocol(header, &response),)*
+                $(Response::$plain(response) => encode_with_kafka_protocol(header, &response),)*
             }
         }
     };
@@ -176,12 +176,15 @@ pub fn encode_response(header: &RequestHeader, response: Response) -> Result<Res
     encode_body(header, response)
 }
 
-fn encode_cold<M: Encodable>(header: &RequestHeader, message: &M) -> Result<ResponseFrame, EncodeError> {
+fn encode_with_kafka_protocol<M: Encodable>(
+    header: &RequestHeader,
+    message: &M,
+) -> Result<ResponseFrame, EncodeError> {
     let (api, version) = (header.api.name(), header.api_version);
-    let rejected = |error: String| EncodeError::Refused { api, version, reason: error };
-    let layout = kafka_4_4::kafka_protocol_version(header.api, version);
-    let capacity = message.compute_size(layout).map_err(|error| rejected(error.to_string()))?;
+    let encode_error = |error: String| EncodeError::Refused { api, version, reason: error };
+    let layout_version = kafka_4_4::kafka_protocol_version(header.api, version);
+    let capacity = message.compute_size(layout_version).map_err(|error| encode_error(error.to_string()))?;
     let mut writer = header.response_writer(capacity);
-    message.encode(writer.own_buffer(), layout).map_err(|error| rejected(error.to_string()))?;
+    message.encode(writer.buffer_mut(), layout_version).map_err(|error| encode_error(error.to_string()))?;
     writer.finish()
 }

@@ -21,8 +21,8 @@ pub(super) struct Field {
     pub name: &'static str,
     /// The field's type.
     pub kind: Kind,
-    from: i16,
-    to: i16,
+    min_version: i16,
+    max_version: i16,
     nullable_from: i16,
     nullable_to: i16,
 }
@@ -43,12 +43,12 @@ pub(super) enum Kind {
 }
 
 impl Field {
-    /// Creates a non-nullable field that exists in versions `from` to `to`.
+    /// Creates a non-nullable field that exists in versions `min_version` to `max_version`.
     pub(super) const fn new(name: &'static str, from: i16, to: i16, kind: Kind) -> Self {
-        Self { name, kind, from, to, nullable_from: 1, nullable_to: 0 }
+        Self { name, kind, min_version: from, max_version: to, nullable_from: 1, nullable_to: 0 }
     }
 
-    /// Makes the field nullable in versions `from` to `to`.
+    /// Makes the field nullable in versions `min_version` to `max_version`.
     pub(super) const fn nullable(mut self, from: i16, to: i16) -> Self {
         self.nullable_from = from;
         self.nullable_to = to;
@@ -56,8 +56,8 @@ impl Field {
     }
 
     /// Whether `version` has this field.
-    pub(super) fn is_in(&self, version: i16) -> bool {
-        (self.from..=self.to).contains(&version)
+    pub(super) fn is_present_in(&self, version: i16) -> bool {
+        (self.min_version..=self.max_version).contains(&version)
     }
 
     /// Whether the field may be null in `version`.
@@ -154,7 +154,7 @@ pub fn check_request(api: ApiKey, version: i16, body: &[u8]) -> Result<usize, Sh
     let Some(fields) = request_shape(api) else { return Ok(body.len()) };
     let flexible = api.flexible(version);
     let mut reader = Reader::new(body, flexible);
-    ShapeValidator { version, flexible }.structure(api.name(), fields, &mut reader)?;
+    ShapeValidator { version, flexible }.check_struct(api.name(), fields, &mut reader)?;
     Ok(body.len() - reader.left())
 }
 
@@ -176,10 +176,10 @@ pub fn check_response(api: ApiKey, version: i16, body: &[u8]) -> Result<(), Shap
         _ => return Ok(()),
     };
     let flexible = api.flexible(version);
-    ShapeValidator { version, flexible }.structure(
+    ShapeValidator { version, flexible }.check_struct(
         api.name(),
         fields,
-        &mut Reader::of_response(body, flexible),
+        &mut Reader::for_response(body, flexible),
     )
 }
 
@@ -189,48 +189,48 @@ struct ShapeValidator {
 }
 
 impl ShapeValidator {
-    fn structure(
+    fn check_struct(
         &self,
         name: &'static str,
         fields: &'static [Field],
         reader: &mut Reader<'_>,
     ) -> Result<(), ShapeError> {
-        for field in fields.iter().filter(|field| field.is_in(self.version)) {
+        for field in fields.iter().filter(|field| field.is_present_in(self.version)) {
             let nullable = field.is_nullable_in(self.version);
-            self.value(field.name, &field.kind, nullable, reader)?;
+            self.check_value(field.name, &field.kind, nullable, reader)?;
         }
         reader.end_struct().map_err(|cause| ShapeError { field: name, cause })
     }
 
-    fn value(
+    fn check_value(
         &self,
         name: &'static str,
         kind: &'static Kind,
         nullable: bool,
         reader: &mut Reader<'_>,
     ) -> Result<(), ShapeError> {
-        let at = |cause| ShapeError { field: name, cause };
+        let field_error = |cause| ShapeError { field: name, cause };
         let length = match kind {
-            Kind::Fixed(bytes) => return reader.take(*bytes).map(|_| ()).map_err(at),
+            Kind::Fixed(bytes) => return reader.take(*bytes).map(|_| ()).map_err(field_error),
             Kind::Struct(fields) => {
                 // A nullable struct is preceded by a signed byte, below zero for null.
-                if nullable && reader.i8().map_err(at)? < 0 {
+                if nullable && reader.i8().map_err(field_error)? < 0 {
                     return Ok(());
                 }
-                return self.structure(name, fields, reader);
+                return self.check_struct(name, fields, reader);
             }
             Kind::String => reader.string_length(),
             Kind::Bytes => reader.bytes_length(),
             Kind::Array(element) => reader.nullable_array_length(self.bytes_min(element)),
         };
-        let Some(length) = length.map_err(at)? else {
-            return if nullable { Ok(()) } else { Err(at(WireError::UnexpectedNull)) };
+        let Some(length) = length.map_err(field_error)? else {
+            return if nullable { Ok(()) } else { Err(field_error(WireError::UnexpectedNull)) };
         };
         let Kind::Array(element) = kind else {
-            return reader.take(length).map(|_| ()).map_err(at);
+            return reader.take(length).map(|_| ()).map_err(field_error);
         };
         for _ in 0..length {
-            self.value(name, element, false, reader)?;
+            self.check_value(name, element, false, reader)?;
         }
         Ok(())
     }
@@ -254,15 +254,15 @@ impl ShapeValidator {
                 }
             }
             Kind::Struct(fields) => {
-                let own: usize = fields
+                let field_bytes: usize = fields
                     .iter()
-                    .filter(|field| field.is_in(self.version))
+                    .filter(|field| field.is_present_in(self.version))
                     .map(|field| match &field.kind {
                         Kind::Struct(_) if field.is_nullable_in(self.version) => 1,
                         kind => self.bytes_min(kind),
                     })
                     .sum();
-                own + usize::from(self.flexible)
+                field_bytes + usize::from(self.flexible)
             }
         }
     }

@@ -114,9 +114,9 @@ impl NodeEndpoint {
         for _ in 0..count {
             endpoints.push(Self {
                 node_id: reader.i32()?,
-                host: owned(reader.string()?),
+                host: to_str_bytes(reader.string()?),
                 port: reader.i32()?,
-                rack: reader.nullable_string()?.map(owned),
+                rack: reader.nullable_string()?.map(to_str_bytes),
             });
             reader.end_struct()?;
         }
@@ -124,6 +124,6 @@ impl NodeEndpoint {
     }
 }
 
-fn owned(text: &str) -> StrBytes {
+fn to_str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }

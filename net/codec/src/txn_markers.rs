@@ -8,7 +8,7 @@ use super::wire::{FrameReader, WireError};
 use kafka_protocol::protocol::StrBytes;
 
 /// First version that includes a marker's transaction version.
-const TRANSACTION_VERSION_FROM: i16 = 2;
+const FIRST_VERSION_WITH_TRANSACTION_VERSION: i16 = 2;
 /// Minimum encoded size of a marker: two numbers, a boolean, no topics, an epoch and no tagged fields.
 const MARKER_BYTES_MIN: usize = 8 + 2 + 1 + 1 + 4 + 1;
 /// Minimum encoded size of a topic: an empty name, no partitions and no tagged fields.
@@ -51,8 +51,11 @@ impl WriteTxnMarkersRequest {
                 Ok((name, partitions))
             })?;
             let coordinator_epoch = frame.read(|reader| reader.i32())?;
-            let transaction_version =
-                if version >= TRANSACTION_VERSION_FROM { frame.read(|reader| reader.i8())? } else { 0 };
+            let transaction_version = if version >= FIRST_VERSION_WITH_TRANSACTION_VERSION {
+                frame.read(|reader| reader.i8())?
+            } else {
+                0
+            };
             frame.end_struct()?;
             Ok(TxnMarker {
                 producer_id,

@@ -11,7 +11,7 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::header::RequestHeader;
-use super::offsets_by_id::{PARTITION_BYTES_MIN, TOPIC_BYTES_MIN, commit_partition};
+use super::offsets_by_id::{PARTITION_BYTES_MIN, TOPIC_BYTES_MIN, decode_commit_partition};
 use super::wire::{FrameReader, WireError};
 use super::writer::{EncodeError, ResponseFrame};
 
@@ -32,7 +32,7 @@ pub(super) fn decode(frame: &mut FrameReader) -> Result<TxnOffsetCommitRequest, 
     let topics = frame.array(TOPIC_BYTES_MIN, |frame| {
         let name = StrBytes::from_string(frame.read(|reader| reader.uuid())?.to_string());
         let partitions = frame.array(PARTITION_BYTES_MIN, |frame| {
-            let row = commit_partition(frame)?;
+            let row = decode_commit_partition(frame)?;
             Ok(TxnOffsetCommitRequestPartition::default()
                 .with_partition_index(row.partition_index)
                 .with_committed_offset(row.committed_offset)

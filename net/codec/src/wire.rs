@@ -102,7 +102,7 @@ impl<'a> Reader<'a> {
 
     /// Creates a reader for a response. It may have eight times as many elements as a request, because Metadata
     /// lists every replica.
-    pub(super) fn of_response(bytes: &'a [u8], flexible: bool) -> Self {
+    pub(super) fn for_response(bytes: &'a [u8], flexible: bool) -> Self {
         Self { bytes, flexible, limits: Limits { elements_left: 8 * ELEMENTS_MAX, ..Limits::FULL } }
     }
 
@@ -128,7 +128,7 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    fn fixed<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
+    fn take_array<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
         let Some((taken, rest)) = self.bytes.split_first_chunk::<N>() else {
             return Err(WireError::TooShort { needed: N as u64, left: self.bytes.len() });
         };
@@ -139,7 +139,7 @@ impl<'a> Reader<'a> {
     /// A signed byte.
     #[inline]
     pub fn i8(&mut self) -> Result<i8, WireError> {
-        Ok(i8::from_be_bytes(self.fixed()?))
+        Ok(i8::from_be_bytes(self.take_array()?))
     }
 
     /// A boolean: one byte, true unless zero.
@@ -151,25 +151,25 @@ impl<'a> Reader<'a> {
     /// A 16-bit integer. All fixed-size integers are big-endian.
     #[inline]
     pub fn i16(&mut self) -> Result<i16, WireError> {
-        Ok(i16::from_be_bytes(self.fixed()?))
+        Ok(i16::from_be_bytes(self.take_array()?))
     }
 
     /// A 32-bit integer.
     #[inline]
     pub fn i32(&mut self) -> Result<i32, WireError> {
-        Ok(i32::from_be_bytes(self.fixed()?))
+        Ok(i32::from_be_bytes(self.take_array()?))
     }
 
     /// A 64-bit integer.
     #[inline]
     pub fn i64(&mut self) -> Result<i64, WireError> {
-        Ok(i64::from_be_bytes(self.fixed()?))
+        Ok(i64::from_be_bytes(self.take_array()?))
     }
 
     /// A uuid of 16 bytes.
     #[inline]
     pub fn uuid(&mut self) -> Result<Uuid, WireError> {
-        Ok(Uuid::from_bytes(self.fixed()?))
+        Ok(Uuid::from_bytes(self.take_array()?))
     }
 
     /// An unsigned varint of at most 32 bits.
@@ -182,7 +182,7 @@ impl<'a> Reader<'a> {
             self.bytes = rest;
             return Ok(u32::from(*byte));
         }
-        let value = self.unsigned_varlong_within(VARINT_BYTES_MAX)?;
+        let value = self.bounded_unsigned_varlong(VARINT_BYTES_MAX)?;
         u32::try_from(value).map_err(|_| WireError::OverlongVarint)
     }
 
@@ -194,15 +194,15 @@ impl<'a> Reader<'a> {
 
     /// A zigzag varint of at most 64 bits.
     pub fn varlong(&mut self) -> Result<i64, WireError> {
-        let raw = self.unsigned_varlong_within(VARLONG_BYTES_MAX)?;
+        let raw = self.bounded_unsigned_varlong(VARLONG_BYTES_MAX)?;
         Ok((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed())
     }
 
     #[inline]
-    fn unsigned_varlong_within(&mut self, bytes_max: usize) -> Result<u64, WireError> {
+    fn bounded_unsigned_varlong(&mut self, bytes_max: usize) -> Result<u64, WireError> {
         let mut value: u64 = 0;
         for index in 0..bytes_max {
-            let [byte] = self.fixed()?;
+            let [byte] = self.take_array()?;
             let bits = u64::from(byte & 0x7f);
             // The tenth byte holds only bit 63.
             if index == VARLONG_BYTES_MAX - 1 && bits > 1 {
@@ -249,7 +249,7 @@ impl<'a> Reader<'a> {
     /// remaining bytes.
     #[inline]
     pub fn bytes_length(&mut self) -> Result<Option<usize>, WireError> {
-        let length = self.any_length()?;
+        let length = self.array_or_bytes_length()?;
         length.map(|bytes| self.check_length(bytes, 1)).transpose()
     }
 
@@ -263,7 +263,7 @@ impl<'a> Reader<'a> {
     /// [`ELEMENTS_MAX`].
     #[inline]
     pub fn nullable_array_length(&mut self, element_bytes_min: usize) -> Result<Option<usize>, WireError> {
-        let Some(count) = self.any_length()? else { return Ok(None) };
+        let Some(count) = self.array_or_bytes_length()? else { return Ok(None) };
         self.check_length(count, element_bytes_min.max(1))?;
         let elements_left = self.limits.elements_left.checked_sub(count);
         self.limits.elements_left = elements_left.ok_or(WireError::TooManyElements)?;
@@ -286,13 +286,13 @@ impl<'a> Reader<'a> {
         self.tagged_fields(|_, _| Ok(false))
     }
 
-    /// Reads the tagged fields that end a struct. `known` is called with the tag and the bytes of each field.
+    /// Reads the tagged fields that end a struct. `read_field` is called with the tag and the bytes of each field.
     /// It returns whether it recognises the field, and if so must have read all of the bytes. Does nothing in
     /// a version that is not flexible.
     #[inline]
     pub fn tagged_fields(
         &mut self,
-        mut known: impl FnMut(u32, &mut Reader<'a>) -> Result<bool, WireError>,
+        mut read_field: impl FnMut(u32, &mut Reader<'a>) -> Result<bool, WireError>,
     ) -> Result<(), WireError> {
         if !self.flexible {
             return Ok(());
@@ -302,7 +302,7 @@ impl<'a> Reader<'a> {
             let tag = self.unsigned_varint()?;
             let size = self.unsigned_varint()? as usize;
             let mut field = Reader { bytes: self.take(size)?, flexible: self.flexible, limits: self.limits };
-            let is_known = known(tag, &mut field)?;
+            let is_known = read_field(tag, &mut field)?;
             self.limits = field.limits;
             if is_known && !field.bytes.is_empty() {
                 return Err(WireError::TagSize { tag });
@@ -316,7 +316,7 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    fn any_length(&mut self) -> Result<Option<usize>, WireError> {
+    fn array_or_bytes_length(&mut self) -> Result<Option<usize>, WireError> {
         match self.flexible {
             true => self.compact_length(),
             false => signed_length(self.i32()?),
@@ -385,10 +385,10 @@ impl FrameReader {
     #[inline]
     pub fn read<T>(
         &mut self,
-        values: impl FnOnce(&mut Reader<'_>) -> Result<T, WireError>,
+        read_values: impl FnOnce(&mut Reader<'_>) -> Result<T, WireError>,
     ) -> Result<T, WireError> {
         let mut reader = Reader { bytes: &self.frame, flexible: self.flexible, limits: self.limits };
-        let value = values(&mut reader)?;
+        let value = read_values(&mut reader)?;
         let consumed = self.frame.len() - reader.left();
         self.limits = reader.limits;
         self.frame.advance(consumed);
@@ -421,12 +421,12 @@ impl FrameReader {
     pub fn array<T>(
         &mut self,
         element_bytes_min: usize,
-        mut element: impl FnMut(&mut Self) -> Result<T, WireError>,
+        mut read_element: impl FnMut(&mut Self) -> Result<T, WireError>,
     ) -> Result<Vec<T>, WireError> {
         let count = self.read(|reader| reader.array_length(element_bytes_min))?;
         let mut elements = Vec::with_capacity(count);
         for _ in 0..count {
-            elements.push(element(self)?);
+            elements.push(read_element(self)?);
         }
         Ok(elements)
     }
@@ -435,14 +435,14 @@ impl FrameReader {
     pub fn nullable_array<T>(
         &mut self,
         element_bytes_min: usize,
-        mut element: impl FnMut(&mut Self) -> Result<T, WireError>,
+        mut read_element: impl FnMut(&mut Self) -> Result<T, WireError>,
     ) -> Result<Option<Vec<T>>, WireError> {
         let Some(count) = self.read(|reader| reader.nullable_array_length(element_bytes_min))? else {
             return Ok(None);
         };
         let mut elements = Vec::with_capacity(count);
         for _ in 0..count {
-            elements.push(element(self)?);
+            elements.push(read_element(self)?);
         }
         Ok(Some(elements))
     }

@@ -81,11 +81,11 @@ impl ResponseFrame {
     /// Copies all slices into one buffer. For tests and tools.
     #[must_use]
     pub fn to_contiguous(&self) -> Bytes {
-        let mut whole = BytesMut::with_capacity(self.length);
+        let mut contiguous = BytesMut::with_capacity(self.length);
         for slice in &self.slices {
-            whole.extend_from_slice(slice);
+            contiguous.extend_from_slice(slice);
         }
-        whole.freeze()
+        contiguous.freeze()
     }
 }
 
@@ -96,9 +96,9 @@ impl ResponseFrame {
 #[derive(Debug)]
 pub struct Writer {
     /// The 4-byte length, followed by all bytes except the spliced slices.
-    own: BytesMut,
-    /// Spliced slices, each with its position in `own`.
-    spliced: Vec<(usize, Bytes)>,
+    buffer: BytesMut,
+    /// Spliced slices, each with its position in `buffer`.
+    spliced_slices: Vec<(usize, Bytes)>,
     flexible: bool,
     error: Option<EncodeError>,
 }
@@ -107,9 +107,9 @@ impl Writer {
     /// Creates a writer for a frame of about `capacity` bytes, not counting spliced slices.
     #[must_use]
     pub fn new(flexible: bool, capacity: usize) -> Self {
-        let mut own = BytesMut::with_capacity(capacity + 4);
-        own.put_i32(0);
-        Self { own, spliced: Vec::new(), flexible, error: None }
+        let mut buffer = BytesMut::with_capacity(capacity + 4);
+        buffer.put_i32(0);
+        Self { buffer, spliced_slices: Vec::new(), flexible, error: None }
     }
 
     /// Sets whether subsequent writes use the compact forms.
@@ -118,44 +118,44 @@ impl Writer {
     }
 
     /// Returns the writer's buffer, for `kafka_protocol` to encode into. Append only.
-    pub(super) fn own_buffer(&mut self) -> &mut BytesMut {
-        &mut self.own
+    pub(super) fn buffer_mut(&mut self) -> &mut BytesMut {
+        &mut self.buffer
     }
 
     /// A signed byte.
     #[inline]
     pub fn i8(&mut self, value: i8) {
-        self.own.put_i8(value);
+        self.buffer.put_i8(value);
     }
 
     /// A boolean in one byte.
     #[inline]
     pub fn bool(&mut self, value: bool) {
-        self.own.put_u8(u8::from(value));
+        self.buffer.put_u8(u8::from(value));
     }
 
     /// A 16-bit integer.
     #[inline]
     pub fn i16(&mut self, value: i16) {
-        self.own.put_i16(value);
+        self.buffer.put_i16(value);
     }
 
     /// A 32-bit integer.
     #[inline]
     pub fn i32(&mut self, value: i32) {
-        self.own.put_i32(value);
+        self.buffer.put_i32(value);
     }
 
     /// A 64-bit integer.
     #[inline]
     pub fn i64(&mut self, value: i64) {
-        self.own.put_i64(value);
+        self.buffer.put_i64(value);
     }
 
     /// A uuid of 16 bytes.
     #[inline]
     pub fn uuid(&mut self, value: Uuid) {
-        self.own.put_slice(value.as_bytes());
+        self.buffer.put_slice(value.as_bytes());
     }
 
     /// An unsigned varint.
@@ -163,10 +163,10 @@ impl Writer {
     pub fn unsigned_varint(&mut self, value: u32) {
         let mut rest = value;
         while rest >= 0x80 {
-            self.own.put_u8((rest & 0x7f) as u8 | 0x80);
+            self.buffer.put_u8((rest & 0x7f) as u8 | 0x80);
             rest >>= 7;
         }
-        self.own.put_u8(rest as u8);
+        self.buffer.put_u8(rest as u8);
     }
 
     /// A non-null string.
@@ -181,7 +181,7 @@ impl Writer {
             true => self.unsigned_varint(length as u32 + 1),
             false => self.i16(length as i16),
         }
-        self.own.put_slice(value.as_bytes());
+        self.buffer.put_slice(value.as_bytes());
     }
 
     /// A string or null.
@@ -236,7 +236,7 @@ impl Writer {
     pub fn spliced_bytes(&mut self, slices: &[Bytes]) {
         self.length(slices.iter().map(Bytes::len).sum());
         for slice in slices.iter().filter(|slice| !slice.is_empty()) {
-            self.spliced.push((self.own.len(), slice.clone()));
+            self.spliced_slices.push((self.buffer.len(), slice.clone()));
         }
     }
 
@@ -244,26 +244,26 @@ impl Writer {
     #[inline]
     pub fn end_struct(&mut self) {
         if self.flexible {
-            self.own.put_u8(0);
+            self.buffer.put_u8(0);
         }
     }
 
     /// Writes a tagged field. The closure `value` writes the field's value, which should be small.
     pub fn tagged_field(&mut self, tag: u32, value: impl FnOnce(&mut Writer)) {
         let mut field = Writer {
-            own: BytesMut::with_capacity(64),
-            spliced: Vec::new(),
+            buffer: BytesMut::with_capacity(64),
+            spliced_slices: Vec::new(),
             flexible: self.flexible,
             error: None,
         };
         value(&mut field);
-        debug_assert!(field.spliced.is_empty(), "records are never in a tagged field");
+        debug_assert!(field.spliced_slices.is_empty(), "records are never in a tagged field");
         if let Some(error) = field.error {
             self.error.get_or_insert(error);
         }
         self.unsigned_varint(tag);
-        self.unsigned_varint(u32::try_from(field.own.len()).unwrap_or(u32::MAX));
-        self.own.put_slice(&field.own);
+        self.unsigned_varint(u32::try_from(field.buffer.len()).unwrap_or(u32::MAX));
+        self.buffer.put_slice(&field.buffer);
     }
 
     /// Fills in the frame's length prefix and splits the frame into slices.
@@ -271,23 +271,23 @@ impl Writer {
         if let Some(error) = self.error {
             return Err(error);
         }
-        let spliced_bytes: usize = self.spliced.iter().map(|(_, slice)| slice.len()).sum();
-        let length = self.own.len() + spliced_bytes;
-        let announced = i32::try_from(length - 4).map_err(|_| EncodeError::TooLarge)?;
-        self.own[..4].copy_from_slice(&announced.to_be_bytes());
+        let spliced_bytes: usize = self.spliced_slices.iter().map(|(_, slice)| slice.len()).sum();
+        let length = self.buffer.len() + spliced_bytes;
+        let length_prefix = i32::try_from(length - 4).map_err(|_| EncodeError::TooLarge)?;
+        self.buffer[..4].copy_from_slice(&length_prefix.to_be_bytes());
 
-        let own = self.own.freeze();
-        let mut slices = Vec::with_capacity(2 * self.spliced.len() + 1);
+        let buffer = self.buffer.freeze();
+        let mut slices = Vec::with_capacity(2 * self.spliced_slices.len() + 1);
         let mut start = 0;
-        for (position, slice) in self.spliced {
+        for (position, slice) in self.spliced_slices {
             if position > start {
-                slices.push(own.slice(start..position));
+                slices.push(buffer.slice(start..position));
             }
             slices.push(slice);
             start = position;
         }
-        if start < own.len() {
-            slices.push(own.slice(start..));
+        if start < buffer.len() {
+            slices.push(buffer.slice(start..));
         }
         Ok(ResponseFrame { slices, length })
     }

@@ -37,8 +37,8 @@ const BACK_OFF: Duration = Duration::from_millis(50);
 /// Maximum number of connections accepted from each listener before the thread checks whether it should stop.
 const ACCEPTS_PER_ROUND: usize = 64;
 /// Minimum and maximum poll timeout while a listener or a connection is throttled.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT_MIN: Duration = Duration::from_millis(1);
+const POLL_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// Idle time after which TCP keepalive probes are sent to a client.
 const KEEPALIVE: Duration = Duration::from_secs(120);
 
@@ -65,7 +65,7 @@ impl Default for ConnectionLimits {
 #[derive(Debug)]
 struct ConnectionLimiter {
     limits: ConnectionLimits,
-    open: AtomicUsize,
+    open_count: AtomicUsize,
     per_ip: Mutex<HashMap<IpAddr, usize>>,
 }
 
@@ -74,13 +74,13 @@ impl ConnectionLimiter {
     fn try_acquire(
         self: &Arc<Self>,
         ip: IpAddr,
-        listener: &Arc<usize>,
+        listener_limit: &Arc<usize>,
         limits: ConnectionLimits,
     ) -> Result<Permit, Limit> {
-        if Arc::strong_count(listener) > **listener {
+        if Arc::strong_count(listener_limit) > **listener_limit {
             return Err(Limit::Listener);
         }
-        let open = self.open.load(Ordering::Relaxed);
+        let open = self.open_count.load(Ordering::Relaxed);
         if open >= limits.total {
             return Err(Limit::Total);
         }
@@ -96,8 +96,8 @@ impl ConnectionLimiter {
             return Err(Limit::PerIp);
         }
         *count += 1;
-        self.open.fetch_add(1, Ordering::Relaxed);
-        Ok(Permit { limiter: self.clone(), ip, _listener: listener.clone() })
+        self.open_count.fetch_add(1, Ordering::Relaxed);
+        Ok(Permit { limiter: self.clone(), ip, _listener: listener_limit.clone() })
     }
 }
 
@@ -129,7 +129,7 @@ pub struct Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.limiter.open.fetch_sub(1, Ordering::Relaxed);
+        self.limiter.open_count.fetch_sub(1, Ordering::Relaxed);
         let mut per_ip = self.limiter.per_ip.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         if let Some(count) = per_ip.get_mut(&self.ip) {
             *count -= 1;
@@ -169,14 +169,14 @@ pub struct AcceptorStats {
 /// The running acceptor. Dropping it stops accepting and closes the ports.
 #[derive(Debug)]
 pub struct Acceptor {
-    stop: Arc<Stop>,
+    stop: Arc<StopSignal>,
     thread: Option<thread::JoinHandle<()>>,
     limiter: Arc<ConnectionLimiter>,
     stats: Arc<AcceptorStats>,
 }
 
 #[derive(Debug)]
-struct Stop {
+struct StopSignal {
     is_requested: AtomicBool,
     eventfd: OwnedFd,
 }
@@ -197,7 +197,7 @@ impl Acceptor {
         Self::start_limited(listeners, shards, limits, Box::new(Unlimited), Arc::default())
     }
 
-    /// Like [`Self::start`], but applies the rate limits of `connection_rate` and updates the caller's shared
+    /// Like [`Self::start`], but applies the rate limits of `rate_limiter` and updates the caller's shared
     /// counters.
     ///
     /// # Errors
@@ -209,22 +209,22 @@ impl Acceptor {
         listeners: Vec<BoundListener>,
         shards: Vec<Sender<Accepted>>,
         limits: ConnectionLimits,
-        connection_rate: Box<dyn ConnectionRateLimiter>,
+        rate_limiter: Box<dyn ConnectionRateLimiter>,
         stats: Arc<AcceptorStats>,
     ) -> io::Result<Self> {
         assert!(!shards.is_empty(), "an acceptor needs a shard");
         let wakeup = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let stop = Arc::new(Stop { is_requested: AtomicBool::new(false), eventfd: wakeup });
+        let stop = Arc::new(StopSignal { is_requested: AtomicBool::new(false), eventfd: wakeup });
         let limiter =
-            Arc::new(ConnectionLimiter { limits, open: AtomicUsize::new(0), per_ip: Mutex::default() });
+            Arc::new(ConnectionLimiter { limits, open_count: AtomicUsize::new(0), per_ip: Mutex::default() });
         let accept_loop = AcceptLoop {
-            limits: listeners
+            listener_limits: listeners
                 .iter()
-                .map(|one| Arc::new(connection_rate.connections_max(&one.name)))
+                .map(|listener| Arc::new(rate_limiter.connections_max(&listener.name)))
                 .collect(),
             listeners,
             shards,
-            connection_rate: connection_rate,
+            rate_limiter,
             throttled: ThrottledConnections::default(),
             next_listener: 0,
             next_shard: 0,
@@ -242,7 +242,7 @@ impl Acceptor {
     /// Returns the number of open connections.
     #[must_use]
     pub fn open_connections(&self) -> usize {
-        self.limiter.open.load(Ordering::Relaxed)
+        self.limiter.open_count.load(Ordering::Relaxed)
     }
 
     /// Returns the acceptor's counters.
@@ -271,10 +271,10 @@ impl Drop for Acceptor {
 struct AcceptLoop {
     /// Connection limit of each listener. Every permit holds a clone of the `Arc`, so the reference count
     /// tracks the listener's open connections.
-    limits: Vec<Arc<usize>>,
+    listener_limits: Vec<Arc<usize>>,
     listeners: Vec<BoundListener>,
     shards: Vec<Sender<Accepted>>,
-    connection_rate: Box<dyn ConnectionRateLimiter>,
+    rate_limiter: Box<dyn ConnectionRateLimiter>,
     throttled: ThrottledConnections,
     /// The listener to serve first, so that listeners share a limited connection rate fairly.
     next_listener: usize,
@@ -283,7 +283,7 @@ struct AcceptLoop {
     /// Rate limits for the warnings about refused connections and about running out of file descriptors.
     rejection_warning: LogRateLimit,
     exhaustion_warning: LogRateLimit,
-    stop: Arc<Stop>,
+    stop: Arc<StopSignal>,
     limiter: Arc<ConnectionLimiter>,
     stats: Arc<AcceptorStats>,
 }
@@ -291,50 +291,52 @@ struct AcceptLoop {
 impl AcceptLoop {
     fn run(mut self) {
         while !self.stop.is_requested.load(Ordering::Acquire) {
-            let mut ready = self.wait();
+            let mut ready = self.poll_listeners();
             for _ in 0..ACCEPTS_PER_ROUND {
                 ready.retain(|index| self.pause_ms(*index) == 0 && self.accept_from(*index));
             }
         }
         // Closing a port resets the connections that wait in its backlog, so accept them before closing it.
-        let mut left: Vec<usize> = (0..self.listeners.len()).collect();
+        let mut pending_listeners: Vec<usize> = (0..self.listeners.len()).collect();
         for _ in 0..ACCEPTS_PER_ROUND {
-            left.retain(|index| self.accept_from(*index));
+            pending_listeners.retain(|index| self.accept_from(*index));
         }
     }
 
     fn pause_ms(&mut self, index: usize) -> u64 {
-        self.connection_rate.rest_ms(&self.listeners[index].name, clock::monotonic_ms())
+        self.rate_limiter.rest_ms(&self.listeners[index].name, clock::monotonic_ms())
     }
 
     /// Waits until a listener has a pending connection or a stop is requested. Returns the ready listeners,
     /// starting with the one after the listener that accepted last.
-    fn wait(&mut self) -> Vec<usize> {
+    fn poll_listeners(&mut self) -> Vec<usize> {
         let now_ms = clock::monotonic_ms();
-        let mut wake_ms = self.throttled.close_due(now_ms);
-        let mut open = Vec::with_capacity(self.listeners.len());
+        let mut wake_ms = self.throttled.close_expired(now_ms);
+        let mut active_listeners = Vec::with_capacity(self.listeners.len());
         for position in 0..self.listeners.len() {
             let index = (self.next_listener + position) % self.listeners.len();
             match self.pause_ms(index) {
-                0 => open.push(index),
+                0 => active_listeners.push(index),
                 pause_ms => wake_ms = Some(wake_ms.unwrap_or(u64::MAX).min(now_ms.saturating_add(pause_ms))),
             }
         }
-        let mut polled: Vec<PollFd<'_>> = Vec::with_capacity(open.len() + 1);
-        polled.push(PollFd::new(&self.stop.eventfd, PollFlags::IN));
-        polled.extend(open.iter().map(|index| PollFd::new(&self.listeners[*index].socket, PollFlags::IN)));
+        let mut poll_fds: Vec<PollFd<'_>> = Vec::with_capacity(active_listeners.len() + 1);
+        poll_fds.push(PollFd::new(&self.stop.eventfd, PollFlags::IN));
+        poll_fds.extend(
+            active_listeners.iter().map(|index| PollFd::new(&self.listeners[*index].socket, PollFlags::IN)),
+        );
         // The limits may change during the wait, so the timeout is capped to check them again periodically.
-        let pause =
-            wake_ms.map(|wake_ms| Duration::from_millis(wake_ms - now_ms).clamp(PAUSE_MIN, PAUSE_MAX));
-        let pause = pause.and_then(|pause| Timespec::try_from(pause).ok());
-        if let Err(error) = poll(&mut polled, pause.as_ref())
+        let poll_timeout = wake_ms
+            .map(|wake_ms| Duration::from_millis(wake_ms - now_ms).clamp(POLL_TIMEOUT_MIN, POLL_TIMEOUT_MAX));
+        let poll_timeout = poll_timeout.and_then(|poll_timeout| Timespec::try_from(poll_timeout).ok());
+        if let Err(error) = poll(&mut poll_fds, poll_timeout.as_ref())
             && error != rustix::io::Errno::INTR
         {
             tracing::error!(%error, "cannot wait for connections");
             thread::sleep(BACK_OFF);
         }
-        let ready = polled[1..].iter().enumerate().filter(|(_, poll)| !poll.revents().is_empty());
-        ready.map(|(position, _)| open[position]).collect()
+        let ready = poll_fds[1..].iter().enumerate().filter(|(_, poll)| !poll.revents().is_empty());
+        ready.map(|(position, _)| active_listeners[position]).collect()
     }
 
     /// Accepts one connection. Returns whether more may be pending.
@@ -363,16 +365,16 @@ impl AcceptLoop {
 
     fn admit(&mut self, index: usize, socket: Socket, peer: SocketAddr) {
         let now_ms = clock::monotonic_ms();
-        let hold_ms = self.connection_rate.hold_ms(&self.listeners[index].name, peer.ip(), now_ms);
-        if hold_ms > 0 {
+        let throttle_ms = self.rate_limiter.hold_ms(&self.listeners[index].name, peer.ip(), now_ms);
+        if throttle_ms > 0 {
             self.stats.refused.fetch_add(1, Ordering::Relaxed);
             if self.rejection_warning.is_due() {
                 tracing::warn!(%peer, "connection refused: the client's address exceeds its connection_creation_rate");
             }
-            return self.throttled.hold(OwnedFd::from(socket), now_ms.saturating_add(hold_ms));
+            return self.throttled.hold(OwnedFd::from(socket), now_ms.saturating_add(throttle_ms));
         }
-        let limits = self.connection_rate.limits(self.limiter.limits);
-        let permit = match self.limiter.try_acquire(peer.ip(), &self.limits[index], limits) {
+        let limits = self.rate_limiter.limits(self.limiter.limits);
+        let permit = match self.limiter.try_acquire(peer.ip(), &self.listener_limits[index], limits) {
             Ok(permit) => permit,
             Err(limit) => {
                 self.stats.refused.fetch_add(1, Ordering::Relaxed);

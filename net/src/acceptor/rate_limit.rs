@@ -54,7 +54,7 @@ impl ConnectionRateLimiter for Unlimited {
 #[derive(Debug, Default)]
 pub(super) struct ThrottledConnections {
     sockets: BTreeMap<(u64, u64), OwnedFd>,
-    next: u64,
+    next_id: u64,
 }
 
 impl ThrottledConnections {
@@ -62,12 +62,12 @@ impl ThrottledConnections {
         if self.sockets.len() >= THROTTLED_MAX {
             self.sockets.pop_first();
         }
-        self.next += 1;
-        self.sockets.insert((until_ms, self.next), socket);
+        self.next_id += 1;
+        self.sockets.insert((until_ms, self.next_id), socket);
     }
 
     /// Closes the connections whose deadline has passed. Returns the next deadline.
-    pub(super) fn close_due(&mut self, now_ms: u64) -> Option<u64> {
+    pub(super) fn close_expired(&mut self, now_ms: u64) -> Option<u64> {
         self.sockets = self.sockets.split_off(&(now_ms + 1, 0));
         self.sockets.first_key_value().map(|((until_ms, _), _)| *until_ms)
     }
@@ -89,19 +89,19 @@ mod tests {
     #[test]
     fn throttled_connections_close_on_time_and_their_number_is_bounded() {
         let mut throttled = ThrottledConnections::default();
-        assert_eq!(throttled.close_due(0), None);
+        assert_eq!(throttled.close_expired(0), None);
         for until_ms in [30, 10, 20, 20] {
             throttled.hold(socket(), until_ms);
         }
-        assert_eq!(throttled.close_due(9), Some(10));
-        assert_eq!(throttled.close_due(10), Some(20));
-        assert_eq!(throttled.close_due(20), Some(30));
+        assert_eq!(throttled.close_expired(9), Some(10));
+        assert_eq!(throttled.close_expired(10), Some(20));
+        assert_eq!(throttled.close_expired(20), Some(30));
         for until_ms in 100..200 {
             throttled.hold(socket(), until_ms);
         }
         assert_eq!(throttled.sockets.len(), THROTTLED_MAX);
         assert_eq!(
-            throttled.close_due(0),
+            throttled.close_expired(0),
             Some(100),
             "the connection with the earliest deadline was closed early"
         );

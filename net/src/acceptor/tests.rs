@@ -12,7 +12,7 @@ use socket2::{Domain, Type};
 use super::*;
 use crate::rt::mailbox::{Unbound, mailbox};
 
-fn local(port: u16) -> ListenerConfig {
+fn loopback_config(port: u16) -> ListenerConfig {
     ListenerConfig { name: "PLAINTEXT".to_owned(), address: SocketAddr::from(([127, 0, 0, 1], port)) }
 }
 
@@ -21,19 +21,19 @@ fn local(port: u16) -> ListenerConfig {
 fn rebindable_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(30_000);
     let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed)).take(2_000);
-    ports.find(|port| bind(&local(*port)).is_ok()).expect("a free port")
+    ports.find(|port| bind(&loopback_config(*port)).is_ok()).expect("a free port")
 }
 
 /// Binds a port that was just released, retrying while it is in use. A child process that another test spawns
 /// holds a copy of all sockets until it calls exec, so the port may stay in use briefly.
-fn rebind<T>(take: impl Fn() -> Result<T, BindError>) -> T {
+fn rebind<T>(try_bind: impl Fn() -> Result<T, BindError>) -> T {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
-        match take() {
+        match try_bind() {
             Err(BindError::InUse { .. }) if Instant::now() < deadline => {
                 thread::sleep(Duration::from_millis(1));
             }
-            taken => return taken.expect("the port can be taken again"),
+            result => return result.expect("the port can be taken again"),
         }
     }
 }
@@ -42,10 +42,10 @@ fn mailboxes(count: usize) -> (Vec<Sender<Accepted>>, Vec<Unbound<Accepted>>) {
     (0..count).map(|_| mailbox(1_024).unwrap()).unzip()
 }
 
-fn take(unbound: &Unbound<Accepted>) -> Accepted {
+fn recv_accepted(inbox: &Unbound<Accepted>) -> Accepted {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
-        if let Some(accepted) = unbound.try_recv() {
+        if let Some(accepted) = inbox.try_recv() {
             return accepted;
         }
         assert!(Instant::now() < deadline, "no connection was handed over");
@@ -60,14 +60,14 @@ fn is_closed(mut client: TcpStream) -> bool {
 
 #[test]
 fn distributes_sockets_round_robin_with_their_listener_name() {
-    let first = bind(&local(rebindable_port())).unwrap();
-    let second = bind(&ListenerConfig { name: "INTERNAL".to_owned(), ..local(0) }).unwrap();
+    let first = bind(&loopback_config(rebindable_port())).unwrap();
+    let second = bind(&ListenerConfig { name: "INTERNAL".to_owned(), ..loopback_config(0) }).unwrap();
     let (addresses, (senders, shards)) = ([first.address(), second.address()], mailboxes(2));
     let mut acceptor = Acceptor::start(vec![first, second], senders, ConnectionLimits::default()).unwrap();
     let mut clients = Vec::new();
     for round in 0..4 {
         clients.push(TcpStream::connect(addresses[round % 2]).unwrap());
-        let accepted = take(&shards[round % 2]);
+        let accepted = recv_accepted(&shards[round % 2]);
         assert_eq!(accepted.id, round as u64 + 1);
         assert_eq!(&*accepted.listener, ["PLAINTEXT", "INTERNAL"][round % 2]);
         assert_eq!(accepted.local, addresses[round % 2]);
@@ -77,7 +77,7 @@ fn distributes_sockets_round_robin_with_their_listener_name() {
     }
     acceptor.stop();
     assert!(TcpStream::connect(addresses[0]).is_err(), "the port is still open after stop");
-    rebind(|| bind(&local(addresses[0].port())));
+    rebind(|| bind(&loopback_config(addresses[0].port())));
 }
 
 #[test]
@@ -88,17 +88,17 @@ fn limits_close_excess_connections_and_release_slots() {
         ConnectionLimits { by_open_files: 2, ..ConnectionLimits::default() },
         ConnectionLimits { by_memory: 2, ..ConnectionLimits::default() },
     ] {
-        let listener = bind(&local(0)).unwrap();
+        let listener = bind(&loopback_config(0)).unwrap();
         let (address, (senders, shards)) = (listener.address(), mailboxes(1));
         let acceptor = Acceptor::start(vec![listener], senders, limits).unwrap();
         let _clients = [TcpStream::connect(address).unwrap(), TcpStream::connect(address).unwrap()];
-        let first = take(&shards[0]);
-        let _second = take(&shards[0]);
+        let first = recv_accepted(&shards[0]);
+        let _second = recv_accepted(&shards[0]);
         assert!(is_closed(TcpStream::connect(address).unwrap()));
         assert_eq!(acceptor.stats().refused.load(Ordering::Relaxed), 1);
         drop(first);
         let _third = TcpStream::connect(address).unwrap();
-        take(&shards[0]);
+        recv_accepted(&shards[0]);
     }
 }
 
@@ -119,20 +119,19 @@ impl ConnectionRateLimiter for TestRateLimiter {
 
 #[test]
 fn paused_listener_and_throttled_client_do_not_block_others() {
-    let paused = bind(&local(0)).unwrap();
-    let open = bind(&ListenerConfig { name: "INTERNAL".to_owned(), ..local(0) }).unwrap();
+    let paused = bind(&loopback_config(0)).unwrap();
+    let open = bind(&ListenerConfig { name: "INTERNAL".to_owned(), ..loopback_config(0) }).unwrap();
     let (addresses, (senders, shards)) = ([paused.address(), open.address()], mailboxes(1));
-    let connection_rate = Box::new(TestRateLimiter { has_seen_client: false });
+    let rate_limiter = Box::new(TestRateLimiter { has_seen_client: false });
     let limits = ConnectionLimits::default();
     let listeners = vec![paused, open];
-    let acceptor =
-        Acceptor::start_limited(listeners, senders, limits, connection_rate, Arc::default()).unwrap();
-    let _waits: Vec<_> = (0..10).map(|_| TcpStream::connect(addresses[0]).unwrap()).collect();
+    let acceptor = Acceptor::start_limited(listeners, senders, limits, rate_limiter, Arc::default()).unwrap();
+    let _backlogged_clients: Vec<_> = (0..10).map(|_| TcpStream::connect(addresses[0]).unwrap()).collect();
     let started_at = Instant::now();
-    let held = TcpStream::connect(addresses[1]).unwrap();
-    let _let_in = TcpStream::connect(addresses[1]).unwrap();
-    assert_eq!(&*take(&shards[0]).listener, "INTERNAL");
-    assert!(is_closed(held));
+    let throttled_client = TcpStream::connect(addresses[1]).unwrap();
+    let _accepted_client = TcpStream::connect(addresses[1]).unwrap();
+    assert_eq!(&*recv_accepted(&shards[0]).listener, "INTERNAL");
+    assert!(is_closed(throttled_client));
     // The acceptor's clock is rounded down to milliseconds.
     assert!(started_at.elapsed() >= Duration::from_millis(49));
     assert!(shards[0].try_recv().is_none());
@@ -141,11 +140,11 @@ fn paused_listener_and_throttled_client_do_not_block_others() {
 
 #[test]
 fn a_port_in_use_is_rejected_in_one_line() {
-    let held = bind(&local(0)).unwrap();
-    let error = bind(&local(held.address().port())).unwrap_err();
+    let listener = bind(&loopback_config(0)).unwrap();
+    let error = bind(&loopback_config(listener.address().port())).unwrap_err();
     assert!(matches!(error, BindError::InUse { .. }), "{error}");
     let message = error.to_string();
-    assert!(message.contains(&held.address().to_string()) && !message.contains('\n'), "{message}");
+    assert!(message.contains(&listener.address().to_string()) && !message.contains('\n'), "{message}");
 }
 
 /// While the server is not ready, clients are refused and no other process can bind its port. This holds both
@@ -154,19 +153,19 @@ fn a_port_in_use_is_rejected_in_one_line() {
 fn a_reserved_port_refuses_clients_and_is_held_until_it_opens() {
     let port = rebindable_port();
     for _ in 0..2 {
-        let reserved = rebind(|| reserve(&local(port)));
+        let reserved = rebind(|| reserve(&loopback_config(port)));
         let address = reserved.address();
         let rejected = TcpStream::connect(address).unwrap_err();
         assert_eq!(rejected.kind(), io::ErrorKind::ConnectionRefused);
-        assert!(matches!(reserve(&local(port)), Err(BindError::InUse { .. })));
-        assert!(matches!(bind(&local(port)), Err(BindError::InUse { .. })));
+        assert!(matches!(reserve(&loopback_config(port)), Err(BindError::InUse { .. })));
+        assert!(matches!(bind(&loopback_config(port)), Err(BindError::InUse { .. })));
         assert!(
             std::net::TcpListener::bind(address).is_err(),
             "the port cannot be bound with SO_REUSEADDR either"
         );
         let listener = reserved.listen().unwrap();
         let client = TcpStream::connect(address).unwrap();
-        assert!(matches!(reserve(&local(port)), Err(BindError::InUse { .. })));
+        assert!(matches!(reserve(&loopback_config(port)), Err(BindError::InUse { .. })));
         // The side that closes first keeps the lingering socket.
         drop(listener.socket.accept().unwrap());
         assert!(is_closed(client));
@@ -175,13 +174,13 @@ fn a_reserved_port_refuses_clients_and_is_held_until_it_opens() {
 
 #[test]
 fn an_address_of_another_machine_is_rejected() {
-    let config = ListenerConfig { address: "192.0.2.1:0".parse().unwrap(), ..local(0) };
+    let config = ListenerConfig { address: "192.0.2.1:0".parse().unwrap(), ..loopback_config(0) };
     assert!(matches!(bind(&config), Err(BindError::NotHere { .. })));
 }
 
 #[test]
 fn ipv6_listens_for_both_families() {
-    let config = ListenerConfig { address: "[::]:0".parse().unwrap(), ..local(0) };
+    let config = ListenerConfig { address: "[::]:0".parse().unwrap(), ..loopback_config(0) };
     let listener = match bind(&config) {
         Ok(listener) => listener,
         // A machine without IPv6 has nothing to test.
@@ -192,28 +191,28 @@ fn ipv6_listens_for_both_families() {
     let (senders, shards) = mailboxes(1);
     let _acceptor = Acceptor::start(vec![listener], senders, ConnectionLimits::default()).unwrap();
     let _client = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    take(&shards[0]);
+    recv_accepted(&shards[0]);
 }
 
-const CHILD: &str = "CHRONIK_TEST_ACCEPTOR_CHILD";
+const CHILD_PROCESS_ENV: &str = "CHRONIK_TEST_ACCEPTOR_CHILD";
 
 /// Runs in a child process, because the file descriptor limit is per process.
 #[test]
 fn acceptor_recovers_from_file_descriptor_exhaustion() {
-    if std::env::var_os(CHILD).is_none() {
+    if std::env::var_os(CHILD_PROCESS_ENV).is_none() {
         let status = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "acceptor::tests::acceptor_recovers_from_file_descriptor_exhaustion"])
-            .env(CHILD, "1")
+            .env(CHILD_PROCESS_ENV, "1")
             .status()
             .unwrap();
         assert!(status.success());
         return;
     }
-    let listener = bind(&local(0)).unwrap();
+    let listener = bind(&loopback_config(0)).unwrap();
     let (address, (senders, shards)) = (listener.address(), mailboxes(1));
     let _acceptor = Acceptor::start(vec![listener], senders, ConnectionLimits::default()).unwrap();
     let client = TcpStream::connect(address).unwrap();
-    let open = take(&shards[0]);
+    let open = recv_accepted(&shards[0]);
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let before = getrlimit(Resource::Nofile);
     // Create the client's socket first, then lower the limit so that no descriptor is left for the accepted
@@ -230,6 +229,6 @@ fn acceptor_recovers_from_file_descriptor_exhaustion() {
         "a connection was accepted although no file descriptor was available"
     );
     setrlimit(Resource::Nofile, before).unwrap();
-    take(&shards[0]);
+    recv_accepted(&shards[0]);
     drop((client, open));
 }

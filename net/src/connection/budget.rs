@@ -15,35 +15,35 @@ use std::rc::Rc;
 use crate::rt::event::Event;
 
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct RequestBudget {
     limit_bytes: usize,
     used_bytes: Cell<usize>,
     /// Bytes held by in-flight requests, which are freed when those requests complete.
     in_flight_bytes: Cell<usize>,
-    overdraft: Cell<Option<u64>>,
-    waiting: RefCell<Vec<Rc<Event>>>,
+    overdraft_holder: Cell<Option<u64>>,
+    waiters: RefCell<Vec<Rc<Event>>>,
 }
 
-impl Budget {
+impl RequestBudget {
     pub(super) fn new(limit_bytes: usize) -> Self {
         Self {
             limit_bytes,
             used_bytes: Cell::new(0),
             in_flight_bytes: Cell::new(0),
-            overdraft: Cell::new(None),
-            waiting: RefCell::default(),
+            overdraft_holder: Cell::new(None),
+            waiters: RefCell::default(),
         }
     }
 
-    /// Whether `connection` may allocate more memory.
-    pub(super) fn may_read(&self, connection: u64, is_within_frame: bool) -> bool {
-        if self.used_bytes.get() < self.limit_bytes || self.overdraft.get() == Some(connection) {
+    /// Whether `connection_id` may allocate more memory.
+    pub(super) fn try_admit_read(&self, connection_id: u64, is_within_frame: bool) -> bool {
+        if self.used_bytes.get() < self.limit_bytes || self.overdraft_holder.get() == Some(connection_id) {
             return true;
         }
-        if self.in_flight_bytes.get() == 0 && self.overdraft.get().is_none() {
+        if self.in_flight_bytes.get() == 0 && self.overdraft_holder.get().is_none() {
             // Only a connection that is partway through a frame gets the overdraft. Between frames, a client
             // may stay idle for a long time, and no other connection could use the overdraft in the meantime.
-            self.overdraft.set(is_within_frame.then_some(connection));
+            self.overdraft_holder.set(is_within_frame.then_some(connection_id));
             return true;
         }
         false
@@ -55,36 +55,36 @@ impl Budget {
     }
 
     /// Notifies `event` when memory is freed.
-    pub(super) fn wait(&self, event: &Rc<Event>) {
-        self.waiting.borrow_mut().push(event.clone());
+    pub(super) fn add_waiter(&self, event: &Rc<Event>) {
+        self.waiters.borrow_mut().push(event.clone());
     }
 
-    /// Records that a connection's receive memory changed from `before` to `now` bytes.
-    pub(super) fn resize(&self, before: usize, now: usize) {
-        self.used_bytes.set(self.used_bytes.get() - before + now);
-        if now < before {
+    /// Records that a connection's receive memory changed from `old_bytes` to `new_bytes` bytes.
+    pub(super) fn resize(&self, old_bytes: usize, new_bytes: usize) {
+        self.used_bytes.set(self.used_bytes.get() - old_bytes + new_bytes);
+        if new_bytes < old_bytes {
             self.wake();
         }
     }
 
     /// Charges the budget for a request that starts, and ends the connection's overdraft.
-    pub(super) fn start(&self, connection: u64, bytes: usize) {
+    pub(super) fn charge_request(&self, connection_id: u64, bytes: usize) {
         self.used_bytes.set(self.used_bytes.get() + bytes);
         self.in_flight_bytes.set(self.in_flight_bytes.get() + bytes);
-        self.end_overdraft(connection);
+        self.end_overdraft(connection_id);
     }
 
     /// Releases the memory of a completed request.
-    pub(super) fn finish(&self, bytes: usize) {
+    pub(super) fn release_request(&self, bytes: usize) {
         self.used_bytes.set(self.used_bytes.get() - bytes);
         self.in_flight_bytes.set(self.in_flight_bytes.get() - bytes);
         self.wake();
     }
 
-    /// Ends the overdraft of `connection`, because its frame is complete or it has closed.
-    pub(super) fn end_overdraft(&self, connection: u64) {
-        if self.overdraft.get() == Some(connection) {
-            self.overdraft.set(None);
+    /// Ends the overdraft of `connection_id`, because its frame is complete or it has closed.
+    pub(super) fn end_overdraft(&self, connection_id: u64) {
+        if self.overdraft_holder.get() == Some(connection_id) {
+            self.overdraft_holder.set(None);
             self.wake();
         }
     }
@@ -94,10 +94,10 @@ impl Budget {
     }
 
     fn wake(&self) {
-        if self.waiting.borrow().is_empty() {
+        if self.waiters.borrow().is_empty() {
             return;
         }
-        let waiting = std::mem::take(&mut *self.waiting.borrow_mut());
+        let waiting = std::mem::take(&mut *self.waiters.borrow_mut());
         for event in waiting {
             event.notify();
         }
@@ -110,34 +110,34 @@ mod tests {
 
     #[test]
     fn waits_for_in_flight_requests_but_one_partial_frame_may_overdraw() {
-        let budget = Budget::new(100);
+        let budget = RequestBudget::new(100);
         let event = Rc::new(Event::new());
-        budget.start(1, 100);
-        assert!(!budget.may_read(2, true));
-        budget.wait(&event);
-        budget.finish(100);
-        assert!(event.take() && budget.may_read(2, true));
+        budget.charge_request(1, 100);
+        assert!(!budget.try_admit_read(2, true));
+        budget.add_waiter(&event);
+        budget.release_request(100);
+        assert!(event.take() && budget.try_admit_read(2, true));
 
         budget.resize(0, 60);
         budget.resize(0, 60);
         assert!(budget.is_exhausted());
-        assert!(budget.may_read(2, true), "the first connection to check may finish its frame");
-        assert!(!budget.may_read(3, true));
-        budget.wait(&event);
+        assert!(budget.try_admit_read(2, true), "the first connection to check may finish its frame");
+        assert!(!budget.try_admit_read(3, true));
+        budget.add_waiter(&event);
         budget.resize(60, 0);
-        budget.start(2, 60);
+        budget.charge_request(2, 60);
         assert!(event.take());
-        assert!(!budget.may_read(3, true), "a completed request will free memory");
-        budget.finish(60);
+        assert!(!budget.try_admit_read(3, true), "a completed request will free memory");
+        budget.release_request(60);
         assert_eq!(budget.used_bytes(), 60);
-        assert!(budget.may_read(3, true));
+        assert!(budget.try_admit_read(3, true));
     }
 
     #[test]
     fn a_connection_between_two_frames_does_not_take_the_overdraft() {
-        let budget = Budget::new(100);
+        let budget = RequestBudget::new(100);
         budget.resize(0, 100);
-        assert!(budget.may_read(1, false) && budget.may_read(2, true));
-        assert!(!budget.may_read(3, true) && !budget.may_read(1, false));
+        assert!(budget.try_admit_read(1, false) && budget.try_admit_read(2, true));
+        assert!(!budget.try_admit_read(3, true) && !budget.try_admit_read(1, false));
     }
 }

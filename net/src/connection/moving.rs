@@ -31,24 +31,24 @@ use crate::rt::transport::{MovedTls, Transport};
 
 /// Bytes that have been received but not yet dispatched as a request.
 #[derive(Debug)]
-pub(super) struct Unread {
+pub(super) struct BufferedInput {
     /// The frame that is being received.
-    pub(super) frames: FrameReader,
+    pub(super) frame_reader: FrameReader,
     /// A complete frame that may not start yet, and whether it is pipelined.
-    pub(super) held: Option<(BytesMut, bool)>,
+    pub(super) pending_frame: Option<(BytesMut, bool)>,
     /// The bytes received after the held frame.
     pub(super) rest: BytesMut,
 }
 
-impl Unread {
+impl BufferedInput {
     pub(super) fn new(frame_bytes_max: usize) -> Self {
-        Self { frames: FrameReader::new(frame_bytes_max), held: None, rest: BytesMut::new() }
+        Self { frame_reader: FrameReader::new(frame_bytes_max), pending_frame: None, rest: BytesMut::new() }
     }
 
     /// Returns the memory held, in bytes.
-    pub(super) fn held_bytes(&self) -> usize {
-        let held_frame = self.held.as_ref().map_or(0, |(frame, _)| frame.len());
-        self.frames.held_bytes() + held_frame + self.rest.len()
+    pub(super) fn memory_bytes(&self) -> usize {
+        let pending_frame_bytes = self.pending_frame.as_ref().map_or(0, |(frame, _)| frame.len());
+        self.frame_reader.held_bytes() + pending_frame_bytes + self.rest.len()
     }
 }
 
@@ -57,9 +57,9 @@ impl Unread {
 pub struct Moved<C> {
     pub(super) info: ConnectionInfo,
     pub(super) socket: OwnedFd,
-    pub(super) security: MovedTls,
+    pub(super) tls_state: MovedTls,
     pub(super) permit: Permit,
-    pub(super) unread: Unread,
+    pub(super) buffered_input: BufferedInput,
     /// The service's per-connection state.
     pub(super) connection: C,
     pub(super) muted_until_ms: u64,
@@ -83,25 +83,25 @@ impl<S: Service> Connections<S> {
         let Moved {
             info,
             socket,
-            security,
+            tls_state,
             permit,
-            unread,
+            buffered_input,
             mut connection,
             muted_until_ms,
             last_activity_ms,
         } = moved;
         self.service().arrives(&mut connection);
-        let socket = Transport::resume(Socket::adopt(socket), security);
+        let socket = Transport::from_moved(Socket::adopt(socket), tls_state);
         if self.is_drained() {
-            socket.finish();
+            socket.close_gracefully();
             return self.service().closed(connection, &CloseReason::Shutdown);
         }
         tracing::debug!(connection = info.id, peer = %info.peer, "connection came from another shard");
         self.counters().count_moved_in();
-        let shared = self.shared(info);
+        let shared = self.new_shared_state(info);
         shared.muted_until_ms.set(muted_until_ms);
         shared.last_activity_ms.set(last_activity_ms);
-        self.clone().serve_in_task(shared, socket, permit, connection, unread);
+        self.clone().serve_in_task(shared, socket, permit, connection, buffered_input);
     }
 
     /// Sends a connection to its target shard. Returns the connection as the error if that shard cannot
@@ -125,19 +125,19 @@ impl<S: Service> Connections<S> {
 }
 
 /// Packs the transferable state of `shared` together with the state that the connection's task owns.
-pub(super) fn pack<C>(
+pub(super) fn pack_for_move<C>(
     shared: &Shared,
-    (socket, security): (OwnedFd, MovedTls),
+    (socket, tls_state): (OwnedFd, MovedTls),
     permit: Permit,
     connection: C,
-    unread: Unread,
+    buffered_input: BufferedInput,
 ) -> Moved<C> {
     Moved {
         info: shared.info.clone(),
         socket,
-        security,
+        tls_state,
         permit,
-        unread,
+        buffered_input,
         connection,
         muted_until_ms: shared.muted_until_ms.get(),
         last_activity_ms: shared.last_activity_ms.get(),

@@ -15,12 +15,12 @@ pub(super) enum Response {
     /// Bytes to send; none for a request that gets no response.
     Frame(ResponseFrame),
     /// The last bytes to send, if any, before the connection closes. Nothing after this slot is sent.
-    Last(ResponseFrame, CloseReason),
+    Closing(ResponseFrame, CloseReason),
 }
 
 #[derive(Debug)]
 enum ResponseSlot {
-    Waiting { request_bytes: usize },
+    InFlight { request_bytes: usize },
     Filled(Response),
 }
 
@@ -28,10 +28,10 @@ enum ResponseSlot {
 pub(super) struct Pipeline {
     slots: VecDeque<ResponseSlot>,
     /// Sequence number of the first slot.
-    first: u64,
-    waiting: usize,
+    first_sequence: u64,
+    in_flight_count: usize,
     /// The in-flight request that must run alone, if any.
-    exclusive: Option<u64>,
+    exclusive_sequence: Option<u64>,
     request_bytes: usize,
     /// Bytes of responses that have not been taken.
     response_bytes: usize,
@@ -40,7 +40,7 @@ pub(super) struct Pipeline {
 impl Response {
     fn bytes(&self) -> usize {
         match self {
-            Self::Frame(frame) | Self::Last(frame, _) => frame.len_bytes(),
+            Self::Frame(frame) | Self::Closing(frame, _) => frame.len_bytes(),
         }
     }
 }
@@ -49,12 +49,12 @@ impl Pipeline {
     /// Whether a request may start. A pipelined request may run alongside other pipelined requests, and any
     /// other request must run alone.
     pub(super) fn may_start(&self, pipelined: bool) -> bool {
-        if pipelined { self.exclusive.is_none() } else { self.waiting == 0 }
+        if pipelined { self.exclusive_sequence.is_none() } else { self.in_flight_count == 0 }
     }
 
     /// Returns the number of requests without a response.
-    pub(super) fn waiting(&self) -> usize {
-        self.waiting
+    pub(super) fn in_flight_count(&self) -> usize {
+        self.in_flight_count
     }
 
     /// Returns the total bytes of the requests without a response.
@@ -79,43 +79,43 @@ impl Pipeline {
     }
 
     /// Allocates a slot for a request and returns its sequence number.
-    pub(super) fn open(&mut self, request_bytes: usize, pipelined: bool) -> u64 {
+    pub(super) fn allocate_slot(&mut self, request_bytes: usize, pipelined: bool) -> u64 {
         assert!(self.may_start(pipelined), "a request started alongside one that must run alone");
-        let number = self.first + self.slots.len() as u64;
-        self.slots.push_back(ResponseSlot::Waiting { request_bytes });
-        self.waiting += 1;
+        let sequence = self.first_sequence + self.slots.len() as u64;
+        self.slots.push_back(ResponseSlot::InFlight { request_bytes });
+        self.in_flight_count += 1;
         self.request_bytes += request_bytes;
         if !pipelined {
-            self.exclusive = Some(number);
+            self.exclusive_sequence = Some(sequence);
         }
-        number
+        sequence
     }
 
     /// Fills a slot. Returns the size of its request in bytes, or `None` if the slot was already filled.
-    pub(super) fn fill(&mut self, number: u64, response: Response) -> Option<usize> {
-        let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
+    pub(super) fn fill(&mut self, sequence: u64, response: Response) -> Option<usize> {
+        let index = usize::try_from(sequence.checked_sub(self.first_sequence)?).ok()?;
         let slot = self.slots.get_mut(index)?;
-        let ResponseSlot::Waiting { request_bytes } = *slot else {
+        let ResponseSlot::InFlight { request_bytes } = *slot else {
             return None;
         };
         self.response_bytes += response.bytes();
         *slot = ResponseSlot::Filled(response);
-        self.waiting -= 1;
+        self.in_flight_count -= 1;
         self.request_bytes -= request_bytes;
-        if self.exclusive == Some(number) {
-            self.exclusive = None;
+        if self.exclusive_sequence == Some(sequence) {
+            self.exclusive_sequence = None;
         }
         Some(request_bytes)
     }
 
-    /// Discards all requests, because nothing after a [`Response::Last`] gets a response. Returns the bytes of
+    /// Discards all requests, because nothing after a [`Response::Closing`] gets a response. Returns the bytes of
     /// the in-flight requests. Sequence numbers keep increasing, so a late response finds no slot.
     pub(super) fn discard_all(&mut self) -> usize {
-        self.first += self.slots.len() as u64;
+        self.first_sequence += self.slots.len() as u64;
         self.slots.clear();
-        self.waiting = 0;
+        self.in_flight_count = 0;
         self.response_bytes = 0;
-        self.exclusive = None;
+        self.exclusive_sequence = None;
         std::mem::take(&mut self.request_bytes)
     }
 
@@ -124,7 +124,7 @@ impl Pipeline {
         if !matches!(self.slots.front(), Some(ResponseSlot::Filled(_))) {
             return None;
         }
-        self.first += 1;
+        self.first_sequence += 1;
         match self.slots.pop_front() {
             Some(ResponseSlot::Filled(response)) => {
                 self.response_bytes -= response.bytes();
@@ -141,8 +141,8 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
 
-    fn frame(number: u64) -> Response {
-        Response::Frame(Bytes::copy_from_slice(&number.to_be_bytes()).into())
+    fn frame(sequence: u64) -> Response {
+        Response::Frame(Bytes::copy_from_slice(&sequence.to_be_bytes()).into())
     }
 
     fn drain(pipeline: &mut Pipeline) -> Vec<u64> {
@@ -156,13 +156,13 @@ mod tests {
     #[test]
     fn responses_are_taken_in_request_order() {
         let mut pipeline = Pipeline::default();
-        for number in 0..4 {
-            assert_eq!(pipeline.open(10, true), number);
+        for sequence in 0..4 {
+            assert_eq!(pipeline.allocate_slot(10, true), sequence);
         }
         assert_eq!(pipeline.fill(2, frame(2)), Some(10));
         assert_eq!(pipeline.fill(1, frame(1)), Some(10));
         assert!(drain(&mut pipeline).is_empty());
-        assert_eq!((pipeline.waiting(), pipeline.request_bytes(), pipeline.len()), (2, 20, 4));
+        assert_eq!((pipeline.in_flight_count(), pipeline.request_bytes(), pipeline.len()), (2, 20, 4));
         pipeline.fill(0, frame(0));
         assert_eq!(drain(&mut pipeline), [0, 1, 2]);
         assert_eq!(pipeline.fill(1, frame(9)), None, "a slot cannot be filled twice");
@@ -174,12 +174,12 @@ mod tests {
     #[test]
     fn non_pipelined_request_runs_alone() {
         let mut pipeline = Pipeline::default();
-        let produce = pipeline.open(1, true);
+        let produce = pipeline.allocate_slot(1, true);
         assert!(pipeline.may_start(true) && !pipeline.may_start(false));
         pipeline.fill(produce, frame(produce));
         // The request only has to be complete. Its response need not have been sent.
         assert!(pipeline.may_start(false));
-        let fetch = pipeline.open(1, false);
+        let fetch = pipeline.allocate_slot(1, false);
         assert!(!pipeline.may_start(true) && !pipeline.may_start(false));
         pipeline.fill(fetch, frame(fetch));
         assert!(pipeline.may_start(true));
@@ -193,7 +193,7 @@ mod tests {
         ) {
             let mut pipeline = Pipeline::default();
             for _ in &order {
-                pipeline.open(1, true);
+                pipeline.allocate_slot(1, true);
             }
             let mut left = Vec::new();
             for number in order {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use futures_lite::future::{or, poll_fn};
 
-use super::moving::Unread;
+use super::moving::BufferedInput;
 use super::set::Counters;
 use super::shared::{CloseMode, Shared, Slot};
 use super::{Call, CloseReason, Service};
@@ -47,14 +47,14 @@ pub(super) struct Reader<'a, S: Service> {
     connection: &'a mut S::Connection,
     scratch: &'a Scratch,
     counters: &'a Counters,
-    unread: Unread,
+    buffered_input: BufferedInput,
     /// Bytes charged to the request memory budget.
     charged_bytes: usize,
     /// Bytes charged to the budget for unauthenticated clients.
     unauthenticated_bytes: usize,
     /// Number of receives since the connection last waited, and their total bytes.
-    reads: usize,
-    read_bytes: usize,
+    reads_since_yield: usize,
+    bytes_since_yield: usize,
 }
 
 impl<'a, S: Service> Reader<'a, S> {
@@ -65,9 +65,9 @@ impl<'a, S: Service> Reader<'a, S> {
         connection: &'a mut S::Connection,
         scratch: &'a Scratch,
         counters: &'a Counters,
-        unread: Unread,
+        buffered_input: BufferedInput,
     ) -> Self {
-        shared.within_frame.set(unread.frames.is_within_frame());
+        shared.is_within_frame.set(buffered_input.frame_reader.is_within_frame());
         let mut reader = Self {
             shared,
             socket,
@@ -75,11 +75,11 @@ impl<'a, S: Service> Reader<'a, S> {
             connection,
             scratch,
             counters,
-            unread,
+            buffered_input,
             charged_bytes: 0,
             unauthenticated_bytes: 0,
-            reads: 0,
-            read_bytes: 0,
+            reads_since_yield: 0,
+            bytes_since_yield: 0,
         };
         reader.apply_frame_limit();
         reader.update_budgets();
@@ -88,9 +88,9 @@ impl<'a, S: Service> Reader<'a, S> {
 
     /// Returns the bytes that have been received but not yet dispatched as a request, for a reader on another
     /// shard.
-    pub(super) fn into_unread(mut self) -> Unread {
+    pub(super) fn into_buffered_input(mut self) -> BufferedInput {
         let frame_bytes_max = self.shared.config.frame_bytes_max;
-        std::mem::replace(&mut self.unread, Unread::new(frame_bytes_max))
+        std::mem::replace(&mut self.buffered_input, BufferedInput::new(frame_bytes_max))
     }
 
     /// Reads until the connection must close. When this method returns, the close has already been requested.
@@ -107,24 +107,24 @@ impl<'a, S: Service> Reader<'a, S> {
                 self.wait_to_move().await;
                 continue;
             }
-            if let Some((frame, pipelined)) = self.unread.held.take() {
+            if let Some((frame, pipelined)) = self.buffered_input.pending_frame.take() {
                 self.wait_to_start(frame.len(), pipelined).await;
                 if self.shared.close_mode().is_some() {
                     return Ok(());
                 }
-                self.start(frame, pipelined);
-                let mut rest = std::mem::take(&mut self.unread.rest);
+                self.start_request(frame, pipelined);
+                let mut rest = std::mem::take(&mut self.buffered_input.rest);
                 let consumed = self.process_input(&rest)?;
                 rest.advance(consumed);
-                self.unread.rest = rest;
+                self.buffered_input.rest = rest;
                 self.update_budgets();
                 continue;
             }
             self.wait_for_memory().await;
             poll_fn(|context| self.poll_receive(context)).await?;
-            self.reads += 1;
-            if self.reads == READS_PER_YIELD || self.read_bytes >= BYTES_PER_YIELD {
-                (self.reads, self.read_bytes) = (0, 0);
+            self.reads_since_yield += 1;
+            if self.reads_since_yield == READS_PER_YIELD || self.bytes_since_yield >= BYTES_PER_YIELD {
+                (self.reads_since_yield, self.bytes_since_yield) = (0, 0);
                 yield_now().await;
             }
         }
@@ -139,8 +139,8 @@ impl<'a, S: Service> Reader<'a, S> {
         if self.receive_direct()? {
             return Poll::Ready(Ok(()));
         }
-        let ending = pin!(self.shared.close_requested.wait());
-        if ending.poll(context).is_ready() {
+        let close_requested = pin!(self.shared.close_requested.wait());
+        if close_requested.poll(context).is_ready() {
             return Poll::Ready(Ok(()));
         }
         let scratch = self.scratch;
@@ -151,7 +151,7 @@ impl<'a, S: Service> Reader<'a, S> {
             Poll::Pending => {
                 // A TLS handshake can complete without yielding application data.
                 self.update_authentication()?;
-                (self.reads, self.read_bytes) = (0, 0);
+                (self.reads_since_yield, self.bytes_since_yield) = (0, 0);
                 Poll::Pending
             }
             Poll::Ready(Ok(0)) => Poll::Ready(Err(CloseReason::Client)),
@@ -159,17 +159,17 @@ impl<'a, S: Service> Reader<'a, S> {
                 self.record_received(count);
                 self.update_authentication()?;
                 let consumed = self.process_input(&buffer[..count])?;
-                self.unread.rest.extend_from_slice(&buffer[consumed..count]);
+                self.buffered_input.rest.extend_from_slice(&buffer[consumed..count]);
                 self.update_budgets();
                 Poll::Ready(Ok(()))
             }
-            Poll::Ready(Err(error)) => Poll::Ready(self.failed(&error)),
+            Poll::Ready(Err(error)) => Poll::Ready(self.handle_socket_error(&error)),
         })
     }
 
     /// Receives directly into the current frame if it is large. Returns true if any bytes arrived.
     fn receive_direct(&mut self) -> Result<bool, CloseReason> {
-        let Some(space) = self.unread.frames.direct_space() else {
+        let Some(space) = self.buffered_input.frame_reader.direct_space() else {
             return Ok(false);
         };
         let count = match self.socket.receive_direct(space) {
@@ -177,15 +177,15 @@ impl<'a, S: Service> Reader<'a, S> {
             Ok(Some(count)) => count,
             Ok(None) => return Ok(false),
             Err(error) => {
-                self.failed(&error)?;
+                self.handle_socket_error(&error)?;
                 return Ok(false);
             }
         };
         self.record_received(count);
         // SAFETY: the kernel has written `count` bytes into that space.
-        let frame = unsafe { self.unread.frames.direct_received(count) };
+        let frame = unsafe { self.buffered_input.frame_reader.direct_received(count) };
         if let Some(frame) = frame {
-            self.take_frame(frame);
+            self.start_or_queue_request(frame);
         }
         self.update_budgets();
         Ok(true)
@@ -210,37 +210,40 @@ impl<'a, S: Service> Reader<'a, S> {
         let config = &self.shared.config;
         let frame_bytes_max =
             if is_unauthenticated { config.stranger_frame_bytes_max } else { config.frame_bytes_max };
-        self.unread.frames.set_limit(frame_bytes_max);
+        self.buffered_input.frame_reader.set_limit(frame_bytes_max);
     }
 
     /// Splits `input` into frames and starts a request for each, until one request has to wait. Returns the
     /// number of bytes consumed.
     fn process_input(&mut self, input: &[u8]) -> Result<usize, CloseReason> {
-        let mut left = input;
-        while self.unread.held.is_none() && !left.is_empty() && self.shared.close_mode().is_none() {
-            if let Some(frame) = self.unread.frames.feed(&mut left)? {
-                self.take_frame(frame);
+        let mut remaining = input;
+        while self.buffered_input.pending_frame.is_none()
+            && !remaining.is_empty()
+            && self.shared.close_mode().is_none()
+        {
+            if let Some(frame) = self.buffered_input.frame_reader.feed(&mut remaining)? {
+                self.start_or_queue_request(frame);
             }
         }
-        self.shared.within_frame.set(self.unread.frames.is_within_frame());
-        Ok(input.len() - left.len())
+        self.shared.is_within_frame.set(self.buffered_input.frame_reader.is_within_frame());
+        Ok(input.len() - remaining.len())
     }
 
     /// Starts the request in `frame`, or holds the frame until the request may start.
-    fn take_frame(&mut self, frame: BytesMut) {
-        self.shared.within_frame.set(false);
+    fn start_or_queue_request(&mut self, frame: BytesMut) {
+        self.shared.is_within_frame.set(false);
         let pipelined = self.service.pipelines(self.connection, &frame);
         if self.shared.may_start(frame.len(), pipelined) {
-            self.start(frame, pipelined);
+            self.start_request(frame, pipelined);
         } else {
-            self.unread.held = Some((frame, pipelined));
+            self.buffered_input.pending_frame = Some((frame, pipelined));
         }
     }
 
-    fn start(&mut self, frame: BytesMut, pipelined: bool) {
+    fn start_request(&mut self, frame: BytesMut, pipelined: bool) {
         self.counters.count_request();
-        let number = self.shared.open(frame.len(), pipelined);
-        let slot = Slot { shared: self.shared.clone(), number };
+        let sequence = self.shared.allocate_slot(frame.len(), pipelined);
+        let slot = Slot { shared: self.shared.clone(), sequence };
         match self.service.call(self.connection, frame, &slot) {
             Call::Done(outcome) => slot.responder().complete(outcome),
             Call::Deferred => {}
@@ -258,9 +261,9 @@ impl<'a, S: Service> Reader<'a, S> {
                 let pause = async {
                     sleep(Duration::from_millis(left_ms.max(1))).await;
                 };
-                or(self.shared.progress.wait(), pause).await;
+                or(self.shared.reader_wakeup.wait(), pause).await;
             } else {
-                self.shared.progress.wait().await;
+                self.shared.reader_wakeup.wait().await;
             }
         }
     }
@@ -268,7 +271,7 @@ impl<'a, S: Service> Reader<'a, S> {
     /// Stops receiving while the outstanding responses complete. The write side detects when all have been
     /// sent. On timeout the move is cancelled.
     async fn wait_to_move(&self) {
-        let ended = async {
+        let close_requested = async {
             while self.shared.close_mode().is_none() {
                 self.shared.close_requested.wait().await;
             }
@@ -277,22 +280,22 @@ impl<'a, S: Service> Reader<'a, S> {
             sleep(MOVE_TIMEOUT).await;
             self.shared.cancel_move();
         };
-        or(ended, timeout).await;
+        or(close_requested, timeout).await;
     }
 
     async fn wait_for_memory(&self) {
-        let is_within_frame = self.unread.frames.is_within_frame();
-        while !self.shared.budget.may_read(self.shared.info.id, is_within_frame)
+        let is_within_frame = self.buffered_input.frame_reader.is_within_frame();
+        while !self.shared.request_budget.try_admit_read(self.shared.info.id, is_within_frame)
             && self.shared.close_mode().is_none()
         {
-            self.shared.budget.wait(&self.shared.progress);
-            self.shared.progress.wait().await;
+            self.shared.request_budget.add_waiter(&self.shared.reader_wakeup);
+            self.shared.reader_wakeup.wait().await;
         }
     }
 
     /// Updates the budgets with the memory that the read side holds.
     fn update_budgets(&mut self) {
-        let bytes = self.unread.held_bytes() + self.socket.buffered_bytes();
+        let bytes = self.buffered_input.memory_bytes() + self.socket.buffered_bytes();
         let is_unauthenticated = self.shared.is_unauthenticated.get();
         self.charge(if is_unauthenticated { 0 } else { bytes });
         self.charge_unauthenticated(if is_unauthenticated {
@@ -304,33 +307,33 @@ impl<'a, S: Service> Reader<'a, S> {
 
     fn charge_unauthenticated(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.unauthenticated_bytes, bytes);
-        let all = self.counters.unauthenticated_bytes.get() - before + bytes;
-        self.counters.unauthenticated_bytes.set(all);
+        let total_bytes = self.counters.unauthenticated_bytes.get() - before + bytes;
+        self.counters.unauthenticated_bytes.set(total_bytes);
         let limit_bytes = if bytes > AUTHENTICATION_BYTES_TYPICAL {
             UNAUTHENTICATED_BYTES_MAX / 2
         } else {
             UNAUTHENTICATED_BYTES_MAX
         };
-        if bytes > before && all > limit_bytes {
+        if bytes > before && total_bytes > limit_bytes {
             self.shared.request_close(CloseMode::Abort, CloseReason::Crowded);
         }
     }
 
     fn charge(&mut self, bytes: usize) {
         if bytes != self.charged_bytes {
-            self.shared.budget.resize(self.charged_bytes, bytes);
+            self.shared.request_budget.resize(self.charged_bytes, bytes);
             self.charged_bytes = bytes;
         }
     }
 
     fn record_received(&mut self, count: usize) {
-        self.read_bytes += count;
+        self.bytes_since_yield += count;
         self.counters.count_received(count);
         self.shared.last_activity_ms.set(clock::monotonic_ms());
     }
 
     /// Closes the connection immediately on a socket error, because nothing more can be sent or received.
-    fn failed(&self, error: &io::Error) -> Result<(), CloseReason> {
+    fn handle_socket_error(&self, error: &io::Error) -> Result<(), CloseReason> {
         if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) {
             return Ok(());
         }
@@ -350,6 +353,6 @@ impl<S: Service> Drop for Reader<'_, S> {
     fn drop(&mut self) {
         self.charge(0);
         self.charge_unauthenticated(0);
-        self.shared.budget.end_overdraft(self.shared.info.id);
+        self.shared.request_budget.end_overdraft(self.shared.info.id);
     }
 }

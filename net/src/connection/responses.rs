@@ -20,7 +20,7 @@ const ALLOWANCE_MIN: usize = 64 << 10;
 const UNREAD_TIMEOUTS_MS: (u64, u64) = (30_000, 5_000);
 
 /// With a budget of at least this size, the kernel's send queue for a socket is not capped.
-const UNCAPPED_FROM_BYTES: usize = 128 << 20;
+const UNCAPPED_SOCKET_BUDGET_BYTES_MIN: usize = 128 << 20;
 
 /// Counts the unsent responses of a shard.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl ResponseBudget {
     /// limit, the kernel queues megabytes for each client that does not read, and that memory counts against
     /// the cgroup's memory limit.
     pub(super) fn cap_socket(&self, socket: &impl AsFd) {
-        if self.limit_bytes >= UNCAPPED_FROM_BYTES {
+        if self.limit_bytes >= UNCAPPED_SOCKET_BUDGET_BYTES_MIN {
             return;
         }
         let bytes = (self.limit_bytes / 128).max(ALLOWANCE_MIN) as libc::c_int;
@@ -74,19 +74,19 @@ impl ResponseBudget {
         }
     }
 
-    /// Records that a connection's unsent responses changed from `before` to `now` bytes.
-    pub(super) fn resize(&self, before: usize, now: usize) {
-        self.used_bytes.set(self.used_bytes.get() - before + now);
+    /// Records that a connection's unsent responses changed from `old_bytes` to `new_bytes` bytes.
+    pub(super) fn resize(&self, old_bytes: usize, new_bytes: usize) {
+        self.used_bytes.set(self.used_bytes.get() - old_bytes + new_bytes);
     }
 
     /// Returns how long a client may leave a response unread while `used_bytes` are in use, or `None` for no
     /// limit.
-    pub(super) fn timeout_ms(&self, used_bytes: usize) -> Option<u64> {
-        let (low, exhausted) = UNREAD_TIMEOUTS_MS;
+    pub(super) fn unread_timeout_ms(&self, used_bytes: usize) -> Option<u64> {
+        let (low_budget_timeout_ms, exhausted_timeout_ms) = UNREAD_TIMEOUTS_MS;
         (used_bytes >= self.limit_bytes / 4 * 3).then_some(if used_bytes < self.limit_bytes {
-            low
+            low_budget_timeout_ms
         } else {
-            exhausted
+            exhausted_timeout_ms
         })
     }
 }
@@ -98,12 +98,15 @@ mod tests {
     #[test]
     fn responses_that_are_never_read_stay_within_one_and_a_half_limits() {
         let budget = ResponseBudget::new(8 << 20);
-        assert_eq!((budget.allowance(), budget.timeout_ms(0)), (4 << 20, None));
+        assert_eq!((budget.allowance(), budget.unread_timeout_ms(0)), (4 << 20, None));
         (0..10_000).for_each(|_| budget.resize(0, budget.allowance()));
         let used = budget.used_bytes();
         assert!((12 << 20..(12 << 20) + ALLOWANCE_MIN).contains(&used), "{used}");
-        assert_eq!((budget.allowance(), budget.timeout_ms(used)), (0, Some(UNREAD_TIMEOUTS_MS.1)));
+        assert_eq!((budget.allowance(), budget.unread_timeout_ms(used)), (0, Some(UNREAD_TIMEOUTS_MS.1)));
         budget.resize(used, 7 << 20);
-        assert_eq!((budget.allowance(), budget.timeout_ms(7 << 20)), (512 << 10, Some(UNREAD_TIMEOUTS_MS.0)));
+        assert_eq!(
+            (budget.allowance(), budget.unread_timeout_ms(7 << 20)),
+            (512 << 10, Some(UNREAD_TIMEOUTS_MS.0))
+        );
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 
-use super::budget::Budget;
-use super::moving::{self, Moved, ShardChannels, Unread};
+use super::budget::RequestBudget;
+use super::moving::{self, BufferedInput, Moved, ShardChannels};
 use super::reader::Reader;
 use super::shared::{CloseMode, Shared};
 use super::{CloseReason, ConnectionConfig, ConnectionInfo, ResponseBudget, Service, writer};
@@ -23,7 +23,7 @@ use crate::rt::socket::Socket;
 use crate::rt::transport::Transport;
 
 /// Maximum interval between checks for idle connections.
-const SWEEP_MS_MAX: u64 = 1_000;
+const SWEEP_INTERVAL_MS_MAX: u64 = 1_000;
 /// At shutdown, a connection that has been idle for `SHUTDOWN_IDLE_MS` is closed, because its client is unlikely to
 /// be sending a request at that moment. A connection that is never idle is closed after `BUSY_CLOSE_AFTER`, once its
 /// requests have been answered.
@@ -33,7 +33,7 @@ const BUSY_CLOSE_AFTER: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// If other connections are waiting for memory, a connection that stalls partway through a frame is closed
 /// after this time.
-const STALL_MS: u64 = 30_000;
+const STALL_TIMEOUT_MS: u64 = 30_000;
 
 /// Counters of a shard's connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(super) struct Counters {
     received_bytes: Cell<u64>,
     sent_bytes: Cell<u64>,
     requests: Cell<u64>,
-    accepted: Cell<u64>,
+    moved_in: Cell<u64>,
     /// Bytes held by unauthenticated clients.
     pub(super) unauthenticated_bytes: Cell<usize>,
 }
@@ -76,13 +76,13 @@ impl Counters {
     }
 
     pub(super) fn count_moved_in(&self) {
-        self.accepted.set(self.accepted.get() + 1);
+        self.moved_in.set(self.moved_in.get() + 1);
     }
 }
 
 /// The shutdown stage of the shard's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum ShutdownStage {
     /// Shutdown has not begun.
     Serving,
     /// Each connection is closed once it is idle. New connections are still served, and are also closed once
@@ -97,18 +97,18 @@ pub struct Connections<S: Service> {
     service: Rc<S>,
     config: ConnectionConfig,
     channels: ShardChannels<S::Connection>,
-    budget: Rc<Budget>,
-    responses: Rc<ResponseBudget>,
+    request_budget: Rc<RequestBudget>,
+    response_budget: Rc<ResponseBudget>,
     scratch: Scratch,
     counters: Counters,
-    open: RefCell<BTreeMap<u64, Rc<Shared>>>,
-    stage: Cell<Stage>,
+    open_connections: RefCell<BTreeMap<u64, Rc<Shared>>>,
+    stage: Cell<ShutdownStage>,
     connection_closed: Event,
 }
 
 impl<S: Service> std::fmt::Debug for Connections<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Connections({} open)", self.open.borrow().len())
+        write!(f, "Connections({} open)", self.open_connections.borrow().len())
     }
 }
 
@@ -136,18 +136,18 @@ impl<S: Service> Connections<S> {
         service: Rc<S>,
         config: ConnectionConfig,
         channels: ShardChannels<S::Connection>,
-        responses: Rc<ResponseBudget>,
+        response_budget: Rc<ResponseBudget>,
     ) -> Rc<Self> {
         let set = Rc::new(Self {
             service,
             config,
             channels,
-            budget: Rc::new(Budget::new(config.shard_request_bytes_max)),
-            responses,
+            request_budget: Rc::new(RequestBudget::new(config.shard_request_bytes_max)),
+            response_budget,
             scratch: Scratch::default(),
             counters: Counters::default(),
-            open: RefCell::default(),
-            stage: Cell::new(Stage::Serving),
+            open_connections: RefCell::default(),
+            stage: Cell::new(ShutdownStage::Serving),
             connection_closed: Event::new(),
         });
         spawn(sweep(Rc::downgrade(&set)));
@@ -169,7 +169,7 @@ impl<S: Service> Connections<S> {
         }
         let Accepted { id, socket, peer, local, listener, permit } = accepted;
         let info = ConnectionInfo { id, peer, local, listener };
-        self.responses.cap_socket(&socket);
+        self.response_budget.cap_socket(&socket);
         let socket = Socket::adopt(socket);
         let transport = match self.service.security(&info) {
             None => Transport::plain(socket),
@@ -179,13 +179,19 @@ impl<S: Service> Connections<S> {
             },
         };
         let connection = self.service.connected(&info);
-        let unread = Unread::new(self.config.frame_bytes_max);
-        self.clone().serve_in_task(self.shared(info), transport, permit, connection, unread);
+        let buffered_input = BufferedInput::new(self.config.frame_bytes_max);
+        self.clone().serve_in_task(
+            self.new_shared_state(info),
+            transport,
+            permit,
+            connection,
+            buffered_input,
+        );
     }
 
     /// Creates the state that a connection's read and write sides share on this shard.
-    pub(super) fn shared(&self, info: ConnectionInfo) -> Rc<Shared> {
-        Rc::new(Shared::new(info, self.config, self.budget.clone(), self.responses.clone()))
+    pub(super) fn new_shared_state(&self, info: ConnectionInfo) -> Rc<Shared> {
+        Rc::new(Shared::new(info, self.config, self.request_budget.clone(), self.response_budget.clone()))
     }
 
     pub(super) fn serve_in_task(
@@ -194,10 +200,10 @@ impl<S: Service> Connections<S> {
         socket: Transport,
         permit: Permit,
         connection: S::Connection,
-        unread: Unread,
+        buffered_input: BufferedInput,
     ) {
-        self.open.borrow_mut().insert(shared.info.id, shared.clone());
-        spawn(serve_one(self, shared, socket, permit, connection, unread));
+        self.open_connections.borrow_mut().insert(shared.info.id, shared.clone());
+        spawn(serve_connection(self, shared, socket, permit, connection, buffered_input));
     }
 
     pub(super) fn service(&self) -> &S {
@@ -214,30 +220,30 @@ impl<S: Service> Connections<S> {
 
     /// Whether shutdown has begun, after which connections do not move.
     pub(super) fn is_shutting_down(&self) -> bool {
-        self.stage.get() != Stage::Serving
+        self.stage.get() != ShutdownStage::Serving
     }
 
     /// Whether [`Self::drain`] has finished.
     pub(super) fn is_drained(&self) -> bool {
-        self.stage.get() == Stage::Closed
+        self.stage.get() == ShutdownStage::Closed
     }
 
     /// Closes each connection once it has been idle for a short time. Requests that have arrived by then get
     /// a response. Connections still open after `grace` are aborted. Returns true if none had to be aborted.
     pub async fn drain(&self, grace: Duration) -> bool {
-        self.stage.set(Stage::Closing);
+        self.stage.set(ShutdownStage::Closing);
         let started_ms = clock::monotonic_ms();
-        let mut clean = true;
-        while !self.open.borrow().is_empty() {
+        let mut is_graceful = true;
+        while !self.open_connections.borrow().is_empty() {
             let now_ms = clock::monotonic_ms();
             let elapsed = Duration::from_millis(now_ms - started_ms);
             if elapsed >= grace {
-                clean = false;
+                is_graceful = false;
                 self.close_all(CloseMode::Abort);
                 self.wait_until_closed().await;
                 break;
             }
-            let open: Vec<_> = self.open.borrow().values().cloned().collect();
+            let open: Vec<_> = self.open_connections.borrow().values().cloned().collect();
             let is_due = |shared: &Rc<Shared>| {
                 elapsed >= BUSY_CLOSE_AFTER || shared.has_been_idle(now_ms, SHUTDOWN_IDLE_MS)
             };
@@ -247,40 +253,40 @@ impl<S: Service> Connections<S> {
             };
             or(self.connection_closed.wait(), pause).await;
         }
-        self.stage.set(Stage::Closed);
-        clean
+        self.stage.set(ShutdownStage::Closed);
+        is_graceful
     }
 
     /// Returns the counters.
     #[must_use]
     pub fn stats(&self) -> ConnectionStats {
         ConnectionStats {
-            open: self.open.borrow().len(),
+            open: self.open_connections.borrow().len(),
             received_bytes: self.counters.received_bytes.get(),
             sent_bytes: self.counters.sent_bytes.get(),
             requests: self.counters.requests.get(),
-            arrivals: self.counters.accepted.get(),
-            request_bytes: self.budget.used_bytes(),
+            arrivals: self.counters.moved_in.get(),
+            request_bytes: self.request_budget.used_bytes(),
         }
     }
 
     /// Removes a connection that has closed or moved.
     fn remove(&self, shared: &Shared) {
-        // In-flight requests keep `shared` alive, so its send queue is released here.
-        shared.out.take();
-        shared.count_unsent();
-        self.open.borrow_mut().remove(&shared.info.id);
+        // In-flight requests keep `new_shared_state` alive, so its send queue is released here.
+        shared.out_queue.take();
+        shared.update_response_budget();
+        self.open_connections.borrow_mut().remove(&shared.info.id);
         self.connection_closed.notify();
     }
 
     async fn wait_until_closed(&self) {
-        while !self.open.borrow().is_empty() {
+        while !self.open_connections.borrow().is_empty() {
             self.connection_closed.wait().await;
         }
     }
 
     fn close_all(&self, close_mode: CloseMode) {
-        let open: Vec<_> = self.open.borrow().values().cloned().collect();
+        let open: Vec<_> = self.open_connections.borrow().values().cloned().collect();
         for shared in open {
             shared.request_close(close_mode, CloseReason::Shutdown);
         }
@@ -288,17 +294,22 @@ impl<S: Service> Connections<S> {
 
     /// While the response budget is nearly exhausted, closes connections that leave responses unread,
     /// starting with the connection that has the most unsent bytes.
-    fn close_not_reading(&self, now_ms: u64) {
-        let mut used_bytes = self.responses.used_bytes();
-        if self.responses.timeout_ms(used_bytes).is_none() {
+    fn close_slow_readers(&self, now_ms: u64) {
+        let mut used_bytes = self.response_budget.used_bytes();
+        if self.response_budget.unread_timeout_ms(used_bytes).is_none() {
             return;
         }
-        let is_blocked = |shared: &&Rc<Shared>| !shared.out.borrow().is_empty();
-        let mut blocked: Vec<_> = self.open.borrow().values().filter(is_blocked).cloned().collect();
+        let is_blocked = |shared: &&Rc<Shared>| !shared.out_queue.borrow().is_empty();
+        let mut blocked: Vec<_> =
+            self.open_connections.borrow().values().filter(is_blocked).cloned().collect();
         blocked.sort_by_key(|shared| std::cmp::Reverse(shared.unsent_bytes()));
         for shared in blocked {
             let idle_ms = now_ms.saturating_sub(shared.last_activity_ms.get());
-            if self.responses.timeout_ms(used_bytes).is_some_and(|timeout_ms| idle_ms >= timeout_ms) {
+            if self
+                .response_budget
+                .unread_timeout_ms(used_bytes)
+                .is_some_and(|timeout_ms| idle_ms >= timeout_ms)
+            {
                 used_bytes -= shared.unsent_bytes();
                 shared.request_close(CloseMode::Abort, CloseReason::NotReading);
             }
@@ -306,17 +317,17 @@ impl<S: Service> Connections<S> {
     }
 
     fn close_idle(&self, now_ms: u64) {
-        let is_budget_exhausted = self.budget.is_exhausted();
-        let open: Vec<_> = self.open.borrow().values().cloned().collect();
+        let is_budget_exhausted = self.request_budget.is_exhausted();
+        let open: Vec<_> = self.open_connections.borrow().values().cloned().collect();
         for shared in open {
             let idle_ms = now_ms.saturating_sub(shared.last_activity_ms.get());
-            let busy = shared.pipeline.borrow().waiting() > 0;
-            let age_ms = now_ms.saturating_sub(shared.since_ms);
+            let is_busy = shared.pipeline.borrow().in_flight_count() > 0;
+            let age_ms = now_ms.saturating_sub(shared.adopted_at_ms);
             if shared.is_unauthenticated.get() && age_ms >= self.config.stranger_ms {
                 shared.request_close(CloseMode::Abort, CloseReason::Stranger);
-            } else if idle_ms >= self.config.idle_ms && !busy {
+            } else if idle_ms >= self.config.idle_ms && !is_busy {
                 shared.request_close(CloseMode::Abort, CloseReason::Idle);
-            } else if is_budget_exhausted && shared.within_frame.get() && idle_ms >= STALL_MS {
+            } else if is_budget_exhausted && shared.is_within_frame.get() && idle_ms >= STALL_TIMEOUT_MS {
                 shared.request_close(CloseMode::Abort, CloseReason::Stalled);
             }
         }
@@ -324,23 +335,24 @@ impl<S: Service> Connections<S> {
 }
 
 /// Serves a connection until it ends or moves away.
-async fn serve_one<S: Service>(
+async fn serve_connection<S: Service>(
     set: Rc<Connections<S>>,
     shared: Rc<Shared>,
     mut socket: Transport,
     mut permit: Permit,
     mut connection: S::Connection,
-    mut unread: Unread,
+    mut buffered_input: BufferedInput,
 ) {
     loop {
         let (service, scratch, counters) = (&*set.service, &set.scratch, &set.counters);
-        let mut reader = Reader::new(&shared, &socket, service, &mut connection, scratch, counters, unread);
+        let mut reader =
+            Reader::new(&shared, &socket, service, &mut connection, scratch, counters, buffered_input);
         let reading = async {
             reader.run().await;
             std::future::pending::<()>().await;
         };
         or(reading, writer::run(&shared, &socket, counters)).await;
-        unread = reader.into_unread();
+        buffered_input = reader.into_buffered_input();
         if shared.close_mode().is_some() {
             break;
         }
@@ -350,19 +362,21 @@ async fn serve_one<S: Service>(
             continue;
         };
         let parts = (duplicate, socket.take_tls_state());
-        match set.move_to_shard(&shared, moving::pack(&shared, parts, permit, connection, unread)) {
+        match set
+            .move_to_shard(&shared, moving::pack_for_move(&shared, parts, permit, connection, buffered_input))
+        {
             Ok(()) => return set.remove(&shared),
             Err(returned) => {
                 shared.cancel_move();
-                let security;
-                Moved { permit, connection, unread, security, .. } = *returned;
-                socket.restore_tls_state(security);
+                let tls_state;
+                Moved { permit, connection, buffered_input, tls_state, .. } = *returned;
+                socket.restore_tls_state(tls_state);
             }
         }
     }
     shared.abandon_requests();
-    socket.finish();
-    let reason = shared.reason();
+    socket.close_gracefully();
+    let reason = shared.close_reason();
     tracing::debug!(connection = shared.info.id, peer = %shared.info.peer, %reason, "connection closed");
     set.service.closed(connection, &reason);
     set.remove(&shared);
@@ -371,11 +385,11 @@ async fn serve_one<S: Service>(
 
 async fn sweep<S: Service>(set: Weak<Connections<S>>) {
     loop {
-        let Some(strong) = set.upgrade() else { return };
-        strong.close_idle(clock::monotonic_ms());
-        strong.close_not_reading(clock::monotonic_ms());
-        let pause_ms = (strong.config.idle_ms / 4).clamp(1, SWEEP_MS_MAX);
-        drop(strong);
+        let Some(connections) = set.upgrade() else { return };
+        connections.close_idle(clock::monotonic_ms());
+        connections.close_slow_readers(clock::monotonic_ms());
+        let pause_ms = (connections.config.idle_ms / 4).clamp(1, SWEEP_INTERVAL_MS_MAX);
+        drop(connections);
         sleep(Duration::from_millis(pause_ms)).await;
     }
 }

@@ -7,7 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use super::budget::Budget;
+use super::budget::RequestBudget;
 use super::pipeline::{Pipeline, Response};
 use super::{CloseReason, ConnectionConfig, ConnectionInfo, Outcome, ResponseBudget};
 use crate::rt::event::Event;
@@ -27,14 +27,14 @@ pub(super) enum CloseMode {
 pub(super) struct Shared {
     pub(super) info: ConnectionInfo,
     pub(super) config: ConnectionConfig,
-    pub(super) budget: Rc<Budget>,
-    responses: Rc<ResponseBudget>,
-    /// Number of bytes that this connection has charged to `responses`.
+    pub(super) request_budget: Rc<RequestBudget>,
+    response_budget: Rc<ResponseBudget>,
+    /// Number of bytes that this connection has charged to `response_budget`.
     unsent_bytes: Cell<usize>,
     pub(super) pipeline: RefCell<Pipeline>,
-    pub(super) out: RefCell<OutQueue>,
+    pub(super) out_queue: RefCell<OutQueue>,
     /// Wakes the read side when a condition that a request is waiting for has changed.
-    pub(super) progress: Rc<Event>,
+    pub(super) reader_wakeup: Rc<Event>,
     /// Wakes the write side when a response may be ready to send.
     pub(super) response_ready: Event,
     /// Two events that signal a requested close. The first wakes the read side while it waits for data. The
@@ -42,61 +42,61 @@ pub(super) struct Shared {
     pub(super) close_requested: Event,
     pub(super) writer_close_requested: Event,
     close_mode: Cell<Option<CloseMode>>,
-    reason: RefCell<Option<CloseReason>>,
+    close_reason: RefCell<Option<CloseReason>>,
     /// Whether to close once there is nothing left to read.
     closes_when_drained: Cell<bool>,
     /// The shard to move to once all responses have been sent.
     move_target: Cell<Option<usize>>,
     pub(super) muted_until_ms: Cell<u64>,
     pub(super) last_activity_ms: Cell<u64>,
-    pub(super) within_frame: Cell<bool>,
+    pub(super) is_within_frame: Cell<bool>,
     /// Whether the client has yet to authenticate, and when the connection arrived on this shard.
     pub(super) is_unauthenticated: Cell<bool>,
-    pub(super) since_ms: u64,
-    outstanding: RefCell<Option<Outstanding>>,
+    pub(super) adopted_at_ms: u64,
+    wakeup_timer_guard: RefCell<Option<Outstanding>>,
 }
 
 impl Shared {
     pub(super) fn new(
         info: ConnectionInfo,
         config: ConnectionConfig,
-        budget: Rc<Budget>,
-        responses: Rc<ResponseBudget>,
+        request_budget: Rc<RequestBudget>,
+        response_budget: Rc<ResponseBudget>,
     ) -> Self {
-        let out = RefCell::new(OutQueue::between(info.local.ip(), info.peer.ip()));
+        let out_queue = RefCell::new(OutQueue::between(info.local.ip(), info.peer.ip()));
         Self {
             info,
             config,
-            budget,
-            responses,
+            request_budget,
+            response_budget,
             unsent_bytes: Cell::new(0),
             pipeline: RefCell::default(),
-            out,
-            progress: Rc::default(),
+            out_queue,
+            reader_wakeup: Rc::default(),
             response_ready: Event::new(),
             close_requested: Event::new(),
             writer_close_requested: Event::new(),
             close_mode: Cell::new(None),
-            reason: RefCell::new(None),
+            close_reason: RefCell::new(None),
             closes_when_drained: Cell::new(false),
             move_target: Cell::new(None),
             muted_until_ms: Cell::new(0),
             last_activity_ms: Cell::new(clock::monotonic_ms()),
-            within_frame: Cell::new(false),
+            is_within_frame: Cell::new(false),
             is_unauthenticated: Cell::new(false),
-            since_ms: clock::monotonic_ms(),
-            outstanding: RefCell::new(None),
+            adopted_at_ms: clock::monotonic_ms(),
+            wakeup_timer_guard: RefCell::new(None),
         }
     }
 
     /// Requests a close. The first reason is kept, and an immediate close overrides a graceful one.
     pub(super) fn request_close(&self, close_mode: CloseMode, reason: CloseReason) {
-        self.reason.borrow_mut().get_or_insert(reason);
+        self.close_reason.borrow_mut().get_or_insert(reason);
         if self.close_mode.get() < Some(close_mode) {
             self.close_mode.set(Some(close_mode));
             self.close_requested.notify();
             self.writer_close_requested.notify();
-            self.progress.notify();
+            self.reader_wakeup.notify();
             self.response_ready.notify();
         }
     }
@@ -114,16 +114,16 @@ impl Shared {
 
     /// Whether nothing is in flight and nothing has been sent or received for `idle_ms`.
     pub(super) fn has_been_idle(&self, now_ms: u64, idle_ms: u64) -> bool {
-        let is_drained = self.pipeline.borrow().is_empty() && self.out.borrow().is_empty();
-        is_drained && !self.within_frame.get() && self.last_activity_ms.get() + idle_ms <= now_ms
+        let is_drained = self.pipeline.borrow().is_empty() && self.out_queue.borrow().is_empty();
+        is_drained && !self.is_within_frame.get() && self.last_activity_ms.get() + idle_ms <= now_ms
     }
 
     pub(super) fn close_mode(&self) -> Option<CloseMode> {
         self.close_mode.get()
     }
 
-    pub(super) fn reason(&self) -> CloseReason {
-        self.reason.borrow().clone().unwrap_or(CloseReason::Client)
+    pub(super) fn close_reason(&self) -> CloseReason {
+        self.close_reason.borrow().clone().unwrap_or(CloseReason::Client)
     }
 
     /// Returns the target shard of a pending move, if any.
@@ -143,46 +143,46 @@ impl Shared {
     }
 
     /// Allocates a pipeline slot for a request.
-    pub(super) fn open(&self, request_bytes: usize, pipelined: bool) -> u64 {
-        self.budget.start(self.info.id, request_bytes);
+    pub(super) fn allocate_slot(&self, request_bytes: usize, pipelined: bool) -> u64 {
+        self.request_budget.charge_request(self.info.id, request_bytes);
         let mut pipeline = self.pipeline.borrow_mut();
-        if pipeline.waiting() == 0 {
-            *self.outstanding.borrow_mut() = Some(wakeup_timer::outstanding());
+        if pipeline.in_flight_count() == 0 {
+            *self.wakeup_timer_guard.borrow_mut() = Some(wakeup_timer::outstanding());
         }
-        pipeline.open(request_bytes, pipelined)
+        pipeline.allocate_slot(request_bytes, pipelined)
     }
 
     /// Completes a request. Completing it again has no effect.
-    fn complete(&self, number: u64, outcome: Outcome) {
+    fn complete(&self, sequence: u64, outcome: Outcome) {
         let response = match outcome {
             Outcome::Reply(frame) => Response::Frame(frame),
             Outcome::ReplyThenMute { frame, mute_ms } => {
                 self.mute(mute_ms);
                 Response::Frame(frame)
             }
-            Outcome::ReplyThenClose { frame, reason } => Response::Last(frame, reason),
+            Outcome::ReplyThenClose { frame, reason } => Response::Closing(frame, reason),
             Outcome::NoReply => Response::Frame(super::ResponseFrame::Many(Vec::new())),
-            Outcome::Close(reason) => Response::Last(super::ResponseFrame::Many(Vec::new()), reason),
+            Outcome::Close(reason) => Response::Closing(super::ResponseFrame::Many(Vec::new()), reason),
         };
         let mut pipeline = self.pipeline.borrow_mut();
-        let Some(request_bytes) = pipeline.fill(number, response) else {
+        let Some(request_bytes) = pipeline.fill(sequence, response) else {
             return;
         };
-        let idle = pipeline.waiting() == 0;
+        let is_idle = pipeline.in_flight_count() == 0;
         drop(pipeline);
-        if idle {
-            *self.outstanding.borrow_mut() = None;
+        if is_idle {
+            *self.wakeup_timer_guard.borrow_mut() = None;
         }
-        self.count_unsent();
-        self.budget.finish(request_bytes);
+        self.update_response_budget();
+        self.request_budget.release_request(request_bytes);
         self.response_ready.notify();
-        self.progress.notify();
+        self.reader_wakeup.notify();
     }
 
     /// Brings the shard's count of unsent responses up to date.
-    pub(super) fn count_unsent(&self) {
-        let bytes = self.pipeline.borrow().response_bytes() + self.out.borrow().len_bytes();
-        self.responses.resize(self.unsent_bytes.replace(bytes), bytes);
+    pub(super) fn update_response_budget(&self) {
+        let bytes = self.pipeline.borrow().response_bytes() + self.out_queue.borrow().len_bytes();
+        self.response_budget.resize(self.unsent_bytes.replace(bytes), bytes);
     }
 
     /// Returns the bytes of this connection's unsent responses.
@@ -193,8 +193,8 @@ impl Shared {
     /// Abandons all in-flight requests. They may still complete, with no effect.
     pub(super) fn abandon_requests(&self) {
         let request_bytes = self.pipeline.borrow_mut().discard_all();
-        *self.outstanding.borrow_mut() = None;
-        self.budget.finish(request_bytes);
+        *self.wakeup_timer_guard.borrow_mut() = None;
+        self.request_budget.release_request(request_bytes);
     }
 
     /// Whether a request of `request_bytes` may start.
@@ -205,7 +205,7 @@ impl Shared {
         pipeline.may_start(pipelined)
             && fits
             && pipeline.len() < self.config.requests_max
-            && pipeline.response_bytes() + self.out.borrow().len_bytes() < self.config.unsent_bytes_max
+            && pipeline.response_bytes() + self.out_queue.borrow().len_bytes() < self.config.unsent_bytes_max
             && self.close_mode.get().is_none()
             && self.move_target.get().is_none()
             && !self.is_muted()
@@ -224,12 +224,12 @@ impl Shared {
 /// The pipeline slot of the request that is being started; see [`super::Service::call`].
 pub struct Slot {
     pub(super) shared: Rc<Shared>,
-    pub(super) number: u64,
+    pub(super) sequence: u64,
 }
 
 impl std::fmt::Debug for Slot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Slot({} of connection {})", self.number, self.shared.info.id)
+        write!(f, "Slot({} of connection {})", self.sequence, self.shared.info.id)
     }
 }
 
@@ -258,7 +258,7 @@ impl Slot {
     /// Returns a handle that completes this request later, from any task of this shard. Use it with
     /// [`super::Call::Deferred`].
     pub fn responder(&self) -> Responder {
-        Responder { shared: self.shared.clone(), number: self.number }
+        Responder { shared: self.shared.clone(), sequence: self.sequence }
     }
 }
 
@@ -268,7 +268,7 @@ impl Slot {
 #[must_use = "a request whose responder is dropped closes its connection"]
 pub struct Responder {
     shared: Rc<Shared>,
-    number: u64,
+    sequence: u64,
 }
 
 impl std::fmt::Debug for Shared {
@@ -280,7 +280,7 @@ impl std::fmt::Debug for Shared {
 impl Responder {
     /// Completes the request. Has no effect if the connection has closed.
     pub fn complete(self, outcome: Outcome) {
-        self.shared.complete(self.number, outcome);
+        self.shared.complete(self.sequence, outcome);
     }
 }
 
@@ -288,6 +288,6 @@ impl Drop for Responder {
     fn drop(&mut self) {
         // A second completion has no effect, so this closes the connection only if the responder was never
         // used.
-        self.shared.complete(self.number, Outcome::Close(CloseReason::Abandoned));
+        self.shared.complete(self.sequence, Outcome::Close(CloseReason::Abandoned));
     }
 }

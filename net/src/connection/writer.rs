@@ -14,7 +14,7 @@ use super::reader::close_reason;
 use super::set::Counters;
 use super::shared::{CloseMode, Shared};
 use crate::rt::executor::{sleep, yield_now};
-use crate::rt::transport::{Sent, Transport};
+use crate::rt::transport::{SendOutcome, Transport};
 
 /// Time for which in-flight requests may still complete after the client has closed its side. The client may
 /// have shut down only its sending half, and may still read the responses.
@@ -33,31 +33,31 @@ pub(super) async fn run(shared: &Shared, socket: &Transport, counters: &Counters
         if shared.close_mode() == Some(CloseMode::Abort) {
             return;
         }
-        gather(shared);
-        if shared.out.borrow().is_empty() && !socket.has_unsent() {
+        queue_ready_responses(shared);
+        if shared.out_queue.borrow().is_empty() && !socket.has_unsent() {
             let is_closing_or_moving = shared.close_mode().is_some() || shared.move_target().is_some();
             if is_closing_or_moving && shared.pipeline.borrow().is_empty() {
                 return;
             }
-            wait(shared).await;
+            wait_for_response(shared).await;
             continue;
         }
         if let Err(error) = send(shared, socket, counters).await {
             shared.request_close(CloseMode::Abort, close_reason(&error));
             return;
         }
-        shared.progress.notify();
+        shared.reader_wakeup.notify();
     }
 }
 
 /// Moves the responses that are ready from the pipeline to the send queue.
-fn gather(shared: &Shared) {
+fn queue_ready_responses(shared: &Shared) {
     let mut pipeline = shared.pipeline.borrow_mut();
-    let mut out = shared.out.borrow_mut();
+    let mut out = shared.out_queue.borrow_mut();
     while let Some(response) = pipeline.take_next() {
         match response {
             Response::Frame(frame) => frame.for_each(|slice| out.push(slice)),
-            Response::Last(frame, reason) => {
+            Response::Closing(frame, reason) => {
                 frame.for_each(|slice| out.push(slice));
                 drop((pipeline, out));
                 shared.abandon_requests();
@@ -68,8 +68,9 @@ fn gather(shared: &Shared) {
     }
 }
 
-async fn wait(shared: &Shared) {
-    if matches!(shared.close_mode(), Some(CloseMode::Flush)) && matches!(shared.reason(), CloseReason::Client)
+async fn wait_for_response(shared: &Shared) {
+    if matches!(shared.close_mode(), Some(CloseMode::Flush))
+        && matches!(shared.close_reason(), CloseReason::Client)
     {
         let grace = async {
             sleep(CLIENT_GONE_GRACE).await;
@@ -83,23 +84,23 @@ async fn wait(shared: &Shared) {
 
 /// Sends as much as the socket accepts, and waits if the socket is full.
 async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::io::Result<()> {
-    let (sent, outcome) = socket.send(&mut shared.out.borrow_mut())?;
+    let (sent, outcome) = socket.send(&mut shared.out_queue.borrow_mut())?;
     counters.count_sent(sent);
-    shared.count_unsent();
+    shared.update_response_budget();
     if sent > 0 {
         shared.last_activity_ms.set(crate::rt::clock::monotonic_ms());
     }
     match outcome {
-        Sent::All => return Ok(()),
-        Sent::Yield => {
+        SendOutcome::All => return Ok(()),
+        SendOutcome::Yield => {
             yield_now().await;
             return Ok(());
         }
-        Sent::Full => {}
+        SendOutcome::Full => {}
     }
     let detaching = async {
         sleep(DETACH_AFTER).await;
-        while shared.out.borrow_mut().detach(DETACH_STEP_BYTES) {
+        while shared.out_queue.borrow_mut().detach(DETACH_STEP_BYTES) {
             yield_now().await;
         }
         std::future::pending().await
@@ -111,11 +112,11 @@ async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::
         if shared.close_mode() == Some(CloseMode::Abort) {
             return Poll::Ready(Ok(0));
         }
-        socket.poll_send(context, &mut shared.out.borrow_mut())
+        socket.poll_send(context, &mut shared.out_queue.borrow_mut())
     });
     let sent = or(sending, detaching).await?;
     counters.count_sent(sent);
-    shared.count_unsent();
+    shared.update_response_budget();
     shared.last_activity_ms.set(crate::rt::clock::monotonic_ms());
     Ok(())
 }

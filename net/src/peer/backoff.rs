@@ -22,28 +22,28 @@ impl Default for BackoffConfig {
 #[derive(Clone, Debug)]
 pub struct Backoff {
     config: BackoffConfig,
-    next_ms: u64,
+    next_backoff_ms: u64,
 }
 
 impl Backoff {
     /// Creates a backoff with no failures recorded.
     #[must_use]
     pub fn new(config: BackoffConfig) -> Self {
-        Self { config, next_ms: config.min_ms }
+        Self { config, next_backoff_ms: config.min_ms }
     }
 
     /// Records a failed attempt. Returns the delay in milliseconds, between half of the current backoff and
     /// all of it.
     pub fn fail(&mut self, random: u64) -> u64 {
-        let full_ms = self.next_ms.clamp(1, self.config.max_ms.max(1));
-        self.next_ms = full_ms.saturating_mul(2);
-        let half_ms = full_ms / 2;
-        full_ms - random % (half_ms + 1)
+        let backoff_ms = self.next_backoff_ms.clamp(1, self.config.max_ms.max(1));
+        self.next_backoff_ms = backoff_ms.saturating_mul(2);
+        let jitter_max_ms = backoff_ms / 2;
+        backoff_ms - random % (jitter_max_ms + 1)
     }
 
     /// Resets the delay after a connection has stayed up.
     pub fn reset(&mut self) {
-        self.next_ms = self.config.min_ms;
+        self.next_backoff_ms = self.config.min_ms;
     }
 }
 
@@ -54,8 +54,8 @@ mod tests {
     #[test]
     fn doubles_up_to_the_maximum_with_jitter_in_the_upper_half() {
         let mut backoff = Backoff::new(BackoffConfig { min_ms: 20, max_ms: 500 });
-        let full: Vec<u64> = (0..7).map(|_| backoff.fail(0)).collect();
-        assert_eq!(full, [20, 40, 80, 160, 320, 500, 500]);
+        let delays_ms: Vec<u64> = (0..7).map(|_| backoff.fail(0)).collect();
+        assert_eq!(delays_ms, [20, 40, 80, 160, 320, 500, 500]);
         for random in [0, 1, 249, 250, 251, u64::MAX] {
             assert!((250..=500).contains(&backoff.fail(random)));
         }

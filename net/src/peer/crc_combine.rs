@@ -15,14 +15,14 @@ const SHIFT_FACTORS: [u32; 32] = {
     let mut powers = [ONE >> 8; 32];
     let mut n = 1;
     while n < 32 {
-        powers[n] = product(powers[n - 1], powers[n - 1]);
+        powers[n] = multiply_polynomials(powers[n - 1], powers[n - 1]);
         n += 1;
     }
     powers
 };
 
 /// The product of two remainders.
-const fn product(a: u32, mut b: u32) -> u32 {
+const fn multiply_polynomials(a: u32, mut b: u32) -> u32 {
     let mut sum = 0;
     let mut power = ONE;
     while power != 0 {
@@ -36,11 +36,11 @@ const fn product(a: u32, mut b: u32) -> u32 {
     sum
 }
 
-/// Returns the CRC-32C of two concatenated slices. `front` and `rest` are the checksums of the first and
-/// second slice, and `rest_bytes` is the length of the second.
-pub(super) fn combine(front: u32, rest: u32, rest_bytes: u32) -> u32 {
-    let bits = (0..32).filter(|bit| rest_bytes >> bit & 1 == 1);
-    bits.fold(front, |sum, bit| product(SHIFT_FACTORS[bit], sum)) ^ rest
+/// Returns the CRC-32C of two concatenated slices. `first_crc` and `second_crc` are the checksums of the first and
+/// second slice, and `second_length_bytes` is the length of the second.
+pub(super) fn combine(first_crc: u32, second_crc: u32, second_length_bytes: u32) -> u32 {
+    let bits = (0..32).filter(|bit| second_length_bytes >> bit & 1 == 1);
+    bits.fold(first_crc, |crc, bit| multiply_polynomials(SHIFT_FACTORS[bit], crc)) ^ second_crc
 }
 
 #[cfg(test)]
@@ -61,8 +61,9 @@ mod tests {
     fn combines_checksums_of_long_slices() {
         for bytes in [65_536, 1 << 20, 5_000_001] {
             let rest = vec![7; bytes];
-            let sum = combine(crc32c::crc32c(b"front"), crc32c::crc32c(&rest), u32::try_from(bytes).unwrap());
-            assert_eq!(sum, crc32c::crc32c_append(crc32c::crc32c(b"front"), &rest));
+            let combined_crc =
+                combine(crc32c::crc32c(b"front"), crc32c::crc32c(&rest), u32::try_from(bytes).unwrap());
+            assert_eq!(combined_crc, crc32c::crc32c_append(crc32c::crc32c(b"front"), &rest));
         }
     }
 }

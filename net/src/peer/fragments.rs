@@ -13,12 +13,13 @@ use std::collections::VecDeque;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::frame::{
-    BODY_BYTES_MAX, FIRST_STEP_BYTES, Frame, FrameError, KIND_FRAGMENT, KIND_MAX, split_parts, table_of,
+    BODY_BYTES_MAX, FIRST_STEP_BYTES, Frame, FrameError, KIND_FRAGMENT, KIND_MAX, encode_length_table,
+    split_parts,
 };
 
 /// Approximate size of a piece. A frame larger than two pieces is split.
 pub(super) const FRAGMENT_BYTES: usize = 1 << 20;
-const HEAD_BYTES: usize = 8;
+const FRAGMENT_HEADER_BYTES: usize = 8;
 
 /// Whether a frame must be sent in pieces.
 pub(super) fn needs_fragmentation(frame: &Frame) -> bool {
@@ -30,15 +31,15 @@ pub(super) fn needs_fragmentation(frame: &Frame) -> bool {
 #[derive(Debug)]
 pub(super) struct Fragments {
     template: Frame,
-    rest: VecDeque<Bytes>,
+    unsent_parts: VecDeque<Bytes>,
 }
 
 impl Fragments {
     /// Splits a frame. Returns the first piece and the remaining pieces.
     pub(super) fn split(frame: Frame) -> (Frame, Self) {
-        let table = table_of(&frame.parts);
+        let table = encode_length_table(&frame.parts);
         let body_bytes = table.len() + frame.parts.iter().map(Bytes::len).sum::<usize>();
-        let mut head = BytesMut::with_capacity(HEAD_BYTES);
+        let mut head = BytesMut::with_capacity(FRAGMENT_HEADER_BYTES);
         head.put_u8(frame.kind);
         head.put_u8(0);
         head.put_u16_le(u16::try_from(frame.parts.len()).expect("parts are bounded"));
@@ -49,7 +50,7 @@ impl Fragments {
         };
         let first = Frame { small: frame.small, parts: vec![head.freeze()], ..template.clone() };
         let rest = std::iter::once(table).chain(frame.parts).filter(|part| !part.is_empty()).collect();
-        (first, Self { template, rest })
+        (first, Self { template, unsent_parts: rest })
     }
 
     /// Returns the frame's Raft group.
@@ -62,13 +63,13 @@ impl Fragments {
         let mut parts = Vec::new();
         let mut free_bytes = FRAGMENT_BYTES;
         while free_bytes > 0
-            && let Some(mut part) = self.rest.pop_front()
+            && let Some(mut part) = self.unsent_parts.pop_front()
         {
             let fragment = part.split_to(free_bytes.min(part.len()));
             free_bytes -= fragment.len();
             parts.push(fragment);
             if !part.is_empty() {
-                self.rest.push_front(part);
+                self.unsent_parts.push_front(part);
             }
         }
         (!parts.is_empty()).then(|| Frame { parts, ..self.template.clone() })
@@ -78,11 +79,11 @@ impl Fragments {
 /// Reassembles a frame from its pieces. One per connection.
 #[derive(Debug, Default)]
 pub(super) struct Reassembler {
-    partial: Option<Partial>,
+    partial: Option<PartialFrame>,
 }
 
 #[derive(Debug)]
-struct Partial {
+struct PartialFrame {
     frame: Frame,
     part_count: usize,
     body_bytes: usize,
@@ -97,23 +98,27 @@ impl Reassembler {
     /// If the pieces do not form a valid frame. The rest of the stream is then unreadable.
     pub(super) fn push(&mut self, fragment: Frame) -> Result<Option<Frame>, FrameError> {
         let Some(partial) = &mut self.partial else {
-            self.partial = Some(Partial::begin(fragment)?);
+            self.partial = Some(PartialFrame::begin(fragment)?);
             return Ok(None);
         };
         for part in &fragment.parts {
             partial.append(part)?;
         }
-        let Some(whole) = self.partial.take_if(|partial| partial.body.len() == partial.body_bytes) else {
+        let Some(complete_frame) = self.partial.take_if(|partial| partial.body.len() == partial.body_bytes)
+        else {
             return Ok(None);
         };
-        Ok(Some(Frame { parts: split_parts(Bytes::from(whole.body), whole.part_count)?, ..whole.frame }))
+        Ok(Some(Frame {
+            parts: split_parts(Bytes::from(complete_frame.body), complete_frame.part_count)?,
+            ..complete_frame.frame
+        }))
     }
 }
 
-impl Partial {
+impl PartialFrame {
     fn begin(mut fragment: Frame) -> Result<Self, FrameError> {
         let mut head = match <[Bytes; 1]>::try_from(std::mem::take(&mut fragment.parts)) {
-            Ok([head]) if head.len() == HEAD_BYTES => head,
+            Ok([head]) if head.len() == FRAGMENT_HEADER_BYTES => head,
             _ => return Err(FrameError::Parts),
         };
         let (kind, zero) = (head.get_u8(), head.get_u8());
@@ -132,14 +137,14 @@ impl Partial {
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), FrameError> {
-        let filled = self.body.len() + bytes.len();
-        if filled > self.body_bytes {
+        let filled_bytes = self.body.len() + bytes.len();
+        if filled_bytes > self.body_bytes {
             return Err(FrameError::Parts);
         }
-        if filled > self.body.capacity() {
+        if filled_bytes > self.body.capacity() {
             // The buffer doubles only as bytes arrive.
-            let wanted = (self.body.capacity() * 2).max(filled).min(self.body_bytes);
-            self.body.reserve_exact(wanted - self.body.len());
+            let new_capacity = (self.body.capacity() * 2).max(filled_bytes).min(self.body_bytes);
+            self.body.reserve_exact(new_capacity - self.body.len());
         }
         self.body.extend_from_slice(bytes);
         Ok(())
@@ -200,7 +205,7 @@ mod tests {
         }
         let mut reassembler = Reassembler::default();
         reassembler.push(head(1, 1, 8)).unwrap();
-        let more = Frame { parts: vec![vec![0; 9].into()], ..Frame::new(KIND_FRAGMENT, 0, 1) };
-        assert_eq!(reassembler.push(more), Err(FrameError::Parts));
+        let oversized_fragment = Frame { parts: vec![vec![0; 9].into()], ..Frame::new(KIND_FRAGMENT, 0, 1) };
+        assert_eq!(reassembler.push(oversized_fragment), Err(FrameError::Parts));
     }
 }

@@ -31,7 +31,7 @@ use super::registry::{Claim, ClaimOutcome, Direction, Registry};
 use super::resolve::resolve;
 use super::security::{TLS_HANDSHAKE_ABORTED, host_of};
 use super::session::{FrameReceiver, Session, to_down_reason, with_timeout};
-use super::targets::{Failure, Targets};
+use super::targets::{CandidateAddresses, ConnectFailure};
 use super::{DownReason, PeerConfig, PeerInfo};
 use crate::rt::clock;
 use crate::rt::event::{Event, OneShotReceiver};
@@ -41,7 +41,7 @@ use crate::rt::socket::Socket;
 
 /// Frames are encoded and checksummed in batches of this many bytes, so that a long queue does not block the
 /// shard.
-const GATHER_BYTES: usize = 1 << 20;
+const ENCODE_BATCH_BYTES: usize = 1 << 20;
 /// Interval between checks of whether the previous connection has closed.
 pub(super) const CLAIM_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -77,27 +77,27 @@ pub struct LinkStats {
     pub failures: u64,
 }
 
-struct Core {
+struct LinkState {
     node: i32,
     source_shard: u16,
-    targets: RefCell<Targets>,
+    targets: RefCell<CandidateAddresses>,
     registry: Arc<Registry>,
     config: PeerConfig,
     queue: RefCell<SendQueue>,
     /// The current session, while the connection is up. [`Link::try_send`] wakes its sending task.
-    up: RefCell<Option<(PeerInfo, Rc<Session>)>>,
+    active_session: RefCell<Option<(PeerInfo, Rc<Session>)>>,
     stats: Cell<LinkStats>,
-    wake: Event,
+    backoff_skipped: Event,
     stop: Event,
-    stopped: Cell<bool>,
-    last_down: RefCell<Option<DownReason>>,
-    events: Box<dyn Fn(LinkEvent)>,
+    is_stopped: Cell<bool>,
+    last_down_reason: RefCell<Option<DownReason>>,
+    on_event: Box<dyn Fn(LinkEvent)>,
 }
 
 /// The peer connection from a shard to a node.
 #[derive(Clone)]
 pub struct Link {
-    core: Rc<Core>,
+    core: Rc<LinkState>,
 }
 
 impl fmt::Debug for Link {
@@ -109,7 +109,7 @@ impl fmt::Debug for Link {
 
 impl Link {
     /// Starts a peer connection from the calling shard, `source_shard`, to `node` at `address` (`host:port`).
-    /// `random` is called once per failed attempt. `events` is called from the connection's task, never from
+    /// `random` is called once per failed attempt. `on_event` is called from the connection's task, never from
     /// within [`Self::try_send`].
     #[must_use]
     pub fn start(
@@ -121,20 +121,20 @@ impl Link {
         random: impl FnMut() -> u64 + 'static,
         events: impl Fn(LinkEvent) + 'static,
     ) -> Self {
-        let core = Rc::new(Core {
+        let core = Rc::new(LinkState {
             node,
             source_shard,
-            targets: RefCell::new(Targets::new(address)),
+            targets: RefCell::new(CandidateAddresses::new(address)),
             registry,
             config,
             queue: RefCell::new(SendQueue::new(config.queue_frames_max, config.queue_bytes_max)),
-            up: RefCell::new(None),
+            active_session: RefCell::new(None),
             stats: Cell::default(),
-            wake: Event::new(),
+            backoff_skipped: Event::new(),
             stop: Event::new(),
-            stopped: Cell::new(false),
-            last_down: RefCell::new(None),
-            events: Box::new(events),
+            is_stopped: Cell::new(false),
+            last_down_reason: RefCell::new(None),
+            on_event: Box::new(events),
         });
         spawn(run(core.clone(), random));
         Self { core }
@@ -147,15 +147,15 @@ impl Link {
     /// Returns the frame and the reason why it was not queued.
     pub fn try_send(&self, mut frame: Frame) -> Result<(), NotSent> {
         frame.source_shard = self.core.source_shard;
-        let up = self.core.up.borrow();
-        let Some((peer, session)) = &*up else {
-            self.core.count(|stats| stats.refused_frames += 1);
+        let active_session = self.core.active_session.borrow();
+        let Some((peer, session)) = &*active_session else {
+            self.core.update_stats(|stats| stats.refused_frames += 1);
             return Err(NotSent { frame, reason: NotSentReason::Down });
         };
         let pushed = self.core.queue.borrow_mut().push(frame, peer.version);
         match pushed {
             Ok(()) => session.wake_sender.notify(),
-            Err(_) => self.core.count(|stats| stats.refused_frames += 1),
+            Err(_) => self.core.update_stats(|stats| stats.refused_frames += 1),
         }
         pushed
     }
@@ -163,13 +163,13 @@ impl Link {
     /// Returns the remote node while the connection is up.
     #[must_use]
     pub fn peer(&self) -> Option<PeerInfo> {
-        self.core.up.borrow().as_ref().map(|(peer, _)| peer.clone())
+        self.core.active_session.borrow().as_ref().map(|(peer, _)| peer.clone())
     }
 
     /// Returns the remote node's number of shards while the connection is up.
     #[must_use]
     pub fn shard_count(&self) -> Option<u16> {
-        self.core.up.borrow().as_ref().map(|(peer, _)| peer.shard_count)
+        self.core.active_session.borrow().as_ref().map(|(peer, _)| peer.shard_count)
     }
 
     /// Returns the number of queued frames and their bytes.
@@ -183,22 +183,23 @@ impl Link {
     /// no value if the connection goes down before the reply arrives.
     #[must_use]
     pub fn probe(&self) -> Option<OneShotReceiver<()>> {
-        self.core.up.borrow().as_ref().map(|(_, session)| session.probe())
+        self.core.active_session.borrow().as_ref().map(|(_, session)| session.probe())
     }
 
     /// Returns the counters.
     #[must_use]
     pub fn stats(&self) -> LinkStats {
         let stats = self.core.stats.get();
-        let in_progress = self.core.up.borrow().as_ref().map_or(0, |(_, session)| session.sent_bytes.get());
-        LinkStats { sent_bytes: stats.sent_bytes + in_progress, ..stats }
+        let session_sent_bytes =
+            self.core.active_session.borrow().as_ref().map_or(0, |(_, session)| session.sent_bytes.get());
+        LinkStats { sent_bytes: stats.sent_bytes + session_sent_bytes, ..stats }
     }
 
     /// Sets the address to dial, starting with the next attempt.
     pub fn set_address(&self, address: &str) {
         address.clone_into(&mut self.core.targets.borrow_mut().address);
         // A failure at the new address must be reported, even if the reason is the same.
-        *self.core.last_down.borrow_mut() = None;
+        *self.core.last_down_reason.borrow_mut() = None;
     }
 
     /// Sets a fallback address (`host:port`) to try whenever the node cannot be reached at the main address.
@@ -209,12 +210,12 @@ impl Link {
     /// Ends the current backoff delay, so that the next connection attempt starts immediately. Call this when
     /// something else indicates that the node is up.
     pub fn skip_backoff(&self) {
-        self.core.wake.notify();
+        self.core.backoff_skipped.notify();
     }
 
     /// Stops the peer connection permanently. If it was up, the last event is `Down`.
     pub fn stop(&self) {
-        self.core.stopped.set(true);
+        self.core.is_stopped.set(true);
         self.core.stop.notify();
     }
 }
@@ -225,8 +226,8 @@ const LOG_TLS_ABORTS_AFTER_MS: u64 = 10_000;
 /// The name used for the remote node in log messages about refused connections.
 const REMOTE_NODE: &str = "the other node";
 
-impl Core {
-    fn count(&self, change: impl FnOnce(&mut LinkStats)) {
+impl LinkState {
+    fn update_stats(&self, change: impl FnOnce(&mut LinkStats)) {
         let mut stats = self.stats.get();
         change(&mut stats);
         self.stats.set(stats);
@@ -242,12 +243,17 @@ impl Core {
             // The receiver of the `Down` event logs this refusal once, rather than once for each node.
             return;
         }
-        if self.registry.should_log(self.node, Direction::Out, rejection.code, clock::monotonic_ms()) {
+        if self.registry.should_log_rejection(
+            self.node,
+            Direction::Out,
+            rejection.code,
+            clock::monotonic_ms(),
+        ) {
             tracing::error!(node = self.node, address, by, reason = %rejection, "peer connection refused");
         }
     }
 
-    fn log_insecure(&self, address: &str, reason: &DownReason) {
+    fn log_tls_failure(&self, address: &str, reason: &DownReason) {
         let is_tls_aborted = matches!(reason, DownReason::Security(text) if text == TLS_HANDSHAKE_ABORTED);
         let wait_ms = if is_tls_aborted { LOG_TLS_ABORTS_AFTER_MS } else { 0 };
         let (code, now_ms) = (RejectionCode::Untrusted, clock::monotonic_ms());
@@ -260,7 +266,7 @@ impl Core {
         match reason {
             DownReason::RefusedByPeer(rejection) => self.log_rejection(address, rejection, REMOTE_NODE),
             DownReason::RefusedByUs(rejection) => self.log_rejection(address, rejection, "this node"),
-            DownReason::Security(_) => self.log_insecure(address, reason),
+            DownReason::Security(_) => self.log_tls_failure(address, reason),
             reason => {
                 tracing::debug!(node = self.node, address, %reason, was_up, "peer connection is down")
             }
@@ -269,7 +275,7 @@ impl Core {
 
     /// Periodically warns that the node cannot be reached at any address. Every shard has a connection to the
     /// node, but only one shard logs the warning.
-    fn log_unreachable(&self, failures: &[Failure]) {
+    fn log_unreachable(&self, failures: &[ConnectFailure]) {
         use DownReason::{RefusedByPeer, RefusedByUs, Security};
         // A refused handshake or a TLS failure means that the node did respond. Those cases have their own
         // log lines.
@@ -291,20 +297,20 @@ impl Core {
         if was_up {
             self.log_down(&self.targets.borrow().names()[0], true, &reason);
         }
-        let repeated = self.last_down.borrow().as_ref() == Some(&reason);
-        if was_up || !repeated {
-            *self.last_down.borrow_mut() = Some(reason.clone());
-            (self.events)(LinkEvent::Down { node: self.node, reason });
+        let is_repeated = self.last_down_reason.borrow().as_ref() == Some(&reason);
+        if was_up || !is_repeated {
+            *self.last_down_reason.borrow_mut() = Some(reason.clone());
+            (self.on_event)(LinkEvent::Down { node: self.node, reason });
         }
     }
 }
 
 /// The peer connection's task.
-async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
+async fn run(core: Rc<LinkState>, mut random: impl FnMut() -> u64) {
     let mut backoff = Backoff::new(core.config.backoff);
     let scratch = Scratch::default();
-    while !core.stopped.get() {
-        let began_ms = clock::monotonic_ms();
+    while !core.is_stopped.get() {
+        let started_ms = clock::monotonic_ms();
         let stopping = async {
             core.stop.wait().await;
             DownReason::Stopped
@@ -312,20 +318,20 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
         let reason = or(connect_and_serve(&core, &scratch), stopping).await;
         // Only a connection that stayed up for a while resets the backoff. Otherwise, a connection that
         // always breaks immediately would be retried in a tight loop.
-        let up_ms = clock::monotonic_ms().saturating_sub(began_ms);
-        let ended = core.up.borrow_mut().take();
-        let was_up = ended.is_some();
-        if let Some((_, session)) = ended {
-            core.count(|stats| stats.sent_bytes += session.sent_bytes.get());
+        let uptime_ms = clock::monotonic_ms().saturating_sub(started_ms);
+        let closed_session = core.active_session.borrow_mut().take();
+        let was_up = closed_session.is_some();
+        if let Some((_, session)) = closed_session {
+            core.update_stats(|stats| stats.sent_bytes += session.sent_bytes.get());
             let dropped_frames = core.queue.borrow_mut().clear();
-            core.count(|stats| stats.lost_frames += dropped_frames as u64);
-            if up_ms >= core.config.liveness.timeout_ms {
+            core.update_stats(|stats| stats.lost_frames += dropped_frames as u64);
+            if uptime_ms >= core.config.liveness.timeout_ms {
                 backoff.reset();
             }
         } else {
-            core.count(|stats| stats.failures += 1);
+            core.update_stats(|stats| stats.failures += 1);
         }
-        if core.stopped.get() {
+        if core.is_stopped.get() {
             if was_up {
                 core.on_disconnect(true, DownReason::Stopped);
             }
@@ -333,23 +339,24 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
         }
         // Reconnect immediately. If the other process was killed, its port refuses the connection, so the
         // failure is detected without waiting for the backoff.
-        let redial = was_up && reason == DownReason::Closed && up_ms >= core.config.liveness.timeout_ms;
+        let should_redial_now =
+            was_up && reason == DownReason::Closed && uptime_ms >= core.config.liveness.timeout_ms;
         core.on_disconnect(was_up, reason);
-        let pause_ms = backoff.fail(random());
+        let backoff_ms = backoff.fail(random());
         if was_up {
             // Discard `skip_backoff` calls that were made before this connection closed, because the connection
             // already satisfied them.
-            core.wake.take();
+            core.backoff_skipped.take();
         }
-        if !redial {
-            let pause = sleep(Duration::from_millis(pause_ms));
-            or(pause, or(core.wake.wait(), core.stop.wait())).await;
+        if !should_redial_now {
+            let pause = sleep(Duration::from_millis(backoff_ms));
+            or(pause, or(core.backoff_skipped.wait(), core.stop.wait())).await;
         }
     }
 }
 
 /// Runs one TCP connection, from dialling until it closes.
-async fn connect_and_serve(core: &Rc<Core>, scratch: &Scratch) -> DownReason {
+async fn connect_and_serve(core: &Rc<LinkState>, scratch: &Scratch) -> DownReason {
     match connect_to_any_address(core, scratch).await {
         Ok((session, claim, receiver, version)) => {
             let claim = ClaimGuard { registry: core.registry.clone(), claim };
@@ -374,27 +381,30 @@ impl Drop for ClaimGuard {
 }
 
 /// A connection that is up: its session, claim, receiver and protocol version.
-type Connected = (Rc<Session>, Claim, FrameReceiver, u16);
+type EstablishedConnection = (Rc<Session>, Claim, FrameReceiver, u16);
 
 /// Tries every address of every host name of the node. If all fail, returns the error for the first address,
 /// which is the one where the node was last reached. A refused connection at another address does not prove
 /// that the node is down.
-async fn connect_to_any_address(core: &Rc<Core>, scratch: &Scratch) -> Result<Connected, DownReason> {
-    let mut failures: Vec<Failure> = Vec::new();
-    let mut failed = |name: &str, address, reason: DownReason| {
+async fn connect_to_any_address(
+    core: &Rc<LinkState>,
+    scratch: &Scratch,
+) -> Result<EstablishedConnection, DownReason> {
+    let mut failures: Vec<ConnectFailure> = Vec::new();
+    let mut record_failure = |name: &str, address, reason: DownReason| {
         core.log_down(name, false, &reason);
         if failures.is_empty() {
             // Report the first failure immediately, so that elections do not wait for the other addresses.
             core.on_disconnect(false, reason.clone());
         }
-        failures.push(Failure { name: name.to_owned(), address, reason });
+        failures.push(ConnectFailure { name: name.to_owned(), address, reason });
     };
     let names = core.targets.borrow().names();
     for name in names {
         let mut addresses = resolve(&name).await.unwrap_or_default();
-        core.targets.borrow().order(&mut addresses);
+        core.targets.borrow().sort_last_successful_first(&mut addresses);
         if addresses.is_empty() {
-            failed(&name, None, DownReason::Unresolved);
+            record_failure(&name, None, DownReason::Unresolved);
         }
         for address in addresses {
             match connect(core, scratch, host_of(&name), address).await {
@@ -407,7 +417,7 @@ async fn connect_to_any_address(core: &Rc<Core>, scratch: &Scratch) -> Result<Co
                 Err(DownReason::RefusedByPeer(rejection)) if rejection.code == RejectionCode::Removed => {
                     return Err(DownReason::RefusedByPeer(rejection));
                 }
-                Err(reason) => failed(&name, Some(address), reason),
+                Err(reason) => record_failure(&name, Some(address), reason),
             }
         }
     }
@@ -416,11 +426,11 @@ async fn connect_to_any_address(core: &Rc<Core>, scratch: &Scratch) -> Result<Co
 }
 
 async fn connect(
-    core: &Rc<Core>,
+    core: &Rc<LinkState>,
     scratch: &Scratch,
     host: &str,
     address: SocketAddr,
-) -> Result<Connected, DownReason> {
+) -> Result<EstablishedConnection, DownReason> {
     let socket =
         Socket::connect(address, core.config.connect_ms).await.map_err(|error| to_down_reason(&error))?;
     let mut receiver = FrameReceiver::default();
@@ -431,7 +441,7 @@ async fn connect(
     };
     let (session, theirs) = with_timeout(core.config.handshake_ms, handshake).await?;
     let verification = core.registry.verify_identity(&session.socket, &theirs, Some(host));
-    let version = match verification.and_then(|()| core.registry.verify(Some(core.node), &theirs)) {
+    let version = match verification.and_then(|()| core.registry.verify_handshake(Some(core.node), &theirs)) {
         Ok(version) => version,
         Err(rejection) => {
             session.reject(&rejection);
@@ -460,17 +470,17 @@ async fn connect(
         address: theirs.address,
     };
     let session = Rc::new(session);
-    *core.up.borrow_mut() = Some((peer.clone(), session.clone()));
-    *core.last_down.borrow_mut() = None;
-    core.count(|stats| stats.connections += 1);
+    *core.active_session.borrow_mut() = Some((peer.clone(), session.clone()));
+    *core.last_down_reason.borrow_mut() = None;
+    core.update_stats(|stats| stats.connections += 1);
     tracing::debug!(node = core.node, %address, "peer connection is up");
-    (core.events)(LinkEvent::Up(peer));
+    (core.on_event)(LinkEvent::Up(peer));
     Ok((session, claim, receiver, version))
 }
 
 /// Sends this node's handshake and waits for the peer's.
 async fn exchange_handshakes(
-    core: &Core,
+    core: &LinkState,
     session: &Session,
     receiver: &mut FrameReceiver,
     scratch: &Scratch,
@@ -488,11 +498,11 @@ async fn exchange_handshakes(
 }
 
 /// Sends queued frames and keepalives until the socket fails.
-async fn send_frames(core: &Core, session: &Session, version: u16) -> DownReason {
+async fn send_frames(core: &LinkState, session: &Session, version: u16) -> DownReason {
     let mut large_frame = None;
     loop {
-        if session.unsent_bytes() < GATHER_BYTES {
-            gather(core, session, version, &mut large_frame);
+        if session.unsent_bytes() < ENCODE_BATCH_BYTES {
+            encode_queued_frames(core, session, version, &mut large_frame);
         }
         session.enqueue_keepalive();
         if session.unsent_bytes() == 0 {
@@ -510,7 +520,12 @@ async fn send_frames(core: &Core, session: &Session, version: u16) -> DownReason
 
 /// Moves up to one batch of frames from the queue to the send buffer. While a large frame is being sent,
 /// moves one of its pieces, along with frames of other Raft groups.
-fn gather(core: &Core, session: &Session, version: u16, large_frame: &mut Option<Fragments>) {
+fn encode_queued_frames(
+    core: &LinkState,
+    session: &Session,
+    version: u16,
+    large_frame: &mut Option<Fragments>,
+) {
     let mut queue = core.queue.borrow_mut();
     let mut count = 0;
     if let Some(fragmenter) = large_frame {
@@ -519,7 +534,7 @@ fn gather(core: &Core, session: &Session, version: u16, large_frame: &mut Option
             None => *large_frame = None,
         }
     }
-    let batch_bytes = if large_frame.is_some() { 2 * GATHER_BYTES } else { GATHER_BYTES };
+    let batch_bytes = if large_frame.is_some() { 2 * ENCODE_BATCH_BYTES } else { ENCODE_BATCH_BYTES };
     while session.unsent_bytes() < batch_bytes
         && let Some(frame) = match &*large_frame {
             Some(fragmenter) => queue.pop_interleavable(fragmenter.group()),
@@ -535,7 +550,7 @@ fn gather(core: &Core, session: &Session, version: u16, large_frame: &mut Option
         }
         count += 1;
     }
-    core.count(|stats| stats.sent_frames += count);
+    core.update_stats(|stats| stats.sent_frames += count);
 }
 
 /// Receives keepalives and other control frames until the connection ends.

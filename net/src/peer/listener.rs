@@ -77,9 +77,9 @@ pub trait FrameSink: 'static {
 /// thread.
 pub struct MovedLink {
     accepted: Accepted,
-    security: MovedTls,
+    tls_state: MovedTls,
     receiver: FrameReceiver,
-    theirs: HandshakeMessage,
+    peer_handshake: HandshakeMessage,
 }
 
 impl fmt::Debug for MovedLink {
@@ -92,7 +92,7 @@ impl MovedLink {
     /// The sender's shard.
     #[must_use]
     pub fn source_shard(&self) -> u16 {
-        self.theirs.source_shard
+        self.peer_handshake.source_shard
     }
 }
 
@@ -117,8 +117,8 @@ pub fn listen(
     shards: Vec<Sender<Accepted>>,
 ) -> Result<(Acceptor, SocketAddr), ListenError> {
     let listener = bind(&ListenerConfig { name: "raft".to_owned(), address })?;
-    let bound = listener.address();
-    Ok((serve_port(listener, shards, CONNECTIONS_MAX)?, bound))
+    let bound_address = listener.address();
+    Ok((serve_port(listener, shards, CONNECTIONS_MAX)?, bound_address))
 }
 
 /// Distributes the connections of an already bound raft port to the shards round-robin, allowing at most
@@ -157,7 +157,7 @@ pub struct IncomingStats {
 
 struct OpenConnection {
     stop: Rc<Event>,
-    capacity: Rc<Event>,
+    sink_has_capacity: Rc<Event>,
 }
 
 /// The incoming peer connections of a shard.
@@ -166,16 +166,16 @@ pub struct IncomingLinks<S: FrameSink> {
     config: PeerConfig,
     sink: Rc<S>,
     scratch: Scratch,
-    open: RefCell<BTreeMap<u64, OpenConnection>>,
+    open_connections: RefCell<BTreeMap<u64, OpenConnection>>,
     stats: Cell<IncomingStats>,
     /// Number of connections that are waiting for the sink.
-    paused: Cell<usize>,
-    stopped: Cell<bool>,
+    paused_count: Cell<usize>,
+    is_stopped: Cell<bool>,
 }
 
 impl<S: FrameSink> fmt::Debug for IncomingLinks<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "IncomingLinks({} open)", self.open.borrow().len())
+        write!(f, "IncomingLinks({} open)", self.open_connections.borrow().len())
     }
 }
 
@@ -188,10 +188,10 @@ impl<S: FrameSink> IncomingLinks<S> {
             config,
             sink,
             scratch: Scratch::default(),
-            open: RefCell::default(),
+            open_connections: RefCell::default(),
             stats: Cell::default(),
-            paused: Cell::default(),
-            stopped: Cell::new(false),
+            paused_count: Cell::default(),
+            is_stopped: Cell::new(false),
         })
     }
 
@@ -228,27 +228,28 @@ impl<S: FrameSink> IncomingLinks<S> {
         id: u64,
         serve: impl FnOnce(Rc<Event>, Rc<Event>) -> F,
     ) {
-        if self.stopped.get() {
+        if self.is_stopped.get() {
             return;
         }
-        let open = OpenConnection { stop: Rc::new(Event::new()), capacity: Rc::new(Event::new()) };
-        let (links, serving) = (self.clone(), serve(open.stop.clone(), open.capacity.clone()));
-        self.open.borrow_mut().insert(id, open);
+        let open = OpenConnection { stop: Rc::new(Event::new()), sink_has_capacity: Rc::new(Event::new()) };
+        let (links, serving) = (self.clone(), serve(open.stop.clone(), open.sink_has_capacity.clone()));
+        self.open_connections.borrow_mut().insert(id, open);
         spawn(async move {
             serving.await;
-            links.open.borrow_mut().remove(&id);
+            links.open_connections.borrow_mut().remove(&id);
         });
     }
 
     /// Whether any connection waits for the sink.
     #[must_use]
     pub fn has_paused(&self) -> bool {
-        self.paused.get() > 0
+        self.paused_count.get() > 0
     }
 
     /// Resumes paused connections immediately. Call this when the sink has capacity again.
     pub fn resume(&self) {
-        let capacity_events: Vec<_> = self.open.borrow().values().map(|open| open.capacity.clone()).collect();
+        let capacity_events: Vec<_> =
+            self.open_connections.borrow().values().map(|open| open.sink_has_capacity.clone()).collect();
         for capacity in capacity_events {
             capacity.notify();
         }
@@ -256,8 +257,8 @@ impl<S: FrameSink> IncomingLinks<S> {
 
     /// Closes all connections and accepts no more.
     pub fn stop(&self) {
-        self.stopped.set(true);
-        let stops: Vec<_> = self.open.borrow().values().map(|open| open.stop.clone()).collect();
+        self.is_stopped.set(true);
+        let stops: Vec<_> = self.open_connections.borrow().values().map(|open| open.stop.clone()).collect();
         for stop in stops {
             stop.notify();
         }
@@ -266,10 +267,10 @@ impl<S: FrameSink> IncomingLinks<S> {
     /// Returns the counters.
     #[must_use]
     pub fn stats(&self) -> IncomingStats {
-        IncomingStats { open: self.open.borrow().len(), ..self.stats.get() }
+        IncomingStats { open: self.open_connections.borrow().len(), ..self.stats.get() }
     }
 
-    fn count(&self, change: impl FnOnce(&mut IncomingStats)) {
+    fn update_stats(&self, change: impl FnOnce(&mut IncomingStats)) {
         let mut stats = self.stats.get();
         change(&mut stats);
         self.stats.set(stats);
@@ -306,13 +307,13 @@ async fn read_handshake<S: FrameSink>(
             let accepted = Accepted { id, socket, peer, local, listener, permit };
             Some(Box::new(MovedLink {
                 accepted,
-                security: session.socket.take_tls_state(),
+                tls_state: session.socket.take_tls_state(),
                 receiver,
-                theirs,
+                peer_handshake: theirs,
             }))
         }
         Err(reason) => {
-            links.count(|stats| stats.refused += 1);
+            links.update_stats(|stats| stats.refused += 1);
             reject(links, session, peer, reason);
             None
         }
@@ -321,42 +322,52 @@ async fn read_handshake<S: FrameSink>(
 
 /// Runs one connection, from the handshake response until it closes.
 async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, stop: &Event, capacity: &Event) {
-    let MovedLink { accepted: Accepted { socket, peer, permit, .. }, security, mut receiver, theirs } = link;
-    let session = Session::new(Transport::resume(Socket::adopt(socket), security), links.config);
+    let MovedLink {
+        accepted: Accepted { socket, peer, permit, .. },
+        tls_state: security,
+        mut receiver,
+        peer_handshake: theirs,
+    } = link;
+    let session = Session::new(Transport::from_moved(Socket::adopt(socket), security), links.config);
     let handshake =
         with_timeout(links.config.handshake_ms, exchange_handshakes(links, &session, &mut receiver, theirs));
     match or(handshake, until_stopped(stop)).await {
         Ok((from, claim_guard)) => {
             tracing::debug!(node = from.node, shard = from.source_shard, %peer, "incoming peer connection is up");
-            let is_plain = usize::from(!session.socket.is_secured());
-            links.count(|stats| stats.plain += is_plain);
+            let plaintext_count = usize::from(!session.socket.is_tls());
+            links.update_stats(|stats| stats.plain += plaintext_count);
             links.sink.link_up(&from);
             let stopping = async {
                 stop.wait().await;
                 DownReason::Stopped
             };
             let receiving = receive(links, &from, receiver, &session, &claim_guard, capacity);
-            let watching = or(keep_alive(&session), session.monitor_liveness(&claim_guard.claim));
-            let reason = or(stopping, or(receiving, watching)).await;
+            let monitoring = or(keep_alive(&session), session.monitor_liveness(&claim_guard.claim));
+            let reason = or(stopping, or(receiving, monitoring)).await;
             if let DownReason::RefusedByPeer(rejection) = &reason
                 && rejection.code != super::RejectionCode::Removed
-                && links.registry.should_log(from.node, Direction::In, rejection.code, clock::monotonic_ms())
+                && links.registry.should_log_rejection(
+                    from.node,
+                    Direction::In,
+                    rejection.code,
+                    clock::monotonic_ms(),
+                )
             {
                 tracing::error!(node = from.node, by = "the other node", reason = %rejection, "peer connection refused");
             }
             tracing::debug!(node = from.node, shard = from.source_shard, %peer, %reason, "incoming peer connection closed");
             links.sink.link_down(&from, &reason);
-            links.count(|stats| {
+            links.update_stats(|stats| {
                 stats.received_bytes += session.received_bytes.get();
-                stats.plain -= is_plain;
+                stats.plain -= plaintext_count;
             });
-            session.socket.finish();
+            session.socket.close_gracefully();
             // Release the claim last, so that a newer connection from the same shard starts only after the
             // sink has been notified that this one closed.
             drop(claim_guard);
         }
         Err(reason) => {
-            links.count(|stats| stats.refused += 1);
+            links.update_stats(|stats| stats.refused += 1);
             reject(links, session, peer, reason);
         }
     }
@@ -371,20 +382,20 @@ fn reject<S: FrameSink>(links: &IncomingLinks<S>, session: Session, peer: Socket
         DownReason::Frame(FrameError::Magic) => {
             // All unidentified clients share one log rate limit, under -1, which is not a valid node id.
             let rejection = super::RejectionCode::Malformed;
-            if links.registry.should_log(-1, Direction::In, rejection, clock::monotonic_ms()) {
+            if links.registry.should_log_rejection(-1, Direction::In, rejection, clock::monotonic_ms()) {
                 tracing::warn!(%peer, %reason, "connection on the raft port closed");
             }
-            session.socket.finish();
+            session.socket.close_gracefully();
         }
         DownReason::Security(_) => {
             if links.registry.security().should_log_unidentified_peer() {
                 tracing::warn!(%peer, %reason, "connection on the raft port closed");
             }
-            session.socket.finish();
+            session.socket.close_gracefully();
         }
         reason => {
             tracing::debug!(%peer, %reason, "connection on the raft port closed before the handshake completed");
-            session.socket.finish();
+            session.socket.close_gracefully();
         }
     }
 }
@@ -396,21 +407,26 @@ async fn exchange_handshakes<S: FrameSink>(
     receiver: &mut FrameReceiver,
     theirs: HandshakeMessage,
 ) -> Result<(PeerInfo, ClaimGuard), DownReason> {
-    let rejected = |rejection: Rejection| {
-        if links.registry.should_log(theirs.node, Direction::In, rejection.code, clock::monotonic_ms()) {
+    let log_rejection = |rejection: Rejection| {
+        if links.registry.should_log_rejection(
+            theirs.node,
+            Direction::In,
+            rejection.code,
+            clock::monotonic_ms(),
+        ) {
             tracing::error!(node = theirs.node, by = "this node", reason = %rejection, "peer connection refused");
         }
         DownReason::RefusedByUs(rejection)
     };
     // Authenticate first, so that an unauthenticated peer learns nothing about the cluster.
-    links.registry.verify_identity(&session.socket, &theirs, None).map_err(rejected)?;
-    let version = links.registry.verify(None, &theirs).map_err(rejected)?;
+    links.registry.verify_identity(&session.socket, &theirs, None).map_err(log_rejection)?;
+    let version = links.registry.verify_handshake(None, &theirs).map_err(log_rejection)?;
     let claim_guard = loop {
         let timeout_ms = links.config.liveness.timeout_ms;
         let now_ms = clock::monotonic_ms();
         match links.registry.admit(Direction::In, theirs.source_shard, &theirs, now_ms, timeout_ms) {
             ClaimOutcome::Admitted(claim) => break ClaimGuard { registry: links.registry.clone(), claim },
-            ClaimOutcome::Refused(rejection) => return Err(rejected(rejection)),
+            ClaimOutcome::Refused(rejection) => return Err(log_rejection(rejection)),
             ClaimOutcome::Wait => sleep(CLAIM_RETRY_INTERVAL).await,
         }
     };
@@ -440,7 +456,7 @@ async fn receive<S: FrameSink>(
 ) -> DownReason {
     let shard_count = links.registry.local_handshake().shard_count;
     let (mut frames, mut bytes) = (0, 0);
-    let mut joiner = Reassembler::default();
+    let mut reassembler = Reassembler::default();
     loop {
         let mut frame = match receiver.next(session, &links.scratch).await {
             Ok(frame) => frame,
@@ -472,14 +488,14 @@ async fn receive<S: FrameSink>(
             );
         }
         if frame.kind == KIND_FRAGMENT {
-            frame = match joiner.push(frame) {
-                Ok(Some(whole)) => whole,
+            frame = match reassembler.push(frame) {
+                Ok(Some(complete_frame)) => complete_frame,
                 Ok(None) => continue,
                 Err(error) => return error.into(),
             };
         }
         if frame.target_shard >= shard_count {
-            links.count(|stats| stats.dropped_no_shard += 1);
+            links.update_stats(|stats| stats.dropped_no_shard += 1);
             continue;
         }
         if let Err(reason) = deliver(links, from, frame, session, claim_guard, capacity).await {
@@ -507,14 +523,14 @@ async fn deliver<S: FrameSink>(
             Ok(()) => break,
             Err(returned) => frame = returned,
         }
-        if !session.paused.replace(true) {
-            links.count(|stats| stats.paused += 1);
+        if !session.is_paused.replace(true) {
+            links.update_stats(|stats| stats.paused += 1);
         }
-        let _paused = PauseGuard::enter(&links.paused);
+        let _paused = PauseGuard::enter(&links.paused_count);
         or(capacity.wait(), sleep(SINK_RETRY)).await;
     }
-    links.count(|stats| stats.received_frames += 1);
-    if session.paused.get() {
+    links.update_stats(|stats| stats.received_frames += 1);
+    if session.is_paused.get() {
         session.resume();
     }
     Ok(())

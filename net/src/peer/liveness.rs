@@ -40,53 +40,59 @@ pub enum Due {
 #[derive(Clone, Debug)]
 pub struct Liveness {
     config: LivenessConfig,
-    received_ms: u64,
-    sent_ms: u64,
-    ticked_ms: u64,
-    due_ms: u64,
+    last_received_ms: u64,
+    last_sent_ms: u64,
+    last_tick_ms: u64,
+    next_tick_ms: u64,
 }
 
 impl Liveness {
     /// Creates the state for a connection that received data at `now_ms`.
     #[must_use]
     pub fn new(config: LivenessConfig, now_ms: u64) -> Self {
-        Self { config, received_ms: now_ms, sent_ms: now_ms, ticked_ms: now_ms, due_ms: now_ms }
+        Self {
+            config,
+            last_received_ms: now_ms,
+            last_sent_ms: now_ms,
+            last_tick_ms: now_ms,
+            next_tick_ms: now_ms,
+        }
     }
 
     /// Restarts the timeout, because data was received or this side was not reading until now.
     pub fn on_receive(&mut self, now_ms: u64) {
-        self.received_ms = now_ms;
+        self.last_received_ms = now_ms;
     }
 
     /// Records that data was sent.
     pub fn sent(&mut self, now_ms: u64) {
-        self.sent_ms = now_ms;
+        self.last_sent_ms = now_ms;
     }
 
     /// Returns how long to wait before [`Liveness::tick`]: until the next multiple of the interval, or until
     /// the timeout expires if that is sooner.
     pub fn pause_ms(&mut self, now_ms: u64) -> u64 {
         let interval_ms = self.config.keepalive_ms.max(1);
-        let silent_ms = (self.received_ms + self.config.timeout_ms).saturating_sub(now_ms);
-        let pause_ms = (interval_ms - now_ms % interval_ms).min(silent_ms.max(1));
-        self.due_ms = now_ms + pause_ms;
+        let until_timeout_ms = (self.last_received_ms + self.config.timeout_ms).saturating_sub(now_ms);
+        let pause_ms = (interval_ms - now_ms % interval_ms).min(until_timeout_ms.max(1));
+        self.next_tick_ms = now_ms + pause_ms;
         pause_ms
     }
 
     /// Returns the action that is due. A very late tick means that this process was stalled. Data that the
     /// peer sent in the meantime may still be unread, so the timeout restarts.
     pub fn tick(&mut self, now_ms: u64) -> Due {
-        let late_ms = now_ms.saturating_sub(self.due_ms);
-        let before_ms = std::mem::replace(&mut self.ticked_ms, now_ms);
-        if late_ms >= self.config.timeout_ms / 2 {
-            self.received_ms = now_ms;
+        let tick_delay_ms = now_ms.saturating_sub(self.next_tick_ms);
+        let previous_tick_ms = std::mem::replace(&mut self.last_tick_ms, now_ms);
+        if tick_delay_ms >= self.config.timeout_ms / 2 {
+            self.last_received_ms = now_ms;
         }
-        if now_ms.saturating_sub(self.received_ms) >= self.config.timeout_ms {
+        if now_ms.saturating_sub(self.last_received_ms) >= self.config.timeout_ms {
             return Due::Silent;
         }
         // If nothing was sent since the last tick, waiting for the next tick would leave a gap of two
         // intervals.
-        if self.sent_ms <= before_ms { Due::Keepalive } else { Due::Nothing }
+        if self.last_sent_ms <= previous_tick_ms { Due::Keepalive } else { Due::Nothing }
     }
 }
 
@@ -97,7 +103,7 @@ mod tests {
     const CONFIG: LivenessConfig = LivenessConfig { keepalive_ms: 100, timeout_ms: 450 };
 
     /// Ticks from `now_ms` until the peer counts as silent, calling `on_tick` at each tick.
-    fn run(
+    fn tick_until_timeout(
         liveness: &mut Liveness,
         mut now_ms: u64,
         mut on_tick: impl FnMut(&mut Liveness, u64, Due),
@@ -117,7 +123,7 @@ mod tests {
     fn idle_connection_sends_keepalives_and_silent_peer_times_out() {
         let mut liveness = Liveness::new(CONFIG, 1_030);
         let mut keepalives = Vec::new();
-        let end_ms = run(&mut liveness, 1_030, |liveness, now_ms, due| {
+        let end_ms = tick_until_timeout(&mut liveness, 1_030, |liveness, now_ms, due| {
             if due == Due::Keepalive {
                 keepalives.push(now_ms);
                 liveness.sent(now_ms);
@@ -132,7 +138,7 @@ mod tests {
         let mut liveness = Liveness::new(CONFIG, 0);
         let mut last_ms = 0;
         let mut keepalives = 0;
-        run(&mut liveness, 0, |liveness, now_ms, due| {
+        tick_until_timeout(&mut liveness, 0, |liveness, now_ms, due| {
             assert!(now_ms - last_ms <= 200, "silent from {last_ms} to {now_ms}");
             liveness.on_receive(now_ms);
             if due == Due::Keepalive {
@@ -151,7 +157,7 @@ mod tests {
     fn any_received_data_prevents_the_timeout() {
         let mut liveness = Liveness::new(CONFIG, 0);
         let mut next_ms = 0;
-        let end_ms = run(&mut liveness, 0, |liveness, now_ms, _| {
+        let end_ms = tick_until_timeout(&mut liveness, 0, |liveness, now_ms, _| {
             if now_ms >= next_ms {
                 liveness.on_receive(now_ms);
                 next_ms = now_ms + 350;
@@ -167,6 +173,6 @@ mod tests {
         assert_eq!(liveness.tick(100), Due::Keepalive);
         assert_eq!(liveness.pause_ms(100), 100);
         assert_ne!(liveness.tick(60_000), Due::Silent);
-        assert_eq!(run(&mut liveness, 60_000, |_, _, _| {}), 60_450);
+        assert_eq!(tick_until_timeout(&mut liveness, 60_000, |_, _, _| {}), 60_450);
     }
 }

@@ -75,10 +75,10 @@ impl SendQueue {
     /// Takes the oldest frame that may be interleaved with a large frame of `group`. Such a frame belongs to
     /// another Raft group, is not large itself, and does not follow a large frame of its own group.
     pub fn pop_interleavable(&mut self, group: u64) -> Option<Frame> {
-        let mut blocked = vec![group];
+        let mut blocked_groups = vec![group];
         let index = self.frames.iter().position(|frame| {
-            blocked.extend(needs_fragmentation(frame).then_some(frame.group));
-            !blocked.contains(&frame.group)
+            blocked_groups.extend(needs_fragmentation(frame).then_some(frame.group));
+            !blocked_groups.contains(&frame.group)
         })?;
         let frame = self.frames.remove(index)?;
         self.bytes -= frame.wire_bytes();
@@ -158,12 +158,12 @@ mod tests {
         queue.push(frame(1, 5_000), 1).unwrap();
         assert_eq!(queue.push(frame(2, 0), 1).unwrap_err().reason, NotSentReason::Full);
         assert_eq!((queue.clear(), queue.len_bytes()), (1, 0));
-        for illegal in [
+        for invalid_frame in [
             Frame { kind: 0, ..frame(1, 1) },
             Frame { kind: 240, ..frame(1, 1) },
             Frame { parts: vec![Bytes::new(); PARTS_MAX + 1], ..frame(1, 1) },
         ] {
-            assert!(matches!(queue.push(illegal, 1).unwrap_err().reason, NotSentReason::Invalid(_)));
+            assert!(matches!(queue.push(invalid_frame, 1).unwrap_err().reason, NotSentReason::Invalid(_)));
         }
         assert!(queue.is_empty());
     }

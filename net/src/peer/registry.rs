@@ -27,7 +27,7 @@ const LOGGED_REJECTIONS_MAX: usize = 256;
 
 /// A duplicate node id is logged only if it persists for this long. Right after a restart, the apparent
 /// duplicate is the node's previous process, whose connections have not closed yet.
-const DUPLICATE_AFTER_MS: u64 = 5_000;
+const LOG_DUPLICATE_AFTER_MS: u64 = 5_000;
 
 /// A connection counts as established once it has received data for this long. After such a connection,
 /// earlier refusals for the node may be logged again.
@@ -52,7 +52,7 @@ pub struct Claim {
     incarnation: u64,
     /// Whether the peer's handshake had no cluster id. Such a node may not have registered with the cluster
     /// yet.
-    was_fresh: bool,
+    had_no_cluster_id: bool,
     admitted_ms: u64,
     received_ms: Arc<AtomicU64>,
     superseded: Arc<AtomicBool>,
@@ -75,7 +75,7 @@ impl Claim {
 /// The open connections of a node. Pure, except for the atomic values that it shares with those connections.
 #[derive(Debug, Default)]
 pub struct Claims {
-    live: BTreeMap<(i32, Direction, u16), Claim>,
+    active: BTreeMap<(i32, Direction, u16), Claim>,
     last_id: u64,
 }
 
@@ -100,11 +100,11 @@ impl Claims {
         now_ms: u64,
         timeout_ms: u64,
     ) -> ClaimOutcome {
-        let conflicting = self.live.values().find(|claim| {
-            let alive = now_ms.saturating_sub(claim.received_ms.load(Ordering::Relaxed)) < timeout_ms;
+        let conflicting = self.active.values().find(|claim| {
+            let is_alive = now_ms.saturating_sub(claim.received_ms.load(Ordering::Relaxed)) < timeout_ms;
             let same_node = claim.key.0 == theirs.node;
             let same_directory = claim.directory == theirs.directory;
-            alive && (same_node || same_directory) && claim.incarnation != theirs.incarnation
+            is_alive && (same_node || same_directory) && claim.incarnation != theirs.incarnation
         });
         if let Some(conflicting) = conflicting {
             let text = format!(
@@ -116,8 +116,8 @@ impl Claims {
             return ClaimOutcome::Refused(Rejection::new(RejectionCode::DuplicateNode, text));
         }
         let key = (theirs.node, direction, shard);
-        if let Some(before) = self.live.get(&key) {
-            before.superseded.store(true, Ordering::Relaxed);
+        if let Some(previous_claim) = self.active.get(&key) {
+            previous_claim.superseded.store(true, Ordering::Relaxed);
             return ClaimOutcome::Wait;
         }
         self.last_id += 1;
@@ -126,33 +126,37 @@ impl Claims {
             id: self.last_id,
             directory: theirs.directory,
             incarnation: theirs.incarnation,
-            was_fresh: theirs.cluster.is_none(),
+            had_no_cluster_id: theirs.cluster.is_none(),
             admitted_ms: now_ms,
             received_ms: Arc::new(AtomicU64::new(now_ms)),
             superseded: Arc::default(),
         };
-        self.live.insert(key, claim.clone());
+        self.active.insert(key, claim.clone());
         ClaimOutcome::Admitted(claim)
     }
 
     /// Releases the claim of a connection that has closed.
     pub fn release(&mut self, claim: &Claim) {
-        if self.live.get(&claim.key).is_some_and(|live| live.id == claim.id) {
-            self.live.remove(&claim.key);
+        if self.active.get(&claim.key).is_some_and(|live| live.id == claim.id) {
+            self.active.remove(&claim.key);
         }
     }
 
     /// Signals a connection to close if the new member list does not allow its node.
-    fn enforce(&self, before: &Members, members: &Members) {
-        for claim in self.live.values() {
+    fn close_non_members(&self, previous_members: &Members, members: &Members) {
+        for claim in self.active.values() {
             let node = claim.key.0;
-            let allowed = match members.nodes.get(&node) {
-                None => members.admits_strangers || (claim.was_fresh && !before.nodes.contains_key(&node)),
+            let is_allowed = match members.nodes.get(&node) {
+                None => {
+                    members.admits_strangers
+                        || (claim.had_no_cluster_id && !previous_members.nodes.contains_key(&node))
+                }
                 Some(registered) => {
-                    claim.was_fresh || registered.is_none_or(|registered| registered == claim.directory)
+                    claim.had_no_cluster_id
+                        || registered.is_none_or(|registered| registered == claim.directory)
                 }
             };
-            if !(allowed || members.is_outdated) || members.removed.contains(&claim.directory) {
+            if !(is_allowed || members.is_outdated) || members.removed.contains(&claim.directory) {
                 claim.superseded.store(true, Ordering::Relaxed);
             }
         }
@@ -178,17 +182,17 @@ pub struct Identity {
 
 #[derive(Debug)]
 struct State {
-    ours: HandshakeMessage,
+    local_handshake: HandshakeMessage,
     members: Members,
     claims: Claims,
-    logged: BTreeMap<(i32, Direction, RejectionCode), LoggedRejection>,
+    logged_rejections: BTreeMap<(i32, Direction, RejectionCode), LoggedRejection>,
 }
 
 /// When a refusal first occurred, and whether it has been logged.
 #[derive(Clone, Copy, Debug)]
 struct LoggedRejection {
-    first_ms: u64,
-    logged: bool,
+    first_seen_ms: u64,
+    is_logged: bool,
 }
 
 /// The registry of a node, shared by its shards.
@@ -219,7 +223,12 @@ impl Registry {
             dialled_node: identity.node,
             address: identity.address.clone(),
         };
-        let state = State { ours, members, claims: Claims::default(), logged: BTreeMap::new() };
+        let state = State {
+            local_handshake: ours,
+            members,
+            claims: Claims::default(),
+            logged_rejections: BTreeMap::new(),
+        };
         Arc::new(Self { state: Mutex::new(state), security })
     }
 
@@ -231,27 +240,27 @@ impl Registry {
 
     /// Sets the cluster id that later handshakes include.
     pub fn set_cluster(&self, cluster: ClusterId) {
-        self.lock().ours.cluster = Some(cluster);
+        self.lock().local_handshake.cluster = Some(cluster);
     }
 
     /// Raises the minimum protocol version to `version`. Older nodes are then refused, because they could not
     /// read the cluster's data.
     pub fn raise_min_version(&self, version: u16) {
-        self.lock().ours.versions.0 = version;
+        self.lock().local_handshake.versions.0 = version;
     }
 
     /// Updates the cluster members. A connection is closed if its node is no longer a member, or is
     /// registered with a different data directory.
     pub fn set_members(&self, members: Members) {
         let mut state = self.lock();
-        state.claims.enforce(&state.members, &members);
+        state.claims.close_non_members(&state.members, &members);
         state.members = members;
     }
 
     /// Returns this node's handshake, as the listening side sends it.
     #[must_use]
     pub fn local_handshake(&self) -> HandshakeMessage {
-        self.lock().ours.clone()
+        self.lock().local_handshake.clone()
     }
 
     /// Verifies that the peer of a TLS connection is the node that it claims to be. `dialled` is the host
@@ -262,21 +271,30 @@ impl Registry {
         theirs: &HandshakeMessage,
         dialled: Option<&str>,
     ) -> Result<(), Rejection> {
-        if !transport.is_secured() {
+        if !transport.is_tls() {
             return Ok(());
         }
         let peer_certificates = transport.take_peer_certificates().flatten().unwrap_or_default();
-        let known = self.lock().members.expected_host(theirs);
-        self.security.verify(peer_certificates.first(), theirs, known.as_deref(), dialled)?;
-        if known.is_some() || dialled.is_some() {
+        let known_host = self.lock().members.expected_host(theirs);
+        self.security.verify_certificate(
+            peer_certificates.first(),
+            theirs,
+            known_host.as_deref(),
+            dialled,
+        )?;
+        if known_host.is_some() || dialled.is_some() {
             return Ok(());
         }
         self.security.check_new_node_host(theirs, self.lock().members.hosts.values().map(|host| &**host))
     }
 
-    pub(super) fn verify(&self, dialled: Option<i32>, theirs: &HandshakeMessage) -> Result<u16, Rejection> {
+    pub(super) fn verify_handshake(
+        &self,
+        dialled: Option<i32>,
+        theirs: &HandshakeMessage,
+    ) -> Result<u16, Rejection> {
         let state = self.lock();
-        validate_handshake(&state.ours, &state.members, dialled, theirs)
+        validate_handshake(&state.local_handshake, &state.members, dialled, theirs)
     }
 
     pub(super) fn admit(
@@ -295,28 +313,28 @@ impl Registry {
         state.claims.release(claim);
         // A connection that was refused right after its handshake does not count as established, so its
         // refusal is not logged again.
-        let held_ms = claim.received_ms.load(Ordering::Relaxed).saturating_sub(claim.admitted_ms);
-        if held_ms >= ESTABLISHED_AFTER_MS {
+        let active_duration_ms = claim.received_ms.load(Ordering::Relaxed).saturating_sub(claim.admitted_ms);
+        if active_duration_ms >= ESTABLISHED_AFTER_MS {
             let (node, direction, _) = claim.key;
-            state.logged.retain(|key, _| (key.0, key.1) != (node, direction));
+            state.logged_rejections.retain(|key, _| (key.0, key.1) != (node, direction));
         }
     }
 
     /// Whether to log this refusal. Returns true if it has not been logged since the last established
     /// connection with the node. Each refusal is therefore logged once, rather than by every shard at every
     /// attempt.
-    pub(super) fn should_log(
+    pub(super) fn should_log_rejection(
         &self,
         node: i32,
         direction: Direction,
         code: RejectionCode,
         now_ms: u64,
     ) -> bool {
-        let wait_ms = if code == RejectionCode::DuplicateNode { DUPLICATE_AFTER_MS } else { 0 };
+        let wait_ms = if code == RejectionCode::DuplicateNode { LOG_DUPLICATE_AFTER_MS } else { 0 };
         self.should_log_rejection_after(wait_ms, node, direction, code, now_ms)
     }
 
-    /// Like `should_log`, for a refusal that is logged only after it has persisted for `wait_ms`.
+    /// Like `should_log_rejection`, for a refusal that is logged only after it has persisted for `wait_ms`.
     pub(super) fn should_log_rejection_after(
         &self,
         wait_ms: u64,
@@ -326,15 +344,15 @@ impl Registry {
         now_ms: u64,
     ) -> bool {
         let mut state = self.lock();
-        if state.logged.len() >= LOGGED_REJECTIONS_MAX {
-            state.logged.clear();
+        if state.logged_rejections.len() >= LOGGED_REJECTIONS_MAX {
+            state.logged_rejections.clear();
         }
         let logged = state
-            .logged
+            .logged_rejections
             .entry((node, direction, code))
-            .or_insert(LoggedRejection { first_ms: now_ms, logged: false });
-        let should_log = !logged.logged && now_ms.saturating_sub(logged.first_ms) >= wait_ms;
-        logged.logged |= should_log;
+            .or_insert(LoggedRejection { first_seen_ms: now_ms, is_logged: false });
+        let should_log = !logged.is_logged && now_ms.saturating_sub(logged.first_seen_ms) >= wait_ms;
+        logged.is_logged |= should_log;
         should_log
     }
 
@@ -385,12 +403,12 @@ mod tests {
     fn older_node_is_rejected_after_the_minimum_version_is_raised() {
         let registry = open_registry();
         let older = HandshakeMessage { versions: (VERSION_MIN, VERSION_MAX - 1), ..handshake(2, 20, 7) };
-        assert_eq!(registry.verify(None, &older), Ok(VERSION_MAX - 1));
+        assert_eq!(registry.verify_handshake(None, &older), Ok(VERSION_MAX - 1));
         registry.raise_min_version(VERSION_MAX);
-        let rejection = registry.verify(None, &older).unwrap_err();
+        let rejection = registry.verify_handshake(None, &older).unwrap_err();
         assert!(rejection.code == RejectionCode::Version && rejection.text.contains("upgrade the older one"));
         let newer = HandshakeMessage { versions: (VERSION_MIN, VERSION_MAX + 1), ..older };
-        assert_eq!(registry.verify(None, &newer), Ok(VERSION_MAX));
+        assert_eq!(registry.verify_handshake(None, &newer), Ok(VERSION_MAX));
     }
 
     #[test]
@@ -416,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_node_with_the_same_id_or_directory_is_rejected_while_the_first_lives() {
+    fn a_second_node_with_the_same_id_or_directory_is_rejected_while_the_first_is_active() {
         let mut claims = Claims::default();
         let ClaimOutcome::Admitted(first) = admit(&mut claims, 0, &handshake(2, 20, 7), 0) else { panic!() };
         for conflicting in [handshake(2, 21, 8), handshake(2, 20, 8), handshake(3, 20, 8)] {
@@ -446,22 +464,27 @@ mod tests {
             .collect();
         let nodes = BTreeMap::from([(2, None), (3, Some(Uuid::from_u128(31)))]);
         registry.set_members(Members { nodes: nodes.clone(), ..Members::default() });
-        let ended = || claims.iter().map(Claim::is_superseded).collect::<Vec<bool>>();
-        assert_eq!(ended(), [false, true, true]);
+        let superseded_flags = || claims.iter().map(Claim::is_superseded).collect::<Vec<bool>>();
+        assert_eq!(superseded_flags(), [false, true, true]);
         let removed = [Uuid::from_u128(20)].into();
         registry.set_members(Members { nodes, removed, ..Members::default() });
-        assert_eq!(ended(), [true, true, true], "a removed directory is cut off even if its node is listed");
+        assert_eq!(
+            superseded_flags(),
+            [true, true, true],
+            "a removed directory is cut off even if its node is listed"
+        );
     }
 
     #[test]
     fn rejection_is_logged_once_until_a_connection_is_established() {
         let registry = open_registry();
-        let should_log = |code| registry.should_log(2, Direction::Out, code, 0);
+        let should_log = |code| registry.should_log_rejection(2, Direction::Out, code, 0);
         assert!(should_log(RejectionCode::Cluster));
         assert!(!should_log(RejectionCode::Cluster));
         assert!(should_log(RejectionCode::Version));
         for (now_ms, should_log) in [(0, false), (4_999, false), (5_000, true), (5_001, false)] {
-            let duplicate = registry.should_log(2, Direction::In, RejectionCode::DuplicateNode, now_ms);
+            let duplicate =
+                registry.should_log_rejection(2, Direction::In, RejectionCode::DuplicateNode, now_ms);
             assert_eq!(duplicate, should_log, "at {now_ms} ms");
         }
         for (now_ms, should_log) in [(0, false), (99, false), (100, true), (101, false)] {
@@ -482,8 +505,8 @@ mod tests {
             assert_eq!(should_log(RejectionCode::Cluster), should_log_again);
         }
         for node in 0..10_000 {
-            registry.should_log(node, Direction::In, RejectionCode::Stranger, 0);
+            registry.should_log_rejection(node, Direction::In, RejectionCode::Stranger, 0);
         }
-        assert!(registry.lock().logged.len() <= LOGGED_REJECTIONS_MAX);
+        assert!(registry.lock().logged_rejections.len() <= LOGGED_REJECTIONS_MAX);
     }
 }

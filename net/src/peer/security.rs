@@ -8,7 +8,7 @@
 //! - The dialling side never falls back to plaintext.
 //! - A certificate from the trusted CA is not enough, because clients and other nodes also have such
 //!   certificates. The certificate must also be valid for the host of the node that the peer claims to be
-//!   ([`LinkSecurity::verify`]).
+//!   ([`LinkSecurity::verify_certificate`]).
 //! - A new node must be on the host of a known node, or on a host that is allowed to join
 //!   ([`LinkSecurity::check_new_node_host`]).
 
@@ -58,11 +58,11 @@ pub type IsForHost = fn(&CertificateDer<'_>, &str) -> bool;
 /// The security settings of a node's peer connections. The default is plaintext.
 #[derive(Default)]
 pub struct LinkSecurity {
-    secured: Option<TlsSettings>,
+    tls_settings: Option<TlsSettings>,
     /// Rate limit for logging peers that are rejected before they have identified themselves.
     unauthenticated_log: LogRateLimit,
     /// Hosts from which new nodes may join.
-    joining: Vec<String>,
+    allowed_join_hosts: Vec<String>,
 }
 
 struct TlsSettings {
@@ -81,34 +81,34 @@ impl LinkSecurity {
     /// Creates security settings for `mode`.
     #[must_use]
     pub fn new(mode: LinkMode, tls: LinkTls, is_for_host: IsForHost) -> Self {
-        let secured = Some(TlsSettings { mode, tls: Mutex::new(tls), is_for_host });
-        Self { secured, ..Self::default() }
+        let tls_settings = Some(TlsSettings { mode, tls: Mutex::new(tls), is_for_host });
+        Self { tls_settings, ..Self::default() }
     }
 
     /// Allows new nodes to join from these hosts. A leading `*` matches any prefix.
     #[must_use]
     pub fn with_joining(self, hosts: &[String]) -> Self {
-        Self { joining: hosts.iter().map(|host| host.to_ascii_lowercase()).collect(), ..self }
+        Self { allowed_join_hosts: hosts.iter().map(|host| host.to_ascii_lowercase()).collect(), ..self }
     }
 
     /// Returns the mode.
     #[must_use]
     pub fn mode(&self) -> LinkMode {
-        self.secured.as_ref().map_or(LinkMode::Plain, |secured| secured.mode)
+        self.tls_settings.as_ref().map_or(LinkMode::Plain, |tls_settings| tls_settings.mode)
     }
 
     /// Replaces the certificates. New connections use them, and existing connections are unaffected. Has no
     /// effect on a node that was started without certificates.
     pub fn replace(&self, tls: LinkTls) {
-        if let Some(secured) = &self.secured {
-            *secured.tls.lock().unwrap_or_else(PoisonError::into_inner) = tls;
+        if let Some(tls_settings) = &self.tls_settings {
+            *tls_settings.tls.lock().unwrap_or_else(PoisonError::into_inner) = tls;
         }
     }
 
-    /// Returns the current TLS configurations if the mode is `from` or a later one.
-    fn tls(&self, from: LinkMode) -> Option<LinkTls> {
-        let secured = self.secured.as_ref().filter(|secured| secured.mode >= from)?;
-        Some(secured.tls.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    /// Returns the current TLS configurations if the mode is `min_mode` or a later one.
+    fn tls_if_mode_at_least(&self, min_mode: LinkMode) -> Option<LinkTls> {
+        let tls_settings = self.tls_settings.as_ref().filter(|tls_settings| tls_settings.mode >= min_mode)?;
+        Some(tls_settings.tls.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
     /// Whether the rate limit allows logging the rejection of an unidentified peer.
@@ -118,40 +118,43 @@ impl LinkSecurity {
 
     /// Selects the listening side's TLS configuration based on the connection's first byte, or `None` for
     /// plaintext.
-    fn select_server_config(&self, first: u8) -> Result<Option<Arc<ServerConfig>>, DownReason> {
-        if first == HANDSHAKE_RECORD {
-            let tls = self.tls(LinkMode::Accept).ok_or_else(|| DownReason::Security(TLS_TO_PLAIN.to_owned()));
+    fn select_server_config(&self, first_byte: u8) -> Result<Option<Arc<ServerConfig>>, DownReason> {
+        if first_byte == HANDSHAKE_RECORD {
+            let tls = self
+                .tls_if_mode_at_least(LinkMode::Accept)
+                .ok_or_else(|| DownReason::Security(TLS_NOT_ACCEPTED_MESSAGE.to_owned()));
             return tls.map(|tls| Some(tls.server));
         }
         if self.mode() == LinkMode::Require {
-            let rejection = Rejection::new(RejectionCode::Untrusted, PLAIN_TO_TLS.to_owned());
+            let rejection = Rejection::new(RejectionCode::Untrusted, TLS_REQUIRED_MESSAGE.to_owned());
             return Err(DownReason::RefusedByUs(rejection));
         }
         Ok(None)
     }
 
     /// Verifies that the peer's certificate belongs to the node named in its handshake. The certificate is
-    /// checked against the first of these hosts that is available: `known` (the host that the cluster has
+    /// checked against the first of these hosts that is available: `known_host` (the host that the cluster has
     /// recorded for the node), the host in the handshake, and the dialled host.
-    pub(super) fn verify(
+    pub(super) fn verify_certificate(
         &self,
         peer_certificate: Option<&CertificateDer<'_>>,
         theirs: &HandshakeMessage,
-        known: Option<&str>,
-        dialled: Option<&str>,
+        known_host: Option<&str>,
+        dialled_host: Option<&str>,
     ) -> Result<(), Rejection> {
-        let Some(secured) = &self.secured else { return Ok(()) };
+        let Some(tls_settings) = &self.tls_settings else { return Ok(()) };
         let node = theirs.node;
         let reject = |text| Err(Rejection::new(RejectionCode::Untrusted, text));
         let Some(certificate) = peer_certificate else {
             return reject(format!("node {node} presented no certificate: configure one on that node"));
         };
-        let Some(host) = known.or_else(|| theirs.address.as_deref().map(host_of)).or(dialled) else {
+        let Some(host) = known_host.or_else(|| theirs.address.as_deref().map(host_of)).or(dialled_host)
+        else {
             return reject(format!(
                 "node {node} is unknown and sent no address to verify its certificate against"
             ));
         };
-        if (secured.is_for_host)(certificate, host) {
+        if (tls_settings.is_for_host)(certificate, host) {
             return Ok(());
         }
         reject(format!(
@@ -170,8 +173,8 @@ impl LinkSecurity {
         let host = theirs.address.as_deref().map_or("", host_of).to_ascii_lowercase();
         let matches_host =
             |pattern: &String| pattern.strip_prefix('*').map_or(*pattern == host, |end| host.ends_with(end));
-        if self.joining.iter().any(matches_host)
-            || hosts_of_nodes.any(|known| known.eq_ignore_ascii_case(&host))
+        if self.allowed_join_hosts.iter().any(matches_host)
+            || hosts_of_nodes.any(|known_host| known_host.eq_ignore_ascii_case(&host))
         {
             return Ok(());
         }
@@ -190,17 +193,18 @@ impl LinkSecurity {
         receiver: &mut FrameReceiver,
         peer: SocketAddr,
     ) -> Result<(), DownReason> {
-        let mut first = [0];
-        let count = poll_fn(|context| session.socket.poll_read(context, &mut first)).await;
+        let mut first_byte = [0];
+        let count = poll_fn(|context| session.socket.poll_read(context, &mut first_byte)).await;
         if count.map_err(|error| to_down_reason(&error))? == 0 {
             return Err(DownReason::Closed);
         }
-        match self.select_server_config(first[0]) {
-            Ok(Some(config)) => {
-                session.socket.upgrade_to_tls(config, &first).map_err(|failure| failed(&failure))
-            }
+        match self.select_server_config(first_byte[0]) {
+            Ok(Some(config)) => session
+                .socket
+                .upgrade_to_tls(config, &first_byte)
+                .map_err(|failure| tls_down_reason(&failure)),
             Ok(None) => {
-                receiver.decoder.feed(&mut &first[..])?;
+                receiver.decoder.feed(&mut &first_byte[..])?;
                 Ok(())
             }
             Err(reason) => {
@@ -214,11 +218,14 @@ impl LinkSecurity {
 
     /// On the dialling side, performs the TLS handshake with `host` if the mode requires it.
     pub(super) async fn dial(&self, socket: Socket, host: &str) -> Result<Transport, DownReason> {
-        let Some(tls) = self.tls(LinkMode::Dial) else { return Ok(Transport::plain(socket)) };
+        let Some(tls) = self.tls_if_mode_at_least(LinkMode::Dial) else {
+            return Ok(Transport::plain(socket));
+        };
         let Ok(name) = ServerName::try_from(host.to_owned()) else {
             return Err(DownReason::Security(format!("{host:?} is not a valid host name for a certificate")));
         };
-        let transport = Transport::client(socket, tls.client, name).map_err(|failure| failed(&failure))?;
+        let transport =
+            Transport::client(socket, tls.client, name).map_err(|failure| tls_down_reason(&failure))?;
         match poll_fn(|context| transport.poll_handshake(context)).await {
             Ok(()) => Ok(transport),
             Err(error) => Err(match error.kind() {
@@ -231,14 +238,14 @@ impl LinkSecurity {
     }
 }
 
-const TLS_TO_PLAIN: &str = "the dialling node uses TLS, but this node accepts only plaintext peer connections: set links = \
+const TLS_NOT_ACCEPTED_MESSAGE: &str = "the dialling node uses TLS, but this node accepts only plaintext peer connections: set links = \
      \"accept\" on this node before any node dials with TLS";
-const PLAIN_TO_TLS: &str = "the dialling node uses plaintext, but the listening node accepts only TLS: set links = \"dial\" on \
+const TLS_REQUIRED_MESSAGE: &str = "the dialling node uses plaintext, but the listening node accepts only TLS: set links = \"dial\" on \
      both until every node uses TLS";
 pub(super) const TLS_HANDSHAKE_ABORTED: &str = "the other node aborted the TLS handshake: if its peer connections use plaintext, set links = \
      \"accept\" on that node first";
 
-pub(super) fn failed(failure: &TlsFailure) -> DownReason {
+pub(super) fn tls_down_reason(failure: &TlsFailure) -> DownReason {
     DownReason::Security(failure.to_string())
 }
 

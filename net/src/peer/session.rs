@@ -18,20 +18,20 @@ use super::frame::{CONTROL_VERSION, Decoder, Encoder, Frame};
 use super::handshake::{KIND_KEEPALIVE, KIND_PROBE, Rejection};
 use super::liveness::{Due, Liveness};
 use super::registry::Claim;
-use super::security::failed;
+use super::security::tls_down_reason;
 use super::{DownReason, PeerConfig};
 use crate::rt::clock;
 use crate::rt::event::{Event, OneShotReceiver, OneShotSender, oneshot};
 use crate::rt::executor::{sleep, yield_now};
 use crate::rt::scratch::Scratch;
-use crate::rt::transport::{Sent, Transport};
+use crate::rt::transport::{SendOutcome, Transport};
 use crate::rt::writev::OutQueue;
 
 /// The state of one connection, shared by its sending, receiving and timeout futures.
 pub(super) struct Session {
     pub(super) socket: Transport,
     pub(super) config: PeerConfig,
-    out: RefCell<OutQueue>,
+    send_buffer: RefCell<OutQueue>,
     encoder: RefCell<Encoder>,
     liveness: RefCell<Liveness>,
     keepalive_due: Cell<bool>,
@@ -39,7 +39,7 @@ pub(super) struct Session {
     partial_frame_since_ms: Cell<Option<u64>>,
     /// Whether reading is paused because the shard cannot accept frames. The liveness timeout does not apply
     /// meanwhile.
-    pub(super) paused: Cell<bool>,
+    pub(super) is_paused: Cell<bool>,
     /// Wakes the sending part.
     pub(super) wake_sender: Event,
     pub(super) sent_bytes: Cell<u64>,
@@ -47,7 +47,7 @@ pub(super) struct Session {
     /// Probes that await a reply, with their numbers. They are dropped with the session, which wakes the
     /// callers that wait for them.
     probes: RefCell<VecDeque<(u64, OneShotSender<()>)>>,
-    last_probe: Cell<u64>,
+    last_probe_number: Cell<u64>,
 }
 
 impl Session {
@@ -55,24 +55,24 @@ impl Session {
         Self {
             socket,
             config,
-            out: RefCell::default(),
+            send_buffer: RefCell::default(),
             encoder: RefCell::default(),
             liveness: RefCell::new(Liveness::new(config.liveness, clock::monotonic_ms())),
             keepalive_due: Cell::new(false),
             partial_frame_since_ms: Cell::new(None),
-            paused: Cell::new(false),
+            is_paused: Cell::new(false),
             wake_sender: Event::new(),
             sent_bytes: Cell::new(0),
             received_bytes: Cell::new(0),
             probes: RefCell::default(),
-            last_probe: Cell::new(0),
+            last_probe_number: Cell::new(0),
         }
     }
 
     /// Sends a liveness probe. The receiver gets no value if the session ends before the reply arrives.
     pub(super) fn probe(&self) -> OneShotReceiver<()> {
-        let number = self.last_probe.get() + 1;
-        self.last_probe.set(number);
+        let number = self.last_probe_number.get() + 1;
+        self.last_probe_number.set(number);
         let (sender, receiver) = oneshot();
         let mut probes = self.probes.borrow_mut();
         // Removes the probes whose callers have stopped waiting.
@@ -87,14 +87,14 @@ impl Session {
     pub(super) fn on_probe_reply(&self, number: u64) {
         loop {
             let mut probes = self.probes.borrow_mut();
-            if probes.front().is_none_or(|(requested, _)| *requested > number) {
+            if probes.front().is_none_or(|(probe_number, _)| *probe_number > number) {
                 return;
             }
-            let responded = probes.pop_front();
+            let completed_probe = probes.pop_front();
             // Release the borrow before waking the waiter, because waking may run code that sends another
             // probe.
             drop(probes);
-            if let Some((_, sender)) = responded {
+            if let Some((_, sender)) = completed_probe {
                 sender.send(());
             }
         }
@@ -108,7 +108,7 @@ impl Session {
 
     /// Encodes a frame and appends it to the send buffer.
     pub(super) fn enqueue(&self, frame: Frame, version: u16) {
-        let mut out = self.out.borrow_mut();
+        let mut out = self.send_buffer.borrow_mut();
         self.encoder.borrow_mut().encode(frame, version, |slice| out.push(slice));
     }
 
@@ -118,7 +118,7 @@ impl Session {
 
     /// Returns the bytes that are encoded but not yet written to the socket.
     pub(super) fn unsent_bytes(&self) -> usize {
-        self.out.borrow().len_bytes()
+        self.send_buffer.borrow().len_bytes()
     }
 
     /// Queues a keepalive if one is due and nothing else is waiting to be sent.
@@ -130,18 +130,19 @@ impl Session {
 
     /// Sends as much of the send buffer as the socket accepts, and waits if the socket is full.
     pub(super) async fn send(&self) -> io::Result<()> {
-        let (sent, outcome) = self.socket.send(&mut self.out.borrow_mut())?;
-        self.note_sent(sent);
+        let (sent, outcome) = self.socket.send(&mut self.send_buffer.borrow_mut())?;
+        self.record_sent(sent);
         match outcome {
-            Sent::All => return Ok(()),
-            Sent::Yield => {
+            SendOutcome::All => return Ok(()),
+            SendOutcome::Yield => {
                 yield_now().await;
                 return Ok(());
             }
-            Sent::Full => {}
+            SendOutcome::Full => {}
         }
-        let sent = poll_fn(|context| self.socket.poll_send(context, &mut self.out.borrow_mut())).await?;
-        self.note_sent(sent);
+        let sent =
+            poll_fn(|context| self.socket.poll_send(context, &mut self.send_buffer.borrow_mut())).await?;
+        self.record_sent(sent);
         Ok(())
     }
 
@@ -157,18 +158,18 @@ impl Session {
     pub(super) fn reject(self, rejection: &Rejection) {
         self.enqueue_control(rejection.to_frame());
         // Best effort: the connection closes even if the peer does not accept this small frame.
-        let _ = self.socket.send(&mut self.out.borrow_mut());
-        self.socket.finish();
+        let _ = self.socket.send(&mut self.send_buffer.borrow_mut());
+        self.socket.close_gracefully();
     }
 
-    fn note_sent(&self, count: usize) {
+    fn record_sent(&self, count: usize) {
         if count > 0 {
             self.sent_bytes.set(self.sent_bytes.get() + count as u64);
             self.liveness.borrow_mut().sent(clock::monotonic_ms());
         }
     }
 
-    fn note_received(&self, count: usize, within_frame: bool, frame_ended: bool) {
+    fn record_received(&self, count: usize, within_frame: bool, frame_ended: bool) {
         let now_ms = clock::monotonic_ms();
         self.received_bytes.set(self.received_bytes.get() + count as u64);
         self.liveness.borrow_mut().on_receive(now_ms);
@@ -181,7 +182,7 @@ impl Session {
 
     /// Restarts the timeouts when the shard accepts frames again.
     pub(super) fn resume(&self) {
-        self.paused.set(false);
+        self.is_paused.set(false);
         let now_ms = clock::monotonic_ms();
         self.liveness.borrow_mut().on_receive(now_ms);
         if self.partial_frame_since_ms.get().is_some() {
@@ -199,7 +200,7 @@ impl Session {
                 return DownReason::Superseded;
             }
             let now_ms = clock::monotonic_ms();
-            if self.paused.get() {
+            if self.is_paused.get() {
                 self.liveness.borrow_mut().on_receive(now_ms);
             }
             let due = self.liveness.borrow_mut().tick(now_ms);
@@ -211,7 +212,7 @@ impl Session {
                 }
                 Due::Nothing => {}
             }
-            let since_ms = self.partial_frame_since_ms.get().filter(|_| !self.paused.get());
+            let since_ms = self.partial_frame_since_ms.get().filter(|_| !self.is_paused.get());
             if since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= self.config.frame_ms) {
                 return DownReason::Stalled;
             }
@@ -256,14 +257,14 @@ impl FrameReceiver {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Ok(0)) => Poll::Ready(Err(DownReason::Closed)),
             Poll::Ready(Ok(count)) => {
-                let mut left = &buffer[..count];
-                while !left.is_empty() {
-                    self.ready.extend(self.decoder.feed(&mut left)?);
+                let mut remaining = &buffer[..count];
+                while !remaining.is_empty() {
+                    self.ready.extend(self.decoder.feed(&mut remaining)?);
                 }
-                session.note_received(count, self.decoder.is_within_frame(), self.has_ready());
+                session.record_received(count, self.decoder.is_within_frame(), self.has_ready());
                 Poll::Ready(Ok(()))
             }
-            Poll::Ready(Err(error)) => Poll::Ready(socket_error(&error)),
+            Poll::Ready(Err(error)) => Poll::Ready(ignore_transient_error(&error)),
         })
     }
 
@@ -276,12 +277,12 @@ impl FrameReceiver {
             Ok(Some(0)) => return Err(DownReason::Closed),
             Ok(Some(count)) => count,
             Ok(None) => return Ok(false),
-            Err(error) => return socket_error(&error).map(|()| false),
+            Err(error) => return ignore_transient_error(&error).map(|()| false),
         };
         // SAFETY: the kernel has written `count` bytes into that space.
         let frame = unsafe { self.decoder.direct_received(count) }?;
         self.ready.extend(frame);
-        session.note_received(count, self.decoder.is_within_frame(), self.has_ready());
+        session.record_received(count, self.decoder.is_within_frame(), self.has_ready());
         Ok(true)
     }
 }
@@ -289,7 +290,7 @@ impl FrameReceiver {
 /// Converts a socket error into a [`DownReason`].
 pub(super) fn to_down_reason(error: &io::Error) -> DownReason {
     if let Some(failure) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        return failed(failure);
+        return tls_down_reason(failure);
     }
     match error.kind() {
         io::ErrorKind::ConnectionRefused => DownReason::ConnectionRefused,
@@ -299,7 +300,7 @@ pub(super) fn to_down_reason(error: &io::Error) -> DownReason {
     }
 }
 
-fn socket_error(error: &io::Error) -> Result<(), DownReason> {
+fn ignore_transient_error(error: &io::Error) -> Result<(), DownReason> {
     match error.kind() {
         io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock => Ok(()),
         _ => Err(to_down_reason(error)),

@@ -16,7 +16,7 @@ const WARN_EVERY_MS: u64 = 60_000;
 
 /// The candidate addresses of a node.
 #[derive(Debug)]
-pub(super) struct Targets {
+pub(super) struct CandidateAddresses {
     /// `host:port` from the metadata, or as advertised by the node.
     pub(super) address: String,
     /// `host:port` from the node file.
@@ -27,7 +27,7 @@ pub(super) struct Targets {
     outage: Option<(u64, bool)>,
 }
 
-impl Targets {
+impl CandidateAddresses {
     pub(super) fn new(address: &str) -> Self {
         Self { address: address.to_owned(), alternative: None, last_successful: None, outage: None }
     }
@@ -36,14 +36,17 @@ impl Targets {
     pub(super) fn names(&self) -> Vec<String> {
         let alternative = self.alternative.iter().filter(|name| **name != self.address);
         let mut names: Vec<String> = [&self.address].into_iter().chain(alternative).cloned().collect();
-        names.sort_by_key(|name| self.last_successful.as_ref().is_none_or(|(worked, _)| worked != name));
+        names.sort_by_key(|name| {
+            self.last_successful.as_ref().is_none_or(|(last_successful, _)| last_successful != name)
+        });
         names
     }
 
     /// Moves the address that worked last to the front.
-    pub(super) fn order(&self, addresses: &mut [SocketAddr]) {
-        addresses
-            .sort_by_key(|address| self.last_successful.as_ref().is_none_or(|(_, worked)| worked != address));
+    pub(super) fn sort_last_successful_first(&self, addresses: &mut [SocketAddr]) {
+        addresses.sort_by_key(|address| {
+            self.last_successful.as_ref().is_none_or(|(_, last_successful)| last_successful != address)
+        });
     }
 
     /// Records a successful connection. Returns whether the node had been logged as unreachable.
@@ -64,14 +67,14 @@ impl Targets {
 
 /// A failed attempt to connect.
 #[derive(Debug)]
-pub(super) struct Failure {
+pub(super) struct ConnectFailure {
     pub(super) name: String,
     /// None if the name was not resolved.
     pub(super) address: Option<SocketAddr>,
     pub(super) reason: DownReason,
 }
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for ConnectFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.address.filter(|address| address.to_string() != self.name) {
             Some(address) => write!(f, "{} ({address}): {}", self.name, self.reason),
@@ -87,20 +90,20 @@ mod tests {
     #[test]
     fn the_address_that_worked_last_comes_first() {
         let (v6, v4): (SocketAddr, SocketAddr) = ("[::1]:1".parse().unwrap(), "127.0.0.1:1".parse().unwrap());
-        let mut targets = Targets::new("stored:1");
+        let mut targets = CandidateAddresses::new("stored:1");
         targets.alternative = Some("stored:1".into());
         assert_eq!(targets.names(), ["stored:1"]);
         targets.alternative = Some("file:1".into());
         assert_eq!(targets.names(), ["stored:1", "file:1"]);
         targets.record_success("file:1".into(), v4);
         let mut addresses = [v6, v4];
-        targets.order(&mut addresses);
+        targets.sort_last_successful_first(&mut addresses);
         assert_eq!((targets.names(), addresses), (vec!["file:1".into(), "stored:1".into()], [v4, v6]));
     }
 
     #[test]
     fn an_outage_is_logged_after_three_seconds_and_then_once_a_minute() {
-        let mut targets = Targets::new("node:1");
+        let mut targets = CandidateAddresses::new("node:1");
         let address = "127.0.0.1:1".parse().unwrap();
         assert!(!targets.record_failure(0) && !targets.record_success("node:1".into(), address));
         let logged: Vec<u64> = (10..100).filter(|second| targets.record_failure(second * 1_000)).collect();

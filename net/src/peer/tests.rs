@@ -45,31 +45,31 @@ fn long_timeout_config() -> PeerConfig {
     PeerConfig { liveness: LivenessConfig { keepalive_ms: 60, timeout_ms: 5_000 }, ..config() }
 }
 
-type TakeFrame = Box<dyn FnMut(&Frame)>;
+type FrameHandler = Box<dyn FnMut(&Frame)>;
 
 #[derive(Default)]
 struct TestSink {
-    full: Cell<bool>,
+    is_full: Cell<bool>,
     frames: RefCell<Vec<Frame>>,
     /// Optional callback that handles each frame instead of storing it.
-    take: RefCell<Option<TakeFrame>>,
-    ends: RefCell<Vec<(i32, DownReason)>>,
+    frame_handler: RefCell<Option<FrameHandler>>,
+    disconnects: RefCell<Vec<(i32, DownReason)>>,
 }
 
 impl FrameSink for TestSink {
     fn deliver(&self, _from: &PeerInfo, frame: Frame) -> Result<(), Frame> {
-        if self.full.get() {
+        if self.is_full.get() {
             return Err(frame);
         }
-        match &mut *self.take.borrow_mut() {
-            Some(take) => take(&frame),
+        match &mut *self.frame_handler.borrow_mut() {
+            Some(handler) => handler(&frame),
             None => self.frames.borrow_mut().push(frame),
         }
         Ok(())
     }
 
     fn link_down(&self, from: &PeerInfo, reason: &DownReason) {
-        self.ends.borrow_mut().push((from.node, reason.clone()));
+        self.disconnects.borrow_mut().push((from.node, reason.clone()));
     }
 }
 
@@ -102,7 +102,7 @@ fn identity(node: i32) -> Identity {
     }
 }
 
-fn any_member() -> Members {
+fn open_membership() -> Members {
     Members { admits_strangers: true, ..Members::default() }
 }
 
@@ -112,7 +112,7 @@ impl Node {
     }
 
     fn start_at(identity: &Identity, config: PeerConfig, address: SocketAddr) -> Self {
-        Self::serve(Registry::new(identity, any_member()), config, address)
+        Self::serve(Registry::new(identity, open_membership()), config, address)
     }
 
     fn serve(registry: Arc<Registry>, config: PeerConfig, address: SocketAddr) -> Self {
@@ -194,33 +194,33 @@ impl Drop for Node {
     }
 }
 
-fn next(events: &mpsc::Receiver<LinkEvent>) -> LinkEvent {
+fn next_event(events: &mpsc::Receiver<LinkEvent>) -> LinkEvent {
     events.recv_timeout(TIMEOUT).expect("an event of the peer connection")
 }
 
-fn up(events: &mpsc::Receiver<LinkEvent>) -> PeerInfo {
+fn wait_for_up(events: &mpsc::Receiver<LinkEvent>) -> PeerInfo {
     loop {
-        if let LinkEvent::Up(peer) = next(events) {
+        if let LinkEvent::Up(peer) = next_event(events) {
             return peer;
         }
     }
 }
 
-fn down(events: &mpsc::Receiver<LinkEvent>) -> DownReason {
+fn wait_for_down(events: &mpsc::Receiver<LinkEvent>) -> DownReason {
     loop {
-        if let LinkEvent::Down { reason, .. } = next(events) {
+        if let LinkEvent::Down { reason, .. } = next_event(events) {
             return reason;
         }
     }
 }
 
 /// A fake node, driven by the test thread.
-struct Fake {
+struct FakePeer {
     stream: TcpStream,
     decoder: Decoder,
 }
 
-impl Fake {
+impl FakePeer {
     fn new(stream: TcpStream) -> Self {
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self { stream, decoder: Decoder::default() }
@@ -231,7 +231,7 @@ impl Fake {
     }
 
     fn send(&mut self, frame: Frame, version: u16) {
-        let bytes = wire(frame, version);
+        let bytes = encode_frame(frame, version);
         self.stream.write_all(&bytes).unwrap();
     }
 
@@ -256,7 +256,7 @@ impl Fake {
     }
 }
 
-fn wire(frame: Frame, version: u16) -> Vec<u8> {
+fn encode_frame(frame: Frame, version: u16) -> Vec<u8> {
     let mut bytes = Vec::new();
     Encoder::default().encode(frame, version, |slice| bytes.extend_from_slice(&slice));
     bytes
@@ -301,14 +301,14 @@ fn pattern(bytes: usize) -> Bytes {
 }
 
 /// The number of the only frame that is sent in pieces.
-const LONG: u64 = 50_000;
+const LARGE_FRAME_NUMBER: u64 = 50_000;
 
 /// Returns the payload length of a frame. Most frames are small, a few hundred are up to 1 MiB, and one is 32
 /// MiB.
 fn mixed_length(number: u64) -> usize {
     let random = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
     match number {
-        LONG => 32 << 20,
+        LARGE_FRAME_NUMBER => 32 << 20,
         _ if number % 256 == 3 => (random % (1 << (10 + random % 11))) as usize,
         _ => (random % 1_500) as usize,
     }
@@ -325,26 +325,26 @@ fn a_hundred_thousand_frames_in_order() {
     let (done, all_received) = mpsc::channel();
     let expected = pattern.clone();
     two.run(move |shard| {
-        let (mut next, mut has_long) = (0, false);
-        *shard.sink.take.borrow_mut() = Some(Box::new(move |frame| {
+        let (mut next, mut has_large_frame) = (0, false);
+        *shard.sink.frame_handler.borrow_mut() = Some(Box::new(move |frame| {
             let number = frame.group;
-            if number == LONG {
-                has_long = true;
+            if number == LARGE_FRAME_NUMBER {
+                has_large_frame = true;
             } else {
-                next += u64::from(next == LONG);
+                next += u64::from(next == LARGE_FRAME_NUMBER);
                 assert_eq!((number, frame.kind, frame.source_shard), (next, 2, 0));
                 next += 1;
             }
             let (start, bytes) = ((number as usize * 7) % 1_000, mixed_length(number));
             let payload = &expected[start..start + bytes];
             assert!(frame.parts[0] == payload[..bytes / 3] && frame.parts[1] == payload[bytes / 3..]);
-            if next == COUNT && has_long {
+            if next == COUNT && has_large_frame {
                 done.send(()).unwrap();
             }
         }));
     });
     let events = one.dial(2, &two.address.to_string());
-    let peer = up(&events);
+    let peer = wait_for_up(&events);
     assert_eq!((peer.node, peer.directory, peer.shard_count), (2, Uuid::from_u128(2), 1));
     one.run(move |shard| spawn(send_many(shard.link.clone().unwrap(), pattern, COUNT, mixed_length)));
     let result = all_received.recv_timeout(TIMEOUT * 2);
@@ -367,25 +367,25 @@ fn stopped_node_is_detected_immediately_and_reconnected() {
     let address = two.address;
     // Dial by name, to test the lookup as well.
     let events = one.dial(2, &format!("localhost:{}", address.port()));
-    up(&events);
+    wait_for_up(&events);
     one.run(|shard| shard.link.as_ref().unwrap().try_send(Frame::new(1, 0, 1)).unwrap());
     two.wait_for("the frame arrives", |shard| shard.sink.frames.borrow().len() == 1);
     drop(two);
     // Detected by the closed socket. The liveness timeout would report `Silent`.
-    assert_eq!(down(&events), DownReason::Closed);
-    assert_eq!(down(&events), DownReason::ConnectionRefused);
+    assert_eq!(wait_for_down(&events), DownReason::Closed);
+    assert_eq!(wait_for_down(&events), DownReason::ConnectionRefused);
     let rejected = one.run(|shard| shard.link.as_ref().unwrap().try_send(Frame::new(1, 0, 1)).unwrap_err());
     assert_eq!(rejected.reason, NotSentReason::Down);
     std::thread::sleep(Duration::from_millis(300));
     assert!(events.try_recv().is_err(), "repeated failed attempts were each reported");
     let two = Node::start_at(&identity(2), config(), address);
-    up(&events);
+    wait_for_up(&events);
     one.run(|shard| shard.link.as_ref().unwrap().try_send(Frame::new(1, 0, 2)).unwrap());
     two.wait_for("a frame arrives again", |shard| shard.sink.frames.borrow().len() == 1);
     one.run(|shard| shard.link.as_ref().unwrap().stop());
-    assert_eq!(down(&events), DownReason::Stopped);
+    assert_eq!(wait_for_down(&events), DownReason::Stopped);
     two.wait_for("the closed connection is reported", |shard| {
-        *shard.sink.ends.borrow() == [(1, DownReason::Closed)] && shard.incoming.stats().open == 0
+        *shard.sink.disconnects.borrow() == [(1, DownReason::Closed)] && shard.incoming.stats().open == 0
     });
 }
 
@@ -393,23 +393,24 @@ fn stopped_node_is_detected_immediately_and_reconnected() {
 fn every_address_of_a_name_and_the_alternative_address_are_tried() {
     let [one, two, three] = [1, 2, 3].map(|node| Node::start(&identity(node), long_timeout_config()));
     let events = one.dial(2, &format!("two-addresses.test:{}", two.address.port()));
-    assert_eq!((down(&events), up(&events).node), (DownReason::ConnectionRefused, 2));
+    assert_eq!((wait_for_down(&events), wait_for_up(&events).node), (DownReason::ConnectionRefused, 2));
 
     // Node 1's previous address belongs to another node.
     let events = three.dial(1, &two.address.to_string());
-    assert!(matches!(down(&events), DownReason::RefusedByPeer(_) | DownReason::RefusedByUs(_)));
-    let moved = one.address.to_string();
-    three.run(move |shard| shard.link.as_ref().unwrap().set_alternative(&moved));
-    assert_eq!(up(&events).node, 1);
+    assert!(matches!(wait_for_down(&events), DownReason::RefusedByPeer(_) | DownReason::RefusedByUs(_)));
+    let new_address = one.address.to_string();
+    three.run(move |shard| shard.link.as_ref().unwrap().set_alternative(&new_address));
+    assert_eq!(wait_for_up(&events).node, 1);
 }
 
 #[test]
 fn full_sink_causes_backpressure_but_no_liveness_timeout() {
-    let small = PeerConfig { queue_frames_max: 1_000, queue_bytes_max: 4 << 20, ..config() };
-    let (one, two) = (Node::start(&identity(1), small), Node::start(&identity(2), small));
-    two.run(|shard| shard.sink.full.set(true));
+    let small_queue_config = PeerConfig { queue_frames_max: 1_000, queue_bytes_max: 4 << 20, ..config() };
+    let (one, two) =
+        (Node::start(&identity(1), small_queue_config), Node::start(&identity(2), small_queue_config));
+    two.run(|shard| shard.sink.is_full.set(true));
     let events = one.dial(2, &two.address.to_string());
-    up(&events);
+    wait_for_up(&events);
     let payload = Bytes::from(vec![1; 100_000]);
     let (mut sent, mut full_since) = (0u64, None::<Instant>);
     // Continue until the queue has been full for longer than the liveness timeout.
@@ -434,7 +435,7 @@ fn full_sink_causes_backpressure_but_no_liveness_timeout() {
     assert!(events.try_recv().is_err(), "backpressure triggered the liveness timeout");
     assert_eq!(two.run(|shard| shard.sink.frames.borrow().len()), 0);
     two.run(|shard| {
-        shard.sink.full.set(false);
+        shard.sink.is_full.set(false);
         shard.incoming.resume();
     });
     two.wait_for("all frames arrive", move |shard| shard.sink.frames.borrow().len() as u64 == sent);
@@ -457,7 +458,7 @@ fn rejections_are_reported_on_both_sides() {
         let dialling = Node::start(&one, config());
         let listening = Node::start(&other, config());
         let events = dialling.dial(dialled, &listening.address.to_string());
-        let DownReason::RefusedByPeer(rejection) = down(&events) else { panic!("{code:?}") };
+        let DownReason::RefusedByPeer(rejection) = wait_for_down(&events) else { panic!("{code:?}") };
         assert_eq!(rejection.code, code, "{rejection}");
         listening.wait_for("the refusal is counted", |shard| shard.incoming.stats().refused >= 1);
     }
@@ -470,24 +471,24 @@ fn dialling_side_can_reject_and_sends_the_reason() {
         Members { nodes: BTreeMap::from([(2, Some(Uuid::from_u128(99)))]), ..Members::default() };
     one.registry.set_members(registered);
     let events = one.dial(2, &two.address.to_string());
-    let DownReason::RefusedByUs(rejection) = down(&events) else { panic!() };
+    let DownReason::RefusedByUs(rejection) = wait_for_down(&events) else { panic!() };
     assert_eq!(rejection.code, RejectionCode::Directory);
     two.wait_for("the other side receives the refusal", |shard| {
-        let ends = shard.sink.ends.borrow();
+        let ends = shard.sink.disconnects.borrow();
         matches!(ends.first(), Some((1, DownReason::RefusedByPeer(r))) if r.code == RejectionCode::Directory)
     });
     // Once the members are corrected, the connection comes up by itself. A node that is no longer a member is
     // disconnected.
-    one.registry.set_members(any_member());
-    up(&events);
+    one.registry.set_members(open_membership());
+    wait_for_up(&events);
     one.registry.set_members(Members::default());
-    assert_eq!(down(&events), DownReason::Superseded);
+    assert_eq!(wait_for_down(&events), DownReason::Superseded);
 }
 
 #[test]
 fn another_version_is_rejected_in_a_frame_that_any_version_reads() {
     let one = Node::start(&identity(1), config());
-    let mut fake = Fake::dial(one.address);
+    let mut fake = FakePeer::dial(one.address);
     let response = fake.exchange_handshakes(HandshakeMessage { versions: (90, 91), ..handshake(2) });
     assert_eq!(response.kind, KIND_REJECTION);
     assert_eq!(Rejection::from_frame(&response).code, RejectionCode::Version);
@@ -497,44 +498,44 @@ fn another_version_is_rejected_in_a_frame_that_any_version_reads() {
 #[test]
 fn a_second_node_with_an_id_in_use_is_rejected_and_a_second_connection_replaces_the_first() {
     let one = Node::start(&identity(1), long_timeout_config());
-    let mut first = Fake::dial(one.address);
+    let mut first = FakePeer::dial(one.address);
     assert_eq!(first.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
-    let mut duplicate_node = Fake::dial(one.address);
+    let mut duplicate_node = FakePeer::dial(one.address);
     let response = duplicate_node.exchange_handshakes(HandshakeMessage {
         incarnation: 6,
         directory: Uuid::from_u128(77),
         ..handshake(2)
     });
     assert_eq!(Rejection::from_frame(&response).code, RejectionCode::DuplicateNode);
-    let mut second = Fake::dial(one.address);
+    let mut second = FakePeer::dial(one.address);
     assert_eq!(second.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
     assert!(first.receive().is_none(), "the first connection is still open");
     second.send(Frame { source_shard: 1, ..Frame::new(1, 0, 42) }, 1);
     one.wait_for("the second connection's frame arrives", |shard| shard.sink.frames.borrow().len() == 1);
-    assert_eq!(one.run(|shard| shard.sink.ends.borrow().clone()), [(2, DownReason::Superseded)]);
+    assert_eq!(one.run(|shard| shard.sink.disconnects.borrow().clone()), [(2, DownReason::Superseded)]);
 }
 
 #[test]
-fn a_connection_that_breaks_the_protocol_is_closed_and_others_are_not_harmed() {
+fn protocol_violation_closes_only_that_connection() {
     let one = Node::start(&identity(1), long_timeout_config());
     let good = Frame { source_shard: 1, parts: vec![Bytes::from_static(b"payload")], ..Frame::new(1, 0, 1) };
-    let mut corrupt = wire(good.clone(), 1);
+    let mut corrupt = encode_frame(good.clone(), 1);
     *corrupt.last_mut().unwrap() ^= 1;
     let violations: [(Vec<u8>, &str); 4] = [
         (corrupt, "fails its checksum"),
-        (wire(Frame { source_shard: 0, ..good.clone() }, 1), "source shard differs"),
-        (wire(good.clone(), 2), "version 2"),
-        (wire(handshake(2).to_frame(KIND_HELLO), 0), "second handshake"),
+        (encode_frame(Frame { source_shard: 0, ..good.clone() }, 1), "source shard differs"),
+        (encode_frame(good.clone(), 2), "version 2"),
+        (encode_frame(handshake(2).to_frame(KIND_HELLO), 0), "second handshake"),
     ];
     for (bytes, expected) in violations {
-        let mut fake = Fake::dial(one.address);
+        let mut fake = FakePeer::dial(one.address);
         assert_eq!(fake.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
         fake.stream.write_all(&bytes).unwrap();
         assert!(fake.receive().is_none());
-        let (node, reason) = one.run(|shard| shard.sink.ends.borrow_mut().pop().unwrap());
+        let (node, reason) = one.run(|shard| shard.sink.disconnects.borrow_mut().pop().unwrap());
         assert!(node == 2 && reason.to_string().contains(expected), "{reason}");
     }
-    let mut fake = Fake::dial(one.address);
+    let mut fake = FakePeer::dial(one.address);
     fake.exchange_handshakes(handshake(2));
     fake.send(Frame { target_shard: 1, ..good.clone() }, 1);
     fake.send(good, 1);
@@ -545,16 +546,16 @@ fn a_connection_that_breaks_the_protocol_is_closed_and_others_are_not_harmed() {
 #[test]
 fn garbage_and_incomplete_handshakes_are_closed_in_time() {
     let one = Node::start(&identity(1), config());
-    let hello = wire(handshake(2).to_frame(KIND_HELLO), 0);
+    let hello = encode_frame(handshake(2).to_frame(KIND_HELLO), 0);
     let mut inputs: Vec<Vec<u8>> =
         (0..hello.len()).step_by(9).map(|length| hello[..length].to_vec()).collect();
     inputs.push(b"GET / HTTP/1.1\r\n\r\n".to_vec());
     inputs.push(vec![0xFF; 100_000]);
-    inputs.push(wire(Frame::new(1, 0, 0), 1));
-    inputs.push(wire(Frame::new(KIND_KEEPALIVE, 0, 0), 0));
+    inputs.push(encode_frame(Frame::new(1, 0, 0), 1));
+    inputs.push(encode_frame(Frame::new(KIND_KEEPALIVE, 0, 0), 0));
     let mut fakes = Vec::new();
     for input in &inputs {
-        let mut fake = Fake::dial(one.address);
+        let mut fake = FakePeer::dial(one.address);
         // The connection may be closed while the fake node is still writing.
         let _ = fake.stream.write_all(input);
         fakes.push(fake);
@@ -574,23 +575,23 @@ fn connection_stalled_within_a_frame_hits_the_liveness_or_frame_timeout() {
     let liveness = LivenessConfig { keepalive_ms: 60, timeout_ms: 2_000 };
     let one = Node::start(&identity(1), PeerConfig { frame_ms: 3_000, liveness, ..config() });
     let frame = Frame { source_shard: 1, parts: vec![vec![0; 5_000].into()], ..Frame::new(1, 0, 1) };
-    let bytes = wire(frame, 1);
-    let mut silent = Fake::dial(one.address);
+    let bytes = encode_frame(frame, 1);
+    let mut silent = FakePeer::dial(one.address);
     silent.exchange_handshakes(handshake(2));
     silent.stream.write_all(&bytes[..1_000]).unwrap();
     assert!(silent.receive().is_none());
-    assert_eq!(one.run(|shard| shard.sink.ends.borrow_mut().pop().unwrap().1), DownReason::Silent);
-    let mut slow = Fake::dial(one.address);
+    assert_eq!(one.run(|shard| shard.sink.disconnects.borrow_mut().pop().unwrap().1), DownReason::Silent);
+    let mut slow = FakePeer::dial(one.address);
     slow.exchange_handshakes(handshake(2));
-    let began = Instant::now();
+    let started_at = Instant::now();
     for byte in &bytes {
         if slow.stream.write_all(&[*byte]).is_err() {
             break;
         }
         std::thread::sleep(Duration::from_millis(20));
-        assert!(began.elapsed() < TIMEOUT, "a slow sender is never timed out");
+        assert!(started_at.elapsed() < TIMEOUT, "a slow sender is never timed out");
     }
-    assert_eq!(one.run(|shard| shard.sink.ends.borrow_mut().pop().unwrap().1), DownReason::Stalled);
+    assert_eq!(one.run(|shard| shard.sink.disconnects.borrow_mut().pop().unwrap().1), DownReason::Stalled);
 }
 
 #[test]
@@ -598,10 +599,10 @@ fn dialled_node_that_stalls_or_falls_silent_times_out() {
     let one = Node::start(&identity(1), config());
     let port = TcpListener::bind("127.0.0.1:0").unwrap();
     let events = one.dial(2, &port.local_addr().unwrap().to_string());
-    let _mute = port.accept().unwrap();
-    assert_eq!(down(&events), DownReason::ConnectTimeout);
+    let _silent_connection = port.accept().unwrap();
+    assert_eq!(wait_for_down(&events), DownReason::ConnectTimeout);
     // The next node completes the handshake, then freezes like a stopped process.
-    let mut fake = Fake::new(port.accept().unwrap().0);
+    let mut fake = FakePeer::new(port.accept().unwrap().0);
     let hello = fake.receive().unwrap();
     assert_eq!(HandshakeMessage::from_frame(&hello).unwrap().dialled_node, 2);
     // Measure from before the handshake, because this thread may learn late that the connection is up.
@@ -610,9 +611,9 @@ fn dialled_node_that_stalls_or_falls_silent_times_out() {
         HandshakeMessage { source_shard: 0, dialled_node: 2, ..handshake(2) }.to_frame(KIND_WELCOME),
         0,
     );
-    let peer = up(&events);
+    let peer = wait_for_up(&events);
     assert_eq!((peer.node, peer.shard_count), (2, 2));
-    assert_eq!(down(&events), DownReason::Silent);
+    assert_eq!(wait_for_down(&events), DownReason::Silent);
     assert!(since.elapsed() >= Duration::from_millis(500));
 }
 
@@ -631,7 +632,7 @@ fn live_node_responds_to_a_probe_and_disconnect_fails_it() {
     let one = Node::start(&identity(1), long_timeout_config());
     let two = Node::start(&identity(2), long_timeout_config());
     let events = one.dial(2, &two.address.to_string());
-    up(&events);
+    wait_for_up(&events);
     let probes: Vec<_> = (0..3).map(|_| probe(&one)).collect();
     for response in probes {
         assert_eq!(response.recv_timeout(TIMEOUT), Ok(Some(())));
@@ -643,7 +644,7 @@ fn live_node_responds_to_a_probe_and_disconnect_fails_it() {
     one.run(|shard| shard.link.take().unwrap().stop());
     drop(two);
     let events = one.dial(3, &address);
-    let mut fake = Fake::new(port.accept().unwrap().0);
+    let mut fake = FakePeer::new(port.accept().unwrap().0);
     fake.receive().unwrap();
     assert!(
         one.run(|shard| shard.link.as_ref().unwrap().probe().is_none()),
@@ -653,10 +654,10 @@ fn live_node_responds_to_a_probe_and_disconnect_fails_it() {
         HandshakeMessage { source_shard: 0, dialled_node: 3, ..handshake(3) }.to_frame(KIND_WELCOME),
         0,
     );
-    up(&events);
+    wait_for_up(&events);
     let response = probe(&one);
-    let requested = fake.receive().expect("the probe");
-    assert_eq!((requested.kind, requested.group), (KIND_PROBE, 1));
+    let probe_frame = fake.receive().expect("the probe");
+    assert_eq!((probe_frame.kind, probe_frame.group), (KIND_PROBE, 1));
     // A reply with the wrong probe number is ignored.
     fake.send(Frame::new(KIND_PROBE, 0, 0), 0);
     drop(fake);
@@ -671,21 +672,21 @@ fn throughput() {
         let (one, two) = (Node::start(&identity(1), config()), Node::start(&identity(2), config()));
         let (done, all_received) = mpsc::channel();
         two.run(move |shard| {
-            let mut left = count;
-            *shard.sink.take.borrow_mut() = Some(Box::new(move |_| {
-                left -= 1;
-                if left == 0 {
+            let mut remaining = count;
+            *shard.sink.frame_handler.borrow_mut() = Some(Box::new(move |_| {
+                remaining -= 1;
+                if remaining == 0 {
                     done.send(()).unwrap();
                 }
             }));
         });
-        up(&one.dial(2, &two.address.to_string()));
+        wait_for_up(&one.dial(2, &two.address.to_string()));
         let cpu = |node: &Node| node.run(|_| clock::thread_cpu_ns());
-        let (began, cpu_before) = (Instant::now(), (cpu(&one), cpu(&two)));
+        let (started_at, cpu_before) = (Instant::now(), (cpu(&one), cpu(&two)));
         let pattern = pattern(bytes);
         one.run(move |shard| spawn(send_many(shard.link.clone().unwrap(), pattern, count, move |_| bytes)));
         all_received.recv_timeout(TIMEOUT * 4).unwrap();
-        let seconds = began.elapsed().as_secs_f64();
+        let seconds = started_at.elapsed().as_secs_f64();
         let cpu_us = |now: u64, before: u64| (now - before) as f64 / 1e3 / count as f64;
         let line = format!(
             "{bytes} B: {:.2} us per frame, {:.2} GB/s, CPU per frame: sender {:.2} us, receiver {:.2} us\n",

@@ -20,9 +20,9 @@ pub struct DirectFile(Arc<File>);
 
 /// An operation that was started on a file. It runs to completion even if it is dropped.
 #[must_use = "its end tells whether it succeeded"]
-pub struct PendingIo(Step);
+pub struct PendingIo(PendingOperation);
 
-enum Step {
+enum PendingOperation {
     Write(file::PendingWrite),
     Sync(file::PendingSync),
 }
@@ -39,22 +39,22 @@ impl DirectFile {
     /// Starts writing all of `bytes` at `position`. The address, length and position must be aligned as the
     /// file system requires.
     pub fn write(&self, bytes: Bytes, position: u64) -> PendingIo {
-        PendingIo(Step::Write(file::start_write(&self.0, bytes, position, Durability::None)))
+        PendingIo(PendingOperation::Write(file::start_write(&self.0, bytes, position, Durability::None)))
     }
 
     /// Like `write`, followed by a sync that makes the write durable.
     pub fn write_durably(&self, bytes: Bytes, position: u64) -> PendingIo {
-        PendingIo(Step::Write(file::start_write(&self.0, bytes, position, Durability::ThenSync)))
+        PendingIo(PendingOperation::Write(file::start_write(&self.0, bytes, position, Durability::ThenSync)))
     }
 
     /// Starts a write with `RWF_DSYNC`, which makes only these bytes durable.
     pub fn write_dsync(&self, bytes: Bytes, position: u64) -> PendingIo {
-        PendingIo(Step::Write(file::start_write(&self.0, bytes, position, Durability::Dsync)))
+        PendingIo(PendingOperation::Write(file::start_write(&self.0, bytes, position, Durability::Dsync)))
     }
 
     /// Starts a sync that makes all completed writes durable.
     pub fn sync(&self) -> PendingIo {
-        PendingIo(Step::Sync(file::sync(&self.0)))
+        PendingIo(PendingOperation::Sync(file::sync(&self.0)))
     }
 }
 
@@ -72,8 +72,8 @@ impl PendingIo {
     /// the written data is unknown.
     pub async fn end(self) -> Result<(), NotDurable> {
         match self.0 {
-            Step::Write(writing) => writing.end().await,
-            Step::Sync(syncing) => syncing.end().await,
+            PendingOperation::Write(writing) => writing.wait().await,
+            PendingOperation::Sync(syncing) => syncing.wait().await,
         }
     }
 }

@@ -79,14 +79,14 @@ impl Future for Wait<'_> {
 pub struct LocalQueue<T> {
     items: RefCell<VecDeque<T>>,
     capacity: usize,
-    filled: Event,
+    item_pushed: Event,
 }
 
 impl<T> LocalQueue<T> {
     /// A queue that holds at most `capacity` items.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
-        Self { items: RefCell::new(VecDeque::new()), capacity, filled: Event::new() }
+        Self { items: RefCell::new(VecDeque::new()), capacity, item_pushed: Event::new() }
     }
 
     /// Adds an item and wakes the reader. Returns the item if the queue is full.
@@ -97,7 +97,7 @@ impl<T> LocalQueue<T> {
         }
         items.push_back(item);
         drop(items);
-        self.filled.notify();
+        self.item_pushed.notify();
         Ok(())
     }
 
@@ -112,7 +112,7 @@ impl<T> LocalQueue<T> {
             if let Some(item) = self.try_pop() {
                 return item;
             }
-            self.filled.wait().await;
+            self.item_pushed.wait().await;
         }
     }
 
@@ -160,8 +160,8 @@ pub fn oneshot<T>() -> (OneShotSender<T>, OneShotReceiver<T>) {
 impl<T> OneShotSender<T> {
     /// Sends the value and wakes the receiver. If the receiver has been dropped, the value is discarded.
     pub fn send(self, value: T) {
-        let before = self.cell.replace(OneShot::Full(value));
-        if let OneShot::Waiting(waker) = before {
+        let previous_state = self.cell.replace(OneShot::Full(value));
+        if let OneShot::Waiting(waker) = previous_state {
             waker.wake();
         }
     }

@@ -52,7 +52,7 @@ impl<R: Send + 'static> HelperPool<R> {
             let results = results.clone();
             let thread = thread::Builder::new()
                 .name(format!("{name}-{number}"))
-                .spawn(move || work(&queue, &results))?;
+                .spawn(move || run_jobs(&queue, &results))?;
             threads.push(thread);
         }
         Ok(Self { jobs, threads })
@@ -85,7 +85,7 @@ impl<R: Send + 'static> HelperPool<R> {
     }
 }
 
-fn work<R: Send>(queue: &channel::Receiver<Job<R>>, results: &Sender<R>) {
+fn run_jobs<R: Send>(queue: &channel::Receiver<Job<R>>, results: &Sender<R>) {
     let _guard = AbortOnPanic;
     reset_cpu_affinity();
     while let Ok(job) = queue.recv() {

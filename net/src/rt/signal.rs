@@ -24,27 +24,27 @@ fn exit_code(signal: i32) -> i32 {
     128 + signal
 }
 
-/// Starts handling signals. `on_first` runs once on the signal thread, with the name of the signal that
+/// Starts handling signals. `on_shutdown` runs once on the signal thread, with the name of the signal that
 /// requested the shutdown. `on_hangup` runs for each SIGHUP.
 ///
 /// # Errors
 /// If the handlers cannot be registered or the thread cannot be started.
 pub fn listen(
-    on_first: impl FnOnce(&'static str) + Send + 'static,
+    on_shutdown: impl FnOnce(&'static str) + Send + 'static,
     on_hangup: impl Fn() + Send + 'static,
 ) -> io::Result<SignalThread> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
     let handle = signals.handle();
     let thread = thread::Builder::new().name("signals".to_owned()).spawn(move || {
-        let mut on_first = Some(on_first);
+        let mut on_shutdown = Some(on_shutdown);
         for signal in &mut signals {
             if signal == SIGHUP {
                 on_hangup();
                 continue;
             }
             let name = if signal == SIGTERM { "SIGTERM" } else { "SIGINT" };
-            match on_first.take() {
-                Some(first) => first(name),
+            match on_shutdown.take() {
+                Some(callback) => callback(name),
                 None => {
                     tracing::warn!(signal = name, "second signal received: exiting immediately");
                     std::process::exit(exit_code(signal));

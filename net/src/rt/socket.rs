@@ -25,18 +25,18 @@ use super::executor::{Runtime, sleep};
 
 /// Maximum number of reads that discard unread input on close. Together they read 1 MiB, which is more than a
 /// socket usually holds. The limit prevents a client from delaying the close.
-const FINISH_READS_MAX: usize = 64;
-const FINISH_READ_BYTES: usize = 16 << 10;
+const DISCARD_READS_MAX: usize = 64;
+const DISCARD_READ_BYTES: usize = 16 << 10;
 
 pub(crate) enum Socket {
     /// On the event loop: uses ordinary non-blocking system calls when the loop reports readiness.
-    Plain(PlainSocket),
+    EventLoop(EventLoopSocket),
     /// On glommio.
     Glommio(RefCell<TcpStream>),
 }
 
 /// A socket and its readiness registrations with the event loop.
-pub(crate) struct PlainSocket {
+pub(crate) struct EventLoopSocket {
     // Declared before the descriptor, so that the registrations are dropped first.
     readable: Readiness,
     writable: Readiness,
@@ -46,7 +46,7 @@ pub(crate) struct PlainSocket {
     descriptor: OwnedFd,
 }
 
-impl PlainSocket {
+impl EventLoopSocket {
     fn new(descriptor: OwnedFd) -> Self {
         Self {
             readable: Readiness::new(Direction::Read),
@@ -109,7 +109,7 @@ impl Socket {
     /// Adopts a connected socket on the calling shard.
     pub(crate) fn adopt(socket: OwnedFd) -> Self {
         match Runtime::current() {
-            Runtime::Ring | Runtime::Epoll => Self::Plain(PlainSocket::new(socket)),
+            Runtime::Ring | Runtime::Epoll => Self::EventLoop(EventLoopSocket::new(socket)),
             Runtime::Glommio => {
                 // SAFETY: this function owns the descriptor and transfers ownership to the stream.
                 let stream = unsafe { TcpStream::from_raw_fd(socket.into_raw_fd()) };
@@ -127,7 +127,7 @@ impl Socket {
                     sleep(timeout).await;
                     Err(io::ErrorKind::TimedOut.into())
                 };
-                Self::Plain(or(PlainSocket::connect(address), timeout_future).await?)
+                Self::EventLoop(or(EventLoopSocket::connect(address), timeout_future).await?)
             }
             Runtime::Glommio => {
                 let stream = TcpStream::connect_timeout(address, timeout).await.map_err(io::Error::from)?;
@@ -141,14 +141,14 @@ impl Socket {
     /// Reads the available bytes. Waits first if the last read drained the socket.
     pub(crate) fn poll_read(&self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         match self {
-            Self::Plain(socket) => socket.poll_read(context, buffer),
+            Self::EventLoop(socket) => socket.poll_read(context, buffer),
             Self::Glommio(stream) => Pin::new(&mut *stream.borrow_mut()).poll_read(context, buffer),
         }
     }
 
     pub(crate) fn poll_write(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
-            Self::Plain(socket) => socket.poll_write(context, bytes),
+            Self::EventLoop(socket) => socket.poll_write(context, bytes),
             Self::Glommio(stream) => Pin::new(&mut *stream.borrow_mut()).poll_write(context, bytes),
         }
     }
@@ -164,7 +164,7 @@ impl Socket {
     /// Runs `action` on the descriptor.
     pub(crate) fn with_descriptor<R>(&self, action: impl FnOnce(BorrowedFd<'_>) -> R) -> R {
         match self {
-            Self::Plain(socket) => action(socket.descriptor.as_fd()),
+            Self::EventLoop(socket) => action(socket.descriptor.as_fd()),
             Self::Glommio(stream) => {
                 let stream = stream.borrow();
                 // SAFETY: the stream owns the descriptor and is borrowed, hence open, for the length of the
@@ -179,20 +179,20 @@ impl Socket {
     ///
     /// A duplicate is needed because glommio's stream cannot release its own descriptor. Dropping the stream
     /// cancels its polls on this shard's ring, but does not affect the connection. Do not call
-    /// [`Self::finish`] on this socket afterwards, because both descriptors refer to the same connection.
+    /// [`Self::close_gracefully`] on this socket afterwards, because both descriptors refer to the same connection.
     pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {
         self.with_descriptor(|socket| Ok(rustix::io::fcntl_dupfd_cloexec(socket, 3)?))
     }
 
     /// Closes gracefully, so that sent data arrives even if the client sent more than was read.
-    pub(crate) fn finish(self) {
+    pub(crate) fn close_gracefully(self) {
         // Closing with unread input makes the kernel send a reset, which can overtake the last responses.
         // Discard the input first.
         self.with_descriptor(|socket| {
             // The peer may be gone; an error then does no harm.
             let _ = shutdown(socket, Shutdown::Write);
-            let mut sink = [0u8; FINISH_READ_BYTES];
-            for _ in 0..FINISH_READS_MAX {
+            let mut sink = [0u8; DISCARD_READ_BYTES];
+            for _ in 0..DISCARD_READS_MAX {
                 match recv(socket, &mut sink[..], RecvFlags::DONTWAIT) {
                     Ok((_, count)) if count > 0 => {}
                     _ => break,

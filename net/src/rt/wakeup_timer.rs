@@ -32,15 +32,15 @@ const MISSED_WAKEUP_THRESHOLD_NS: u64 = 1_000_000;
 
 #[derive(Default)]
 struct WakeupTimer {
-    outstanding: Cell<usize>,
+    outstanding_count: Cell<usize>,
     /// Set by any activity since the last tick.
-    touched: Cell<bool>,
-    quiet: Cell<bool>,
+    has_activity: Cell<bool>,
+    is_idle: Cell<bool>,
     /// Deadline of the current timer, in monotonic nanoseconds.
-    due_ns: Cell<u64>,
+    deadline_ns: Cell<u64>,
     missed_wakeups: Cell<u64>,
     ticks: Cell<u64>,
-    worst_tick_late_ns: Cell<u64>,
+    max_tick_delay_ns: Cell<u64>,
     restart: Event,
 }
 
@@ -48,13 +48,13 @@ thread_local! {
     static TIMEKEEPER: RefCell<Option<Rc<WakeupTimer>>> = const { RefCell::new(None) };
 }
 
-fn with<R>(action: impl FnOnce(&Rc<WakeupTimer>) -> R) -> Option<R> {
+fn with_wakeup_timer<R>(action: impl FnOnce(&Rc<WakeupTimer>) -> R) -> Option<R> {
     TIMEKEEPER.with(|cell| cell.borrow().as_ref().map(action))
 }
 
 /// Counters of the shard's wake-up timer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SafetyStats {
+pub struct WakeupTimerStats {
     /// Ticks of the timer.
     pub ticks: u64,
     /// Number of mailbox wake-ups that were delivered only after a tick, although they were signalled more
@@ -68,14 +68,14 @@ pub struct SafetyStats {
 
 /// Counters of the calling shard's timer.
 #[must_use]
-pub fn stats() -> SafetyStats {
-    if let Some(worst_tick_late_ns) = event_loop::worst_late_ns() {
-        return SafetyStats { worst_tick_late_ns, ..SafetyStats::default() };
+pub fn stats() -> WakeupTimerStats {
+    if let Some(worst_tick_late_ns) = event_loop::max_timer_delay_ns() {
+        return WakeupTimerStats { worst_tick_late_ns, ..WakeupTimerStats::default() };
     }
-    with(|wakeup_timer| SafetyStats {
+    with_wakeup_timer(|wakeup_timer| WakeupTimerStats {
         ticks: wakeup_timer.ticks.get(),
         rescues: wakeup_timer.missed_wakeups.get(),
-        worst_tick_late_ns: wakeup_timer.worst_tick_late_ns.get(),
+        worst_tick_late_ns: wakeup_timer.max_tick_delay_ns.get(),
     })
     .unwrap_or_default()
 }
@@ -90,34 +90,36 @@ pub struct Outstanding {
 /// flight, an I/O operation, or an awaited reply from another shard.
 #[must_use]
 pub fn outstanding() -> Outstanding {
-    with(|wakeup_timer| {
-        wakeup_timer.outstanding.set(wakeup_timer.outstanding.get() + 1);
-        wakeup_timer.touch();
+    with_wakeup_timer(|wakeup_timer| {
+        wakeup_timer.outstanding_count.set(wakeup_timer.outstanding_count.get() + 1);
+        wakeup_timer.record_activity();
     });
     Outstanding { _private: () }
 }
 
 impl Drop for Outstanding {
     fn drop(&mut self) {
-        with(|wakeup_timer| wakeup_timer.outstanding.set(wakeup_timer.outstanding.get().saturating_sub(1)));
+        with_wakeup_timer(|wakeup_timer| {
+            wakeup_timer.outstanding_count.set(wakeup_timer.outstanding_count.get().saturating_sub(1))
+        });
     }
 }
 
 impl WakeupTimer {
-    fn touch(&self) {
-        self.touched.set(true);
-        if self.quiet.get() {
+    fn record_activity(&self) {
+        self.has_activity.set(true);
+        if self.is_idle.get() {
             self.restart.notify();
         }
     }
 }
 
 /// Records that a mailbox woke at `now_ns` after being signalled at `signalled_ns`.
-pub(super) fn note_wake(signalled_ns: u64, now_ns: u64) {
-    with(|wakeup_timer| {
-        wakeup_timer.touch();
-        let due_ns = wakeup_timer.due_ns.get();
-        if signalled_ns + MISSED_WAKEUP_THRESHOLD_NS < due_ns && due_ns <= now_ns {
+pub(super) fn record_mailbox_wakeup(signalled_ns: u64, now_ns: u64) {
+    with_wakeup_timer(|wakeup_timer| {
+        wakeup_timer.record_activity();
+        let deadline_ns = wakeup_timer.deadline_ns.get();
+        if signalled_ns + MISSED_WAKEUP_THRESHOLD_NS < deadline_ns && deadline_ns <= now_ns {
             wakeup_timer.missed_wakeups.set(wakeup_timer.missed_wakeups.get() + 1);
         }
     });
@@ -133,22 +135,25 @@ pub(super) fn start() {
 async fn run(wakeup_timer: Rc<WakeupTimer>) {
     let mut idle_intervals = 0;
     loop {
-        let quiet = idle_intervals >= IDLE_INTERVALS;
-        wakeup_timer.quiet.set(quiet);
-        let interval_ms = if quiet { QUIET_INTERVAL_MS } else { ACTIVE_INTERVAL_MS };
-        wakeup_timer.due_ns.set(clock::monotonic_ns() + interval_ms * 1_000_000);
+        let is_idle = idle_intervals >= IDLE_INTERVALS;
+        wakeup_timer.is_idle.set(is_idle);
+        let interval_ms = if is_idle { QUIET_INTERVAL_MS } else { ACTIVE_INTERVAL_MS };
+        wakeup_timer.deadline_ns.set(clock::monotonic_ns() + interval_ms * 1_000_000);
         let tick = async {
             sleep(Duration::from_millis(interval_ms)).await;
         };
-        if quiet {
+        if is_idle {
             future::or(tick, wakeup_timer.restart.wait()).await;
         } else {
             tick.await;
         }
         wakeup_timer.ticks.set(wakeup_timer.ticks.get() + 1);
-        let late_ns = clock::monotonic_ns().saturating_sub(wakeup_timer.due_ns.get());
-        wakeup_timer.worst_tick_late_ns.set(wakeup_timer.worst_tick_late_ns.get().max(late_ns));
-        let active = wakeup_timer.touched.take() || wakeup_timer.outstanding.get() > 0;
-        idle_intervals = if active { 0 } else { idle_intervals.saturating_add(1) };
+        let tick_delay_ns = clock::monotonic_ns().saturating_sub(wakeup_timer.deadline_ns.get());
+        wakeup_timer.max_tick_delay_ns.set(wakeup_timer.max_tick_delay_ns.get().max(tick_delay_ns));
+        let is_active = wakeup_timer.has_activity.take() || wakeup_timer.outstanding_count.get() > 0;
+        idle_intervals = if is_active { 0 } else { idle_intervals.saturating_add(1) };
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::rt_wakeup_timer::*;

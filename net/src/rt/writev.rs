@@ -51,9 +51,9 @@ pub struct OutQueue {
     slices: VecDeque<Bytes>,
     bytes: usize,
     /// Number of slices at the front that [`OutQueue::detach`] has handled.
-    detached: usize,
+    detached_count: usize,
     /// Whether `sendfile` is off for this queue.
-    always_copies: bool,
+    is_sendfile_disabled: bool,
 }
 
 impl OutQueue {
@@ -69,12 +69,12 @@ impl OutQueue {
     /// receive call would have to read the cold pages instead, which lowers the client's throughput.
     #[must_use]
     pub fn between(local: IpAddr, peer: IpAddr) -> Self {
-        Self { always_copies: local == peer, ..Self::default() }
+        Self { is_sendfile_disabled: local == peer, ..Self::default() }
     }
 
     /// Returns the file and position from which `slice` is sent, or `None` if it is copied.
-    fn origin(&self, slice: &[u8]) -> Option<(Arc<File>, u64)> {
-        FIND_ORIGIN.get().filter(|_| !self.always_copies && slice.len() >= SENDFILE_BYTES_MIN)?(slice)
+    fn sendfile_source(&self, slice: &[u8]) -> Option<(Arc<File>, u64)> {
+        FIND_ORIGIN.get().filter(|_| !self.is_sendfile_disabled && slice.len() >= SENDFILE_BYTES_MIN)?(slice)
     }
 
     /// Adds bytes at the end; an empty slice is dropped.
@@ -91,14 +91,14 @@ impl OutQueue {
     /// whether slices remain to be copied.
     pub fn detach(&mut self, bytes_max: usize) -> bool {
         let mut copied = 0;
-        while let Some(slice) = self.slices.get_mut(self.detached).filter(|_| copied < bytes_max) {
+        while let Some(slice) = self.slices.get_mut(self.detached_count).filter(|_| copied < bytes_max) {
             if slice.len() <= DETACH_BYTES_MAX {
                 *slice = Bytes::copy_from_slice(slice);
                 copied += slice.len();
             }
-            self.detached += 1;
+            self.detached_count += 1;
         }
-        self.detached < self.slices.len()
+        self.detached_count < self.slices.len()
     }
 
     /// Returns the number of queued bytes.
@@ -121,21 +121,26 @@ impl OutQueue {
 
     /// Returns the bytes to offer to a full socket. This is the oldest slice, or only its beginning if the
     /// slice would be sent with `sendfile`.
-    pub(super) fn probe(&self) -> &[u8] {
+    pub(super) fn writability_probe(&self) -> &[u8] {
         let first = self.first();
-        if self.origin(first).is_some() { &first[..PROBE_BYTES] } else { first }
+        if self.sendfile_source(first).is_some() { &first[..PROBE_BYTES] } else { first }
     }
 
-    /// Calls `action` with the next bytes as one contiguous slice. A slice of at least `joined_bytes` is passed
-    /// without copying, limited to `max` bytes. Smaller slices are concatenated up to `joined_bytes`.
-    pub(super) fn with_next<R>(&self, joined_bytes: usize, max: usize, action: impl FnOnce(&[u8]) -> R) -> R {
+    /// Calls `action` with the next bytes as one contiguous slice. A slice of at least `coalesce_bytes` is passed
+    /// without copying, limited to `max` bytes. Smaller slices are concatenated up to `coalesce_bytes`.
+    pub(super) fn with_next_chunk<R>(
+        &self,
+        coalesce_bytes: usize,
+        max: usize,
+        action: impl FnOnce(&[u8]) -> R,
+    ) -> R {
         let first = self.first();
-        if first.len() >= joined_bytes || self.slices.len() == 1 {
-            return action(&first[..first.len().min(max.max(joined_bytes))]);
+        if first.len() >= coalesce_bytes || self.slices.len() == 1 {
+            return action(&first[..first.len().min(max.max(coalesce_bytes))]);
         }
-        let mut joined = Vec::with_capacity(joined_bytes.min(self.bytes));
+        let mut joined = Vec::with_capacity(coalesce_bytes.min(self.bytes));
         for slice in &self.slices {
-            let free_bytes = joined_bytes - joined.len();
+            let free_bytes = coalesce_bytes - joined.len();
             joined.extend_from_slice(&slice[..slice.len().min(free_bytes)]);
             if slice.len() >= free_bytes {
                 break;
@@ -158,7 +163,7 @@ impl OutQueue {
             }
             sent -= first.len();
             self.slices.pop_front();
-            self.detached = self.detached.saturating_sub(1);
+            self.detached_count = self.detached_count.saturating_sub(1);
         }
     }
 }
@@ -216,8 +221,10 @@ fn send_once(
         return (first.len(), send(socket, first, flags));
     }
     let mut count = queue.slices.len().min(SLICES_PER_CALL);
-    if let Some(before) = queue.slices.range(1..count).position(|slice| queue.origin(slice).is_some()) {
-        count = before + 1;
+    if let Some(position) =
+        queue.slices.range(1..count).position(|slice| queue.sendfile_source(slice).is_some())
+    {
+        count = position + 1;
         flags |= SendFlags::MORE;
     }
     let mut slices = [IoSlice::new(&[]); SLICES_PER_CALL];
@@ -233,7 +240,7 @@ fn send_once(
 /// Sends the first slice with `sendfile`. Returns `None` if the slice has to be copied instead.
 fn send_once_from_file(socket: BorrowedFd<'_>, queue: &OutQueue) -> Option<rustix::io::Result<usize>> {
     let slice = queue.first();
-    let (file, mut position) = queue.origin(slice)?;
+    let (file, mut position) = queue.sendfile_source(slice)?;
     // `sendfile` has no non-blocking flag, so make the socket non-blocking.
     rustix::io::ioctl_fionbio(socket, true).ok()?;
     match rustix::fs::sendfile(socket, &file, Some(&mut position), slice.len()) {
@@ -262,15 +269,15 @@ mod tests {
         }
         assert_eq!(queue.len_bytes(), expected.len());
         let mut got = Vec::new();
-        let mut stalls = 0;
+        let mut send_calls = 0;
         while !queue.is_empty() {
             let sent = send_some(sender.as_fd(), &mut queue).unwrap();
             let mut chunk = vec![0; sent];
             receiver.read_exact(&mut chunk).unwrap();
             got.extend_from_slice(&chunk);
-            stalls += 1;
+            send_calls += 1;
         }
-        assert!(stalls > 1, "the socket accepted everything at once, so partial writes were not tested");
+        assert!(send_calls > 1, "the socket accepted everything at once, so partial writes were not tested");
         assert_eq!(got, expected);
     }
 

@@ -135,10 +135,10 @@ mod tests {
     fn all_encodings_and_line_endings_give_the_same_text() {
         for ending in ["\n", "\r\n", "\r"] {
             let text = TEXT.replace('\n', ending);
-            let marked = format!("\u{feff}{text}");
-            let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
-            for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
+            let text_with_bom = format!("\u{feff}{text}");
+            let little: Vec<u8> = text_with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big: Vec<u8> = text_with_bom.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [text.as_bytes(), text_with_bom.as_bytes(), &little, &big] {
                 assert_eq!(decode(bytes, Latin1::Nowhere).unwrap(), TEXT, "{bytes:?}");
             }
         }

@@ -24,14 +24,14 @@ mod tests {
 
     #[test]
     fn only_a_leading_tilde_component_is_the_home_directory() {
-        for (written, suggestion) in [
+        for (input, expected) in [
             ("~", "/home/me"),
             ("~/certs/ca.pem", "/home/me/certs/ca.pem"),
             ("~other/ca.pem", "~other/ca.pem"),
             ("certs/~/ca.pem", "certs/~/ca.pem"),
             ("/~/ca.pem", "/~/ca.pem"),
         ] {
-            assert_eq!(expand(Path::new(written), Some(Path::new("/home/me"))), Path::new(suggestion));
+            assert_eq!(expand(Path::new(input), Some(Path::new("/home/me"))), Path::new(expected));
         }
         assert_eq!(expand(Path::new("~/ca.pem"), None), Path::new("~/ca.pem"));
     }

@@ -26,11 +26,11 @@ impl LogRateLimit {
     /// Like [`Self::is_due`], for code that is given the monotonic time. Use only one of the two on a value.
     pub fn is_due_at(&self, now_ms: u64) -> bool {
         let next_ms = self.next_ms.load(Ordering::Relaxed);
-        let later_ms = now_ms + LOG_INTERVAL_MS;
-        let try_advance = |next_ms, later_ms| {
-            self.next_ms.compare_exchange(next_ms, later_ms, Ordering::Relaxed, Ordering::Relaxed)
+        let new_next_ms = now_ms + LOG_INTERVAL_MS;
+        let try_advance = |next_ms, new_next_ms| {
+            self.next_ms.compare_exchange(next_ms, new_next_ms, Ordering::Relaxed, Ordering::Relaxed)
         };
-        now_ms >= next_ms && try_advance(next_ms, later_ms).is_ok()
+        now_ms >= next_ms && try_advance(next_ms, new_next_ms).is_ok()
     }
 }
 

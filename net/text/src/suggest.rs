@@ -7,11 +7,11 @@ const EDITS_MAX: usize = 8;
 /// third of the name's length.
 #[must_use]
 pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let allowed = (name.chars().count() / 3 + 1).min(EDITS_MAX);
+    let max_edits = (name.chars().count() / 3 + 1).min(EDITS_MAX);
     candidates
         .into_iter()
         .map(|candidate| (edit_distance(name, candidate), candidate))
-        .filter(|(edits, _)| *edits <= allowed)
+        .filter(|(edits, _)| *edits <= max_edits)
         .min()
         .map(|(_, candidate)| candidate)
 }

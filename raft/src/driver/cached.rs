@@ -32,58 +32,59 @@ impl Driver {
         if is_replicating {
             progress.ins.free_to(index.0);
         }
-        let is_freed = was_full && !progress.ins.full();
+        let is_window_freed = was_full && !progress.ins.full();
         if is_planted(Bug::CachedCountsAsMatched) {
             progress.maybe_update(index.0);
         }
-        match group.cached.iter_mut().find(|(peer, _)| *peer == from) {
-            Some((_, known)) => *known = index.max(*known),
-            None => group.cached.push((from, index)),
+        match group.write_cache_indexes.iter_mut().find(|(peer, _)| *peer == from) {
+            Some((_, cached_index)) => *cached_index = index.max(*cached_index),
+            None => group.write_cache_indexes.push((from, index)),
         }
-        if is_freed && may_send {
+        if is_window_freed && may_send {
             group.flush_proposals();
             group.node.raft.send_append(from.0);
             self.mark_dirty(slot);
         }
     }
 
-    /// Returns the index up to which every voter holds the log on disk or in its write cache. `own` is the
+    /// Returns the index up to which every voter holds the log on disk or in its write cache. `own_cached_index` is the
     /// index up to which this replica holds it. Returns `None` if this replica does not lead, or while some
     /// voter would recover an outdated membership if it restarted.
     #[must_use]
-    pub fn held_by_all(&self, group: RaftGroupId, own: RaftIndex) -> Option<RaftIndex> {
+    pub fn held_by_all(&self, group: RaftGroupId, own_cached_index: RaftIndex) -> Option<RaftIndex> {
         let group = self.group(group)?;
         let (raft, configuration) = (&group.node.raft, &group.storage().configuration);
-        let mut stable_at = group.members_stable_at?;
+        let mut members_stable_index = group.stable_membership_index?;
         if is_planted(Bug::EarlyAfterChange) {
-            stable_at = RaftIndex(0);
+            members_stable_index = RaftIndex(0);
         } else if raft.has_pending_conf() || !configuration.voters_outgoing.is_empty() {
             return None;
         }
-        let held_by = |voter: &u64| {
+        let replicated_index_of = |voter: &u64| {
             let matched = RaftIndex(raft.prs().get(*voter)?.matched);
-            let reported = group.cached.iter().find(|(peer, _)| peer.0 == *voter).map(|(_, index)| *index);
-            let cached = if *voter == group.peer.0 { own } else { reported.unwrap_or_default() };
-            (matched >= stable_at).then_some(matched.max(cached))
+            let reported =
+                group.write_cache_indexes.iter().find(|(peer, _)| peer.0 == *voter).map(|(_, index)| *index);
+            let cached = if *voter == group.peer.0 { own_cached_index } else { reported.unwrap_or_default() };
+            (matched >= members_stable_index).then_some(matched.max(cached))
         };
-        let held = configuration.voters.iter().map(held_by);
+        let replicated_indexes = configuration.voters.iter().map(replicated_index_of);
         if is_planted(Bug::EarlyByMajority) {
-            let mut held: Vec<_> = held.collect();
-            held.sort_unstable();
-            return held[(held.len() - 1) / 2];
+            let mut replicated_indexes: Vec<_> = replicated_indexes.collect();
+            replicated_indexes.sort_unstable();
+            return replicated_indexes[(replicated_indexes.len() - 1) / 2];
         }
         // `None` sorts before every index, so one `None` makes the result `None`.
-        held.min()?
+        replicated_indexes.min()?
     }
 }
 
 impl Group {
-    /// Sets `members_stable_at` to the index of the first entry after an election or a membership change.
+    /// Sets `stable_membership_index` to the index of the first entry after an election or a membership change.
     /// That entry reaches each voter together with a commit index that covers all membership changes so far.
     /// A voter that has synced the entry therefore recovers the current membership.
-    pub(super) fn note_members_changed(&mut self) {
-        if self.members_stable_at.is_none() && matches!(self.leadership(), Leadership::Leader { .. }) {
-            self.members_stable_at = Some(self.last_index().next());
+    pub(super) fn update_members_stable_index(&mut self) {
+        if self.stable_membership_index.is_none() && matches!(self.leadership(), Leadership::Leader { .. }) {
+            self.stable_membership_index = Some(self.last_index().next());
         }
     }
 }

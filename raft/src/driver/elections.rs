@@ -26,8 +26,8 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Driver;
-use super::election_limit::{Cause, PERMIT_MS};
-use crate::group::peers::{Election, UnreachablePeer};
+use super::election_limit::{ElectionCause, PERMIT_LIFETIME_MS};
+use crate::group::peers::{ScheduledElection, UnreachablePeer};
 
 /// Maximum number of elections that one tick starts, about a millisecond of work. The rest start in the next
 /// call, after messages have been handled.
@@ -45,10 +45,10 @@ const DISCONNECT_GRACE_MS: u64 = 30;
 const JITTER_MS: u64 = 8;
 
 /// Delay before the first retry. It doubles with each further retry.
-const RETRY_MS: u64 = 15;
+const ELECTION_RETRY_MS: u64 = 15;
 
 /// Maximum number of attempts, after which the regular Raft election timer takes over.
-const TRIES_MAX: u32 = 6;
+const ELECTION_ATTEMPTS_MAX: u32 = 6;
 
 /// The fields of a message that are still needed after raft-rs has consumed it.
 pub(super) struct MessageSummary {
@@ -65,7 +65,7 @@ impl MessageSummary {
     }
 
     /// Returns whether the message is a vote or pre-vote response.
-    pub(super) fn is_vote(&self) -> bool {
+    pub(super) fn is_vote_response(&self) -> bool {
         matches!(self.kind, MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse)
     }
 }
@@ -74,10 +74,10 @@ impl Driver {
     /// Records that the connection to a peer's node is down.
     ///
     /// If the peer was the leader, this replica starts an election. The lower this replica's `rank` among the
-    /// remaining replicas, the sooner the election starts. `rejected` means that the peer's process is known
+    /// remaining replicas, the sooner the election starts. `is_process_dead` means that the peer's process is known
     /// to be gone. The call may be repeated when the caller learns more about the failure. If this replica
     /// leads, the peer does not count towards its quorum until the peer responds again.
-    pub fn peer_lost(&mut self, group: RaftGroupId, peer: PeerId, rank: usize, rejected: bool) {
+    pub fn peer_lost(&mut self, group: RaftGroupId, peer: PeerId, rank: usize, is_process_dead: bool) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
         if peer == group.peer {
@@ -85,24 +85,26 @@ impl Driver {
         }
         group.flush_proposals();
         let is_current_leader = group.node.raft.leader_id == peer.0;
-        let was_former_leader =
-            group.unreachable_peers.iter().any(|lost| lost.peer == peer && lost.was_leader);
-        let lost = UnreachablePeer {
+        let was_former_leader = group
+            .unreachable_peers
+            .iter()
+            .any(|unreachable_peer| unreachable_peer.peer == peer && unreachable_peer.was_leader);
+        let unreachable_peer = UnreachablePeer {
             peer,
             rank,
-            is_process_dead: rejected,
+            is_process_dead,
             was_leader: is_current_leader || was_former_leader,
         };
-        group.mark_unreachable(lost);
-        let leads = group.node.raft.state == StateRole::Leader;
+        group.mark_unreachable(unreachable_peer);
+        let is_leader = group.node.raft.state == StateRole::Leader;
         self.mark_dirty(slot);
-        if leads {
+        if is_leader {
             self.set_straggler(slot, peer, false);
-        } else if lost.was_leader {
+        } else if unreachable_peer.was_leader {
             self.wake(slot);
         }
-        if lost.was_leader {
-            self.on_leader_lost(slot, lost);
+        if unreachable_peer.was_leader {
+            self.on_leader_lost(slot, unreachable_peer);
         }
     }
 
@@ -112,26 +114,28 @@ impl Driver {
         self.election_limit.on_peer_connected();
         // Keep any scheduled election, because the peer may have restarted and lost its leadership.
         let group = self.group_at(slot);
-        group.unreachable_peers.retain(|lost| lost.peer != peer);
+        group.unreachable_peers.retain(|unreachable_peer| unreachable_peer.peer != peer);
         // The peer may lack entries, or may have restarted and not know the leader.
         if group.node.raft.state == StateRole::Leader {
             self.set_straggler(slot, peer, true);
         }
     }
 
-    fn on_leader_lost(&mut self, slot: usize, lost: UnreachablePeer) {
+    fn on_leader_lost(&mut self, slot: usize, unreachable_peer: UnreachablePeer) {
         let now_ms = self.now_ms;
         let group = self.group_at(slot);
-        group.forget_leader(lost.peer);
+        group.forget_leader(unreachable_peer.peer);
         if group.node.raft.leader_id != raft::INVALID_ID || !group.node.raft.promotable() {
             return;
         }
-        let rank = u64::try_from(lost.rank).unwrap_or(u64::MAX).min(64);
-        let grace_ms = if lost.is_process_dead { 0 } else { DISCONNECT_GRACE_MS };
-        let due_ms =
-            now_ms + self.config.scaled(grace_ms + rank * RANK_DELAY_MS) + self.jitter_ms(slot, rank);
-        let earlier = self.group_at(slot).election.map_or(due_ms, |election| election.due_ms.min(due_ms));
-        self.schedule(slot, Election { due_ms: earlier, tries: 0 });
+        let rank = u64::try_from(unreachable_peer.rank).unwrap_or(u64::MAX).min(64);
+        let grace_ms = if unreachable_peer.is_process_dead { 0 } else { DISCONNECT_GRACE_MS };
+        let due_ms = now_ms
+            + self.config.scale_to_election_timeout(grace_ms + rank * RANK_DELAY_MS)
+            + self.jitter_ms(slot, rank);
+        let earliest_due_ms =
+            self.group_at(slot).scheduled_election.map_or(due_ms, |election| election.due_ms.min(due_ms));
+        self.schedule_election(slot, ScheduledElection { due_ms: earliest_due_ms, attempts: 0 });
     }
 
     fn jitter_ms(&mut self, slot: usize, rank: u64) -> u64 {
@@ -140,38 +144,39 @@ impl Driver {
         if rank == 0 { 0 } else { self.group_at(slot).next_jitter(JITTER_MS) }
     }
 
-    fn schedule(&mut self, slot: usize, election: Election) {
+    fn schedule_election(&mut self, slot: usize, election: ScheduledElection) {
         self.cancel_election(slot);
-        self.group_at(slot).election = Some(election);
-        self.elections.insert((election.due_ms, slot));
+        self.group_at(slot).scheduled_election = Some(election);
+        self.scheduled_elections.insert((election.due_ms, slot));
     }
 
     pub(super) fn cancel_election(&mut self, slot: usize) {
-        if let Some(election) = self.group_at(slot).election.take() {
-            self.elections.remove(&(election.due_ms, slot));
+        if let Some(election) = self.group_at(slot).scheduled_election.take() {
+            self.scheduled_elections.remove(&(election.due_ms, slot));
         }
     }
 
     /// Returns whether the group may start an election now, given the limit on concurrent elections
     /// ([`super::election_limit`]). If not, the group is queued until it gets a permit. A group that cannot reach a
     /// quorum needs no permit, because it sends nothing.
-    pub(super) fn is_admitted(&mut self, slot: usize, cause: Cause) -> bool {
-        if !self.group_at(slot).has_reachable_quorum() || self.election_limit.admit(slot, cause, self.now_ms)
+    pub(super) fn try_acquire_election_permit(&mut self, slot: usize, cause: ElectionCause) -> bool {
+        if !self.group_at(slot).has_reachable_quorum()
+            || self.election_limit.acquire_or_enqueue(slot, cause, self.now_ms)
         {
             return true;
         }
-        self.group_at(slot).hold_timer();
+        self.group_at(slot).expire_election_timer();
         false
     }
 
     /// Starts the elections of queued groups, as long as permits are available.
-    fn admit_elections(&mut self) {
-        self.election_limit.expire(self.now_ms);
-        while let Some(slot) = self.election_limit.next(self.now_ms) {
-            let is_quiescent = !self.awake.contains(&slot);
+    fn start_queued_elections(&mut self) {
+        self.election_limit.expire_permits(self.now_ms);
+        while let Some(slot) = self.election_limit.grant_next_permit(self.now_ms) {
+            let is_quiescent = !self.awake_slots.contains(&slot);
             let group = self.group_at(slot);
             // The group may have received a message from a leader since it was queued.
-            if is_quiescent || !group.is_electable() || !group.is_timer_held() {
+            if is_quiescent || !group.is_electable() || !group.is_election_timer_expired() {
                 self.election_limit.release_permit(slot);
                 continue;
             }
@@ -182,9 +187,9 @@ impl Driver {
 
     /// Starts a limited number of the elections that are due.
     pub(super) fn start_due_elections(&mut self) {
-        self.admit_elections();
+        self.start_queued_elections();
         for _ in 0..ELECTIONS_PER_TICK_MAX {
-            let Some((due_ms, slot)) = self.elections.first().copied() else { return };
+            let Some((due_ms, slot)) = self.scheduled_elections.first().copied() else { return };
             if due_ms > self.now_ms {
                 return;
             }
@@ -193,29 +198,29 @@ impl Driver {
     }
 
     fn start_election(&mut self, slot: usize) {
-        let Some(election) = self.group_at(slot).election else { return };
+        let Some(election) = self.group_at(slot).scheduled_election else { return };
         self.cancel_election(slot);
         let group = self.group_at(slot);
         // The leader may have sent messages after its connection failed. It has been silent since then, so
         // forget it again.
-        let silent = group
+        let silent_leader = group
             .unreachable_peers
             .iter()
-            .find(|lost| lost.peer.0 == group.node.raft.leader_id)
-            .map(|lost| lost.peer);
-        if let Some(silent) = silent {
-            group.forget_leader(silent);
+            .find(|unreachable_peer| unreachable_peer.peer.0 == group.node.raft.leader_id)
+            .map(|unreachable_peer| unreachable_peer.peer);
+        if let Some(silent_leader) = silent_leader {
+            group.forget_leader(silent_leader);
         }
         if group.node.raft.leader_id != raft::INVALID_ID || !group.node.raft.promotable() {
             return;
         }
-        if !self.is_admitted(slot, Cause::NoLeader) {
+        if !self.try_acquire_election_permit(slot, ElectionCause::NoLeader) {
             return;
         }
         let has_started = self.group_at(slot).force_campaign();
         self.counters.elections_begun += u64::from(has_started);
         self.mark_dirty(slot);
-        self.schedule_retry(slot, election.tries);
+        self.schedule_retry(slot, election.attempts);
     }
 
     /// Schedules retries after an explicitly requested election.
@@ -229,37 +234,47 @@ impl Driver {
         // If responses are slow, wait at least for the lifetime of an election permit, because an earlier
         // retry would gain nothing.
         let retry_ms = if self.election_limit.is_window_reduced() {
-            PERMIT_MS.max(RETRY_MS << tries)
+            PERMIT_LIFETIME_MS.max(ELECTION_RETRY_MS << tries)
         } else {
-            RETRY_MS << tries
+            ELECTION_RETRY_MS << tries
         };
-        let due_ms = self.now_ms + self.config.scaled(retry_ms) + self.group_at(slot).next_jitter(JITTER_MS);
-        if tries + 1 < TRIES_MAX {
-            self.schedule(slot, Election { due_ms, tries: tries + 1 });
+        let due_ms = self.now_ms
+            + self.config.scale_to_election_timeout(retry_ms)
+            + self.group_at(slot).next_jitter(JITTER_MS);
+        if tries + 1 < ELECTION_ATTEMPTS_MAX {
+            self.schedule_election(slot, ScheduledElection { due_ms, attempts: tries + 1 });
         }
     }
 
     /// Updates the election state after raft-rs has handled a message. Does nothing unless a peer is
     /// unreachable or an election is scheduled.
-    pub(super) fn after_step(&mut self, slot: usize, summary: &MessageSummary) {
+    pub(super) fn update_election_after_step(&mut self, slot: usize, summary: &MessageSummary) {
         use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot};
         let group = self.group_at(slot);
-        if group.unreachable_peers.is_empty() && group.election.is_none() {
+        if group.unreachable_peers.is_empty() && group.scheduled_election.is_none() {
             return;
         }
-        let lost = group.unreachable_peers.iter().find(|lost| lost.peer == summary.from).copied();
+        let unreachable_peer = group
+            .unreachable_peers
+            .iter()
+            .find(|unreachable_peer| unreachable_peer.peer == summary.from)
+            .copied();
         match summary.kind {
             MsgRequestVote | MsgRequestPreVote => self.on_candidate_seen(slot, summary),
             MsgAppend | MsgHeartbeat | MsgSnapshot if group.node.raft.leader_id == summary.from.0 => {
-                match lost {
+                match unreachable_peer {
                     None => self.cancel_election(slot),
-                    Some(lost) if lost.is_process_dead => self.handle_late_leader_message(slot, lost),
+                    Some(unreachable_peer) if unreachable_peer.is_process_dead => {
+                        self.handle_late_leader_message(slot, unreachable_peer)
+                    }
                     Some(_) => self.postpone_election(slot),
                 }
             }
             _ => {
-                if let Some(lost) = lost.filter(|lost| lost.is_process_dead) {
-                    group.note_inactive(lost.peer);
+                if let Some(unreachable_peer) =
+                    unreachable_peer.filter(|unreachable_peer| unreachable_peer.is_process_dead)
+                {
+                    group.mark_inactive(unreachable_peer.peer);
                 }
             }
         }
@@ -267,38 +282,38 @@ impl Driver {
 
     /// Handles a late message from a leader whose process is gone. Such a message must not make this replica
     /// follow that leader again.
-    fn handle_late_leader_message(&mut self, slot: usize, lost: UnreachablePeer) {
-        let has_election = self.group_at(slot).election.is_some();
-        self.group_at(slot).forget_leader(lost.peer);
+    fn handle_late_leader_message(&mut self, slot: usize, unreachable_peer: UnreachablePeer) {
+        let has_election = self.group_at(slot).scheduled_election.is_some();
+        self.group_at(slot).forget_leader(unreachable_peer.peer);
         if !has_election {
-            self.group_at(slot).mark_unreachable(UnreachablePeer { was_leader: true, ..lost });
-            self.on_leader_lost(slot, lost);
+            self.group_at(slot).mark_unreachable(UnreachablePeer { was_leader: true, ..unreachable_peer });
+            self.on_leader_lost(slot, unreachable_peer);
         }
     }
 
     fn on_candidate_seen(&mut self, slot: usize, summary: &MessageSummary) {
         let now_ms = self.now_ms;
         let group = self.group_at(slot);
-        let Some(election) = group.election else { return };
+        let Some(election) = group.scheduled_election else { return };
         if group.node.raft.leader_id != raft::INVALID_ID {
             return;
         }
         if group.node.raft.raft_log.is_up_to_date(summary.index, summary.log_term) {
             self.postpone_election(slot);
-        } else if election.due_ms > now_ms && election.tries == 0 {
-            self.schedule(slot, Election { due_ms: now_ms, ..election });
+        } else if election.due_ms > now_ms && election.attempts == 0 {
+            self.schedule_election(slot, ScheduledElection { due_ms: now_ms, ..election });
         }
     }
 
     fn postpone_election(&mut self, slot: usize) {
-        let earliest_ms = self.now_ms + self.config.scaled(RANK_DELAY_MS);
+        let earliest_ms = self.now_ms + self.config.scale_to_election_timeout(RANK_DELAY_MS);
         let group = self.group_at(slot);
-        let Some(election) = group.election else { return };
+        let Some(election) = group.scheduled_election else { return };
         let due_ms = earliest_ms + group.next_jitter(JITTER_MS);
         // Every message from the leader postpones the election. Skip changes that are too small to be worth
         // rescheduling.
         if due_ms > election.due_ms + JITTER_MS {
-            self.schedule(slot, Election { due_ms, ..election });
+            self.schedule_election(slot, ScheduledElection { due_ms, ..election });
         }
     }
 }

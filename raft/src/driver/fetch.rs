@@ -19,11 +19,11 @@ impl Driver {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
         group.flush_proposals();
-        let waiters = group.storage_mut().supply(low, entries);
+        let waiters = group.storage_mut().set_fetched_entries(low, entries);
         for waiter in waiters {
             group.node.on_entries_fetched(waiter);
         }
-        group.storage_mut().drop_supply();
+        group.storage_mut().clear_fetched_entries();
         group.seed_election_timeout();
         self.mark_dirty(slot);
     }
@@ -38,13 +38,13 @@ impl Driver {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
         assert!(up_to <= group.applied, "only applied entries are in files");
-        if up_to <= group.flushed_to {
+        if up_to <= group.flushed_index {
             return;
         }
-        group.flushed_to = up_to;
+        group.flushed_index = up_to;
         group.advance_applied();
         let id = group.id;
-        self.evictable.push_back((id, up_to));
+        self.eviction_queue.push_back((id, up_to));
         self.evict();
     }
 
@@ -61,9 +61,9 @@ impl Driver {
     pub fn compact_to(&mut self, group: RaftGroupId, log_start: LogStart, snapshot_data: Bytes) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
-        let old = group.log_start();
+        let old_log_start = group.log_start();
         assert!(
-            log_start.index >= old.index && log_start.offset >= old.offset,
+            log_start.index >= old_log_start.index && log_start.offset >= old_log_start.offset,
             "a log start never moves back"
         );
         assert!(log_start.index <= group.applied, "only applied entries are compacted");
@@ -77,7 +77,7 @@ impl Driver {
             Some(log_start.term),
             "the index and term of the log start must match an entry of the log"
         );
-        group.compaction = Some((log_start, snapshot_data));
+        group.pending_compaction = Some((log_start, snapshot_data));
         self.mark_dirty(slot);
     }
 
@@ -87,7 +87,7 @@ impl Driver {
         let Some(slot) = self.slot_of(group) else { return };
         let tail = &mut self.group_at(slot).storage_mut().tail;
         tail.evict_to(up_to.min(tail.released()));
-        self.count_tail(slot);
+        self.update_memory_usage(slot);
     }
 
     /// Evicts released entries, in the order of their release, until the tails fit their budget.
@@ -96,15 +96,15 @@ impl Driver {
             if self.tail_bytes <= self.config.tail_budget_bytes {
                 return;
             }
-            let Some((id, up_to)) = self.evictable.pop_front() else { return };
+            let Some((id, up_to)) = self.eviction_queue.pop_front() else { return };
             let Some(slot) = self.slot_of(id) else { continue };
             let group = self.group_at(slot);
-            let released = group.storage().tail.released();
-            group.storage_mut().tail.evict_to(up_to.min(released));
-            if up_to > released {
-                group.eviction_held_to = Some(up_to);
+            let released_index = group.storage().tail.released();
+            group.storage_mut().tail.evict_to(up_to.min(released_index));
+            if up_to > released_index {
+                group.deferred_eviction_index = Some(up_to);
             }
-            self.count_tail(slot);
+            self.update_memory_usage(slot);
         }
     }
 
@@ -114,8 +114,8 @@ impl Driver {
     pub(super) fn advance_applied(&mut self, slot: usize) {
         let group = self.group_at(slot);
         group.advance_applied();
-        let (id, released) = (group.id, group.storage().tail.released());
-        let due = group.eviction_held_to.take_if(|up_to| *up_to <= released);
-        self.evictable.extend(due.map(|up_to| (id, up_to)));
+        let (id, released_index) = (group.id, group.storage().tail.released());
+        let evictable_index = group.deferred_eviction_index.take_if(|up_to| *up_to <= released_index);
+        self.eviction_queue.extend(evictable_index.map(|up_to| (id, up_to)));
     }
 }

@@ -77,7 +77,7 @@ impl Driver {
         let mut storage = GroupStorage::new(Tail::new(start), term_runs, init.state, configuration);
         append_recovered(id, &mut storage, init.entries)?;
         restore_hard_state(id, start, &mut storage);
-        self.insert(id, storage, start.index, init.flushed.index)
+        self.insert_group(id, storage, start.index, init.flushed.index)
     }
 
     /// Creates a new group and writes its initial state to the WAL. The group sends nothing before that state
@@ -85,8 +85,8 @@ impl Driver {
     ///
     /// # Errors
     /// If the group already exists or the voters are not a valid configuration.
-    pub fn create_group(&mut self, new: NewGroup, wal: &mut dyn LogSink) -> Result<(), LoadError> {
-        self.create_group_at(new, LogStart::default(), wal)
+    pub fn create_group(&mut self, new_group: NewGroup, wal: &mut dyn LogSink) -> Result<(), LoadError> {
+        self.create_group_at(new_group, LogStart::default(), wal)
     }
 
     /// Like [`Driver::create_group`], for a log that begins at `start` as if a snapshot had been installed.
@@ -96,58 +96,58 @@ impl Driver {
     /// If the group already exists or the voters are not a valid configuration.
     pub fn create_group_at(
         &mut self,
-        new: NewGroup,
+        new_group: NewGroup,
         start: LogStart,
         wal: &mut dyn LogSink,
     ) -> Result<(), LoadError> {
-        if self.contains(new.group) {
-            return Err(LoadError::Exists(new.group));
+        if self.contains(new_group.group) {
+            return Err(LoadError::Exists(new_group.group));
         }
-        if new.peer == PeerId(0) {
-            return Err(LoadError::NoPeer(new.group));
+        if new_group.peer == PeerId(0) {
+            return Err(LoadError::NoPeer(new_group.group));
         }
-        let voters: Vec<u64> = new.voters.iter().map(|peer| peer.0).collect();
+        let voters: Vec<u64> = new_group.voters.iter().map(|peer| peer.0).collect();
         let configuration = ConfState::from((voters, Vec::new()));
         if let Some(problem) = snapshot::configuration_error(&configuration) {
-            return Err(LoadError::Configuration(new.group, problem));
+            return Err(LoadError::Configuration(new_group.group, problem));
         }
         let state = GroupState {
             configuration: encode_configuration(&configuration),
-            configuration_index: new.configuration_index,
-            peer: new.peer,
-            snapshot_data: new.snapshot_data,
+            configuration_index: new_group.configuration_index,
+            peer: new_group.peer,
+            snapshot_data: new_group.snapshot_data,
             hard: HardState { term: start.term, vote: PeerId(0), commit: start.index },
             log_start: start,
         };
-        wal.put_state(new.group, &state);
+        wal.put_state(new_group.group, &state);
         self.counters.states_written += 1;
         let runs = TermRuns::starting_at(start.index, start.term);
         let position = LogPosition { index: start.index, term: start.term, next_offset: start.base_offset };
         let storage = GroupStorage::new(Tail::new(position), runs, state, configuration);
-        self.insert(new.group, storage, start.index, start.index)
+        self.insert_group(new_group.group, storage, start.index, start.index)
     }
 
     /// Removes a group and records the removal in the WAL. Returns whether the group existed.
     pub fn remove_group(&mut self, group: RaftGroupId, wal: &mut dyn LogSink) -> bool {
-        let Some(slot) = self.by_id.remove(&group) else { return false };
+        let Some(slot) = self.slots_by_id.remove(&group) else { return false };
         self.cancel_election(slot);
         let removed = self.slots[slot].take().expect("a referenced slot holds a group");
-        self.count_change(removed.memory_usage, MemoryUsage::default());
-        self.taken_bytes -= removed.taken_bytes;
+        self.update_memory_totals(removed.memory_usage, MemoryUsage::default());
+        self.taken_bytes -= removed.received_entry_bytes;
         self.backpressured_groups.remove(&slot);
         if removed.is_dirty {
-            self.dirty.retain(|dirty| *dirty != slot);
+            self.dirty_slots.retain(|dirty| *dirty != slot);
         }
-        self.awake.remove(&slot);
+        self.awake_slots.remove(&slot);
         self.stragglers.slots.remove(&slot);
-        self.newly_woken.remove(&slot);
-        self.election_limit.forget(slot);
+        self.newly_woken_slots.remove(&slot);
+        self.election_limit.cancel(slot);
         self.free_slots.push(slot);
         wal.put_removed(group);
         true
     }
 
-    fn insert(
+    fn insert_group(
         &mut self,
         id: RaftGroupId,
         storage: GroupStorage,
@@ -155,18 +155,18 @@ impl Driver {
         flushed_to: RaftIndex,
     ) -> Result<(), LoadError> {
         let config = self.raft_config(storage.state.peer, applied);
-        let hard = storage.state.hard;
+        let hard_state = storage.state.hard;
         let flushed_to = flushed_to.max(storage.tail.released()).min(storage.tail.last_index());
         let node = RawNode::new(&config, storage, &self.logger)
             .map_err(|error| LoadError::Refused(id, error.to_string()))?;
-        let group = Group::new(id, node, &self.config, hard.commit, flushed_to, hard.term);
+        let group = Group::new(id, node, &self.config, hard_state.commit, flushed_to, hard_state.term);
         let slot = self.free_slots.pop().unwrap_or(self.slots.len());
         if slot == self.slots.len() {
             self.slots.push(None);
         }
         self.slots[slot] = Some(group);
-        self.count_tail(slot);
-        self.by_id.insert(id, slot);
+        self.update_memory_usage(slot);
+        self.slots_by_id.insert(id, slot);
         self.update_awake(slot);
         self.mark_dirty(slot);
         Ok(())
@@ -208,16 +208,16 @@ fn tail_start(init: &GroupInit) -> LogPosition {
 fn term_runs_up_to(init: &GroupInit, start: LogPosition) -> Result<TermRuns, LoadError> {
     let log_start = init.state.log_start;
     let mut runs = TermRuns::starting_at(log_start.index, log_start.term);
-    let mut last = log_start.term;
-    for (first, term) in &init.file_term_runs {
-        if *first <= log_start.index || *first > start.index {
+    let mut last_term = log_start.term;
+    for (first_index, term) in &init.file_term_runs {
+        if *first_index <= log_start.index || *first_index > start.index {
             continue;
         }
-        if *term < last {
+        if *term < last_term {
             return Err(LoadError::Terms(init.group));
         }
-        runs.push(*first, *term);
-        last = *term;
+        runs.push(*first_index, *term);
+        last_term = *term;
     }
     if runs.term(start.index) == Some(start.term) { Ok(runs) } else { Err(LoadError::Terms(init.group)) }
 }
@@ -228,17 +228,18 @@ fn append_recovered(
     entries: Vec<LogEntry>,
 ) -> Result<(), LoadError> {
     for entry in entries {
-        let last = storage.tail.last_index();
+        let last_index = storage.tail.last_index();
         if entry.index <= storage.tail.start().index {
             continue;
         }
-        if entry.index != last.next() {
-            return Err(LoadError::Gap { group: id, after: last, found: entry.index });
+        if entry.index != last_index.next() {
+            return Err(LoadError::Gap { group: id, after: last_index, found: entry.index });
         }
-        let end = storage.tail.next_offset();
+        let log_end_offset = storage.tail.next_offset();
         let is_batch = entry.kind == chronik_wal::entry::EntryKind::Batch;
-        let offset_fits = if is_batch { entry.base_offset >= end } else { entry.base_offset == end };
-        if !offset_fits || entry.term < storage.tail.last_term() {
+        let is_offset_valid =
+            if is_batch { entry.base_offset >= log_end_offset } else { entry.base_offset == log_end_offset };
+        if !is_offset_valid || entry.term < storage.tail.last_term() {
             return Err(LoadError::StepsBack {
                 group: id,
                 index: entry.index,
@@ -255,14 +256,14 @@ fn append_recovered(
 fn restore_hard_state(id: RaftGroupId, start: LogPosition, storage: &mut GroupStorage) {
     let (last, last_term) = (storage.tail.last_index(), storage.tail.last_term());
     let configuration_index = storage.state.configuration_index;
-    let hard = &mut storage.state.hard;
-    if hard.commit > last {
-        let commit = hard.commit;
+    let hard_state = &mut storage.state.hard;
+    if hard_state.commit > last {
+        let commit = hard_state.commit;
         tracing::error!(group = %id, %commit, %last, "the log ends before its commit index: committed entries are missing");
     }
     // A configuration from a snapshot may come from an entry that this replica has not received yet.
-    let commit = hard.commit.max(start.index).max(configuration_index);
+    let commit = hard_state.commit.max(start.index).max(configuration_index);
     // A vote belongs to the term it was cast in.
-    let vote = if last_term > hard.term { PeerId(0) } else { hard.vote };
-    *hard = HardState { term: hard.term.max(last_term), vote, commit: commit.min(last) };
+    let vote = if last_term > hard_state.term { PeerId(0) } else { hard_state.vote };
+    *hard_state = HardState { term: hard_state.term.max(last_term), vote, commit: commit.min(last) };
 }

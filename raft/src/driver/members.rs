@@ -31,7 +31,7 @@ const CATCH_UP_BYTES_MAX: usize = 4 << 20;
 /// Maximum lag, in bytes, at which a throttled learner counts as caught up. It is less than the size of one
 /// append. Commits may wait for the replica once it is a voter, so the next append must deliver all entries
 /// that the replica lacks.
-const HELD_BACK_BYTES_MAX: usize = 512 << 10;
+const THROTTLED_CATCH_UP_BYTES_MAX: usize = 512 << 10;
 
 /// A change of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,13 +66,13 @@ impl Driver {
         if group.node.raft.state != raft::StateRole::Leader {
             return Vec::new();
         }
-        let trackers = group.node.raft.prs();
+        let progress_tracker = group.node.raft.prs();
         let timeout_ms = self.config.election_ticks as u64 * self.config.tick_ms;
-        let mut members: Vec<MemberProgress> = trackers
+        let mut members: Vec<MemberProgress> = progress_tracker
             .iter()
             .map(|(id, progress)| MemberProgress {
                 peer: PeerId(*id),
-                is_voter: trackers.conf().voters().contains(*id),
+                is_voter: progress_tracker.conf().voters().contains(*id),
                 matched: RaftIndex(progress.matched),
                 is_recently_active: match group.stragglers.contains(&PeerId(*id)) {
                     true => group
@@ -91,28 +91,28 @@ impl Driver {
         members
     }
 
-    /// Returns whether the replicas for which `holds` is true form a quorum of the applied configuration.
+    /// Returns whether the replicas for which `is_in_quorum` is true form a quorum of the applied configuration.
     #[must_use]
-    pub fn is_quorum(&self, group: RaftGroupId, holds: impl Fn(PeerId) -> bool) -> bool {
+    pub fn is_quorum(&self, group: RaftGroupId, is_in_quorum: impl Fn(PeerId) -> bool) -> bool {
         let Some(group) = self.group(group) else { return false };
         let has_voters = !group.storage().configuration.get_voters().is_empty();
-        has_voters && group.is_quorum(|id| holds(PeerId(id)))
+        has_voters && group.is_quorum(|id| is_in_quorum(PeerId(id)))
     }
 
     /// Returns whether this replica's log has a membership change that is not applied yet. False if this
     /// replica does not lead.
     #[must_use]
     pub fn is_changing_members(&self, group: RaftGroupId) -> bool {
-        let leading = self.group(group).filter(|group| group.node.raft.state == raft::StateRole::Leader);
-        leading.is_some_and(|group| group.node.raft.has_pending_conf())
+        let led_group = self.group(group).filter(|group| group.node.raft.state == raft::StateRole::Leader);
+        led_group.is_some_and(|group| group.node.raft.has_pending_conf())
     }
 
     /// Returns whether a member is reachable and close enough to the end of the log to be promoted. False if
     /// this replica does not lead.
     #[must_use]
     pub fn is_caught_up(&self, group: RaftGroupId, peer: PeerId) -> bool {
-        let leading = self.group(group).filter(|group| group.node.raft.state == raft::StateRole::Leader);
-        leading.is_some_and(|group| group.is_caught_up(peer))
+        let led_group = self.group(group).filter(|group| group.node.raft.state == raft::StateRole::Leader);
+        led_group.is_some_and(|group| group.is_caught_up(peer))
     }
 
     /// Changes one member of a group that this replica leads. The next change is accepted only once this one
@@ -207,8 +207,8 @@ impl Group {
         let (first, end) = (RaftIndex(progress.matched).next(), tail.last_index().next());
         let lag_bytes =
             |first| tail.entries(first, end, u64::MAX).map(|entry| entry.data.len()).sum::<usize>();
-        let is_held_back = self.is_paced(peer) || self.backpressured_peers.contains(&peer);
-        let bytes_max = if is_held_back { HELD_BACK_BYTES_MAX } else { CATCH_UP_BYTES_MAX };
+        let is_throttled = self.is_paced(peer) || self.backpressured_peers.contains(&peer);
+        let bytes_max = if is_throttled { THROTTLED_CATCH_UP_BYTES_MAX } else { CATCH_UP_BYTES_MAX };
         first >= tail.first_index() && (first >= end || lag_bytes(first) <= bytes_max)
     }
 

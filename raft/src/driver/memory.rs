@@ -1,5 +1,5 @@
 //! Memory accounting for Raft groups, and backpressure from a follower whose shard is low on memory
-//! (core/docs/safety.md, rule 7). Such a follower sets the backpressure flag (`BACKPRESSURE`) in its responses.
+//! (core/docs/safety.md, rule 7). Such a follower sets the backpressure flag (`BACKPRESSURE_FLAG`) in its responses.
 //!
 //! ```text
 //!   leader                                          follower, low on memory
@@ -32,7 +32,7 @@ use crate::group::Group;
 
 /// The backpressure flag. A follower sets `commit_term` to this value in its responses while it cannot accept
 /// more entries.
-pub(crate) const BACKPRESSURE: u64 = 1;
+pub(crate) const BACKPRESSURE_FLAG: u64 = 1;
 
 /// The memory that a shard has left for entries from remote leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,11 +65,11 @@ impl Driver {
         let Some(slot) = self.slot_of(group).filter(|_| is_append) else {
             return self.step(from, group, message);
         };
-        let taken_bytes = self.truncate_to_fit(slot, &mut message, capacity);
+        let accepted_bytes = self.truncate_to_fit(slot, &mut message, capacity);
         let result = self.step(from, group, message);
         if result.is_ok() {
-            self.taken_bytes += taken_bytes;
-            self.group_at(slot).taken_bytes += taken_bytes;
+            self.taken_bytes += accepted_bytes;
+            self.group_at(slot).received_entry_bytes += accepted_bytes;
         }
         result
     }
@@ -80,21 +80,22 @@ impl Driver {
         let log = &group.node.raft.raft_log;
         // Entries that are already in the log need no memory, and the leader must get an acknowledgement for
         // them.
-        let is_known = |index, term| index <= log.last_index() && log.match_term(index, term);
-        let mut kept = message.entries.iter().take_while(|entry| is_known(entry.index, entry.term)).count();
+        let is_in_log = |index, term| index <= log.last_index() && log.match_term(index, term);
+        let mut retained_count =
+            message.entries.iter().take_while(|entry| is_in_log(entry.index, entry.term)).count();
         let mut bytes = 0;
-        for entry in message.entries.iter().skip(kept) {
-            let with_entry = bytes + entry_bytes(entry);
-            if with_entry as u64 > capacity.bytes && !(capacity.takes_one && bytes == 0) {
+        for entry in message.entries.iter().skip(retained_count) {
+            let bytes_with_entry = bytes + entry_bytes(entry);
+            if bytes_with_entry as u64 > capacity.bytes && !(capacity.takes_one && bytes == 0) {
                 break;
             }
-            bytes = with_entry;
-            kept += 1;
+            bytes = bytes_with_entry;
+            retained_count += 1;
         }
-        if kept == message.entries.len() {
+        if retained_count == message.entries.len() {
             return bytes;
         }
-        truncate_append(message, kept);
+        truncate_append(message, retained_count);
         group.is_out_of_memory = true;
         self.backpressured_groups.insert(slot);
         self.counters.appends_cut += 1;
@@ -141,19 +142,19 @@ impl Driver {
     }
 
     /// Updates the memory totals for a group. Must be called after every change to the group's tail or role.
-    pub(super) fn count_tail(&mut self, slot: usize) {
+    pub(super) fn update_memory_usage(&mut self, slot: usize) {
         let group = self.group_at(slot);
         let old = group.memory_usage;
-        let leads = group.node.raft.state == StateRole::Leader;
-        let uncommitted_bytes = if leads { group.node.raft.uncommitted_size() } else { 0 };
-        let new = MemoryUsage { bytes: group.storage().tail.bytes(), uncommitted_bytes, leads };
+        let is_leader = group.node.raft.state == StateRole::Leader;
+        let uncommitted_bytes = if is_leader { group.node.raft.uncommitted_size() } else { 0 };
+        let new = MemoryUsage { bytes: group.storage().tail.bytes(), uncommitted_bytes, is_leader };
         group.memory_usage = new;
-        self.count_change(old, new);
+        self.update_memory_totals(old, new);
     }
 
-    pub(super) fn count_change(&mut self, old: MemoryUsage, new: MemoryUsage) {
+    pub(super) fn update_memory_totals(&mut self, old: MemoryUsage, new: MemoryUsage) {
         self.tail_bytes = self.tail_bytes + new.bytes - old.bytes;
-        self.led_bytes = self.led_bytes + new.led_bytes() - old.led_bytes();
+        self.led_bytes = self.led_bytes + new.leader_bytes() - old.leader_bytes();
         self.uncommitted_bytes = self.uncommitted_bytes + new.uncommitted_bytes - old.uncommitted_bytes;
     }
 }
@@ -163,20 +164,20 @@ impl Driver {
 pub(crate) struct MemoryUsage {
     pub bytes: usize,
     pub uncommitted_bytes: usize,
-    pub leads: bool,
+    pub is_leader: bool,
 }
 
 impl MemoryUsage {
-    fn led_bytes(self) -> usize {
-        if self.leads { self.bytes } else { 0 }
+    fn leader_bytes(self) -> usize {
+        if self.is_leader { self.bytes } else { 0 }
     }
 }
 
-/// Truncates an append to its first `kept` entries.
-fn truncate_append(message: &mut Message, kept: usize) {
+/// Truncates an append to its first `retained_count` entries.
+fn truncate_append(message: &mut Message, retained_count: usize) {
     let bytes_of = |message: &Message| message.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
     let total_bytes = bytes_of(message);
-    message.entries.truncate(kept);
+    message.entries.truncate(retained_count);
     if bytes_of(message) * 2 < total_bytes {
         // The payloads of an append share one buffer. If only a small part of them remains, copy that part.
         // It would otherwise keep the whole buffer in memory, although only the part is counted.
@@ -192,7 +193,7 @@ impl Group {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
         let has_capacity = !self.is_out_of_memory && !self.is_throttled;
         if !has_capacity && matches!(message.get_msg_type(), MsgAppendResponse | MsgHeartbeatResponse) {
-            message.commit_term = BACKPRESSURE;
+            message.commit_term = BACKPRESSURE_FLAG;
         }
     }
 
@@ -220,12 +221,12 @@ impl Group {
             let result = self.step(message);
             self.storage_mut().suppresses_fetches = false;
             result?;
-            let is_futile_append = |message: &Message| {
+            let is_append_to_sender = |message: &Message| {
                 message.to == from
                     && message.get_msg_type() == MessageType::MsgAppend
                     && !message.entries.is_empty()
             };
-            self.node.raft.msgs.retain(|message| !is_futile_append(message));
+            self.node.raft.msgs.retain(|message| !is_append_to_sender(message));
         } else if let Some(progress) = self.node.raft.mut_prs().get_mut(from) {
             // Update the progress as raft-rs does for a heartbeat response, but send nothing to the member.
             progress.recent_active = true;

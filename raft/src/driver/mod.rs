@@ -114,7 +114,7 @@ impl Default for DriverConfig {
 impl DriverConfig {
     /// Scales up a delay that was chosen for the default election timeout, in proportion to the configured
     /// timeout.
-    fn scaled(&self, ms: u64) -> u64 {
+    fn scale_to_election_timeout(&self, ms: u64) -> u64 {
         let timeout_ms = |config: &Self| config.tick_ms * config.election_ticks as u64;
         ms.max(ms * timeout_ms(self) / timeout_ms(&Self::default()))
     }
@@ -127,22 +127,22 @@ pub struct Driver {
     slots: Vec<Option<Group>>,
     free_slots: Vec<usize>,
     /// Slot of each group. Used only for lookups and never iterated, because its order is random.
-    by_id: RaftGroupMap<usize>,
+    slots_by_id: RaftGroupMap<usize>,
     /// Groups to visit, in the order of their events. Each group appears at most once.
-    dirty: VecDeque<usize>,
+    dirty_slots: VecDeque<usize>,
     /// Slots of the groups that are awake, which means that they tick.
-    awake: BTreeSet<usize>,
+    awake_slots: BTreeSet<usize>,
     /// Groups that have woken since the last call to `tick`. They get no ticks for the time before they woke.
-    newly_woken: BTreeSet<usize>,
+    newly_woken_slots: BTreeSet<usize>,
     stragglers: stragglers::Stragglers,
     /// Groups in which a quorum has confirmed this replica's leadership after `request_quorum_check`.
-    quorum_confirmed: Vec<RaftGroupId>,
+    quorum_confirmed_groups: Vec<RaftGroupId>,
     /// WAL writes that groups are waiting for, oldest first.
     awaited_wal_writes: VecDeque<(WalWriteNumber, RaftGroupId)>,
     /// Messages that were waiting for a WAL write and can be sent, because that write is durable.
     sendable_messages: Vec<Outgoing>,
     /// Groups and the index up to which their entries may be evicted, oldest first.
-    evictable: VecDeque<(RaftGroupId, RaftIndex)>,
+    eviction_queue: VecDeque<(RaftGroupId, RaftIndex)>,
     tail_bytes: usize,
     /// The part of `tail_bytes` that belongs to groups led by this node.
     led_bytes: usize,
@@ -155,14 +155,14 @@ pub struct Driver {
     backpressured_groups: BTreeSet<usize>,
     last_tick_ms: Option<u64>,
     /// `None` if the last shard step left no work.
-    round: Option<backlog::Round>,
+    backlog_round: Option<backlog::BacklogRound>,
     /// The latest known time.
     now_ms: u64,
     /// Time (ms) until which only responses to `request_quorum_check` count as contact with the quorum. It is set after
     /// the process was paused, because the inbox may still hold responses from before the pause.
-    trust_responses_from_ms: u64,
+    ignore_responses_until_ms: u64,
     /// Scheduled elections, as due time and group slot.
-    elections: BTreeSet<(u64, usize)>,
+    scheduled_elections: BTreeSet<(u64, usize)>,
     /// Limits the number of concurrent elections.
     election_limit: election_limit::ElectionLimit,
     /// Maximum number of groups that one call to [`Driver::run_ready`] visits.
@@ -174,31 +174,33 @@ impl Driver {
     /// Creates a driver without groups.
     #[must_use]
     pub fn new(config: DriverConfig) -> Self {
-        let limit = election_limit::ElectionLimit::new(config.scaled(election_limit::PERMIT_MS));
+        let limit = election_limit::ElectionLimit::new(
+            config.scale_to_election_timeout(election_limit::PERMIT_LIFETIME_MS),
+        );
         Self {
             config,
             logger: crate::logger::raft_logger(),
             slots: Vec::new(),
             free_slots: Vec::new(),
-            by_id: RaftGroupMap::default(),
-            dirty: VecDeque::new(),
-            awake: BTreeSet::new(),
-            newly_woken: BTreeSet::new(),
+            slots_by_id: RaftGroupMap::default(),
+            dirty_slots: VecDeque::new(),
+            awake_slots: BTreeSet::new(),
+            newly_woken_slots: BTreeSet::new(),
             stragglers: Default::default(),
-            quorum_confirmed: Vec::new(),
+            quorum_confirmed_groups: Vec::new(),
             awaited_wal_writes: VecDeque::new(),
             sendable_messages: Vec::new(),
-            evictable: VecDeque::new(),
+            eviction_queue: VecDeque::new(),
             tail_bytes: 0,
             led_bytes: 0,
             uncommitted_bytes: 0,
             taken_bytes: 0,
             backpressured_groups: BTreeSet::new(),
             last_tick_ms: None,
-            round: None,
+            backlog_round: None,
             now_ms: 0,
-            trust_responses_from_ms: 0,
-            elections: BTreeSet::new(),
+            ignore_responses_until_ms: 0,
+            scheduled_elections: BTreeSet::new(),
             election_limit: limit,
             visits_max: ready::GROUPS_PER_CALL_MAX,
             counters: DriverCounters::default(),
@@ -208,13 +210,13 @@ impl Driver {
     /// Returns the number of groups.
     #[must_use]
     pub fn group_count(&self) -> usize {
-        self.by_id.len()
+        self.slots_by_id.len()
     }
 
     /// Returns whether this shard has the group.
     #[must_use]
     pub fn contains(&self, group: RaftGroupId) -> bool {
-        self.by_id.contains_key(&group)
+        self.slots_by_id.contains_key(&group)
     }
 
     /// Returns this replica's view of the group's leadership, or `None` for an unknown group.
@@ -311,15 +313,17 @@ impl Driver {
     /// Returns whether [`Driver::run_ready`] has anything to do.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        !self.dirty.is_empty() || !self.sendable_messages.is_empty() || !self.quorum_confirmed.is_empty()
+        !self.dirty_slots.is_empty()
+            || !self.sendable_messages.is_empty()
+            || !self.quorum_confirmed_groups.is_empty()
     }
 
     fn group(&self, group: RaftGroupId) -> Option<&Group> {
-        self.slots[*self.by_id.get(&group)?].as_ref()
+        self.slots[*self.slots_by_id.get(&group)?].as_ref()
     }
 
     fn slot_of(&self, group: RaftGroupId) -> Option<usize> {
-        self.by_id.get(&group).copied()
+        self.slots_by_id.get(&group).copied()
     }
 
     /// Returns the group in this slot.
@@ -332,9 +336,9 @@ impl Driver {
         if !group.is_dirty {
             group.is_dirty = true;
             // Admin requests and producer ids must not wait for thousands of partitions.
-            match group.id == RaftGroupId::METADATA && self.round.is_some() {
-                true => self.dirty.push_front(slot),
-                false => self.dirty.push_back(slot),
+            match group.id == RaftGroupId::METADATA && self.backlog_round.is_some() {
+                true => self.dirty_slots.push_front(slot),
+                false => self.dirty_slots.push_back(slot),
             }
         }
     }
@@ -343,9 +347,9 @@ impl Driver {
     fn update_awake(&mut self, slot: usize) {
         let group = self.group_at(slot);
         if group.is_only_member() || group.is_quiescent() {
-            self.awake.remove(&slot);
-        } else if self.awake.insert(slot) {
-            self.newly_woken.insert(slot);
+            self.awake_slots.remove(&slot);
+        } else if self.awake_slots.insert(slot) {
+            self.newly_woken_slots.insert(slot);
         }
     }
 }

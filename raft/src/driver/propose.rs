@@ -8,7 +8,7 @@ use protobuf::Message as _;
 use raft::eraftpb::ConfChangeV2;
 
 use super::Driver;
-use super::election_limit::Cause;
+use super::election_limit::ElectionCause;
 use crate::error::ProposeError;
 
 /// An entry to append.
@@ -137,7 +137,9 @@ impl Driver {
     pub fn campaign(&mut self, group: RaftGroupId) -> bool {
         let Some(slot) = self.slot_of(group) else { return false };
         self.wake(slot);
-        if self.group_at(slot).is_electable() && !self.is_admitted(slot, Cause::NoLeader) {
+        if self.group_at(slot).is_electable()
+            && !self.try_acquire_election_permit(slot, ElectionCause::NoLeader)
+        {
             return false;
         }
         let has_started = self.group_at(slot).campaign();

@@ -51,7 +51,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Driver;
 use crate::group::Group;
-use crate::group::peers::{QuorumCheck, Received};
+use crate::group::peers::{QuorumCheck, ReceivedMessage};
 use crate::group::quiescence::Quiescence;
 
 /// The Raft role before a message was handled, and the fields of the message that matter for quiescence.
@@ -62,7 +62,7 @@ pub(super) struct PreStepState {
     term: u64,
     commit: u64,
     /// The round number, if the message offers or accepts quiescence.
-    mark: Option<u64>,
+    quiesce_round: Option<u64>,
     /// The message context, which identifies the `request_quorum_check` request that the message responds to.
     context: Bytes,
 }
@@ -75,7 +75,7 @@ impl PreStepState {
             kind: message.get_msg_type(),
             term: message.term,
             commit: message.commit,
-            mark: message.reject.then_some(message.index),
+            quiesce_round: message.reject.then_some(message.index),
             context: message.context.clone(),
         }
     }
@@ -91,13 +91,13 @@ impl Driver {
     #[must_use]
     pub fn is_quiescent(&self, group: RaftGroupId) -> bool {
         self.slot_of(group)
-            .is_some_and(|slot| !self.awake.contains(&slot) && !self.stragglers.slots.contains(&slot))
+            .is_some_and(|slot| !self.awake_slots.contains(&slot) && !self.stragglers.slots.contains(&slot))
     }
 
     /// Returns the number of groups that are quiescent or have no other member.
     #[must_use]
     pub fn quiescent_count(&self) -> usize {
-        self.by_id.len() - self.awake.len() - self.stragglers.slots.len()
+        self.slots_by_id.len() - self.awake_slots.len() - self.stragglers.slots.len()
     }
 
     /// Returns whether this replica leads and a quorum has responded to it within the last election timeout.
@@ -144,7 +144,7 @@ impl Driver {
         let group = self.group_at(slot);
         group.quorum_check = None;
         let id = group.id;
-        self.quorum_confirmed.push(id);
+        self.quorum_confirmed_groups.push(id);
     }
 
     /// Makes a quiescent group tick again, and withdraws any offer to quiesce.
@@ -165,40 +165,40 @@ impl Driver {
     }
 
     /// Updates the quiescence state after raft-rs has handled a message.
-    pub(super) fn update_quiescence(&mut self, slot: usize, before: &PreStepState) {
+    pub(super) fn update_quiescence(&mut self, slot: usize, pre_step: &PreStepState) {
         let now_ms = self.now_ms;
-        let is_trusted = now_ms >= self.trust_responses_from_ms;
+        let arrived_after_pause = now_ms >= self.ignore_responses_until_ms;
         let group = self.group_at(slot);
-        if role(group) != before.role {
+        if role(group) != pre_step.role {
             return self.wake(slot);
         }
         if group.node.raft.state == StateRole::Leader {
-            let received = Received {
-                peer: before.from,
-                term: before.term,
-                kind: before.kind,
-                context: &before.context,
-                is_trusted,
+            let received = ReceivedMessage {
+                peer: pre_step.from,
+                term: pre_step.term,
+                kind: pre_step.kind,
+                context: &pre_step.context,
+                arrived_after_pause,
             };
-            if group.note_response(&received, now_ms) {
+            if group.record_response(&received, now_ms) {
                 self.on_quorum_confirmed(slot);
             }
-            return self.update_leader_quiescence(slot, before);
+            return self.update_leader_quiescence(slot, pre_step);
         }
         use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot};
-        let is_vote_request = matches!(before.kind, MsgRequestPreVote | MsgRequestVote);
-        if is_vote_request && group.node.raft.leader_id == before.from.0 {
+        let is_vote_request = matches!(pre_step.kind, MsgRequestPreVote | MsgRequestVote);
+        if is_vote_request && group.node.raft.leader_id == pre_step.from.0 {
             return self.wake(slot);
         }
-        let is_from_leader = matches!(before.kind, MsgAppend | MsgHeartbeat | MsgSnapshot)
-            && group.node.raft.leader_id == before.from.0
-            && group.node.raft.term == before.term;
+        let is_from_leader = matches!(pre_step.kind, MsgAppend | MsgHeartbeat | MsgSnapshot)
+            && group.node.raft.leader_id == pre_step.from.0
+            && group.node.raft.term == pre_step.term;
         if !is_from_leader {
             return;
         }
-        let offer = before.mark.filter(|_| before.kind == MsgHeartbeat);
-        match offer {
-            Some(round) if group.is_idle_follower(before.from, before.term, before.commit) => {
+        let offered_round = pre_step.quiesce_round.filter(|_| pre_step.kind == MsgHeartbeat);
+        match offered_round {
+            Some(round) if group.is_idle_follower(pre_step.from, pre_step.term, pre_step.commit) => {
                 group.quiesce_round = u32::try_from(round).unwrap_or(0);
                 self.quiesce(slot);
             }
@@ -206,29 +206,30 @@ impl Driver {
         }
     }
 
-    fn update_leader_quiescence(&mut self, slot: usize, before: &PreStepState) {
+    fn update_leader_quiescence(&mut self, slot: usize, pre_step: &PreStepState) {
         let group = self.group_at(slot);
-        if group.node.raft.prs().get(before.from.0).is_none() {
+        if group.node.raft.prs().get(pre_step.from.0).is_none() {
             return;
         }
-        let response = before.mark.filter(|_| before.kind == MessageType::MsgHeartbeatResponse);
-        if let Some(round) = response
-            && before.term == group.node.raft.term
+        let accepted_round =
+            pre_step.quiesce_round.filter(|_| pre_step.kind == MessageType::MsgHeartbeatResponse);
+        if let Some(round) = accepted_round
+            && pre_step.term == group.node.raft.term
         {
-            if round != u64::from(group.quiesce_round) || !group.has_whole_log(before.from.0) {
+            if round != u64::from(group.quiesce_round) || !group.has_whole_log(pre_step.from.0) {
                 return;
             }
-            if group.stragglers.contains(&before.from) {
-                self.stragglers.caught_up += 1;
-                self.set_straggler(slot, before.from, false);
-            } else if let Some(others) = group.note_quiescent(before.from) {
+            if group.stragglers.contains(&pre_step.from) {
+                self.stragglers.caught_up_count += 1;
+                self.set_straggler(slot, pre_step.from, false);
+            } else if let Some(remaining_members) = group.record_quiescent_follower(pre_step.from) {
                 self.quiesce(slot);
-                others.into_iter().for_each(|peer| self.set_straggler(slot, peer, true));
+                remaining_members.into_iter().for_each(|peer| self.set_straggler(slot, peer, true));
             }
             return;
         }
         if group.is_quiescent() {
-            self.set_straggler(slot, before.from, true);
+            self.set_straggler(slot, pre_step.from, true);
         }
     }
 
@@ -239,7 +240,7 @@ impl Driver {
         }
         group.quiescence = Quiescence::Quiescent;
         group.node.raft.maybe_free_inflight_buffers();
-        self.awake.remove(&slot);
+        self.awake_slots.remove(&slot);
         self.counters.rests += 1;
     }
 }

@@ -8,7 +8,7 @@ use raft::{Ready, StateRole};
 
 use super::output::{Committed, Compacted, EntryFetch, Installed, Outgoing};
 use super::{Driver, DriverOutput};
-use crate::group::{Group, Unpersisted};
+use crate::group::{Group, UnpersistedReady};
 use crate::leadership::Leadership;
 use crate::{convert, snapshot};
 
@@ -31,19 +31,19 @@ impl Driver {
     /// and calls again.
     pub fn run_ready(&mut self, wal: &mut dyn LogSink, out: &mut DriverOutput) -> bool {
         for outgoing in self.sendable_messages.drain(..) {
-            send(out, outgoing);
+            push_outgoing(out, outgoing);
         }
-        out.contacts.append(&mut self.quorum_confirmed);
+        out.contacts.append(&mut self.quorum_confirmed_groups);
         let mut bytes = 0;
         for _ in 0..self.visits_max {
             if bytes >= BYTES_PER_CALL_MAX {
                 break;
             }
-            let Some(slot) = self.dirty.pop_front() else { break };
-            bytes += self.process(slot, wal, out);
+            let Some(slot) = self.dirty_slots.pop_front() else { break };
+            bytes += self.visit_group(slot, wal, out);
         }
         self.evict();
-        !self.dirty.is_empty()
+        !self.dirty_slots.is_empty()
     }
 
     /// Sets how many groups one call to [`Self::run_ready`] may visit, clamped to fixed bounds. The runtime
@@ -61,17 +61,17 @@ impl Driver {
 
     /// Processes the pending work of one group. Returns the payload bytes that were written or returned as
     /// committed.
-    fn process(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) -> usize {
+    fn visit_group(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) -> usize {
         self.counters.visits += 1;
         let group = self.group_at(slot);
         group.is_dirty = false;
-        let taken_bytes = std::mem::take(&mut group.taken_bytes);
+        let accepted_bytes = std::mem::take(&mut group.received_entry_bytes);
         group.flush_proposals();
         let bytes = if group.node.has_ready() { self.handle_ready(slot, wal, out) } else { 0 };
         self.advance_applied(slot);
-        self.compact(slot, wal, out);
-        self.taken_bytes -= taken_bytes;
-        self.count_tail(slot);
+        self.apply_pending_compaction(slot, wal, out);
+        self.taken_bytes -= accepted_bytes;
+        self.update_memory_usage(slot);
 
         let group = self.group_at(slot);
         while let Some(range) = group.storage_mut().take_requested_range() {
@@ -81,7 +81,7 @@ impl Driver {
         if group.node.raft.state != StateRole::Leader && group.is_sole_voter() {
             group.campaign();
         }
-        group.note_members_changed();
+        group.update_members_stable_index();
         let has_more = group.node.has_ready();
         self.report_leadership(slot, out);
         if has_more {
@@ -92,28 +92,28 @@ impl Driver {
 
     fn handle_ready(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) -> usize {
         self.counters.readies += 1;
-        let (ready_bytes, entries, states, needs_disk, committed) = {
+        let (ready_bytes, entries, states, must_sync, committed) = {
             let group = self.group_at(slot);
             let mut ready = group.node.ready();
-            let mut writes = Writes { bytes: 0, entries: 0, states: 0, needs_disk: ready.must_sync() };
+            let mut writes = ReadyWrites { bytes: 0, entries: 0, states: 0, must_sync: ready.must_sync() };
             if !ready.snapshot().is_empty() {
-                install(group, &ready, wal, out, &mut writes);
+                install_snapshot(group, &ready, wal, out, &mut writes);
             }
             write_log(group, &mut ready, wal, &mut writes);
             let committed = ready.take_committed_entries();
-            let persisted = route_messages(group, &mut ready, wal, out, &writes);
+            let persisted_ready_number = route_messages(group, &mut ready, wal, out, &writes);
             // ORDER: the storage must have the entries and the snapshot before raft-rs drops its own copies.
             group.node.advance_append_async(ready);
-            if let Some(number) = persisted {
+            if let Some(number) = persisted_ready_number {
                 group.node.on_persist_ready(number);
             }
-            (writes.bytes, writes.entries, writes.states, writes.needs_disk, committed)
+            (writes.bytes, writes.entries, writes.states, writes.must_sync, committed)
         };
         self.counters.entries_written += entries;
         self.counters.states_written += states;
-        if needs_disk {
+        if must_sync {
             let id = self.group_at(slot).id;
-            self.await_wal_write((wal.filling_turn(), id));
+            self.enqueue_awaited_wal_write((wal.filling_turn(), id));
         }
         self.update_awake(slot);
         ready_bytes + self.emit_committed(slot, committed, wal, out)
@@ -121,10 +121,10 @@ impl Driver {
 
     /// Records that a group is waiting for a WAL write, unless the last queue entry already has the same
     /// group and write.
-    fn await_wal_write(&mut self, awaited: (WalWriteNumber, RaftGroupId)) {
+    fn enqueue_awaited_wal_write(&mut self, awaited: (WalWriteNumber, RaftGroupId)) {
         if self.awaited_wal_writes.back() != Some(&awaited) {
             assert!(
-                self.awaited_wal_writes.back().is_none_or(|(turn, _)| *turn <= awaited.0),
+                self.awaited_wal_writes.back().is_none_or(|(write_number, _)| *write_number <= awaited.0),
                 "WAL writes are filled in order"
             );
             self.awaited_wal_writes.push_back(awaited);
@@ -167,10 +167,10 @@ impl Driver {
             // (core/docs/safety.md, rule 10).
             wal.put_state(id, &group.storage().state);
             let write_number = wal.filling_turn();
-            let first = group.configuration_hold.map_or(first_change, |(_, first)| first);
-            group.configuration_hold = Some((write_number, first));
+            let first = group.unpersisted_conf_change.map_or(first_change, |(_, first)| first);
+            group.unpersisted_conf_change = Some((write_number, first));
             self.counters.states_written += 1;
-            self.await_wal_write((write_number, id));
+            self.enqueue_awaited_wal_write((write_number, id));
             self.update_awake(slot);
         }
         self.counters.entries_committed += count;
@@ -180,11 +180,11 @@ impl Driver {
 
     /// Performs a requested move of the log start, once the applied index of raft-rs has reached the new log
     /// start.
-    fn compact(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) {
+    fn apply_pending_compaction(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) {
         let group = self.group_at(slot);
         let applied_index = group.raft_applied();
         let Some((log_start, data)) =
-            group.compaction.take_if(|(log_start, _)| log_start.index <= applied_index)
+            group.pending_compaction.take_if(|(log_start, _)| log_start.index <= applied_index)
         else {
             return;
         };
@@ -197,21 +197,21 @@ impl Driver {
         wal.put_state(id, &group.storage().state);
         out.compacted.push(Compacted { group: id, log_start, turn: wal.filling_turn() });
         self.counters.states_written += 1;
-        self.evictable.push_back((id, log_start.index));
+        self.eviction_queue.push_back((id, log_start.index));
     }
 
     fn report_leadership(&mut self, slot: usize, out: &mut DriverOutput) {
         let group = self.group_at(slot);
         let leadership = group.leadership();
-        if group.reported == Some(leadership) {
+        if group.reported_leadership == Some(leadership) {
             return;
         }
-        group.reported = Some(leadership);
+        group.reported_leadership = Some(leadership);
         out.leadership.push((group.id, leadership));
         let is_follower = group.node.raft.state == StateRole::Follower;
         match leadership {
             Leadership::Elected { .. } => self.election_limit.on_election_won(slot),
-            Leadership::Leader { .. } | Leadership::Follower { .. } => self.election_limit.forget(slot),
+            Leadership::Leader { .. } | Leadership::Follower { .. } => self.election_limit.cancel(slot),
             // Another replica is about to win.
             Leadership::Unknown { .. } if is_follower => self.election_limit.release_permit(slot),
             Leadership::Unknown { .. } => {}
@@ -222,55 +222,59 @@ impl Driver {
 }
 
 /// Summary of the WAL records that one `Ready` produced.
-struct Writes {
+struct ReadyWrites {
     bytes: usize,
     entries: u64,
     states: u64,
-    needs_disk: bool,
+    must_sync: bool,
 }
 
 /// Installs a snapshot, which replaces the log.
-fn install(
+fn install_snapshot(
     group: &mut Group,
     ready: &Ready,
     wal: &mut dyn LogSink,
     out: &mut DriverOutput,
-    writes: &mut Writes,
+    writes: &mut ReadyWrites,
 ) {
     let content = snapshot::read(ready.snapshot()).expect("snapshots are checked before raft sees them");
     let configuration = ready.snapshot().get_metadata().get_conf_state().clone();
     let log_start = content.log_start;
-    group.storage_mut().install(log_start, content.data.clone());
+    group.storage_mut().install_snapshot(log_start, content.data.clone());
     group.storage_mut().set_configuration(configuration, content.configuration_index);
     group.applied = log_start.index;
-    group.flushed_to = log_start.index;
-    group.compaction = None;
-    group.configuration_hold = None;
-    note_hard_state(group, ready);
+    group.flushed_index = log_start.index;
+    group.pending_compaction = None;
+    group.unpersisted_conf_change = None;
+    update_hard_state(group, ready);
     // ORDER: the old log must be removed before the new state is written, or recovery would treat old entries
     // above the snapshot's index as the continuation of the log. Both records are in one WAL write, which is
     // atomic.
     wal.put_replaced(group.id, &group.storage().state);
     let write_number = wal.filling_turn();
-    group.installing = Some(write_number);
+    group.unpersisted_snapshot_write = Some(write_number);
     writes.states += 1;
     out.installed.push(Installed { group: group.id, log_start, data: content.data, turn: write_number });
 }
 
 /// Copies the hard state from raft-rs. Returns whether the term or the vote changed.
-fn note_hard_state(group: &mut Group, ready: &Ready) -> bool {
-    let Some(hard) = ready.hs() else { return false };
-    let new = HardState { term: Term(hard.term), vote: PeerId(hard.vote), commit: RaftIndex(hard.commit) };
+fn update_hard_state(group: &mut Group, ready: &Ready) -> bool {
+    let Some(hard_state) = ready.hs() else { return false };
+    let new = HardState {
+        term: Term(hard_state.term),
+        vote: PeerId(hard_state.vote),
+        commit: RaftIndex(hard_state.commit),
+    };
     let old = std::mem::replace(&mut group.storage_mut().state.hard, new);
     (old.term, old.vote) != (new.term, new.vote)
 }
 
-fn write_log(group: &mut Group, ready: &mut Ready, wal: &mut dyn LogSink, writes: &mut Writes) {
+fn write_log(group: &mut Group, ready: &mut Ready, wal: &mut dyn LogSink, writes: &mut ReadyWrites) {
     let commit = group.commit();
     let mut changes_configuration = false;
     for raft_entry in ready.take_entries() {
-        let end = end_before(group, raft_entry.index);
-        let entry = convert::from_raft(raft_entry, end);
+        let previous_end_offset = end_offset_before(group, raft_entry.index);
+        let entry = convert::from_raft(raft_entry, previous_end_offset);
         changes_configuration |= is_configuration_kind(entry.kind);
         if is_planted(Bug::TruncationSkipped) && entry.index <= group.storage().tail.last_index() {
             continue;
@@ -280,7 +284,7 @@ fn write_log(group: &mut Group, ready: &mut Ready, wal: &mut dyn LogSink, writes
         wal.put_entry(group.id, commit, &entry);
         group.storage_mut().append(entry);
     }
-    let is_new_term_or_vote = note_hard_state(group, ready);
+    let is_new_term_or_vote = update_hard_state(group, ready);
     if (is_new_term_or_vote && !is_planted(Bug::HardStateDropped)) || changes_configuration {
         // ORDER: the state must be written after the entries that its commit index covers.
         wal.put_state(group.id, &group.storage().state);
@@ -289,9 +293,13 @@ fn write_log(group: &mut Group, ready: &mut Ready, wal: &mut dyn LogSink, writes
 }
 
 /// Returns the offset that follows the entry before `index`. That entry is already in the tail.
-fn end_before(group: &Group, index: u64) -> KafkaOffset {
-    let before = RaftIndex(index - 1);
-    group.storage().tail.next_offset_after(before).expect("raft appends within or right after the tail")
+fn end_offset_before(group: &Group, index: u64) -> KafkaOffset {
+    let previous_index = RaftIndex(index - 1);
+    group
+        .storage()
+        .tail
+        .next_offset_after(previous_index)
+        .expect("raft appends within or right after the tail")
 }
 
 /// Sends the messages that may be sent now, and holds back those that depend on state that is not durable
@@ -312,53 +320,56 @@ fn route_messages(
     ready: &mut Ready,
     wal: &mut dyn LogSink,
     out: &mut DriverOutput,
-    writes: &Writes,
+    writes: &ReadyWrites,
 ) -> Option<u64> {
     let term = Term(group.node.raft.term);
-    let mut held = ready.take_persisted_messages();
+    let mut held_messages = ready.take_persisted_messages();
     if group.durable_term < term {
-        held.extend(ready.take_messages());
+        held_messages.extend(ready.take_messages());
     } else {
-        send_all(group, out, ready.take_messages());
-        let responses = held
+        push_all_outgoing(group, out, ready.take_messages());
+        let responses = held_messages
             .extract_if(.., |message| message.get_msg_type() == MessageType::MsgHeartbeatResponse)
             .collect();
-        send_all(group, out, responses);
+        push_all_outgoing(group, out, responses);
     }
     let number = ready.number();
-    if writes.needs_disk {
-        group.unpersisted.push_back(Unpersisted {
-            number,
+    if writes.must_sync {
+        group.unpersisted.push_back(UnpersistedReady {
+            ready_number: number,
             write_number: wal.filling_turn(),
             term,
-            held_messages: held,
+            held_messages,
         });
         return None;
     }
     if let Some(last) = group.unpersisted.back_mut() {
-        last.number = number;
-        for message in held {
+        last.ready_number = number;
+        for message in held_messages {
             // Messages that are repeated anyway must not pile up while the disk hangs.
-            let fields = |of: &Message| (of.get_msg_type(), of.to, of.index, of.reject);
-            last.held_messages.retain(|older| !older.entries.is_empty() || fields(older) != fields(&message));
+            let dedup_key = |held_message: &Message| {
+                (held_message.get_msg_type(), held_message.to, held_message.index, held_message.reject)
+            };
+            last.held_messages
+                .retain(|older| !older.entries.is_empty() || dedup_key(older) != dedup_key(&message));
             last.held_messages.push(message);
         }
         return None;
     }
     assert!(
-        group.durable_term == term || held.is_empty(),
+        group.durable_term == term || held_messages.is_empty(),
         "no vote or acknowledgement is sent before its term is durable"
     );
-    send_all(group, out, held);
+    push_all_outgoing(group, out, held_messages);
     Some(number)
 }
 
-fn send_all(group: &Group, out: &mut DriverOutput, mut messages: Vec<Message>) {
+fn push_all_outgoing(group: &Group, out: &mut DriverOutput, mut messages: Vec<Message>) {
     keep_last_heartbeats(&mut messages);
     for mut message in messages {
-        group.mark_heartbeat(&mut message);
+        group.annotate_heartbeat(&mut message);
         group.mark_backpressure(&mut message);
-        send(out, Outgoing { to: PeerId(message.to), group: group.id, message });
+        push_outgoing(out, Outgoing { to: PeerId(message.to), group: group.id, message });
     }
 }
 
@@ -379,7 +390,7 @@ fn keep_last_heartbeats(messages: &mut Vec<Message>) {
     }
 }
 
-fn send(out: &mut DriverOutput, outgoing: Outgoing) {
+fn push_outgoing(out: &mut DriverOutput, outgoing: Outgoing) {
     let kind = outgoing.message.get_msg_type();
     let is_heartbeat = matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse);
     if is_heartbeat && outgoing.message.context.is_empty() {
@@ -411,8 +422,8 @@ fn apply_configuration(group: &mut Group, entry: &Entry) -> bool {
         }
     };
     group.storage_mut().set_configuration(configuration, index);
-    group.members_stable_at = None;
-    group.cached.clear();
+    group.stable_membership_index = None;
+    group.write_cache_indexes.clear();
     // raft-rs lets a leader keep leading after it has ceased to be a voter, and then crashes the process at
     // the next commit. Step down before that happens.
     if group.node.raft.state == StateRole::Leader && !group.node.raft.promotable() {

@@ -37,7 +37,7 @@ impl Driver {
         group.flush_proposals();
         guard::check(group, from, &message)?;
         let summary = MessageSummary::of(&message);
-        let before = PreStepState::of(group, &message);
+        let pre_step = PreStepState::of(group, &message);
         if message.get_msg_type() == MessageType::MsgAppendResponse {
             group.backpressured_peers.retain(|peer| *peer != from);
         }
@@ -49,11 +49,11 @@ impl Driver {
         let term = Term(group.node.raft.term);
         self.counters.term_max = self.counters.term_max.max(term);
         self.mark_dirty(slot);
-        if summary.is_vote() {
+        if summary.is_vote_response() {
             self.election_limit.on_response(slot);
         }
-        self.after_step(slot, &summary);
-        self.update_quiescence(slot, &before);
+        self.update_election_after_step(slot, &summary);
+        self.update_quiescence(slot, &pre_step);
         result
     }
 

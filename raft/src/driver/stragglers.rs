@@ -20,10 +20,10 @@ const GROUPS_PER_INTERVAL_MAX: usize = 2_048;
 pub(super) struct Stragglers {
     pub(super) slots: BTreeSet<usize>,
     /// The slot at which the round robin continues.
-    next: usize,
+    next_slot: usize,
     elapsed_ticks: u64,
     /// Number of stragglers that have caught up in this interval.
-    pub(super) caught_up: usize,
+    pub(super) caught_up_count: usize,
 }
 
 impl Driver {
@@ -57,16 +57,18 @@ impl Driver {
     }
 
     /// Sends the heartbeats that are due after `ticks` more ticks.
-    pub(super) fn contact_stragglers(&mut self, ticks: u64) {
-        let Stragglers { slots, next, elapsed_ticks, caught_up } = &mut self.stragglers;
+    pub(super) fn send_straggler_heartbeats(&mut self, ticks: u64) {
+        let Stragglers { slots, next_slot: next, elapsed_ticks, caught_up_count: caught_up } =
+            &mut self.stragglers;
         *elapsed_ticks += ticks;
         if *elapsed_ticks < self.config.heartbeat_ticks as u64 {
             return;
         }
         let count = (GROUPS_PER_INTERVAL_MIN + 2 * *caught_up).min(GROUPS_PER_INTERVAL_MAX);
-        let due: Vec<usize> = slots.range(*next..).chain(slots.range(..*next)).take(count).copied().collect();
-        (*next, *elapsed_ticks, *caught_up) = (due.last().map_or(0, |slot| slot + 1), 0, 0);
-        for slot in due {
+        let due_slots: Vec<usize> =
+            slots.range(*next..).chain(slots.range(..*next)).take(count).copied().collect();
+        (*next, *elapsed_ticks, *caught_up) = (due_slots.last().map_or(0, |slot| slot + 1), 0, 0);
+        for slot in due_slots {
             match self.group_at(slot).is_idle_leader() {
                 true => self.group_at(slot).send_to_stragglers(),
                 // A straggler needs a snapshot, whose retries depend on ticks.

@@ -15,7 +15,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
 
 use super::Driver;
-use super::memory::BACKPRESSURE;
+use super::memory::BACKPRESSURE_FLAG;
 use super::output::Outgoing;
 use crate::group::Group;
 
@@ -51,10 +51,10 @@ impl Driver {
         }
         group.flush_proposals();
         if is_paced {
-            group.paced.push(PacedMember { peer, pace_state: PaceState::ReadyForAppend });
+            group.paced_members.push(PacedMember { peer, pace_state: PaceState::ReadyForAppend });
             group.pause(peer);
         } else {
-            group.paced.retain(|paced| paced.peer != peer);
+            group.paced_members.retain(|paced| paced.peer != peer);
             group.resume_sending(peer);
         }
         group.seed_election_timeout();
@@ -73,7 +73,9 @@ impl Driver {
                 progress.state != ProgressState::Snapshot && progress.matched < group.last_index().0
             })
         };
-        group.paced.iter().any(is_ready_for_append) && !group.is_unreachable(peer) && lacks_entries(peer.0)
+        group.paced_members.iter().any(is_ready_for_append)
+            && !group.is_unreachable(peer)
+            && lacks_entries(peer.0)
     }
 
     /// Sends a paced member one append with the next entries that it lacks. If the entries must first be read
@@ -81,7 +83,7 @@ impl Driver {
     pub fn send_paced_append(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
-        let Some(paced) = group.paced.iter_mut().find(|paced| paced.peer == peer) else { return };
+        let Some(paced) = group.paced_members.iter_mut().find(|paced| paced.peer == peer) else { return };
         paced.pace_state = PaceState::AppendInFlight(0);
         group.flush_proposals();
         group.resume_sending(peer);
@@ -125,12 +127,12 @@ impl Driver {
 
 impl Group {
     pub(super) fn is_paced(&self, peer: PeerId) -> bool {
-        self.paced.iter().any(|paced| paced.peer == peer)
+        self.paced_members.iter().any(|paced| paced.peer == peer)
     }
 
     /// Updates a paced member's state from its response.
     pub(super) fn update_pace_state(&mut self, peer: PeerId, kind: MessageType, has_backpressure: bool) {
-        let Some(paced) = self.paced.iter_mut().find(|paced| paced.peer == peer) else { return };
+        let Some(paced) = self.paced_members.iter_mut().find(|paced| paced.peer == peer) else { return };
         paced.pace_state = match paced.pace_state {
             _ if has_backpressure => PaceState::Backpressured,
             PaceState::AppendInFlight(responses)
@@ -166,8 +168,8 @@ impl Group {
     /// acknowledges no entries.
     fn unsolicited_heartbeat_response(&self) -> Option<Outgoing> {
         let raft = &self.node.raft;
-        let follows = raft.state == StateRole::Follower && raft.leader_id != raft::INVALID_ID;
-        if !follows || self.durable_term.0 != raft.term || self.is_out_of_memory {
+        let is_following = raft.state == StateRole::Follower && raft.leader_id != raft::INVALID_ID;
+        if !is_following || self.durable_term.0 != raft.term || self.is_out_of_memory {
             return None;
         }
         let mut message = Message::default();
@@ -181,5 +183,5 @@ impl Group {
 /// Returns whether a response has the backpressure flag, which means that its sender cannot accept more
 /// entries.
 pub(super) fn has_backpressure_flag(message: &Message) -> bool {
-    message.commit_term == BACKPRESSURE
+    message.commit_term == BACKPRESSURE_FLAG
 }

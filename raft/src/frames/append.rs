@@ -6,36 +6,36 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::layout::{
-    CONTEXT_BYTES_MAX, ENTRIES_MAX, EntryHeader, FORM_APPEND, Fields, MessageHeader, PAYLOAD_PARTS_MAX,
+    CONTEXT_BYTES_MAX, ENTRIES_MAX, EntryHeader, FORM_APPEND, MessageFields, MessageHeader, PAYLOAD_PARTS_MAX,
 };
 use super::{Encoded, FrameFault, fields_of, header_of, kind_of, message_of};
 
 pub(super) fn encode_append(message: &mut Message) -> Encoded {
     let mut entries = message.take_entries().into_vec();
     entries.truncate(ENTRIES_MAX);
-    let head_bytes = size_of::<Fields>() + entries.len() * size_of::<EntryHeader>();
-    let mut heads = BytesMut::with_capacity(head_bytes);
-    heads.extend_from_slice(fields_of(message).as_bytes());
-    let small = header_of(message, FORM_APPEND, entries.len());
+    let headers_bytes = size_of::<MessageFields>() + entries.len() * size_of::<EntryHeader>();
+    let mut entry_headers = BytesMut::with_capacity(headers_bytes);
+    entry_headers.extend_from_slice(fields_of(message).as_bytes());
+    let header = header_of(message, FORM_APPEND, entries.len());
     let mut parts = Vec::with_capacity(1 + entries.len().min(PAYLOAD_PARTS_MAX));
     parts.push(Bytes::new());
-    let mut joined = BytesMut::new();
+    let mut overflow_payloads = BytesMut::new();
     for entry in entries {
-        heads.extend_from_slice(entry_header_of(&entry).as_bytes());
+        entry_headers.extend_from_slice(entry_header_of(&entry).as_bytes());
         if entry.data.is_empty() {
             continue;
         }
         if parts.len() < PAYLOAD_PARTS_MAX {
             parts.push(entry.data);
         } else {
-            joined.extend_from_slice(&entry.data);
+            overflow_payloads.extend_from_slice(&entry.data);
         }
     }
-    parts[0] = heads.freeze();
-    if !joined.is_empty() {
-        parts.push(joined.freeze());
+    parts[0] = entry_headers.freeze();
+    if !overflow_payloads.is_empty() {
+        parts.push(overflow_payloads.freeze());
     }
-    Encoded { small, parts }
+    Encoded { small: header, parts }
 }
 
 fn entry_header_of(entry: &Entry) -> EntryHeader {
@@ -51,36 +51,38 @@ fn entry_header_of(entry: &Entry) -> EntryHeader {
     }
 }
 
-pub(super) fn decode_append(small: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
-    if kind_of(small.kind)? != MessageType::MsgAppend {
-        return Err(FrameFault::Kind(small.kind));
+pub(super) fn decode_append(header: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
+    if kind_of(header.kind)? != MessageType::MsgAppend {
+        return Err(FrameFault::Kind(header.kind));
     }
     let mut parts = parts.into_iter();
     let first = parts.next().ok_or(FrameFault::Length)?;
-    let (fields, heads) = Fields::read_from_prefix(&first).map_err(|_| FrameFault::Length)?;
-    let heads = <[EntryHeader]>::ref_from_bytes(heads).map_err(|_| FrameFault::Length)?;
-    if heads.len() > ENTRIES_MAX || heads.len() != small.count.get() as usize {
+    let (fields, entry_headers) = MessageFields::read_from_prefix(&first).map_err(|_| FrameFault::Length)?;
+    let entry_headers = <[EntryHeader]>::ref_from_bytes(entry_headers).map_err(|_| FrameFault::Length)?;
+    if entry_headers.len() > ENTRIES_MAX || entry_headers.len() != header.count.get() as usize {
         return Err(FrameFault::Length);
     }
-    let mut message = message_of(small, &fields)?;
+    let mut message = message_of(header, &fields)?;
     let mut payloads = Payloads { current: Bytes::new(), rest: parts };
     let entries: Result<Vec<Entry>, FrameFault> =
-        heads.iter().map(|head| entry_of(head, &mut payloads)).collect();
+        entry_headers.iter().map(|entry_header| entry_of(entry_header, &mut payloads)).collect();
     message.set_entries(entries?.into());
     if payloads.is_exhausted() { Ok(message) } else { Err(FrameFault::Length) }
 }
 
-fn entry_of(head: &EntryHeader, payloads: &mut Payloads) -> Result<Entry, FrameFault> {
+fn entry_of(entry_header: &EntryHeader, payloads: &mut Payloads) -> Result<Entry, FrameFault> {
     let mut entry = Entry::default();
-    let kind = EntryType::from_i32(i32::from(head.entry_type)).ok_or(FrameFault::Kind(head.entry_type))?;
+    let kind = EntryType::from_i32(i32::from(entry_header.entry_type))
+        .ok_or(FrameFault::Kind(entry_header.entry_type))?;
     entry.set_entry_type(kind);
-    entry.index = head.index.get();
-    entry.term = head.term.get();
-    let context = head.context.get(..usize::from(head.context_bytes)).ok_or(FrameFault::Length)?;
+    entry.index = entry_header.index.get();
+    entry.term = entry_header.term.get();
+    let context =
+        entry_header.context.get(..usize::from(entry_header.context_bytes)).ok_or(FrameFault::Length)?;
     if !context.is_empty() {
         entry.context = Bytes::copy_from_slice(context);
     }
-    entry.data = payloads.take(head.payload_bytes.get() as usize)?;
+    entry.data = payloads.take(entry_header.payload_bytes.get() as usize)?;
     Ok(entry)
 }
 

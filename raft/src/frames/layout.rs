@@ -9,7 +9,7 @@ pub(super) const VERSION: u8 = 1;
 
 /// Size of the fixed-size frame header in bytes. It must equal the size of the `small` field of the frames in
 /// `net::peer`.
-pub(super) const SMALL_BYTES: usize = 24;
+pub(super) const MESSAGE_HEADER_BYTES: usize = 24;
 
 pub(super) const FORM_FIXED: u8 = 1;
 pub(super) const FORM_APPEND: u8 = 2;
@@ -56,7 +56,7 @@ pub(super) struct MessageHeader {
 
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
-pub(super) struct Fields {
+pub(super) struct MessageFields {
     pub(super) term: U64,
     pub(super) log_term: U64,
     pub(super) index: U64,
@@ -85,15 +85,16 @@ pub(super) struct HeartbeatRow {
     pub(super) to: U64,
     pub(super) term: U64,
     pub(super) commit: U64,
-    pub(super) round: U32,
+    pub(super) quiesce_round: U32,
     pub(super) kind: u8,
     pub(super) flags: u8,
-    pub(super) zero: [u8; 2],
+    pub(super) padding: [u8; 2],
 }
 
 /// Maximum size of an entry's context within its header. chronik's contexts are one byte long (`convert.rs`).
 pub(super) const CONTEXT_BYTES_MAX: usize = 2;
 
-const _: () = assert!(size_of::<MessageHeader>() == SMALL_BYTES);
-const _: () =
-    assert!(size_of::<Fields>() == 56 && size_of::<EntryHeader>() == 24 && size_of::<HeartbeatRow>() == 48);
+const _: () = assert!(size_of::<MessageHeader>() == MESSAGE_HEADER_BYTES);
+const _: () = assert!(
+    size_of::<MessageFields>() == 56 && size_of::<EntryHeader>() == 24 && size_of::<HeartbeatRow>() == 48
+);

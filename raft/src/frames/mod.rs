@@ -36,17 +36,17 @@ use zerocopy::{FromBytes, IntoBytes};
 use self::append::{decode_append, encode_append};
 use self::layout::{
     CONTEXT_BYTES_MAX, FLAG_BACKPRESSURE, FLAG_REJECT, FORM_APPEND, FORM_FIXED, FORM_HEARTBEATS,
-    FORM_PROTOBUF, FORM_SNAPSHOT, Fields, HeartbeatRow, MessageHeader, PROTOBUF_BYTES_MAX, SMALL_BYTES,
-    VERSION,
+    FORM_PROTOBUF, FORM_SNAPSHOT, HeartbeatRow, MESSAGE_HEADER_BYTES, MessageFields, MessageHeader,
+    PROTOBUF_BYTES_MAX, VERSION,
 };
 pub use self::layout::{ENTRIES_MAX, HEARTBEATS_MAX};
-use crate::driver::memory::BACKPRESSURE;
+use crate::driver::memory::BACKPRESSURE_FLAG;
 
 /// A message encoded for a peer connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encoded {
     /// The fixed-size header.
-    pub small: [u8; SMALL_BYTES],
+    pub small: [u8; MESSAGE_HEADER_BYTES],
     /// The remaining data. Payloads share the message's `Bytes` and are not copied.
     pub parts: Vec<Bytes>,
 }
@@ -82,7 +82,7 @@ pub fn encode(mut message: Message) -> Encoded {
         return encode_protobuf(&message);
     }
     if message.get_msg_type() == MessageType::MsgAppend {
-        if !message.context.is_empty() || !message.entries.iter().all(fits_head) {
+        if !message.context.is_empty() || !message.entries.iter().all(fits_entry_header) {
             return encode_protobuf(&message);
         }
         return encode_append(&mut message);
@@ -106,15 +106,15 @@ pub fn encode(mut message: Message) -> Encoded {
 /// If the data is not a valid message of this version.
 pub fn decode(
     group: RaftGroupId,
-    small: &[u8; SMALL_BYTES],
+    header: &[u8; MESSAGE_HEADER_BYTES],
     parts: Vec<Bytes>,
 ) -> Result<Message, FrameFault> {
-    let small = read_header(small)?;
-    let result = match small.form {
-        FORM_FIXED => decode_fixed(&small, parts),
-        FORM_APPEND => decode_append(&small, parts),
-        FORM_SNAPSHOT => decode_snapshot(&small, parts),
-        FORM_PROTOBUF => decode_protobuf(&small, parts),
+    let header = read_header(header)?;
+    let result = match header.form {
+        FORM_FIXED => decode_fixed(&header, parts),
+        FORM_APPEND => decode_append(&header, parts),
+        FORM_SNAPSHOT => decode_snapshot(&header, parts),
+        FORM_PROTOBUF => decode_protobuf(&header, parts),
         form => Err(FrameFault::Form(form)),
     };
     if let Err(fault) = &result {
@@ -134,7 +134,7 @@ pub fn encode_heartbeats(heartbeats: &[(RaftGroupId, Message)]) -> Vec<Encoded> 
             rows.extend_from_slice(row_of(*group, message).as_bytes());
         }
         let count = u32::try_from(chunk.len()).expect("a chunk is bounded");
-        let small = MessageHeader {
+        let header = MessageHeader {
             version: VERSION,
             form: FORM_HEARTBEATS,
             kind: 0,
@@ -143,7 +143,7 @@ pub fn encode_heartbeats(heartbeats: &[(RaftGroupId, Message)]) -> Vec<Encoded> 
             from: 0.into(),
             to: 0.into(),
         };
-        Encoded { small: zerocopy::transmute!(small), parts: vec![rows.freeze()] }
+        Encoded { small: zerocopy::transmute!(header), parts: vec![rows.freeze()] }
     };
     heartbeats.chunks(HEARTBEATS_MAX).map(frame_of).collect()
 }
@@ -153,16 +153,16 @@ pub fn encode_heartbeats(heartbeats: &[(RaftGroupId, Message)]) -> Vec<Encoded> 
 /// # Errors
 /// If the data is not a valid heartbeat frame of this version. All its rows are then discarded.
 pub fn decode_heartbeats(
-    small: &[u8; SMALL_BYTES],
+    header: &[u8; MESSAGE_HEADER_BYTES],
     parts: &[Bytes],
 ) -> Result<Vec<(RaftGroupId, Message)>, FrameFault> {
-    let small = read_header(small)?;
-    if small.form != FORM_HEARTBEATS {
-        return Err(FrameFault::Form(small.form));
+    let header = read_header(header)?;
+    if header.form != FORM_HEARTBEATS {
+        return Err(FrameFault::Form(header.form));
     }
     let [part] = parts else { return Err(FrameFault::Length) };
     let rows = <[HeartbeatRow]>::ref_from_bytes(part).map_err(|_| FrameFault::Length)?;
-    if rows.len() > HEARTBEATS_MAX || rows.len() != small.count.get() as usize {
+    if rows.len() > HEARTBEATS_MAX || rows.len() != header.count.get() as usize {
         return Err(FrameFault::Length);
     }
     rows.iter().map(heartbeat_of).collect()
@@ -173,25 +173,25 @@ pub fn decode_heartbeats(
 fn needs_protobuf_form(message: &Message) -> bool {
     let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot && message.context.is_empty();
     message.has_snapshot() != is_snapshot
-        || !unknown_is_empty(&message.get_snapshot().unknown_fields)
+        || !has_no_unknown_fields(&message.get_snapshot().unknown_fields)
         || message.priority != 0
         || message.deprecated_priority != 0
-        || !unknown_is_empty(&message.unknown_fields)
+        || !has_no_unknown_fields(&message.unknown_fields)
 }
 
-fn unknown_is_empty(unknown: &protobuf::UnknownFields) -> bool {
+fn has_no_unknown_fields(unknown: &protobuf::UnknownFields) -> bool {
     unknown.fields.is_none()
 }
 
-fn fits_head(entry: &Entry) -> bool {
+fn fits_entry_header(entry: &Entry) -> bool {
     entry.context.len() <= CONTEXT_BYTES_MAX
         && !entry.sync_log
-        && unknown_is_empty(&entry.unknown_fields)
+        && has_no_unknown_fields(&entry.unknown_fields)
         && u32::try_from(entry.data.len()).is_ok()
 }
 
-fn header_of(message: &Message, form: u8, count: usize) -> [u8; SMALL_BYTES] {
-    let small = MessageHeader {
+fn header_of(message: &Message, form: u8, count: usize) -> [u8; MESSAGE_HEADER_BYTES] {
+    let header = MessageHeader {
         version: VERSION,
         form,
         kind: kind_byte(message.get_msg_type()),
@@ -200,12 +200,12 @@ fn header_of(message: &Message, form: u8, count: usize) -> [u8; SMALL_BYTES] {
         from: message.from.into(),
         to: message.to.into(),
     };
-    zerocopy::transmute!(small)
+    zerocopy::transmute!(header)
 }
 
-fn read_header(small: &[u8; SMALL_BYTES]) -> Result<MessageHeader, FrameFault> {
-    let small: MessageHeader = zerocopy::transmute!(*small);
-    if small.version == VERSION { Ok(small) } else { Err(FrameFault::Version(small.version)) }
+fn read_header(header: &[u8; MESSAGE_HEADER_BYTES]) -> Result<MessageHeader, FrameFault> {
+    let header: MessageHeader = zerocopy::transmute!(*header);
+    if header.version == VERSION { Ok(header) } else { Err(FrameFault::Version(header.version)) }
 }
 
 fn kind_byte(kind: MessageType) -> u8 {
@@ -216,8 +216,8 @@ fn kind_of(byte: u8) -> Result<MessageType, FrameFault> {
     MessageType::from_i32(i32::from(byte)).ok_or(FrameFault::Kind(byte))
 }
 
-fn fields_of(message: &Message) -> Fields {
-    Fields {
+fn fields_of(message: &Message) -> MessageFields {
+    MessageFields {
         term: message.term.into(),
         log_term: message.log_term.into(),
         index: message.index.into(),
@@ -228,12 +228,12 @@ fn fields_of(message: &Message) -> Fields {
     }
 }
 
-fn message_of(small: &MessageHeader, fields: &Fields) -> Result<Message, FrameFault> {
+fn message_of(header: &MessageHeader, fields: &MessageFields) -> Result<Message, FrameFault> {
     let mut message = Message::default();
-    message.set_msg_type(kind_of(small.kind)?);
-    message.from = small.from.get();
-    message.to = small.to.get();
-    message.reject = small.flags & FLAG_REJECT != 0;
+    message.set_msg_type(kind_of(header.kind)?);
+    message.from = header.from.get();
+    message.to = header.to.get();
+    message.reject = header.flags & FLAG_REJECT != 0;
     message.term = fields.term.get();
     message.log_term = fields.log_term.get();
     message.index = fields.index.get();
@@ -244,15 +244,15 @@ fn message_of(small: &MessageHeader, fields: &Fields) -> Result<Message, FrameFa
     Ok(message)
 }
 
-fn decode_fixed(small: &MessageHeader, mut parts: Vec<Bytes>) -> Result<Message, FrameFault> {
+fn decode_fixed(header: &MessageHeader, mut parts: Vec<Bytes>) -> Result<Message, FrameFault> {
     let context = if parts.len() == 2 { parts.pop() } else { None };
     let [part] = parts.as_slice() else { return Err(FrameFault::Length) };
-    let fields = Fields::read_from_bytes(part).map_err(|_| FrameFault::Length)?;
-    let mut message = message_of(small, &fields)?;
+    let fields = MessageFields::read_from_bytes(part).map_err(|_| FrameFault::Length)?;
+    let mut message = message_of(header, &fields)?;
     // Appends and snapshots have their own forms. A snapshot message in this form has no snapshot and would
     // only be rejected later.
     if matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgSnapshot) {
-        return Err(FrameFault::Kind(small.kind));
+        return Err(FrameFault::Kind(header.kind));
     }
     message.context = context.unwrap_or_default();
     Ok(message)
@@ -266,19 +266,19 @@ fn encode_snapshot(message: &mut Message) -> Encoded {
     Encoded { small: header_of(message, FORM_SNAPSHOT, 0), parts: vec![fields, meta.into(), data] }
 }
 
-fn decode_snapshot(small: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
-    if kind_of(small.kind)? != MessageType::MsgSnapshot {
-        return Err(FrameFault::Kind(small.kind));
+fn decode_snapshot(header: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
+    if kind_of(header.kind)? != MessageType::MsgSnapshot {
+        return Err(FrameFault::Kind(header.kind));
     }
     let [fields, meta, data]: [Bytes; 3] = parts.try_into().map_err(|_| FrameFault::Length)?;
-    let fields = Fields::read_from_bytes(&fields).map_err(|_| FrameFault::Length)?;
+    let fields = MessageFields::read_from_bytes(&fields).map_err(|_| FrameFault::Length)?;
     if meta.len() > PROTOBUF_BYTES_MAX {
         return Err(FrameFault::Length);
     }
     let mut snapshot = Snapshot::default();
     snapshot.set_metadata(SnapshotMetadata::parse_from_bytes(&meta).map_err(|_| FrameFault::Protobuf)?);
     snapshot.data = data;
-    let mut message = message_of(small, &fields)?;
+    let mut message = message_of(header, &fields)?;
     message.set_snapshot(snapshot);
     Ok(message)
 }
@@ -288,15 +288,15 @@ fn encode_protobuf(message: &Message) -> Encoded {
     Encoded { small: header_of(message, FORM_PROTOBUF, 0), parts: vec![part.into()] }
 }
 
-fn decode_protobuf(small: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
+fn decode_protobuf(header: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
     let [part] = parts.as_slice() else { return Err(FrameFault::Length) };
     if part.len() > PROTOBUF_BYTES_MAX {
         return Err(FrameFault::Length);
     }
     // This parser returns slices of the received bytes, whereas `parse_from_bytes` would copy them.
     let message = Message::parse_from_carllerche_bytes(part).map_err(|_| FrameFault::Protobuf)?;
-    if kind_byte(message.get_msg_type()) != small.kind {
-        return Err(FrameFault::Kind(small.kind));
+    if kind_byte(message.get_msg_type()) != header.kind {
+        return Err(FrameFault::Kind(header.kind));
     }
     Ok(message)
 }
@@ -312,11 +312,11 @@ fn row_of(group: RaftGroupId, message: &Message) -> HeartbeatRow {
         to: message.to.into(),
         term: message.term.into(),
         commit: message.commit.into(),
-        round: u32::try_from(message.index).unwrap_or(0).into(),
+        quiesce_round: u32::try_from(message.index).unwrap_or(0).into(),
         kind: kind_byte(message.get_msg_type()),
         flags: if message.reject { FLAG_REJECT } else { 0 }
-            | if message.commit_term == BACKPRESSURE { FLAG_BACKPRESSURE } else { 0 },
-        zero: [0; 2],
+            | if message.commit_term == BACKPRESSURE_FLAG { FLAG_BACKPRESSURE } else { 0 },
+        padding: [0; 2],
     }
 }
 
@@ -331,9 +331,9 @@ fn heartbeat_of(row: &HeartbeatRow) -> Result<(RaftGroupId, Message), FrameFault
     message.to = row.to.get();
     message.term = row.term.get();
     message.commit = row.commit.get();
-    message.index = u64::from(row.round.get());
+    message.index = u64::from(row.quiesce_round.get());
     message.reject = row.flags & FLAG_REJECT != 0;
-    message.commit_term = if row.flags & FLAG_BACKPRESSURE != 0 { BACKPRESSURE } else { 0 };
+    message.commit_term = if row.flags & FLAG_BACKPRESSURE != 0 { BACKPRESSURE_FLAG } else { 0 };
     Ok((RaftGroupId(row.group.get()), message))
 }
 

@@ -71,11 +71,11 @@ fn samples() -> Vec<Message> {
 }
 
 fn heartbeats() -> Vec<(RaftGroupId, Message)> {
-    let mut rest = message(MessageType::MsgHeartbeat);
-    (rest.commit, rest.index, rest.reject) = (9, 4, true);
+    let mut quiesce_offer = message(MessageType::MsgHeartbeat);
+    (quiesce_offer.commit, quiesce_offer.index, quiesce_offer.reject) = (9, 4, true);
     let mut response = message(MessageType::MsgHeartbeatResponse);
     response.commit = 0x0102_0304_0506;
-    vec![(GROUP, rest), (RaftGroupId(u64::MAX), response)]
+    vec![(GROUP, quiesce_offer), (RaftGroupId(u64::MAX), response)]
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -87,7 +87,7 @@ fn golden_bytes_of_an_append() {
     let Encoded { small, parts } = encode(append());
     assert_eq!(hex(&small), "010203000400000002000000000000000100000000000000");
     let fields = [3u64, 2, 8, 7, 0, 0, 0].map(|number| hex(&number.to_le_bytes())).concat();
-    let heads = [
+    let entry_headers = [
         "0900000000000000030000000000000000000000", /* no payload */
         "00000000",
         "0a000000000000000300000000000000420000000000",
@@ -97,7 +97,7 @@ fn golden_bytes_of_an_append() {
         "0c000000000000000300000000000000000000000200",
         "0000",
     ];
-    assert_eq!(hex(&parts[0]), fields + &heads.concat());
+    assert_eq!(hex(&parts[0]), fields + &entry_headers.concat());
     assert_eq!(parts.len(), 3, "empty payloads have no part");
 }
 
@@ -124,34 +124,34 @@ fn golden_bytes_of_the_other_forms() {
 }
 
 #[test]
-fn every_form_is_read_back() {
+fn every_form_round_trips() {
     for sample in samples() {
         let Encoded { small, parts } = encode(sample.clone());
         assert_eq!(decode(GROUP, &small, parts), Ok(sample));
     }
-    let mut odd = rejection();
-    odd.priority = -1;
-    odd.set_entries(vec![entry(1, Bytes::new())].into());
-    assert_eq!(encode(odd.clone()).small[1], FORM_PROTOBUF);
-    let Encoded { small, parts } = encode(odd.clone());
-    assert_eq!(decode(GROUP, &small, parts), Ok(odd));
+    let mut unusual_message = rejection();
+    unusual_message.priority = -1;
+    unusual_message.set_entries(vec![entry(1, Bytes::new())].into());
+    assert_eq!(encode(unusual_message.clone()).small[1], FORM_PROTOBUF);
+    let Encoded { small, parts } = encode(unusual_message.clone());
+    assert_eq!(decode(GROUP, &small, parts), Ok(unusual_message));
     for frame in encode_heartbeats(&heartbeats()) {
         assert_eq!(decode_heartbeats(&frame.small, &frame.parts), Ok(heartbeats()));
     }
 }
 
 #[test]
-fn payloads_are_moved_both_ways() {
+fn encode_and_decode_do_not_copy_payloads() {
     let message = append();
     let payload = message.entries[1].data.clone();
     let Encoded { small, parts } = encode(message);
     assert_eq!(parts[1].as_ptr(), payload.as_ptr());
-    let read = decode(GROUP, &small, parts).unwrap();
-    assert_eq!(read.entries[1].data.as_ptr(), payload.as_ptr());
+    let decoded = decode(GROUP, &small, parts).unwrap();
+    assert_eq!(decoded.entries[1].data.as_ptr(), payload.as_ptr());
     let snapshot = encode(snapshot());
     let data = snapshot.parts[2].as_ptr();
-    let read = decode(GROUP, &snapshot.small, snapshot.parts).unwrap();
-    assert_eq!(read.get_snapshot().data.as_ptr(), data);
+    let decoded = decode(GROUP, &snapshot.small, snapshot.parts).unwrap();
+    assert_eq!(decoded.get_snapshot().data.as_ptr(), data);
 }
 
 #[test]
@@ -164,31 +164,36 @@ fn excess_payloads_are_joined_and_excess_entries_are_truncated() {
     assert_eq!(decode(GROUP, &small, parts), Ok(many.clone()));
     many.set_entries((0..ENTRIES_MAX as u64 + 3).map(|nth| entry(9 + nth, Bytes::new())).collect());
     let Encoded { small, parts } = encode(many);
-    let read = decode(GROUP, &small, parts).unwrap();
-    assert_eq!(read.entries.len(), ENTRIES_MAX, "the append is truncated to the maximum number of entries");
+    let decoded = decode(GROUP, &small, parts).unwrap();
+    assert_eq!(
+        decoded.entries.len(),
+        ENTRIES_MAX,
+        "the append is truncated to the maximum number of entries"
+    );
 }
 
 #[test]
 fn backpressure_flag_round_trips() {
     let mut heartbeat = heartbeats().remove(1);
-    heartbeat.1.commit_term = BACKPRESSURE;
+    heartbeat.1.commit_term = BACKPRESSURE_FLAG;
     let frame = encode_heartbeats(std::slice::from_ref(&heartbeat)).remove(0);
     assert_eq!(frame.parts[0][45], FLAG_BACKPRESSURE);
     assert_eq!(decode_heartbeats(&frame.small, &frame.parts), Ok(vec![heartbeat]));
     let mut response = rejection();
-    response.commit_term = BACKPRESSURE;
+    response.commit_term = BACKPRESSURE_FLAG;
     let Encoded { small, parts } = encode(response.clone());
     assert_eq!((small[1], decode(GROUP, &small, parts)), (FORM_FIXED, Ok(response)));
 }
 
 #[test]
-fn heartbeats_are_cut_into_frames() {
-    let one = &heartbeats()[0];
-    let many: Vec<_> = (0..HEARTBEATS_MAX as u64 + 1).map(|id| (RaftGroupId(id), one.1.clone())).collect();
+fn heartbeats_are_split_into_frames() {
+    let heartbeat = &heartbeats()[0];
+    let many: Vec<_> =
+        (0..HEARTBEATS_MAX as u64 + 1).map(|id| (RaftGroupId(id), heartbeat.1.clone())).collect();
     let frames = encode_heartbeats(&many);
     assert_eq!(frames.len(), 2);
-    let read = frames.iter().flat_map(|frame| decode_heartbeats(&frame.small, &frame.parts).unwrap());
-    assert_eq!(read.collect::<Vec<_>>(), many);
+    let decoded = frames.iter().flat_map(|frame| decode_heartbeats(&frame.small, &frame.parts).unwrap());
+    assert_eq!(decoded.collect::<Vec<_>>(), many);
     assert_eq!(encode_heartbeats(&[]), []);
 }
 
@@ -205,21 +210,21 @@ fn other_versions_and_forms_are_rejected() {
 }
 
 #[test]
-fn lengths_that_do_not_fit_are_rejected() {
+fn inconsistent_lengths_are_rejected() {
     let good = encode(append());
-    let faulty = |change: &dyn Fn(&mut Encoded)| {
+    let decode_modified = |change: &dyn Fn(&mut Encoded)| {
         let mut bad = good.clone();
         change(&mut bad);
         decode(GROUP, &bad.small, bad.parts)
     };
-    assert_eq!(faulty(&|bad| bad.small[4] += 1), Err(FrameFault::Length));
-    assert_eq!(faulty(&|bad| bad.parts[0] = bad.parts[0].slice(..57)), Err(FrameFault::Length));
-    assert_eq!(faulty(&|bad| bad.parts[1] = bad.parts[1].slice(1..)), Err(FrameFault::Length));
-    assert_eq!(faulty(&|bad| bad.parts.push(Bytes::from_static(b"more"))), Err(FrameFault::Length));
-    assert_eq!(faulty(&|bad| bad.parts.push(Bytes::new())), Err(FrameFault::Length));
-    assert_eq!(faulty(&|bad| bad.parts.truncate(2)), Err(FrameFault::Length));
-    assert_eq!(faulty(&|bad| bad.parts.clear()), Err(FrameFault::Length));
-    assert_eq!(faulty(&|bad| bad.small[2] = 200), Err(FrameFault::Kind(200)));
+    assert_eq!(decode_modified(&|bad| bad.small[4] += 1), Err(FrameFault::Length));
+    assert_eq!(decode_modified(&|bad| bad.parts[0] = bad.parts[0].slice(..57)), Err(FrameFault::Length));
+    assert_eq!(decode_modified(&|bad| bad.parts[1] = bad.parts[1].slice(1..)), Err(FrameFault::Length));
+    assert_eq!(decode_modified(&|bad| bad.parts.push(Bytes::from_static(b"more"))), Err(FrameFault::Length));
+    assert_eq!(decode_modified(&|bad| bad.parts.push(Bytes::new())), Err(FrameFault::Length));
+    assert_eq!(decode_modified(&|bad| bad.parts.truncate(2)), Err(FrameFault::Length));
+    assert_eq!(decode_modified(&|bad| bad.parts.clear()), Err(FrameFault::Length));
+    assert_eq!(decode_modified(&|bad| bad.small[2] = 200), Err(FrameFault::Kind(200)));
     let mut frame = encode_heartbeats(&heartbeats()).remove(0);
     frame.small[4] = 1;
     assert_eq!(decode_heartbeats(&frame.small, &frame.parts), Err(FrameFault::Length));
@@ -236,7 +241,7 @@ fn garbage_never_panics() {
     let mut random = SmallRng::seed_from_u64(1);
     let frames: Vec<Encoded> =
         samples().into_iter().map(encode).chain(encode_heartbeats(&heartbeats())).collect();
-    let mut read_count = 0;
+    let mut decoded_count = 0;
     for _ in 0..20_000 {
         let mut frame = frames[random.random_range(0..frames.len())].clone();
         for _ in 0..random.random_range(1..4) {
@@ -259,13 +264,13 @@ fn garbage_never_panics() {
             }
         }
         let _ = decode_heartbeats(&frame.small, &frame.parts);
-        if let Ok(read) = decode(GROUP, &frame.small, frame.parts) {
-            read_count += 1;
-            let again = encode(read.clone());
-            assert_eq!(decode(GROUP, &again.small, again.parts), Ok(read));
+        if let Ok(decoded) = decode(GROUP, &frame.small, frame.parts) {
+            decoded_count += 1;
+            let reencoded = encode(decoded.clone());
+            assert_eq!(decode(GROUP, &reencoded.small, reencoded.parts), Ok(decoded));
         }
     }
-    assert!(read_count > 1000, "some corrupted frames must still decode: {read_count}");
+    assert!(decoded_count > 1000, "some corrupted frames must still decode: {decoded_count}");
 }
 
 proptest! {

@@ -26,9 +26,9 @@ use crate::{convert, snapshot};
 
 /// A `Ready` that is not yet durable.
 #[derive(Debug)]
-pub(crate) struct Unpersisted {
+pub(crate) struct UnpersistedReady {
     /// Number of the newest `Ready` that this record covers.
-    pub number: u64,
+    pub ready_number: u64,
     /// The WAL write that makes it durable.
     pub write_number: WalWriteNumber,
     /// The Raft term at the time of the `Ready`.
@@ -44,56 +44,56 @@ pub(crate) struct Group {
     pub node: RawNode<GroupStorage>,
     /// Proposals that were accepted but not yet passed to raft-rs. All proposals of a shard step are passed
     /// together, so that they share one append message.
-    pending: Vec<Entry>,
+    pending_proposals: Vec<Entry>,
     pending_bytes: usize,
-    pending_end: KafkaOffset,
+    pending_end_offset: KafkaOffset,
     /// The last committed entry returned to the shard. The applied index of raft-rs may lag behind it during
     /// configuration changes and snapshots.
     pub applied: RaftIndex,
     /// The commit index when the group was loaded. Entries up to it are applied before the group ticks or
     /// campaigns (rule 10).
-    pub start_commit: RaftIndex,
-    pub unpersisted: VecDeque<Unpersisted>,
+    pub startup_commit_index: RaftIndex,
+    pub unpersisted: VecDeque<UnpersistedReady>,
     /// The newest term that is durable on this replica.
     pub durable_term: Term,
     /// A configuration change that is applied but not yet durable: its WAL write and its log index.
-    pub configuration_hold: Option<(WalWriteNumber, RaftIndex)>,
+    pub unpersisted_conf_change: Option<(WalWriteNumber, RaftIndex)>,
     /// The WAL write of a snapshot that is installed but not yet durable. The applied index of raft-rs is
     /// then below the log start, so no election may start.
-    pub installing: Option<WalWriteNumber>,
+    pub unpersisted_snapshot_write: Option<WalWriteNumber>,
     /// A requested log start and its snapshot data. They take effect once the applied index of raft-rs has
     /// reached that log start.
-    pub compaction: Option<(LogStart, Bytes)>,
+    pub pending_compaction: Option<(LogStart, Bytes)>,
     /// Index up to which entries are in the partition files.
-    pub flushed_to: RaftIndex,
+    pub flushed_index: RaftIndex,
     /// Index up to which entries were due for eviction but could not leave the tail yet.
-    pub eviction_held_to: Option<RaftIndex>,
+    pub deferred_eviction_index: Option<RaftIndex>,
     /// The leadership last reported to the shard.
-    pub reported: Option<Leadership>,
+    pub reported_leadership: Option<Leadership>,
     pub is_dirty: bool,
     /// Peers whose nodes cannot be reached.
     pub unreachable_peers: Vec<peers::UnreachablePeer>,
     /// On the leader: peers that have not responded since their node was last unreachable.
     pub unconfirmed_peers: Vec<PeerId>,
     /// The election that this replica has scheduled. It is also in the driver's queue.
-    pub election: Option<peers::Election>,
+    pub scheduled_election: Option<peers::ScheduledElection>,
     /// Bytes of entries received from the leader since the group was last visited.
-    pub taken_bytes: usize,
+    pub received_entry_bytes: usize,
     /// Whether the leader must stop sending entries because this replica has no memory for them.
     pub is_out_of_memory: bool,
     /// Whether the leader must stop sending entries because the shard is throttling this replica.
     pub is_throttled: bool,
     /// On the leader: members that are sent entries only when the shard allows it.
-    pub paced: Vec<PacedMember>,
+    pub paced_members: Vec<PacedMember>,
     /// On the leader: members that cannot accept more entries. A member is added when it sets the
     /// backpressure flag, and removed when it sends an append response without the flag.
     pub backpressured_peers: Vec<PeerId>,
     /// On the leader: the index up to which each follower has reported that it holds the log in its write
     /// cache.
-    pub cached: Vec<(PeerId, RaftIndex)>,
+    pub write_cache_indexes: Vec<(PeerId, RaftIndex)>,
     /// On the leader: the index of the first entry after the latest election or membership change. A voter
     /// that has synced this entry recovers the current membership after a restart.
-    pub members_stable_at: Option<RaftIndex>,
+    pub stable_membership_index: Option<RaftIndex>,
     /// This group's contribution to the driver's memory totals.
     pub memory_usage: MemoryUsage,
     /// Quiescence state.
@@ -110,13 +110,13 @@ pub(crate) struct Group {
     /// Number of leadership confirmations started so far.
     pub quorum_check_count: u64,
     /// Followers that were waiting for a snapshot at the leader's last check.
-    snapshots_waiting: Vec<u64>,
+    peers_awaiting_snapshot: Vec<u64>,
     seed: u64,
     jitter_draws: u64,
-    draws: u64,
-    /// The value of `draws`, which counts the random election timeouts chosen so far, when `election_timeout`
+    timeout_draws: u64,
+    /// The value of `timeout_draws`, which counts the random election timeouts chosen so far, when `election_timeout`
     /// was last computed.
-    drawn: Option<u64>,
+    last_timeout_draw: Option<u64>,
     election_timeout: usize,
     role: (u64, StateRole, u64),
     election_ticks: usize,
@@ -129,8 +129,8 @@ impl Group {
         id: RaftGroupId,
         node: RawNode<GroupStorage>,
         config: &DriverConfig,
-        start_commit: RaftIndex,
-        flushed_to: RaftIndex,
+        startup_commit_index: RaftIndex,
+        flushed_index: RaftIndex,
         durable_term: Term,
     ) -> Self {
         let applied = RaftIndex(node.raft.raft_log.applied);
@@ -139,30 +139,30 @@ impl Group {
             peer: PeerId(node.raft.id),
             role: (node.raft.term, node.raft.state, node.raft.leader_id),
             node,
-            pending: Vec::new(),
+            pending_proposals: Vec::new(),
             pending_bytes: 0,
-            pending_end: KafkaOffset(0),
+            pending_end_offset: KafkaOffset(0),
             applied,
-            start_commit,
+            startup_commit_index,
             unpersisted: VecDeque::new(),
             durable_term,
-            configuration_hold: None,
-            installing: None,
-            compaction: None,
-            flushed_to,
-            eviction_held_to: None,
-            reported: None,
+            unpersisted_conf_change: None,
+            unpersisted_snapshot_write: None,
+            pending_compaction: None,
+            flushed_index,
+            deferred_eviction_index: None,
+            reported_leadership: None,
             is_dirty: false,
             unreachable_peers: Vec::new(),
             unconfirmed_peers: Vec::new(),
-            election: None,
-            taken_bytes: 0,
+            scheduled_election: None,
+            received_entry_bytes: 0,
             is_out_of_memory: false,
             is_throttled: false,
-            paced: Vec::new(),
+            paced_members: Vec::new(),
             backpressured_peers: Vec::new(),
-            cached: Vec::new(),
-            members_stable_at: None,
+            write_cache_indexes: Vec::new(),
+            stable_membership_index: None,
             memory_usage: MemoryUsage::default(),
             quiescence: quiescence::Quiescence::AWAKE,
             stragglers: Vec::new(),
@@ -170,11 +170,11 @@ impl Group {
             last_response_ms: Vec::new(),
             quorum_check: None,
             quorum_check_count: 0,
-            snapshots_waiting: Vec::new(),
+            peers_awaiting_snapshot: Vec::new(),
             seed: config.seed,
             jitter_draws: 0,
-            draws: 0,
-            drawn: None,
+            timeout_draws: 0,
+            last_timeout_draw: None,
             election_timeout: 0,
             election_ticks: config.election_ticks,
             size_per_message_max: usize::try_from(config.size_per_message_bytes_max).unwrap_or(usize::MAX),
@@ -198,7 +198,8 @@ impl Group {
         match raft.state {
             // The first condition saves a lookup in the log.
             StateRole::Leader
-                if self.reported == Some(Leadership::Leader { term }) || raft.apply_to_current_term() =>
+                if self.reported_leadership == Some(Leadership::Leader { term })
+                    || raft.apply_to_current_term() =>
             {
                 Leadership::Leader { term }
             }
@@ -211,7 +212,7 @@ impl Group {
     }
 
     pub(crate) fn last_index(&self) -> RaftIndex {
-        RaftIndex(self.node.raft.raft_log.last_index() + self.pending.len() as u64)
+        RaftIndex(self.node.raft.raft_log.last_index() + self.pending_proposals.len() as u64)
     }
 
     pub(crate) fn commit(&self) -> RaftIndex {
@@ -220,7 +221,7 @@ impl Group {
 
     /// Returns the log start, including a requested change that has not taken effect yet.
     pub(crate) fn log_start(&self) -> LogStart {
-        self.compaction.as_ref().map_or(self.storage().state.log_start, |(log_start, _)| *log_start)
+        self.pending_compaction.as_ref().map_or(self.storage().state.log_start, |(log_start, _)| *log_start)
     }
 
     /// Returns the applied index of raft-rs. Nothing above it may be compacted or evicted.
@@ -230,8 +231,8 @@ impl Group {
 
     /// Returns the offset that follows the last entry, including uncommitted entries and pending proposals.
     pub(crate) fn log_end_offset(&self) -> KafkaOffset {
-        if !self.pending.is_empty() {
-            return self.pending_end;
+        if !self.pending_proposals.is_empty() {
+            return self.pending_end_offset;
         }
         self.offset_after(RaftIndex(self.node.raft.raft_log.last_index()))
     }
@@ -274,8 +275,8 @@ impl Group {
 
     /// Returns whether all entries that were committed at startup have been applied, and no snapshot is being
     /// installed.
-    pub(crate) fn may_elect(&self) -> bool {
-        self.applied >= self.start_commit && self.installing.is_none()
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.applied >= self.startup_commit_index && self.unpersisted_snapshot_write.is_none()
     }
 
     /// Accepts a proposal. The returned index and term are final.
@@ -300,9 +301,9 @@ impl Group {
                 "the epoch is the term"
             );
         }
-        self.pending_end = convert::offset_after(&entry).unwrap_or(end);
+        self.pending_end_offset = convert::offset_after(&entry).unwrap_or(end);
         self.pending_bytes += entry.data.len();
-        self.pending.push(entry);
+        self.pending_proposals.push(entry);
         Ok((self.last_index(), term))
     }
 
@@ -325,16 +326,16 @@ impl Group {
 
     /// Passes the pending proposals to raft-rs, in chunks of about one append message each.
     pub(crate) fn flush_proposals(&mut self) {
-        if self.pending.is_empty() {
+        if self.pending_proposals.is_empty() {
             return;
         }
         let expected = self.last_index();
         let mut chunk = Vec::new();
         let mut chunk_bytes = 0;
         if self.pending_bytes <= self.size_per_message_max {
-            chunk = std::mem::take(&mut self.pending);
+            chunk = std::mem::take(&mut self.pending_proposals);
         }
-        for entry in std::mem::take(&mut self.pending) {
+        for entry in std::mem::take(&mut self.pending_proposals) {
             if !chunk.is_empty() && chunk_bytes + entry.data.len() > self.size_per_message_max {
                 self.step_proposals(std::mem::take(&mut chunk));
                 chunk_bytes = 0;
@@ -369,7 +370,7 @@ impl Group {
         // A sole voter that does not lead needs no timer, because the ready loop starts its election as soon
         // as that is safe. If the timer made it leader before its log is durable, raft-rs would crash the
         // process.
-        if !self.may_elect() || (self.is_sole_voter() && !is_leader) {
+        if !self.is_recovered() || (self.is_sole_voter() && !is_leader) {
             return false;
         }
         self.flush_proposals();
@@ -379,7 +380,7 @@ impl Group {
         if has_timer_reset && is_leader {
             self.retry_snapshots();
         } else if has_timer_reset {
-            self.draws += 1;
+            self.timeout_draws += 1;
         }
         self.seed_election_timeout();
         true
@@ -396,23 +397,23 @@ impl Group {
             .collect();
         waiting.sort_unstable();
         for id in &waiting {
-            if self.snapshots_waiting.contains(id) {
+            if self.peers_awaiting_snapshot.contains(id) {
                 self.node.report_snapshot(*id, SnapshotStatus::Failure);
             }
         }
-        self.snapshots_waiting = waiting;
+        self.peers_awaiting_snapshot = waiting;
     }
 
     /// Starts an election, unless this replica leads, is not a voter, or still has committed entries to
     /// apply.
     pub(crate) fn campaign(&mut self) -> bool {
-        if !self.may_elect() || self.node.raft.state == StateRole::Leader || !self.node.raft.promotable() {
+        if !self.is_recovered() || self.node.raft.state == StateRole::Leader || !self.node.raft.promotable() {
             return false;
         }
         // raft-rs makes a sole voter leader immediately, and asserts that its whole log is durable. In
         // addition, messages that the replica queued as a follower would then be treated as a leader's
         // messages, which do not wait for the disk. They could acknowledge entries that are not durable yet.
-        if self.is_sole_voter() && !self.is_idle() {
+        if self.is_sole_voter() && !self.is_fully_persisted() {
             return false;
         }
         let before = self.node.raft.state;
@@ -424,7 +425,7 @@ impl Group {
 
     /// Returns whether the whole log and state are durable and raft-rs has no pending output. This is
     /// unrelated to quiescence.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(crate) fn is_fully_persisted(&self) -> bool {
         let log = &self.node.raft.raft_log;
         log.persisted == log.last_index() && self.unpersisted.is_empty() && !self.node.has_ready()
     }
@@ -435,14 +436,14 @@ impl Group {
         self.flush_proposals();
         let log = &self.node.raft.raft_log;
         let mut target = self.applied.0.min(log.committed).min(log.persisted);
-        if let Some((_, index)) = self.configuration_hold {
+        if let Some((_, index)) = self.unpersisted_conf_change {
             target = target.min(index.0 - 1);
         }
         if target > log.applied {
             self.node.advance_apply_to(target);
         }
         self.seed_election_timeout();
-        let releasable = self.flushed_to.min(self.raft_applied());
+        let releasable = self.flushed_index.min(self.raft_applied());
         if releasable > self.storage().tail.released() {
             self.storage_mut().tail.release(releasable);
         }
@@ -451,8 +452,10 @@ impl Group {
     /// Returns the randomized election timeout in ticks. It depends only on the seed, the group, the replica
     /// and the number of timeouts chosen so far.
     fn draw_election_timeout(&self) -> usize {
-        let random_bits =
-            mix(self.seed ^ mix(self.id.0) ^ mix(self.peer.0 << 32) ^ mix(self.draws.rotate_left(17)));
+        let random_bits = mix(self.seed
+            ^ mix(self.id.0)
+            ^ mix(self.peer.0 << 32)
+            ^ mix(self.timeout_draws.rotate_left(17)));
         let spread = random_bits % self.election_ticks as u64;
         self.election_ticks
             + usize::try_from(spread).expect("the remainder is less than election_ticks, which is a usize")
@@ -470,16 +473,16 @@ impl Group {
                 self.last_response_ms.clear();
                 self.unconfirmed_peers.clear();
                 self.quorum_check = None;
-                self.paced.clear();
+                self.paced_members.clear();
                 self.backpressured_peers.clear();
             }
-            self.cached.clear();
-            self.members_stable_at = None;
+            self.write_cache_indexes.clear();
+            self.stable_membership_index = None;
             self.role = role;
-            self.draws += 1;
+            self.timeout_draws += 1;
         }
-        if self.drawn != Some(self.draws) {
-            self.drawn = Some(self.draws);
+        if self.last_timeout_draw != Some(self.timeout_draws) {
+            self.last_timeout_draw = Some(self.timeout_draws);
             self.election_timeout = self.draw_election_timeout();
         }
         self.node.raft.set_randomized_election_timeout(self.election_timeout);

@@ -23,43 +23,43 @@ pub(crate) struct UnreachablePeer {
 
 /// An election that this replica has scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Election {
+pub(crate) struct ScheduledElection {
     pub due_ms: u64,
     /// Number of earlier attempts.
-    pub tries: u32,
+    pub attempts: u32,
 }
 
 impl Group {
     /// Records that a peer is unreachable. On the leader, the peer counts as inactive until it responds
     /// again.
-    pub(crate) fn mark_unreachable(&mut self, lost: UnreachablePeer) {
-        self.unreachable_peers.retain(|other| other.peer != lost.peer);
-        self.unreachable_peers.push(lost);
+    pub(crate) fn mark_unreachable(&mut self, unreachable: UnreachablePeer) {
+        self.unreachable_peers.retain(|other| other.peer != unreachable.peer);
+        self.unreachable_peers.push(unreachable);
         if self.node.raft.state != StateRole::Leader {
             return;
         }
-        self.cached.retain(|(peer, _)| *peer != lost.peer);
-        if !self.unconfirmed_peers.contains(&lost.peer) {
-            self.unconfirmed_peers.push(lost.peer);
+        self.write_cache_indexes.retain(|(peer, _)| *peer != unreachable.peer);
+        if !self.unconfirmed_peers.contains(&unreachable.peer) {
+            self.unconfirmed_peers.push(unreachable.peer);
         }
-        let progress = self.node.raft.prs().get(lost.peer.0).map(|progress| progress.state);
+        let progress = self.node.raft.prs().get(unreachable.peer.0).map(|progress| progress.state);
         match progress {
             Some(ProgressState::Snapshot) => {
-                self.node.report_snapshot(lost.peer.0, SnapshotStatus::Failure);
+                self.node.report_snapshot(unreachable.peer.0, SnapshotStatus::Failure);
             }
-            Some(_) => self.node.report_unreachable(lost.peer.0),
+            Some(_) => self.node.report_unreachable(unreachable.peer.0),
             None => {}
         }
-        if self.node.raft.lead_transferee == Some(lost.peer.0) {
+        if self.node.raft.lead_transferee == Some(unreachable.peer.0) {
             self.node.raft.abort_leader_transfer();
         }
-        self.note_inactive(lost.peer);
+        self.mark_inactive(unreachable.peer);
         self.seed_election_timeout();
     }
 
     /// Marks this peer as inactive, so that it does not count in the leader's next quorum check. That check
     /// happens within an election timeout.
-    pub(crate) fn note_inactive(&mut self, peer: PeerId) {
+    pub(crate) fn mark_inactive(&mut self, peer: PeerId) {
         if self.node.raft.state == StateRole::Leader
             && let Some(progress) = self.node.raft.mut_prs().get_mut(peer.0)
         {
@@ -81,7 +81,7 @@ impl Group {
     /// nothing if the replica has already passed the pre-vote and is a candidate. Returns whether an election
     /// started.
     pub(crate) fn force_campaign(&mut self) -> bool {
-        let may_campaign = self.may_elect() && self.node.raft.promotable() && !self.is_sole_voter();
+        let may_campaign = self.is_recovered() && self.node.raft.promotable() && !self.is_sole_voter();
         if !may_campaign || !matches!(self.node.raft.state, StateRole::Follower | StateRole::PreCandidate) {
             return false;
         }
@@ -97,7 +97,7 @@ impl Group {
     /// several voters and not the leader.
     pub(crate) fn is_electable(&self) -> bool {
         let raft = &self.node.raft;
-        raft.state != StateRole::Leader && raft.promotable() && self.may_elect() && !self.is_sole_voter()
+        raft.state != StateRole::Leader && raft.promotable() && self.is_recovered() && !self.is_sole_voter()
     }
 
     /// Returns whether enough voters are reachable for an election to succeed.
@@ -107,13 +107,13 @@ impl Group {
 
     /// Sets the election timer to its expiry without starting an election. This replica then grants votes
     /// even if it knows a leader, and the next tick starts the election.
-    pub(crate) fn hold_timer(&mut self) {
+    pub(crate) fn expire_election_timer(&mut self) {
         let timeout = self.node.raft.randomized_election_timeout();
         self.node.raft.election_elapsed = timeout;
     }
 
-    /// Returns whether the election timer is at its expiry, as set by [`Self::hold_timer`].
-    pub(crate) fn is_timer_held(&self) -> bool {
+    /// Returns whether the election timer is at its expiry, as set by [`Self::expire_election_timer`].
+    pub(crate) fn is_election_timer_expired(&self) -> bool {
         self.node.raft.election_elapsed >= self.node.raft.randomized_election_timeout()
     }
 
@@ -141,13 +141,13 @@ impl QuorumCheck {
 }
 
 /// A message that a leader received from a peer.
-pub(crate) struct Received<'a> {
+pub(crate) struct ReceivedMessage<'a> {
     pub peer: PeerId,
     pub term: u64,
     pub kind: MessageType,
     pub context: &'a [u8],
     /// Whether the message is known to have arrived after any pause of this process.
-    pub is_trusted: bool,
+    pub arrived_after_pause: bool,
 }
 
 /// Tracking of peer responses on the leader.
@@ -157,7 +157,7 @@ impl Group {
     ///
     /// Only responses that echo the confirmation's number count towards that quorum. Other responses may have
     /// waited in the inbox while this process was paused.
-    pub(crate) fn note_response(&mut self, received: &Received<'_>, now_ms: u64) -> bool {
+    pub(crate) fn record_response(&mut self, received: &ReceivedMessage<'_>, now_ms: u64) -> bool {
         let peer = received.peer;
         let is_response =
             matches!(received.kind, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse);
@@ -165,15 +165,15 @@ impl Group {
             return false;
         }
         self.unconfirmed_peers.retain(|other| *other != peer);
-        let is_requested =
+        let echoes_quorum_check =
             self.quorum_check.as_ref().is_some_and(|check| received.context == check.context());
-        if received.is_trusted || is_requested {
+        if received.arrived_after_pause || echoes_quorum_check {
             match self.last_response_ms.iter_mut().find(|(other, _)| *other == peer) {
                 Some((_, at_ms)) => *at_ms = now_ms,
                 None => self.last_response_ms.push((peer, now_ms)),
             }
         }
-        let Some(check) = self.quorum_check.as_mut().filter(|_| is_requested) else { return false };
+        let Some(check) = self.quorum_check.as_mut().filter(|_| echoes_quorum_check) else { return false };
         if !check.responded.contains(&peer) {
             check.responded.push(peer);
         }

@@ -88,7 +88,7 @@ impl Group {
             && raft.term == term
             && raft.leader_id == leader.0
             && raft.raft_log.committed == commit
-            && self.election.is_none()
+            && self.scheduled_election.is_none()
             && self.is_fully_applied()
     }
 
@@ -97,57 +97,59 @@ impl Group {
         let log = &self.node.raft.raft_log;
         let last = log.last_index();
         let is_joint = !self.storage().configuration.get_voters_outgoing().is_empty();
-        let has_hold = self.installing.is_some() || self.configuration_hold.is_some();
+        let has_unpersisted_change =
+            self.unpersisted_snapshot_write.is_some() || self.unpersisted_conf_change.is_some();
         log.committed == last
             && log.persisted == last
             && log.applied == last
             && self.applied.0 == last
-            && self.pending.is_empty()
+            && self.pending_proposals.is_empty()
             && self.unpersisted.is_empty()
-            && self.compaction.is_none()
-            && self.may_elect()
+            && self.pending_compaction.is_none()
+            && self.is_recovered()
             && !is_joint
-            && !has_hold
+            && !has_unpersisted_change
     }
 
     /// Records that a follower has become quiescent. If the leader may now become quiescent too, returns the members
     /// that have not accepted its offer.
-    pub(crate) fn note_quiescent(&mut self, peer: PeerId) -> Option<Vec<PeerId>> {
-        let Quiescence::Offering { rested } = &mut self.quiescence else { return None };
-        if !rested.contains(&peer) {
-            rested.push(peer);
+    pub(crate) fn record_quiescent_follower(&mut self, peer: PeerId) -> Option<Vec<PeerId>> {
+        let Quiescence::Offering { rested: accepted_by } = &mut self.quiescence else { return None };
+        if !accepted_by.contains(&peer) {
+            accepted_by.push(peer);
         }
         let members = self.node.raft.prs().iter().map(|(id, _)| PeerId(*id));
-        let mut others: Vec<PeerId> =
-            members.filter(|member| *member != self.peer && !rested.contains(member)).collect();
-        others.sort_unstable();
-        (self.is_quorum(|id| !others.contains(&PeerId(id))) && self.is_idle_leader()).then_some(others)
+        let mut non_quiescent_members: Vec<PeerId> =
+            members.filter(|member| *member != self.peer && !accepted_by.contains(member)).collect();
+        non_quiescent_members.sort_unstable();
+        (self.is_quorum(|id| !non_quiescent_members.contains(&PeerId(id))) && self.is_idle_leader())
+            .then_some(non_quiescent_members)
     }
 
-    /// Returns whether the voters for which `holds` is true form a quorum, in both halves of a joint
+    /// Returns whether the voters for which `predicate` is true form a quorum, in both halves of a joint
     /// configuration.
-    pub(crate) fn is_quorum(&self, holds: impl Fn(u64) -> bool) -> bool {
+    pub(crate) fn is_quorum(&self, predicate: impl Fn(u64) -> bool) -> bool {
         let configuration = &self.storage().configuration;
         let has_majority = |voters: &[u64]| {
-            voters.iter().filter(|id| holds(**id)).count() > voters.len() / 2 || voters.is_empty()
+            voters.iter().filter(|id| predicate(**id)).count() > voters.len() / 2 || voters.is_empty()
         };
         has_majority(configuration.get_voters()) && has_majority(configuration.get_voters_outgoing())
     }
 
     pub(crate) fn is_unreachable(&self, peer: PeerId) -> bool {
-        self.unreachable_peers.iter().any(|lost| lost.peer == peer)
+        self.unreachable_peers.iter().any(|unreachable| unreachable.peer == peer)
     }
 
     /// Adds the offer to quiesce to an outgoing heartbeat, or the acceptance of the offer to a heartbeat
     /// response. If a leadership confirmation is pending, also adds its number to a heartbeat. Followers echo
     /// that number.
-    pub(crate) fn mark_heartbeat(&self, message: &mut Message) {
+    pub(crate) fn annotate_heartbeat(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat
             && let Some(check) = &self.quorum_check
         {
             message.context = check.context();
         }
-        let is_marked = match message.get_msg_type() {
+        let has_quiesce_flag = match message.get_msg_type() {
             MessageType::MsgHeartbeat => {
                 !matches!(self.quiescence, Quiescence::Awake { .. }) && self.has_whole_log(message.to)
             }
@@ -156,7 +158,7 @@ impl Group {
             }
             _ => false,
         };
-        if is_marked {
+        if has_quiesce_flag {
             message.reject = true;
             message.index = u64::from(self.quiesce_round);
         }

@@ -100,12 +100,12 @@ fn check_offsets(group: &Group, message: &Message) -> Result<(), StepError> {
     }
     let mut end = group.offset_after(RaftIndex(message.index));
     for entry in &message.entries {
-        let Some(after) = convert::offset_after(entry) else { continue };
-        let steps_back = convert::batch_base_offset(&entry.data) < end;
-        if steps_back && !convert::is_overlapping_empty_batch(&entry.data, end) {
+        let Some(next_offset) = convert::offset_after(entry) else { continue };
+        let is_offset_regression = convert::batch_base_offset(&entry.data) < end;
+        if is_offset_regression && !convert::is_overlapping_empty_batch(&entry.data, end) {
             return Err(StepError::Entries);
         }
-        end = after;
+        end = next_offset;
     }
     Ok(())
 }
@@ -137,21 +137,21 @@ fn check_snapshot(group: &Group, message: &Message) -> Result<(), StepError> {
     if meta.index > INDEX_MAX || meta.term > message.term {
         return Err(StepError::Snapshot);
     }
-    if group.installing.is_some() {
+    if group.unpersisted_snapshot_write.is_some() {
         return Err(StepError::NotNow);
     }
     let content = snapshot::read(message.get_snapshot()).ok_or(StepError::Snapshot)?;
     let log = &group.node.raft.raft_log;
     // The locally committed entries are a prefix of the leader's log. A snapshot at or above the commit index
     // therefore cannot have a lower offset than the end of those entries.
-    let steps_back = meta.index >= log.committed
+    let is_offset_regression = meta.index >= log.committed
         && content.log_start.base_offset < group.offset_after(RaftIndex(log.committed));
-    if steps_back { Err(StepError::Snapshot) } else { Ok(()) }
+    if is_offset_regression { Err(StepError::Snapshot) } else { Ok(()) }
 }
 
 fn check_timeout_now(group: &Group) -> Result<(), StepError> {
-    let is_unready_sole_voter = group.is_sole_voter() && !group.is_idle();
-    if !group.may_elect() || is_unready_sole_voter { Err(StepError::NotNow) } else { Ok(()) }
+    let is_unready_sole_voter = group.is_sole_voter() && !group.is_fully_persisted();
+    if !group.is_recovered() || is_unready_sole_voter { Err(StepError::NotNow) } else { Ok(()) }
 }
 
 #[cfg(test)]

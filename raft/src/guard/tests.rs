@@ -14,7 +14,7 @@ use crate::test_replica::{GROUP, Replica, append, entry, message, snapshot};
 use crate::test_support::batch_bytes;
 
 #[test]
-fn kinds_that_no_peer_sends_are_dropped() {
+fn message_types_that_no_peer_sends_are_dropped() {
     use MessageType as Kind;
     for kind in [
         Kind::MsgPropose,
@@ -102,17 +102,17 @@ fn terms_and_indexes_out_of_range_are_dropped() {
 
 #[test]
 fn responses_about_entries_the_leader_never_had_are_dropped() {
-    let mut accept = message(MessageType::MsgAppendResponse, 1);
-    accept.index = 2;
-    assert_eq!(Replica::leader().step(accept.clone()), Err(StepError::PastEnd));
-    assert_eq!(Replica::follower().step(accept.clone()), Ok(()), "a follower ignores the response");
-    accept.index = 1;
-    accept.reject = true;
-    accept.reject_hint = u64::MAX >> 2;
-    assert_eq!(Replica::leader().step(accept.clone()), Err(StepError::PastEnd));
-    accept.reject_hint = 0;
-    accept.request_snapshot = 1;
-    assert_eq!(Replica::leader().step(accept), Err(StepError::Kind));
+    let mut append_response = message(MessageType::MsgAppendResponse, 1);
+    append_response.index = 2;
+    assert_eq!(Replica::leader().step(append_response.clone()), Err(StepError::PastEnd));
+    assert_eq!(Replica::follower().step(append_response.clone()), Ok(()), "a follower ignores the response");
+    append_response.index = 1;
+    append_response.reject = true;
+    append_response.reject_hint = u64::MAX >> 2;
+    assert_eq!(Replica::leader().step(append_response.clone()), Err(StepError::PastEnd));
+    append_response.reject_hint = 0;
+    append_response.request_snapshot = 1;
+    assert_eq!(Replica::leader().step(append_response), Err(StepError::Kind));
     let mut from_non_member = message(MessageType::MsgHeartbeatResponse, 1);
     from_non_member.from = 44;
     assert_eq!(Replica::leader().step(from_non_member), Err(StepError::Refused));
@@ -150,7 +150,7 @@ fn unusable_snapshots_are_dropped_and_a_good_one_replaces_the_log() {
 
 /// For any input, the process keeps running and the log stays consistent.
 #[test]
-fn no_message_stops_the_process() {
+fn no_message_causes_a_panic() {
     for seed in 0..1500u64 {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut replica = match seed % 3 {
@@ -159,7 +159,7 @@ fn no_message_stops_the_process() {
             _ => Replica::leader(),
         };
         for round in 0..40u64 {
-            let message = arbitrary(&mut random);
+            let message = random_message(&mut random);
             let _ = replica.driver.step(PeerId(message.from), GROUP, message);
             if let Some(Leadership::Leader { term }) = replica.driver.leadership(GROUP)
                 && random.random_bool(0.3)
@@ -186,7 +186,7 @@ fn no_message_stops_the_process() {
     }
 }
 
-fn arbitrary(random: &mut SmallRng) -> Message {
+fn random_message(random: &mut SmallRng) -> Message {
     let kinds = [
         MessageType::MsgAppend,
         MessageType::MsgAppend,

@@ -5,7 +5,7 @@
 //! - `term` is served from memory, for the whole log.
 //! - `entries` is served from the tail. Older entries exist only in files. raft-rs requests them only to send
 //!   them to a lagging follower, and accepts `LogTemporarilyUnavailable` in that case. The storage records
-//!   the request, the driver passes it to the shard, and the entries arrive through [`GroupStorage::supply`].
+//!   the request, the driver passes it to the shard, and the entries arrive through [`GroupStorage::set_fetched_entries`].
 //!
 //! raft-rs also reads entries in places where it cannot wait: the next entries to apply, and the unapplied
 //! entries before a campaign. All of these are above the applied index, and entries in `(applied, last]` are
@@ -59,10 +59,10 @@ pub(crate) struct GroupStorage {
     /// The decoded form of `state.configuration`.
     pub(crate) configuration: ConfState,
     /// Requested ranges, keyed by their first index.
-    requested: RefCell<BTreeMap<RaftIndex, RangeRequest>>,
+    range_requests: RefCell<BTreeMap<RaftIndex, RangeRequest>>,
     /// The entries that were just read from files. They are kept while the appends that waited for them are
     /// retried.
-    supplied: Vec<LogEntry>,
+    fetched_entries: Vec<LogEntry>,
     /// Whether file reads are suppressed, because the entries that raft-rs requests now will not be sent.
     pub(crate) suppresses_fetches: bool,
 }
@@ -74,14 +74,14 @@ impl GroupStorage {
             term_runs,
             state,
             configuration,
-            requested: RefCell::default(),
-            supplied: Vec::new(),
+            range_requests: RefCell::default(),
+            fetched_entries: Vec::new(),
             suppresses_fetches: false,
         }
     }
 
     /// Returns the first log index that is not compacted.
-    pub(crate) fn first(&self) -> RaftIndex {
+    pub(crate) fn first_retained_index(&self) -> RaftIndex {
         self.state.log_start.index.next()
     }
 
@@ -108,7 +108,7 @@ impl GroupStorage {
     }
 
     /// Installs a snapshot. The log becomes empty and continues after the snapshot.
-    pub(crate) fn install(&mut self, log_start: LogStart, snapshot_data: Bytes) {
+    pub(crate) fn install_snapshot(&mut self, log_start: LogStart, snapshot_data: Bytes) {
         self.state.log_start = log_start;
         self.state.snapshot_data = snapshot_data;
         self.term_runs = TermRuns::starting_at(log_start.index, log_start.term);
@@ -117,25 +117,30 @@ impl GroupStorage {
             term: log_start.term,
             next_offset: log_start.base_offset,
         });
-        self.requested.get_mut().clear();
+        self.range_requests.get_mut().clear();
     }
 
     /// Returns the next range to read from files. Each range is returned once.
     pub(crate) fn take_requested_range(&mut self) -> Option<FetchRange> {
-        let wanted = self.requested.get_mut().values_mut().find(|wanted| !wanted.is_dispatched)?;
-        wanted.is_dispatched = true;
-        Some(wanted.range)
+        let range_request =
+            self.range_requests.get_mut().values_mut().find(|range_request| !range_request.is_dispatched)?;
+        range_request.is_dispatched = true;
+        Some(range_request.range)
     }
 
-    /// Makes entries that were read from files available to raft-rs until [`GroupStorage::drop_supply`].
+    /// Makes entries that were read from files available to raft-rs until [`GroupStorage::clear_fetched_entries`].
     /// Returns the appends that waited for these entries and must be retried. If the entries do not match the
     /// request, they are ignored and nothing is sent. raft-rs then requests them again at the follower's next
     /// response.
-    pub(crate) fn supply(&mut self, low: RaftIndex, entries: Vec<LogEntry>) -> Vec<GetEntriesContext> {
-        let Some(wanted) = self.requested.get_mut().remove(&low) else { return Vec::new() };
-        if low < self.first() {
+    pub(crate) fn set_fetched_entries(
+        &mut self,
+        low: RaftIndex,
+        entries: Vec<LogEntry>,
+    ) -> Vec<GetEntriesContext> {
+        let Some(range_request) = self.range_requests.get_mut().remove(&low) else { return Vec::new() };
+        if low < self.first_retained_index() {
             // The range was compacted in the meantime. The retry makes raft-rs send a snapshot.
-            return wanted.waiters;
+            return range_request.waiters;
         }
         let fits = entries.iter().zip(low.0..).all(|(entry, index)| {
             entry.index.0 == index && self.term_runs.term(entry.index) == Some(entry.term)
@@ -148,25 +153,25 @@ impl GroupStorage {
             tracing::warn!(%low, fits, "entries for a follower could not be read from files");
             return Vec::new();
         }
-        self.supplied = entries;
-        wanted.waiters
+        self.fetched_entries = entries;
+        range_request.waiters
     }
 
-    /// Drops the entries stored by [`GroupStorage::supply`].
-    pub(crate) fn drop_supply(&mut self) {
-        self.supplied = Vec::new();
+    /// Drops the entries stored by [`GroupStorage::set_fetched_entries`].
+    pub(crate) fn clear_fetched_entries(&mut self) {
+        self.fetched_entries = Vec::new();
     }
 
-    fn read_supplied(&self, low: RaftIndex, high: RaftIndex, bytes_max: u64) -> Option<Vec<Entry>> {
-        let first = self.supplied.first()?.index;
+    fn read_fetched_entries(&self, low: RaftIndex, high: RaftIndex, bytes_max: u64) -> Option<Vec<Entry>> {
+        let first = self.fetched_entries.first()?.index;
         let skip = usize::try_from(low.0.checked_sub(first.0)?).ok()?;
-        let mut taken_bytes = 0u64;
-        let entries: Vec<Entry> = (self.supplied.get(skip..)?.iter())
+        let mut total_bytes = 0u64;
+        let entries: Vec<Entry> = (self.fetched_entries.get(skip..)?.iter())
             .take_while(|entry| entry.index < high)
             .enumerate()
             .take_while(|(nth, entry)| {
-                taken_bytes = taken_bytes.saturating_add(entry.data.len() as u64);
-                *nth == 0 || taken_bytes <= bytes_max
+                total_bytes = total_bytes.saturating_add(entry.data.len() as u64);
+                *nth == 0 || total_bytes <= bytes_max
             })
             .map(|(_, entry)| convert::to_raft(entry))
             .collect();
@@ -174,17 +179,17 @@ impl GroupStorage {
     }
 
     fn request_range(&self, range: FetchRange, context: GetEntriesContext) {
-        let mut all = self.requested.borrow_mut();
-        if !all.contains_key(&range.low) && all.len() >= FETCHES_MAX {
+        let mut range_requests = self.range_requests.borrow_mut();
+        if !range_requests.contains_key(&range.low) && range_requests.len() >= FETCHES_MAX {
             return;
         }
-        let wanted = all.entry(range.low).or_insert_with(|| RangeRequest {
+        let range_request = range_requests.entry(range.low).or_insert_with(|| RangeRequest {
             range,
             is_dispatched: false,
             waiters: Vec::new(),
         });
-        if wanted.waiters.len() < WAITERS_MAX {
-            wanted.waiters.push(context);
+        if range_request.waiters.len() < WAITERS_MAX {
+            range_request.waiters.push(context);
         }
     }
 }
@@ -196,11 +201,11 @@ pub(crate) fn encode_configuration(configuration: &ConfState) -> Bytes {
 
 impl Storage for GroupStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        let mut hard = HardState::default();
-        hard.term = self.state.hard.term.0;
-        hard.vote = self.state.hard.vote.0;
-        hard.commit = self.state.hard.commit.0;
-        Ok(RaftState::new(hard, self.configuration.clone()))
+        let mut hard_state = HardState::default();
+        hard_state.term = self.state.hard.term.0;
+        hard_state.vote = self.state.hard.vote.0;
+        hard_state.commit = self.state.hard.commit.0;
+        Ok(RaftState::new(hard_state, self.configuration.clone()))
     }
 
     fn entries(
@@ -212,13 +217,13 @@ impl Storage for GroupStorage {
     ) -> raft::Result<Vec<Entry>> {
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         let (low, high) = (RaftIndex(low), RaftIndex(high));
-        if low < self.first() {
+        if low < self.first_retained_index() {
             return Err(Error::Store(StorageError::Compacted));
         }
         if low >= self.tail.first_index() {
             return Ok(self.tail.entries(low, high, bytes_max).map(convert::to_raft).collect());
         }
-        if let Some(entries) = self.read_supplied(low, high, bytes_max) {
+        if let Some(entries) = self.read_fetched_entries(low, high, bytes_max) {
             return Ok(entries);
         }
         if !context.can_async() {
@@ -243,7 +248,7 @@ impl Storage for GroupStorage {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.first().0)
+        Ok(self.first_retained_index().0)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

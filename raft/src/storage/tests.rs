@@ -71,10 +71,10 @@ fn entries_below_the_tail_are_fetched_once_and_supplied() {
     let expected_range = FetchRange { low: RaftIndex(2), high: RaftIndex(4), bytes_max: 999 };
     assert_eq!(storage.take_requested_range(), Some(expected_range));
     assert_eq!(storage.take_requested_range(), None);
-    let waiters = storage.supply(RaftIndex(2), vec![entry(2, 1), entry(3, 2)]);
+    let waiters = storage.set_fetched_entries(RaftIndex(2), vec![entry(2, 1), entry(3, 2)]);
     assert_eq!(waiters.len(), 2);
     assert_eq!(read(&storage, 2, 7, 999, true), Ok(vec![2, 3]));
-    storage.drop_supply();
+    storage.clear_fetched_entries();
     assert_eq!(read(&storage, 2, 7, 999, true), Err(StorageError::LogTemporarilyUnavailable));
 }
 
@@ -82,9 +82,9 @@ fn entries_below_the_tail_are_fetched_once_and_supplied() {
 fn fetched_entries_that_do_not_match_are_ignored() {
     let mut storage = storage();
     assert_eq!(read(&storage, 2, 4, 999, true), Err(StorageError::LogTemporarilyUnavailable));
-    assert!(storage.supply(RaftIndex(2), vec![entry(2, 2)]).is_empty());
+    assert!(storage.set_fetched_entries(RaftIndex(2), vec![entry(2, 2)]).is_empty());
     assert_eq!(read(&storage, 2, 4, 999, true), Err(StorageError::LogTemporarilyUnavailable));
-    assert!(storage.supply(RaftIndex(2), vec![entry(3, 2)]).is_empty());
+    assert!(storage.set_fetched_entries(RaftIndex(2), vec![entry(3, 2)]).is_empty());
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn fetch_requests_and_waiters_are_bounded() {
     }
     let requested_ranges: Vec<_> = std::iter::from_fn(|| storage.take_requested_range()).collect();
     assert_eq!(requested_ranges.len(), 6);
-    assert_eq!(storage.supply(RaftIndex(3), vec![entry(3, 2)]).len(), WAITERS_MAX);
+    assert_eq!(storage.set_fetched_entries(RaftIndex(3), vec![entry(3, 2)]).len(), WAITERS_MAX);
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn quiescent_cluster(seed: u64) -> Cluster {
     cluster
 }
 
-fn ticks(cluster: &Cluster) -> u64 {
+fn total_group_ticks(cluster: &Cluster) -> u64 {
     cluster.nodes[..3].iter().map(|node| node.driver.counters().group_ticks).sum()
 }
 
@@ -27,9 +27,9 @@ fn ticks(cluster: &Cluster) -> u64 {
 fn idle_cluster_neither_ticks_nor_sends() {
     for seed in 0..20 {
         let mut cluster = quiescent_cluster(seed);
-        let (sent, ticks_before) = (cluster.sent, ticks(&cluster));
+        let (sent, ticks_before) = (cluster.messages_sent, total_group_ticks(&cluster));
         (0..500).for_each(|_| cluster.step());
-        assert_eq!((cluster.sent, ticks(&cluster)), (sent, ticks_before), "seed {seed}");
+        assert_eq!((cluster.messages_sent, total_group_ticks(&cluster)), (sent, ticks_before), "seed {seed}");
         assert!(cluster.nodes[..3].iter().all(|node| node.driver.next_wake_ms().is_none()), "seed {seed}");
         // A single proposal wakes the group.
         let before = cluster.committed_len(GROUPS[0]);
@@ -78,9 +78,9 @@ fn a_stall_deposes_no_leader() {
     for seed in 0..50 {
         let mut cluster = quiescent_cluster(seed);
         let leaders = GROUPS.map(|group| cluster.leader_of(group).unwrap());
-        let terms = cluster.history.leaders.len();
+        let term_count = cluster.history.leaders.len();
         for _ in 0..5 {
-            let stalled = cluster.random.random_range(0..3);
+            let stalled_node = cluster.random.random_range(0..3);
             // Keep all replicas awake and busy.
             for _ in 0..20 {
                 GROUPS.into_iter().for_each(|group| cluster.propose_on_leaders(group));
@@ -88,11 +88,11 @@ fn a_stall_deposes_no_leader() {
             }
             // Followers time out 300 ms after the leader's last message. Heartbeats are sent every 60 ms and
             // take up to 60 ms to arrive.
-            let stall_ms = if leaders.contains(&stalled) { 180 } else { 450 };
-            cluster.nodes[stalled].stalled_until_ms = cluster.now_ms + stall_ms;
+            let stall_ms = if leaders.contains(&stalled_node) { 180 } else { 450 };
+            cluster.nodes[stalled_node].stalled_until_ms = cluster.now_ms + stall_ms;
             (0..200).for_each(|_| cluster.step());
             assert_eq!(GROUPS.map(|group| cluster.leader_of(group).unwrap()), leaders, "seed {seed}");
-            assert_eq!(cluster.history.leaders.len(), terms, "seed {seed}: no other leader was elected");
+            assert_eq!(cluster.history.leaders.len(), term_count, "seed {seed}: no other leader was elected");
         }
     }
 }
@@ -108,8 +108,8 @@ fn partitioned_quiescent_leader_is_replaced_and_then_follows() {
         cluster.partition_sides[old] = 1;
         let new = loop {
             cluster.step();
-            let others = (0..3).filter(|number| *number != old);
-            let mut leaders = others.filter(|number| cluster.leads(*number, group));
+            let others = (0..3).filter(|node_index| *node_index != old);
+            let mut leaders = others.filter(|node_index| cluster.is_leader(*node_index, group));
             if let Some(new) = leaders.next() {
                 break new;
             }
@@ -117,7 +117,7 @@ fn partitioned_quiescent_leader_is_replaced_and_then_follows() {
         };
         cluster.propose_on_leaders(group);
         (0..300).for_each(|_| cluster.step());
-        assert!(!cluster.leads(old, group), "seed {seed}: the old leader has stepped down");
+        assert!(!cluster.is_leader(old, group), "seed {seed}: the old leader has stepped down");
         cluster.partition_sides = [0; NODES];
         (0..300).for_each(|_| cluster.step());
         assert_eq!(
@@ -137,14 +137,15 @@ fn a_follower_that_restarts_deposes_no_leader() {
         let mut cluster = quiescent_cluster(seed);
         let group = GROUPS[0];
         let leader = cluster.leader_of(group).unwrap();
-        let follower = (0..3).find(|number| *number != leader && !cluster.leads(*number, GROUPS[1]));
+        let follower =
+            (0..3).find(|node_index| *node_index != leader && !cluster.is_leader(*node_index, GROUPS[1]));
         let Some(follower) = follower else { continue };
-        let terms = cluster.history.leaders.len();
+        let term_count = cluster.history.leaders.len();
         cluster.crash(follower);
         cluster.restart(follower);
         (0..400).for_each(|_| cluster.step());
         assert_eq!(cluster.leader_of(group), Some(leader), "seed {seed}");
-        assert_eq!(cluster.history.leaders.len(), terms, "seed {seed}: no other leader was elected");
+        assert_eq!(cluster.history.leaders.len(), term_count, "seed {seed}: no other leader was elected");
         assert_eq!(cluster.awake_members(group), [], "seed {seed}: all members are quiescent again");
     }
 }
@@ -157,7 +158,7 @@ fn quorum_becomes_quiescent_without_a_member_that_is_down() {
         let mut cluster = quiescent_cluster(seed);
         let group = GROUPS[0];
         let leader = cluster.leader_of(group).unwrap();
-        let down = (0..3).find(|number| *number != leader).unwrap();
+        let down = (0..3).find(|node_index| *node_index != leader).unwrap();
         cluster.crash(down);
         (0..20).for_each(|_| cluster.step());
         GROUPS.into_iter().for_each(|group| cluster.propose_on_leaders(group));

@@ -12,7 +12,7 @@ use super::{Cluster, GROUPS, NODES};
 pub(super) struct Link {
     pub is_up: bool,
     /// The restart count of the other node when the connection last changed state.
-    restarts: u64,
+    peer_restarts: u64,
     /// Time at which the connection will fail or recover, if nothing else changes.
     change_due_ms: Option<u64>,
 }
@@ -31,7 +31,7 @@ impl Cluster {
     fn step_link(&mut self, from: usize, to: usize) {
         let mut link = self.nodes[from].links[to];
         let is_alive = self.nodes[to].is_up;
-        let is_same_incarnation = is_alive && self.nodes[to].restarts == link.restarts;
+        let is_same_incarnation = is_alive && self.nodes[to].restarts == link.peer_restarts;
         let is_silent = self.partition_sides[from] != self.partition_sides[to] || self.is_stalled(to);
         let is_state_accurate =
             if link.is_up { is_same_incarnation && !is_silent } else { !is_alive || is_silent };
@@ -49,7 +49,7 @@ impl Cluster {
             if due_ms <= self.now_ms {
                 link.change_due_ms = None;
                 link.is_up = !link.is_up;
-                link.restarts = self.nodes[to].restarts;
+                link.peer_restarts = self.nodes[to].restarts;
                 self.nodes[from].links[to] = link;
                 self.report_link(from, to, !is_alive);
             }
@@ -57,16 +57,16 @@ impl Cluster {
         self.nodes[from].links[to] = link;
     }
 
-    fn report_link(&mut self, from: usize, to: usize, is_gone: bool) {
+    fn report_link(&mut self, from: usize, to: usize, is_process_dead: bool) {
         let peer = PeerId(to as u64 + 1);
-        let is_rejected = is_gone && self.random.random_bool(0.7);
+        let is_refused = is_process_dead && self.random.random_bool(0.7);
         let rank = (0..from).filter(|other| *other != to).count();
         let node = &mut self.nodes[from];
         for group in GROUPS {
             if node.links[to].is_up {
                 node.driver.peer_found(group, peer);
             } else {
-                node.driver.peer_lost(group, peer, rank, is_rejected);
+                node.driver.peer_lost(group, peer, rank, is_refused);
             }
         }
     }

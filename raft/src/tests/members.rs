@@ -12,7 +12,7 @@ impl Cluster {
     }
 
     /// Acts as a partition leader: requests the next single change towards the target members.
-    fn drive(&mut self, group: RaftGroupId, target: &[u64]) {
+    fn request_next_member_change(&mut self, group: RaftGroupId, target: &[u64]) {
         let Some(leader) = self.leader_of(group) else { return };
         let (voters, learners) = self.members(group);
         let missing = target.iter().find(|id| !voters.contains(*id));
@@ -27,12 +27,12 @@ impl Cluster {
         };
         let result = self.nodes[leader].driver.change_member(group, change);
         use ProposeError::{ConfigurationBusy, NotCaughtUp, NotLeader, Transferring};
-        let is_fine =
+        let is_expected =
             matches!(result, Ok(_) | Err(ConfigurationBusy | NotCaughtUp(_) | NotLeader | Transferring));
-        assert!(is_fine, "seed {}: {change:?}: {result:?}", self.seed);
+        assert!(is_expected, "seed {}: {change:?}: {result:?}", self.seed);
     }
 
-    fn has_reached(&self, group: RaftGroupId, target: &[u64]) -> bool {
+    fn has_target_members(&self, group: RaftGroupId, target: &[u64]) -> bool {
         let (mut voters, learners) = self.members(group);
         voters.sort_unstable();
         voters == target && learners.is_empty()
@@ -40,7 +40,7 @@ impl Cluster {
 
     /// Restarts the node that is down, or crashes a random node if all are up.
     fn crash_or_restart_one(&mut self) {
-        match (0..NODES).find(|number| !self.nodes[*number].is_up) {
+        match (0..NODES).find(|node_index| !self.nodes[*node_index].is_up) {
             Some(down) => self.restart(down),
             None => {
                 let victim = self.random.random_range(0..NODES);
@@ -60,7 +60,7 @@ fn members_change_one_by_one_while_nodes_crash() {
         let mut cluster = Cluster::new(seed);
         for target in targets {
             let mut steps = 0;
-            while !GROUPS.iter().all(|group| cluster.has_reached(*group, target)) {
+            while !GROUPS.iter().all(|group| cluster.has_target_members(*group, target)) {
                 steps += 1;
                 assert!(
                     steps < 20_000,
@@ -70,14 +70,14 @@ fn members_change_one_by_one_while_nodes_crash() {
                 cluster.step();
                 let group = GROUPS[cluster.random.random_range(0..GROUPS.len())];
                 match cluster.random.random_range(0..100) {
-                    0..=9 => cluster.drive(group, target),
+                    0..=9 => cluster.request_next_member_change(group, target),
                     10..=17 => cluster.propose_on_leaders(group),
                     18 => cluster.move_log_start(group),
                     19 if cluster.random.random_bool(0.2) => cluster.crash_or_restart_one(),
                     20..=23 => {
-                        let number = cluster.random.random_range(0..NODES);
-                        if cluster.nodes[number].is_up {
-                            cluster.flush(number, group);
+                        let node_index = cluster.random.random_range(0..NODES);
+                        if cluster.nodes[node_index].is_up {
+                            cluster.flush(node_index, group);
                         }
                     }
                     _ => {}
@@ -86,7 +86,7 @@ fn members_change_one_by_one_while_nodes_crash() {
         }
         cluster.check_liveness();
         for group in GROUPS {
-            assert!(cluster.has_reached(group, targets[3]), "seed {seed}");
+            assert!(cluster.has_target_members(group, targets[3]), "seed {seed}");
         }
         snapshots += cluster.history.snapshots_installed;
     }
@@ -102,12 +102,12 @@ fn removed_replica_does_not_disturb_the_group() {
         (0..300).for_each(|_| cluster.step());
         let group = GROUPS[0];
         let leader = cluster.leader_of(group).unwrap();
-        let removed = (0..3).find(|number| *number != leader).unwrap();
+        let removed = (0..3).find(|node_index| *node_index != leader).unwrap();
         cluster.partition_sides[removed] = 1;
         (0..200).for_each(|_| cluster.step());
         let target: Vec<u64> = (1..=3).filter(|id| *id != removed as u64 + 1).collect();
-        while !cluster.has_reached(group, &target) {
-            cluster.drive(group, &target);
+        while !cluster.has_target_members(group, &target) {
+            cluster.request_next_member_change(group, &target);
             cluster.step();
             assert!(cluster.now_ms < 20_000, "seed {seed}");
         }

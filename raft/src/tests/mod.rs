@@ -47,7 +47,7 @@ struct Node {
     /// Committed entries that are not in files yet.
     unflushed: BTreeMap<RaftGroupId, Vec<LogEntry>>,
     /// File deletions that wait for a WAL write: all entries (`None`), or those up to an index.
-    on_durable: Vec<(WalWriteNumber, RaftGroupId, Option<RaftIndex>)>,
+    pending_file_deletions: Vec<(WalWriteNumber, RaftGroupId, Option<RaftIndex>)>,
     fetches: Vec<EntryFetch>,
     disk_done_ms: u64,
     is_up: bool,
@@ -55,10 +55,10 @@ struct Node {
     links: [links::Link; NODES],
     /// The node is paused until this time, and messages to it wait in its inbox.
     stalled_until_ms: u64,
-    inbox: Vec<InTransit>,
+    inbox: Vec<InFlightMessage>,
 }
 
-struct InTransit {
+struct InFlightMessage {
     from: usize,
     to: usize,
     group: RaftGroupId,
@@ -71,23 +71,23 @@ struct History {
     committed: BTreeMap<RaftGroupId, Vec<LogEntry>>,
     leaders: BTreeMap<(RaftGroupId, Term), PeerId>,
     /// When the first leader of a term was ready to serve.
-    led_from_ms: BTreeMap<(RaftGroupId, Term), u64>,
+    leader_ready_ms: BTreeMap<(RaftGroupId, Term), u64>,
     quiescent_count: u64,
     snapshots_installed: u64,
     fetches_served: u64,
-    configurations: u64,
+    conf_changes_applied: u64,
 }
 
 struct Cluster {
     seed: u64,
     random: SmallRng,
     now_ms: u64,
-    sent: u64,
+    messages_sent: u64,
     nodes: Vec<Node>,
-    network: BTreeMap<(u64, u64), InTransit>,
+    network: BTreeMap<(u64, u64), InFlightMessage>,
     /// The side of the network partition that each node is on.
     partition_sides: [u8; NODES],
-    loss: f64,
+    loss_probability: f64,
     history: History,
 }
 
@@ -97,20 +97,20 @@ impl Cluster {
             seed,
             random: SmallRng::seed_from_u64(seed),
             now_ms: 1000,
-            sent: 0,
+            messages_sent: 0,
             nodes: Vec::new(),
             network: BTreeMap::new(),
             partition_sides: [0; NODES],
-            loss: 0.0,
+            loss_probability: 0.0,
             history: History::default(),
         };
-        for number in 0..NODES {
+        for node_index in 0..NODES {
             let mut node = Node {
-                driver: Driver::new(config(seed, number, 0)),
+                driver: Driver::new(config(seed, node_index, 0)),
                 sink: TestSink::default(),
                 files: BTreeMap::new(),
                 unflushed: BTreeMap::new(),
-                on_durable: Vec::new(),
+                pending_file_deletions: Vec::new(),
                 fetches: Vec::new(),
                 disk_done_ms: 0,
                 is_up: true,
@@ -119,7 +119,7 @@ impl Cluster {
                 stalled_until_ms: 0,
                 inbox: Vec::new(),
             };
-            create_missing(&mut node, number);
+            create_missing_groups(&mut node, node_index);
             cluster.nodes.push(node);
         }
         cluster
@@ -131,36 +131,36 @@ impl Cluster {
         self.now_ms += self.random.random_range(1..8);
         self.step_links();
         self.deliver();
-        for number in 0..NODES {
-            if self.nodes[number].is_up && !self.is_stalled(number) {
-                self.step_node(number);
+        for node_index in 0..NODES {
+            if self.nodes[node_index].is_up && !self.is_stalled(node_index) {
+                self.step_node(node_index);
             }
         }
     }
 
     fn deliver(&mut self) {
         let later = self.network.split_off(&(self.now_ms + 1, 0));
-        for (_, transit) in std::mem::replace(&mut self.network, later) {
-            let is_cut = self.partition_sides[transit.from] != self.partition_sides[transit.to];
-            let node = &mut self.nodes[transit.to];
-            if is_cut || !node.is_up {
+        for (_, in_flight) in std::mem::replace(&mut self.network, later) {
+            let is_partitioned = self.partition_sides[in_flight.from] != self.partition_sides[in_flight.to];
+            let node = &mut self.nodes[in_flight.to];
+            if is_partitioned || !node.is_up {
                 continue;
             }
-            node.inbox.push(transit);
+            node.inbox.push(in_flight);
         }
     }
 
-    fn is_stalled(&self, number: usize) -> bool {
-        self.nodes[number].stalled_until_ms > self.now_ms
+    fn is_stalled(&self, node_index: usize) -> bool {
+        self.nodes[node_index].stalled_until_ms > self.now_ms
     }
 
     /// Delivers the received messages to the driver. Runs before the tick.
-    fn drain_inbox(&mut self, number: usize) {
-        let node = &mut self.nodes[number];
-        for transit in std::mem::take(&mut node.inbox) {
-            let from = PeerId(transit.from as u64 + 1);
-            let kind = transit.message.get_msg_type();
-            let result = node.driver.step(from, transit.group, transit.message);
+    fn drain_inbox(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
+        for in_flight in std::mem::take(&mut node.inbox) {
+            let from = PeerId(in_flight.from as u64 + 1);
+            let kind = in_flight.message.get_msg_type();
+            let result = node.driver.step(from, in_flight.group, in_flight.message);
             use crate::error::StepError::{NotNow, Refused};
             assert!(
                 matches!(result, Ok(()) | Err(NotNow | Refused)),
@@ -170,33 +170,33 @@ impl Cluster {
         }
     }
 
-    fn step_node(&mut self, number: usize) {
-        self.drain_inbox(number);
-        let node = &mut self.nodes[number];
+    fn step_node(&mut self, node_index: usize) {
+        self.drain_inbox(node_index);
+        let node = &mut self.nodes[node_index];
         node.driver.tick(self.now_ms);
         if node.sink.is_writing() && node.disk_done_ms <= self.now_ms {
             let write_number = node.sink.complete().unwrap();
-            node.apply_to_files(write_number);
+            node.apply_file_deletions(write_number);
             node.driver.on_durable(write_number);
         }
-        for fetch in std::mem::take(&mut self.nodes[number].fetches) {
-            self.nodes[number].serve_fetch(fetch);
+        for fetch in std::mem::take(&mut self.nodes[node_index].fetches) {
+            self.nodes[node_index].serve_fetch(fetch);
             self.history.fetches_served += 1;
         }
-        self.run(number);
-        self.check_quorum_contact(number);
-        let node = &mut self.nodes[number];
+        self.run(node_index);
+        self.check_quorum_contact(node_index);
+        let node = &mut self.nodes[node_index];
         if node.sink.submit().is_some() {
             node.disk_done_ms = self.now_ms + self.random.random_range(1..25);
         }
     }
 
-    fn run(&mut self, number: usize) {
+    fn run(&mut self, node_index: usize) {
         let mut out = DriverOutput::default();
         loop {
-            let node = &mut self.nodes[number];
+            let node = &mut self.nodes[node_index];
             let has_more = node.driver.run_ready(&mut node.sink, &mut out);
-            self.take_output(number, &mut out);
+            self.process_output(node_index, &mut out);
             if !has_more {
                 return;
             }
@@ -206,13 +206,13 @@ impl Cluster {
     /// Checks that a leader that reports quorum contact is not stale. The contact is less than an election
     /// timeout old (300 ms, plus 60 ms for the slowest message). No newer leader can have been ready to serve
     /// before that contact.
-    fn check_quorum_contact(&mut self, number: usize) {
+    fn check_quorum_contact(&mut self, node_index: usize) {
         for group in GROUPS {
-            let driver = &self.nodes[number].driver;
+            let driver = &self.nodes[node_index].driver;
             let Some(Leadership::Leader { term }) = driver.leadership(group) else { continue };
-            self.history.led_from_ms.entry((group, term)).or_insert(self.now_ms);
+            self.history.leader_ready_ms.entry((group, term)).or_insert(self.now_ms);
             if driver.has_quorum_contact(group, self.now_ms) {
-                let next = self.history.led_from_ms.range((group, Term(term.0 + 1))..).next();
+                let next = self.history.leader_ready_ms.range((group, Term(term.0 + 1))..).next();
                 let is_stale =
                     next.is_some_and(|((other, _), from_ms)| *other == group && from_ms + 370 < self.now_ms);
                 assert!(!is_stale, "seed {}: a stale leader of {group} reports quorum contact", self.seed);
@@ -220,10 +220,10 @@ impl Cluster {
         }
     }
 
-    fn take_output(&mut self, number: usize, out: &mut DriverOutput) {
+    fn process_output(&mut self, node_index: usize, out: &mut DriverOutput) {
         for installed in out.installed.drain(..) {
-            let node = &mut self.nodes[number];
-            node.on_durable.push((installed.turn, installed.group, None));
+            let node = &mut self.nodes[node_index];
+            node.pending_file_deletions.push((installed.turn, installed.group, None));
             node.unflushed.remove(&installed.group);
             assert_eq!(
                 &installed.data[..],
@@ -234,18 +234,18 @@ impl Cluster {
         }
         for committed in out.committed.drain(..) {
             for entry in committed.entries {
-                self.check_committed(number, committed.group, &entry);
-                self.apply(number, committed.group, entry);
+                self.check_committed(node_index, committed.group, &entry);
+                self.apply(node_index, committed.group, entry);
             }
         }
         for (group, leadership) in out.leadership.drain(..) {
             let (Leadership::Leader { term } | Leadership::Elected { term }) = leadership else { continue };
-            let peer = PeerId(number as u64 + 1);
+            let peer = PeerId(node_index as u64 + 1);
             let leader = *self.history.leaders.entry((group, term)).or_insert(peer);
             assert_eq!(leader, peer, "seed {}: two leaders in term {term} of group {group}", self.seed);
         }
-        let node = &mut self.nodes[number];
-        node.on_durable.extend(
+        let node = &mut self.nodes[node_index];
+        node.pending_file_deletions.extend(
             out.compacted
                 .drain(..)
                 .map(|compacted| (compacted.turn, compacted.group, Some(compacted.log_start.index))),
@@ -253,7 +253,7 @@ impl Cluster {
         node.fetches.append(&mut out.fetches);
         let outgoing = out.messages.drain(..).chain(out.heartbeats.drain(..));
         for outgoing in outgoing.collect::<Vec<_>>() {
-            self.send(number, outgoing.to, outgoing.group, outgoing.message);
+            self.send(node_index, outgoing.to, outgoing.group, outgoing.message);
         }
     }
 
@@ -264,21 +264,21 @@ impl Cluster {
         }
         let copies = if self.random.random_bool(0.02) { 2 } else { 1 };
         for _ in 0..copies {
-            if self.random.random_bool(self.loss) {
+            if self.random.random_bool(self.loss_probability) {
                 continue;
             }
-            self.sent += 1;
+            self.messages_sent += 1;
             let delay_ms = if self.random.random_bool(0.05) { 60 } else { 6 };
             let due_ms = self.now_ms + self.random.random_range(1..delay_ms);
-            let transit = InTransit { from, to, group, message: message.clone() };
-            self.network.insert((due_ms, self.sent), transit);
+            let in_flight = InFlightMessage { from, to, group, message: message.clone() };
+            self.network.insert((due_ms, self.messages_sent), in_flight);
         }
     }
 
-    fn check_committed(&mut self, number: usize, group: RaftGroupId, entry: &LogEntry) {
+    fn check_committed(&mut self, node_index: usize, group: RaftGroupId, entry: &LogEntry) {
         let seed = self.seed;
-        let is_durable = entry.index <= self.nodes[number].sink.last_index(group);
-        assert!(is_durable, "seed {seed}: node {number} committed an entry that is not on its disk");
+        let is_durable = entry.index <= self.nodes[node_index].sink.last_index(group);
+        assert!(is_durable, "seed {seed}: node {node_index} committed an entry that is not on its disk");
         let committed = self.history.committed.entry(group).or_default();
         let at = usize::try_from(entry.index.0).unwrap() - 1;
         let Some(known) = committed.get(at) else {
@@ -288,29 +288,32 @@ impl Cluster {
             committed.push(entry.clone());
             return;
         };
-        assert_eq!(known, entry, "seed {seed}: node {number}, group {group}: a committed entry has changed");
+        assert_eq!(
+            known, entry,
+            "seed {seed}: node {node_index}, group {group}: a committed entry has changed"
+        );
     }
 
     /// Applies a committed entry as a partition would.
-    fn apply(&mut self, number: usize, group: RaftGroupId, entry: LogEntry) {
-        let node = &mut self.nodes[number];
+    fn apply(&mut self, node_index: usize, group: RaftGroupId, entry: LogEntry) {
+        let node = &mut self.nodes[node_index];
         let log_start = (entry.kind == EntryKind::LogStart)
             .then(|| KafkaOffset(i64::from_le_bytes(entry.data[..].try_into().unwrap())));
         if matches!(entry.kind, EntryKind::ConfChangeV2) {
-            self.history.configurations += 1;
+            self.history.conf_changes_applied += 1;
         }
         node.unflushed.entry(group).or_default().push(entry);
         if let Some(offset) = log_start {
             let old = node.driver.log_start(group).unwrap();
-            let all = &self.history.committed[&group];
-            let index_max = node.driver.applied(group).unwrap().min(all.last().unwrap().index);
-            let new = log_start_at(old, all, offset, index_max);
-            if let Some(index) = node.driver.position_before(group, new.offset)
-                && index.index > old.index
-                && index.index <= index_max
+            let committed_entries = &self.history.committed[&group];
+            let index_max = node.driver.applied(group).unwrap().min(committed_entries.last().unwrap().index);
+            let new = log_start_at(old, committed_entries, offset, index_max);
+            if let Some(position) = node.driver.position_before(group, new.offset)
+                && position.index > old.index
+                && position.index <= index_max
             {
                 assert_eq!(
-                    (index.index, index.term, index.next_offset),
+                    (position.index, position.term, position.next_offset),
                     (new.index, new.term, new.base_offset)
                 );
             }
@@ -320,10 +323,10 @@ impl Cluster {
 
     /// Performs one random action: a client request, an operator action or a fault.
     fn random_action(&mut self, is_idle_phase: bool) {
-        let number = self.random.random_range(0..NODES);
+        let node_index = self.random.random_range(0..NODES);
         let group = GROUPS[self.random.random_range(0..GROUPS.len())];
-        let first = if is_idle_phase { 75 } else { 0 };
-        match self.random.random_range(first..100) {
+        let min_roll = if is_idle_phase { 75 } else { 0 };
+        match self.random.random_range(min_roll..100) {
             0..=59 => self.propose_on_leaders(group),
             60..=66 => self.move_log_start(group),
             67..=74 => self.change_configuration(group),
@@ -333,23 +336,23 @@ impl Cluster {
                     self.nodes[leader].driver.transfer_leader(group, to);
                 }
             }
-            78..=84 if self.nodes[number].is_up => self.crash(number),
-            85..=89 if !self.nodes[number].is_up => self.restart(number),
+            78..=84 if self.nodes[node_index].is_up => self.crash(node_index),
+            85..=89 if !self.nodes[node_index].is_up => self.restart(node_index),
             90..=91 => self.partition_sides = std::array::from_fn(|_| u8::from(self.random.random_bool(0.4))),
             92..=94 => self.partition_sides = [0; NODES],
-            95 => self.loss = self.random.random_range(0.0..0.3),
-            96 => self.nodes[number].stalled_until_ms = self.now_ms + self.random.random_range(100..900),
-            _ if self.nodes[number].is_up => self.flush(number, group),
+            95 => self.loss_probability = self.random.random_range(0.0..0.3),
+            96 => self.nodes[node_index].stalled_until_ms = self.now_ms + self.random.random_range(100..900),
+            _ if self.nodes[node_index].is_up => self.flush(node_index, group),
             _ => {}
         }
     }
 
     fn leader_of(&self, group: RaftGroupId) -> Option<usize> {
-        (0..NODES).find(|number| self.leads(*number, group))
+        (0..NODES).find(|node_index| self.is_leader(*node_index, group))
     }
 
-    fn leads(&self, number: usize, group: RaftGroupId) -> bool {
-        let node = &self.nodes[number];
+    fn is_leader(&self, node_index: usize, group: RaftGroupId) -> bool {
+        let node = &self.nodes[node_index];
         node.is_up && matches!(node.driver.leadership(group), Some(Leadership::Leader { .. }))
     }
 
@@ -358,23 +361,24 @@ impl Cluster {
         let Some(leader) = self.leader_of(group) else { return (0..NODES).collect() };
         let members = self.nodes[leader].driver.progress(group).into_iter();
         let numbers = members.map(|member| usize::try_from(member.peer.0).unwrap() - 1);
-        let is_awake =
-            |number: &usize| !self.nodes[*number].is_up || !self.nodes[*number].driver.is_quiescent(group);
+        let is_awake = |node_index: &usize| {
+            !self.nodes[*node_index].is_up || !self.nodes[*node_index].driver.is_quiescent(group)
+        };
         numbers.filter(is_awake).collect()
     }
 
     /// Proposes some records on every node that believes it leads, including stale leaders.
     fn propose_on_leaders(&mut self, group: RaftGroupId) {
-        for number in 0..NODES {
+        for node_index in 0..NODES {
             let count = self.random.random_range(1..4);
-            let node = &mut self.nodes[number];
+            let node = &mut self.nodes[node_index];
             let Some(Leadership::Leader { term }) = node.driver.leadership(group) else { continue };
             for records in 1..=count {
                 if !node.is_up {
                     continue;
                 }
                 let base = node.driver.log_end_offset(group).unwrap().0;
-                let data = batch_bytes(base, term.leader_epoch().0, records, 30 + number);
+                let data = batch_bytes(base, term.leader_epoch().0, records, 30 + node_index);
                 let _ = node.driver.propose(group, Proposal { kind: EntryKind::Batch, data });
             }
         }
@@ -409,9 +413,9 @@ impl Cluster {
         let _ = self.nodes[leader].driver.propose_configuration(group, &change);
     }
 
-    fn crash(&mut self, number: usize) {
+    fn crash(&mut self, node_index: usize) {
         let is_write_kept = self.random.random_bool(0.5);
-        let node = &mut self.nodes[number];
+        let node = &mut self.nodes[node_index];
         node.sink.crash(is_write_kept);
         node.is_up = false;
         node.inbox.clear();
@@ -420,13 +424,13 @@ impl Cluster {
         node.unflushed.clear();
         // Files are deleted only after the WAL write that records the deletion is durable. A crash before
         // that leaves the files unchanged.
-        node.on_durable.clear();
+        node.pending_file_deletions.clear();
     }
 
-    fn restart(&mut self, number: usize) {
-        let node = &mut self.nodes[number];
+    fn restart(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
         node.restarts += 1;
-        node.driver = Driver::new(config(self.seed, number, node.restarts));
+        node.driver = Driver::new(config(self.seed, node_index, node.restarts));
         for group in node.sink.groups() {
             let files = node.files.entry(group).or_default();
             let init = node.sink.recover(group, &files.entries).unwrap();
@@ -436,16 +440,20 @@ impl Cluster {
             }
             node.driver.add_group(init).unwrap_or_else(|error| panic!("seed {}: {error}", self.seed));
         }
-        create_missing(node, number);
+        create_missing_groups(node, node_index);
         node.links = Default::default();
         node.stalled_until_ms = 0;
         node.is_up = true;
     }
 
     /// Simulates write-behind: moves some applied entries to the files and releases them for eviction.
-    fn flush(&mut self, number: usize, group: RaftGroupId) {
-        let node = &mut self.nodes[number];
-        if node.on_durable.iter().any(|(_, pending, all)| *pending == group && all.is_none()) {
+    fn flush(&mut self, node_index: usize, group: RaftGroupId) {
+        let node = &mut self.nodes[node_index];
+        if node
+            .pending_file_deletions
+            .iter()
+            .any(|(_, pending, delete_up_to)| *pending == group && delete_up_to.is_none())
+        {
             return;
         }
         let unflushed = node.unflushed.entry(group).or_default();
@@ -466,10 +474,10 @@ impl Cluster {
 
     fn heal(&mut self) {
         self.partition_sides = [0; NODES];
-        self.loss = 0.0;
-        for number in 0..NODES {
-            if !self.nodes[number].is_up {
-                self.restart(number);
+        self.loss_probability = 0.0;
+        for node_index in 0..NODES {
+            if !self.nodes[node_index].is_up {
+                self.restart(node_index);
             }
         }
     }
@@ -508,8 +516,8 @@ impl Cluster {
             let last = driver.last_index(group).unwrap();
             assert_eq!(driver.commit(group), Some(last), "seed {}: all entries must be committed", self.seed);
             for member in driver.progress(group) {
-                let number = usize::try_from(member.peer.0).unwrap() - 1;
-                let applied = self.nodes[number].driver.applied(group);
+                let node_index = usize::try_from(member.peer.0).unwrap() - 1;
+                let applied = self.nodes[node_index].driver.applied(group);
                 assert_eq!(
                     applied,
                     Some(last),
@@ -527,14 +535,14 @@ impl Cluster {
 }
 
 impl Node {
-    fn apply_to_files(&mut self, write_number: WalWriteNumber) {
-        for (awaited, group, below) in std::mem::take(&mut self.on_durable) {
-            if awaited > write_number {
-                self.on_durable.push((awaited, group, below));
+    fn apply_file_deletions(&mut self, write_number: WalWriteNumber) {
+        for (awaited_write, group, delete_up_to) in std::mem::take(&mut self.pending_file_deletions) {
+            if awaited_write > write_number {
+                self.pending_file_deletions.push((awaited_write, group, delete_up_to));
                 continue;
             }
             let files = self.files.entry(group).or_default();
-            match below {
+            match delete_up_to {
                 None => files.entries.clear(),
                 Some(index) => files.entries.retain(|entry| entry.index > index),
             }
@@ -543,16 +551,16 @@ impl Node {
 
     fn serve_fetch(&mut self, fetch: EntryFetch) {
         let files = self.files.entry(fetch.group).or_default();
-        let wanted =
+        let requested_entries =
             files.entries.iter().filter(|entry| fetch.low <= entry.index && entry.index < fetch.high);
-        let entries = wanted.take(7).cloned().collect();
+        let entries = requested_entries.take(7).cloned().collect();
         self.driver.on_entries_fetched(fetch.group, fetch.low, entries);
     }
 }
 
-fn config(seed: u64, number: usize, restarts: u64) -> DriverConfig {
+fn config(seed: u64, node_index: usize, restarts: u64) -> DriverConfig {
     DriverConfig {
-        seed: seed.wrapping_mul(31) ^ (number as u64) << 40 ^ restarts << 50,
+        seed: seed.wrapping_mul(31) ^ (node_index as u64) << 40 ^ restarts << 50,
         // Small limits, so that followers catch up in several appends and from files, and some proposals are
         // rejected.
         size_per_message_bytes_max: 400,
@@ -566,8 +574,8 @@ fn config(seed: u64, number: usize, restarts: u64) -> DriverConfig {
 
 /// Creates a replica of every group on the node, even if the node is not a member. A member that is added
 /// later starts from the initial configuration.
-fn create_missing(node: &mut Node, number: usize) {
-    let peer = PeerId(number as u64 + 1);
+fn create_missing_groups(node: &mut Node, node_index: usize) {
+    let peer = PeerId(node_index as u64 + 1);
     for group in GROUPS {
         if !node.driver.contains(group) {
             let new = NewGroup {
@@ -602,7 +610,7 @@ fn run_seed(seed: u64, steps: usize) -> History {
 }
 
 /// Runs one simulation and adds the seed to any panic message.
-fn run_named(seed: u64, steps: usize) -> History {
+fn run_with_seed_in_panic(seed: u64, steps: usize) -> History {
     let result = std::panic::catch_unwind(|| run_seed(seed, steps));
     result.unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().cloned();
@@ -618,11 +626,11 @@ fn simulated_clusters_stay_safe_and_live() {
     let mut total = (0usize, 0u64, 0u64, 0u64, 0usize);
     let mut quiesce_count = 0;
     for seed in first..first + count {
-        let run_history = run_named(seed, 1500);
+        let run_history = run_with_seed_in_panic(seed, 1500);
         total.0 += run_history.committed.values().map(Vec::len).sum::<usize>();
         total.1 += run_history.snapshots_installed;
         total.2 += run_history.fetches_served;
-        total.3 += run_history.configurations;
+        total.3 += run_history.conf_changes_applied;
         total.4 += run_history.leaders.len();
         quiesce_count += run_history.quiescent_count;
     }

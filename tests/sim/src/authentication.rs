@@ -51,15 +51,15 @@ pub enum Decision {
 struct Session {
     client: Client,
     /// Sequence number of the password that the client presents. A user's passwords are numbered from 1.
-    password: u32,
+    password_number: u32,
     /// The client's final SASL token, while authentication is in progress.
-    exchange: Option<Vec<u8>>,
+    final_token: Option<Vec<u8>>,
 }
 
 /// The security state and client sessions of one process.
 pub struct NodeAuth {
     security: NodeSecurity,
-    gate: Arc<ListenerSecurityContext>,
+    listener_security: Arc<ListenerSecurityContext>,
     sessions: BTreeMap<&'static str, Session>,
 }
 
@@ -74,12 +74,12 @@ impl NodeAuth {
         let mut security =
             NodeSecurity::new(BTreeMap::new(), Some(AuthorizationConfig { rules, enforce: true }), None);
         security.recency = freshness;
-        let gate = ListenerSecurityContext {
+        let listener_security = ListenerSecurityContext {
             protocol: Protocol::SaslPlaintext,
             mechanisms: vec![MECHANISM],
             ..ListenerSecurityContext::default()
         };
-        Self { security, gate: Arc::new(gate), sessions: BTreeMap::new() }
+        Self { security, listener_security: Arc::new(listener_security), sessions: BTreeMap::new() }
     }
 
     /// Whether the node's metadata is fresh enough to authorize clients.
@@ -107,7 +107,7 @@ impl NodeAuth {
         let Some(session) = self.sessions.get_mut(user) else {
             return self.begin_authentication(user, passwords, state, wall_ms);
         };
-        if let Some(token) = session.exchange.take()
+        if let Some(token) = session.final_token.take()
             && !matches!(
                 session.client.handle_sasl_token(
                     &token,
@@ -122,8 +122,8 @@ impl NodeAuth {
             self.sessions.remove(user);
             return self.begin_authentication(user, passwords, state, wall_ms);
         }
-        let password = session.password;
-        match session.client.admit(Some(0), state, wall_ms) {
+        let password = session.password_number;
+        match session.client.classify_frame(Some(0), state, wall_ms) {
             FrameAction::Serve => {}
             FrameAction::Close(_) => {
                 self.sessions.remove(user);
@@ -162,14 +162,14 @@ impl NodeAuth {
         state: &SecurityState,
         wall_ms: u64,
     ) -> Decision {
-        let stored = state.credential(user, MECHANISM);
-        let known = passwords.iter().zip(1..).find(|(password, _)| Some(*password) == stored);
+        let stored_credential = state.credential(user, MECHANISM);
+        let known = passwords.iter().zip(1..).find(|(password, _)| Some(*password) == stored_credential);
         let Some((_, password)) = known else { return Decision::UnknownUser };
-        let mut client = Client::new(Some(self.gate.clone()));
+        let mut client = Client::new(Some(self.listener_security.clone()));
         let mut exchange = ClientExchange::new(MECHANISM, user, &password_text(user, password));
-        assert_eq!(client.admit(Some(HANDSHAKE), state, wall_ms), FrameAction::Handshake);
+        assert_eq!(client.classify_frame(Some(HANDSHAKE), state, wall_ms), FrameAction::Handshake);
         client.handle_sasl_handshake(MECHANISM.name(), 1, wall_ms);
-        assert_eq!(client.admit(Some(AUTHENTICATE), state, wall_ms), FrameAction::Authenticate);
+        assert_eq!(client.classify_frame(Some(AUTHENTICATE), state, wall_ms), FrameAction::Authenticate);
         let Some(Progress::More(response)) = client.handle_sasl_token(
             &exchange.first(),
             &CredentialSource { security: &self.security, state },
@@ -179,7 +179,7 @@ impl NodeAuth {
             panic!("authentication ended after its first token");
         };
         let token = exchange.step(&response).expect("the node follows the protocol");
-        self.sessions.insert(user, Session { client, password, exchange: token });
+        self.sessions.insert(user, Session { client, password_number: password, final_token: token });
         Decision::Authenticating
     }
 }

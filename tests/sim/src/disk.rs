@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use chronik_wal::disk::{DirEntry, Disk, DiskFile, Mapping, OpenMode, SimDisk};
 
-use super::checks::last_copy::{Destroyed, is_retired, is_segment};
+use super::checks::last_copy::{DestroyedBatches, is_marked_for_deletion, is_segment};
 use super::setup::PlantedBug;
 
 /// A [`SimDisk`] that skips certain syncs, depending on the planted bug.
@@ -16,11 +16,11 @@ pub struct NodeDisk {
     /// The underlying disk.
     pub inner: SimDisk,
     /// The planted bug.
-    pub planted: Option<PlantedBug>,
+    pub planted_bug: Option<PlantedBug>,
     /// A directory whose files the node may not write.
     pub unwritable_directory: Option<PathBuf>,
     /// The batches that were destroyed since the last check.
-    pub destroyed: Destroyed,
+    pub destroyed_batches: DestroyedBatches,
 }
 
 struct NodeFile {
@@ -31,10 +31,10 @@ struct NodeFile {
 
 impl NodeDisk {
     fn skips_sync(&self, path: &Path) -> bool {
-        let wal = path.extension().is_some_and(|extension| extension == "wal");
-        match self.planted {
-            Some(PlantedBug::WalWriteNotSynced) => wal,
-            Some(PlantedBug::FilesNotSynced) => !wal && path.starts_with("/data/data"),
+        let is_wal = path.extension().is_some_and(|extension| extension == "wal");
+        match self.planted_bug {
+            Some(PlantedBug::WalWriteNotSynced) => is_wal,
+            Some(PlantedBug::FilesNotSynced) => !is_wal && path.starts_with("/data/data"),
             _ => false,
         }
     }
@@ -64,24 +64,24 @@ impl Disk for NodeDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        if is_retired(to) {
-            self.destroyed.note(&self.inner, from, 0);
+        if is_marked_for_deletion(to) {
+            self.destroyed_batches.record_deletion(&self.inner, from, 0);
         }
         self.inner.rename(from, to)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.destroyed.note(&self.inner, path, 0);
+        self.destroyed_batches.record_deletion(&self.inner, path, 0);
         self.inner.remove_file(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.destroyed.note(&self.inner, path, 0);
+        self.destroyed_batches.record_deletion(&self.inner, path, 0);
         self.inner.remove_dir_all(path)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        if self.planted == Some(PlantedBug::DirectoriesNotSynced) {
+        if self.planted_bug == Some(PlantedBug::DirectoriesNotSynced) {
             Ok(())
         } else {
             self.inner.sync_dir(path)
@@ -123,7 +123,7 @@ impl DiskFile for NodeFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.disk.destroyed.note(&self.disk.inner, &self.path, len);
+        self.disk.destroyed_batches.record_deletion(&self.disk.inner, &self.path, len);
         self.inner.set_len(len)
     }
 
@@ -151,6 +151,6 @@ pub fn clear_producer_snapshots(disk: &SimDisk) {
         .filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"))
         .collect();
     for path in snapshots {
-        disk.plant(&path, empty.clone());
+        disk.put_file(&path, empty.clone());
     }
 }

@@ -67,6 +67,6 @@ pub use chronik_wal::planted::Bug;
 pub use checks::caching::Caching;
 pub use faults::incidents::Incident;
 pub use faults::liveness::LastingFault;
-pub use mix::Pairs;
+pub use mix::FeatureFaultCoverage;
 pub use setup::{PlantedBug, RunPlan};
 pub use world::{Report, run};

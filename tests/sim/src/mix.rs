@@ -64,53 +64,65 @@ impl RunPlan {
         // here.
         let mut rng = SmallRng::seed_from_u64(!seed);
         let mut draw = |probability| rng.random_bool(probability);
-        let all = if nodes == 1 { Self::random(seed) } else { Self::cluster(seed, nodes) };
+        let base_plan = if nodes == 1 { Self::random(seed) } else { Self::cluster(seed, nodes) };
         let (transacts, groups, streams) = (draw(0.8), draw(0.6), draw(0.4));
-        let moves = all.reassigns && (draw(0.7) || all.joining_nodes > 0);
+        let reassigns = base_plan.has_reassignments && (draw(0.7) || base_plan.joining_nodes > 0);
         Self {
-            transacts,
-            churns: transacts && draw(0.8),
-            compacts: draw(0.7),
+            has_transactions: transacts,
+            has_topic_churn: transacts && draw(0.8),
+            has_compaction: draw(0.7),
             direct_writes: draw(0.5),
-            retains: draw(0.7),
+            has_retention: draw(0.7),
             deletes_records: draw(0.7),
-            recreates: draw(0.7),
-            reassigns: moves,
+            has_topic_recreation: draw(0.7),
+            has_reassignments: reassigns,
             acls: draw(0.5),
             groups,
-            streams: groups && streams,
-            migrates: groups && !streams && draw(0.5),
+            has_streams_group: groups && streams,
+            has_classic_members: groups && !streams && draw(0.5),
             small_limits: draw(0.7),
             power_cuts: draw(0.8),
             disk_faults: draw(0.8),
-            reshard: all.reshard && draw(0.8),
-            network_partitions: all.network_partitions && draw(0.8),
-            reorders: all.network_partitions && draw(0.3),
-            clock_jumps: all.clock_jumps && draw(0.8),
-            wipes: all.wipes && draw(0.8),
-            bit_rot: all.bit_rot && draw(0.8),
-            balances: nodes > 1 && draw(0.5),
-            watches_space: draw(0.6),
+            has_resharding: base_plan.has_resharding && draw(0.8),
+            network_partitions: base_plan.network_partitions && draw(0.8),
+            has_message_reordering: base_plan.network_partitions && draw(0.3),
+            clock_jumps: base_plan.clock_jumps && draw(0.8),
+            has_disk_wipes: base_plan.has_disk_wipes && draw(0.8),
+            bit_rot: base_plan.bit_rot && draw(0.8),
+            has_leader_rebalance: nodes > 1 && draw(0.5),
+            has_disk_reserve: draw(0.6),
             caching: draw(0.4).then_some(Caching::Lossless),
-            pools: draw(0.7),
-            reads_ahead: draw(0.7),
-            tiers: draw(0.3),
+            has_segment_pool: draw(0.7),
+            has_read_ahead: draw(0.7),
+            has_tiered_storage: draw(0.3),
             store_faults: draw(0.8),
-            mirrors: draw(0.4),
+            has_mirror_topics: draw(0.4),
             dead_letters: draw(0.5),
-            watches: draw(0.6),
-            ..all
+            has_watching_consumers: draw(0.6),
+            ..base_plan
         }
     }
 
     /// Returns a mixed plan with write caching in which any set of nodes may lose power. Most seeds use three
     /// nodes, and some use one.
     #[must_use]
-    pub fn with_outages(seed: u64) -> Self {
+    pub fn with_lossy_caching(seed: u64) -> Self {
         let mixed = Self::mixed(seed, if seed % 5 == 4 { 1 } else { 3 });
         // Disable groups and ACLs, which would only make the run longer.
-        let plain = Self { groups: false, streams: false, migrates: false, acls: false, ..mixed };
-        Self { caching: Some(Caching::Lossy), power_cuts: true, mirrors: false, operations: 400, ..plain }
+        let reduced_plan = Self {
+            groups: false,
+            has_streams_group: false,
+            has_classic_members: false,
+            acls: false,
+            ..mixed
+        };
+        Self {
+            caching: Some(Caching::Lossy),
+            power_cuts: true,
+            has_mirror_topics: false,
+            operations: 400,
+            ..reduced_plan
+        }
     }
 
     /// Returns a mixed plan with tiered storage. Most seeds use three nodes and a store with faults, and some
@@ -120,11 +132,11 @@ impl RunPlan {
         let mixed = match seed % 16 {
             12 => Self::with_incident(seed, Incident::FullDisks),
             13 => Self::with_incident(seed, Incident::Restore),
-            14 => Self::with_outages(seed),
+            14 => Self::with_lossy_caching(seed),
             _ => Self::mixed(seed, if seed % 5 < 2 { 1 } else { 3 }),
         };
         // Disable ACLs, which would only make the run longer.
-        Self { tiers: true, store_faults: !seed.is_multiple_of(7), acls: false, ..mixed }
+        Self { has_tiered_storage: true, store_faults: !seed.is_multiple_of(7), acls: false, ..mixed }
     }
 
     /// Returns a plan with an operator's mistake, on three nodes or on one.
@@ -139,7 +151,11 @@ impl RunPlan {
             ..Self::with_incident(seed, incident)
         };
         let is_in_store = matches!(incident, Incident::TakeOver | Incident::AbandonedHistory);
-        Self { tiers: plan.tiers || is_in_store, store_faults: plan.store_faults && !is_in_store, ..plan }
+        Self {
+            has_tiered_storage: plan.has_tiered_storage || is_in_store,
+            store_faults: plan.store_faults && !is_in_store,
+            ..plan
+        }
     }
 
     /// Returns a plan of the liveness mode, with features selected by the seed.
@@ -164,17 +180,17 @@ impl RunPlan {
     pub fn with_incident(seed: u64, incident: Incident) -> Self {
         Self {
             incident: Some(incident),
-            watches_space: true,
+            has_disk_reserve: true,
             operations: 1_600,
             nodes: 3,
             joining_nodes: 0,
-            reassigns: false,
+            has_reassignments: false,
             crashes: 0,
             disk_faults: false,
             network_partitions: false,
-            wipes: false,
+            has_disk_wipes: false,
             bit_rot: false,
-            mirrors: false,
+            has_mirror_topics: false,
             ..Self::mixed(seed, 3)
         }
     }
@@ -182,9 +198,9 @@ impl RunPlan {
 
 /// Number of runs in which each feature occurred together with each fault.
 #[derive(Debug, Default)]
-pub struct Pairs(BTreeMap<(&'static str, &'static str), u64>);
+pub struct FeatureFaultCoverage(BTreeMap<(&'static str, &'static str), u64>);
 
-impl Pairs {
+impl FeatureFaultCoverage {
     /// Counts a run. Returns the number of pairs that occurred in it for the first time.
     pub fn add(&mut self, report: &Report) -> usize {
         let occurred = |name: &&str| report.counts.get(name).is_some_and(|count| *count > 0);

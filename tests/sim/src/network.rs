@@ -40,15 +40,15 @@ pub struct PeerConnectionId {
 struct PeerConnection {
     /// Counter of connects and disconnects. Messages and events from an older epoch are dropped.
     epoch: u64,
-    up: bool,
+    is_up: bool,
     /// Number of times that the node at the other end had started when the connection was opened. It
     /// identifies that node's process.
-    peer_starts: u64,
+    peer_start_count: u64,
     failures: u32,
     is_failure_reported: bool,
-    newest_us: u64,
+    last_arrival_us: u64,
     /// Messages queued until the network partition heals.
-    held: VecDeque<PeerMessage>,
+    queued_messages: VecDeque<PeerMessage>,
 }
 
 /// A network event.
@@ -80,7 +80,7 @@ pub struct Network {
     /// Whether Raft messages may be duplicated and reordered.
     pub reorders: bool,
     /// Number of messages sent.
-    pub sent: u64,
+    pub messages_sent: u64,
     /// Number of Raft messages among those sent.
     pub raft_messages_sent: u64,
 }
@@ -98,7 +98,7 @@ impl Network {
 
     /// Whether any network path from or to a node is cut.
     #[must_use]
-    pub fn is_cut_somewhere(&self, node: usize) -> bool {
+    pub fn has_any_cut(&self, node: usize) -> bool {
         self.cuts.keys().any(|(from, to)| *from == node || *to == node)
     }
 
@@ -116,7 +116,7 @@ impl Network {
         !self.cuts.is_empty() || !self.paused.is_empty()
     }
 
-    fn of_node(&self, node: usize) -> Vec<PeerConnectionId> {
+    fn connections_of(&self, node: usize) -> Vec<PeerConnectionId> {
         self.connections
             .keys()
             .copied()
@@ -130,7 +130,7 @@ impl World {
     /// previous process.
     pub(crate) fn open_peer_connections(&mut self, node: usize) {
         self.network.powered_off.remove(&node);
-        for shard in 0..self.nodes[node].hosts.len() {
+        for shard in 0..self.nodes[node].shards.len() {
             for to in (0..self.nodes.len()).filter(|to| *to != node) {
                 let id = PeerConnectionId { from: node, shard, to };
                 let connection = self.network.connections.entry(id).or_default();
@@ -158,20 +158,20 @@ impl World {
         }
     }
 
-    fn break_connections_to(&mut self, node: usize, within_us: std::ops::Range<u64>) {
+    fn break_connections_to(&mut self, node: usize, delay_range_us: std::ops::Range<u64>) {
         let up = |(id, connection): (&PeerConnectionId, &PeerConnection)| {
-            (id.to == node && connection.up).then_some((*id, connection.epoch))
+            (id.to == node && connection.is_up).then_some((*id, connection.epoch))
         };
         let connections: Vec<(PeerConnectionId, u64)> =
             self.network.connections.iter().filter_map(up).collect();
         for (id, epoch) in connections {
-            let delay_us = self.rng.random_range(within_us.clone());
+            let delay_us = self.rng.random_range(delay_range_us.clone());
             self.queue.schedule_after(delay_us, WorldEvent::Network(NetEvent::Break(id, epoch)));
         }
     }
 
     /// Cuts one direction.
-    pub(crate) fn cut(&mut self, from: usize, to: usize) {
+    pub(crate) fn cut_direction(&mut self, from: usize, to: usize) {
         let now_us = self.now_us();
         self.network.cuts.entry((from, to)).or_insert(now_us);
         self.schedule_idle_checks(from, Some(to));
@@ -180,7 +180,7 @@ impl World {
     /// Drops the packets of all connections that one node opens to another, as a firewall does.
     pub(crate) fn block_connecting(&mut self, from: usize, to: usize) {
         self.network.blocked.insert((from, to));
-        for id in self.network.of_node(from).into_iter().filter(|id| id.to == to) {
+        for id in self.network.connections_of(from).into_iter().filter(|id| id.to == to) {
             let delay_us = IDLE_TIMEOUT_US + self.rng.random_range(1..DETECTION_US_MAX);
             self.queue.schedule_after(
                 delay_us,
@@ -190,21 +190,24 @@ impl World {
     }
 
     /// Heals all network partitions, and delivers the messages queued on connections that are still up.
-    pub(crate) fn heal(&mut self) {
+    pub(crate) fn heal_network(&mut self) {
         self.network.blocked.clear();
         let cuts = std::mem::take(&mut self.network.cuts);
         let connections: Vec<PeerConnectionId> = self.network.connections.keys().copied().collect();
         for id in connections.into_iter().filter(|id| cuts.contains_key(&(id.from, id.to))) {
-            let held =
-                self.network.connections.get_mut(&id).map(|connection| std::mem::take(&mut connection.held));
-            held.into_iter().flatten().for_each(|message| self.transmit(id, message));
+            let queued_messages = self
+                .network
+                .connections
+                .get_mut(&id)
+                .map(|connection| std::mem::take(&mut connection.queued_messages));
+            queued_messages.into_iter().flatten().for_each(|message| self.transmit(id, message));
         }
     }
 
     /// Pauses a process.
     pub(crate) fn pause(&mut self, node: usize) {
         let now_us = self.now_us();
-        self.nodes[node].paused = true;
+        self.nodes[node].is_paused = true;
         self.network.paused.insert(node, now_us);
         self.schedule_idle_checks(node, None);
     }
@@ -213,15 +216,15 @@ impl World {
     pub(crate) fn resume(&mut self, node: usize) {
         let Some(since_us) = self.network.paused.remove(&node) else { return };
         let now_us = self.now_us();
-        self.nodes[node].paused = false;
+        self.nodes[node].is_paused = false;
         self.nodes[node].resumed_us = now_us;
-        for pending in self.pending.values_mut().filter(|pending| pending.node == node) {
+        for pending in self.pending_requests.values_mut().filter(|pending| pending.node == node) {
             pending.deadline_us = pending.deadline_us.saturating_add(now_us - since_us);
         }
     }
 
     fn schedule_idle_checks(&mut self, node: usize, other: Option<usize>) {
-        for id in self.network.of_node(node) {
+        for id in self.network.connections_of(node) {
             if other.is_some_and(|other| id.from != other && id.to != other) {
                 continue;
             }
@@ -237,10 +240,10 @@ impl World {
         let id = PeerConnectionId { from, shard, to };
         let Some(target) = self.nodes.get(to) else { return };
         let Some(connection) = self.network.connections.get(&id) else { return };
-        if !connection.up || connection.peer_starts != target.starts || !target.is_up() {
+        if !connection.is_up || connection.peer_start_count != target.start_count || !target.is_up() {
             return;
         }
-        self.network.sent += 1;
+        self.network.messages_sent += 1;
         if matches!(out.message, PeerMessage::Raft { .. } | PeerMessage::Heartbeats(_)) {
             self.network.raft_messages_sent += 1;
         }
@@ -255,19 +258,19 @@ impl World {
         let now_us = self.now_us();
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
         if is_cut {
-            return connection.held.push_back(message);
+            return connection.queued_messages.push_back(message);
         }
         if reorders && self.rng.random_bool(0.04) {
-            let late_us = delay_us + self.rng.random_range(0..20_000);
+            let duplicate_delay_us = delay_us + self.rng.random_range(0..20_000);
             let copy = NetEvent::Arrive(id, connection.epoch, message.clone());
-            self.queue.schedule_at(now_us + late_us, WorldEvent::Network(copy));
+            self.queue.schedule_at(now_us + duplicate_delay_us, WorldEvent::Network(copy));
         }
         let mut at_us = now_us + delay_us;
         if reorders && self.rng.random_bool(0.04) {
             at_us += self.rng.random_range(0..10_000);
         } else {
-            at_us = at_us.max(connection.newest_us);
-            connection.newest_us = at_us;
+            at_us = at_us.max(connection.last_arrival_us);
+            connection.last_arrival_us = at_us;
         }
         self.queue.schedule_at(at_us, WorldEvent::Network(NetEvent::Arrive(id, connection.epoch, message)));
     }
@@ -276,12 +279,12 @@ impl World {
         match event {
             NetEvent::Arrive(id, epoch, message) => {
                 let connection = &self.network.connections[&id];
-                if connection.epoch != epoch || connection.peer_starts != self.nodes[id.to].starts {
+                if connection.epoch != epoch || connection.peer_start_count != self.nodes[id.to].start_count {
                     return self.count("messages lost");
                 }
-                let number = id.from * 64 + id.shard;
+                let connection_number = id.from * 64 + id.shard;
                 let Self { nodes, rng, .. } = self;
-                nodes[id.to].on_peer_message(number, node_id(id.from), message, rng);
+                nodes[id.to].on_peer_message(connection_number, node_id(id.from), message, rng);
             }
             NetEvent::Connect(id, epoch) => self.connect_peer(id, epoch),
             NetEvent::IdleCheck(id, epoch) => {
@@ -301,7 +304,7 @@ impl World {
 
     fn break_connection(&mut self, id: PeerConnectionId, epoch: u64, is_refused: bool) {
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
-        if connection.epoch != epoch || !connection.up {
+        if connection.epoch != epoch || !connection.is_up {
             return;
         }
         *connection =
@@ -309,8 +312,8 @@ impl World {
         self.count("links broken");
         self.report_connection_event(id, Event::NodeDown { node: node_id(id.to), refused: is_refused });
         let (node, source, shard_count) =
-            (node_id(id.from), ShardId(id.shard as u16), self.nodes[id.from].hosts.len() as u16);
-        for shard in 0..self.nodes[id.to].hosts.len() {
+            (node_id(id.from), ShardId(id.shard as u16), self.nodes[id.from].shards.len() as u16);
+        for shard in 0..self.nodes[id.to].shards.len() {
             self.nodes[id.to].on_peer_connection_event(
                 shard,
                 id.from * 64 + id.shard,
@@ -330,20 +333,20 @@ impl World {
     fn connect_peer(&mut self, id: PeerConnectionId, epoch: u64) {
         let (from, to) = (&self.nodes[id.from], &self.nodes[id.to]);
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
-        if connection.epoch != epoch || connection.up || id.shard >= from.hosts.len() {
+        if connection.epoch != epoch || connection.is_up || id.shard >= from.shards.len() {
             return;
         }
-        let cut = self.network.blocked.contains(&(id.from, id.to))
+        let is_cut = self.network.blocked.contains(&(id.from, id.to))
             || self.network.cuts.contains_key(&(id.from, id.to))
             || self.network.cuts.contains_key(&(id.to, id.from));
-        if from.paused || to.paused || cut || !to.is_up() {
+        if from.is_paused || to.is_paused || is_cut || !to.is_up() {
             connection.failures = (connection.failures + 1).min(10);
-            let full_us = (20_000u64 << connection.failures.min(6)).min(BACKOFF_US_MAX);
+            let backoff_us = (20_000u64 << connection.failures.min(6)).min(BACKOFF_US_MAX);
             let is_refused =
-                !cut && !to.is_up() && !self.network.powered_off.contains_key(&id.to) && !from.paused;
+                !is_cut && !to.is_up() && !self.network.powered_off.contains_key(&id.to) && !from.is_paused;
             let should_report = is_refused && !connection.is_failure_reported;
             connection.is_failure_reported |= is_refused;
-            let delay_us = self.rng.random_range(full_us / 2..full_us);
+            let delay_us = self.rng.random_range(backoff_us / 2..backoff_us);
             self.queue.schedule_after(delay_us, WorldEvent::Network(NetEvent::Connect(id, epoch)));
             if should_report {
                 self.report_connection_event(id, Event::NodeDown { node: node_id(id.to), refused: true });
@@ -352,11 +355,11 @@ impl World {
         }
         *connection = PeerConnection {
             epoch: epoch + 1,
-            up: true,
-            peer_starts: to.starts,
+            is_up: true,
+            peer_start_count: to.start_count,
             ..PeerConnection::default()
         };
-        let shards = self.nodes[id.to].hosts.len() as u16;
+        let shards = self.nodes[id.to].shards.len() as u16;
         self.report_connection_event(id, Event::NodeShards(node_id(id.to), shards));
         self.report_connection_event(id, Event::NodeUp(node_id(id.to)));
     }

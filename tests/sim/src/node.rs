@@ -31,20 +31,22 @@ use rand::{Rng, RngCore};
 use uuid::Uuid;
 
 use super::authentication::NodeAuth;
-use super::checks::caching::WINDOW_MS;
-use super::checks::last_copy::Destroyed;
+use super::checks::caching::FLUSH_MS;
+use super::checks::last_copy::DestroyedBatches;
 use super::clients::acls::UserRequest;
-use super::clients::consumers::renew;
-use super::clients::idle_consumer::WatchingConsumer;
+use super::clients::consumers::try_heartbeat_fast_path;
+use super::clients::idle_consumer::IdleConsumer;
 use super::disk::NodeDisk;
 use super::queue::Queue;
-use super::setup::{DATA, PlantedBug, RunPlan, WALL_START_MS, data_setup, endpoint, node_id, node_number};
+use super::setup::{
+    DATA_DIR, PlantedBug, RunPlan, WALL_START_MS, data_setup, endpoint, node_id, node_number,
+};
 
 /// Exit message of a node that cannot store the cluster ID.
 pub const CLUSTER_ID_STORE_FAILED: &str = "noting the cluster's id";
 
 /// Exit message of a node that has detected that its data directory is an outdated copy.
-pub const OUTDATED: &str = "outdated data directory";
+pub const OUTDATED_DATA_DIRECTORY: &str = "outdated data directory";
 
 /// Delay before retrying a WAL write that the disk rejected, as in the pump.
 const WRITE_RETRY_US: u64 = 50_000;
@@ -59,9 +61,9 @@ const IDLE_WAIT_MS: u64 = 1_000;
 const FIRST_PEER_SENDER_ID: usize = 1 << 16;
 
 /// An event inside a node.
-pub enum Step {
+pub enum NodeEvent {
     /// A message or completion reaches a shard's inbox.
-    Arrive(usize, Event),
+    DeliverToShard(usize, Event),
     /// A shard handles the events in its inbox and runs one shard step.
     RunShard(usize, u64),
     /// The device performs one WAL write.
@@ -85,11 +87,11 @@ pub enum NodeOutput {
     /// A user's request needs authorization.
     Authorize(UserRequest),
     /// The process exits, with the given reason.
-    Died(String),
+    Exited(String),
 }
 
 /// A shard with its simulated runtime.
-pub struct Host {
+pub struct SimShard {
     /// The shard itself.
     pub shard: Shard,
     /// Size in bytes of the entries that recovery found in the WAL and that were not known to be committed.
@@ -97,14 +99,14 @@ pub struct Host {
     recovered_bytes: usize,
     inbox: VecDeque<Event>,
     /// The events that overtake the inbox while steps take time.
-    urgent: Vec<Event>,
+    urgent_events: Vec<Event>,
     busy_until_us: u64,
     /// Time and number of the next scheduled shard step.
-    planned: Option<(u64, u64)>,
+    scheduled_step: Option<(u64, u64)>,
     jobs: VecDeque<(JobId, Job)>,
     /// Number of busy helper threads.
-    running: BTreeMap<JobClass, usize>,
-    consumer: Option<WatchingConsumer>,
+    running_jobs: BTreeMap<JobClass, usize>,
+    consumer: Option<IdleConsumer>,
 }
 
 /// The node, running or down.
@@ -114,26 +116,26 @@ pub struct Node {
     /// The node's disk.
     pub disk: SimDisk,
     /// The node's scheduled events.
-    pub queue: Queue<Step>,
+    pub queue: Queue<NodeEvent>,
     /// Whether the process is paused. It handles no events while time advances.
-    pub paused: bool,
+    pub is_paused: bool,
     /// Time at which the process last resumed from a pause.
     pub resumed_us: u64,
     /// Wall clock skew, in milliseconds.
     pub clock_skew_ms: i64,
     /// ID of the data directory.
-    pub directory: [u8; 16],
+    pub directory_id: [u8; 16],
     /// Number of times the disk has been replaced with an empty one.
-    pub disks: u64,
+    pub disk_replacements: u64,
     /// The latest published metadata. It is kept while the node is down.
     pub snapshot: Option<Arc<Snapshot>>,
     /// Number of times the node has been started.
-    pub starts: u64,
+    pub start_count: u64,
     /// Number of batches written directly to their partition files.
     pub direct_writes: u64,
     /// Number of times that a fetch summary was compared with its partition.
     pub summaries_compared: u64,
-    watches: bool,
+    has_watching_consumer: bool,
     /// Current maximum latency of a device write or a job, in microseconds.
     pub delay_us_max: u64,
     /// No WAL write completes before this time.
@@ -145,31 +147,31 @@ pub struct Node {
     /// Additional duration of each WAL write, in microseconds.
     pub slow_write_us: u64,
     /// Duration of a shard step, in microseconds. If it is not 0, events queue up.
-    pub step_us: u64,
+    pub step_duration_us: u64,
     reports_inbox: bool,
-    scrubs: bool,
+    is_scrub_enabled: bool,
     /// A directory whose files the node may not write.
     pub unwritable_directory: Option<PathBuf>,
     /// The batches that the node has destroyed since the last check.
-    pub destroyed: Destroyed,
-    caches: bool,
-    wal: WalConfig,
+    pub destroyed_batches: DestroyedBatches,
+    has_write_caching: bool,
+    wal_config: WalConfig,
     limits: ShardLimits,
-    planted: Option<PlantedBug>,
+    planted_bug: Option<PlantedBug>,
     /// The node's shards. Empty while the node is down.
-    pub hosts: Vec<Host>,
+    pub shards: Vec<SimShard>,
     /// Number of nodes that initially form the cluster.
     initial_nodes: usize,
     /// Whether the node authenticates and authorizes its clients.
-    authorizes: bool,
+    has_authorizer: bool,
     has_groups: bool,
-    balances: bool,
+    is_leader_rebalance_enabled: bool,
     /// Authentication and authorization state of the running process.
     pub auth: Option<NodeAuth>,
     identity: Option<Identity>,
     /// Arrival time of the latest message per sender and receiving shard, which keeps messages in order.
-    arrival_us: BTreeMap<(usize, usize), u64>,
-    steps: u64,
+    last_arrival_us: BTreeMap<(usize, usize), u64>,
+    last_step_number: u64,
 }
 
 impl Node {
@@ -180,24 +182,24 @@ impl Node {
             number,
             disk,
             queue: Queue::new(),
-            paused: false,
+            is_paused: false,
             resumed_us: 0,
             clock_skew_ms: 0,
-            directory: [7 + number as u8; 16],
-            disks: 0,
+            directory_id: [7 + number as u8; 16],
+            disk_replacements: 0,
             snapshot: None,
-            starts: 0,
+            start_count: 0,
             direct_writes: 0,
             summaries_compared: 0,
-            watches: plan.watches,
+            has_watching_consumer: plan.has_watching_consumers,
             delay_us_max: 400,
             stalled_until_us: 0,
             is_wal_hung: false,
             are_files_hung: false,
             slow_write_us: 0,
-            step_us: 0,
+            step_duration_us: 0,
             reports_inbox: plan.lasting_fault.is_some(),
-            scrubs: plan.lasting_fault.is_some_and(|fault| {
+            is_scrub_enabled: plan.lasting_fault.is_some_and(|fault| {
                 matches!(
                     fault,
                     super::LastingFault::Corruption
@@ -206,27 +208,27 @@ impl Node {
                 ) || plan.seed.is_multiple_of(5)
             }),
             unwritable_directory: None,
-            destroyed: Destroyed::default(),
-            caches: plan.caching.is_some(),
-            wal,
+            destroyed_batches: DestroyedBatches::default(),
+            has_write_caching: plan.caching.is_some(),
+            wal_config: wal,
             limits,
-            planted: plan.planted,
-            hosts: Vec::new(),
+            planted_bug: plan.planted_bug,
+            shards: Vec::new(),
             initial_nodes: plan.initial_nodes(),
-            authorizes: plan.acls,
+            has_authorizer: plan.acls,
             has_groups: plan.groups,
-            balances: plan.balances,
+            is_leader_rebalance_enabled: plan.has_leader_rebalance,
             auth: None,
             identity: None,
-            arrival_us: BTreeMap::new(),
-            steps: 0,
+            last_arrival_us: BTreeMap::new(),
+            last_step_number: 0,
         }
     }
 
     /// Whether the node is running.
     #[must_use]
     pub fn is_up(&self) -> bool {
-        !self.hosts.is_empty()
+        !self.shards.is_empty()
     }
 
     /// Returns the node ID.
@@ -237,8 +239,8 @@ impl Node {
 
     /// Returns the time of the node's next event, unless the node is paused.
     #[must_use]
-    pub fn next_us(&self) -> Option<u64> {
-        self.queue.next_us().filter(|_| !self.paused)
+    pub fn next_event_us(&self) -> Option<u64> {
+        self.queue.next_event_us().filter(|_| !self.is_paused)
     }
 
     /// Returns the node's monotonic and wall clocks at a virtual time. Each machine's monotonic clock has its
@@ -255,77 +257,82 @@ impl Node {
     /// # Errors
     /// Returns the reason why the node failed to start.
     pub fn start(&mut self, shards: u16, rng: &mut SmallRng) -> Result<(), String> {
-        assert!(self.hosts.is_empty(), "the node is already running");
-        self.starts += 1;
+        assert!(self.shards.is_empty(), "the node is already running");
+        self.start_count += 1;
         let disk = self.node_disk();
-        let data = Path::new(DATA);
-        let text = |error: &dyn std::fmt::Display| error.to_string();
-        let identity = match Identity::load(&disk, data, self.id()).map_err(|error| text(&error))? {
+        let data = Path::new(DATA_DIR);
+        let error_text = |error: &dyn std::fmt::Display| error.to_string();
+        let identity = match Identity::load(&disk, data, self.id()).map_err(|error| error_text(&error))? {
             Some(identity) => identity,
             None => {
-                let identity = Identity::new(self.id(), self.directory, shards);
-                identity.store(&disk, data).map_err(|error| text(&error))?;
+                let identity = Identity::new(self.id(), self.directory_id, shards);
+                identity.store(&disk, data).map_err(|error| error_text(&error))?;
                 identity
             }
         };
         let wall_ms = self.now(self.queue.now_us()).wall_ms;
         let nodes = self.initial_nodes;
-        let freshness = Arc::new(Freshness::new(self.authorizes));
+        let freshness = Arc::new(Freshness::new(self.has_authorizer));
         self.auth = Some(NodeAuth::new(freshness.clone()));
-        let setup = data_setup(self.number, nodes, &self.wal, &self.limits, shards, rng.next_u64(), wall_ms);
+        let setup =
+            data_setup(self.number, nodes, &self.wal_config, &self.limits, shards, rng.next_u64(), wall_ms);
         let mut setup = DataSetup { recency: freshness, ..setup };
         setup.configs.extend(super::clients::share_consumers::configs().filter(|_| self.has_groups));
-        setup.configs.insert("auto.leader.rebalance.enable".to_owned(), self.balances.to_string());
-        let scrub_rate = if self.scrubs { "3000000" } else { "0" };
+        setup
+            .configs
+            .insert("auto.leader.rebalance.enable".to_owned(), self.is_leader_rebalance_enabled.to_string());
+        let scrub_rate = if self.is_scrub_enabled { "3000000" } else { "0" };
         setup.configs.insert("log.scrub.bytes.per.second".to_owned(), scrub_rate.to_owned());
         setup.configs.insert("log.scrub.interval.ms".to_owned(), "5000".to_owned());
-        if self.caches {
+        if self.has_write_caching {
             let configs = [
                 ("log.write.caching", "true".to_owned()),
-                ("log.flush.interval.ms", WINDOW_MS.to_string()),
+                ("log.flush.interval.ms", FLUSH_MS.to_string()),
                 // Raise the throttle, because bursts of batches give a throttled replica more data to copy.
                 ("leader.replication.throttled.rate", "1000000".to_owned()),
                 ("follower.replication.throttled.rate", "800000".to_owned()),
             ];
             setup.configs.extend(configs.map(|(name, value)| (name.to_owned(), value)));
         }
-        let identity = fit_shards(&disk, &setup, identity).map_err(|error| text(&error))?;
-        let own = registration(&identity, self.starts);
-        let starts = open_shards(&disk, &setup, &identity, own).map_err(|error| text(&error))?;
+        let identity = fit_shards(&disk, &setup, identity).map_err(|error| error_text(&error))?;
+        let own_registration = registration(&identity, self.start_count);
+        let starts =
+            open_shards(&disk, &setup, &identity, own_registration).map_err(|error| error_text(&error))?;
         let snapshot = starts[0].snapshot.clone();
         let mut opened = Vec::new();
         for start in starts {
-            opened.push(start.open(&disk).map_err(|error| text(&error))?);
+            opened.push(start.open(&disk).map_err(|error| error_text(&error))?);
         }
         self.identity = Some(identity);
         self.snapshot = Some(snapshot);
         for (number, shard) in opened.into_iter().enumerate() {
             let (inbox, jobs) = (VecDeque::new(), VecDeque::new());
             let recovered_bytes = shard.tail_bytes();
-            let consumer = self.watches.then(|| WatchingConsumer::new(self.starts.is_multiple_of(2)));
-            self.hosts.push(Host {
+            let consumer =
+                self.has_watching_consumer.then(|| IdleConsumer::new(self.start_count.is_multiple_of(2)));
+            self.shards.push(SimShard {
                 shard,
                 recovered_bytes,
                 inbox,
-                urgent: Vec::new(),
+                urgent_events: Vec::new(),
                 busy_until_us: 0,
-                planned: None,
+                scheduled_step: None,
                 jobs,
-                running: BTreeMap::new(),
+                running_jobs: BTreeMap::new(),
                 consumer,
             });
-            self.plan_step(number, self.queue.now_us());
+            self.schedule_step(number, self.queue.now_us());
         }
         Ok(())
     }
 
     /// Terminates the process and discards all its in-memory state.
     pub fn terminate(&mut self) {
-        self.hosts.clear();
+        self.shards.clear();
         self.auth = None;
-        self.arrival_us.clear();
+        self.last_arrival_us.clear();
         self.queue.clear();
-        self.paused = false;
+        self.is_paused = false;
     }
 
     /// Sends a client's request to its target shard. Requests on one connection stay in order.
@@ -337,19 +344,19 @@ impl Node {
         request: Request,
         rng: &mut SmallRng,
     ) {
-        let origin = (connection % self.hosts.len() as u64) as usize;
+        let origin = (connection % self.shards.len() as u64) as usize;
         let call = Call { origin: ShardId(origin as u16), id };
-        self.send(origin, usize::from(to.0), Event::Request { call, request }, rng);
+        self.send_to_shard(origin, usize::from(to.0), Event::Request { call, request }, rng);
     }
 
     /// Queues a user's request for authorization as soon as the node runs.
     pub fn queue_user_request(&mut self, user_request: UserRequest) {
-        self.queue.schedule_after(0, Step::ReadUserRequest(user_request));
+        self.queue.schedule_after(0, NodeEvent::ReadUserRequest(user_request));
     }
 
     /// Routes a message from another node, received on peer connection `link`, to its target shards.
     pub fn on_peer_message(&mut self, link: usize, from: NodeId, message: PeerMessage, rng: &mut SmallRng) {
-        let shards = self.hosts.len() as u16;
+        let shards = self.shards.len() as u16;
         if shards == 0 {
             return;
         }
@@ -390,63 +397,73 @@ impl Node {
             }
         }
         for (shard, message) in parts {
-            self.send(FIRST_PEER_SENDER_ID + link, usize::from(shard), Event::Peer { from, message }, rng);
+            self.send_to_shard(
+                FIRST_PEER_SENDER_ID + link,
+                usize::from(shard),
+                Event::Peer { from, message },
+                rng,
+            );
         }
     }
 
     /// Notifies a shard of an event on one of its own peer connections.
     pub fn on_peer_connection_event(&mut self, shard: usize, link: usize, event: Event, rng: &mut SmallRng) {
-        if shard < self.hosts.len() {
-            self.send(FIRST_PEER_SENDER_ID + link, shard, event, rng);
+        if shard < self.shards.len() {
+            self.send_to_shard(FIRST_PEER_SENDER_ID + link, shard, event, rng);
         }
     }
 
     /// Runs one step.
-    pub fn step(&mut self, step: Step, rng: &mut SmallRng, node_outputs: &mut Vec<NodeOutput>) {
+    pub fn step(&mut self, step: NodeEvent, rng: &mut SmallRng, node_outputs: &mut Vec<NodeOutput>) {
         match step {
-            Step::Arrive(shard, event) => {
+            NodeEvent::DeliverToShard(shard, event) => {
                 let now_ms = self.now(self.queue.now_us()).mono_ms;
-                let Some(host) = self.hosts.get_mut(shard) else { return };
-                if host.inbox.is_empty()
-                    && let Some((id, reply)) = renew(&mut host.shard, &event, now_ms)
+                let Some(sim_shard) = self.shards.get_mut(shard) else { return };
+                if sim_shard.inbox.is_empty()
+                    && let Some((id, reply)) = try_heartbeat_fast_path(&mut sim_shard.shard, &event, now_ms)
                 {
                     return node_outputs.push(NodeOutput::Reply(id, reply));
                 }
-                match self.step_us > 0
+                match self.step_duration_us > 0
                     && event.is_urgent()
-                    && self.planted != Some(PlantedBug::CompletionsQueued)
+                    && self.planted_bug != Some(PlantedBug::CompletionsQueued)
                 {
-                    true => host.urgent.push(event),
-                    false => host.inbox.push_back(event),
+                    true => sim_shard.urgent_events.push(event),
+                    false => sim_shard.inbox.push_back(event),
                 }
                 let at_us = self.queue.now_us() + rng.random_range(0..60);
-                self.plan_step(shard, at_us);
+                self.schedule_step(shard, at_us);
             }
-            Step::RunShard(shard, number) => self.step_shard(shard, number, rng, node_outputs),
-            Step::WalWrite(..) if self.is_wal_hung => _ = self.queue.schedule_after(HUNG_RETRY_US, step),
-            Step::RunJob(_, _, Job::File(_) | Job::Block(_) | Job::Integrity(_)) if self.are_files_hung => {
+            NodeEvent::RunShard(shard, number) => self.step_shard(shard, number, rng, node_outputs),
+            NodeEvent::WalWrite(..) if self.is_wal_hung => _ = self.queue.schedule_after(HUNG_RETRY_US, step),
+            NodeEvent::RunJob(_, _, Job::File(_) | Job::Block(_) | Job::Integrity(_))
+                if self.are_files_hung =>
+            {
                 _ = self.queue.schedule_after(HUNG_RETRY_US, step)
             }
-            Step::WalWrite(..) if self.queue.now_us() < self.stalled_until_us => {
+            NodeEvent::WalWrite(..) if self.queue.now_us() < self.stalled_until_us => {
                 self.queue.schedule_at(self.stalled_until_us, step);
             }
-            Step::WalWrite(shard, wal_write) => self.write_wal(shard, wal_write, rng, node_outputs),
-            Step::RunJob(shard, id, job) => {
+            NodeEvent::WalWrite(shard, wal_write) => self.write_wal(shard, wal_write, rng, node_outputs),
+            NodeEvent::RunJob(shard, id, job) => {
                 let disk = self.node_disk();
                 let (class, done) = (job.class(), job.run(&disk));
                 if self.disk.has_crashed() {
-                    return node_outputs.push(NodeOutput::Died(
+                    return node_outputs.push(NodeOutput::Exited(
                         "the machine crashed during a helper thread's job".to_owned(),
                     ));
                 }
-                let delay_us = self.delay(rng);
-                self.queue.schedule_after(delay_us, Step::Arrive(shard, Event::JobDone(id, done)));
-                self.queue.schedule_after(delay_us, Step::HelperFree(shard, class));
+                let delay_us = self.random_delay_us(rng);
+                self.queue
+                    .schedule_after(delay_us, NodeEvent::DeliverToShard(shard, Event::JobDone(id, done)));
+                self.queue.schedule_after(delay_us, NodeEvent::HelperFree(shard, class));
             }
-            Step::ReadUserRequest(user_request) => node_outputs.push(NodeOutput::Authorize(user_request)),
-            Step::HelperFree(shard, class) => {
-                if let Some(host) = self.hosts.get_mut(shard) {
-                    *host.running.entry(class).or_default() -= 1;
+            NodeEvent::ReadUserRequest(user_request) => {
+                node_outputs.push(NodeOutput::Authorize(user_request))
+            }
+            NodeEvent::HelperFree(shard, class) => {
+                if let Some(sim_shard) = self.shards.get_mut(shard) {
+                    *sim_shard.running_jobs.entry(class).or_default() -= 1;
                     self.submit_jobs(shard, rng);
                 }
             }
@@ -455,15 +472,15 @@ impl Node {
 
     /// Requests a clean shutdown of every shard.
     pub fn stop(&mut self, rng: &mut SmallRng) {
-        for shard in 0..self.hosts.len() {
-            self.send(shard, shard, Event::Stop, rng);
+        for shard in 0..self.shards.len() {
+            self.send_to_shard(shard, shard, Event::Stop, rng);
         }
     }
 
     /// Whether every shard has stopped.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
-        self.is_up() && self.hosts.iter().all(|host| host.shard.has_stopped())
+        self.is_up() && self.shards.iter().all(|sim_shard| sim_shard.shard.has_stopped())
     }
 
     /// Returns the largest number of entry bytes that any shard holds in memory, excluding what recovery
@@ -471,37 +488,37 @@ impl Node {
     #[must_use]
     pub fn tail_bytes(&self) -> usize {
         let bound = usize::try_from(self.limits.tail_bytes_max).unwrap_or(usize::MAX);
-        let counted = |host: &Host| {
-            let excess_bytes = host.recovered_bytes.saturating_sub(bound);
-            host.shard.tail_bytes().saturating_sub(excess_bytes)
+        let counted_bytes = |sim_shard: &SimShard| {
+            let excess_bytes = sim_shard.recovered_bytes.saturating_sub(bound);
+            sim_shard.shard.tail_bytes().saturating_sub(excess_bytes)
         };
-        self.hosts.iter().map(counted).max().unwrap_or(0)
+        self.shards.iter().map(counted_bytes).max().unwrap_or(0)
     }
 
     fn node_disk(&self) -> NodeDisk {
         NodeDisk {
             inner: self.disk.clone(),
-            planted: self.planted,
+            planted_bug: self.planted_bug,
             unwritable_directory: self.unwritable_directory.clone(),
-            destroyed: self.destroyed.clone(),
+            destroyed_batches: self.destroyed_batches.clone(),
         }
     }
 
-    fn delay(&self, rng: &mut SmallRng) -> u64 {
+    fn random_delay_us(&self, rng: &mut SmallRng) -> u64 {
         // Usually fast, but occasionally up to the maximum delay.
         let slow = rng.random_bool(0.05);
         rng.random_range(20..=if slow { self.delay_us_max } else { 20 + self.delay_us_max / 10 })
     }
 
-    fn plan_step(&mut self, shard: usize, at_us: u64) {
-        let Some(host) = self.hosts.get_mut(shard) else { return };
-        let at_us = at_us.max(host.busy_until_us);
-        if host.planned.is_some_and(|(planned_us, _)| planned_us <= at_us) {
+    fn schedule_step(&mut self, shard: usize, at_us: u64) {
+        let Some(sim_shard) = self.shards.get_mut(shard) else { return };
+        let at_us = at_us.max(sim_shard.busy_until_us);
+        if sim_shard.scheduled_step.is_some_and(|(planned_us, _)| planned_us <= at_us) {
             return;
         }
-        self.steps += 1;
-        let at_us = self.queue.schedule_at(at_us, Step::RunShard(shard, self.steps));
-        host.planned = Some((at_us, self.steps));
+        self.last_step_number += 1;
+        let at_us = self.queue.schedule_at(at_us, NodeEvent::RunShard(shard, self.last_step_number));
+        sim_shard.scheduled_step = Some((at_us, self.last_step_number));
     }
 
     fn step_shard(
@@ -512,37 +529,37 @@ impl Node {
         node_outputs: &mut Vec<NodeOutput>,
     ) {
         let now = self.now(self.queue.now_us());
-        let Some(host) = self.hosts.get_mut(shard) else { return };
-        if host.planned.is_none_or(|(_, planned)| planned != number) {
+        let Some(sim_shard) = self.shards.get_mut(shard) else { return };
+        if sim_shard.scheduled_step.is_none_or(|(_, planned)| planned != number) {
             return;
         }
-        host.planned = None;
-        host.busy_until_us = self.queue.now_us() + self.step_us;
-        host.urgent.drain(..).for_each(|event| host.shard.handle(event, now));
-        let queued = host.inbox.len();
+        sim_shard.scheduled_step = None;
+        sim_shard.busy_until_us = self.queue.now_us() + self.step_duration_us;
+        sim_shard.urgent_events.drain(..).for_each(|event| sim_shard.shard.handle(event, now));
+        let queued = sim_shard.inbox.len();
         for _ in 0..rng.random_range(1..=8) {
-            let Some(event) = host.inbox.pop_front() else { break };
-            host.shard.handle(event, now);
+            let Some(event) = sim_shard.inbox.pop_front() else { break };
+            sim_shard.shard.handle(event, now);
         }
-        if let Some(consumer) = &mut host.consumer {
-            consumer.fetch(&mut host.shard, ShardId(shard as u16), now);
+        if let Some(consumer) = &mut sim_shard.consumer {
+            consumer.fetch(&mut sim_shard.shard, ShardId(shard as u16), now);
         }
-        let more = host.shard.step(now);
+        let has_more_work = sim_shard.shard.step(now);
         if self.reports_inbox {
-            host.shard.report_inbox(queued - host.inbox.len(), host.inbox.len());
+            sim_shard.shard.report_inbox(queued - sim_shard.inbox.len(), sim_shard.inbox.len());
         }
-        let mut outputs = host.shard.take_outputs();
-        if let Some(consumer) = host.consumer.as_mut().filter(|_| outputs.fatal.is_none()) {
-            self.summaries_compared += consumer.check(&host.shard, &mut outputs);
+        let mut outputs = sim_shard.shard.take_outputs();
+        if let Some(consumer) = sim_shard.consumer.as_mut().filter(|_| outputs.fatal.is_none()) {
+            self.summaries_compared += consumer.check(&sim_shard.shard, &mut outputs);
         }
-        let needs_step = more || !host.inbox.is_empty();
-        let due_ms = host.shard.next_deadline_ms().unwrap_or(u64::MAX).min(now.mono_ms + IDLE_WAIT_MS);
+        let needs_step = has_more_work || !sim_shard.inbox.is_empty();
+        let due_ms = sim_shard.shard.next_deadline_ms().unwrap_or(u64::MAX).min(now.mono_ms + IDLE_WAIT_MS);
         let wait_us = if needs_step { 5 } else { due_ms.saturating_sub(now.mono_ms).max(1) * 1_000 };
-        self.execute(shard, outputs, rng, node_outputs);
-        self.plan_step(shard, self.queue.now_us() + wait_us);
+        self.dispatch_outputs(shard, outputs, rng, node_outputs);
+        self.schedule_step(shard, self.queue.now_us() + wait_us);
     }
 
-    fn execute(
+    fn dispatch_outputs(
         &mut self,
         shard: usize,
         outputs: Outputs,
@@ -550,22 +567,27 @@ impl Node {
         node_outputs: &mut Vec<NodeOutput>,
     ) {
         if let Some(evidence) = outputs.outdated {
-            let marked = outdated::mark(&self.disk, Path::new(DATA));
-            return node_outputs
-                .push(NodeOutput::Died(format!("{OUTDATED}: {evidence}; marked: {marked:?}")));
+            let marked = outdated::mark(&self.disk, Path::new(DATA_DIR));
+            return node_outputs.push(NodeOutput::Exited(format!(
+                "{OUTDATED_DATA_DIRECTORY}: {evidence}; marked: {marked:?}"
+            )));
         }
         if let Some(reason) = outputs.fatal {
-            return node_outputs.push(NodeOutput::Died(reason));
+            return node_outputs.push(NodeOutput::Exited(reason));
         }
         if let Some(wal_write) = outputs.turn {
-            if self.planted == Some(PlantedBug::DurableBeforeWrite) {
-                let delay_us = self.delay(rng);
-                self.queue
-                    .schedule_after(delay_us / 2, Step::Arrive(shard, Event::TurnDurable(wal_write.turn)));
-                self.queue.schedule_after(delay_us, Step::WalWrite(shard, wal_write));
+            if self.planted_bug == Some(PlantedBug::DurableBeforeWrite) {
+                let delay_us = self.random_delay_us(rng);
+                self.queue.schedule_after(
+                    delay_us / 2,
+                    NodeEvent::DeliverToShard(shard, Event::TurnDurable(wal_write.turn)),
+                );
+                self.queue.schedule_after(delay_us, NodeEvent::WalWrite(shard, wal_write));
             } else {
-                let delay_us = self.delay(rng) + if self.caches { rng.random_range(0..3_000) } else { 0 };
-                self.queue.schedule_after(delay_us + self.slow_write_us, Step::WalWrite(shard, wal_write));
+                let delay_us = self.random_delay_us(rng)
+                    + if self.has_write_caching { rng.random_range(0..3_000) } else { 0 };
+                self.queue
+                    .schedule_after(delay_us + self.slow_write_us, NodeEvent::WalWrite(shard, wal_write));
             }
         }
         for out in outputs.peer {
@@ -577,15 +599,15 @@ impl Node {
             self.publish(shard, &snapshot, &changes, rng, node_outputs);
         }
         for (to, event) in outputs.messages {
-            self.send(shard, usize::from(to.0), event, rng);
+            self.send_to_shard(shard, usize::from(to.0), event, rng);
         }
         for (call, reply) in outputs.replies {
             if call.id != 0 {
                 node_outputs.push(NodeOutput::Reply(call.id, reply));
             }
         }
-        if let Some(host) = self.hosts.get_mut(shard) {
-            host.jobs.extend(outputs.jobs);
+        if let Some(sim_shard) = self.shards.get_mut(shard) {
+            sim_shard.jobs.extend(outputs.jobs);
             self.submit_jobs(shard, rng);
         }
     }
@@ -601,35 +623,36 @@ impl Node {
         node_outputs: &mut Vec<NodeOutput>,
     ) {
         self.snapshot = Some(snapshot.clone());
-        for to in 0..self.hosts.len() {
-            self.send(shard, to, Event::Metadata(snapshot.clone(), changes.clone()), rng);
+        for to in 0..self.shards.len() {
+            self.send_to_shard(shard, to, Event::Metadata(snapshot.clone(), changes.clone()), rng);
         }
         let (Some(identity), Some(id)) = (&mut self.identity, &snapshot.cluster_id) else { return };
         if identity.cluster_id.as_deref() != Some(id) {
             identity.cluster_id = Some(id.to_string());
-            if let Err(error) = identity.store(&self.disk, Path::new(DATA)) {
-                node_outputs.push(NodeOutput::Died(format!("{CLUSTER_ID_STORE_FAILED}: {error}")));
+            if let Err(error) = identity.store(&self.disk, Path::new(DATA_DIR)) {
+                node_outputs.push(NodeOutput::Exited(format!("{CLUSTER_ID_STORE_FAILED}: {error}")));
             }
         }
     }
 
     /// Puts an event into a shard's mailbox. Events from one sender to one shard stay in order.
-    fn send(&mut self, from: usize, to: usize, event: Event, rng: &mut SmallRng) {
+    fn send_to_shard(&mut self, from: usize, to: usize, event: Event, rng: &mut SmallRng) {
         let at_us = self.queue.now_us() + rng.random_range(1..200);
-        let newest = self.arrival_us.entry((from, to)).or_insert(0);
-        let at_us = at_us.max(*newest);
-        *newest = at_us;
-        self.queue.schedule_at(at_us, Step::Arrive(to, event));
+        let last_arrival_us = self.last_arrival_us.entry((from, to)).or_insert(0);
+        let at_us = at_us.max(*last_arrival_us);
+        *last_arrival_us = at_us;
+        self.queue.schedule_at(at_us, NodeEvent::DeliverToShard(to, event));
     }
 
     fn submit_jobs(&mut self, shard: usize, rng: &mut SmallRng) {
-        while let Some(host) = self.hosts.get_mut(shard) {
-            let has_thread = |class: JobClass| host.running.get(&class) != Some(&class.thread_count());
-            let next = host.jobs.iter().position(|(_, job)| has_thread(job.class()));
-            let Some((id, job)) = next.and_then(|next| host.jobs.remove(next)) else { return };
-            *host.running.entry(job.class()).or_default() += 1;
-            let delay_us = self.delay(rng);
-            self.queue.schedule_after(delay_us, Step::RunJob(shard, id, job));
+        while let Some(sim_shard) = self.shards.get_mut(shard) {
+            let has_thread =
+                |class: JobClass| sim_shard.running_jobs.get(&class) != Some(&class.thread_count());
+            let next = sim_shard.jobs.iter().position(|(_, job)| has_thread(job.class()));
+            let Some((id, job)) = next.and_then(|next| sim_shard.jobs.remove(next)) else { return };
+            *sim_shard.running_jobs.entry(job.class()).or_default() += 1;
+            let delay_us = self.random_delay_us(rng);
+            self.queue.schedule_after(delay_us, NodeEvent::RunJob(shard, id, job));
         }
     }
 
@@ -641,57 +664,63 @@ impl Node {
         node_outputs: &mut Vec<NodeOutput>,
     ) {
         self.direct_writes += wal_write.placed.len() as u64;
-        let written = match self.planted {
-            Some(PlantedBug::WalWriteTruncated) => write_short(&self.disk, &wal_write),
+        let written = match self.planted_bug {
+            Some(PlantedBug::WalWriteTruncated) => write_truncated(&self.disk, &wal_write),
             _ => {
                 let disk = self.node_disk();
                 perform_write_blocking(&disk, &wal_write)
             }
         };
         if self.disk.has_crashed() {
-            return node_outputs.push(NodeOutput::Died("the machine crashed during a WAL write".to_owned()));
+            return node_outputs
+                .push(NodeOutput::Exited("the machine crashed during a WAL write".to_owned()));
         }
         match written {
             Err(error)
-                if error.is_transient() && self.planted != Some(PlantedBug::RejectedWalWriteIgnored) =>
+                if error.is_transient() && self.planted_bug != Some(PlantedBug::RejectedWalWriteIgnored) =>
             {
-                self.queue.schedule_after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnRefused));
-                self.queue.schedule_after(WRITE_RETRY_US, Step::WalWrite(shard, wal_write));
+                self.queue.schedule_after(
+                    rng.random_range(1..80),
+                    NodeEvent::DeliverToShard(shard, Event::TurnRefused),
+                );
+                self.queue.schedule_after(WRITE_RETRY_US, NodeEvent::WalWrite(shard, wal_write));
             }
             // The planted bug treats the rejected write as durable.
             Err(error) if error.is_transient() => self.on_wal_durable(shard, wal_write.turn, rng),
-            Err(error) if self.planted != Some(PlantedBug::WriteErrorIgnored) => {
-                node_outputs.push(NodeOutput::Died(error.to_string()));
+            Err(error) if self.planted_bug != Some(PlantedBug::WriteErrorIgnored) => {
+                node_outputs.push(NodeOutput::Exited(error.to_string()));
             }
-            _ if self.planted == Some(PlantedBug::DurableBeforeWrite) => {}
+            _ if self.planted_bug == Some(PlantedBug::DurableBeforeWrite) => {}
             _ => self.on_wal_durable(shard, wal_write.turn, rng),
         }
     }
 
     fn on_wal_durable(&mut self, shard: usize, wal_write: WalWriteNumber, rng: &mut SmallRng) {
-        self.queue
-            .schedule_after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnDurable(wal_write)));
+        self.queue.schedule_after(
+            rng.random_range(1..80),
+            NodeEvent::DeliverToShard(shard, Event::TurnDurable(wal_write)),
+        );
     }
 }
 
 /// Performs a WAL write without its last sector, for [`PlantedBug::WalWriteTruncated`].
-fn write_short(disk: &SimDisk, wal_write: &WalWrite) -> Result<(), WalError> {
+fn write_truncated(disk: &SimDisk, wal_write: &WalWrite) -> Result<(), WalError> {
     use chronik_wal::disk::Disk;
     let bytes = wal_write.encode();
-    let kept = (128 + wal_write.body_len()).saturating_sub(512).next_multiple_of(512).min(bytes.len());
+    let written_len = (128 + wal_write.body_len()).saturating_sub(512).next_multiple_of(512).min(bytes.len());
     let written = disk.open(&wal_write.path, OpenMode::ReadWrite).and_then(|file| {
-        file.write_all_at(&bytes[..kept], wal_write.position).and_then(|()| file.fdatasync())
+        file.write_all_at(&bytes[..written_len], wal_write.position).and_then(|()| file.fdatasync())
     });
     written.map_err(|source| WalError::Io { what: "write", path: wal_write.path.clone(), source })
 }
 
-fn registration(identity: &Identity, start: u64) -> Broker {
+fn registration(identity: &Identity, start_count: u64) -> Broker {
     let listener = endpoint(node_number(identity.node));
     Broker {
         directory: Uuid::from_bytes(identity.directory),
         // Request IDs are counted up from the incarnation, so keep incarnations far apart, as random ones
         // would be.
-        incarnation: Uuid::from_u128(u128::from(start) << 40),
+        incarnation: Uuid::from_u128(u128::from(start_count) << 40),
         rack: None,
         listeners: BTreeMap::from([("PLAINTEXT".to_owned(), listener)]),
         raft: None,

@@ -48,7 +48,7 @@ impl<T> Queue<T> {
 
     /// Returns the time of the next event.
     #[must_use]
-    pub fn next_us(&self) -> Option<u64> {
+    pub fn next_event_us(&self) -> Option<u64> {
         self.entries.keys().next().map(|(time_us, _)| *time_us)
     }
 

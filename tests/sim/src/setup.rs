@@ -21,7 +21,7 @@ use super::checks::caching::Caching;
 use super::faults::incidents::Incident;
 
 /// The data directory on the simulated disk.
-pub const DATA: &str = "/data";
+pub const DATA_DIR: &str = "/data";
 
 /// Returns the ID of the node with this index.
 #[must_use]
@@ -67,7 +67,7 @@ pub enum PlantedBug {
     /// A response reports a higher high watermark than the partition has.
     WatermarkAhead,
     /// A node whose disk was wiped returns with its old replica identity.
-    WipedVotes,
+    WipedNodeKeepsIdentity,
     /// A bug planted inside the broker's code.
     InBroker(Bug),
 }
@@ -90,59 +90,59 @@ pub struct RunPlan {
     /// Disks may be full or slow, or return errors. A disk error terminates the process.
     pub disk_faults: bool,
     /// A node may restart with a different shard count.
-    pub reshard: bool,
+    pub has_resharding: bool,
     /// The network may be partitioned, and processes may be paused.
     pub network_partitions: bool,
     /// Raft messages may be duplicated and reordered.
-    pub reorders: bool,
+    pub has_message_reordering: bool,
     /// Wall clocks may jump.
     pub clock_jumps: bool,
     /// Disks may be lost permanently, one at a time.
-    pub wipes: bool,
+    pub has_disk_wipes: bool,
     /// Bits in a stopped node's WAL may flip. This counts toward the same limit as lost disks.
     pub bit_rot: bool,
     /// Replicas are reassigned. If a request leaves a topic in an unknown state, clients switch to a new
     /// topic name.
-    pub reassigns: bool,
+    pub has_reassignments: bool,
     /// One of the topics is compacted.
-    pub compacts: bool,
+    pub has_compaction: bool,
     /// Some producers write in transactions.
-    pub transacts: bool,
+    pub has_transactions: bool,
     /// Transactional producers also write to a topic that is concurrently truncated, reassigned and
     /// re-created.
-    pub churns: bool,
+    pub has_topic_churn: bool,
     /// Some topics have time-based or size-based retention.
-    pub retains: bool,
+    pub has_retention: bool,
     /// Clients send DeleteRecords.
     pub deletes_records: bool,
     /// Topics are deleted and created again.
-    pub recreates: bool,
+    pub has_topic_recreation: bool,
     /// The limits on producer state are so small that they are reached.
     pub small_limits: bool,
     /// Leadership returns to preferred replicas, and must have done so at the end.
-    pub balances: bool,
+    pub has_leader_rebalance: bool,
     /// Some batches are large and are written directly to their partition files.
     pub direct_writes: bool,
     /// Partitions with large batches use the segment pool: new segments reuse the files of deleted segments.
-    pub pools: bool,
+    pub has_segment_pool: bool,
     /// Fetches from files trigger read-ahead.
-    pub reads_ahead: bool,
+    pub has_read_ahead: bool,
     /// Nodes keep a disk reserve, start their WALs with short segments, and have a small memory budget for
     /// recovery.
-    pub watches_space: bool,
+    pub has_disk_reserve: bool,
     /// If set, all topics have `write.caching` enabled. WAL writes are slowed down, so that batches are
     /// acknowledged before they are synced.
     pub caching: Option<Caching>,
     /// The cluster has an object store, and most topics that are not compacted use tiered storage.
-    pub tiers: bool,
+    pub has_tiered_storage: bool,
     /// The object store may be slow, unavailable or wrong.
     pub store_faults: bool,
     /// Topics are mirrored from a simulated source, and promoted.
-    pub mirrors: bool,
+    pub has_mirror_topics: bool,
     /// The incident of a run that has no other faults.
     pub incident: Option<Incident>,
     /// Each cache report comes with one for a longer log of the previous term, which otherwise is rare.
-    pub forges_old_reports: bool,
+    pub injects_stale_cache_reports: bool,
     /// The fault of a run in the liveness mode.
     pub lasting_fault: Option<super::LastingFault>,
     /// Users need permissions, which are granted and revoked during the run.
@@ -152,17 +152,17 @@ pub struct RunPlan {
     /// With `groups`: members reject some records, and the share group has a dead-letter topic.
     pub dead_letters: bool,
     /// Each shard has a consumer that skips unchanged partitions.
-    pub watches: bool,
+    pub has_watching_consumers: bool,
     /// With `groups`: use a streams group instead of the consumer group.
-    pub streams: bool,
+    pub has_streams_group: bool,
     /// With `groups`: some members of the consumer group use the classic protocol. Not combined with
-    /// `streams`.
-    pub migrates: bool,
+    /// `has_streams_group`.
+    pub has_classic_members: bool,
     /// The disk operation at which to crash, counted from the start of the run, and optionally the one at
     /// which to crash again during recovery.
     pub crash_at_steps: Option<(u64, Option<u64>)>,
     /// The planted bug that the run should detect.
-    pub planted: Option<PlantedBug>,
+    pub planted_bug: Option<PlantedBug>,
 }
 
 impl RunPlan {
@@ -178,40 +178,40 @@ impl RunPlan {
             crashes: 6,
             power_cuts: true,
             disk_faults: true,
-            reshard: true,
+            has_resharding: true,
             network_partitions: false,
-            reorders: false,
+            has_message_reordering: false,
             clock_jumps: false,
-            wipes: false,
+            has_disk_wipes: false,
             bit_rot: false,
-            reassigns: false,
-            compacts: false,
-            transacts: false,
-            churns: false,
-            retains: true,
+            has_reassignments: false,
+            has_compaction: false,
+            has_transactions: false,
+            has_topic_churn: false,
+            has_retention: true,
             deletes_records: true,
-            recreates: true,
+            has_topic_recreation: true,
             small_limits: false,
-            balances: false,
+            has_leader_rebalance: false,
             direct_writes: false,
-            pools: false,
-            reads_ahead: false,
-            watches_space: false,
+            has_segment_pool: false,
+            has_read_ahead: false,
+            has_disk_reserve: false,
             caching: None,
-            tiers: false,
+            has_tiered_storage: false,
             store_faults: false,
-            mirrors: false,
+            has_mirror_topics: false,
             incident: None,
-            forges_old_reports: false,
+            injects_stale_cache_reports: false,
             lasting_fault: None,
             acls: false,
             groups: false,
             dead_letters: false,
-            watches: false,
-            streams: false,
-            migrates: false,
+            has_watching_consumers: false,
+            has_streams_group: false,
+            has_classic_members: false,
             crash_at_steps: None,
-            planted: None,
+            planted_bug: None,
         }
     }
 
@@ -223,7 +223,7 @@ impl RunPlan {
         Self {
             nodes: nodes + joining_nodes,
             joining_nodes,
-            reassigns: true,
+            has_reassignments: true,
             ..Self::fixed_cluster(seed, nodes)
         }
     }
@@ -236,11 +236,11 @@ impl RunPlan {
             nodes,
             operations: 900,
             network_partitions: true,
-            reorders: seed.is_multiple_of(3),
+            has_message_reordering: seed.is_multiple_of(3),
             clock_jumps: true,
-            wipes: true,
+            has_disk_wipes: true,
             bit_rot: true,
-            reshard: false,
+            has_resharding: false,
             ..Self::random(seed)
         }
     }
@@ -253,14 +253,14 @@ impl RunPlan {
 
     /// Returns the replication factor of topics.
     #[must_use]
-    pub fn replicas(&self) -> usize {
+    pub fn replication_factor(&self) -> usize {
         self.nodes.min(3)
     }
 }
 
 /// Returns the WAL sizes and shard limits of a run, chosen from its seed.
 #[must_use]
-pub fn sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
+pub fn random_sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
     let identity = WalIdentity { node: node_id(0), directory: [7; 16], shard: ShardId(0) };
     let segment_bytes = [64 << 10, 96 << 10, 128 << 10][rng.random_range(0..3)];
     let wal = WalConfig {
@@ -273,7 +273,7 @@ pub fn sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
         reserve_bytes: 16 << 10,
         segments_kept: 2,
         idle_ms: 100,
-        ..WalConfig::new(Path::new(DATA), identity)
+        ..WalConfig::new(Path::new(DATA_DIR), identity)
     };
     let limits = ShardLimits {
         tail_bytes_max: rng.random_range(96..400) << 10,
@@ -290,13 +290,13 @@ pub fn sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
 
 /// Adjusts the sizes for runs with direct writes, so that any batch that covers a whole block is written
 /// directly.
-pub fn sizes_for_direct_writes(rng: &mut SmallRng, wal: &mut WalConfig, limits: &mut ShardLimits) {
+pub fn adjust_sizes_for_direct_writes(rng: &mut SmallRng, wal: &mut WalConfig, limits: &mut ShardLimits) {
     wal.placed_bytes_min = 8_300;
     limits.ahead_bytes = rng.random_range(32..256) << 10;
 }
 
 /// Sets limits on producer state that are low enough for a run to reach.
-pub fn small_limits(rng: &mut SmallRng, limits: &mut ShardLimits) {
+pub fn set_small_limits(rng: &mut SmallRng, limits: &mut ShardLimits) {
     limits.producer_state_bytes_max = rng.random_range(0..400);
     limits.producer_replay_bytes = 1 << rng.random_range(10..22);
     limits.aborted_max = rng.random_range(2..20);
@@ -307,14 +307,14 @@ pub fn small_limits(rng: &mut SmallRng, limits: &mut ShardLimits) {
 #[must_use]
 pub fn broker_configs(number: usize, nodes: usize) -> BTreeMap<String, String> {
     let replicas = nodes.min(3).to_string();
-    let in_sync = if nodes >= 3 { "2" } else { "1" };
+    let min_isr = if nodes >= 3 { "2" } else { "1" };
     let configs = [
         ("node.id", node_id(number).0.to_string()),
         ("offsets.topic.num.partitions", "2".to_owned()),
         ("offsets.topic.replication.factor", replicas),
         ("transaction.state.log.num.partitions", "2".to_owned()),
-        ("transaction.state.log.min.isr", in_sync.to_owned()),
-        ("min.insync.replicas", in_sync.to_owned()),
+        ("transaction.state.log.min.isr", min_isr.to_owned()),
+        ("min.insync.replicas", min_isr.to_owned()),
         ("log.retention.check.interval.ms", "500".to_owned()),
         ("log.segment.delete.delay.ms", "700".to_owned()),
         ("group.initial.rebalance.delay.ms", "0".to_owned()),
@@ -337,7 +337,7 @@ pub fn data_setup(
     wall_ms: i64,
 ) -> DataSetup {
     // A joining node's peer list has the founding nodes and the node itself.
-    let listed = (0..initial_nodes).chain((number >= initial_nodes).then_some(number)).map(peer).collect();
+    let peers = (0..initial_nodes).chain((number >= initial_nodes).then_some(number)).map(peer).collect();
     let store_configs = [
         ("remote.log.storage.system.enable", "true"),
         ("remote.list.offsets.request.timeout.ms", "3000"),
@@ -347,8 +347,8 @@ pub fn data_setup(
     let store_configs = store_configs.map(|(name, value)| (name.to_owned(), value.to_owned()));
     DataSetup {
         node: node_id(number),
-        peers: if initial_nodes > 1 { listed } else { BTreeMap::new() },
-        data_dir: DATA.into(),
+        peers: if initial_nodes > 1 { peers } else { BTreeMap::new() },
+        data_dir: DATA_DIR.into(),
         shards,
         wal: wal.clone(),
         limits: limits.clone(),

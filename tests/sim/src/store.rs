@@ -18,7 +18,7 @@ use super::world::{Phase, World, WorldEvent};
 const STORE_SENDER_ID: usize = 1 << 15;
 
 /// Maximum time after which a request that has failed still takes effect.
-const LATE_US_MAX: u64 = 3_000_000;
+const LATE_EXECUTION_US_MAX: u64 = 3_000_000;
 
 /// The shard that waits for a response: its node, that node's number of starts, and the shard's number.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct Store {
     /// The objects, by their path within the cluster's directory.
     pub(crate) objects: BTreeMap<String, Bytes>,
     /// Objects that exist, but that no request finds until the faults end.
-    pub(crate) hidden: BTreeSet<String>,
+    pub(crate) hidden_paths: BTreeSet<String>,
     /// The end of the current outage, and the only node that it affects.
     outage: (u64, Option<usize>),
     /// Whether a node uses another, empty bucket, by node and its number of starts.
@@ -72,7 +72,7 @@ impl World {
     }
 
     /// Returns true, and counts the fault, with the given probability.
-    fn store_fault(&mut self, probability: f64, name: &'static str) -> bool {
+    fn should_inject_store_fault(&mut self, probability: f64, name: &'static str) -> bool {
         let occurs = self.has_store_faults() && self.rng.random_bool(probability);
         if occurs {
             self.count(name);
@@ -88,10 +88,10 @@ impl World {
         | StoreRequest::Delete(path)
         | StoreRequest::Sweep(path, _)) = &mut request;
         let cluster = self.nodes[node].snapshot.as_ref().and_then(|snapshot| snapshot.cluster_id.as_deref());
-        let within = cluster.and_then(|cluster| path.strip_prefix(cluster)?.strip_prefix('/'));
-        *path = within.expect("a cluster uses only its own directory").to_owned();
-        let caller = Some(Caller(node, self.nodes[node].starts, shard, id));
-        let delay_us_max = if self.store_fault(0.03, "slow store") { 1_500_000 } else { 5_000 };
+        let relative_path = cluster.and_then(|cluster| path.strip_prefix(cluster)?.strip_prefix('/'));
+        *path = relative_path.expect("a cluster uses only its own directory").to_owned();
+        let caller = Some(Caller(node, self.nodes[node].start_count, shard, id));
+        let delay_us_max = if self.should_inject_store_fault(0.03, "slow store") { 1_500_000 } else { 5_000 };
         let delay_us = self.rng.random_range(100..delay_us_max);
         self.queue.schedule_after(delay_us, WorldEvent::Store(StoreCall { request, caller }));
     }
@@ -100,18 +100,24 @@ impl World {
     pub(crate) fn store_step(&mut self, StoreCall { request, caller }: StoreCall) -> Result<(), String> {
         let Some(Caller(node, starts, shard, id)) = caller else {
             // The final checks expect that no upload arrives after the last sweep.
-            return if self.phase == Phase::Work { self.execute(request).map(drop) } else { Ok(()) };
+            return if self.phase == Phase::Work {
+                self.execute_store_request(request).map(drop)
+            } else {
+                Ok(())
+            };
         };
-        if self.now_us() > self.store.outage.0 && self.store_fault(0.002, "store outage") {
+        if self.now_us() > self.store.outage.0 && self.should_inject_store_fault(0.002, "store outage") {
             let until_us = self.now_us() + self.rng.random_range(500_000..4_000_000);
             self.store.outage = (until_us, self.rng.random_bool(0.5).then_some(node));
         }
-        let (until_us, only) = self.store.outage;
+        let (until_us, affected_node) = self.store.outage;
         // Uploads keep failing after the clients have stopped, so that compaction gets ahead of the backups.
         let may_fail = self.has_store_faults() || matches!(request, StoreRequest::Put(..));
-        let is_down = may_fail && self.now_us() < until_us && only.is_none_or(|only| only == node);
+        let is_down = may_fail
+            && self.now_us() < until_us
+            && affected_node.is_none_or(|affected_node| affected_node == node);
         if self.rng.random_bool(0.1) {
-            self.inspect_store()?;
+            self.check_restore_and_delete_orphans()?;
         }
         let result = if self.uses_other_bucket(node, starts, &request) {
             match request {
@@ -120,16 +126,16 @@ impl World {
                 }
                 _ => Err(StoreError::NotFound),
             }
-        } else if is_down || self.store_fault(0.02, "store error") {
+        } else if is_down || self.should_inject_store_fault(0.02, "store error") {
             unavailable()
-        } else if self.store_fault(0.02, "store request executed late") {
-            let delay_us = self.rng.random_range(0..LATE_US_MAX);
+        } else if self.should_inject_store_fault(0.02, "store request executed late") {
+            let delay_us = self.rng.random_range(0..LATE_EXECUTION_US_MAX);
             self.queue.schedule_after(delay_us, WorldEvent::Store(StoreCall { request, caller: None }));
             unavailable()
         } else {
-            self.execute(request)?
+            self.execute_store_request(request)?
         };
-        if self.nodes[node].starts == starts {
+        if self.nodes[node].start_count == starts {
             self.nodes[node].on_peer_connection_event(
                 shard,
                 STORE_SENDER_ID,
@@ -144,20 +150,23 @@ impl World {
     /// unless the process creates the cluster's identity object.
     fn uses_other_bucket(&mut self, node: usize, starts: u64, request: &StoreRequest) -> bool {
         if !self.store.uses_other_bucket.contains_key(&(node, starts)) {
-            let is_elsewhere =
-                !matches!(request, StoreRequest::Put(..)) && self.store_fault(0.1, "another bucket");
-            self.store.uses_other_bucket.insert((node, starts), is_elsewhere);
+            let is_other_bucket = !matches!(request, StoreRequest::Put(..))
+                && self.should_inject_store_fault(0.1, "another bucket");
+            self.store.uses_other_bucket.insert((node, starts), is_other_bucket);
         }
         self.has_store_faults() && self.store.uses_other_bucket[&(node, starts)]
     }
 
-    fn visible(&self, path: &str) -> Result<Bytes, StoreError> {
-        let is_hidden = self.phase == Phase::Work && self.store.hidden.contains(path);
+    fn visible_object(&self, path: &str) -> Result<Bytes, StoreError> {
+        let is_hidden = self.phase == Phase::Work && self.store.hidden_paths.contains(path);
         self.store.objects.get(path).filter(|_| !is_hidden).cloned().ok_or(StoreError::NotFound)
     }
 
     /// Returns the result of a request, or else the rule that the request violates.
-    fn execute(&mut self, request: StoreRequest) -> Result<Result<StoreResponse, StoreError>, String> {
+    fn execute_store_request(
+        &mut self,
+        request: StoreRequest,
+    ) -> Result<Result<StoreResponse, StoreError>, String> {
         if let StoreRequest::Delete(path) | StoreRequest::Sweep(path, _) = &request {
             self.check_ownership(path)?;
         }
@@ -173,23 +182,25 @@ impl World {
                     Some(before) if path != layout::OWNER && !is_same_object(&path, &before, &body) => {
                         return Err(format!("{path} was overwritten with other records"));
                     }
-                    Some(_) if self.store.hidden.remove(&path) => self.count("lost objects replaced"),
-                    None if path != layout::IDENTITY && self.store_fault(0.004, "object hidden") => {
-                        self.store.hidden.insert(path);
+                    Some(_) if self.store.hidden_paths.remove(&path) => self.count("lost objects replaced"),
+                    None if path != layout::IDENTITY
+                        && self.should_inject_store_fault(0.004, "object hidden") =>
+                    {
+                        self.store.hidden_paths.insert(path);
                     }
                     _ => {}
                 }
             }
             StoreRequest::Head(path) => {
-                return Ok(self.visible(&path).map(|object| StoreResponse::Size(object.len() as u64)));
+                return Ok(self.visible_object(&path).map(|object| StoreResponse::Size(object.len() as u64)));
             }
             StoreRequest::Get(path, range) => {
                 self.count("objects read");
-                let Ok(object) = self.visible(&path) else { return Ok(Err(StoreError::NotFound)) };
+                let Ok(object) = self.visible_object(&path) else { return Ok(Err(StoreError::NotFound)) };
                 let mut data = object[range.start as usize..object.len().min(range.end as usize)].to_vec();
-                if self.store_fault(0.02, "store response truncated") {
+                if self.should_inject_store_fault(0.02, "store response truncated") {
                     data.truncate(self.rng.random_range(0..data.len()));
-                } else if self.store_fault(0.04, "store response corrupted") {
+                } else if self.should_inject_store_fault(0.04, "store response corrupted") {
                     // Prefer the base offset of a batch, which the batch's own checksum does not cover.
                     let position = if self.rng.random() { 7 } else { self.rng.random_range(0..data.len()) };
                     data.get_mut(position).into_iter().for_each(|byte| *byte ^= 1);
@@ -212,7 +223,7 @@ impl World {
 
     pub(crate) fn delete_object(&mut self, path: &str) -> Result<(), String> {
         self.check_deletion(path)?;
-        self.store.hidden.remove(path);
+        self.store.hidden_paths.remove(path);
         if self.store.objects.remove(path).is_some() {
             self.count("objects deleted");
         }

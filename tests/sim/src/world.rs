@@ -29,20 +29,20 @@ use super::clients::mirrors::Mirrors;
 use super::clients::records::TopicPartition;
 use super::clients::share_consumers::ShareConsumers;
 use super::clients::txn_producers::TxnProducers;
-use super::clients::{Clients, Pending};
+use super::clients::{Clients, InFlightRequest};
 use super::faults::ActiveFaults;
-use super::faults::incidents::{Incident, Progress, RESERVE_BYTES};
+use super::faults::incidents::{Incident, IncidentProgress, RESERVE_BYTES};
 use super::network::{NetEvent, Network};
-use super::node::{Node, NodeOutput, Step};
+use super::node::{Node, NodeEvent, NodeOutput};
 use super::queue::Queue;
-use super::setup::{PlantedBug, RunPlan, sizes, sizes_for_direct_writes, small_limits};
+use super::setup::{PlantedBug, RunPlan, adjust_sizes_for_direct_writes, random_sizes, set_small_limits};
 use super::store::{Store, StoreCall};
 
 /// Maximum number of steps. A run that takes more fails.
 const STEPS_MAX: u64 = 4_000_000;
 
 /// Latest time at which a joining node is started.
-const JOINS_US_MAX: u64 = 12_000_000;
+const JOIN_TIME_US_MAX: u64 = 12_000_000;
 
 /// The statistics of a successful run.
 #[derive(Clone, Debug, Default)]
@@ -52,7 +52,7 @@ pub struct Report {
     /// Number of simulation steps.
     pub steps: u64,
     /// A hash of everything that happened, in order.
-    pub trace: u64,
+    pub trace_hash: u64,
     /// Number of write operations on all disks.
     pub disk_steps: u64,
     /// Number of acknowledged records.
@@ -64,7 +64,7 @@ pub struct Report {
 }
 
 /// Names of the counters that count faults.
-const FAULTS: [&str; 24] = [
+const FAULT_COUNTERS: [&str; 24] = [
     "at the last write of the start",
     "bit rot",
     "clean stop",
@@ -95,7 +95,7 @@ impl Report {
     /// Returns the number of faults that occurred.
     #[must_use]
     pub fn faults(&self) -> u64 {
-        FAULTS.iter().filter_map(|name| self.counts.get(name)).sum()
+        FAULT_COUNTERS.iter().filter_map(|name| self.counts.get(name)).sum()
     }
 }
 
@@ -119,12 +119,12 @@ pub enum Phase {
 /// A scheduled event outside the nodes.
 pub enum WorldEvent {
     /// The clients run one step.
-    Clients,
+    ClientsStep,
     /// A response reaches a client. It carries the Raft groups that had a newer leader on another node when
     /// it was sent, each with the time of that leader change.
     Reply(u64, Reply, Vec<(RaftGroupId, u64)>),
     /// A fault may start or end.
-    ActiveFaults,
+    FaultStep,
     /// Some of these nodes are killed or lose power at once.
     CrashNodes(Vec<usize>),
     /// A node is started.
@@ -134,7 +134,7 @@ pub enum WorldEvent {
     /// The network heals, unless a newer network partition has started.
     Heal(u64),
     /// The operator undoes a mistake.
-    Undo,
+    UndoMistake,
     /// A network event.
     Network(NetEvent),
     /// A request reaches the object store.
@@ -152,8 +152,8 @@ pub struct World {
     pub(crate) model: Model,
     pub(crate) clients: Clients,
     pub(crate) active_faults: ActiveFaults,
-    pub(crate) incident: Progress,
-    pub(crate) mistake: super::faults::mistakes::Mistake,
+    pub(crate) incident: IncidentProgress,
+    pub(crate) mistake: super::faults::mistakes::OperatorMistake,
     pub(crate) liveness: super::faults::liveness::Liveness,
     pub(crate) caching_history: CachingHistory,
     pub(crate) txn_producers: TxnProducers,
@@ -163,17 +163,17 @@ pub struct World {
     pub(crate) share_consumers: ShareConsumers,
     pub(crate) mirrors: Mirrors,
     pub(crate) store: Store,
-    pub(crate) tiered: BTreeMap<Directory, TieredHistory>,
+    pub(crate) tiered_histories: BTreeMap<Directory, TieredHistory>,
     pub(crate) deleted_topics: super::checks::restore::DeletedTopics,
     pub(crate) tiering_limits: Option<TieringLimits>,
     /// The healthy period of each node.
     pub(crate) healthy_periods: Vec<HealthyPeriod>,
-    pub(crate) pending: BTreeMap<u64, Pending>,
+    pub(crate) pending_requests: BTreeMap<u64, InFlightRequest>,
     pub(crate) phase: Phase,
     pub(crate) report: Report,
     pub(crate) tail_bytes_max: u64,
     /// The offset after the last fetch of each partition.
-    pub(crate) fetched_to: BTreeMap<TopicPartition, i64>,
+    pub(crate) next_fetch_offsets: BTreeMap<TopicPartition, i64>,
     /// Whether the description of an unsettled cluster lists every replica, which is slow.
     pub(crate) lists_all_replicas: bool,
 }
@@ -184,7 +184,7 @@ pub struct World {
 /// Describes the violation, with the seed and the virtual time.
 pub fn run(plan: &RunPlan) -> Result<Report, String> {
     let seed = plan.seed;
-    let bug = match plan.planted {
+    let bug = match plan.planted_bug {
         Some(PlantedBug::InBroker(bug)) => Some(bug),
         _ => None,
     };
@@ -200,20 +200,20 @@ pub fn run(plan: &RunPlan) -> Result<Report, String> {
 impl World {
     fn new(plan: RunPlan) -> Self {
         let mut rng = SmallRng::seed_from_u64(plan.seed);
-        let (mut wal, mut limits) = sizes(&mut rng);
+        let (mut wal, mut limits) = random_sizes(&mut rng);
         if plan.direct_writes {
-            sizes_for_direct_writes(&mut rng, &mut wal, &mut limits);
+            adjust_sizes_for_direct_writes(&mut rng, &mut wal, &mut limits);
         }
-        if plan.pools {
+        if plan.has_segment_pool {
             limits.segment_pool.bytes_max = 1 << 20;
         }
-        if plan.reads_ahead {
+        if plan.has_read_ahead {
             limits.read_ahead_from_bytes = 1;
         }
         if plan.small_limits {
-            small_limits(&mut rng, &mut limits);
+            set_small_limits(&mut rng, &mut limits);
         }
-        if plan.watches_space {
+        if plan.has_disk_reserve {
             limits.recovery_bytes_max = limits.tail_bytes_max / 8;
             limits.disk_reserve_bytes =
                 if plan.incident == Some(Incident::FullDisks) { RESERVE_BYTES } else { 256 << 10 };
@@ -222,19 +222,19 @@ impl World {
         if plan.caching.is_some() {
             wal.cache_bytes = 4096 << rng.random_range(1..5);
         }
-        limits.tiering = plan.tiers.then(|| small_tiering_limits(&mut rng));
+        limits.tiering = plan.has_tiered_storage.then(|| small_tiering_limits(&mut rng));
         let tail_bytes_max = limits.tail_bytes_max;
         let node = |number| {
             let disk = SimDisk::new(rng.next_u64());
             Node::new(number, disk, wal.clone(), limits.clone(), &plan)
         };
         let nodes = (0..plan.nodes).map(node).collect();
-        let network = Network::new(plan.reorders);
+        let network = Network::new(plan.has_message_reordering);
         let report = Report { seed: plan.seed, ..Report::default() };
         Self {
             clients: Clients::new(&mut rng, &plan),
             active_faults: ActiveFaults::new(&plan, &mut rng),
-            incident: Progress::default(),
+            incident: IncidentProgress::default(),
             mistake: Default::default(),
             liveness: Default::default(),
             caching_history: CachingHistory::default(),
@@ -245,7 +245,7 @@ impl World {
             share_consumers: ShareConsumers::default(),
             mirrors: Mirrors::default(),
             store: Store::default(),
-            tiered: BTreeMap::new(),
+            tiered_histories: BTreeMap::new(),
             deleted_topics: BTreeMap::new(),
             tiering_limits: limits.tiering,
             healthy_periods: vec![HealthyPeriod::default(); plan.nodes],
@@ -254,8 +254,8 @@ impl World {
             network,
             observer: ReplicaObserver::default(),
             model: Model::default(),
-            pending: BTreeMap::new(),
-            fetched_to: BTreeMap::new(),
+            pending_requests: BTreeMap::new(),
+            next_fetch_offsets: BTreeMap::new(),
             phase: Phase::Work,
             plan,
             rng,
@@ -271,11 +271,11 @@ impl World {
             self.queue.schedule_after(0, WorldEvent::Start(node));
         }
         for node in self.plan.initial_nodes()..self.plan.nodes {
-            let joins_us = self.rng.random_range(500_000..JOINS_US_MAX);
-            self.queue.schedule_after(joins_us, WorldEvent::Start(node));
+            let join_time_us = self.rng.random_range(500_000..JOIN_TIME_US_MAX);
+            self.queue.schedule_after(join_time_us, WorldEvent::Start(node));
         }
-        self.queue.schedule_after(1_000, WorldEvent::Clients);
-        self.queue.schedule_after(5_000, WorldEvent::ActiveFaults);
+        self.queue.schedule_after(1_000, WorldEvent::ClientsStep);
+        self.queue.schedule_after(5_000, WorldEvent::FaultStep);
         while self.phase != Phase::Done {
             self.report.steps += 1;
             if self.report.steps > STEPS_MAX {
@@ -301,13 +301,14 @@ impl World {
         let snapshots =
             files.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
         let partitions = self.model.topics.values().flat_map(|topic| topic.partitions.values());
-        let shortened = partitions.filter(|partition| partition.log_start > partition.delete_requested);
+        let shortened =
+            partitions.filter(|partition| partition.log_start > partition.requested_delete_offset);
         self.report.counts.extend([
             ("producer snapshot files", snapshots.count() as u64),
             ("partitions shortened by retention", shortened.count() as u64),
             ("summaries compared", self.nodes.iter().map(|node| node.summaries_compared).sum()),
             ("producer states compared", self.observer.states_compared),
-            ("producer states without a full history", self.observer.states_unknown),
+            ("producer states without a full history", self.observer.states_skipped),
         ]);
         self.report.virtual_ms = self.now_us() / 1_000;
         self.report.acknowledged = self.model.acknowledged;
@@ -325,11 +326,11 @@ impl World {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        let next = self.nodes.iter().filter_map(|node| Some((node.next_us()?, node.number))).min();
-        let other_us = self.queue.next_us().unwrap_or(u64::MAX);
+        let next = self.nodes.iter().filter_map(|node| Some((node.next_event_us()?, node.number))).min();
+        let world_event_us = self.queue.next_event_us().unwrap_or(u64::MAX);
         let (time_us, node) = match next {
-            Some((node_us, node)) if node_us <= other_us => (node_us, Some(node)),
-            _ => (other_us, None),
+            Some((node_us, node)) if node_us <= world_event_us => (node_us, Some(node)),
+            _ => (world_event_us, None),
         };
         if time_us == u64::MAX {
             return Err("no events are left in any queue".into());
@@ -343,24 +344,26 @@ impl World {
         }
         self.trace(time_us ^ 0x5555);
         match self.queue.pop() {
-            Some(WorldEvent::Clients) => self.clients_step(),
-            Some(WorldEvent::Reply(id, reply, stale)) => self.on_response(id, reply, &stale),
-            Some(WorldEvent::ActiveFaults) => self.fault_step(),
+            Some(WorldEvent::ClientsStep) => self.clients_step(),
+            Some(WorldEvent::Reply(id, reply, superseded_groups)) => {
+                self.on_response(id, reply, &superseded_groups)
+            }
+            Some(WorldEvent::FaultStep) => self.fault_step(),
             Some(WorldEvent::CrashNodes(nodes)) => self.crash_nodes(&nodes),
             Some(WorldEvent::Start(node)) => self.start_node(node),
             Some(WorldEvent::Resume(node)) => {
                 self.resume(node);
                 Ok(())
             }
-            Some(WorldEvent::Heal(cut)) => {
-                self.heal_network_partition(cut);
+            Some(WorldEvent::Heal(network_partition_id)) => {
+                self.heal_network_partition(network_partition_id);
                 Ok(())
             }
             Some(WorldEvent::Network(event)) => {
                 self.network_step(event);
                 Ok(())
             }
-            Some(WorldEvent::Undo) => {
+            Some(WorldEvent::UndoMistake) => {
                 self.undo_mistake();
                 Ok(())
             }
@@ -369,36 +372,36 @@ impl World {
         }
     }
 
-    fn node_step(&mut self, node: usize, step: Step) -> Result<(), String> {
+    fn node_step(&mut self, node: usize, step: NodeEvent) -> Result<(), String> {
         let mut node_outputs = Vec::new();
         let stepped_shard = match &step {
-            Step::RunShard(shard, _) => Some(*shard),
+            NodeEvent::RunShard(shard, _) => Some(*shard),
             _ => None,
         };
         self.nodes[node].step(step, &mut self.rng, &mut node_outputs);
-        if let Some(host) = stepped_shard.and_then(|shard| self.nodes[node].hosts.get(shard)) {
-            let disk = self.nodes[node].disks;
-            self.observer.observe(node, disk, &host.shard, self.queue.now_us())?;
+        if let Some(sim_shard) = stepped_shard.and_then(|shard| self.nodes[node].shards.get(shard)) {
+            let disk = self.nodes[node].disk_replacements;
+            self.observer.observe(node, disk, &sim_shard.shard, self.queue.now_us())?;
             self.resolve_early_acks(false)?;
         }
         stepped_shard.map_or(Ok(()), |shard| self.check_tiered(node, shard))?;
-        self.check_destroyed(node)?;
-        for item in node_outputs {
-            match item {
+        self.check_destroyed_batches(node)?;
+        for output in node_outputs {
+            match output {
                 NodeOutput::Reply(id, reply) => {
-                    self.note_early_ack(node, id, &reply)?;
+                    self.check_and_record_early_ack(node, id, &reply)?;
                     self.send_response(node, id, reply);
                 }
                 NodeOutput::Peer(shard, out) => {
-                    self.repeat_old_reports(node, &out);
+                    self.redeliver_old_cache_reports(node, &out);
                     self.send_peer(node, shard, out);
                 }
                 NodeOutput::Store(shard, id, request) => self.call_store(node, shard, id, request),
                 NodeOutput::Authorize(user_request) => self.authorize_request(node, user_request)?,
-                NodeOutput::Died(reason) => return self.on_node_crashed(node, &reason),
+                NodeOutput::Exited(reason) => return self.on_node_crashed(node, &reason),
             }
         }
-        stepped_shard.into_iter().for_each(|shard| self.produce_after_changes(node, shard));
+        stepped_shard.into_iter().for_each(|shard| self.produce_after_membership_changes(node, shard));
         // Allow some slack, for two reasons. The batches of one Produce request may exceed the limit when
         // nothing else is in memory, and the broker's own writes do not reserve memory.
         let slack = if self.plan.direct_writes { 192 << 10 } else { 64 << 10 };
@@ -414,39 +417,40 @@ impl World {
     }
 
     fn send_response(&mut self, node: usize, id: u64, reply: Reply) {
-        let stale = match self.pending.get(&id) {
-            Some(pending) => self.superseded(node, &pending.groups),
+        let superseded_groups = match self.pending_requests.get(&id) {
+            Some(pending) => self.superseded_groups(node, &pending.groups),
             None => Vec::new(),
         };
-        match self.plan.planted {
+        match self.plan.planted_bug {
             Some(PlantedBug::ResponseLost) if id.is_multiple_of(97) => return,
             Some(PlantedBug::ResponseDuplicated) if id.is_multiple_of(97) => {
                 if let Reply::Produce(outcomes) = &reply {
                     let duplicate = Reply::Produce(outcomes.clone());
-                    self.queue.schedule_after(900, WorldEvent::Reply(id, duplicate, stale.clone()));
+                    self.queue
+                        .schedule_after(900, WorldEvent::Reply(id, duplicate, superseded_groups.clone()));
                 }
             }
             _ => {}
         }
         let delay_us = self.rng.random_range(10..400);
-        self.queue.schedule_after(delay_us, WorldEvent::Reply(id, reply, stale));
+        self.queue.schedule_after(delay_us, WorldEvent::Reply(id, reply, superseded_groups));
     }
 
     /// Returns the Raft groups among `groups` that another node leads in a newer term, each with the time of
     /// that leader change.
-    fn superseded(&self, node: usize, groups: &[RaftGroupId]) -> Vec<(RaftGroupId, u64)> {
+    fn superseded_groups(&self, node: usize, groups: &[RaftGroupId]) -> Vec<(RaftGroupId, u64)> {
         let since = |group: &RaftGroupId| Some((*group, self.observer.superseded_since(node, *group)?));
         groups.iter().filter_map(since).collect()
     }
 
     /// Mixes a value into the hash of the run.
-    pub(crate) fn trace(&mut self, what: u64) {
-        let mixed = (self.report.trace ^ what).wrapping_mul(0x0000_0100_0000_01b3);
-        self.report.trace = mixed.rotate_left(23);
+    pub(crate) fn trace(&mut self, value: u64) {
+        let mixed = (self.report.trace_hash ^ value).wrapping_mul(0x0000_0100_0000_01b3);
+        self.report.trace_hash = mixed.rotate_left(23);
     }
 
-    /// Increments the event counter `what`.
-    pub(crate) fn count(&mut self, what: &'static str) {
-        *self.report.counts.entry(what).or_insert(0) += 1;
+    /// Increments the event counter `counter_name`.
+    pub(crate) fn count(&mut self, counter_name: &'static str) {
+        *self.report.counts.entry(counter_name).or_insert(0) += 1;
     }
 }

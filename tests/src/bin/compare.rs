@@ -49,35 +49,40 @@ struct Arguments {
 }
 
 /// Duration of idle measurements, long enough to include work that runs every ten seconds.
-const IDLE: Duration = Duration::from_secs(15);
+const IDLE_DURATION: Duration = Duration::from_secs(15);
 
 fn main() {
     let arguments = Arguments::parse();
     if cfg!(debug_assertions) {
-        reject("a debug build is too slow to measure; run bench/compare, which uses an optimised build");
+        exit_with_usage_error(
+            "a debug build is too slow to measure; run bench/compare, which uses an optimised build",
+        );
     }
     if arguments.nodes == 2 {
-        reject("--nodes must be 1 or 3; two nodes tolerate no more failures than one");
+        exit_with_usage_error("--nodes must be 1 or 3; two nodes tolerate no more failures than one");
     }
     if let Some(path) = arguments.baseline.as_ref().filter(|path| !path.is_file()) {
-        reject(&format!("--baseline: {} is not a file; give the path of a chronik-server", path.display()));
+        exit_with_usage_error(&format!(
+            "--baseline: {} is not a file; give the path of a chronik-server",
+            path.display()
+        ));
     }
     if let Some(section) = &arguments.publish {
-        page::check(section).unwrap_or_else(|error| reject(&error));
+        page::check(section).unwrap_or_else(|error| exit_with_usage_error(&error));
     }
     let plan = Plan {
         nodes: arguments.nodes.into(),
         rounds: arguments.rounds.into(),
-        load: Duration::from_secs(arguments.seconds),
-        idle: IDLE,
-        only: arguments.only,
+        load_duration: Duration::from_secs(arguments.seconds),
+        idle_duration: IDLE_DURATION,
+        only_group: arguments.only,
         loads: arguments.loads,
         kills: arguments.kills.into(),
         restart_bytes: arguments.restart_gib << 30,
         baseline: arguments.baseline.and_then(|path| path.canonicalize().ok()),
     };
     if groups(&plan).is_empty() {
-        reject("no scenario group has this name; see --help");
+        exit_with_usage_error("no scenario group has this name; see --help");
     }
     let _machine = lock::machine_exclusive();
     clean_up_on_exit();
@@ -85,8 +90,8 @@ fn main() {
     // If standard output is closed, nobody is reading the table, so the error is ignored.
     let _ = std::io::stdout().write_all(format!("\n{}", table.markdown()).as_bytes());
     if let Some(section) = &arguments.publish {
-        let given: Vec<String> = std::env::args().skip(1).collect();
-        page::publish(section, &given, &table).unwrap_or_else(|error| reject(&error));
+        let command_line: Vec<String> = std::env::args().skip(1).collect();
+        page::publish(section, &command_line, &table).unwrap_or_else(|error| exit_with_usage_error(&error));
     }
 }
 
@@ -96,7 +101,7 @@ fn main() {
 /// a panic hook deletes the data, and the kernel kills the brokers when this process exits. The data of an
 /// interrupted run is deleted at the next start.
 fn clean_up_on_exit() {
-    let scratch = paths::own_scratch("compare");
+    let scratch = paths::set_process_scratch("compare");
     let clear = move || drop(std::fs::remove_dir_all(scratch));
     clear();
     std::panic::set_hook(Box::new(move |failure| {
@@ -106,7 +111,7 @@ fn clean_up_on_exit() {
     }));
 }
 
-fn reject(text: &str) -> ! {
+fn exit_with_usage_error(text: &str) -> ! {
     report(&format!("bench/compare: {text}"));
     std::process::exit(2);
 }

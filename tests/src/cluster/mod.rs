@@ -3,7 +3,7 @@
 //!
 //! A cluster is owned by one test. Dropping a [`Cluster`] kills all its processes. It also fails the test if
 //! a server log contains a forbidden line (see [`logs`]), unless the test is already failing. Node ids start
-//! at 1. With [`Options::cuts`], all traffic between nodes goes through [`crate::proxy`], which can block it.
+//! at 1. With [`Options::with_proxies`], all traffic between nodes goes through [`crate::proxy`], which can block it.
 //! Otherwise the nodes connect directly, as in production.
 
 pub mod logs;
@@ -22,7 +22,7 @@ use tempfile::TempDir;
 use crate::broker::server_binary;
 use crate::paths;
 use crate::process::free_port;
-use crate::proxy::{Cuts, Proxy};
+use crate::proxy::{NetworkFaults, Proxy};
 use crate::wire::Connection;
 use node::Node;
 pub use node::NodeAddresses;
@@ -30,7 +30,7 @@ use view::{Health, View};
 
 /// Time limit for the cluster to form. Forming takes only one election; the rest is a margin for a debug
 /// build on a machine that runs all tests at once.
-pub const FORM_TIMEOUT: Duration = Duration::from_secs(40);
+pub const FORMATION_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time limit for a stop by SIGTERM, which includes transferring the node's leaderships.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 /// Interval between polls of the nodes during a wait. Polling more often would add load to the nodes.
@@ -48,7 +48,7 @@ pub struct Options {
     /// Additional lines at the top of each node file.
     pub settings: Vec<String>,
     /// Whether traffic between nodes goes through proxies, which can block it.
-    pub cuts: bool,
+    pub with_proxies: bool,
     /// Whether every node has a web console, whose address is in its server log.
     pub consoles: bool,
     /// Non-default data directories, by node id.
@@ -63,13 +63,13 @@ impl Default for Options {
     fn default() -> Self {
         // By default, Kafka waits three seconds for more members to join a new consumer group. Tests do not
         // need that delay, because they know when their members have joined.
-        let quick = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
+        let short_rebalance_delay = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
         Self {
             shards: vec![2, 1, 2],
-            kafka: vec![quick],
+            kafka: vec![short_rebalance_delay],
             runtimes: Vec::new(),
             settings: vec!["replication_factor = 3".into(), "min_insync_replicas = 2".into()],
-            cuts: false,
+            with_proxies: false,
             consoles: false,
             data_dirs: BTreeMap::new(),
             racks: BTreeMap::new(),
@@ -81,8 +81,10 @@ impl Default for Options {
 impl Options {
     /// Shortens the group intervals so that rebalances finish within a second.
     #[must_use]
-    pub fn quick_groups(self) -> Self {
-        crate::groups::QUICK.iter().fold(self, |options, (name, value)| options.kafka(name, value))
+    pub fn with_short_group_intervals(self) -> Self {
+        crate::groups::SHORT_GROUP_INTERVALS
+            .iter()
+            .fold(self, |options, (name, value)| options.kafka(name, value))
     }
 
     /// Disables leader balancing. A test that sends requests directly to a leader needs the leader to stay
@@ -94,8 +96,8 @@ impl Options {
 
     /// Routes traffic between nodes through proxies, so that it can be cut.
     #[must_use]
-    pub fn cuts(mut self) -> Self {
-        self.cuts = true;
+    pub fn with_proxies(mut self) -> Self {
+        self.with_proxies = true;
         self
     }
 
@@ -133,10 +135,10 @@ impl Options {
 pub struct Cluster {
     nodes: BTreeMap<i32, Node>,
     proxies: BTreeMap<i32, Proxy>,
-    cuts: Arc<Cuts>,
+    network_faults: Arc<NetworkFaults>,
     directory: TempDir,
     /// Error texts that the server log check accepts; see [`logs`].
-    expected: Vec<String>,
+    expected_errors: Vec<String>,
     server: Option<PathBuf>,
 }
 
@@ -159,13 +161,14 @@ impl Cluster {
     #[must_use]
     pub fn prepare(name: &str, options: Options) -> Self {
         let directory = paths::scratch(name);
-        let cuts = Arc::new(Cuts::default());
+        let network_faults = Arc::new(NetworkFaults::default());
         let count = i32::try_from(options.shards.len()).expect("a few nodes");
         let addresses: BTreeMap<i32, NodeAddresses> =
-            (1..=count).map(|id| (id, NodeAddresses::choose(options.cuts))).collect();
+            (1..=count).map(|id| (id, NodeAddresses::allocate(options.with_proxies))).collect();
         let mut proxies = BTreeMap::new();
-        for (id, ports) in addresses.iter().filter(|_| options.cuts) {
-            let proxy = Proxy::start(*id, ports.raft_advertised, ports.raft_bound, Arc::clone(&cuts));
+        for (id, ports) in addresses.iter().filter(|_| options.with_proxies) {
+            let proxy =
+                Proxy::start(*id, ports.raft_advertised, ports.raft_bound, Arc::clone(&network_faults));
             proxies.insert(*id, proxy);
         }
         let node = |(id, shards): (i32, &u16)| {
@@ -173,7 +176,14 @@ impl Cluster {
             (id, Node::new(id, *shards, &home, addresses.clone(), &options))
         };
         let nodes = (1..).zip(&options.shards).map(node).collect();
-        Self { nodes, proxies, cuts, directory, expected: Vec::new(), server: options.server }
+        Self {
+            nodes,
+            proxies,
+            network_faults,
+            directory,
+            expected_errors: Vec::new(),
+            server: options.server,
+        }
     }
 
     /// Starts all nodes and waits until every node lists every node as a broker.
@@ -181,21 +191,21 @@ impl Cluster {
         for id in self.ids() {
             self.spawn(id);
         }
-        self.wait_formed(FORM_TIMEOUT);
+        self.wait_formed(FORMATION_TIMEOUT);
     }
 
     /// Assigns new ports to all nodes in all node files, effective at the next start. Does not work with
     /// proxies.
     pub fn reassign_ports(&mut self) {
         let addresses: BTreeMap<_, _> =
-            self.nodes.keys().map(|id| (*id, NodeAddresses::choose(false))).collect();
+            self.nodes.keys().map(|id| (*id, NodeAddresses::allocate(false))).collect();
         self.nodes.values_mut().for_each(|node| node.set_addresses(addresses.clone()));
     }
 
     /// Runs `chronik-server` with these arguments against the cluster, asserts that it succeeds, and returns
     /// its output.
     #[expect(clippy::must_use_candidate, reason = "most commands are run for their effect")]
-    pub fn command(&self, arguments: &str) -> String {
+    pub fn run_command(&self, arguments: &str) -> String {
         let mut command = std::process::Command::new(server_binary());
         command.args(arguments.split(' ')).args(["--bootstrap", &self.bootstrap()]);
         crate::program::run(&format!("chronik-server {arguments}"), &mut command)
@@ -209,7 +219,7 @@ impl Cluster {
 
     /// Returns the ids of the running nodes, including paused ones.
     #[must_use]
-    pub fn running(&self) -> Vec<i32> {
+    pub fn running_ids(&self) -> Vec<i32> {
         self.nodes.values().filter(|node| node.is_running()).map(|node| node.id).collect()
     }
 
@@ -235,7 +245,7 @@ impl Cluster {
     pub fn restart(&mut self, id: i32) -> Duration {
         let started = Instant::now();
         self.spawn(id);
-        self.wait_responding(id, FORM_TIMEOUT);
+        self.wait_responding(id, FORMATION_TIMEOUT);
         started.elapsed()
     }
 
@@ -280,9 +290,9 @@ impl Cluster {
 
     /// Returns the controls for the traffic between nodes.
     #[must_use]
-    pub fn cuts(&self) -> &Cuts {
+    pub fn network_faults(&self) -> &NetworkFaults {
         assert!(!self.proxies.is_empty(), "this cluster was started without proxies");
-        &self.cuts
+        &self.network_faults
     }
 
     /// Address of a node's Kafka listener.
@@ -331,18 +341,18 @@ impl Cluster {
     /// Returns one node's view of the cluster, or `None` if the node does not respond.
     #[must_use]
     pub fn view(&self, id: i32) -> Option<View> {
-        View::of(&self.address(id)).ok()
+        View::fetch(&self.address(id)).ok()
     }
 
     /// Returns a node's `/health` response, or `None` if the node does not respond.
     #[must_use]
     pub fn health(&self, id: i32) -> Option<Health> {
-        Health::of(&self.admin_address(id)).ok()
+        Health::fetch(&self.admin_address(id)).ok()
     }
 
     /// Allows server log lines that contain `text` and would otherwise fail the test.
     pub fn expect_in_log(&mut self, text: &str) {
-        self.expected.push(text.to_string());
+        self.expected_errors.push(text.to_string());
     }
 
     /// Returns a node's whole server log.
@@ -354,7 +364,7 @@ impl Cluster {
     /// Panics if a server log contains a forbidden line.
     pub fn check_logs(&self) {
         for node in self.nodes.values() {
-            if let Some(line) = logs::first_bad_line(&node.log(), &self.expected) {
+            if let Some(line) = logs::first_bad_line(&node.log(), &self.expected_errors) {
                 panic!("the server log of node {} contains: {line}\n{}", node.id, node.log_tail(40));
             }
         }
@@ -410,9 +420,9 @@ fn save_artifacts(directory: &TempDir) {
 
 /// Port selection before a cluster starts.
 impl NodeAddresses {
-    fn choose(cuts: bool) -> Self {
+    fn allocate(has_proxy: bool) -> Self {
         let raft_bound = free_port();
-        let raft_advertised = if cuts { free_port() } else { raft_bound };
+        let raft_advertised = if has_proxy { free_port() } else { raft_bound };
         Self { kafka: free_port(), admin: free_port(), raft_bound, raft_advertised }
     }
 }

@@ -46,8 +46,8 @@ impl NodeAddresses {
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) id: i32,
-    home: PathBuf,
-    data: PathBuf,
+    directory: PathBuf,
+    data_dir: PathBuf,
     addresses: BTreeMap<i32, NodeAddresses>,
     config: String,
     extra_config: String,
@@ -67,8 +67,8 @@ impl Node {
         let config = config_text(id, shards, &data, &addresses, options);
         Self {
             id,
-            home: home.to_path_buf(),
-            data,
+            directory: home.to_path_buf(),
+            data_dir: data,
             addresses,
             config,
             extra_config: String::new(),
@@ -83,7 +83,9 @@ impl Node {
 
     /// Sets the addresses of all nodes in the node file, effective at the next start.
     pub(super) fn set_addresses(&mut self, addresses: BTreeMap<i32, NodeAddresses>) {
-        let ports = |of: &NodeAddresses| [of.kafka, of.admin, of.raft_bound];
+        let ports = |node_addresses: &NodeAddresses| {
+            [node_addresses.kafka, node_addresses.admin, node_addresses.raft_bound]
+        };
         let pairs = self.addresses.values().flat_map(ports).zip(addresses.values().flat_map(ports));
         for (old, new) in pairs {
             self.config = self.config.replace(&format!(":{old}\""), &format!(":{new}\""));
@@ -96,7 +98,7 @@ impl Node {
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {
-        self.data.clone()
+        self.data_dir.clone()
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -109,18 +111,18 @@ impl Node {
 
     pub(super) fn spawn(&mut self, binary: &Path) {
         assert!(self.process.is_none(), "node {} is already running", self.id);
-        let config = self.home.join("node.toml");
+        let config = self.directory.join("node.toml");
         std::fs::write(&config, format!("{}{}", self.config, self.extra_config))
             .expect("the node file can be written");
         let mut command = Command::new(binary);
-        command.current_dir(&self.home).arg("start").arg("--config").arg(config);
+        command.current_dir(&self.directory).arg("start").arg("--config").arg(config);
         let process = Process::start(&format!("node {}", self.id), &mut command, &self.log_path());
         self.process = Some(process.expect("chronik-server starts"));
     }
 
     /// Returns the exit status if the node should be running but has exited.
     pub(super) fn unexpected_exit(&mut self) -> Option<ExitStatus> {
-        self.process.as_mut().and_then(Process::exited)
+        self.process.as_mut().and_then(Process::exit_status)
     }
 
     pub(super) fn kill(&mut self) {
@@ -151,16 +153,16 @@ impl Node {
 
     pub(super) fn wipe(&self) {
         assert!(self.process.is_none(), "only a stopped node's disk can be replaced");
-        for entry in std::fs::read_dir(&self.data).expect("the data directory can be read") {
+        for entry in std::fs::read_dir(&self.data_dir).expect("the data directory can be read") {
             let path = entry.expect("a readable entry").path();
-            let gone =
+            let result =
                 if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
-            gone.expect("data can be deleted");
+            result.expect("data can be deleted");
         }
     }
 
     fn log_path(&self) -> PathBuf {
-        self.home.join("node.log")
+        self.directory.join("node.log")
     }
 
     pub(super) fn log(&self) -> String {
@@ -183,7 +185,7 @@ fn config_text(
     addresses: &BTreeMap<i32, NodeAddresses>,
     options: &Options,
 ) -> String {
-    let own = addresses[&id];
+    let own_addresses = addresses[&id];
     let mut text = format!("node_id = {id}\ndata_dir = \"{}\"\nshards = {shards}\n", data.display());
     if let Some(runtime) = options.runtimes.get(usize::try_from(id - 1).unwrap_or(usize::MAX)) {
         text.push_str(&format!("runtime = \"{}\"\n", runtime.name()));
@@ -200,10 +202,10 @@ fn config_text(
         "[bind]\n{console}kafka = \"127.0.0.1:{kafka}\"\nraft = \"127.0.0.1:{raft}\"\nadmin = \"127.0.0.1:{admin}\"\n\
          [advertise]\nkafka = \"127.0.0.1:{kafka}\"\nraft = \"127.0.0.1:{advertised}\"\n[kafka]\n",
         console = if options.consoles { "console = \"127.0.0.1:0\"\n" } else { "" },
-        kafka = own.kafka,
-        raft = own.raft_bound,
-        admin = own.admin,
-        advertised = own.raft_advertised,
+        kafka = own_addresses.kafka,
+        raft = own_addresses.raft_bound,
+        admin = own_addresses.admin,
+        advertised = own_addresses.raft_advertised,
     )
     .expect("writing to a string succeeds");
     for (name, value) in &options.kafka {

@@ -58,12 +58,12 @@ impl View {
     ///
     /// # Errors
     /// If the node is unreachable or does not respond.
-    pub fn of(address: &str) -> Result<Self> {
-        let mut connection = Connection::try_open_within(address, RESPONSE_TIMEOUT)?;
-        Ok(Self::read(&connection.metadata_all()?))
+    pub fn fetch(address: &str) -> Result<Self> {
+        let mut connection = Connection::try_open_with_timeout(address, RESPONSE_TIMEOUT)?;
+        Ok(Self::from_metadata(&connection.metadata_all()?))
     }
 
-    fn read(response: &MetadataResponse) -> Self {
+    fn from_metadata(response: &MetadataResponse) -> Self {
         let broker = |broker: &chronik_net::codec::BrokerListing| {
             (broker.node_id, format!("{}:{}", broker.host.as_str(), broker.port))
         };
@@ -95,8 +95,10 @@ impl View {
     #[must_use]
     pub fn leaders(&self, topic: &str) -> Option<BTreeMap<i32, i32>> {
         let partitions = self.topics.get(topic).filter(|partitions| !partitions.is_empty())?;
-        let led = partitions.values().all(|view| view.error == ErrorCode::None && view.leader >= 0);
-        led.then(|| partitions.iter().map(|(partition, view)| (*partition, view.leader)).collect())
+        let has_all_leaders =
+            partitions.values().all(|view| view.error == ErrorCode::None && view.leader >= 0);
+        has_all_leaders
+            .then(|| partitions.iter().map(|(partition, view)| (*partition, view.leader)).collect())
     }
 }
 
@@ -104,7 +106,7 @@ impl View {
 #[derive(Debug, Clone)]
 pub struct Health {
     /// Whether the status was 200.
-    pub ok: bool,
+    pub is_healthy: bool,
     /// The response body.
     pub body: serde_json::Value,
 }
@@ -114,10 +116,10 @@ impl Health {
     ///
     /// # Errors
     /// If the endpoint is unreachable or its response is not JSON.
-    pub fn of(address: &str) -> Result<Self> {
+    pub fn fetch(address: &str) -> Result<Self> {
         let (status, body) = http::get(address, "/health")?;
         let body = serde_json::from_str(&body).context("the /health response is not JSON")?;
-        Ok(Self { ok: status == 200, body })
+        Ok(Self { is_healthy: status == 200, body })
     }
 
     /// Returns the reasons why the node is unhealthy.

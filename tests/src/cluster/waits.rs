@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use chronik_net::codec::ErrorCode;
 
-use super::{Cluster, FORM_TIMEOUT, POLL_INTERVAL};
+use super::{Cluster, FORMATION_TIMEOUT, POLL_INTERVAL};
 use crate::broker::server_binary;
 use crate::records::batch;
 use crate::wire::Connection;
@@ -47,12 +47,12 @@ impl Cluster {
     /// Waits until every running node lists all running nodes as brokers and reports healthy on `/health`.
     pub fn wait_formed(&mut self, timeout: Duration) -> Duration {
         self.wait("each node lists all nodes and is healthy", timeout, |cluster| {
-            let running = cluster.running();
+            let running = cluster.running_ids();
             running.iter().all(|id| {
                 cluster
                     .view(*id)
                     .is_some_and(|view| view.brokers.keys().copied().collect::<Vec<_>>() == running)
-                    && cluster.health(*id).is_some_and(|health| health.ok)
+                    && cluster.health(*id).is_some_and(|health| health.is_healthy)
             })
         })
     }
@@ -77,7 +77,7 @@ impl Cluster {
     /// Produces one batch to the partition's leader, retrying if the leader has just changed. Returns a
     /// connection to the leader and the batch's offset.
     pub fn produce(&mut self, topic: &str, partition: i32, values: &[&str]) -> (Connection, i64) {
-        let deadline = Instant::now() + FORM_TIMEOUT;
+        let deadline = Instant::now() + FORMATION_TIMEOUT;
         loop {
             let leader = self.leader(topic, partition);
             let mut connection = self.connect(leader);
@@ -93,7 +93,7 @@ impl Cluster {
     /// Waits until every running node reports that all replicas of `topic` are in sync.
     pub fn wait_in_sync(&mut self, topic: &str, timeout: Duration) -> Duration {
         self.wait(&format!("all replicas of {topic} in sync"), timeout, |cluster| {
-            cluster.running().into_iter().all(|id| {
+            cluster.running_ids().into_iter().all(|id| {
                 cluster
                     .view(id)
                     .and_then(|view| view.topics.get(topic).cloned())
@@ -117,7 +117,7 @@ impl Cluster {
     /// leaders are running.
     #[must_use]
     pub fn agreed_leaders(&self, topic: &str) -> Option<BTreeMap<i32, i32>> {
-        let running = self.running();
+        let running = self.running_ids();
         let mut agreed: Option<BTreeMap<i32, i32>> = None;
         for id in &running {
             let leaders = self.view(*id)?.leaders(topic)?;
@@ -134,6 +134,6 @@ impl Cluster {
 
     /// Waits until the running nodes agree on the leaders of `topic`, and returns the leader of `partition`.
     pub fn leader(&mut self, topic: &str, partition: i32) -> i32 {
-        self.wait_leaders(topic, FORM_TIMEOUT)[&partition]
+        self.wait_leaders(topic, FORMATION_TIMEOUT)[&partition]
     }
 }

@@ -1,8 +1,8 @@
 //! Draws the end-to-end p99 against the rate as SVG, with logarithmic axes. Pure.
 
 use super::fixed_rate::P99_LIMIT_MS;
-use super::side::Kind;
-use super::table::{median, number};
+use super::side::SystemKind;
+use super::table::{format_number, median};
 use std::collections::BTreeMap;
 
 /// The edges of the plot area, in pixels.
@@ -13,10 +13,10 @@ const BOTTOM: f64 = 310.0;
 
 /// The measured latencies, by side and rate.
 #[derive(Debug, Default)]
-pub(super) struct Chart(BTreeMap<Kind, BTreeMap<u32, Vec<f64>>>);
+pub(super) struct Chart(BTreeMap<SystemKind, BTreeMap<u32, Vec<f64>>>);
 
 impl Chart {
-    pub(super) fn add(&mut self, kind: Kind, rate: u32, p99_ms: f64) {
+    pub(super) fn add(&mut self, kind: SystemKind, rate: u32, p99_ms: f64) {
         self.0.entry(kind).or_default().entry(rate).or_default().push(p99_ms);
     }
 
@@ -39,8 +39,9 @@ impl Chart {
             text(LEFT, 22.0, "start", "black", "End-to-end p99 in ms, 100 partitions"),
             text(f64::midpoint(LEFT, RIGHT), 350.0, "middle", "black", "Records per second"),
         ];
-        parts
-            .extend(rates.iter().map(|&rate| text(x(rate), BOTTOM + 18.0, "middle", "black", &number(rate))));
+        parts.extend(
+            rates.iter().map(|&rate| text(x(rate), BOTTOM + 18.0, "middle", "black", &format_number(rate))),
+        );
         for (ms, dashes) in latencies.iter().map(|&ms| (ms, "none")).chain([(P99_LIMIT_MS, "4")]) {
             parts.push(format!(
                 r#"<path d="M{LEFT} {:.0}H{RIGHT}" stroke="silver" stroke-dasharray="{dashes}"/>"#,
@@ -93,7 +94,7 @@ mod tests {
         let mut chart = Chart::default();
         assert_eq!(chart.svg(), None);
         for (rate, ms) in [(4_000, 100.0), (1_000, 1.0), (2_000, 5.0), (2_000, 15.0)] {
-            chart.add(Kind::Chronik, rate, ms);
+            chart.add(SystemKind::Chronik, rate, ms);
         }
         let svg = chart.svg().unwrap();
         assert!(svg.contains(r#"points="70,310 375,175 680,40""#), "{svg}");

@@ -11,7 +11,7 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::one::at;
+use super::one::number_at;
 use super::side::Side;
 use super::{Metric, Plan, Target};
 use crate::records::now_ms;
@@ -30,32 +30,32 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Fills a topic, enables compaction on it, and produces to a second topic while the compaction runs.
 pub fn run(side: &mut Side, plan: &Plan) -> Vec<Metric> {
-    side.create(TOPIC, 1, &[("segment.bytes", "67108864")]);
-    side.create("beside", 6, &[]);
+    side.create_topic(TOPIC, 1, &[("segment.bytes", "67108864")]);
+    side.create_topic("beside", 6, &[]);
     let address = side.addresses().remove(0);
     let mut connection = Connection::open(&address);
     fill(&mut connection, plan.restart_bytes / 1_024);
-    let filled = size(&mut connection);
-    assert!(filled > 0, "the filled topic must not be empty");
+    let initial_size_bytes = topic_size_bytes(&mut connection);
+    assert!(initial_size_bytes > 0, "the filled topic must not be empty");
     alter(&mut connection, TOPIC, &[("min.cleanable.dirty.ratio", "0.01"), ("cleanup.policy", "compact")]);
     let started = Instant::now();
     let (took, concurrent_report) = std::thread::scope(|scope| {
-        let watcher = scope.spawn(|| wait_until_size_is_stable(&address, started, filled));
+        let watcher = scope.spawn(|| wait_until_size_is_stable(&address, started, initial_size_bytes));
         let concurrent_report =
             side.bench("beside", "-c 200 -s 256 --rate-limit 5000 --acks all -w 1s -d 8s");
         (watcher.join().expect("the thread that polls the size does not panic"), concurrent_report)
     });
     #[allow(clippy::cast_precision_loss, reason = "far below 2^52")]
-    let rate = filled as f64 / 1e6 / took.as_secs_f64();
+    let rate = initial_size_bytes as f64 / 1e6 / took.as_secs_f64();
     vec![
-        Metric::new(SCENARIO, "compaction throughput", "MB/s", rate).targets(Target::AtLeast(1.0)),
+        Metric::new(SCENARIO, "compaction throughput", "MB/s", rate).with_target(Target::AtLeast(1.0)),
         Metric::new(
             SCENARIO,
             "p99 produce latency during compaction",
             "ms",
-            at(&concurrent_report, "/latency/p99_ms"),
+            number_at(&concurrent_report, "/latency/p99_ms"),
         )
-        .targets(Target::AtMost(0.5)),
+        .with_target(Target::AtMost(0.5)),
     ]
 }
 
@@ -75,22 +75,22 @@ fn fill(connection: &mut Connection, records: u64) {
 }
 
 /// Returns the time from `started` to the last change of the topic's size.
-fn wait_until_size_is_stable(address: &str, started: Instant, filled: i64) -> Duration {
+fn wait_until_size_is_stable(address: &str, started: Instant, initial_size_bytes: i64) -> Duration {
     let mut connection = Connection::open(address);
-    let (mut last, mut changed) = (filled, started);
-    while last == filled || changed.elapsed() < STABLE_TIME {
+    let (mut last, mut changed_at) = (initial_size_bytes, started);
+    while last == initial_size_bytes || changed_at.elapsed() < STABLE_TIME {
         assert!(started.elapsed() < TIMEOUT, "compaction did not finish within {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(20));
-        let now = size(&mut connection);
-        if now != last {
-            (last, changed) = (now, Instant::now());
+        let current_size = topic_size_bytes(&mut connection);
+        if current_size != last {
+            (last, changed_at) = (current_size, Instant::now());
         }
     }
-    changed - started
+    changed_at - started
 }
 
 /// Returns the topic's size on disk, in bytes.
-fn size(connection: &mut Connection) -> i64 {
+fn topic_size_bytes(connection: &mut Connection) -> i64 {
     let request = DescribeLogDirsRequest::default().with_topics(None);
     let response: DescribeLogDirsResponse =
         connection.request(ApiKey::DescribeLogDirs, 1, &request).expect("a response");

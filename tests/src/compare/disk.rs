@@ -18,12 +18,12 @@ const PAUSE: Duration = Duration::from_millis(1);
 const SCENARIO: &str = "raw disk: latency of a 4 KiB write and sync, 1,000 writes per second";
 
 /// Size of each write in the throughput measurement, equal to the size of the largest WAL write.
-const PIECE_BYTES: usize = 4 << 20;
+const WRITE_BYTES: usize = 4 << 20;
 /// Duration of the throughput measurement.
-const RATE_TIME: Duration = Duration::from_secs(1);
+const THROUGHPUT_DURATION: Duration = Duration::from_secs(1);
 
 /// Creates a file for O_DIRECT writes and fills it, because the first write to a block is slower.
-fn written_file(directory: &Path) -> File {
+fn create_filled_file(directory: &Path) -> File {
     let path = directory.join("blocks");
     std::fs::write(&path, vec![1; FILE_BYTES]).expect("a file of 64 MiB");
     let mut options = OpenOptions::new();
@@ -37,43 +37,43 @@ fn written_file(directory: &Path) -> File {
 }
 
 /// Returns the disk's throughput in megabytes per second for 4 MiB writes, each synced.
-pub(super) fn rate() -> f64 {
+pub(super) fn measure_throughput() -> f64 {
     let directory = paths::scratch("compare-disk");
-    let file = written_file(directory.path());
-    let mut piece = AlignedBuffer::new(PIECE_BYTES).expect("memory");
-    rand::fill(piece.as_mut_bytes());
+    let file = create_filled_file(directory.path());
+    let mut buffer = AlignedBuffer::new(WRITE_BYTES).expect("memory");
+    rand::fill(buffer.as_mut_bytes());
     let (started, mut bytes) = (Instant::now(), 0);
-    while started.elapsed() < RATE_TIME {
-        file.write_all_at(piece.as_bytes(), (bytes % FILE_BYTES) as u64).expect("written");
+    while started.elapsed() < THROUGHPUT_DURATION {
+        file.write_all_at(buffer.as_bytes(), (bytes % FILE_BYTES) as u64).expect("written");
         file.sync_data().expect("synced");
-        bytes += PIECE_BYTES;
+        bytes += WRITE_BYTES;
     }
     bytes as f64 / 1e6 / started.elapsed().as_secs_f64()
 }
 
 /// Repeatedly writes and syncs one block until `time` has elapsed, and returns the latency percentiles.
-pub(super) fn measure(time: Duration) -> Vec<Metric> {
+pub(super) fn measure_latency(time: Duration) -> Vec<Metric> {
     let directory = paths::scratch("compare-disk");
-    let file = written_file(directory.path());
+    let file = create_filled_file(directory.path());
     let block = AlignedBuffer::new(BLOCK_BYTES).expect("memory");
-    let (started, mut took_ms) = (Instant::now(), Vec::new());
+    let (started, mut latencies_ms) = (Instant::now(), Vec::new());
     for position in (0..FILE_BYTES).step_by(BLOCK_BYTES).cycle() {
         let started_at = Instant::now();
         file.write_all_at(block.as_bytes(), position as u64).expect("written");
         file.sync_data().expect("synced");
-        took_ms.push(started_at.elapsed().as_secs_f64() * 1e3);
+        latencies_ms.push(started_at.elapsed().as_secs_f64() * 1e3);
         if started.elapsed() >= time {
             break;
         }
         std::thread::sleep(PAUSE);
     }
-    took_ms.sort_by(f64::total_cmp);
-    let at = |basis_points: usize| took_ms[(took_ms.len() - 1) * basis_points / 10_000];
+    latencies_ms.sort_by(f64::total_cmp);
+    let percentile = |basis_points: usize| latencies_ms[(latencies_ms.len() - 1) * basis_points / 10_000];
     let metric = |measure, value| Metric::new(SCENARIO, measure, "ms", value);
     vec![
-        metric("p50", at(5_000)),
-        metric("p99", at(9_900)),
-        metric("p99.9", at(9_990)),
-        metric("max", at(10_000)),
+        metric("p50", percentile(5_000)),
+        metric("p99", percentile(9_900)),
+        metric("p99.9", percentile(9_990)),
+        metric("max", percentile(10_000)),
     ]
 }

@@ -14,7 +14,9 @@ use chronik_net::codec::modern::{ConsumerHeartbeat, ModernRequest, ModernRespons
 
 use super::side::Side;
 use super::{Metric, Plan, Target};
-use crate::groups::{ACCEPT, FROM_START, ShareTestMember, init_share_group, join_heartbeat, next_heartbeat};
+use crate::groups::{
+    ACCEPT, SHARE_RESET_EARLIEST, ShareTestMember, init_share_group, join_heartbeat, next_heartbeat,
+};
 use crate::process::poll_until;
 use crate::topics::alter_group;
 use crate::transactions::find_coordinator;
@@ -22,11 +24,11 @@ use crate::wire::Connection;
 use crate::{records, report};
 
 const THREADS: usize = 100;
-const HEARTBEAT: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Time to wait after a group has changed. chronik temporarily shortens the heartbeat interval after a
 /// change; after this time, members send no more heartbeats to chronik than to Kafka.
 const STABLE_TIME: Duration = Duration::from_secs(16);
-const BACKLOG: i64 = 10_000_000;
+const BACKLOG_RECORDS: i64 = 10_000_000;
 
 /// The members of equally sized consumer groups that all subscribe to one topic.
 struct MemberPool {
@@ -40,8 +42,8 @@ struct MemberPool {
 }
 
 impl MemberPool {
-    /// Keeps `count` members sending heartbeats while `watch` runs.
-    fn watch<T>(
+    /// Keeps `count` members sending heartbeats while `run_while` runs.
+    fn run_while<T>(
         address: &str,
         topic: &'static str,
         (count, group_size): (usize, usize),
@@ -55,20 +57,21 @@ impl MemberPool {
             absent_count: 0.into(),
             has_ended: false.into(),
         };
-        let of_thread = |_| (0..connections / THREADS).map(|_| Connection::open(address)).collect();
-        let connections: Vec<Vec<Connection>> = (0..THREADS).map(of_thread).collect();
+        let open_thread_connections =
+            |_| (0..connections / THREADS).map(|_| Connection::open(address)).collect();
+        let connections: Vec<Vec<Connection>> = (0..THREADS).map(open_thread_connections).collect();
         scope(|scope| {
-            for (first, own) in connections.into_iter().enumerate() {
-                scope.spawn(move || pool.heartbeat(own, first));
+            for (first, thread_connections) in connections.into_iter().enumerate() {
+                scope.spawn(move || pool.run_members(thread_connections, first));
             }
-            let seen = watch(pool);
+            let result = watch(pool);
             pool.has_ended.store(true, Relaxed);
-            seen
+            result
         })
     }
 
     /// Runs the members of one thread. Their first heartbeats are spread evenly over one interval.
-    fn heartbeat(&self, mut connections: Vec<Connection>, first: usize) {
+    fn run_members(&self, mut connections: Vec<Connection>, first: usize) {
         let join = |number: usize| {
             join_heartbeat(
                 &format!("{}-{}", self.topic, number / self.group_size),
@@ -76,8 +79,9 @@ impl MemberPool {
                 self.topic,
             )
         };
-        let first_heartbeat_at =
-            |number: usize| Instant::now() + HEARTBEAT * number as u32 / self.assigned_counts.len() as u32;
+        let first_heartbeat_at = |number: usize| {
+            Instant::now() + HEARTBEAT_INTERVAL * number as u32 / self.assigned_counts.len() as u32
+        };
         let mut members: Vec<_> = (first..self.assigned_counts.len())
             .step_by(THREADS)
             .map(|number| (number, join(number), first_heartbeat_at(number)))
@@ -85,32 +89,33 @@ impl MemberPool {
         while !self.has_ended.load(Relaxed) {
             let mut wake_at = Instant::now() + Duration::from_millis(50);
             for (number, heartbeat, due) in &mut members {
-                let leaves = *number < self.absent_count.load(Relaxed);
-                while if leaves { heartbeat.member_epoch > 0 } else { *due <= Instant::now() } {
+                let is_leaving = *number < self.absent_count.load(Relaxed);
+                while if is_leaving { heartbeat.member_epoch > 0 } else { *due <= Instant::now() } {
                     let index = *number / THREADS % connections.len();
                     let request = ConsumerHeartbeat {
-                        member_epoch: if leaves { -1 } else { heartbeat.member_epoch },
+                        member_epoch: if is_leaving { -1 } else { heartbeat.member_epoch },
                         ..heartbeat.clone()
                     };
-                    let ModernResponse::ConsumerGroupHeartbeat(response) = connections[index]
-                        .send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(request))
+                    let ModernResponse::ConsumerGroupHeartbeat(response) =
+                        connections[index].call_group_api(&ModernRequest::ConsumerGroupHeartbeat(request))
                     else {
                         unreachable!("the response is decoded as a ConsumerGroupHeartbeat")
                     };
-                    let stays = response.fault.is_none() && !leaves;
-                    *heartbeat = if stays { next_heartbeat(heartbeat, &response) } else { join(*number) };
+                    let is_staying = response.fault.is_none() && !is_leaving;
+                    *heartbeat =
+                        if is_staying { next_heartbeat(heartbeat, &response) } else { join(*number) };
                     if let Some(owned) = &heartbeat.owned {
                         self.assigned_counts[*number]
                             .store(owned.iter().map(|row| row.partitions.len()).sum(), Relaxed);
                     }
-                    let wait_ms = if stays && heartbeat.owned.is_some() {
+                    let wait_ms = if is_staying && heartbeat.owned.is_some() {
                         0
                     } else {
                         response.heartbeat_interval_ms.max(100)
                     };
                     *due = Instant::now() + Duration::from_millis(wait_ms.unsigned_abs().into());
                 }
-                wake_at = if leaves { wake_at } else { wake_at.min(*due) };
+                wake_at = if is_leaving { wake_at } else { wake_at.min(*due) };
             }
             sleep(wake_at.saturating_duration_since(Instant::now()));
         }
@@ -121,9 +126,10 @@ impl MemberPool {
     fn rebalance_until_stable(&self, absent_count: usize, partitions: usize) -> f64 {
         let (started, present) = (Instant::now(), &self.assigned_counts[absent_count..]);
         self.absent_count.store(absent_count, Relaxed);
-        let shares = || present.iter().map(|share| share.load(Relaxed));
+        let partition_counts = || present.iter().map(|share| share.load(Relaxed));
         let is_stable = poll_until(Duration::from_secs(120), || {
-            shares().sum::<usize>() == partitions && shares().all(|share| share >= partitions / present.len())
+            partition_counts().sum::<usize>() == partitions
+                && partition_counts().all(|share| share >= partitions / present.len())
         });
         self.has_ended.store(!is_stable, Relaxed);
         assert!(is_stable, "the groups did not reach an even assignment");
@@ -133,18 +139,18 @@ impl MemberPool {
 
 /// Creates the offsets topic, then `topic`. In the opposite order, the offsets topic would have to wait until
 /// Kafka had created the directories of all partitions of `topic`.
-fn create_after_offsets(side: &Side, topic: &str, partitions: i32) {
+fn create_after_offsets_topic(side: &Side, topic: &str, partitions: i32) {
     find_coordinator(&mut Connection::open(&side.addresses()[0]), 0, "any");
-    side.create(topic, partitions, &[]);
+    side.create_topic(topic, partitions, &[]);
 }
 
 /// Measures rebalances of a large consumer group.
 pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Metric> {
     const SCENARIO: &str =
         "stable group of 1,000 members, 5,000 partitions: time until every partition is assigned";
-    create_after_offsets(side, "wide", 5_000);
+    create_after_offsets_topic(side, "wide", 5_000);
     let [after_leave, after_rejoin] =
-        MemberPool::watch(&side.addresses()[0], "wide", (1_000, 1_000), THREADS, |pool| {
+        MemberPool::run_while(&side.addresses()[0], "wide", (1_000, 1_000), THREADS, |pool| {
             for absent_count in [0, 100, 0, 100, 0] {
                 pool.rebalance_until_stable(absent_count, 5_000);
             }
@@ -154,7 +160,7 @@ pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Metric> {
     vec![
         Metric::new(SCENARIO, "after 10% of the members leave", "s", after_leave),
         Metric::new(SCENARIO, "after these members rejoin", "s", after_rejoin),
-        Metric::new(SCENARIO, "total", "s", after_leave + after_rejoin).targets(Target::AtMost(0.5)),
+        Metric::new(SCENARIO, "total", "s", after_leave + after_rejoin).with_target(Target::AtMost(0.5)),
     ]
 }
 
@@ -165,29 +171,30 @@ pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Metric> {
         ("apart", 10_000, "broker CPU, one connection per member"),
     ];
     let measure = |(topic, connections, what)| {
-        create_after_offsets(side, topic, 100);
-        let percent = MemberPool::watch(&side.addresses()[0], topic, (10_000, 100), connections, |pool| {
-            pool.rebalance_until_stable(0, 10_000);
-            // Wait longer than a session timeout, so that the previous run's members have expired.
-            for _ in 0..3 {
-                report(&format!("warming up: {:.1} %", side.idle_percent(STABLE_TIME)));
-            }
-            side.idle_percent(plan.idle)
-        });
+        create_after_offsets_topic(side, topic, 100);
+        let percent =
+            MemberPool::run_while(&side.addresses()[0], topic, (10_000, 100), connections, |pool| {
+                pool.rebalance_until_stable(0, 10_000);
+                // Wait longer than a session timeout, so that the previous run's members have expired.
+                for _ in 0..3 {
+                    report(&format!("warming up: {:.1} %", side.measure_idle_cpu_percent(STABLE_TIME)));
+                }
+                side.measure_idle_cpu_percent(plan.idle_duration)
+            });
         Metric::new("heartbeats of 10,000 members in 100 stable groups", what, "% of a core", percent)
-            .targets(Target::AtMost(0.3))
+            .with_target(Target::AtMost(0.3))
     };
     methods.map(measure).into()
 }
 
 /// Measures a share group that consumes a backlog.
-pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Metric> {
-    side.create("jobs", 1, &[]);
+pub fn share_group_backlog(side: &mut Side, plan: &Plan) -> Vec<Metric> {
+    side.create_topic("jobs", 1, &[]);
     let (mut connection, batch) =
         (Connection::open(&side.addresses()[0]), records::batch(&[[b'j'; 100]; 100]));
-    for _ in 0..BACKLOG / 10_000 {
+    for _ in 0..BACKLOG_RECORDS / 10_000 {
         let sent: Vec<_> = (0..100)
-            .map(|_| connection.produce_send("jobs", 0, batch.clone()).expect("the request can be sent"))
+            .map(|_| connection.send_produce("jobs", 0, batch.clone()).expect("the request can be sent"))
             .collect();
         sent.iter().for_each(|header| {
             assert_eq!(connection.produce_response(header).expect("a response").error.code(), 0)
@@ -206,7 +213,7 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Metric> {
                 side,
                 &format!("jobs-{max_records}-{}", runs.len()),
                 max_records,
-                plan.load,
+                plan.load_duration,
             ));
         }
         report(&format!("{scenario}: {runs:.2?}"));
@@ -214,7 +221,7 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Metric> {
             [0, 1].map(|index| runs.iter().rev().take(4).map(|run| run[index]).sum::<f64>() / 4.0);
         metrics.push(
             Metric::new(scenario, "records acknowledged per second", "/s", rate)
-                .targets(Target::AtLeast(2.0)),
+                .with_target(Target::AtLeast(2.0)),
         );
         metrics.push(Metric::new(scenario, "broker CPU per record", "µs", cpu));
     }
@@ -224,26 +231,27 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Metric> {
 /// Consumes the backlog with a new share group. Returns the number of records acknowledged per second, and
 /// the broker's CPU time per record in microseconds.
 fn consume_backlog(side: &mut Side, group: &str, max_records: i32, time: Duration) -> [f64; 2] {
-    let (addresses, done, has_ended) = (side.addresses(), AtomicI64::new(0), AtomicBool::new(false));
-    alter_group(&mut Connection::open(&addresses[0]), group, &[FROM_START]);
+    let (addresses, acknowledged_count, has_ended) =
+        (side.addresses(), AtomicI64::new(0), AtomicBool::new(false));
+    alter_group(&mut Connection::open(&addresses[0]), group, &[SHARE_RESET_EARLIEST]);
     init_share_group(&addresses, group, "jobs", 1);
     let work = |number: usize| {
-        let (mut member, mut output) =
+        let (mut member, mut acknowledgements) =
             (ShareTestMember::new(&addresses[0], "jobs", &format!("member-{number}")), Vec::new());
         // Acquire whole batches, as clients do by default, unless a batch has more records than requested.
         (member.request.group_id, member.request.acquire_mode) =
             (Some(group.into()), i8::from(max_records < 100));
         while !has_ended.load(Relaxed) {
-            let delivery = member.exchange(&output, max_records);
-            done.fetch_add(
-                output
+            let delivery = member.acknowledge_and_fetch(&acknowledgements, max_records);
+            acknowledged_count.fetch_add(
+                acknowledgements
                     .iter()
                     .filter(|_| delivery.acknowledge_fault.is_none())
                     .map(|(first, last, _)| last - first + 1)
                     .sum(),
                 Relaxed,
             );
-            output = delivery
+            acknowledgements = delivery
                 .acquired
                 .iter()
                 .map(|range| (range.first_offset, range.last_offset, ACCEPT))
@@ -255,10 +263,10 @@ fn consume_backlog(side: &mut Side, group: &str, max_records: i32, time: Duratio
             scope.spawn(move || work(number));
         }
         sleep(Duration::from_millis(500));
-        let (started, before, cpu) = (Instant::now(), done.load(Relaxed), side.cpu_seconds());
-        poll_until(time, || done.load(Relaxed) > BACKLOG * 9 / 10);
+        let (started, before, cpu) = (Instant::now(), acknowledged_count.load(Relaxed), side.cpu_seconds());
+        poll_until(time, || acknowledged_count.load(Relaxed) > BACKLOG_RECORDS * 9 / 10);
         has_ended.store(true, Relaxed);
-        let count = (done.load(Relaxed) - before) as f64;
+        let count = (acknowledged_count.load(Relaxed) - before) as f64;
         [count / started.elapsed().as_secs_f64(), (side.cpu_seconds() - cpu) * 1e6 / count]
     })
 }

@@ -18,9 +18,9 @@ pub(super) struct CpuTimes {
 /// The CPU use during a run, in percent of all cores.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct CpuUse {
-    pub(super) busy: f64,
+    pub(super) busy_percent: f64,
     /// The time in which the host ran something else although this machine had work.
-    pub(super) steal: f64,
+    pub(super) steal_percent: f64,
 }
 
 impl CpuTimes {
@@ -37,13 +37,16 @@ impl CpuTimes {
 
     pub(super) fn since(self, before: Self) -> CpuUse {
         let percent = |ticks: f64| ticks * 100.0 / (self.total - before.total).max(1.0);
-        CpuUse { busy: 100.0 - percent(self.idle - before.idle), steal: percent(self.steal - before.steal) }
+        CpuUse {
+            busy_percent: 100.0 - percent(self.idle - before.idle),
+            steal_percent: percent(self.steal - before.steal),
+        }
     }
 }
 
 impl CpuUse {
     pub(super) fn is_saturated(self) -> bool {
-        self.busy >= SATURATED_PERCENT
+        self.busy_percent >= SATURATED_PERCENT
     }
 }
 
@@ -63,7 +66,7 @@ mod tests {
     fn stolen_time_counts_as_busy_and_waiting_for_the_disk_does_not() {
         let before = CpuTimes::parse("cpu  10 0 10 10 10 0 0 10 0 0\ncpu0 1");
         let used = CpuTimes::parse("cpu  60 0 30 15 15 0 0 30 0 0\ncpu0 1").since(before);
-        assert_eq!(used, CpuUse { busy: 90.0, steal: 20.0 });
+        assert_eq!(used, CpuUse { busy_percent: 90.0, steal_percent: 20.0 });
         assert!(used.is_saturated());
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 const RECORDS_PER_SECOND: u64 = 50_000;
 
 /// The heap and garbage collector options from the tool's script, and a locale that uses a decimal point.
-const JVM: [&str; 8] = [
+const JVM_OPTIONS: [&str; 8] = [
     "-Xmx512M",
     "-server",
     "-XX:+UseG1GC",
@@ -27,7 +27,7 @@ const JVM: [&str; 8] = [
 pub(super) fn produce(side: &Side, topic: &str, arguments: &str, time: Duration) -> Value {
     let records = RECORDS_PER_SECOND * time.as_secs();
     let mut command = Command::new("java");
-    command.args(JVM).args([
+    command.args(JVM_OPTIONS).args([
         "-cp",
         &toolchain::java_libraries(),
         "org.apache.kafka.tools.ProducerPerformance",
@@ -36,14 +36,14 @@ pub(super) fn produce(side: &Side, topic: &str, arguments: &str, time: Duration)
     command.args(arguments.split_whitespace());
     command.arg("--producer-props").arg(format!("bootstrap.servers={}", side.addresses().join(",")));
     let output = run(&format!("kafka-producer-perf-test against {}", side.kind()), &mut command);
-    let report =
-        summary(&output).unwrap_or_else(|| panic!("kafka-producer-perf-test printed no summary:\n{output}"));
+    let report = parse_summary(&output)
+        .unwrap_or_else(|| panic!("kafka-producer-perf-test printed no summary:\n{output}"));
     // The tool exits with 0 even if sends fail.
     assert_eq!(report["messages"], records, "kafka-producer-perf-test did not send every record:\n{output}");
     report
 }
 
-fn summary(output: &str) -> Option<Value> {
+fn parse_summary(output: &str) -> Option<Value> {
     let line = output.lines().rfind(|line| line.contains(" ms 99.9th"))?;
     let before = |label: &str| line.split_once(label)?.0.rsplit(' ').next();
     let number = |label: &str| before(label)?.parse::<f64>().ok();
@@ -68,9 +68,9 @@ mod tests {
             "90 records sent, 18.0 records/sec (0.02 MB/sec), 9.0 ms avg latency, 20.0 ms max latency.\n";
         let total = "200000 records sent, 43563.5 records/sec (8.31 MB/sec), 1056.69 ms avg latency, \
             1849.00 ms max latency, 1191 ms 50th, 1764 ms 95th, 1824 ms 99th, 1848 ms 99.9th.\n";
-        assert_eq!(summary(progress), None);
+        assert_eq!(parse_summary(progress), None);
         let latency = json!({ "p50_ms": 1191.0, "p99_ms": 1824.0, "p999_ms": 1848.0 });
         let expected = json!({ "messages": 200_000, "messages_per_second": 43_563.5, "latency": latency });
-        assert_eq!(summary(&format!("{progress}{total}")), Some(expected));
+        assert_eq!(parse_summary(&format!("{progress}{total}")), Some(expected));
     }
 }

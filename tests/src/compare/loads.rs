@@ -7,26 +7,26 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::one::at;
-use super::side::{Kind, Side};
-use super::warm_up::WarmUp;
+use super::one::number_at;
+use super::side::{Side, SystemKind};
+use super::warm_up::WarmUpRule;
 use super::{Metric, Pairing, Plan, Target, disk, java};
 use crate::topics;
 use crate::wire::Connection;
 
 /// Pause after each run, so that written data reaches the disk and deleted files are removed.
-const SETTLE: Duration = Duration::from_secs(2);
+const PAUSE_AFTER_RUN: Duration = Duration::from_secs(2);
 
 /// With this many partitions or more, Kafka keeps creating or deleting files for seconds after it responds.
 const MANY_PARTITIONS: i32 = 100;
 
 /// A second throughput target for loads with write caching, as a fraction of the raw disk's synced
 /// throughput. A load that reaches this fraction passes, whatever its ratio to Kafka.
-const DISK_SHARE: f64 = 0.85;
+const DISK_THROUGHPUT_FRACTION: f64 = 0.85;
 
 /// The chronik-bench argument that deletes the topic after the run. It is passed to the last run that uses
 /// the topic.
-const AND_DELETE: &str = " --delete-topic-after";
+const DELETE_TOPIC_FLAG: &str = " --delete-topic-after";
 
 /// A producer workload and its performance targets.
 pub struct Load {
@@ -38,7 +38,7 @@ pub struct Load {
     arguments: &'static str,
     partitions: i32,
     /// Duration of a measured run, if it differs from the plan's.
-    time: Option<Duration>,
+    duration: Option<Duration>,
     /// Targets for the comparison with Kafka's default configuration.
     targets: Targets,
     /// Targets for the comparison with Kafka's `flush.messages=1`. If they are set, the load is run in four
@@ -47,7 +47,7 @@ pub struct Load {
     /// Payload size of a message in bytes. Set only for loads that are limited by the disk, to compare their
     /// throughput with that of the raw disk.
     message_bytes: Option<u32>,
-    counted: CountUnit,
+    count_unit: CountUnit,
     /// The clients that read the data back afterwards.
     readers: &'static [Reader],
 }
@@ -75,7 +75,7 @@ enum CountUnit {
 
 /// A client that reads back the data that a load has written.
 pub(super) struct Reader {
-    pub(super) measures: [&'static str; 2],
+    pub(super) metric_names: [&'static str; 2],
     pub(super) arguments: &'static str,
     /// Targets for the throughput and the broker's CPU time, as ratios to Kafka's values.
     pub(super) targets: Option<(f64, f64)>,
@@ -95,11 +95,11 @@ pub(super) const fn load(
         producer: Producer::Bench,
         arguments,
         partitions,
-        time: None,
+        duration: None,
         targets,
         durable_targets: None,
         message_bytes: None,
-        counted: CountUnit::Messages,
+        count_unit: CountUnit::Messages,
         readers: &[],
     }
 }
@@ -125,20 +125,20 @@ pub const TRANSACTIONS: &[Load] = &[
 impl Load {
     /// Counts connections instead of messages.
     pub(super) const fn counting_connections(mut self) -> Self {
-        self.counted = CountUnit::Connections;
+        self.count_unit = CountUnit::Connections;
         self
     }
 
     /// Reports the load's throughput in bytes instead of messages, and has `readers` consume the data
     /// afterwards.
-    pub(super) const fn read_back(mut self, readers: &'static [Reader]) -> Self {
+    pub(super) const fn with_readers(mut self, readers: &'static [Reader]) -> Self {
         self.readers = readers;
         self
     }
 
     /// Compares both durable mode and write caching with the matching Kafka configuration, each with its own
     /// targets.
-    pub(super) const fn paired(mut self, durable: Targets, cached: Targets) -> Self {
+    pub(super) const fn with_paired_targets(mut self, durable: Targets, cached: Targets) -> Self {
         self.durable_targets = Some(durable);
         self.targets = cached;
         self
@@ -151,7 +151,7 @@ impl Load {
     }
 
     /// Uses `kafka-producer-perf-test.sh` as the producer.
-    pub(super) const fn by_java_producer(mut self) -> Self {
+    pub(super) const fn with_java_producer(mut self) -> Self {
         self.producer = Producer::Java;
         self
     }
@@ -163,7 +163,7 @@ impl Load {
         name: &'static str,
         scenario: &'static str,
     ) -> Self {
-        (self.time, self.topic, self.scenario) = (Some(time), name, scenario);
+        (self.duration, self.topic, self.scenario) = (Some(time), name, scenario);
         // Skip the raw disk measurement. It would run while the disk is still busy deleting the gigabytes
         // that such a long run writes.
         self.message_bytes = None;
@@ -192,18 +192,18 @@ impl Load {
     #[must_use]
     pub fn warm_up(&self, side: &mut Side, plan: &Plan, mut log_progress: impl FnMut(&str)) -> bool {
         let kind = side.kind();
-        let is_kafka_cluster = kind == Kind::Kafka && side.addresses().len() > 1;
-        let rule = if is_kafka_cluster { WarmUp::KafkaCluster } else { WarmUp::Short };
+        let is_kafka_cluster = kind == SystemKind::Kafka && side.addresses().len() > 1;
+        let rule = if is_kafka_cluster { WarmUpRule::KafkaCluster } else { WarmUpRule::Short };
         let mut rate_of_run = |pairing: Pairing| {
             let first = self.run_for(side, pairing, rule.run_time(plan))[0].value;
             log_progress(&format!(
                 "{}: {}: warming up: {}",
                 self.topic,
-                pairing.column(kind),
-                super::table::number(first)
+                pairing.column_heading(kind),
+                super::table::format_number(first)
             ));
             // For a rate-limited load, the first metric is the CPU time per message, so lower is better.
-            if self.is_paced() { first.recip() } else { first }
+            if self.is_rate_limited() { first.recip() } else { first }
         };
         let (last, others) = self.pairings().split_last().expect("a load has a pairing");
         // Run the other configurations first, because the JVM discards compiled code when it takes a new code
@@ -212,7 +212,7 @@ impl Load {
             rate_of_run(*pairing);
         }
         let mut rates = vec![rate_of_run(*last)];
-        if kind != Kind::Kafka && !others.is_empty() {
+        if kind != SystemKind::Kafka && !others.is_empty() {
             // chronik has no JIT compiler, and two runs are enough to grow its WAL and buffers.
             return true;
         }
@@ -224,31 +224,37 @@ impl Load {
 
     /// Runs the load once and returns the metrics.
     pub fn run(&self, side: &mut Side, pairing: Pairing, plan: &Plan) -> Vec<Metric> {
-        let mut metrics = self.run_for(side, pairing, self.time.unwrap_or(plan.load));
+        let mut metrics = self.run_for(side, pairing, self.duration.unwrap_or(plan.load_duration));
         if let Some(bytes) =
-            self.message_bytes.filter(|_| side.kind() == Kind::Chronik && plan.baseline.is_none())
+            self.message_bytes.filter(|_| side.kind() == SystemKind::Chronik && plan.baseline.is_none())
         {
-            let (own, of_disk) = (metrics[0].value * f64::from(bytes) / 1e6, disk::rate());
-            let share =
-                Metric::new(self.scenario, "payload throughput / raw disk throughput", "", own / of_disk);
-            let target = (pairing == Pairing::Cached).then_some(Target::AtLeastAbsolute(DISK_SHARE));
-            metrics.push(Metric::new(self.scenario, "raw disk throughput", "MB/s", of_disk));
+            let (payload_rate, disk_rate) =
+                (metrics[0].value * f64::from(bytes) / 1e6, disk::measure_throughput());
+            let share = Metric::new(
+                self.scenario,
+                "payload throughput / raw disk throughput",
+                "",
+                payload_rate / disk_rate,
+            );
+            let target =
+                (pairing == Pairing::Cached).then_some(Target::AtLeastAbsolute(DISK_THROUGHPUT_FRACTION));
+            metrics.push(Metric::new(self.scenario, "raw disk throughput", "MB/s", disk_rate));
             metrics.push(Metric { target, ..share });
         }
         metrics
     }
 
-    /// Runs the load for `time` and returns the metrics. The warm-up uses the first metric to decide whether
+    /// Runs the load for `duration` and returns the metrics. The warm-up uses the first metric to decide whether
     /// performance has levelled off.
     fn run_for(&self, side: &mut Side, pairing: Pairing, time: Duration) -> Vec<Metric> {
-        side.create(self.topic, self.partitions, pairing.topic_configs(side.kind()));
+        side.create_topic(self.topic, self.partitions, pairing.topic_configs(side.kind()));
         self.wait_for_partitions(side);
-        let (found, cpu_seconds) = self.produce(side, time);
+        let (report, cpu_seconds) = self.produce(side, time);
         let targets =
             self.durable_targets.as_ref().filter(|_| pairing == Pairing::Durable).unwrap_or(&self.targets);
-        let mut metrics = self.metrics(targets, &found, cpu_seconds);
-        for (left, reader) in (0..self.readers.len()).rev().zip(self.readers) {
-            let read = reader.run(self, side, if left == 0 { AND_DELETE } else { "" });
+        let mut metrics = self.metrics(targets, &report, cpu_seconds);
+        for (remaining_readers, reader) in (0..self.readers.len()).rev().zip(self.readers) {
+            let read = reader.run(self, side, if remaining_readers == 0 { DELETE_TOPIC_FLAG } else { "" });
             // The readers' targets apply only to the comparison with Kafka's default configuration.
             metrics.extend(read.map(|metric| Metric {
                 target: metric.target.filter(|_| pairing != Pairing::Durable),
@@ -256,7 +262,7 @@ impl Load {
             }));
         }
         super::host::sync_disks();
-        std::thread::sleep(SETTLE);
+        std::thread::sleep(PAUSE_AFTER_RUN);
         self.wait_for_partitions(side);
         metrics
     }
@@ -267,7 +273,7 @@ impl Load {
         }
     }
 
-    fn is_paced(&self) -> bool {
+    fn is_rate_limited(&self) -> bool {
         self.arguments.contains("--rate-limit")
     }
 
@@ -276,50 +282,50 @@ impl Load {
     fn produce(&self, side: &mut Side, time: Duration) -> (Value, f64) {
         match self.producer {
             Producer::Bench => {
-                let end = if self.readers.is_empty() { AND_DELETE } else { "" };
+                let delete_flag = if self.readers.is_empty() { DELETE_TOPIC_FLAG } else { "" };
                 // No warm-up, so that the nodes' CPU time and the report cover the same messages.
                 let arguments = format!("{} --acks all -w 0s -d {}s", self.arguments, time.as_secs());
                 if self.partitions < MANY_PARTITIONS {
-                    return measured(side, self.topic, &format!("{arguments}{end}"));
+                    return run_bench_with_cpu(side, self.topic, &format!("{arguments}{delete_flag}"));
                 }
                 // Delete the topic after the measurement, so that the CPU time for deleting many partitions
                 // is not counted in the cost per message.
-                let result = measured(side, self.topic, &arguments);
-                self.delete(side);
+                let result = run_bench_with_cpu(side, self.topic, &arguments);
+                self.delete_topic(side);
                 result
             }
             Producer::Java => {
                 let before = side.cpu_seconds();
-                let found = java::produce(side, self.topic, self.arguments, time);
+                let report = java::produce(side, self.topic, self.arguments, time);
                 let cpu_seconds = side.cpu_seconds() - before;
-                self.delete(side);
-                (found, cpu_seconds)
+                self.delete_topic(side);
+                (report, cpu_seconds)
             }
         }
     }
 
-    fn delete(&self, side: &Side) {
+    fn delete_topic(&self, side: &Side) {
         topics::delete(&mut Connection::open(&side.addresses()[0]), self.topic);
     }
 
-    fn metrics(&self, targets: &Targets, found: &Value, cpu_seconds: f64) -> Vec<Metric> {
+    fn metrics(&self, targets: &Targets, report: &Value, cpu_seconds: f64) -> Vec<Metric> {
         let metric = |measure, unit, value| Metric::new(self.scenario, measure, unit, value);
         let rate = |measure, unit, path| Metric {
             target: targets.rate.map(Target::AtLeast),
-            ..metric(measure, unit, at(found, path))
+            ..metric(measure, unit, number_at(report, path))
         };
         let cost = Target::AtMost(targets.cpu);
         let mut metrics = Vec::new();
         if self.readers.is_empty() {
-            if !self.is_paced() {
-                let (measure, unit) = self.counted.rate();
+            if !self.is_rate_limited() {
+                let (measure, unit) = self.count_unit.rate_label_and_unit();
                 metrics.push(rate(measure, unit, "/messages_per_second"));
             }
-            let each_us = cpu_seconds * 1e6 / at(found, "/messages");
-            metrics.push(metric(self.counted.cost(), "µs", each_us).targets(cost));
-            if self.counted == CountUnit::Connections {
+            let cpu_per_item_us = cpu_seconds * 1e6 / number_at(report, "/messages");
+            metrics.push(metric(self.count_unit.cpu_label(), "µs", cpu_per_item_us).with_target(cost));
+            if self.count_unit == CountUnit::Connections {
                 let [full, resumed] =
-                    ["/tls/full_handshakes", "/tls/resumed_handshakes"].map(|path| at(found, path));
+                    ["/tls/full_handshakes", "/tls/resumed_handshakes"].map(|path| number_at(report, path));
                 metrics.push(metric(
                     "connections that resumed a TLS session",
                     "%",
@@ -329,27 +335,27 @@ impl Load {
         } else {
             metrics.push(rate("produce throughput", "MB/s", "/megabytes_per_second"));
             metrics.push(
-                metric("broker CPU per GB produced", "s", cpu_seconds * 1e9 / at(found, "/bytes"))
-                    .targets(cost),
+                metric("broker CPU per GB produced", "s", cpu_seconds * 1e9 / number_at(report, "/bytes"))
+                    .with_target(cost),
             );
         }
-        metrics.push(metric("p50", "ms", at(found, "/latency/p50_ms")));
-        let p99 = metric("p99", "ms", at(found, "/latency/p99_ms"));
+        metrics.push(metric("p50", "ms", number_at(report, "/latency/p50_ms")));
+        let p99 = metric("p99", "ms", number_at(report, "/latency/p99_ms"));
         metrics.push(Metric { target: targets.p99.map(Target::AtMost), ..p99 });
-        metrics.push(metric("p99.9", "ms", at(found, "/latency/p999_ms")));
+        metrics.push(metric("p99.9", "ms", number_at(report, "/latency/p999_ms")));
         metrics
     }
 }
 
 impl CountUnit {
-    fn rate(self) -> (&'static str, &'static str) {
+    fn rate_label_and_unit(self) -> (&'static str, &'static str) {
         match self {
             Self::Messages => ("messages per second", "msg/s"),
             Self::Connections => ("connections per second", "/s"),
         }
     }
 
-    fn cost(self) -> &'static str {
+    fn cpu_label(self) -> &'static str {
         match self {
             Self::Messages => "broker CPU per message",
             Self::Connections => "broker CPU per connection",
@@ -358,26 +364,26 @@ impl CountUnit {
 }
 
 impl Reader {
-    fn run(&self, load: &Load, side: &mut Side, end: &str) -> [Metric; 2] {
-        let arguments = format!("-m consume {} -w 0s -d 60s{end}", self.arguments);
-        let (found, cpu_seconds) = measured(side, load.topic, &arguments);
-        let [rate, cost] = self.measures;
-        let each_s = cpu_seconds * 1e9 / at(&found, "/bytes");
+    fn run(&self, load: &Load, side: &mut Side, delete_flag: &str) -> [Metric; 2] {
+        let arguments = format!("-m consume {} -w 0s -d 60s{delete_flag}", self.arguments);
+        let (report, cpu_seconds) = run_bench_with_cpu(side, load.topic, &arguments);
+        let [rate, cost] = self.metric_names;
+        let cpu_per_gb_s = cpu_seconds * 1e9 / number_at(&report, "/bytes");
         let (rate_target, cpu_target) =
             self.targets.map(|(rate, cpu)| (Target::AtLeast(rate), Target::AtMost(cpu))).unzip();
         [
             Metric {
                 target: rate_target,
-                ..Metric::new(load.scenario, rate, "MB/s", at(&found, "/megabytes_per_second"))
+                ..Metric::new(load.scenario, rate, "MB/s", number_at(&report, "/megabytes_per_second"))
             },
-            Metric { target: cpu_target, ..Metric::new(load.scenario, cost, "s", each_s) },
+            Metric { target: cpu_target, ..Metric::new(load.scenario, cost, "s", cpu_per_gb_s) },
         ]
     }
 }
 
 /// Runs chronik-bench. Returns its report and the CPU seconds that all nodes used during the run.
-pub(super) fn measured(side: &mut Side, topic: &str, arguments: &str) -> (Value, f64) {
+pub(super) fn run_bench_with_cpu(side: &mut Side, topic: &str, arguments: &str) -> (Value, f64) {
     let before = side.cpu_seconds();
-    let found = side.bench(topic, arguments);
-    (found, side.cpu_seconds() - before)
+    let report = side.bench(topic, arguments);
+    (report, side.cpu_seconds() - before)
 }

@@ -44,7 +44,7 @@ use std::time::Duration;
 
 pub use self::side::cpu_seconds;
 use secured::Security;
-use side::{Kind, Side};
+use side::{Side, SystemKind};
 
 /// The settings of a comparison.
 #[derive(Debug, Clone, Default)]
@@ -54,13 +54,13 @@ pub struct Plan {
     /// Number of times each scenario group runs on each side.
     pub rounds: usize,
     /// Duration of each load.
-    pub load: Duration,
+    pub load_duration: Duration,
     /// Duration of each idle measurement.
-    pub idle: Duration,
+    pub idle_duration: Duration,
     /// The only scenario group to run, if set.
-    pub only: Option<String>,
+    pub only_group: Option<String>,
     /// Names of the produce loads to run instead of the scenario groups. Each load runs on the number of
-    /// nodes that it is defined for. If the list is empty, `nodes` and `only` select the scenarios.
+    /// nodes that it is defined for. If the list is empty, `nodes` and `only_group` select the scenarios.
     pub loads: Vec<String>,
     /// Number of times to kill a partition leader in chronik, summed over all rounds. Kafka's leader is
     /// killed a fifth as often.
@@ -84,26 +84,26 @@ pub enum Pairing {
 }
 
 impl Pairing {
-    fn topic_configs(self, kind: Kind) -> &'static [(&'static str, &'static str)] {
+    fn topic_configs(self, kind: SystemKind) -> &'static [(&'static str, &'static str)] {
         match (self, kind) {
-            (Self::Durable, Kind::Kafka) => &[("flush.messages", "1")],
-            (Self::Cached, Kind::Chronik | Kind::Baseline) => &[("write.caching", "true")],
+            (Self::Durable, SystemKind::Kafka) => &[("flush.messages", "1")],
+            (Self::Cached, SystemKind::Chronik | SystemKind::Baseline) => &[("write.caching", "true")],
             _ => &[],
         }
     }
 
     /// Returns the heading of the table column that shows this configuration of the side `kind`.
-    fn column(self, kind: Kind) -> &'static str {
+    fn column_heading(self, kind: SystemKind) -> &'static str {
         match (self, kind) {
-            (Self::Defaults, Kind::Chronik) => "chronik",
-            (Self::Defaults, Kind::Kafka) => "Apache Kafka",
-            (Self::Durable, Kind::Chronik) => "chronik, durable",
-            (Self::Durable, Kind::Kafka) => "Kafka, `flush.messages=1`",
-            (Self::Cached, Kind::Chronik) => "chronik, `write.caching=true`",
-            (Self::Cached, Kind::Kafka) => "Kafka, defaults",
-            (Self::Defaults, Kind::Baseline) => "baseline",
-            (Self::Durable, Kind::Baseline) => "baseline, durable",
-            (Self::Cached, Kind::Baseline) => "baseline, `write.caching=true`",
+            (Self::Defaults, SystemKind::Chronik) => "chronik",
+            (Self::Defaults, SystemKind::Kafka) => "Apache Kafka",
+            (Self::Durable, SystemKind::Chronik) => "chronik, durable",
+            (Self::Durable, SystemKind::Kafka) => "Kafka, `flush.messages=1`",
+            (Self::Cached, SystemKind::Chronik) => "chronik, `write.caching=true`",
+            (Self::Cached, SystemKind::Kafka) => "Kafka, defaults",
+            (Self::Defaults, SystemKind::Baseline) => "baseline",
+            (Self::Durable, SystemKind::Baseline) => "baseline, durable",
+            (Self::Cached, SystemKind::Baseline) => "baseline, `write.caching=true`",
         }
     }
 }
@@ -114,7 +114,7 @@ pub struct Metric {
     /// The scenario's name.
     pub scenario: &'static str,
     /// The measured quantity.
-    pub measure: &'static str,
+    pub name: &'static str,
     /// Unit of the value.
     pub unit: &'static str,
     /// The value.
@@ -139,21 +139,21 @@ pub enum Target {
 }
 
 /// A group of scenarios that run one after another on the same nodes.
-pub struct Group {
+pub struct ScenarioGroup {
     /// The group's name for `--only`.
     pub name: &'static str,
-    run: Run,
+    run: RunMode,
 }
 
 /// The kind of nodes on which a scenario group runs.
-enum Run {
+enum RunMode {
     /// Nodes that are newly started in each round.
-    Fresh(fn(&mut Side, &Plan) -> Vec<Metric>),
-    /// Like `Fresh`, for scenarios that start their own nodes.
-    Own(fn(Kind, &Plan) -> Vec<Metric>),
+    FreshNodes(fn(&mut Side, &Plan) -> Vec<Metric>),
+    /// Like `FreshNodes`, for scenarios that start their own nodes.
+    StartsOwnNodes(fn(SystemKind, &Plan) -> Vec<Metric>),
     /// Warmed-up nodes of both sides, which keep running for all rounds.
-    Warm(&'static [loads::Load]),
-    /// Like `Warm`, with security enabled.
+    WarmNodes(&'static [loads::Load]),
+    /// Like `WarmNodes`, with security enabled.
     Secured(Security, &'static [loads::Load]),
     /// Like `Secured`, for fixed-rate scenarios.
     FixedRate(Security, &'static [fixed_rate::Scenario]),
@@ -165,22 +165,24 @@ impl Plan {
     }
 
     /// Returns the system that chronik is compared with.
-    fn peer(&self) -> Kind {
-        if self.baseline.is_some() { Kind::Baseline } else { Kind::Kafka }
+    fn reference_system(&self) -> SystemKind {
+        if self.baseline.is_some() { SystemKind::Baseline } else { SystemKind::Kafka }
     }
 
     fn start_sides(&self, nodes: usize, security: Security) -> [Side; 2] {
-        [(self.peer(), self.baseline.clone()), (Kind::Chronik, None)]
+        [(self.reference_system(), self.baseline.clone()), (SystemKind::Chronik, None)]
             .map(|(kind, server)| Side::start_with(kind, nodes, security, server))
     }
 }
 
-impl Group {
+impl ScenarioGroup {
     fn load_names(&self) -> Vec<&'static str> {
         match self.run {
-            Run::Warm(loads) | Run::Secured(_, loads) => loads.iter().map(loads::Load::name).collect(),
-            Run::FixedRate(_, scenarios) => scenarios.iter().map(|scenario| scenario.name).collect(),
-            Run::Fresh(_) | Run::Own(_) => Vec::new(),
+            RunMode::WarmNodes(loads) | RunMode::Secured(_, loads) => {
+                loads.iter().map(loads::Load::name).collect()
+            }
+            RunMode::FixedRate(_, scenarios) => scenarios.iter().map(|scenario| scenario.name).collect(),
+            RunMode::FreshNodes(_) | RunMode::StartsOwnNodes(_) => Vec::new(),
         }
     }
 }
@@ -189,7 +191,7 @@ impl Group {
 #[must_use]
 pub fn load_names() -> Vec<&'static str> {
     let mut names: Vec<_> =
-        one::groups().iter().chain(&three_nodes::groups()).flat_map(Group::load_names).collect();
+        one::groups().iter().chain(&three_nodes::groups()).flat_map(ScenarioGroup::load_names).collect();
     names.sort_unstable();
     names.dedup();
     names
@@ -197,39 +199,39 @@ pub fn load_names() -> Vec<&'static str> {
 
 /// Returns the scenario groups that a plan selects, each with its number of nodes.
 #[must_use]
-pub fn groups(plan: &Plan) -> Vec<(usize, Group)> {
-    let of_one = one::groups().into_iter().map(|group| (1, group));
-    let of_three = three_nodes::groups().into_iter().map(|group| (3, group));
-    let wanted = |(nodes, group): &(usize, Group)| {
+pub fn groups(plan: &Plan) -> Vec<(usize, ScenarioGroup)> {
+    let single_node_groups = one::groups().into_iter().map(|group| (1, group));
+    let three_node_groups = three_nodes::groups().into_iter().map(|group| (3, group));
+    let is_selected = |(nodes, group): &(usize, ScenarioGroup)| {
         if plan.loads.is_empty() {
-            return *nodes == plan.nodes && plan.only.as_ref().is_none_or(|only| group.name == only);
+            return *nodes == plan.nodes && plan.only_group.as_ref().is_none_or(|only| group.name == only);
         }
         group.load_names().into_iter().any(|name| plan.selects(name))
     };
-    of_one.chain(of_three).filter(wanted).collect()
+    single_node_groups.chain(three_node_groups).filter(is_selected).collect()
 }
 
 /// Runs a plan. `log_progress` is called with a progress line for each value that is measured.
 #[must_use]
 pub fn execute(plan: &Plan, mut log_progress: impl FnMut(&str)) -> table::Table {
-    let mut table = table::Table::against(plan.peer());
+    let mut table = table::Table::new(plan.reference_system());
     for (nodes, group) in groups(plan) {
         let (security, loads) = match group.run {
-            Run::Warm(loads) => (Security::None, loads),
-            Run::Secured(security, loads) => (security, loads),
-            Run::Fresh(run) => {
+            RunMode::WarmNodes(loads) => (Security::None, loads),
+            RunMode::Secured(security, loads) => (security, loads),
+            RunMode::FreshNodes(run) => {
                 // Start new nodes, so that no scenario group inherits state from another.
-                alternate(plan, &mut table, &mut log_progress, |kind| {
+                run_alternately(plan, &mut table, &mut log_progress, |kind| {
                     run(&mut Side::start(kind, nodes), plan)
                 });
                 continue;
             }
-            Run::FixedRate(security, scenarios) => {
+            RunMode::FixedRate(security, scenarios) => {
                 fixed_rate::compare(security, scenarios, plan, &mut table, &mut log_progress);
                 continue;
             }
-            Run::Own(run) => {
-                alternate(plan, &mut table, &mut log_progress, |kind| run(kind, plan));
+            RunMode::StartsOwnNodes(run) => {
+                run_alternately(plan, &mut table, &mut log_progress, |kind| run(kind, plan));
                 continue;
             }
         };
@@ -242,15 +244,15 @@ pub fn execute(plan: &Plan, mut log_progress: impl FnMut(&str)) -> table::Table 
 }
 
 /// Runs a scenario group for each side in turn, once per round.
-fn alternate(
+fn run_alternately(
     plan: &Plan,
     table: &mut table::Table,
     log_progress: &mut impl FnMut(&str),
-    run: impl Fn(Kind) -> Vec<Metric>,
+    run: impl Fn(SystemKind) -> Vec<Metric>,
 ) {
     for round in 1..=plan.rounds {
-        for kind in [Kind::Kafka, Kind::Chronik] {
-            record(table, round, (Pairing::Defaults, kind), run(kind), log_progress);
+        for kind in [SystemKind::Kafka, SystemKind::Chronik] {
+            record_metrics(table, round, (Pairing::Defaults, kind), run(kind), log_progress);
         }
     }
 }
@@ -266,7 +268,7 @@ fn measure(
     // Warm up chronik first. If it rejects a topic config, the run then fails before Kafka's long warm-up.
     for side in sides.iter_mut().rev() {
         if !load.warm_up(side, plan, &mut *log_progress) {
-            table.note(format!(
+            table.add_note(format!(
                 "{}: {} was still getting faster after the maximum number of warm-up runs.",
                 load.scenario,
                 side.kind()
@@ -276,25 +278,31 @@ fn measure(
     for round in 1..=plan.rounds {
         for &pairing in load.pairings() {
             for side in sides.iter_mut() {
-                record(table, round, (pairing, side.kind()), load.run(side, pairing, plan), log_progress);
+                record_metrics(
+                    table,
+                    round,
+                    (pairing, side.kind()),
+                    load.run(side, pairing, plan),
+                    log_progress,
+                );
             }
         }
     }
 }
 
-fn record(
+fn record_metrics(
     table: &mut table::Table,
     round: usize,
-    (pairing, kind): (Pairing, Kind),
+    (pairing, kind): (Pairing, SystemKind),
     metrics: Vec<Metric>,
     log_progress: &mut impl FnMut(&str),
 ) {
     for metric in metrics {
-        let Metric { scenario, measure, unit, value, .. } = &metric;
-        let column = pairing.column(kind);
+        let Metric { scenario, name: measure, unit, value, .. } = &metric;
+        let column = pairing.column_heading(kind);
         log_progress(&format!(
             "round {round}: {column}: {scenario}, {measure}: {} {unit}",
-            table::number(*value)
+            table::format_number(*value)
         ));
         table.add(pairing, kind, metric);
     }
@@ -304,12 +312,12 @@ impl Metric {
     /// Creates a metric without a target.
     #[must_use]
     pub fn new(scenario: &'static str, measure: &'static str, unit: &'static str, value: f64) -> Self {
-        Self { scenario, measure, unit, value, target: None, is_saturated: false }
+        Self { scenario, name: measure, unit, value, target: None, is_saturated: false }
     }
 
     /// Sets the target.
     #[must_use]
-    pub fn targets(mut self, target: Target) -> Self {
+    pub fn with_target(mut self, target: Target) -> Self {
         self.target = Some(target);
         self
     }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::loads::{Load, Reader, Targets, load};
-use super::one::at;
+use super::one::number_at;
 use crate::broker::server_binary;
 use crate::process::free_port;
 use crate::program::run;
@@ -40,7 +40,7 @@ pub enum Security {
 }
 
 const READERS: &[Reader] = &[Reader {
-    measures: ["consume throughput", "broker CPU per GB consumed"],
+    metric_names: ["consume throughput", "broker CPU per GB consumed"],
     arguments: "-c 2 --client native",
     targets: Some((1.1, 0.4)),
 }];
@@ -56,8 +56,8 @@ pub const TLS: &[Load] = &[
         6,
         (0.0, 0.0, 0.0),
     )
-    .paired(LARGE_TARGETS, LARGE_TARGETS)
-    .read_back(READERS),
+    .with_paired_targets(LARGE_TARGETS, LARGE_TARGETS)
+    .with_readers(READERS),
     load(
         "new TLS connections with full handshakes, one request per connection",
         "tls-full",
@@ -76,15 +76,25 @@ pub const TLS: &[Load] = &[
     .counting_connections(),
 ];
 
-const SMALL: &str = "--client native --clients 4 -c 200 -s 256";
+const SMALL_MESSAGE_ARGUMENTS: &str = "--client native --clients 4 -c 200 -s 256";
 
 /// The baseline load without ACLs.
-pub const WITHOUT_ACLS: &[Load] =
-    &[load("256 B messages, 200 in flight, plaintext, no ACLs", "rules-none", SMALL, 6, (1.1, 0.6, 1.0))];
+pub const WITHOUT_ACLS: &[Load] = &[load(
+    "256 B messages, 200 in flight, plaintext, no ACLs",
+    "rules-none",
+    SMALL_MESSAGE_ARGUMENTS,
+    6,
+    (1.1, 0.6, 1.0),
+)];
 
 /// The load with ACLs.
-pub const WITH_ACLS: &[Load] =
-    &[load("256 B messages, 200 in flight, plaintext, 1,000 ACLs", "rules-many", SMALL, 6, (1.1, 0.6, 1.0))];
+pub const WITH_ACLS: &[Load] = &[load(
+    "256 B messages, 200 in flight, plaintext, 1,000 ACLs",
+    "rules-many",
+    SMALL_MESSAGE_ARGUMENTS,
+    6,
+    (1.1, 0.6, 1.0),
+)];
 
 impl Security {
     /// Returns the broker configs for both sides, under their Kafka names.
@@ -119,11 +129,11 @@ impl TlsListener {
         let mut command = Command::new(server_binary());
         command.args(["security", "init", "--dir"]).arg(listener.directory.path().join("secured"));
         run("chronik-server security init", &mut command);
-        let part =
+        let read_file =
             |name| std::fs::read_to_string(listener.file(name)).expect("security init has created the file");
         // Kafka needs the key and the certificate in one file.
-        let both = part("node.key") + &part("node.pem");
-        std::fs::write(listener.file("store.pem"), both).expect("the store can be written");
+        let keystore_pem = read_file("node.key") + &read_file("node.pem");
+        std::fs::write(listener.file("store.pem"), keystore_pem).expect("the store can be written");
         listener
     }
 
@@ -168,19 +178,19 @@ impl TlsListener {
     /// Returns the chronik-bench arguments for connecting to this listener.
     #[must_use]
     pub fn bench_arguments(&self) -> Vec<String> {
-        let authority = format!("ssl.ca.location={}", self.path("ca.pem"));
+        let ca_config = format!("ssl.ca.location={}", self.path("ca.pem"));
         let address = format!("127.0.0.1:{}", self.port);
-        ["-b", &address, "--client", "native", "-X", "security.protocol=SSL", "-X", &authority]
+        ["-b", &address, "--client", "native", "-X", "security.protocol=SSL", "-X", &ca_config]
             .map(str::to_string)
             .to_vec()
     }
 }
 
 /// Asserts that a run used the TLS version and cipher suite that the table states.
-pub(super) fn check(report: &Value) {
+pub(super) fn assert_tls_parameters(report: &Value) {
     let used = (report.pointer("/tls/version"), report.pointer("/tls/cipher"));
     assert_eq!(used, (Some(&VERSION.into()), Some(&CIPHER.into())));
-    assert!(at(report, "/messages") > 0.0, "{report}");
+    assert!(number_at(report, "/messages") > 0.0, "{report}");
 }
 
 /// Creates the ACLs. One ACL allows the load's requests. The rest are for other users and topics, and half of
@@ -189,14 +199,14 @@ pub(super) fn create_acls(connection: &mut Connection) {
     let binding = |name: &str, user: &str, operation| {
         acls::binding(ResourceType::Topic, name, user, operation, Permission::Allow)
     };
-    let of_others = (1..ACL_COUNT).map(|number| {
+    let other_users_acls = (1..ACL_COUNT).map(|number| {
         let pattern = if number % 2 == 0 { PatternType::Literal } else { PatternType::Prefixed };
         binding(&format!("orders-{number}"), &format!("clerk-{number}"), Operation::Read)
             .with_resource_pattern_type(pattern.code())
     });
     let bindings: Vec<_> =
-        std::iter::once(binding("*", "ANONYMOUS", Operation::All)).chain(of_others).collect();
+        std::iter::once(binding("*", "ANONYMOUS", Operation::All)).chain(other_users_acls).collect();
     bindings
         .chunks(ACLS_PER_REQUEST)
-        .for_each(|some| acls::create(connection, some).expect("the ACLs are created"));
+        .for_each(|chunk| acls::create(connection, chunk).expect("the ACLs are created"));
 }

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use super::secured::{self, Security, TlsListener};
 use crate::broker::{self, Broker, bench_binary};
 use crate::cluster::view::View;
-use crate::cluster::{Cluster, FORM_TIMEOUT, Options};
+use crate::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use crate::paths;
 use crate::process::{eventually, status_kib};
 use crate::program::run;
 use crate::reference::ReferenceKafka;
-use crate::topics::create_replicated_code;
+use crate::topics::try_create_replicated;
 use crate::wire::Connection;
 
 /// Time limit for leaders to be elected and replicas to be in sync.
@@ -38,7 +38,7 @@ const CONFIGS: [(&str, &str); 4] = [
 
 /// The system that a side runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum SystemKind {
     /// chronik-server.
     Chronik,
     /// Apache Kafka.
@@ -47,12 +47,12 @@ pub enum Kind {
     Baseline,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for SystemKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Kind::Chronik => "chronik",
-            Kind::Kafka => "Apache Kafka",
-            Kind::Baseline => "baseline",
+            SystemKind::Chronik => "chronik",
+            SystemKind::Kafka => "Apache Kafka",
+            SystemKind::Baseline => "baseline",
         })
     }
 }
@@ -60,7 +60,7 @@ impl fmt::Display for Kind {
 /// The running nodes of one side.
 #[derive(Debug)]
 pub struct Side {
-    kind: Kind,
+    kind: SystemKind,
     nodes: Nodes,
     /// The TLS listener, if the load runs over TLS.
     tls: Option<TlsListener>,
@@ -79,19 +79,19 @@ enum Nodes {
 
 impl From<Broker> for Side {
     fn from(broker: Broker) -> Self {
-        Self { kind: Kind::Chronik, nodes: Nodes::One(Box::new(broker)), tls: None }
+        Self { kind: SystemKind::Chronik, nodes: Nodes::One(Box::new(broker)), tls: None }
     }
 }
 
 impl From<Cluster> for Side {
     fn from(cluster: Cluster) -> Self {
-        Self { kind: Kind::Chronik, nodes: Nodes::Three(Box::new(cluster)), tls: None }
+        Self { kind: SystemKind::Chronik, nodes: Nodes::Three(Box::new(cluster)), tls: None }
     }
 }
 
 impl From<ReferenceKafka> for Side {
     fn from(kafka: ReferenceKafka) -> Self {
-        Self { kind: Kind::Kafka, nodes: Nodes::Kafka(Box::new(kafka)), tls: None }
+        Self { kind: SystemKind::Kafka, nodes: Nodes::Kafka(Box::new(kafka)), tls: None }
     }
 }
 
@@ -108,37 +108,37 @@ impl Side {
 
     /// Starts the nodes and waits until they respond.
     #[must_use]
-    pub fn start(kind: Kind, nodes: usize) -> Self {
+    pub fn start(kind: SystemKind, nodes: usize) -> Self {
         Self::start_with(kind, nodes, Security::None, None)
     }
 
     /// Like `start`, with `security` and optionally another `chronik-server`. A three-node chronik cluster is
     /// measured only without security.
     #[must_use]
-    pub fn start_with(kind: Kind, nodes: usize, security: Security, server: Option<PathBuf>) -> Self {
+    pub fn start_with(kind: SystemKind, nodes: usize, security: Security, server: Option<PathBuf>) -> Self {
         let tls = (security == Security::Tls).then(TlsListener::prepare);
         let mut configs = CONFIGS.map(|(name, value)| (name, value.to_string())).to_vec();
         configs.extend(security.configs());
         let nodes = match (kind, nodes) {
-            (Kind::Chronik | Kind::Baseline, 1) => {
-                let configured =
+            (SystemKind::Chronik | SystemKind::Baseline, 1) => {
+                let add_config =
                     |options: broker::Options, (name, value): &(&str, String)| options.kafka(name, value);
-                let mut options = configs.iter().fold(broker::Options::default().shards(0), configured);
+                let mut options = configs.iter().fold(broker::Options::default().shards(0), add_config);
                 options.arguments.extend(tls.iter().flat_map(TlsListener::chronik_arguments));
                 Nodes::One(Box::new(Broker::start_with("compare", broker::Options { server, ..options })))
             }
-            (Kind::Chronik | Kind::Baseline, _) => {
+            (SystemKind::Chronik | SystemKind::Baseline, _) => {
                 assert_eq!(security, Security::None, "three nodes are measured without security");
-                let configured =
+                let add_config =
                     |options: Options, (name, value): &(&str, String)| options.kafka(name, value);
-                let options = configs.iter().fold(Options::default().shards(&[1, 1, 1]), configured);
+                let options = configs.iter().fold(Options::default().shards(&[1, 1, 1]), add_config);
                 Nodes::Three(Box::new(Cluster::start_with("compare", Options { server, ..options })))
             }
-            (Kind::Kafka, _) => {
+            (SystemKind::Kafka, _) => {
                 configs.extend(tls.iter().flat_map(TlsListener::kafka_configs));
                 let configs: Vec<(&str, &str)> =
                     configs.iter().map(|(name, value)| (*name, value.as_str())).collect();
-                Nodes::Kafka(Box::new(ReferenceKafka::start_as_released(nodes, &configs)))
+                Nodes::Kafka(Box::new(ReferenceKafka::start_with_production_jvm(nodes, &configs)))
             }
         };
         let side = Self { kind, nodes, tls };
@@ -150,7 +150,7 @@ impl Side {
 
     /// Returns the system that this side runs.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> SystemKind {
         self.kind
     }
 
@@ -174,14 +174,16 @@ impl Side {
     pub fn process_ids(&mut self) -> Vec<u32> {
         match &mut self.nodes {
             Nodes::One(broker) => vec![broker.process().id()],
-            Nodes::Three(cluster) => cluster.running().into_iter().map(|id| cluster.process_id(id)).collect(),
+            Nodes::Three(cluster) => {
+                cluster.running_ids().into_iter().map(|id| cluster.process_id(id)).collect()
+            }
             Nodes::Kafka(kafka) => kafka.process_ids(),
         }
     }
 
     /// Returns the cluster metadata from the first node that responds.
     fn view(&self) -> Option<View> {
-        self.addresses().iter().find_map(|address| View::of(address).ok())
+        self.addresses().iter().find_map(|address| View::fetch(address).ok())
     }
 
     /// Waits until all replicas of the topic are in sync, and returns the leader of `partition`.
@@ -191,7 +193,9 @@ impl Side {
         let in_sync_leader = || {
             let view = self.view()?;
             let partitions = view.topics.get(topic)?;
-            let has_full_isr = partitions.values().all(|at| at.all_in_sync() && at.isr.len() == nodes);
+            let has_full_isr = partitions
+                .values()
+                .all(|partition_view| partition_view.all_in_sync() && partition_view.isr.len() == nodes);
             has_full_isr.then(|| partitions[&partition].leader)
         };
         eventually("all replicas are in sync", IN_SYNC_TIMEOUT, || in_sync_leader().is_some());
@@ -199,11 +203,11 @@ impl Side {
     }
 
     /// Creates a topic with a replica on each node.
-    pub fn create(&self, topic: &str, partitions: i32, configs: &[(&str, &str)]) {
+    pub fn create_topic(&self, topic: &str, partitions: i32, configs: &[(&str, &str)]) {
         let addresses = self.addresses();
         let mut connection = Connection::open(&addresses[0]);
         let replicas = i16::try_from(addresses.len()).expect("a few nodes");
-        let code = create_replicated_code(&mut connection, topic, partitions, replicas, configs);
+        let code = try_create_replicated(&mut connection, topic, partitions, replicas, configs);
         assert_eq!(code, 0, "cannot create topic {topic}");
         let _ = self.wait_for_in_sync_leader(topic, 0);
     }
@@ -213,7 +217,7 @@ impl Side {
         match &mut self.nodes {
             Nodes::One(broker) => broker.kill(),
             Nodes::Three(cluster) => cluster.kill(id),
-            Nodes::Kafka(kafka) => kafka.kill(number(id)),
+            Nodes::Kafka(kafka) => kafka.kill(node_number(id)),
         }
     }
 
@@ -222,7 +226,7 @@ impl Side {
         match &mut self.nodes {
             Nodes::One(broker) => broker.stop_cleanly(),
             Nodes::Three(cluster) => drop(cluster.stop(id).as_secs()),
-            Nodes::Kafka(kafka) => kafka.stop(number(id)),
+            Nodes::Kafka(kafka) => kafka.stop(node_number(id)),
         }
     }
 
@@ -233,11 +237,11 @@ impl Side {
             Nodes::One(broker) => drop(broker.restart().as_secs()),
             Nodes::Three(cluster) => {
                 cluster.restart(id);
-                cluster.wait_formed(FORM_TIMEOUT);
+                cluster.wait_formed(FORMATION_TIMEOUT);
             }
             Nodes::Kafka(kafka) => {
-                kafka.spawn(number(id));
-                kafka.wait_until_ready(number(id));
+                kafka.spawn(node_number(id));
+                kafka.wait_until_ready(node_number(id));
             }
         }
         started.elapsed()
@@ -249,7 +253,7 @@ impl Side {
     }
 
     /// Returns the combined CPU use of all nodes over `time`, in percent of a core, while no load runs.
-    pub fn idle_percent(&mut self, time: Duration) -> f64 {
+    pub fn measure_idle_cpu_percent(&mut self, time: Duration) -> f64 {
         let before = self.cpu_seconds();
         std::thread::sleep(time);
         (self.cpu_seconds() - before) / time.as_secs_f64() * 100.0
@@ -258,7 +262,7 @@ impl Side {
     /// Waits, for a limited time, until the nodes have finished their background work.
     pub fn wait_until_idle(&mut self) {
         let deadline = Instant::now() + IDLE_TIMEOUT;
-        while self.idle_percent(IDLE_WINDOW) > IDLE_PERCENT_MAX && Instant::now() < deadline {}
+        while self.measure_idle_cpu_percent(IDLE_WINDOW) > IDLE_PERCENT_MAX && Instant::now() < deadline {}
     }
 
     /// Returns the highest resident memory of any node, in MiB.
@@ -285,7 +289,7 @@ impl Side {
         let text = std::fs::read_to_string(&output).expect("chronik-bench writes its report");
         let report = serde_json::from_str(&text).expect("the report is JSON");
         if self.tls.is_some() {
-            secured::check(&report);
+            secured::assert_tls_parameters(&report);
         }
         report
     }
@@ -293,7 +297,7 @@ impl Side {
     /// Creates `topics` single-partition topics, with a replica on each node, from `threads` connections.
     /// Returns the time until all of them have leaders.
     #[must_use]
-    pub fn create_many(&self, topics: usize, threads: usize) -> Duration {
+    pub fn create_many_topics(&self, topics: usize, threads: usize) -> Duration {
         let (started, addresses) = (Instant::now(), self.addresses());
         let replicas = i16::try_from(addresses.len()).expect("a few nodes");
         std::thread::scope(|scope| {
@@ -302,24 +306,24 @@ impl Side {
                 scope.spawn(move || {
                     for n in (thread..topics).step_by(threads) {
                         let name = format!("many-{n}");
-                        let code = create_replicated_code(&mut connection, &name, 1, replicas, &[]);
+                        let code = try_create_replicated(&mut connection, &name, 1, replicas, &[]);
                         assert_eq!(code, 0, "cannot create topic {name}");
                     }
                 });
             }
         });
-        let led = |view: View| {
+        let count_topics_with_leaders = |view: View| {
             let names = view.topics.keys().filter(|name| name.starts_with("many-"));
             names.filter(|name| view.leaders(name).is_some()).count()
         };
         eventually("all topics have leaders", IN_SYNC_TIMEOUT, || {
-            self.view().is_some_and(|view| led(view) == topics)
+            self.view().is_some_and(|view| count_topics_with_leaders(view) == topics)
         });
         started.elapsed()
     }
 }
 
-fn number(id: i32) -> usize {
+fn node_number(id: i32) -> usize {
     usize::try_from(id).expect("node ids are positive")
 }
 
@@ -330,7 +334,7 @@ pub fn cpu_seconds(process_id: u32) -> f64 {
     // The command name is in parentheses and may contain any character. utime and stime are the 12th and 13th
     // fields after it.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks = |at: usize| fields[at].parse::<f64>().expect("a number");
+    let ticks = |index: usize| fields[index].parse::<f64>().expect("a number");
     // SAFETY: sysconf has no preconditions and only reads a system constant.
     let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
     #[allow(clippy::cast_precision_loss, reason = "the value is typically 100")]

@@ -2,7 +2,7 @@
 //! their ratio, and whether the target was met.
 
 use super::chart::Chart;
-use super::side::Kind;
+use super::side::SystemKind;
 use super::{Metric, Pairing, Target};
 
 /// Number of cells for each pair of configurations. The last one is the target.
@@ -14,7 +14,7 @@ const SATURATED_NOTE: &str = "† The machine was saturated in at least one roun
 #[derive(Debug)]
 pub struct Table {
     /// The system that chronik is compared with.
-    peer: Kind,
+    reference_system: SystemKind,
     pub(super) chart: Chart,
     rows: Vec<Row>,
     notes: Vec<String>,
@@ -34,37 +34,37 @@ struct Row {
 struct Pair {
     target: Option<Target>,
     chronik: Vec<f64>,
-    peer: Vec<f64>,
+    reference: Vec<f64>,
     /// Whether the machine was saturated in a run of chronik, and in one of the peer.
     saturated: [bool; 2],
 }
 
 impl Table {
-    /// Creates an empty table that compares chronik with `peer`.
+    /// Creates an empty table that compares chronik with `reference`.
     #[must_use]
-    pub fn against(peer: Kind) -> Self {
-        Self { peer, chart: Chart::default(), rows: Vec::new(), notes: Vec::new() }
+    pub fn new(reference: SystemKind) -> Self {
+        Self { reference_system: reference, chart: Chart::default(), rows: Vec::new(), notes: Vec::new() }
     }
 
     /// Adds a metric to its row.
-    pub fn add(&mut self, pairing: Pairing, kind: Kind, metric: Metric) {
-        let same = |row: &Row| row.scenario == metric.scenario && row.measure == metric.measure;
-        let at = self.rows.iter().position(same).unwrap_or_else(|| {
-            let (scenario, measure, unit) = (metric.scenario, metric.measure, metric.unit);
+    pub fn add(&mut self, pairing: Pairing, kind: SystemKind, metric: Metric) {
+        let is_same_row = |row: &Row| row.scenario == metric.scenario && row.measure == metric.name;
+        let index = self.rows.iter().position(is_same_row).unwrap_or_else(|| {
+            let (scenario, measure, unit) = (metric.scenario, metric.name, metric.unit);
             self.rows.push(Row { scenario, measure, unit, pairs: Default::default() });
             self.rows.len() - 1
         });
-        let pair = &mut self.rows[at].pairs[pairing as usize];
-        pair.target = pair.target.or(metric.target).filter(|_| self.peer == Kind::Kafka);
-        pair.saturated[usize::from(kind != Kind::Chronik)] |= metric.is_saturated;
+        let pair = &mut self.rows[index].pairs[pairing as usize];
+        pair.target = pair.target.or(metric.target).filter(|_| self.reference_system == SystemKind::Kafka);
+        pair.saturated[usize::from(kind != SystemKind::Chronik)] |= metric.is_saturated;
         match kind {
-            Kind::Chronik => pair.chronik.push(metric.value),
-            Kind::Kafka | Kind::Baseline => pair.peer.push(metric.value),
+            SystemKind::Chronik => pair.chronik.push(metric.value),
+            SystemKind::Kafka | SystemKind::Baseline => pair.reference.push(metric.value),
         }
     }
 
     /// Adds a paragraph below the tables.
-    pub fn note(&mut self, text: String) {
+    pub fn add_note(&mut self, text: String) {
         self.notes.push(text);
     }
 
@@ -99,9 +99,14 @@ impl Table {
             return None;
         }
         let headings = pairings.iter().flat_map(|pairing| {
-            [pairing.column(Kind::Chronik), pairing.column(self.peer), "ratio", "target"]
-                .into_iter()
-                .take(cell_count)
+            [
+                pairing.column_heading(SystemKind::Chronik),
+                pairing.column_heading(self.reference_system),
+                "ratio",
+                "target",
+            ]
+            .into_iter()
+            .take(cell_count)
         });
         let headings: Vec<&str> = headings.collect();
         let mut text = format!(
@@ -125,34 +130,39 @@ impl Table {
 
 impl Pair {
     fn is_empty(&self) -> bool {
-        self.chronik.is_empty() && self.peer.is_empty()
+        self.chronik.is_empty() && self.reference.is_empty()
     }
 
     /// Returns four cells: chronik's median, Kafka's median, their ratio, and the target with whether it was
     /// met.
     fn cells(&self, unit: &str) -> [String; CELLS] {
-        let (chronik, peer) = (median(&self.chronik), median(&self.peer));
-        let comparable = chronik.zip(peer).filter(|(_, theirs)| *theirs > 0.0);
+        let (chronik, reference) = (median(&self.chronik), median(&self.reference));
+        let comparable = chronik.zip(reference).filter(|(_, theirs)| *theirs > 0.0);
         let ratio = comparable.map(|(ours, theirs)| ours / theirs);
         let cell = |value: Option<f64>, unit: &str| {
-            value
-                .map_or("–".to_string(), |value| format!("{} {unit}", number(value)).trim_end().to_string())
+            value.map_or("–".to_string(), |value| {
+                format!("{} {unit}", format_number(value)).trim_end().to_string()
+            })
         };
         let result = self.target.map_or(String::new(), |target| target_result(target, chronik, ratio));
         let marks = self.saturated.map(|is_saturated| if is_saturated { " †" } else { "" });
-        [cell(chronik, unit) + marks[0], cell(peer, unit) + marks[1], cell(ratio, "×"), result]
+        [cell(chronik, unit) + marks[0], cell(reference, unit) + marks[1], cell(ratio, "×"), result]
     }
 }
 
 fn target_result(target: Target, chronik: Option<f64>, ratio: Option<f64>) -> String {
     let (target_text, met) = match target {
-        Target::AtLeast(wanted) => (format!("≥ {} ×", number(wanted)), ratio.map(|ratio| ratio >= wanted)),
-        Target::AtMost(wanted) => (format!("≤ {} ×", number(wanted)), ratio.map(|ratio| ratio <= wanted)),
+        Target::AtLeast(wanted) => {
+            (format!("≥ {} ×", format_number(wanted)), ratio.map(|ratio| ratio >= wanted))
+        }
+        Target::AtMost(wanted) => {
+            (format!("≤ {} ×", format_number(wanted)), ratio.map(|ratio| ratio <= wanted))
+        }
         Target::AtLeastAbsolute(wanted) => {
-            (format!("≥ {}", number(wanted)), chronik.map(|value| value >= wanted))
+            (format!("≥ {}", format_number(wanted)), chronik.map(|value| value >= wanted))
         }
         Target::AtMostAbsolute(wanted) => {
-            (format!("≤ {}", number(wanted)), chronik.map(|value| value <= wanted))
+            (format!("≤ {}", format_number(wanted)), chronik.map(|value| value <= wanted))
         }
     };
     match met {
@@ -176,14 +186,14 @@ pub(super) fn median(values: &[f64]) -> Option<f64> {
 
 /// Formats a value with about three significant digits, and with thousands separators if it is large.
 #[must_use]
-pub fn number(value: f64) -> String {
+pub fn format_number(value: f64) -> String {
     match value.abs() {
         0.0 => "0".to_string(),
         size if size >= 100.0 => {
             let digits = format!("{value:.0}");
             let mut grouped = String::new();
-            for (at, digit) in digits.chars().enumerate() {
-                if at > 0 && (digits.len() - at) % 3 == 0 && digits.as_bytes()[at - 1] != b'-' {
+            for (index, digit) in digits.chars().enumerate() {
+                if index > 0 && (digits.len() - index) % 3 == 0 && digits.as_bytes()[index - 1] != b'-' {
                     grouped.push(',');
                 }
                 grouped.push(digit);
@@ -202,18 +212,18 @@ mod tests {
 
     #[test]
     fn medians_ratios_and_targets() {
-        let mut table = Table::against(Kind::Kafka);
-        let metric = |value| Metric::new("s", "m", "ms", value).targets(Target::AtMost(0.6));
+        let mut table = Table::new(SystemKind::Kafka);
+        let metric = |value| Metric::new("s", "m", "ms", value).with_target(Target::AtMost(0.6));
         for value in [1.0, 9.0, 2.0] {
-            table.add(Pairing::Defaults, Kind::Chronik, metric(value));
+            table.add(Pairing::Defaults, SystemKind::Chronik, metric(value));
         }
         for value in [4.0, 6.0] {
-            table.add(Pairing::Defaults, Kind::Kafka, metric(value));
+            table.add(Pairing::Defaults, SystemKind::Kafka, metric(value));
         }
         table.add(
             Pairing::Defaults,
-            Kind::Chronik,
-            Metric::new("s", "n", "msg/s", 1_234_567.0).targets(Target::AtLeast(2.0)),
+            SystemKind::Chronik,
+            Metric::new("s", "n", "msg/s", 1_234_567.0).with_target(Target::AtLeast(2.0)),
         );
         let text = table.markdown();
         let rows: Vec<&str> = text.lines().skip(2).collect();
@@ -224,15 +234,15 @@ mod tests {
 
     #[test]
     fn produce_loads_have_four_columns_and_a_ratio_for_each_pair() {
-        let mut table = Table::against(Kind::Kafka);
+        let mut table = Table::new(SystemKind::Kafka);
         for (pairing, chronik, kafka, target) in
             [(Pairing::Durable, 6.0, 2.0, 3.0), (Pairing::Cached, 8.0, 8.0, 1.2)]
         {
-            let metric = |value| Metric::new("A", "rate", "", value).targets(Target::AtLeast(target));
-            table.add(pairing, Kind::Chronik, metric(chronik));
-            table.add(pairing, Kind::Kafka, metric(kafka));
+            let metric = |value| Metric::new("A", "rate", "", value).with_target(Target::AtLeast(target));
+            table.add(pairing, SystemKind::Chronik, metric(chronik));
+            table.add(pairing, SystemKind::Kafka, metric(kafka));
         }
-        table.note("A note.".to_string());
+        table.add_note("A note.".to_string());
         let expected = "| scenario | | chronik, durable | Kafka, `flush.messages=1` | ratio | target \
             | chronik, `write.caching=true` | Kafka, defaults | ratio | target |\n\
             |---|---|---|---|---|---|---|---|---|---|\n\
@@ -248,10 +258,10 @@ mod tests {
 
     #[test]
     fn a_baseline_has_no_targets_and_saturated_runs_are_marked() {
-        let mut table = Table::against(Kind::Baseline);
-        let metric = Metric::new("s", "m", "ms", 1.0).targets(Target::AtMost(0.5));
-        table.add(Pairing::Defaults, Kind::Chronik, metric.clone());
-        table.add(Pairing::Defaults, Kind::Baseline, Metric { is_saturated: true, ..metric });
+        let mut table = Table::new(SystemKind::Baseline);
+        let metric = Metric::new("s", "m", "ms", 1.0).with_target(Target::AtMost(0.5));
+        table.add(Pairing::Defaults, SystemKind::Chronik, metric.clone());
+        table.add(Pairing::Defaults, SystemKind::Baseline, Metric { is_saturated: true, ..metric });
         let text = table.markdown();
         assert!(text.contains("| chronik | baseline |") && text.ends_with(SATURATED_NOTE), "{text}");
         assert!(text.contains("| 1.00 ms | 1.00 ms † | 1.00 × |  |"), "{text}");
@@ -268,7 +278,7 @@ mod tests {
             (-1234.0, "-1,234"),
         ];
         for (value, text) in cases {
-            assert_eq!(number(value), text);
+            assert_eq!(format_number(value), text);
         }
     }
 }

@@ -27,18 +27,18 @@ const CLUSTER_RUNS_MAX: usize = 48;
 
 /// The warm-up rule of one side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum WarmUp {
+pub(super) enum WarmUpRule {
     /// One node, or nodes without a JVM.
     Short,
     /// Three nodes of Apache Kafka.
     KafkaCluster,
 }
 
-impl WarmUp {
+impl WarmUpRule {
     /// Duration of one warm-up run.
     pub(super) fn run_time(self, plan: &Plan) -> Duration {
         match self {
-            Self::Short => plan.load,
+            Self::Short => plan.load_duration,
             Self::KafkaCluster => CLUSTER_RUN_TIME,
         }
     }
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn a_side_is_warm_once_it_gets_no_faster() {
-        let is_warm = |rates: &[f64]| WarmUp::Short.is_warm(rates);
+        let is_warm = |rates: &[f64]| WarmUpRule::Short.is_warm(rates);
         assert!(!is_warm(&[]));
         assert!(!is_warm(&[100.0, 100.0, 100.0]));
         assert!(is_warm(&[100.0, 100.0, 104.0, 90.0]));
@@ -88,10 +88,10 @@ mod tests {
     #[test]
     fn a_kafka_cluster_is_not_warm_while_its_rate_rises_slowly() {
         let mut rates: Vec<f64> = (100..120).map(f64::from).collect();
-        assert!(WarmUp::Short.is_warm(&rates));
-        assert!(!WarmUp::KafkaCluster.is_warm(&rates));
+        assert!(WarmUpRule::Short.is_warm(&rates));
+        assert!(!WarmUpRule::KafkaCluster.is_warm(&rates));
         rates.extend([120.0; 9]);
-        assert!(WarmUp::KafkaCluster.is_warm(&rates));
-        assert!(!WarmUp::KafkaCluster.is_warm(&[100.0; 11]));
+        assert!(WarmUpRule::KafkaCluster.is_warm(&rates));
+        assert!(!WarmUpRule::KafkaCluster.is_warm(&[100.0; 11]));
     }
 }

@@ -27,13 +27,13 @@ pub struct Page {
 #[must_use]
 pub fn pages() -> Vec<Page> {
     let mut found = Vec::new();
-    files_below(&paths::repository(), "md", &mut found);
+    collect_files(&paths::repository(), "md", &mut found);
     found.iter().map(|path| Page::read(path)).collect()
 }
 
-/// Collects the files under `directory` that have the extension `ending`, in sorted order. Skips hidden
+/// Collects the files under `directory` that have the extension `wanted_extension`, in sorted order. Skips hidden
 /// directories.
-pub fn files_below(directory: &Path, ending: &str, found: &mut Vec<PathBuf>) {
+pub fn collect_files(directory: &Path, wanted_extension: &str, found: &mut Vec<PathBuf>) {
     let entries = fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable directory").path()).collect();
     paths.sort();
@@ -41,9 +41,9 @@ pub fn files_below(directory: &Path, ending: &str, found: &mut Vec<PathBuf>) {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if path.is_dir() {
             if !name.starts_with('.') && !SKIPPED_DIRECTORIES.contains(&name.as_str()) {
-                files_below(&path, ending, found);
+                collect_files(&path, wanted_extension, found);
             }
-        } else if path.extension().is_some_and(|extension| extension == ending) {
+        } else if path.extension().is_some_and(|extension| extension == wanted_extension) {
             found.push(path);
         }
     }
@@ -58,12 +58,12 @@ impl Page {
 
     /// Reads the page at `path`, relative to the repository root.
     #[must_use]
-    pub fn at(path: &str) -> Self {
+    pub fn load(path: &str) -> Self {
         Self::read(&paths::repository().join(path))
     }
 
     /// Returns the lines outside code blocks, each with its line number.
-    fn prose(&self) -> impl Iterator<Item = (usize, &str)> {
+    fn prose_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         let mut in_code = false;
         (1..).zip(self.text.lines()).filter(move |(_, line)| {
             let is_fence = line.trim_start().starts_with("```");
@@ -95,7 +95,7 @@ impl Page {
     #[must_use]
     pub fn links(&self) -> Vec<(usize, String)> {
         let mut links = Vec::new();
-        for (number, line) in self.prose() {
+        for (number, line) in self.prose_lines() {
             // After splitting at backticks, every second piece is inline code, which is skipped.
             let text: String = line.split('`').step_by(2).collect::<Vec<_>>().join("`");
             let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
@@ -107,12 +107,14 @@ impl Page {
     /// Returns the anchors of the headings.
     #[must_use]
     pub fn anchors(&self) -> Vec<String> {
-        let headings = self.prose().filter_map(|(_, line)| {
+        let headings = self.prose_lines().filter_map(|(_, line)| {
             line.starts_with('#').then(|| line.trim_start_matches('#').strip_prefix(' ')).flatten()
         });
-        let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
+        let is_anchor_char = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
         headings
-            .map(|text| text.to_lowercase().chars().filter(kept).collect::<String>().replace(' ', "-"))
+            .map(|text| {
+                text.to_lowercase().chars().filter(is_anchor_char).collect::<String>().replace(' ', "-")
+            })
             .collect()
     }
 
@@ -157,7 +159,7 @@ impl Page {
 
 /// Splits a shell command into words and removes the quotes. Performs no expansions.
 #[must_use]
-pub fn words(command: &str) -> Vec<String> {
+pub fn split_shell_words(command: &str) -> Vec<String> {
     let mut words = Vec::new();
     let (mut word, mut quote) = (None::<String>, None);
     for c in command.chars() {

@@ -9,7 +9,7 @@ use chronik_core::config::tables::{broker_configs, group_configs, topic_configs}
 use chronik_net::codec::SUPPORTED;
 use clap::{Arg, Command, CommandFactory as _};
 
-use super::files_below;
+use super::collect_files;
 use crate::paths;
 
 /// Renders a Markdown table.
@@ -29,17 +29,17 @@ fn table<const COLUMNS: usize>(
 #[must_use]
 pub fn apis() -> String {
     let rows = SUPPORTED.iter().map(|range| {
-        let served = match range.served_min == range.max {
+        let versions = match range.served_min == range.max {
             true => range.max.to_string(),
             false => format!("{} to {}", range.served_min, range.max),
         };
-        [range.api.key().to_string(), range.api.name().to_owned(), served]
+        [range.api.key().to_string(), range.api.name().to_owned(), versions]
     });
     table(["key", "API", "versions"], rows)
 }
 
 /// Formats the default value of a config for the manual.
-fn default(definition: &ConfigDefinition) -> String {
+fn format_default(definition: &ConfigDefinition) -> String {
     match definition.default {
         None => "none".to_owned(),
         Some("") => "empty".to_owned(),
@@ -51,19 +51,19 @@ fn default(definition: &ConfigDefinition) -> String {
 /// Renders the table of topic configs, including those that are accepted but ignored.
 #[must_use]
 pub fn topics() -> String {
-    let taken = topic_configs().iter().filter(|config| config.support != Support::Unsupported);
-    let rows =
-        taken.map(|config| [format!("`{}`", config.name), default(config), config.documentation.to_owned()]);
+    let accepted_configs = topic_configs().iter().filter(|config| config.support != Support::Unsupported);
+    let rows = accepted_configs.map(|config| {
+        [format!("`{}`", config.name), format_default(config), config.documentation.to_owned()]
+    });
     table(["topic config", "default", "meaning"], rows)
 }
 
 /// Renders the table of group configs.
 #[must_use]
 pub fn groups() -> String {
-    let rows = group_configs()
-        .iter()
-        .filter(|config| config.support != Support::Unsupported)
-        .map(|config| [format!("`{}`", config.name), default(config), config.documentation.to_owned()]);
+    let rows = group_configs().iter().filter(|config| config.support != Support::Unsupported).map(|config| {
+        [format!("`{}`", config.name), format_default(config), config.documentation.to_owned()]
+    });
     table(["group config", "default", "meaning"], rows)
 }
 
@@ -75,7 +75,12 @@ pub fn brokers() -> String {
             UpdateMode::ReadOnly => "on restart",
             UpdateMode::PerBroker | UpdateMode::ClusterWide => "at runtime",
         };
-        [format!("`{}`", config.name), default(config), change.to_owned(), config.documentation.to_owned()]
+        [
+            format!("`{}`", config.name),
+            format_default(config),
+            change.to_owned(),
+            config.documentation.to_owned(),
+        ]
     });
     table(["broker config", "default", "can be changed", "meaning"], rows)
 }
@@ -97,44 +102,44 @@ pub fn commands() -> String {
     server.build();
     let mut text = String::new();
     for command in server.get_subcommands_mut().filter(|command| command.get_name() != "help") {
-        describe(command, 2, &mut text);
+        render_command(command, 2, &mut text);
     }
     text
 }
 
 /// Renders one command and its subcommands. Flags shared by all subcommands are listed with the parent
 /// command.
-fn describe(command: &mut Command, level: usize, text: &mut String) {
+fn render_command(command: &mut Command, level: usize, text: &mut String) {
     let name =
         command.get_bin_name().unwrap_or(command.get_name()).trim_start_matches("chronik-server ").to_owned();
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
-    text.push_str(&format!("{} {name}\n\n{}\n\n", "#".repeat(level), sentence(&about)));
+    text.push_str(&format!("{} {name}\n\n{}\n\n", "#".repeat(level), with_full_stop(&about)));
     let is_group = command.has_subcommands();
     if !is_group {
         let usage = command.render_usage().to_string();
         text.push_str(&format!("```text\n{}\n```\n\n", usage.trim_start_matches("Usage: ").trim()));
     }
-    let own = |argument: &&Arg| {
+    let is_listed = |argument: &&Arg| {
         let is_help = matches!(argument.get_id().as_str(), "help" | "version");
         // Shared flags are listed with the parent command. A top-level command has no shared flags.
         let is_shared = argument.is_global_set() && !is_group && level > 2;
         !is_help && !argument.is_hide_set() && !is_shared
     };
-    let rows: Vec<[String; 2]> = command.get_arguments().filter(own).map(argument).collect();
+    let rows: Vec<[String; 2]> = command.get_arguments().filter(is_listed).map(argument_row).collect();
     if !rows.is_empty() {
         let head = if is_group { "flag for all subcommands" } else { "argument" };
         text.push_str(&table([head, "meaning"], rows));
         text.push('\n');
     }
-    if let Some(more) = command.get_after_long_help().or(command.get_after_help()) {
-        text.push_str(&format!("```text\n{}\n```\n\n", more.to_string().trim()));
+    if let Some(after_help) = command.get_after_long_help().or(command.get_after_help()) {
+        text.push_str(&format!("```text\n{}\n```\n\n", after_help.to_string().trim()));
     }
-    for below in command.get_subcommands_mut().filter(|command| command.get_name() != "help") {
-        describe(below, level + 1, text);
+    for subcommand in command.get_subcommands_mut().filter(|command| command.get_name() != "help") {
+        render_command(subcommand, level + 1, text);
     }
 }
 
-fn argument(argument: &Arg) -> [String; 2] {
+fn argument_row(argument: &Arg) -> [String; 2] {
     let values: Vec<String> =
         argument.get_value_names().unwrap_or_default().iter().map(|name| format!("{name}")).collect();
     let value = values.join(" ");
@@ -148,7 +153,7 @@ fn argument(argument: &Arg) -> [String; 2] {
             format!("{}{value}", flags.join(", "))
         }
     };
-    let mut meaning = sentence(&argument.get_help().map(ToString::to_string).unwrap_or_default());
+    let mut meaning = with_full_stop(&argument.get_help().map(ToString::to_string).unwrap_or_default());
     let defaults: Vec<String> =
         argument.get_default_values().iter().map(|value| format!("`{}`", value.to_string_lossy())).collect();
     if takes_value && !defaults.is_empty() {
@@ -163,7 +168,7 @@ fn argument(argument: &Arg) -> [String; 2] {
 }
 
 /// Restores the full stop that clap removes from the end of short help text.
-fn sentence(text: &str) -> String {
+fn with_full_stop(text: &str) -> String {
     let text = text.trim();
     if text.is_empty() || text.ends_with(['.', ':', '`']) { text.to_owned() } else { format!("{text}.") }
 }
@@ -173,20 +178,20 @@ fn sentence(text: &str) -> String {
 #[must_use]
 pub fn metrics() -> String {
     let mut files = Vec::new();
-    files_below(&paths::repository().join("core/src/admin"), "rs", &mut files);
+    collect_files(&paths::repository().join("core/src/admin"), "rs", &mut files);
     let mut series: BTreeMap<String, [String; 2]> = BTreeMap::new();
     for file in files.iter().filter(|file| !file.ends_with("tests.rs")) {
         let source = fs::read_to_string(file).expect("a source file can be read");
         let source = source.split("#[cfg(test)]").next().unwrap_or_default();
         // After splitting at double quotes, every second piece is a string literal.
         let pieces: Vec<&str> = source.split('"').collect();
-        for at in (1..pieces.len().saturating_sub(2)).step_by(2) {
-            let (name, between, help) = (pieces[at], pieces[at + 1].trim(), pieces[at + 2]);
+        for index in (1..pieces.len().saturating_sub(2)).step_by(2) {
+            let (name, between, help) = (pieces[index], pieces[index + 1].trim(), pieces[index + 2]);
             let is_series = name.starts_with("chronik_") || name.starts_with("process_");
             if !is_series || between != "," {
                 continue;
             }
-            let kind = match pieces[at - 1].trim_end().ends_with("histogram(") {
+            let kind = match pieces[index - 1].trim_end().ends_with("histogram(") {
                 true => "histogram",
                 false if name.ends_with("_total") => "counter",
                 false => "gauge",

@@ -36,9 +36,9 @@ pub struct Send {
     /// Value of the record.
     pub value: u64,
     /// Time at which the client accepted the record, measured from the start of the history.
-    pub invoked: Duration,
+    pub invoked_at: Duration,
     /// Time at which the response arrived.
-    pub completed: Duration,
+    pub completed_at: Duration,
     /// Outcome of the send.
     pub outcome: Outcome,
 }
@@ -50,7 +50,7 @@ pub struct Poll {
     pub consumer: u32,
     /// Counter that increases whenever this consumer gets a new assignment or seeks. While the counter is
     /// unchanged, the consumer's positions may only move forward.
-    pub assignment: u64,
+    pub assignment_number: u64,
     /// Source partition.
     pub topic_partition: TopicPartition,
     /// Offset and value of each record.
@@ -66,7 +66,7 @@ pub struct History {
     /// All polls. The polls of one consumer are in the order in which they happened.
     pub polls: Vec<Poll>,
     /// Offset and value of every record in each partition, read after all faults have healed.
-    pub last_reads: Vec<(TopicPartition, Vec<(i64, u64)>)>,
+    pub final_reads: Vec<(TopicPartition, Vec<(i64, u64)>)>,
 }
 
 /// A history that several clients write to concurrently.
@@ -90,21 +90,21 @@ impl Recorder {
     }
 
     /// Records all sends of a producer.
-    pub fn sends(&self, sends: Vec<Send>) {
-        self.with(|history| history.sends.extend(sends));
+    pub fn record_sends(&self, sends: Vec<Send>) {
+        self.with_history(|history| history.sends.extend(sends));
     }
 
     /// Records all polls of a consumer.
-    pub fn polls(&self, polls: Vec<Poll>) {
-        self.with(|history| history.polls.extend(polls));
+    pub fn record_polls(&self, polls: Vec<Poll>) {
+        self.with_history(|history| history.polls.extend(polls));
     }
 
     /// Records the final read of a partition.
-    pub fn last_read(&self, topic_partition: TopicPartition, records: Vec<(i64, u64)>) {
-        self.with(|history| history.last_reads.push((topic_partition, records)));
+    pub fn record_final_read(&self, topic_partition: TopicPartition, records: Vec<(i64, u64)>) {
+        self.with_history(|history| history.final_reads.push((topic_partition, records)));
     }
 
-    fn with<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {
+    fn with_history<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {
         change(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }
 

@@ -106,7 +106,7 @@ impl<'a> Pods<'a> {
                 |pod: &&&Value| selector.iter().all(|(key, value)| pod["metadata"]["labels"][key] == *value);
             let selected: Vec<&Value> = pods.iter().filter(is_selected).copied().collect();
             let first = selected.first().unwrap_or_else(|| panic!("{} selects no pod", name(service)));
-            items(&spec["ports"]).iter().for_each(|one| _ = port(first, &one["targetPort"]));
+            items(&spec["ports"]).iter().for_each(|port_spec| _ = port(first, &port_spec["targetPort"]));
             let external = text(&service["metadata"]["annotations"]["host"]);
             hosts += &format!("{} {}.{domain} {external}\n", address(first), name(service));
             if spec["clusterIP"] == "None" && spec["publishNotReadyAddresses"] == true {
@@ -197,13 +197,13 @@ pub fn image_variables() -> BTreeMap<String, String> {
 /// Creates the directory of a pod's volume. As under the kubelet, it belongs to root and the pod's `fsGroup`.
 fn create_volume(bundle: &Path, pod: &Value, volume: &str, objects: &[Value]) -> PathBuf {
     let number = |value: &Value| value.as_u64().and_then(|number| u32::try_from(number).ok());
-    let share = |path: &Path, mode: u32| {
+    let set_owner_and_mode = |path: &Path, mode: u32| {
         chown(path, Some(0), number(&pod["spec"]["securityContext"]["fsGroup"])).expect("root may chown");
         fs::set_permissions(path, Permissions::from_mode(mode)).expect("root may chmod");
     };
     let directory = bundle.join(format!("volume-{volume}"));
     fs::create_dir(&directory).expect("the directory can be created");
-    share(&directory, 0o2775);
+    set_owner_and_mode(&directory, 0o2775);
     let spec = items(&pod["spec"]["volumes"]).iter().find(|spec| spec["name"] == volume);
     let spec = spec.unwrap_or_else(|| panic!("there is no volume {volume}"));
     for (kind, source, key) in
@@ -219,7 +219,7 @@ fn create_volume(bundle: &Path, pod: &Value, volume: &str, objects: &[Value]) ->
                 let decoded = Command::new("base64").arg("--decode").arg(&path).output();
                 fs::write(&path, decoded.expect("base64 starts").stdout).expect("the file can be written");
             }
-            share(&path, number(&source["defaultMode"]).expect("the API server sets a mode"));
+            set_owner_and_mode(&path, number(&source["defaultMode"]).expect("the API server sets a mode"));
         }
     }
     directory
@@ -243,6 +243,6 @@ fn address(pod: &Value) -> String {
 
 /// Returns the number of a named port.
 fn port<'a>(pod: &'a Value, port: &Value) -> &'a Value {
-    let found = items(&container(pod)["ports"]).iter().find(|one| one["name"] == *port);
+    let found = items(&container(pod)["ports"]).iter().find(|port_spec| port_spec["name"] == *port);
     &found.unwrap_or_else(|| panic!("{} has no port {port}", name(pod)))["containerPort"]
 }

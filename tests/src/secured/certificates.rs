@@ -26,42 +26,43 @@ pub enum Validity {
     Expired,
 }
 
-/// Issues a client certificate, signed by the CA whose `ca.pem` and `ca.key` are in `authority`.
+/// Issues a client certificate, signed by the CA whose `ca.pem` and `ca.key` are in `ca_directory`.
 #[must_use]
-pub fn issue(authority: &Path, directory: &Path, name: &str, time: Validity) -> Files {
+pub fn issue(ca_directory: &Path, directory: &Path, name: &str, validity: Validity) -> Files {
     let (certificate, key) =
-        sign(authority, params_with_name(name), time, vec![ExtendedKeyUsagePurpose::ClientAuth]);
+        sign(ca_directory, params_with_name(name), validity, vec![ExtendedKeyUsagePurpose::ClientAuth]);
     write(directory, name, &certificate, &key)
 }
 
 /// Replaces the node certificate that `security init` created. The new one is valid for only one day, so that
 /// the two can be distinguished.
-pub fn renew(authority: &Path, node: &Path) {
+pub fn renew(ca_directory: &Path, node: &Path) {
     let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut params = CertificateParams::new(hosts.to_vec()).expect("valid host names");
     params.distinguished_name = params_with_name(&hosts[0]).distinguished_name;
     let purposes = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let (certificate, key) = sign(authority, params, Validity::Valid, purposes);
+    let (certificate, key) = sign(ca_directory, params, Validity::Valid, purposes);
     write(node, "node", &certificate, &key);
 }
 
 fn sign(
-    authority: &Path,
+    ca_directory: &Path,
     mut params: CertificateParams,
-    time: Validity,
+    validity: Validity,
     purposes: Vec<ExtendedKeyUsagePurpose>,
 ) -> (String, KeyPair) {
-    let read = |file: &str| std::fs::read_to_string(authority.join(file)).expect("the CA's file can be read");
+    let read =
+        |file: &str| std::fs::read_to_string(ca_directory.join(file)).expect("the CA's file can be read");
     let key = KeyPair::from_pem(&read("ca.key")).expect("the CA's key");
     let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), key).expect("the CA's certificate");
     let now = std::time::SystemTime::UNIX_EPOCH.elapsed().expect("a clock past 1970");
     let day = Duration::from_secs(24 * 60 * 60);
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     params.not_before = epoch + (now - 2 * day);
-    params.not_after = epoch + if time == Validity::Expired { now - day } else { now + day };
+    params.not_after = epoch + if validity == Validity::Expired { now - day } else { now + day };
     params.extended_key_usages = purposes;
-    let own = KeyPair::generate().expect("a key");
-    (params.signed_by(&own, &issuer).expect("a certificate").pem(), own)
+    let key_pair = KeyPair::generate().expect("a key");
+    (params.signed_by(&key_pair, &issuer).expect("a certificate").pem(), key_pair)
 }
 
 /// Creates an unrelated CA, as `ca.pem` and `ca.key` in `directory`.

@@ -61,7 +61,7 @@ impl ClientSecurity {
             set("PASSWORD", password);
         }
         if self.protocol.ends_with("SSL") {
-            set("CA", &cluster.files().join("ca.pem").to_string_lossy());
+            set("CA", &cluster.security_directory().join("ca.pem").to_string_lossy());
         }
         if let Some(certificate) = certificate.filter(|_| self.listener == Listener::Mtls) {
             set("CERTIFICATE", &certificate.certificate.to_string_lossy());

@@ -19,7 +19,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(120);
 pub type ProducerProgram = (&'static str, Toolchain, fn() -> Command);
 
 /// The clients that re-authenticate before their session expires.
-pub const REAUTHENTICATING: [ProducerProgram; 3] =
+pub const REAUTHENTICATING_PRODUCERS: [ProducerProgram; 3] =
     [("java", Toolchain::Java, java), ("franz-go", Toolchain::Go, go), ("kafkajs", Toolchain::Node, node)];
 
 /// One running producer program.
@@ -52,13 +52,13 @@ impl Load {
         let mut process = Process::spawn(topic, &mut command).expect("the program starts");
         let output = process.child().stdout.take().expect("standard output is a pipe");
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
-        let found = Arc::clone(&acknowledged);
+        let shared_acknowledged = Arc::clone(&acknowledged);
         let reader = std::thread::spawn(move || {
             let mut text = String::new();
             for line in BufReader::new(output).lines() {
                 let line = line.expect("text");
                 match parse_ack(&line) {
-                    Some(record) => found.lock().expect("no thread panics").push(record),
+                    Some(record) => shared_acknowledged.lock().expect("no thread panics").push(record),
                     None => text += &(line + "\n"),
                 }
             }
@@ -69,17 +69,17 @@ impl Load {
 
     /// Returns the number of acknowledged records.
     #[must_use]
-    pub fn count(&self) -> usize {
+    pub fn acknowledged_count(&self) -> usize {
         self.acknowledged.lock().expect("no thread panics").len()
     }
 
     /// Waits until more records are acknowledged.
     pub fn wait_progress(&mut self, what: &str) {
-        let wanted = self.count() + 20;
+        let wanted = self.acknowledged_count() + 20;
         eventually(&format!("{} makes progress: {what}", self.topic), PROGRESS_TIMEOUT, || {
-            self.count() >= wanted || self.process.exited().is_some()
+            self.acknowledged_count() >= wanted || self.process.exit_status().is_some()
         });
-        assert!(self.count() >= wanted, "{} has exited: {what}", self.topic);
+        assert!(self.acknowledged_count() >= wanted, "{} has exited: {what}", self.topic);
     }
 
     /// Stops the program and asserts that it exits successfully. Then reads the whole topic and verifies its
@@ -98,10 +98,10 @@ impl Load {
         let read: Vec<(u64, u64)> =
             read.lines().map(|line| parse_pair(line, '=').expect("a record")).collect();
         for (index, (offset, value)) in read.iter().enumerate() {
-            let due = u64::try_from(index).expect("a small number");
+            let expected = u64::try_from(index).expect("a small number");
             assert_eq!(
                 (*offset, *value),
-                (due, due),
+                (expected, expected),
                 "{}: each value must be stored once, in order",
                 self.topic
             );
@@ -117,7 +117,7 @@ fn parse_ack(line: &str) -> Option<(u64, u64)> {
     parse_pair(line.strip_prefix("acked ")?, ' ')
 }
 
-fn parse_pair(text: &str, between: char) -> Option<(u64, u64)> {
-    let (first, second) = text.split_once(between)?;
+fn parse_pair(text: &str, separator: char) -> Option<(u64, u64)> {
+    let (first, second) = text.split_once(separator)?;
     Some((first.parse().ok()?, second.parse().ok()?))
 }

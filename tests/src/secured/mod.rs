@@ -22,7 +22,7 @@ use crate::cluster::logs;
 use crate::paths;
 use crate::process::{Process, eventually};
 pub use client_security::{CLIENT_SETUPS, ClientSecurity, Listener};
-pub use load::{Load, ProducerProgram, REAUTHENTICATING};
+pub use load::{Load, ProducerProgram, REAUTHENTICATING_PRODUCERS};
 use node::Ports;
 
 /// Time limit for the cluster to form. Forming takes only one election; the rest is a margin for a debug
@@ -42,7 +42,7 @@ pub struct Options {
     pub log: &'static str,
     /// A directory with two files: `keys.json`, the key set of the test OAuth issuer (named `ours`), and
     /// `secret`, the secret for delegation tokens.
-    pub tokens: Option<PathBuf>,
+    pub token_directory: Option<PathBuf>,
     /// Whether every node has a web console, whose address is in its server log. That of node 2 uses HTTPS.
     pub consoles: bool,
 }
@@ -57,7 +57,7 @@ impl Options {
             nodes,
             kafka: vec![("group.initial.rebalance.delay.ms", "200")],
             log: "info",
-            tokens: None,
+            token_directory: None,
             consoles: false,
         }
     }
@@ -92,7 +92,7 @@ impl SecuredCluster {
     #[must_use]
     pub fn start(name: &str, options: &Options) -> Self {
         let directory = paths::scratch(name);
-        let ports: BTreeMap<i32, Ports> = (1..=options.nodes).map(|id| (id, Ports::choose())).collect();
+        let ports: BTreeMap<i32, Ports> = (1..=options.nodes).map(|id| (id, Ports::allocate())).collect();
         let mut init = Command::new(server_binary());
         init.args(["security", "init", "--dir"]).arg(directory.path().join("secured"));
         for (id, ports) in &ports {
@@ -102,7 +102,11 @@ impl SecuredCluster {
         assert_success("security init", init.output().expect("chronik-server starts"));
         let mut cluster = Self { directory, ports, processes: BTreeMap::new(), expected_errors: Vec::new() };
         for (id, ports) in &cluster.ports {
-            node::adapt_node_file(&cluster.files().join(format!("node-{id}/node.toml")), *ports, options);
+            node::adapt_node_file(
+                &cluster.security_directory().join(format!("node-{id}/node.toml")),
+                *ports,
+                options,
+            );
         }
         for id in cluster.ids() {
             cluster.spawn(id);
@@ -119,7 +123,7 @@ impl SecuredCluster {
 
     /// Returns the directory that `security init` created.
     #[must_use]
-    pub fn files(&self) -> PathBuf {
+    pub fn security_directory(&self) -> PathBuf {
         self.directory.path().join("secured")
     }
 
@@ -132,13 +136,16 @@ impl SecuredCluster {
     /// Returns the administrator's client properties file, in the format of Kafka's tools.
     #[must_use]
     pub fn admin_properties(&self) -> PathBuf {
-        self.files().join("admin.properties")
+        self.security_directory().join("admin.properties")
     }
 
     /// Starts a node's process and does not wait.
     pub fn spawn(&mut self, id: i32) {
         let mut command = Command::new(server_binary());
-        command.arg("start").arg("--config").arg(self.files().join(format!("node-{id}/node.toml")));
+        command
+            .arg("start")
+            .arg("--config")
+            .arg(self.security_directory().join(format!("node-{id}/node.toml")));
         let process = Process::start(&format!("node {id}"), &mut command, &self.log_path(id));
         self.processes.insert(id, process.expect("chronik-server starts"));
     }
@@ -167,7 +174,7 @@ impl SecuredCluster {
     /// Returns the client address of a node's listener.
     #[must_use]
     pub fn address(&self, id: i32, listener: Listener) -> String {
-        format!("localhost:{}", self.ports[&id].of(listener))
+        format!("localhost:{}", self.ports[&id].listener_port(listener))
     }
 
     /// Returns the addresses of `listener` on all nodes, as a `bootstrap.servers` value.
@@ -194,8 +201,8 @@ impl SecuredCluster {
     pub fn add_user(&self, name: &str, password: &str) {
         let file = self.directory.path().join(format!("{name}.password"));
         std::fs::write(&file, password).expect("the password can be written");
-        let both = "--mechanism SCRAM-SHA-256 --mechanism SCRAM-SHA-512";
-        self.run_ok(&format!("user add {name} {both} --password-file {}", file.display()));
+        let mechanism_flags = "--mechanism SCRAM-SHA-256 --mechanism SCRAM-SHA-512";
+        self.run_ok(&format!("user add {name} {mechanism_flags} --password-file {}", file.display()));
     }
 
     /// Address of a node's admin endpoint, with the host name of its certificate.
@@ -207,7 +214,7 @@ impl SecuredCluster {
     /// Fetches `path` from a node's admin endpoint as the administrator.
     #[must_use]
     pub fn admin_page(&self, id: i32, path: &str) -> String {
-        let files = self.files();
+        let files = self.security_directory();
         let mut curl = Command::new("curl");
         curl.args(["--fail", "--silent", "--show-error", "--cacert"]).arg(files.join("ca.pem"));
         curl.arg("--cert").arg(files.join("admin.pem")).arg("--key").arg(files.join("admin.key"));
@@ -248,7 +255,7 @@ pub fn command_as(properties: &Path, words: &[&str]) -> Command {
 
 /// Returns the password in a client properties file that `chronik-server` wrote.
 #[must_use]
-pub fn password_in(properties: &Path) -> String {
+pub fn read_password(properties: &Path) -> String {
     let text = std::fs::read_to_string(properties).expect("the properties file can be read");
     let password = text.split("password=\"").nth(1).and_then(|rest| rest.split('"').next());
     password.expect("the properties file contains a password").to_owned()

@@ -17,12 +17,12 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    pub(super) fn choose() -> Self {
+    pub(super) fn allocate() -> Self {
         let [sasl_ssl, sasl_plaintext, mtls, raft, admin] = std::array::from_fn(|_| free_port());
         Self { sasl_ssl, sasl_plaintext, mtls, raft, admin }
     }
 
-    pub(super) fn of(self, listener: Listener) -> u16 {
+    pub(super) fn listener_port(self, listener: Listener) -> u16 {
         match listener {
             Listener::SaslSsl => self.sasl_ssl,
             Listener::SaslPlaintext => self.sasl_plaintext,
@@ -62,7 +62,7 @@ pub(super) fn adapt_node_file(file: &Path, ports: Ports, options: &Options) {
             "\n[listeners.{name}]\nbind = \"127.0.0.1:{port}\"\nadvertise = \"localhost:{port}\"\n{rest}\n"
         );
     }
-    if let Some(directory) = &options.tokens {
+    if let Some(directory) = &options.token_directory {
         let (keys, secret) = (directory.join("keys.json"), directory.join("secret"));
         adapted = adapted.replace("\"PLAIN\"", "\"OAUTHBEARER\"");
         adapted = adapted.replace("[users]\n", &format!("[users]\ntoken_secret = {secret:?}\n"));

@@ -24,7 +24,7 @@ const SEEK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member commits.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for finding the coordinator and for the coordinator to load its groups.
-const COMMITTED_TIMEOUT: Duration = Duration::from_secs(30);
+const OFFSET_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which the consumers keep running after the producers are told to stop.
 const DRAIN_TIME: Duration = Duration::from_millis(500);
 
@@ -52,12 +52,12 @@ struct Received {
     polls: Vec<Poll>,
     errors: Vec<String>,
     /// The next offset of each partition.
-    next: BTreeMap<TopicPartition, i64>,
+    next_offsets: BTreeMap<TopicPartition, i64>,
 }
 
 impl Received {
     /// Records the result of one poll.
-    fn take(
+    fn record_poll(
         &mut self,
         shared: &Shared,
         consumer: u32,
@@ -66,9 +66,9 @@ impl Received {
     ) {
         let message = match polled {
             Ok(message) => message,
-            Err(error) => return self.error(&error),
+            Err(error) => return self.record_error(&error),
         };
-        shared.read.fetch_add(1, Ordering::Relaxed);
+        shared.consumed.fetch_add(1, Ordering::Relaxed);
         let topic_partition = (message.topic().to_string(), message.partition());
         let value = message.payload().map(value_of);
         let Some(Ok(value)) = value else {
@@ -76,26 +76,31 @@ impl Received {
                 .push(format!("{topic_partition:?} at {}: not a record of this load", message.offset()));
             return;
         };
-        self.next.insert(topic_partition.clone(), message.offset() + 1);
+        self.next_offsets.insert(topic_partition.clone(), message.offset() + 1);
         let record = (message.offset(), value);
         match self.polls.last_mut() {
-            Some(poll) if poll.topic_partition == topic_partition && poll.assignment == assignment => {
+            Some(poll) if poll.topic_partition == topic_partition && poll.assignment_number == assignment => {
                 poll.records.push(record)
             }
-            _ => self.polls.push(Poll { consumer, assignment, topic_partition, records: vec![record] }),
+            _ => self.polls.push(Poll {
+                consumer,
+                assignment_number: assignment,
+                topic_partition,
+                records: vec![record],
+            }),
         }
     }
 
     /// Records an error from a broker. Lost connections and timeouts are ignored, because the client handles
     /// them.
-    fn error(&mut self, error: &KafkaError) {
-        let local = [
+    fn record_error(&mut self, error: &KafkaError) {
+        let ignored_codes = [
             RDKafkaErrorCode::BrokerTransportFailure,
             RDKafkaErrorCode::AllBrokersDown,
             RDKafkaErrorCode::OperationTimedOut,
             RDKafkaErrorCode::Resolve,
         ];
-        if !error.rdkafka_error_code().is_some_and(|code| local.contains(&code)) {
+        if !error.rdkafka_error_code().is_some_and(|code| ignored_codes.contains(&code)) {
             self.errors.push(error.to_string());
         }
     }
@@ -139,8 +144,8 @@ fn read_and_seek(
     topic_partitions: &[TopicPartition],
     shared: &Shared,
 ) -> Vec<String> {
-    let mut random = SmallRng::seed_from_u64(u64::from(id));
-    let mut seen = Received::default();
+    let mut rng = SmallRng::seed_from_u64(u64::from(id));
+    let mut received = Received::default();
     let mut assignment = 0;
     client.assign(&offsets(topic_partitions, |_| 0)).expect("partitions can be assigned");
     let mut seek_at = Instant::now() + SEEK_INTERVAL;
@@ -150,15 +155,15 @@ fn read_and_seek(
             end = Some(Instant::now() + DRAIN_TIME);
         }
         if let Some(polled) = client.poll(POLL_TIMEOUT) {
-            seen.take(shared, id, assignment, polled);
+            received.record_poll(shared, id, assignment, polled);
         }
         if Instant::now() > seek_at {
             seek_at = Instant::now() + SEEK_INTERVAL;
             assignment += 1;
             // Seek back only a little. Otherwise a reader would never reach the end of a long history again.
-            let back = random.random_range(0..500);
+            let rewind_records = rng.random_range(0..500);
             let targets = offsets(topic_partitions, |topic_partition| {
-                (seen.next.get(topic_partition).copied().unwrap_or(0) - back).max(0)
+                (received.next_offsets.get(topic_partition).copied().unwrap_or(0) - rewind_records).max(0)
             });
             // Seek instead of reassigning the partitions. Reassigning stops the partitions, and if the client
             // is closed at that moment, librdkafka stops them twice and aborts
@@ -167,8 +172,8 @@ fn read_and_seek(
             client.seek_partitions(targets, Duration::ZERO).expect("seeking in assigned partitions succeeds");
         }
     }
-    shared.recorder.polls(seen.polls);
-    seen.errors
+    shared.recorder.record_polls(received.polls);
+    received.errors
 }
 
 fn offsets(
@@ -177,15 +182,16 @@ fn offsets(
 ) -> TopicPartitionList {
     let mut list = TopicPartitionList::new();
     for topic_partition in topic_partitions {
-        let at = Offset::Offset(offset(topic_partition));
-        list.add_partition_offset(&topic_partition.0, topic_partition.1, at).expect("a valid partition");
+        let position = Offset::Offset(offset(topic_partition));
+        list.add_partition_offset(&topic_partition.0, topic_partition.1, position)
+            .expect("a valid partition");
     }
     list
 }
 
 /// The report of one consumer group member.
 #[derive(Debug, Clone, Default)]
-pub struct GroupReport {
+pub struct MemberReport {
     /// Number of times the member's assignment changed.
     pub rebalances: u64,
     /// The highest acknowledged offset commit for each partition.
@@ -198,7 +204,7 @@ pub struct GroupReport {
 #[derive(Debug)]
 pub(super) struct Member {
     rebalances: Arc<AtomicU64>,
-    thread: JoinHandle<GroupReport>,
+    thread: JoinHandle<MemberReport>,
 }
 
 impl Member {
@@ -225,7 +231,7 @@ impl Member {
         self.rebalances.load(Ordering::SeqCst)
     }
 
-    pub(super) fn join(self) -> GroupReport {
+    pub(super) fn join(self) -> MemberReport {
         self.thread.join().expect("the member thread does not panic")
     }
 }
@@ -236,10 +242,10 @@ fn read_as_member(
     topics: &[String],
     shared: &Shared,
     rebalances: &AtomicU64,
-) -> GroupReport {
+) -> MemberReport {
     let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
     client.subscribe(&topics).expect("a group can be joined");
-    let (mut seen, mut report) = (Received::default(), GroupReport::default());
+    let (mut received, mut report) = (Received::default(), MemberReport::default());
     let mut commit_at = Instant::now() + COMMIT_INTERVAL;
     let mut end = None;
     while end.is_none_or(|end| Instant::now() < end) {
@@ -250,7 +256,7 @@ fn read_as_member(
         // Rebalance callbacks run inside poll, before it returns a record.
         let assignment = rebalances.load(Ordering::SeqCst);
         if let Some(polled) = polled {
-            seen.take(shared, id, assignment, polled);
+            received.record_poll(shared, id, assignment, polled);
         }
         if Instant::now() > commit_at {
             commit_at = Instant::now() + COMMIT_INTERVAL;
@@ -259,14 +265,14 @@ fn read_as_member(
     }
     commit(client, &mut report);
     report.rebalances = rebalances.load(Ordering::SeqCst);
-    report.errors = seen.errors;
-    shared.recorder.polls(seen.polls);
+    report.errors = received.errors;
+    shared.recorder.record_polls(received.polls);
     report
 }
 
 /// Commits the current positions. A rejected commit is not an error, because a rebalance may have moved the
 /// partitions to another member.
-fn commit(client: &BaseConsumer<RebalanceCounter>, report: &mut GroupReport) {
+fn commit(client: &BaseConsumer<RebalanceCounter>, report: &mut MemberReport) {
     let Ok(positions) = client.position() else { return };
     let mut list = TopicPartitionList::new();
     for element in positions.elements() {
@@ -289,7 +295,7 @@ fn commit(client: &BaseConsumer<RebalanceCounter>, report: &mut GroupReport) {
 }
 
 /// Fetches a group's committed offsets with a client that was never a member.
-pub(super) fn committed(
+pub(super) fn fetch_committed_offsets(
     bootstrap: &str,
     group: &str,
     topic_partitions: &[TopicPartition],
@@ -302,10 +308,10 @@ pub(super) fn committed(
     }
     let requested_at = Instant::now();
     let response = loop {
-        match client.committed_offsets(list.clone(), COMMITTED_TIMEOUT) {
+        match client.committed_offsets(list.clone(), OFFSET_FETCH_TIMEOUT) {
             Ok(response) => break response,
             // Retry while the coordinator moves or loads, because librdkafka leaves the retry to its caller.
-            Err(_) if requested_at.elapsed() < COMMITTED_TIMEOUT => {}
+            Err(_) if requested_at.elapsed() < OFFSET_FETCH_TIMEOUT => {}
             Err(error) => panic!("cannot fetch the committed offsets: {error}"),
         }
         std::thread::sleep(Duration::from_millis(50));

@@ -25,14 +25,14 @@ use crate::history::check::{Findings, check};
 use crate::history::{History, Outcome, Recorder, TopicPartition};
 use crate::records;
 use crate::wire::Connection;
-use consumer::{GroupReport, Member, Reader};
+use consumer::{Member, MemberReport, Reader};
 use producer::Producer;
 
 /// Time without a rebalance after which the consumer group counts as stable.
 const GROUP_STABLE_TIME: Duration = Duration::from_secs(2);
 
 /// Maximum time that the final read of a partition may spend finding its leader.
-const LAST_READ_TIMEOUT: Duration = Duration::from_secs(30);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The clients of a load, and the cluster and topics that they use.
 #[derive(Debug, Clone)]
@@ -73,11 +73,11 @@ impl Options {
 
     /// All partitions of all topics.
     fn topic_partitions(&self) -> Vec<TopicPartition> {
-        let of_topic = |(topic, count): &(String, i32)| {
+        let partitions_of_topic = |(topic, count): &(String, i32)| {
             let topic = topic.clone();
             (0..*count).map(move |partition| (topic.clone(), partition)).collect::<Vec<TopicPartition>>()
         };
-        self.topics.iter().flat_map(of_topic).collect()
+        self.topics.iter().flat_map(partitions_of_topic).collect()
     }
 }
 
@@ -87,7 +87,7 @@ struct Shared {
     stopping: AtomicBool,
     recorder: Recorder,
     acknowledged: AtomicU64,
-    read: AtomicU64,
+    consumed: AtomicU64,
 }
 
 /// A running load.
@@ -111,9 +111,9 @@ pub struct Report {
     /// Errors that the consumers received instead of records.
     pub consumer_errors: Vec<String>,
     /// The reports of the consumer group members.
-    pub group: Vec<GroupReport>,
+    pub member_reports: Vec<MemberReport>,
     /// The group's committed offsets, fetched by a new client at the end.
-    pub committed: BTreeMap<TopicPartition, i64>,
+    pub committed_offsets: BTreeMap<TopicPartition, i64>,
 }
 
 impl Load {
@@ -149,8 +149,8 @@ impl Load {
 
     /// Records consumed so far.
     #[must_use]
-    pub fn read(&self) -> u64 {
-        self.shared.read.load(Ordering::Relaxed)
+    pub fn consumed(&self) -> u64 {
+        self.shared.consumed.load(Ordering::Relaxed)
     }
 
     /// The id of the group.
@@ -171,18 +171,18 @@ impl Load {
     /// NOT_COORDINATOR, as it does with Kafka, and librdkafka passes that error to the application.
     pub fn wait_group_stable(&self, timeout: Duration) {
         let started = Instant::now();
-        let mut seen = (0, Instant::now());
+        let mut last_change = (0, Instant::now());
         while self.members.iter().any(|member| member.rebalances() == 0)
-            || seen.1.elapsed() < GROUP_STABLE_TIME
+            || last_change.1.elapsed() < GROUP_STABLE_TIME
         {
             assert!(
                 started.elapsed() < timeout,
                 "the consumer group did not become stable within {timeout:?}"
             );
             std::thread::sleep(Duration::from_millis(20));
-            let now = self.rebalances();
-            if now != seen.0 {
-                seen = (now, Instant::now());
+            let rebalance_count = self.rebalances();
+            if rebalance_count != last_change.0 {
+                last_change = (rebalance_count, Instant::now());
             }
         }
     }
@@ -205,18 +205,24 @@ impl Load {
         shared.stopping.store(true, Ordering::SeqCst);
         let producer_errors = producers.into_iter().flat_map(Producer::join).collect();
         let mut consumer_errors: Vec<String> = readers.into_iter().flat_map(Reader::join).collect();
-        let group: Vec<GroupReport> = members.into_iter().map(Member::join).collect();
+        let group: Vec<MemberReport> = members.into_iter().map(Member::join).collect();
         consumer_errors.extend(group.iter().flat_map(|report| report.errors.clone()));
         let committed = match group.is_empty() {
             true => BTreeMap::new(),
-            false => consumer::committed(&addresses.join(","), &group_id, &topic_partitions),
+            false => consumer::fetch_committed_offsets(&addresses.join(","), &group_id, &topic_partitions),
         };
         for topic_partition in topic_partitions {
             let records = read_partition(addresses, &topic_partition);
-            shared.recorder.last_read(topic_partition, records);
+            shared.recorder.record_final_read(topic_partition, records);
         }
         let shared = Arc::try_unwrap(shared).expect("all client threads have finished");
-        Report { history: shared.recorder.finish(), producer_errors, consumer_errors, group, committed }
+        Report {
+            history: shared.recorder.finish(),
+            producer_errors,
+            consumer_errors,
+            member_reports: group,
+            committed_offsets: committed,
+        }
     }
 }
 
@@ -233,11 +239,11 @@ impl Report {
         findings.assert_clean(min_count);
         assert_eq!(self.producer_errors, Vec::<String>::new(), "no record may fail");
         assert_eq!(self.consumer_errors, Vec::<String>::new(), "no consumer may receive an error");
-        for (topic_partition, offset) in self.group.iter().flat_map(|member| &member.commits) {
-            let now = self.committed.get(topic_partition).copied().unwrap_or(-1);
+        for (topic_partition, offset) in self.member_reports.iter().flat_map(|member| &member.commits) {
+            let committed_offset = self.committed_offsets.get(topic_partition).copied().unwrap_or(-1);
             assert!(
-                now >= *offset,
-                "{topic_partition:?}: offset {offset} was committed, but the group's offset is {now}"
+                committed_offset >= *offset,
+                "{topic_partition:?}: offset {offset} was committed, but the group's offset is {committed_offset}"
             );
         }
         findings
@@ -248,7 +254,7 @@ impl Report {
 /// value of each record.
 #[must_use]
 pub fn read_partition(addresses: &[String], topic_partition: &TopicPartition) -> Vec<(i64, u64)> {
-    let deadline = Instant::now() + LAST_READ_TIMEOUT;
+    let deadline = Instant::now() + FINAL_READ_TIMEOUT;
     for address in addresses.iter().cycle() {
         match try_read_partition(address, topic_partition) {
             Ok(records) => return records,
@@ -260,7 +266,7 @@ pub fn read_partition(addresses: &[String], topic_partition: &TopicPartition) ->
 }
 
 fn try_read_partition(address: &str, (topic, partition): &TopicPartition) -> Result<Vec<(i64, u64)>> {
-    let view = View::of(address)?;
+    let view = View::fetch(address)?;
     let leaders = view.leaders(topic).context("the topic has no leaders")?;
     let leader = leaders.get(partition).context("the metadata does not list the partition")?;
     let leader = view.brokers.get(leader).context("the metadata does not list the leader as a broker")?;
@@ -311,10 +317,10 @@ pub fn longest_gap(
     let acknowledged = history.sends.iter().filter(|send| {
         send.topic_partition == *topic_partition && matches!(send.outcome, Outcome::Acknowledged(_))
     });
-    let mut times: Vec<Duration> = acknowledged.map(|send| send.completed).collect();
+    let mut times: Vec<Duration> = acknowledged.map(|send| send.completed_at).collect();
     times.sort_unstable();
-    let around = times.windows(2).filter(|pair| pair[1] > from && pair[0] < until);
-    let gaps = around.map(|pair| Gap { begin: pair[0], length: pair[1] - pair[0] });
+    let overlapping = times.windows(2).filter(|pair| pair[1] > from && pair[0] < until);
+    let gaps = overlapping.map(|pair| Gap { begin: pair[0], length: pair[1] - pair[0] });
     gaps.max_by_key(|gap| gap.length).unwrap_or_default()
 }
 
@@ -329,8 +335,8 @@ mod tests {
             producer: 1,
             topic_partition: ("t".to_string(), partition),
             value: completed,
-            invoked: Duration::ZERO,
-            completed: Duration::from_secs(completed),
+            invoked_at: Duration::ZERO,
+            completed_at: Duration::from_secs(completed),
             outcome,
         };
         let done = Outcome::Acknowledged(None);

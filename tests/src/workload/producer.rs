@@ -33,28 +33,28 @@ pub struct Producer {
 }
 
 /// A client context that records the outcomes from librdkafka's delivery callbacks.
-struct Outcomes {
+struct DeliveryRecorder {
     id: u32,
     shared: Arc<Shared>,
-    sends: Mutex<(Vec<Send>, Vec<String>)>,
+    sends_and_errors: Mutex<(Vec<Send>, Vec<String>)>,
 }
 
-impl ClientContext for Outcomes {
-    fn log(&self, _: RDKafkaLogLevel, what: &str, message: &str) {
+impl ClientContext for DeliveryRecorder {
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
         if std::env::var_os(DEBUG_VARIABLE).is_some() {
-            eprintln!("producer {} at {:?}: {what}: {message}", self.id, self.shared.recorder.now());
+            eprintln!("producer {} at {:?}: {facility}: {message}", self.id, self.shared.recorder.now());
         }
     }
 
     fn error(&self, _: rdkafka::error::KafkaError, _: &str) {}
 }
 
-impl ProducerContext for Outcomes {
+impl ProducerContext for DeliveryRecorder {
     type DeliveryOpaque = usize;
 
     fn delivery(&self, result: &DeliveryResult<'_>, index: usize) {
         let completed = self.shared.recorder.now();
-        let mut sends = self.sends.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sends = self.sends_and_errors.lock().unwrap_or_else(PoisonError::into_inner);
         let outcome = match result {
             Ok(message) => {
                 self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -72,7 +72,7 @@ impl ProducerContext for Outcomes {
             }
         };
         let send = &mut sends.0[index];
-        (send.completed, send.outcome) = (completed, outcome);
+        (send.completed_at, send.outcome) = (completed, outcome);
     }
 }
 
@@ -97,9 +97,10 @@ impl Producer {
         for (name, value) in &options.producer_configs {
             config.set(name, value);
         }
-        let outcomes = Outcomes { id, shared: Arc::clone(shared), sends: Mutex::default() };
-        let client: BaseProducer<Outcomes> =
-            config.create_with_context(outcomes).expect("a producer can be created");
+        let delivery_recorder =
+            DeliveryRecorder { id, shared: Arc::clone(shared), sends_and_errors: Mutex::default() };
+        let client: BaseProducer<DeliveryRecorder> =
+            config.create_with_context(delivery_recorder).expect("a producer can be created");
         let worker = Worker {
             id,
             client,
@@ -119,7 +120,7 @@ impl Producer {
 
 struct Worker {
     id: u32,
-    client: BaseProducer<Outcomes>,
+    client: BaseProducer<DeliveryRecorder>,
     topic_partitions: Vec<TopicPartition>,
     interval: Duration,
     value_bytes: usize,
@@ -145,25 +146,28 @@ impl Worker {
         // Records that are still unacknowledged after the flush keep the outcome `Unknown`.
         let _ = self.client.flush(FLUSH_TIMEOUT);
         let (sends, errors) = {
-            let mut sends = self.client.context().sends.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut sends =
+                self.client.context().sends_and_errors.lock().unwrap_or_else(PoisonError::into_inner);
             std::mem::take(&mut *sends)
         };
-        self.shared.recorder.sends(sends);
+        self.shared.recorder.record_sends(sends);
         errors
     }
 
     fn send(&self, count: u64) {
         let value = u64::from(self.id) * VALUES_PER_PRODUCER + count;
-        let round = usize::try_from(count % self.topic_partitions.len() as u64).expect("a small number");
-        let topic_partition = &self.topic_partitions[round];
+        let partition_index =
+            usize::try_from(count % self.topic_partitions.len() as u64).expect("a small number");
+        let topic_partition = &self.topic_partitions[partition_index];
         let index = {
-            let mut sends = self.client.context().sends.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut sends =
+                self.client.context().sends_and_errors.lock().unwrap_or_else(PoisonError::into_inner);
             sends.0.push(Send {
                 producer: self.id,
                 topic_partition: topic_partition.clone(),
                 value,
-                invoked: self.shared.recorder.now(),
-                completed: Duration::MAX,
+                invoked_at: self.shared.recorder.now(),
+                completed_at: Duration::MAX,
                 outcome: Outcome::Unknown,
             });
             sends.0.len() - 1
@@ -174,7 +178,8 @@ impl Worker {
             .partition(topic_partition.1)
             .payload(payload.as_slice());
         if let Err((error, _)) = self.client.send(record) {
-            let mut sends = self.client.context().sends.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut sends =
+                self.client.context().sends_and_errors.lock().unwrap_or_else(PoisonError::into_inner);
             sends.0[index].outcome = Outcome::Rejected;
             sends.1.push(format!("record {value}: {error}"));
         }

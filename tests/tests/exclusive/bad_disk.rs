@@ -34,12 +34,12 @@ fn produce(broker: &Broker, topic: &str, values: std::ops::Range<usize>) {
     }
 }
 
-fn values(broker: &Broker, topic: &str) -> Vec<String> {
+fn read_values(broker: &Broker, topic: &str) -> Vec<String> {
     let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
     read.iter().map(|record| String::from_utf8_lossy(&record.value).into_owned()).collect()
 }
 
-fn expected(count: usize) -> Vec<String> {
+fn expected_values(count: usize) -> Vec<String> {
     (0..count).map(|n| format!("value {n}")).collect()
 }
 
@@ -113,7 +113,7 @@ fn full_disk_rejects_produce_and_recovers_automatically() {
     assert!(rejection.retriable(), "{rejection:?} must be retriable");
     let trimmed =
         |values: Vec<String>| -> Vec<String> { values.iter().map(|v| v.trim_end().to_string()).collect() };
-    assert_eq!(trimmed(values(&broker, "full")), expected(count), "reads continue");
+    assert_eq!(trimmed(read_values(&broker, "full")), expected_values(count), "reads continue");
     std::fs::remove_file(filler).expect("the filler can be deleted");
     let deadline = Instant::now() + Duration::from_secs(30);
     while connection.produce("full", 0, batch(&[format!("value {count}")])).expect("a response").error
@@ -123,10 +123,14 @@ fn full_disk_rejects_produce_and_recovers_automatically() {
         std::thread::sleep(Duration::from_millis(100));
     }
     count += 1;
-    assert_eq!(trimmed(values(&broker, "full")), expected(count), "all records are readable");
+    assert_eq!(trimmed(read_values(&broker, "full")), expected_values(count), "all records are readable");
     broker.kill();
     broker.restart();
-    assert_eq!(trimmed(values(&broker, "full")), expected(count), "all records are readable after a kill");
+    assert_eq!(
+        trimmed(read_values(&broker, "full")),
+        expected_values(count),
+        "all records are readable after a kill"
+    );
 }
 
 /// btrfs overwrites the WAL in place, as the broker requests, but only until the WAL's files share blocks
@@ -141,8 +145,8 @@ fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
     let mut broker =
         Broker::start_with("full-btrfs", Options::default().shards(1).data_dir(&disk.path().join("data")));
     produce(&broker, "full", 0..10);
-    let log = broker.data_dir().join("wal/0");
-    let flags = Command::new("lsattr").arg("-d").arg(&log).output().expect("lsattr starts");
+    let wal_directory = broker.data_dir().join("wal/0");
+    let flags = Command::new("lsattr").arg("-d").arg(&wal_directory).output().expect("lsattr starts");
     assert!(
         String::from_utf8_lossy(&flags.stdout).contains('C'),
         "the WAL directory must have the no-copy-on-write flag: {flags:?}"
@@ -151,13 +155,13 @@ fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
     let copy = disk.path().join("copy");
     std::fs::create_dir(&copy).expect("a directory for the copy");
     run("chattr", Command::new("chattr").arg("+C").arg(&copy));
-    run("cp", Command::new("cp").args(["-r", "--reflink=always"]).arg(&log).arg(&copy));
+    run("cp", Command::new("cp").args(["-r", "--reflink=always"]).arg(&wal_directory).arg(&copy));
     let filler = disk.fill(0);
     let mut connection = broker.connect();
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut count = 10;
     while connection
-        .produce_within("full", 0, batch(&[format!("value {count}")]), 1_000)
+        .produce_with_timeout("full", 0, batch(&[format!("value {count}")]), 1_000)
         .expect("a response")
         .error
         == ErrorCode::None
@@ -165,8 +169,8 @@ fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
         count += 1;
         assert!(Instant::now() < deadline, "a full disk accepted {count} batches");
     }
-    assert!(broker.process().exited().is_none(), "the broker must keep running:\n{}", broker.log_tail());
-    assert_eq!(values(&broker, "full")[..count], expected(count), "reads continue");
+    assert!(broker.process().exit_status().is_none(), "the broker must keep running:\n{}", broker.log_tail());
+    assert_eq!(read_values(&broker, "full")[..count], expected_values(count), "reads continue");
     std::fs::remove_file(filler).expect("the filler can be deleted");
     std::fs::remove_dir_all(&copy).expect("the copy can be deleted");
     let deadline = Instant::now() + Duration::from_secs(30);
@@ -176,8 +180,8 @@ fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
     }
     broker.kill();
     broker.restart();
-    let read = values(&broker, "full");
-    assert_eq!(read[..count], expected(count), "all acknowledged records must be readable");
+    let read = read_values(&broker, "full");
+    assert_eq!(read[..count], expected_values(count), "all acknowledged records must be readable");
     // A record whose request timed out may also have been stored.
     assert_eq!(read.last().map(String::as_str), Some("at last"));
 }
@@ -191,7 +195,11 @@ fn the_directory_of_another_node_is_rejected() {
     let mut other = Broker::prepare("other-node-7", options);
     assert_start_fails(&mut other, &["node"]);
     broker.restart();
-    assert_eq!(values(&broker, "kept"), expected(3), "the original node must still start and serve its data");
+    assert_eq!(
+        read_values(&broker, "kept"),
+        expected_values(3),
+        "the original node must still start and serve its data"
+    );
 }
 
 /// A corrupt WAL tail is treated as a torn write, and all earlier acknowledged records survive.
@@ -201,15 +209,19 @@ fn torn_wal_tail_is_truncated() {
     produce(&broker, "torn", 0..50);
     broker.kill();
     let segment = written_segment(&broker.data_dir());
-    let end = end_of_writing(&segment);
+    let end = written_end_position(&segment);
     let file = OpenOptions::new().write(true).open(&segment).expect("the segment can be opened");
     // Simulate a WAL write that a power failure interrupted halfway.
     file.write_all_at(&[0xa5; 700], end).expect("the segment can be written");
     drop(file);
     broker.restart();
-    assert_eq!(values(&broker, "torn"), expected(50), "all acknowledged records must be readable");
+    assert_eq!(
+        read_values(&broker, "torn"),
+        expected_values(50),
+        "all acknowledged records must be readable"
+    );
     produce(&broker, "torn", 50..60);
-    assert_eq!(values(&broker, "torn"), expected(60), "later records are appended");
+    assert_eq!(read_values(&broker, "torn"), expected_values(60), "later records are appended");
 }
 
 /// A flipped bit in data known to be durable is corruption, which must never be served or silently truncated.
@@ -220,11 +232,11 @@ fn flipped_bit_in_the_wal_is_never_served() {
     produce(&broker, "flipped", 0..200);
     broker.kill();
     let segment = written_segment(&broker.data_dir());
-    flip_bit_at(&segment, find(&segment, b"value 100"));
+    flip_bit_at(&segment, position_in_file(&segment, b"value 100"));
     broker.spawn();
     let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
-        if broker.process().exited().is_some() {
+        if broker.process().exit_status().is_some() {
             let (status, log) = broker.wait_for_failed_start(EXIT_TIMEOUT);
             assert!(
                 !status.success() && (log.contains("corrupt") || log.contains("damaged")),
@@ -256,11 +268,11 @@ fn a_flipped_bit_in_a_partition_file_is_never_served() {
     broker.wait_for_file("flipped", 0, b"value 199");
     broker.stop_cleanly();
     let segment = broker.first_segment("flipped", 0);
-    flip_bit_at(&segment, find(&segment, b"value 100"));
+    flip_bit_at(&segment, position_in_file(&segment, b"value 100"));
     broker.spawn();
     let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
-        if broker.process().exited().is_some() {
+        if broker.process().exit_status().is_some() {
             let (status, log) = broker.wait_for_failed_start(EXIT_TIMEOUT);
             assert!(
                 !status.success() && (log.contains("corrupt") || log.contains("damaged")),
@@ -275,7 +287,7 @@ fn a_flipped_bit_in_a_partition_file_is_never_served() {
                         .iter()
                         .map(|record| String::from_utf8_lossy(&record.value).into_owned())
                         .collect();
-                    assert_eq!(read, expected(200), "the WAL still has the records");
+                    assert_eq!(read, expected_values(200), "the WAL still has the records");
                 }
                 // Kafka would serve the batch unchanged and the client would detect the bad CRC. Either way
                 // the reader gets an error.
@@ -358,30 +370,30 @@ fn written_segment(data: &Path) -> PathBuf {
         .collect();
     segments.sort();
     let has_record =
-        |path: &PathBuf| std::fs::read(path).is_ok_and(|bytes| contains(&bytes, b"value 1").is_some());
+        |path: &PathBuf| std::fs::read(path).is_ok_and(|bytes| position_of(&bytes, b"value 1").is_some());
     segments.into_iter().find(has_record).expect("a segment holds the records")
 }
 
-fn contains(bytes: &[u8], wanted: &[u8]) -> Option<u64> {
+fn position_of(bytes: &[u8], wanted: &[u8]) -> Option<u64> {
     bytes.windows(wanted.len()).position(|window| window == wanted).and_then(|at| u64::try_from(at).ok())
 }
 
-fn find(path: &Path, wanted: &[u8]) -> u64 {
+fn position_in_file(path: &Path, wanted: &[u8]) -> u64 {
     let bytes = std::fs::read(path).expect("the file can be read");
-    contains(&bytes, wanted).unwrap_or_else(|| panic!("{} holds the value", path.display()))
+    position_of(&bytes, wanted).unwrap_or_else(|| panic!("{} holds the value", path.display()))
 }
 
 /// Returns the file position after the last block that is not all zeros.
-fn end_of_writing(path: &Path) -> u64 {
+fn written_end_position(path: &Path) -> u64 {
     let bytes = std::fs::read(path).expect("the segment can be read");
     let last =
         bytes.chunks(4096).rposition(|block| block.iter().any(|byte| *byte != 0)).expect("a written block");
     u64::try_from((last + 1) * 4096).expect("a small file")
 }
 
-fn flip_bit_at(path: &Path, at: u64) {
+fn flip_bit_at(path: &Path, position: u64) {
     let file = File::options().read(true).write(true).open(path).expect("the file can be opened");
     let mut byte = [0];
-    file.read_exact_at(&mut byte, at).expect("the byte can be read");
-    file.write_all_at(&[byte[0] ^ 1], at).expect("the byte can be written");
+    file.read_exact_at(&mut byte, position).expect("the byte can be read");
+    file.write_all_at(&[byte[0] ^ 1], position).expect("the byte can be written");
 }

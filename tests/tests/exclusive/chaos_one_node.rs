@@ -23,22 +23,28 @@ const KILLS: u64 = 20;
 type Acknowledged = Vec<(i64, u64)>;
 
 /// Number of requests that the test producer keeps in flight.
-const PIPELINE: usize = 8;
+const IN_FLIGHT_REQUESTS: usize = 8;
 
 /// Uses a non-idempotent producer with many requests in flight and no retries. A record that got no response
 /// may or may not be stored. An acknowledged record must be at its offset, and order must be preserved.
 #[test]
 fn acknowledged_records_survive_twenty_kills() {
-    acknowledged_survive("chaos-wire", &["chaos-a", "chaos-b", "chaos-c"], 8, KILLS, 1);
+    assert_acknowledged_records_survive_kills("chaos-wire", &["chaos-a", "chaos-b", "chaos-c"], 8, KILLS, 1);
 }
 
 /// Uses large batches. After the first few hundred, the broker writes them directly to the partition file.
 #[test]
 fn large_acknowledged_records_survive_kills() {
-    acknowledged_survive("chaos-large", &["large-a", "large-b"], 150_000, 6, 500);
+    assert_acknowledged_records_survive_kills("chaos-large", &["large-a", "large-b"], 150_000, 6, 500);
 }
 
-fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: u64, before_kills: usize) {
+fn assert_acknowledged_records_survive_kills(
+    name: &str,
+    topics: &[&str],
+    value_bytes: usize,
+    kills: u64,
+    acks_before_first_kill: usize,
+) {
     let _machine = lock::machine_exclusive();
     let is_large = value_bytes >= 64 << 10;
     let mut broker = Broker::start(name);
@@ -46,21 +52,24 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
         broker.connect().ensure_topic(topic);
     }
     let acknowledged: Vec<Arc<Mutex<Acknowledged>>> = topics.iter().map(|_| Arc::default()).collect();
-    let (mut restart_longest, mut direct_writes) = (Duration::ZERO, 0);
+    let (mut longest_restart, mut direct_writes) = (Duration::ZERO, 0);
     for (kill, runtime) in (0..kills).zip(Runtime::ALL.into_iter().cycle()) {
         let producers: Vec<JoinHandle<()>> = topics
             .iter()
             .zip(&acknowledged)
-            .map(|(topic, log)| {
-                let (connection, topic, log) = (broker.connect(), (*topic).to_string(), Arc::clone(log));
+            .map(|(topic, topic_acks)| {
+                let (connection, topic, topic_acks) =
+                    (broker.connect(), (*topic).to_string(), Arc::clone(topic_acks));
                 let first = kill << 32;
                 std::thread::spawn(move || {
-                    produce_until_disconnected(connection, &topic, first, value_bytes, &log)
+                    produce_until_disconnected(connection, &topic, first, value_bytes, &topic_acks)
                 })
             })
             .collect();
-        let has_few = |log: &Arc<Mutex<Acknowledged>>| log.lock().expect("no poison").len() < before_kills;
-        while acknowledged.iter().any(has_few) {
+        let has_too_few_acks = |topic_acks: &Arc<Mutex<Acknowledged>>| {
+            topic_acks.lock().expect("no poison").len() < acks_before_first_kill
+        };
+        while acknowledged.iter().any(has_too_few_acks) {
             assert!(
                 !producers.iter().any(JoinHandle::is_finished),
                 "no producer may lose its connection before the kill"
@@ -75,17 +84,18 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
         }
         // Restart with a different runtime each time, so that each runtime recovers data that another one
         // wrote.
-        restart_longest = restart_longest.max(broker.restart_on(runtime));
-        for (topic, log) in topics.iter().zip(&acknowledged) {
+        longest_restart = longest_restart.max(broker.restart_with_runtime(runtime));
+        for (topic, topic_acks) in topics.iter().zip(&acknowledged) {
             let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
-            check_acknowledged(topic, &read, &log.lock().expect("no poison"));
+            check_acknowledged(topic, &read, &topic_acks.lock().expect("no poison"));
         }
     }
     assert!(!is_large || direct_writes > 1, "large batches were written directly to their partition files");
-    let total: usize = acknowledged.iter().map(|log| log.lock().expect("no poison").len()).sum();
+    let total: usize =
+        acknowledged.iter().map(|topic_acks| topic_acks.lock().expect("no poison").len()).sum();
     assert!(total > 1000, "only {total} records were acknowledged, too few for a meaningful test");
     report(&format!(
-        "{total} acknowledged records over {kills} kills; the slowest restart took {restart_longest:?}"
+        "{total} acknowledged records over {kills} kills; the slowest restart took {longest_restart:?}"
     ));
 }
 
@@ -99,7 +109,7 @@ fn has_direct_writes(broker: &Broker) -> bool {
     dump(0) | dump(1)
 }
 
-/// Sends values `first`, `first + 1`, … with [`PIPELINE`] requests in flight until the connection breaks.
+/// Sends values `first`, `first + 1`, … with [`IN_FLIGHT_REQUESTS`] requests in flight until the connection breaks.
 fn produce_until_disconnected(
     mut connection: Connection,
     topic: &str,
@@ -111,9 +121,9 @@ fn produce_until_disconnected(
     for value in first.. {
         let mut bytes = value.to_be_bytes().to_vec();
         bytes.resize(value_bytes, value as u8);
-        let Ok(header) = connection.produce_send(topic, 0, batch(&[bytes])) else { return };
+        let Ok(header) = connection.send_produce(topic, 0, batch(&[bytes])) else { return };
         in_flight.push_back((header, value));
-        if in_flight.len() < PIPELINE {
+        if in_flight.len() < IN_FLIGHT_REQUESTS {
             continue;
         }
         let (header, value) = in_flight.pop_front().expect("the pipeline is full");
@@ -141,15 +151,15 @@ fn check_acknowledged(topic: &str, read: &[ReadRecord], acknowledged: &[(i64, u6
         "{topic}: the values must be in order and without duplicates"
     );
     for (offset, value) in acknowledged {
-        let at = usize::try_from(*offset).expect("offsets are not negative");
-        assert_eq!(values.get(at), Some(value), "{topic}: acknowledged record at offset {offset}");
+        let index = usize::try_from(*offset).expect("offsets are not negative");
+        assert_eq!(values.get(index), Some(value), "{topic}: acknowledged record at offset {offset}");
     }
 }
 
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
-fn java_idempotent_producer_through_twenty_kills() {
-    if Toolchain::Java.ready() {
+fn java_idempotent_producer_survives_twenty_kills() {
+    if Toolchain::Java.ensure_installed() {
         let mut command = java();
         command.arg("chaos");
         idempotent_producer_through_kills("chaos-java", command);
@@ -158,8 +168,8 @@ fn java_idempotent_producer_through_twenty_kills() {
 
 #[test]
 #[ignore = "needs Python: run tests/run-ignored"]
-fn librdkafka_idempotent_producer_through_twenty_kills() {
-    if Toolchain::Python.ready() {
+fn librdkafka_idempotent_producer_survives_twenty_kills() {
+    if Toolchain::Python.ensure_installed() {
         let mut command = python("with_confluent.py");
         command.arg("chaos");
         idempotent_producer_through_kills("chaos-librdkafka", command);
@@ -193,7 +203,7 @@ fn idempotent_producer_through_kills(name: &str, mut command: Command) {
         let acknowledged = lines.lock().expect("no poison").clone();
         broker.restart();
         let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
-        check_printed(&read, &acknowledged);
+        check_printed_acks(&read, &acknowledged);
     }
     wait_for_progress(&lines);
     let input = producer.child().stdin.as_mut().expect("standard input is a pipe");
@@ -233,7 +243,7 @@ fn wait_for_progress(lines: &Mutex<Vec<String>>) {
     }
 }
 
-fn check_printed(read: &[ReadRecord], lines: &[String]) {
+fn check_printed_acks(read: &[ReadRecord], lines: &[String]) {
     for line in lines.iter().filter_map(|line| line.strip_prefix("acked ")) {
         let (value, offset) = line.split_once(' ').expect("a value and an offset");
         let offset: usize = offset.parse().expect("a number");

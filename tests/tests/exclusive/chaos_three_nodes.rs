@@ -14,7 +14,7 @@ use chronik_tests::chaos::FaultInjector;
 use chronik_tests::cluster::{Cluster, Options};
 use chronik_tests::topics::create_replicated;
 use chronik_tests::workload::{self, Load, longest_gap};
-use chronik_tests::{lock, number, report};
+use chronik_tests::{env_number, lock, report};
 
 const TOPIC: &str = "chaos";
 const PARTITIONS: i32 = 6;
@@ -25,14 +25,14 @@ const GAP_WINDOW: Duration = Duration::from_secs(8);
 
 /// Records one history across all injected faults and checks it at the end.
 #[test]
-fn nothing_is_lost_through_kills_pauses_and_cuts() {
+fn nothing_is_lost_during_kills_pauses_and_network_faults() {
     let _machine = lock::machine_exclusive();
-    let seconds = number("CHRONIK_CHAOS_SECONDS").unwrap_or(60);
-    let fresh = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970").as_millis();
-    let seed = number("CHRONIK_CHAOS_SEED")
-        .unwrap_or(u64::try_from(fresh).expect("the time in milliseconds fits in a u64"));
+    let seconds = env_number("CHRONIK_CHAOS_SECONDS").unwrap_or(60);
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970").as_millis();
+    let seed = env_number("CHRONIK_CHAOS_SEED")
+        .unwrap_or(u64::try_from(now_ms).expect("the time in milliseconds fits in a u64"));
     report(&format!("CHRONIK_CHAOS_SEED={seed} CHRONIK_CHAOS_SECONDS={seconds}"));
-    let mut cluster = Cluster::start_with("chaos", Options::default().cuts().every_runtime());
+    let mut cluster = Cluster::start_with("chaos", Options::default().with_proxies().every_runtime());
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);
     cluster.wait_leaders(TOPIC, LEADER_TIMEOUT);
     let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), TOPIC, PARTITIONS));
@@ -41,12 +41,18 @@ fn nothing_is_lost_through_kills_pauses_and_cuts() {
     let injected = FaultInjector::new(seed, TOPIC, 0).run(&mut cluster, &load, Duration::from_secs(seconds));
     cluster.check_logs();
     let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();
-    let finished = load.finish(&addresses);
+    let load_report = load.finish(&addresses);
     for fault in &injected {
-        let gap = longest_gap(&finished.history, &(TOPIC.into(), 0), fault.at, fault.at + GAP_WINDOW);
-        let (kind, node, leader) = (fault.fault, fault.node, if fault.leader { ", the leader" } else { "" });
-        report(&format!("{kind:?} of node {node}{leader} at {:?}: {gap:?}", fault.at));
+        let gap = longest_gap(
+            &load_report.history,
+            &(TOPIC.into(), 0),
+            fault.injected_at,
+            fault.injected_at + GAP_WINDOW,
+        );
+        let (kind, node, leader) =
+            (fault.fault, fault.node, if fault.was_leader { ", the leader" } else { "" });
+        report(&format!("{kind:?} of node {node}{leader} at {:?}: {gap:?}", fault.injected_at));
     }
-    let findings = finished.assert_clean(usize::try_from(seconds * 20).expect("a small number"));
+    let findings = load_report.assert_clean(usize::try_from(seconds * 20).expect("a small number"));
     report(&format!("{} faults; {findings:?}", injected.len()));
 }

@@ -7,10 +7,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use chronik_net::codec::ApiKey;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::program::{go, java, python, run};
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::{create_replicated, text};
+use chronik_tests::topics::{create_replicated, str_bytes};
 use chronik_tests::wire::Connection;
 use chronik_tests::workload::{self, Load};
 use chronik_tests::{lock, report};
@@ -29,29 +29,29 @@ const UPTIMES: [Duration; 4] =
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A client program and the scenarios that it runs.
-struct Clients {
+struct ClientSuite {
     toolchain: Toolchain,
     program: fn() -> Command,
     scenarios: &'static [&'static str],
 }
 
-const CLIENTS: [Clients; 4] = [
-    Clients {
+const CLIENTS: [ClientSuite; 4] = [
+    ClientSuite {
         toolchain: Toolchain::Java,
         program: java,
         scenarios: &["roundtrip", "groups", "admin", "tools"],
     },
-    Clients {
+    ClientSuite {
         toolchain: Toolchain::Python,
         program: || python("with_confluent.py"),
         scenarios: &["admin", "roundtrip", "groups"],
     },
-    Clients {
+    ClientSuite {
         toolchain: Toolchain::Python,
         program: || python("with_kafka_python.py"),
         scenarios: &["offsets", "admin", "roundtrip", "groups"],
     },
-    Clients {
+    ClientSuite {
         toolchain: Toolchain::Go,
         program: go,
         scenarios: &["roundtrip", "groups", "sarama-roundtrip", "sarama-groups"],
@@ -63,7 +63,8 @@ const CLIENTS: [Clients; 4] = [
 #[test]
 #[ignore = "needs Java, Python and Go: run tests/run-ignored"]
 fn clients_keep_working_while_nodes_restart() {
-    let clients: Vec<&Clients> = CLIENTS.iter().filter(|clients| clients.toolchain.ready()).collect();
+    let clients: Vec<&ClientSuite> =
+        CLIENTS.iter().filter(|clients| clients.toolchain.ensure_installed()).collect();
     let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start("clients");
     for round in 0..clients.iter().map(|clients| clients.scenarios.len()).max().unwrap_or(0) {
@@ -91,16 +92,16 @@ fn clients_keep_working_while_nodes_restart() {
     }
 }
 
-/// Restarts the nodes other than `spared` alternately while `is_busy` returns true. Returns the number of
+/// Restarts the nodes other than `bootstrap_node` alternately while `is_busy` returns true. Returns the number of
 /// restarts.
-fn restart_while(cluster: &mut Cluster, spared: i32, is_busy: impl Fn() -> bool) -> usize {
-    let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != spared).collect();
+fn restart_while(cluster: &mut Cluster, bootstrap_node: i32, is_busy: impl Fn() -> bool) -> usize {
+    let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != bootstrap_node).collect();
     let mut restarts = 0;
     while is_busy() {
         let id = others[restarts % 2];
         cluster.stop(id);
         cluster.restart(id);
-        cluster.wait_formed(FORM_TIMEOUT);
+        cluster.wait_formed(FORMATION_TIMEOUT);
         let until = Instant::now() + UPTIMES[restarts % UPTIMES.len()];
         restarts += 1;
         while is_busy() && Instant::now() < until {
@@ -114,7 +115,7 @@ fn restart_while(cluster: &mut Cluster, spared: i32, is_busy: impl Fn() -> bool)
 /// without losing a member, rebalancing or losing an offset commit.
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn a_group_outlives_its_coordinator() {
+fn group_survives_coordinator_failure() {
     let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start("coordinator");
     create_replicated(&mut cluster.connect(1), "grouped", 6, &[]);
@@ -128,37 +129,42 @@ fn a_group_outlives_its_coordinator() {
         let coordinator = coordinator_other_than(&mut cluster, 1, load.group_id(), -1);
         cluster.kill(coordinator);
         load.wait_progress("the coordinator was killed", 500, PROGRESS_TIMEOUT);
-        let left = cluster.running()[0];
-        let next = coordinator_other_than(&mut cluster, left, load.group_id(), coordinator);
-        let read = load.read();
-        cluster.wait("the group keeps consuming", PROGRESS_TIMEOUT, |_| load.read() > read + 500);
+        let surviving_node = cluster.running_ids()[0];
+        let next = coordinator_other_than(&mut cluster, surviving_node, load.group_id(), coordinator);
+        let read = load.consumed();
+        cluster.wait("the group keeps consuming", PROGRESS_TIMEOUT, |_| load.consumed() > read + 500);
         report(&format!("coordinator {coordinator} was killed, {next} took over"));
         cluster.restart(coordinator);
-        cluster.wait_formed(FORM_TIMEOUT);
-        cluster.wait_in_sync("__consumer_offsets", FORM_TIMEOUT);
+        cluster.wait_formed(FORMATION_TIMEOUT);
+        cluster.wait_in_sync("__consumer_offsets", FORMATION_TIMEOUT);
     }
     // Wait longer than a member takes to notice that it was removed from the group.
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(load.rebalances(), before, "no member may be removed, and the group must not rebalance");
     let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();
-    let finished = load.finish(&addresses);
-    assert!(finished.group.iter().all(|member| !member.commits.is_empty()), "{:?}", finished.group);
-    finished.assert_clean(1000);
+    let load_report = load.finish(&addresses);
+    assert!(
+        load_report.member_reports.iter().all(|member| !member.commits.is_empty()),
+        "{:?}",
+        load_report.member_reports
+    );
+    load_report.assert_clean(1000);
 }
 
-fn coordinator_other_than(cluster: &mut Cluster, via_node: i32, group: &str, lost: i32) -> i32 {
+fn coordinator_other_than(cluster: &mut Cluster, via_node: i32, group: &str, old_coordinator: i32) -> i32 {
     let address = cluster.address(via_node);
     let mut found = -1;
     cluster.wait("another coordinator", PROGRESS_TIMEOUT, |_| {
         found = coordinator(&mut Connection::open(&address), group);
-        ![lost, -1].contains(&found)
+        ![old_coordinator, -1].contains(&found)
     });
     found
 }
 
 /// Returns the id of a group's coordinator, or −1 if it has none.
 fn coordinator(connection: &mut Connection, group: &str) -> i32 {
-    let request = FindCoordinatorRequest::default().with_key_type(0).with_coordinator_keys(vec![text(group)]);
+    let request =
+        FindCoordinatorRequest::default().with_key_type(0).with_coordinator_keys(vec![str_bytes(group)]);
     let response: FindCoordinatorResponse =
         connection.request(ApiKey::FindCoordinator, 4, &request).expect("a FindCoordinator response");
     let coordinator = &response.coordinators[0];
@@ -171,7 +177,7 @@ fn coordinator(connection: &mut Connection, group: &str) -> i32 {
 #[test]
 #[ignore = "needs Python: run tests/run-ignored"]
 fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
-    if !Toolchain::Python.ready() {
+    if !Toolchain::Python.ensure_installed() {
         return;
     }
     let _machine = lock::machine_exclusive();
@@ -181,13 +187,13 @@ fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
     // Restart nodes 2 and 3, so that node 1 leads all partitions. The client program later moves the
     // leaderships back.
     for id in [2, 3] {
-        cluster.wait_in_sync("offered", FORM_TIMEOUT);
-        cluster.wait_in_sync("__consumer_offsets", FORM_TIMEOUT);
+        cluster.wait_in_sync("offered", FORMATION_TIMEOUT);
+        cluster.wait_in_sync("__consumer_offsets", FORMATION_TIMEOUT);
         cluster.stop(id);
         cluster.restart(id);
-        cluster.wait_formed(FORM_TIMEOUT);
+        cluster.wait_formed(FORMATION_TIMEOUT);
     }
-    cluster.wait_in_sync("__consumer_offsets", FORM_TIMEOUT);
+    cluster.wait_in_sync("__consumer_offsets", FORMATION_TIMEOUT);
     let mut command = python("with_confluent.py");
     command.arg("former_coordinator").arg(cluster.bootstrap()).arg("offered");
     run("former_coordinator", &mut command);
@@ -200,10 +206,10 @@ fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
 #[ignore = "slow: run tests/run-ignored"]
 fn a_producer_leaves_an_isolated_leader() {
     let _machine = lock::machine_exclusive();
-    let mut cluster = Cluster::start_with("cut-off", Options::default().cuts());
-    for (topic, is_deaf) in [("cut-off", false), ("deaf", true)] {
+    let mut cluster = Cluster::start_with("cut-off", Options::default().with_proxies());
+    for (topic, blocks_only_incoming) in [("cut-off", false), ("deaf", true)] {
         create_replicated(&mut cluster.connect(1), topic, 1, &[]);
-        let leader = cluster.wait_leaders(topic, FORM_TIMEOUT)[&0];
+        let leader = cluster.wait_leaders(topic, FORMATION_TIMEOUT)[&0];
         let mut options = workload::Options::standard(&cluster.address(leader), topic, 1);
         (options.readers, options.members) = (1, 0);
         let load = Load::start(&options);
@@ -213,16 +219,16 @@ fn a_producer_leaves_an_isolated_leader() {
             // The restart closes any connections that the clients had to this node.
             cluster.kill(id);
             cluster.restart(id);
-            cluster.wait_in_sync(topic, FORM_TIMEOUT);
+            cluster.wait_in_sync(topic, FORMATION_TIMEOUT);
         }
-        match is_deaf {
-            true => others.iter().for_each(|from| cluster.cuts().cut_one_way(*from, leader)),
-            false => cluster.cuts().isolate(leader, &others),
+        match blocks_only_incoming {
+            true => others.iter().for_each(|from| cluster.network_faults().cut_one_way(*from, leader)),
+            false => cluster.network_faults().isolate(leader, &others),
         }
         let outage = load.wait_progress("the leader is cut off", 200, PROGRESS_TIMEOUT);
         report(&format!("{topic}: the producers switched away from the isolated leader after {outage:?}"));
-        cluster.cuts().heal();
-        cluster.wait_formed(FORM_TIMEOUT);
+        cluster.network_faults().heal();
+        cluster.wait_formed(FORMATION_TIMEOUT);
         let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();
         load.finish(&addresses).assert_clean(300);
     }

@@ -8,12 +8,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::history::Outcome;
 use chronik_tests::loopdisk::LoopDisk;
 use chronik_tests::topics::create_replicated;
 use chronik_tests::workload::{self, Load, Report, longest_gap};
-use chronik_tests::{lock, number, report};
+use chronik_tests::{env_number, lock, report};
 
 const TOPIC: &str = "restarts";
 const PARTITIONS: i32 = 6;
@@ -30,11 +30,11 @@ const PROGRESS_RECORDS: u64 = 50;
 fn start(name: &str, options: Options) -> (Cluster, Load) {
     let cluster = Cluster::start_with(name, options);
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);
-    let load = begin(&cluster);
+    let load = start_load(&cluster);
     (cluster, load)
 }
 
-fn begin(cluster: &Cluster) -> Load {
+fn start_load(cluster: &Cluster) -> Load {
     let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), TOPIC, PARTITIONS));
     load.wait_progress("before the first fault", 100, RECOVERY_TIMEOUT);
     load.wait_group_stable(RECOVERY_TIMEOUT);
@@ -46,7 +46,7 @@ fn finish(cluster: &Cluster, load: Load) -> Report {
     load.finish(&addresses)
 }
 
-fn milliseconds(times: &mut [Duration]) -> String {
+fn format_durations_ms(times: &mut [Duration]) -> String {
     times.sort_unstable();
     let listed: Vec<String> = times.iter().map(|time| time.as_millis().to_string()).collect();
     let median = times.get(times.len() / 2).copied().unwrap_or_default();
@@ -62,36 +62,36 @@ fn a_rolling_restart_gives_no_client_an_error() {
     let (mut cluster, load) = start("rolling", Options::default());
     let began = load.now();
     for id in cluster.ids() {
-        let stopped = cluster.stop(id);
+        let stop_time = cluster.stop(id);
         load.wait_progress("with one node stopped", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
-        let started = cluster.restart(id);
-        cluster.wait_healthy(FORM_TIMEOUT);
-        report(&format!("node {id}: stopped in {stopped:?}, responded {started:?} after its restart"));
+        let restart_time = cluster.restart(id);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        report(&format!("node {id}: stopped in {stop_time:?}, responded {restart_time:?} after its restart"));
     }
     let ended = load.now();
-    let finished = finish(&cluster, load);
-    report(&latencies(&finished, began, ended));
-    finished.assert_clean(500);
+    let load_report = finish(&cluster, load);
+    report(&format_latencies(&load_report, began, ended));
+    load_report.assert_clean(500);
 }
 
 /// Formats the latencies of the records sent between `from` and `until`.
-fn latencies(finished: &Report, from: Duration, until: Duration) -> String {
-    let sends = finished.history.sends.iter().filter(|send| (from..until).contains(&send.invoked));
+fn format_latencies(load_report: &Report, from: Duration, until: Duration) -> String {
+    let sends = load_report.history.sends.iter().filter(|send| (from..until).contains(&send.invoked_at));
     let acknowledged = sends.filter(|send| matches!(send.outcome, Outcome::Acknowledged(_)));
-    let mut times: Vec<Duration> = acknowledged.map(|send| send.completed - send.invoked).collect();
+    let mut times: Vec<Duration> = acknowledged.map(|send| send.completed_at - send.invoked_at).collect();
     times.sort_unstable();
-    let at = |share: f64| {
+    let percentile = |quantile: f64| {
         // Truncation rounds the index down.
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
-        let index = (times.len() as f64 * share) as usize;
+        let index = (times.len() as f64 * quantile) as usize;
         times.get(index).copied().unwrap_or_default()
     };
     format!(
         "{} records: p50 {:?}, p99 {:?}, p99.9 {:?}, max {:?}",
         times.len(),
-        at(0.5),
-        at(0.99),
-        at(0.999),
+        percentile(0.5),
+        percentile(0.99),
+        percentile(0.999),
         times.last()
     )
 }
@@ -100,9 +100,9 @@ fn latencies(finished: &Report, from: Duration, until: Duration) -> String {
 /// consumer group, whose coordinator is among the killed nodes, must lose no offset commit.
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn produce_goes_on_when_the_leader_is_killed() {
+fn produce_resumes_when_the_leader_is_killed() {
     let _machine = lock::machine_exclusive();
-    let kills: usize = number("CHRONIK_LEADER_KILLS").unwrap_or(3);
+    let kills: usize = env_number("CHRONIK_LEADER_KILLS").unwrap_or(3);
     let (mut cluster, load) = start("leader-kills", Options::default());
     let mut killed_at = Vec::new();
     for _ in 0..kills {
@@ -112,23 +112,23 @@ fn produce_goes_on_when_the_leader_is_killed() {
         load.wait_progress("the leader was killed", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
         std::thread::sleep(Duration::from_secs(1));
         cluster.restart(leader);
-        cluster.wait_healthy(FORM_TIMEOUT);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
     }
-    let finished = finish(&cluster, load);
+    let load_report = finish(&cluster, load);
     let topic_partition = (TOPIC.to_string(), 0);
     let mut gaps: Vec<Duration> = killed_at
         .iter()
-        .map(|at| longest_gap(&finished.history, &topic_partition, *at, *at + GAP_WINDOW).length)
+        .map(|at| longest_gap(&load_report.history, &topic_partition, *at, *at + GAP_WINDOW).length)
         .collect();
-    report(&format!("acknowledgement gap after a leader kill: {}", milliseconds(&mut gaps)));
-    finished.assert_clean(500);
+    report(&format!("acknowledgement gap after a leader kill: {}", format_durations_ms(&mut gaps)));
+    load_report.assert_clean(500);
 }
 
 /// Kills all three nodes at once with kill -9, twice. They must recover by themselves with every acknowledged
 /// record.
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn all_three_killed_at_once_come_back_with_everything() {
+fn cluster_recovers_all_records_after_all_nodes_are_killed() {
     let _machine = lock::machine_exclusive();
     let (mut cluster, load) = start("all-killed", Options::default());
     for _ in 0..2 {
@@ -138,10 +138,10 @@ fn all_three_killed_at_once_come_back_with_everything() {
         for id in cluster.ids() {
             cluster.spawn(id);
         }
-        let formed = cluster.wait_formed(FORM_TIMEOUT);
+        let formation_time = cluster.wait_formed(FORMATION_TIMEOUT);
         let progress = load.wait_progress("all were killed", PROGRESS_RECORDS, RECOVERY_TIMEOUT);
         report(&format!(
-            "the cluster formed {formed:?} after the restart, and acknowledged records {progress:?} later"
+            "the cluster formed {formation_time:?} after the restart, and acknowledged records {progress:?} later"
         ));
     }
     finish(&cluster, load).assert_clean(300);
@@ -159,13 +159,13 @@ fn a_wiped_node_rejoins_and_catches_up() {
     load.wait_progress("with one node down", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
     cluster.wipe(3);
     cluster.spawn(3);
-    let filled = cluster.wait_healthy(FORM_TIMEOUT);
-    report(&format!("the cluster was healthy {filled:?} after the empty node was started"));
+    let catch_up_time = cluster.wait_healthy(FORMATION_TIMEOUT);
+    report(&format!("the cluster was healthy {catch_up_time:?} after the empty node was started"));
     for id in [1, 2] {
         cluster.kill(id);
         load.wait_progress("with the wiped node in the majority", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
         cluster.restart(id);
-        cluster.wait_healthy(FORM_TIMEOUT);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
     }
     finish(&cluster, load).assert_clean(500);
 }
@@ -191,7 +191,7 @@ fn full_disk_of_one_node_does_not_stop_the_others() {
         load.wait_progress("one disk is full", 4 * PROGRESS_RECORDS, PROGRESS_TIMEOUT);
     }
     std::fs::remove_file(filler).expect("the filler can be deleted");
-    cluster.wait_in_sync(TOPIC, FORM_TIMEOUT);
+    cluster.wait_in_sync(TOPIC, FORMATION_TIMEOUT);
     finish(&cluster, load).assert_clean(1000);
 }
 
@@ -204,24 +204,24 @@ fn a_flipped_byte_is_repaired_from_the_peers() {
     let (mut cluster, load) = start("flipped", Options::default());
     load.wait_progress("before the WAL is corrupted", 500, PROGRESS_TIMEOUT);
     cluster.kill(2);
-    let corrupt = corrupt_newest(&cluster.data_dir(2));
+    let corrupt = corrupt_wal_segments(&cluster.data_dir(2));
     report(&format!("corrupted {corrupt:?}"));
     for text in ["damage", "corrupt", "checksum"] {
         cluster.expect_in_log(text);
     }
     cluster.spawn(2);
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
     for id in [1, 3] {
         cluster.kill(id);
         load.wait_progress("with the repaired node in the majority", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
         cluster.restart(id);
-        cluster.wait_healthy(FORM_TIMEOUT);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
     }
     finish(&cluster, load).assert_clean(500);
 }
 
 /// Flips one byte in the middle of the written data in each of a node's WALs.
-fn corrupt_newest(data: &Path) -> Vec<PathBuf> {
+fn corrupt_wal_segments(data: &Path) -> Vec<PathBuf> {
     let mut corrupt = Vec::new();
     for shard in std::fs::read_dir(data.join("wal")).expect("the write-ahead logs") {
         let shard = shard.expect("a readable entry").path();

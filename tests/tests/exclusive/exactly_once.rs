@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::process::Process;
 use chronik_tests::program::{java, run};
 use chronik_tests::toolchain::Toolchain;
@@ -29,7 +29,7 @@ fn program(cluster: &Cluster, scenario: &str) -> Command {
 
 /// Starts an instance of the Kafka Streams program. Instance 0 runs two applications, one per group protocol.
 /// Instance 1 runs only the application with the streams protocol, and shares its tasks with instance 0.
-fn instance(cluster: &Cluster, number: usize) -> Process {
+fn start_instance(cluster: &Cluster, number: usize) -> Process {
     let mut command = program(cluster, "count");
     command.arg(cluster.directory().join(format!("state-{number}"))).args(&PROTOCOLS[number..]);
     let log = cluster.directory().join(format!("application-{number}.log"));
@@ -39,43 +39,43 @@ fn instance(cluster: &Cluster, number: usize) -> Process {
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn streams_count_each_record_once_while_all_are_killed() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_exclusive();
-    let mut cluster = Cluster::start_with("exactly-once", Options::default().quick_groups());
+    let mut cluster = Cluster::start_with("exactly-once", Options::default().with_short_group_intervals());
     alter_group(&mut cluster.connect(1), "exactly-once-streams", &[("streams.session.timeout.ms", "6000")]);
     for topic in ["numbers", "classic", "streams"] {
         create_replicated(&mut cluster.connect(1), topic, 4, &[]);
-        cluster.wait_in_sync(topic, FORM_TIMEOUT);
+        cluster.wait_in_sync(topic, FORMATION_TIMEOUT);
     }
     // An idempotent producer supplies input continuously, no faster than both applications can count.
     let mut command = program(&cluster, "chaos");
     command.args(["numbers", "15"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut feeder = Process::spawn("feeder", &mut command).expect("the producer starts");
-    let output = feeder.child().stdout.take().expect("standard output is a pipe");
+    let mut producer = Process::spawn("feeder", &mut command).expect("the producer starts");
+    let output = producer.child().stdout.take().expect("standard output is a pipe");
     let sent = std::thread::spawn(move || {
         let lines = BufReader::new(output).lines().map_while(Result::ok);
         lines.filter_map(|line| line.strip_prefix("sent ")?.parse::<u64>().ok()).last()
     });
 
-    let mut instances = [0, 1].map(|number| instance(&cluster, number));
+    let mut instances = [0, 1].map(|number| start_instance(&cluster, number));
     std::thread::sleep(FIRST_KILL_DELAY);
     for round in 0..ROUNDS {
         for id in cluster.ids() {
             cluster.kill(id);
             std::thread::sleep(KILL_INTERVAL / 3);
             cluster.restart(id);
-            cluster.wait_formed(FORM_TIMEOUT);
+            cluster.wait_formed(FORMATION_TIMEOUT);
             std::thread::sleep(KILL_INTERVAL);
         }
         instances[round % 2].kill();
-        instances[round % 2] = instance(&cluster, round % 2);
+        instances[round % 2] = start_instance(&cluster, round % 2);
         std::thread::sleep(FIRST_KILL_DELAY);
     }
-    let input = feeder.child().stdin.as_mut().expect("standard input is a pipe");
+    let input = producer.child().stdin.as_mut().expect("standard input is a pipe");
     input.write_all(b"stop\n").expect("the producer can be told to stop");
-    let status = feeder.wait(Duration::from_secs(60)).expect("the producer stops when told to");
+    let status = producer.wait(Duration::from_secs(60)).expect("the producer stops when told to");
     assert!(status.success(), "the producer exited with {status}");
     let sent = sent
         .join()

@@ -5,7 +5,7 @@
 //! records through node 1 and reads them back, kills node 1 with SIGKILL, produces 50 more through node 2
 //! with acks=all, and reads all 100. Node 1 is then restarted and catches up. No record may be lost.
 
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::program::{java, python, run};
 use chronik_tests::records::read_all;
 use chronik_tests::toolchain::Toolchain;
@@ -17,13 +17,13 @@ use chronik_tests::{lock, report};
 fn restart_with_topics_and_a_killed_leader() {
     let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start_with("report-002", Options::default().fixed_leaders());
-    killed_leader(&mut cluster);
+    check_leader_kill(&mut cluster);
     restart_with_topics(&mut cluster);
 }
 
 /// Uses kafka-python, as in the report. Each client bootstraps only from the node that the report names.
-fn killed_leader(cluster: &mut Cluster) {
-    if !Toolchain::Python.ready() {
+fn check_leader_kill(cluster: &mut Cluster) {
+    if !Toolchain::Python.ensure_installed() {
         return;
     }
     let topic = "chaos-002";
@@ -37,14 +37,14 @@ fn killed_leader(cluster: &mut Cluster) {
     cluster.kill(1);
     client(cluster, 2, 50, 100);
     cluster.restart(1);
-    cluster.wait_formed(FORM_TIMEOUT);
-    cluster.wait_in_sync(topic, FORM_TIMEOUT);
+    cluster.wait_formed(FORMATION_TIMEOUT);
+    cluster.wait_in_sync(topic, FORMATION_TIMEOUT);
     // Check that node 1 has caught up completely. With node 3 down, a majority is not possible without node
     // 1.
     cluster.kill(3);
     client(cluster, 1, 100, 100);
     cluster.restart(3);
-    cluster.wait_formed(FORM_TIMEOUT);
+    cluster.wait_formed(FORMATION_TIMEOUT);
 }
 
 /// Stops and restarts all nodes. Every topic must be served again and accept records without manual steps.
@@ -73,7 +73,7 @@ fn restart_with_topics(cluster: &mut Cluster) {
             }
         }
     }
-    if Toolchain::Java.ready() {
+    if Toolchain::Java.ensure_installed() {
         let mut client = java();
         run("report", client.arg("report").arg(cluster.address(2)).arg("3"));
     }

@@ -14,7 +14,7 @@ use chronik_tests::cluster::Cluster;
 use chronik_tests::stalls::StallDetector;
 use chronik_tests::topics::create_replicated;
 use chronik_tests::workload::{self, Load};
-use chronik_tests::{lock, number, report};
+use chronik_tests::{env_number, lock, report};
 
 const TOPIC: &str = "soak";
 const PARTITIONS: i32 = 6;
@@ -23,16 +23,16 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 const TOPIC_INTERVAL: Duration = Duration::from_secs(1);
 /// A CPU core that stalls for this long may cause an election. The value is half of the minimum election
 /// timeout (300 ms).
-const STALL: Duration = Duration::from_millis(150);
+const STALL_THRESHOLD: Duration = Duration::from_millis(150);
 /// Stalls extend the test, because only stall-free seconds count. This is its maximum duration, as a multiple
 /// of the nominal duration.
-const LENGTHS_MAX: u64 = 4;
+const DURATION_FACTOR_MAX: u64 = 4;
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn only_the_leader_proposes() {
     let _machine = lock::machine_exclusive();
-    let seconds = number("CHRONIK_SOAK_SECONDS").unwrap_or(15);
+    let seconds = env_number("CHRONIK_SOAK_SECONDS").unwrap_or(15);
     let mut cluster = Cluster::start("report-003");
     preferred_replicas_lead_first(&mut cluster);
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);
@@ -54,42 +54,45 @@ fn only_the_leader_proposes() {
 /// Creates topics until `seconds` stall-free intervals have passed, and asserts that none of them had an
 /// election. Returns the number of topics created.
 fn soak(cluster: &Cluster, seconds: u64) -> u64 {
-    let stalls = StallDetector::watch();
+    let stalls = StallDetector::start();
     let (mut created, mut stall_free_intervals) = (0, 0);
-    let mut before = epochs(cluster);
+    let mut before = leaders_and_epochs(cluster);
     // An election may also happen just after a stall has ended.
     let mut has_stalled = false;
     while stall_free_intervals < seconds {
         assert!(
-            created < seconds * LENGTHS_MAX,
+            created < seconds * DURATION_FACTOR_MAX,
             "the machine stalls too often: only {stall_free_intervals} stall-free seconds"
         );
         let id = 1 + i32::try_from(created % 3).expect("a small number");
         create_replicated(&mut cluster.connect(id), &format!("made-{created}"), 3, &[]);
         created += 1;
         std::thread::sleep(TOPIC_INTERVAL);
-        let after = epochs(cluster);
+        let after = leaders_and_epochs(cluster);
         if before != after {
             // A stall is recorded only when it ends, so wait for any current one.
             std::thread::sleep(TOPIC_INTERVAL);
         }
-        let worst = stalls.take_worst();
-        if worst < STALL && !has_stalled {
+        let longest_stall = stalls.take_longest_stall();
+        if longest_stall < STALL_THRESHOLD && !has_stalled {
             assert_eq!(before, after, "an election happened without a stall");
             stall_free_intervals += 1;
         } else {
-            report(&format!("the machine stalled for {worst:?}"));
+            report(&format!("the machine stalled for {longest_stall:?}"));
         }
-        has_stalled = worst >= STALL;
+        has_stalled = longest_stall >= STALL_THRESHOLD;
         before = after;
     }
     created
 }
 
 /// Returns the leader and leader epoch of each partition of `TOPIC`.
-fn epochs(cluster: &Cluster) -> BTreeMap<i32, (i32, i32)> {
+fn leaders_and_epochs(cluster: &Cluster) -> BTreeMap<i32, (i32, i32)> {
     let view = cluster.view(1).expect("a response");
-    view.topics[TOPIC].iter().map(|(partition, at)| (*partition, (at.leader, at.epoch))).collect()
+    view.topics[TOPIC]
+        .iter()
+        .map(|(partition, partition_view)| (*partition, (partition_view.leader, partition_view.epoch)))
+        .collect()
 }
 
 /// Asserts that the first leaders of a new topic's partitions are spread evenly over the nodes.

@@ -18,7 +18,7 @@ use chronik_tests::cluster::{Cluster, Options};
 use chronik_tests::program::{java, python, run};
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::wire::Connection;
-use chronik_tests::{lock, number, report};
+use chronik_tests::{env_number, lock, report};
 
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -29,18 +29,18 @@ fn standard_clients_see_all_brokers_and_create_topics() {
     let mut cluster = Cluster::start("report-004");
     create_topics_of_all_versions(&cluster);
     for id in cluster.ids() {
-        if Toolchain::Java.ready() {
+        if Toolchain::Java.ensure_installed() {
             run("report", java().arg("report").arg(cluster.address(id)).arg("3"));
         }
     }
     for id in cluster.ids() {
-        if Toolchain::Python.ready() {
+        if Toolchain::Python.ensure_installed() {
             let mut client = python("with_kafka_python.py");
             client.env("CHRONIK_TEST_REPLICAS", "3").env("CHRONIK_STRESS", if id == 1 { "1" } else { "0" });
             run("field_report_004", client.arg("field_report_004").arg(cluster.address(id)).arg("3"));
         }
     }
-    stress_on_one_connection_a_thread(&mut cluster);
+    create_topics_concurrently(&mut cluster);
     for id in cluster.ids() {
         let log = cluster.log(id);
         assert!(!log.contains("DEBUG"), "debug logging is off by default");
@@ -50,8 +50,8 @@ fn standard_clients_see_all_brokers_and_create_topics() {
 
 /// Creates the 3,000 topics from 100 threads across the three nodes. It uses the test client, so that the
 /// timing excludes Python's overhead.
-fn stress_on_one_connection_a_thread(cluster: &mut Cluster) {
-    let topics: usize = number("CHRONIK_STRESS_TOPICS").unwrap_or(3000);
+fn create_topics_concurrently(cluster: &mut Cluster) {
+    let topics: usize = env_number("CHRONIK_STRESS_TOPICS").unwrap_or(3000);
     for (threads, topics) in [(100, topics), (10, topics / 10)] {
         let started = Instant::now();
         std::thread::scope(|scope| {
@@ -62,7 +62,7 @@ fn stress_on_one_connection_a_thread(cluster: &mut Cluster) {
                     for n in (thread..topics).step_by(threads) {
                         let name = format!("stress-{threads}-{n}");
                         let code =
-                            chronik_tests::topics::create_replicated_code(&mut connection, &name, 1, 3, &[]);
+                            chronik_tests::topics::try_create_replicated(&mut connection, &name, 1, 3, &[]);
                         assert_eq!(code, 0, "cannot create topic {name} through node {id}");
                     }
                 });
@@ -73,11 +73,11 @@ fn stress_on_one_connection_a_thread(cluster: &mut Cluster) {
         cluster.wait("every node lists all topics with their leaders", CONVERGENCE_TIMEOUT, |cluster| {
             cluster.ids().into_iter().all(|id| {
                 let view = cluster.view(id);
-                let led = |view: &chronik_tests::cluster::view::View| {
+                let count_topics_with_leaders = |view: &chronik_tests::cluster::view::View| {
                     let names = view.topics.keys().filter(|name| name.starts_with(&prefix));
                     names.filter(|name| view.leaders(name).is_some()).count()
                 };
-                view.is_some_and(|view| led(&view) == topics)
+                view.is_some_and(|view| count_topics_with_leaders(&view) == topics)
             })
         });
     }
@@ -90,19 +90,19 @@ fn create_topics_of_all_versions(cluster: &Cluster) {
         for id in cluster.ids() {
             let name = format!("version-{version}-by-{id}");
             let code = match version {
-                0 | 1 => create_topics_old(&mut cluster.connect(id), version, &name),
-                _ => create_topics_new(&mut cluster.connect(id), version, &name),
+                0 | 1 => create_topics_v0_v1(&mut cluster.connect(id), version, &name),
+                _ => create_topics_with_codec(&mut cluster.connect(id), version, &name),
             };
             assert_eq!(code, 0, "CreateTopics v{version} failed on node {id}");
         }
     }
 }
 
-fn create_topics_new(connection: &mut Connection, version: i16, name: &str) -> i16 {
+fn create_topics_with_codec(connection: &mut Connection, version: i16, name: &str) -> i16 {
     use kafka_protocol::messages::create_topics_request::CreatableTopic;
     use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, TopicName};
     let topic = CreatableTopic::default()
-        .with_name(TopicName(chronik_tests::topics::text(name)))
+        .with_name(TopicName(chronik_tests::topics::str_bytes(name)))
         .with_num_partitions(2)
         .with_replication_factor(3);
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(60_000);
@@ -118,7 +118,7 @@ fn create_topics_new(connection: &mut Connection, version: i16, name: &str) -> i
 ///
 /// The response consists of the correlation id and the topics. Each topic has a name, an error code and, in
 /// v1, an error message.
-fn create_topics_old(connection: &mut Connection, version: i16, name: &str) -> i16 {
+fn create_topics_v0_v1(connection: &mut Connection, version: i16, name: &str) -> i16 {
     let text = |text: &str| {
         let length = i16::try_from(text.len()).expect("a short name");
         [&length.to_be_bytes()[..], text.as_bytes()].concat()

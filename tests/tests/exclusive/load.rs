@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::Broker;
 use chronik_tests::records::{batch, read_all};
-use chronik_tests::topics::{create, create_code};
+use chronik_tests::topics::{create, try_create};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, report};
 
-const IDLE: usize = 1000;
-const BUSY: usize = 200;
+const IDLE_CONNECTIONS: usize = 1000;
+const BUSY_CONNECTIONS: usize = 200;
 /// Maximum memory per idle connection, in bytes.
 const IDLE_BYTES_MAX: u64 = 64 << 10;
 /// Maximum memory of a broker with all connections open, in bytes. This is for a debug build; a release build
@@ -24,16 +24,16 @@ fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
     let _machine = lock::machine_exclusive();
     let mut broker = Broker::start("connections");
     create(&mut broker.connect(), "busy", 8, &[]);
-    let empty = broker.process().resident_bytes();
-    let mut idle: Vec<Connection> = (0..IDLE).map(|_| broker.connect()).collect();
+    let initial_rss_bytes = broker.process().resident_bytes();
+    let mut idle: Vec<Connection> = (0..IDLE_CONNECTIONS).map(|_| broker.connect()).collect();
     for connection in &mut idle {
         connection.metadata_all().expect("each connection gets a response");
     }
-    let with_idle = broker.process().resident_bytes();
+    let idle_rss_bytes = broker.process().resident_bytes();
     let sent = AtomicUsize::new(0);
     let started = Instant::now();
     std::thread::scope(|scope| {
-        for n in 0..BUSY {
+        for n in 0..BUSY_CONNECTIONS {
             let (mut connection, sent) = (broker.connect(), &sent);
             scope.spawn(move || {
                 let partition = i32::try_from(n % 8).expect("a small number");
@@ -48,16 +48,20 @@ fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
     });
     let sent = sent.into_inner();
     let (after, peak) = (broker.process().resident_bytes(), broker.process().peak_resident_bytes());
-    let per_idle = with_idle.saturating_sub(empty) / u64::try_from(IDLE).expect("a small number");
+    let bytes_per_idle_connection = idle_rss_bytes.saturating_sub(initial_rss_bytes)
+        / u64::try_from(IDLE_CONNECTIONS).expect("a small number");
     report(&format!(
-        "resident memory: {} MiB at startup, {} MiB with {IDLE} idle connections ({per_idle} bytes each), \
-         {} MiB after {sent} batches from {BUSY} busy connections, {} MiB at the peak",
-        empty >> 20,
-        with_idle >> 20,
+        "resident memory: {} MiB at startup, {} MiB with {IDLE_CONNECTIONS} idle connections ({bytes_per_idle_connection} bytes each), \
+         {} MiB after {sent} batches from {BUSY_CONNECTIONS} busy connections, {} MiB at the peak",
+        initial_rss_bytes >> 20,
+        idle_rss_bytes >> 20,
         after >> 20,
         peak >> 20
     ));
-    assert!(per_idle < IDLE_BYTES_MAX, "an idle connection costs {per_idle} bytes");
+    assert!(
+        bytes_per_idle_connection < IDLE_BYTES_MAX,
+        "an idle connection costs {bytes_per_idle_connection} bytes"
+    );
     assert!(peak < TOTAL_BYTES_MAX, "the broker needed {} MiB", peak >> 20);
     let read: usize =
         (0..8).map(|n| read_all(&mut broker.connect(), "busy", n).expect("readable").len()).sum();
@@ -81,7 +85,7 @@ fn three_thousand_topics_from_a_hundred_connections() {
             scope.spawn(move || {
                 for n in 0..30 {
                     let name = format!("many-{worker}-{n}");
-                    assert_eq!(create_code(&mut connection, &name, 1, &[]), 0, "topic {name}");
+                    assert_eq!(try_create(&mut connection, &name, 1, &[]), 0, "topic {name}");
                 }
             });
         }
@@ -94,7 +98,7 @@ fn three_thousand_topics_from_a_hundred_connections() {
     assert_eq!(count(&broker), 3000, "all are listed");
     let resident = broker.process().resident_bytes();
     broker.kill();
-    let restarted = broker.restart();
+    let restart_time = broker.restart();
     assert_eq!(count(&broker), 3000, "all are listed after a kill");
     let mut connection = broker.connect();
     for topic in ["many-0-0", "many-99-29"] {
@@ -103,7 +107,7 @@ fn three_thousand_topics_from_a_hundred_connections() {
         assert_eq!(response.error, ErrorCode::None, "{topic} can be produced to");
     }
     report(&format!(
-        "3,000 topics created in {creation_time:?}, {} MiB resident, restarted in {restarted:?}",
+        "3,000 topics created in {creation_time:?}, {} MiB resident, restarted in {restart_time:?}",
         resident >> 20
     ));
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use chronik_net::codec::ApiKey;
 use chronik_net::codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
 use chronik_security::acl::{Operation, Permission, ResourceType};
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::groups::{join_heartbeat, next_heartbeat, topic_id};
 use chronik_tests::process::eventually;
 use chronik_tests::topics::create;
@@ -28,11 +28,11 @@ fn options() -> Options {
 
 /// Creates an ACL that allows or denies `user` the Describe operation on `topic`.
 fn create_acl(connection: &mut Connection, topic: &str, user: &str, permission: Permission) {
-    let rules = [acls::binding(ResourceType::Topic, topic, user, Operation::Describe, permission)];
-    eventually("the ACL is created", FORM_TIMEOUT, || acls::create(connection, &rules).is_ok());
+    let bindings = [acls::binding(ResourceType::Topic, topic, user, Operation::Describe, permission)];
+    eventually("the ACL is created", FORMATION_TIMEOUT, || acls::create(connection, &bindings).is_ok());
 }
 
-fn listed(connection: &mut Connection) -> usize {
+fn acl_resource_count(connection: &mut Connection) -> usize {
     let all = DescribeAclsRequest::default()
         .with_resource_type_filter(ANY)
         .with_resource_name_filter(None)
@@ -50,27 +50,31 @@ fn listed(connection: &mut Connection) -> usize {
 fn acl_change_is_listed_and_enforced_on_a_node_that_was_behind() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("rights-everywhere", options());
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
     let leader = cluster.connect(1).metadata_all().expect("a response").controller_id;
-    let (first, behind) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let (mut changing, mut requesting) = (cluster.connect(first), cluster.connect(behind));
+    let (admin_node, lagging_node) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let (mut admin_connection, mut lagging_connection) =
+        (cluster.connect(admin_node), cluster.connect(lagging_node));
     for count in 1..=5 {
         let topic = format!("secret-{count}");
-        cluster.pause(behind);
-        create_acl(&mut changing, &topic, "other", Permission::Allow);
+        cluster.pause(lagging_node);
+        create_acl(&mut admin_connection, &topic, "other", Permission::Allow);
         std::thread::scope(|scope| {
-            let response = scope.spawn(|| listed(&mut requesting));
+            let response = scope.spawn(|| acl_resource_count(&mut lagging_connection));
             // Let the request arrive before the node resumes.
             std::thread::sleep(Duration::from_millis(20));
-            cluster.resume(behind);
+            cluster.resume(lagging_node);
             assert_eq!(response.join().expect("a response"), count);
         });
-        assert_eq!(requesting.metadata(&topic, false).expect("a response").topics[0].error.code(), 29);
+        assert_eq!(
+            lagging_connection.metadata(&topic, false).expect("a response").topics[0].error.code(),
+            29
+        );
     }
     cluster.kill(leader);
-    cluster.kill(first);
+    cluster.kill(admin_node);
     assert_eq!(
-        listed(&mut requesting),
+        acl_resource_count(&mut lagging_connection),
         5,
         "without an active controller, the node lists the ACLs that it knows"
     );
@@ -79,9 +83,9 @@ fn acl_change_is_listed_and_enforced_on_a_node_that_was_behind() {
 #[test]
 fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
     let _machine = lock::machine_shared();
-    let options = Options { settings: Vec::new(), ..options().quick_groups().shards(&[2]) };
+    let options = Options { settings: Vec::new(), ..options().with_short_group_intervals().shards(&[2]) };
     let mut cluster = Cluster::start_with("rights-patterns", options);
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
     assert_eq!(cluster.log(1).matches("there are no super users").count(), 1);
     let (mut admin, mut member) = (cluster.connect(1), cluster.connect(1));
     let [open, secret] = ["logs-open", "logs-secret"].map(|topic| {
@@ -94,14 +98,14 @@ fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
         topic_regex: Some("logs-.*".into()),
         ..join_heartbeat("readers", "one", "")
     };
-    for (topic, user, permission, due) in [
+    for (topic, user, permission, expected_topics) in [
         ("logs-secret", "other", Permission::Allow, &[open][..]),
         ("logs-secret", "ANONYMOUS", Permission::Allow, &[open, secret]),
         ("logs-open", "ANONYMOUS", Permission::Deny, &[secret]),
     ] {
         create_acl(&mut admin, topic, user, permission);
-        eventually("the member receives a new assignment", FORM_TIMEOUT, || {
-            match member.send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(heartbeat.clone())) {
+        eventually("the member receives a new assignment", FORMATION_TIMEOUT, || {
+            match member.call_group_api(&ModernRequest::ConsumerGroupHeartbeat(heartbeat.clone())) {
                 ModernResponse::ConsumerGroupHeartbeat(response) if response.fault.is_none() => {
                     heartbeat =
                         ConsumerHeartbeat { topic_regex: None, ..next_heartbeat(&heartbeat, &response) };
@@ -111,6 +115,10 @@ fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
             }
         });
         let assigned: BTreeSet<_> = heartbeat.owned.iter().flatten().map(|row| &row.of).collect();
-        assert_eq!(assigned, due.iter().collect(), "after creating the ACL for {user} on {topic}");
+        assert_eq!(
+            assigned,
+            expected_topics.iter().collect(),
+            "after creating the ACL for {user} on {topic}"
+        );
     }
 }

@@ -17,7 +17,7 @@ const CONFIGS: [(&str, &str); 4] = [
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn every_api_is_rejected_as_apache_kafka_rejects_it() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();

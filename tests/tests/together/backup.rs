@@ -13,9 +13,9 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const SERVER: &str = "target/release/chronik-server";
 
 /// A directory in which the commands of the page run.
-pub(super) struct Machine(pub(super) tempfile::TempDir);
+pub(super) struct Workdir(pub(super) tempfile::TempDir);
 
-impl Machine {
+impl Workdir {
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new("sh");
         command
@@ -40,7 +40,7 @@ impl Machine {
             .expect("chronik-server starts")
     }
 
-    fn node(&self, id: usize) -> Process {
+    fn start_node(&self, id: usize) -> Process {
         self.spawn(
             &format!("{SERVER} start --config {}/core/deploy/node{id}.toml", paths::repository().display()),
             id,
@@ -53,13 +53,13 @@ impl Machine {
         });
     }
 
-    fn cluster(&self) -> [Process; 3] {
-        let nodes = [1, 2, 3].map(|id| self.node(id));
+    fn start_cluster(&self) -> [Process; 3] {
+        let nodes = [1, 2, 3].map(|id| self.start_node(id));
         self.wait_healthy();
         nodes
     }
 
-    fn records(&self) -> usize {
+    fn record_count(&self) -> usize {
         self.run(&format!("{SERVER} consume kept --from beginning --until-end")).lines().count()
     }
 }
@@ -74,51 +74,51 @@ pub(super) fn stop(nodes: &mut [Process]) {
 fn backups_are_taken_and_restored_as_the_page_shows() {
     let _machine = lock::machine_shared();
     let _ports = lock::acquire("default-ports");
-    let machine = Machine(paths::scratch("backup"));
-    let blocks = Page::at("core/docs/backup.md").commands();
+    let workdir = Workdir(paths::scratch("backup"));
+    let blocks = Page::load("core/docs/backup.md").commands();
     let [back_up, replace, restore, rescue] = &blocks[..] else { panic!("{blocks:?}") };
     let produce = format!("seq 100 | {SERVER} produce kept");
 
-    let mut nodes = machine.cluster();
-    machine.run(&format!("{SERVER} topic create kept --partitions 6; {produce}"));
+    let mut nodes = workdir.start_cluster();
+    workdir.run(&format!("{SERVER} topic create kept --partitions 6; {produce}"));
     eventually("node 1 has all records", TIMEOUT, || {
         let metrics = http::get("127.0.0.1:9644", "/metrics").map(|(_, text)| text).unwrap_or_default();
         http::series(&metrics, "chronik_partition_high_watermark{topic=\"kept\"").iter().sum::<f64>() == 100.0
     });
     stop(&mut nodes);
-    machine.run(&back_up.join("\n"));
+    workdir.run(&back_up.join("\n"));
 
     // Make the mistake of restoring only one node. Since the backup, that node has acknowledged appends from
     // every leader.
-    let mut nodes = machine.cluster();
-    machine.run(&format!("for n in 1 2 3 4 5 6; do {produce} --partition $((n - 1)); done"));
-    machine.wait_healthy();
+    let mut nodes = workdir.start_cluster();
+    workdir.run(&format!("for n in 1 2 3 4 5 6; do {produce} --partition $((n - 1)); done"));
+    workdir.wait_healthy();
     stop(&mut nodes[1..2]);
-    machine.run("rm -r chronik-data/node2; tar -xzf node2.tar.gz");
+    workdir.run("rm -r chronik-data/node2; tar -xzf node2.tar.gz");
     for _ in 0..2 {
-        assert_eq!(machine.node(2).wait(TIMEOUT).and_then(|status| status.code()), Some(1));
-        let last_line = machine.run("tail -n 1 2.log");
+        assert_eq!(workdir.start_node(2).wait(TIMEOUT).and_then(|status| status.code()), Some(1));
+        let last_line = workdir.run("tail -n 1 2.log");
         assert!(
             last_line.contains("outdated copy") && last_line.contains("empty data directory"),
             "{last_line}"
         );
     }
-    machine.run(&replace.join("\n"));
-    nodes[1] = machine.node(2);
-    machine.wait_healthy();
-    assert_eq!(machine.records(), 700);
+    workdir.run(&replace.join("\n"));
+    nodes[1] = workdir.start_node(2);
+    workdir.wait_healthy();
+    assert_eq!(workdir.record_count(), 700);
 
     stop(&mut nodes);
-    machine.run(&restore.join("\n"));
-    let mut nodes = machine.cluster();
-    assert_eq!(machine.records(), 100);
+    workdir.run(&restore.join("\n"));
+    let mut nodes = workdir.start_cluster();
+    assert_eq!(workdir.record_count(), 100);
     stop(&mut nodes);
 
     let (start, preparation) = rescue.split_last().unwrap();
-    machine.run(&preparation.join("\n"));
-    let mut node = [machine.spawn(start, 1)];
-    machine.wait_healthy();
-    machine.run(&produce);
-    assert_eq!(machine.records(), 200);
+    workdir.run(&preparation.join("\n"));
+    let mut node = [workdir.spawn(start, 1)];
+    workdir.wait_healthy();
+    workdir.run(&produce);
+    assert_eq!(workdir.record_count(), 200);
     stop(&mut node);
 }

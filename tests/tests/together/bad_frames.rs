@@ -20,17 +20,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// A broker, a connection that must keep working throughout, and the broker's initial memory use.
 struct Fixture {
     subject: BrokerUnderTest,
-    other: Connection,
+    healthy_connection: Connection,
     resident_before: u64,
 }
 
 impl Fixture {
     fn start(name: &str) -> Self {
         let mut subject = BrokerUnderTest::start(name);
-        let mut other = Connection::open(&subject.address());
-        other.metadata_all().expect("the broker responds");
+        let mut healthy_connection = Connection::open(&subject.address());
+        healthy_connection.metadata_all().expect("the broker responds");
         let resident_before = subject.process().resident_bytes();
-        Self { subject, other, resident_before }
+        Self { subject, healthy_connection, resident_before }
     }
 
     fn connect(&self) -> Connection {
@@ -40,8 +40,8 @@ impl Fixture {
     /// Asserts that the broker is running, that it still serves the original connection, and that its memory
     /// use is within the limit.
     fn assert_healthy(&mut self) {
-        assert!(self.subject.process().exited().is_none(), "the broker is up");
-        self.other.metadata_all().expect("the other connection still works");
+        assert!(self.subject.process().exit_status().is_none(), "the broker is up");
+        self.healthy_connection.metadata_all().expect("the other connection still works");
         let growth = self.subject.process().resident_bytes().saturating_sub(self.resident_before);
         assert!(growth < MEMORY_GROWTH_MAX, "memory grew by {} MiB", growth >> 20);
     }
@@ -76,17 +76,17 @@ fn garbage_closes_the_connection() {
 #[test]
 fn half_a_frame_harms_no_other_connection() {
     let mut fixture = Fixture::start("half-frame");
-    let mut halves = Vec::new();
+    let mut partial_connections = Vec::new();
     for n in 0..100 {
         let mut connection = fixture.connect();
         connection.send_raw(&1000_i32.to_be_bytes()[..1 + n % 4]).expect("a few bytes can be sent");
         if n % 4 == 3 {
             connection.send_raw(&[0; 10]).expect("a few more bytes can be sent");
         }
-        halves.push(connection);
+        partial_connections.push(connection);
     }
     fixture.assert_healthy();
-    drop(halves);
+    drop(partial_connections);
     fixture.assert_healthy();
 }
 
@@ -192,7 +192,7 @@ fn hostile_lengths_in_every_api() {
 /// Sends a header, `zeros` zero bytes, and then `fill` repeatedly. Returns whether the broker responded.
 fn send_malformed(fixture: &Fixture, api: ApiKey, version: i16, zeros: usize, fill: &[u8]) -> bool {
     let mut connection = fixture.connect();
-    let header = connection.header(api, version);
+    let header = connection.next_header(api, version);
     // Encoding an empty body with the general codec yields only the header.
     let mut frame = encode(&header, &NoBody).expect("a header can be written").to_vec();
     frame.extend(std::iter::repeat_n(0, zeros));

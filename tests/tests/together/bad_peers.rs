@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const PARTIAL_FRAME: &[u8] = b"CHRK\x00\x01\x02\x03";
 
 /// Prepares a node outside the cluster, with its own ports and the given id and peer list.
-fn non_member(name: &str, id: i32, peers: &[(i32, String, String)]) -> Broker {
+fn prepare_non_member(name: &str, id: i32, peers: &[(i32, String, String)]) -> Broker {
     Broker::prepare(name, non_member_options(id, free_port(), peers))
 }
 
@@ -38,7 +38,7 @@ fn non_member_options(id: i32, raft_port: u16, peers: &[(i32, String, String)]) 
 }
 
 /// Returns the peer list entries for the nodes `ids` of a cluster.
-fn listed(cluster: &Cluster, ids: &[i32]) -> Vec<(i32, String, String)> {
+fn peer_entries(cluster: &Cluster, ids: &[i32]) -> Vec<(i32, String, String)> {
     ids.iter().map(|id| (*id, cluster.address(*id), cluster.raft_address(*id))).collect()
 }
 
@@ -60,12 +60,12 @@ fn nodes_that_do_not_belong_are_rejected_with_one_line_each() {
     let raft_port = free_port();
     let mut foreign = Broker::prepare("foreign", non_member_options(4, raft_port, &[]));
     foreign.restart();
-    let id_now = || View::of(&foreign.address()).ok().and_then(|view| view.cluster_id);
-    eventually("the foreign node forms its own cluster", TIMEOUT, || id_now().is_some());
-    let id = id_now().expect("the foreign node has a cluster id");
+    let current_cluster_id = || View::fetch(&foreign.address()).ok().and_then(|view| view.cluster_id);
+    eventually("the foreign node forms its own cluster", TIMEOUT, || current_cluster_id().is_some());
+    let id = current_cluster_id().expect("the foreign node has a cluster id");
     foreign.stop_cleanly();
     let data = foreign.data_dir();
-    let options = non_member_options(4, raft_port, &listed(&cluster, &[1, 2, 3])).data_dir(&data);
+    let options = non_member_options(4, raft_port, &peer_entries(&cluster, &[1, 2, 3])).data_dir(&data);
     let mut foreign_again = Broker::prepare("foreign-again", options);
     foreign_again.spawn();
     let line = wait_for_line(&foreign_again, "belongs to cluster");
@@ -78,17 +78,17 @@ fn nodes_that_do_not_belong_are_rejected_with_one_line_each() {
     foreign_again.kill();
 
     // A second node with id 2 and its own data directory.
-    let mut duplicate_id_node = non_member("double", 2, &listed(&cluster, &[1, 3]));
+    let mut duplicate_id_node = prepare_non_member("double", 2, &peer_entries(&cluster, &[1, 3]));
     duplicate_id_node.spawn();
     let line = wait_for_line(&duplicate_id_node, "conflicts with an open connection");
     assert!(line.contains("give each node its own id"), "{line}");
     duplicate_id_node.kill();
 
     // A node whose peer list has two addresses swapped.
-    let mut swapped = listed(&cluster, &[1, 2, 3]);
+    let mut swapped = peer_entries(&cluster, &[1, 2, 3]);
     let (one, two) = (swapped[0].2.clone(), swapped[1].2.clone());
     (swapped[0].2, swapped[1].2) = (two, one);
-    let mut swapped_peers_node = non_member("confused", 4, &swapped);
+    let mut swapped_peers_node = prepare_non_member("confused", 4, &swapped);
     swapped_peers_node.spawn();
     let line = wait_for_line(&swapped_peers_node, "node 1 was dialled, but node 2 responded");
     assert!(line.contains("correct the address in the peer list"), "{line}");

@@ -8,7 +8,7 @@ use bytes::{BufMut, BytesMut};
 use chronik_net::codec::{ApiKey, ErrorCode, ProducePartitionResponse};
 use chronik_tests::records::{batch, now_ms};
 use chronik_tests::subject::BrokerUnderTest;
-use chronik_tests::topics::{create, create_code, text};
+use chronik_tests::topics::{create, str_bytes, try_create};
 use chronik_tests::wire::{Connection, produce_request};
 use chronik_wal::compress::{Compression, CompressionLevels};
 use chronik_wal::records::BatchBuilder;
@@ -51,8 +51,8 @@ fn invalid_batches() -> Vec<(&'static str, BytesMut, ErrorCode)> {
     let mut flipped = valid();
     *flipped.last_mut().expect("a batch has bytes") ^= 1;
     let length = i32::try_from(valid().len() - 12).expect("a small batch");
-    let mut two = valid();
-    two.extend_from_slice(&valid());
+    let mut two_batches = valid();
+    two_batches.extend_from_slice(&valid());
     let mut old_magic = valid();
     old_magic[MAGIC_AT] = 1;
     let mut control = valid();
@@ -64,7 +64,7 @@ fn invalid_batches() -> Vec<(&'static str, BytesMut, ErrorCode)> {
         ("size larger than the batch", put_i32(valid(), LENGTH_AT, length + 100), ErrorCode::InvalidRecord),
         ("size zero", put_i32(valid(), LENGTH_AT, 0), ErrorCode::CorruptMessage),
         ("negative size", put_i32(valid(), LENGTH_AT, -1), ErrorCode::CorruptMessage),
-        ("two batches", two, ErrorCode::InvalidRecord),
+        ("two batches", two_batches, ErrorCode::InvalidRecord),
         ("magic 1", old_magic, ErrorCode::InvalidRecord),
         ("a control batch", with_crc(control), ErrorCode::InvalidRecord),
         ("count too large", with_crc(put_i32(valid(), COUNT_AT, 4)), ErrorCode::InvalidRecord),
@@ -107,19 +107,19 @@ const CODECS: [Compression; 5] =
     [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
 /// Builds two records, the second an hour older than the first, with `max_timestamp` in the batch header.
-fn with_wrong_max_timestamp(codec: Compression, now: i64, max_timestamp: i64) -> BytesMut {
+fn batch_with_max_timestamp(codec: Compression, now: i64, max_timestamp: i64) -> BytesMut {
     let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
     builder.push(now, None, Some(b"new")).push(now - HOUR_MS, None, Some(b"late"));
-    let mut created = builder.build().expect("a valid batch");
-    created[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&max_timestamp.to_be_bytes());
-    with_crc(created)
+    let mut batch_bytes = builder.build().expect("a valid batch");
+    batch_bytes[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&max_timestamp.to_be_bytes());
+    with_crc(batch_bytes)
 }
 
 /// Returns the first offset whose timestamp is at or after `timestamp`.
 fn offset_by_time(connection: &mut Connection, topic: &str, timestamp: i64) -> i64 {
     let partition = ListOffsetsPartition::default().with_timestamp(timestamp);
     let topic =
-        ListOffsetsTopic::default().with_name(TopicName(text(topic))).with_partitions(vec![partition]);
+        ListOffsetsTopic::default().with_name(TopicName(str_bytes(topic))).with_partitions(vec![partition]);
     let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
     let response: ListOffsetsResponse =
         connection.request(ApiKey::ListOffsets, 7, &request).expect("a response");
@@ -137,7 +137,7 @@ fn wrong_max_timestamp_is_corrected() {
         for (what, wrong) in [("last", now - HOUR_MS), ("none", -1), ("later", now + HOUR_MS / 2)] {
             let topic = format!("{codec:?}-{what}");
             connection.ensure_topic(&topic);
-            let response = produce(&mut connection, &topic, with_wrong_max_timestamp(codec, now, wrong));
+            let response = produce(&mut connection, &topic, batch_with_max_timestamp(codec, now, wrong));
             assert_eq!((response.error, response.base_offset), (ErrorCode::None, 0), "{topic}");
             assert_eq!(offset_by_time(&mut connection, &topic, now - 60_000), 0, "{topic}");
             assert_eq!(offset_by_time(&mut connection, &topic, now + 1), -1, "{topic}");
@@ -149,7 +149,7 @@ fn wrong_max_timestamp_is_corrected() {
         }
         let topic = format!("{codec:?}-bounded");
         create(&mut connection, &topic, 1, &[("message.timestamp.before.max.ms", "60000")]);
-        let response = produce(&mut connection, &topic, with_wrong_max_timestamp(codec, now, now));
+        let response = produce(&mut connection, &topic, batch_with_max_timestamp(codec, now, now));
         let indexes: Vec<i32> = response.record_errors.iter().map(|error| error.batch_index).collect();
         assert_eq!((response.error, indexes), (ErrorCode::InvalidTimestamp, vec![1]), "{topic}");
     }
@@ -164,7 +164,7 @@ fn compressed_records_that_cannot_be_read_are_rejected() {
     connection.ensure_topic("unreadable");
     let mut differences = Vec::new();
     for codec in CODECS {
-        let valid = || with_wrong_max_timestamp(codec, now_ms(), -1);
+        let valid = || batch_with_max_timestamp(codec, now_ms(), -1);
         let mut garbage = valid();
         garbage[RECORDS_AT..].fill(0xa5);
         let mut short = valid();
@@ -180,9 +180,9 @@ fn compressed_records_that_cannot_be_read_are_rejected() {
         ] {
             let error = produce(&mut connection, "unreadable", with_crc(batch)).error;
             // Kafka lets its decoders' exceptions propagate and returns UNKNOWN_SERVER_ERROR.
-            let is_kafkas =
+            let is_expected_kafka_error =
                 matches!(subject, BrokerUnderTest::Kafka(_)) && error == ErrorCode::UnknownServerError;
-            if error != ErrorCode::InvalidRecord && !is_kafkas {
+            if error != ErrorCode::InvalidRecord && !is_expected_kafka_error {
                 differences.push(format!("{codec:?}, {what}: {error:?}"));
             }
         }
@@ -242,7 +242,7 @@ fn unknown_partitions_bad_offsets_and_invalid_acks_are_rejected() {
     assert_eq!(response.error, ErrorCode::UnknownTopicOrPartition, "a partition that does not exist");
     let response = connection.produce("known", -1, valid()).expect("a response");
     assert_eq!(response.error, ErrorCode::UnknownTopicOrPartition, "a negative partition");
-    let header = connection.header(ApiKey::Produce, 9);
+    let header = connection.next_header(ApiKey::Produce, 9);
     let frame = produce_request("known", 0, valid(), 5).encode(&header).expect("a frame");
     connection.send_raw(&frame.to_contiguous()).expect("a frame can be sent");
     let response = connection.produce_response(&header).expect("a response");
@@ -267,25 +267,26 @@ fn rejects_batch_attributes_that_the_request_does_not_allow() {
     connection.ensure_topic("allowed");
     let id = connection.init_producer_id();
     let mut send = |version, batch| {
-        let header = connection.header(ApiKey::Produce, version);
+        let header = connection.next_header(ApiKey::Produce, version);
         let frame = produce_request("allowed", 0, batch, -1).encode(&header).expect("a frame");
         connection.send_raw(&frame.to_contiguous()).expect("a frame can be sent");
         let response = connection.produce_response(&header).expect("a response");
         (response.error, response.base_offset)
     };
-    let built = |mut builder: BatchBuilder| {
+    let build_batch = |mut builder: BatchBuilder| {
         builder.push(now_ms(), None, Some(b"value"));
         builder.build().expect("a valid batch")
     };
-    let with = |codec| built(BatchBuilder::new().compression(codec, CompressionLevels::default()));
+    let compressed_batch =
+        |codec| build_batch(BatchBuilder::new().compression(codec, CompressionLevels::default()));
     for version in [3, 6] {
         let rejected = (ErrorCode::UnsupportedCompressionType, -1);
-        assert_eq!(send(version, with(Compression::Zstd)), rejected, "zstd in version {version}");
+        assert_eq!(send(version, compressed_batch(Compression::Zstd)), rejected, "zstd in version {version}");
     }
-    assert_eq!(send(6, with(Compression::Lz4)), (ErrorCode::None, 0), "lz4 in version 6");
-    assert_eq!(send(7, with(Compression::Zstd)), (ErrorCode::None, 1), "zstd in version 7");
+    assert_eq!(send(6, compressed_batch(Compression::Lz4)), (ErrorCode::None, 0), "lz4 in version 6");
+    assert_eq!(send(7, compressed_batch(Compression::Zstd)), (ErrorCode::None, 1), "zstd in version 7");
     for version in [3, 9] {
-        let batch = built(BatchBuilder::new().producer(id, 0, 0).transactional());
+        let batch = build_batch(BatchBuilder::new().producer(id, 0, 0).transactional());
         let rejected = (ErrorCode::TransactionalIdAuthorizationFailed, -1);
         assert_eq!(
             send(version, batch),
@@ -302,7 +303,7 @@ fn rejects_batch_attributes_that_the_request_does_not_allow() {
 fn an_error_with_acks_0_closes_the_connection() {
     let subject = BrokerUnderTest::start("acks-0");
     let mut connection = Connection::open(&subject.address());
-    let header = connection.header(ApiKey::Produce, 9);
+    let header = connection.next_header(ApiKey::Produce, 9);
     let frame = produce_request("unknown", 0, valid(), 0).encode(&header).expect("a frame");
     connection.send_raw(&frame.to_contiguous()).expect("a frame can be sent");
     assert!(connection.closes_within(Duration::from_secs(5)), "the connection is closed");
@@ -317,8 +318,9 @@ fn special_timestamps_are_rejected_before_their_list_offsets_version() {
     assert_eq!(produce(&mut connection, "times", valid()).error, ErrorCode::None);
     let mut send = |version, timestamp| {
         let partition = ListOffsetsPartition::default().with_timestamp(timestamp);
-        let topic =
-            ListOffsetsTopic::default().with_name(TopicName(text("times"))).with_partitions(vec![partition]);
+        let topic = ListOffsetsTopic::default()
+            .with_name(TopicName(str_bytes("times")))
+            .with_partitions(vec![partition]);
         let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
         let response: ListOffsetsResponse =
             connection.request(ApiKey::ListOffsets, version, &request).expect("a response");
@@ -326,17 +328,17 @@ fn special_timestamps_are_rejected_before_their_list_offsets_version() {
         (row.error_code, row.offset)
     };
     let unsupported = (ErrorCode::UnsupportedVersion.code(), -1);
-    for (timestamp, from, offset) in [(-1, 1, 3), (-2, 1, 0), (-3, 7, 0), (-4, 8, 0), (-5, 9, -1)] {
+    for (timestamp, min_version, offset) in [(-1, 1, 3), (-2, 1, 0), (-3, 7, 0), (-4, 8, 0), (-5, 9, -1)] {
         assert_eq!(
-            send(from, timestamp),
+            send(min_version, timestamp),
             (0, offset),
-            "timestamp {timestamp} must be supported in version {from}"
+            "timestamp {timestamp} must be supported in version {min_version}"
         );
-        if from > 1 {
+        if min_version > 1 {
             assert_eq!(
-                send(from - 1, timestamp),
+                send(min_version - 1, timestamp),
                 unsupported,
-                "timestamp {timestamp} must be rejected before version {from}"
+                "timestamp {timestamp} must be rejected before version {min_version}"
             );
         }
     }
@@ -383,13 +385,13 @@ fn wrong_names_and_configs() {
     let mut connection = Connection::open(&subject.address());
     let long = "x".repeat(250);
     for name in ["..", ".", "", "a/b", "../../etc/passwd", "a b", "ü", "a\0b", long.as_str()] {
-        assert_eq!(create_code(&mut connection, name, 1, &[]), 17, "topic {name:?}");
+        assert_eq!(try_create(&mut connection, name, 1, &[]), 17, "topic {name:?}");
         let response = connection.metadata(name, true).expect("a Metadata response");
         assert_eq!(response.topics[0].error, ErrorCode::InvalidTopicException, "metadata of {name:?}");
     }
     create(&mut connection, "with_one.dot", 1, &[]);
     assert_eq!(
-        create_code(&mut connection, "with.one.dot", 1, &[]),
+        try_create(&mut connection, "with.one.dot", 1, &[]),
         17,
         "names that differ only in '.' and '_' collide"
     );
@@ -405,20 +407,20 @@ fn wrong_names_and_configs() {
         ("message.timestamp.type", "Sometimes"),
     ] {
         assert_eq!(
-            create_code(&mut connection, "wrong-config", 1, &[config]),
+            try_create(&mut connection, "wrong-config", 1, &[config]),
             40,
             "{config:?} when a topic is created"
         );
         assert_eq!(alter_code(&mut connection, "with_one.dot", config), 40, "{config:?} when it is altered");
     }
-    assert_eq!(create_code(&mut connection, "wrong-config", 1, &[]), 0, "no rejected topic was created");
+    assert_eq!(try_create(&mut connection, "wrong-config", 1, &[]), 0, "no rejected topic was created");
 }
 
 fn alter_code(connection: &mut Connection, topic: &str, (name, value): (&str, &str)) -> i16 {
-    let config = AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)));
+    let config = AlterableConfig::default().with_name(str_bytes(name)).with_value(Some(str_bytes(value)));
     let resource = AlterConfigsResource::default()
         .with_resource_type(2)
-        .with_resource_name(text(topic))
+        .with_resource_name(str_bytes(topic))
         .with_configs(vec![config]);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     let response: IncrementalAlterConfigsResponse =

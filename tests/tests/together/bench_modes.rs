@@ -1,6 +1,6 @@
 //! The chronik-bench features that need a real broker: consumer groups, and topic creation and deletion.
 
-use chronik_tests::bench_run::{bench, broker_with};
+use chronik_tests::bench_run::{bench, start_broker_with_topics};
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::lock;
 use chronik_tests::records::read_all;
@@ -70,13 +70,18 @@ fn topic_is_created_from_the_flags_and_deleted_afterwards() {
 #[ignore = "slow: run tests/run-ignored"]
 fn both_clients_send_and_receive_at_once() {
     let _machine = lock::machine_shared();
-    let broker = broker_with("bench-modes-both", 3, &["round", "follow", "behind"]);
+    let broker = start_broker_with_topics("bench-modes-both", 3, &["round", "follow", "behind"]);
     for client in ["librdkafka", "native"] {
-        let with = format!("--client {client} -p 3 -c 64 --clients 2 -s 200 --validate");
-        let round =
-            bench(&broker, &format!("{with} -t round -m round-trip -d 60s -w 0s -n 3000")).assert_success();
-        assert_eq!((round.number("messages"), round.validation_number("checked")), (3000, 3000), "{client}");
-        let rate_limited = format!("{with} -t follow -m end-to-end -d 2s -w 500ms --rate-limit 400");
+        let common_flags = format!("--client {client} -p 3 -c 64 --clients 2 -s 200 --validate");
+        let round_trip =
+            bench(&broker, &format!("{common_flags} -t round -m round-trip -d 60s -w 0s -n 3000"))
+                .assert_success();
+        assert_eq!(
+            (round_trip.number("messages"), round_trip.validation_number("checked")),
+            (3000, 3000),
+            "{client}"
+        );
+        let rate_limited = format!("{common_flags} -t follow -m end-to-end -d 2s -w 500ms --rate-limit 400");
         let rate_limited = bench(&broker, &rate_limited).assert_success();
         // Validation covers all messages, including those of the warm-up. Latency covers only the messages
         // after the warm-up.
@@ -85,13 +90,14 @@ fn both_clients_send_and_receive_at_once() {
             (1000, Some(800))
         );
         assert_eq!(rate_limited.report["beside"][0]["latency"]["count"], 800, "{client}");
-        let behind = format!("{with} -t behind -m backlog -n 9000 -d 60s --consumers 3 --rate-limit 200");
-        let behind = bench(&broker, &behind).assert_success();
+        let backlog =
+            format!("{common_flags} -t behind -m backlog -n 9000 -d 60s --consumers 3 --rate-limit 200");
+        let backlog = bench(&broker, &backlog).assert_success();
         assert!(
-            behind.number("messages") >= 9000 && behind.validation_number("lost") == 0,
+            backlog.number("messages") >= 9000 && backlog.validation_number("lost") == 0,
             "{}",
-            behind.report
+            backlog.report
         );
-        assert_eq!(behind.report["beside"][0]["messages"], 9000, "{client}");
+        assert_eq!(backlog.report["beside"][0]["messages"], 9000, "{client}");
     }
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use chronik_net::codec::ErrorCode;
-use chronik_tests::bench_run::{bench, broker_with, start, wait_for_report};
+use chronik_tests::bench_run::{bench, start, start_broker_with_topics, wait_for_report};
 use chronik_tests::broker::Broker;
 use chronik_tests::cluster::Cluster;
 use chronik_tests::lock;
@@ -24,7 +24,9 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn record_count(broker: &Broker, topic: &str, partitions: i32) -> usize {
     let mut connection = broker.connect();
-    (0..partitions).map(|at| read_all(&mut connection, topic, at).expect("readable").len()).sum()
+    (0..partitions)
+        .map(|partition| read_all(&mut connection, topic, partition).expect("readable").len())
+        .sum()
 }
 
 fn next_offset(broker: &Broker, topic: &str) -> i64 {
@@ -61,7 +63,7 @@ fn topic_configs_are_set_on_a_new_topic_and_checked_on_an_existing_one() {
 #[test]
 fn every_acks_level_delivers_all_messages() {
     let _machine = lock::machine_shared();
-    let broker = broker_with("bench-native-acks", 3, &["acks1", "acksall", "acks-1", "acks0"]);
+    let broker = start_broker_with_topics("bench-native-acks", 3, &["acks1", "acksall", "acks-1", "acks0"]);
     for acks in ["1", "all", "-1"] {
         let line = format!(
             "--client native -t acks{acks} -p 3 -c 50 --clients 2 -s 100 -n 5000 -d 60s -w 0s --validate --acks {acks}"
@@ -102,8 +104,8 @@ fn each_client_reads_what_the_other_wrote() {
                 (10_000, 10_000),
                 "{topic}"
             );
-            for wrong in ["damaged", "out_of_order", "duplicated", "lost"] {
-                assert_eq!(run.validation_number(wrong), 0, "{wrong} in {topic}");
+            for anomaly in ["damaged", "out_of_order", "duplicated", "lost"] {
+                assert_eq!(run.validation_number(anomaly), 0, "{anomaly} in {topic}");
             }
             assert_eq!(run.report["latency"]["count"], 10_000);
         }
@@ -113,13 +115,13 @@ fn each_client_reads_what_the_other_wrote() {
 #[test]
 fn keyless_messages_reach_every_partition_and_a_fixed_key_reaches_one() {
     let _machine = lock::machine_shared();
-    let broker = broker_with("bench-native-partitions", 4, &["keyless", "fixed"]);
+    let broker = start_broker_with_topics("bench-native-partitions", 4, &["keyless", "fixed"]);
     bench(&broker, "--client native -t keyless -p 4 -c 32 -s 50 -n 4000 -d 60s -w 0s").assert_success();
     bench(&broker, "--client native -t fixed -p 4 -c 32 -s 50 -n 4000 -d 60s -w 0s --key-pattern fixed")
         .assert_success();
     let mut connection = broker.connect();
     let mut counts = |topic: &str| -> Vec<usize> {
-        (0..4).map(|at| read_all(&mut connection, topic, at).expect("readable").len()).collect()
+        (0..4).map(|partition| read_all(&mut connection, topic, partition).expect("readable").len()).collect()
     };
     let keyless = counts("keyless");
     assert!(keyless.iter().all(|count| *count > 0) && keyless.iter().sum::<usize>() == 4000, "{keyless:?}");
@@ -131,7 +133,7 @@ fn keyless_messages_reach_every_partition_and_a_fixed_key_reaches_one() {
 #[test]
 fn batches_respect_batch_size_and_linger() {
     let _machine = lock::machine_shared();
-    let broker = broker_with("bench-native-batches", 1, &["sized"]);
+    let broker = start_broker_with_topics("bench-native-batches", 1, &["sized"]);
     let line =
         "--client native -t sized -p 1 -c 64 -s 100 -n 2000 -d 60s -w 0s --batch-size 2000 --linger-ms 100";
     bench(&broker, line).assert_success();
@@ -153,7 +155,7 @@ fn batches_respect_batch_size_and_linger() {
 #[test]
 fn rate_limit_sends_every_scheduled_message() {
     let _machine = lock::machine_shared();
-    let broker = broker_with("bench-native-rate", 2, &["rated"]);
+    let broker = start_broker_with_topics("bench-native-rate", 2, &["rated"]);
     let line =
         "--client native -t rated -p 2 -c 500 --clients 2 -s 60 -d 2s -w 0s --rate-limit 2000 --validate";
     let run = bench(&broker, line).assert_success();
@@ -188,8 +190,8 @@ fn a_broker_killed_under_load_loses_nothing_that_was_acknowledged() {
     let run = run.assert_success();
     assert_eq!((run.number("messages"), run.validation_number("checked")), (150_000, 150_000));
     // The exit code already implies this, but these assertions name what was wrong.
-    for wrong in ["lost", "damaged", "out_of_order", "duplicated"] {
-        assert_eq!(run.validation_number(wrong), 0, "{wrong} in {}", run.report);
+    for anomaly in ["lost", "damaged", "out_of_order", "duplicated"] {
+        assert_eq!(run.validation_number(anomaly), 0, "{anomaly} in {}", run.report);
     }
 }
 
@@ -206,7 +208,7 @@ fn leaders_may_move_under_load() {
     let mut child = start(&cluster.bootstrap(), line, &directory);
     cluster.wait("records arrive", RUN_TIMEOUT, |cluster| {
         let ids = cluster.ids();
-        ids.into_iter().map(|id| stored(&mut cluster.connect(id), "moved", 6)).sum::<i64>() > 3_000
+        ids.into_iter().map(|id| led_record_count(&mut cluster.connect(id), "moved", 6)).sum::<i64>() > 3_000
     });
     cluster.kill(killed);
     assert!(
@@ -238,7 +240,7 @@ fn leaders_may_move_under_load() {
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn native_client_works_with_apache_kafka() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -261,19 +263,20 @@ fn native_client_works_with_apache_kafka() {
     let read = run("-t kafka-1 -m consume -c 4 --clients 2 -d 100s -w 0s --validate");
     assert_eq!((read.number("messages"), read.validation_number("checked")), (8000, 8000));
     assert_eq!(run("-t kafka-1 -m metadata -c 5 -d 100s -w 0s -n 300").number("messages"), 300);
-    let round = run("-t kafka-all -m round-trip -c 16 -s 150 -n 500 -d 100s -w 0s --validate");
-    assert_eq!((round.number("messages"), round.validation_number("checked")), (500, 500));
-    let followed = run("-t kafka-all -m end-to-end -c 64 -s 150 -d 2s -w 0s --rate-limit 300 --validate");
-    assert_eq!(followed.validation_number("checked"), 600);
-    let behind = run("-t kafka-all -m backlog -c 64 -s 150 -n 5000 -d 100s --consumers 2 --validate");
-    assert_eq!((behind.number("messages"), behind.validation_number("lost")), (5000, 0));
+    let round_trip = run("-t kafka-all -m round-trip -c 16 -s 150 -n 500 -d 100s -w 0s --validate");
+    assert_eq!((round_trip.number("messages"), round_trip.validation_number("checked")), (500, 500));
+    let end_to_end = run("-t kafka-all -m end-to-end -c 64 -s 150 -d 2s -w 0s --rate-limit 300 --validate");
+    assert_eq!(end_to_end.validation_number("checked"), 600);
+    let backlog = run("-t kafka-all -m backlog -c 64 -s 150 -n 5000 -d 100s --consumers 2 --validate");
+    assert_eq!((backlog.number("messages"), backlog.validation_number("lost")), (5000, 0));
     let topics = run("-m topics -t many -n 20 -c 4 -p 2");
     assert_eq!((topics.number("messages"), topics.report["beside"][0]["messages"].as_u64()), (20, Some(20)));
 }
 
 /// Returns the number of records in the partitions that this node leads.
-fn stored(connection: &mut Connection, topic: &str, partitions: i32) -> i64 {
-    let high_watermark = |at| connection.fetch(topic, at, 0, 0).expect("a response").high_watermark.max(0);
+fn led_record_count(connection: &mut Connection, topic: &str, partitions: i32) -> i64 {
+    let high_watermark =
+        |partition| connection.fetch(topic, partition, 0, 0).expect("a response").high_watermark.max(0);
     (0..partitions).map(high_watermark).sum()
 }
 
@@ -310,7 +313,7 @@ fn rejected_messages_report_the_brokers_error() {
 #[test]
 fn a_compressed_topic_is_rejected_in_one_line() {
     let _machine = lock::machine_shared();
-    let broker = broker_with("bench-native-compressed", 1, &["packed"]);
+    let broker = start_broker_with_topics("bench-native-compressed", 1, &["packed"]);
     bench(&broker, "-t packed -c 16 -s 200 -n 100 -d 60s -w 0s --compression lz4 --payload-pattern zeros")
         .assert_success();
     let run = bench(&broker, "--client native -t packed -m consume -d 60s -w 0s");
@@ -327,7 +330,7 @@ fn a_compressed_topic_is_rejected_in_one_line() {
 #[test]
 fn metadata_mode_repeats_metadata_requests() {
     let _machine = lock::machine_shared();
-    let broker = broker_with("bench-native-metadata", 3, &["listed"]);
+    let broker = start_broker_with_topics("bench-native-metadata", 3, &["listed"]);
     for client in ["native --clients 2", "librdkafka"] {
         let line = format!("--client {client} -m metadata -t listed -p 3 -c 9 -n 600 -d 60s -w 0s");
         let run = bench(&broker, &line).assert_success();

@@ -56,7 +56,7 @@ fn bench(broker: &mut Broker, directory: &Path, name: &str, arguments: &[&str]) 
 }
 
 /// Returns the page's DOM after Chromium has run its scripts, including the probe's results.
-fn rendered(page: &Path, directory: &Path) -> String {
+fn render_dom(page: &Path, directory: &Path) -> String {
     let probed = directory.join("probed.html");
     let source = std::fs::read_to_string(page).expect("chronik-bench writes its page");
     let (before, after) = source.rsplit_once("</body>").expect("a page has a body");
@@ -72,7 +72,7 @@ fn rendered(page: &Path, directory: &Path) -> String {
 }
 
 /// Returns the probe's results for one chart.
-fn probe(dom: &str, chart: &str) -> Value {
+fn probe_result(dom: &str, chart: &str) -> Value {
     let responses = dom.split("<pre class=\"probe\">").skip(1);
     let texts =
         responses.filter_map(|rest| rest.split_once("</pre>")).map(|(text, _)| text.replace("&amp;", "&"));
@@ -85,7 +85,7 @@ fn probe(dom: &str, chart: &str) -> Value {
 /// Asserts that the chart has the lines `names`, each with `point_count` points, a width and a colour, and
 /// that its tooltip shows values.
 fn assert_drawn(dom: &str, chart: &str, names: &[&str], point_count: usize) {
-    let response = probe(dom, chart);
+    let response = probe_result(dom, chart);
     assert!(response["width"].as_f64() > Some(500.0), "{response}");
     let lines = response["lines"].as_array().expect("a list of lines");
     assert_eq!(lines.iter().map(|line| &line["name"]).collect::<Vec<_>>(), names, "{response}");
@@ -117,7 +117,7 @@ fn assert_all_drawn(run: &Run, dom: &str) {
 #[test]
 #[ignore = "needs Chromium: run tests/run-ignored"]
 fn chromium_draws_every_chart_of_a_report() {
-    if !Toolchain::Chromium.ready() {
+    if !Toolchain::Chromium.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -126,7 +126,7 @@ fn chromium_draws_every_chart_of_a_report() {
 
     let single = bench(&mut broker, directory.path(), "single", &["-d", "1s", "-w", "0s"]);
     assert_eq!(single.report["time_line"].as_array().map(Vec::len), Some(1));
-    assert_all_drawn(&single, &rendered(&single.page, directory.path()));
+    assert_all_drawn(&single, &render_dom(&single.page, directory.path()));
 
     let earlier = single.json.to_str().expect("scratch paths are text");
     // A file name can contain anything, so it is used to check that the page escapes HTML.
@@ -134,7 +134,7 @@ fn chromium_draws_every_chart_of_a_report() {
     let hostile = hostile.to_str().expect("scratch paths are text");
     let arguments = ["-d", "4s", "-w", "1s", "--compare", earlier, "--csv-output", hostile];
     let compared = bench(&mut broker, directory.path(), "compared", &arguments);
-    let dom = rendered(&compared.page, directory.path());
+    let dom = render_dom(&compared.page, directory.path());
     assert_all_drawn(&compared, &dom);
     assert!(!dom.contains("<b id=\"injected\""), "a setting was inserted as HTML, without escaping:\n{dom}");
     assert!(dom.contains("&lt;b id="), "the setting is shown as text:\n{dom}");
@@ -154,7 +154,7 @@ fn chromium_draws_every_chart_of_a_report() {
 #[test]
 #[ignore = "needs Chromium: run tests/run-ignored"]
 fn an_error_of_a_script_is_recorded_in_the_page() {
-    if !Toolchain::Chromium.ready() {
+    if !Toolchain::Chromium.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -165,6 +165,6 @@ fn an_error_of_a_script_is_recorded_in_the_page() {
     let broken = source.replace("\"series\":", "\"serious\":");
     assert_ne!(source, broken, "the page holds the values of its charts");
     std::fs::write(&run.page, broken).expect("the page can be changed");
-    let dom = rendered(&run.page, directory.path());
+    let dom = render_dom(&run.page, directory.path());
     assert!(dom.contains("class=\"script-error\"") && dom.contains("script error: "), "{dom}");
 }

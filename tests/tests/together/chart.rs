@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chronik_core::cli::{Cli, Command};
 use chronik_core::config::server::{ServerConfig, resolve};
-use chronik_tests::documents::{Page, words};
+use chronik_tests::documents::{Page, split_shell_words};
 use chronik_tests::kubernetes::pods::{self, Pods};
 use chronik_tests::kubernetes::{Kubernetes, items, text};
 use chronik_tests::process::poll_until;
@@ -70,7 +70,7 @@ spec:
 ";
 
 /// Returns Helm's flags for external addresses at these ports.
-fn external(ports: &[u16]) -> String {
+fn external_flags(ports: &[u16]) -> String {
     let node = |(id, port)| {
         let host = format!("node{id}.kafka.example.com");
         json!({ "host": host, "port": port, "annotations": { "host": host } })
@@ -88,7 +88,7 @@ fn wrong_values_are_named() {
     let image = format!("image: \"localhost/chronik:{}\"", env!("CARGO_PKG_VERSION"));
     helm.run(&format!("{TEMPLATE} | grep -F '{image}'"));
     let node_ports =
-        format!("{SECURED} --set external.type=NodePort {}", external(&[30_001, 30_002, 30_001]));
+        format!("{SECURED} --set external.type=NodePort {}", external_flags(&[30_001, 30_002, 30_001]));
     for (flags, expected) in [
         ("--set replica=3", "'replica' not allowed"),
         ("--set replicas=0", "/replicas"),
@@ -101,8 +101,8 @@ fn wrong_values_are_named() {
         ("--set-json 'podLabels={\"app.kubernetes.io/name\":\"x\"}'", "selects its pods"),
         ("--set security.enabled=true", "needs security.tlsSecret"),
         ("--set security.tlsSecret=tls", "set security.enabled=true"),
-        (&external(&[9094; 3]), "external.allowInsecure=true"),
-        (&external(&[9094; 2]), "external.nodes has 2 entries, but replicas is 3"),
+        (&external_flags(&[9094; 3]), "external.allowInsecure=true"),
+        (&external_flags(&[9094; 2]), "external.nodes has 2 entries, but replicas is 3"),
         (&node_ports, "has the node port 30001 twice"),
         ("--set console.service=true", "set console.enabled=true"),
         ("--set console.enabled=true,console.service=true", "console.allowInsecure=true"),
@@ -120,10 +120,10 @@ fn wrong_values_are_named() {
 fn kubernetes_accepts_the_chart_and_its_pods_form_clusters() {
     let _machine = lock::machine_shared();
     let kubernetes = Kubernetes::start();
-    every_variant_is_accepted(&kubernetes);
+    check_variants_are_accepted(&kubernetes);
     if container::is_permitted() {
-        a_cluster_grows_and_shrinks(&kubernetes);
-        a_secured_cluster_grows_and_has_external_addresses(&kubernetes);
+        check_cluster_grows_and_shrinks(&kubernetes);
+        check_secured_cluster_grows_with_external_addresses(&kubernetes);
     }
 }
 
@@ -131,7 +131,7 @@ fn kubernetes_accepts_the_chart_and_its_pods_form_clusters() {
 struct Variant(Vec<Value>);
 
 impl Variant {
-    fn accepted(kubernetes: &Kubernetes, flags: &str) -> Self {
+    fn render_and_validate(kubernetes: &Kubernetes, flags: &str) -> Self {
         kubernetes.run(&format!("{TEMPLATE} {flags} >rendered.yaml && {APPLY} <rendered.yaml >stored.json"));
         let stored = std::fs::read(kubernetes.path().join("stored.json")).expect("the file exists");
         let list: Value = serde_json::from_slice(&stored).expect("kubectl prints JSON");
@@ -148,7 +148,7 @@ impl Variant {
     }
 
     /// Reads a node's command line, variables and node file as the server does.
-    fn node(&self, id: u32) -> ServerConfig {
+    fn node_config(&self, id: u32) -> ServerConfig {
         let labels =
             json!({ "apps.kubernetes.io/pod-index": id.to_string(), "topology.kubernetes.io/zone": "z" });
         let pod = json!({ "metadata": { "name": format!("chronik-{id}"), "labels": labels } });
@@ -162,9 +162,9 @@ impl Variant {
     }
 }
 
-fn every_variant_is_accepted(kubernetes: &Kubernetes) {
+fn check_variants_are_accepted(kubernetes: &Kubernetes) {
     kubernetes.write("options.yaml", OPTIONS);
-    kubernetes.write("external.yaml", Page::at(PAGE).blocks("yaml")[0]);
+    kubernetes.write("external.yaml", Page::load(PAGE).blocks("yaml")[0]);
     kubernetes.write("definition.yaml", POD_MONITOR_DEFINITION);
     kubernetes.run("kubectl create -f definition.yaml");
     kubernetes.run("kubectl label namespace default pod-security.kubernetes.io/warn=restricted");
@@ -175,104 +175,107 @@ fn every_variant_is_accepted(kubernetes: &Kubernetes) {
     let privileged = "sed 's/allowPrivilegeEscalation: false/allowPrivilegeEscalation: true/'";
     kubernetes.assert_fails(&format!("{TEMPLATE} | {privileged} | {APPLY}"), "would violate PodSecurity");
 
-    let one = Variant::accepted(kubernetes, "--set replicas=1").node(1);
+    let one = Variant::render_and_validate(kubernetes, "--set replicas=1").node_config(1);
     assert_eq!((one.peers.len(), one.shards, one.raft.is_some()), (1, Some(1), true));
 
-    let three = Variant::accepted(kubernetes, "");
-    assert_eq!((three.node(3).node_id.0, three.node(3).peers.len()), (3, 3));
+    let three = Variant::render_and_validate(kubernetes, "");
+    assert_eq!((three.node_config(3).node_id.0, three.node_config(3).peers.len()), (3, 3));
     assert_eq!(three.get("PodDisruptionBudget", "chronik")["spec"]["maxUnavailable"], 1);
 
-    let zoned = Variant::accepted(kubernetes, "--set rackFromZone=true,podLabels.team=data");
-    assert_eq!((zoned.node(1).rack.as_deref(), three.node(1).rack), (Some("z"), None));
+    let zoned = Variant::render_and_validate(kubernetes, "--set rackFromZone=true,podLabels.team=data");
+    assert_eq!((zoned.node_config(1).rack.as_deref(), three.node_config(1).rack), (Some("z"), None));
     assert_eq!(zoned.get("StatefulSet", "chronik")["spec"]["template"]["metadata"]["labels"]["team"], "data");
 
     let monitored = "--set podMonitor.enabled=true,podMonitor.credentialsSecret=prometheus";
-    let secured = Variant::accepted(kubernetes, &format!("{SECURED} {monitored} -f external.yaml"));
-    let node = secured.node(2);
+    let secured =
+        Variant::render_and_validate(kubernetes, &format!("{SECURED} {monitored} -f external.yaml"));
+    let node = secured.node_config(2);
     assert_eq!(node.listeners.keys().collect::<Vec<_>>(), ["CLIENTS", "EXTERNAL"]);
     assert!(node.listeners.keys().all(|name| node.security.listeners[name].protocol.has_sasl()));
     assert_eq!(node.listeners["EXTERNAL"].advertise.host, "node2.kafka.example.com");
     let endpoint = &secured.get("PodMonitor", "chronik")["spec"]["podMetricsEndpoints"][0];
     assert_eq!([&endpoint["port"], &endpoint["scheme"]], ["admin", "https"]);
 
-    let node_ports = external(&[30_001, 30_002, 30_003]);
+    let node_ports = external_flags(&[30_001, 30_002, 30_003]);
     let flags = format!("{node_ports} --set external.type=NodePort,external.allowInsecure=true");
-    let exposed = Variant::accepted(kubernetes, &flags);
+    let exposed = Variant::render_and_validate(kubernetes, &flags);
     assert_eq!(exposed.get("Service", "chronik-3-external")["spec"]["ports"][0]["nodePort"], 30_003);
-    assert_eq!(exposed.node(3).listeners["EXTERNAL"].advertise.port, 30_003);
+    assert_eq!(exposed.node_config(3).listeners["EXTERNAL"].advertise.port, 30_003);
 
-    let options = Variant::accepted(kubernetes, "-f options.yaml");
-    let node = options.node(5);
+    let options = Variant::render_and_validate(kubernetes, "-f options.yaml");
+    let node = options.node_config(5);
     assert_eq!((node.shards, node.rack.as_deref(), node.store.is_some()), (Some(8), Some("a"), true));
     assert_eq!(node.kafka["log.retention.ms"], "604800000");
     assert_eq!(options.pod()["securityContext"]["seccompProfile"]["localhostProfile"], "chronik.json");
 
     let flags = format!("{SECURED} --set console.enabled=true,console.service=true,console.readOnly=true");
-    let console = Variant::accepted(kubernetes, &flags);
+    let console = Variant::render_and_validate(kubernetes, &flags);
     assert_eq!(text(&console.get("Service", "chronik-console")["spec"]["sessionAffinity"]), "ClientIP");
-    let node = console.node(1);
+    let node = console.node_config(1);
     assert!(node.security.console.is_some() && node.console.is_some_and(|console| console.is_read_only));
-    let local = Variant::accepted(kubernetes, "--set console.enabled=true").node(1);
+    let local = Variant::render_and_validate(kubernetes, "--set console.enabled=true").node_config(1);
     assert!(local.console.is_some_and(|console| !console.requires_login));
 }
 
 /// Returns the page's shell block that contains `part`.
-fn block(part: &str) -> Vec<String> {
-    let found = Page::at(PAGE).commands().into_iter().find(|block| block.concat().contains(part));
+fn block_containing(part: &str) -> Vec<String> {
+    let found = Page::load(PAGE).commands().into_iter().find(|block| block.concat().contains(part));
     found.unwrap_or_else(|| panic!("{PAGE} has no command with {part}"))
 }
 
 /// Runs a command as the page shows it. `pods` takes the kubelet's part in `helm` and `kubectl exec`.
-fn follow(kubernetes: &Kubernetes, pods: &mut Pods, line: &str) -> String {
-    let Some((kubectl, inside)) = line.split_once(" -- ") else {
+fn run_documented_command(kubernetes: &Kubernetes, pods: &mut Pods, line: &str) -> String {
+    let Some((kubectl, pod_command)) = line.split_once(" -- ") else {
         let printed = kubernetes.run(line);
         if line.starts_with("helm ") {
             pods.sync();
         }
         return printed;
     };
-    let (inside, input) = inside.split_once(" < ").map_or((inside, None), |(rest, file)| (rest, Some(file)));
-    let (pod, words) = (kubectl.rsplit(' ').next().expect("the line names a pod"), words(inside));
+    let (pod_command, input) =
+        pod_command.split_once(" < ").map_or((pod_command, None), |(rest, file)| (rest, Some(file)));
+    let (pod, words) =
+        (kubectl.rsplit(' ').next().expect("the line names a pod"), split_shell_words(pod_command));
     let exec = || {
         let mut command = pods.exec(pod, &words.iter().map(String::as_str).collect::<Vec<_>>());
         let input = input.map(|file| File::open(kubernetes.path().join(file)).expect("the file exists"));
         command.stdin(input.map_or_else(Stdio::null, Stdio::from));
         command
     };
-    if inside.contains("cluster health") {
+    if pod_command.contains("cluster health") {
         // If the cluster stays unhealthy, the run below fails with the reason.
         poll_until(HEALTH_TIMEOUT, || exec().output().expect("runc starts").status.success());
     }
     run(line, &mut exec())
 }
 
-fn a_cluster_grows_and_shrinks(kubernetes: &Kubernetes) {
+fn check_cluster_grows_and_shrinks(kubernetes: &Kubernetes) {
     let mut pods = Pods::new(kubernetes, "default");
-    let mut follow = |line: &str| follow(kubernetes, &mut pods, line);
+    let mut follow = |line: &str| run_documented_command(kubernetes, &mut pods, line);
     let client = "kubectl exec chronik-2 -- chronik-server";
-    block("helm install").iter().for_each(|line| _ = follow(line));
+    block_containing("helm install").iter().for_each(|line| _ = follow(line));
     kubernetes.write("records", "one\n");
     follow(&format!("{client} topic create t --partitions 4 -b chronik.default.svc.cluster.local:9092"));
     follow(&format!("{client} produce t < records"));
 
-    block("cluster add").iter().for_each(|line| _ = follow(line));
+    block_containing("cluster add").iter().for_each(|line| _ = follow(line));
     assert!(follow(&format!("{client} cluster status")).contains("chronik-4.chronik-nodes"));
     let upgrade = "helm upgrade chronik core/deploy/chart --reuse-values";
     kubernetes.assert_fails(&format!("{upgrade} --set replicas=3"), "would delete the pod of node 4");
     kubernetes.assert_fails(&format!("{upgrade} {SECURED}"), "security.enabled cannot change");
 
-    block("cluster drain").iter().for_each(|line| _ = follow(line));
+    block_containing("cluster drain").iter().for_each(|line| _ = follow(line));
     assert_eq!(follow(&format!("{client} cluster health")), "healthy\n");
     assert!(!follow(&format!("{client} cluster status")).contains("chronik-4"));
     assert_eq!(follow(&format!("{client} consume t --from beginning --until-end")), "one\n");
     pods.stop();
 }
 
-fn a_secured_cluster_grows_and_has_external_addresses(kubernetes: &Kubernetes) {
+fn check_secured_cluster_grows_with_external_addresses(kubernetes: &Kubernetes) {
     let mut pods = Pods::new(kubernetes, "kafka");
-    let mut follow = |line: &str| follow(kubernetes, &mut pods, line);
-    for line in block("security init") {
-        let flags = if line.starts_with("helm ") { external(&[9094; 3]) } else { String::new() };
+    let mut follow = |line: &str| run_documented_command(kubernetes, &mut pods, line);
+    for line in block_containing("security init") {
+        let flags = if line.starts_with("helm ") { external_flags(&[9094; 3]) } else { String::new() };
         follow(format!("{line} {flags}").trim_end());
     }
     let admin = |command: &str| {
@@ -282,13 +285,16 @@ fn a_secured_cluster_grows_and_has_external_addresses(kubernetes: &Kubernetes) {
         )
     };
     // The first three nodes still run with a peer list that lacks the fourth.
-    let four = external(&[9094; 4]);
+    let four = external_flags(&[9094; 4]);
     follow(&format!(
         "helm upgrade chronik core/deploy/chart -n kafka --reuse-values --set replicas=4 {four}"
     ));
     follow(&admin("cluster add 4"));
-    let outside = "-b node2.kafka.example.com:9094";
-    assert_eq!(follow(&admin(&format!("cluster health {outside}"))), "healthy\n");
-    assert!(follow(&admin(&format!("cluster status {outside}"))).contains("node4.kafka.example.com:9094"));
+    let external_bootstrap = "-b node2.kafka.example.com:9094";
+    assert_eq!(follow(&admin(&format!("cluster health {external_bootstrap}"))), "healthy\n");
+    assert!(
+        follow(&admin(&format!("cluster status {external_bootstrap}")))
+            .contains("node4.kafka.example.com:9094")
+    );
     pods.stop();
 }

@@ -1,53 +1,53 @@
 //! Runs franz-go and sarama, with their admin clients, and kafka-go against a real broker. The checks are in
 //! `tests/clients/go`.
 
-use chronik_tests::program::{go, scenario};
+use chronik_tests::program::{go, run_scenario};
 use chronik_tests::toolchain::Toolchain;
 
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn round_trips() {
-    scenario(Toolchain::Go, go, "roundtrip");
+    run_scenario(Toolchain::Go, go, "roundtrip");
 }
 
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn groups() {
-    scenario(Toolchain::Go, go, "groups");
+    run_scenario(Toolchain::Go, go, "groups");
 }
 
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn admin() {
-    scenario(Toolchain::Go, go, "admin");
+    run_scenario(Toolchain::Go, go, "admin");
 }
 
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn sarama_round_trips() {
-    scenario(Toolchain::Go, go, "sarama-roundtrip");
+    run_scenario(Toolchain::Go, go, "sarama-roundtrip");
 }
 
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn sarama_groups() {
-    scenario(Toolchain::Go, go, "sarama-groups");
+    run_scenario(Toolchain::Go, go, "sarama-groups");
 }
 
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn sarama_admin() {
-    scenario(Toolchain::Go, go, "sarama-admin");
+    run_scenario(Toolchain::Go, go, "sarama-admin");
 }
 
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn kafka_go_round_trips() {
-    scenario(Toolchain::Go, go, "kafka-go-roundtrip");
+    run_scenario(Toolchain::Go, go, "kafka-go-roundtrip");
 }
 
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn kafka_go_groups() {
-    scenario(Toolchain::Go, go, "kafka-go-groups");
+    run_scenario(Toolchain::Go, go, "kafka-go-groups");
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chronik_tests::broker::Broker;
 use chronik_tests::process::eventually;
-use chronik_tests::program::{java, java_class, run, scenario};
+use chronik_tests::program::{java, java_class, run, run_scenario};
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::create;
 use chronik_tests::{lock, records};
@@ -14,26 +14,26 @@ use chronik_tests::{lock, records};
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn producer_and_consumer_round_trips() {
-    scenario(Toolchain::Java, java, "roundtrip");
+    run_scenario(Toolchain::Java, java, "roundtrip");
 }
 
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn consumer_groups() {
-    scenario(Toolchain::Java, java, "groups");
+    run_scenario(Toolchain::Java, java, "groups");
 }
 
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn admin_client() {
-    scenario(Toolchain::Java, java, "admin");
+    run_scenario(Toolchain::Java, java, "admin");
 }
 
 /// Runs a Kafka Streams word count, whose state is in a compacted topic.
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn streams() {
-    scenario(Toolchain::Java, java, "streams");
+    run_scenario(Toolchain::Java, java, "streams");
 }
 
 /// Runs kafka-topics, kafka-configs, the console producer and consumer, kafka-consumer-groups,
@@ -42,7 +42,7 @@ fn streams() {
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn console_tools() {
-    scenario(Toolchain::Java, java, "tools");
+    run_scenario(Toolchain::Java, java, "tools");
 }
 
 /// `kafka-dump-log` must read our files without errors: the segments of a topic and of `__consumer_offsets`,
@@ -50,7 +50,7 @@ fn console_tools() {
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_dump_log_reads_our_files() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -84,7 +84,7 @@ fn kafka_dump_log_reads_our_files() {
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_dump_log_reads_rolled_segments_and_snapshots() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -121,22 +121,22 @@ pub(crate) fn dump(files: &[PathBuf], options: &[&str]) -> String {
     output
 }
 
-/// Returns the non-empty files that end in `ending`, in the partition directories whose names start with
+/// Returns the non-empty files that end in `suffix`, in the partition directories whose names start with
 /// `prefix`.
-pub(crate) fn all_files(data: &Path, prefix: &str, ending: &str) -> Vec<PathBuf> {
+pub(crate) fn all_files(data: &Path, prefix: &str, suffix: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(data).expect("the data directory can be read");
     let directories = entries.map(|entry| entry.expect("a readable entry").path());
     let wanted = directories.filter(|path| name(path).starts_with(prefix));
-    let mut found: Vec<PathBuf> = wanted.flat_map(|directory| files(&directory, ending)).collect();
+    let mut found: Vec<PathBuf> = wanted.flat_map(|directory| files(&directory, suffix)).collect();
     found.retain(|path| std::fs::metadata(path).is_ok_and(|metadata| metadata.len() > 0));
     found
 }
 
-fn files(directory: &Path, ending: &str) -> Vec<PathBuf> {
+fn files(directory: &Path, suffix: &str) -> Vec<PathBuf> {
     let entries =
         std::fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
-    files.retain(|path| name(path).ends_with(ending));
+    files.retain(|path| name(path).ends_with(suffix));
     files.sort();
     files
 }

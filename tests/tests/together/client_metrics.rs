@@ -13,12 +13,12 @@ use chronik_net::codec::messages::{
 };
 use chronik_net::codec::{ApiKey, ErrorCode, Uuid};
 use chronik_tests::broker::Broker;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::documents::{Page, words};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
+use chronik_tests::documents::{Page, split_shell_words};
 use chronik_tests::process::{Process, eventually};
 use chronik_tests::program::{java_class, run};
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::{alter_request, create_replicated, text};
+use chronik_tests::topics::{alter_request, create_replicated, str_bytes};
 use chronik_tests::wire::Connection;
 use chronik_tests::{http, lock, paths, stored};
 use chronik_wal::compress::{Compression, CompressionLevels, compress_into};
@@ -59,7 +59,7 @@ fn subscribe(connection: &mut Connection, id: Uuid) -> GetTelemetrySubscriptions
 }
 
 /// Subscribes as a new client, and returns a valid push.
-fn new_client(connection: &mut Connection) -> PushTelemetryRequest {
+fn push_request_of_new_client(connection: &mut Connection) -> PushTelemetryRequest {
     let subscription = subscribe(connection, Uuid::nil());
     PushTelemetryRequest::default()
         .with_client_instance_id(subscription.client_instance_id)
@@ -72,7 +72,7 @@ fn push(connection: &mut Connection, request: &PushTelemetryRequest) -> ErrorCod
     ErrorCode::from_wire(response.error_code)
 }
 
-fn pushed(admin: &str) -> String {
+fn scrape_client_metrics(admin: &str) -> String {
     let (status, text) = http::get(admin, "/metrics/clients").unwrap();
     assert_eq!(status, 200, "{text}");
     text
@@ -82,7 +82,7 @@ fn pushed(admin: &str) -> String {
 fn wait_for_series(cluster: &Cluster, name: &str, label: &str) {
     eventually(&format!("{name} appears with {label}"), TIMEOUT, || {
         cluster.ids().into_iter().any(|id| {
-            let text = pushed(&cluster.admin_address(id));
+            let text = scrape_client_metrics(&cluster.admin_address(id));
             text.lines()
                 .any(|line| line.contains(label) && http::series(line, name).iter().any(|value| *value > 0.0))
         })
@@ -95,7 +95,7 @@ fn wait_for_advertisement(cluster: &Cluster, expected: bool) {
     });
 }
 
-fn librdkafka(cluster: &Cluster, client_id: &str) -> BaseProducer {
+fn start_librdkafka_producer(cluster: &Cluster, client_id: &str) -> BaseProducer {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", cluster.bootstrap()).set("client.id", client_id);
     let producer: BaseProducer = config.create().unwrap();
@@ -106,17 +106,17 @@ fn librdkafka(cluster: &Cluster, client_id: &str) -> BaseProducer {
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn java_and_librdkafka_push_as_the_page_shows() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("client-metrics", Options::default().every_runtime());
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
     create_replicated(&mut cluster.connect(1), "events", 3, &[]);
-    let commands = Page::at("core/docs/client-metrics.md").commands().concat();
+    let commands = Page::load("core/docs/client-metrics.md").commands().concat();
     let [create, describe, _curl, delete] = &commands[..] else { panic!("{commands:?}") };
     let tool = |cluster: &Cluster, line: &str| {
-        let arguments = words(&line.replace("127.0.0.1:9092", &cluster.bootstrap()));
+        let arguments = split_shell_words(&line.replace("127.0.0.1:9092", &cluster.bootstrap()));
         run(line, java_class("org.apache.kafka.tools.ClientMetricsCommand").args(&arguments[1..]))
     };
     wait_for_advertisement(&cluster, false);
@@ -127,7 +127,7 @@ fn java_and_librdkafka_push_as_the_page_shows() {
     java.args(["--bootstrap-server", &cluster.bootstrap(), "--topic", "events", "--partition", "0"]);
     java.args(["--command-property", "client.id=app-java"]).stdout(Stdio::null());
     let java = Process::spawn("kafka-console-consumer", &mut java).unwrap();
-    let producers = ["app-c", "other"].map(|client_id| librdkafka(&cluster, client_id));
+    let producers = ["app-c", "other"].map(|client_id| start_librdkafka_producer(&cluster, client_id));
     wait_for_series(&cluster, "kafka_client_producer_connection_creation_total{", "client_id=\"app-c\"");
     wait_for_series(
         &cluster,
@@ -135,7 +135,7 @@ fn java_and_librdkafka_push_as_the_page_shows() {
         "name=\"apache-kafka-java\"",
     );
     for admin in cluster.ids().into_iter().map(|id| cluster.admin_address(id)) {
-        let text = pushed(&admin);
+        let text = scrape_client_metrics(&admin);
         assert!(!text.contains("\"other\"") && !text.contains("kafka_client_consumer_fetch"), "{text}");
         assert_eq!(http::metric(&admin, "chronik_client_metrics_dropped_total"), 0.0);
         assert_eq!(http::metric(&admin, "chronik_client_metrics_pushes_total{outcome=\"invalid"), 0.0);
@@ -144,9 +144,9 @@ fn java_and_librdkafka_push_as_the_page_shows() {
 
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     cluster.start_all();
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
     wait_for_advertisement(&cluster, true);
-    let _producer = librdkafka(&cluster, "app-later");
+    let _producer = start_librdkafka_producer(&cluster, "app-later");
     let described = tool(&cluster, describe);
     assert!(
         described.contains("interval.ms=1000") && described.contains("match=client_id=app-.*"),
@@ -162,9 +162,9 @@ fn invalid_requests_get_kafkas_errors_and_the_connection_stays_usable() {
     let _machine = lock::machine_shared();
     let node = Broker::start("client-metrics-errors");
     let (connection, admin) = (&mut node.connect(), node.admin_address());
-    let unsubscribed = new_client(connection);
+    let unsubscribed = push_request_of_new_client(connection);
     assert_eq!(push(connection, &unsubscribed), ErrorCode::None);
-    assert!(!is_advertised(connection) && pushed(&admin).is_empty());
+    assert!(!is_advertised(connection) && scrape_client_metrics(&admin).is_empty());
     create_subscription(&node);
     assert_eq!(alter(connection, "s", &[("match", "client_id=(")]), ErrorCode::InvalidConfig);
     assert_eq!(push(connection, &unsubscribed), ErrorCode::UnknownSubscriptionId);
@@ -183,19 +183,22 @@ fn invalid_requests_get_kafkas_errors_and_the_connection_stays_usable() {
         ),
     ];
     for (change, expected) in changes {
-        let request = change(new_client(connection));
+        let request = change(push_request_of_new_client(connection));
         assert_eq!(push(connection, &request), expected);
     }
-    assert_eq!(pushed(&admin), "");
+    assert_eq!(scrape_client_metrics(&admin), "");
 
-    let valid = new_client(connection);
+    let valid = push_request_of_new_client(connection);
     assert_eq!(push(connection, &valid), ErrorCode::None);
     assert_eq!(push(connection, &valid), ErrorCode::ThrottlingQuotaExceeded);
     assert_eq!(
         subscribe(connection, valid.client_instance_id).error_code,
         ErrorCode::ThrottlingQuotaExceeded.code()
     );
-    assert_eq!(http::series(&pushed(&admin), "kafka_client_a_b{client_id=\"chronik-tests\""), [2.0]);
+    assert_eq!(
+        http::series(&scrape_client_metrics(&admin), "kafka_client_a_b{client_id=\"chronik-tests\""),
+        [2.0]
+    );
     let count =
         |outcome| http::metric(&admin, &format!("chronik_client_metrics_pushes_total{{outcome=\"{outcome}"));
     assert_eq!(["accepted", "too_early", "too_large", "invalid_payload"].map(count), [2.0, 1.0, 2.0, 2.0]);
@@ -203,27 +206,28 @@ fn invalid_requests_get_kafkas_errors_and_the_connection_stays_usable() {
 }
 
 /// The commit that introduced metadata record 8 and metadata image 9.
-const FORMATS: &str = "5179717";
+const FIXTURE_COMMIT: &str = "5179717";
 
 #[test]
 #[ignore = "writes a fixture: run it by name"]
 fn on_demand_a_subscription_is_stored_as_a_fixture() {
     let node = Broker::start_with("fixture", stored::options());
     create_subscription(&node);
-    stored::save_fixture(FORMATS, node);
+    stored::save_fixture(FIXTURE_COMMIT, node);
 }
 
 #[test]
 fn a_stored_subscription_is_listed_described_and_served() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-client-metrics");
-    let node = stored::open(FORMATS, directory.path());
+    let node = stored::start_broker(FIXTURE_COMMIT, directory.path());
     let connection = &mut node.connect();
     let listed: ListConfigResourcesResponse =
         connection.request(ApiKey::ListConfigResources, 0, &ListConfigResourcesRequest::default()).unwrap();
     assert!(listed.config_resources.iter().map(|row| &*row.resource_name).eq(["s"]), "{listed:?}");
-    let resource =
-        DescribeConfigsResource::default().with_resource_type(CLIENT_METRICS).with_resource_name(text("s"));
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(CLIENT_METRICS)
+        .with_resource_name(str_bytes("s"));
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
     let described: DescribeConfigsResponse =
         connection.request(ApiKey::DescribeConfigs, 4, &request).unwrap();
@@ -231,6 +235,9 @@ fn a_stored_subscription_is_listed_described_and_served() {
         described.results[0].configs.iter().map(|row| (&*row.name, row.value.as_deref(), row.config_source));
     assert!(rows.eq([1, 2, 0].map(|at| (CONFIGS[at].0, Some(CONFIGS[at].1), 7))), "{described:?}");
     let subscription = subscribe(connection, Uuid::nil());
-    assert_eq!((subscription.requested_metrics, subscription.push_interval_ms), (vec![text("a.")], 200_000));
-    assert!(subscribe(&mut node.connect().named("other"), Uuid::nil()).requested_metrics.is_empty());
+    assert_eq!(
+        (subscription.requested_metrics, subscription.push_interval_ms),
+        (vec![str_bytes("a.")], 200_000)
+    );
+    assert!(subscribe(&mut node.connect().with_client_id("other"), Uuid::nil()).requested_metrics.is_empty());
 }

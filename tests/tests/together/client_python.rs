@@ -1,19 +1,19 @@
 //! Runs unmodified kafka-python, confluent-kafka (librdkafka) and aiokafka against a real broker. The checks
 //! are in `tests/clients/python/with_*.py`, with one function per scenario.
 
-use chronik_tests::program::{python, scenario};
+use chronik_tests::program::{python, run_scenario};
 use chronik_tests::toolchain::Toolchain;
 
 fn kafka_python(name: &str) {
-    scenario(Toolchain::Python, || python("with_kafka_python.py"), name);
+    run_scenario(Toolchain::Python, || python("with_kafka_python.py"), name);
 }
 
 fn confluent(name: &str) {
-    scenario(Toolchain::Python, || python("with_confluent.py"), name);
+    run_scenario(Toolchain::Python, || python("with_confluent.py"), name);
 }
 
 fn aiokafka(name: &str) {
-    scenario(Toolchain::Python, || python("with_aiokafka.py"), name);
+    run_scenario(Toolchain::Python, || python("with_aiokafka.py"), name);
 }
 
 #[test]

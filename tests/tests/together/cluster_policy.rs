@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::lock;
 
 /// Returns the nodes that host replicas of a topic, and the topic's replication factor.
 fn replicas(cluster: &mut Cluster, topic: &str) -> (Vec<i32>, usize) {
-    cluster.wait_leaders(topic, FORM_TIMEOUT);
+    cluster.wait_leaders(topic, FORMATION_TIMEOUT);
     let partitions = &cluster.view(1).unwrap().topics[topic];
     let nodes: BTreeSet<i32> = partitions.values().flat_map(|partition| partition.replicas.clone()).collect();
     (Vec::from_iter(nodes), partitions[&0].replicas.len())
@@ -20,22 +20,22 @@ fn a_drained_node_gets_no_partitions_until_it_is_added_again() {
     let options = Options { settings: Vec::new(), ..Options::default() };
     let mut cluster = Cluster::start_with("drained", options.shards(&[1, 1, 1]));
     // A node that has no replicas because a replication factor was lowered does not count as drained.
-    cluster.command("topic create shrunk");
-    cluster.command("topic alter shrunk --replicas 1");
-    assert!(!cluster.command("cluster status").contains("drain"));
-    cluster.command("topic create before --partitions 3 --replicas 2");
-    cluster.command("cluster drain 3");
+    cluster.run_command("topic create shrunk");
+    cluster.run_command("topic alter shrunk --replicas 1");
+    assert!(!cluster.run_command("cluster status").contains("drain"));
+    cluster.run_command("topic create before --partitions 3 --replicas 2");
+    cluster.run_command("cluster drain 3");
     cluster.stop(3);
     cluster.restart(3);
-    cluster.command("topic create after --partitions 6");
-    cluster.command("topic alter before --partitions 6");
-    cluster.command("cluster rebalance");
+    cluster.run_command("topic create after --partitions 6");
+    cluster.run_command("topic alter before --partitions 6");
+    cluster.run_command("cluster rebalance");
     assert_eq!(replicas(&mut cluster, "after"), (vec![1, 2], 2));
     assert_eq!(replicas(&mut cluster, "before"), (vec![1, 2], 2));
-    assert!(cluster.command("cluster status").contains("up, drained"));
+    assert!(cluster.run_command("cluster status").contains("up, drained"));
 
-    cluster.command("cluster add 3");
-    cluster.command("topic create again --partitions 3");
+    cluster.run_command("cluster add 3");
+    cluster.run_command("topic create again --partitions 3");
     assert_eq!(replicas(&mut cluster, "again"), (vec![1, 2, 3], 3));
 }
 
@@ -46,10 +46,10 @@ fn health_warns_of_few_replicas_and_of_node_files_that_disagree() {
     cluster.set_extra_config(2, "[kafka.log]\nretention.ms = 5000\n");
     cluster.start_all();
     for (name, factor) in [("one", 1), ("two", 2), ("three", 3)] {
-        cluster.command(&format!("topic create {name} --replicas {factor}"));
+        cluster.run_command(&format!("topic create {name} --replicas {factor}"));
     }
-    cluster.wait_healthy(FORM_TIMEOUT);
-    let health = cluster.command("cluster health");
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    let health = cluster.run_command("cluster health");
     let warnings: Vec<&str> = health.lines().filter_map(|line| line.strip_prefix("warning: ")).collect();
     let expected = [
         "1 topic(s) have one replica and lose records if its disk fails: one;",

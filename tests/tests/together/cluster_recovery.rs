@@ -1,7 +1,7 @@
 //! A cluster must recover by itself after all its addresses change, and after a rolling restart onto empty
 //! disks.
 
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT};
 use chronik_tests::{http, lock};
 
 const RECORDS: usize = 600;
@@ -9,19 +9,19 @@ const RECORDS: usize = 600;
 /// Starts a cluster and produces records to six partitions.
 fn start_with_records(name: &str) -> Cluster {
     let mut cluster = Cluster::start(name);
-    cluster.command("topic create kept --partitions 6");
+    cluster.run_command("topic create kept --partitions 6");
     let value = "x".repeat(5_000);
     for partition in 0..6 {
         cluster.produce("kept", partition, &[value.as_str(); RECORDS / 6]);
     }
-    cluster.wait_in_sync("kept", FORM_TIMEOUT);
+    cluster.wait_in_sync("kept", FORMATION_TIMEOUT);
     cluster
 }
 
 fn assert_intact(cluster: &mut Cluster) {
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
     assert_eq!(
-        cluster.command("consume kept --from beginning --until-end --format %o").lines().count(),
+        cluster.run_command("consume kept --from beginning --until-end --format %o").lines().count(),
         RECORDS
     );
 }
@@ -34,9 +34,11 @@ fn all_nodes_return_at_new_addresses() {
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     cluster.reassign_ports();
     cluster.spawn(1);
-    let tried = [old, cluster.raft_address(2)].map(|address| format!("{address}: connection refused"));
-    cluster.wait("the log names the node, both addresses and the reason", FORM_TIMEOUT, |cluster| {
-        let names_both = |line: &str| line.contains("node=2") && tried.iter().all(|one| line.contains(one));
+    let expected_errors =
+        [old, cluster.raft_address(2)].map(|address| format!("{address}: connection refused"));
+    cluster.wait("the log names the node, both addresses and the reason", FORMATION_TIMEOUT, |cluster| {
+        let names_both =
+            |line: &str| line.contains("node=2") && expected_errors.iter().all(|one| line.contains(one));
         cluster.log(1).lines().any(|line| line.contains("cannot reach a node") && names_both(line))
     });
     cluster.spawn(2);
@@ -56,7 +58,7 @@ fn rolling_restart_gated_on_readiness_loses_nothing_on_empty_disks() {
         cluster.stop(id);
         cluster.wipe(id);
         cluster.spawn(id);
-        cluster.wait("the node is ready", FORM_TIMEOUT, |cluster| {
+        cluster.wait("the node is ready", FORMATION_TIMEOUT, |cluster| {
             http::get(&cluster.admin_address(id), "/health/ready").is_ok_and(|(status, _)| status == 200)
         });
     }

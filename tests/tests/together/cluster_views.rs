@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::view::View;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT};
 use chronik_tests::records::{batch, read_all};
-use chronik_tests::topics::{create_replicated, create_replicated_code};
+use chronik_tests::topics::{create_replicated, try_create_replicated};
 use chronik_tests::{lock, report};
 
 const TOPIC: &str = "spread";
@@ -32,7 +32,7 @@ fn every_node_reports_all_nodes_and_the_current_leaders() {
     check_change_propagates(&mut cluster);
     check_restarted_node_lists_new_topics(&mut cluster);
     check_without_quorum(&mut cluster);
-    leaders_are_spread(&mut cluster);
+    check_leaders_are_balanced(&mut cluster);
 }
 
 /// A client that knows one address finds all three nodes, and gets the same metadata from each.
@@ -55,20 +55,20 @@ fn check_each_node_lists_all(cluster: &mut Cluster) {
 }
 
 /// Once all nodes are back, each leads two of the six partitions.
-fn leaders_are_spread(cluster: &mut Cluster) {
-    let spread = |leaders: &BTreeMap<i32, i32>| {
-        let of = |id: i32| leaders.values().filter(|leader| **leader == id).count();
-        (1..=3).all(|id| of(id) == 2)
+fn check_leaders_are_balanced(cluster: &mut Cluster) {
+    let is_balanced = |leaders: &BTreeMap<i32, i32>| {
+        let leader_count = |id: i32| leaders.values().filter(|leader| **leader == id).count();
+        (1..=3).all(|id| leader_count(id) == 2)
     };
     let after = cluster.wait("each node leads its share", BALANCE_TIMEOUT, |cluster| {
-        cluster.agreed_leaders(TOPIC).is_some_and(|leaders| spread(&leaders))
+        cluster.agreed_leaders(TOPIC).is_some_and(|leaders| is_balanced(&leaders))
     });
     report(&format!("leaders are balanced {after:?} after all nodes were back"));
 }
 
 /// A node accepts records only for the partitions that Metadata says it leads.
 fn check_only_leaders_accept_records(cluster: &mut Cluster) {
-    let taken_by_leaders = |cluster: &mut Cluster| -> Result<(), String> {
+    let try_produce_to_each_node = |cluster: &mut Cluster| -> Result<(), String> {
         let leaders = cluster.wait_leaders(TOPIC, CHANGE_TIMEOUT);
         for id in cluster.ids() {
             let mut connection = cluster.connect(id);
@@ -84,8 +84,9 @@ fn check_only_leaders_accept_records(cluster: &mut Cluster) {
         Ok(())
     };
     // Leader balancing may move leaders during the check.
-    let tries: Vec<String> = (0..ATTEMPTS).map_while(|_| taken_by_leaders(cluster).err()).collect();
-    assert!(tries.len() < ATTEMPTS, "{tries:?}");
+    let failures: Vec<String> =
+        (0..ATTEMPTS).map_while(|_| try_produce_to_each_node(cluster).err()).collect();
+    assert!(failures.len() < ATTEMPTS, "{failures:?}");
 }
 
 /// Measures the time until the first and the last remaining node report the new leaders after a kill.
@@ -93,30 +94,31 @@ fn check_change_propagates(cluster: &mut Cluster) {
     for victim in cluster.ids() {
         let before = cluster.wait_leaders(TOPIC, CHANGE_TIMEOUT);
         cluster.kill(victim);
-        let killed = Instant::now();
-        let lost = |leaders: &BTreeMap<i32, i32>| leaders.values().any(|leader| *leader == victim);
-        if !lost(&before) {
+        let killed_at = Instant::now();
+        let is_victim_leading =
+            |leaders: &BTreeMap<i32, i32>| leaders.values().any(|leader| *leader == victim);
+        if !is_victim_leading(&before) {
             report(&format!("node {victim} led no partition"));
         }
-        let moved = |id: i32| {
-            let leaders = View::of(&cluster.address(id)).ok().and_then(|view| view.leaders(TOPIC));
-            leaders.is_some_and(|leaders| !lost(&leaders))
+        let reports_new_leaders = |id: i32| {
+            let leaders = View::fetch(&cluster.address(id)).ok().and_then(|view| view.leaders(TOPIC));
+            leaders.is_some_and(|leaders| !is_victim_leading(&leaders))
         };
-        let mut waiting: Vec<i32> = cluster.running();
+        let mut waiting: Vec<i32> = cluster.running_ids();
         let mut first = None;
         while !waiting.is_empty() {
-            waiting.retain(|id| !moved(*id));
-            first = first.or((waiting.len() < 2).then(|| killed.elapsed()));
-            assert!(killed.elapsed() < CHANGE_TIMEOUT, "{}", cluster.describe());
+            waiting.retain(|id| !reports_new_leaders(*id));
+            first = first.or((waiting.len() < 2).then(|| killed_at.elapsed()));
+            assert!(killed_at.elapsed() < CHANGE_TIMEOUT, "{}", cluster.describe());
         }
-        let (first, last) = (first.unwrap_or_default(), killed.elapsed());
+        let (first, last) = (first.unwrap_or_default(), killed_at.elapsed());
         report(&format!(
             "node {victim} killed: the first remaining node reported new leaders after {first:?}, and both \
              after {last:?}"
         ));
         cluster.wait_leaders(TOPIC, CHANGE_TIMEOUT);
         cluster.restart(victim);
-        cluster.wait_in_sync(TOPIC, FORM_TIMEOUT);
+        cluster.wait_in_sync(TOPIC, FORMATION_TIMEOUT);
     }
 }
 
@@ -124,66 +126,68 @@ fn check_change_propagates(cluster: &mut Cluster) {
 fn check_restarted_node_lists_new_topics(cluster: &mut Cluster) {
     cluster.kill(3);
     for n in 0..20 {
-        let code = create_replicated_code(&mut cluster.connect(1), &format!("meanwhile-{n}"), 1, 3, &[]);
+        let code = try_create_replicated(&mut cluster.connect(1), &format!("meanwhile-{n}"), 1, 3, &[]);
         assert_eq!(code, 0, "a topic can be created with one node down");
     }
     cluster.spawn(3);
     let started = Instant::now();
-    let known = |view: &View| view.topics.keys().filter(|name| name.starts_with("meanwhile-")).count();
+    let known_topic_count =
+        |view: &View| view.topics.keys().filter(|name| name.starts_with("meanwhile-")).count();
     let first = loop {
-        match View::of(&cluster.address(3)) {
+        match View::fetch(&cluster.address(3)) {
             Ok(view) => break view,
-            Err(error) => assert!(started.elapsed() < FORM_TIMEOUT, "{error:#}"),
+            Err(error) => assert!(started.elapsed() < FORMATION_TIMEOUT, "{error:#}"),
         }
     };
-    let (responded, known_initially) = (started.elapsed(), known(&first));
+    let (first_response_time, known_initially) = (started.elapsed(), known_topic_count(&first));
     cluster.wait("the restarted node lists all new topics", CHANGE_TIMEOUT, |cluster| {
-        cluster.view(3).is_some_and(|view| known(&view) == 20)
+        cluster.view(3).is_some_and(|view| known_topic_count(&view) == 20)
     });
-    let all = started.elapsed();
+    let all_listed_time = started.elapsed();
     report(&format!(
-        "the first response came {responded:?} after the restart and listed {known_initially} of 20 new topics; all \
-         were listed after {all:?}"
+        "the first response came {first_response_time:?} after the restart and listed {known_initially} of 20 new topics; all \
+         were listed after {all_listed_time:?}"
     ));
-    cluster.wait_formed(FORM_TIMEOUT);
+    cluster.wait_formed(FORMATION_TIMEOUT);
 }
 
 /// With two of three nodes down, no write is acknowledged, Metadata is served from memory, and `/health`
 /// reports the reason.
 fn check_without_quorum(cluster: &mut Cluster) {
-    let (left, records) = (2, produce_to_leader(cluster, 0));
+    let (survivor, records) = (2, produce_to_leader(cluster, 0));
     cluster.kill(1);
     cluster.kill(3);
-    let lost = Instant::now();
+    let quorum_lost_at = Instant::now();
     cluster.wait("/health reports that the majority is down", CHANGE_TIMEOUT, |cluster| {
-        let health = cluster.health(left);
-        health.is_some_and(|health| !health.ok && !health.reasons().is_empty())
+        let health = cluster.health(survivor);
+        health.is_some_and(|health| !health.is_healthy && !health.reasons().is_empty())
     });
-    let reasons = cluster.health(left).expect("a response").reasons();
-    report(&format!("health after {:?}: {reasons:?}", lost.elapsed()));
+    let reasons = cluster.health(survivor).expect("a response").reasons();
+    report(&format!("health after {:?}: {reasons:?}", quorum_lost_at.elapsed()));
     let mut longest = Duration::ZERO;
-    while lost.elapsed() < Duration::from_secs(4) {
+    while quorum_lost_at.elapsed() < Duration::from_secs(4) {
         let requested_at = Instant::now();
-        let view = View::of(&cluster.address(left)).expect("a Metadata response");
+        let view = View::fetch(&cluster.address(survivor)).expect("a Metadata response");
         longest = longest.max(requested_at.elapsed());
         assert_eq!(view.brokers.len(), 3, "all nodes must be listed: {view:?}");
         // A node that knows no leader closes the connection after its response, so that clients try another
         // node.
-        let mut connection = cluster.connect(left);
-        let response = connection.produce_within(TOPIC, 0, batch(&["refused"]), 500).expect("a response");
+        let mut connection = cluster.connect(survivor);
+        let response =
+            connection.produce_with_timeout(TOPIC, 0, batch(&["refused"]), 500).expect("a response");
         assert_ne!(response.error, ErrorCode::None, "a node without a majority must not acknowledge records");
         assert!(response.error.retriable(), "{:?} must be retriable", response.error);
     }
     report(&format!("the slowest Metadata response took {longest:?}"));
     cluster.spawn(1);
     cluster.spawn(3);
-    cluster.wait_formed(FORM_TIMEOUT);
+    cluster.wait_formed(FORMATION_TIMEOUT);
     assert!(produce_to_leader(cluster, 0) > records, "records are accepted again");
 }
 
 /// Produces one record and returns the partition's record count afterwards.
 fn produce_to_leader(cluster: &mut Cluster, partition: i32) -> usize {
-    let deadline = Instant::now() + FORM_TIMEOUT;
+    let deadline = Instant::now() + FORMATION_TIMEOUT;
     loop {
         let (mut connection, _) = cluster.produce(TOPIC, partition, &["kept"]);
         match read_all(&mut connection, TOPIC, partition) {

@@ -56,7 +56,7 @@ impl Shell {
         text
     }
 
-    fn with_input(&self, line: &str, input: &[u8]) -> Output {
+    fn run_with_input(&self, line: &str, input: &[u8]) -> Output {
         let mut command = self.command(line);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the command starts");
@@ -68,7 +68,7 @@ impl Shell {
     }
 
     fn produce(&self, line: &str, input: &[u8]) -> String {
-        let output = self.with_input(line, input);
+        let output = self.run_with_input(line, input);
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).expect("text")
     }
@@ -80,16 +80,16 @@ fn topic_produce_consume_and_group_commands() {
         Broker::start_with("console", Options::default().kafka("auto.create.topics.enable", "true"));
     let shell = Shell(broker.address());
     topics(&shell);
-    records_in_and_out(&shell);
-    pipes(&shell);
-    rejections(&shell);
-    groups(&shell);
+    check_produce_and_consume(&shell);
+    check_pipes(&shell);
+    check_rejections(&shell);
+    check_group_commands(&shell);
     broker.stop_cleanly();
-    dumps(&broker);
+    check_log_dump(&broker);
 }
 
 /// Checks that `log dump` shows the stored records, given a file or a directory.
-fn dumps(broker: &Broker) {
+fn check_log_dump(broker: &Broker) {
     let dump = |arguments: &[&std::ffi::OsStr]| {
         let output = Command::new(server_binary()).args(["log", "dump"]).args(arguments).output();
         output.expect("the command starts")
@@ -140,7 +140,7 @@ fn topics(shell: &Shell) {
     shell.run_ok("topic delete orders --if-exists");
 }
 
-fn records_in_and_out(shell: &Shell) {
+fn check_produce_and_consume(shell: &Shell) {
     shell.run_ok("topic create numbers --partitions 3");
     let all: Vec<String> = (1..=20_000).map(|number| number.to_string()).collect();
     let reported = shell.produce("produce numbers", all.join("\n").as_bytes());
@@ -187,7 +187,7 @@ fn records_in_and_out(shell: &Shell) {
 }
 
 /// The reader of a pipe gets each record immediately, and may close the pipe at any time.
-fn pipes(shell: &Shell) {
+fn check_pipes(shell: &Shell) {
     shell.run_ok("topic create pipe");
     let mut consume = shell.command("consume pipe --from beginning");
     consume.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -225,7 +225,7 @@ fn pipes(shell: &Shell) {
     }
 }
 
-fn rejections(shell: &Shell) {
+fn check_rejections(shell: &Shell) {
     for line in ["produce nowhere", "consume nowhere"] {
         let text = shell.run_failing(line);
         let remedy = format!("create it with: chronik-server topic create nowhere --bootstrap {}", shell.0);
@@ -257,7 +257,7 @@ fn rejections(shell: &Shell) {
     shell.run_ok("topic create small --config max.message.bytes=1000");
     let long = "x".repeat(2000);
     let input = format!("k:1\nk:{long}\nno key\nk:4\n");
-    let output = shell.with_input("produce small --key-separator :", input.as_bytes());
+    let output = shell.run_with_input("produce small --key-separator :", input.as_bytes());
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(text.contains("line 2 is not stored: MESSAGE_TOO_LARGE"), "{text}");
@@ -266,7 +266,7 @@ fn rejections(shell: &Shell) {
     assert_eq!(shell.run_ok("consume small --until-end"), "1\n4\n");
 }
 
-fn groups(shell: &Shell) {
+fn check_group_commands(shell: &Shell) {
     assert_eq!(shell.run_ok("group list"), "");
     assert_eq!(shell.run_ok("consume mixed --group readers --count 3 --format %o"), "0\n1\n2\n");
     assert_eq!(
@@ -309,15 +309,15 @@ fn groups(shell: &Shell) {
 
 #[test]
 fn unusual_input_and_names() {
-    let mut broker = Broker::start_with("console-unusual", Options::default().quick_groups());
+    let mut broker = Broker::start_with("console-unusual", Options::default().with_short_group_intervals());
     let shell = Shell(broker.address());
-    input_saved_on_windows(&broker, &shell);
-    control_characters_in_a_group_id(&shell);
-    an_empty_cleanup_policy(&broker, &shell);
+    check_windows_input(&broker, &shell);
+    check_control_characters_in_group_id(&shell);
+    check_empty_cleanup_policy(&broker, &shell);
     broker.stop_cleanly();
 }
 
-fn input_saved_on_windows(broker: &Broker, shell: &Shell) {
+fn check_windows_input(broker: &Broker, shell: &Shell) {
     topics::create(&mut broker.connect(), "saved", 1, &[]);
     shell.produce("produce saved --key-separator : --null NULL", b"\xef\xbb\xbfk:v\r\nk:NULL\r\n");
     let json = b"\xef\xbb\xbf{\"key\":1.10,\"value\":12345678901234567890123}\r\n\r\n";
@@ -326,7 +326,7 @@ fn input_saved_on_windows(broker: &Broker, shell: &Shell) {
         ("produce saved", &b"\xff\xfek\0\r\0\n\0"[..]),
         ("produce saved --from-json", br#"{"value":"v","Key":"k"}"#),
     ] {
-        assert!(!shell.with_input(line, input).status.success(), "{line}");
+        assert!(!shell.run_with_input(line, input).status.success(), "{line}");
     }
     let record = |line: &str| {
         let record: Value = serde_json::from_str(line).unwrap();
@@ -336,7 +336,7 @@ fn input_saved_on_windows(broker: &Broker, shell: &Shell) {
     assert_eq!(stored, [r#""k" "v""#, r#""k" null"#, r#""1.10" "12345678901234567890123""#]);
 }
 
-fn control_characters_in_a_group_id(shell: &Shell) {
+fn check_control_characters_in_group_id(shell: &Shell) {
     let (group, escaped) = ("g\nforged\x1b[2J\u{9b}", r"g\nforged\u{1b}[2J\u{9b}");
     let check = |text: String| {
         assert!(text.contains(escaped) && !text.contains(['\x1b', '\u{9b}']), "{text:?}");
@@ -352,7 +352,7 @@ fn control_characters_in_a_group_id(shell: &Shell) {
 }
 
 /// As in Kafka, DeleteRecords is rejected only if the topic's sole cleanup policy is `compact`.
-fn an_empty_cleanup_policy(broker: &Broker, shell: &Shell) {
+fn check_empty_cleanup_policy(broker: &Broker, shell: &Shell) {
     let mut connection = broker.connect();
     for (topic, policy, code) in
         [("kept", "", 0), ("compacted", "compact", ErrorCode::PolicyViolation.code())]

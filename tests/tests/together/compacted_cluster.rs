@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chronik_net::codec::ErrorCode;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::process::{eventually, poll_until};
 use chronik_tests::records::now_ms;
 use chronik_tests::topics::create_replicated;
@@ -23,12 +23,12 @@ const RECORDS_PER_BATCH: u64 = 20;
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// The latest value of each key, or `None` for a deleted key.
-pub(super) type Newest = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+pub(super) type LatestValues = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// Writes until `stop` is set, retrying each batch until it is acknowledged. Returns the expected values and
 /// the number of records written.
-fn write(addresses: &[String], stop: &AtomicBool) -> (Newest, u64) {
-    let (mut newest, mut number) = (Newest::new(), 0_u64);
+fn write(addresses: &[String], stop: &AtomicBool) -> (LatestValues, u64) {
+    let (mut latest_values, mut number) = (LatestValues::new(), 0_u64);
     while !stop.load(Ordering::Relaxed) {
         let mut batch = BatchBuilder::new();
         for _ in 0..RECORDS_PER_BATCH {
@@ -36,10 +36,10 @@ fn write(addresses: &[String], stop: &AtomicBool) -> (Newest, u64) {
             let key = format!("key-{}", number * 7_919 % KEYS).into_bytes();
             let value = (number % 5 != 0).then(|| number.to_string().into_bytes());
             batch.push(now_ms(), Some(&key), value.as_deref());
-            newest.insert(key, value);
+            latest_values.insert(key, value);
         }
         let batch = batch.build().expect("a batch");
-        eventually("a batch is acknowledged", FORM_TIMEOUT, || {
+        eventually("a batch is acknowledged", FORMATION_TIMEOUT, || {
             addresses.iter().any(|address| {
                 let response = Connection::try_open(address)
                     .and_then(|mut connection| connection.produce(TOPIC, 0, batch.clone()));
@@ -48,12 +48,12 @@ fn write(addresses: &[String], stop: &AtomicBool) -> (Newest, u64) {
         });
         std::thread::sleep(PAUSE);
     }
-    (newest, number)
+    (latest_values, number)
 }
 
 /// Reads a replica. Returns the latest value of each key and the number of records.
-pub(super) fn read_replica(connection: &mut Connection) -> (Newest, u64) {
-    let (mut newest, mut count, mut offset) = (Newest::new(), 0, 0);
+pub(super) fn read_replica(connection: &mut Connection) -> (LatestValues, u64) {
+    let (mut latest_values, mut count, mut offset) = (LatestValues::new(), 0, 0);
     loop {
         let response = connection.fetch(TOPIC, 0, offset, 0).expect("a response");
         if response.error != ErrorCode::None {
@@ -61,13 +61,13 @@ pub(super) fn read_replica(connection: &mut Connection) -> (Newest, u64) {
             return Default::default();
         }
         if offset >= response.high_watermark {
-            newest.retain(|_, value| value.is_some());
-            return (newest, count);
+            latest_values.retain(|_, value| value.is_some());
+            return (latest_values, count);
         }
         for (info, batch) in chronik_wal::batch::batches(&response.records.concat()).flatten() {
             let records = Records::open(batch, &DecompressCaps::default()).expect("a batch");
             for record in records.iter().map(|record| record.expect("a record")) {
-                newest.insert(record.key.expect("a key").to_vec(), record.value.map(<[u8]>::to_vec));
+                latest_values.insert(record.key.expect("a key").to_vec(), record.value.map(<[u8]>::to_vec));
                 count += 1;
             }
             offset = info.next_offset().0;
@@ -96,7 +96,7 @@ fn every_replica_keeps_the_latest_value_of_each_key_across_kills() {
             cluster.kill(id);
             std::thread::sleep(Duration::from_secs(2));
             cluster.restart(id);
-            cluster.wait_in_sync(TOPIC, FORM_TIMEOUT);
+            cluster.wait_in_sync(TOPIC, FORMATION_TIMEOUT);
         }
         stop.store(true, Ordering::Relaxed);
         writer.join().expect("the writer ends")
@@ -104,14 +104,14 @@ fn every_replica_keeps_the_latest_value_of_each_key_across_kills() {
     wanted.retain(|_, value| value.is_some());
     for id in cluster.ids() {
         // Followers also serve a client that reports a rack, so this reads each replica's own files.
-        let mut connection = cluster.connect(id).in_rack("anywhere");
+        let mut connection = cluster.connect(id).with_rack("anywhere");
         let (mut found, mut count) = Default::default();
-        let is_right = poll_until(FORM_TIMEOUT, || {
+        let is_compacted_correctly = poll_until(FORMATION_TIMEOUT, || {
             (found, count) = read_replica(&mut connection);
             found == wanted && count < written / 2
         });
         assert!(
-            is_right,
+            is_compacted_correctly,
             "node {id} has {count} of the {written} records written; found {found:?}, expected {wanted:?}"
         );
         report(&format!("node {id} has {count} of the {written} records written"));

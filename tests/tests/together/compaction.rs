@@ -16,16 +16,16 @@ use chronik_wal::records::BatchBuilder;
 use std::process::Command;
 use std::time::Duration;
 
-const OLD: usize = 400;
+const OLD_RECORD_COUNT: usize = 400;
 
-fn keyed(key: &str, value: &str, timestamp: i64) -> BytesMut {
+fn keyed_batch(key: &str, value: &str, timestamp: i64) -> BytesMut {
     let mut builder = BatchBuilder::new();
     builder.push(timestamp, Some(key.as_bytes()), Some(value.as_bytes()));
     builder.build().expect("a batch")
 }
 
 fn produce(connection: &mut Connection, key: &str, value: &str, timestamp: i64) {
-    let response = connection.produce(TOPIC, 0, keyed(key, value, timestamp)).expect("a response");
+    let response = connection.produce(TOPIC, 0, keyed_batch(key, value, timestamp)).expect("a response");
     assert_eq!(response.error, ErrorCode::None);
 }
 
@@ -37,9 +37,9 @@ fn fill(broker: &Broker) {
         [("cleanup.policy", "compact"), ("segment.ms", "500"), ("min.cleanable.dirty.ratio", "0.01")];
     create(&mut connection, TOPIC, 1, &configs);
     let mut timestamp = now_ms() - 3_600_000;
-    for number in 0..OLD + 10 {
+    for number in 0..OLD_RECORD_COUNT + 10 {
         timestamp += 1_000;
-        let value = if number < OLD { "old" } else { "newest" };
+        let value = if number < OLD_RECORD_COUNT { "old" } else { "newest" };
         produce(&mut connection, &format!("key-{}", number % 10), value, timestamp);
     }
     produce(&mut connection, "last", "record", timestamp + 1_000);
@@ -47,7 +47,7 @@ fn fill(broker: &Broker) {
 
 fn read_with_every_client(broker: &Broker) {
     let read = |toolchain: Toolchain, scenario: &str, command: &dyn Fn() -> Command| {
-        if toolchain.ready() {
+        if toolchain.ensure_installed() {
             run(scenario, command().arg(scenario).arg(broker.address()));
         }
     };
@@ -72,7 +72,7 @@ fn every_client_reads_a_compacted_topic_to_its_end() {
     read_with_every_client(&broker);
     broker.kill();
     broker.restart();
-    if Toolchain::Java.ready() {
+    if Toolchain::Java.ensure_installed() {
         run("compacted", java().arg("compacted").arg(broker.address()));
         broker.stop_cleanly();
         let segments = all_files(&broker.data_dir().join("data"), TOPIC, ".log");
@@ -91,7 +91,7 @@ fn every_client_reads_a_tiered_topic_from_its_first_offset() {
         super::tiered_topics::with_store(Options::default(), bucket.path()),
     );
     let mut connection = broker.connect();
-    create(&mut connection, TOPIC, 1, &store::TIERED);
+    create(&mut connection, TOPIC, 1, &store::TIERED_TOPIC_CONFIGS);
     for number in 0..10 {
         produce(&mut connection, &format!("key-{number}"), "newest", now_ms());
         if number % 4 == 1 {
@@ -110,16 +110,18 @@ fn every_client_reads_a_mirror_to_its_end() {
     let _machine = lock::machine_shared();
     let source = Broker::start("mirrored-clients");
     create(&mut source.connect(), TOPIC, 1, &[]);
-    let mut aborted = chronik_tests::transactions::Writer::start(&source, "aborted");
+    let mut aborted = chronik_tests::transactions::TransactionalProducer::start(&source, "aborted");
     for (key, value) in
         (0..10).map(|number| (format!("key-{number}"), "newest")).chain([("last".to_owned(), "record")])
     {
         produce(&mut source.connect(), &key, value, now_ms());
-        eventually("a transaction begins", Duration::from_secs(20), || aborted.write(TOPIC, "aborted") == 0);
-        assert_eq!(aborted.end(false), 0);
+        eventually("a transaction begins", Duration::from_secs(20), || {
+            aborted.produce(TOPIC, "aborted") == 0
+        });
+        assert_eq!(aborted.end_transaction(false), 0);
     }
-    let mirror = super::mirror_topics::mirror_of("mirror-clients", &source.address(), Options::default());
-    super::mirror_topics::succeeds(&mirror.address(), "start old --topic .*");
-    super::mirror_topics::succeeds(&mirror.address(), "status --wait");
+    let mirror = super::mirror_topics::start_mirror("mirror-clients", &source.address(), Options::default());
+    super::mirror_topics::run_mirror_ok(&mirror.address(), "start old --topic .*");
+    super::mirror_topics::run_mirror_ok(&mirror.address(), "status --wait");
     read_with_every_client(&mirror);
 }

@@ -90,7 +90,7 @@ fn append(path: &PathBuf, lines: std::ops::Range<u32>) {
 #[test]
 #[ignore = "needs Java and kcat: run tests/run-ignored"]
 fn connect_keeps_its_connectors_and_positions() {
-    if !Toolchain::Java.ready() || !Toolchain::Kcat.ready() {
+    if !Toolchain::Java.ensure_installed() || !Toolchain::Kcat.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();

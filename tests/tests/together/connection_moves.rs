@@ -54,7 +54,7 @@ fn start(name: &str) -> (Broker, usize) {
 
 /// Pauses one of `clients` concurrent clients between two of its requests, so that together they send one
 /// request per `REQUEST_INTERVAL`.
-fn pause_of_one_of(clients: usize) {
+fn pace_request(clients: usize) {
     std::thread::sleep(REQUEST_INTERVAL * u32::try_from(clients).expect("a small number"));
 }
 
@@ -66,7 +66,7 @@ fn metric(broker: &Broker, series: &str) -> usize {
 }
 
 /// Returns the number of connections that have moved to each shard.
-fn moved(broker: &Broker) -> [usize; SHARDS] {
+fn moves_per_shard(broker: &Broker) -> [usize; SHARDS] {
     [0, 1].map(|shard| metric(broker, &format!("chronik_connections_moved_total{{shard=\"{shard}\"}}")))
 }
 
@@ -74,10 +74,10 @@ fn moved(broker: &Broker) -> [usize; SHARDS] {
 fn have_moved_to(owner: usize, broker: &Broker) -> bool {
     let mut expected = [0; SHARDS];
     expected[owner] = CONNECTIONS / SHARDS;
-    moved(broker) == expected
+    moves_per_shard(broker) == expected
 }
 
-fn assert_none_is_gone(broker: &Broker) {
+fn assert_all_connections_open(broker: &Broker) {
     assert_eq!(
         metric(broker, "chronik_connections "),
         CONNECTIONS,
@@ -95,8 +95,8 @@ fn work_until_moved_to(owner: usize, broker: &Broker, mut work: impl FnMut()) ->
         rounds += 1;
         have_moved_to(owner, broker)
     });
-    assert!(has_moved, "connections moved to each shard: {:?}", moved(broker));
-    assert_none_is_gone(broker);
+    assert!(has_moved, "connections moved to each shard: {:?}", moves_per_shard(broker));
+    assert_all_connections_open(broker);
     rounds
 }
 
@@ -105,40 +105,41 @@ fn producers_keep_order_acks_and_sequences() {
     let (broker, owner) = start("moves-produce");
     // Connect sequentially, so that the connections are assigned to the shards round-robin.
     let connections: Vec<Connection> = (0..CONNECTIONS).map(|_| broker.connect()).collect();
-    let is_enough = AtomicBool::new(false);
+    let should_stop = AtomicBool::new(false);
     let sent: Vec<i32> = std::thread::scope(|scope| {
         let produce = |(number, mut connection): (usize, Connection)| {
             let producer = connection.init_producer_id();
-            let mut in_progress = VecDeque::new();
+            let mut in_flight = VecDeque::new();
             let mut last_offset = -1;
-            let mut take = |connection: &mut Connection, header| {
+            let mut receive_ack = |connection: &mut Connection, header| {
                 let response = connection.produce_response(&header).expect("a response");
                 assert_eq!(response.error, ErrorCode::None);
                 assert!(response.base_offset > last_offset, "batches of one connection are in order");
                 last_offset = response.base_offset;
             };
             let mut sent = 0;
-            while sent < BATCHES || !is_enough.load(Ordering::Relaxed) {
+            while sent < BATCHES || !should_stop.load(Ordering::Relaxed) {
                 let value = format!("{number} {sent}");
                 let batch = idempotent_batch(producer, 0, sent, &[value]);
-                in_progress.push_back(connection.produce_send(TOPIC, 0, batch).expect("sent"));
+                in_flight.push_back(connection.send_produce(TOPIC, 0, batch).expect("sent"));
                 sent += 1;
-                pause_of_one_of(CONNECTIONS);
-                if in_progress.len() == IN_FLIGHT {
-                    let header = in_progress.pop_front().expect("a request is in flight");
-                    take(&mut connection, header);
+                pace_request(CONNECTIONS);
+                if in_flight.len() == IN_FLIGHT {
+                    let header = in_flight.pop_front().expect("a request is in flight");
+                    receive_ack(&mut connection, header);
                 }
             }
-            in_progress.into_iter().for_each(|header| take(&mut connection, header));
+            in_flight.into_iter().for_each(|header| receive_ack(&mut connection, header));
             (connection, sent)
         };
-        let producing: Vec<_> =
+        let producer_threads: Vec<_> =
             connections.into_iter().enumerate().map(|one| scope.spawn(move || produce(one))).collect();
         let has_moved = poll_until(TIMEOUT, || have_moved_to(owner, &broker));
-        is_enough.store(true, Ordering::Relaxed);
-        let producers: Vec<_> = producing.into_iter().map(|one| one.join().expect("a producer")).collect();
-        assert!(has_moved, "connections moved to each shard: {:?}", moved(&broker));
-        assert_none_is_gone(&broker);
+        should_stop.store(true, Ordering::Relaxed);
+        let producers: Vec<_> =
+            producer_threads.into_iter().map(|one| one.join().expect("a producer")).collect();
+        assert!(has_moved, "connections moved to each shard: {:?}", moves_per_shard(&broker));
+        assert_all_connections_open(&broker);
         producers.into_iter().map(|(_, sent)| sent).collect()
     });
     let records = read_all(&mut broker.connect(), TOPIC, 0).expect("readable");
@@ -146,9 +147,10 @@ fn producers_keep_order_acks_and_sequences() {
         records.into_iter().map(|record| String::from_utf8(record.value).expect("text")).collect();
     for (number, sent) in sent.into_iter().enumerate() {
         let prefix = format!("{number} ");
-        let own: Vec<&str> = values.iter().filter_map(|value| value.strip_prefix(&prefix)).collect();
+        let producer_values: Vec<&str> =
+            values.iter().filter_map(|value| value.strip_prefix(&prefix)).collect();
         let expected: Vec<String> = (0..sent).map(|sequence| sequence.to_string()).collect();
-        assert_eq!(own, expected, "producer {number}");
+        assert_eq!(producer_values, expected, "producer {number}");
     }
 }
 
@@ -167,7 +169,7 @@ fn requests_on_their_own_shard_send_no_cross_shard_messages() {
                 for _ in 0..BATCHES {
                     let response = connection.produce(TOPIC, 0, batch(&[b"one"])).expect("a response");
                     assert_eq!(response.error, ErrorCode::None);
-                    pause_of_one_of(1);
+                    pace_request(1);
                 }
                 connection.fetch(TOPIC, 0, 0, 0).expect("a response");
             }
@@ -198,11 +200,11 @@ fn producers_with_acks_0_lose_nothing() {
     let rounds = work_until_moved_to(owner, &broker, || {
         for connection in &mut connections {
             for number in 0..BATCHES {
-                let header = connection.header(ApiKey::Produce, 9);
+                let header = connection.next_header(ApiKey::Produce, 9);
                 let request = produce_request(TOPIC, 0, batch(&[number.to_be_bytes()]), 0);
                 let frame = request.encode(&header).expect("a valid request");
                 connection.send_raw(&frame.to_contiguous()).expect("sent");
-                pause_of_one_of(1);
+                pace_request(1);
             }
             let response = connection.produce(TOPIC, 0, batch(&[b"last"])).expect("a response");
             assert_eq!(response.error, ErrorCode::None);
@@ -220,7 +222,7 @@ fn a_stop_while_connections_move_loses_nothing_acknowledged() {
         let produce = |(number, mut connection): (usize, Connection)| {
             let produce = |sequence: &i32| {
                 let value = format!("{number} {sequence}");
-                pause_of_one_of(PRODUCERS);
+                pace_request(PRODUCERS);
                 // Once the broker stops, requests get no response.
                 connection
                     .produce(TOPIC, 0, batch(&[value]))
@@ -228,11 +230,13 @@ fn a_stop_while_connections_move_loses_nothing_acknowledged() {
             };
             i32::try_from((0..i32::MAX).take_while(produce).count()).expect("the count fits in an i32")
         };
-        let producing: Vec<_> =
+        let producer_threads: Vec<_> =
             connections.into_iter().enumerate().map(|one| scope.spawn(move || produce(one))).collect();
-        eventually("the first connection has moved", TIMEOUT, || moved(&broker).iter().sum::<usize>() > 0);
+        eventually("the first connection has moved", TIMEOUT, || {
+            moves_per_shard(&broker).iter().sum::<usize>() > 0
+        });
         broker.stop_cleanly();
-        producing.into_iter().map(|one| one.join().expect("a producer")).collect()
+        producer_threads.into_iter().map(|one| one.join().expect("a producer")).collect()
     });
     broker.restart();
     let records = read_all(&mut broker.connect(), TOPIC, 0).expect("readable");
@@ -252,7 +256,7 @@ fn fetch(
     session_epoch: i32,
     from: Option<i64>,
 ) -> FetchResponse {
-    let header = connection.header(ApiKey::Fetch, 12);
+    let header = connection.next_header(ApiKey::Fetch, 12);
     let topic = |offset| FetchTopic {
         topic: TopicRef::Name(StrBytes::from_static_str(TOPIC)),
         partitions: vec![FetchPartition::from_offset(0, offset, 1 << 20)],
@@ -297,7 +301,7 @@ fn consumers_keep_their_fetch_sessions() {
             // Start after the records that other consumers have produced meanwhile.
             let mut from = Some(produced);
             for _ in 0..FETCHES {
-                pause_of_one_of(1);
+                pace_request(1);
                 *epoch += 1;
                 let has_changes = *epoch % 10 == 0;
                 if has_changes {

@@ -7,9 +7,9 @@
 use std::panic::catch_unwind;
 use std::time::{Duration, Instant};
 
+use chronik_tests::env_number;
 use chronik_tests::fuzz_bodies::TARGETS;
 use chronik_tests::fuzz_inputs::inputs;
-use chronik_tests::number;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
@@ -47,23 +47,23 @@ fn mutate(input: &mut Vec<u8>, other: &[u8], rng: &mut SmallRng) {
 #[test]
 #[expect(clippy::print_stderr, reason = "the test prints the number of inputs that it tried")]
 fn no_decoder_panics() {
-    let seed = number("CHRONIK_SEED").unwrap_or_else(rand::random);
-    let time = Duration::from_millis(number("CHRONIK_FUZZ_MS").unwrap_or(1_000));
+    let seed = env_number("CHRONIK_SEED").unwrap_or_else(rand::random);
+    let time_per_target = Duration::from_millis(env_number("CHRONIK_FUZZ_MS").unwrap_or(1_000));
     let mut rng = SmallRng::seed_from_u64(seed);
-    for (name, body) in TARGETS {
-        let good = inputs(name);
-        good.iter().for_each(|input| body(input));
+    for (name, fuzz_target) in TARGETS {
+        let valid_inputs = inputs(name);
+        valid_inputs.iter().for_each(|input| fuzz_target(input));
         let (started_at, mut runs) = (Instant::now(), 0);
-        while started_at.elapsed() < time {
+        while started_at.elapsed() < time_per_target {
             runs += 1;
-            let mut input = good[rng.random_range(0..good.len())].clone();
-            let other = &good[rng.random_range(0..good.len())];
+            let mut input = valid_inputs[rng.random_range(0..valid_inputs.len())].clone();
+            let other = &valid_inputs[rng.random_range(0..valid_inputs.len())];
             if runs % 50 == 0 {
                 input = vec![0; rng.random_range(0..400)];
                 rng.fill_bytes(&mut input);
             }
             mutate(&mut input, other, &mut rng);
-            if catch_unwind(|| body(&input)).is_err() {
+            if catch_unwind(|| fuzz_target(&input)).is_err() {
                 let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
                 panic!("target {name}, seed {seed}: {hex}");
             }

@@ -16,7 +16,7 @@ use chronik_core::config::cli::{
 };
 use chronik_core::config::server::resolve;
 use chronik_net::codec::SUPPORTED;
-use chronik_tests::documents::{Page, files_below, pages, tables, words};
+use chronik_tests::documents::{Page, collect_files, pages, split_shell_words, tables};
 use chronik_tests::paths;
 
 /// Number of rules in `core/docs/safety.md`.
@@ -24,13 +24,13 @@ const RULES: usize = 37;
 
 fn sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
-    files_below(&paths::repository(), "rs", &mut files);
+    collect_files(&paths::repository(), "rs", &mut files);
     files.into_iter().map(|path| (path.clone(), fs::read_to_string(path).expect("a source file"))).collect()
 }
 
 #[test]
 fn every_link_resolves() {
-    let mut dead = Vec::new();
+    let mut broken_links = Vec::new();
     for page in pages() {
         let directory =
             paths::repository().join(&page.path).parent().expect("a page is in a directory").to_owned();
@@ -49,20 +49,20 @@ fn every_link_resolves() {
                     let path =
                         path.strip_prefix(paths::repository().canonicalize().expect("the repository exists"));
                     let path = path.expect("within the repository").to_string_lossy().into_owned();
-                    Page::at(&path).anchors().iter().any(|name| name == anchor)
+                    Page::load(&path).anchors().iter().any(|name| name == anchor)
                 }
             };
             if !exists {
-                dead.push(format!("{}:{line}: {link}", page.path));
+                broken_links.push(format!("{}:{line}: {link}", page.path));
             }
         }
     }
-    assert!(dead.is_empty(), "broken links:\n{}", dead.join("\n"));
+    assert!(broken_links.is_empty(), "broken links:\n{}", broken_links.join("\n"));
 }
 
 #[test]
 fn every_safety_rule_names_tests_that_exist() {
-    let page = Page::at("core/docs/safety.md");
+    let page = Page::load("core/docs/safety.md");
     let mut rules = page.text.split("\n### Rule ").skip(1);
     // Searching only the lines that can declare a name is much faster.
     let sources: String = sources().into_iter().map(|(_, text)| text).collect();
@@ -109,7 +109,7 @@ fn code_spans(cell: &str) -> Vec<String> {
 
 #[test]
 fn documented_settings_match_the_code() {
-    let page = Page::at("core/docs/configuration.md");
+    let page = Page::load("core/docs/configuration.md");
     let mut documented: BTreeSet<[String; 3]> = BTreeSet::new();
     for row in page.rows_after("## Settings of a node") {
         documented
@@ -131,27 +131,27 @@ const INTERNAL_VARIABLES: [&str; 3] = ["CHRONIK_NODE_MODULES", "CHRONIK_STRESS",
 
 #[test]
 fn documented_test_variables_match_the_code() {
-    let documented: BTreeSet<String> = Page::at("tests/README.md")
+    let documented: BTreeSet<String> = Page::load("tests/README.md")
         .rows_after("| variable |")
         .iter()
         .flat_map(|row| code_spans(&row[0]))
         .collect();
-    let of_tests = |path: &Path| path.components().any(|part| part.as_os_str() == "tests");
+    let is_test_path = |path: &Path| path.components().any(|part| part.as_os_str() == "tests");
     let mut read = BTreeSet::from(["UPDATE_DOCS".to_owned()]);
-    for (_, source) in sources().iter().filter(|(path, _)| of_tests(path)) {
+    for (_, source) in sources().iter().filter(|(path, _)| is_test_path(path)) {
         let texts = source.split("\"CHRONIK_").skip(1).filter_map(|rest| rest.split('"').next());
         let names = texts.filter(|text| {
             !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_')
         });
         read.extend(names.map(|name| format!("CHRONIK_{name}")));
     }
-    let of_nodes: BTreeSet<&str> = SETTINGS.iter().map(|setting| setting.variable).collect();
-    let is_of_nodes = |name: &str| {
+    let node_variables: BTreeSet<&str> = SETTINGS.iter().map(|setting| setting.variable).collect();
+    let is_node_variable = |name: &str| {
         let lists = [LISTENERS_VARIABLE, PEERS_VARIABLE, KAFKA_CONFIG_VARIABLE, CONFIG_VARIABLE];
-        of_nodes.contains(name) || lists.contains(&name)
+        node_variables.contains(name) || lists.contains(&name)
     };
     read.retain(|name| {
-        !is_of_nodes(name) && !INTERNAL_VARIABLES.contains(&name.as_str()) && !name.ends_with("_CHILD")
+        !is_node_variable(name) && !INTERNAL_VARIABLES.contains(&name.as_str()) && !name.ends_with("_CHILD")
     });
     assert_eq!(documented, read, "the table of variables must list exactly those that the tests read");
 }
@@ -171,20 +171,21 @@ fn ignored_tests_say_how_they_are_run() {
 
 #[test]
 fn generated_tables_match_the_code() {
-    let mut configuration = Page::at("core/docs/configuration.md");
+    let mut configuration = Page::load("core/docs/configuration.md");
     configuration.assert_table("topics", &tables::topics());
     configuration.assert_table("groups", &tables::groups());
     configuration.assert_table("brokers", &tables::brokers());
     configuration.assert_table("elsewhere", &tables::other_broker_configs());
-    Page::at("core/docs/commands.md").assert_table("commands", &tables::commands());
-    Page::at("core/docs/monitoring.md").assert_table("metrics", &tables::metrics());
-    let mut protocol = Page::at("core/docs/protocol.md");
+    Page::load("core/docs/commands.md").assert_table("commands", &tables::commands());
+    Page::load("core/docs/monitoring.md").assert_table("metrics", &tables::metrics());
+    let mut protocol = Page::load("core/docs/protocol.md");
     protocol.assert_table("apis", &tables::apis());
     let missing = protocol.rows_after("## Unsupported APIs");
-    let named = |name: &str| missing.iter().any(|row| row[1].split(", ").any(|api| api == name));
-    let built: Vec<&str> =
-        SUPPORTED.iter().map(|range| range.api.name()).filter(|name| named(name)).collect();
-    assert!(built.is_empty(), "the page lists supported APIs as missing: {built:?}");
+    let is_listed_unsupported =
+        |name: &str| missing.iter().any(|row| row[1].split(", ").any(|api| api == name));
+    let wrongly_listed: Vec<&str> =
+        SUPPORTED.iter().map(|range| range.api.name()).filter(|name| is_listed_unsupported(name)).collect();
+    assert!(wrongly_listed.is_empty(), "the page lists supported APIs as missing: {wrongly_listed:?}");
 }
 
 /// Third-party programs. The manual may show their commands, but this test does not check their arguments.
@@ -214,7 +215,7 @@ const THIRD_PARTY_PROGRAMS: [&str; 21] = [
 
 /// Returns the Kafka scripts that `works-with.md` lists as tested.
 fn kafka_scripts() -> Vec<String> {
-    let page = Page::at("core/docs/works-with.md");
+    let page = Page::load("core/docs/works-with.md");
     code_spans(&page.text.replace('\n', " ")).into_iter().filter(|code| code.ends_with(".sh")).collect()
 }
 
@@ -233,7 +234,7 @@ fn every_shell_command_is_accepted_by_its_program() {
         }
         for line in page.commands().concat() {
             for command in line.split(" | ").flat_map(|part| part.split(" && ")) {
-                let problem = problem(&words(command.trim_end_matches('&').trim()), &scripts);
+                let problem = problem(&split_shell_words(command.trim_end_matches('&').trim()), &scripts);
                 assert_eq!(problem, None, "{}: {line}", page.path);
             }
         }
@@ -268,12 +269,12 @@ fn problem(words: &[String], scripts: &[String]) -> Option<String> {
 
 /// Returns an error message if a cargo command refers to a package, binary or test suite that does not exist.
 fn cargo_problem(arguments: &[&str]) -> Option<String> {
-    let own = arguments.split(|argument| *argument == "--").next()?;
+    let cargo_arguments = arguments.split(|argument| *argument == "--").next()?;
     let (repository, mut manifests) = (paths::repository(), Vec::new());
-    files_below(&repository, "toml", &mut manifests);
+    collect_files(&repository, "toml", &mut manifests);
     let manifests: String =
         manifests.iter().map(|path| fs::read_to_string(path).expect("a manifest")).collect();
-    own.windows(2).find_map(|pair| {
+    cargo_arguments.windows(2).find_map(|pair| {
         let exists = match pair[0] {
             "-p" | "--package" => manifests.contains(&format!("name = \"{}\"", pair[1])),
             "--bin" => {
@@ -299,7 +300,7 @@ fn comments(source: &str) -> String {
 
 #[test]
 fn manual_sections_cited_in_comments_exist() {
-    let anchors = Page::at("core/docs/design.md").anchors();
+    let anchors = Page::load("core/docs/design.md").anchors();
     for (path, source) in
         sources().iter().filter(|(path, _)| !path.ends_with("tests/tests/together/documents.rs"))
     {

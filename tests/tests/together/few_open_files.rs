@@ -10,12 +10,12 @@ use chronik_tests::records::{batch, read_all};
 use chronik_tests::wire::Connection;
 use chronik_tests::{http, topics};
 
-const LIMIT: u64 = 256;
+const OPEN_FILES_LIMIT: u64 = 256;
 const PARTITIONS: i32 = 150;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn options() -> Options {
-    Options::default().shards(1).open_files(LIMIT)
+    Options::default().shards(1).open_files(OPEN_FILES_LIMIT)
 }
 
 fn produce(connection: &mut Connection, topic: &str, partition: i32, round: i64) {
@@ -28,7 +28,7 @@ fn value(partition: i32, round: i64) -> String {
     format!("value {round} of {partition}")
 }
 
-fn check(connection: &mut Connection, topic: &str, rounds: i64) {
+fn assert_all_records(connection: &mut Connection, topic: &str, rounds: i64) {
     for partition in 0..PARTITIONS {
         let read = read_all(connection, topic, partition).expect("the partition can be read");
         let values: Vec<String> =
@@ -56,17 +56,17 @@ fn a_node_holds_more_partitions_than_descriptors() {
             broker.wait_for_file("many", partition, value(partition, round).as_bytes());
         }
         let open = metric(&broker, "process_open_fds");
-        assert!(open > 32.0 && open < LIMIT as f64, "{open} files are open");
+        assert!(open > 32.0 && open < OPEN_FILES_LIMIT as f64, "{open} files are open");
     }
-    assert_eq!(metric(&broker, "process_max_fds"), LIMIT as f64);
-    check(&mut connection, "many", 2);
+    assert_eq!(metric(&broker, "process_max_fds"), OPEN_FILES_LIMIT as f64);
+    assert_all_records(&mut connection, "many", 2);
     broker.kill();
     broker.restart();
     let mut connection = broker.connect();
-    check(&mut connection, "many", 2);
+    assert_all_records(&mut connection, "many", 2);
     broker.stop_cleanly();
     broker.restart();
-    check(&mut broker.connect(), "many", 2);
+    assert_all_records(&mut broker.connect(), "many", 2);
     let log = broker.log();
     assert_eq!(log.matches("open files: ").count(), 3, "each start logs what the limit allows:\n{log}");
     assert!(!log.contains("Too many open files"), "the node never ran out of descriptors:\n{log}");
@@ -79,9 +79,9 @@ fn clients_beyond_the_limit_are_refused_and_the_others_served() {
     let broker = Broker::start_with("more-clients", options());
     let mut first = broker.connect();
     topics::create(&mut first, "served", 1, &[]);
-    let mut clients: Vec<Connection> = (0..LIMIT).map(|_| broker.connect()).collect();
+    let mut clients: Vec<Connection> = (0..OPEN_FILES_LIMIT).map(|_| broker.connect()).collect();
     let served = clients.iter_mut().filter_map(|client| client.metadata_all().ok()).count();
-    assert!(served >= 50 && served < LIMIT as usize, "{served} clients are served");
+    assert!(served >= 50 && served < OPEN_FILES_LIMIT as usize, "{served} clients are served");
     produce(&mut first, "served", 0, 0);
     broker.wait_for_file("served", 0, value(0, 0).as_bytes());
     let log = broker.log();
@@ -113,9 +113,9 @@ fn node_survives_running_out_of_descriptors_and_recovers() {
     eventually("the server log says how to raise the limit", TIMEOUT, || {
         broker.log().contains("LimitNOFILE= in the unit file; fs.file-max")
     });
-    let waiting = Connection::try_open_within(&broker.address(), Duration::from_secs(1));
+    let waiting = Connection::try_open_with_timeout(&broker.address(), Duration::from_secs(1));
     produce(&mut connection, "spared", 2, 0);
-    assert!(broker.process().exited().is_none(), "the node must keep running:\n{}", broker.log_tail());
+    assert!(broker.process().exit_status().is_none(), "the node must keep running:\n{}", broker.log_tail());
     set_open_files(process_id, 4096, 4096).expect("the limit can be raised");
     broker.wait_for_file("spared", 1, value(1, 0).as_bytes());
     broker.wait_for_file("spared", 2, value(2, 0).as_bytes());

@@ -12,9 +12,9 @@ use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::view::View;
 use chronik_tests::cluster::{Cluster, Options};
 use chronik_tests::records::read_all;
-use chronik_tests::topics::{create_code_within, create_replicated_code};
+use chronik_tests::topics::{try_create_replicated, try_create_with_timeout};
 use chronik_tests::wire::Connection;
-use chronik_tests::{lock, number, report};
+use chronik_tests::{env_number, lock, report};
 
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum time a partition may be without a leader after losing one.
@@ -25,17 +25,17 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 #[test]
 fn a_leader_is_known_from_the_start_and_later_on() {
     let _machine = lock::machine_shared();
-    let seconds = number("CHRONIK_SOAK_SECONDS").unwrap_or(15);
+    let seconds = env_number("CHRONIK_SOAK_SECONDS").unwrap_or(15);
     check_no_topics_before_all_register();
     let mut cluster = Cluster::start("report-000");
     for id in cluster.ids() {
-        serves(&mut cluster, id, &format!("at-start-{id}"));
+        check_create_produce_fetch(&mut cluster, id, &format!("at-start-{id}"));
     }
     let (started, mut longest, mut rounds) = (Instant::now(), Duration::ZERO, 0);
     while started.elapsed() < Duration::from_secs(seconds) {
         for id in cluster.ids() {
             let requested_at = Instant::now();
-            let view = View::of(&cluster.address(id)).expect("Metadata always gets a response");
+            let view = View::fetch(&cluster.address(id)).expect("Metadata always gets a response");
             longest = longest.max(requested_at.elapsed());
             assert_eq!(view.brokers.len(), 3, "node {id} after {:?}: {view:?}", started.elapsed());
             assert!(view.controller > 0, "node {id} must report a controller: {view:?}");
@@ -50,7 +50,7 @@ fn a_leader_is_known_from_the_start_and_later_on() {
         std::thread::sleep(ROUND_INTERVAL);
     }
     for id in cluster.ids() {
-        serves(&mut cluster, id, &format!("after-{seconds}-seconds-{id}"));
+        check_create_produce_fetch(&mut cluster, id, &format!("after-{seconds}-seconds-{id}"));
         let log = cluster.log(id);
         for text in ["no Raft leader", "retries"] {
             assert!(!log.contains(text), "node {id} must never fail to find the leader:\n{log}");
@@ -61,7 +61,7 @@ fn a_leader_is_known_from_the_start_and_later_on() {
 
 fn has_leaders(view: &View) -> bool {
     let partitions = view.topics.values().flat_map(|partitions| partitions.values());
-    partitions.into_iter().all(|at| at.leader > 0 && at.error == ErrorCode::None)
+    partitions.into_iter().all(|partition| partition.leader > 0 && partition.error == ErrorCode::None)
 }
 
 /// Checks that no topic can be created while only one or two of the three nodes have started.
@@ -73,9 +73,9 @@ fn check_no_topics_before_all_register() {
         // A node that is waiting for its peers may refuse connections, or respond that there is no
         // controller.
         if let Ok(mut connection) = Connection::try_open(&cluster.address(id)) {
-            let view = View::of(&cluster.address(id)).expect("a Metadata response");
+            let view = View::fetch(&cluster.address(id)).expect("a Metadata response");
             assert!(view.topics.is_empty() && view.brokers.len() < 3, "{view:?}");
-            let code = create_code_within(&mut connection, "too-early", 1, 3, &[], 1000);
+            let code = try_create_with_timeout(&mut connection, "too-early", 1, 3, &[], 1000);
             assert_ne!(code, 0, "no replicas can be assigned with {id} of three nodes");
         }
     }
@@ -86,9 +86,9 @@ fn check_no_topics_before_all_register() {
 }
 
 /// Creates a topic through node `id`, then produces to it and fetches from it.
-fn serves(cluster: &mut Cluster, id: i32, topic: &str) {
+fn check_create_produce_fetch(cluster: &mut Cluster, id: i32, topic: &str) {
     assert_eq!(
-        create_replicated_code(&mut cluster.connect(id), topic, 3, -1, &[]),
+        try_create_replicated(&mut cluster.connect(id), topic, 3, -1, &[]),
         0,
         "{topic} is created through node {id}"
     );

@@ -19,8 +19,8 @@ type Assignments = Vec<BTreeSet<Slot>>;
 struct Case {
     /// The assignor, or `None` for the streams group assignor.
     assignor: Option<Assignor>,
-    is_mixed: bool,
-    counts: Vec<usize>,
+    has_mixed_subscriptions: bool,
+    partition_counts: Vec<usize>,
     members: Vec<Subscriber>,
 }
 
@@ -36,24 +36,28 @@ impl Case {
                 active: member.had.clone(),
                 standby: Vec::new(),
             });
-            let shapes: Vec<_> = self.counts.iter().map(|count| (*count, true)).collect();
-            sticky(&shapes, 0, &workers.collect::<Vec<_>>()).into_iter().map(|worker| worker.active).collect()
+            let subtopologies: Vec<_> = self.partition_counts.iter().map(|count| (*count, true)).collect();
+            sticky(&subtopologies, 0, &workers.collect::<Vec<_>>())
+                .into_iter()
+                .map(|worker| worker.active)
+                .collect()
         };
-        let assigned =
-            self.assignor.map_or_else(tasks, |assignor| assignor.assign(&self.counts, &self.members));
+        let assigned = self
+            .assignor
+            .map_or_else(tasks, |assignor| assignor.assign(&self.partition_counts, &self.members));
         assigned.into_iter().map(BTreeSet::from_iter).collect()
     }
 
-    fn change(&mut self, rng: &mut SmallRng) {
+    fn mutate(&mut self, rng: &mut SmallRng) {
         for (assigned, member) in self.assign().into_iter().zip(&mut self.members) {
             member.had = assigned.into_iter().collect();
         }
         self.members.retain(|_| rng.random_bool(0.8));
-        self.counts[0] += rng.random_range(0..3);
+        self.partition_counts[0] += rng.random_range(0..3);
         for _ in 0..rng.random_range(usize::from(self.members.is_empty())..5) {
-            let sure = rng.random_range(0..self.counts.len());
-            let topics = (0..self.counts.len())
-                .filter(|topic| !self.is_mixed || *topic == sure || rng.random())
+            let required_topic = rng.random_range(0..self.partition_counts.len());
+            let topics = (0..self.partition_counts.len())
+                .filter(|topic| !self.has_mixed_subscriptions || *topic == required_topic || rng.random())
                 .collect();
             self.members
                 .insert(rng.random_range(0..=self.members.len()), Subscriber { topics, had: Vec::new() });
@@ -63,12 +67,11 @@ impl Case {
     /// Returns the imbalance (the sum of the squares of the members' partition counts) and the number of
     /// partitions revoked from members.
     fn costs(&self, assigned: &Assignments) -> [usize; 2] {
-        let taken = self
-            .members
-            .iter()
-            .zip(assigned)
-            .map(|(member, now)| member.had.iter().filter(|slot| !now.contains(slot)).count());
-        [assigned.iter().map(|member_assignment| member_assignment.len().pow(2)).sum(), taken.sum()]
+        let revoked_counts =
+            self.members.iter().zip(assigned).map(|(member, assignment)| {
+                member.had.iter().filter(|slot| !assignment.contains(slot)).count()
+            });
+        [assigned.iter().map(|member_assignment| member_assignment.len().pow(2)).sum(), revoked_counts.sum()]
     }
 
     fn check(&self, ours: &Assignments, kafkas: &Assignments) {
@@ -88,7 +91,7 @@ impl Case {
             _ => {
                 assert_eq!(ours.iter().flatten().count(), all(ours).len(), "{self:?}");
                 assert!(
-                    self.is_mixed || self.costs(ours) <= self.costs(kafkas),
+                    self.has_mixed_subscriptions || self.costs(ours) <= self.costs(kafkas),
                     "{self:?}: {ours:?}, Kafka {kafkas:?}"
                 );
             }
@@ -100,11 +103,15 @@ fn cases() -> Vec<Case> {
     let (mut rng, mut cases) = (SmallRng::seed_from_u64(848), Vec::new());
     for assignor in [Some(Assignor::Range), Some(Assignor::Uniform), Some(Assignor::Simple), None].repeat(100)
     {
-        let counts = (0..rng.random_range(1..5)).map(|_| rng.random_range(1..14)).collect();
-        let mut case =
-            Case { assignor, is_mixed: assignor.is_some() && rng.random(), counts, members: Vec::new() };
+        let partition_counts = (0..rng.random_range(1..5)).map(|_| rng.random_range(1..14)).collect();
+        let mut case = Case {
+            assignor,
+            has_mixed_subscriptions: assignor.is_some() && rng.random(),
+            partition_counts,
+            members: Vec::new(),
+        };
         for _ in 0..10 {
-            case.change(&mut rng);
+            case.mutate(&mut rng);
             cases.push(case.clone());
         }
     }
@@ -114,7 +121,7 @@ fn cases() -> Vec<Case> {
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn assignors_match_kafkas_assignors() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let (cases, directory) = (cases(), paths::scratch("assignors"));
@@ -122,7 +129,7 @@ fn assignors_match_kafkas_assignors() {
     let written = cases.iter().map(|case| {
         let members: Vec<_> =
             case.members.iter().map(|one| json!({ "topics": *one.topics, "had": one.had })).collect();
-        json!({ "assignor": case.name(), "counts": case.counts, "members": members })
+        json!({ "assignor": case.name(), "counts": case.partition_counts, "members": members })
     });
     std::fs::write(&file, serde_json::Value::from_iter(written).to_string()).expect("a file can be written");
     run("assignors", java().arg("assignors").arg(&file));
@@ -134,7 +141,7 @@ fn assignors_match_kafkas_assignors() {
         let ours = case.assign();
         case.check(&ours, &kafkas);
         for (index, what) in ["imbalance", "moves"].into_iter().enumerate() {
-            let sum = sums.entry((case.name(), case.is_mixed, what)).or_default();
+            let sum = sums.entry((case.name(), case.has_mixed_subscriptions, what)).or_default();
             *sum = (sum.0 + case.costs(&ours)[index], sum.1 + case.costs(&kafkas)[index]);
         }
     }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronik_net::codec::modern::{ModernRequest, ModernResponse};
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::groups::{FROM_START, describe_request};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
+use chronik_tests::groups::{SHARE_RESET_EARLIEST, describe_request};
 use chronik_tests::process::{Process, poll_until};
-use chronik_tests::program::{go, java, python, run, scenario};
+use chronik_tests::program::{go, java, python, run, run_scenario};
 use chronik_tests::subject::BrokerUnderTest;
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::{alter_group, create_replicated};
@@ -22,29 +22,33 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn consumers_of_both_protocols() {
-    scenario(Toolchain::Java, java, "consumer-groups");
+    run_scenario(Toolchain::Java, java, "consumer-groups");
 }
 
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn consumers_migrate_from_classic_and_back_with_a_coordinator_kill_after_each_step() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
-    let options = Options::default().quick_groups().kafka("offsets.topic.num.partitions", "1");
+    let options = Options::default().with_short_group_intervals().kafka("offsets.topic.num.partitions", "1");
     let mut cluster = Cluster::start_with("groups-migration", options.fixed_leaders());
-    let (order, mut command, mut kills) = (cluster.directory().join("kill"), java(), 0);
-    command.args(["migration", &cluster.bootstrap()]).arg(&order).env("CHRONIK_TEST_REPLICAS", "3");
+    let (kill_request_file, mut command, mut kills) = (cluster.directory().join("kill"), java(), 0);
+    command
+        .args(["migration", &cluster.bootstrap()])
+        .arg(&kill_request_file)
+        .env("CHRONIK_TEST_REPLICAS", "3");
     std::thread::scope(|scope| {
         let program = scope.spawn(|| run("migration", &mut command));
         while !program.is_finished() {
-            if order.exists() {
+            if kill_request_file.exists() {
                 let coordinator = cluster.leader("__consumer_offsets", 0);
                 cluster.kill(coordinator);
                 cluster.restart(coordinator);
-                cluster.wait_healthy(FORM_TIMEOUT);
-                std::fs::remove_file(&order).expect("the file that requests the kill can be removed");
+                cluster.wait_healthy(FORMATION_TIMEOUT);
+                std::fs::remove_file(&kill_request_file)
+                    .expect("the file that requests the kill can be removed");
                 kills += 1;
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -56,13 +60,13 @@ fn consumers_migrate_from_classic_and_back_with_a_coordinator_kill_after_each_st
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn share_consumers() {
-    scenario(Toolchain::Java, java, "share-groups");
+    run_scenario(Toolchain::Java, java, "share-groups");
 }
 
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn streams() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -73,15 +77,24 @@ fn streams() {
 #[test]
 #[ignore = "needs Java, Python and Go: run tests/run-ignored"]
 fn three_clients_in_the_same_groups_keep_consuming_while_nodes_restart() {
-    if ![Toolchain::Java, Toolchain::Python, Toolchain::Go].iter().all(|toolchain| toolchain.ready()) {
+    if ![Toolchain::Java, Toolchain::Python, Toolchain::Go]
+        .iter()
+        .all(|toolchain| toolchain.ensure_installed())
+    {
         return;
     }
     let _machine = lock::machine_shared();
-    let mut cluster =
-        Cluster::start_with("groups-rolling", Options::default().quick_groups().shards(&[2, 1, 2]));
+    let mut cluster = Cluster::start_with(
+        "groups-rolling",
+        Options::default().with_short_group_intervals().shards(&[2, 1, 2]),
+    );
     create_replicated(&mut cluster.connect(1), "numbers", 6, &[]);
-    cluster.wait_in_sync("numbers", FORM_TIMEOUT);
-    alter_group(&mut cluster.connect(1), "share", &[FROM_START, ("share.record.lock.duration.ms", "5000")]);
+    cluster.wait_in_sync("numbers", FORMATION_TIMEOUT);
+    alter_group(
+        &mut cluster.connect(1),
+        "share",
+        &[SHARE_RESET_EARLIEST, ("share.record.lock.duration.ms", "5000")],
+    );
     let start = |(name, mut program): (&str, std::process::Command)| {
         program.args(["members", &cluster.bootstrap(), "numbers"]);
         Process::start(name, &mut program, &cluster.directory().join(name)).expect("the program starts")
@@ -90,7 +103,7 @@ fn three_clients_in_the_same_groups_keep_consuming_while_nodes_restart() {
         CLIENTS.into_iter().zip([java(), python("members.py"), go()]).map(start).collect();
     let mut sent = 0;
     assert_all_consume(&mut cluster, &mut sent);
-    let members = consumers(&cluster);
+    let members = wait_for_stable_members(&cluster);
     for (id, is_killed) in [(1, false), (2, false), (3, false), (1, true), (2, true), (3, true)] {
         if is_killed {
             cluster.kill(id);
@@ -98,19 +111,23 @@ fn three_clients_in_the_same_groups_keep_consuming_while_nodes_restart() {
             cluster.stop(id);
         }
         cluster.restart(id);
-        cluster.wait_healthy(FORM_TIMEOUT);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
         assert_all_consume(&mut cluster, &mut sent);
     }
-    assert_eq!(consumers(&cluster), members, "the restarts must not change any member or member epoch");
+    assert_eq!(
+        wait_for_stable_members(&cluster),
+        members,
+        "the restarts must not change any member or member epoch"
+    );
 }
 
-fn printed(cluster: &Cluster, client: &str) -> String {
+fn client_output(cluster: &Cluster, client: &str) -> String {
     std::fs::read_to_string(cluster.directory().join(client)).expect("the client's output can be read")
 }
 
 /// Returns the numbers that a client has consumed as a member of `group`.
-fn read(cluster: &Cluster, client: &str, group: &str) -> Vec<i32> {
-    printed(cluster, client)
+fn consumed_numbers(cluster: &Cluster, client: &str, group: &str) -> Vec<i32> {
+    client_output(cluster, client)
         .lines()
         .filter_map(|line| line.strip_prefix(group)?.trim().parse().ok())
         .collect()
@@ -125,29 +142,30 @@ fn assert_all_consume(cluster: &mut Cluster, sent: &mut i32) {
         *sent += 1;
         std::thread::sleep(Duration::from_millis(30));
         GROUPS.iter().all(|group| {
-            CLIENTS.iter().all(|client| read(cluster, client, group).iter().any(|number| *number >= first))
+            CLIENTS
+                .iter()
+                .all(|client| consumed_numbers(cluster, client, group).iter().any(|number| *number >= first))
         })
     });
     let has_all = |group: &&str| {
-        let numbers = CLIENTS.map(|client| read(cluster, client, group)).concat();
+        let numbers = CLIENTS.map(|client| consumed_numbers(cluster, client, group)).concat();
         (0..*sent).all(|number| numbers.contains(&number))
     };
     let is_ok = has_each_consumed && poll_until(TIMEOUT, || GROUPS.iter().all(has_all));
     assert!(
         is_ok,
         "the groups did not consume all of the numbers {first} to {sent}; the clients printed: {:#?}",
-        CLIENTS.map(|client| printed(cluster, client))
+        CLIENTS.map(|client| client_output(cluster, client))
     );
 }
 
 /// Waits until the consumer group is stable, and returns its members with their epochs. All members use the
 /// new protocol.
-fn consumers(cluster: &Cluster) -> BTreeMap<String, i32> {
+fn wait_for_stable_members(cluster: &Cluster) -> BTreeMap<String, i32> {
     let (request, mut members) =
         (ModernRequest::ConsumerGroupDescribe(describe_request("consumer")), BTreeMap::new());
     let mut describe_on = |id| {
-        let ModernResponse::ConsumerGroupDescribe(all) = cluster.connect(id).send_modern_request(&request)
-        else {
+        let ModernResponse::ConsumerGroupDescribe(all) = cluster.connect(id).call_group_api(&request) else {
             return false;
         };
         let new = all.groups[0].members.iter().filter(|member| member.member_type == 1);

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
 use chronik_net::codec::modern::{AlterShareOffsets, ModernRequest, ModernResponse, NewStart, NewStarts};
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::groups::describe_request;
 use chronik_tests::process::{eventually, poll_until};
-use chronik_tests::topics::{create, text};
+use chronik_tests::topics::{create, str_bytes};
 use chronik_tests::transactions::find_coordinator;
 use chronik_tests::{http, lock};
 use kafka_protocol::messages::offset_commit_request::{
@@ -36,9 +36,9 @@ fn lag(partition: i32, offset: i64) -> i64 {
     10 + i64::from(partition) - offset
 }
 
-fn send(cluster: &mut Cluster, request: &ModernRequest) -> ModernResponse {
+fn send_to_coordinator(cluster: &mut Cluster, request: &ModernRequest) -> ModernResponse {
     let coordinator = cluster.leader(OFFSETS, 0);
-    cluster.connect(coordinator).send_modern_request(request)
+    cluster.connect(coordinator).call_group_api(request)
 }
 
 /// Sets a group's offsets, acting as member `a` if the group has members. Returns whether the request
@@ -53,7 +53,7 @@ fn set_offsets(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) 
         "streams" => ModernRequest::StreamsGroupDescribe(describe_request(group)),
         _ => ModernRequest::ConsumerGroupDescribe(describe_request(group)),
     };
-    let epoch = match send(cluster, &request) {
+    let epoch = match send_to_coordinator(cluster, &request) {
         ModernResponse::AlterShareGroupOffsets(response) => return response.fault.is_none(),
         ModernResponse::StreamsGroupDescribe(all) => all.groups[0].members.first().map(|a| a.member_epoch),
         ModernResponse::ConsumerGroupDescribe(all) => all.groups[0].members.first().map(|a| a.member_epoch),
@@ -63,11 +63,11 @@ fn set_offsets(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) 
         OffsetCommitRequestPartition::default().with_partition_index(partition).with_committed_offset(offset)
     };
     let topic = OffsetCommitRequestTopic::default()
-        .with_name(text("t").into())
+        .with_name(str_bytes("t").into())
         .with_partitions((0..PARTITIONS).map(row).collect());
     let request = OffsetCommitRequest::default()
-        .with_group_id(text(group).into())
-        .with_member_id(text(epoch.map_or("", |_| "a")))
+        .with_group_id(str_bytes(group).into())
+        .with_member_id(str_bytes(epoch.map_or("", |_| "a")))
         .with_generation_id_or_member_epoch(epoch.unwrap_or(-1))
         .with_topics(vec![topic]);
     let coordinator = cluster.leader(OFFSETS, 0);
@@ -93,17 +93,18 @@ fn reported_lag(cluster: &mut Cluster) -> (Vec<String>, Vec<(Value, Value)>) {
     (series, groups.map(|row| (row["type"].clone(), row["lag"].clone())).collect())
 }
 
-/// Waits until lag is reported for exactly the partitions in `known`. A group's total lag must be reported
-/// only if `known` has all the partitions.
-fn wait_for_lag(cluster: &mut Cluster, known: &[i32]) {
+/// Waits until lag is reported for exactly the partitions in `known_partitions`. A group's total lag must be reported
+/// only if `known_partitions` has all the partitions.
+fn wait_for_lag(cluster: &mut Cluster, known_partitions: &[i32]) {
     let line = |(group, _, offset): (&str, &str, i64), partition: i32| {
         let labels = format!("group=\"{group}\",topic=\"t\",partition=\"{partition}\"");
         format!("chronik_group_lag{{{labels}}} {}", lag(partition, offset))
     };
-    let series = GROUPS.iter().flat_map(|group| known.iter().map(|partition| line(*group, *partition)));
-    let sum = |offset| known.iter().map(|partition| lag(*partition, offset)).sum::<i64>();
+    let series =
+        GROUPS.iter().flat_map(|group| known_partitions.iter().map(|partition| line(*group, *partition)));
+    let sum = |offset| known_partitions.iter().map(|partition| lag(*partition, offset)).sum::<i64>();
     let sums = GROUPS.map(|(_, kind, offset)| {
-        (kind.into(), (known.len() == PARTITIONS as usize).then(|| sum(offset)).into())
+        (kind.into(), (known_partitions.len() == PARTITIONS as usize).then(|| sum(offset)).into())
     });
     let expected = (series.collect(), sums.to_vec());
     assert!(
@@ -121,18 +122,18 @@ fn lag_includes_remote_partitions_and_is_unknown_while_one_is_down() {
     let mut cluster = Cluster::start_with("group-lag", options.shards(&[2, 2, 2]).fixed_leaders());
     ["t", "changes"].into_iter().for_each(|topic| create(&mut cluster.connect(1), topic, PARTITIONS, &[]));
     find_coordinator(&mut cluster.connect(1), 0, "any");
-    let leaders: BTreeMap<i32, i32> = cluster.wait_leaders("t", FORM_TIMEOUT);
+    let leaders: BTreeMap<i32, i32> = cluster.wait_leaders("t", FORMATION_TIMEOUT);
     for partition in 0..PARTITIONS {
         cluster.produce("t", partition, &vec!["job"; lag(partition, 0) as usize]);
     }
-    create_groups("late", |request| send(&mut cluster, request));
+    create_groups("late", |request| send_to_coordinator(&mut cluster, request));
     for group in GROUPS {
         eventually(group.0, TIMEOUT, || set_offsets(&mut cluster, group));
     }
     wait_for_lag(&mut cluster, &Vec::from_iter(0..PARTITIONS));
 
     let victim = cluster.leader(OFFSETS, 0) % 3 + 1;
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
     cluster.kill(victim);
     wait_for_lag(
         &mut cluster,

@@ -18,13 +18,14 @@ use chronik_net::codec::modern::{
 };
 use chronik_tests::broker::{Broker, Options, server_binary};
 use chronik_tests::groups::{
-    ACCEPT, FROM_START, ShareTestMember, describe_request, init_share_group, join_heartbeat, topic_id,
+    ACCEPT, SHARE_RESET_EARLIEST, ShareTestMember, describe_request, init_share_group, join_heartbeat,
+    topic_id,
 };
 use chronik_tests::process::{eventually, poll_until};
 use chronik_tests::program::run;
 use chronik_tests::reference::ReferenceKafka;
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::{alter_group, create, text};
+use chronik_tests::topics::{alter_group, create, str_bytes};
 use chronik_tests::transactions::find_coordinator;
 use chronik_tests::wire::{Connection, newest_version};
 use chronik_tests::{lock, records};
@@ -48,12 +49,12 @@ pub(crate) const CONFIGS: [(&str, &str); 6] = [
 /// left, and the second member is waiting for partitions that the first still owns.
 pub(crate) fn create_groups(prefix: &str, mut send: impl FnMut(&ModernRequest) -> ModernResponse) {
     for (member, member_epoch) in [("a", 0), ("a", 0), ("a", 0), ("c", 0), ("c", -1), ("b", 0)] {
-        let (name, own) = (|kind| Name::from(format!("{prefix}-{kind}")), Some(Name::from(member)));
+        let (name, member_name) = (|kind| Name::from(format!("{prefix}-{kind}")), Some(Name::from(member)));
         let topic_regex = (member == "b").then(|| "t+".into());
         let consumer = ConsumerHeartbeat {
             member_epoch,
-            instance_id: own.clone().filter(|_| member != "a"),
-            rack_id: own.clone(),
+            instance_id: member_name.clone().filter(|_| member != "a"),
+            rack_id: member_name.clone(),
             topic_regex,
             ..join_heartbeat(&name("consumer"), member, "t")
         };
@@ -61,7 +62,7 @@ pub(crate) fn create_groups(prefix: &str, mut send: impl FnMut(&ModernRequest) -
             group_id: name("share"),
             member_id: member.into(),
             member_epoch,
-            rack_id: own.clone(),
+            rack_id: member_name.clone(),
             topic_names: Some(vec!["t".into()]),
         };
         let changelogs = vec![InternalTopic { name: "changes".into(), ..Default::default() }];
@@ -76,7 +77,7 @@ pub(crate) fn create_groups(prefix: &str, mut send: impl FnMut(&ModernRequest) -
             active: Some(Vec::new()),
             standby: Some(Vec::new()),
             warmup: Some(Vec::new()),
-            process_id: own,
+            process_id: member_name,
             client_tags: Some(Vec::new()),
             endpoint: Some(UserEndpoint { host: member.into(), port: -2 }),
             ..Default::default()
@@ -99,12 +100,15 @@ pub(crate) fn create_groups(prefix: &str, mut send: impl FnMut(&ModernRequest) -
 
 /// Returns the Describe responses for the three groups, without the details that the coordinator records do
 /// not determine.
-fn described(prefix: &str, mut send: impl FnMut(&ModernRequest) -> ModernResponse) -> [ModernResponse; 3] {
-    let of = |kind| describe_request(&format!("{prefix}-{kind}"));
+fn describe_groups(
+    prefix: &str,
+    mut send: impl FnMut(&ModernRequest) -> ModernResponse,
+) -> [ModernResponse; 3] {
+    let request_for = |kind| describe_request(&format!("{prefix}-{kind}"));
     let requests = [
-        ModernRequest::ConsumerGroupDescribe(of("consumer")),
-        ModernRequest::ShareGroupDescribe(of("share")),
-        ModernRequest::StreamsGroupDescribe(of("streams")),
+        ModernRequest::ConsumerGroupDescribe(request_for("consumer")),
+        ModernRequest::ShareGroupDescribe(request_for("share")),
+        ModernRequest::StreamsGroupDescribe(request_for("streams")),
     ];
     requests.map(|request| {
         let mut response = send(&request);
@@ -127,17 +131,17 @@ fn described(prefix: &str, mut send: impl FnMut(&ModernRequest) -> ModernRespons
 }
 
 /// Creates the topics that the test groups use.
-pub(crate) fn create_topics(connection: &mut Connection) -> Table {
+pub(crate) fn create_topics(connection: &mut Connection) -> TopicTable {
     find_coordinator(connection, 0, "any");
-    Table(["t", "changes"].map(|name| {
+    TopicTable(["t", "changes"].map(|name| {
         create(connection, name, 4, &[]);
         KnownTopic { name: name.into(), id: topic_id(connection, name), partition_count: 4 }
     }))
 }
 
-pub(crate) struct Table([KnownTopic; 2]);
+pub(crate) struct TopicTable([KnownTopic; 2]);
 
-impl Topics for Table {
+impl Topics for TopicTable {
     fn topic(&self, name: &str) -> Option<KnownTopic> {
         self.0.iter().find(|topic| *topic.name == *name).cloned()
     }
@@ -167,8 +171,8 @@ fn serve(
     coordinator.tick(0, wall_ms);
     let request = GroupRequest {
         version: newest_version(request.api()),
-        client_id: text("client"),
-        client_host: text("/host"),
+        client_id: str_bytes("client"),
+        client_host: str_bytes("/host"),
         kind,
     };
     coordinator.handle(CallId(0), request, 0, wall_ms);
@@ -202,38 +206,42 @@ fn serve(
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_and_chronik_load_each_others_group_records() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
     let mut kafka = ReferenceKafka::start(&CONFIGS);
     // This is the only client id that Kafka allows to write to its internal topics.
-    let mut connection = Connection::open(&kafka.address()).named("__admin_client");
-    let mut ours = GroupCoordinator::new(
+    let mut connection = Connection::open(&kafka.address()).with_client_id("__admin_client");
+    let mut coordinator = GroupCoordinator::new(
         GroupConfig::default(),
         0,
         Box::new(|| 1),
         Arc::new(create_topics(&mut connection)),
     );
-    create_groups("kafkas", |request| connection.send_modern_request(request));
-    let kafkas = described("kafkas", |request| connection.send_modern_request(request));
+    create_groups("kafkas", |request| connection.call_group_api(request));
+    let kafka_descriptions = describe_groups("kafkas", |request| connection.call_group_api(request));
     let log = connection.fetch(OFFSETS, 0, 0, 0).expect("a response").records.concat();
     for (_, batch) in chronik_wal::batch::batches(&log).flatten() {
         for record in Records::open(batch, &DecompressCaps::default()).expect("a batch").iter().flatten() {
-            ours.load(None, record.key.expect("a key"), record.value)
+            coordinator
+                .load(None, record.key.expect("a key"), record.value)
                 .expect("a record written by Kafka can be loaded");
         }
     }
-    ours.activate(0, records::now_ms());
-    assert_eq!(described("kafkas", |request| serve(&mut ours, &mut connection, request)), kafkas);
+    coordinator.activate(0, records::now_ms());
+    assert_eq!(
+        describe_groups("kafkas", |request| serve(&mut coordinator, &mut connection, request)),
+        kafka_descriptions
+    );
 
-    create_groups("ours", |request| serve(&mut ours, &mut connection, request));
-    let expected = described("ours", |request| serve(&mut ours, &mut connection, request));
+    create_groups("ours", |request| serve(&mut coordinator, &mut connection, request));
+    let expected = describe_groups("ours", |request| serve(&mut coordinator, &mut connection, request));
     kafka.stop(1);
     kafka.spawn(1);
     kafka.wait_until_ready(1);
     let mut connection = Connection::open(&kafka.address());
-    let mut loaded = || described("ours", |request| connection.send_modern_request(request));
+    let mut loaded = || describe_groups("ours", |request| connection.call_group_api(request));
     assert!(
         poll_until(TIMEOUT, || loaded() == expected),
         "Kafka loaded\n{:?}\nexpected\n{expected:?}",
@@ -245,16 +253,16 @@ fn kafka_and_chronik_load_each_others_group_records() {
 #[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_dump_log_prints_every_record() {
     use crate::client_java::{all_files, dump};
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
     let broker = Broker::start("group-records");
     let mut connection = broker.connect();
     create_topics(&mut connection);
-    create_groups("dumped", |request| connection.send_modern_request(request));
+    create_groups("dumped", |request| connection.call_group_api(request));
     connection.produce("t", 0, records::batch(&["job"; 10])).expect("a response");
-    alter_group(&mut connection, "t", &[FROM_START]);
+    alter_group(&mut connection, "t", &[SHARE_RESET_EARLIEST]);
     init_share_group(&[broker.address()], "t", "t", 4);
     let mut member = ShareTestMember::new(&broker.address(), "t", "one");
     assert_eq!(
@@ -319,7 +327,7 @@ fn streams_application_without_create_permission_gets_an_error_status() {
     }
     let mut last = String::new();
     create_groups("denied", |request| {
-        let response = connection.send_modern_request(request);
+        let response = connection.call_group_api(request);
         last = format!("{response:?}");
         response
     });

@@ -19,14 +19,17 @@ use chronik_tests::{acls, http, lock, paths};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(name: &str, options: Options) -> Broker {
-    let broker = Broker::start_with(name, options.quick_groups().kafka("offsets.topic.num.partitions", "1"));
+    let broker = Broker::start_with(
+        name,
+        options.with_short_group_intervals().kafka("offsets.topic.num.partitions", "1"),
+    );
     create(&mut broker.connect(), "numbers", 1, &[]);
     find_coordinator(&mut broker.connect(), 0, "g");
     broker
 }
 
 /// Returns the number of heartbeats handled on the fast path, and the total number of heartbeats.
-fn counts(broker: &Broker) -> [u64; 2] {
+fn heartbeat_counts(broker: &Broker) -> [u64; 2] {
     let (_, text) = http::get(&broker.admin_address(), "/metrics").expect("a response");
     [("chronik_group_heartbeats_at_rest_total", ""), ("chronik_requests_total", "GroupHeartbeat")].map(
         |(name, label)| {
@@ -38,20 +41,20 @@ fn counts(broker: &Broker) -> [u64; 2] {
 
 /// Waits until six consecutive heartbeats are handled on the fast path.
 fn wait_for_fast_path(broker: &Broker, client_name: &str, mut between_checks: impl FnMut()) {
-    let mut since = counts(broker);
+    let mut baseline = heartbeat_counts(broker);
     eventually(&format!("the heartbeats of {client_name} take the fast path"), TIMEOUT, || {
         between_checks();
-        let now = counts(broker);
-        if now[0] - since[0] != now[1] - since[1] {
-            since = now;
+        let current = heartbeat_counts(broker);
+        if current[0] - baseline[0] != current[1] - baseline[1] {
+            baseline = current;
         }
-        now[0] >= since[0] + 6
+        current[0] >= baseline[0] + 6
     });
 }
 
 /// Sends a heartbeat and returns its error code.
-fn send(connection: &mut Connection, heartbeat: &mut ConsumerHeartbeat) -> i16 {
-    let response = connection.send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(heartbeat.clone()));
+fn send_heartbeat(connection: &mut Connection, heartbeat: &mut ConsumerHeartbeat) -> i16 {
+    let response = connection.call_group_api(&ModernRequest::ConsumerGroupHeartbeat(heartbeat.clone()));
     let ModernResponse::ConsumerGroupHeartbeat(reply) = response else { panic!("{response:?}") };
     if reply.fault.is_none() {
         *heartbeat = next_heartbeat(heartbeat, &reply);
@@ -62,7 +65,10 @@ fn send(connection: &mut Connection, heartbeat: &mut ConsumerHeartbeat) -> i16 {
 #[test]
 #[ignore = "needs Java, Python and Go: run tests/run-ignored"]
 fn real_clients_reach_the_heartbeat_fast_path_in_consumer_and_share_groups() {
-    if ![Toolchain::Java, Toolchain::Python, Toolchain::Go].iter().all(|toolchain| toolchain.ready()) {
+    if ![Toolchain::Java, Toolchain::Python, Toolchain::Go]
+        .iter()
+        .all(|toolchain| toolchain.ensure_installed())
+    {
         return;
     }
     let _machine = lock::machine_shared();
@@ -84,7 +90,8 @@ fn heartbeat_fast_path_is_reached_from_either_shard_and_still_checks_acls() {
         .shards(2);
     let broker = start("heartbeats-moves", options);
     let mut members = ["a", "b"].map(|id| (broker.connect(), join_heartbeat("g", id, "numbers")));
-    let mut send_all = || members.each_mut().map(|(connection, heartbeat)| send(connection, heartbeat));
+    let mut send_all =
+        || members.each_mut().map(|(connection, heartbeat)| send_heartbeat(connection, heartbeat));
     wait_for_fast_path(&broker, "both", || _ = send_all());
     let rule = acls::binding(ResourceType::Group, "g", "ANONYMOUS", Operation::Read, Permission::Deny);
     acls::create(&mut broker.connect(), &[rule]).expect("the ACL is created");

@@ -9,7 +9,7 @@ use chronik_tests::broker::{Broker, Options};
 use chronik_tests::http;
 use chronik_tests::process::eventually;
 use chronik_tests::records::batch;
-use chronik_tests::topics::{create, delete, delete_records, text};
+use chronik_tests::topics::{create, delete, delete_records, str_bytes};
 use chronik_tests::wire::Connection;
 use chronik_wal::batch::batches;
 use rand::rngs::SmallRng;
@@ -30,9 +30,9 @@ struct Consumer {
     request: FetchRequest,
     offsets: Vec<i64>,
     /// The partitions whose offsets its session does not have yet.
-    moved: BTreeSet<usize>,
+    changed_partitions: BTreeSet<usize>,
     /// The error, high watermark and log start offset of each partition, as last reported.
-    known: Vec<(ErrorCode, i64, i64)>,
+    partition_states: Vec<(ErrorCode, i64, i64)>,
 }
 
 impl Consumer {
@@ -47,18 +47,19 @@ impl Consumer {
                 ..FetchRequest::default()
             },
             offsets: vec![0; PARTITIONS],
-            moved: BTreeSet::new(),
-            known: vec![(ErrorCode::UnknownServerError, -1, -1); PARTITIONS],
+            changed_partitions: BTreeSet::new(),
+            partition_states: vec![(ErrorCode::UnknownServerError, -1, -1); PARTITIONS],
         }
     }
 
     fn send(&mut self, max_wait_ms: i32) -> RequestHeader {
-        let listed = (0..PARTITIONS).filter(|at| self.moved.remove(at) || self.request.session_id == 0);
+        let listed =
+            (0..PARTITIONS).filter(|at| self.changed_partitions.remove(at) || self.request.session_id == 0);
         let partitions =
             listed.map(|at| FetchPartition::from_offset(at as i32, self.offsets[at], 1 << 20)).collect();
-        self.request.topics = vec![FetchTopic { topic: TopicRef::Name(text(TOPIC)), partitions }];
+        self.request.topics = vec![FetchTopic { topic: TopicRef::Name(str_bytes(TOPIC)), partitions }];
         self.request.max_wait_ms = max_wait_ms;
-        let header = self.connection.header(ApiKey::Fetch, VERSION);
+        let header = self.connection.next_header(ApiKey::Fetch, VERSION);
         self.connection.send_raw(&self.request.encode(&header).unwrap().to_contiguous()).unwrap();
         header
     }
@@ -73,14 +74,14 @@ impl Consumer {
         self.request.session_epoch += i32::from(response.session_id != 0);
         for row in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let at = row.partition as usize;
-            self.known[at] = (row.error, row.high_watermark, row.log_start_offset);
+            self.partition_states[at] = (row.error, row.high_watermark, row.log_start_offset);
             for (info, _) in row.records.iter().flat_map(|records| batches(records).flatten()) {
                 assert_eq!(info.base_offset.0, self.offsets[at], "partition {at}");
                 self.offsets[at] = info.next_offset().0;
-                self.moved.insert(at);
+                self.changed_partitions.insert(at);
             }
         }
-        self.moved.iter().copied().collect()
+        self.changed_partitions.iter().copied().collect()
     }
 
     fn fetch(&mut self, max_wait_ms: i32) -> Vec<usize> {
@@ -98,7 +99,7 @@ fn with_each_consumer(configs: &[(&str, &str)], test: impl Fn(&Broker, &mut Conn
         let mut consumer = Consumer::new(&broker, has_session);
         eventually("every partition has a leader", Duration::from_secs(30), || {
             consumer.fetch(0);
-            consumer.known.iter().all(|(error, ..)| *error == ErrorCode::None)
+            consumer.partition_states.iter().all(|(error, ..)| *error == ErrorCode::None)
         });
         consumer.fetch(0);
         test(&broker, &mut producer, consumer);
@@ -122,8 +123,8 @@ fn every_response_agrees_with_a_full_scan() {
                 match rng.random_range(0..6) {
                     0 => delete_records(producer, TOPIC, consumer.offsets[0]),
                     1 => {
-                        consumer.offsets[partition] = consumer.known[partition].2;
-                        consumer.moved.insert(partition);
+                        consumer.offsets[partition] = consumer.partition_states[partition].2;
+                        consumer.changed_partitions.insert(partition);
                     }
                     2 => consumer.request.isolation_level ^= 1,
                     count => (partition..partition + count).for_each(|at| produce(producer, at % 9)),
@@ -132,8 +133,8 @@ fn every_response_agrees_with_a_full_scan() {
                 let mut scan = Consumer { offsets: consumer.offsets.clone(), ..Consumer::new(broker, false) };
                 assert_eq!(consumer.fetch(0), scan.fetch(0), "round {round}");
                 assert_eq!(
-                    (&consumer.known, &consumer.offsets),
-                    (&scan.known, &scan.offsets),
+                    (&consumer.partition_states, &consumer.offsets),
+                    (&scan.partition_states, &scan.offsets),
                     "round {round}"
                 );
             }
@@ -157,7 +158,9 @@ fn a_waiting_fetch_ends_with_a_record_a_deletion_or_its_timeout() {
         let header = consumer.send(FOREVER_MS);
         delete(producer, TOPIC);
         consumer.receive(&header);
-        assert!(consumer.known.iter().any(|(error, ..)| *error == ErrorCode::UnknownTopicOrPartition));
+        assert!(
+            consumer.partition_states.iter().any(|(error, ..)| *error == ErrorCode::UnknownTopicOrPartition)
+        );
     });
 }
 

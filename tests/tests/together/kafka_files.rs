@@ -7,7 +7,7 @@ use chronik_tests::broker::server_binary;
 use chronik_tests::paths;
 
 /// Runs a command that must fail, and returns its error output.
-fn rejection(directory: &Path, arguments: &str) -> String {
+fn run_failing(directory: &Path, arguments: &str) -> String {
     let output =
         Command::new(server_binary()).args(arguments.split(' ')).current_dir(directory).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{arguments}: {output:?}");
@@ -39,7 +39,7 @@ fn a_log_directory_of_kafka_is_named_and_left_untouched() {
             "log repair --data-dir kafka --accept-loss",
             "cluster recover --unsafe --data-dir kafka",
         ] {
-            let error = rejection(directory.path(), arguments);
+            let error = run_failing(directory.path(), arguments);
             let is_alarming = ["corrupt", "damaged", "remove"].iter().any(|word| error.contains(word));
             assert!(
                 error.contains("is a log directory of Apache Kafka") && !is_alarming,
@@ -55,7 +55,7 @@ fn server_properties_are_recognised_and_all_errors_of_a_node_file_are_reported_t
     let directory = paths::scratch("kafka-properties");
     let start = |text: &str| {
         std::fs::write(directory.path().join("file"), text).unwrap();
-        rejection(directory.path(), "start --config file")
+        run_failing(directory.path(), "start --config file")
     };
     for text in ["process.roles=broker,controller\nnode.id=1\n", "num.partitions=3\n"] {
         assert!(start(text).contains("convert it with: chronik-server config import file"));
@@ -73,6 +73,7 @@ fn server_properties_are_recognised_and_all_errors_of_a_node_file_are_reported_t
     assert_eq!(errors.lines().count(), 1, "the missing key is no second error: {errors}");
     std::fs::write(directory.path().join("server.properties"), "node.id=1\n").unwrap();
     assert!(
-        rejection(directory.path(), "config import server.properties --out file").contains("exists already")
+        run_failing(directory.path(), "config import server.properties --out file")
+            .contains("exists already")
     );
 }

@@ -12,7 +12,7 @@ use chronik_tests::wire::Connection;
 use chronik_tests::{http, lock, paths, stored};
 
 /// The first commit with direct writes.
-const COMMIT: &str = "b27b315";
+const FIXTURE_COMMIT: &str = "b27b315";
 const TOPIC: &str = "large";
 /// Size of each value. Each batch holds one value.
 const VALUE_BYTES: usize = 400_000;
@@ -34,12 +34,12 @@ fn produce(connection: &mut Connection, topic: &str, number: u64) {
 }
 
 /// Asserts that the topic holds exactly the first `count` values.
-fn check(broker: &Broker, topic: &str, count: u64) {
+fn assert_values(broker: &Broker, topic: &str, count: u64) {
     let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
     assert_eq!(read.len() as u64, count);
-    let is_right = |(number, value_read): (u64, &[u8])| value_read == value(number);
+    let is_expected_value = |(number, value_read): (u64, &[u8])| value_read == value(number);
     assert!(
-        (0..).zip(read.iter().map(|record| &record.value[..])).all(is_right),
+        (0..).zip(read.iter().map(|record| &record.value[..])).all(is_expected_value),
         "every value must be read back unchanged"
     );
 }
@@ -75,11 +75,11 @@ fn large_batches_are_written_once_and_outlive_a_kill() {
     let dumped = run("log dump", dump.args(["log", "dump"]).arg(broker.data_dir().join("wal/0")));
     assert!(dumped.contains("\n  placed group "), "the WAL refers to the directly written batches");
     broker.restart();
-    check(&broker, TOPIC, 2 * WARMUP_BATCHES);
+    assert_values(&broker, TOPIC, 2 * WARMUP_BATCHES);
     produce(&mut broker.connect(), TOPIC, 2 * WARMUP_BATCHES);
     broker.kill();
     broker.restart_with_shards(2);
-    check(&broker, TOPIC, 2 * WARMUP_BATCHES + 1);
+    assert_values(&broker, TOPIC, 2 * WARMUP_BATCHES + 1);
 }
 
 #[test]
@@ -104,15 +104,15 @@ fn no_acknowledged_batch_is_lost_if_its_file_is_replaced_by_a_copy() {
     broker.kill();
     broker.restart();
     let stored = read_all(&mut broker.connect(), TOPIC, 0).unwrap().len();
-    check(&broker, TOPIC, stored.max(count) as u64);
+    assert_values(&broker, TOPIC, stored.max(count) as u64);
 }
 
 #[test]
 fn stored_directory_with_directly_written_batches_opens_intact() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-places");
-    let broker = stored::open(COMMIT, directory.path());
-    check(&broker, "placed", 12);
+    let broker = stored::start_broker(FIXTURE_COMMIT, directory.path());
+    assert_values(&broker, "placed", 12);
 }
 
 #[test]
@@ -126,5 +126,5 @@ fn on_demand_writes_a_directory_with_directly_written_batches() {
     (0..WARMUP_BATCHES).for_each(|number| produce(&mut connection, TOPIC, number));
     delete(&mut connection, TOPIC);
     (10..12).for_each(|number| produce(&mut connection, "placed", number));
-    stored::save_fixture(COMMIT, broker);
+    stored::save_fixture(FIXTURE_COMMIT, broker);
 }

@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 use Step::{Abort, Commit, DeleteBefore, Gzip, Idempotent, Large, Plain, Roll, Tombstones, Transactional};
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::Broker;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT};
 use chronik_tests::process::{Process, eventually, poll_until};
 use chronik_tests::program::{go, java, node, python};
 use chronik_tests::records::now_ms;
-use chronik_tests::store::{TIERED, objects_below, wait_until_remote};
+use chronik_tests::store::{TIERED_TOPIC_CONFIGS, objects_below, wait_until_remote};
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::{alter, create, create_replicated, text, try_delete_records};
-use chronik_tests::transactions::{TRANSACTION, UNCOMMITTED, end_offset, find_coordinator};
+use chronik_tests::topics::{alter, create, create_replicated, str_bytes, try_delete_records};
+use chronik_tests::transactions::{READ_UNCOMMITTED, TRANSACTION_KEY_TYPE, end_offset, find_coordinator};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, paths, report};
 use chronik_wal::compress::{Compression, CompressionLevels, DecompressCaps};
@@ -122,7 +122,7 @@ const LOGS: &[(&str, &[Step])] = &[
 
 /// The topics that come from another cluster. All but the first end in a gap, where that cluster has markers and
 /// aborted records.
-const MIGRATED: [&str; 4] = ["restored-tiered", "restored-compacted", "mirrored", "mirrored-tiered"];
+const MIGRATED_TOPICS: [&str; 4] = ["restored-tiered", "restored-compacted", "mirrored", "mirrored-tiered"];
 const MIGRATED_STEPS: &[Step] = &[
     Transactional(0, "a b"),
     Commit(0),
@@ -163,9 +163,13 @@ struct Nodes(Vec<Connection>);
 
 impl Nodes {
     /// Sends a request to each node until one of them (the leader or the coordinator) returns error code 0.
-    fn send<T>(&mut self, what: &str, mut request: impl FnMut(&mut Connection) -> (i16, T)) -> T {
+    fn send_until_accepted<T>(
+        &mut self,
+        what: &str,
+        mut request: impl FnMut(&mut Connection) -> (i16, T),
+    ) -> T {
         let (mut result, mut codes) = (None, Vec::new());
-        poll_until(FORM_TIMEOUT, || {
+        poll_until(FORMATION_TIMEOUT, || {
             codes.clear();
             result = self.0.iter_mut().find_map(|connection| {
                 let (code, value) = request(connection);
@@ -177,16 +181,16 @@ impl Nodes {
         result.unwrap_or_else(|| panic!("{what}: the nodes return the errors {codes:?}"))
     }
 
-    fn producer(&mut self, transactional_id: Option<String>) -> Producer {
+    fn init_producer(&mut self, transactional_id: Option<String>) -> Producer {
         if let Some(id) = &transactional_id {
-            find_coordinator(&mut self.0[0], TRANSACTION, id);
+            find_coordinator(&mut self.0[0], TRANSACTION_KEY_TYPE, id);
         }
         let request = InitProducerIdRequest::default()
-            .with_transactional_id(transactional_id.as_deref().map(|id| text(id).into()))
+            .with_transactional_id(transactional_id.as_deref().map(|id| str_bytes(id).into()))
             .with_transaction_timeout_ms(600_000)
             .with_producer_id((-1).into())
             .with_producer_epoch(-1);
-        let (id, epoch) = self.send("InitProducerId", |connection| {
+        let (id, epoch) = self.send_until_accepted("InitProducerId", |connection| {
             let response: InitProducerIdResponse =
                 connection.request(ApiKey::InitProducerId, 5, &request).expect("a response");
             (response.error_code, (response.producer_id.0, response.producer_epoch))
@@ -202,10 +206,10 @@ struct Log {
     records: Vec<WrittenRecord>,
     markers: Vec<i64>,
     producers: BTreeMap<u8, Producer>,
-    start: i64,
-    end: i64,
+    start_offset: i64,
+    end_offset: i64,
     /// The base offset of the active segment.
-    compacted_to: i64,
+    active_segment_base_offset: i64,
     timestamp: i64,
 }
 
@@ -229,23 +233,23 @@ impl Log {
     }
 
     /// Writes logs to another cluster, and restores or mirrors them. `cluster` must be empty.
-    fn migrated(source: &Broker, cluster: &mut Cluster, url: &str) -> [Self; 4] {
+    fn write_and_migrate(source: &Broker, cluster: &mut Cluster, url: &str) -> [Self; 4] {
         let source_nodes = &mut Nodes(vec![source.connect()]);
-        let compacted = Self::write(source_nodes, MIGRATED[1], &[&[Roll], MIGRATED_STEPS].concat());
-        eventually("the compacted topic is backed up", FORM_TIMEOUT, || {
-            objects_below(Path::new(url)).iter().any(|(_, key)| key.next.0 >= compacted.end)
+        let compacted = Self::write(source_nodes, MIGRATED_TOPICS[1], &[&[Roll], MIGRATED_STEPS].concat());
+        eventually("the compacted topic is backed up", FORMATION_TIMEOUT, || {
+            objects_below(Path::new(url)).iter().any(|(_, key)| key.next.0 >= compacted.end_offset)
         });
-        let restored = Self::write(source_nodes, MIGRATED[0], MIGRATED_STEPS);
-        alter(&mut source_nodes.0[0], MIGRATED[0], &TIERED);
-        wait_until_remote(&mut source_nodes.0[0], MIGRATED[0], 0);
-        cluster.command(&format!("cluster restore --from {url}"));
-        let [mirrored, tiered] =
-            [MIGRATED[2], MIGRATED[3]].map(|topic| Self::write(source_nodes, topic, MIGRATED_STEPS));
-        cluster.command("mirror start old --topic mirrored.*");
-        cluster.command("mirror promote --all");
-        let leader = cluster.leader(MIGRATED[3], 0);
-        alter(&mut cluster.connect(leader), MIGRATED[3], &TIERED);
-        wait_until_remote(&mut cluster.connect(leader), MIGRATED[3], 0);
+        let restored = Self::write(source_nodes, MIGRATED_TOPICS[0], MIGRATED_STEPS);
+        alter(&mut source_nodes.0[0], MIGRATED_TOPICS[0], &TIERED_TOPIC_CONFIGS);
+        wait_until_remote(&mut source_nodes.0[0], MIGRATED_TOPICS[0], 0);
+        cluster.run_command(&format!("cluster restore --from {url}"));
+        let [mirrored, tiered] = [MIGRATED_TOPICS[2], MIGRATED_TOPICS[3]]
+            .map(|topic| Self::write(source_nodes, topic, MIGRATED_STEPS));
+        cluster.run_command("mirror start old --topic mirrored.*");
+        cluster.run_command("mirror promote --all");
+        let leader = cluster.leader(MIGRATED_TOPICS[3], 0);
+        alter(&mut cluster.connect(leader), MIGRATED_TOPICS[3], &TIERED_TOPIC_CONFIGS);
+        wait_until_remote(&mut cluster.connect(leader), MIGRATED_TOPICS[3], 0);
         let mut logs = [restored, compacted, mirrored, tiered];
         for log in &mut logs[1..] {
             log.records.retain(|record| record.outcome == Outcome::Committed);
@@ -263,12 +267,13 @@ impl Log {
                 self.produce(nodes, step, keys, batch, None);
             }
             Idempotent(keys) => {
-                let Producer { id, epoch, .. } = nodes.producer(None);
+                let Producer { id, epoch, .. } = nodes.init_producer(None);
                 self.produce(nodes, step, keys, BatchBuilder::new().producer(id, epoch, 0), None);
             }
             Transactional(number, keys) => {
                 let name = format!("{}-{number}", self.topic);
-                let producer = self.producers.entry(number).or_insert_with(|| nodes.producer(Some(name)));
+                let producer =
+                    self.producers.entry(number).or_insert_with(|| nodes.init_producer(Some(name)));
                 let batch = BatchBuilder::new().producer(producer.id, producer.epoch, producer.sequence);
                 producer.sequence += i32::try_from(keys.split(' ').count()).expect("a few keys");
                 let id = producer.transactional_id.clone();
@@ -278,7 +283,7 @@ impl Log {
             Abort(number) => self.end_transaction(nodes, number, Outcome::Aborted),
             Roll => {
                 self.timestamp += SEGMENT_MS + 1;
-                self.compacted_to = self.end;
+                self.active_segment_base_offset = self.end_offset;
             }
             DeleteBefore(offset) => self.delete_before(nodes, offset),
         }
@@ -292,34 +297,34 @@ impl Log {
         mut batch: BatchBuilder,
         transactional_id: Option<&str>,
     ) {
-        let base = self.end;
+        let base = self.end_offset;
         let outcome = match step {
             Transactional(number, _) => Outcome::Open(number),
             _ => Outcome::Committed,
         };
         for key in keys.split(' ') {
-            let value = (!matches!(step, Tombstones(_))).then(|| format!("v{}", self.end));
+            let value = (!matches!(step, Tombstones(_))).then(|| format!("v{}", self.end_offset));
             let padding = vec![0_u8; if matches!(step, Large(_)) { SEGMENT_BYTES * 6 / 10 } else { 1 }];
             let (headers, bytes) = ([(&b"padding"[..], Some(&padding[..]))], value.as_deref());
             batch.push_with_headers(self.timestamp, Some(key.as_bytes()), bytes.map(str::as_bytes), &headers);
             self.records.push(WrittenRecord {
-                offset: self.end,
+                offset: self.end_offset,
                 key,
                 value: value.unwrap_or_default(),
                 outcome,
             });
-            self.end += 1;
+            self.end_offset += 1;
         }
         let records = batch.build().expect("a batch").freeze();
         let partition = PartitionProduceData::default().with_index(0).with_records(Some(records));
-        let topic = TopicProduceData::default().with_name(text(self.topic).into());
+        let topic = TopicProduceData::default().with_name(str_bytes(self.topic).into());
         let request = ProduceRequest::default()
-            .with_transactional_id(transactional_id.map(|id| text(id).into()))
+            .with_transactional_id(transactional_id.map(|id| str_bytes(id).into()))
             .with_acks(-1)
             .with_timeout_ms(20_000)
             .with_topic_data(vec![topic.with_partition_data(vec![partition])]);
         let what = format!("{step:?} in {}", self.topic);
-        let offset = nodes.send(&what, |connection| {
+        let offset = nodes.send_until_accepted(&what, |connection| {
             // From this version on, the broker adds the partition to the transaction.
             let response: ProduceResponse =
                 connection.request(ApiKey::Produce, 12, &request).expect("a response");
@@ -332,11 +337,11 @@ impl Log {
     fn end_transaction(&mut self, nodes: &mut Nodes, number: u8, outcome: Outcome) {
         let producer = self.producers.get_mut(&number).expect("the producer has written");
         let request = EndTxnRequest::default()
-            .with_transactional_id(text(producer.transactional_id.as_deref().expect("an id")).into())
+            .with_transactional_id(str_bytes(producer.transactional_id.as_deref().expect("an id")).into())
             .with_producer_id(producer.id.into())
             .with_producer_epoch(producer.epoch)
             .with_committed(outcome == Outcome::Committed);
-        (producer.id, producer.epoch) = nodes.send("EndTxn", |connection| {
+        (producer.id, producer.epoch) = nodes.send_until_accepted("EndTxn", |connection| {
             let response: EndTxnResponse =
                 connection.request(ApiKey::EndTxn, 5, &request).expect("a response");
             (response.error_code, (response.producer_id.0, response.producer_epoch))
@@ -345,21 +350,26 @@ impl Log {
         for record in self.records.iter_mut().filter(|record| record.outcome == Outcome::Open(number)) {
             record.outcome = outcome;
         }
-        self.markers.push(self.end);
-        self.end += 1;
+        self.markers.push(self.end_offset);
+        self.end_offset += 1;
         // The marker is written after the response, and the next batch must not overtake it.
-        eventually("the marker is written", FORM_TIMEOUT, || {
-            nodes.0.iter_mut().any(|connection| end_offset(connection, self.topic, UNCOMMITTED) == self.end)
+        eventually("the marker is written", FORMATION_TIMEOUT, || {
+            nodes
+                .0
+                .iter_mut()
+                .any(|connection| end_offset(connection, self.topic, READ_UNCOMMITTED) == self.end_offset)
         });
     }
 
     fn delete_before(&mut self, nodes: &mut Nodes, offset: i64) {
-        nodes.send("DeleteRecords", |connection| try_delete_records(connection, self.topic, offset));
-        self.start = offset;
+        nodes.send_until_accepted("DeleteRecords", |connection| {
+            try_delete_records(connection, self.topic, offset)
+        });
+        self.start_offset = offset;
     }
 
     /// Returns the first offset and the producer number of the oldest open transaction.
-    fn oldest_open(&self) -> Option<(i64, u8)> {
+    fn oldest_open_transaction(&self) -> Option<(i64, u8)> {
         self.records.iter().find_map(|record| match record.outcome {
             Outcome::Open(number) => Some((record.offset, number)),
             _ => None,
@@ -367,25 +377,25 @@ impl Log {
     }
 
     /// Returns the records that remain after truncation and compaction.
-    fn retained(&self) -> impl Iterator<Item = &WrittenRecord> {
-        self.records.iter().filter(|record| record.offset >= self.start && !self.is_removed(record))
+    fn retained_records(&self) -> impl Iterator<Item = &WrittenRecord> {
+        self.records.iter().filter(|record| record.offset >= self.start_offset && !self.is_removed(record))
     }
 
     fn is_removed(&self, record: &WrittenRecord) -> bool {
         let replaces = |other: &WrittenRecord| {
             other.key == record.key
                 && other.outcome == Outcome::Committed
-                && (record.offset + 1..self.compacted_to).contains(&other.offset)
+                && (record.offset + 1..self.active_segment_base_offset).contains(&other.offset)
         };
-        record.offset < self.compacted_to
+        record.offset < self.active_segment_base_offset
             && (record.outcome == Outcome::Aborted || self.records.iter().any(replaces))
     }
 
     /// Returns the offsets of the data records that a replica serves, or `None` if the replica has not caught
     /// up yet.
-    fn stored(&self, connection: &mut Connection) -> Option<Vec<i64>> {
-        let (mut offsets, mut next) = (Vec::new(), self.start);
-        while next < self.end {
+    fn fetch_record_offsets(&self, connection: &mut Connection) -> Option<Vec<i64>> {
+        let (mut offsets, mut next) = (Vec::new(), self.start_offset);
+        while next < self.end_offset {
             let response = connection.fetch(self.topic, 0, next, 0).expect("a response");
             let (bytes, from) = (response.records.concat(), next);
             for (info, batch) in chronik_wal::batch::batches(&bytes).flatten() {
@@ -404,11 +414,11 @@ impl Log {
     }
 
     fn wait_compacted(&self, nodes: &mut Nodes) {
-        let wanted: Vec<i64> = self.retained().map(|record| record.offset).collect();
+        let wanted: Vec<i64> = self.retained_records().map(|record| record.offset).collect();
         for (id, connection) in (1..).zip(&mut nodes.0) {
             let mut found = None;
-            let is_done = poll_until(FORM_TIMEOUT, || {
-                found = self.stored(connection);
+            let is_done = poll_until(FORMATION_TIMEOUT, || {
+                found = self.fetch_record_offsets(connection);
                 found.as_ref() == Some(&wanted)
             });
             assert!(is_done, "node {id} has the offsets {found:?} of {}, expected {wanted:?}", self.topic);
@@ -479,7 +489,7 @@ impl Reader {
         let name = format!("{}-{isolation}", client.name);
         let [output, errors] = ["out", "err"].map(|end| cluster.directory().join(format!("{name}.{end}")));
         let mut command = client.command(&cluster.bootstrap(), isolation);
-        command.args(LOGS.iter().map(|(topic, _)| topic)).args(MIGRATED).stdin(Stdio::null());
+        command.args(LOGS.iter().map(|(topic, _)| topic)).args(MIGRATED_TOPICS).stdin(Stdio::null());
         command.stdout(File::create(&output).expect("a file")).stderr(File::create(&errors).expect("a file"));
         let process = Process::spawn(&name, &mut command).expect("a reader starts");
         let knows_position = matches!(client.toolchain, Toolchain::Java | Toolchain::Python);
@@ -488,24 +498,26 @@ impl Reader {
     }
 
     /// Returns the offset up to which the reader may read.
-    fn limit(&self, log: &Log) -> i64 {
-        log.oldest_open().filter(|_| self.reads_committed).map_or(log.end, |(offset, _)| offset)
+    fn readable_end_offset(&self, log: &Log) -> i64 {
+        log.oldest_open_transaction()
+            .filter(|_| self.reads_committed)
+            .map_or(log.end_offset, |(offset, _)| offset)
     }
 
     /// Returns a description of the reader's position, unless that is the end of what it may read.
-    fn wrong_position(&self, output: &str, log: &Log) -> Option<String> {
-        let (prefix, limit) = (format!("@{} ", log.topic), self.limit(log));
+    fn position_mismatch(&self, output: &str, log: &Log) -> Option<String> {
+        let (prefix, limit) = (format!("@{} ", log.topic), self.readable_end_offset(log));
         let position = output.lines().rev().find_map(|line| line.strip_prefix(&prefix)?.parse().ok());
         // librdkafka has no position until it has read something.
-        (self.knows_position && limit > log.start && position != Some(limit))
+        (self.knows_position && limit > log.start_offset && position != Some(limit))
             .then(|| format!("{}, {}: position {position:?}, expected {limit}", self.name, log.topic))
     }
 
     /// Returns the `offset key value` lines that the reader must print for `log`.
-    fn expected(&self, log: &Log) -> Vec<String> {
-        let limit = self.limit(log);
+    fn expected_lines(&self, log: &Log) -> Vec<String> {
+        let limit = self.readable_end_offset(log);
         let sees_aborted = self.is_unfiltered || !self.reads_committed;
-        log.retained()
+        log.retained_records()
             .filter(|record| record.offset < limit && (sees_aborted || record.outcome != Outcome::Aborted))
             .map(|record| format!("{} {} {}", record.offset, record.key, record.value))
             .collect()
@@ -520,7 +532,7 @@ impl Reader {
             // Compaction may remove a marker at any time, so markers are not compared.
             let is_marker = |line: &str| log.markers.iter().any(|at| line.starts_with(&format!("{at} ")));
             let lines = output.lines().filter_map(|line| line.strip_prefix(log.topic)?.strip_prefix(' '));
-            let wanted = self.expected(log);
+            let wanted = self.expected_lines(log);
             // Limit the lines compared, because a reader that rewinds prints endlessly.
             let found: Vec<&str> = lines
                 .filter(|line| !(self.is_unfiltered && is_marker(line)))
@@ -528,12 +540,12 @@ impl Reader {
                 .collect();
             (found != wanted).then(|| format!("{}, {}: {found:?}, expected {wanted:?}", self.name, log.topic))
         };
-        logs.iter().filter_map(|log| compare(log).or_else(|| self.wrong_position(&output, log))).collect()
+        logs.iter().filter_map(|log| compare(log).or_else(|| self.position_mismatch(&output, log))).collect()
     }
 
     /// Describes the reader's exit, if it has exited. The Go programs print their reason to standard output.
-    fn exit(&mut self) -> Option<String> {
-        let status = self.process.exited()?;
+    fn exit_description(&mut self) -> Option<String> {
+        let status = self.process.exit_status()?;
         let [output, errors] = [&self.output, &self.errors].map(|path| std::fs::read(path).expect("a file"));
         let (output, errors) = (String::from_utf8_lossy(&output), String::from_utf8_lossy(&errors));
         let last = output.lines().next_back().unwrap_or_default();
@@ -543,17 +555,17 @@ impl Reader {
 
 /// Waits until every reader has printed exactly the expected output. On failure, reports the problems of all
 /// readers.
-fn check(when: &str, readers: &mut [Reader], logs: &[Log]) {
+fn wait_for_expected_output(when: &str, readers: &mut [Reader], logs: &[Log]) {
     let started = Instant::now();
     loop {
-        let (mut faults, mut is_pending) = (Vec::new(), false);
+        let (mut problems, mut is_pending) = (Vec::new(), false);
         for reader in readers.iter_mut() {
-            let (exit, differences) = (reader.exit(), reader.differences(logs));
+            let (exit, differences) = (reader.exit_description(), reader.differences(logs));
             is_pending |= exit.is_none() && !differences.is_empty();
-            faults.extend(exit.into_iter().chain(differences));
+            problems.extend(exit.into_iter().chain(differences));
         }
         if !is_pending || started.elapsed() > READ_TIMEOUT {
-            assert!(faults.is_empty(), "{when}:\n{}", faults.join("\n"));
+            assert!(problems.is_empty(), "{when}:\n{}", problems.join("\n"));
             return report(&format!(
                 "{when}: {} readers printed the expected output after {:.1?}",
                 readers.len(),
@@ -567,7 +579,8 @@ fn check(when: &str, readers: &mut [Reader], logs: &[Log]) {
 #[test]
 #[ignore = "needs Java, Python, Go, Node and kcat: run tests/run-ignored"]
 fn every_client_reads_every_kind_of_log() {
-    let clients: Vec<Client> = CLIENTS.into_iter().filter(|client| client.toolchain.ready()).collect();
+    let clients: Vec<Client> =
+        CLIENTS.into_iter().filter(|client| client.toolchain.ensure_installed()).collect();
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("every-log-bucket");
     let url = bucket.path().to_str().expect("a UTF-8 path");
@@ -576,33 +589,34 @@ fn every_client_reads_every_kind_of_log() {
         super::tiered_topics::with_store(Default::default(), bucket.path()),
     );
     let mut cluster = Cluster::prepare("every-log", super::tiered_restore::options(url));
-    (1..=3).for_each(|id| cluster.set_extra_config(id, &super::mirror_topics::table(&source.address())));
+    (1..=3)
+        .for_each(|id| cluster.set_extra_config(id, &super::mirror_topics::mirror_config(&source.address())));
     cluster.start_all();
-    let moved = Log::migrated(&source, &mut cluster, url);
+    let migrated_logs = Log::write_and_migrate(&source, &mut cluster, url);
     drop(source);
     // Followers serve a client that reports a rack, so every replica can be checked.
-    let mut nodes = Nodes(cluster.ids().into_iter().map(|id| cluster.connect(id).in_rack("any")).collect());
+    let mut nodes = Nodes(cluster.ids().into_iter().map(|id| cluster.connect(id).with_rack("any")).collect());
     let mut logs: Vec<Log> =
         LOGS.iter().map(|&(topic, steps)| Log::write(&mut nodes, topic, steps)).collect();
     for log in &logs {
         log.wait_compacted(&mut nodes);
     }
-    logs.extend(moved);
+    logs.extend(migrated_logs);
 
     let mut readers = Vec::new();
     for client in clients {
         readers.extend([true, false].map(|reads_committed| Reader::start(&cluster, client, reads_committed)));
     }
-    check("the logs as written", &mut readers, &logs);
+    wait_for_expected_output("the logs as written", &mut readers, &logs);
 
     std::thread::sleep(IDLE);
-    check("at the end of the logs", &mut readers, &logs);
+    wait_for_expected_output("at the end of the logs", &mut readers, &logs);
 
     for log in &mut logs {
-        while let Some((_, number)) = log.oldest_open() {
+        while let Some((_, number)) = log.oldest_open_transaction() {
             log.apply(&mut nodes, Commit(number));
         }
         log.apply(&mut nodes, Plain("last"));
     }
-    check("after one more record", &mut readers, &logs);
+    wait_for_expected_output("after one more record", &mut readers, &logs);
 }

@@ -8,19 +8,19 @@ use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::Broker;
 use chronik_tests::records::idempotent_batch;
 use chronik_tests::topics::delete_records;
-use chronik_tests::transactions::{UNCOMMITTED, end_offset};
-use chronik_tests::{lock, number, report};
+use chronik_tests::transactions::{READ_UNCOMMITTED, end_offset};
+use chronik_tests::{env_number, lock, report};
 
 /// Requests in flight at once.
-const WINDOW: usize = 200;
+const IN_FLIGHT_MAX: usize = 200;
 
 /// Sends the first batch of each producer. Producer `n` must get offset `n`.
 fn send(broker: &Broker, producers: &[i64]) {
     let mut connection = broker.connect();
     connection.ensure_topic("orders");
-    for ids in producers.chunks(WINDOW) {
+    for ids in producers.chunks(IN_FLIGHT_MAX) {
         let send = |id: &i64| {
-            connection.produce_send("orders", 0, idempotent_batch(*id, 0, 0, &["v"])).expect("sent")
+            connection.send_produce("orders", 0, idempotent_batch(*id, 0, 0, &["v"])).expect("sent")
         };
         let headers: Vec<_> = ids.iter().map(send).collect();
         for (id, header) in ids.iter().zip(&headers) {
@@ -34,7 +34,7 @@ fn send(broker: &Broker, producers: &[i64]) {
 #[ignore = "slow: run tests/run-ignored"]
 fn a_retry_is_stored_once_among_very_many_producers() {
     let _machine = lock::machine_shared();
-    let count = number::<i64>("CHRONIK_TEST_PRODUCERS").unwrap_or(25_000);
+    let count = env_number::<i64>("CHRONIK_TEST_PRODUCERS").unwrap_or(25_000);
     let mut broker = Broker::start("many-producers");
     send(&broker, &(0..count).collect::<Vec<_>>());
     let sample: Vec<i64> = (0..count).step_by(97).collect();
@@ -51,5 +51,5 @@ fn a_retry_is_stored_once_among_very_many_producers() {
         broker.restart();
         send(&broker, &sample);
     }
-    assert_eq!(end_offset(&mut broker.connect(), "orders", UNCOMMITTED), count);
+    assert_eq!(end_offset(&mut broker.connect(), "orders", READ_UNCOMMITTED), count);
 }

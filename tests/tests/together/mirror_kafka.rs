@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::documents::Page;
 use chronik_tests::process::eventually;
 use chronik_tests::program::{java_class, run};
@@ -12,13 +12,13 @@ use chronik_tests::reference::ReferenceKafka;
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::{lock, paths};
 
-use super::backup::Machine;
-use super::mirror_topics::{TIMEOUT, server};
+use super::backup::Workdir;
+use super::mirror_topics::{TIMEOUT, run_cli};
 
 const PAGE: &str = "core/docs/moving-from-kafka.md";
 
 /// Returns a topic's committed records with everything that kcat can print, in a defined order.
-fn printed(bootstrap: &str, topic: &str, from: &str) -> BTreeSet<String> {
+fn kcat_records(bootstrap: &str, topic: &str, from: &str) -> BTreeSet<String> {
     let mut kcat = Command::new("kcat");
     kcat.args(["-b", bootstrap, "-X", "isolation.level=read_committed", "-CeqZ", "-o", from, "-t", topic]);
     let output = kcat.args(["-f", "%p %o %T %k %s %h\n"]).output().expect("kcat starts");
@@ -29,26 +29,27 @@ fn printed(bootstrap: &str, topic: &str, from: &str) -> BTreeSet<String> {
 #[test]
 #[ignore = "needs Java and kcat: run tests/run-ignored"]
 fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
-    if !Toolchain::Java.ready() || !Toolchain::Kcat.ready() {
+    if !Toolchain::Java.ensure_installed() || !Toolchain::Kcat.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
-    let quick = [("log.cleaner.backoff.ms", "200"), ("group.initial.rebalance.delay.ms", "0")];
-    let few = [("offsets.topic.num.partitions", "3"), ("transaction.state.log.num.partitions", "3")];
-    let kafka = ReferenceKafka::start(&[quick, few].concat());
-    let (page, machine, source_address) =
-        (Page::at(PAGE), Machine(paths::scratch("moving")), kafka.address());
+    let short_delays = [("log.cleaner.backoff.ms", "200"), ("group.initial.rebalance.delay.ms", "0")];
+    let small_internal_topics =
+        [("offsets.topic.num.partitions", "3"), ("transaction.state.log.num.partitions", "3")];
+    let kafka = ReferenceKafka::start(&[short_delays, small_internal_topics].concat());
+    let (page, workdir, source_address) =
+        (Page::load(PAGE), Workdir(paths::scratch("moving")), kafka.address());
     let [_, _, copy, _, switch, stop] = &page.commands()[..] else { panic!("{:?}", page.commands()) };
     let path = |line: &String| line.replace("chronik-server", "target/release/chronik-server");
     let import = format!("chronik-server config import {}", kafka.properties(1).display());
-    assert!(machine.run(&path(&import)).contains("wrote node.toml; start the node with"));
-    let rejection = machine
+    assert!(workdir.run(&path(&import)).contains("wrote node.toml; start the node with"));
+    let rejection = workdir
         .try_run(&format!("target/release/chronik-server start --data-dir {}", kafka.data_dir().display()));
     assert!(String::from_utf8_lossy(&rejection.stderr).contains("is a log directory of Apache Kafka"));
 
     let mut cluster = Cluster::prepare(
         "moving",
-        few.iter().fold(Options::default(), |all, (name, value)| all.kafka(name, value)),
+        small_internal_topics.iter().fold(Options::default(), |all, (name, value)| all.kafka(name, value)),
     );
     for id in 1..=3 {
         std::fs::write(cluster.directory().join(format!("node{id}/old.properties")), "").unwrap();
@@ -59,20 +60,20 @@ fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
     }
     cluster.start_all();
     let mirror_address = cluster.bootstrap();
-    let follow = |lines: &[String]| {
+    let run_lines = |lines: &[String]| {
         lines
             .iter()
-            .map(|line| machine.run(&format!("{} -b {mirror_address}", path(line))))
+            .map(|line| workdir.run(&format!("{} -b {mirror_address}", path(line))))
             .collect::<String>()
     };
 
-    let (started, killed) = (machine.0.path().join("started"), machine.0.path().join("killed"));
+    let (started, killed) = (workdir.0.path().join("started"), workdir.0.path().join("killed"));
     let before = std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             run("before", java_class("Moving").args(["before", &source_address]).args([&started, &killed]))
         });
         eventually("the applications run", 3 * TIMEOUT, || started.exists() || load.is_finished());
-        follow(copy);
+        run_lines(copy);
         let leader = cluster.leader("orders", 0);
         cluster.kill(leader);
         std::fs::write(&killed, "").unwrap();
@@ -80,24 +81,24 @@ fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
         cluster.restart(leader);
         read
     });
-    let switched = follow(switch);
+    let switched = run_lines(switch);
     assert!(switched.contains("no difference in"), "{switched}");
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
     for topic in ["orders", "payments", "stamped"] {
-        let all = printed(&source_address, topic, "beginning");
+        let all = kcat_records(&source_address, topic, "beginning");
         let time = all.iter().nth(all.len() / 2).and_then(|line| line.split(' ').nth(2)).expect("a record");
-        assert!(all == printed(&mirror_address, topic, "beginning"), "{topic} differs");
+        assert!(all == kcat_records(&mirror_address, topic, "beginning"), "{topic} differs");
         assert!(
-            printed(&source_address, topic, &format!("s@{time}"))
-                == printed(&mirror_address, topic, &format!("s@{time}")),
+            kcat_records(&source_address, topic, &format!("s@{time}"))
+                == kcat_records(&mirror_address, topic, &format!("s@{time}")),
             "{topic} by time"
         );
     }
     assert_eq!(
-        server(&mirror_address, "topic describe table").1.matches("cleanup.policy=compact").count(),
+        run_cli(&mirror_address, "topic describe table").1.matches("cleanup.policy=compact").count(),
         1
     );
     let sent = before.lines().find_map(|line| line.strip_prefix("sent ")).expect("the counts");
     run("after", java_class("Moving").args(["after", &mirror_address]).args(sent.split(' ')));
-    follow(stop);
+    run_lines(stop);
 }

@@ -14,12 +14,12 @@ use std::time::Duration;
 /// Time limit for a JVM to start three connectors on two busy cores and copy thousands of records.
 const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 
-fn start(from: &Broker, to: &Broker, directory: &Path) -> Process {
+fn start(source: &Broker, target: &Broker, directory: &Path) -> Process {
     let mut text = String::new();
     for (name, value) in [
         ("clusters", "here, there".to_owned()),
-        ("here.bootstrap.servers", from.address()),
-        ("there.bootstrap.servers", to.address()),
+        ("here.bootstrap.servers", source.address()),
+        ("there.bootstrap.servers", target.address()),
         ("here->there.enabled", "true".to_owned()),
         ("here->there.topics", "orders".to_owned()),
         ("there.exactly.once.source.support", "enabled".to_owned()),
@@ -43,13 +43,13 @@ fn start(from: &Broker, to: &Broker, directory: &Path) -> Process {
 #[test]
 #[ignore = "needs Java and kcat: run tests/run-ignored"]
 fn a_copy_has_each_record_once() {
-    if !Toolchain::Java.ready() || !Toolchain::Kcat.ready() {
+    if !Toolchain::Java.ensure_installed() || !Toolchain::Kcat.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
-    let (from, to) = (Broker::start("mirrored"), Broker::start("mirror"));
+    let (source, target) = (Broker::start("mirrored"), Broker::start("mirror"));
     let directory = paths::scratch("mirror-maker");
-    let mut connection = from.connect();
+    let mut connection = source.connect();
     connection.ensure_topic("orders");
     let mut write = |numbers: std::ops::Range<u32>| {
         for first in numbers.step_by(100) {
@@ -59,24 +59,24 @@ fn a_copy_has_each_record_once() {
     };
     let wanted = |count: u32| (0..count).map(|number| format!("order {number}")).collect::<Vec<_>>();
     write(0..2000);
-    let mirror = start(&from, &to, directory.path());
-    let has = |topic: &str| {
-        to.connect().metadata_all().is_ok_and(|all| {
+    let mirror = start(&source, &target, directory.path());
+    let has_topic = |topic: &str| {
+        target.connect().metadata_all().is_ok_and(|all| {
             all.topics.iter().any(|found| found.name.as_ref().is_some_and(|name| name.as_str() == topic))
         })
     };
-    eventually("the mirrored topic is created", COPY_TIMEOUT, || has("here.orders"));
+    eventually("the mirrored topic is created", COPY_TIMEOUT, || has_topic("here.orders"));
     eventually("the first records are copied", COPY_TIMEOUT, || {
-        committed_lines(&to.address(), "here.orders").len() >= 2000
+        committed_lines(&target.address(), "here.orders").len() >= 2000
     });
     write(2000..30_000);
     drop(mirror);
 
-    let _mirror = start(&from, &to, directory.path());
+    let _mirror = start(&source, &target, directory.path());
     eventually("the remaining records are copied", COPY_TIMEOUT, || {
-        committed_lines(&to.address(), "here.orders").last() == wanted(30_000).last()
+        committed_lines(&target.address(), "here.orders").last() == wanted(30_000).last()
     });
-    let copied = committed_lines(&to.address(), "here.orders");
+    let copied = committed_lines(&target.address(), "here.orders");
     assert!(
         copied == wanted(30_000),
         "the mirrored topic has {} records, but must have each record exactly once",

@@ -11,7 +11,7 @@ use chronik_tests::toolchain::Toolchain;
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, paths};
 
-use super::backup::Machine;
+use super::backup::Workdir;
 use super::mirror_moves::limit_fetches;
 use super::mirror_topics::TIMEOUT;
 
@@ -21,19 +21,19 @@ const NEW_HOST: &str = "127.0.0.2";
 /// Each application has a user, a topic and a group of its name.
 const APPLICATIONS: [&str; 2] = ["orders", "payments"];
 
-struct Fixture(Machine);
+struct Fixture(Workdir);
 
 impl Fixture {
     fn path(&self, name: &str) -> String {
         self.0.0.path().join(name).display().to_string()
     }
 
-    fn line(command: &str) -> String {
+    fn with_server_path(command: &str) -> String {
         command.replace("chronik-server", "target/release/chronik-server")
     }
 
     fn run(&self, command: &str) -> String {
-        self.0.run(&Self::line(command))
+        self.0.run(&Self::with_server_path(command))
     }
 
     fn create_stores(&self) {
@@ -105,19 +105,19 @@ impl Fixture {
 
     fn start_node(&self, start: &str, id: usize) -> Process {
         let start = start.replace("node-1", &format!("node-{id}"));
-        self.0.spawn(&Self::line(&start), id)
+        self.0.spawn(&Self::with_server_path(&start), id)
     }
 }
 
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn two_applications_leave_a_secured_kafka_one_after_the_other() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
     let (fixture, page) =
-        (Fixture(Machine(paths::scratch("secured-move"))), Page::at("core/docs/moving-from-kafka.md"));
+        (Fixture(Workdir(paths::scratch("secured-move"))), Page::load("core/docs/moving-from-kafka.md"));
     let [import, start, copy, one_at_a_time, switch, stop] = &page.commands()[..] else {
         panic!("{:?}", page.commands())
     };
@@ -130,29 +130,29 @@ fn two_applications_leave_a_secured_kafka_one_after_the_other() {
     });
     let source_address = clients.collect::<Vec<_>>().join(",");
     let mirror_address = source_address.replace("127.0.0.1", NEW_HOST);
-    let at_kafka = |command: &str| fixture.run(&format!("{command} -b {}", kafka.address()));
+    let run_on_kafka = |command: &str| fixture.run(&format!("{command} -b {}", kafka.address()));
     let add_user =
         |user: &str| format!("echo {user}-secret | chronik-server user add {user} --password-file -");
     for (file, user) in [("old", "mirror"), ("orders", "orders"), ("payments", "payments")] {
-        at_kafka(&add_user(user));
+        run_on_kafka(&add_user(user));
         fixture.write_client_properties(file, user);
     }
     fixture.write_client_properties("admin", "admin");
-    let on_topics = "--operation Read --operation DescribeConfigs --topic '*'";
+    let topic_acl_flags = "--operation Read --operation DescribeConfigs --topic '*'";
     for rule in [
-        on_topics,
+        topic_acl_flags,
         "--operation Describe --group '*'",
         "--operation Describe --operation DescribeConfigs --cluster",
     ] {
-        at_kafka(&format!("chronik-server acl add --allow-principal User:mirror {rule}"));
+        run_on_kafka(&format!("chronik-server acl add --allow-principal User:mirror {rule}"));
     }
     limit_fetches(&mut Connection::open(&kafka.address()), ("user", "mirror"), 20_000.0);
-    let rules = |name: &str| {
+    let acl_flags = |name: &str| {
         format!("--allow-principal User:{name} --producer --consumer --topic {name} --group {name}")
     };
     for name in APPLICATIONS {
-        at_kafka(&format!("chronik-server topic create {name} --partitions 1"));
-        at_kafka(&format!("chronik-server acl add {}", rules(name)));
+        run_on_kafka(&format!("chronik-server topic create {name} --partitions 1"));
+        run_on_kafka(&format!("chronik-server acl add {}", acl_flags(name)));
     }
     for name in APPLICATIONS {
         fixture.produce(&source_address, name, 1..=20_000);
@@ -171,9 +171,10 @@ fn two_applications_leave_a_secured_kafka_one_after_the_other() {
     }
     let mut nodes = [1, 2, 3].map(|id| fixture.start_node(&start[0], id));
     let as_admin = |command: &str| format!("{command} -b {mirror_address} --command-config admin.properties");
-    let follow = |lines: &[String]| lines.iter().map(|line| fixture.run(&as_admin(line))).collect::<String>();
+    let run_lines =
+        |lines: &[String]| lines.iter().map(|line| fixture.run(&as_admin(line))).collect::<String>();
     let wait_healthy = || {
-        let health = Fixture::line(&as_admin("chronik-server cluster health"));
+        let health = Fixture::with_server_path(&as_admin("chronik-server cluster health"));
         eventually("the cluster is healthy", 2 * TIMEOUT, || fixture.0.try_run(&health).status.success());
     };
     let mut restart = |id: usize| {
@@ -182,7 +183,7 @@ fn two_applications_leave_a_secured_kafka_one_after_the_other() {
         wait_healthy();
     };
     wait_healthy();
-    let copied = follow(copy);
+    let copied = run_lines(copy);
     for output in [
         "not copied: user orders",
         "not copied: quota of user mirror",
@@ -190,18 +191,18 @@ fn two_applications_leave_a_secured_kafka_one_after_the_other() {
     ] {
         assert!(copied.contains(output), "{copied}");
     }
-    follow(&APPLICATIONS.map(add_user));
+    run_lines(&APPLICATIONS.map(add_user));
     restart(1);
 
-    assert!(follow(one_at_a_time).contains("no difference in 20000 records"));
-    at_kafka(&format!("chronik-server acl delete {}", rules("orders")));
+    assert!(run_lines(one_at_a_time).contains("no difference in 20000 records"));
+    run_on_kafka(&format!("chronik-server acl delete {}", acl_flags("orders")));
     fixture.produce(&mirror_address, "orders", 20_001..=20_100);
     restart(2);
     fixture.produce(&source_address, "payments", 20_001..=20_050);
     fixture.consume(&source_address, "payments", 301..=900);
     restart(3);
-    assert!(follow(switch).contains("no difference in 40050 records"));
-    follow(stop);
+    assert!(run_lines(switch).contains("no difference in 40050 records"));
+    run_lines(stop);
     fixture.produce(&mirror_address, "payments", 20_051..=20_100);
     fixture.consume(&mirror_address, "orders", 301..=20_100);
     fixture.consume(&mirror_address, "payments", 901..=20_100);

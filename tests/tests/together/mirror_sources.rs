@@ -9,9 +9,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::process::eventually;
 use chronik_tests::records::{batch, read_from};
-use chronik_tests::secured::{self, Listener, SecuredCluster, password_in};
+use chronik_tests::secured::{self, Listener, SecuredCluster, read_password};
 use chronik_tests::store::list_offset;
-use chronik_tests::topics::text;
+use chronik_tests::topics::str_bytes;
 use chronik_tests::{lock, paths};
 use chronik_wal::batch::assign;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch};
@@ -30,7 +30,9 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Decodable, Encodable};
 
-use super::mirror_topics::{TIMEOUT, fails, mirror_of, server, status_shows, succeeds, table};
+use super::mirror_topics::{
+    TIMEOUT, assert_mirror_fails, mirror_config, run_cli, run_mirror_ok, start_mirror, wait_for_status,
+};
 
 const FETCH: i16 = 1;
 const LIST_OFFSETS: i16 = 2;
@@ -46,16 +48,16 @@ const VERSIONS: [(i16, i16); 5] =
 #[derive(Clone, Default)]
 struct Script {
     partitions: i32,
-    start: i64,
-    end: i64,
-    /// The log start in Fetch responses, if it is not `start`.
+    start_offset: i64,
+    end_offset: i64,
+    /// The log start in Fetch responses, if it is not `start_offset`.
     reported_start: Option<i64>,
     /// The records of every Fetch response below the end.
     records: Vec<u8>,
     /// Bytes that replace the next responses of an API, after the correlation id. Empty for silence.
     response_override: Option<(i16, Vec<u8>)>,
     /// Whether each response announces 2 GiB.
-    is_huge: bool,
+    has_oversized_length: bool,
     is_deleted: bool,
 }
 
@@ -100,7 +102,8 @@ fn serve(mut stream: TcpStream, port: u16, script: &Mutex<Script>) -> std::io::R
             Some((api, bytes)) if *api == header.request_api_key => response.put_slice(bytes),
             _ => respond(&script, port, &header, &mut request, &mut response).unwrap(),
         }
-        let length = if script.is_huge { i32::MAX } else { i32::try_from(response.len()).unwrap() };
+        let length =
+            if script.has_oversized_length { i32::MAX } else { i32::try_from(response.len()).unwrap() };
         stream.write_all(&[&length.to_be_bytes(), &response[..]].concat())?;
     }
 }
@@ -121,43 +124,45 @@ fn respond(
         }
         METADATA => {
             let broker =
-                MetadataResponseBroker::default().with_host(text("127.0.0.1")).with_port(port.into());
+                MetadataResponseBroker::default().with_host(str_bytes("127.0.0.1")).with_port(port.into());
             let partitions = (0..script.partitions)
                 .map(|index| MetadataResponsePartition::default().with_partition_index(index));
             let topic = MetadataResponseTopic::default()
-                .with_name(Some(text("t").into()))
+                .with_name(Some(str_bytes("t").into()))
                 .with_error_code(if script.is_deleted { 3 } else { 0 })
                 .with_partitions(partitions.collect());
-            let response = MetadataResponse::default().with_cluster_id(Some(text("scripted")));
+            let response = MetadataResponse::default().with_cluster_id(Some(str_bytes("scripted")));
             response.with_brokers(vec![broker]).with_topics(vec![topic]).encode(out, version)
         }
         DESCRIBE_CONFIGS => {
-            let result = DescribeConfigsResult::default().with_resource_name(text("t"));
+            let result = DescribeConfigsResult::default().with_resource_name(str_bytes("t"));
             DescribeConfigsResponse::default().with_results(vec![result]).encode(out, version)
         }
         LIST_OFFSETS => {
             let is_start =
                 ListOffsetsRequest::decode(request, version)?.topics[0].partitions[0].timestamp == -2;
             let row = ListOffsetsPartitionResponse::default().with_offset(if is_start {
-                script.start
+                script.start_offset
             } else {
-                script.end
+                script.end_offset
             });
-            let topic =
-                ListOffsetsTopicResponse::default().with_name(text("t").into()).with_partitions(vec![row]);
+            let topic = ListOffsetsTopicResponse::default()
+                .with_name(str_bytes("t").into())
+                .with_partitions(vec![row]);
             ListOffsetsResponse::default().with_topics(vec![topic]).encode(out, version)
         }
         FETCH => {
             let offset = FetchRequest::decode(request, version)?.topics[0].partitions[0].fetch_offset;
             std::thread::sleep(Duration::from_millis(20));
             let row = PartitionData::default()
-                .with_error_code(i16::from(offset < script.start || offset > script.end))
-                .with_log_start_offset(script.reported_start.unwrap_or(script.start))
-                .with_high_watermark(script.end)
-                .with_last_stable_offset(script.end)
-                .with_records((offset < script.end).then(|| script.records.clone().into()));
-            let topic =
-                FetchableTopicResponse::default().with_topic(text("t").into()).with_partitions(vec![row]);
+                .with_error_code(i16::from(offset < script.start_offset || offset > script.end_offset))
+                .with_log_start_offset(script.reported_start.unwrap_or(script.start_offset))
+                .with_high_watermark(script.end_offset)
+                .with_last_stable_offset(script.end_offset)
+                .with_records((offset < script.end_offset).then(|| script.records.clone().into()));
+            let topic = FetchableTopicResponse::default()
+                .with_topic(str_bytes("t").into())
+                .with_partitions(vec![row]);
             FetchResponse::default().with_responses(vec![topic]).encode(out, version)
         }
         other => anyhow::bail!("a mirror only reads, but sent a request with the API key {other}"),
@@ -171,41 +176,44 @@ fn batch_at(offset: i64, value: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_misbehaving_source_ends_neither_the_node_nor_the_mirror_s_records() {
+fn a_misbehaving_source_neither_crashes_the_node_nor_loses_mirrored_records() {
     const START: i64 = 5_000_000_000;
     let _machine = lock::machine_shared();
     let source = ScriptedSource::start(Script {
         partitions: 100_000,
-        start: START,
-        end: START + 1,
+        start_offset: START,
+        end_offset: START + 1,
         ..Script::default()
     });
-    let mut mirror = mirror_of("scripted", &format!("127.0.0.1:{}", source.port), Options::default());
+    let mut mirror = start_mirror("scripted", &format!("127.0.0.1:{}", source.port), Options::default());
     let mirror_address = &mirror.address();
-    fails(mirror_address, "start old --topic t", "it has more than 10000 partitions");
+    assert_mirror_fails(mirror_address, "start old --topic t", "it has more than 10000 partitions");
     let incomplete = &batch_at(START + 1, "second")[..65];
     source.change(|script| {
         (script.partitions, script.records) = (1, [&batch_at(START, "first"), incomplete].concat())
     });
-    succeeds(mirror_address, "start old --topic t");
-    succeeds(mirror_address, "status --wait");
+    run_mirror_ok(mirror_address, "start old --topic t");
+    run_mirror_ok(mirror_address, "status --wait");
     eventually("the log start follows", TIMEOUT, || {
         list_offset(&mut mirror.connect(), "t", 0, -2).1 == START
     });
 
     // Invalid responses are tried again.
-    source.change(|script| script.is_huge = true);
-    status_shows(mirror_address, "the response has an invalid length");
-    let many = [[0; 4], i32::MAX.to_be_bytes()].concat();
+    source.change(|script| script.has_oversized_length = true);
+    wait_for_status(mirror_address, "the response has an invalid length");
+    let huge_array_header = [[0; 4], i32::MAX.to_be_bytes()].concat();
     source.change(|script| {
-        (script.is_huge, script.response_override) = (false, Some((METADATA, many.clone())))
+        (script.has_oversized_length, script.response_override) =
+            (false, Some((METADATA, huge_array_header.clone())))
     });
-    status_shows(mirror_address, "the response is invalid: field Brokers");
-    source.change(|script| script.response_override = Some((FETCH, [&[0; 6][..], &many].concat())));
-    status_shows(mirror_address, "bytes are needed");
+    wait_for_status(mirror_address, "the response is invalid: field Brokers");
+    source.change(|script| {
+        script.response_override = Some((FETCH, [&[0; 6][..], &huge_array_header].concat()))
+    });
+    wait_for_status(mirror_address, "bytes are needed");
 
     source.change(|script| (script.response_override, script.reported_start) = (None, Some(START + 900)));
-    status_shows(mirror_address, "the source reports the log start 5000000900 beyond its end");
+    wait_for_status(mirror_address, "the source reports the log start 5000000900 beyond its end");
     source.change(|script| script.reported_start = None);
 
     // An invalid batch fails the topic, after the valid ones are copied.
@@ -213,31 +221,33 @@ fn a_misbehaving_source_ends_neither_the_node_nor_the_mirror_s_records() {
     corrupt[70] ^= 1;
     let valid = [batch_at(START, "first"), batch_at(START + 1, "second")].concat();
     source.change(|script| {
-        (script.response_override, script.end, script.records) =
+        (script.response_override, script.end_offset, script.records) =
             (None, START + 3, [&valid[..], &corrupt].concat())
     });
-    status_shows(mirror_address, "the source's batch at offset 5000000002 is invalid");
+    wait_for_status(mirror_address, "the source's batch at offset 5000000002 is invalid");
     source.change(|script| script.records = [valid.clone(), batch_at(START + 900, "misplaced")].concat());
-    succeeds(mirror_address, "resume t");
-    status_shows(mirror_address, "is beyond its high watermark 5000000003");
+    run_mirror_ok(mirror_address, "resume t");
+    wait_for_status(mirror_address, "is beyond its high watermark 5000000003");
     source.change(|script| {
-        (script.end, script.records) = (i64::MAX, [valid.clone(), batch_at(i64::MAX - 5, "far")].concat())
+        (script.end_offset, script.records) =
+            (i64::MAX, [valid.clone(), batch_at(i64::MAX - 5, "far")].concat())
     });
-    succeeds(mirror_address, "resume t");
-    status_shows(mirror_address, "cannot skip to an offset above 2^42");
-    source.change(|script| (script.end, script.records) = (START + 1, batch_at(START, "first")));
-    succeeds(mirror_address, "resume t");
-    status_shows(
+    run_mirror_ok(mirror_address, "resume t");
+    wait_for_status(mirror_address, "cannot skip to an offset above 2^42");
+    source.change(|script| (script.end_offset, script.records) = (START + 1, batch_at(START, "first")));
+    run_mirror_ok(mirror_address, "resume t");
+    wait_for_status(
         mirror_address,
         "the source ends at offset 5000000001, but the mirror has records up to 5000000002",
     );
 
     // A source that stays silent delays neither a shutdown nor a restart.
     source.change(|script| {
-        (script.end, script.records, script.response_override) = (START + 2, valid, Some((FETCH, Vec::new())))
+        (script.end_offset, script.records, script.response_override) =
+            (START + 2, valid, Some((FETCH, Vec::new())))
     });
-    succeeds(mirror_address, "resume t");
-    fails(mirror_address, "status --wait --timeout 1", "topic t has not caught up");
+    run_mirror_ok(mirror_address, "resume t");
+    assert_mirror_fails(mirror_address, "status --wait --timeout 1", "topic t has not caught up");
     mirror.stop_cleanly();
     mirror.restart();
     let read = read_from(&mut mirror.connect(), "t", 0, START).unwrap();
@@ -249,21 +259,22 @@ fn a_topic_without_an_id_that_disappears_and_returns_is_not_continued() {
     let _machine = lock::machine_shared();
     let source = ScriptedSource::start(Script {
         partitions: 1,
-        end: 1,
+        end_offset: 1,
         records: batch_at(0, "old"),
         ..Script::default()
     });
-    let mirror = mirror_of("returning", &format!("127.0.0.1:{}", source.port), Options::default());
+    let mirror = start_mirror("returning", &format!("127.0.0.1:{}", source.port), Options::default());
     let mirror_address = &mirror.address();
-    succeeds(mirror_address, "start old --topic t");
-    succeeds(mirror_address, "status --wait");
+    run_mirror_ok(mirror_address, "start old --topic t");
+    run_mirror_ok(mirror_address, "status --wait");
     source.change(|script| script.is_deleted = true);
-    status_shows(mirror_address, "the topic does not exist at the source");
+    wait_for_status(mirror_address, "the topic does not exist at the source");
     // The new topic no longer has the offset that could be compared.
     source.change(|script| {
-        (script.is_deleted, script.start, script.end, script.records) = (false, 1, 2, batch_at(1, "new"))
+        (script.is_deleted, script.start_offset, script.end_offset, script.records) =
+            (false, 1, 2, batch_at(1, "new"))
     });
-    status_shows(mirror_address, "the topic was deleted and created again at the source");
+    wait_for_status(mirror_address, "the topic was deleted and created again at the source");
     assert_eq!(list_offset(&mut mirror.connect(), "t", 0, -1).1, 1);
 }
 
@@ -284,40 +295,41 @@ fn a_secured_source_is_mirrored_as_far_as_its_acls_allow() {
         source.run_ok(&format!("produce {topic} --file {}", directory.path().join("records").display()));
     }
     let (valid_properties, password) =
-        (std::fs::read_to_string(&properties).unwrap(), password_in(&properties));
+        (std::fs::read_to_string(&properties).unwrap(), read_password(&properties));
     std::fs::write(&properties, valid_properties.replace(&password, "a-wrong-password")).unwrap();
     let tables = format!(
         "{}command_config = {properties:?}\n[authorization]\nsuper_users = [\"User:ANONYMOUS\"]\n",
-        table(&source.bootstrap(Listener::SaslSsl))
+        mirror_config(&source.bootstrap(Listener::SaslSsl))
     );
-    let mut mirror = Broker::start_with("secured-mirror", Options { tables, ..Options::default() });
+    let mut mirror =
+        Broker::start_with("secured-mirror", Options { extra_toml_tables: tables, ..Options::default() });
     let mirror_address = &mirror.address();
-    fails(mirror_address, "check old", "password");
+    assert_mirror_fails(mirror_address, "check old", "password");
     std::fs::write(&properties, valid_properties).unwrap();
     mirror.process().signal(libc::SIGHUP);
     eventually("the password is accepted", TIMEOUT, || {
-        server(mirror_address, "mirror check old").1.contains("not copied: user mirror")
+        run_cli(mirror_address, "mirror check old").1.contains("not copied: user mirror")
     });
-    fails(
+    assert_mirror_fails(
         mirror_address,
         "start old --topic .* --acls",
         "topic closed cannot be mirrored: the source's ACLs do not allow READ",
     );
-    succeeds(mirror_address, "status open --wait");
-    status_shows(mirror_address, "TOPIC_AUTHORIZATION_FAILED");
-    assert!(succeeds(mirror_address, "verify open").ends_with("no difference in 2 records\n"));
+    run_mirror_ok(mirror_address, "status open --wait");
+    wait_for_status(mirror_address, "TOPIC_AUTHORIZATION_FAILED");
+    assert!(run_mirror_ok(mirror_address, "verify open").ends_with("no difference in 2 records\n"));
 
     // Only the ACLs that the mirror has created are deleted with the source's.
-    let acls = || server(mirror_address, "acl list").1;
+    let acls = || run_cli(mirror_address, "acl list").1;
     eventually("the ACLs are copied", TIMEOUT, || acls().matches("User:mirror").count() == 4);
     assert_eq!(
-        server(mirror_address, "acl add --allow-principal User:own --operation Read --topic open").0,
+        run_cli(mirror_address, "acl add --allow-principal User:own --operation Read --topic open").0,
         0
     );
     source.run_ok("acl delete --allow-principal User:mirror --operation Describe --topic *");
-    succeeds(mirror_address, "promote open");
+    run_mirror_ok(mirror_address, "promote open");
     eventually("an ACL is deleted", TIMEOUT, || acls().matches("User:mirror").count() == 3);
     assert!(acls().contains("User:own"));
-    let output = [mirror.log(), succeeds(mirror_address, "status --json")].concat();
+    let output = [mirror.log(), run_mirror_ok(mirror_address, "status --json")].concat();
     assert!(!output.contains(&password) && !output.contains("a-wrong-password"));
 }

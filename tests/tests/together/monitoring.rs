@@ -8,17 +8,17 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use chronik_tests::broker::Broker;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::documents::{Page, tables, words};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
+use chronik_tests::documents::{Page, split_shell_words, tables};
 use chronik_tests::process::{Process, free_port};
 use chronik_tests::secured::{self, SecuredCluster, certificates};
-use chronik_tests::store::TIERED;
+use chronik_tests::store::TIERED_TOPIC_CONFIGS;
 use chronik_tests::toolchain::{self, Toolchain};
-use chronik_tests::topics::{create, create_replicated, create_replicated_code};
+use chronik_tests::topics::{create, create_replicated, try_create_replicated};
 use chronik_tests::{http, lock, paths, program};
 use serde_json::Value;
 
-use crate::mirror_topics::{succeeds, table};
+use crate::mirror_topics::{mirror_config, run_mirror_ok};
 
 const PAGE: &str = "core/docs/monitoring.md";
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -28,14 +28,14 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Columns of Grafana's layout grid.
 const GRID_WIDTH: u64 = 24;
 
-fn shipped(file: &str) -> String {
+fn read_monitoring_file(file: &str) -> String {
     fs::read_to_string(paths::repository().join("core/deploy/monitoring").join(file)).expect(file)
 }
 
 /// Returns the name and the remaining text of each alerting rule.
 fn alerts() -> Vec<(String, String)> {
     let split = |rule: &str| rule.split_once('\n').map(|(name, rest)| (name.to_owned(), rest.to_owned()));
-    shipped("alerts.yaml").split("- alert: ").skip(1).filter_map(split).collect()
+    read_monitoring_file("alerts.yaml").split("- alert: ").skip(1).filter_map(split).collect()
 }
 
 /// Returns the value of a single-line YAML key.
@@ -45,7 +45,8 @@ fn field<'a>(rule: &'a str, key: &str) -> Option<&'a str> {
 
 /// Returns the dashboard's rows and panels, including the panels of collapsed rows.
 fn panels() -> Vec<Value> {
-    let dashboard: Value = serde_json::from_str(&shipped("dashboard.json")).expect("the dashboard is JSON");
+    let dashboard: Value =
+        serde_json::from_str(&read_monitoring_file("dashboard.json")).expect("the dashboard is JSON");
     let children = |parent: &Value| parent["panels"].as_array().cloned().unwrap_or_default();
     children(&dashboard)
         .into_iter()
@@ -81,7 +82,7 @@ fn selectors(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn every_alert_has_a_severity_a_remedy_and_both_test_cases() {
-    let (page, cases, alerts) = (Page::at(PAGE), shipped("alerts.test.yaml"), alerts());
+    let (page, cases, alerts) = (Page::load(PAGE), read_monitoring_file("alerts.test.yaml"), alerts());
     let sections: Vec<&str> = page.text.lines().filter_map(|line| line.strip_prefix("### ")).collect();
     assert_eq!(sections, Vec::from_iter(alerts.iter().map(|(name, _)| name)), "one section for each alert");
     for (name, rule) in &alerts {
@@ -100,12 +101,12 @@ fn every_alert_has_a_severity_a_remedy_and_both_test_cases() {
         let opening = format!("### {name}\n\n*{severity}{delay}.* ");
         assert!(page.text.contains(&opening), "{PAGE} lacks {opening:?}");
 
-        let own = || {
+        let alert_cases = || {
             let checks = cases.split("alertname: ").skip(1);
             checks.filter(|check| check.split([',', '\n']).next() == Some(name.as_str()))
         };
-        assert!(own().any(|check| check.contains("exp_labels")), "{name} has no firing case");
-        assert!(own().any(|check| check.contains("exp_alerts: []")), "{name} has no non-firing case");
+        assert!(alert_cases().any(|check| check.contains("exp_labels")), "{name} has no firing case");
+        assert!(alert_cases().any(|check| check.contains("exp_alerts: []")), "{name} has no non-firing case");
     }
 }
 
@@ -116,7 +117,9 @@ fn every_series_in_the_rules_the_dashboard_and_the_page_exists() {
         Some(histogram) => metrics.contains(&format!("| `{histogram}` | histogram |")),
         None => name == "up" || metrics.contains(&format!("| `{name}` |")),
     };
-    for text in [shipped("alerts.yaml"), shipped("dashboard.json"), Page::at(PAGE).text] {
+    for text in
+        [read_monitoring_file("alerts.yaml"), read_monitoring_file("dashboard.json"), Page::load(PAGE).text]
+    {
         let names = selectors(&text).into_iter().filter_map(|selector| selector.split('{').next());
         let unknown: Vec<&str> = names.filter(|name| !exists(name)).collect();
         assert!(unknown.is_empty(), "no node exports {unknown:?}");
@@ -137,8 +140,8 @@ fn dashboard_panels_are_complete_and_do_not_overlap() {
         let [x, y, width, height] =
             ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().expect(key));
         assert!(x + width <= GRID_WIDTH, "{title} is too wide");
-        let mut own = (x..x + width).flat_map(|x| (y..y + height).map(move |y| (row, x, y)));
-        assert!(own.all(|cell| cells.insert(cell)), "{title} overlaps another panel");
+        let mut panel_cells = (x..x + width).flat_map(|x| (y..y + height).map(move |y| (row, x, y)));
+        assert!(panel_cells.all(|cell| cells.insert(cell)), "{title} overlaps another panel");
         assert_eq!(panel["datasource"]["uid"], "${datasource}", "{title}");
         assert!(panel["fieldConfig"]["defaults"]["unit"].is_string(), "{title} has no unit");
         assert!(panel["description"].is_string(), "{title} has no description");
@@ -153,16 +156,16 @@ fn dashboard_panels_are_complete_and_do_not_overlap() {
 #[test]
 #[ignore = "needs Prometheus: run tests/run-ignored"]
 fn promtool_accepts_the_rules_and_their_test_cases() {
-    if !Toolchain::Prometheus.ready() {
+    if !Toolchain::Prometheus.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
     let run = |line: &String| {
-        let words = words(line);
+        let words = split_shell_words(line);
         let mut command = Command::new(toolchain::prometheus(&words[0]));
         program::run(line, command.args(&words[1..]).current_dir(paths::repository()))
     };
-    let outputs: Vec<String> = Page::at(PAGE).commands().concat().iter().map(run).collect();
+    let outputs: Vec<String> = Page::load(PAGE).commands().concat().iter().map(run).collect();
     assert!(outputs[0].contains(&format!("SUCCESS: {} rules found", alerts().len())), "{}", outputs[0]);
     assert!(outputs[1].contains("SUCCESS"), "{}", outputs[1]);
 }
@@ -176,7 +179,7 @@ struct Prometheus {
 impl Prometheus {
     /// Starts a server in `directory`. Its copy of the rules fires after a second instead of minutes.
     fn start(directory: &Path, config: &str) -> Self {
-        let rules = shipped("alerts.yaml");
+        let rules = read_monitoring_file("alerts.yaml");
         let shorten = |line| if field(line, "  for").is_some() { "        for: 1s" } else { line };
         let rules: Vec<&str> = rules.lines().map(shorten).collect();
         fs::write(directory.join("alerts.yaml"), rules.join("\n")).expect("the rules can be written");
@@ -189,7 +192,7 @@ impl Prometheus {
         let log = directory.join("prometheus.log");
         let mut process = Process::start("prometheus", &mut command, &log).expect("Prometheus starts");
         wait("Prometheus is ready", || {
-            assert!(process.exited().is_none(), "{}", fs::read_to_string(&log).unwrap_or_default());
+            assert!(process.exit_status().is_none(), "{}", fs::read_to_string(&log).unwrap_or_default());
             let response = http::get(&address, "/-/ready");
             if matches!(response, Ok((200, _))) { Vec::new() } else { vec![format!("{response:?}")] }
         });
@@ -213,7 +216,7 @@ impl Prometheus {
     }
 
     /// Returns the queries that give no series.
-    fn empty(&self, queries: &[String]) -> Vec<String> {
+    fn queries_without_series(&self, queries: &[String]) -> Vec<String> {
         queries.iter().filter(|query| self.query(query).is_empty()).cloned().collect()
     }
 }
@@ -237,7 +240,7 @@ fn with_targets(config: &str, targets: &[String]) -> String {
 }
 
 /// Starts three nodes with every feature that has metrics of its own. Their certificate is valid for one day.
-fn three_nodes(directory: &Path, source: &Broker) -> Cluster {
+fn start_cluster(directory: &Path, source: &Broker) -> Cluster {
     certificates::create_ca(directory);
     certificates::renew(directory, directory);
     let mut options = Options::default().kafka("offsets.topic.num.partitions", "3");
@@ -248,14 +251,14 @@ fn three_nodes(directory: &Path, source: &Broker) -> Cluster {
     let tables = format!(
         "{}[store]\nurl = {bucket:?}\nupload_interval_ms = 1000\n\
          [tls]\ncertificate = {certificate:?}\nkey = {key:?}\ntrusted = {trusted:?}\nlinks = \"require\"\n",
-        table(&source.address())
+        mirror_config(&source.address())
     );
     cluster.ids().into_iter().for_each(|id| cluster.set_extra_config(id, &tables));
     cluster.start_all();
     cluster
 }
 
-fn firing(alert: &str) -> String {
+fn firing_query(alert: &str) -> String {
     format!("ALERTS{{alertname=\"{alert}\", alertstate=\"firing\"}}")
 }
 
@@ -278,36 +281,36 @@ fn check_legends(prometheus: &Prometheus) {
 #[test]
 #[ignore = "needs Prometheus: run tests/run-ignored"]
 fn prometheus_finds_every_series_and_alerts_while_a_node_is_down() {
-    if !Toolchain::Prometheus.ready() {
+    if !Toolchain::Prometheus.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
-    let (page, directory) = (Page::at(PAGE), paths::scratch("monitoring-prometheus"));
+    let (page, directory) = (Page::load(PAGE), paths::scratch("monitoring-prometheus"));
     let source = Broker::start("monitoring-source");
-    let mut cluster = three_nodes(directory.path(), &source);
+    let mut cluster = start_cluster(directory.path(), &source);
     let targets: Vec<String> = cluster.ids().into_iter().map(|id| cluster.admin_address(id)).collect();
     let prometheus = Prometheus::start(directory.path(), &with_targets(page.blocks("yaml")[0], &targets));
 
     create(&mut source.connect(), "mirrored", 1, &[]);
-    succeeds(&cluster.bootstrap(), "start old --topic mirrored");
-    create_replicated(&mut cluster.connect(1), "orders", 3, &TIERED);
+    run_mirror_ok(&cluster.bootstrap(), "start old --topic mirrored");
+    create_replicated(&mut cluster.connect(1), "orders", 3, &TIERED_TOPIC_CONFIGS);
     // The loss of one node leaves the first topic below its minimum ISR, and the second without a majority.
     create_replicated(&mut cluster.connect(1), "strict", 3, &[("min.insync.replicas", "3")]);
-    assert_eq!(create_replicated_code(&mut cluster.connect(1), "pairs", 3, 2, &[]), 0);
-    cluster.wait_in_sync("orders", FORM_TIMEOUT);
-    cluster.command("group reset billing --topic orders --to earliest");
+    assert_eq!(try_create_replicated(&mut cluster.connect(1), "pairs", 3, 2, &[]), 0);
+    cluster.wait_in_sync("orders", FORMATION_TIMEOUT);
+    cluster.run_command("group reset billing --topic orders --to earliest");
 
     let mut queries: Vec<String> = panels().iter().flat_map(panel_queries).collect();
-    queries.extend(selectors(&shipped("alerts.yaml")).into_iter().map(str::to_owned));
+    queries.extend(selectors(&read_monitoring_file("alerts.yaml")).into_iter().map(str::to_owned));
     queries.extend(page.rows_after("| Kafka MBean |").iter().map(|row| row[1].replace('`', "")));
     queries.push("chronik_disk_reserve_bytes == 64 * 1024^2".to_owned());
-    queries.push(firing("ChronikCertificateExpiring"));
+    queries.push(firing_query("ChronikCertificateExpiring"));
     wait("every query gives a series", || {
         for partition in 0..3 {
             let (mut leader, offset) = cluster.produce("orders", partition, &["order"; 1_000]);
             leader.fetch("orders", partition, offset, 0).expect("a response");
         }
-        prometheus.empty(&queries)
+        prometheus.queries_without_series(&queries)
     });
     check_legends(&prometheus);
 
@@ -320,23 +323,26 @@ fn prometheus_finds_every_series_and_alerts_while_a_node_is_down() {
         program::run("promtool check metrics", promtool.args(["check", "metrics"]).stdin(input));
     }
 
-    let outage = [
+    let outage_alerts = [
         "ChronikNodeDown",
         "ChronikNodeFenced",
         "ChronikOfflinePartitions",
         "ChronikUnderMinIsr",
         "ChronikUnderReplicatedPartitions",
     ];
-    let silent = outage.iter().chain(&["ChronikActiveControllerCount", "ChronikNotScraped"]);
-    let silent: Vec<String> = silent.map(|alert| format!("absent({})", firing(alert))).collect();
-    cluster.wait_healthy(FORM_TIMEOUT);
-    wait("a healthy cluster has no alert about availability", || prometheus.empty(&silent));
+    let absence_queries = outage_alerts.iter().chain(&["ChronikActiveControllerCount", "ChronikNotScraped"]);
+    let absence_queries: Vec<String> =
+        absence_queries.map(|alert| format!("absent({})", firing_query(alert))).collect();
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    wait("a healthy cluster has no alert about availability", || {
+        prometheus.queries_without_series(&absence_queries)
+    });
     cluster.kill(3);
-    let mut expected = outage.map(firing);
+    let mut expected = outage_alerts.map(firing_query);
     expected[0] += &format!(" and on (instance) up{{instance={:?}}}", targets[2]);
-    wait("the alerts fire", || prometheus.empty(&expected));
+    wait("the alerts fire", || prometheus.queries_without_series(&expected));
     cluster.restart(3);
-    wait("the alerts clear", || prometheus.empty(&silent));
+    wait("the alerts clear", || prometheus.queries_without_series(&absence_queries));
 
     let groups = prometheus.get("rules")["groups"].take();
     for rule in groups.as_array().into_iter().flatten().flat_map(|group| group["rules"].as_array()).flatten()
@@ -348,7 +354,7 @@ fn prometheus_finds_every_series_and_alerts_while_a_node_is_down() {
 #[test]
 #[ignore = "needs Prometheus: run tests/run-ignored"]
 fn prometheus_scrapes_a_secured_node_as_the_page_shows() {
-    if !Toolchain::Prometheus.ready() {
+    if !Toolchain::Prometheus.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -356,9 +362,10 @@ fn prometheus_scrapes_a_secured_node_as_the_page_shows() {
     let directory = cluster.directory();
     cluster.add_user("prometheus", "a password for scrapes");
     cluster.run_ok("acl add --allow-principal User:prometheus --operation Describe --cluster");
-    fs::copy(cluster.files().join("ca.pem"), directory.join("ca.pem")).expect("the CA can be copied");
-    let config = with_targets(Page::at(PAGE).blocks("yaml")[1], &[cluster.admin_address(1)]);
+    fs::copy(cluster.security_directory().join("ca.pem"), directory.join("ca.pem"))
+        .expect("the CA can be copied");
+    let config = with_targets(Page::load(PAGE).blocks("yaml")[1], &[cluster.admin_address(1)]);
     let prometheus = Prometheus::start(directory, &format!("global: {{scrape_interval: 15s}}\n{config}"));
     let queries = ["chronik_certificate_remaining_seconds{place=\"admin\"}".to_owned()];
-    wait("the node is scraped", || prometheus.empty(&queries));
+    wait("the node is scraped", || prometheus.queries_without_series(&queries));
 }

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use chronik_tests::documents::files_below;
+use chronik_tests::documents::collect_files;
 use chronik_tests::paths;
 
 /// The retired words, and what to write instead.
-const RETIRED: [(&str, &str); 16] = [
+const RETIRED_WORDS: [(&str, &str); 16] = [
     ("answer answers answered answering unanswered", "response, reply or completion"),
     ("ask asks asked asking asker question questions wish", "request"),
     ("told said heard", "reported, output or received"),
@@ -29,9 +29,10 @@ const RETIRED: [(&str, &str); 16] = [
 ];
 
 /// Names that cannot change: a required method of an exported trait, and another product's name.
-const KEPT: [&str; 2] = ["is_stranger", "ZooKeeper"];
+const EXEMPT_NAMES: [&str; 2] = ["is_stranger", "ZooKeeper"];
 
-const DEFINING: [&str; 9] = ["let", "mut", "fn", "struct", "enum", "trait", "type", "const", "mod"];
+const DEFINITION_KEYWORDS: [&str; 9] =
+    ["let", "mut", "fn", "struct", "enum", "trait", "type", "const", "mod"];
 
 /// Returns the identifiers and keywords of Rust source, without those in comments and literals.
 fn identifiers(source: &str) -> Vec<&str> {
@@ -77,17 +78,19 @@ fn replacement(identifier: &str) -> Option<&'static str> {
         snake_case.push(letter.to_ascii_lowercase());
         previous = letter;
     }
-    let of_word = |word| RETIRED.iter().find(|(retired, _)| retired.split(' ').any(|one| one == word));
-    snake_case.split('_').find_map(of_word).map(|(_, replacement)| *replacement)
+    let find_retired =
+        |word| RETIRED_WORDS.iter().find(|(retired, _)| retired.split(' ').any(|one| one == word));
+    snake_case.split('_').find_map(find_retired).map(|(_, replacement)| *replacement)
 }
 
 /// Returns the offending identifiers of one file.
 fn offenders<'a>(source: &'a str, exported: &BTreeSet<&str>) -> BTreeSet<&'a str> {
     let names = identifiers(source);
     let defined: BTreeSet<_> =
-        names.windows(2).filter(|pair| DEFINING.contains(&pair[0])).map(|pair| pair[1]).collect();
+        names.windows(2).filter(|pair| DEFINITION_KEYWORDS.contains(&pair[0])).map(|pair| pair[1]).collect();
     let distinct: BTreeSet<_> = names.into_iter().collect();
-    let is_allowed = |name: &str| KEPT.contains(&name) || exported.contains(name) && !defined.contains(name);
+    let is_allowed =
+        |name: &str| EXEMPT_NAMES.contains(&name) || exported.contains(name) && !defined.contains(name);
     distinct.into_iter().filter(|name| !is_allowed(name) && replacement(name).is_some()).collect()
 }
 
@@ -108,7 +111,7 @@ fn no_identifier_has_a_retired_word() {
         fs::read_to_string(paths::repository().join("tests/tests/together/first_exports.rs")).unwrap();
     let exported = identifiers(&exports).into_iter().collect();
     let mut files = Vec::new();
-    files_below(&paths::repository(), "rs", &mut files);
+    collect_files(&paths::repository(), "rs", &mut files);
     files.retain(|path| {
         !path.iter().any(|part| part == "former" || part == "former.rs" || part == "first_exports.rs")
     });

@@ -21,10 +21,10 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Returns the dependencies of the selected packages, each with the features it is built with.
-fn features(choice: &[&str]) -> BTreeSet<String> {
+fn features(package_flags: &[&str]) -> BTreeSet<String> {
     let mut tree = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     tree.current_dir(paths::repository()).args(["tree", "--locked", "--prefix", "none", "--no-dedupe"]);
-    tree.args(["--format", "{p} [{f}]", "--edges", "normal,build"]).args(choice);
+    tree.args(["--format", "{p} [{f}]", "--edges", "normal,build"]).args(package_flags);
     run("cargo tree", &mut tree).lines().map(str::to_owned).collect()
 }
 
@@ -35,11 +35,11 @@ fn every_build_has_one_set_of_features() {
         ["wal", "raft", "net", "net-client", "core", "core-coordinator", "core-shard", "bench", "tests"]
     {
         let package = &format!("chronik-{package}");
-        let alone = features(&["--package", package]);
-        let other: Vec<_> = alone.difference(&workspace).collect();
+        let package_features = features(&["--package", package]);
+        let mismatched: Vec<_> = package_features.difference(&workspace).collect();
         assert!(
-            other.is_empty(),
-            "-p {package} rebuilds these dependencies: {other:#?}\nlist their features in \
+            mismatched.is_empty(),
+            "-p {package} rebuilds these dependencies: {mismatched:#?}\nlist their features in \
              wal/features/Cargo.toml"
         );
     }
@@ -175,26 +175,28 @@ fn packages_work_outside_the_checkout() {
     );
     produce_and_consume(&root.join("usr/bin"), &root.join("etc/chronik/node.toml"));
 
-    let anywhere = directory.path().join("anywhere");
-    std::fs::create_dir(&anywhere).expect("the directory can be created");
+    let tarball_dir = directory.path().join("anywhere");
+    std::fs::create_dir(&tarball_dir).expect("the directory can be created");
     run(
         "tar",
-        Command::new("tar").arg("-xzf").arg(tarball).arg("--strip-components=1").current_dir(&anywhere),
+        Command::new("tar").arg("-xzf").arg(tarball).arg("--strip-components=1").current_dir(&tarball_dir),
     );
-    produce_and_consume(&anywhere.join("bin"), &anywhere.join("node.toml"));
-    let version =
-        run("chronik-bench", Command::new(anywhere.join("bin/chronik-bench")).env_clear().arg("--version"));
+    produce_and_consume(&tarball_dir.join("bin"), &tarball_dir.join("node.toml"));
+    let version = run(
+        "chronik-bench",
+        Command::new(tarball_dir.join("bin/chronik-bench")).env_clear().arg("--version"),
+    );
     assert!(version.starts_with("chronik-bench "), "{version}");
     let size = |path: &Path| std::fs::metadata(path).expect("the file exists").len();
     assert!(
-        size(&anywhere.join("bin/chronik-server")) < size(&server_binary()),
+        size(&tarball_dir.join("bin/chronik-server")) < size(&server_binary()),
         "the packaged binary must be stripped of debug information"
     );
     assert!(size(debug) > 0);
     for file in ["monitoring/alerts.yaml", "monitoring/dashboard.json"] {
         let source = size(&paths::repository().join("core/deploy").join(file));
         assert_eq!(
-            [size(&anywhere.join(file)), size(&root.join("usr/share/chronik").join(file))],
+            [size(&tarball_dir.join(file)), size(&root.join("usr/share/chronik").join(file))],
             [source; 2]
         );
     }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use chronik_net::codec::ErrorCode;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::records::batch;
 use chronik_tests::topics::create_replicated;
 use chronik_tests::{http, lock, report};
@@ -18,7 +18,7 @@ fn a_replicated_batch_needs_no_message_between_shards() {
     let mut cluster =
         Cluster::start_with("peer-shards", Options::default().shards(&[8, 8, 8]).fixed_leaders());
     create_replicated(&mut cluster.connect(1), "spread", PARTITIONS, &[]);
-    cluster.wait_in_sync("spread", FORM_TIMEOUT);
+    cluster.wait_in_sync("spread", FORMATION_TIMEOUT);
     let leaders: Vec<i32> = (0..PARTITIONS).map(|partition| cluster.leader("spread", partition)).collect();
     let mut connections: Vec<_> = leaders.iter().map(|leader| cluster.connect(*leader)).collect();
     let mut produce = || {

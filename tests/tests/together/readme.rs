@@ -29,7 +29,7 @@ fn with_local_server(line: &str) -> String {
 
 #[test]
 fn readme_is_short_and_begins_with_how_to_run_the_broker() {
-    let readme = Page::at("README.md");
+    let readme = Page::load("README.md");
     assert!(readme.text.lines().count() < LINES_MAX, "the README has {} lines", readme.text.lines().count());
     let blocks = readme.commands();
     assert_eq!(blocks[0], ["cargo run --release --bin chronik-server"]);
@@ -49,7 +49,7 @@ fn readme_is_short_and_begins_with_how_to_run_the_broker() {
 #[test]
 #[ignore = "needs kcat and curl: run tests/run-ignored"]
 fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
-    if !Toolchain::Kcat.ready() {
+    if !Toolchain::Kcat.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -63,16 +63,16 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     eventually("127.0.0.1:9092 answers", Duration::from_secs(20), is_listening);
 
     let shell = |line: &String| run(line, Command::new("sh").args(["-c", &with_local_server(line)]));
-    let first: Vec<String> = Page::at("README.md").commands()[1].iter().map(shell).collect();
+    let first: Vec<String> = Page::load("README.md").commands()[1].iter().map(shell).collect();
     assert_eq!(first.last().and_then(|output| output.lines().last()), Some("1000"), "{first:?}");
-    let pages = Page::at("core/docs/works-with.md").commands();
+    let pages = Page::load("core/docs/works-with.md").commands();
     let kcat = pages.iter().find(|block| block[0].starts_with("kcat")).expect("the page shows kcat");
     let outputs: Vec<String> = kcat.iter().map(shell).collect();
     assert!(outputs[0].contains("broker 1 at 127.0.0.1:9092"), "{}", outputs[0]);
     assert_eq!(outputs[2].trim(), "1000");
 
-    let monitoring = Page::at("core/docs/monitoring.md");
-    let operations = Page::at("core/docs/operations.md");
+    let monitoring = Page::load("core/docs/monitoring.md");
+    let operations = Page::load("core/docs/operations.md");
     let get = |url: &str| run(url, Command::new("curl").args(["--fail", "--silent", "--show-error", url]));
     let urls = operations.rows_after("## Watching a node");
     assert_eq!(urls.len(), 10);
@@ -98,7 +98,7 @@ fn three_nodes_start_and_are_inspected_as_the_page_shows() {
     let _machine = lock::machine_shared();
     let _ports = lock::acquire("default-ports");
     let directory = paths::scratch("readme-three");
-    let blocks = Page::at("core/docs/operations.md").commands();
+    let blocks = Page::load("core/docs/operations.md").commands();
     let starts = blocks.iter().find(|block| block.len() == 4 && block[1].starts_with(DOCUMENTED_SERVER_PATH));
     let starts = &starts.expect("the page shows three nodes")[1..];
     let start = |(number, line): (usize, &String)| {

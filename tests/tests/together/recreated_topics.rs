@@ -5,9 +5,10 @@ use chronik_net::codec::ApiKey;
 use chronik_tests::broker::Broker;
 use chronik_tests::lock;
 use chronik_tests::process::eventually;
-use chronik_tests::topics::{create, delete, text};
+use chronik_tests::topics::{create, delete, str_bytes};
 use chronik_tests::transactions::{
-    COMMITTED, GROUP, TIMEOUT, Writer, end_offset, fetch, find_coordinator, position,
+    GROUP_KEY_TYPE, READ_COMMITTED, TIMEOUT, TransactionalProducer, committed_offset, end_offset, fetch,
+    find_coordinator,
 };
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
@@ -18,11 +19,12 @@ fn recreate(broker: &Broker) {
 }
 
 /// Sends AddPartitionsToTxn, as a client with transaction version 1 does before its first write.
-fn add_partition(writer: &mut Writer) {
-    let topic = AddPartitionsToTxnTopic::default().with_name(text("orders").into()).with_partitions(vec![0]);
+fn add_partition(writer: &mut TransactionalProducer) {
+    let topic =
+        AddPartitionsToTxnTopic::default().with_name(str_bytes("orders").into()).with_partitions(vec![0]);
     let request = AddPartitionsToTxnRequest::default()
-        .with_v3_and_below_transactional_id(text(&writer.id).into())
-        .with_v3_and_below_producer_id(writer.producer.into())
+        .with_v3_and_below_transactional_id(str_bytes(&writer.transactional_id).into())
+        .with_v3_and_below_producer_id(writer.producer_id.into())
         .with_v3_and_below_producer_epoch(writer.epoch)
         .with_v3_and_below_topics(vec![topic]);
     eventually("the partition is added", TIMEOUT, || {
@@ -40,28 +42,28 @@ fn a_record_in_the_new_topic_gets_the_marker_of_its_transaction() {
     for (version, commits, restarts) in
         [(1, true, false), (1, false, true), (2, true, true), (2, false, false)]
     {
-        let mut writer = Writer::start(&broker, &format!("writer-{version}-{commits}"));
-        writer.version = version;
+        let mut writer = TransactionalProducer::start(&broker, &format!("writer-{version}-{commits}"));
+        writer.transaction_version = version;
         if version == 1 {
             add_partition(&mut writer);
         }
-        eventually("the old topic accepts a record", TIMEOUT, || writer.write("orders", "old") == 0);
+        eventually("the old topic accepts a record", TIMEOUT, || writer.produce("orders", "old") == 0);
         recreate(&broker);
         if version == 2 {
             // With transaction version 2, a partition accepts only sequence 0 from an unknown producer, as in
             // Kafka.
             writer.sequences.clear();
         }
-        eventually("the new topic accepts a record", TIMEOUT, || writer.write("orders", "new") == 0);
+        eventually("the new topic accepts a record", TIMEOUT, || writer.produce("orders", "new") == 0);
         if restarts {
             broker.kill();
             broker.restart();
             writer.connection = broker.connect();
             writer.connection.ensure_topic("orders");
         }
-        eventually("the transaction ends", TIMEOUT, || writer.end(commits) == 0);
+        eventually("the transaction ends", TIMEOUT, || writer.end_transaction(commits) == 0);
         let mut reader = broker.connect();
-        eventually("the marker arrives", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
+        eventually("the marker arrives", TIMEOUT, || end_offset(&mut reader, "orders", READ_COMMITTED) == 2);
         let aborted = if commits { vec![] } else { vec![0] };
         assert_eq!(fetch(&mut reader, "orders", 0, 0), (2, true, aborted), "version {version}");
     }
@@ -73,19 +75,19 @@ fn an_offset_of_the_old_topic_is_not_committed_for_the_new_one() {
     let mut broker = Broker::start("recreated-under-offsets");
     create(&mut broker.connect(), "orders", 1, &[]);
     create(&mut broker.connect(), "other", 1, &[]);
-    find_coordinator(&mut broker.connect(), GROUP, "readers");
-    let mut writer = Writer::start(&broker, "writer");
+    find_coordinator(&mut broker.connect(), GROUP_KEY_TYPE, "readers");
+    let mut writer = TransactionalProducer::start(&broker, "writer");
     for topic in ["orders", "other"] {
         eventually("TxnOffsetCommit succeeds", TIMEOUT, || writer.commit_offset("readers", topic, 7) == 0);
     }
     recreate(&broker);
-    assert_eq!(writer.end(true), 0);
+    assert_eq!(writer.end_transaction(true), 0);
     for _ in 0..2 {
         let mut reader = broker.connect();
         eventually("the offset of the other topic is committed", TIMEOUT, || {
-            position(&mut reader, "readers", "other", true) == (0, 7)
+            committed_offset(&mut reader, "readers", "other", true) == (0, 7)
         });
-        assert_eq!(position(&mut reader, "readers", "orders", true), (0, -1));
+        assert_eq!(committed_offset(&mut reader, "readers", "orders", true), (0, -1));
         broker.kill();
         broker.restart();
     }

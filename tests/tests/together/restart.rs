@@ -21,7 +21,7 @@ fn produce(broker: &Broker, topic: &str, values: std::ops::Range<usize>) {
     }
 }
 
-fn check(broker: &Broker, topic: &str, count: usize) {
+fn assert_records(broker: &Broker, topic: &str, count: usize) {
     let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
     let values: Vec<String> = read.iter().map(|r| String::from_utf8_lossy(&r.value).into_owned()).collect();
     let expected: Vec<String> = (0..count).map(|n| format!("{topic} {n}")).collect();
@@ -44,8 +44,8 @@ fn first_metadata_response_of_a_new_node_lists_that_node() {
             }
         };
         let response = connection.metadata_all().expect("a response");
-        let named: Vec<i32> = response.brokers.iter().map(|broker| broker.node_id).collect();
-        assert_eq!((named, response.controller_id), (vec![1], 1));
+        let broker_ids: Vec<i32> = response.brokers.iter().map(|broker| broker.node_id).collect();
+        assert_eq!((broker_ids, response.controller_id), (vec![1], 1));
     }
 }
 
@@ -63,18 +63,18 @@ fn signals_stop_the_broker_quickly_and_lose_nothing() {
             std::thread::scope(|scope| {
                 let poll = scope.spawn(move || waiting.fetch("kept", 0, 100, 30_000));
                 std::thread::sleep(Duration::from_millis(200));
-                let left = broker.stop(signal, STOP_TIMEOUT);
+                let stop_result = broker.stop(signal, STOP_TIMEOUT);
                 // The poll must end, either with a response or because the connection closes.
                 let _ = poll.join().expect("the client does not panic");
-                left
+                stop_result
             })
         };
         report(&format!("{name} took {elapsed:?}"));
         assert!(status.success(), "the broker exited with {status} after {name}");
         broker.restart();
-        check(&broker, "kept", 100);
+        assert_records(&broker, "kept", 100);
         produce(&broker, "kept", 100..110);
-        check(&broker, "kept", 110);
+        assert_records(&broker, "kept", 110);
     }
 }
 
@@ -94,12 +94,12 @@ fn topics_survive_many_restarts() {
         }
         broker.restart();
         for topic in TOPICS {
-            check(&broker, topic, (round + 1) * 20);
+            assert_records(&broker, topic, (round + 1) * 20);
         }
     }
-    let names = broker.connect().metadata_all().expect("metadata").topics;
+    let topics = broker.connect().metadata_all().expect("metadata").topics;
     assert!(
-        names.iter().filter(|topic| !topic.is_internal).count() == TOPICS.len(),
+        topics.iter().filter(|topic| !topic.is_internal).count() == TOPICS.len(),
         "no other topics may exist"
     );
 }
@@ -122,7 +122,7 @@ fn another_number_of_shards_keeps_every_record() {
         }
         broker.restart_with_shards(shards);
         for topic in TOPICS {
-            check(&broker, topic, written);
+            assert_records(&broker, topic, written);
         }
     }
 }
@@ -147,7 +147,7 @@ fn a_kill_while_the_shards_change_is_harmless() {
     }
     broker.restart();
     for topic in TOPICS {
-        check(&broker, topic, 50);
+        assert_records(&broker, topic, 50);
     }
 }
 

@@ -9,11 +9,11 @@ use std::path::PathBuf;
 
 use chronik_net::codec::modern::{ModernRequest, ModernResponse};
 use chronik_tests::broker::server_binary;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::groups::{FROM_START, ShareTestMember, init_share_group, join_heartbeat};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
+use chronik_tests::groups::{SHARE_RESET_EARLIEST, ShareTestMember, init_share_group, join_heartbeat};
 use chronik_tests::process::eventually;
-use chronik_tests::store::{TIERED, list_offset};
-use chronik_tests::topics::{alter_code, alter_group, create_replicated, create_replicated_code};
+use chronik_tests::store::{TIERED_TOPIC_CONFIGS, list_offset};
+use chronik_tests::topics::{alter_group, create_replicated, try_alter, try_create_replicated};
 use chronik_tests::workload::{self, Load};
 use chronik_tests::{lock, report};
 
@@ -33,7 +33,7 @@ fn offers_consumer_groups(cluster: &Cluster) -> bool {
 
 fn join_error(cluster: &Cluster, node: i32) -> i16 {
     let request = ModernRequest::ConsumerGroupHeartbeat(join_heartbeat("modern", "one", "load"));
-    match cluster.connect(node).send_modern_request(&request) {
+    match cluster.connect(node).call_group_api(&request) {
         ModernResponse::ConsumerGroupHeartbeat(response) => response.fault.code,
         other => panic!("{other:?}"),
     }
@@ -52,21 +52,26 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     let store =
         format!("[store]\nurl = {:?}\nupload_interval_ms = 300\n", cluster.directory().join("bucket"));
     (1..=3).for_each(|node| cluster.spawn_version(node, &older));
-    cluster.wait_formed(FORM_TIMEOUT);
-    let must_wait = !offers_consumer_groups(&cluster);
+    cluster.wait_formed(FORMATION_TIMEOUT);
+    let lacks_consumer_protocol = !offers_consumer_groups(&cluster);
     create_replicated(&mut cluster.connect(1), "load", 3, &[]);
     let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), "load", 3));
-    load.wait_group_stable(FORM_TIMEOUT);
+    load.wait_group_stable(FORMATION_TIMEOUT);
     // The third step restarts the only node that still runs the older version, so that an upgraded node
     // becomes the active controller.
     let steps = [(1, &newer), (2, &newer), (3, &older), (2, &older), (2, &newer), (3, &newer)];
     for (step, (node, version)) in steps.into_iter().enumerate() {
         if step > 0 {
-            assert_eq!(join_error(&cluster, 1) == UNSUPPORTED_VERSION, must_wait, "step {step}");
-            let cached = create_replicated_code(&mut cluster.connect(1), "cached", 1, -1, &CACHING);
-            assert_eq!(cached, INVALID_CONFIG, "step {step}");
-            let tiered = create_replicated_code(&mut cluster.connect(1), "tiered", 1, -1, &TIERED);
-            assert_eq!(tiered, INVALID_CONFIG, "step {step}");
+            assert_eq!(
+                join_error(&cluster, 1) == UNSUPPORTED_VERSION,
+                lacks_consumer_protocol,
+                "step {step}"
+            );
+            let caching_error = try_create_replicated(&mut cluster.connect(1), "cached", 1, -1, &CACHING);
+            assert_eq!(caching_error, INVALID_CONFIG, "step {step}");
+            let tiering_error =
+                try_create_replicated(&mut cluster.connect(1), "tiered", 1, -1, &TIERED_TOPIC_CONFIGS);
+            assert_eq!(tiering_error, INVALID_CONFIG, "step {step}");
         }
         cluster.stop(node);
         if (node, version) == (2, &older) {
@@ -77,28 +82,32 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
         }
         cluster.set_extra_config(node, if *version == newer { &store } else { "" });
         cluster.spawn_version(node, version);
-        cluster.wait_healthy(FORM_TIMEOUT);
-        for requested in 1..=3 {
-            create_replicated(&mut cluster.connect(requested), &format!("step-{step}-{requested}"), 1, &[]);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        for via_node in 1..=3 {
+            create_replicated(&mut cluster.connect(via_node), &format!("step-{step}-{via_node}"), 1, &[]);
         }
-        load.wait_progress("after a step", 300, FORM_TIMEOUT);
+        load.wait_progress("after a step", 300, FORMATION_TIMEOUT);
     }
-    eventually("a consumer joins", FORM_TIMEOUT, || (1..=3).any(|node| join_error(&cluster, node) == 0));
-    eventually("write caching can be set", FORM_TIMEOUT, || {
-        create_replicated_code(&mut cluster.connect(1), "cached", 1, -1, &CACHING) == 0
+    eventually("a consumer joins", FORMATION_TIMEOUT, || (1..=3).any(|node| join_error(&cluster, node) == 0));
+    eventually("write caching can be set", FORMATION_TIMEOUT, || {
+        try_create_replicated(&mut cluster.connect(1), "cached", 1, -1, &CACHING) == 0
     });
     let addresses = [1, 2, 3].map(|node| cluster.address(node));
-    alter_group(&mut cluster.connect(1), "load", &[FROM_START]);
+    alter_group(&mut cluster.connect(1), "load", &[SHARE_RESET_EARLIEST]);
     init_share_group(&addresses, "load", "load", 3);
     let leader = cluster.leader("load", 0);
     assert_eq!(
         ShareTestMember::new(&cluster.address(leader), "load", "one").fetch_until_acquired(5),
         [(0, 4, 1)]
     );
-    eventually("tiered storage can be enabled", FORM_TIMEOUT, || {
-        alter_code(&mut cluster.connect(1), "load", &[TIERED[0], TIERED[1], ("segment.ms", "1000")]) == 0
+    eventually("tiered storage can be enabled", FORMATION_TIMEOUT, || {
+        try_alter(
+            &mut cluster.connect(1),
+            "load",
+            &[TIERED_TOPIC_CONFIGS[0], TIERED_TOPIC_CONFIGS[1], ("segment.ms", "1000")],
+        ) == 0
     });
-    eventually("records of the older version are only in the store", FORM_TIMEOUT, || {
+    eventually("records of the older version are only in the store", FORMATION_TIMEOUT, || {
         list_offset(&mut cluster.connect(leader), "load", 0, -4).1 > 0
     });
     report(&format!("{:?}", load.finish(&addresses).assert_clean(1_800)));

@@ -34,7 +34,7 @@ fn write_lines(path: &Path) {
 #[test]
 #[ignore = "needs kcat: run tests/run-ignored"]
 fn a_million_lines_through_kcat() {
-    if !Toolchain::Kcat.ready() {
+    if !Toolchain::Kcat.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -56,7 +56,7 @@ fn a_million_lines_through_kcat() {
     consumer.args(["-C", "-t", "lines", "-p", "0", "-o", "beginning", "-e", "-q"]);
     let status = consumer.stdout(to).status().expect("kcat starts");
     assert!(status.success(), "kcat -C exited with {status}");
-    same_files(&input, &output);
+    assert_same_files(&input, &output);
     let listed = run("kcat -L", kcat(&subject).args(["-L", "-t", "lines"]));
     assert!(listed.contains("topic \"lines\" with 1 partitions"), "the topic is listed:\n{listed}");
 }
@@ -64,7 +64,7 @@ fn a_million_lines_through_kcat() {
 #[test]
 #[ignore = "needs Python: run tests/run-ignored"]
 fn a_million_lines_through_confluent_kafka() {
-    if !Toolchain::Python.ready() {
+    if !Toolchain::Python.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -81,7 +81,7 @@ fn kcat(subject: &BrokerUnderTest) -> Command {
     command
 }
 
-fn same_files(one: &Path, other: &Path) {
+fn assert_same_files(one: &Path, other: &Path) {
     let (one, other) = (std::fs::read(one).expect("readable"), std::fs::read(other).expect("readable"));
     assert_eq!(one.len(), other.len(), "the output must have the same size as the input");
     assert!(one == other, "the output must be identical to the input");

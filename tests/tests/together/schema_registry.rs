@@ -93,7 +93,7 @@ fn schema(field: &str) -> Value {
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn schemas_outlive_registry_and_broker() {
-    if !Toolchain::Registry.ready() {
+    if !Toolchain::Registry.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -111,11 +111,11 @@ fn schemas_outlive_registry_and_broker() {
     // The journal may have one more write at its end, which was in flight when the registry was killed.
     assert!(journal(&broker).starts_with(&before), "the broker has kept the journal");
 
-    let moved = super::mirror_topics::mirror_of("schema-mirror", &broker.address(), Default::default());
+    let mirror = super::mirror_topics::start_mirror("schema-mirror", &broker.address(), Default::default());
     for command in ["start old --topic .*", "promote --all"] {
-        super::mirror_topics::succeeds(&moved.address(), command);
+        super::mirror_topics::run_mirror_ok(&mirror.address(), command);
     }
-    let registry = Registry::start(&moved, directory.path().join("second.log"));
+    let registry = Registry::start(&mirror, directory.path().join("second.log"));
     for (id, field) in [(&first, "count"), (&other, "price")] {
         let found = registry.send("GET", &format!("/schemas/ids/{id}"), "");
         let text = found["schema"].as_str().expect("the schema is a string");

@@ -9,7 +9,9 @@ use std::process::Command;
 use chronik_tests::broker::server_binary;
 use chronik_tests::program::{java, run};
 use chronik_tests::secured::certificates::{Files, Validity, issue};
-use chronik_tests::secured::{CLIENT_SETUPS, ClientSecurity, Listener, Options, SecuredCluster, password_in};
+use chronik_tests::secured::{
+    CLIENT_SETUPS, ClientSecurity, Listener, Options, SecuredCluster, read_password,
+};
 use chronik_tests::{lock, toolchain::Toolchain};
 
 use super::transactions::{TXN_CLIENTS, TxnClient};
@@ -24,7 +26,7 @@ const PREFIXES: [&str; 7] = ["java-", "confluent", "aio", "kp", "go", "sarama", 
 fn every_client_authenticates_with_every_configuration_and_no_secret_leaks() {
     let _machine = lock::machine_shared();
     let (mut cluster, certificate) =
-        through_all("secured-clients", &Options::nodes(1).log("trace"), &CLIENT_SETUPS);
+        run_all_clients("secured-clients", &Options::nodes(1).log("trace"), &CLIENT_SETUPS);
     assert_no_secrets(&mut cluster, &certificate);
 }
 
@@ -32,22 +34,22 @@ fn every_client_authenticates_with_every_configuration_and_no_secret_leaks() {
 #[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
 fn every_client_connects_to_three_nodes_through_every_listener() {
     let _machine = lock::machine_exclusive();
-    through_all("secured-clients-three", &Options::nodes(3), &CLIENT_SETUPS[2..]);
+    run_all_clients("secured-clients-three", &Options::nodes(3), &CLIENT_SETUPS[2..]);
 }
 
-fn through_all(name: &str, options: &Options, setups: &[ClientSecurity]) -> (SecuredCluster, Files) {
-    let txn_producers: Vec<&TxnClient> =
-        TXN_CLIENTS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();
+fn run_all_clients(name: &str, options: &Options, setups: &[ClientSecurity]) -> (SecuredCluster, Files) {
+    let txn_clients: Vec<&TxnClient> =
+        TXN_CLIENTS.iter().filter(|(toolchain, ..)| toolchain.ensure_installed()).collect();
     let cluster = SecuredCluster::start(name, options);
-    let certificate = issue(&cluster.files(), cluster.directory(), USER.0, Validity::Valid);
+    let certificate = issue(&cluster.security_directory(), cluster.directory(), USER.0, Validity::Valid);
     cluster.add_user(USER.0, USER.1);
-    allow(&cluster);
+    grant_acls(&cluster);
     std::thread::scope(|scope| {
-        for (toolchain, scenario, program) in txn_producers {
+        for (toolchain, scenario, program) in txn_clients {
             let (cluster, certificate) = (&cluster, &certificate);
             scope.spawn(move || match toolchain {
-                Toolchain::Java => through_java(cluster, setups, certificate),
-                _ => with_every_setup(cluster, setups, certificate, scenario, program),
+                Toolchain::Java => run_java_client(cluster, setups, certificate),
+                _ => run_with_every_setup(cluster, setups, certificate, scenario, program),
             });
         }
     });
@@ -55,21 +57,22 @@ fn through_all(name: &str, options: &Options, setups: &[ClientSecurity]) -> (Sec
 }
 
 /// Grants the user and the certificate's principal exactly the permissions that the programs need.
-fn allow(cluster: &SecuredCluster) {
+fn grant_acls(cluster: &SecuredCluster) {
     let acl_command = format!("acl add --allow-principal User:{0} --allow-principal User:CN={0}", USER.0);
     cluster.run_ok("topic create moved --partitions 1 --config compression.type=gzip");
     cluster.run_ok(&format!("{acl_command} --operation Write --operation Read --topic moved"));
     // Consumers that join no group must still specify a group id.
     cluster.run_ok(&format!("{acl_command} --operation Read --group unused --prefixed"));
-    let each = |flag: &str| PREFIXES.map(|prefix| format!("{flag} {prefix}")).join(" ");
-    let (topics, groups, transactions) = (each("--topic"), each("--group"), each("--transactional-id"));
+    let prefix_flags = |flag: &str| PREFIXES.map(|prefix| format!("{flag} {prefix}")).join(" ");
+    let (topics, groups, transactions) =
+        (prefix_flags("--topic"), prefix_flags("--group"), prefix_flags("--transactional-id"));
     cluster.run_ok(&format!("{acl_command} --producer {topics} {transactions} --prefixed"));
     cluster.run_ok(&format!("{acl_command} --consumer {topics} {groups} --prefixed"));
     // The Java program deletes the topics that it has created.
     cluster.run_ok(&format!("{acl_command} --operation Delete --topic java- --prefixed"));
 }
 
-fn with_every_setup(
+fn run_with_every_setup(
     cluster: &SecuredCluster,
     setups: &[ClientSecurity],
     certificate: &Files,
@@ -85,7 +88,7 @@ fn with_every_setup(
 }
 
 /// Runs all configurations in one Java process, because starting a JVM takes longer than running them.
-fn through_java(cluster: &SecuredCluster, setups: &[ClientSecurity], certificate: &Files) {
+fn run_java_client(cluster: &SecuredCluster, setups: &[ClientSecurity], certificate: &Files) {
     let mut command = java();
     command.arg("ways");
     for setup in setups {
@@ -101,9 +104,9 @@ fn through_java(cluster: &SecuredCluster, setups: &[ClientSecurity], certificate
 /// Asserts that no password or key appears in the server log (even at trace level), in the node's responses,
 /// or in readable form on its disk.
 fn assert_no_secrets(cluster: &mut SecuredCluster, certificate: &Files) {
-    let files = cluster.files();
+    let files = cluster.security_directory();
     let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("a text file");
-    let mut secrets = vec![USER.1.to_owned(), password_in(&cluster.admin_properties())];
+    let mut secrets = vec![USER.1.to_owned(), read_password(&cluster.admin_properties())];
     for key in
         [&files.join("ca.key"), &files.join("admin.key"), &files.join("node-1/node.key"), &certificate.key]
     {
@@ -118,7 +121,7 @@ fn assert_no_secrets(cluster: &mut SecuredCluster, certificate: &Files) {
     {
         texts.push((path.to_owned(), cluster.admin_page(1, path)));
     }
-    if Toolchain::Java.ready() {
+    if Toolchain::Java.ensure_installed() {
         let mut configs = chronik_tests::program::java_class("org.apache.kafka.tools.ConfigCommand");
         configs.args(["--bootstrap-server", &cluster.address(1, Listener::SaslSsl), "--command-config"]);
         configs.arg(cluster.admin_properties()).args(["--entity-type", "brokers", "--entity-name", "1"]);

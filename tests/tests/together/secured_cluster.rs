@@ -6,7 +6,7 @@ use std::time::Duration;
 use chronik_tests::lock;
 use chronik_tests::process::eventually;
 use chronik_tests::secured::{
-    Listener, Load, Options, REAUTHENTICATING, SecuredCluster, certificates, command_as,
+    Listener, Load, Options, REAUTHENTICATING_PRODUCERS, SecuredCluster, certificates, command_as,
 };
 
 /// Time limit for a change to reach every node on a busy machine. It normally takes much less.
@@ -22,7 +22,8 @@ fn three_secured_nodes_restart_and_change_under_load() {
     let _machine = lock::machine_exclusive();
     let mut cluster = SecuredCluster::start("secured-cluster", &Options::nodes(3));
     cluster.add_user(USER.0, USER.1);
-    let ready = REAUTHENTICATING.into_iter().filter(|(_, toolchain, _)| toolchain.ready());
+    let ready =
+        REAUTHENTICATING_PRODUCERS.into_iter().filter(|(_, toolchain, _)| toolchain.ensure_installed());
     let mut loads: Vec<Load> = ready
         .map(|(topic, _, program)| {
             cluster.run_ok(&format!("topic create {topic} --partitions 1"));
@@ -39,24 +40,28 @@ fn three_secured_nodes_restart_and_change_under_load() {
         cluster.spawn(id);
         cluster.wait_healthy();
     }
-    new_certificates(&cluster);
+    renew_certificates(&cluster);
     wait_progress("all nodes have new certificates");
     check_acls_on_every_node(&cluster);
     wait_progress("after users and ACLs were changed");
     loads.into_iter().for_each(|load| load.finish(&cluster));
 }
 
-fn new_certificates(cluster: &SecuredCluster) {
+fn renew_certificates(cluster: &SecuredCluster) {
     for id in cluster.ids() {
-        certificates::renew(&cluster.files(), &cluster.files().join(format!("node-{id}")));
+        certificates::renew(
+            &cluster.security_directory(),
+            &cluster.security_directory().join(format!("node-{id}")),
+        );
         cluster.signal(id, libc::SIGHUP);
         eventually("the node shows its new certificate", PROPAGATION_TIMEOUT, || {
             let metrics = cluster.admin_page(id, "/metrics");
-            let left =
+            let remaining_seconds =
                 metrics.lines().filter(|line| line.starts_with("chronik_certificate_remaining_seconds{"));
-            let left: Vec<f64> = left.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
-            assert!(!left.is_empty(), "{metrics}");
-            left.iter().any(|seconds| *seconds <= DAY_S)
+            let remaining_seconds: Vec<f64> =
+                remaining_seconds.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
+            assert!(!remaining_seconds.is_empty(), "{metrics}");
+            remaining_seconds.iter().any(|seconds| *seconds <= DAY_S)
         });
     }
 }

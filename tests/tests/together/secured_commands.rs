@@ -5,7 +5,7 @@
 //! directory.
 
 use chronik_tests::lock;
-use chronik_tests::secured::{Options, SecuredCluster, command_as, password_in};
+use chronik_tests::secured::{Options, SecuredCluster, command_as, read_password};
 
 /// Functions that encode text as different editors save it: UTF-8 with a byte order mark and CRLF line
 /// endings, CR line endings, and UTF-16 as Windows PowerShell writes it.
@@ -22,7 +22,7 @@ fn files_are_read_as_any_editor_saves_them() {
     let _machine = lock::machine_shared();
     let mut cluster = SecuredCluster::start("saved-files", &Options::nodes(1));
     let home = cluster.directory().to_owned();
-    let files = [cluster.files().join("node-1/node.toml"), cluster.admin_properties()];
+    let files = [cluster.security_directory().join("node-1/node.toml"), cluster.admin_properties()];
     let texts = files.each_ref().map(|path| std::fs::read_to_string(path).unwrap());
     cluster.run_ok("topic create t --partitions 1");
     std::fs::write(home.join("records"), "one\n").unwrap();
@@ -43,7 +43,7 @@ fn files_are_read_as_any_editor_saves_them() {
             let output = command.env("HOME", &home).output().unwrap();
             assert!(output.status.success(), "editor {number}: {line}: {output:?}");
         }
-        assert_eq!(password_in(&home.join(format!("u{number}.properties"))), "a-secret");
+        assert_eq!(read_password(&home.join(format!("u{number}.properties"))), "a-secret");
     }
 }
 

@@ -26,7 +26,7 @@ fn three_secured_nodes_start_as_the_page_shows() {
         command.args(["-c", &script.replace("chronik-server", server)]).current_dir(directory.path());
         command.output().expect("sh starts")
     };
-    let blocks = Page::at("core/docs/security.md").commands();
+    let blocks = Page::load("core/docs/security.md").commands();
     let nodes =
         blocks.iter().find(|block| block[0].contains("security init")).expect("the page shows three nodes");
     assert!(nodes.len() <= 5, "the page must need at most five commands: {nodes:?}");

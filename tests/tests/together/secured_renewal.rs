@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use chronik_tests::lock;
-use chronik_tests::secured::{Load, Options, REAUTHENTICATING, SecuredCluster};
+use chronik_tests::secured::{Load, Options, REAUTHENTICATING_PRODUCERS, SecuredCluster};
 
 /// SASL session lifetime in milliseconds. Clients re-authenticate slightly earlier.
-const LIFETIME: &str = "4000";
+const SESSION_LIFETIME_MS: &str = "4000";
 /// Duration of the test, enough for two re-authentications on a slow machine.
 const DURATION: Duration = Duration::from_secs(12);
 const USER: (&str, &str) = ("sender", "secret-of-the-sender");
@@ -16,10 +16,11 @@ const USER: (&str, &str) = ("sender", "secret-of-the-sender");
 #[ignore = "needs Java, Go, Node and curl: run tests/run-ignored"]
 fn clients_reauthenticate_while_producing() {
     let _machine = lock::machine_exclusive();
-    let options = Options::nodes(1).kafka("connections.max.reauth.ms", LIFETIME);
+    let options = Options::nodes(1).kafka("connections.max.reauth.ms", SESSION_LIFETIME_MS);
     let cluster = SecuredCluster::start("secured-renewal", &options);
     cluster.add_user(USER.0, USER.1);
-    let ready = REAUTHENTICATING.into_iter().filter(|(_, toolchain, _)| toolchain.ready());
+    let ready =
+        REAUTHENTICATING_PRODUCERS.into_iter().filter(|(_, toolchain, _)| toolchain.ensure_installed());
     let mut loads: Vec<Load> = ready
         .map(|(topic, _, program)| {
             cluster.run_ok(&format!("topic create {topic} --partitions 1"));
@@ -33,8 +34,12 @@ fn clients_reauthenticate_while_producing() {
     while started.elapsed() < DURATION {
         loads.iter_mut().for_each(|load| load.wait_progress("while sessions expire"));
     }
-    let renewed = authentication_count(&cluster) - before;
-    assert!(renewed >= 2 * loads.len(), "only {renewed} re-authentications by {} clients", loads.len());
+    let reauthentications = authentication_count(&cluster) - before;
+    assert!(
+        reauthentications >= 2 * loads.len(),
+        "only {reauthentications} re-authentications by {} clients",
+        loads.len()
+    );
     loads.into_iter().for_each(|load| load.finish(&cluster));
 }
 

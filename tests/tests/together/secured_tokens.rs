@@ -13,13 +13,14 @@ use serde_json::{Value, json};
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn tokens_authenticate_clients_and_are_never_logged() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
     let provider = paths::scratch("token-provider");
     run("provider", java().arg("provider").arg(provider.path()));
-    let options = Options { tokens: Some(provider.path().to_owned()), ..Options::nodes(3).log("debug") };
+    let options =
+        Options { token_directory: Some(provider.path().to_owned()), ..Options::nodes(3).log("debug") };
     std::fs::write(provider.path().join("secret"), "known to all nodes, and to nobody else\n").unwrap();
     let cluster = SecuredCluster::start("secured-tokens", &options);
     for user in ["alice", "bob", "eve"] {
@@ -34,7 +35,7 @@ fn tokens_authenticate_clients_and_are_never_logged() {
     let text = run("tokens", CLIENT_SETUPS[0].configure(&mut command, &cluster, ("nobody", "nothing"), None));
 
     let login = text.lines().find(|line| line.starts_with("sasl.jaas.config=")).unwrap();
-    let list_by = |login: &str| {
+    let list_topics_with = |login: &str| {
         let (file, rest) = (
             provider.path().join("worker.properties"),
             std::fs::read_to_string(cluster.admin_properties()).unwrap(),
@@ -43,7 +44,8 @@ fn tokens_authenticate_clients_and_are_never_logged() {
         let output = command_as(&file, &["topic", "list"]).output().unwrap();
         (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     };
-    let (bad, good) = (list_by(&login.replace("password=\"", "password=\"x")), list_by(login));
+    let (bad, good) =
+        (list_topics_with(&login.replace("password=\"", "password=\"x")), list_topics_with(login));
     assert!(good.0 && good.1.contains("hers"), "{good:?}");
     assert!(!bad.0 && bad.1.contains("its HMAC is wrong"), "{bad:?}");
     let mut bench = std::process::Command::new(bench_binary());
@@ -55,9 +57,11 @@ fn tokens_authenticate_clients_and_are_never_logged() {
         logs.contains("its issuer (iss) is not the configured one")
             && logs.contains("delegation token created")
     );
-    let delegated = text.lines().find_map(|line| line.strip_prefix("secret ")).unwrap();
-    let signed = std::fs::read_to_string(provider.path().join("theirs")).unwrap();
-    assert!(!logs.contains(delegated) && !logs.contains(&signed) && !logs.contains("nobody else"));
+    let delegation_secret = text.lines().find_map(|line| line.strip_prefix("secret ")).unwrap();
+    let bearer_token = std::fs::read_to_string(provider.path().join("theirs")).unwrap();
+    assert!(
+        !logs.contains(delegation_secret) && !logs.contains(&bearer_token) && !logs.contains("nobody else")
+    );
 }
 
 #[test]
@@ -75,7 +79,8 @@ fn a_token_of_100_kb_is_accepted_and_a_subject_is_logged_as_text() {
     jwk.common.key_id = Some("k".to_owned());
     write("keys.json", &json!({ "keys": [jwk] }).to_string());
     write("secret", "a secret that only the nodes of this test share\n");
-    let options = Options { tokens: Some(provider.path().to_owned()), consoles: true, ..Options::nodes(1) };
+    let options =
+        Options { token_directory: Some(provider.path().to_owned()), consoles: true, ..Options::nodes(1) };
     let cluster = SecuredCluster::start("long-token", &options);
 
     let list_as = |subject: &str, groups: Value| {
@@ -99,10 +104,12 @@ fn a_token_of_100_kb_is_accepted_and_a_subject_is_logged_as_text() {
         assert!(output.status.success(), "{output:?}");
     };
     list_as("alice", json!("g".repeat(77_000)));
-    let (browser, token) =
-        (Browser::of(|| cluster.log(1)), std::fs::read_to_string(provider.path().join("token")).unwrap());
+    let (browser, token) = (
+        Browser::from_log(|| cluster.log(1)),
+        std::fs::read_to_string(provider.path().join("token")).unwrap(),
+    );
     browser.post("/login", &[("bearer", &token.replace('.', ".x"))]).expect(403, "is not valid");
-    browser.logged_in_with(&[("bearer", &token)]).get("/topics").expect(200, "User:alice");
+    browser.log_in_with(&[("bearer", &token)]).get("/topics").expect(200, "User:alice");
     // `topic list` also requests the quorum's state, which is denied and logged.
     list_as("eve\u{202e}", Value::Null);
     let log = cluster.log(1);

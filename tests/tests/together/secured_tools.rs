@@ -9,7 +9,7 @@ use chronik_tests::{lock, toolchain::Toolchain};
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_tools_administer_the_node_and_untrusted_clients_are_rejected() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -20,15 +20,15 @@ fn kafka_tools_administer_the_node_and_untrusted_clients_are_rejected() {
             tools.arg("security-tools").arg(cluster.address(1, Listener::SaslSsl));
             run("security-tools", tools.arg(cluster.admin_properties()));
         });
-        scope.spawn(|| rejections(&cluster));
+        scope.spawn(|| check_rejections(&cluster));
     });
 }
 
-fn rejections(cluster: &SecuredCluster) {
+fn check_rejections(cluster: &SecuredCluster) {
     let (directory, untrusted_directory) = (cluster.directory(), cluster.directory().join("strange"));
     create_ca(&untrusted_directory);
     let untrusted = issue(&untrusted_directory, directory, "stranger", Validity::Valid);
-    let expired = issue(&cluster.files(), directory, "expired", Validity::Expired);
+    let expired = issue(&cluster.security_directory(), directory, "expired", Validity::Expired);
     let mut command = java();
     command.arg("refusals");
     for listener in [Listener::SaslSsl, Listener::SaslPlaintext, Listener::Mtls] {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{self, Broker};
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::process::eventually;
 use chronik_tests::program::java_class;
 use chronik_tests::records::{batch, read_all};
@@ -16,7 +16,7 @@ use chronik_tests::{http, lock};
 
 use crate::client_java::dump;
 
-const REUSED: &str = "chronik_segments_reused_total";
+const REUSED_METRIC: &str = "chronik_segments_reused_total";
 const VALUE_BYTES: usize = 300_000;
 /// Number of values to delete. Together they exceed the smallest file size that the segment pool accepts.
 const DELETED_COUNT: usize = 70;
@@ -29,7 +29,7 @@ fn value(word: &str, number: usize) -> Vec<u8> {
 
 fn produce(connection: &mut Connection, topic: &str, numbers: std::ops::Range<usize>) {
     for number in numbers {
-        eventually("the batch is accepted", FORM_TIMEOUT, || {
+        eventually("the batch is accepted", FORMATION_TIMEOUT, || {
             let records = batch(&[value(topic, number)]);
             connection.produce(topic, 0, records).expect("a response").error == ErrorCode::None
         });
@@ -47,7 +47,7 @@ fn delete_and_wait(connection: &mut Connection, topic: &str) {
     std::thread::sleep(Duration::from_millis(2_500));
 }
 
-fn with_deleted_topic(options: broker::Options) -> Broker {
+fn start_with_deleted_topic(options: broker::Options) -> Broker {
     let broker = Broker::start_with("segment-pool", options.shards(1));
     let mut connection = broker.connect();
     create(&mut connection, "old", 1, &[]);
@@ -64,12 +64,12 @@ fn with_deleted_topic(options: broker::Options) -> Broker {
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_dump_log_shows_no_deleted_record_of_a_reused_file() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
-    let mut broker = with_deleted_topic(broker::Options::default());
-    assert_eq!(http::metric(&broker.admin_address(), REUSED), 1.0);
+    let mut broker = start_with_deleted_topic(broker::Options::default());
+    assert_eq!(http::metric(&broker.admin_address(), REUSED_METRIC), 1.0);
     let segment = broker.first_segment("new", 0);
     let mut live = java_class("org.apache.kafka.tools.DumpLogSegments");
     let live = live.arg("--files").arg(&segment).output().expect("kafka-dump-log runs");
@@ -82,8 +82,8 @@ fn kafka_dump_log_shows_no_deleted_record_of_a_reused_file() {
 #[ignore = "slow: run tests/run-ignored"]
 fn a_pool_of_size_zero_keeps_nothing() {
     let _machine = lock::machine_shared();
-    let broker = with_deleted_topic(broker::Options::default().argument("--segment-pool=0"));
-    assert_eq!(http::metric(&broker.admin_address(), REUSED), 0.0);
+    let broker = start_with_deleted_topic(broker::Options::default().argument("--segment-pool=0"));
+    assert_eq!(http::metric(&broker.admin_address(), REUSED_METRIC), 0.0);
     assert!(!broker.data_dir().join("data/segment.pool-delete").exists());
 }
 
@@ -93,7 +93,7 @@ fn reused_files_survive_kills_and_are_read_on_every_runtime() {
     let mut cluster = Cluster::start_with("segment-pool", Options::default().every_runtime());
     let leader = |cluster: &Cluster, topic: &str| {
         let mut id = 0;
-        eventually("the partition has a leader", FORM_TIMEOUT, || {
+        eventually("the partition has a leader", FORMATION_TIMEOUT, || {
             id = id % 3 + 1;
             cluster.connect(id).fetch(topic, 0, 0, 0).is_ok_and(|response| response.error == ErrorCode::None)
         });
@@ -107,14 +107,14 @@ fn reused_files_survive_kills_and_are_read_on_every_runtime() {
     delete_and_wait(&mut cluster.connect(1), "old");
     create_replicated(&mut cluster.connect(1), "new", 1, &[("write.caching", "true")]);
     produce(&mut cluster.connect(leader(&cluster, "new")), "new", 0..40);
-    eventually("every node reuses a file", FORM_TIMEOUT, || sum(&cluster, REUSED) == 3.0);
+    eventually("every node reuses a file", FORMATION_TIMEOUT, || sum(&cluster, REUSED_METRIC) == 3.0);
     (1..=3).for_each(|id| cluster.kill(id));
     (1..=3).for_each(|id| cluster.spawn(id));
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
     produce(&mut cluster.connect(leader(&cluster, "new")), "new", 40..50);
     for id in 1..=3 {
-        let mut connection = cluster.connect(id).in_rack("any");
-        eventually("the replica has all records", FORM_TIMEOUT, || {
+        let mut connection = cluster.connect(id).with_rack("any");
+        eventually("the replica has all records", FORMATION_TIMEOUT, || {
             connection.fetch("new", 0, 49, 0).is_ok_and(|response| response.high_watermark == 50)
         });
         // The third read fills the page cache and is served from it.
@@ -133,7 +133,7 @@ fn a_slow_reader_gets_its_records_while_their_file_is_deleted_and_offered_for_re
     (0..4).for_each(|_| assert_holds(&mut connection, "old", DELETED_COUNT));
     assert!(http::metric(&broker.admin_address(), "chronik_read_ahead_bytes_total") > 0.0);
     let mut slow = broker.connect();
-    let request = slow.fetch_send("old", 0, 0, 0).expect("sent");
+    let request = slow.send_fetch("old", 0, 0, 0).expect("sent");
     slow.stream().peek(&mut [0]).expect("the response begins");
     delete_and_wait(&mut connection, "old");
     create(&mut connection, "new", 1, &[]);

@@ -7,20 +7,21 @@ use std::process::Command;
 use std::time::Duration;
 
 use chronik_tests::broker::{self, Broker, server_binary};
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::loopdisk::LoopDisk;
 use chronik_tests::records::batch;
 use chronik_tests::{http, lock};
 
 /// Returns the exit code and all output of a command.
-fn outcome(command: &mut Command) -> (Option<i32>, String) {
+fn run_command(command: &mut Command) -> (Option<i32>, String) {
     let output = command.output().unwrap();
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
 fn assert_fails(cluster: &Cluster, arguments: &str, expected: &str) {
-    let (code, text) =
-        outcome(Command::new(server_binary()).args(arguments.split(' ')).args(["-b", &cluster.address(1)]));
+    let (code, text) = run_command(
+        Command::new(server_binary()).args(arguments.split(' ')).args(["-b", &cluster.address(1)]),
+    );
     assert!(code == Some(1) && text.contains(expected), "{arguments}: {code:?}: {text}");
 }
 
@@ -40,13 +41,13 @@ fn scrub_finds_corruption_and_one_intact_copy_repairs_it() {
     let mut cluster =
         Cluster::start_with("scrub", Options::default().kafka("log.scrub.bytes.per.second", "0"));
     cluster.expect_in_log("reading a segment failed");
-    cluster.command("topic create orders --partitions 1 --config segment.bytes=1048576");
+    cluster.run_command("topic create orders --partitions 1 --config segment.bytes=1048576");
     // Each record fills a segment.
     let value = "x".repeat(600_000);
     (0..5).for_each(|_| drop(cluster.produce("orders", 0, &[&value])));
-    cluster.wait("the records are in the files", FORM_TIMEOUT, |cluster| {
+    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
         (1..=3).all(|node| segment(cluster, node, 4).exists())
-            && cluster.command("topic scrub orders").contains("is intact: verified 8.")
+            && cluster.run_command("topic scrub orders").contains("is intact: verified 8.")
     });
     let intact = [0, 1, 2, 3].map(|offset| fs::read(segment(&cluster, 1, offset)).unwrap());
 
@@ -54,16 +55,16 @@ fn scrub_finds_corruption_and_one_intact_copy_repairs_it() {
     fs::remove_file(segment(&cluster, 2, 2)).unwrap();
     fs::write(segment(&cluster, 3, 3), "").unwrap();
     assert_fails(&cluster, "topic scrub orders", "has 3 problem(s)");
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
 
     (1..=3).for_each(|node| flip_bit(&segment(&cluster, node, 0)));
     assert_fails(&cluster, "topic scrub orders", "node 2, orders-0: ");
-    cluster.wait("the last copies are kept and reported", FORM_TIMEOUT, |cluster| {
+    cluster.wait("the last copies are kept and reported", FORMATION_TIMEOUT, |cluster| {
         cluster.health(2).is_some_and(|health| health.body["conditions"][0]["name"] == "segment_unrepairable")
     });
     assert_fails(&cluster, "cluster health", "cannot be repaired: orders-0");
     flip_bit(&segment(&cluster, 3, 0));
-    cluster.wait_healthy(FORM_TIMEOUT);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
 
     for node in 1..=3 {
         assert!([0, 1, 2, 3].map(|offset| fs::read(segment(&cluster, node, offset)).unwrap()) == intact);
@@ -72,8 +73,11 @@ fn scrub_finds_corruption_and_one_intact_copy_repairs_it() {
     cluster.kill(3);
     assert_fails(&cluster, "topic scrub orders", "node 3 was not verified");
     cluster.restart(3);
-    cluster.wait_healthy(FORM_TIMEOUT);
-    assert_eq!(cluster.command("consume orders --from beginning --until-end --format %o").lines().count(), 5);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(
+        cluster.run_command("consume orders --from beginning --until-end --format %o").lines().count(),
+        5
+    );
 }
 
 #[test]
@@ -96,10 +100,10 @@ fn no_record_is_lost_if_the_only_active_segment_is_removed_or_replaced_by_a_copy
         connection.ensure_topic("other");
         let value = "x".repeat(20_000);
         assert!((0..20_000).any(|_| connection.produce("other", 0, batch(&[&value])).is_err()));
-        assert!(broker.wait_for_failed_start(FORM_TIMEOUT).1.contains("removed or replaced the file"));
+        assert!(broker.wait_for_failed_start(FORMATION_TIMEOUT).1.contains("removed or replaced the file"));
         broker.restart();
         let arguments = ["consume", "orders", "--from", "beginning", "--until-end", "-b", &broker.address()];
-        assert!(outcome(Command::new(server_binary()).args(arguments)).1.starts_with("before\nafter\n"));
+        assert!(run_command(Command::new(server_binary()).args(arguments)).1.starts_with("before\nafter\n"));
     }
 }
 
@@ -111,9 +115,12 @@ fn no_record_is_acknowledged_into_a_wal_that_was_replaced_by_a_copy() {
     connection.ensure_topic("orders");
     connection.produce("orders", 0, batch(&["before"])).unwrap();
     let script = "for file in wal/0/*.wal; do cp $file copy && mv copy $file; done";
-    assert_eq!(outcome(Command::new("sh").args(["-c", script]).current_dir(broker.data_dir())).0, Some(0));
+    assert_eq!(
+        run_command(Command::new("sh").args(["-c", script]).current_dir(broker.data_dir())).0,
+        Some(0)
+    );
     assert!(connection.produce("orders", 0, batch(&["after"])).is_err());
-    assert!(broker.wait_for_failed_start(FORM_TIMEOUT).1.contains("removed or replaced the file"));
+    assert!(broker.wait_for_failed_start(FORMATION_TIMEOUT).1.contains("removed or replaced the file"));
 }
 
 #[test]
@@ -124,21 +131,21 @@ fn a_shard_that_hangs_in_its_write_cache_loses_its_clients_and_the_node_its_lead
     let options = Options::default().shards(&[2, 1, 1]).data_dir(1, &disk.path().join("data"));
     let mut cluster = Cluster::start_with("frozen-cache", options);
     cluster.expect_in_log("a disk operation does not complete");
-    cluster.command("topic create orders --partitions 6 --config write.caching=true");
-    let led_by_first = |cluster: &Cluster, node| {
+    cluster.run_command("topic create orders --partitions 6 --config write.caching=true");
+    let partitions_led_by_node_1 = |cluster: &Cluster, node| {
         let leaders = cluster.view(node)?.leaders("orders")?;
         Some(Vec::from_iter(leaders.into_iter().filter(|(_, leader)| *leader == 1).map(|(index, _)| index)))
     };
-    cluster.wait("the node leads and has its caches", FORM_TIMEOUT, |cluster| {
+    cluster.wait("the node leads and has its caches", FORMATION_TIMEOUT, |cluster| {
         (0..2).all(|shard| cluster.data_dir(1).join(format!("wal/{shard}/write-cache.used")).exists())
-            && led_by_first(cluster, 1).is_some_and(|led| led.len() == 2)
+            && partitions_led_by_node_1(cluster, 1).is_some_and(|led| led.len() == 2)
     });
     (0..6).for_each(|partition| drop(cluster.produce("orders", partition, &["before"])));
-    let (led, mut connection) = (led_by_first(&cluster, 1).unwrap(), cluster.connect(1));
+    let (led, mut connection) = (partitions_led_by_node_1(&cluster, 1).unwrap(), cluster.connect(1));
 
     let frozen = disk.freeze();
     for partition in led {
-        connection.produce_send("orders", partition, batch(&["unacknowledged"])).unwrap();
+        connection.send_produce("orders", partition, batch(&["unacknowledged"])).unwrap();
     }
     assert!(connection.closes_within(Duration::from_secs(15)));
     // The other shard notices the fault only when it writes.
@@ -147,11 +154,15 @@ fn a_shard_that_hangs_in_its_write_cache_loses_its_clients_and_the_node_its_lead
             cluster.connect(node).produce("orders", partition, batch(&["during"])).unwrap();
         }
     }
-    cluster
-        .wait("the other nodes lead", FORM_TIMEOUT, |cluster| led_by_first(cluster, 2) == Some(Vec::new()));
+    cluster.wait("the other nodes lead", FORMATION_TIMEOUT, |cluster| {
+        partitions_led_by_node_1(cluster, 2) == Some(Vec::new())
+    });
     drop(frozen);
-    cluster.wait_healthy(FORM_TIMEOUT);
-    assert_eq!(cluster.command("consume orders --from beginning --until-end").matches("before").count(), 6);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(
+        cluster.run_command("consume orders --from beginning --until-end").matches("before").count(),
+        6
+    );
 }
 
 #[test]
@@ -160,15 +171,15 @@ fn ping_succeeds_only_while_the_selected_node_accepts_clients() {
     let mut cluster = Cluster::prepare("ping", Options::default());
     let ping = |cluster: &Cluster| {
         let variables = [("CHRONIK_ADMIN", cluster.admin_address(1)), ("CHRONIK_KAFKA", cluster.address(1))];
-        outcome(Command::new(server_binary()).arg("ping").envs(variables)).0
+        run_command(Command::new(server_binary()).arg("ping").envs(variables)).0
     };
     cluster.spawn(1);
-    cluster.wait("the node waits for its peers", FORM_TIMEOUT, |cluster| cluster.health(1).is_some());
+    cluster.wait("the node waits for its peers", FORMATION_TIMEOUT, |cluster| cluster.health(1).is_some());
     assert_eq!(ping(&cluster), Some(1));
     cluster.spawn(2);
     cluster.spawn(3);
-    cluster.wait_formed(FORM_TIMEOUT);
-    cluster.wait("ping succeeds", FORM_TIMEOUT, |cluster| ping(cluster) == Some(0));
+    cluster.wait_formed(FORMATION_TIMEOUT);
+    cluster.wait("ping succeeds", FORMATION_TIMEOUT, |cluster| ping(cluster) == Some(0));
     cluster.pause(1);
     assert_eq!(ping(&cluster), Some(1));
     cluster.kill(1);

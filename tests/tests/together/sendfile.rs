@@ -23,7 +23,7 @@ fn written_bytes(broker: &mut Broker) -> usize {
 }
 
 /// Starts a node on `host` and stores a backlog that is only in the partition's files.
-fn with_backlog(host: &'static str) -> Broker {
+fn prepare_backlog(host: &'static str) -> Broker {
     let mut broker = Broker::start_with("sendfile", Options { host, ..Options::default() });
     let mut connection = broker.connect();
     connection.ensure_topic(TOPIC);
@@ -37,7 +37,7 @@ fn with_backlog(host: &'static str) -> Broker {
 
 /// Restarts the node, reads and verifies the backlog, and returns how many bytes were sent with `sendfile`.
 fn read_backlog(broker: &mut Broker, runtime: Runtime) -> usize {
-    broker.restart_on(runtime);
+    broker.restart_with_runtime(runtime);
     // Puts the segment into the page cache.
     std::fs::read(broker.first_segment(TOPIC, 0)).unwrap();
     let mut connection = broker.connect();
@@ -61,7 +61,7 @@ fn read_backlog(broker: &mut Broker, runtime: Runtime) -> usize {
 fn a_consumer_at_another_address_is_served_by_sendfile_on_every_runtime() {
     let _machine = lock::machine_shared();
     // Connections to this address come from 127.0.0.1, so the broker treats the client as remote.
-    let mut broker = with_backlog("127.0.0.2");
+    let mut broker = prepare_backlog("127.0.0.2");
     for runtime in [Runtime::Ring, Runtime::Epoll, Runtime::Glommio] {
         let sent = read_backlog(&mut broker, runtime);
         assert!(sent > BACKLOG_BYTES / 5, "{runtime:?}: only {sent} bytes were sent with sendfile");
@@ -71,7 +71,7 @@ fn a_consumer_at_another_address_is_served_by_sendfile_on_every_runtime() {
 #[test]
 fn a_consumer_on_the_same_host_gets_copies() {
     let _machine = lock::machine_shared();
-    let mut broker = with_backlog("127.0.0.1");
+    let mut broker = prepare_backlog("127.0.0.1");
     // `sendfile` would show in every run, and a stray file write only in some.
     let sent = (0..3).map(|_| read_backlog(&mut broker, Runtime::Ring)).min().unwrap();
     assert!(sent < RECORD_BYTES, "{sent} bytes were sent with sendfile");

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use chronik_tests::broker::{Broker, server_binary};
-use chronik_tests::groups::{ACCEPT, FROM_START, RELEASE, ShareTestMember, init_share_group};
+use chronik_tests::groups::{ACCEPT, RELEASE, SHARE_RESET_EARLIEST, ShareTestMember, init_share_group};
 use chronik_tests::program::run;
 use chronik_tests::topics::alter_group;
 use chronik_tests::{lock, paths, records, stored};
@@ -13,7 +13,7 @@ use chronik_tests::{lock, paths, records, stored};
 use crate::group_records::{CONFIGS, create_groups, create_topics};
 
 /// The first version that supports these groups.
-const COMMIT: &str = "04d62b0";
+const FIXTURE_COMMIT: &str = "04d62b0";
 
 fn broker(data_dir: &Path) -> Broker {
     let options = CONFIGS.iter().fold(stored::options(), |options, (name, value)| options.kafka(name, value));
@@ -27,21 +27,21 @@ fn on_demand_writes_the_fixture() {
     let broker = broker(&directory.path().join("chronik-data"));
     let mut connection = broker.connect();
     create_topics(&mut connection);
-    create_groups("stored", |request| connection.send_modern_request(request));
+    create_groups("stored", |request| connection.call_group_api(request));
     connection.produce("t", 0, records::batch(&["job"; 10])).expect("a response");
-    alter_group(&mut connection, "t", &[FROM_START, ("share.delivery.count.limit", "2")]);
+    alter_group(&mut connection, "t", &[SHARE_RESET_EARLIEST, ("share.delivery.count.limit", "2")]);
     init_share_group(&[broker.address()], "t", "t", 4);
     let mut member = ShareTestMember::new(&broker.address(), "t", "one");
     member.fetch_until_acquired(8);
     assert_eq!(member.acknowledge(&[(0, 1, ACCEPT), (2, 2, RELEASE), (3, 5, ACCEPT)]), 0);
-    stored::save_fixture(COMMIT, broker);
+    stored::save_fixture(FIXTURE_COMMIT, broker);
 }
 
 #[test]
 fn groups_stored_by_an_earlier_version_keep_working() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-groups");
-    let broker = broker(&stored::unpack(COMMIT, directory.path()));
+    let broker = broker(&stored::unpack(FIXTURE_COMMIT, directory.path()));
     let run_ok = |line: &str| {
         run(
             line,

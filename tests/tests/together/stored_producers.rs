@@ -9,7 +9,9 @@ use chronik_tests::broker::Broker;
 use chronik_tests::process::eventually;
 use chronik_tests::records::{idempotent_batch, now_ms};
 use chronik_tests::topics::{create, delete_records};
-use chronik_tests::transactions::{COMMITTED, TIMEOUT, UNCOMMITTED, Writer, end_offset, fetch};
+use chronik_tests::transactions::{
+    READ_COMMITTED, READ_UNCOMMITTED, TIMEOUT, TransactionalProducer, end_offset, fetch,
+};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, paths, stored};
 use chronik_wal::batch::batches;
@@ -17,10 +19,10 @@ use chronik_wal::records::BatchBuilder;
 
 /// The commit of the release, and the first commit whose producer state has entries for transaction markers
 /// and producer activity.
-const COMMITS: [&str; 2] = ["1c3fe91", "04c0a9a"];
+const FIXTURE_COMMITS: [&str; 2] = ["1c3fe91", "04c0a9a"];
 
 /// Sends the first batch of a producer to `orders`; returns its offset.
-fn first_batch(connection: &mut Connection, producer: i64) -> i64 {
+fn produce_first_batch(connection: &mut Connection, producer: i64) -> i64 {
     let response =
         connection.produce("orders", 0, idempotent_batch(producer, 0, 0, &["v"])).expect("a response");
     assert_eq!(response.error, ErrorCode::None);
@@ -28,31 +30,37 @@ fn first_batch(connection: &mut Connection, producer: i64) -> i64 {
 }
 
 /// Returns the base offset and record count of each batch.
-fn shape(bytes: &[u8]) -> Vec<(i64, i64)> {
+fn offsets_and_counts(bytes: &[u8]) -> Vec<(i64, i64)> {
     batches(bytes).flatten().map(|(info, _)| (info.base_offset.0, i64::from(info.record_count))).collect()
 }
 
 #[test]
 fn stored_producers_and_compacted_logs_open_intact() {
     let _machine = lock::machine_shared();
-    COMMITS.into_iter().for_each(assert_opens_intact);
+    FIXTURE_COMMITS.into_iter().for_each(assert_opens_intact);
 }
 
 fn assert_opens_intact(commit: &str) {
     let directory = paths::scratch("stored-producers");
-    let mut broker = stored::open(commit, directory.path());
+    let mut broker = stored::start_broker(commit, directory.path());
     for _ in 0..2 {
         let mut reader = broker.connect();
         ["orders", "keyed"].into_iter().for_each(|topic| reader.ensure_topic(topic));
-        assert_eq!([1_000, 1_001].map(|producer| first_batch(&mut reader, producer)), [0, 4], "retries");
-        assert_eq!(end_offset(&mut reader, "orders", UNCOMMITTED), 7);
-        let (stable, has_records, aborted) = fetch(&mut reader, "orders", 2, 0);
-        assert_eq!((stable, has_records, aborted.len()), (7, true, 1));
+        assert_eq!(
+            [1_000, 1_001].map(|producer| produce_first_batch(&mut reader, producer)),
+            [0, 4],
+            "retries"
+        );
+        assert_eq!(end_offset(&mut reader, "orders", READ_UNCOMMITTED), 7);
+        let (last_stable_offset, has_records, aborted) = fetch(&mut reader, "orders", 2, 0);
+        assert_eq!((last_stable_offset, has_records, aborted.len()), (7, true, 1));
         assert!(aborted[0] <= 2, "the aborted transaction spans the log start: {aborted:?}");
 
-        let on_disk = shape(&std::fs::read(broker.first_segment("keyed", 0)).expect("the segment"));
+        let on_disk =
+            offsets_and_counts(&std::fs::read(broker.first_segment("keyed", 0)).expect("the segment"));
         assert!(on_disk.iter().any(|(_, records)| *records == 0), "{on_disk:?}");
-        let fetched = shape(&reader.fetch("keyed", 0, 0, 0).expect("a response").records.concat());
+        let fetched =
+            offsets_and_counts(&reader.fetch("keyed", 0, 0, 0).expect("a response").records.concat());
         assert_eq!(fetched[..2], [(3, 1), (7, 1)]);
         broker.kill();
         broker.restart();
@@ -66,15 +74,22 @@ fn on_demand_writes_the_producers() {
     let broker = Broker::start_with("stored-producers", options);
     let mut connection = broker.connect();
     create(&mut connection, "orders", 1, &[]);
-    let mut writer = Writer::start(&broker, "writer");
+    let mut writer = TransactionalProducer::start(&broker, "writer");
     // Offsets 0 and 4 are from idempotent producers. Offsets 1 and 2 are aborted by the marker at 3, and
     // offset 5 is committed by the marker at 6.
-    first_batch(&mut connection, 1_000);
-    assert_eq!([writer.write("orders", "1"), writer.write("orders", "2"), writer.end(false)], [0; 3]);
-    eventually("the marker is written", TIMEOUT, || end_offset(&mut connection, "orders", COMMITTED) == 4);
-    first_batch(&mut connection, 1_001);
-    assert_eq!([writer.write("orders", "5"), writer.end(true)], [0; 2]);
-    eventually("the marker is written", TIMEOUT, || end_offset(&mut connection, "orders", COMMITTED) == 7);
+    produce_first_batch(&mut connection, 1_000);
+    assert_eq!(
+        [writer.produce("orders", "1"), writer.produce("orders", "2"), writer.end_transaction(false)],
+        [0; 3]
+    );
+    eventually("the marker is written", TIMEOUT, || {
+        end_offset(&mut connection, "orders", READ_COMMITTED) == 4
+    });
+    produce_first_batch(&mut connection, 1_001);
+    assert_eq!([writer.produce("orders", "5"), writer.end_transaction(true)], [0; 2]);
+    eventually("the marker is written", TIMEOUT, || {
+        end_offset(&mut connection, "orders", READ_COMMITTED) == 7
+    });
     delete_records(&mut connection, "orders", 2);
 
     let configs =
@@ -91,5 +106,5 @@ fn on_demand_writes_the_producers() {
         std::thread::sleep(std::time::Duration::from_secs(3));
         send(key);
     }
-    stored::save_fixture(COMMITS[1], broker);
+    stored::save_fixture(FIXTURE_COMMITS[1], broker);
 }

@@ -8,7 +8,7 @@ use chronik_tests::program::run;
 use chronik_tests::{lock, paths, stored};
 
 /// The first version that stores users, ACLs and quotas in its metadata log.
-const COMMIT: &str = "ad2e8c4";
+const FIXTURE_COMMIT: &str = "ad2e8c4";
 
 /// Starts a broker with authorization enabled and the anonymous user as a super user.
 fn broker(name: &str, data_dir: &Path) -> Broker {
@@ -37,24 +37,22 @@ fn on_demand_writes_the_fixture() {
         &broker,
         "acl add --deny-principal User:* --deny-host 10.0.0.7 --operation All --topic orders- --prefixed",
     );
-    stored::save_fixture(COMMIT, broker);
+    stored::save_fixture(FIXTURE_COMMIT, broker);
 }
 
 #[test]
 fn users_and_acls_stored_by_an_earlier_version_are_kept() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-security");
-    let mut broker = broker(COMMIT, &stored::unpack(COMMIT, directory.path()));
+    let mut broker = broker(FIXTURE_COMMIT, &stored::unpack(FIXTURE_COMMIT, directory.path()));
     for _ in 0..2 {
         let users = run_ok(&broker, "user list");
         assert!(users.contains("alice") && !users.contains("bob"), "{users}");
-        let lists = run_ok(&broker, "acl list");
-        let of_alice = lists.lines().filter(|line| line.starts_with("User:alice") && line.contains("orders"));
-        assert_eq!(of_alice.count(), 3, "{lists}");
-        assert!(
-            lists.contains("DENY") && lists.contains("10.0.0.7") && lists.contains("PREFIXED"),
-            "{lists}"
-        );
+        let acls = run_ok(&broker, "acl list");
+        let alice_acls =
+            acls.lines().filter(|line| line.starts_with("User:alice") && line.contains("orders"));
+        assert_eq!(alice_acls.count(), 3, "{acls}");
+        assert!(acls.contains("DENY") && acls.contains("10.0.0.7") && acls.contains("PREFIXED"), "{acls}");
         broker.stop_cleanly();
         broker.restart();
     }

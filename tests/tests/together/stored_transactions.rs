@@ -12,31 +12,32 @@ use chronik_tests::broker::Broker;
 use chronik_tests::process::eventually;
 use chronik_tests::topics::create;
 use chronik_tests::transactions::{
-    COMMITTED, GROUP, TIMEOUT, UNCOMMITTED, Writer, end_offset, fetch, find_coordinator, position,
+    GROUP_KEY_TYPE, READ_COMMITTED, READ_UNCOMMITTED, TIMEOUT, TransactionalProducer, committed_offset,
+    end_offset, fetch, find_coordinator,
 };
 use chronik_tests::{http, lock, paths, stored};
 
-const COMMIT: &str = "981331b";
-const ID: &str = "writer";
+const FIXTURE_COMMIT: &str = "981331b";
+const TRANSACTIONAL_ID: &str = "writer";
 
 /// Returns a writer with the transactional id's current producer id and epoch.
-fn resume(broker: &Broker) -> Writer {
+fn resume_writer(broker: &Broker) -> TransactionalProducer {
     let mut found = None;
     eventually("the transactional id is loaded", TIMEOUT, || {
         let (_, body) = http::get(&broker.admin_address(), "/v1/transactions").expect("a response");
         let body: serde_json::Value = serde_json::from_str(&body).expect("the response is JSON");
-        let one = &body["transactions"][0];
-        found = one["producer_id"].as_i64().zip(one["producer_epoch"].as_i64());
+        let transaction = &body["transactions"][0];
+        found = transaction["producer_id"].as_i64().zip(transaction["producer_epoch"].as_i64());
         found.is_some()
     });
     let (producer, epoch) = found.expect("the transactional id was found");
     let epoch = i16::try_from(epoch).expect("an epoch");
-    Writer {
+    TransactionalProducer {
         connection: broker.connect(),
-        id: ID.to_owned(),
-        producer,
+        transactional_id: TRANSACTIONAL_ID.to_owned(),
+        producer_id: producer,
         epoch,
-        version: 2,
+        transaction_version: 2,
         sequences: HashMap::new(),
     }
 }
@@ -45,34 +46,37 @@ fn resume(broker: &Broker) -> Writer {
 fn stored_transactions_open_intact_and_can_be_completed() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-transactions");
-    let mut broker = stored::open(COMMIT, directory.path());
+    let mut broker = stored::start_broker(FIXTURE_COMMIT, directory.path());
     let mut reader = broker.connect();
     reader.ensure_topic("orders");
-    assert_eq!(end_offset(&mut reader, "orders", UNCOMMITTED), 5);
+    assert_eq!(end_offset(&mut reader, "orders", READ_UNCOMMITTED), 5);
     assert_eq!(fetch(&mut reader, "orders", 0, 0), (4, true, vec![2]));
-    find_coordinator(&mut reader, GROUP, "readers");
+    find_coordinator(&mut reader, GROUP_KEY_TYPE, "readers");
     eventually("the group is loaded", TIMEOUT, || {
-        position(&mut reader, "readers", "orders", false) == (0, 1)
+        committed_offset(&mut reader, "readers", "orders", false) == (0, 1)
     });
-    assert_eq!(position(&mut reader, "readers", "orders", true).0, ErrorCode::UnstableOffsetCommit as i16);
+    assert_eq!(
+        committed_offset(&mut reader, "readers", "orders", true).0,
+        ErrorCode::UnstableOffsetCommit as i16
+    );
 
-    let mut writer = resume(&broker);
-    assert_eq!(writer.end(true), 0);
+    let mut writer = resume_writer(&broker);
+    assert_eq!(writer.end_transaction(true), 0);
     for _ in 0..2 {
         let mut reader = broker.connect();
         reader.ensure_topic("orders");
         eventually("the transaction is committed", TIMEOUT, || {
-            end_offset(&mut reader, "orders", COMMITTED) == 6
+            end_offset(&mut reader, "orders", READ_COMMITTED) == 6
         });
         assert_eq!(fetch(&mut reader, "orders", 0, 0), (6, true, vec![2]));
         eventually("the offset commit is visible", TIMEOUT, || {
-            position(&mut reader, "readers", "orders", true) == (0, 2)
+            committed_offset(&mut reader, "readers", "orders", true) == (0, 2)
         });
         broker.kill();
         broker.restart();
     }
     broker.connect().ensure_topic("orders");
-    assert_eq!(resume(&broker).write("orders", "6"), 0);
+    assert_eq!(resume_writer(&broker).produce("orders", "6"), 0);
 }
 
 #[test]
@@ -81,23 +85,23 @@ fn on_demand_writes_the_transactions() {
     let broker = Broker::start_with("stored-transactions", stored::options());
     let mut reader = broker.connect();
     create(&mut reader, "orders", 1, &[]);
-    find_coordinator(&mut reader, GROUP, "readers");
-    let mut writer = Writer::start(&broker, ID);
+    find_coordinator(&mut reader, GROUP_KEY_TYPE, "readers");
+    let mut writer = TransactionalProducer::start(&broker, TRANSACTIONAL_ID);
     // Write offsets 0 and 2, each followed by its marker, and offset 4, whose transaction stays open.
     for (offset, end) in [(1, Some(true)), (9, Some(false)), (2, None)] {
         eventually("TxnOffsetCommit succeeds", TIMEOUT, || {
             writer.commit_offset("readers", "orders", offset) == 0
         });
-        assert_eq!(writer.write("orders", "a value"), 0);
+        assert_eq!(writer.produce("orders", "a value"), 0);
         if let Some(commits) = end {
-            let end = end_offset(&mut reader, "orders", UNCOMMITTED);
-            assert_eq!(writer.end(commits), 0);
+            let end = end_offset(&mut reader, "orders", READ_UNCOMMITTED);
+            assert_eq!(writer.end_transaction(commits), 0);
             eventually("the marker is written", TIMEOUT, || {
-                end_offset(&mut reader, "orders", COMMITTED) == end + 1
+                end_offset(&mut reader, "orders", READ_COMMITTED) == end + 1
             });
         }
     }
     // Wait until some of the data has reached the partition files.
     std::thread::sleep(std::time::Duration::from_secs(3));
-    stored::save_fixture(COMMIT, broker);
+    stored::save_fixture(FIXTURE_COMMIT, broker);
 }

@@ -13,7 +13,7 @@ use chronik_tests::process::{Process, eventually, free_port};
 use chronik_tests::program::run;
 use chronik_tests::records::batch;
 use chronik_tests::store::{
-    S3Server, StoreFault, StoreProxy, TIERED, TIMEOUT, quick_flags, wait_until_remote,
+    S3Server, StoreFault, StoreProxy, TIERED_TOPIC_CONFIGS, TIMEOUT, fast_upload_flags, wait_until_remote,
 };
 use chronik_tests::toolchain::{self, Toolchain};
 use chronik_tests::topics::{create, delete};
@@ -98,15 +98,15 @@ impl Emulator {
     /// Uploads, checks, restores, reads and deletes a topic.
     fn check_life_cycle(&self, url: &str, keys: &str) {
         let store = Store::open(&self.settings(url, keys), 1).unwrap();
-        let access = format!(
+        let store_flags = format!(
             "--store-endpoint={} --store-credentials={} --store-ca-file={}",
             self.endpoint,
             self.path("keys").display(),
             self.path("ca.pem").display()
         );
-        let options = options(url, &access).kafka("store.restore.grace.ms", "0");
-        let old = with_record(options.clone());
-        command(&old, &format!("store check --read {access}"));
+        let options = options(url, &store_flags).kafka("store.restore.grace.ms", "0");
+        let old = start_with_tiered_record(options.clone());
+        command(&old, &format!("store check --read {store_flags}"));
         let has_topic = |(name, size): &(String, u64)| {
             name.contains("/metadata/")
                 && format!("{:?}", store.execute(StoreRequest::Get(name.clone(), 0..*size)))
@@ -115,7 +115,7 @@ impl Emulator {
         eventually("the metadata is uploaded", TIMEOUT, || store.list("").unwrap().iter().any(has_topic));
         drop(old);
         let new = Broker::start_with("provider", options);
-        command(&new, &format!("cluster restore --take-over --from {url} {access}"));
+        command(&new, &format!("cluster restore --take-over --from {url} {store_flags}"));
         assert_eq!(command(&new, "consume t --from beginning --until-end"), "record\n");
         delete(&mut new.connect(), "t");
         eventually("the objects are deleted", TIMEOUT, || {
@@ -139,18 +139,18 @@ fn settings(url: &str, keys: PathBuf) -> StoreSettings {
     }
 }
 
-fn options(url: &str, access: &str) -> Options {
-    quick_flags(url)
+fn options(url: &str, store_flags: &str) -> Options {
+    fast_upload_flags(url)
         .iter()
         .map(String::as_str)
-        .chain(access.split(' '))
+        .chain(store_flags.split(' '))
         .fold(Options::default(), Options::argument)
 }
 
 /// Starts a node whose topic `t` has one record, which is only in the store.
-fn with_record(options: Options) -> Broker {
+fn start_with_tiered_record(options: Options) -> Broker {
     let broker = Broker::start_with("provider", options);
-    create(&mut broker.connect(), "t", 1, &TIERED);
+    create(&mut broker.connect(), "t", 1, &TIERED_TOPIC_CONFIGS);
     broker.connect().produce("t", 0, batch(&["record"])).unwrap();
     wait_until_remote(&mut broker.connect(), "t", 0);
     broker
@@ -167,7 +167,7 @@ fn put_error(settings: &StoreSettings) -> String {
 #[test]
 #[ignore = "needs Python and Node: run tests/run-ignored"]
 fn azure_works_over_https() {
-    if Toolchain::Python.ready() && Toolchain::Node.ready() {
+    if Toolchain::Python.ensure_installed() && Toolchain::Node.ensure_installed() {
         let _machine = lock::machine_shared();
         Emulator::start("azure").check_life_cycle(
             "az://test/prefix",
@@ -179,7 +179,7 @@ fn azure_works_over_https() {
 #[test]
 #[ignore = "needs Python: run tests/run-ignored"]
 fn google_and_an_s3_bucket_with_object_lock_work_over_https() {
-    if !Toolchain::Python.ready() {
+    if !Toolchain::Python.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
@@ -236,17 +236,17 @@ fn the_variables_of_s3_reach_the_requests() {
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn a_command_waits_for_a_store_that_throttles() {
-    if !Toolchain::Go.ready() {
+    if !Toolchain::Go.ensure_installed() {
         return;
     }
     let (_machine, server) = (lock::machine_shared(), S3Server::start());
     let proxy = StoreProxy::start(server.port());
-    let access = server.flags(proxy.port()).join(" ");
-    let broker = with_record(options("s3://test", &access));
-    proxy.set(StoreFault::Unavailable);
+    let store_flags = server.flags(proxy.port()).join(" ");
+    let broker = start_with_tiered_record(options("s3://test", &store_flags));
+    proxy.set_fault(StoreFault::Unavailable);
     std::thread::scope(|scope| {
-        scope.spawn(|| command(&broker, &format!("store check --read {access}")));
+        scope.spawn(|| command(&broker, &format!("store check --read {store_flags}")));
         std::thread::sleep(Duration::from_secs(5));
-        proxy.set(StoreFault::None);
+        proxy.set_fault(StoreFault::None);
     });
 }

@@ -7,10 +7,12 @@ use std::process::Command;
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::server_binary;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::process::eventually;
 use chronik_tests::records::{now_ms, read_from};
-use chronik_tests::store::{TIERED, TIMEOUT, files_below, list_offset, objects_below, wait_until_remote};
+use chronik_tests::store::{
+    TIERED_TOPIC_CONFIGS, TIMEOUT, files_below, list_offset, objects_below, wait_until_remote,
+};
 use chronik_tests::topics::{alter, create_replicated, delete, delete_records};
 use chronik_tests::{http, lock, paths};
 use chronik_wal::records::BatchBuilder;
@@ -31,7 +33,7 @@ pub(super) fn options(url: &str) -> Options {
 }
 
 /// Runs a command that must fail, and returns all its output.
-pub(super) fn rejection(bootstrap: &str, arguments: &str) -> String {
+pub(super) fn run_failing(bootstrap: &str, arguments: &str) -> String {
     let output = Command::new(server_binary())
         .args(arguments.split(' '))
         .args(["-b", bootstrap])
@@ -51,10 +53,10 @@ struct Fixture {
 
 impl Fixture {
     fn json(&self, arguments: &str) -> Value {
-        serde_json::from_str(&self.cluster.command(&format!("{arguments} --json"))).expect("JSON")
+        serde_json::from_str(&self.cluster.run_command(&format!("{arguments} --json"))).expect("JSON")
     }
 
-    fn leader(&mut self, topic: &str, partition: i32) -> chronik_tests::wire::Connection {
+    fn connect_to_leader(&mut self, topic: &str, partition: i32) -> chronik_tests::wire::Connection {
         let leader = self.cluster.leader(topic, partition);
         self.cluster.connect(leader)
     }
@@ -73,7 +75,7 @@ impl Fixture {
                 events.extend((base..).zip(values));
             }
             (0..3).for_each(|partition| {
-                wait_until_remote(&mut self.leader("events", partition), "events", partition)
+                wait_until_remote(&mut self.connect_to_leader("events", partition), "events", partition)
             });
         }
     }
@@ -82,7 +84,7 @@ impl Fixture {
         eventually("the record is acknowledged", TIMEOUT, || {
             let mut builder = BatchBuilder::new();
             builder.push(now_ms(), Some(key.as_bytes()), value.map(str::as_bytes));
-            self.leader("table", 0)
+            self.connect_to_leader("table", 0)
                 .produce("table", 0, builder.build().unwrap())
                 .is_ok_and(|response| response.error == ErrorCode::None)
         });
@@ -91,7 +93,7 @@ impl Fixture {
     /// Returns the offset and the value of each key of `table` that is not deleted.
     fn table(&self) -> BTreeMap<String, (i64, String)> {
         let mut table = BTreeMap::new();
-        for line in self.cluster.command("consume table --from beginning --until-end --json").lines() {
+        for line in self.cluster.run_command("consume table --from beginning --until-end --json").lines() {
             let record: Value = serde_json::from_str(line).expect("JSON");
             let key = record["key"].as_str().expect("a key").to_owned();
             match record["value"].as_str() {
@@ -107,7 +109,7 @@ impl Fixture {
     fn check_events(&mut self) {
         for (partition, events) in (0..).zip(self.events.clone()) {
             let (mut leader, first) =
-                (self.leader("events", partition), *events.keys().next().expect("a record"));
+                (self.connect_to_leader("events", partition), *events.keys().next().expect("a record"));
             eventually("the log start is right", TIMEOUT, || {
                 list_offset(&mut leader, "events", partition, -2) == (0, first)
             });
@@ -137,7 +139,7 @@ impl Fixture {
         self.cluster.start_all();
     }
 
-    fn directory_of(&self, report: &Value, key: &str) -> PathBuf {
+    fn cluster_directory(&self, report: &Value, key: &str) -> PathBuf {
         self.bucket.join(report[key].as_str().expect("a cluster id"))
     }
 }
@@ -162,17 +164,17 @@ fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
     let mut fixture = Fixture { cluster, bucket: bucket.clone(), events: Default::default() };
     let restore = format!("cluster restore --from {}", bucket.display());
     eventually("tiered storage is available", TIMEOUT, || {
-        chronik_tests::topics::create_replicated_code(
+        chronik_tests::topics::try_create_replicated(
             &mut fixture.cluster.connect(1),
             "events",
             3,
             3,
-            &TIERED,
+            &TIERED_TOPIC_CONFIGS,
         ) == 0
     });
     create_replicated(&mut fixture.cluster.connect(2), "table", 1, &COMPACTED);
     create_replicated(&mut fixture.cluster.connect(3), "local", 2, &[("retention.ms", "123456789")]);
-    create_replicated(&mut fixture.cluster.connect(3), "deleted", 1, &TIERED);
+    create_replicated(&mut fixture.cluster.connect(3), "deleted", 1, &TIERED_TOPIC_CONFIGS);
     fixture.cluster.produce("local", 0, &["only on disk"]);
     fixture.cluster.produce("deleted", 0, &["gone"]);
     fixture.produce_events("first");
@@ -181,27 +183,30 @@ fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
     }
     fixture.set_key("key-3", None);
     delete(&mut fixture.cluster.connect(1), "deleted");
-    delete_records(&mut fixture.leader("events", 0), "events", 7);
+    delete_records(&mut fixture.connect_to_leader("events", 0), "events", 7);
     fixture.events[0].retain(|offset, _| *offset >= 7);
     eventually("the deleted records are swept", TIMEOUT, || {
         objects_below(&bucket).iter().filter(|(_, key)| key.from.0 == 0 && key.next.0 == 5).count() == 2
     });
-    fixture.cluster.command("group reset readers --topic events --to 9");
-    fixture.cluster.command("group reset readers --topic local --to end");
+    fixture.cluster.run_command("group reset readers --topic events --to 9");
+    fixture.cluster.run_command("group reset readers --topic local --to end");
     std::fs::write(directory.path().join("password"), "a long password").unwrap();
-    fixture
-        .cluster
-        .command(&format!("user add alice --password-file {}", directory.path().join("password").display()));
-    fixture.cluster.command("acl add --allow-principal User:alice --operation Read --topic events");
+    fixture.cluster.run_command(&format!(
+        "user add alice --password-file {}",
+        directory.path().join("password").display()
+    ));
+    fixture.cluster.run_command("acl add --allow-principal User:alice --operation Read --topic events");
     crate::quotas::set_quota(&mut fixture.cluster.connect(1), Some("slow"), "producer_byte_rate", 1_000.0);
     let table = fixture.table();
     assert!(
-        rejection(&fixture.cluster.bootstrap(), &restore).contains("no metadata backup of another cluster")
+        run_failing(&fixture.cluster.bootstrap(), &restore).contains("no metadata backup of another cluster")
     );
 
     fixture.lose_all_disks();
     create_replicated(&mut fixture.cluster.connect(1), "other", 1, &[]);
-    assert!(rejection(&fixture.cluster.bootstrap(), &restore).contains("not empty: it has the topic other"));
+    assert!(
+        run_failing(&fixture.cluster.bootstrap(), &restore).contains("not empty: it has the topic other")
+    );
     delete(&mut fixture.cluster.connect(1), "other");
     let report = fixture.json(&format!("{restore} --take-over"));
     let kinds: Vec<_> = report["topics"]
@@ -214,17 +219,17 @@ fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
     assert_eq!([&report["users"], &report["groups"], &report["offsets_lowered"]], [1, 1, 1]);
     fixture.check_events();
     assert_eq!(fixture.table(), table);
-    assert!(fixture.cluster.command("user list").contains("alice"));
-    assert!(fixture.cluster.command("acl list").contains("User:alice"));
+    assert!(fixture.cluster.run_command("user list").contains("alice"));
+    assert!(fixture.cluster.run_command("acl list").contains("User:alice"));
     assert_eq!(http::metric(&fixture.cluster.admin_address(1), "chronik_quotas"), 1.0);
-    assert!(fixture.cluster.command("topic describe local").contains("retention.ms=123456789"));
+    assert!(fixture.cluster.run_command("topic describe local").contains("retention.ms=123456789"));
     assert_eq!(
-        fixture.cluster.command("group describe readers --json").matches("\"committed\": 9").count(),
+        fixture.cluster.run_command("group describe readers --json").matches("\"committed\": 9").count(),
         3
     );
-    assert!(rejection(&fixture.cluster.bootstrap(), &restore).contains("already restored"));
-    fixture.cluster.command("group reset readers --topic events --to 11");
-    fixture.cluster.command(&format!("{restore} --take-over"));
+    assert!(run_failing(&fixture.cluster.bootstrap(), &restore).contains("already restored"));
+    fixture.cluster.run_command("group reset readers --topic events --to 11");
+    fixture.cluster.run_command(&format!("{restore} --take-over"));
 
     // The restored cluster works like any other, also after a crash and with a replaced node.
     fixture.produce_events("second");
@@ -233,38 +238,38 @@ fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
     (1..=3).for_each(|id| fixture.cluster.kill(id));
     fixture.cluster.wipe(3);
     fixture.cluster.start_all();
-    fixture.cluster.wait_healthy(FORM_TIMEOUT);
-    fixture.cluster.command("cluster move-leader events 1 3");
+    fixture.cluster.wait_healthy(FORMATION_TIMEOUT);
+    fixture.cluster.run_command("cluster move-leader events 1 3");
     fixture.check_events();
-    let (first_directory, table) = (fixture.directory_of(&report, "from_cluster_id"), fixture.table());
+    let (first_directory, table) = (fixture.cluster_directory(&report, "from_cluster_id"), fixture.table());
     let before = objects_below(&first_directory).len();
-    delete_records(&mut fixture.leader("events", 0), "events", 10);
+    delete_records(&mut fixture.connect_to_leader("events", 0), "events", 10);
     fixture.events[0].retain(|offset, _| *offset >= 10);
     eventually("retention deletes an object of the first cluster", TIMEOUT, || {
         objects_below(&first_directory).len() < before
     });
-    fixture.cluster.command("store check --read");
+    fixture.cluster.run_command("store check --read");
 
     // A rehearsal changes nothing that the earlier clusters have stored.
     fixture.lose_all_disks();
-    let second_directory = fixture.directory_of(&report, "cluster_id");
+    let second_directory = fixture.cluster_directory(&report, "cluster_id");
     let stored = [&first_directory, &second_directory].map(|directory| contents(directory));
     assert!(
-        rejection(
+        run_failing(
             &fixture.cluster.bootstrap(),
             &format!("cluster restore --from {}", first_directory.display())
         )
         .contains("was taken over")
     );
-    fixture.cluster.command(&restore);
+    fixture.cluster.run_command(&restore);
     fixture.check_events();
     assert_eq!((fixture.table(), table.len()), (table, 6));
     assert_eq!(
-        fixture.cluster.command("group describe readers --json").matches("\"committed\": 11").count(),
+        fixture.cluster.run_command("group describe readers --json").matches("\"committed\": 11").count(),
         3
     );
     fixture.produce_events("third");
-    fixture.cluster.command("store check --read --delete-orphans");
+    fixture.cluster.run_command("store check --read --delete-orphans");
     alter(&mut fixture.cluster.connect(1), "events", &[("retention.ms", "1")]);
     delete(&mut fixture.cluster.connect(1), "table");
     let kept = objects_below(&first_directory).len() + objects_below(&second_directory).len();

@@ -6,23 +6,23 @@ use std::time::{Duration, Instant};
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::chaos::FaultInjector;
-use chronik_tests::cluster::{self, Cluster, FORM_TIMEOUT};
+use chronik_tests::cluster::{self, Cluster, FORMATION_TIMEOUT};
 use chronik_tests::loopdisk::LoopDisk;
 use chronik_tests::process::eventually;
 use chronik_tests::records::{batch, read_all};
 use chronik_tests::store::{
-    ACCESS_KEY, S3Server, SECRET_KEY, StoreFault, StoreProxy, TIERED, TIMEOUT, list_offset, quick_flags,
-    wait_until_remote,
+    ACCESS_KEY, S3Server, SECRET_KEY, StoreFault, StoreProxy, TIERED_TOPIC_CONFIGS, TIMEOUT,
+    fast_upload_flags, list_offset, wait_until_remote,
 };
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::{create, create_replicated_code};
+use chronik_tests::topics::{create, try_create_replicated};
 use chronik_tests::workload::{self, Load};
 use chronik_tests::{http, lock, paths};
 use chronik_wal::tiered::{Garbage, Selection, StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::KafkaOffset;
 use chronik_wal_remote::{Store, StoreSettings, StoreUrl};
 
-use crate::tiered_restore::{options, rejection};
+use crate::tiered_restore::{options, run_failing};
 
 /// Checks what the shards expect of every store.
 fn check_contract(store: &Store) {
@@ -88,7 +88,7 @@ fn a_directory_fulfils_the_contract() {
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn an_s3_server_fulfils_the_contract_and_its_failures_are_explained() {
-    if !Toolchain::Go.ready() {
+    if !Toolchain::Go.ensure_installed() {
         return;
     }
     let server = S3Server::start();
@@ -103,14 +103,14 @@ fn an_s3_server_fulfils_the_contract_and_its_failures_are_explained() {
     for request in [&put, &sweep] {
         assert!(failure("s3://absent", request).starts_with("the bucket does not exist"));
     }
-    proxy.set(StoreFault::Unavailable);
+    proxy.set_fault(StoreFault::Unavailable);
     assert!(failure("s3://test", &put).ends_with("SlowDown"));
     for (status, request) in [(200, &sweep), (500, &put), (206, &StoreRequest::Get("a".into(), 0..10))] {
-        proxy.set(StoreFault::EndlessBody(status));
+        proxy.set_fault(StoreFault::EndlessBody(status));
         let reason = failure("s3://test", request);
         assert!(reason.contains("length limit exceeded") || status == 500, "{reason}");
     }
-    proxy.set(StoreFault::None);
+    proxy.set_fault(StoreFault::None);
     std::fs::write(server.key_file(), format!("AWS_ACCESS_KEY_ID={ACCESS_KEY}\nAWS_SECRET_ACCESS_KEY=wrong"))
         .unwrap();
     let reason = failure("s3://test", &put);
@@ -125,29 +125,29 @@ fn an_s3_server_fulfils_the_contract_and_its_failures_are_explained() {
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn a_node_starts_serves_and_stops_while_its_bucket_is_missing_or_stalled() {
-    if !Toolchain::Go.ready() {
+    if !Toolchain::Go.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
     let server = S3Server::start();
     let proxy = StoreProxy::start(server.port());
-    let flags = quick_flags("s3://late/prefix").into_iter().chain(server.flags(proxy.port()));
+    let flags = fast_upload_flags("s3://late/prefix").into_iter().chain(server.flags(proxy.port()));
     let mut broker = Broker::start_with(
         "s3",
         flags.fold(Options::default(), |options, flag| options.argument(&flag)).argument("--log=debug"),
     );
-    create(&mut broker.connect(), "t", 1, &TIERED);
+    create(&mut broker.connect(), "t", 1, &TIERED_TOPIC_CONFIGS);
     broker.connect().produce("t", 0, batch(&["early"])).expect("a response");
     eventually("health names the store", TIMEOUT, || {
         let (status, health) = http::get(&broker.admin_address(), "/health").expect("a response");
         status == 200
             && health.contains("s3://late/prefix: cannot access the store: the bucket does not exist")
     });
-    assert!(rejection(&broker.address(), "store check").contains("pass --store-credentials"));
+    assert!(run_failing(&broker.address(), "store check").contains("pass --store-credentials"));
     std::fs::create_dir(server.bucket("late")).unwrap();
     wait_until_remote(&mut broker.connect(), "t", 0);
 
-    proxy.set(StoreFault::Stall);
+    proxy.set_fault(StoreFault::Stall);
     for _ in 0..2 {
         let mut connection = broker.connect();
         assert_eq!(
@@ -160,7 +160,7 @@ fn a_node_starts_serves_and_stops_while_its_bucket_is_missing_or_stalled() {
         assert!(broker.stop(libc::SIGTERM, Duration::from_secs(10)).1.success());
         broker.restart();
     }
-    proxy.set(StoreFault::None);
+    proxy.set_fault(StoreFault::None);
     wait_until_remote(&mut broker.connect(), "t", 0);
     assert_eq!(read_all(&mut broker.connect(), "t", 0).expect("the records").len(), 3);
     let output =
@@ -183,25 +183,26 @@ fn s3_options(server: &S3Server, proxy: &StoreProxy) -> cluster::Options {
 
 fn create_tiered(cluster: &mut Cluster, partitions: i32, configs: &[(&str, &str)]) {
     eventually("tiered storage is available", TIMEOUT, || {
-        create_replicated_code(&mut cluster.connect(1), "t", partitions, 3, configs) == 0
+        try_create_replicated(&mut cluster.connect(1), "t", partitions, 3, configs) == 0
     });
-    cluster.wait_leaders("t", FORM_TIMEOUT);
+    cluster.wait_leaders("t", FORMATION_TIMEOUT);
 }
 
 #[test]
 #[ignore = "needs Go: run tests/run-ignored"]
 fn nothing_is_lost_while_nodes_and_the_store_fail() {
-    if !Toolchain::Go.ready() {
+    if !Toolchain::Go.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
     let server = S3Server::start();
     let proxy = StoreProxy::start(server.port());
-    let mut cluster = Cluster::start_with("s3-chaos", s3_options(&server, &proxy).cuts().every_runtime());
-    create_tiered(&mut cluster, 3, &TIERED);
+    let mut cluster =
+        Cluster::start_with("s3-chaos", s3_options(&server, &proxy).with_proxies().every_runtime());
+    create_tiered(&mut cluster, 3, &TIERED_TOPIC_CONFIGS);
     let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), "t", 3));
-    load.wait_group_stable(FORM_TIMEOUT);
-    let duration = Duration::from_secs(chronik_tests::number("CHRONIK_CHAOS_SECONDS").unwrap_or(30));
+    load.wait_group_stable(FORMATION_TIMEOUT);
+    let duration = Duration::from_secs(chronik_tests::env_number("CHRONIK_CHAOS_SECONDS").unwrap_or(30));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let (started_at, faults) = (
@@ -214,10 +215,10 @@ fn nothing_is_lost_while_nodes_and_the_store_fail() {
                 .cycle()
                 .take_while(|_| started_at.elapsed() < duration)
             {
-                proxy.set(fault);
+                proxy.set_fault(fault);
                 std::thread::sleep(Duration::from_millis(1_700));
             }
-            proxy.set(StoreFault::None);
+            proxy.set_fault(StoreFault::None);
         });
         FaultInjector::new(rand::random(), "t", 0).run(&mut cluster, &load, duration);
     });
@@ -227,16 +228,20 @@ fn nothing_is_lost_while_nodes_and_the_store_fail() {
         let leader = cluster.leader("t", partition);
         wait_until_remote(&mut cluster.connect(leader), "t", partition);
     }
-    cluster
-        .command(&format!("store check --read --delete-orphans {}", server.flags(server.port()).join(" ")));
+    cluster.run_command(&format!(
+        "store check --read --delete-orphans {}",
+        server.flags(server.port()).join(" ")
+    ));
 }
 
 #[test]
 #[ignore = "needs Go and root: run tests/run-ignored"]
 fn disks_that_fill_during_an_outage_recover_by_themselves() {
     let _machine = lock::machine_shared();
-    let Some(disks) =
-        (0..3).map(|_| LoopDisk::mount(320)).collect::<Option<Vec<_>>>().filter(|_| Toolchain::Go.ready())
+    let Some(disks) = (0..3)
+        .map(|_| LoopDisk::mount(320))
+        .collect::<Option<Vec<_>>>()
+        .filter(|_| Toolchain::Go.ensure_installed())
     else {
         return;
     };
@@ -249,7 +254,7 @@ fn disks_that_fill_during_an_outage_recover_by_themselves() {
     let mut cluster = Cluster::start_with("s3-full", options);
     // Only the lack of space makes segments leave the disks.
     create_tiered(&mut cluster, 1, &[("remote.storage.enable", "true"), ("segment.bytes", "16777216")]);
-    proxy.set(StoreFault::Unavailable);
+    proxy.set_fault(StoreFault::Unavailable);
     let mut offsets = Vec::new();
     let mut produce = |cluster: &mut Cluster| {
         let leader = cluster.leader("t", 0);
@@ -263,7 +268,7 @@ fn disks_that_fill_during_an_outage_recover_by_themselves() {
     });
     let leader = cluster.leader("t", 0);
     assert_eq!(list_offset(&mut cluster.connect(leader), "t", 0, -4), (0, 0), "nothing has left the disks");
-    proxy.set(StoreFault::None);
+    proxy.set_fault(StoreFault::None);
     for _ in 0..60 {
         eventually("a record is accepted", TIMEOUT, || produce(&mut cluster) == ErrorCode::None);
     }

@@ -7,26 +7,28 @@ use std::time::{Duration, Instant};
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{Broker, Options, server_binary};
-use chronik_tests::groups::{FROM_START, ShareTestMember, init_share_group};
+use chronik_tests::groups::{SHARE_RESET_EARLIEST, ShareTestMember, init_share_group};
 use chronik_tests::process::eventually;
 use chronik_tests::program::run;
 use chronik_tests::records::{batch, read_all};
 use chronik_tests::reference::ReferenceKafka;
-use chronik_tests::store::{TIERED, TIMEOUT, list_offset, objects_below, quick_flags, wait_until_remote};
-use chronik_tests::topics::{alter_code, alter_group, create, create_replicated_code};
-use chronik_tests::transactions::{Writer, fetch};
+use chronik_tests::store::{
+    TIERED_TOPIC_CONFIGS, TIMEOUT, fast_upload_flags, list_offset, objects_below, wait_until_remote,
+};
+use chronik_tests::topics::{alter_group, create, try_alter, try_create_replicated};
+use chronik_tests::transactions::{TransactionalProducer, fetch};
 use chronik_tests::wire::Connection;
 use chronik_tests::{http, lock, paths, stored};
 
-use crate::tiered_restore::rejection;
+use crate::tiered_restore::run_failing;
 
 const INVALID_CONFIG: i16 = 40;
 
 /// The commits of the fixtures: the first with tiered storage, a release, and the first with an owner and WAL marks.
-const COMMITS: [&str; 3] = ["54d569d", "3784bcd", "ae1bbcf"];
+const FIXTURE_COMMITS: [&str; 3] = ["54d569d", "3784bcd", "ae1bbcf"];
 
 pub(super) fn with_store(options: Options, url: &Path) -> Options {
-    quick_flags(url.to_str().unwrap()).iter().fold(options, |options, flag| options.argument(flag))
+    fast_upload_flags(url.to_str().unwrap()).iter().fold(options, |options, flag| options.argument(flag))
 }
 
 pub(super) fn command(broker: &Broker, line: &str) -> String {
@@ -34,12 +36,12 @@ pub(super) fn command(broker: &Broker, line: &str) -> String {
 }
 
 /// Starts a node whose topic `t` has three objects of two records each, and nothing on disk.
-fn with_three_objects(directory: &Path) -> (Broker, PathBuf) {
+fn start_with_three_objects(directory: &Path) -> (Broker, PathBuf) {
     let bucket = directory.join("bucket");
-    let options = Options::default().quick_groups().data_dir(&directory.join("data"));
+    let options = Options::default().with_short_group_intervals().data_dir(&directory.join("data"));
     let broker = Broker::start_with("tiered", with_store(options, &bucket));
     let mut connection = broker.connect();
-    create(&mut connection, "t", 1, &TIERED);
+    create(&mut connection, "t", 1, &TIERED_TOPIC_CONFIGS);
     for _ in 0..3 {
         connection.produce("t", 0, batch(&["one", "two"])).expect("a response");
         wait_until_remote(&mut connection, "t", 0);
@@ -49,28 +51,28 @@ fn with_three_objects(directory: &Path) -> (Broker, PathBuf) {
 
 /// Checks the behaviour that chronik shares with Kafka.
 fn check_kafka_interface(connection: &mut Connection) {
-    let on = ("remote.storage.enable", "true");
+    let tiering_on = ("remote.storage.enable", "true");
     for (number, (configs, code)) in [
-        (&[on, ("cleanup.policy", "compact")][..], INVALID_CONFIG),
-        (&[on, ("retention.ms", "10"), ("local.retention.ms", "11")], INVALID_CONFIG),
-        (&[on, ("retention.ms", "10"), ("local.retention.ms", "-1")], INVALID_CONFIG),
-        (&[on, ("retention.bytes", "10"), ("local.retention.bytes", "11")], INVALID_CONFIG),
-        (&[on, ("remote.log.copy.disable", "true"), ("local.retention.bytes", "11")], INVALID_CONFIG),
-        (&[on, ("local.retention.ms", "-3")], INVALID_CONFIG),
-        (&[on, ("remote.log.copy.disable", "true")], 0),
+        (&[tiering_on, ("cleanup.policy", "compact")][..], INVALID_CONFIG),
+        (&[tiering_on, ("retention.ms", "10"), ("local.retention.ms", "11")], INVALID_CONFIG),
+        (&[tiering_on, ("retention.ms", "10"), ("local.retention.ms", "-1")], INVALID_CONFIG),
+        (&[tiering_on, ("retention.bytes", "10"), ("local.retention.bytes", "11")], INVALID_CONFIG),
+        (&[tiering_on, ("remote.log.copy.disable", "true"), ("local.retention.bytes", "11")], INVALID_CONFIG),
+        (&[tiering_on, ("local.retention.ms", "-3")], INVALID_CONFIG),
+        (&[tiering_on, ("remote.log.copy.disable", "true")], 0),
         (&[("retention.ms", "10"), ("local.retention.ms", "11")], 0),
     ]
     .into_iter()
     .enumerate()
     {
         assert_eq!(
-            create_replicated_code(connection, &format!("c{number}"), 1, 1, configs),
+            try_create_replicated(connection, &format!("c{number}"), 1, 1, configs),
             code,
             "{configs:?}"
         );
     }
     create(connection, "plain", 1, &[]);
-    create(connection, "t", 1, &TIERED);
+    create(connection, "t", 1, &TIERED_TOPIC_CONFIGS);
     let offsets = |connection: &mut Connection, topic| {
         [-2, -4, -5].map(|timestamp| list_offset(connection, topic, 0, timestamp).1)
     };
@@ -85,9 +87,9 @@ fn check_kafka_interface(connection: &mut Connection) {
     eventually("the records are read", TIMEOUT, || {
         read_all(connection, "t", 0).is_ok_and(|all| all.len() == 10)
     });
-    let off = ("remote.storage.enable", "false");
-    assert_eq!(alter_code(connection, "t", &[off]), INVALID_CONFIG);
-    assert_eq!(alter_code(connection, "t", &[off, ("remote.log.delete.on.disable", "true")]), 0);
+    let tiering_off = ("remote.storage.enable", "false");
+    assert_eq!(try_alter(connection, "t", &[tiering_off]), INVALID_CONFIG);
+    assert_eq!(try_alter(connection, "t", &[tiering_off, ("remote.log.delete.on.disable", "true")]), 0);
     eventually("the log begins at the local start", TIMEOUT, || offsets(connection, "t") == [10, 10, -1]);
 }
 
@@ -112,9 +114,9 @@ fn on_demand_kafka_has_the_same_configs_and_offsets() {
 fn a_node_without_a_store_starts_no_thread_for_it_and_says_how_to_get_one() {
     let _machine = lock::machine_shared();
     let mut broker = Broker::start("untiered");
-    let rejected = rejection(&broker.address(), "topic create t --config remote.storage.enable=true");
+    let rejected = run_failing(&broker.address(), "topic create t --config remote.storage.enable=true");
     assert!(rejected.contains("Set store.url on every node"), "{rejected}");
-    assert!(rejection(&broker.address(), "store check").contains("start its nodes with store.url"));
+    assert!(run_failing(&broker.address(), "store check").contains("start its nodes with store.url"));
     let threads = std::fs::read_dir(format!("/proc/{}/task", broker.process().id())).unwrap().flatten();
     assert!(
         threads
@@ -132,9 +134,9 @@ fn a_node_without_a_store_starts_no_thread_for_it_and_says_how_to_get_one() {
 fn share_groups_and_read_committed_consumers_read_from_the_store() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("tiered");
-    let (broker, _) = with_three_objects(directory.path());
+    let (broker, _) = start_with_three_objects(directory.path());
     let mut connection = broker.connect();
-    alter_group(&mut connection, "t", &[FROM_START]);
+    alter_group(&mut connection, "t", &[SHARE_RESET_EARLIEST]);
     init_share_group(&[broker.address()], "t", "t", 1);
     assert_eq!(ShareTestMember::new(&broker.address(), "t", "one").fetch_until_acquired(2), [(0, 1, 1)]);
     write_transactions(&broker, "t");
@@ -144,9 +146,9 @@ fn share_groups_and_read_committed_consumers_read_from_the_store() {
 
 /// Commits `first`, aborts `second`, and commits `third`.
 fn write_transactions(broker: &Broker, topic: &str) {
-    let mut writer = Writer::start(broker, "writer");
+    let mut writer = TransactionalProducer::start(broker, "writer");
     for (value, commits) in [("first", true), ("second", false), ("third", true)] {
-        assert_eq!((writer.write(topic, value), writer.end(commits)), (0, 0));
+        assert_eq!((writer.produce(topic, value), writer.end_transaction(commits)), (0, 0));
     }
 }
 
@@ -154,7 +156,7 @@ fn write_transactions(broker: &Broker, topic: &str) {
 fn a_corrupt_object_is_reported_and_never_skipped() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("tiered");
-    let (mut broker, bucket) = with_three_objects(directory.path());
+    let (mut broker, bucket) = start_with_three_objects(directory.path());
     let (path, key) = objects_below(&bucket).swap_remove(1);
     let good = std::fs::read(&path).unwrap();
     let flipped = |at: usize| [&good[..at], &[good[at] ^ 1], &good[at + 1..]].concat();
@@ -176,7 +178,7 @@ fn a_corrupt_object_is_reported_and_never_skipped() {
             );
             response.error == ErrorCode::KafkaStorageError
         });
-        let report = rejection(&broker.address(), "store check --read --delete-orphans");
+        let report = run_failing(&broker.address(), "store check --read --delete-orphans");
         assert!(
             report.contains("t-0: offsets 2 to 3: ") && report.contains(&format!("{key} {fault}")),
             "{report}"
@@ -207,7 +209,7 @@ fn a_corrupt_object_is_reported_and_never_skipped() {
 fn a_node_with_another_store_or_none_uploads_and_deletes_nothing() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("tiered");
-    let (mut broker, bucket) = with_three_objects(directory.path());
+    let (mut broker, bucket) = start_with_three_objects(directory.path());
     broker.stop_cleanly();
     let options = Options::default().data_dir(&broker.data_dir());
     assert!(
@@ -215,9 +217,9 @@ fn a_node_with_another_store_or_none_uploads_and_deletes_nothing() {
             .unwrap()
             .starts_with("version=3\n")
     );
-    let mut without = Broker::prepare("tiered", options.clone());
-    without.spawn();
-    let (status, output) = without.wait_for_failed_start(TIMEOUT);
+    let mut storeless_broker = Broker::prepare("tiered", options.clone());
+    storeless_broker.spawn();
+    let (status, output) = storeless_broker.wait_for_failed_start(TIMEOUT);
     assert!(
         status.code() == Some(1) && output.contains("topic t has records in the object store"),
         "{output}"
@@ -233,9 +235,9 @@ fn a_node_with_another_store_or_none_uploads_and_deletes_nothing() {
             && health.contains("the oldest, in t-0,")
     });
     assert!(!other.exists() && list_offset(&mut misconfigured.connect(), "t", 0, -4) == (0, 6));
-    assert!(rejection(&misconfigured.address(), "store check").contains("has no identity object"));
+    assert!(run_failing(&misconfigured.address(), "store check").contains("has no identity object"));
     assert!(
-        rejection(&misconfigured.address(), &format!("cluster restore --from {}", bucket.display()))
+        run_failing(&misconfigured.address(), &format!("cluster restore --from {}", bucket.display()))
             .contains(other.to_str().unwrap())
     );
     misconfigured.stop_cleanly();
@@ -253,24 +255,24 @@ fn uploads_and_reads_keep_to_their_rate_limits() {
     let options = limits.iter().fold(Options::default(), |options, name| options.kafka(name, "2000000"));
     let broker = Broker::start_with("tiered", with_store(options, directory.path()));
     let mut connection = broker.connect();
-    create(&mut connection, "t", 1, &TIERED);
+    create(&mut connection, "t", 1, &TIERED_TOPIC_CONFIGS);
     // The last block passes before it is paid for, so 6 MB take at least 2.5 s.
-    let (started_at, least) = (Instant::now(), Duration::from_millis(2_400));
+    let (started_at, min_duration) = (Instant::now(), Duration::from_millis(2_400));
     (0..12).for_each(|_| drop(connection.produce("t", 0, batch(&[vec![7; 500_000]])).expect("a response")));
     wait_until_remote(&mut connection, "t", 0);
-    let uploaded = Instant::now();
+    let uploaded_at = Instant::now();
     let all = command(&broker, "consume t --from beginning --until-end");
     assert_eq!(all.lines().count(), 12);
     assert!(
-        uploaded - started_at > least && uploaded.elapsed() > least,
+        uploaded_at - started_at > min_duration && uploaded_at.elapsed() > min_duration,
         "{:?}, {:?}",
-        uploaded - started_at,
-        uploaded.elapsed()
+        uploaded_at - started_at,
+        uploaded_at.elapsed()
     );
 }
 
 /// The fixture is a data directory with its store inside.
-fn stored_broker(data_dir: &Path, bucket: &Path) -> Broker {
+fn start_fixture_broker(data_dir: &Path, bucket: &Path) -> Broker {
     Broker::start_with(
         "stored-tiered",
         with_store(stored::options().kafka("offsets.topic.num.partitions", "2").data_dir(data_dir), bucket),
@@ -282,11 +284,11 @@ fn stored_broker(data_dir: &Path, bucket: &Path) -> Broker {
 fn on_demand_writes_the_fixture() {
     let directory = paths::scratch("stored-tiered");
     let data_dir = directory.path().join("chronik-data");
-    let broker = stored_broker(&data_dir, &data_dir.join("bucket"));
+    let broker = start_fixture_broker(&data_dir, &data_dir.join("bucket"));
     let mut connection = broker.connect();
-    create(&mut connection, "t", 1, &TIERED);
+    create(&mut connection, "t", 1, &TIERED_TOPIC_CONFIGS);
     create(&mut connection, "table", 1, &[("cleanup.policy", "compact")]);
-    create(&mut connection, "deleted", 1, &TIERED);
+    create(&mut connection, "deleted", 1, &TIERED_TOPIC_CONFIGS);
     chronik_tests::topics::delete(&mut connection, "deleted");
     write_transactions(&broker, "t");
     let mut keyed = chronik_wal::records::BatchBuilder::new();
@@ -295,13 +297,13 @@ fn on_demand_writes_the_fixture() {
     command(&broker, "group reset readers --topic t --to 4");
     wait_until_remote(&mut connection, "t", 0);
     std::thread::sleep(Duration::from_secs(6));
-    stored::save_fixture(COMMITS[COMMITS.len() - 1], broker);
+    stored::save_fixture(FIXTURE_COMMITS[FIXTURE_COMMITS.len() - 1], broker);
 }
 
 #[test]
 fn a_directory_and_a_store_of_an_earlier_version_are_read_and_restored() {
     let _machine = lock::machine_shared();
-    COMMITS.into_iter().for_each(read_and_restore);
+    FIXTURE_COMMITS.into_iter().for_each(read_and_restore);
 }
 
 fn read_and_restore(commit: &str) {
@@ -309,7 +311,7 @@ fn read_and_restore(commit: &str) {
     let stored = stored::unpack(commit, directory.path());
     let bucket = stored.join("bucket");
     for data_dir in [&stored, &directory.path().join("new")] {
-        let mut broker = stored_broker(data_dir, &bucket);
+        let mut broker = start_fixture_broker(data_dir, &bucket);
         if *data_dir != stored {
             command(&broker, &format!("cluster restore --from {}", bucket.display()));
         }

@@ -6,9 +6,10 @@ use chronik_tests::broker::Broker;
 use chronik_tests::lock;
 use chronik_tests::process::eventually;
 use chronik_tests::records::batch;
-use chronik_tests::topics::{create, delete, text};
+use chronik_tests::topics::{create, delete, str_bytes};
 use chronik_tests::transactions::{
-    COMMITTED, GROUP, TIMEOUT, UNCOMMITTED, Writer, end_offset, fetch, find_coordinator, position,
+    GROUP_KEY_TYPE, READ_COMMITTED, READ_UNCOMMITTED, TIMEOUT, TransactionalProducer, committed_offset,
+    end_offset, fetch, find_coordinator,
 };
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
@@ -20,33 +21,33 @@ fn a_reader_waits_at_the_oldest_open_transaction() {
     let broker = Broker::start("transaction-edges-readers");
     let mut reader = broker.connect();
     reader.ensure_topic("orders");
-    let mut writer = Writer::start(&broker, "writer");
-    let mut other = Writer::start(&broker, "other");
-    assert_eq!(writer.write("orders", "0"), 0);
-    assert_eq!(other.write("orders", "1"), 0);
+    let mut writer = TransactionalProducer::start(&broker, "writer");
+    let mut other = TransactionalProducer::start(&broker, "other");
+    assert_eq!(writer.produce("orders", "0"), 0);
+    assert_eq!(other.produce("orders", "1"), 0);
     assert_eq!(reader.produce("orders", 0, batch(&["2"])).expect("a response").error, ErrorCode::None);
-    assert_eq!(end_offset(&mut reader, "orders", UNCOMMITTED), 3);
-    assert_eq!(end_offset(&mut reader, "orders", COMMITTED), 0);
+    assert_eq!(end_offset(&mut reader, "orders", READ_UNCOMMITTED), 3);
+    assert_eq!(end_offset(&mut reader, "orders", READ_COMMITTED), 0);
     assert_eq!(fetch(&mut reader, "orders", 0, 0), (0, false, vec![]));
 
     // A fetch that is waiting at the last stable offset is woken by the marker.
     let mut waiting = broker.connect();
-    let (started, woken) =
+    let (started, fetch_thread) =
         (Instant::now(), std::thread::spawn(move || fetch(&mut waiting, "orders", 0, 15_000)));
     std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(writer.end(true), 0);
-    assert_eq!(woken.join().expect("the reader ends"), (1, true, vec![]));
+    assert_eq!(writer.end_transaction(true), 0);
+    assert_eq!(fetch_thread.join().expect("the reader ends"), (1, true, vec![]));
     assert!(started.elapsed() < Duration::from_secs(10), "the marker did not wake the waiting fetch");
 
     // Offset 3 is the first transaction's marker, and offset 4 the second's.
-    assert_eq!(other.end(false), 0);
+    assert_eq!(other.end_transaction(false), 0);
     eventually("the last stable offset reaches the log end", TIMEOUT, || {
-        end_offset(&mut reader, "orders", COMMITTED) == 5
+        end_offset(&mut reader, "orders", READ_COMMITTED) == 5
     });
-    assert_eq!(other.write("orders", "5"), 0);
-    assert_eq!(other.end(true), 0);
+    assert_eq!(other.produce("orders", "5"), 0);
+    assert_eq!(other.end_transaction(true), 0);
     eventually("the last stable offset reaches the log end", TIMEOUT, || {
-        end_offset(&mut reader, "orders", COMMITTED) == 7
+        end_offset(&mut reader, "orders", READ_COMMITTED) == 7
     });
     for (offset, aborted) in [(0, vec![1]), (1, vec![1]), (2, vec![1]), (4, vec![1]), (5, vec![])] {
         assert_eq!(fetch(&mut reader, "orders", offset, 0), (7, true, aborted), "from {offset}");
@@ -59,34 +60,35 @@ fn a_zombie_writes_nothing() {
     let broker = Broker::start("transaction-edges-zombies");
     let mut reader = broker.connect();
     reader.ensure_topic("orders");
-    let mut old = Writer::start(&broker, "writer");
-    assert_eq!(old.write("orders", "0"), 0);
-    let mut new = Writer::start(&broker, "writer");
-    assert_eq!((new.producer, new.epoch > old.epoch), (old.producer, true));
-    assert_eq!(old.write("orders", "late"), ErrorCode::InvalidProducerEpoch as i16);
-    assert_eq!(old.end(true), ErrorCode::ProducerFenced as i16);
+    let mut old = TransactionalProducer::start(&broker, "writer");
+    assert_eq!(old.produce("orders", "0"), 0);
+    let mut new = TransactionalProducer::start(&broker, "writer");
+    assert_eq!((new.producer_id, new.epoch > old.epoch), (old.producer_id, true));
+    assert_eq!(old.produce("orders", "late"), ErrorCode::InvalidProducerEpoch as i16);
+    assert_eq!(old.end_transaction(true), ErrorCode::ProducerFenced as i16);
     // The old producer's records are aborted.
     eventually("the last stable offset reaches the log end", TIMEOUT, || {
-        end_offset(&mut reader, "orders", COMMITTED) == 2
+        end_offset(&mut reader, "orders", READ_COMMITTED) == 2
     });
     assert_eq!(fetch(&mut reader, "orders", 0, 0), (2, true, vec![0]));
 
     // Send a delayed record after its transaction has ended, and again after the next one has begun.
-    assert_eq!(new.write("orders", "1"), 0);
-    let ended = (new.epoch, new.sequences.clone());
-    assert_eq!(new.end(true), 0);
-    for started_at in [false, true] {
-        if started_at {
-            assert_eq!(new.write("orders", "2"), 0);
+    assert_eq!(new.produce("orders", "1"), 0);
+    let stale_state = (new.epoch, new.sequences.clone());
+    assert_eq!(new.end_transaction(true), 0);
+    for has_next_transaction in [false, true] {
+        if has_next_transaction {
+            assert_eq!(new.produce("orders", "2"), 0);
         }
-        let next = (new.epoch, new.sequences.clone());
-        (new.epoch, new.sequences) = ended.clone();
-        assert_eq!(new.write("orders", "late"), ErrorCode::InvalidProducerEpoch as i16);
-        (new.epoch, new.sequences) = next;
+        let current_state = (new.epoch, new.sequences.clone());
+        (new.epoch, new.sequences) = stale_state.clone();
+        assert_eq!(new.produce("orders", "late"), ErrorCode::InvalidProducerEpoch as i16);
+        (new.epoch, new.sequences) = current_state;
     }
-    assert_eq!(new.end(true), 0);
+    assert_eq!(new.end_transaction(true), 0);
     eventually("no transaction is left open", TIMEOUT, || {
-        end_offset(&mut reader, "orders", COMMITTED) == end_offset(&mut reader, "orders", UNCOMMITTED)
+        end_offset(&mut reader, "orders", READ_COMMITTED)
+            == end_offset(&mut reader, "orders", READ_UNCOMMITTED)
     });
 }
 
@@ -96,20 +98,20 @@ fn transactional_offset_commits_take_effect_only_on_commit() {
     let broker = Broker::start("transaction-edges-positions");
     let mut reader = broker.connect();
     reader.ensure_topic("orders");
-    let mut writer = Writer::start(&broker, "writer");
-    find_coordinator(&mut reader, GROUP, "readers");
+    let mut writer = TransactionalProducer::start(&broker, "writer");
+    find_coordinator(&mut reader, GROUP_KEY_TYPE, "readers");
     let unstable = ErrorCode::UnstableOffsetCommit as i16;
     let mut before = -1;
     for (offset, commits) in [(10, false), (20, true), (30, false)] {
         eventually("TxnOffsetCommit succeeds", TIMEOUT, || {
             writer.commit_offset("readers", "orders", offset) == 0
         });
-        assert_eq!(position(&mut reader, "readers", "orders", true).0, unstable);
-        assert_eq!(position(&mut reader, "readers", "orders", false), (0, before));
-        assert_eq!(writer.end(commits), 0);
+        assert_eq!(committed_offset(&mut reader, "readers", "orders", true).0, unstable);
+        assert_eq!(committed_offset(&mut reader, "readers", "orders", false), (0, before));
+        assert_eq!(writer.end_transaction(commits), 0);
         before = if commits { offset } else { before };
         eventually("the marker is written", TIMEOUT, || {
-            position(&mut reader, "readers", "orders", true) == (0, before)
+            committed_offset(&mut reader, "readers", "orders", true) == (0, before)
         });
     }
 }
@@ -121,17 +123,17 @@ fn deleting_a_topic_keeps_the_transaction_open_and_the_recreated_topic_gets_no_m
     let mut reader = broker.connect();
     create(&mut reader, "orders", 1, &[]);
     create(&mut reader, "gone", 1, &[]);
-    let mut writer = Writer::start(&broker, "writer");
-    assert_eq!(writer.write("orders", "0"), 0);
-    assert_eq!(writer.write("gone", "0"), 0);
+    let mut writer = TransactionalProducer::start(&broker, "writer");
+    assert_eq!(writer.produce("orders", "0"), 0);
+    assert_eq!(writer.produce("gone", "0"), 0);
     delete(&mut reader, "gone");
     create(&mut reader, "gone", 1, &[]);
-    assert_eq!(writer.end(true), 0);
+    assert_eq!(writer.end_transaction(true), 0);
     eventually("the transaction is committed in the remaining topic", TIMEOUT, || {
-        end_offset(&mut reader, "orders", COMMITTED) == 2
+        end_offset(&mut reader, "orders", READ_COMMITTED) == 2
     });
-    assert_eq!(writer.write("orders", "1"), 0, "the producer can continue");
-    assert_eq!(end_offset(&mut reader, "gone", UNCOMMITTED), 0);
+    assert_eq!(writer.produce("orders", "1"), 0, "the producer can continue");
+    assert_eq!(end_offset(&mut reader, "gone", READ_UNCOMMITTED), 0);
 }
 
 #[test]
@@ -140,12 +142,12 @@ fn delete_records_keeps_the_transaction_open() {
     let broker = Broker::start("transaction-edges-deleted");
     let mut reader = broker.connect();
     reader.ensure_topic("orders");
-    let mut writer = Writer::start(&broker, "writer");
+    let mut writer = TransactionalProducer::start(&broker, "writer");
     for value in ["0", "1", "2"] {
-        assert_eq!(writer.write("orders", value), 0);
+        assert_eq!(writer.produce("orders", value), 0);
     }
     let partition = DeleteRecordsPartition::default().with_offset(2);
-    let topic = DeleteRecordsTopic::default().with_name(text("orders").into());
+    let topic = DeleteRecordsTopic::default().with_name(str_bytes("orders").into());
     let request = DeleteRecordsRequest::default()
         .with_timeout_ms(10_000)
         .with_topics(vec![topic.with_partitions(vec![partition])]);
@@ -155,9 +157,9 @@ fn delete_records_keeps_the_transaction_open() {
     assert_eq!((deleted.error_code, deleted.low_watermark), (0, 2));
     // The rest of the transaction is still open.
     assert_eq!(fetch(&mut reader, "orders", 2, 0), (2, false, vec![]));
-    assert_eq!(writer.end(false), 0);
+    assert_eq!(writer.end_transaction(false), 0);
     eventually("the last stable offset reaches the log end", TIMEOUT, || {
-        end_offset(&mut reader, "orders", COMMITTED) == 4
+        end_offset(&mut reader, "orders", READ_COMMITTED) == 4
     });
     let (_, records, aborted) = fetch(&mut reader, "orders", 2, 0);
     assert!(records && aborted.len() == 1, "the rest of the transaction must be aborted: {aborted:?}");
@@ -169,22 +171,24 @@ fn an_open_transaction_outlives_its_connection_and_the_broker() {
     let _machine = lock::machine_shared();
     let mut broker = Broker::start("transaction-edges-resumed");
     broker.connect().ensure_topic("orders");
-    let mut writer = Writer::start(&broker, "writer");
-    assert_eq!(writer.write("orders", "0"), 0);
+    let mut writer = TransactionalProducer::start(&broker, "writer");
+    assert_eq!(writer.produce("orders", "0"), 0);
     broker.kill();
     broker.restart();
     let mut reader = broker.connect();
-    assert_eq!(end_offset(&mut reader, "orders", COMMITTED), 0);
-    let mut resumed = Writer { connection: broker.connect(), ..writer };
-    let mut ended = 0;
+    assert_eq!(end_offset(&mut reader, "orders", READ_COMMITTED), 0);
+    let mut resumed = TransactionalProducer { connection: broker.connect(), ..writer };
+    let mut error_code = 0;
     eventually("the coordinator is available again", TIMEOUT, || {
-        ended = resumed.end(true);
+        error_code = resumed.end_transaction(true);
         ![ErrorCode::CoordinatorNotAvailable, ErrorCode::CoordinatorLoadInProgress, ErrorCode::NotCoordinator]
             .iter()
-            .any(|error| *error as i16 == ended)
+            .any(|error| *error as i16 == error_code)
     });
-    assert_eq!(ended, 0);
-    eventually("the transaction is committed", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
+    assert_eq!(error_code, 0);
+    eventually("the transaction is committed", TIMEOUT, || {
+        end_offset(&mut reader, "orders", READ_COMMITTED) == 2
+    });
     assert_eq!(fetch(&mut reader, "orders", 0, 0), (2, true, vec![]));
-    assert_eq!(resumed.write("orders", "1"), 0);
+    assert_eq!(resumed.produce("orders", "1"), 0);
 }

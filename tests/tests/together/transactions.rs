@@ -24,13 +24,13 @@ pub(super) const TXN_CLIENTS: [TxnClient; 7] = [
 #[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
 fn every_client_runs_transactions_concurrently() {
     let _machine = lock::machine_shared();
-    let txn_producers: Vec<&TxnClient> =
-        TXN_CLIENTS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();
+    let txn_clients: Vec<&TxnClient> =
+        TXN_CLIENTS.iter().filter(|(toolchain, ..)| toolchain.ensure_installed()).collect();
     let broker = Broker::start("transactions");
     // Use gzip, because kafkajs reads no other codec and some clients compress by default.
     create(&mut broker.connect(), "moved", 1, &[("compression.type", "gzip")]);
     std::thread::scope(|scope| {
-        for (_, scenario, program) in txn_producers {
+        for (_, scenario, program) in txn_clients {
             let address = broker.address();
             scope.spawn(move || run(scenario, program().arg(scenario).arg(address)));
         }

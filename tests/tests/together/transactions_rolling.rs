@@ -7,11 +7,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::process::{Process, eventually};
 use chronik_tests::program::{committed_lines, java, python};
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::{create_replicated, text};
+use chronik_tests::topics::{create_replicated, str_bytes};
 use chronik_tests::{lock, report};
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
@@ -22,7 +22,7 @@ const TRANSACTIONS_PER_RESTART: usize = 30;
 /// Time limit for those transactions on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-fn begin(cluster: &Cluster, name: &str, mut program: Command) -> Process {
+fn start_client(cluster: &Cluster, name: &str, mut program: Command) -> Process {
     program.args(["transact", &cluster.bootstrap(), "written", &PARTITIONS.to_string()]);
     let output =
         std::fs::File::create(cluster.directory().join(name)).expect("the output file can be created");
@@ -30,7 +30,7 @@ fn begin(cluster: &Cluster, name: &str, mut program: Command) -> Process {
 }
 
 /// Returns the number of transactions that a client has committed.
-fn sent(cluster: &Cluster, name: &str) -> usize {
+fn committed_count(cluster: &Cluster, name: &str) -> usize {
     let printed =
         std::fs::read_to_string(cluster.directory().join(name)).expect("the client's output can be read");
     // The last line may be half written.
@@ -40,18 +40,18 @@ fn sent(cluster: &Cluster, name: &str) -> usize {
 }
 
 /// Waits until each client has committed `TRANSACTIONS_PER_RESTART` more transactions.
-fn wait_for_more(cluster: &Cluster, names: [&str; 2]) {
-    let wanted = names.map(|name| sent(cluster, name) + TRANSACTIONS_PER_RESTART);
+fn wait_for_more_commits(cluster: &Cluster, names: [&str; 2]) {
+    let wanted = names.map(|name| committed_count(cluster, name) + TRANSACTIONS_PER_RESTART);
     eventually("each client commits transactions", TIMEOUT, || {
-        std::iter::zip(names, wanted).all(|(name, wanted)| sent(cluster, name) >= wanted)
+        std::iter::zip(names, wanted).all(|(name, wanted)| committed_count(cluster, name) >= wanted)
     });
 }
 
-fn set_transaction_version(cluster: &Cluster, level: i16, upgrade: i8) {
+fn set_transaction_version(cluster: &Cluster, level: i16, upgrade_type: i8) {
     let update = FeatureUpdateKey::default()
-        .with_feature(text("transaction.version"))
+        .with_feature(str_bytes("transaction.version"))
         .with_max_version_level(level)
-        .with_upgrade_type(upgrade);
+        .with_upgrade_type(upgrade_type);
     let request = UpdateFeaturesRequest::default().with_timeout_ms(10_000).with_feature_updates(vec![update]);
     let response: UpdateFeaturesResponse =
         cluster.connect(1).request(ApiKey::UpdateFeatures, 2, &request).expect("a response");
@@ -62,28 +62,28 @@ fn set_transaction_version(cluster: &Cluster, level: i16, upgrade: i8) {
 #[ignore = "needs Java and Python: run tests/run-ignored"]
 fn transactions_continue_through_a_rolling_restart_and_an_upgrade() {
     let clients = [(Toolchain::Java, "java"), (Toolchain::Python, "confluent")];
-    if !clients.iter().all(|(toolchain, _)| toolchain.ready()) {
+    if !clients.iter().all(|(toolchain, _)| toolchain.ensure_installed()) {
         return;
     }
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("transactions-rolling", Options::default().shards(&[1, 1, 1]));
     set_transaction_version(&cluster, 1, 2);
     create_replicated(&mut cluster.connect(1), "written", PARTITIONS as i32, &[]);
-    cluster.wait_in_sync("written", FORM_TIMEOUT);
+    cluster.wait_in_sync("written", FORMATION_TIMEOUT);
     let programs = [java(), python("with_confluent.py")];
     let mut writers: Vec<Process> = std::iter::zip(clients, programs)
-        .map(|((_, name), program)| begin(&cluster, name, program))
+        .map(|((_, name), program)| start_client(&cluster, name, program))
         .collect();
     let names = clients.map(|(_, name)| name);
-    wait_for_more(&cluster, names);
+    wait_for_more_commits(&cluster, names);
     for id in cluster.ids() {
         cluster.stop(id);
         cluster.restart(id);
-        cluster.wait_formed(FORM_TIMEOUT);
+        cluster.wait_formed(FORMATION_TIMEOUT);
         if id == 1 {
             set_transaction_version(&cluster, 2, 1);
         }
-        wait_for_more(&cluster, names);
+        wait_for_more_commits(&cluster, names);
     }
     for writer in &mut writers {
         let input = writer.child().stdin.as_mut().expect("standard input is a pipe");
@@ -97,14 +97,14 @@ fn transactions_continue_through_a_rolling_restart_and_an_upgrade() {
     }
     // The broker responds to EndTxn before the markers are written, so wait for the last records. A timeout
     // is ignored here, because the assertions below report what is missing.
-    let total = clients.iter().map(|(_, name)| sent(&cluster, name)).sum::<usize>() * PARTITIONS;
+    let total = clients.iter().map(|(_, name)| committed_count(&cluster, name)).sum::<usize>() * PARTITIONS;
     let mut lines = Vec::new();
     chronik_tests::process::poll_until(Duration::from_secs(30), || {
         lines = committed_lines(&cluster.bootstrap(), "written");
         lines.len() >= total
     });
     for (_, name) in clients {
-        let sent = sent(&cluster, name);
+        let sent = committed_count(&cluster, name);
         for partition in 0..PARTITIONS {
             let prefix = format!("{name} {partition} ");
             let found: Vec<&str> = lines.iter().filter_map(|line| line.strip_prefix(&prefix)).collect();

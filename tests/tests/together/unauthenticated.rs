@@ -18,17 +18,17 @@ use chronik_tests::wire::Connection;
 const STALLED_CONNECTIONS: usize = 1_000;
 /// Time limit for a stalled connection to be closed. The node allows ten seconds; the rest is margin for a
 /// busy machine.
-const CLOSED_WITHIN: Duration = Duration::from_secs(90);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The first bytes of a TLS handshake: a record header that announces 512 bytes, followed by only a few of
 /// them.
-const HALF_HELLO: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3, 1, 2, 3, 4, 5];
+const PARTIAL_CLIENT_HELLO: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3, 1, 2, 3, 4, 5];
 /// ApiVersions, version 0, without a client id.
-const PLAIN_REQUEST: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff];
+const PLAINTEXT_REQUEST: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff];
 
 fn connect(address: &str) -> TcpStream {
     let stream = TcpStream::connect(address).expect("the listener accepts connections");
-    stream.set_read_timeout(Some(CLOSED_WITHIN)).expect("a time-out can be set");
+    stream.set_read_timeout(Some(CLOSE_TIMEOUT)).expect("a time-out can be set");
     stream
 }
 
@@ -49,28 +49,30 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
     let _machine = lock::machine_shared();
     let cluster = SecuredCluster::start("secured-strangers", &Options::nodes(1));
-    let clients = cluster.address(1, Listener::SaslSsl);
-    let mut silent: Vec<TcpStream> = (0..STALLED_CONNECTIONS).map(|_| connect(&clients)).collect();
+    let client_address = cluster.address(1, Listener::SaslSsl);
+    let mut silent: Vec<TcpStream> = (0..STALLED_CONNECTIONS).map(|_| connect(&client_address)).collect();
     for stream in silent.iter_mut().step_by(2) {
-        stream.write_all(HALF_HELLO).expect("the partial ClientHello can be sent");
+        stream.write_all(PARTIAL_CLIENT_HELLO).expect("the partial ClientHello can be sent");
     }
 
     // Plaintext on a TLS port, and TLS on a plaintext port, are detected from the first bytes and closed
     // immediately.
-    for (listener, bytes) in [(Listener::SaslSsl, PLAIN_REQUEST), (Listener::SaslPlaintext, HALF_HELLO)] {
-        let mut mistaken = connect(&cluster.address(1, listener));
-        mistaken.write_all(bytes).expect("the bytes are sent");
-        assert!(is_closed(&mut mistaken), "{bytes:?}");
+    for (listener, bytes) in
+        [(Listener::SaslSsl, PLAINTEXT_REQUEST), (Listener::SaslPlaintext, PARTIAL_CLIENT_HELLO)]
+    {
+        let mut wrong_protocol_stream = connect(&cluster.address(1, listener));
+        wrong_protocol_stream.write_all(bytes).expect("the bytes are sent");
+        assert!(is_closed(&mut wrong_protocol_stream), "{bytes:?}");
     }
 
-    eventually("the log names both causes", CLOSED_WITHIN, || {
+    eventually("the log names both causes", CLOSE_TIMEOUT, || {
         cluster.log(1).matches("login failed").count() >= 2
     });
 
-    let announced = Instant::now();
+    let started_at = Instant::now();
     cluster.run_ok("topic create while-others-are-silent");
     assert!(cluster.run_ok("topic list").contains("while-others-are-silent"));
-    assert!(announced.elapsed() < CLOSED_WITHIN, "unauthenticated connections delayed other clients");
+    assert!(started_at.elapsed() < CLOSE_TIMEOUT, "unauthenticated connections delayed other clients");
 
     assert!(silent.iter_mut().all(is_closed), "a silent connection stayed open");
     cluster.run_ok("topic list");
@@ -78,7 +80,7 @@ fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
 
 /// Starts a single-shard node with a second listener that accepts PLAIN, and creates the user `alice`.
 /// Returns the node and that listener's address.
-fn with_passwords(name: &str, options: broker::Options) -> (Broker, String) {
+fn start_with_sasl_plain(name: &str, options: broker::Options) -> (Broker, String) {
     let address = format!("127.0.0.1:{}", free_port());
     let login = "security_protocol=SASL_PLAINTEXT,sasl_mechanisms=PLAIN,allow_plain_without_tls=true";
     let broker =
@@ -103,11 +105,11 @@ fn send_wrong_password(address: &str, user: &str) -> Connection {
 #[ignore = "slow: run tests/run-ignored"]
 fn ten_thousand_wrong_passwords_are_delayed_and_log_few_lines() {
     let _machine = lock::machine_shared();
-    let (broker, address) = with_passwords("secured-guesses", broker::Options::default());
+    let (broker, address) = start_with_sasl_plain("secured-guesses", broker::Options::default());
     for user in ["alice", "nobody"] {
-        let announced = Instant::now();
-        assert!(send_wrong_password(&address, user).closes_within(CLOSED_WITHIN));
-        assert!(announced.elapsed() >= Duration::from_millis(99), "{user}");
+        let started_at = Instant::now();
+        assert!(send_wrong_password(&address, user).closes_within(CLOSE_TIMEOUT));
+        assert!(started_at.elapsed() >= Duration::from_millis(99), "{user}");
     }
     let mut waiting = std::collections::VecDeque::new();
     let mut other = broker.connect();
@@ -120,7 +122,7 @@ fn ten_thousand_wrong_passwords_are_delayed_and_log_few_lines() {
             other.metadata_all().unwrap();
         }
     }
-    assert!(waiting.iter_mut().all(|connection| connection.closes_within(CLOSED_WITHIN)));
+    assert!(waiting.iter_mut().all(|connection| connection.closes_within(CLOSE_TIMEOUT)));
     let log = broker.log();
     assert!((1..500).contains(&log.matches("login failed").count()) && !log.contains("a-wrong-guess"));
 }
@@ -129,7 +131,7 @@ fn ten_thousand_wrong_passwords_are_delayed_and_log_few_lines() {
 fn unauthenticated_frames_are_limited_in_size_and_total_memory() {
     const FRAME_BYTES_MAX: i32 = 524_288;
     let _machine = lock::machine_shared();
-    let (broker, address) = with_passwords("secured-frames", broker::Options::default());
+    let (broker, address) = start_with_sasl_plain("secured-frames", broker::Options::default());
     let announce = |length: i32| {
         let mut stream = connect(&address);
         stream.write_all(&length.to_be_bytes()).unwrap();
@@ -151,13 +153,13 @@ fn unauthenticated_frames_are_limited_in_size_and_total_memory() {
 fn listener_connection_limit_does_not_affect_other_listeners() {
     let _machine = lock::machine_shared();
     let options = broker::Options::default().kafka("listener.name.in.max.connections", "2");
-    let (broker, address) = with_passwords("secured-limit", options);
+    let (broker, address) = start_with_sasl_plain("secured-limit", options);
     let has_response = |stream: &mut TcpStream| {
-        stream.write_all(PLAIN_REQUEST).and_then(|()| stream.read_exact(&mut [0])).is_ok()
+        stream.write_all(PLAINTEXT_REQUEST).and_then(|()| stream.read_exact(&mut [0])).is_ok()
     };
     let mut streams = [(); 3].map(|()| connect(&address));
     assert_eq!(streams.each_mut().map(has_response), [true, true, false]);
     broker.connect().metadata_all().unwrap();
     drop(streams);
-    eventually("a new connection is accepted again", CLOSED_WITHIN, || has_response(&mut connect(&address)));
+    eventually("a new connection is accepted again", CLOSE_TIMEOUT, || has_response(&mut connect(&address)));
 }

@@ -14,7 +14,7 @@ use chronik_wal::identity::Identity;
 use chronik_wal::types::NodeId;
 
 /// The first version that supports a WAL outside the data directory.
-const COMMIT: &str = "c56e9d7";
+const FIXTURE_COMMIT: &str = "c56e9d7";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn options(data: &Path, wal: Option<&Path>) -> Options {
@@ -25,7 +25,7 @@ fn options(data: &Path, wal: Option<&Path>) -> Options {
     }
 }
 
-fn add(broker: &Broker, value: &str) {
+fn produce(broker: &Broker, value: &str) {
     let mut connection = broker.connect();
     connection.ensure_topic("kept");
     connection.produce("kept", 0, batch(&[value])).expect("a response");
@@ -43,7 +43,7 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     let directories = paths::scratch("wal-dir");
     let [data, wal] = ["data", "fast disk"].map(|name| directories.path().join(name));
     let mut broker = Broker::start_with("wal-dir", options(&data, Some(&wal)));
-    add(&broker, "one");
+    produce(&broker, "one");
     let (_, series) = http::get(&broker.admin_address(), "/metrics").expect("a response");
     assert!(series.contains("\nchronik_wal_disk_free_bytes "), "{series}");
     broker.kill();
@@ -55,7 +55,7 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     run("log repair", repair.args(["log", "repair", "--data-dir"]).arg(&data));
     let mut broker = Broker::start_with("wal-dir-known", options(&data, None).shards(2));
     assert_eq!(values(&broker), ["one"]);
-    add(&broker, "two");
+    produce(&broker, "two");
     broker.kill();
 
     let mut moved = Broker::prepare("wal-dir-moved", options(&data, Some(&data)));
@@ -81,7 +81,7 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
 fn stored_directory_with_a_separate_wal_opens_intact() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-wal-dir");
-    let data = stored::unpack(COMMIT, directory.path());
+    let data = stored::unpack(FIXTURE_COMMIT, directory.path());
     // A node does not start unless it can check that the recorded path has no WAL, and this user may lack
     // permission for that path.
     let identity =
@@ -107,7 +107,7 @@ fn on_demand_writes_a_directory_with_its_log_elsewhere() {
     let separate_wal_dir = data.join("apart").display().to_string();
     let options = stored::options().data_dir(&data).argument("--wal-dir").argument(&separate_wal_dir);
     let broker = Broker::start_with("stored-wal-dir", options);
-    add(&broker, "one");
-    add(&broker, "two");
-    stored::save_fixture(COMMIT, broker);
+    produce(&broker, "one");
+    produce(&broker, "two");
+    stored::save_fixture(FIXTURE_COMMIT, broker);
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{self, Broker, server_binary};
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::documents::{Page, words};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
+use chronik_tests::documents::{Page, split_shell_words};
 use chronik_tests::process::eventually;
 use chronik_tests::program::{java_class, run};
 use chronik_tests::records::{batch, read_all};
@@ -17,13 +17,13 @@ use chronik_tests::workload::{self, Load};
 use chronik_tests::{http, lock, paths, report, stored};
 
 /// The first version with a write cache.
-const COMMIT: &str = "37fc59d";
+const FIXTURE_COMMIT: &str = "37fc59d";
 const TOPIC: &str = "cached";
-const ON: [(&str, &str); 1] = [("write.caching", "true")];
-const EARLY_ACKS: &str = "chronik_write_cache_acks_total";
+const WRITE_CACHING_CONFIG: [(&str, &str); 1] = [("write.caching", "true")];
+const CACHE_ACKS_METRIC: &str = "chronik_write_cache_acks_total";
 /// Number of records in the fixture.
-const STORED_COUNT: i64 = 23;
-const RESTORED: &str = "restoring the write cache";
+const FIXTURE_RECORD_COUNT: i64 = 23;
+const RESTORE_LOG_MESSAGE: &str = "restoring the write cache";
 
 /// Maximum number of attempts to kill the broker at a moment when a batch is only in the write cache.
 const KILLS_MAX: usize = 60;
@@ -32,22 +32,22 @@ const KILLS_MAX: usize = 60;
 fn kills_of_one_node_and_of_all_under_load_lose_nothing() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("write-caching", Options::default().every_runtime());
-    create_replicated(&mut cluster.connect(1), TOPIC, 3, &ON);
+    create_replicated(&mut cluster.connect(1), TOPIC, 3, &WRITE_CACHING_CONFIG);
     let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), TOPIC, 3));
-    load.wait_group_stable(FORM_TIMEOUT);
+    load.wait_group_stable(FORMATION_TIMEOUT);
     for killed in [&[2][..], &[1, 2, 3], &[1, 2, 3]] {
         let early_acks =
-            || (1..=3).map(|id| http::metric(&cluster.admin_address(id), EARLY_ACKS)).sum::<f64>();
+            || (1..=3).map(|id| http::metric(&cluster.admin_address(id), CACHE_ACKS_METRIC)).sum::<f64>();
         let before = early_acks();
-        eventually("batches are acknowledged before their sync", FORM_TIMEOUT, || {
+        eventually("batches are acknowledged before their sync", FORMATION_TIMEOUT, || {
             early_acks() > before + 10.0
         });
         // Pause the nodes first, so that they all stop at the same moment.
         killed.iter().for_each(|id| cluster.pause(*id));
         killed.iter().for_each(|id| cluster.kill(*id));
         killed.iter().for_each(|id| cluster.spawn(*id));
-        cluster.wait_healthy(FORM_TIMEOUT);
-        load.wait_progress("after a kill", 300, FORM_TIMEOUT);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        load.wait_progress("after a kill", 300, FORMATION_TIMEOUT);
     }
     let addresses = [1, 2, 3].map(|id| cluster.address(id));
     report(&format!("{:?}", load.finish(&addresses).assert_clean(900)));
@@ -55,7 +55,7 @@ fn kills_of_one_node_and_of_all_under_load_lose_nothing() {
 
 /// Produces numbered records, starting at `next`, until the broker acknowledges some from the write cache,
 /// before they are synced.
-fn produce_early(broker: &Broker, next: &mut i64) {
+fn produce_until_acked_from_cache(broker: &Broker, next: &mut i64) {
     let mut connection = broker.connect();
     connection.ensure_topic(TOPIC);
     let mut produce = |next: &mut i64| {
@@ -67,14 +67,14 @@ fn produce_early(broker: &Broker, next: &mut i64) {
         );
         *next += 1;
     };
-    eventually("a batch is acknowledged before its sync", FORM_TIMEOUT, || {
+    eventually("a batch is acknowledged before its sync", FORMATION_TIMEOUT, || {
         produce(next);
-        http::metric(&broker.admin_address(), EARLY_ACKS) > 0.0
+        http::metric(&broker.admin_address(), CACHE_ACKS_METRIC) > 0.0
     });
     (0..20).for_each(|_| produce(next));
 }
 
-fn numbers(broker: &Broker) -> Vec<i64> {
+fn read_record_numbers(broker: &Broker) -> Vec<i64> {
     let records = read_all(&mut broker.connect(), TOPIC, 0).expect("the partition can be read");
     records.iter().map(|record| i64::from_be_bytes(record.value[..].try_into().expect("a number"))).collect()
 }
@@ -83,14 +83,14 @@ fn numbers(broker: &Broker) -> Vec<i64> {
 fn one_node_keeps_its_cache_through_kills_and_removes_it_at_a_clean_stop() {
     let _machine = lock::machine_shared();
     let mut broker = Broker::start_with("write-caching-one", broker::Options::default().shards(1));
-    create(&mut broker.connect(), TOPIC, 1, &ON);
+    create(&mut broker.connect(), TOPIC, 1, &WRITE_CACHING_CONFIG);
     let mut next = 0;
     for shards in [1, 2, 1, 1] {
-        produce_early(&broker, &mut next);
+        produce_until_acked_from_cache(&broker, &mut next);
         broker.kill();
         broker.restart_with_shards(shards);
     }
-    assert_eq!(numbers(&broker), (0..next).collect::<Vec<_>>());
+    assert_eq!(read_record_numbers(&broker), (0..next).collect::<Vec<_>>());
     let cache = broker.data_dir().join("wal/0/write-cache");
     eventually("the cache is created", Duration::from_secs(10), || cache.exists());
     broker.stop_cleanly();
@@ -100,37 +100,43 @@ fn one_node_keeps_its_cache_through_kills_and_removes_it_at_a_clean_stop() {
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
 fn documented_commands_enable_write_caching() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
     let broker = Broker::start("write-caching-manual");
-    let lines = Page::at("core/docs/durability.md").commands().concat();
-    let [created, altered] = &lines[..] else { panic!("the page shows two commands: {lines:?}") };
-    let arguments = |line: &str| words(&line.replace("127.0.0.1:9092", &broker.address())).split_off(1);
-    let is_on = || {
+    let lines = Page::load("core/docs/durability.md").commands().concat();
+    let [create_command, alter_command] = &lines[..] else {
+        panic!("the page shows two commands: {lines:?}")
+    };
+    let arguments =
+        |line: &str| split_shell_words(&line.replace("127.0.0.1:9092", &broker.address())).split_off(1);
+    let is_caching_enabled = || {
         let describe = ["topic", "describe", "clicks", "-b", &broker.address()].map(str::to_owned);
         let described = run("topic describe", Command::new(server_binary()).args(describe));
         described.lines().any(|line| line.contains("write.caching") && line.contains("true"))
     };
-    run(created, Command::new(server_binary()).args(arguments(created)).args(["-b", &broker.address()]));
-    assert!(is_on());
+    run(
+        create_command,
+        Command::new(server_binary()).args(arguments(create_command)).args(["-b", &broker.address()]),
+    );
+    assert!(is_caching_enabled());
     alter(&mut broker.connect(), "clicks", &[("write.caching", "false")]);
-    assert!(!is_on());
-    run(altered, java_class("org.apache.kafka.tools.ConfigCommand").args(arguments(altered)));
-    assert!(is_on());
+    assert!(!is_caching_enabled());
+    run(alter_command, java_class("org.apache.kafka.tools.ConfigCommand").args(arguments(alter_command)));
+    assert!(is_caching_enabled());
 }
 
 #[test]
 fn stored_directory_with_batches_only_in_its_write_cache_opens_intact() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-cache");
-    let cache = stored::unpack(COMMIT, directory.path()).join("wal/0/write-cache");
+    let cache = stored::unpack(FIXTURE_COMMIT, directory.path()).join("wal/0/write-cache");
     let dumped = run("log dump", Command::new(server_binary()).args(["log", "dump"]).arg(cache));
-    assert!(dumped.contains(&format!(" offset {}, ", STORED_COUNT - 1)), "{dumped}");
-    let broker = stored::open(COMMIT, directory.path());
-    assert!(broker.log().contains(RESTORED));
-    assert_eq!(numbers(&broker), (0..STORED_COUNT).collect::<Vec<_>>());
+    assert!(dumped.contains(&format!(" offset {}, ", FIXTURE_RECORD_COUNT - 1)), "{dumped}");
+    let broker = stored::start_broker(FIXTURE_COMMIT, directory.path());
+    assert!(broker.log().contains(RESTORE_LOG_MESSAGE));
+    assert_eq!(read_record_numbers(&broker), (0..FIXTURE_RECORD_COUNT).collect::<Vec<_>>());
 }
 
 #[test]
@@ -138,11 +144,11 @@ fn stored_directory_with_batches_only_in_its_write_cache_opens_intact() {
 fn on_demand_writes_a_directory_with_batches_only_in_its_write_cache() {
     for _ in 0..KILLS_MAX {
         let (broker, mut next) = (Broker::start_with("stored-cache", stored::options()), 0);
-        create(&mut broker.connect(), TOPIC, 1, &ON);
-        produce_early(&broker, &mut next);
-        stored::save_fixture(COMMIT, broker);
+        create(&mut broker.connect(), TOPIC, 1, &WRITE_CACHING_CONFIG);
+        produce_until_acked_from_cache(&broker, &mut next);
+        stored::save_fixture(FIXTURE_COMMIT, broker);
         let directory = paths::scratch("stored-cache");
-        if stored::open(COMMIT, directory.path()).log().contains(RESTORED) {
+        if stored::start_broker(FIXTURE_COMMIT, directory.path()).log().contains(RESTORE_LOG_MESSAGE) {
             return report(&format!("{next} records"));
         }
     }

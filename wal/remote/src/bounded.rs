@@ -22,15 +22,15 @@ pub(crate) struct BoundedConnector;
 
 impl HttpConnector for BoundedConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Bounded(ReqwestConnector::default().connect(options)?)))
+        Ok(HttpClient::new(BoundedClient(ReqwestConnector::default().connect(options)?)))
     }
 }
 
 #[derive(Debug)]
-struct Bounded(HttpClient);
+struct BoundedClient(HttpClient);
 
 #[async_trait]
-impl HttpService for Bounded {
+impl HttpService for BoundedClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let range_bytes = request.headers().get("range").and_then(|range| range_bytes(range.to_str().ok()?));
         let response = self.0.execute(request).await?;
@@ -39,8 +39,8 @@ impl HttpService for Bounded {
         } else {
             ERROR_BYTES_MAX
         };
-        let unbox = |error| HttpError::new_boxed(HttpErrorKind::Decode, error);
-        Ok(response.map(|body| HttpResponseBody::new(Limited::new(body, limit).map_err(unbox))))
+        let to_http_error = |error| HttpError::new_boxed(HttpErrorKind::Decode, error);
+        Ok(response.map(|body| HttpResponseBody::new(Limited::new(body, limit).map_err(to_http_error))))
     }
 }
 

@@ -17,11 +17,13 @@ use object_store::path::Path;
 use object_store::{Certificate, ClientOptions, HeaderMap, HeaderValue, ObjectStore, RetryConfig};
 
 use crate::bounded::BoundedConnector;
-use crate::keys::{ENDPOINT, Keys, REGION, S3_OPTIONS, VIRTUAL_HOSTED};
+use crate::keys::{
+    ENDPOINT_VARIABLES, ProviderVariables, REGION_VARIABLES, S3_OPTIONS, VIRTUAL_HOSTED_VARIABLE,
+};
 use crate::operations::Client;
 use crate::{Cloud, Credentials, StoreSettings, StoreUrl};
 
-const NO_CERTIFICATES: &str =
+const NO_CERTIFICATES_MESSAGE: &str =
     "this system has no CA certificates; install the package ca-certificates, or set store.ca_file";
 
 /// Time after which an attempt to connect fails.
@@ -45,9 +47,9 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
         }
     };
     let credentials = settings.credentials.as_ref().ok_or("store.credentials is not set")?;
-    let keys = Keys::read(credentials)?;
+    let keys = ProviderVariables::read(credentials)?;
     let endpoint = match (&settings.endpoint, cloud) {
-        (None, Cloud::S3) => keys.first(&ENDPOINT)?,
+        (None, Cloud::S3) => keys.first_present(&ENDPOINT_VARIABLES)?,
         (endpoint, _) => endpoint.as_deref(),
     };
     endpoint
@@ -55,7 +57,7 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
         .transpose()
         .map_err(|reason| format!("the endpoint (store.endpoint or AWS_ENDPOINT_URL) {reason}"))?;
     let build = |uses_system_certificates, checksum| {
-        let target = Target {
+        let target = ClientConfig {
             settings,
             endpoint,
             bucket,
@@ -76,22 +78,22 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
             let store = build(false, checksum)?;
             let needs_no_system_certificates =
                 settings.ca_file.is_some() || endpoint.is_some_and(|url| url.starts_with("http://"));
-            needs_no_system_certificates.then_some(store).ok_or_else(|| NO_CERTIFICATES.to_owned())
+            needs_no_system_certificates.then_some(store).ok_or_else(|| NO_CERTIFICATES_MESSAGE.to_owned())
         })
     };
     let mut client = Client::new(open(None)?, Path::from(prefix.as_str()), None, keys.secrets());
     // Object Lock wants an upload to name its checksum algorithm. The library can add a header only to all requests,
     // so uploads get a client of their own.
     if let (Cloud::S3, Some(checksum)) = (cloud, keys.get("AWS_CHECKSUM_ALGORITHM")) {
-        client.uploads = open(Some(checksum))?;
+        client.upload_store = open(Some(checksum))?;
     }
     Ok(client)
 }
 
-struct Target<'a> {
+struct ClientConfig<'a> {
     settings: &'a StoreSettings,
     bucket: &'a str,
-    keys: &'a Keys,
+    keys: &'a ProviderVariables,
     uses_role: bool,
     endpoint: Option<&'a str>,
     uses_system_certificates: bool,
@@ -126,12 +128,12 @@ fn certificates(path: &FilePath) -> Result<Vec<Certificate>, String> {
     if all.is_empty() { Err(fail("it has no PEM certificate".to_owned())) } else { Ok(all) }
 }
 
-impl Target<'_> {
+impl ClientConfig<'_> {
     fn options(&self) -> Result<ClientOptions, String> {
-        let is_plain = self.endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
+        let is_plain_http = self.endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
         // `Store` sets each request's timeout, which depends on its size.
         let mut options = ClientOptions::new()
-            .with_allow_http(is_plain)
+            .with_allow_http(is_plain_http)
             .with_no_system_certificates(!self.uses_system_certificates)
             .with_timeout_disabled()
             .with_connect_timeout(CONNECT_TIMEOUT);
@@ -142,8 +144,9 @@ impl Target<'_> {
             headers.insert("x-amz-sdk-checksum-algorithm", value);
             options = options.with_default_headers(headers);
         }
-        let extra = self.settings.ca_file.as_deref().map(certificates).transpose()?.unwrap_or_default();
-        Ok(extra.into_iter().fold(options, ClientOptions::with_root_certificate))
+        let ca_certificates =
+            self.settings.ca_file.as_deref().map(certificates).transpose()?.unwrap_or_default();
+        Ok(ca_certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
     }
 
     fn s3(&self) -> Result<Arc<dyn ObjectStore>, String> {
@@ -156,7 +159,9 @@ impl Target<'_> {
         if self.keys.get("AWS_SESSION_TOKEN").is_some() {
             builder = builder.with_token(self.keys.require("AWS_SESSION_TOKEN")?);
         }
-        if let Some(region) = self.settings.region.as_deref().or(self.keys.first(&REGION)?) {
+        if let Some(region) =
+            self.settings.region.as_deref().or(self.keys.first_present(&REGION_VARIABLES)?)
+        {
             builder = builder.with_region(region);
         }
         // A key or its id alone would be ignored, and the objects would not be encrypted with it.
@@ -170,11 +175,12 @@ impl Target<'_> {
             let key = name.to_ascii_lowercase().parse().map_err(|error| format!("{name}: {error}"))?;
             builder = builder.with_config(key, self.keys.require(name)?);
         }
-        let is_virtual_hosted = match self.keys.get(VIRTUAL_HOSTED).map(str::to_ascii_lowercase).as_deref() {
-            Some("true" | "1" | "yes" | "y" | "on") => true,
-            None | Some("false" | "0" | "no" | "n" | "off") => false,
-            Some(_) => return Err("AWS_VIRTUAL_HOSTED_STYLE_REQUEST must be true or false".to_owned()),
-        };
+        let is_virtual_hosted =
+            match self.keys.get(VIRTUAL_HOSTED_VARIABLE).map(str::to_ascii_lowercase).as_deref() {
+                Some("true" | "1" | "yes" | "y" | "on") => true,
+                None | Some("false" | "0" | "no" | "n" | "off") => false,
+                Some(_) => return Err("AWS_VIRTUAL_HOSTED_STYLE_REQUEST must be true or false".to_owned()),
+            };
         builder = builder.with_virtual_hosted_style_request(is_virtual_hosted);
         if let Some(endpoint) = self.endpoint {
             let endpoint =
@@ -234,7 +240,7 @@ mod tests {
             "# AWS_ACCESS_KEY_ID=old\nexport AWS_ACCESS_KEY_ID=\"id\"\nexport AWS_SECRET_ACCESS_KEY='a=b'",
             "[default]\naws_access_key_id = id\naws_secret_access_key = a=b\n[other]\naws_access_key_id = x",
         ] {
-            assert_eq!(Keys::parse(text).secrets(), ["id", "a=b"], "{text}");
+            assert_eq!(ProviderVariables::parse(text).secrets(), ["id", "a=b"], "{text}");
         }
     }
 

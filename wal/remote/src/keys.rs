@@ -9,9 +9,9 @@ use chronik_text::file::{self, Latin1};
 use crate::Credentials;
 
 /// The variables that locate an S3 bucket, each in the order of precedence.
-pub(crate) const REGION: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
-pub(crate) const ENDPOINT: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
-pub(crate) const VIRTUAL_HOSTED: &str = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
+pub(crate) const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+pub(crate) const ENDPOINT_VARIABLES: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
+pub(crate) const VIRTUAL_HOSTED_VARIABLE: &str = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
 
 /// The variables that are passed to the S3 client as they are. None of them selects a source of credentials.
 pub(crate) const S3_OPTIONS: [&str; 8] = [
@@ -26,9 +26,9 @@ pub(crate) const S3_OPTIONS: [&str; 8] = [
 ];
 
 /// The provider's variables, by name.
-pub(crate) struct Keys(BTreeMap<String, String>);
+pub(crate) struct ProviderVariables(BTreeMap<String, String>);
 
-impl Keys {
+impl ProviderVariables {
     pub(crate) fn read(credentials: &Credentials) -> Result<Self, String> {
         let Credentials::File(path) = credentials else {
             let all = std::env::vars_os();
@@ -47,13 +47,16 @@ impl Keys {
                 .map_err(|reason| format!("store.credentials {}: {reason}", path.display()))?,
         );
         // Settings may be in the environment although the keys are in a file.
-        for names in [&REGION[..], &ENDPOINT, &[VIRTUAL_HOSTED]].into_iter().chain(S3_OPTIONS.chunks(1)) {
-            let in_file = names
+        for names in [&REGION_VARIABLES[..], &ENDPOINT_VARIABLES, &[VIRTUAL_HOSTED_VARIABLE]]
+            .into_iter()
+            .chain(S3_OPTIONS.chunks(1))
+        {
+            let file_value = names
                 .iter()
                 .find_map(|name| keys.get(name).or(keys.get(name.trim_start_matches("AWS_"))))
                 .map(str::to_owned);
             let value =
-                in_file.or_else(|| names.iter().flat_map(std::env::var).find(|value| !value.is_empty()));
+                file_value.or_else(|| names.iter().flat_map(std::env::var).find(|value| !value.is_empty()));
             keys.0.extend(value.map(|value| (names[0].to_owned(), value)));
         }
         Ok(keys)
@@ -84,7 +87,7 @@ impl Keys {
     }
 
     /// Returns the value of the first of these variables that is set.
-    pub(crate) fn first(&self, names: &[&str]) -> Result<Option<&str>, String> {
+    pub(crate) fn first_present(&self, names: &[&str]) -> Result<Option<&str>, String> {
         names.iter().find(|name| self.get(name).is_some()).map(|name| self.require(name)).transpose()
     }
 
@@ -101,9 +104,9 @@ impl Keys {
     }
 }
 
-/// Returns the lines of one profile: `wanted`, or else `default`, or else the only one. A file without profiles is
+/// Returns the lines of one profile: `requested_profile`, or else `default`, or else the only one. A file without profiles is
 /// returned whole.
-fn profile_of(text: &str, wanted: Option<&str>) -> Result<String, String> {
+fn profile_of(text: &str, requested_profile: Option<&str>) -> Result<String, String> {
     let (mut profiles, mut current) = (BTreeMap::<&str, String>::new(), None);
     for line in text.lines() {
         let header = line.trim().strip_prefix('[').and_then(|rest| rest.split_once(']'));
@@ -112,10 +115,10 @@ fn profile_of(text: &str, wanted: Option<&str>) -> Result<String, String> {
             profiles.entry(name).or_default().extend([line, "\n"]);
         }
     }
-    if profiles.is_empty() || (profiles.len() == 1 && wanted.is_none()) {
+    if profiles.is_empty() || (profiles.len() == 1 && requested_profile.is_none()) {
         return Ok(text.to_owned());
     }
-    let name = wanted.unwrap_or("default");
+    let name = requested_profile.unwrap_or("default");
     profiles.remove(name).ok_or_else(|| {
         format!(
             "it has no profile [{name}]; set AWS_PROFILE to one of: {}",
@@ -132,8 +135,10 @@ mod tests {
     fn values_never_come_from_two_profiles() {
         let text =
             "[admin]\nkey = a\n [default] # usual\r\nkey = d\n[profile temporary]\nkey = t\ntoken = x\n";
-        for (wanted, expected) in [(None, [Some("d"), None]), (Some("temporary"), [Some("t"), Some("x")])] {
-            let keys = Keys::parse(&profile_of(text, wanted).unwrap());
+        for (requested_profile, expected) in
+            [(None, [Some("d"), None]), (Some("temporary"), [Some("t"), Some("x")])]
+        {
+            let keys = ProviderVariables::parse(&profile_of(text, requested_profile).unwrap());
             assert_eq!([keys.get("KEY"), keys.get("TOKEN")], expected);
         }
         assert!(profile_of(text, Some("other")).unwrap_err().ends_with("admin, default, temporary"));

@@ -18,13 +18,13 @@ const DELETIONS_MAX: usize = 1_000;
 /// Maximum length of an error message, in characters.
 const MESSAGE_CHARS_MAX: usize = 400;
 
-const THROTTLED: &str = "the store is overloaded or limits the request rate: ";
+const THROTTLED_PREFIX: &str = "the store is overloaded or limits the request rate: ";
 
 /// Texts in an error, and what to do about them.
 const ERROR_HINTS: [(&[&str], &str); 6] = [
     (
         &["SlowDown", "ServerBusy", "429 Too Many", "500 Internal", "502 Bad", "503 Service", "504 Gateway"],
-        THROTTLED,
+        THROTTLED_PREFIX,
     ),
     (
         &["CaUsedAsEndEntity"],
@@ -52,20 +52,20 @@ const ERROR_HINTS: [(&[&str], &str); 6] = [
 /// Returns whether the store has rejected a request only for now, so that it should be repeated later.
 #[must_use]
 pub fn is_throttled(error: &StoreError) -> bool {
-    matches!(error, StoreError::Failed(why) if why.starts_with(THROTTLED))
+    matches!(error, StoreError::Failed(why) if why.starts_with(THROTTLED_PREFIX))
 }
 
 /// A connection to a store.
 pub(crate) struct Client {
     store: Arc<dyn ObjectStore>,
     /// The same store, for PUT requests.
-    pub(crate) uploads: Arc<dyn ObjectStore>,
+    pub(crate) upload_store: Arc<dyn ObjectStore>,
     prefix: Path,
     /// The store's path if it is a directory, and whether it has been created.
     directory: Option<(PathBuf, OnceCell<()>)>,
     secrets: Vec<String>,
     /// The id of the cluster on whose behalf objects are deleted.
-    pub(crate) cluster: OnceLock<String>,
+    pub(crate) cluster_id: OnceLock<String>,
 }
 
 impl Client {
@@ -76,12 +76,12 @@ impl Client {
         secrets: Vec<String>,
     ) -> Self {
         Self {
-            uploads: store.clone(),
+            upload_store: store.clone(),
             store,
             prefix,
             directory: directory.map(|path| (path, OnceCell::new())),
             secrets,
-            cluster: OnceLock::new(),
+            cluster_id: OnceLock::new(),
         }
     }
 
@@ -94,7 +94,7 @@ impl Client {
         let result = match request {
             StoreRequest::Put(path, body) => {
                 self.create_directory().await;
-                self.uploads
+                self.upload_store
                     .put(&self.path(&path), PutPayload::from_iter(body))
                     .await
                     .map(|_| StoreResponse::Done)
@@ -103,7 +103,7 @@ impl Client {
                 self.store.get_range(&self.path(&path), range).await.map(StoreResponse::Data)
             }
             StoreRequest::Head(path) => {
-                self.store.head(&self.path(&path)).await.map(|found| StoreResponse::Size(found.size))
+                self.store.head(&self.path(&path)).await.map(|object| StoreResponse::Size(object.size))
             }
             StoreRequest::Delete(path) => {
                 self.delete(vec![self.path(&path)]).await.map(|()| StoreResponse::Done)
@@ -112,28 +112,28 @@ impl Client {
                 self.sweep(&directory, selection).await.map(|()| StoreResponse::Done)
             }
         };
-        result.map_err(|error| self.describe(&error, is_write))
+        result.map_err(|error| self.to_store_error(&error, is_write))
     }
 
     /// Returns the name, relative to `directory`, and the size of each object below it.
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, StoreError> {
         let directory = self.path(directory);
-        let listed = self
+        let listing = self
             .store
             .list(Some(&directory))
-            .map_ok(|found| (name_in(&directory, &found.location), found.size));
-        listed.try_collect().await.map_err(|error| self.describe(&error, true))
+            .map_ok(|object| (relative_name(&directory, &object.location), object.size));
+        listing.try_collect().await.map_err(|error| self.to_store_error(&error, true))
     }
 
     /// Returns the names of the directories in `directory`.
     pub(crate) async fn directories(&self, directory: &str) -> Result<Vec<String>, StoreError> {
         let directory = self.path(directory);
-        let listed = self
+        let listing = self
             .store
             .list_with_delimiter(Some(&directory))
             .await
-            .map_err(|error| self.describe(&error, true))?;
-        Ok(listed.common_prefixes.iter().map(|path| name_in(&directory, path)).collect())
+            .map_err(|error| self.to_store_error(&error, true))?;
+        Ok(listing.common_prefixes.iter().map(|path| relative_name(&directory, path)).collect())
     }
 
     /// Creates the store's directory for its owner only, because backups contain password verifiers.
@@ -156,9 +156,9 @@ impl Client {
 
     async fn sweep(&self, directory: &str, selection: Selection) -> Result<(), Error> {
         let (mut selector, mut selected, path) = (Selector::new(selection), Vec::new(), self.path(directory));
-        let mut listed = self.store.list(Some(&path));
-        while let Some(found) = listed.try_next().await? {
-            let name = selector.next(&name_in(&path, &found.location));
+        let mut listing = self.store.list(Some(&path));
+        while let Some(object) = listing.try_next().await? {
+            let name = selector.next(&relative_name(&path, &object.location));
             // The name is already encoded, unlike those that `Self::path` takes.
             selected.extend(name.map(|name| Path::parse(format!("{path}/{name}"))).transpose()?);
             if selected.len() == DELETIONS_MAX {
@@ -170,7 +170,7 @@ impl Client {
 
     async fn delete(&self, paths: Vec<Path>) -> Result<(), Error> {
         // The caller has checked this too, but a sweep may have waited and listed for minutes since.
-        if let Some(cluster) = self.cluster.get().filter(|_| !paths.is_empty()) {
+        if let Some(cluster) = self.cluster_id.get().filter(|_| !paths.is_empty()) {
             match self.store.head(&self.path(&format!("{cluster}/{}", layout::TAKEN_OVER))).await {
                 Err(Error::NotFound { .. }) => {}
                 Err(error) => return Err(error),
@@ -192,8 +192,8 @@ impl Client {
         Ok(())
     }
 
-    /// Converts an error. `needs_no_object` is set for requests that can only miss the bucket.
-    fn describe(&self, error: &Error, needs_no_object: bool) -> StoreError {
+    /// Converts an error. `is_bucket_level` is set for requests that can only miss the bucket.
+    fn to_store_error(&self, error: &Error, is_bucket_level: bool) -> StoreError {
         let mut text = error.to_string();
         let mut source = std::error::Error::source(error);
         while let Some(cause) = source {
@@ -204,7 +204,7 @@ impl Client {
             source = cause.source();
         }
         let summary = match error {
-            Error::NotFound { .. } if !needs_no_object => return StoreError::NotFound,
+            Error::NotFound { .. } if !is_bucket_level => return StoreError::NotFound,
             Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
                 "access is denied; check store.credentials: "
             }
@@ -227,7 +227,7 @@ impl Client {
     }
 }
 
-fn name_in(directory: &Path, path: &Path) -> String {
+fn relative_name(directory: &Path, path: &Path) -> String {
     path.as_ref().strip_prefix(directory.as_ref()).unwrap_or(path.as_ref()).trim_start_matches('/').to_owned()
 }
 

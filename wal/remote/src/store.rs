@@ -33,17 +33,17 @@ const BYTES_PER_S_MIN: u64 = 256 << 10;
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Time for which a failed request keeps its permit. This limits the request rate while a store rejects them.
-const FAILURE_PAUSE: Duration = Duration::from_millis(200);
+const FAILURE_BACKOFF: Duration = Duration::from_millis(200);
 /// While the store is overloaded, the pause grows with the time for which it has been, up to this limit.
-const THROTTLED_PAUSE_MAX: Duration = Duration::from_secs(5);
+const THROTTLED_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// Interval at which a result is offered again to a caller whose mailbox is full.
-const DELIVERY_PAUSE: Duration = Duration::from_millis(1);
+const DELIVERY_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 struct Shared {
     client: Client,
-    reads: Semaphore,
-    writes: Semaphore,
+    read_permits: Semaphore,
+    write_permits: Semaphore,
     /// The start of the current run of throttled requests.
     throttled_since: Mutex<Option<Instant>>,
 }
@@ -73,8 +73,8 @@ impl Store {
         let runtime = builder.build().map_err(|error| fail(error.to_string()))?;
         let shared = Shared {
             client,
-            reads: Semaphore::new(READS_MAX),
-            writes: Semaphore::new(WRITES_MAX),
+            read_permits: Semaphore::new(READS_MAX),
+            write_permits: Semaphore::new(WRITES_MAX),
             throttled_since: Mutex::new(None),
         };
         Ok(Self { shared: Arc::new(shared), url, runtime: Some(runtime) })
@@ -88,7 +88,7 @@ impl Store {
 
     /// Makes every later deletion fail once a restored cluster has taken this cluster over.
     pub fn set_cluster(&self, id: &str) {
-        self.shared.client.cluster.get_or_init(|| id.to_owned());
+        self.shared.client.cluster_id.get_or_init(|| id.to_owned());
     }
 
     fn runtime(&self) -> &Runtime {
@@ -108,7 +108,7 @@ impl Store {
             let mut result = wrap(shared.run(request).await);
             while let Some(undelivered) = deliver(result) {
                 result = undelivered;
-                sleep(DELIVERY_PAUSE).await;
+                sleep(DELIVERY_RETRY_INTERVAL).await;
             }
         });
     }
@@ -149,20 +149,21 @@ impl Drop for Store {
 impl Shared {
     async fn run(&self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
         let timeout_for_bytes = |bytes: u64| REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_S_MIN);
-        let (queue, limit) = match &request {
+        let (semaphore, limit) = match &request {
             StoreRequest::Get(_, range) => {
-                (&self.reads, timeout_for_bytes(range.end.saturating_sub(range.start)))
+                (&self.read_permits, timeout_for_bytes(range.end.saturating_sub(range.start)))
             }
-            StoreRequest::Head(_) => (&self.reads, REQUEST_TIMEOUT),
+            StoreRequest::Head(_) => (&self.read_permits, REQUEST_TIMEOUT),
             StoreRequest::Put(_, body) => {
-                (&self.writes, timeout_for_bytes(body.iter().map(|part| part.len() as u64).sum()))
+                (&self.write_permits, timeout_for_bytes(body.iter().map(|part| part.len() as u64).sum()))
             }
-            StoreRequest::Delete(_) => (&self.writes, REQUEST_TIMEOUT),
-            StoreRequest::Sweep(..) => (&self.writes, LIST_TIMEOUT),
+            StoreRequest::Delete(_) => (&self.write_permits, REQUEST_TIMEOUT),
+            StoreRequest::Sweep(..) => (&self.write_permits, LIST_TIMEOUT),
         };
         // Clients wait for reads, so those must fail in time even while all permits are taken.
-        let wait = if std::ptr::eq(queue, &self.reads) { REQUEST_TIMEOUT } else { LIST_TIMEOUT };
-        let _permit = with_timeout(wait, async { Ok(queue.acquire().await) }).await?;
+        let permit_timeout =
+            if std::ptr::eq(semaphore, &self.read_permits) { REQUEST_TIMEOUT } else { LIST_TIMEOUT };
+        let _permit = with_timeout(permit_timeout, async { Ok(semaphore.acquire().await) }).await?;
         self.with_backoff(limit, Box::pin(self.client.execute(request))).await
     }
 
@@ -181,7 +182,7 @@ impl Shared {
         if matches!(result, Err(StoreError::Failed(_))) {
             // Jitter keeps the nodes from retrying in step.
             let percent = 50 + (RandomState::new().hash_one(()) % 51) as u32;
-            sleep(FAILURE_PAUSE + throttled_for.min(THROTTLED_PAUSE_MAX) * percent / 100).await;
+            sleep(FAILURE_BACKOFF + throttled_for.min(THROTTLED_BACKOFF_MAX) * percent / 100).await;
         }
         result
     }
@@ -191,6 +192,6 @@ async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
-    let late = |_| StoreError::Failed(format!("no complete response within {} s", limit.as_secs()));
-    timeout(limit, work).await.map_err(late)?
+    let timeout_error = |_| StoreError::Failed(format!("no complete response within {} s", limit.as_secs()));
+    timeout(limit, work).await.map_err(timeout_error)?
 }

@@ -63,8 +63,9 @@ impl BatchLocation {
     #[must_use]
     pub fn middle_of_batch(&self) -> Range<usize> {
         let middle = self.middle();
-        let within = |position: u64| usize::try_from(position - self.position).expect("a batch fits memory");
-        within(middle.start)..within(middle.end)
+        let relative_position =
+            |position: u64| usize::try_from(position - self.position).expect("a batch fits memory");
+        relative_position(middle.start)..relative_position(middle.end)
     }
 }
 
@@ -149,11 +150,11 @@ impl DirectWriteRegion {
         let len = u32::try_from(entry.data.len()).map_err(|_| RegionEnded)?;
         let location = BatchLocation { segment_base: self.segment_base, position: self.position, len };
         let header = peek(&entry.data).map_err(|_| RegionEnded)?;
-        let is_within = location.end() <= self.bytes_max
+        let fits_segment = location.end() <= self.bytes_max
             && header.max_timestamp <= self.timestamp_max
             && header.next_offset() <= self.offset_max;
         self.position = location.end();
-        if is_within { Ok(Some(location)) } else { Err(RegionEnded) }
+        if fits_segment { Ok(Some(location)) } else { Err(RegionEnded) }
     }
 }
 
@@ -218,8 +219,9 @@ impl DirectWriteTracker {
         {
             return None;
         }
-        let mark = end_mark(location.end(), region.stale_to);
-        group_writes.unwritten_from.1 = if mark.is_empty() { middle.end } else { mark.end };
+        let end_mark_range = end_mark(location.end(), region.stale_to);
+        group_writes.unwritten_from.1 =
+            if end_mark_range.is_empty() { middle.end } else { end_mark_range.end };
         group_writes.direct_writes.push_back(DirectBatch { index: entry.index, place: location });
         Some(PlannedDirectWrite {
             location,
@@ -231,10 +233,10 @@ impl DirectWriteTracker {
     /// Records that the last appended entry is part of WAL write `write_number`. The batches that it replaced stay
     /// live until that write is durable.
     pub(crate) fn set_write_number(&mut self, group: RaftGroupId, write_number: WalWriteNumber) {
-        if let Some((_, by @ None)) =
+        if let Some((_, replacing_write @ None)) =
             self.groups.get_mut(&group).and_then(|group_writes| group_writes.replaced.as_mut())
         {
-            *by = Some(write_number);
+            *replacing_write = Some(write_number);
         }
     }
 
@@ -280,25 +282,30 @@ impl DirectWriteTracker {
     }
 
     /// Restores the directly written batches that recovery found for a group.
-    pub(crate) fn restore(&mut self, group: RaftGroupId, direct: Vec<DirectBatch>) {
-        let Some(last) = direct.last().map(|last| last.place) else { return };
-        let fresh = (last.segment_base, last.end().next_multiple_of(BLOCK as u64));
+    pub(crate) fn restore(&mut self, group: RaftGroupId, direct_batches: Vec<DirectBatch>) {
+        let Some(last) = direct_batches.last().map(|last| last.place) else { return };
+        let first_unwritten = (last.segment_base, last.end().next_multiple_of(BLOCK as u64));
         self.groups.insert(
             group,
             GroupDirectWrites {
-                unwritten_from: fresh,
-                direct_writes: direct.into(),
+                unwritten_from: first_unwritten,
+                direct_writes: direct_batches.into(),
                 ..GroupDirectWrites::default()
             },
         );
     }
 
-    /// Returns the directly written batches that write-behind has not completed yet. `durable` is the number
+    /// Returns the directly written batches that write-behind has not completed yet. `durable_write` is the number
     /// of the newest durable WAL write.
-    pub(crate) fn direct_writes(&self, group: RaftGroupId, durable: WalWriteNumber) -> PendingDirectBatches {
+    pub(crate) fn direct_writes(
+        &self,
+        group: RaftGroupId,
+        durable_write: WalWriteNumber,
+    ) -> PendingDirectBatches {
         let Some(group_writes) = self.groups.get(&group) else { return PendingDirectBatches::default() };
-        let replaced =
-            group_writes.replaced.filter(|(_, by)| by.is_none_or(|write_number| write_number > durable));
+        let replaced = group_writes.replaced.filter(|(_, replacing_write)| {
+            replacing_write.is_none_or(|write_number| write_number > durable_write)
+        });
         PendingDirectBatches::new(
             group_writes.direct_writes.iter().copied().collect(),
             replaced.map_or(0, |(end, _)| end),

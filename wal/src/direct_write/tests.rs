@@ -21,7 +21,7 @@ use crate::shard_wal::{GroupProgress, PARTITIONS, ShardWal, WalConfig, WalWrite,
 use crate::types::{Term, WalWriteNumber};
 
 const GROUP: RaftGroupId = RaftGroupId(7);
-const DATA: &str = "/data";
+const DATA_DIR: &str = "/data";
 const POLICY: RollPolicy =
     RollPolicy { segment_bytes: 200 << 10, segment_ms: i64::MAX, jitter_ms: 0, is_compacted: false };
 
@@ -30,7 +30,7 @@ fn config() -> WalConfig {
 }
 
 fn store() -> FileStore {
-    FileStore { data_dir: Path::new(DATA).join(PARTITIONS), cache: Arc::new(FileCache::new(64)) }
+    FileStore { data_dir: Path::new(DATA_DIR).join(PARTITIONS), cache: Arc::new(FileCache::new(64)) }
 }
 
 fn identity() -> PartitionIdentity {
@@ -38,11 +38,11 @@ fn identity() -> PartitionIdentity {
 }
 
 /// Number of seeds to test.
-const SEEDS: u64 = 50;
+const SEED_COUNT: u64 = 50;
 
 /// An error that means that the simulated machine has crashed.
 #[derive(Debug)]
-struct Stopped;
+struct Crashed;
 
 /// One run of a single replica, from startup to a crash. The commit index advances randomly.
 struct ReplicaRun {
@@ -60,7 +60,7 @@ struct ReplicaRun {
     checkpoint: Option<(WalWriteNumber, KafkaOffset)>,
     rng: SmallRng,
     /// Number of direct writes.
-    direct_writes: usize,
+    direct_write_count: usize,
 }
 
 impl ReplicaRun {
@@ -71,11 +71,11 @@ impl ReplicaRun {
         seed: u64,
         expected_logs: &mut BTreeMap<WalWriteNumber, Vec<LogEntry>>,
         committed: RaftIndex,
-    ) -> Result<Self, Stopped> {
+    ) -> Result<Self, Crashed> {
         let config = config();
-        let mut recovered = recover(&disk, &config).map_err(|_| Stopped)?;
+        let mut recovered = recover(&disk, &config).map_err(|_| Crashed)?;
         if disk.has_crashed() {
-            return Err(Stopped);
+            return Err(Crashed);
         }
         assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
         let durable = expected_logs.keys().next().copied().unwrap_or_default();
@@ -85,35 +85,42 @@ impl ReplicaRun {
         let expected =
             expected_logs.range(..=last_write).next_back().map_or_else(Vec::new, |(_, log)| log.clone());
         *expected_logs = BTreeMap::from([(last_write, expected.clone())]);
-        let mut wal = ShardWal::open(&disk, config.clone(), &mut recovered).map_err(|_| Stopped)?;
-        let found = recovered.groups.remove(&GROUP).unwrap_or_default();
-        let direct = found.direct_writes();
+        let mut wal = ShardWal::open(&disk, config.clone(), &mut recovered).map_err(|_| Crashed)?;
+        let recovered_group = recovered.groups.remove(&GROUP).unwrap_or_default();
+        let direct = recovered_group.direct_writes();
         let pending_direct = PendingDirectBatches::new(direct.clone(), 0);
         let (start, limits) = (LogStart::default(), FileLimits::default());
-        let opened =
-            PartitionLog::open(&disk, &store(), identity(), found.flushed, pending_direct, start, limits);
+        let opened = PartitionLog::open(
+            &disk,
+            &store(),
+            identity(),
+            recovered_group.flushed,
+            pending_direct,
+            start,
+            limits,
+        );
         let files = match opened {
             Ok(opened) => opened.log,
-            Err(_) if disk.has_crashed() => return Err(Stopped),
+            Err(_) if disk.has_crashed() => return Err(Crashed),
             Err(error) => panic!("{error}"),
         };
         wal.restore_direct_writes(GROUP, direct);
         let mut log: Vec<LogEntry> = expected[..files.written().index.0 as usize].to_vec();
         let mut reader = EntryReader::new(&disk, &config);
-        for location in &found.entries {
+        for location in &recovered_group.entries {
             match reader.read(GROUP, location) {
                 Ok(entry) => log.push(entry),
-                Err(_) if disk.has_crashed() => return Err(Stopped),
+                Err(_) if disk.has_crashed() => return Err(Crashed),
                 Err(error) => panic!("{error}"),
             }
         }
-        let names =
+        let indexes_and_terms =
             |log: &[LogEntry]| -> Vec<_> { log.iter().map(|entry| (entry.index, entry.term)).collect() };
-        assert_eq!(names(&log), names(&expected), "after WAL write {last_write}");
+        assert_eq!(indexes_and_terms(&log), indexes_and_terms(&expected), "after WAL write {last_write}");
         assert!(log == expected, "an entry has different bytes");
         let term = Term(log.last().map_or(1, |entry| entry.term.0));
         let log_after_write = BTreeMap::from([(wal.durable_write(), log.clone())]);
-        assert!(found.commit <= committed && files.written().index <= committed);
+        assert!(recovered_group.commit <= committed && files.written().index <= committed);
         let rng = SmallRng::seed_from_u64(seed);
         let (in_flight, checkpoint) = (None, None);
         let replica_run = Self {
@@ -127,7 +134,7 @@ impl ReplicaRun {
             in_flight,
             checkpoint,
             rng,
-            direct_writes: 0,
+            direct_write_count: 0,
         };
         replica_run.check_files();
         Ok(replica_run)
@@ -136,20 +143,20 @@ impl ReplicaRun {
     /// Checks that the file holds exactly the entries that write-behind wrote.
     fn check_files(&self) {
         let written = self.files.written();
-        let all = self.disk.contents(&crate::partition::log_path(
+        let contents = self.disk.contents(&crate::partition::log_path(
             &store().data_dir.join(identity().directory_name()),
             written.segment_base,
         ));
-        let within = self.log[..written.index.0 as usize].iter();
-        let within = within.filter(|entry| entry.base_offset >= written.segment_base);
-        let expected: Vec<u8> = within.flat_map(|entry| entry.data.to_vec()).collect();
+        let written_entries = self.log[..written.index.0 as usize].iter();
+        let written_entries = written_entries.filter(|entry| entry.base_offset >= written.segment_base);
+        let expected: Vec<u8> = written_entries.flat_map(|entry| entry.data.to_vec()).collect();
         if !expected.is_empty() {
-            let all = all.expect("the active segment is there");
-            assert!(all[..expected.len()] == expected, "the file holds what was committed");
+            let contents = contents.expect("the active segment is there");
+            assert!(contents[..expected.len()] == expected, "the file holds what was committed");
         }
     }
 
-    fn put(&mut self, index: RaftIndex) {
+    fn append_entry_at(&mut self, index: RaftIndex) {
         self.log.truncate(index.0 as usize - 1);
         let base_offset = self.log.last().map_or(KafkaOffset(0), LogEntry::next_offset);
         let bytes = if self.rng.random_bool(0.5) {
@@ -170,50 +177,51 @@ impl ReplicaRun {
         self.log_after_write.insert(self.wal.filling_turn(), self.log.clone());
     }
 
-    fn run(&mut self, job: FileJob) -> Result<(), Stopped> {
+    fn run_job(&mut self, job: FileJob) -> Result<(), Crashed> {
         let done = job.run(&self.disk);
-        self.files.finished(done).map_err(|_| Stopped)
+        self.files.finished(done).map_err(|_| Crashed)
     }
 
     /// Returns the last entry that is certain to survive a crash.
-    fn durable(&self) -> RaftIndex {
+    fn durable_index(&self) -> RaftIndex {
         let log = self.log_after_write.range(..=self.wal.durable_write()).next_back().map(|(_, log)| log);
-        let same = log.into_iter().flatten().zip(&self.log).take_while(|(old, new)| old.term == new.term);
-        RaftIndex(same.count() as u64)
+        let common_prefix =
+            log.into_iter().flatten().zip(&self.log).take_while(|(old, new)| old.term == new.term);
+        RaftIndex(common_prefix.count() as u64)
     }
 
-    fn step(&mut self) -> Result<(), Stopped> {
+    fn step(&mut self) -> Result<(), Crashed> {
         match self.rng.random_range(0..12) {
-            0..=3 => self.put(RaftIndex(self.log.len() as u64 + 1)),
+            0..=3 => self.append_entry_at(RaftIndex(self.log.len() as u64 + 1)),
             // A new leader replaces uncommitted entries.
             4 if self.log.len() as u64 > self.committed.0 && self.rng.random_bool(0.3) => {
                 self.term = Term(self.term.0 + 1);
                 let at = self.rng.random_range(self.committed.0..self.log.len() as u64) + 1;
-                self.put(RaftIndex(at));
+                self.append_entry_at(RaftIndex(at));
                 if self.rng.random_bool(0.5) {
-                    self.prepare()?;
-                    self.put(RaftIndex(at + 1));
-                    self.put(RaftIndex(at + 2));
+                    self.prepare_direct_write_region()?;
+                    self.append_entry_at(RaftIndex(at + 1));
+                    self.append_entry_at(RaftIndex(at + 2));
                     (0..3).try_for_each(|_| self.write_wal())?;
                 }
             }
             5 | 6 => self.write_wal()?,
             7 => {
-                let durable = self.durable();
+                let durable = self.durable_index();
                 if durable > self.committed {
                     self.committed = RaftIndex(self.rng.random_range(self.committed.0..=durable.0));
                 }
             }
             8 | 9 => self.write_behind()?,
             10 => self.recycle()?,
-            _ => self.prepare()?,
+            _ => self.prepare_direct_write_region()?,
         }
         Ok(())
     }
 
-    fn write_wal(&mut self) -> Result<(), Stopped> {
+    fn write_wal(&mut self) -> Result<(), Crashed> {
         if let Some(wal_write) = self.in_flight.take() {
-            perform_write_blocking(&self.disk, &wal_write).map_err(|_| Stopped)?;
+            perform_write_blocking(&self.disk, &wal_write).map_err(|_| Crashed)?;
             self.wal.on_write_done(wal_write.turn);
             self.log_after_write = self.log_after_write.split_off(
                 &self
@@ -225,14 +233,14 @@ impl ReplicaRun {
         }
         while let Some(job) = self.wal.next_job(u64::MAX / 2) {
             let done = job.run(&self.disk);
-            self.wal.job_done(done, u64::MAX / 2).map_err(|_| Stopped)?;
+            self.wal.job_done(done, u64::MAX / 2).map_err(|_| Crashed)?;
         }
         self.in_flight = self.wal.start_write();
-        self.direct_writes += self.in_flight.as_ref().map_or(0, |wal_write| wal_write.placed.len());
+        self.direct_write_count += self.in_flight.as_ref().map_or(0, |wal_write| wal_write.placed.len());
         Ok(())
     }
 
-    fn write_behind(&mut self) -> Result<(), Stopped> {
+    fn write_behind(&mut self) -> Result<(), Crashed> {
         let (from, to) = (self.files.written().index.0 as usize, self.committed.0 as usize);
         self.files.set_direct_writes(self.wal.pending_direct_batches(GROUP));
         let entries = self.log[from..to].to_vec();
@@ -243,7 +251,7 @@ impl ReplicaRun {
             if self.files.is_closing_segment() {
                 self.wal.revoke_direct_write_region(GROUP);
             }
-            self.run(job)?;
+            self.run_job(job)?;
             self.wal.written_to_files(GROUP, self.files.written().index);
             self.check_files();
         }
@@ -251,11 +259,11 @@ impl ReplicaRun {
     }
 
     /// Takes the next step toward a direct-write region, as a shard does.
-    fn prepare(&mut self) -> Result<(), Stopped> {
+    fn prepare_direct_write_region(&mut self) -> Result<(), Crashed> {
         let written = self.files.written();
         let synced = self.files.synced();
         if synced.segment_base != written.segment_base || synced.position == 0 {
-            return self.files.sync().map_or(Ok(()), |job| self.run(job));
+            return self.files.sync().map_or(Ok(()), |job| self.run_job(job));
         }
         let Some((wal_write, _)) = self.checkpoint.filter(|(_, base)| *base == written.segment_base) else {
             self.wal.put_checkpoint(&[(GROUP, synced)]);
@@ -266,7 +274,7 @@ impl ReplicaRun {
             return Ok(());
         }
         if let Some(job) = self.files.allocate_ahead(100 << 10) {
-            self.run(job)?;
+            self.run_job(job)?;
         }
         match self.wal.direct_write_region(GROUP) {
             Some(_) => self.wal.extend_direct_write_region(GROUP, self.files.allocated_to()),
@@ -284,23 +292,23 @@ impl ReplicaRun {
 
     /// Returns the WAL frames of these entries. Returns `None` at random, or if one of the frames does not
     /// exist.
-    fn frames(&mut self, entries: &[LogEntry]) -> Result<Option<Vec<EntryFrame>>, Stopped> {
+    fn maybe_read_frames(&mut self, entries: &[LogEntry]) -> Result<Option<Vec<EntryFrame>>, Crashed> {
         if self.rng.random_bool(0.7) {
             return Ok(None);
         }
-        let recovered = recover(&self.disk, &config()).map_err(|_| Stopped)?;
-        let Some(found) = recovered.groups.get(&GROUP) else { return Ok(None) };
+        let recovered = recover(&self.disk, &config()).map_err(|_| Crashed)?;
+        let Some(recovered_group) = recovered.groups.get(&GROUP) else { return Ok(None) };
         let mut reader = EntryReader::new(&self.disk, &config());
         let mut frames = Vec::new();
         for entry in entries {
             let is_match = |at: &&EntryLocation| (at.index, at.term) == (entry.index, entry.term);
-            let Some(location) = found.entries.iter().find(is_match) else { return Ok(None) };
-            frames.push(reader.frame(GROUP, location).map_err(|_| Stopped)?);
+            let Some(location) = recovered_group.entries.iter().find(is_match) else { return Ok(None) };
+            frames.push(reader.frame(GROUP, location).map_err(|_| Crashed)?);
         }
         Ok(Some(frames))
     }
 
-    fn recycle(&mut self) -> Result<(), Stopped> {
+    fn recycle(&mut self) -> Result<(), Crashed> {
         if !self.wal.should_recycle() {
             return Ok(());
         }
@@ -308,13 +316,13 @@ impl ReplicaRun {
         let needs = self.wal.oldest_needs(&|_| progress, 100);
         if !needs.flush.is_empty() {
             self.write_behind()?;
-            return self.files.sync().map_or(Ok(()), |job| self.run(job));
+            return self.files.sync().map_or(Ok(()), |job| self.run_job(job));
         }
         for (group, range) in needs.rewrite_entries {
             let entries = self.log[*range.start() as usize - 1..*range.end() as usize].to_vec();
             // A shard copies the frames if it does not serve the Raft group and therefore has not read its
             // batches.
-            match self.frames(&entries)? {
+            match self.maybe_read_frames(&entries)? {
                 Some(frames) => self.wal.rewrite_frames(group, &frames),
                 None => self.wal.rewrite_entries(group, self.committed, &entries),
             }
@@ -327,9 +335,9 @@ impl ReplicaRun {
 }
 
 /// Prints the seed if the test panics.
-struct Seed(u64);
+struct SeedPrinter(u64);
 
-impl Drop for Seed {
+impl Drop for SeedPrinter {
     #[expect(clippy::print_stdout, reason = "the seed is needed to reproduce a failure")]
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -340,9 +348,9 @@ impl Drop for Seed {
 
 /// Performs several runs on one disk, each ended by a crash. Returns the number of direct writes.
 fn run_with_crashes(seed: u64) -> usize {
-    let _seed = Seed(seed);
+    let _seed = SeedPrinter(seed);
     let mut rng = SmallRng::seed_from_u64(seed);
-    let (mut disk, mut direct, mut committed) = (SimDisk::new(seed), 0, RaftIndex(0));
+    let (mut disk, mut direct_write_count, mut committed) = (SimDisk::new(seed), 0, RaftIndex(0));
     let mut expected_logs = BTreeMap::new();
     for _ in 0..6 {
         disk.crash_after(rng.random_range(5..400));
@@ -351,20 +359,23 @@ fn run_with_crashes(seed: u64) -> usize {
         {
             while replica_run.step().is_ok() {}
             assert!(replica_run.disk.has_crashed(), "only a crash ends a run");
-            (expected_logs, direct, committed) =
-                (replica_run.log_after_write, direct + replica_run.direct_writes, replica_run.committed);
+            (expected_logs, direct_write_count, committed) = (
+                replica_run.log_after_write,
+                direct_write_count + replica_run.direct_write_count,
+                replica_run.committed,
+            );
         }
         let crash_policy =
             [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][rng.random_range(0..3)];
         disk = disk.crash(crash_policy);
     }
-    direct
+    direct_write_count
 }
 
 #[test]
 fn durable_entries_survive_a_crash_at_any_write() {
-    let direct: usize = (0..SEEDS).map(run_with_crashes).sum();
-    assert!(direct > 100, "{direct} batches were written directly");
+    let direct_write_count: usize = (0..SEED_COUNT).map(run_with_crashes).sum();
+    assert!(direct_write_count > 100, "{direct_write_count} batches were written directly");
 }
 
 #[test]
@@ -384,7 +395,7 @@ fn crash_runs_detect_planted_bugs() {
             plant(None);
             outcome.is_err()
         };
-        let found = (first..first + 20 * SEEDS).find(fails);
+        let found = (first..first + 20 * SEED_COUNT).find(fails);
         assert!(found.is_some(), "{bug:?} is not found");
         println!("{bug:?} is found by seed {found:?}");
     }

@@ -30,9 +30,9 @@ thread_local! {
 ///
 /// An O_DIRECT write must not share a page with a buffered write. If Linux finds that page dirty when the
 /// O_DIRECT write completes, it fails the file's next fdatasync.
-pub(crate) fn whole_pages(position: u64, total: usize, page_bytes: usize) -> (usize, usize) {
-    let within = (position % page_bytes as u64) as usize;
-    let head = (page_bytes - within) % page_bytes;
+pub(crate) fn split_at_page_boundaries(position: u64, total: usize, page_bytes: usize) -> (usize, usize) {
+    let offset_in_page = (position % page_bytes as u64) as usize;
+    let head = (page_bytes - offset_in_page) % page_bytes;
     if head >= total {
         return (total, 0);
     }
@@ -66,9 +66,9 @@ pub(crate) fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<
         for mut slice in slices.iter().copied() {
             while !slice.is_empty() {
                 let count = slice.len().min(COPY_STEP_BYTES - filled % COPY_STEP_BYTES);
-                let (now, later) = slice.split_at(count);
-                buffer[filled..filled + count].copy_from_slice(now);
-                (filled, slice) = (filled + count, later);
+                let (chunk, rest) = slice.split_at(count);
+                buffer[filled..filled + count].copy_from_slice(chunk);
+                (filled, slice) = (filled + count, rest);
                 if filled == buffer.len() {
                     if !write_blocks(file, buffer, at)? {
                         return Ok(false);
@@ -129,20 +129,20 @@ mod tests {
 
     #[test]
     fn whole_pages_lie_between_the_first_boundary_and_the_last() {
-        assert_eq!(whole_pages(0, 4096, 4096), (0, 4096));
-        assert_eq!(whole_pages(0, 4095, 4096), (0, 0));
-        assert_eq!(whole_pages(1, 4095, 4096), (4095, 0));
-        assert_eq!(whole_pages(1, 8191, 4096), (4095, 4096));
-        assert_eq!(whole_pages(4095, 10_000, 4096), (1, 8192));
-        assert_eq!(whole_pages(8_000, 50, 4096), (50, 0));
-        assert_eq!(whole_pages(8_192, 0, 4096), (0, 0));
+        assert_eq!(split_at_page_boundaries(0, 4096, 4096), (0, 4096));
+        assert_eq!(split_at_page_boundaries(0, 4095, 4096), (0, 0));
+        assert_eq!(split_at_page_boundaries(1, 4095, 4096), (4095, 0));
+        assert_eq!(split_at_page_boundaries(1, 8191, 4096), (4095, 4096));
+        assert_eq!(split_at_page_boundaries(4095, 10_000, 4096), (1, 8192));
+        assert_eq!(split_at_page_boundaries(8_000, 50, 4096), (50, 0));
+        assert_eq!(split_at_page_boundaries(8_192, 0, 4096), (0, 0));
     }
 
     #[test]
     fn a_direct_write_shares_no_page_with_a_buffered_one() {
         for page in [4 << 10, 16 << 10, 64 << 10] {
             for (position, total) in (0..300_000).step_by(4_096).zip((70_000..).step_by(3_001)) {
-                let (head, direct) = whole_pages(position as u64, total, page);
+                let (head, direct) = split_at_page_boundaries(position as u64, total, page);
                 assert!(
                     direct == 0 || ((position + head) % page, direct % page) == (0, 0),
                     "page size {page}, position {position}"

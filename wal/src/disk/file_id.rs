@@ -23,7 +23,7 @@ impl FileId {
     }
 
     /// Returns the file that has this name now, if any.
-    pub(crate) fn at(path: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn of_path(path: &Path) -> io::Result<Option<Self>> {
         match path.metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             metadata => Ok(Some(Self::of(&metadata?))),
@@ -39,12 +39,12 @@ pub fn check_still_linked<F: AsFd>(file: F) -> io::Result<F> {
     // After a query of the timestamps, the next write would have to update them.
     match statx(&file, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::NLINK) {
         Ok(status) if status.stx_mask & StatxFlags::NLINK.bits() != 0 && status.stx_nlink == 0 => {
-            Err(displaced_error())
+            Err(file_replaced_error())
         }
         _ => Ok(file),
     }
 }
 
-pub(crate) fn displaced_error() -> io::Error {
+pub(crate) fn file_replaced_error() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "another program has removed or replaced the file")
 }

@@ -31,7 +31,7 @@ pub mod uring;
 mod yielding;
 
 pub use aligned::{AlignedBuffer, BLOCK_BYTES};
-pub(crate) use file_id::displaced_error;
+pub(crate) use file_id::file_replaced_error;
 pub use file_id::{FileId, check_still_linked};
 pub use origins::origin_of;
 pub use os::OsDisk;

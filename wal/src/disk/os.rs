@@ -45,7 +45,7 @@ const RWF_DONTCACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
 const F_SETSIG: i32 = 10;
 /// Number of bytes that one `madvise` call populates. Limited so that an error or a shutdown is noticed
 /// quickly.
-const POPULATE_STEP: usize = 1 << 20;
+const POPULATE_STEP_BYTES: usize = 1 << 20;
 
 /// The real disk.
 #[derive(Clone, Copy, Debug, Default)]
@@ -136,22 +136,22 @@ impl OsFile {
 
     /// Returns whether this is the only open handle of the file. Tests this by taking a write lease, which
     /// Linux grants only if no process has another handle or a mapping of the file.
-    fn is_open_only_here(&self) -> bool {
-        let control = |command: i32, argument: i32| {
+    fn is_only_open_handle(&self) -> bool {
+        let try_fcntl = |command: i32, argument: i32| {
             // SAFETY: the descriptor is open, and these commands take a number and touch no memory.
             unsafe { libc::fcntl(self.file.as_raw_fd(), command, argument) == 0 }
         };
         // If another process opens the file during the lease, this process gets a signal. The default, SIGIO,
         // would be fatal, whereas SIGURG is ignored.
-        control(F_SETSIG, libc::SIGURG)
-            && control(libc::F_SETLEASE, libc::F_WRLCK)
-            && control(libc::F_SETLEASE, libc::F_UNLCK)
+        try_fcntl(F_SETSIG, libc::SIGURG)
+            && try_fcntl(libc::F_SETLEASE, libc::F_WRLCK)
+            && try_fcntl(libc::F_SETLEASE, libc::F_UNLCK)
     }
 
     /// Returns whether the file has exactly this many names, and no other handle, mapping or socket uses it.
     fn has_no_reader(&self, links: u64) -> io::Result<bool> {
         let metadata = self.file.metadata()?;
-        if metadata.nlink() != links || !self.is_open_only_here() {
+        if metadata.nlink() != links || !self.is_only_open_handle() {
             return Ok(false);
         }
         // Ask the kernel to drop the file's pages. It does not drop dirty pages, so sync first. It also keeps
@@ -216,8 +216,9 @@ impl DiskFile for OsFile {
     }
 
     fn read_past_cache_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
-        let blocks = position.is_multiple_of(BLOCK_BYTES as u64) && buf.len().is_multiple_of(BLOCK_BYTES);
-        if blocks
+        let is_block_aligned =
+            position.is_multiple_of(BLOCK_BYTES as u64) && buf.len().is_multiple_of(BLOCK_BYTES);
+        if is_block_aligned
             && let Some(file) = self.direct()
             && let Some(count) = direct::read(file, buf, position)?
         {
@@ -236,24 +237,25 @@ impl DiskFile for OsFile {
 
     fn write_past_cache_at(&self, slices: &[&[u8]], position: u64) -> io::Result<()> {
         let total: usize = slices.iter().map(|slice| slice.len()).sum();
-        let (head, blocks) = direct::whole_pages(position, total, rustix::param::page_size());
-        if blocks >= direct::BYTES_MIN
+        let (head, aligned_bytes) =
+            direct::split_at_page_boundaries(position, total, rustix::param::page_size());
+        if aligned_bytes >= direct::BYTES_MIN
             && let Some(file) = self.direct()
         {
             let (before, rest) = split_at(slices, head);
-            let (body, tail_slices) = split_at(&rest, blocks);
+            let (body, tail_slices) = split_at(&rest, aligned_bytes);
             let body_at = position + head as u64;
             yield_core();
             self.write_slices(&before, position, ReadWriteFlags::empty())?;
             if !direct::write(file, &body, body_at)? {
                 self.write_slices(&body, body_at, ReadWriteFlags::empty())?;
             }
-            return self.write_slices(&tail_slices, body_at + blocks as u64, ReadWriteFlags::empty());
+            return self.write_slices(&tail_slices, body_at + aligned_bytes as u64, ReadWriteFlags::empty());
         }
         // Keep the last, partial page in the cache. The next append will soon write to it, and would
         // otherwise have to read it from the disk first.
-        let on_last_page = (position + total as u64) as usize % rustix::param::page_size();
-        let body = total.saturating_sub(on_last_page);
+        let partial_page_bytes = (position + total as u64) as usize % rustix::param::page_size();
+        let body = total.saturating_sub(partial_page_bytes);
         let (body_slices, rest) = split_at(slices, body);
         self.write_slices(&body_slices, position, RWF_DONTCACHE)?;
         self.write_slices(&rest, position + body as u64, ReadWriteFlags::empty())
@@ -342,7 +344,7 @@ struct OsMapping {
 }
 
 impl OsMapping {
-    fn check(&self, range: &Range<usize>) {
+    fn assert_in_bounds(&self, range: &Range<usize>) {
         assert!(range.start <= range.end && range.end <= self.map.len(), "range within the mapping");
     }
 }
@@ -353,7 +355,7 @@ impl Mapping for OsMapping {
     }
 
     fn bytes(&self, range: Range<usize>) -> &[u8] {
-        self.check(&range);
+        self.assert_in_bounds(&range);
         // SAFETY: the range lies within the mapping, which lives as long as `self`. The caller guarantees
         // that these bytes of the file are written and that nothing modifies or truncates them (see the
         // trait).
@@ -361,11 +363,11 @@ impl Mapping for OsMapping {
     }
 
     fn populate(&self, range: Range<usize>) -> io::Result<()> {
-        self.check(&range);
+        self.assert_in_bounds(&range);
         let page = rustix::param::page_size();
         let mut at = range.start / page * page;
         while at < range.end {
-            let end = range.end.min(at + POPULATE_STEP);
+            let end = range.end.min(at + POPULATE_STEP_BYTES);
             // SAFETY: the range lies within the mapping, and MADV_POPULATE_READ changes no byte of it.
             let result = unsafe {
                 rustix::mm::madvise(
@@ -384,7 +386,7 @@ impl Mapping for OsMapping {
     }
 
     fn resident_bytes(&self, range: Range<usize>) -> usize {
-        self.check(&range);
+        self.assert_in_bounds(&range);
         let page = rustix::param::page_size();
         let start = range.start / page * page;
         let mut residency = vec![0_u8; (range.end - start).div_ceil(page)];
@@ -401,7 +403,7 @@ impl Mapping for OsMapping {
     }
 
     fn release(&self, range: Range<usize>) {
-        self.check(&range);
+        self.assert_in_bounds(&range);
         let page = rustix::param::page_size();
         let start = range.start / page * page;
         // SAFETY: the range lies within a shared file mapping, so the call only drops page table entries and

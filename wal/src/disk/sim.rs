@@ -20,7 +20,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::sim_file::{Inode, SimFile};
-use super::sim_names::{NameChange, Names};
+use super::sim_names::{Namespace, NamespaceChange};
 use super::{DirEntry, Disk, DiskFile, OpenMode};
 
 /// The random faults to inject, in addition to those that a test triggers explicitly. Probabilities are per
@@ -88,9 +88,9 @@ pub(super) struct State {
     pub(super) rng: SmallRng,
     pub(super) faults: SimFaults,
     pub(super) counts: SimCounts,
-    names: Names,
-    durable: Names,
-    pending: Vec<NameChange>,
+    namespace: Namespace,
+    durable_namespace: Namespace,
+    unsynced_changes: Vec<NamespaceChange>,
     /// Number of write steps so far: writes, syncs and directory changes.
     steps: u64,
     /// The step during which the machine crashes.
@@ -130,12 +130,12 @@ impl State {
 
     /// Returns an error if the machine crashed during this step. Called after the step's effects are recorded
     /// as unsynced.
-    pub(super) fn outcome(&self) -> io::Result<()> {
+    pub(super) fn check_not_crashed(&self) -> io::Result<()> {
         if self.crashed { Err(io::Error::other("the simulated machine has crashed")) } else { Ok(()) }
     }
 
     /// Simulates allocating a file descriptor, for calls that open a file or a directory.
-    fn take_descriptor(&mut self) -> io::Result<()> {
+    fn maybe_inject_emfile(&mut self) -> io::Result<()> {
         let probability = self.faults.no_descriptor;
         if probability > 0.0 && self.rng.random_bool(probability) {
             self.counts.no_descriptors += 1;
@@ -145,24 +145,24 @@ impl State {
     }
 
     /// Refuses growth beyond the capacity.
-    pub(super) fn take_space(&mut self, growth: u64) -> io::Result<()> {
+    pub(super) fn check_space(&mut self, growth: u64) -> io::Result<()> {
         let Some(capacity) = self.faults.capacity else { return Ok(()) };
-        if growth == 0 || self.used() + growth <= capacity {
+        if growth == 0 || self.used_bytes() + growth <= capacity {
             return Ok(());
         }
         self.counts.full += 1;
         Err(io::Error::from_raw_os_error(libc::ENOSPC))
     }
 
-    fn used(&self) -> u64 {
-        self.names.files.values().map(|inode| inode.lock().space() as u64).sum()
+    fn used_bytes(&self) -> u64 {
+        self.namespace.files.values().map(|inode| inode.lock().allocated_bytes() as u64).sum()
     }
 
-    fn change(&mut self, change: NameChange) -> io::Result<()> {
+    fn apply_namespace_change(&mut self, change: NamespaceChange) -> io::Result<()> {
         self.step(&Step::Write)?;
-        self.names.apply(&change);
-        self.pending.push(change);
-        self.outcome()
+        self.namespace.apply(&change);
+        self.unsynced_changes.push(change);
+        self.check_not_crashed()
     }
 }
 
@@ -176,17 +176,17 @@ impl SimDisk {
     /// An empty disk without faults.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self::with_names(SmallRng::seed_from_u64(seed), Names::default())
+        Self::with_namespace(SmallRng::seed_from_u64(seed), Namespace::default())
     }
 
-    fn with_names(rng: SmallRng, names: Names) -> Self {
+    fn with_namespace(rng: SmallRng, names: Namespace) -> Self {
         let state = State {
             rng,
             faults: SimFaults::default(),
             counts: SimCounts::default(),
-            durable: names.clone(),
-            names,
-            pending: Vec::new(),
+            durable_namespace: names.clone(),
+            namespace: names,
+            unsynced_changes: Vec::new(),
             steps: 0,
             crash_at: None,
             crashed: false,
@@ -235,20 +235,20 @@ impl SimDisk {
     #[must_use]
     pub fn crash(&self, crash_policy: CrashPolicy) -> SimDisk {
         let mut state = self.lock();
-        let kept = match crash_policy {
+        let surviving_changes = match crash_policy {
             CrashPolicy::SyncedOnly => 0,
-            CrashPolicy::All => state.pending.len(),
+            CrashPolicy::All => state.unsynced_changes.len(),
             CrashPolicy::Random => {
-                let count = state.pending.len();
+                let count = state.unsynced_changes.len();
                 state.rng.random_range(0..=count)
             }
         };
-        let mut names = state.durable.clone();
-        for change in &state.pending[..kept] {
+        let mut names = state.durable_namespace.clone();
+        for change in &state.unsynced_changes[..surviving_changes] {
             names.apply(change);
         }
         let mut counts = state.counts;
-        counts.names_lost += (state.pending.len() - kept) as u64;
+        counts.names_lost += (state.unsynced_changes.len() - surviving_changes) as u64;
         let mut files = BTreeMap::new();
         for (path, inode) in &names.files {
             let (survivor, lost) = inode.crash(crash_policy, &mut state.rng);
@@ -256,8 +256,10 @@ impl SimDisk {
             files.insert(path.clone(), Arc::new(survivor));
         }
         let seed = state.rng.random();
-        let disk =
-            Self::with_names(SmallRng::seed_from_u64(seed), Names { files, directories: names.directories });
+        let disk = Self::with_namespace(
+            SmallRng::seed_from_u64(seed),
+            Namespace { files, directories: names.directories },
+        );
         disk.lock().counts = counts;
         disk
     }
@@ -274,13 +276,13 @@ impl SimDisk {
     /// The names of all files, sorted.
     #[must_use]
     pub fn files(&self) -> Vec<PathBuf> {
-        self.lock().names.files.keys().cloned().collect()
+        self.lock().namespace.files.keys().cloned().collect()
     }
 
     /// Returns the number of bytes that all files occupy.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
-        self.lock().used()
+        self.lock().used_bytes()
     }
 
     /// Returns the virtual time spent in disk calls since the previous call to this method, in microseconds.
@@ -294,7 +296,7 @@ impl SimDisk {
     /// # Panics
     /// If the byte does not exist.
     pub fn flip_bit(&self, path: &Path, position: u64, bit: u8) {
-        let inode = Arc::clone(&self.lock().names.files[path]);
+        let inode = Arc::clone(&self.lock().namespace.files[path]);
         let mut content = inode.lock();
         let position = usize::try_from(position).expect("a position in memory");
         content.data[position] ^= 1 << bit;
@@ -303,30 +305,30 @@ impl SimDisk {
     /// The contents of a file as the process sees them.
     #[must_use]
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
-        let inode = Arc::clone(self.lock().names.files.get(path)?);
+        let inode = Arc::clone(self.lock().namespace.files.get(path)?);
         let content = inode.lock();
         Some(content.data.clone())
     }
 
     /// Durably creates a file with these contents, bypassing fault injection.
-    pub fn plant(&self, path: &Path, contents: Vec<u8>) {
+    pub fn put_file(&self, path: &Path, contents: Vec<u8>) {
         let mut state = self.lock();
         let inode = Arc::new(Inode::of(contents));
         for directory in path.ancestors().skip(1).filter(|name| !name.as_os_str().is_empty()) {
-            state.names.directories.insert(directory.to_path_buf());
-            state.durable.directories.insert(directory.to_path_buf());
+            state.namespace.directories.insert(directory.to_path_buf());
+            state.durable_namespace.directories.insert(directory.to_path_buf());
         }
-        state.names.files.insert(path.to_path_buf(), Arc::clone(&inode));
-        state.durable.files.insert(path.to_path_buf(), inode);
+        state.namespace.files.insert(path.to_path_buf(), Arc::clone(&inode));
+        state.durable_namespace.files.insert(path.to_path_buf(), inode);
     }
 }
 
 impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.lock();
-        state.take_descriptor()?;
-        let known = state.names.files.get(path).cloned();
-        let inode = match (known, mode) {
+        state.maybe_inject_emfile()?;
+        let existing_inode = state.namespace.files.get(path).cloned();
+        let inode = match (existing_inode, mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(inode), _) => {
                 state.step(&Step::Read)?;
@@ -335,11 +337,11 @@ impl Disk for SimDisk {
             (None, OpenMode::Read) => return Err(io::ErrorKind::NotFound.into()),
             (None, OpenMode::ReadWrite | OpenMode::CreateNew) => {
                 let parent = path.parent().unwrap_or(Path::new(""));
-                if !parent.as_os_str().is_empty() && !state.names.directories.contains(parent) {
+                if !parent.as_os_str().is_empty() && !state.namespace.directories.contains(parent) {
                     return Err(io::ErrorKind::NotFound.into());
                 }
                 let inode = Arc::new(Inode::of(Vec::new()));
-                state.change(NameChange::Put(path.to_path_buf(), Arc::clone(&inode)))?;
+                state.apply_namespace_change(NamespaceChange::Put(path.to_path_buf(), Arc::clone(&inode)))?;
                 inode
             }
         };
@@ -350,31 +352,31 @@ impl Disk for SimDisk {
         let mut state = self.lock();
         let missing: Vec<PathBuf> = path
             .ancestors()
-            .filter(|name| !name.as_os_str().is_empty() && !state.names.directories.contains(*name))
+            .filter(|name| !name.as_os_str().is_empty() && !state.namespace.directories.contains(*name))
             .map(Path::to_path_buf)
             .collect();
         for directory in missing.into_iter().rev() {
-            state.change(NameChange::MakeDir(directory))?;
+            state.apply_namespace_change(NamespaceChange::MakeDir(directory))?;
         }
         Ok(())
     }
 
     fn list_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
         let mut state = self.lock();
-        state.take_descriptor()?;
+        state.maybe_inject_emfile()?;
         state.step(&Step::Read)?;
-        if !state.names.directories.contains(path) {
+        if !state.namespace.directories.contains(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
         let entry = |name: &PathBuf, is_dir| {
-            let within = name.parent() == Some(path);
-            within.then(|| DirEntry {
+            let is_child = name.parent() == Some(path);
+            is_child.then(|| DirEntry {
                 name: name.file_name().unwrap_or_default().to_string_lossy().into_owned(),
                 is_dir,
             })
         };
-        let files = state.names.files.keys().filter_map(|name| entry(name, false));
-        let directories = state.names.directories.iter().filter_map(|name| entry(name, true));
+        let files = state.namespace.files.keys().filter_map(|name| entry(name, false));
+        let directories = state.namespace.directories.iter().filter_map(|name| entry(name, true));
         let mut entries: Vec<_> = files.chain(directories).collect();
         entries.sort();
         Ok(entries)
@@ -382,42 +384,42 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        if !state.names.has(from) {
+        if !state.namespace.contains(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        if state.names.directories.contains(to) {
+        if state.namespace.directories.contains(to) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        state.change(NameChange::Rename(from.to_path_buf(), to.to_path_buf()))
+        state.apply_namespace_change(NamespaceChange::Rename(from.to_path_buf(), to.to_path_buf()))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        if !state.names.files.contains_key(path) {
+        if !state.namespace.files.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change(NameChange::Remove(path.to_path_buf()))
+        state.apply_namespace_change(NamespaceChange::Remove(path.to_path_buf()))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        state.take_descriptor()?;
-        if !state.names.directories.contains(path) {
+        state.maybe_inject_emfile()?;
+        if !state.namespace.directories.contains(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change(NameChange::Remove(path.to_path_buf()))
+        state.apply_namespace_change(NamespaceChange::Remove(path.to_path_buf()))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        state.take_descriptor()?;
+        state.maybe_inject_emfile()?;
         state.step(&Step::Sync)?;
-        state.outcome()?;
-        let covered =
-            state.pending.iter().rposition(|change| change.touches(path)).map_or(0, |last| last + 1);
-        let changes: Vec<NameChange> = state.pending.drain(..covered).collect();
+        state.check_not_crashed()?;
+        let synced_count =
+            state.unsynced_changes.iter().rposition(|change| change.touches(path)).map_or(0, |last| last + 1);
+        let changes: Vec<NamespaceChange> = state.unsynced_changes.drain(..synced_count).collect();
         for change in &changes {
-            state.durable.apply(change);
+            state.durable_namespace.apply(change);
         }
         Ok(())
     }
@@ -425,20 +427,20 @@ impl Disk for SimDisk {
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let mut state = self.lock();
         state.step(&Step::Read)?;
-        Ok(state.names.has(path))
+        Ok(state.namespace.contains(path))
     }
 
     fn file_len(&self, path: &Path) -> io::Result<u64> {
         let mut state = self.lock();
         state.step(&Step::Read)?;
-        let inode = state.names.files.get(path).ok_or(io::ErrorKind::NotFound)?;
+        let inode = state.namespace.files.get(path).ok_or(io::ErrorKind::NotFound)?;
         Ok(inode.lock().data.len() as u64)
     }
 
     fn free_space(&self, _path: &Path) -> io::Result<u64> {
         let mut state = self.lock();
         state.step(&Step::Read)?;
-        let used = state.used();
+        let used = state.used_bytes();
         Ok(state.faults.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(used)))
     }
 }

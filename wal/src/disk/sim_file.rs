@@ -17,12 +17,12 @@ use super::sim::{CrashPolicy, SimDisk, State, Step};
 use super::{DiskFile, Mapping, WritableMapping};
 
 /// Number of bytes that a disk writes atomically.
-pub(super) const SECTOR: usize = 512;
+pub(super) const SECTOR_BYTES: usize = 512;
 
 pub(super) struct Content {
     pub(super) data: Vec<u8>,
     /// The durable contents of each sector that has unsynced writes.
-    durable_sectors: BTreeMap<usize, [u8; SECTOR]>,
+    durable_sectors: BTreeMap<usize, [u8; SECTOR_BYTES]>,
     durable_len: usize,
     /// Position up to which disk space is reserved for the file.
     reserved_to: usize,
@@ -54,43 +54,43 @@ impl Inode {
         if !keep_len {
             set_len(&mut data, content.durable_len);
         }
-        let mut lost = 0;
+        let mut lost_sectors = 0;
         // A third of the random crashes keep a prefix of the sectors, as a disk that writes in order would.
         let in_order = rng.random_range(0..3) == 0;
-        let cut = rng.random_range(0..=content.durable_sectors.len());
-        for (number, (sector, before)) in content.durable_sectors.iter().enumerate() {
+        let surviving_prefix_len = rng.random_range(0..=content.durable_sectors.len());
+        for (number, (sector, durable_bytes)) in content.durable_sectors.iter().enumerate() {
             let keep = match crash_policy {
                 CrashPolicy::All => true,
                 CrashPolicy::SyncedOnly => false,
-                CrashPolicy::Random if in_order => number < cut,
+                CrashPolicy::Random if in_order => number < surviving_prefix_len,
                 CrashPolicy::Random => rng.random_bool(0.5),
             };
             if !keep {
-                lost += 1;
-                let start = sector * SECTOR;
-                let end = data.len().min(start + SECTOR);
+                lost_sectors += 1;
+                let start = sector * SECTOR_BYTES;
+                let end = data.len().min(start + SECTOR_BYTES);
                 if start < end {
-                    data[start..end].copy_from_slice(&before[..end - start]);
+                    data[start..end].copy_from_slice(&durable_bytes[..end - start]);
                 }
             }
         }
-        (Inode::of(data), lost)
+        (Inode::of(data), lost_sectors)
     }
 }
 
 impl Content {
     /// Returns the number of bytes that the file occupies, including reserved space.
-    pub(super) fn space(&self) -> usize {
+    pub(super) fn allocated_bytes(&self) -> usize {
         self.data.len().max(self.reserved_to)
     }
 
     fn save_durable_sectors(&mut self, range: Range<usize>) {
-        for sector in range.start / SECTOR..range.end.div_ceil(SECTOR) {
-            let start = sector * SECTOR;
+        for sector in range.start / SECTOR_BYTES..range.end.div_ceil(SECTOR_BYTES) {
+            let start = sector * SECTOR_BYTES;
             let data = &self.data;
             self.durable_sectors.entry(sector).or_insert_with(|| {
-                let mut old = [0; SECTOR];
-                let end = data.len().min(start + SECTOR);
+                let mut old = [0; SECTOR_BYTES];
+                let end = data.len().min(start + SECTOR_BYTES);
                 if start < end {
                     old[..end - start].copy_from_slice(&data[start..end]);
                 }
@@ -144,12 +144,12 @@ impl SimFile {
 
     /// Counts an allocation as a write step, and reserves the additional disk space that the file needs to
     /// reach `end`.
-    fn take_space_to(&self, end: u64) -> io::Result<(MutexGuard<'_, State>, usize)> {
+    fn begin_allocation(&self, end: u64) -> io::Result<(MutexGuard<'_, State>, usize)> {
         self.check_writable()?;
         let end = to_usize(end)?;
         let mut state = self.disk.lock();
-        let growth = end.saturating_sub(self.inode.lock().space());
-        state.take_space(growth as u64)?;
+        let growth = end.saturating_sub(self.inode.lock().allocated_bytes());
+        state.check_space(growth as u64)?;
         state.step(&Step::Write)?;
         Ok((state, end))
     }
@@ -191,14 +191,14 @@ impl DiskFile for SimFile {
         let mut state = self.disk.lock();
         let (old_len, space) = {
             let content = self.inode.lock();
-            (content.data.len(), content.space())
+            (content.data.len(), content.allocated_bytes())
         };
         let growth = (at + total).saturating_sub(space);
         if !state.faults.copy_on_write {
-            state.take_space(growth as u64)?;
-        } else if let Err(error) = state.take_space(total as u64) {
-            let old_sectors = old_len.saturating_sub(at).min(total) / SECTOR;
-            let written_len = state.rng.random_range(0..=old_sectors) * SECTOR;
+            state.check_space(growth as u64)?;
+        } else if let Err(error) = state.check_space(total as u64) {
+            let old_sectors = old_len.saturating_sub(at).min(total) / SECTOR_BYTES;
+            let written_len = state.rng.random_range(0..=old_sectors) * SECTOR_BYTES;
             if written_len > 0 {
                 self.inode.lock().write(&slices.concat()[..written_len], at);
             }
@@ -210,22 +210,22 @@ impl DiskFile for SimFile {
             content.write(slice, at);
             at += slice.len();
         }
-        state.outcome()
+        state.check_not_crashed()
     }
 
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
-        let (state, end) = self.take_space_to(position + len)?;
+        let (state, end) = self.begin_allocation(position + len)?;
         let mut content = self.inode.lock();
-        let longer = content.data.len().max(end);
-        content.resize(longer);
-        state.outcome()
+        let new_len = content.data.len().max(end);
+        content.resize(new_len);
+        state.check_not_crashed()
     }
 
     fn allocate_behind_end(&self, position: u64, len: u64) -> io::Result<()> {
-        let (state, end) = self.take_space_to(position + len)?;
+        let (state, end) = self.begin_allocation(position + len)?;
         let mut content = self.inode.lock();
         content.reserved_to = content.reserved_to.max(end);
-        state.outcome()
+        state.check_not_crashed()
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -236,7 +236,7 @@ impl DiskFile for SimFile {
         content.reserved_to = 0;
         content.resize(to_usize(len)?);
         drop(content);
-        state.outcome()
+        state.check_not_crashed()
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -247,7 +247,7 @@ impl DiskFile for SimFile {
     fn fdatasync(&self) -> io::Result<()> {
         let mut state = self.disk.lock();
         state.step(&Step::Sync)?;
-        state.outcome()?;
+        state.check_not_crashed()?;
         let mut content = self.inode.lock();
         content.durable_sectors.clear();
         content.durable_len = content.data.len();

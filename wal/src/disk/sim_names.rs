@@ -8,14 +8,14 @@ use super::sim_file::Inode;
 
 /// A namespace change that no `sync_dir` has covered yet.
 #[derive(Clone)]
-pub(super) enum NameChange {
+pub(super) enum NamespaceChange {
     Put(PathBuf, Arc<Inode>),
     MakeDir(PathBuf),
     Remove(PathBuf),
     Rename(PathBuf, PathBuf),
 }
 
-impl NameChange {
+impl NamespaceChange {
     pub(super) fn touches(&self, directory: &Path) -> bool {
         match self {
             Self::Put(path, _) | Self::MakeDir(path) | Self::Remove(path) => path.parent() == Some(directory),
@@ -25,25 +25,25 @@ impl NameChange {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Names {
+pub(super) struct Namespace {
     pub(super) files: BTreeMap<PathBuf, Arc<Inode>>,
     pub(super) directories: BTreeSet<PathBuf>,
 }
 
-impl Names {
-    pub(super) fn apply(&mut self, change: &NameChange) {
+impl Namespace {
+    pub(super) fn apply(&mut self, change: &NamespaceChange) {
         match change {
-            NameChange::Put(path, inode) => {
+            NamespaceChange::Put(path, inode) => {
                 self.files.insert(path.clone(), Arc::clone(inode));
             }
-            NameChange::MakeDir(path) => {
+            NamespaceChange::MakeDir(path) => {
                 self.directories.insert(path.clone());
             }
-            NameChange::Remove(path) => {
+            NamespaceChange::Remove(path) => {
                 self.files_under(path).iter().for_each(|name| _ = self.files.remove(name));
                 self.directories_under(path).iter().for_each(|name| _ = self.directories.remove(name));
             }
-            NameChange::Rename(from, to) => self.rename(from, to),
+            NamespaceChange::Rename(from, to) => self.rename(from, to),
         }
     }
 
@@ -62,22 +62,22 @@ impl Names {
     }
 
     fn rename(&mut self, from: &Path, to: &Path) {
-        let moved = |name: &Path| match name.strip_prefix(from) {
+        let renamed_path = |name: &Path| match name.strip_prefix(from) {
             Ok(rest) if rest.as_os_str().is_empty() => Some(to.to_path_buf()),
             Ok(rest) => Some(to.join(rest)),
             Err(_) => None,
         };
         for name in self.files_under(from) {
             let inode = self.files.remove(&name).expect("just listed");
-            self.files.insert(moved(&name).expect("starts with it"), inode);
+            self.files.insert(renamed_path(&name).expect("starts with it"), inode);
         }
         for name in self.directories_under(from) {
             self.directories.remove(&name);
-            self.directories.insert(moved(&name).expect("starts with it"));
+            self.directories.insert(renamed_path(&name).expect("starts with it"));
         }
     }
 
-    pub(super) fn has(&self, path: &Path) -> bool {
+    pub(super) fn contains(&self, path: &Path) -> bool {
         self.files.contains_key(path) || self.directories.contains(path)
     }
 }

@@ -6,7 +6,7 @@ use super::sim::{CrashPolicy, SimFaults};
 use super::*;
 
 /// Checks the behaviour required of every disk. Runs against the real disk and the simulated one.
-fn exercise(disk: &dyn Disk, root: &Path) {
+fn check_disk_contract(disk: &dyn Disk, root: &Path) {
     let directory = root.join("a/b");
     create_dirs_durably(disk, &directory).unwrap();
     let path = directory.join("file");
@@ -79,14 +79,14 @@ fn exercise(disk: &dyn Disk, root: &Path) {
 #[test]
 fn real_disk_fulfils_the_contract() {
     let root = tempfile::tempdir().unwrap();
-    exercise(&OsDisk, root.path());
+    check_disk_contract(&OsDisk, root.path());
 }
 
 #[test]
 fn simulated_disk_fulfils_the_contract() {
     let disk = SimDisk::new(1);
     disk.create_dir_all(Path::new("/root")).unwrap();
-    exercise(&disk, Path::new("/root"));
+    check_disk_contract(&disk, Path::new("/root"));
 }
 
 #[test]
@@ -102,15 +102,18 @@ fn an_unsynced_write_is_torn_at_sectors() {
         file.write_all_at(&[2; 4096], 0).unwrap();
         assert_eq!(disk.crash(CrashPolicy::SyncedOnly).contents(path).unwrap(), [1; 4096]);
         assert_eq!(disk.crash(CrashPolicy::All).contents(path).unwrap(), [2; 4096]);
-        let left = disk.crash(CrashPolicy::Random).contents(path).unwrap();
-        assert!(left.chunks(512).all(|sector| sector == [1; 512] || sector == [2; 512]), "sectors are whole");
-        torn |= left.contains(&1) && left.contains(&2);
+        let after_crash = disk.crash(CrashPolicy::Random).contents(path).unwrap();
+        assert!(
+            after_crash.chunks(512).all(|sector| sector == [1; 512] || sector == [2; 512]),
+            "sectors are whole"
+        );
+        torn |= after_crash.contains(&1) && after_crash.contains(&2);
     }
     assert!(torn);
 }
 
 #[test]
-fn a_name_without_a_directory_sync_is_lost() {
+fn unsynced_directory_entry_is_lost_in_a_crash() {
     let disk = SimDisk::new(3);
     let (old, new) = (Path::new("/d/old"), Path::new("/d/new"));
     create_dirs_durably(&disk, Path::new("/d")).unwrap();
@@ -118,12 +121,12 @@ fn a_name_without_a_directory_sync_is_lost() {
     assert!(!disk.crash(CrashPolicy::SyncedOnly).exists(old).unwrap());
     disk.sync_dir(Path::new("/d")).unwrap();
     disk.rename(old, new).unwrap();
-    let left = disk.crash(CrashPolicy::SyncedOnly);
-    assert!(left.exists(old).unwrap() && !left.exists(new).unwrap());
+    let after_crash = disk.crash(CrashPolicy::SyncedOnly);
+    assert!(after_crash.exists(old).unwrap() && !after_crash.exists(new).unwrap());
     disk.sync_dir(Path::new("/d")).unwrap();
-    let left = disk.crash(CrashPolicy::SyncedOnly);
-    assert!(!left.exists(old).unwrap() && left.exists(new).unwrap());
-    assert_eq!(left.counts().names_lost, 0);
+    let after_crash = disk.crash(CrashPolicy::SyncedOnly);
+    assert!(!after_crash.exists(old).unwrap() && after_crash.exists(new).unwrap());
+    assert_eq!(after_crash.counts().names_lost, 0);
 }
 
 #[test]
@@ -190,8 +193,9 @@ fn readers_see_writes_that_bypass_the_page_cache() {
             let slices: Vec<&[u8]> = bytes_at(at, len).chunks(16_001).collect();
             // Mix both kinds of write, as a partition does: small writes use the page cache and large ones
             // bypass it.
-            let past_cache = rng.random_bool(0.7);
-            let write = if past_cache { DiskFile::write_past_cache_at } else { DiskFile::write_vectored_at };
+            let bypasses_page_cache = rng.random_bool(0.7);
+            let write =
+                if bypasses_page_cache { DiskFile::write_past_cache_at } else { DiskFile::write_vectored_at };
             write(&*file, &slices, at as u64).unwrap();
             at += len;
             written.store(at, Ordering::Release);

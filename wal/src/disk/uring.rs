@@ -48,10 +48,10 @@ const POOLED_BLOCKS_MAX: usize = 16;
 /// Performs the WAL writes of one shard.
 pub struct UringWalWriter<P> {
     /// Yields to other tasks between the steps of a long copy.
-    pause: P,
+    yield_now: P,
     /// The number and the open file of the slot (WAL segment file) that was last written. A write to another
     /// slot closes the file, which happens once per segment.
-    open: Option<(u32, DmaFile)>,
+    current_slot: Option<(u32, DmaFile)>,
     /// Reusable buffers, indexed by their number of blocks minus one.
     pool: [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],
 }
@@ -59,15 +59,15 @@ pub struct UringWalWriter<P> {
 impl<P: AsyncFn()> UringWalWriter<P> {
     /// Creates a writer with no open file.
     #[must_use]
-    pub fn new(pause: P) -> Self {
-        Self { pause, open: None, pool: Default::default() }
+    pub fn new(yield_now: P) -> Self {
+        Self { yield_now, current_slot: None, pool: Default::default() }
     }
 
     async fn open_slot(&mut self, wal_write: &WalWrite) -> io::Result<()> {
-        if self.open.as_ref().is_some_and(|(slot, _)| *slot == wal_write.slot) {
+        if self.current_slot.as_ref().is_some_and(|(slot, _)| *slot == wal_write.slot) {
             return Ok(());
         }
-        if let Some((_, file)) = self.open.take() {
+        if let Some((_, file)) = self.current_slot.take() {
             file.close().await?;
         }
         let file =
@@ -79,7 +79,7 @@ impl<P: AsyncFn()> UringWalWriter<P> {
             );
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         }
-        self.open = Some((wal_write.slot, file));
+        self.current_slot = Some((wal_write.slot, file));
         Ok(())
     }
 
@@ -88,7 +88,7 @@ impl<P: AsyncFn()> UringWalWriter<P> {
     /// # Errors
     /// If closing fails. Completed writes are durable regardless.
     pub async fn close(mut self) -> io::Result<()> {
-        match self.open.take() {
+        match self.current_slot.take() {
             Some((_, file)) => Ok(file.close().await?),
             None => Ok(()),
         }
@@ -99,16 +99,16 @@ impl<P: AsyncFn()> WalDevice for UringWalWriter<P> {
     async fn write_turn(&mut self, wal_write: &WalWrite) -> Result<WalWriteNumber, WalError> {
         let path = &wal_write.path;
         self.open_slot(wal_write).await.map_err(WalError::io(OPENING, path))?;
-        let Some((_, file)) = &self.open else { unreachable!("just opened") };
+        let Some((_, file)) = &self.current_slot else { unreachable!("just opened") };
         // SAFETY: `file` keeps the descriptor open during the call.
         check_still_linked(unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) })
             .map_err(WalError::io(OPENING, path))?;
-        let direct = write_directly(&wal_write.placed, &self.pause).await?;
-        let buffer = encode(file, &mut self.pool, wal_write, &self.pause).await;
+        let direct_write_files = write_directly(&wal_write.placed, &self.yield_now).await?;
+        let buffer = encode(file, &mut self.pool, wal_write, &self.yield_now).await;
         // ORDER: the sync starts only after the write has completed, because io_uring does not order
         // operations.
         write_all(file, &buffer, wal_write.position).await.map_err(WalError::io(WRITE, path))?;
-        for (path, file) in direct {
+        for (path, file) in direct_write_files {
             let synced = file.fdatasync().await;
             synced.map_err(|error| WalError::io("sync", path)(error.into()))?;
             file.close().await.map_err(|error| WalError::io("closing", path)(error.into()))?;
@@ -123,7 +123,7 @@ impl<P: AsyncFn()> WalDevice for UringWalWriter<P> {
 /// synced.
 async fn write_directly<'a>(
     writes: &'a [DirectWrite],
-    pause: &impl AsyncFn(),
+    yield_now: &impl AsyncFn(),
 ) -> Result<Vec<(&'a Path, DmaFile)>, WalError> {
     let mut files: Vec<(&Path, DmaFile)> = Vec::new();
     for write in writes {
@@ -134,7 +134,7 @@ async fn write_directly<'a>(
         }
         let (_, file) = files.iter().find(|(open_path, _)| *open_path == path).expect("it is open");
         let mut buffer = file.alloc_dma_buffer(write.data.len());
-        copy_in_steps(buffer.as_bytes_mut(), &write.data, pause).await;
+        copy_in_steps(buffer.as_bytes_mut(), &write.data, yield_now).await;
         write_all(file, &Rc::new(buffer), write.position).await.map_err(WalError::io(WRITE, path))?;
     }
     Ok(files)
@@ -148,7 +148,7 @@ fn os_error_of(error: GlommioError<()>) -> io::Error {
     }
 }
 
-fn pool_slot(len: usize) -> Option<usize> {
+fn pool_index(len: usize) -> Option<usize> {
     let blocks = len / BLOCK;
     (1..=POOLED_BLOCKS_MAX).contains(&blocks).then(|| blocks - 1)
 }
@@ -158,20 +158,20 @@ async fn encode(
     file: &DmaFile,
     pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],
     wal_write: &WalWrite,
-    pause: &impl AsyncFn(),
+    yield_now: &impl AsyncFn(),
 ) -> Rc<DmaBuffer> {
-    let pooled = pool_slot(wal_write.padded_len).and_then(|index| pool[index].take());
+    let pooled = pool_index(wal_write.padded_len).and_then(|index| pool[index].take());
     // io_uring may hold a reference to the buffer for a moment after a completion.
     let free = pooled.filter(|buffer| Rc::strong_count(buffer) == 1);
     let mut buffer = free.unwrap_or_else(|| Rc::new(file.alloc_dma_buffer(wal_write.padded_len)));
     let unshared = Rc::get_mut(&mut buffer).expect("nothing else holds it");
-    wal_write.encode_into(unshared.as_bytes_mut(), pause).await;
+    wal_write.encode_into(unshared.as_bytes_mut(), yield_now).await;
     assert_eq!(buffer.len(), wal_write.padded_len, "the buffer has exactly the length of the WAL write");
     buffer
 }
 
 fn return_to_pool(pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX], buffer: Rc<DmaBuffer>) {
-    if let Some(index) = pool_slot(buffer.len()) {
+    if let Some(index) = pool_index(buffer.len()) {
         pool[index] = Some(buffer);
     }
 }
@@ -249,11 +249,11 @@ mod tests {
         let root = scratch();
         let config = WalConfig { segment_bytes: 40 << 20, ..WalConfig::new(root.path(), IDENTITY) };
         let sizes = [10, 5000, 100_000, 32 << 20, 300, 20];
-        let written = config.clone();
+        let writer_config = config.clone();
         LocalExecutorBuilder::new(Placement::Unbound)
             .spawn(move || async move {
-                let mut recovered = recover(&OsDisk, &written).unwrap();
-                let mut wal = ShardWal::open(&OsDisk, written, &mut recovered).unwrap();
+                let mut recovered = recover(&OsDisk, &writer_config).unwrap();
+                let mut wal = ShardWal::open(&OsDisk, writer_config, &mut recovered).unwrap();
                 let mut writer = UringWalWriter::new(glommio::yield_if_needed);
                 for (index, &bytes) in (1..).zip(&sizes) {
                     wal.put_entry(GROUP, RaftIndex(0), &entry(index, bytes));

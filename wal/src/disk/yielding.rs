@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 /// Shortest time between two yields.
-const RUN_MIN: Duration = Duration::from_micros(20);
+const YIELD_INTERVAL_MIN: Duration = Duration::from_micros(20);
 
 thread_local! {
     static NEXT_YIELD: Cell<Option<Instant>> = const { Cell::new(None) };
@@ -28,7 +28,7 @@ fn yield_if_due(now: impl Fn() -> Instant, yield_now: impl FnOnce()) {
     }
     yield_now();
     let after = now();
-    NEXT_YIELD.set(Some(after + (after - before).max(RUN_MIN)));
+    NEXT_YIELD.set(Some(after + (after - before).max(YIELD_INTERVAL_MIN)));
 }
 
 #[cfg(test)]

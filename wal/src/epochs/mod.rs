@@ -163,29 +163,33 @@ impl EpochTable {
     /// # Errors
     /// [`EpochFileError`] with the line number. The caller can then rebuild the table from the partition log.
     pub fn decode(bytes: &[u8]) -> Result<Self, EpochFileError> {
-        let fault = |line, reason| EpochFileError { line, reason };
-        let text = str::from_utf8(bytes).map_err(|_| fault(1, "not UTF-8"))?;
+        let parse_error = |line, reason| EpochFileError { line, reason };
+        let text = str::from_utf8(bytes).map_err(|_| parse_error(1, "not UTF-8"))?;
         let mut lines = text.lines();
         if lines.next() != Some(FILE_VERSION) {
-            return Err(fault(1, "the version is not 0"));
+            return Err(parse_error(1, "the version is not 0"));
         }
         let count: usize = lines
             .next()
             .and_then(|line| line.trim().parse().ok())
-            .ok_or_else(|| fault(2, "the number of entries is missing"))?;
+            .ok_or_else(|| parse_error(2, "the number of entries is missing"))?;
         let mut table = Self::new();
         for (index, line) in lines.enumerate() {
-            let number = index + 3;
-            let entry = parse_line(line).ok_or_else(|| fault(number, "not an epoch and an offset"))?;
+            let line_number = index + 3;
+            let entry =
+                parse_line(line).ok_or_else(|| parse_error(line_number, "not an epoch and an offset"))?;
             if let Some(last) = table.latest()
                 && (last.epoch >= entry.epoch || last.start_offset >= entry.start_offset)
             {
-                return Err(fault(number, "epochs or offsets do not increase"));
+                return Err(parse_error(line_number, "epochs or offsets do not increase"));
             }
             table.entries.push(entry);
         }
         if table.entries.len() != count {
-            return Err(fault(2, "the number of entries does not match the number of lines that follow"));
+            return Err(parse_error(
+                2,
+                "the number of entries does not match the number of lines that follow",
+            ));
         }
         Ok(table)
     }

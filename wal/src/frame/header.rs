@@ -92,8 +92,8 @@ impl FrameInfo {
     }
 
     /// Returns how many bytes of the payload the frame's own checksum covers.
-    fn covered(&self, payload: usize) -> usize {
-        if self.holds_batch() { payload.min(BATCH_HEADER) } else { payload }
+    fn checksummed_len(&self, payload_len: usize) -> usize {
+        if self.holds_batch() { payload_len.min(BATCH_HEADER) } else { payload_len }
     }
 
     /// Whether the payload is a record batch.
@@ -142,12 +142,12 @@ impl FrameHeader {
             entry_kind: info.entry_kind as u8,
             reserved: [0; 6],
         };
-        header.crc = U32::new(header.checksum(seed, &payload[..info.covered(payload.len())]));
+        header.crc = U32::new(header.checksum(seed, &payload[..info.checksummed_len(payload.len())]));
         header
     }
 
-    fn checksum(&self, seed: u32, covered: &[u8]) -> u32 {
-        crc32c::crc32c_append(crc32c::crc32c_append(seed, &self.as_bytes()[4..]), covered)
+    fn checksum(&self, seed: u32, checksummed_payload: &[u8]) -> u32 {
+        crc32c::crc32c_append(crc32c::crc32c_append(seed, &self.as_bytes()[4..]), checksummed_payload)
     }
 
     /// Reads a frame header without verifying it. Returns `None` if a kind is unknown or `bytes` is too
@@ -172,7 +172,7 @@ impl FrameHeader {
     #[must_use]
     pub fn verifies(&self, seed: u32, info: &FrameInfo, payload: &[u8]) -> bool {
         payload.len() == info.len as usize
-            && self.crc.get() == self.checksum(seed, &payload[..info.covered(payload.len())])
+            && self.crc.get() == self.checksum(seed, &payload[..info.checksummed_len(payload.len())])
             && (!info.holds_batch() || batch_is_valid(payload))
     }
 }

@@ -182,7 +182,7 @@ impl SegmentHeader {
 
     /// Returns whether the block starts with the segment magic, even if the header is otherwise invalid.
     #[must_use]
-    pub fn is_claimed(block: &[u8]) -> bool {
+    pub fn has_magic(block: &[u8]) -> bool {
         block.starts_with(&SEGMENT_MAGIC)
     }
 }

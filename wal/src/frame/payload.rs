@@ -15,9 +15,9 @@ use crate::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalSeq};
 pub struct PayloadError;
 
 /// Encoded size in bytes of one Raft group's entry in a checkpoint.
-const CHECKPOINT_GROUP: usize = 48;
+const CHECKPOINT_ENTRY_BYTES: usize = 48;
 /// Encoded size in bytes of one segment entry in an `Opened` frame.
-const OPENED_SEGMENT: usize = 16;
+const OPENED_SEGMENT_BYTES: usize = 16;
 
 struct Reader<'a>(&'a [u8]);
 
@@ -103,7 +103,7 @@ pub fn decode_state(payload: &[u8]) -> Result<GroupState, PayloadError> {
 /// Encodes a checkpoint as a frame payload: 48 bytes per group.
 #[must_use]
 pub fn encode_checkpoint(points: &[(RaftGroupId, FlushPoint)]) -> Bytes {
-    let mut out = Vec::with_capacity(points.len() * CHECKPOINT_GROUP);
+    let mut out = Vec::with_capacity(points.len() * CHECKPOINT_ENTRY_BYTES);
     for (group, point) in points {
         out.extend_from_slice(&group.0.to_le_bytes());
         out.extend_from_slice(&point.index.0.to_le_bytes());
@@ -121,7 +121,7 @@ pub fn encode_checkpoint(points: &[(RaftGroupId, FlushPoint)]) -> Bytes {
 /// When the payload does not parse.
 pub fn decode_checkpoint(payload: &[u8]) -> Result<Vec<(RaftGroupId, FlushPoint)>, PayloadError> {
     let mut reader = Reader(payload);
-    let mut points = Vec::with_capacity(payload.len() / CHECKPOINT_GROUP);
+    let mut points = Vec::with_capacity(payload.len() / CHECKPOINT_ENTRY_BYTES);
     while !reader.0.is_empty() {
         let group = RaftGroupId(reader.u64()?);
         let point = FlushPoint {
@@ -148,7 +148,7 @@ pub struct OpenedSegment {
 /// Encodes the payload of an `Opened` frame: a list of WAL segments, 16 bytes each.
 #[must_use]
 pub fn encode_opened(segments: &[OpenedSegment]) -> Bytes {
-    let mut out = Vec::with_capacity(segments.len() * OPENED_SEGMENT);
+    let mut out = Vec::with_capacity(segments.len() * OPENED_SEGMENT_BYTES);
     for segment in segments {
         out.extend_from_slice(&segment.sequence.0.to_le_bytes());
         out.extend_from_slice(&segment.end.to_le_bytes());
@@ -162,7 +162,7 @@ pub fn encode_opened(segments: &[OpenedSegment]) -> Bytes {
 /// When the payload does not parse.
 pub fn decode_opened(payload: &[u8]) -> Result<Vec<OpenedSegment>, PayloadError> {
     let mut reader = Reader(payload);
-    let mut segments = Vec::with_capacity(payload.len() / OPENED_SEGMENT);
+    let mut segments = Vec::with_capacity(payload.len() / OPENED_SEGMENT_BYTES);
     while !reader.0.is_empty() {
         segments.push(OpenedSegment { sequence: WalSeq(reader.u64()?), end: reader.u64()? });
     }

@@ -97,7 +97,7 @@ fn frame_header_does_not_verify_with_a_different_valid_batch() {
 }
 
 #[test]
-fn every_bit_of_a_frame_is_covered() {
+fn checksum_covers_every_bit_of_a_frame() {
     let payload = batch(1000, 3, b"some records");
     let info = entry_info(EntryKind::Batch, &payload);
     let header = FrameHeader::new(77, &info, &payload);

@@ -15,7 +15,8 @@ use super::cache::FileCache;
 use super::index::{self, IndexEntry};
 use super::names::{PartitionIdentity, SegmentFiles};
 use super::raft_log_file::{
-    COMPACTED, NonBatchEntry, PLAIN, RAFT_FILE_ROLL_BYTES, RaftFileHeader, RaftRecord, TermRun,
+    NonBatchEntry, RAFT_FILE_ROLL_BYTES, RaftFileHeader, RaftRecord, TermRun, VERSION_COMPACTED,
+    VERSION_PLAIN,
 };
 use super::segment::SegmentSummary;
 use super::{FileLimits, RollPolicy};
@@ -33,7 +34,7 @@ pub(super) const OFFSET_SPAN_MAX: i64 = i32::MAX as i64;
 pub(super) const KAFKA_INDEX_ENTRY_BYTES: u64 = 12;
 /// Maximum number of empty entries that are held back instead of being written. If an empty batch follows
 /// them, it represents them, so they need not be stored.
-const HELD_MAX: usize = 65_536;
+const DEFERRED_ENTRIES_MAX: usize = 65_536;
 
 /// Producer state as of an offset, in Kafka's snapshot format, to be kept as `<offset>.snapshot`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +56,7 @@ pub(super) struct PlannedSegment {
 }
 
 /// An append being planned. The last segment is the one that grows.
-pub(super) struct Plan<'a> {
+pub(super) struct AppendPlan<'a> {
     pub(super) dir: PathBuf,
     pub(super) group: RaftGroupId,
     pub(super) cache: &'a Arc<FileCache>,
@@ -71,14 +72,14 @@ pub(super) struct Plan<'a> {
     pub(super) may_roll: bool,
     /// Empty entries at the end of the plan, all of one term, that have not been written yet. If an empty
     /// batch follows, it represents them and they are never stored.
-    pub(super) held: Vec<LogEntry>,
+    pub(super) deferred_entries: Vec<LogEntry>,
     /// Batches whose whole blocks were already written directly to the active segment, in index order.
     pub(super) direct_writes: PendingDirectBatches,
     /// Whether blocks are preallocated beyond the end of `segments[0]`.
-    pub(super) is_allocated_ahead: bool,
+    pub(super) is_preallocated: bool,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> AppendPlan<'a> {
     /// Creates a plan that never rolls, for a segment that will replace others.
     pub(super) fn single_segment(
         cache: &'a Arc<FileCache>,
@@ -87,47 +88,50 @@ impl<'a> Plan<'a> {
         limits: FileLimits,
         wall_ms: i64,
     ) -> Self {
-        let no_roll =
+        let no_roll_policy =
             RollPolicy { segment_bytes: u64::MAX, segment_ms: i64::MAX, jitter_ms: 0, is_compacted: true };
         Self {
             dir: dir.to_owned(),
             group,
             cache,
             limits,
-            policy: no_roll,
+            policy: no_roll_policy,
             wall_ms,
             segments: Vec::new(),
             snapshots: Vec::new(),
             continues_segment: false,
             may_roll: false,
-            held: Vec::new(),
+            deferred_entries: Vec::new(),
             direct_writes: PendingDirectBatches::default(),
-            is_allocated_ahead: false,
+            is_preallocated: false,
         }
     }
 
     /// Begins a segment at the log's end.
-    pub(super) fn create(&mut self, end: &SegmentSummary) {
-        let head = RaftFileHeader {
-            version: if self.policy.is_compacted { COMPACTED } else { PLAIN },
-            base_offset: end.next_offset,
-            first_index: end.last_index.next(),
-            previous_term: end.last_term,
+    pub(super) fn create_segment(&mut self, previous_summary: &SegmentSummary) {
+        let raft_header = RaftFileHeader {
+            version: if self.policy.is_compacted { VERSION_COMPACTED } else { VERSION_PLAIN },
+            base_offset: previous_summary.next_offset,
+            first_index: previous_summary.last_index.next(),
+            previous_term: previous_summary.last_term,
             group: self.group,
             created_ms: self.wall_ms,
             compacted_to: KafkaOffset(0),
         };
-        self.begin(SegmentFiles::new(self.cache.new_id(), &self.dir, head.base_offset), head);
+        self.begin_segment(
+            SegmentFiles::new(self.cache.new_id(), &self.dir, raft_header.base_offset),
+            raft_header,
+        );
     }
 
     /// Begins a segment in these files.
-    pub(super) fn begin(&mut self, files: Arc<SegmentFiles>, head: RaftFileHeader) {
-        let mut summary = SegmentSummary::empty(head);
+    pub(super) fn begin_segment(&mut self, files: Arc<SegmentFiles>, raft_header: RaftFileHeader) {
+        let mut summary = SegmentSummary::empty(raft_header);
         summary.raft_bytes = super::raft_log_file::HEADER_BYTES as u64;
         let write = SegmentWrite {
             index: summary.index_origin().header().to_vec(),
-            raft: head.encode().to_vec(),
-            raft_seed: head.seed(),
+            raft: raft_header.encode().to_vec(),
+            raft_seed: raft_header.seed(),
             ..SegmentWrite::default()
         };
         let (new_non_batch_entries, new_terms) = (Vec::new(), Vec::new());
@@ -142,11 +146,11 @@ impl<'a> Plan<'a> {
     }
 
     /// Continues the active segment.
-    pub(super) fn resume(&mut self, files: &Arc<SegmentFiles>, summary: SegmentSummary) {
+    pub(super) fn resume_segment(&mut self, files: &Arc<SegmentFiles>, summary: SegmentSummary) {
         let write = SegmentWrite {
-            log_at: summary.log_bytes,
-            index_at: index::entry_position(summary.index_count),
-            raft_at: summary.raft_bytes,
+            log_position: summary.log_bytes,
+            index_position: index::entry_position(summary.index_count),
+            raft_position: summary.raft_bytes,
             raft_seed: summary.header.seed(),
             ..SegmentWrite::default()
         };
@@ -170,23 +174,25 @@ impl<'a> Plan<'a> {
         snapshot: &mut dyn FnMut(KafkaOffset) -> Option<ProducerSnapshot>,
     ) {
         let summary = self.active().summary;
-        let (last_index, last_term) =
-            self.held.last().map_or((summary.last_index, summary.last_term), |held| (held.index, held.term));
+        let (last_index, last_term) = self
+            .deferred_entries
+            .last()
+            .map_or((summary.last_index, summary.last_term), |deferred| (deferred.index, deferred.term));
         assert_eq!(entry.index, last_index.next(), "entries follow one another");
         assert!(entry.term >= last_term, "terms never go down: {} after {last_term}", entry.term);
         assert!(entry.base_offset >= summary.next_offset, "offsets never go down");
-        if self.may_hold(entry) {
-            return self.held.push(entry.clone());
+        if self.can_defer(entry) {
+            return self.deferred_entries.push(entry.clone());
         }
         if self.may_roll && self.must_roll(entry) {
             // The held entries go into the new segment, because they may represent the offsets just before
             // this entry.
-            let held = std::mem::take(&mut self.held);
+            let deferred = std::mem::take(&mut self.deferred_entries);
             self.roll(snapshot);
-            self.held = held;
+            self.deferred_entries = deferred;
         }
-        if !self.represents_held_entries(entry) {
-            self.add_held();
+        if !self.covers_deferred_entries(entry) {
+            self.add_deferred_entries();
         }
         match entry.kind {
             EntryKind::Batch => self.add_batch(entry),
@@ -205,32 +211,32 @@ impl<'a> Plan<'a> {
     }
 
     /// Whether a later empty batch might represent this entry.
-    fn may_hold(&mut self, entry: &LogEntry) -> bool {
-        let is_same_term = self.held.first().is_none_or(|first| first.term == entry.term);
+    fn can_defer(&mut self, entry: &LogEntry) -> bool {
+        let is_same_term = self.deferred_entries.first().is_none_or(|first| first.term == entry.term);
         entry.kind == EntryKind::Empty
-            && self.active().summary.header.version >= COMPACTED
+            && self.active().summary.header.version >= VERSION_COMPACTED
             && is_same_term
-            && self.held.len() < HELD_MAX
+            && self.deferred_entries.len() < DEFERRED_ENTRIES_MAX
     }
 
-    fn represents_held_entries(&self, entry: &LogEntry) -> bool {
+    fn covers_deferred_entries(&self, entry: &LogEntry) -> bool {
         let has_no_records =
             entry.kind == EntryKind::Batch && peek(&entry.data).is_ok_and(|info| info.is_without_records());
         let follows = |first: &LogEntry| (first.term, first.base_offset) == (entry.term, entry.base_offset);
-        has_no_records && self.held.first().is_some_and(follows)
+        has_no_records && self.deferred_entries.first().is_some_and(follows)
     }
 
     /// Leaves the held entries to the next job, which can see whether an empty batch follows them. If this
     /// job has nothing else to write, it keeps and writes them.
-    pub(super) fn leave_held(&mut self, written: RaftIndex) {
+    pub(super) fn postpone_deferred_entries(&mut self, written: RaftIndex) {
         if self.active().summary.last_index > written {
-            self.held.clear();
+            self.deferred_entries.clear();
         }
     }
 
     /// Writes the held entries as ordinary empty entries.
-    fn add_held(&mut self) {
-        for entry in std::mem::take(&mut self.held) {
+    fn add_deferred_entries(&mut self) {
+        for entry in std::mem::take(&mut self.deferred_entries) {
             self.add_non_batch(&entry);
             self.advance(&entry);
         }
@@ -248,15 +254,15 @@ impl<'a> Plan<'a> {
         let summary = self.active().summary;
         // Do not roll until all directly written batches have been appended, because their bytes are already
         // in this segment's file (core/docs/large-batches.md).
-        let is_behind = self.direct_writes.end > summary.log_bytes;
-        if is_behind && !is_planted(Bug::PlacedLeftBehind) {
+        let has_pending_direct_writes = self.direct_writes.end > summary.log_bytes;
+        if has_pending_direct_writes && !is_planted(Bug::PlacedLeftBehind) {
             return false;
         }
         if summary.log_bytes == 0 {
             // Without a batch, the next segment would have the same base offset and therefore the same name.
             return false;
         }
-        if policy.is_compacted && summary.header.version == PLAIN {
+        if policy.is_compacted && summary.header.version == VERSION_PLAIN {
             return true;
         }
         if entry.kind != EntryKind::Batch {
@@ -264,12 +270,12 @@ impl<'a> Plan<'a> {
                 || entry.deletes_below().is_some_and(|start| start >= summary.next_offset);
         }
         let header = peek(&entry.data).expect("a batch in the log has a good header");
-        let waited_ms = match summary.first_timestamp {
+        let segment_age_ms = match summary.first_timestamp {
             Some(first) if first >= 0 => header.max_timestamp.saturating_sub(first),
             _ => wall_ms.saturating_sub(summary.header.created_ms),
         };
         summary.log_bytes + header.size_bytes as u64 > policy.segment_bytes
-            || waited_ms > policy.segment_ms.saturating_sub(policy.jitter_ms)
+            || segment_age_ms > policy.segment_ms.saturating_sub(policy.jitter_ms)
             || u64::from(summary.index_count + 1) * KAFKA_INDEX_ENTRY_BYTES > limits.index_bytes_max
             || header.next_offset().0 - summary.header.base_offset.0 > OFFSET_SPAN_MAX
             || entry.index.0 - summary.header.first_index.0 > OFFSET_SPAN_MAX.unsigned_abs()
@@ -278,20 +284,20 @@ impl<'a> Plan<'a> {
     pub(super) fn roll(&mut self, snapshot: &mut dyn FnMut(KafkaOffset) -> Option<ProducerSnapshot>) {
         let end = self.seal();
         self.snapshots.extend(snapshot(end.next_offset));
-        self.create(&end);
+        self.create_segment(&end);
         self.direct_writes = PendingDirectBatches::default();
     }
 
     /// Seals the active segment.
     pub(super) fn seal(&mut self) -> SegmentSummary {
-        self.add_held();
-        let is_allocated_ahead = self.is_allocated_ahead;
+        self.add_deferred_entries();
+        let is_preallocated = self.is_preallocated;
         let sealed = self.active();
         let seed = sealed.write.raft_seed;
-        let before = sealed.write.raft.len();
+        let raft_len_before = sealed.write.raft.len();
         RaftRecord::Seal(sealed.summary.seal()).encode(seed, &mut sealed.write.raft);
-        sealed.write.truncates_log = is_allocated_ahead && !sealed.created;
-        sealed.summary.raft_bytes += (sealed.write.raft.len() - before) as u64;
+        sealed.write.truncates_log = is_preallocated && !sealed.created;
+        sealed.summary.raft_bytes += (sealed.write.raft.len() - raft_len_before) as u64;
         sealed.summary
     }
 
@@ -305,9 +311,9 @@ impl<'a> Plan<'a> {
             "the batch carries its term as leader epoch"
         );
         let interval = u64::from(self.limits.index_interval_bytes);
-        let held = std::mem::take(&mut self.held);
-        let first_index = held.first().map_or(entry.index, |first| first.index);
-        let entry_count = held.len() as u64 + 1;
+        let deferred = std::mem::take(&mut self.deferred_entries);
+        let first_index = deferred.first().map_or(entry.index, |first| first.index);
+        let entry_count = deferred.len() as u64 + 1;
         let data = match header.entry_count() == entry_count {
             true => entry.data.clone(),
             false => empty::with_entry_count(&entry.data, entry_count),
@@ -321,26 +327,26 @@ impl<'a> Plan<'a> {
         let segment = self.active();
         let summary = &mut segment.summary;
         if let Some(location) = direct {
-            let here =
+            let append_location =
                 (summary.header.base_offset, summary.log_bytes, summary.log_bytes + header.size_bytes as u64);
             assert_eq!(
                 (location.segment_base, location.position, location.end()),
-                here,
+                append_location,
                 "a batch is appended at the position of its direct write"
             );
             segment.write.direct_ranges.push(location.middle());
         }
         if entry.term > summary.last_term {
             let run = TermRun { first_index, term: entry.term, first_offset: entry.base_offset };
-            let before = segment.write.raft.len();
+            let raft_len_before = segment.write.raft.len();
             let record = RaftRecord::TermRun { run, position: summary.log_bytes };
             record.encode(segment.write.raft_seed, &mut segment.write.raft);
-            summary.raft_bytes += (segment.write.raft.len() - before) as u64;
+            summary.raft_bytes += (segment.write.raft.len() - raft_len_before) as u64;
             segment.new_terms.push(run);
         }
         if summary.unindexed_bytes > interval {
-            let mark = index_entry(summary, first_index, entry.base_offset);
-            segment.write.index.extend_from_slice(&summary.index_origin().encode(&mark));
+            let sparse_index_entry = index_entry(summary, first_index, entry.base_offset);
+            segment.write.index.extend_from_slice(&summary.index_origin().encode(&sparse_index_entry));
             summary.index_count += 1;
             summary.unindexed_bytes = 0;
         }
@@ -354,22 +360,26 @@ impl<'a> Plan<'a> {
     fn add_non_batch(&mut self, entry: &LogEntry) {
         let segment = self.active();
         let summary = &mut segment.summary;
-        let other = NonBatchEntry { entry: entry.clone(), position: summary.log_bytes };
-        let before = segment.write.raft.len();
-        let record = RaftRecord::NonBatch(other.clone());
+        let non_batch_entry = NonBatchEntry { entry: entry.clone(), position: summary.log_bytes };
+        let raft_len_before = segment.write.raft.len();
+        let record = RaftRecord::NonBatch(non_batch_entry.clone());
         record.encode(segment.write.raft_seed, &mut segment.write.raft);
-        summary.raft_bytes += (segment.write.raft.len() - before) as u64;
+        summary.raft_bytes += (segment.write.raft.len() - raft_len_before) as u64;
         summary.non_batch_count += 1;
         if entry.term > summary.last_term {
             let (first_index, first_offset) = (entry.index, entry.base_offset);
             segment.new_terms.push(TermRun { first_index, term: entry.term, first_offset });
         }
-        segment.new_non_batch_entries.push(other);
+        segment.new_non_batch_entries.push(non_batch_entry);
     }
 
     /// Returns the job that writes the added entries.
-    pub(super) fn job(&mut self, create: Option<PartitionIdentity>, bypasses_page_cache: bool) -> AppendJob {
-        self.add_held();
+    pub(super) fn take_job(
+        &mut self,
+        create: Option<PartitionIdentity>,
+        bypasses_page_cache: bool,
+    ) -> AppendJob {
+        self.add_deferred_entries();
         let writes = self
             .segments
             .iter_mut()
@@ -380,7 +390,7 @@ impl<'a> Plan<'a> {
             .collect();
         AppendJob {
             dir: self.dir.clone(),
-            create,
+            partition_to_create: create,
             cache: Arc::clone(self.cache),
             writes,
             snapshots: self.snapshots.clone(),
@@ -396,7 +406,7 @@ pub(super) fn index_entry(summary: &SegmentSummary, index: RaftIndex, offset: Ka
         position: summary.log_bytes,
         offset,
         index,
-        others_before: summary.non_batch_count,
+        non_batch_count_before: summary.non_batch_count,
         max_timestamp_before: summary.max_timestamp,
     }
 }

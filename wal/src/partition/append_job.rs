@@ -10,7 +10,9 @@ use super::append::ProducerSnapshot;
 use super::cache::FileCache;
 use super::error::FilesError;
 use super::jobs::fatal;
-use super::names::{METADATA_FILE, Part, PartitionIdentity, SegmentFiles, topic_id_in, topic_id_text};
+use super::names::{
+    METADATA_FILE, PartitionIdentity, SegmentFileKind, SegmentFiles, topic_id_in, topic_id_text,
+};
 use super::pool::end_mark;
 use crate::batch::LENGTH_PREFIX_BYTES;
 use crate::direct_write::zeros;
@@ -27,16 +29,16 @@ const UNCACHED_WRITE_BYTES_MIN: u64 = 256 << 10;
 /// The bytes to write to the three files of one segment.
 #[derive(Default)]
 pub(super) struct SegmentWrite {
-    pub(super) log_at: u64,
+    pub(super) log_position: u64,
     pub(super) log: Vec<Bytes>,
     /// The ranges of `log` that were already written directly, in order. Each lies within one batch.
     pub(super) direct_ranges: Vec<Range<u64>>,
     /// Whether to truncate the `.log` file at the end of this write, which releases the preallocated blocks
     /// beyond it.
     pub(super) truncates_log: bool,
-    pub(super) index_at: u64,
+    pub(super) index_position: u64,
     pub(super) index: Vec<u8>,
-    pub(super) raft_at: u64,
+    pub(super) raft_position: u64,
     pub(super) raft: Vec<u8>,
     pub(super) raft_seed: u32,
 }
@@ -45,7 +47,7 @@ pub(super) struct SegmentWrite {
 pub(super) struct AppendJob {
     pub(super) dir: PathBuf,
     /// The partition whose directory must be created; `None` if it already exists.
-    pub(super) create: Option<PartitionIdentity>,
+    pub(super) partition_to_create: Option<PartitionIdentity>,
     pub(super) cache: Arc<FileCache>,
     pub(super) writes: Vec<(Arc<SegmentFiles>, bool, SegmentWrite)>,
     pub(super) snapshots: Vec<ProducerSnapshot>,
@@ -57,10 +59,10 @@ pub(super) struct AppendJob {
 
 impl AppendJob {
     pub(super) fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
-        self.check_vacant(disk)?;
+        self.check_directory_owner(disk)?;
         let result = self.write(disk);
         if result.is_err() {
-            self.remove_created(disk);
+            self.remove_created_files(disk);
         }
         result
     }
@@ -68,11 +70,11 @@ impl AppendJob {
     /// Removes the files that a failed attempt created. The retry may roll at a different offset, and startup
     /// must not mistake them for segments. A file that cannot be removed here is removed at the next startup,
     /// because it lies beyond the checkpoint.
-    fn remove_created(&self, disk: &dyn Disk) {
+    fn remove_created_files(&self, disk: &dyn Disk) {
         let created = self.writes.iter().filter(|(_, created, _)| *created);
         for (files, ..) in created {
-            self.cache.forget(files);
-            for part in Part::ALL {
+            self.cache.drop_segment(files);
+            for part in SegmentFileKind::ALL {
                 let _ = destroy::remove_file(disk, &files.path(part), Reason::InWal);
             }
         }
@@ -83,8 +85,8 @@ impl AppendJob {
 
     /// Checks that the directory does not belong to a deleted topic of the same name, which a helper thread
     /// may not have renamed yet.
-    fn check_vacant(&self, disk: &dyn Disk) -> Result<(), FilesError> {
-        let Some(identity) = &self.create else { return Ok(()) };
+    fn check_directory_owner(&self, disk: &dyn Disk) -> Result<(), FilesError> {
+        let Some(identity) = &self.partition_to_create else { return Ok(()) };
         match topic_id_in(disk, &self.dir) {
             Some(id) if id != topic_id_text(identity.topic_id) => {
                 Err(FilesError::Occupied { dir: self.dir.clone() })
@@ -94,38 +96,42 @@ impl AppendJob {
     }
 
     fn write(&self, disk: &dyn Disk) -> Result<(), FilesError> {
-        if let Some(identity) = &self.create {
-            let failed = |error| FilesError::write(&self.dir, "creating the directory", error);
-            disk.create_dir_all(&self.dir).map_err(failed)?;
-            write_whole(disk, &self.dir.join(METADATA_FILE), identity.metadata_text().as_bytes())?;
+        if let Some(identity) = &self.partition_to_create {
+            let to_error = |error| FilesError::write(&self.dir, "creating the directory", error);
+            disk.create_dir_all(&self.dir).map_err(to_error)?;
+            overwrite_file(disk, &self.dir.join(METADATA_FILE), identity.metadata_text().as_bytes())?;
         }
         if let Some((files, true, _)) = self.writes.last().filter(|_| self.pooled_bytes_max > 0) {
-            files.set_stale_to(self.cache.pool.take(disk, &files.path(Part::Log), self.pooled_bytes_max)?);
+            files.set_stale_to(self.cache.pool.take(
+                disk,
+                &files.path(SegmentFileKind::Log),
+                self.pooled_bytes_max,
+            )?);
         }
         // ORDER: space for all files is reserved first, so that a full disk is detected before any byte is
         // written.
         for (files, created, write) in &self.writes {
-            for part in Part::ALL {
+            for part in SegmentFileKind::ALL {
                 let path = files.path(part);
                 let (at, bytes) = write.extent(part);
-                let stale_to = if part == Part::Log { files.stale_to() } else { 0 };
+                let stale_to = if part == SegmentFileKind::Log { files.stale_to() } else { 0 };
                 if (bytes == 0 && !created) || at + bytes < stale_to {
                     continue;
                 }
-                let failed = |error| FilesError::write(&path, "reserving space", error);
-                let file = self.cache.writer(disk, files, part).map_err(failed)?;
+                let to_error = |error| FilesError::write(&path, "reserving space", error);
+                let file = self.cache.writer(disk, files, part).map_err(to_error)?;
                 if *created && stale_to == 0 {
                     // Drops the bytes that an earlier attempt may have left; no reader has mapped them.
-                    destroy::truncate(&*file, 0, Reason::InWal).map_err(failed)?;
+                    destroy::truncate(&*file, 0, Reason::InWal).map_err(to_error)?;
                 }
-                reserve(&*file, at, bytes).map_err(failed)?;
+                reserve(&*file, at, bytes).map_err(to_error)?;
             }
         }
         for snapshot in &self.snapshots {
-            write_whole(disk, &snapshot_path(&self.dir, snapshot.offset), &snapshot.bytes)?;
+            overwrite_file(disk, &snapshot_path(&self.dir, snapshot.offset), &snapshot.bytes)?;
         }
         for (files, _, write) in &self.writes {
-            for part in Part::ALL {
+            for part in SegmentFileKind::ALL {
                 self.write_part(disk, files, part, write)?;
             }
             if write.truncates_log {
@@ -145,9 +151,10 @@ impl AppendJob {
         files: &SegmentFiles,
         write: &SegmentWrite,
     ) -> Result<(), FilesError> {
-        let (at, bytes) = write.extent(Part::Log);
-        let file = self.cache.writer(disk, files, Part::Log);
-        let file = file.map_err(|error| FilesError::write(&files.path(Part::Log), "opening", error))?;
+        let (at, bytes) = write.extent(SegmentFileKind::Log);
+        let file = self.cache.writer(disk, files, SegmentFileKind::Log);
+        let file =
+            file.map_err(|error| FilesError::write(&files.path(SegmentFileKind::Log), "opening", error))?;
         files.truncate_log(&*file, at + bytes)
     }
 
@@ -155,7 +162,7 @@ impl AppendJob {
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
-        part: Part,
+        part: SegmentFileKind,
         write: &SegmentWrite,
     ) -> Result<(), FilesError> {
         let (at, bytes) = write.extent(part);
@@ -163,14 +170,14 @@ impl AppendJob {
             return Ok(());
         }
         let path = files.path(part);
-        let failed = |error| FilesError::write(&path, "writing", error);
-        let file = self.cache.writer(disk, files, part).map_err(failed)?;
+        let to_error = |error| FilesError::write(&path, "writing", error);
+        let file = self.cache.writer(disk, files, part).map_err(to_error)?;
         match part {
-            Part::Log => return self.write_batches(&*file, files, write),
-            Part::Index => file.write_all_at(&write.index, at),
-            Part::Raft => file.write_all_at(&write.raft, at),
+            SegmentFileKind::Log => return self.write_batches(&*file, files, write),
+            SegmentFileKind::Index => file.write_all_at(&write.index, at),
+            SegmentFileKind::Raft => file.write_all_at(&write.raft, at),
         }
-        .map_err(failed)
+        .map_err(to_error)
     }
 
     /// Writes the batches. In a file from the segment pool that still holds stale bytes, also writes zeros
@@ -185,60 +192,62 @@ impl AppendJob {
         files: &SegmentFiles,
         write: &SegmentWrite,
     ) -> Result<(), FilesError> {
-        let path = files.path(Part::Log);
-        let failed = |error| FilesError::write(&path, "writing", error);
-        let (start, bytes) = write.extent(Part::Log);
-        let mark = end_mark(start + bytes, files.stale_to());
-        let mark = zeros((mark.end - mark.start) as usize);
-        let mut pieces = write.unwritten_parts();
-        if let Some((_, slices)) = pieces.last_mut().filter(|_| !mark.is_empty()) {
-            slices.push(&mark);
+        let path = files.path(SegmentFileKind::Log);
+        let to_error = |error| FilesError::write(&path, "writing", error);
+        let (start, bytes) = write.extent(SegmentFileKind::Log);
+        let end_marker = end_mark(start + bytes, files.stale_to());
+        let end_marker = zeros((end_marker.end - end_marker.start) as usize);
+        let mut parts = write.unwritten_parts();
+        if let Some((_, slices)) = parts.last_mut().filter(|_| !end_marker.is_empty()) {
+            slices.push(&end_marker);
         }
         let mut deferred_length = None;
         if start < files.stale_to()
             && write.direct_ranges.len() < write.log.len()
             && !is_planted(Bug::EndMarkNotSynced)
         {
-            let (at, slices) = &mut pieces[0];
+            let (at, slices) = &mut parts[0];
             let (length, rest) = slices[0].split_at(LENGTH_PREFIX_BYTES);
             (*at, slices[0], deferred_length) = (*at + LENGTH_PREFIX_BYTES as u64, rest, Some(length));
         }
-        for (at, slices) in &pieces {
-            write_slices(file, *at, slices, self.bypasses_page_cache).map_err(failed)?;
+        for (at, slices) in &parts {
+            write_slices(file, *at, slices, self.bypasses_page_cache).map_err(to_error)?;
         }
         let Some(length) = deferred_length else { return Ok(()) };
         file.fdatasync().map_err(|error| fatal(&path, "fdatasync", error))?;
-        file.write_all_at(length, start).map_err(failed)
+        file.write_all_at(length, start).map_err(to_error)
     }
 }
 
 impl SegmentWrite {
     /// Returns the parts of the batches that are not in the file yet, with their positions.
     fn unwritten_parts(&self) -> Vec<(u64, Vec<&[u8]>)> {
-        let mut pieces = vec![(self.log_at, Vec::new())];
+        let mut parts = vec![(self.log_position, Vec::new())];
         let mut direct_ranges = self.direct_ranges.iter().peekable();
-        let mut at = self.log_at;
+        let mut at = self.log_position;
         for batch in &self.log {
             let end = at + batch.len() as u64;
-            let (_, slices) = pieces.last_mut().expect("there is always one");
+            let (_, slices) = parts.last_mut().expect("there is always one");
             match direct_ranges.next_if(|middle| middle.end <= end) {
                 None => slices.push(&batch[..]),
                 Some(middle) => {
                     slices.push(&batch[..(middle.start - at) as usize]);
-                    pieces.push((middle.end, vec![&batch[(middle.end - at) as usize..]]));
+                    parts.push((middle.end, vec![&batch[(middle.end - at) as usize..]]));
                 }
             }
             at = end;
         }
-        pieces
+        parts
     }
 
     /// Returns the position and length of the write to one of the segment's files.
-    fn extent(&self, part: Part) -> (u64, u64) {
+    fn extent(&self, part: SegmentFileKind) -> (u64, u64) {
         match part {
-            Part::Log => (self.log_at, self.log.iter().map(|slice| slice.len() as u64).sum()),
-            Part::Index => (self.index_at, self.index.len() as u64),
-            Part::Raft => (self.raft_at, self.raft.len() as u64),
+            SegmentFileKind::Log => {
+                (self.log_position, self.log.iter().map(|slice| slice.len() as u64).sum())
+            }
+            SegmentFileKind::Index => (self.index_position, self.index.len() as u64),
+            SegmentFileKind::Raft => (self.raft_position, self.raft.len() as u64),
         }
     }
 }
@@ -273,7 +282,7 @@ fn reserve(file: &dyn DiskFile, at: u64, bytes: u64) -> std::io::Result<()> {
     }
 }
 
-fn write_whole(disk: &dyn Disk, path: &std::path::Path, contents: &[u8]) -> Result<(), FilesError> {
+fn overwrite_file(disk: &dyn Disk, path: &std::path::Path, contents: &[u8]) -> Result<(), FilesError> {
     let write = || {
         let file = disk.open(path, OpenMode::ReadWrite)?;
         destroy::truncate(&*file, 0, Reason::NoRecords)?;

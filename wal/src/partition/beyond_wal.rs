@@ -9,9 +9,9 @@ use std::io;
 use std::path::Path;
 
 use super::error::FilesError;
-use super::headers::Headers;
-use super::names::{Part, PartitionIdentity, file_name, log_path};
-use super::open::Listing;
+use super::headers::BatchHeaderScanner;
+use super::names::{PartitionIdentity, SegmentFileKind, file_name, log_path};
+use super::open::DirectoryListing;
 use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile};
 use super::{FileStore, PartitionLog};
 use crate::batch::BatchInfo;
@@ -23,7 +23,7 @@ use crate::shard_wal::PAYLOAD_MAX;
 use crate::types::KafkaOffset;
 
 impl PartitionLog {
-    /// Describes a committed batch that the partition's files have and `found` lacks, if there is one.
+    /// Describes a committed batch that the partition's files have and `recovered_group` lacks, if there is one.
     ///
     /// # Errors
     /// If the files cannot be accessed or have a newer format. Corruption is left to [`Self::open`].
@@ -31,43 +31,44 @@ impl PartitionLog {
         disk: &dyn Disk,
         store: &FileStore,
         identity: &PartitionIdentity,
-        found: &RecoveredGroup,
+        recovered_group: &RecoveredGroup,
     ) -> Result<Option<String>, FilesError> {
         let dir = store.data_dir.join(identity.directory_name());
-        match search(disk, &dir, identity, found) {
+        match search_segments(disk, &dir, identity, recovered_group) {
             Err(error) if error.is_corruption() => Ok(None),
             result => result,
         }
     }
 }
 
-fn search(
+fn search_segments(
     disk: &dyn Disk,
     dir: &Path,
     identity: &PartitionIdentity,
-    found: &RecoveredGroup,
+    recovered_group: &RecoveredGroup,
 ) -> Result<Option<String>, FilesError> {
     let (start, term) =
-        found.state.as_ref().map(|state| (state.log_start, state.hard.term)).unwrap_or_default();
-    let point = found.flushed.filter(|point| point.index > start.index);
-    let unknown_from = match found.entries.last() {
+        recovered_group.state.as_ref().map(|state| (state.log_start, state.hard.term)).unwrap_or_default();
+    let checkpoint = recovered_group.flushed.filter(|checkpoint| checkpoint.index > start.index);
+    let wal_end_offset = match recovered_group.entries.last() {
         Some(last) => last.base_offset.plus((last.kind == EntryKind::Batch).into()),
-        None => point.map_or(start.base_offset, |point| point.next_offset),
+        None => checkpoint.map_or(start.base_offset, |checkpoint| checkpoint.next_offset),
     };
-    let is_unknown =
-        |info: &BatchInfo| info.base_offset >= unknown_from && info.leader_epoch >= term.leader_epoch();
-    let bases = Listing::read(disk, dir)?.bases;
-    for &base in bases.range(point.unwrap_or_default().segment_base..) {
-        let is_before_end = bases.range(base.plus(1)..).next().is_some_and(|next| *next <= unknown_from);
+    let is_beyond_wal =
+        |info: &BatchInfo| info.base_offset >= wal_end_offset && info.leader_epoch >= term.leader_epoch();
+    let base_offsets = DirectoryListing::read(disk, dir)?.base_offsets;
+    for &base in base_offsets.range(checkpoint.unwrap_or_default().segment_base..) {
+        let is_before_end =
+            base_offsets.range(base.plus(1)..).next().is_some_and(|next| *next <= wal_end_offset);
         if !belongs_to(disk, dir, base, identity)? || is_before_end {
             continue;
         }
-        let from = point
-            .filter(|point| point.segment_base == base)
-            .map_or((0, base), |point| (point.position, point.next_offset));
+        let from = checkpoint
+            .filter(|checkpoint| checkpoint.segment_base == base)
+            .map_or((0, base), |checkpoint| (checkpoint.position, checkpoint.next_offset));
         let path = log_path(dir, base);
         if let Some(offset) =
-            find_batch(disk, &path, from, is_unknown).map_err(|error| FilesError::read(&path, error))?
+            find_batch(disk, &path, from, is_beyond_wal).map_err(|error| FilesError::read(&path, error))?
         {
             return Ok(Some(format!(
                 "{} has the committed offset {offset}, which the WAL lacks",
@@ -85,7 +86,7 @@ fn belongs_to(
     base: KafkaOffset,
     identity: &PartitionIdentity,
 ) -> Result<bool, FilesError> {
-    let path = dir.join(file_name(base, Part::Raft.extension()));
+    let path = dir.join(file_name(base, SegmentFileKind::Raft.extension()));
     let bytes =
         disk::read_file(disk, &path, RAFT_FILE_BYTES_MAX).map_err(|error| FilesError::read(&path, error));
     match bytes.and_then(|bytes| RaftFile::decode(&path, bytes, |_| false)) {
@@ -94,7 +95,7 @@ fn belongs_to(
     }
 }
 
-/// Returns the offset of the first valid batch for which `is_wanted` is true.
+/// Returns the offset of the first valid batch for which `is_still_needed` is true.
 fn find_batch(
     disk: &dyn Disk,
     path: &Path,
@@ -102,7 +103,7 @@ fn find_batch(
     is_wanted: impl Fn(&BatchInfo) -> bool,
 ) -> io::Result<Option<KafkaOffset>> {
     let file = disk.open(path, OpenMode::Read)?;
-    let mut headers = Headers::new(&*file, position, offset)?;
+    let mut headers = BatchHeaderScanner::new(&*file, position, offset)?;
     while let Some((position, info)) = headers.next()? {
         if is_wanted(&info) && info.size_bytes <= PAYLOAD_MAX {
             let mut batch = vec![0; info.size_bytes];

@@ -13,7 +13,7 @@ use std::{fmt, io};
 
 use super::direct_read::ReadBuffers;
 use super::mapped::{IdleWindows, MappedLog};
-use super::names::{Part, SegmentFiles};
+use super::names::{SegmentFileKind, SegmentFiles};
 use super::pool::SegmentPool;
 use crate::disk::{Disk, DiskFile, Mapping, OpenMode};
 
@@ -26,7 +26,7 @@ pub struct FileCache {
     state: Mutex<State>,
     capacity: usize,
     next_id: AtomicU64,
-    idle: Arc<IdleWindows>,
+    idle_windows: Arc<IdleWindows>,
     /// Buffers for reads that bypass the page cache.
     pub(super) buffers: Arc<ReadBuffers>,
     pub(super) pool: SegmentPool,
@@ -40,32 +40,32 @@ impl fmt::Debug for FileCache {
 
 #[derive(Default)]
 struct State {
-    open: BTreeMap<Key, (CachedHandle, u64)>,
-    by_use: BTreeMap<u64, Key>,
-    uses: u64,
+    entries: BTreeMap<Key, (CachedHandle, u64)>,
+    lru_order: BTreeMap<u64, Key>,
+    access_counter: u64,
     /// Total cost of all entries, in descriptors.
-    cost: usize,
+    descriptor_count: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     segment: u64,
-    slot: Slot,
+    kind: HandleKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Slot {
-    Write(Part),
-    Read(Part),
+enum HandleKind {
+    Write(SegmentFileKind),
+    Read(SegmentFileKind),
     Map,
 }
 
 impl Key {
     /// Returns the number of descriptors that this entry may use. A `.log` file is opened a second time to
     /// bypass the page cache.
-    fn cost(self) -> usize {
-        match self.slot {
-            Slot::Write(Part::Log) | Slot::Read(Part::Log) => 2,
+    fn descriptor_count(self) -> usize {
+        match self.kind {
+            HandleKind::Write(SegmentFileKind::Log) | HandleKind::Read(SegmentFileKind::Log) => 2,
             _ => 1,
         }
     }
@@ -91,7 +91,7 @@ impl FileCache {
             state,
             capacity: capacity.max(1),
             next_id: AtomicU64::new(1),
-            idle,
+            idle_windows: idle,
             buffers,
             pool: SegmentPool::default(),
         }
@@ -100,7 +100,7 @@ impl FileCache {
     /// Returns the number of cached files and mappings.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.lock().open.len()
+        self.lock().entries.len()
     }
 
     /// Whether the cache is empty.
@@ -118,7 +118,7 @@ impl FileCache {
     /// Evicts the least recently used half of the cache, to free file descriptors for other work.
     pub fn evict_half(&self) {
         let mut state = self.lock();
-        let half = state.cost / 2;
+        let half = state.descriptor_count / 2;
         state.shrink_to(half);
     }
 
@@ -132,9 +132,9 @@ impl FileCache {
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
-        part: Part,
+        part: SegmentFileKind,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(disk, files, part, Slot::Write(part), OpenMode::ReadWrite)
+        self.file(disk, files, part, HandleKind::Write(part), OpenMode::ReadWrite)
     }
 
     /// The file opened for reading.
@@ -142,9 +142,9 @@ impl FileCache {
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
-        part: Part,
+        part: SegmentFileKind,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(disk, files, part, Slot::Read(part), OpenMode::Read)
+        self.file(disk, files, part, HandleKind::Read(part), OpenMode::Read)
     }
 
     /// Returns a handle for fdatasync: the cached write handle if there is one, otherwise a read handle,
@@ -153,9 +153,9 @@ impl FileCache {
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
-        part: Part,
+        part: SegmentFileKind,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        match self.get(Key { segment: files.id, slot: Slot::Write(part) }) {
+        match self.get(Key { segment: files.id, kind: HandleKind::Write(part) }) {
             Some(CachedHandle::File(file)) => Ok(file),
             _ => self.reader(disk, files, part),
         }
@@ -165,45 +165,46 @@ impl FileCache {
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
-        part: Part,
-        slot: Slot,
+        part: SegmentFileKind,
+        kind: HandleKind,
         mode: OpenMode,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        let key = Key { segment: files.id, slot };
+        let key = Key { segment: files.id, kind };
         if let Some(CachedHandle::File(file)) = self.get(key) {
             return Ok(file);
         }
         let is_writer = mode != OpenMode::Read;
         if is_writer {
-            files.check_name(part)?;
+            files.check_file_id(part)?;
         }
         let file = disk.open(&files.path(part), mode)?;
         check_not_replaced(files)?;
         if is_writer {
-            files.track(part, &*file)?;
+            files.record_file_id(part, &*file)?;
         }
         self.put(files, key, CachedHandle::File(Arc::clone(&file)));
         Ok(file)
     }
 
-    /// Returns a mapping that covers at least the first `bytes` of the `.log` file. If `growing` is set, a
+    /// Returns a mapping that covers at least the first `bytes` of the `.log` file. If `is_growing` is set, a
     /// new mapping also extends beyond that, so that it covers later appends.
     pub(super) fn map(
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
         bytes: u64,
-        growing: bool,
+        is_growing: bool,
     ) -> io::Result<Arc<MappedLog>> {
-        let key = Key { segment: files.id, slot: Slot::Map };
+        let key = Key { segment: files.id, kind: HandleKind::Map };
         if let Some(CachedHandle::Map { map, .. }) = self.get(key)
             && map.len() as u64 >= bytes
         {
             return Ok(map);
         }
-        let ahead = if growing { MAP_AHEAD_BYTES } else { 0 };
-        let len = usize::try_from(bytes + ahead).map_err(|_| io::Error::from(io::ErrorKind::OutOfMemory))?;
-        let file = disk.open(&files.path(Part::Log), OpenMode::Read)?;
+        let extra_bytes = if is_growing { MAP_AHEAD_BYTES } else { 0 };
+        let len =
+            usize::try_from(bytes + extra_bytes).map_err(|_| io::Error::from(io::ErrorKind::OutOfMemory))?;
+        let file = disk.open(&files.path(SegmentFileKind::Log), OpenMode::Read)?;
         check_not_replaced(files)?;
         let map = self.wrap_mapping(file.map(len)?);
         self.put(files, key, CachedHandle::Map { map: Arc::clone(&map), _file: file });
@@ -213,59 +214,59 @@ impl FileCache {
     /// Wraps a mapping in a `MappedLog` without caching it. Its idle windows count toward the same node-wide
     /// limit as those of cached mappings.
     pub(super) fn wrap_mapping(&self, map: Arc<dyn Mapping>) -> Arc<MappedLog> {
-        MappedLog::new(map, &self.idle)
+        MappedLog::new(map, &self.idle_windows)
     }
 
     /// Permanently evicts all entries of a dropped segment.
-    pub(super) fn forget(&self, files: &SegmentFiles) {
+    pub(super) fn drop_segment(&self, files: &SegmentFiles) {
         files.set_dropped();
         self.evict_segment(files);
     }
 
     /// Evicts all entries of a segment. Its files are reopened when they are next needed.
     pub(super) fn evict_segment(&self, files: &SegmentFiles) {
-        self.evict_from(files, Slot::Write(Part::Log));
+        self.evict_from(files, HandleKind::Write(SegmentFileKind::Log));
     }
 
     /// Like [`Self::evict_segment`], but keeps the handles for writing.
     pub(super) fn close_readers(&self, files: &SegmentFiles) {
-        self.evict_from(files, Slot::Read(Part::Log));
+        self.evict_from(files, HandleKind::Read(SegmentFileKind::Log));
     }
 
-    fn evict_from(&self, files: &SegmentFiles, slot: Slot) {
+    fn evict_from(&self, files: &SegmentFiles, kind: HandleKind) {
         let mut state = self.lock();
-        let first = Key { segment: files.id, slot };
-        let last = Key { segment: files.id, slot: Slot::Map };
-        let keys: Vec<Key> = state.open.range(first..=last).map(|(key, _)| *key).collect();
+        let first = Key { segment: files.id, kind };
+        let last = Key { segment: files.id, kind: HandleKind::Map };
+        let keys: Vec<Key> = state.entries.range(first..=last).map(|(key, _)| *key).collect();
         for key in keys {
             state.remove(key);
         }
         drop(state);
-        self.buffers.forget(files.id);
+        self.buffers.discard_read_ahead(files.id);
     }
 
     fn get(&self, key: Key) -> Option<CachedHandle> {
         let mut guard = self.lock();
         let state = &mut *guard;
-        let (held, used) = state.open.get_mut(&key)?;
-        state.by_use.remove(used);
-        state.uses += 1;
-        *used = state.uses;
-        state.by_use.insert(state.uses, key);
-        Some(held.clone())
+        let (handle, last_access) = state.entries.get_mut(&key)?;
+        state.lru_order.remove(last_access);
+        state.access_counter += 1;
+        *last_access = state.access_counter;
+        state.lru_order.insert(state.access_counter, key);
+        Some(handle.clone())
     }
 
-    fn put(&self, files: &SegmentFiles, key: Key, held: CachedHandle) {
+    fn put(&self, files: &SegmentFiles, key: Key, handle: CachedHandle) {
         let mut state = self.lock();
         if files.is_dropped() {
             return;
         }
         state.remove(key);
-        state.uses += 1;
-        let used = state.uses;
-        state.cost += key.cost();
-        state.open.insert(key, (held, used));
-        state.by_use.insert(used, key);
+        state.access_counter += 1;
+        let last_access = state.access_counter;
+        state.descriptor_count += key.descriptor_count();
+        state.entries.insert(key, (handle, last_access));
+        state.lru_order.insert(last_access, key);
         state.shrink_to(self.capacity);
     }
 
@@ -281,15 +282,15 @@ fn check_not_replaced(files: &SegmentFiles) -> io::Result<()> {
 
 impl State {
     fn remove(&mut self, key: Key) {
-        if let Some((_, used)) = self.open.remove(&key) {
-            self.by_use.remove(&used);
-            self.cost -= key.cost();
+        if let Some((_, last_access)) = self.entries.remove(&key) {
+            self.lru_order.remove(&last_access);
+            self.descriptor_count -= key.descriptor_count();
         }
     }
 
     fn shrink_to(&mut self, cost: usize) {
-        while self.cost > cost {
-            let Some(oldest) = self.by_use.first_key_value().map(|(_, key)| *key) else { return };
+        while self.descriptor_count > cost {
+            let Some(oldest) = self.lru_order.first_key_value().map(|(_, key)| *key) else { return };
             self.remove(oldest);
         }
     }

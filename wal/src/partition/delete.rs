@@ -110,11 +110,11 @@ pub(super) fn unused_stray_path(
     name: &str,
     id: &str,
 ) -> Result<PathBuf, FilesError> {
-    let short: String = name.chars().take(200).collect();
+    let short_name: String = name.chars().take(200).collect();
     let mut number = 0_u32;
     loop {
-        let tail = if number == 0 { String::new() } else { format!(".{number}") };
-        let path = data_dir.join(format!("{short}.{id}{tail}{STRAY_SUFFIX}"));
+        let counter_suffix = if number == 0 { String::new() } else { format!(".{number}") };
+        let path = data_dir.join(format!("{short_name}.{id}{counter_suffix}{STRAY_SUFFIX}"));
         if !disk.exists(&path).map_err(|error| FilesError::read(&path, error))? {
             return Ok(path);
         }

@@ -47,11 +47,11 @@ const BUFFER_BYTES: usize = 2 << 20;
 const BUFFERS_MAX: usize = 32;
 /// Maximum number of free buffers to keep when no buffer is in use. As long as any buffer is in use, all free
 /// buffers are kept, because the kernel must zero a new buffer, and that is a third of the cost of a read.
-const BUFFERS_KEPT_MAX: usize = 4;
+const IDLE_BUFFERS_MAX: usize = 4;
 /// Maximum number of read-ahead chunks waiting to be requested, across all partitions of the node.
-const AHEAD_MAX: usize = 8;
+const READ_AHEAD_CHUNKS_MAX: usize = 8;
 /// Number of other reads after which an unrequested read-ahead chunk may be discarded.
-const AHEAD_READS_MAX: u64 = 64;
+const READ_AHEAD_AGE_READS_MAX: u64 = 64;
 /// Size of the units that [`UncachedReadTracker`] tracks, with two bits each.
 const UNIT_BYTES: usize = 64 << 10;
 /// Number of units that one `u64` word tracks.
@@ -69,10 +69,10 @@ impl UncachedReadTracker {
             let words = file_bytes.div_ceil(UNIT_BYTES).div_ceil(UNITS_PER_WORD);
             (0..words).map(|_| AtomicU64::new(0)).collect()
         });
-        for (word, once) in units(range) {
+        for (word, read_once_bit) in units(range) {
             if let Some(word) = words.get(word) {
-                let before = word.fetch_or(once, Ordering::Relaxed);
-                word.fetch_or((before & once) << 1, Ordering::Relaxed);
+                let before = word.fetch_or(read_once_bit, Ordering::Relaxed);
+                word.fetch_or((before & read_once_bit) << 1, Ordering::Relaxed);
             }
         }
     }
@@ -80,8 +80,8 @@ impl UncachedReadTracker {
     /// Whether most of a range has already been read more than once.
     fn is_hot(&self, range: &Range<u64>) -> bool {
         let Some(words) = self.0.get() else { return false };
-        let is_hot_unit = |(word, once): &(usize, u64)| {
-            words.get(*word).is_some_and(|word| word.load(Ordering::Relaxed) & (once << 1) != 0)
+        let is_hot_unit = |(word, read_once_bit): &(usize, u64)| {
+            words.get(*word).is_some_and(|word| word.load(Ordering::Relaxed) & (read_once_bit << 1) != 0)
         };
         units(range).filter(is_hot_unit).count() * 2 > units(range).count()
     }
@@ -99,30 +99,30 @@ fn units(range: &Range<u64>) -> impl Iterator<Item = (usize, u64)> + use<> {
 pub(super) struct ReadBuffers {
     free: Mutex<Vec<AlignedBuffer>>,
     in_use: AtomicUsize,
-    ahead: Mutex<ReadAhead>,
+    read_ahead: Mutex<ReadAhead>,
 }
 
 /// The read-ahead chunks that are waiting to be requested.
 #[derive(Default)]
 struct ReadAhead {
     /// The chunks, oldest first.
-    pieces: Vec<ReadAheadChunk>,
+    chunks: Vec<ReadAheadChunk>,
     /// Number of reads so far.
-    reads: u64,
+    read_count: u64,
 }
 
 struct ReadAheadChunk {
-    segment: u64,
+    segment_id: u64,
     /// The value of the read counter when this chunk was read.
-    read: u64,
+    created_at_read: u64,
     loaded: LoadedRange,
 }
 
 impl ReadAhead {
-    /// Removes and returns the oldest chunk if it has waited for more than `reads` reads.
-    fn evict_oldest(&mut self, reads: u64) -> Option<ReadAheadChunk> {
-        let oldest = self.pieces.first()?;
-        (oldest.read + reads < self.reads).then(|| self.pieces.remove(0))
+    /// Removes and returns the oldest chunk if it has waited for more than `max_age_reads` reads.
+    fn evict_oldest(&mut self, max_age_reads: u64) -> Option<ReadAheadChunk> {
+        let oldest = self.chunks.first()?;
+        (oldest.created_at_read + max_age_reads < self.read_count).then(|| self.chunks.remove(0))
     }
 }
 
@@ -149,7 +149,7 @@ impl ReadBuffers {
     }
 
     fn acquire(self: &Arc<Self>) -> Option<PooledBuffer> {
-        let has_capacity = |out| (out < BUFFERS_MAX).then_some(out + 1);
+        let has_capacity = |in_use_count| (in_use_count < BUFFERS_MAX).then_some(in_use_count + 1);
         self.in_use.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_capacity).ok()?;
         let mut pooled = PooledBuffer { buffer: lock(&self.free).pop(), pool: Arc::clone(self) };
         if pooled.buffer.is_none() {
@@ -162,20 +162,24 @@ impl ReadBuffers {
     /// too long.
     fn acquire_for_read(self: &Arc<Self>) -> Option<PooledBuffer> {
         self.acquire().or_else(|| {
-            let evicted = lock(&self.ahead).evict_oldest(AHEAD_READS_MAX);
+            let evicted = lock(&self.read_ahead).evict_oldest(READ_AHEAD_AGE_READS_MAX);
             drop(evicted?);
             self.acquire()
         })
     }
 
     /// Counts a read, and returns whether another read-ahead chunk can be kept.
-    fn may_read_ahead(&self) -> bool {
-        let mut ahead = lock(&self.ahead);
-        ahead.reads += 1;
-        let evicted = if ahead.pieces.len() < AHEAD_MAX { None } else { ahead.evict_oldest(AHEAD_READS_MAX) };
-        let has_capacity = ahead.pieces.len() < AHEAD_MAX;
+    fn count_read_and_check_read_ahead(&self) -> bool {
+        let mut read_ahead = lock(&self.read_ahead);
+        read_ahead.read_count += 1;
+        let evicted = if read_ahead.chunks.len() < READ_AHEAD_CHUNKS_MAX {
+            None
+        } else {
+            read_ahead.evict_oldest(READ_AHEAD_AGE_READS_MAX)
+        };
+        let has_capacity = read_ahead.chunks.len() < READ_AHEAD_CHUNKS_MAX;
         // Unlock first, because returning a buffer takes another lock.
-        drop(ahead);
+        drop(read_ahead);
         drop(evicted);
         has_capacity
     }
@@ -183,47 +187,47 @@ impl ReadBuffers {
     /// Returns the read-ahead bytes at the start of `wanted`, if there are enough to be worth using. A chunk
     /// that extends beyond `wanted` is kept.
     fn take_read_ahead(&self, segment: u64, wanted: &Range<u64>) -> Option<LoadedRange> {
-        let mut ahead = lock(&self.ahead);
-        let index = ahead.pieces.iter().position(|piece| {
-            let range = &piece.loaded.range;
+        let mut read_ahead = lock(&self.read_ahead);
+        let index = read_ahead.chunks.iter().position(|chunk| {
+            let range = &chunk.loaded.range;
             let end = range.end.min(wanted.end);
             let available_bytes = end.saturating_sub(wanted.start);
             // A first batch that the chunk cuts off would be read through the page cache.
             let has_batch = || {
-                let header = peek(&piece.loaded.bytes[(wanted.start - range.start) as usize..]);
+                let header = peek(&chunk.loaded.bytes[(wanted.start - range.start) as usize..]);
                 header.map_or(0, |info| info.size_bytes).max(UNCACHED_READ_BYTES_MIN) as u64
                     <= available_bytes
             };
-            piece.segment == segment && range.contains(&wanted.start) && (end == wanted.end || has_batch())
+            chunk.segment_id == segment && range.contains(&wanted.start) && (end == wanted.end || has_batch())
         })?;
-        let loaded = ahead.pieces[index].loaded.clone();
+        let loaded = read_ahead.chunks[index].loaded.clone();
         if loaded.range.end <= wanted.end {
-            ahead.pieces.remove(index);
+            read_ahead.chunks.remove(index);
         }
         Some(loaded)
     }
 
     fn store_read_ahead(&self, segment: u64, loaded: LoadedRange) {
-        let mut ahead = lock(&self.ahead);
-        let is_superseded = |piece: &mut ReadAheadChunk| {
-            piece.segment == segment && piece.loaded.range.contains(&loaded.range.start)
+        let mut read_ahead = lock(&self.read_ahead);
+        let is_superseded = |chunk: &mut ReadAheadChunk| {
+            chunk.segment_id == segment && chunk.loaded.range.contains(&loaded.range.start)
         };
-        let mut gone: Vec<_> = ahead.pieces.extract_if(.., is_superseded).collect();
-        let read = ahead.reads;
-        ahead.pieces.push(ReadAheadChunk { segment, read, loaded });
-        if ahead.pieces.len() > AHEAD_MAX {
-            gone.push(ahead.pieces.remove(0));
+        let mut evicted: Vec<_> = read_ahead.chunks.extract_if(.., is_superseded).collect();
+        let read = read_ahead.read_count;
+        read_ahead.chunks.push(ReadAheadChunk { segment_id: segment, created_at_read: read, loaded });
+        if read_ahead.chunks.len() > READ_AHEAD_CHUNKS_MAX {
+            evicted.push(read_ahead.chunks.remove(0));
         }
         // Unlock first, because returning buffers takes another lock.
-        drop(ahead);
-        drop(gone);
+        drop(read_ahead);
+        drop(evicted);
     }
 
     /// Discards the read-ahead chunks of a segment.
-    pub(super) fn forget(&self, segment: u64) {
-        let of_segment = |piece: &mut ReadAheadChunk| piece.segment == segment;
-        let forgotten: Vec<_> = lock(&self.ahead).pieces.extract_if(.., of_segment).collect();
-        drop(forgotten);
+    pub(super) fn discard_read_ahead(&self, segment: u64) {
+        let is_in_segment = |chunk: &mut ReadAheadChunk| chunk.segment_id == segment;
+        let discarded: Vec<_> = lock(&self.read_ahead).chunks.extract_if(.., is_in_segment).collect();
+        drop(discarded);
     }
 }
 
@@ -239,14 +243,14 @@ impl AsRef<[u8]> for PooledBuffer {
 
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
-        let mut kept = lock(&self.pool.free);
-        kept.extend(self.buffer.take());
+        let mut free_buffers = lock(&self.pool.free);
+        free_buffers.extend(self.buffer.take());
         let is_last = self.pool.in_use.fetch_sub(1, Ordering::Relaxed) == 1;
-        let keep = if is_last { kept.len().min(BUFFERS_KEPT_MAX) } else { kept.len() };
-        let too_many = kept.split_off(keep);
-        drop(kept);
+        let keep = if is_last { free_buffers.len().min(IDLE_BUFFERS_MAX) } else { free_buffers.len() };
+        let excess_buffers = free_buffers.split_off(keep);
+        drop(free_buffers);
         // Freed outside the lock, because unmapping is slow.
-        drop(too_many);
+        drop(excess_buffers);
     }
 }
 
@@ -268,8 +272,8 @@ impl ReadRequest<'_> {
         if self.range.end - self.range.start < UNCACHED_READ_BYTES_MIN as u64 {
             return None;
         }
-        let ahead = self.buffers.take_read_ahead(self.segment, &self.range);
-        let loaded = ahead.or_else(|| self.read(open))?;
+        let read_ahead = self.buffers.take_read_ahead(self.segment, &self.range);
+        let loaded = read_ahead.or_else(|| self.read(open))?;
         self.map.uncached_reads.record_read(&self.range, self.map.len());
         Some(loaded)
     }
@@ -282,17 +286,21 @@ impl ReadRequest<'_> {
             return None;
         }
         let mut pooled = self.buffers.acquire_for_read()?;
-        let within = wanted.start % BLOCK_BYTES;
-        let end = if self.buffers.may_read_ahead() { self.end } else { self.range.end };
-        let len = (BUFFER_BYTES - within).min((end - self.range.start) as usize);
-        let blocks =
-            &mut pooled.buffer.as_mut()?.as_mut_bytes()[..(within + len).next_multiple_of(BLOCK_BYTES)];
-        let count = open().ok()?.read_past_cache_at(blocks, self.range.start - within as u64).ok()?;
-        if count < within + len {
+        let offset_in_block = wanted.start % BLOCK_BYTES;
+        let end = if self.buffers.count_read_and_check_read_ahead() { self.end } else { self.range.end };
+        let len = (BUFFER_BYTES - offset_in_block).min((end - self.range.start) as usize);
+        let blocks = &mut pooled.buffer.as_mut()?.as_mut_bytes()
+            [..(offset_in_block + len).next_multiple_of(BLOCK_BYTES)];
+        let count =
+            open().ok()?.read_past_cache_at(blocks, self.range.start - offset_in_block as u64).ok()?;
+        if count < offset_in_block + len {
             return None;
         }
         let range = self.range.start..self.range.start + len as u64;
-        let loaded = LoadedRange { range, bytes: Bytes::from_owner(pooled).slice(within..within + len) };
+        let loaded = LoadedRange {
+            range,
+            bytes: Bytes::from_owner(pooled).slice(offset_in_block..offset_in_block + len),
+        };
         if loaded.range.end > self.range.end {
             self.buffers.store_read_ahead(self.segment, loaded.clone());
         }
@@ -339,10 +347,10 @@ mod tests {
             "all free buffers are kept while one is in use"
         );
         drop(last);
-        assert_eq!(lock(&buffers.free).len(), BUFFERS_KEPT_MAX);
+        assert_eq!(lock(&buffers.free).len(), IDLE_BUFFERS_MAX);
         assert_eq!(buffers.in_use(), 0);
         let again = buffers.acquire().expect("a buffer");
-        assert_eq!(lock(&buffers.free).len(), BUFFERS_KEPT_MAX - 1);
+        assert_eq!(lock(&buffers.free).len(), IDLE_BUFFERS_MAX - 1);
         let slice = Bytes::from_owner(again).slice(5..9);
         let other = slice.clone();
         drop(slice);
@@ -351,14 +359,14 @@ mod tests {
         assert_eq!(buffers.in_use(), 0);
     }
 
-    fn piece(start: u64) -> LoadedRange {
+    fn chunk_at(start: u64) -> LoadedRange {
         LoadedRange { range: start..start + 1_000_000, bytes: Bytes::from(vec![0; 1_000_000]) }
     }
 
     #[test]
     fn read_ahead_is_consumed_once() {
         let buffers = ReadBuffers::default();
-        buffers.store_read_ahead(7, piece(5_000));
+        buffers.store_read_ahead(7, chunk_at(5_000));
         assert!(
             buffers.take_read_ahead(8, &(5_000..600_000)).is_none(),
             "the piece belongs to another segment"
@@ -377,28 +385,28 @@ mod tests {
             "the rest of the piece is still available"
         );
         assert!(buffers.take_read_ahead(7, &(600_000..1_600_000)).is_none(), "the piece was fully consumed");
-        buffers.store_read_ahead(7, piece(5_000));
-        buffers.store_read_ahead(7, piece(900_000));
+        buffers.store_read_ahead(7, chunk_at(5_000));
+        buffers.store_read_ahead(7, chunk_at(900_000));
         assert_eq!(
-            lock(&buffers.ahead).pieces.len(),
+            lock(&buffers.read_ahead).chunks.len(),
             1,
             "the later piece replaces the remainder of the earlier one"
         );
-        buffers.forget(7);
+        buffers.discard_read_ahead(7);
         assert!(buffers.take_read_ahead(7, &(900_000..1_500_000)).is_none());
     }
 
     #[test]
-    fn read_ahead_pieces_are_bounded_and_old_ones_are_evicted() {
+    fn read_ahead_chunks_are_bounded_and_old_ones_are_evicted() {
         let buffers = ReadBuffers::default();
-        for segment in 0..AHEAD_MAX as u64 {
-            assert!(buffers.may_read_ahead());
-            buffers.store_read_ahead(segment, piece(0));
+        for segment in 0..READ_AHEAD_CHUNKS_MAX as u64 {
+            assert!(buffers.count_read_and_check_read_ahead());
+            buffers.store_read_ahead(segment, chunk_at(0));
         }
-        for _ in 0..=AHEAD_READS_MAX - AHEAD_MAX as u64 {
-            assert!(!buffers.may_read_ahead(), "no piece is old enough to be evicted");
+        for _ in 0..=READ_AHEAD_AGE_READS_MAX - READ_AHEAD_CHUNKS_MAX as u64 {
+            assert!(!buffers.count_read_and_check_read_ahead(), "no piece is old enough to be evicted");
         }
-        assert!(buffers.may_read_ahead(), "the oldest piece is old enough to be evicted");
+        assert!(buffers.count_read_and_check_read_ahead(), "the oldest piece is old enough to be evicted");
         assert!(
             buffers.take_read_ahead(0, &(0..500_000)).is_none()
                 && buffers.take_read_ahead(1, &(0..500_000)).is_some()

@@ -7,57 +7,57 @@
 use std::io;
 use std::path::Path;
 
-use super::names::{Part, SegmentFiles};
-use crate::disk::{self, Disk, DiskFile, FileId, OpenMode, displaced_error};
+use super::names::{SegmentFileKind, SegmentFiles};
+use crate::disk::{self, Disk, DiskFile, FileId, OpenMode, file_replaced_error};
 
 const COPY_BYTES: usize = 1 << 20;
 
 impl SegmentFiles {
     /// Records the file that receives the writes. An index is not tracked, because startup rebuilds it.
-    pub(super) fn track(&self, part: Part, file: &dyn DiskFile) -> io::Result<()> {
-        let Some(id) = file.id()?.filter(|_| part != Part::Index) else { return Ok(()) };
+    pub(super) fn record_file_id(&self, part: SegmentFileKind, file: &dyn DiskFile) -> io::Result<()> {
+        let Some(id) = file.id()?.filter(|_| part != SegmentFileKind::Index) else { return Ok(()) };
         if *self.written_file_ids[part as usize].get_or_init(|| id) == id {
             Ok(())
         } else {
-            Err(displaced_error())
+            Err(file_replaced_error())
         }
     }
 
     /// Checks that the file that has received the writes still has its name.
-    pub(super) fn check_name(&self, part: Part) -> io::Result<()> {
+    pub(super) fn check_file_id(&self, part: SegmentFileKind) -> io::Result<()> {
         match self.written_file_ids[part as usize].get() {
-            Some(id) if FileId::at(&self.path(part))? != Some(*id) && !self.is_dropped() => {
-                Err(displaced_error())
+            Some(id) if FileId::of_path(&self.path(part))? != Some(*id) && !self.is_dropped() => {
+                Err(file_replaced_error())
             }
             _ => Ok(()),
         }
     }
 
-    /// Like [`Self::check_name`], but writes a missing file back from its handle. That is not enough for the active
+    /// Like [`Self::check_file_id`], but writes a missing file back from its handle. That is not enough for the active
     /// segment, whose old file still receives writes. A replacement stays, because it may be the better copy.
-    pub(super) fn confirm_synced(
+    pub(super) fn check_or_restore_file(
         &self,
         disk: &dyn Disk,
-        part: Part,
+        part: SegmentFileKind,
         file: &dyn DiskFile,
         is_active: bool,
     ) -> io::Result<()> {
-        let Err(error) = self.check_name(part) else { return Ok(()) };
+        let Err(error) = self.check_file_id(part) else { return Ok(()) };
         let path = self.path(part);
         if disk.exists(&path)? || file.id()?.as_ref() != self.written_file_ids[part as usize].get() {
             return Err(error);
         }
-        write_back(disk, file, &path)?;
+        restore_from_handle(disk, file, &path)?;
         if is_active { Err(error) } else { Ok(()) }
     }
 }
 
-fn write_back(disk: &dyn Disk, file: &dyn DiskFile, path: &Path) -> io::Result<()> {
+fn restore_from_handle(disk: &dyn Disk, file: &dyn DiskFile, path: &Path) -> io::Result<()> {
     let (copy, len, mut buffer) = (disk.open(path, OpenMode::CreateNew)?, file.len()?, vec![0; COPY_BYTES]);
     for position in (0..len).step_by(COPY_BYTES) {
-        let piece = &mut buffer[..COPY_BYTES.min((len - position) as usize)];
-        file.read_exact_at(piece, position)?;
-        copy.write_all_at(piece, position)?;
+        let chunk = &mut buffer[..COPY_BYTES.min((len - position) as usize)];
+        file.read_exact_at(chunk, position)?;
+        copy.write_all_at(chunk, position)?;
     }
     copy.fdatasync()?;
     disk::sync_parent(disk, path)

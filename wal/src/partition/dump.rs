@@ -14,7 +14,7 @@ use crate::types::KafkaOffset;
 
 /// Returns whether the header at `position` is all zeros. The header of a directly written batch is written
 /// only once the batch is committed (core/docs/large-batches.md).
-fn begins_blank(file: &dyn DiskFile, position: u64) -> std::io::Result<bool> {
+fn is_header_zeroed(file: &dyn DiskFile, position: u64) -> std::io::Result<bool> {
     let mut start = [0; HEADER_BYTES];
     let count = file.read_at(&mut start, position)?;
     Ok(start[..count].iter().all(|byte| *byte == 0))
@@ -31,23 +31,23 @@ fn begins_blank(file: &dyn DiskFile, position: u64) -> std::io::Result<bool> {
 /// [`FilesError::Damaged`] if no batch begins at the expected position; any error from the disk or the
 /// writer.
 pub fn dump_log(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> Result<(), FilesError> {
-    let failed = |error| FilesError::read(path, error);
-    let result = |error| FilesError::write(path, "writing the dump", error);
-    let file = disk.open(path, OpenMode::Read).map_err(failed)?;
-    let bytes = file.len().map_err(failed)?;
+    let read_error = |error| FilesError::read(path, error);
+    let write_error = |error| FilesError::write(path, "writing the dump", error);
+    let file = disk.open(path, OpenMode::Read).map_err(read_error)?;
+    let bytes = file.len().map_err(read_error)?;
     if bytes == 0 {
-        return writeln!(out, "{} is empty", path.display()).map_err(result);
+        return writeln!(out, "{} is empty", path.display()).map_err(write_error);
     }
-    let len = usize::try_from(bytes).map_err(|_| failed(std::io::ErrorKind::OutOfMemory.into()))?;
-    let map = MappedLog::new(file.map(len).map_err(failed)?, &Arc::default());
+    let len = usize::try_from(bytes).map_err(|_| read_error(std::io::ErrorKind::OutOfMemory.into()))?;
+    let map = MappedLog::new(file.map(len).map_err(read_error)?, &Arc::default());
     let mut log = LogView::new(map, path.into(), bytes);
     let mut position = 0;
     let mut next_offset = KafkaOffset(0);
     while position < bytes {
-        if begins_blank(&*file, position).map_err(failed)? {
+        if is_header_zeroed(&*file, position).map_err(read_error)? {
             let rest = bytes - position;
             return writeln!(out, "position {position}: {rest} bytes without a committed batch")
-                .map_err(result);
+                .map_err(write_error);
         }
         let info = log.header(position, next_offset)?;
         let crc = match log.verified_batch(position, &info) {
@@ -78,11 +78,11 @@ pub fn dump_log(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Writ
             info.size_bytes,
             info.crc,
         )
-        .map_err(result)?;
+        .map_err(write_error)?;
         if detail == Detail::Records
             && let Ok(batch) = log.verified_batch(position, &info)
         {
-            write_records(batch, out).map_err(result)?;
+            write_records(batch, out).map_err(write_error)?;
         }
         position += info.size_bytes as u64;
         next_offset = info.next_offset();

@@ -35,13 +35,13 @@ pub(super) struct IndexEntry {
     pub(super) position: u64,
     pub(super) offset: KafkaOffset,
     pub(super) index: RaftIndex,
-    pub(super) others_before: u32,
+    pub(super) non_batch_count_before: u32,
     pub(super) max_timestamp_before: i64,
 }
 
 /// The base values to which the entries of one index file are relative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct IndexOrigin {
+pub(super) struct IndexBase {
     base_offset: KafkaOffset,
     first_index: RaftIndex,
     /// The header's checksum. It seeds the entries' checksums, so that an entry from another file never
@@ -49,7 +49,7 @@ pub(super) struct IndexOrigin {
     seed: u32,
 }
 
-impl IndexOrigin {
+impl IndexBase {
     pub(super) fn new(base_offset: KafkaOffset, first_index: RaftIndex) -> Self {
         let mut origin = Self { base_offset, first_index, seed: 0 };
         let header = origin.header();
@@ -83,7 +83,7 @@ impl IndexOrigin {
         bytes[..4].copy_from_slice(&position.to_le_bytes());
         bytes[4..8].copy_from_slice(&offset_delta.to_le_bytes());
         bytes[8..12].copy_from_slice(&index_delta.to_le_bytes());
-        bytes[12..16].copy_from_slice(&entry.others_before.to_le_bytes());
+        bytes[12..16].copy_from_slice(&entry.non_batch_count_before.to_le_bytes());
         bytes[16..24].copy_from_slice(&entry.max_timestamp_before.to_le_bytes());
         let crc = crc32c::crc32c_append(self.seed, &bytes[..28]);
         bytes[28..].copy_from_slice(&crc.to_le_bytes());
@@ -100,7 +100,7 @@ impl IndexOrigin {
             position: u64::from(u32_at(bytes, 0)),
             offset: self.base_offset.plus(i64::from(u32_at(bytes, 4))),
             index: RaftIndex(self.first_index.0 + u64::from(u32_at(bytes, 8))),
-            others_before: u32_at(bytes, 12),
+            non_batch_count_before: u32_at(bytes, 12),
             max_timestamp_before: i64::from_le_bytes(timestamp),
         })
     }
@@ -114,14 +114,14 @@ pub(super) fn entry_position(number: u32) -> u64 {
 /// An index file opened for lookups, on a helper thread or at startup.
 pub(super) struct IndexReader {
     file: Arc<dyn DiskFile>,
-    origin: IndexOrigin,
+    origin: IndexBase,
     count: u32,
 }
 
 impl IndexReader {
     /// Creates a reader for the first `count` entries of a file, or for all complete entries if it has fewer.
     /// Returns `None` if the header does not match `origin`.
-    pub(super) fn new(file: Arc<dyn DiskFile>, origin: IndexOrigin, count: u32) -> io::Result<Option<Self>> {
+    pub(super) fn new(file: Arc<dyn DiskFile>, origin: IndexBase, count: u32) -> io::Result<Option<Self>> {
         let mut header = [0; HEADER_BYTES];
         let file_bytes = file.len()?;
         if file_bytes < HEADER_BYTES as u64 {
@@ -131,8 +131,8 @@ impl IndexReader {
         if header != origin.header() {
             return Ok(None);
         }
-        let whole = (file_bytes - HEADER_BYTES as u64) / ENTRY_BYTES as u64;
-        let count = count.min(u32::try_from(whole).unwrap_or(u32::MAX));
+        let complete_entries = (file_bytes - HEADER_BYTES as u64) / ENTRY_BYTES as u64;
+        let count = count.min(u32::try_from(complete_entries).unwrap_or(u32::MAX));
         Ok(Some(Self { file, origin, count }))
     }
 
@@ -148,20 +148,20 @@ impl IndexReader {
         Ok(self.origin.decode(&bytes))
     }
 
-    /// Returns the number of leading entries that satisfy `before`, and the last such entry. Once `before` is
+    /// Returns the number of leading entries that satisfy `is_before`, and the last such entry. Once `is_before` is
     /// false for an entry, it must be false for all later ones. A corrupt entry counts as not satisfying
-    /// `before`. The caller then scans the `.log` file from an earlier entry, which is slower but still
+    /// `is_before`. The caller then scans the `.log` file from an earlier entry, which is slower but still
     /// correct.
     pub(super) fn last_where(
         &self,
-        before: impl Fn(&IndexEntry) -> bool,
+        is_before: impl Fn(&IndexEntry) -> bool,
     ) -> io::Result<(u32, Option<IndexEntry>)> {
         let (mut low, mut high) = (0, self.count);
         let mut found = None;
         while low < high {
             let middle = low + (high - low) / 2;
             match self.entry(middle)? {
-                Some(entry) if before(&entry) => {
+                Some(entry) if is_before(&entry) => {
                     found = Some(entry);
                     low = middle + 1;
                 }

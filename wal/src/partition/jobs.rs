@@ -10,7 +10,9 @@ use super::append_job::AppendJob;
 use super::cache::FileCache;
 use super::compact::{Compaction, CompactionStep, DiscardJob, FinalizeJob, ReplaceJob};
 use super::error::FilesError;
-use super::names::{DELETED, EPOCHS_FILE, Part, SegmentFiles, topic_id_in, topic_id_text};
+use super::names::{
+    DELETED_FILE_SUFFIX, EPOCHS_FILE, SegmentFileKind, SegmentFiles, topic_id_in, topic_id_text,
+};
 use super::pool::PoolJob;
 use super::preallocate::AllocateJob;
 use super::read::{ReadBatches, SegmentView};
@@ -139,7 +141,7 @@ impl FileJob {
                 // newer partition. Check the topic id.
                 let is_same_topic =
                     topic_id_in(retrying_disk, &from).is_some_and(|id| id == topic_id_text(topic_id));
-                segments.iter().for_each(|files| cache.forget(files));
+                segments.iter().for_each(|files| cache.drop_segment(files));
                 let moved = if is_same_topic {
                     move_directory(retrying_disk, &from, to, Some(Reason::ReplicaRemoved))
                 } else {
@@ -200,16 +202,16 @@ impl std::fmt::Debug for FileJob {
 pub(super) struct SyncJob {
     pub(super) cache: Arc<FileCache>,
     pub(super) dir: PathBuf,
-    pub(super) files: Vec<(Arc<SegmentFiles>, Part)>,
+    pub(super) files: Vec<(Arc<SegmentFiles>, SegmentFileKind)>,
     /// The id of the active segment.
-    pub(super) active: Option<u64>,
+    pub(super) active_segment_id: Option<u64>,
     pub(super) other_paths: Vec<PathBuf>,
     /// Whether files were created in the directory.
-    pub(super) names: bool,
+    pub(super) has_new_files: bool,
     /// Whether the directory itself was created.
     pub(super) is_created: bool,
     /// New contents of `leader-epoch-checkpoint`.
-    pub(super) epochs: Option<String>,
+    pub(super) epoch_checkpoint: Option<String>,
 }
 
 impl SyncJob {
@@ -218,14 +220,16 @@ impl SyncJob {
             let path = files.path(*part);
             let file = match self.cache.sync_handle(disk, files, *part) {
                 // Startup rebuilds an index.
-                Err(error) if *part == Part::Index && error.kind() == std::io::ErrorKind::NotFound => {
+                Err(error)
+                    if *part == SegmentFileKind::Index && error.kind() == std::io::ErrorKind::NotFound =>
+                {
                     continue;
                 }
                 file => file,
             };
             let synced = file.and_then(|file| {
                 file.fdatasync()?;
-                files.confirm_synced(disk, *part, &*file, self.active == Some(files.id))
+                files.check_or_restore_file(disk, *part, &*file, self.active_segment_id == Some(files.id))
             });
             synced.map_err(|error| fatal(&path, "fdatasync", error))?;
         }
@@ -233,7 +237,7 @@ impl SyncJob {
             let synced = disk.open(path, disk::OpenMode::Read).and_then(|file| file.fdatasync());
             synced.map_err(|error| fatal(path, "fdatasync", error))?;
         }
-        if let Some(epochs) = &self.epochs {
+        if let Some(epochs) = &self.epoch_checkpoint {
             let path = self.dir.join(EPOCHS_FILE);
             match disk::replace_file(disk, &path, epochs.as_bytes()) {
                 Ok(()) => {}
@@ -243,7 +247,7 @@ impl SyncJob {
                 Err(error) => return Err(fatal(&path, "replacing", error)),
             }
         }
-        if self.names {
+        if self.has_new_files {
             disk.sync_dir(&self.dir).map_err(|error| fatal(&self.dir, "fsync of the directory", error))?;
         }
         if self.is_created {
@@ -284,8 +288,8 @@ impl DropJob {
     fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
         for files in &self.segments {
             // ORDER: a concurrent read must know why the file is missing.
-            self.cache.forget(files);
-            for part in Part::ALL {
+            self.cache.drop_segment(files);
+            for part in SegmentFileKind::ALL {
                 rename_deleted(disk, &files.path(part))?;
             }
         }
@@ -293,8 +297,8 @@ impl DropJob {
     }
 
     /// Returns the paths that the files have after the job.
-    pub(super) fn renamed(&self) -> Vec<PathBuf> {
-        let parts = self.segments.iter().flat_map(|files| Part::ALL.map(|part| files.path(part)));
+    pub(super) fn renamed_paths(&self) -> Vec<PathBuf> {
+        let parts = self.segments.iter().flat_map(|files| SegmentFileKind::ALL.map(|part| files.path(part)));
         parts.chain(self.snapshots.iter().cloned()).map(|path| deleted_path(&path)).collect()
     }
 }
@@ -305,7 +309,7 @@ pub(super) fn fatal(path: &Path, operation: &'static str, error: std::io::Error)
 
 pub(super) fn deleted_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(DELETED);
+    name.push(DELETED_FILE_SUFFIX);
     name.into()
 }
 
@@ -321,9 +325,9 @@ pub(super) fn unlink_all(
     paths: impl IntoIterator<Item = impl AsRef<Path>>,
     reason: Reason,
 ) -> Result<bool, FilesError> {
-    paths.into_iter().try_fold(false, |any, path| {
+    paths.into_iter().try_fold(false, |has_removed, path| {
         let path = path.as_ref();
-        Ok(any
+        Ok(has_removed
             | destroy::remove_file(disk, path, reason)
                 .map_err(|error| FilesError::write(path, "unlinking", error))?)
     })

@@ -2,7 +2,7 @@
 //! process.
 //!
 //! Each mapping is divided into *windows* of 1 MiB. A reader holds the windows of the range that it reads
-//! ([`HeldRange`]). A window without a holder is *idle*. It stays mapped for a while, because small reads often
+//! ([`RangeGuard`]). A window without a holder is *idle*. It stays mapped for a while, because small reads often
 //! return to the same position. The node keeps at most [`IDLE_WINDOWS_MAX`] idle windows, and unmaps the one
 //! that has been idle longest. Unmapping only drops this process's page table entries; the bytes stay in the
 //! page cache. Reading a long backlog therefore grows the process's resident memory by some megabytes, not by
@@ -26,7 +26,7 @@ const WINDOW_BYTES: usize = 1 << 20;
 pub(super) const IDLE_WINDOWS_MAX: usize = 32;
 /// The bit of a window's counter that is set while the window is in the idle queue. The other bits count its
 /// holders.
-const QUEUED: u32 = 1 << 31;
+const QUEUED_BIT: u32 = 1 << 31;
 
 /// The idle windows (those without a holder) of all mapped files. The window that became idle first is at the
 /// front.
@@ -56,9 +56,9 @@ pub(super) struct MappedLog {
     map: Arc<dyn Mapping>,
     /// Tracks the reads that bypassed the page cache: see [`super::direct_read`].
     pub(super) uncached_reads: UncachedReadTracker,
-    /// Per window: the number of holders, and the [`QUEUED`] bit.
-    holders: Box<[AtomicU32]>,
-    idle: Arc<IdleWindows>,
+    /// Per window: the number of holders, and the [`QUEUED_BIT`] bit.
+    ref_counts: Box<[AtomicU32]>,
+    idle_windows: Arc<IdleWindows>,
 }
 
 impl MappedLog {
@@ -68,8 +68,8 @@ impl MappedLog {
         Arc::new(Self {
             map,
             uncached_reads: UncachedReadTracker::default(),
-            holders,
-            idle: Arc::clone(idle),
+            ref_counts: holders,
+            idle_windows: Arc::clone(idle),
         })
     }
 
@@ -83,18 +83,18 @@ impl MappedLog {
     }
 
     /// Holds a range, so that it stays mapped once it is populated.
-    pub(super) fn hold(self: &Arc<Self>, range: Range<usize>) -> HeldRange {
-        for holders in &self.holders[windows(&range)] {
+    pub(super) fn hold(self: &Arc<Self>, range: Range<usize>) -> RangeGuard {
+        for holders in &self.ref_counts[windows(&range)] {
             let before = holders.fetch_add(1, Ordering::AcqRel);
-            assert!(before & !QUEUED < QUEUED - 1, "the holder count does not overflow");
+            assert!(before & !QUEUED_BIT < QUEUED_BIT - 1, "the holder count does not overflow");
         }
-        HeldRange { log: Arc::clone(self), range }
+        RangeGuard { log: Arc::clone(self), range }
     }
 
     /// Unmaps a window that has left the idle queue, unless a reader holds it again. A reader that acquires
     /// the window concurrently can still read it, because the pages are loaded again on access.
     fn unmap_idle_window(&self, window: usize) {
-        if self.holders[window].fetch_and(!QUEUED, Ordering::AcqRel) == QUEUED {
+        if self.ref_counts[window].fetch_and(!QUEUED_BIT, Ordering::AcqRel) == QUEUED_BIT {
             let start = window * WINDOW_BYTES;
             self.map.release(start..self.map.len().min(start + WINDOW_BYTES));
         }
@@ -102,12 +102,12 @@ impl MappedLog {
 }
 
 /// A range of a mapped file that is in use.
-pub(super) struct HeldRange {
+pub(super) struct RangeGuard {
     log: Arc<MappedLog>,
     range: Range<usize>,
 }
 
-impl HeldRange {
+impl RangeGuard {
     /// Brings a held part of the file into memory. Blocks.
     pub(super) fn populate(&self, range: Range<usize>) -> std::io::Result<()> {
         assert!(
@@ -127,21 +127,21 @@ impl HeldRange {
     }
 }
 
-impl AsRef<[u8]> for HeldRange {
+impl AsRef<[u8]> for RangeGuard {
     fn as_ref(&self) -> &[u8] {
         self.log.map.bytes(self.range.clone())
     }
 }
 
-impl Drop for HeldRange {
+impl Drop for RangeGuard {
     fn drop(&mut self) {
         for window in windows(&self.range) {
-            let holders = &self.log.holders[window];
+            let holders = &self.log.ref_counts[window];
             // This was the last holder, and the window is not in the idle queue yet.
             if holders.fetch_sub(1, Ordering::AcqRel) == 1
-                && holders.compare_exchange(0, QUEUED, Ordering::AcqRel, Ordering::Relaxed).is_ok()
+                && holders.compare_exchange(0, QUEUED_BIT, Ordering::AcqRel, Ordering::Relaxed).is_ok()
             {
-                self.log.idle.push(&self.log, window);
+                self.log.idle_windows.push(&self.log, window);
             }
         }
     }
@@ -205,7 +205,7 @@ mod tests {
         let (recording, log) = mapped(IDLE_WINDOWS_MAX + 3);
         let window =
             |number: usize| number * WINDOW_BYTES..(number * WINDOW_BYTES + WINDOW_BYTES).min(log.len());
-        let kept = log.hold(window(1));
+        let guard = log.hold(window(1));
         for number in 0..IDLE_WINDOWS_MAX + 1 {
             drop(log.hold(window(number)));
         }
@@ -215,7 +215,7 @@ mod tests {
         );
         drop(log.hold(window(IDLE_WINDOWS_MAX + 1)));
         assert_eq!(*recording.released.lock().unwrap(), [window(0)]);
-        drop(kept);
+        drop(guard);
         assert_eq!(*recording.released.lock().unwrap(), [window(0), window(2)]);
         drop(log.hold(window(IDLE_WINDOWS_MAX + 2)));
         assert_eq!(*recording.released.lock().unwrap(), [window(0), window(2), window(3)]);
@@ -228,7 +228,7 @@ mod tests {
             drop(log.hold(number..WINDOW_BYTES + number));
         }
         assert!(recording.released.lock().unwrap().is_empty());
-        assert_eq!(log.idle.queue.lock().unwrap().len(), 2);
+        assert_eq!(log.idle_windows.queue.lock().unwrap().len(), 2);
     }
 
     #[test]
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn unused_mapping_is_dropped() {
         let (recording, log) = mapped(1);
-        let idle = Arc::clone(&log.idle);
+        let idle = Arc::clone(&log.idle_windows);
         drop(log.hold(0..1));
         drop(log);
         assert_eq!(Arc::strong_count(&recording), 1, "the queue keeps no mapping alive");
@@ -276,12 +276,12 @@ mod tests {
                 });
             }
         });
-        let queue = log.idle.queue.lock().unwrap();
+        let queue = log.idle_windows.queue.lock().unwrap();
         assert!(!recording.released.lock().unwrap().is_empty() && queue.len() <= IDLE_WINDOWS_MAX);
         let queued = |window: usize| queue.iter().filter(|(_, other)| *other == window).count();
-        for (window, holders) in log.holders.iter().enumerate() {
+        for (window, holders) in log.ref_counts.iter().enumerate() {
             let holders = holders.load(Ordering::Acquire);
-            assert_eq!(holders, if queued(window) == 1 { QUEUED } else { 0 }, "window {window}");
+            assert_eq!(holders, if queued(window) == 1 { QUEUED_BIT } else { 0 }, "window {window}");
             assert!(queued(window) <= 1);
         }
     }

@@ -97,15 +97,15 @@ pub use names::{PartitionIdentity, log_path};
 pub use open::Opened;
 pub use pool::PoolLimits;
 pub(crate) use pool::end_mark;
-pub(crate) use raft_log_file::COMPACTED as RAFT_FILE_VERSION;
 use raft_log_file::RaftFileHeader;
 pub use raft_log_file::TermRun;
+pub(crate) use raft_log_file::VERSION_COMPACTED as RAFT_FILE_VERSION;
 pub use read::{READ_BYTES_MAX, ReadBatches};
 pub use salvage::{SalvageTo, Salvaged};
 use segment::{Segment, SegmentSummary};
 pub use set_aside::SetAside;
 pub use write::APPEND_BYTES_MAX;
-use write::{Dirty, Pending};
+use write::{DirtyFiles, Pending};
 
 /// State shared by all partitions of a node. Cheap to clone.
 #[derive(Clone)]
@@ -157,9 +157,9 @@ pub struct PartitionLog {
     segments: VecDeque<Segment>,
     /// Whether the directory and its `partition.metadata` have been created.
     is_created: bool,
-    dirty: Dirty,
+    dirty: DirtyFiles,
     synced: FlushPoint,
-    pending: Option<Pending>,
+    pending_job: Option<Pending>,
     /// Offsets of the producer snapshots on disk.
     snapshots: BTreeSet<KafkaOffset>,
     /// Offset of the newest snapshot that [`Self::keep_snapshot`] has made durable since the files were
@@ -167,7 +167,7 @@ pub struct PartitionLog {
     durable_snapshot_offset: Option<KafkaOffset>,
     /// Files of dropped segments, which have been renamed, with the time at which to unlink them (monotonic
     /// ms).
-    unlinks: VecDeque<(u64, Vec<PathBuf>)>,
+    pending_unlinks: VecDeque<(u64, Vec<PathBuf>)>,
     bypasses_page_cache: bool,
     /// Whether a new segment reuses a file from the segment pool, if one is available.
     uses_pool: bool,
@@ -195,12 +195,12 @@ impl PartitionLog {
             start,
             segments: VecDeque::new(),
             is_created: false,
-            dirty: Dirty::default(),
+            dirty: DirtyFiles::default(),
             synced: FlushPoint::default(),
-            pending: None,
+            pending_job: None,
             snapshots: BTreeSet::new(),
             durable_snapshot_offset: None,
-            unlinks: VecDeque::new(),
+            pending_unlinks: VecDeque::new(),
             bypasses_page_cache: false,
             uses_pool: false,
             closes_segment: false,
@@ -222,7 +222,7 @@ impl PartitionLog {
     /// to this point may be evicted from memory.
     #[must_use]
     pub fn written(&self) -> FlushPoint {
-        let end = self.end();
+        let end = self.last_segment_summary();
         FlushPoint {
             index: end.last_index,
             term: end.last_term,
@@ -248,7 +248,7 @@ impl PartitionLog {
     /// and [`Self::reset`] have to wait for it.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.pending.is_some()
+        self.pending_job.is_some()
     }
 
     /// Returns the total size of the `.log` files, which DescribeLogDirs and the metrics report as the
@@ -334,8 +334,9 @@ impl PartitionLog {
         if index < self.start.index || index > self.written().index {
             return None;
         }
-        let later = self.segments.partition_point(|segment| segment.summary.header.first_index <= index);
-        let Some(segment) = later.checked_sub(1).map(|number| &self.segments[number]) else {
+        let next_segment_index =
+            self.segments.partition_point(|segment| segment.summary.header.first_index <= index);
+        let Some(segment) = next_segment_index.checked_sub(1).map(|number| &self.segments[number]) else {
             return Some(self.start.term);
         };
         let run = segment.terms.iter().rev().find(|run| run.first_index <= index);
@@ -343,14 +344,14 @@ impl PartitionLog {
     }
 
     /// Returns the non-batch entries in the files, starting at index `from`.
-    pub fn other_entries(&self, from: RaftIndex) -> impl Iterator<Item = &LogEntry> {
+    pub fn non_batch_entries(&self, from: RaftIndex) -> impl Iterator<Item = &LogEntry> {
         let non_batch_entries = self.segments.iter().flat_map(|segment| segment.non_batch_entries.iter());
-        non_batch_entries.map(|other| &other.entry).filter(move |entry| entry.index >= from)
+        non_batch_entries.map(|non_batch| &non_batch.entry).filter(move |entry| entry.index >= from)
     }
 
     /// Returns the summary ([`SegmentSummary`]) of the last segment. If there is no segment, returns that of an empty
     /// segment at the log start.
-    fn end(&self) -> SegmentSummary {
+    fn last_segment_summary(&self) -> SegmentSummary {
         self.segments
             .back()
             .map_or_else(|| SegmentSummary::empty(self.empty_header()), |segment| segment.summary)
@@ -358,7 +359,7 @@ impl PartitionLog {
 
     fn empty_header(&self) -> RaftFileHeader {
         RaftFileHeader {
-            version: raft_log_file::PLAIN,
+            version: raft_log_file::VERSION_PLAIN,
             base_offset: self.start.base_offset,
             first_index: self.start.index.next(),
             previous_term: self.start.term,

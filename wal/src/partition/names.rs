@@ -16,12 +16,12 @@ pub(super) const METADATA_FILE: &str = "partition.metadata";
 /// File with the table of leader epochs, for Kafka's tools; chronik itself reads the `.raft` files.
 pub(super) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 /// Suffix of incomplete files that will replace other files after compaction.
-pub(super) const COMPACTED: &str = ".cleaned";
+pub(super) const CLEANED_SUFFIX: &str = ".cleaned";
 /// Suffix of the `.raft` file of a compacted segment that is complete. From the moment this file exists, the
 /// segment replaces the segments from which it was built.
-pub(super) const REPLACING: &str = ".swap";
+pub(super) const SWAP_SUFFIX: &str = ".swap";
 /// Suffix of a dropped file until it is unlinked.
-pub(super) const DELETED: &str = ".deleted";
+pub(super) const DELETED_FILE_SUFFIX: &str = ".deleted";
 /// Suffix of a deleted partition's directory.
 pub(super) const DELETE_SUFFIX: &str = "-delete";
 /// Suffix of the directory of a partition that is not in the cluster metadata.
@@ -92,8 +92,8 @@ impl PartitionIdentity {
             return Ok(());
         }
         let found = String::from_utf8_lossy(&bytes).trim_end().replace('\n', ", ");
-        let wanted = self.metadata_text().trim_end().replace('\n', ", ");
-        let what = format!("{METADATA_FILE} says \"{found}\" where \"{wanted}\" was expected");
+        let expected = self.metadata_text().trim_end().replace('\n', ", ");
+        let what = format!("{METADATA_FILE} says \"{found}\" where \"{expected}\" was expected");
         Err(FilesError::Identity { dir: dir.into(), what })
     }
 }
@@ -103,9 +103,9 @@ pub(super) fn topic_id_in(disk: &dyn Disk, dir: &Path) -> Option<String> {
     let bytes = disk::read_file(disk, &dir.join(METADATA_FILE), METADATA_BYTES_MAX).ok()?;
     let text = String::from_utf8(bytes).ok()?;
     let id = text.lines().find_map(|line| line.strip_prefix("topic_id: "))?;
-    let plain =
+    let is_valid_id =
         id.len() == 22 && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    plain.then(|| id.to_owned())
+    is_valid_id.then(|| id.to_owned())
 }
 
 /// A topic id as Kafka prints it: URL-safe base64 without padding, 22 characters.
@@ -128,7 +128,7 @@ pub(super) fn file_name(offset: KafkaOffset, extension: &str) -> String {
 /// The `.log` file of a segment in a partition's directory.
 #[must_use]
 pub fn log_path(dir: &Path, base_offset: KafkaOffset) -> PathBuf {
-    dir.join(file_name(base_offset, Part::Log.extension()))
+    dir.join(file_name(base_offset, SegmentFileKind::Log.extension()))
 }
 
 /// Parses the offset and the extension from a name created by [`file_name`]. Returns `None` for any other
@@ -148,7 +148,7 @@ pub(super) struct SegmentFiles {
     pub(super) id: u64,
     pub(super) dir: PathBuf,
     pub(super) base_offset: KafkaOffset,
-    /// Suffix of the file names: empty, or [`COMPACTED`].
+    /// Suffix of the file names: empty, or [`CLEANED_SUFFIX`].
     suffix: &'static str,
     /// Set when the segment is dropped. A read still in flight must not put its files back into the cache,
     /// which would keep their disk space in use.
@@ -162,14 +162,15 @@ pub(super) struct SegmentFiles {
 
 /// One of a segment's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum SegmentFileKind {
     Log,
     Index,
     Raft,
 }
 
-impl Part {
-    pub(super) const ALL: [Part; 3] = [Part::Log, Part::Index, Part::Raft];
+impl SegmentFileKind {
+    pub(super) const ALL: [SegmentFileKind; 3] =
+        [SegmentFileKind::Log, SegmentFileKind::Index, SegmentFileKind::Raft];
 
     pub(super) fn extension(self) -> &'static str {
         match self {
@@ -187,7 +188,7 @@ impl SegmentFiles {
 
     /// Creates the file names of a compacted segment that will replace other segments.
     pub(super) fn compacted(id: u64, dir: &Path, base_offset: KafkaOffset) -> Arc<Self> {
-        Self::with_suffix(id, dir, base_offset, COMPACTED)
+        Self::with_suffix(id, dir, base_offset, CLEANED_SUFFIX)
     }
 
     fn with_suffix(id: u64, dir: &Path, base_offset: KafkaOffset, suffix: &'static str) -> Arc<Self> {
@@ -214,7 +215,7 @@ impl SegmentFiles {
     /// Truncates the `.log` file. If that removes stale bytes, the truncation is synced. Later appends write
     /// no zeros after their batches, so the stale bytes must not reappear after a crash.
     pub(super) fn truncate_log(&self, file: &dyn DiskFile, len: u64) -> Result<(), FilesError> {
-        let path = self.path(Part::Log);
+        let path = self.path(SegmentFileKind::Log);
         destroy::truncate(file, len, Reason::NeverCommitted)
             .map_err(|error| FilesError::write(&path, "truncating", error))?;
         if self.stale_to.swap(0, Ordering::AcqRel) > len {
@@ -231,7 +232,7 @@ impl SegmentFiles {
         self.dropped.store(true, Ordering::Release);
     }
 
-    pub(super) fn path(&self, part: Part) -> PathBuf {
+    pub(super) fn path(&self, part: SegmentFileKind) -> PathBuf {
         self.dir.join(file_name(self.base_offset, part.extension()) + self.suffix)
     }
 }
@@ -241,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_kafkas() {
+    fn file_names_match_kafka() {
         assert_eq!(file_name(KafkaOffset(1234), "log"), "00000000000000001234.log");
         assert_eq!(parse_name("00000000000000001234.snapshot"), Some((KafkaOffset(1234), "snapshot")));
         assert_eq!(parse_name("00000000000000001234.log.deleted"), Some((KafkaOffset(1234), "log.deleted")));

@@ -26,10 +26,10 @@ use super::compact::finish_replacements;
 use super::error::FilesError;
 use super::jobs::unlink_all;
 use super::names::{
-    COMPACTED, DELETED, Part, PartitionIdentity, REPLACING, file_name, log_path, parse_name, topic_id_in,
-    topic_id_text,
+    CLEANED_SUFFIX, DELETED_FILE_SUFFIX, PartitionIdentity, SWAP_SUFFIX, SegmentFileKind, file_name,
+    log_path, parse_name, topic_id_in, topic_id_text,
 };
-use super::open_segment::{Opener, missing_as_corruption};
+use super::open_segment::{SegmentOpener, missing_as_corruption};
 use super::segment::Segment;
 use super::write::DirtySegment;
 use super::{FileLimits, FileStore, PartitionLog};
@@ -92,11 +92,11 @@ impl PartitionLog {
             return Err(FilesError::corrupt(&path, misplaced.place.position, what));
         }
         log.direct_writes = direct;
-        let found = disk.exists(&log.dir).map_err(|error| FilesError::read(&log.dir, error))?;
+        let directory_exists = disk.exists(&log.dir).map_err(|error| FilesError::read(&log.dir, error))?;
         match point {
-            None if !found => Ok(Opened { log, snapshot: None, replay_from: start.base_offset }),
+            None if !directory_exists => Ok(Opened { log, snapshot: None, replay_from: start.base_offset }),
             None => open_empty(disk, log),
-            Some(point) if !found => {
+            Some(point) if !directory_exists => {
                 let what = format!(
                     "the directory is missing, including the partition log up to offset {}",
                     point.next_offset
@@ -113,10 +113,10 @@ impl PartitionLog {
     /// # Errors
     /// If a disk operation fails.
     pub fn remove_snapshots_above(&mut self, disk: &dyn Disk, end: KafkaOffset) -> Result<(), FilesError> {
-        let above = self.snapshots.split_off(&end.plus(1));
+        let stale_snapshots = self.snapshots.split_off(&end.plus(1));
         if unlink_all(
             disk,
-            above.into_iter().map(|offset| snapshot_path(&self.dir, offset)),
+            stale_snapshots.into_iter().map(|offset| snapshot_path(&self.dir, offset)),
             Reason::NoRecords,
         )? {
             sync_removals(disk, &self.dir)?;
@@ -128,8 +128,8 @@ impl PartitionLog {
 /// Opens a directory in which no segment is valid. If the log start is above 0, producer snapshots at or
 /// above it are kept. They may hold the only copy of the state of producers whose records were deleted.
 fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesError> {
-    let owner = topic_id_in(disk, &log.dir);
-    if let Some(id) = &owner
+    let stored_topic_id = topic_id_in(disk, &log.dir);
+    if let Some(id) = &stored_topic_id
         && *id != topic_id_text(log.identity.topic_id)
     {
         let what = format!("it belongs to topic id {id}, not to {}", topic_id_text(log.identity.topic_id));
@@ -138,11 +138,11 @@ fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesErr
     if log.identity.is_foreign(disk, &log.dir) {
         log.identity.check(disk, &log.dir)?;
     }
-    let mut listing = Listing::read(disk, &log.dir)?;
-    if owner.is_some() && log.start.base_offset > KafkaOffset(0) {
+    let mut listing = DirectoryListing::read(disk, &log.dir)?;
+    if stored_topic_id.is_some() && log.start.base_offset > KafkaOffset(0) {
         log.snapshots = listing.snapshots.split_off(&log.start.base_offset);
     }
-    let files = listing.bases.iter().rev().flat_map(|base| segment_paths(&log.dir, *base));
+    let files = listing.base_offsets.iter().rev().flat_map(|base| segment_paths(&log.dir, *base));
     let snapshots = listing.snapshots.iter().map(|offset| snapshot_path(&log.dir, *offset));
     // The removals are not synced. Nothing in this directory is valid until a checkpoint refers to it, and
     // the directory is synced before that checkpoint. There may be thousands of such directories after a
@@ -154,101 +154,110 @@ fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesErr
     // If snapshots were kept, the next append must not rewrite `partition.metadata`. A crash during the
     // rewrite could leave the snapshots without that file.
     log.is_created = !log.snapshots.is_empty();
-    log.dirty.is_created = log.is_created;
+    log.dirty.is_dir_new = log.is_created;
     let replay_from = snapshot.as_ref().map_or(log.start.base_offset, |snapshot| snapshot.offset);
     Ok(Opened { log, snapshot, replay_from })
 }
 
-fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<Opened, FilesError> {
+fn open_at(disk: &dyn Disk, mut log: PartitionLog, checkpoint: FlushPoint) -> Result<Opened, FilesError> {
     log.identity.check(disk, &log.dir).map_err(|error| missing_as_corruption(error, 0))?;
     log.is_created = true;
     finish_replacements(disk, &log.dir)?;
-    let listing = Listing::read(disk, &log.dir)?;
-    let (kept, obsolete) = listing.split(point.segment_base, log.start.base_offset);
-    if kept.last() != Some(&point.segment_base) {
-        let path = log.dir.join(file_name(point.segment_base, "log"));
+    let listing = DirectoryListing::read(disk, &log.dir)?;
+    let (live_bases, obsolete) = listing.split(checkpoint.segment_base, log.start.base_offset);
+    if live_bases.last() != Some(&checkpoint.segment_base) {
+        let path = log.dir.join(file_name(checkpoint.segment_base, "log"));
         return Err(FilesError::corrupt(&path, 0, "the segment that the checkpoint refers to is missing"));
     }
 
-    for base in kept {
-        let opener = Opener { disk, log: &log, base };
-        let segment = if base == point.segment_base {
-            let (segment, unsynced) = opener.active(&point)?;
+    for base in live_bases {
+        let opener = SegmentOpener { disk, log: &log, base };
+        let segment = if base == checkpoint.segment_base {
+            let (segment, unsynced) = opener.open_active(&checkpoint)?;
             let (files, index_entries) = (Arc::clone(&segment.files), unsynced);
             if index_entries > 0 {
-                log.dirty.segments.push(DirtySegment { files, log: false, raft: false, index_entries });
+                log.dirty.segments.push(DirtySegment {
+                    files,
+                    is_log_dirty: false,
+                    is_raft_dirty: false,
+                    unsynced_index_entries: index_entries,
+                });
             }
             segment
         } else {
-            opener.sealed()?
+            opener.open_sealed()?
         };
-        check_follows(&log, &segment)?;
+        check_contiguous(&log, &segment)?;
         log.segments.push_back(segment);
     }
     // ORDER: files are removed only once the others have opened, so a corrupt replica keeps them all. The newest
     // go first, so that a crash leaves no gap between the segments.
     let mut has_removed = false;
     for base in obsolete.into_iter().rev() {
-        let reason = if base > point.segment_base { Reason::InWal } else { Reason::BelowLogStart };
+        let reason = if base > checkpoint.segment_base { Reason::InWal } else { Reason::BelowLogStart };
         has_removed |= unlink_all(disk, segment_paths(&log.dir, base), reason)?;
     }
     if unlink_all(disk, listing.leftovers, Reason::Retired)? || has_removed {
         sync_removals(disk, &log.dir)?;
     }
-    let head = log.segments[0].summary.header;
-    let (index, term) = (RaftIndex(head.first_index.0 - 1), head.previous_term);
-    log.start = LogStart { index, term, offset: log.start.offset, base_offset: head.base_offset };
-    log.synced = point;
+    let header = log.segments[0].summary.header;
+    let (index, term) = (RaftIndex(header.first_index.0 - 1), header.previous_term);
+    log.start = LogStart { index, term, offset: log.start.offset, base_offset: header.base_offset };
+    log.synced = checkpoint;
     log.allocated_to = log.direct_writes.end;
-    assert_eq!(log.written(), point, "the files end at the checkpoint");
+    assert_eq!(log.written(), checkpoint, "the files end at the checkpoint");
     log.snapshots = listing.snapshots;
     let snapshot = newest_snapshot(disk, &log)?;
-    let replay_from = snapshot.as_ref().map_or(head.base_offset, |snapshot| snapshot.offset);
+    let replay_from = snapshot.as_ref().map_or(header.base_offset, |snapshot| snapshot.offset);
     Ok(Opened { log, snapshot, replay_from })
 }
 
 /// Checks that a segment begins where the previous one ended, or, for the first segment, at or before the log
 /// start.
-fn check_follows(log: &PartitionLog, segment: &Segment) -> Result<(), FilesError> {
-    let head = &segment.summary.header;
-    let follows = match log.segments.back() {
-        Some(before) => {
-            let end = &before.summary;
-            let same = end.next_offset == head.base_offset && end.last_term == head.previous_term;
-            same && end.last_index.next() == head.first_index
+fn check_contiguous(log: &PartitionLog, segment: &Segment) -> Result<(), FilesError> {
+    let header = &segment.summary.header;
+    let is_contiguous = match log.segments.back() {
+        Some(previous) => {
+            let end = &previous.summary;
+            let is_offset_and_term_match =
+                end.next_offset == header.base_offset && end.last_term == header.previous_term;
+            is_offset_and_term_match && end.last_index.next() == header.first_index
         }
-        None => head.first_index <= log.start.index.next(),
+        None => header.first_index <= log.start.index.next(),
     };
-    if follows {
+    if is_contiguous {
         return Ok(());
     }
     let what = format!(
         "it begins at raft index {} and offset {}: the segment before it is missing or shorter than it was",
-        head.first_index, head.base_offset
+        header.first_index, header.base_offset
     );
-    Err(FilesError::corrupt(&segment.files.path(Part::Raft), 0, what))
+    Err(FilesError::corrupt(&segment.files.path(SegmentFileKind::Raft), 0, what))
 }
 
 /// The names in a partition's directory.
 #[derive(Default)]
-pub(super) struct Listing {
-    pub(super) bases: BTreeSet<KafkaOffset>,
+pub(super) struct DirectoryListing {
+    pub(super) base_offsets: BTreeSet<KafkaOffset>,
     snapshots: BTreeSet<KafkaOffset>,
     /// Dropped files that were not unlinked yet, and leftovers of interrupted replacements.
     leftovers: Vec<PathBuf>,
 }
 
-impl Listing {
+impl DirectoryListing {
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, FilesError> {
         let mut listing = Self::default();
         for entry in disk.list_dir(dir).map_err(|error| FilesError::read(dir, error))? {
-            if [DELETED, COMPACTED, REPLACING, ".tmp"].iter().any(|suffix| entry.name.ends_with(suffix)) {
+            if [DELETED_FILE_SUFFIX, CLEANED_SUFFIX, SWAP_SUFFIX, ".tmp"]
+                .iter()
+                .any(|suffix| entry.name.ends_with(suffix))
+            {
                 listing.leftovers.push(dir.join(entry.name));
                 continue;
             }
             match parse_name(&entry.name) {
                 Some((offset, "snapshot")) => listing.snapshots.insert(offset),
-                Some((offset, "log" | "sidx" | "raft")) => listing.bases.insert(offset),
+                Some((offset, "log" | "sidx" | "raft")) => listing.base_offsets.insert(offset),
                 _ => continue,
             };
         }
@@ -262,19 +271,19 @@ impl Listing {
         last: KafkaOffset,
         start: KafkaOffset,
     ) -> (Vec<KafkaOffset>, Vec<KafkaOffset>) {
-        let bases: Vec<KafkaOffset> = self.bases.iter().copied().collect();
+        let bases: Vec<KafkaOffset> = self.base_offsets.iter().copied().collect();
         let next_of = |base: KafkaOffset| {
-            self.bases.range(KafkaOffset(base.0 + 1)..=last.max(KafkaOffset(base.0 + 1))).next()
+            self.base_offsets.range(KafkaOffset(base.0 + 1)..=last.max(KafkaOffset(base.0 + 1))).next()
         };
         bases.into_iter().partition(|base| {
-            let below = *base < last && next_of(*base).is_some_and(|next| *next <= start);
-            *base <= last && !below
+            let is_below_start = *base < last && next_of(*base).is_some_and(|next| *next <= start);
+            *base <= last && !is_below_start
         })
     }
 }
 
 fn segment_paths(dir: &Path, base: KafkaOffset) -> [PathBuf; 3] {
-    Part::ALL.map(|part| dir.join(file_name(base, part.extension())))
+    SegmentFileKind::ALL.map(|part| dir.join(file_name(base, part.extension())))
 }
 
 /// ORDER: removals are durable before new files of the same names are written.

@@ -53,7 +53,7 @@ impl Default for PoolLimits {
 struct PooledFile {
     path: PathBuf,
     len: u64,
-    since_ms: u64,
+    pooled_at_ms: u64,
 }
 
 /// The files in the pool's directory.
@@ -63,7 +63,7 @@ pub(super) struct SegmentPool {
     files: Mutex<Vec<PooledFile>>,
     bytes: AtomicU64,
     /// Counter that provides the name of the next file.
-    added: AtomicU64,
+    next_file_number: AtomicU64,
 }
 
 impl SegmentPool {
@@ -87,7 +87,9 @@ impl SegmentPool {
             Some(files.remove(at))
         });
         let Some(PooledFile { path, .. }) = longest else { return Ok(0) };
-        let Some(len) = prepare(disk, &path).ok().flatten().filter(|_| disk.rename(&path, to).is_ok()) else {
+        let Some(len) =
+            prepare_for_reuse(disk, &path).ok().flatten().filter(|_| disk.rename(&path, to).is_ok())
+        else {
             // If this fails, the next startup deletes the file.
             let _ = destroy::remove_file(disk, &path, Reason::Retired);
             return Ok(0);
@@ -98,7 +100,7 @@ impl SegmentPool {
 }
 
 /// Prepares a file so that it reads as an empty segment. Returns its length, or `None` if it is still in use.
-fn prepare(disk: &dyn Disk, path: &Path) -> io::Result<Option<u64>> {
+fn prepare_for_reuse(disk: &dyn Disk, path: &Path) -> io::Result<Option<u64>> {
     let file = disk.open(path, OpenMode::ReadWrite)?;
     let len = file.len()? / BLOCK as u64 * BLOCK as u64;
     if len == 0 || !(file.is_unused()? || is_planted(Bug::PooledWhileRead)) {
@@ -158,17 +160,19 @@ impl FileJob {
 
 impl PoolJob {
     pub(super) fn run(self, disk: &dyn Disk) -> FileDone {
-        let spare = disk.free_space(&self.store.data_dir).unwrap_or(0).saturating_sub(self.reserve_bytes);
-        let bytes_max = self.limits.bytes_max.min(spare / FREE_SPACE_DIVISOR);
-        let added = self.deleted_logs(disk).iter().try_for_each(|path| self.add(disk, path, bytes_max));
+        let spare_bytes =
+            disk.free_space(&self.store.data_dir).unwrap_or(0).saturating_sub(self.reserve_bytes);
+        let bytes_max = self.limits.bytes_max.min(spare_bytes / FREE_SPACE_DIVISOR);
+        let add_result =
+            self.log_files_to_delete(disk).iter().try_for_each(|path| self.add(disk, path, bytes_max));
         self.trim(disk, bytes_max);
-        match (added, self.deletion) {
+        match (add_result, self.deletion) {
             (Ok(()), Some(deletion)) => deletion.run(disk),
-            (added, _) => FileDone::Unlinked(added),
+            (add_result, _) => FileDone::Unlinked(add_result),
         }
     }
 
-    fn deleted_logs(&self, disk: &dyn Disk) -> Vec<PathBuf> {
+    fn log_files_to_delete(&self, disk: &dyn Disk) -> Vec<PathBuf> {
         let mut paths = match self.deletion.as_deref() {
             Some(FileJob(Work::Unlink(paths))) => paths.clone(),
             Some(FileJob(Work::RemoveDirectory(dir))) => {
@@ -191,20 +195,21 @@ impl PoolJob {
             return Ok(());
         }
         let dir = self.store.data_dir.join(DIRECTORY);
-        let path = dir.join(pool.added.fetch_add(1, Ordering::Relaxed).to_string());
+        let path = dir.join(pool.next_file_number.fetch_add(1, Ordering::Relaxed).to_string());
         if disk.create_dir_all(&dir).and_then(|()| disk.rename(from, &path)).is_ok() {
             sync_rename(disk, from, &path)?;
-            pool.update(|files| files.push(PooledFile { path, len, since_ms: self.now_ms }));
+            pool.update(|files| files.push(PooledFile { path, len, pooled_at_ms: self.now_ms }));
         }
         Ok(())
     }
 
     fn trim(&self, disk: &dyn Disk, bytes_max: u64) {
         let pool = &self.store.cache.pool;
-        let is_due = |file: &PooledFile| {
-            file.since_ms + self.limits.keep_ms <= self.now_ms || pool.bytes() > bytes_max
+        let should_evict = |file: &PooledFile| {
+            file.pooled_at_ms + self.limits.keep_ms <= self.now_ms || pool.bytes() > bytes_max
         };
-        while let Some(file) = pool.update(|files| files.first().is_some_and(is_due).then(|| files.remove(0)))
+        while let Some(file) =
+            pool.update(|files| files.first().is_some_and(should_evict).then(|| files.remove(0)))
         {
             // If this fails, the next startup deletes the file.
             let _ = destroy::remove_file(disk, &file.path, Reason::Retired);

@@ -12,7 +12,7 @@ use super::append::OFFSET_SPAN_MAX;
 use super::cache::FileCache;
 use super::error::FilesError;
 use super::jobs::{FileJob, Work};
-use super::names::{Part, SegmentFiles};
+use super::names::{SegmentFileKind, SegmentFiles};
 use super::segment::{NO_TIMESTAMP, Segment};
 use super::write::Pending;
 use super::{PartitionLog, RollPolicy};
@@ -43,7 +43,7 @@ impl PartitionLog {
     /// job has finished running.
     #[must_use]
     pub fn has_taken_from_pool(&self) -> bool {
-        let Some(Pending::Append { segments, .. }) = &self.pending else { return false };
+        let Some(Pending::Append { segments, .. }) = &self.pending_job else { return false };
         segments.last().is_some_and(|segment| segment.created && segment.files.stale_to() > 0)
     }
 
@@ -52,7 +52,7 @@ impl PartitionLog {
     /// ORDER: the segment's direct-write region must be withdrawn before another entry is added to the WAL.
     #[must_use]
     pub fn is_closing_segment(&self) -> bool {
-        matches!(&self.pending, Some(Pending::Append { segments, .. }) if segments.len() > 1)
+        matches!(&self.pending_job, Some(Pending::Append { segments, .. }) if segments.len() > 1)
     }
 
     /// Returns the position up to which the active segment is preallocated.
@@ -72,7 +72,7 @@ impl PartitionLog {
         }
         let files = Arc::clone(&self.segments.back()?.files);
         let cache = Arc::clone(&self.store.cache);
-        self.pending = Some(Pending::Allocate { to });
+        self.pending_job = Some(Pending::Allocate { to });
         Some(FileJob(Work::Allocate(AllocateJob { cache, files, from, to: Some(to) })))
     }
 
@@ -89,28 +89,29 @@ impl PartitionLog {
         let files = Arc::clone(&self.segments.back()?.files);
         let cache = Arc::clone(&self.store.cache);
         let from = self.written().position;
-        self.pending = Some(Pending::Allocate { to: 0 });
+        self.pending_job = Some(Pending::Allocate { to: 0 });
         Some(FileJob(Work::Allocate(AllocateJob { cache, files, from, to: None })))
     }
 
     /// Returns the direct-write region of the active segment, or `None` if nothing is preallocated.
     #[must_use]
     pub fn direct_write_region(&self, policy: &RollPolicy) -> Option<DirectWriteRegion> {
-        let Segment { files, summary: shape, .. } = self.segments.back().filter(|_| self.allocated_to > 0)?;
-        let timeout_ms = policy.segment_ms.saturating_sub(policy.jitter_ms);
-        let first_ms = shape.first_timestamp.filter(|first| *first != NO_TIMESTAMP);
+        let Segment { files, summary, .. } = self.segments.back().filter(|_| self.allocated_to > 0)?;
+        let roll_interval_ms = policy.segment_ms.saturating_sub(policy.jitter_ms);
+        let first_timestamp = summary.first_timestamp.filter(|first| *first != NO_TIMESTAMP);
         Some(DirectWriteRegion {
             file: Arc::new(DirectWriteFile {
                 directory: self.identity.directory_name(),
-                path: files.path(Part::Log).into(),
+                path: files.path(SegmentFileKind::Log).into(),
             }),
             segment_base: files.base_offset,
-            next_index: shape.last_index.next(),
-            position: shape.log_bytes,
+            next_index: summary.last_index.next(),
+            position: summary.log_bytes,
             allocated_to: self.allocated_to,
             stale_to: files.stale_to(),
             bytes_max: policy.segment_bytes,
-            timestamp_max: first_ms.map_or(i64::MAX, |first_ms| first_ms.saturating_add(timeout_ms)),
+            timestamp_max: first_timestamp
+                .map_or(i64::MAX, |first_timestamp| first_timestamp.saturating_add(roll_interval_ms)),
             offset_max: files.base_offset.plus(OFFSET_SPAN_MAX),
         })
     }
@@ -127,14 +128,14 @@ pub(super) struct AllocateJob {
 
 impl AllocateJob {
     pub(super) fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
-        let path = self.files.path(Part::Log);
-        let failed = |error| FilesError::write(&path, "allocating space", error);
-        let file = self.cache.writer(disk, &self.files, Part::Log).map_err(failed)?;
+        let path = self.files.path(SegmentFileKind::Log);
+        let to_files_error = |error| FilesError::write(&path, "allocating space", error);
+        let file = self.cache.writer(disk, &self.files, SegmentFileKind::Log).map_err(to_files_error)?;
         let Some(to) = self.to else { return self.files.truncate_log(&*file, self.from) };
         match file.allocate_behind_end(self.from, to - self.from) {
             // A file system without preallocation is treated as having no space for it.
             Err(error) if error.kind() == ErrorKind::Unsupported => Err(FilesError::NoSpace { path }),
-            done => done.map_err(failed),
+            done => done.map_err(to_files_error),
         }
     }
 }

@@ -36,9 +36,9 @@ pub(super) const HEADER_BYTES: usize = 64;
 /// Bytes of a record without its data.
 pub(super) const RECORD_BYTES: usize = 48;
 /// The format version of a segment in which every batch represents exactly one Raft entry.
-pub(super) const PLAIN: u16 = 1;
+pub(super) const VERSION_PLAIN: u16 = 1;
 /// The version of a compacted topic's segments, and the newest that this build supports.
-pub(crate) const COMPACTED: u16 = 2;
+pub(crate) const VERSION_COMPACTED: u16 = 2;
 const MAGIC: &[u8; 8] = b"CHRNRAFT";
 /// A record that marks the batch with which a new term begins.
 const TERM_RUN: u8 = 16;
@@ -53,7 +53,7 @@ pub(super) const RAFT_FILE_BYTES_MAX: usize = 128 << 20;
 /// Header of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RaftFileHeader {
-    /// [`PLAIN`] or [`COMPACTED`].
+    /// [`VERSION_PLAIN`] or [`VERSION_COMPACTED`].
     pub(super) version: u16,
     pub(super) base_offset: KafkaOffset,
     pub(super) first_index: RaftIndex,
@@ -115,7 +115,7 @@ impl RaftFileHeader {
         bytes[40..48].copy_from_slice(&self.group.0.to_le_bytes());
         bytes[48..56].copy_from_slice(&self.created_ms.to_le_bytes());
         bytes[56..64].copy_from_slice(&self.compacted_to.0.to_le_bytes());
-        let crc = crc_around(&bytes);
+        let crc = header_crc(&bytes);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
@@ -137,12 +137,12 @@ impl RaftFileHeader {
         if &bytes[..8] != MAGIC {
             return Err(FilesError::corrupt(path, 0, "it does not begin with CHRNRAFT"));
         }
-        if u32_at(bytes, 12) != crc_around(bytes) {
+        if u32_at(bytes, 12) != header_crc(bytes) {
             return Err(FilesError::corrupt(path, 0, "the header's checksum is wrong"));
         }
         let version = u16::from_le_bytes([bytes[8], bytes[9]]);
-        if version > COMPACTED {
-            return Err(FilesError::Version { path: path.into(), found: version, known: COMPACTED });
+        if version > VERSION_COMPACTED {
+            return Err(FilesError::Version { path: path.into(), found: version, known: VERSION_COMPACTED });
         }
         Ok(Self {
             version,
@@ -162,11 +162,11 @@ impl RaftRecord {
         let start = out.len();
         out.resize(start + RECORD_BYTES, 0);
         let (kind, index, term, offset, position) = match self {
-            Self::NonBatch(other) => {
-                let entry = &other.entry;
+            Self::NonBatch(non_batch) => {
+                let entry = &non_batch.entry;
                 assert!(entry.kind != EntryKind::Batch, "batches belong in the .log file");
                 out.extend_from_slice(&entry.data);
-                (entry.kind as u8, entry.index, entry.term, entry.base_offset, other.position)
+                (entry.kind as u8, entry.index, entry.term, entry.base_offset, non_batch.position)
             }
             Self::TermRun { run, position } => {
                 (TERM_RUN, run.first_index, run.term, run.first_offset, *position)
@@ -193,7 +193,7 @@ impl RaftRecord {
     /// Returns the Raft index to which the record refers.
     pub(super) fn index(&self) -> RaftIndex {
         match self {
-            Self::NonBatch(other) => other.entry.index,
+            Self::NonBatch(non_batch) => non_batch.entry.index,
             Self::TermRun { run, .. } => run.first_index,
             Self::Seal(seal) => seal.last_index,
         }
@@ -205,8 +205,9 @@ impl RaftRecord {
         if bytes.len() < RECORD_BYTES {
             return None;
         }
-        let whole = RECORD_BYTES.checked_add(usize::try_from(u32_at(bytes, 4)).ok()?)?;
-        if bytes.len() < whole || crc32c::crc32c_append(seed, &bytes[4..whole]) != u32_at(bytes, 0) {
+        let record_len = RECORD_BYTES.checked_add(usize::try_from(u32_at(bytes, 4)).ok()?)?;
+        if bytes.len() < record_len || crc32c::crc32c_append(seed, &bytes[4..record_len]) != u32_at(bytes, 0)
+        {
             return None;
         }
         let index = RaftIndex(u64_at(bytes, 16));
@@ -217,7 +218,7 @@ impl RaftRecord {
             TERM_RUN => {
                 Self::TermRun { run: TermRun { first_index: index, term, first_offset: offset }, position }
             }
-            SEAL if whole == RECORD_BYTES + 20 => Self::Seal(Seal {
+            SEAL if record_len == RECORD_BYTES + 20 => Self::Seal(Seal {
                 last_index: index,
                 last_term: term,
                 next_offset: offset,
@@ -229,12 +230,12 @@ impl RaftRecord {
             number => {
                 let kind = EntryKind::from_u8(number).filter(|kind| *kind != EntryKind::Batch)?;
                 // Copied: a slice would keep the whole file in memory for one small entry.
-                let data = Bytes::copy_from_slice(&bytes[RECORD_BYTES..whole]);
+                let data = Bytes::copy_from_slice(&bytes[RECORD_BYTES..record_len]);
                 let entry = LogEntry { index, term, kind, base_offset: offset, data };
                 Self::NonBatch(NonBatchEntry { entry, position })
             }
         };
-        Some((record, whole))
+        Some((record, record_len))
     }
 }
 
@@ -247,12 +248,12 @@ pub(super) struct RaftFile {
 }
 
 impl RaftFile {
-    /// Reads records until one is invalid or `wanted` rejects it. The caller truncates the file at that
+    /// Reads records until one is invalid or `should_keep` rejects it. The caller truncates the file at that
     /// record to match the checkpoint, and must check that no expected record is missing.
     pub(super) fn decode(
         path: &Path,
         file: Vec<u8>,
-        wanted: impl Fn(&RaftRecord) -> bool,
+        should_keep: impl Fn(&RaftRecord) -> bool,
     ) -> Result<Self, FilesError> {
         let header = RaftFileHeader::decode(path, &file)?;
         let seed = header.seed();
@@ -260,18 +261,18 @@ impl RaftFile {
         let mut valid_bytes = HEADER_BYTES as u64;
         let mut records = Vec::new();
         while let Some((record, bytes)) = RaftRecord::decode(seed, &rest) {
-            if !wanted(&record) {
+            if !should_keep(&record) {
                 break;
             }
             records.push(record);
             valid_bytes += bytes as u64;
             rest = rest.slice(bytes..);
         }
-        Ok(Self { header, records, valid_bytes: valid_bytes })
+        Ok(Self { header, records, valid_bytes })
     }
 }
 
-fn crc_around(header: &[u8; HEADER_BYTES]) -> u32 {
+fn header_crc(header: &[u8; HEADER_BYTES]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..])
 }
 

@@ -17,8 +17,8 @@ use super::cache::FileCache;
 use super::error::FilesError;
 use super::index::{IndexEntry, IndexReader};
 use super::jobs::{FileJob, Work};
-use super::names::{Part, SegmentFiles};
-use super::raft_log_file::{COMPACTED, NonBatchEntry, TermRun};
+use super::names::{SegmentFileKind, SegmentFiles};
+use super::raft_log_file::{NonBatchEntry, TermRun, VERSION_COMPACTED};
 use super::segment::{NO_TIMESTAMP, Segment, SegmentSummary};
 use super::view::LogView;
 use super::walk::EntryWalk;
@@ -54,7 +54,7 @@ pub(super) struct SegmentView {
     pub(super) cache: Arc<FileCache>,
     pub(super) files: Arc<SegmentFiles>,
     pub(super) summary: SegmentSummary,
-    pub(super) active: bool,
+    pub(super) is_active: bool,
     pub(super) non_batch_entries: Arc<Vec<NonBatchEntry>>,
     terms: Arc<Vec<TermRun>>,
 }
@@ -86,12 +86,12 @@ impl SegmentView {
     fn has_wrong_base_offset(&self, log: &mut LogView, cursor: Cursor, info: &BatchInfo) -> bool {
         let end = cursor.position + info.size_bytes as u64;
         info.base_offset > cursor.offset
-            && (self.summary.header.version < COMPACTED
+            && (self.summary.header.version < VERSION_COMPACTED
                 || !log.has_valid_continuation(end, info.next_offset(), self.summary.next_offset))
     }
 
     /// Verifies the batch at the cursor, including the fields that its checksum does not cover.
-    pub(super) fn check(
+    pub(super) fn verify_batch(
         &self,
         log: &mut LogView,
         cursor: Cursor,
@@ -110,33 +110,33 @@ impl SegmentView {
             .corrupt(cursor.position, format!("the batch's {field} differs from the one that was written")))
     }
 
-    pub(super) fn log(&self, disk: &dyn Disk) -> Result<LogView, FilesError> {
-        let path = self.files.path(Part::Log);
+    pub(super) fn open_log_view(&self, disk: &dyn Disk) -> Result<LogView, FilesError> {
+        let path = self.files.path(SegmentFileKind::Log);
         let bytes = self.summary.log_bytes;
         let map = self
             .cache
-            .map(disk, &self.files, bytes, self.active)
+            .map(disk, &self.files, bytes, self.is_active)
             .map_err(|error| self.read_error(&path, error))?;
         Ok(LogView::new(map, path, bytes))
     }
 
-    /// Returns where to start scanning: the last index entry that satisfies `before`, or else the start of
+    /// Returns where to start scanning: the last index entry that satisfies `is_before_target`, or else the start of
     /// the file.
     pub(super) fn seek(
         &self,
         disk: &dyn Disk,
-        before: impl Fn(&IndexEntry) -> bool,
+        is_before_target: impl Fn(&IndexEntry) -> bool,
     ) -> Result<Cursor, FilesError> {
-        let head = &self.summary.header;
-        let start = Cursor { position: 0, index: head.first_index, offset: head.base_offset };
+        let header = &self.summary.header;
+        let start = Cursor { position: 0, index: header.first_index, offset: header.base_offset };
         if self.summary.index_count == 0 {
             return Ok(start);
         }
-        let path = self.files.path(Part::Index);
+        let path = self.files.path(SegmentFileKind::Index);
         let read = || {
-            let file = self.cache.reader(disk, &self.files, Part::Index)?;
+            let file = self.cache.reader(disk, &self.files, SegmentFileKind::Index)?;
             match IndexReader::new(file, self.summary.index_origin(), self.summary.index_count)? {
-                Some(reader) => Ok(reader.last_where(before)?.1),
+                Some(reader) => Ok(reader.last_where(is_before_target)?.1),
                 None => Ok(None),
             }
         };
@@ -158,9 +158,9 @@ impl SegmentView {
         max_bytes: usize,
         min_one_batch: bool,
     ) -> Result<ReadBatches, FilesError> {
-        let mut log = self.log(disk)?;
+        let mut log = self.open_log_view(disk)?;
         let cursor = self.seek(disk, |entry| entry.offset <= from)?;
-        let open = || self.cache.reader(disk, &self.files, Part::Log);
+        let open = || self.cache.reader(disk, &self.files, SegmentFileKind::Log);
         let bytes = max_bytes.min(READ_BYTES_MAX);
         log.load(open, self.files.id, &self.cache.buffers, cursor.position, bytes);
         self.read_at(log, cursor, from..up_to, max_bytes, min_one_batch)
@@ -190,13 +190,14 @@ impl SegmentView {
             };
             let end = cursor.position + info.size_bytes as u64;
             let gap = info.base_offset.0 - cursor.offset.0;
-            let misplaced = self.has_wrong_base_offset(&mut log, cursor, &info);
-            let batch_end = if misplaced { info.next_offset().plus(-gap) } else { info.next_offset() };
+            let is_base_offset_wrong = self.has_wrong_base_offset(&mut log, cursor, &info);
+            let batch_end =
+                if is_base_offset_wrong { info.next_offset().plus(-gap) } else { info.next_offset() };
             if batch_end > from {
                 if batch_end > up_to {
                     // A corrupt offset delta must not look like the end of the records.
                     if start.is_none() {
-                        self.check(&mut log, cursor, &info)?;
+                        self.verify_batch(&mut log, cursor, &info)?;
                     }
                     break;
                 }
@@ -212,7 +213,7 @@ impl SegmentView {
                 if !fits && !is_min_one_batch {
                     break;
                 }
-                match self.check(&mut log, cursor, &info) {
+                match self.verify_batch(&mut log, cursor, &info) {
                     Ok(()) => {}
                     Err(FilesError::Damaged { .. } | FilesError::Read { .. }) if !is_first => break,
                     Err(error) => return Err(error),
@@ -223,7 +224,7 @@ impl SegmentView {
             cursor.offset = batch_end;
         }
         let data = log.slice(start.unwrap_or(cursor.position)..cursor.position);
-        if cursor.position == log.end() && !self.active {
+        if cursor.position == log.end() && !self.is_active {
             next_offset = next_offset.max(self.summary.next_offset);
         }
         let left_bytes = log.end() - cursor.position;
@@ -266,7 +267,7 @@ impl SegmentView {
         if self.summary.max_timestamp < timestamp || self.summary.max_timestamp == NO_TIMESTAMP {
             return Ok(None);
         }
-        let mut log = self.log(disk)?;
+        let mut log = self.open_log_view(disk)?;
         let mut cursor = self.seek(disk, |entry| entry.max_timestamp_before < timestamp)?;
         while cursor.position < log.end() {
             let info = log.header(cursor.position, cursor.offset)?;
@@ -327,7 +328,7 @@ impl PartitionLog {
         if from < self.start.base_offset || from >= up_to_exclusive.min(self.written().next_offset) {
             return None;
         }
-        let (view, up_to) = (self.view(self.segment_number(from))?, up_to_exclusive);
+        let (view, up_to) = (self.segment_view(self.segment_number(from))?, up_to_exclusive);
         Some(FileJob(Work::Read { view, from, up_to, max_bytes, min_one_batch, hides_empty }))
     }
 
@@ -363,7 +364,7 @@ impl PartitionLog {
             return None;
         }
         let number = self.segments.partition_point(|segment| segment.summary.last_index < from_index);
-        let view = self.view(number)?;
+        let view = self.segment_view(number)?;
         Some(FileJob(Work::Entries { view, from: from_index, max_bytes }))
     }
 
@@ -376,13 +377,14 @@ impl PartitionLog {
         from: KafkaOffset,
         up_to_exclusive: KafkaOffset,
     ) -> Option<FileJob> {
-        let fits = |segment: &Segment| {
+        let may_contain_match = |segment: &Segment| {
             segment.summary.max_timestamp >= timestamp && segment.summary.next_offset > from
         };
-        let numbers = (0..self.segments.len()).filter(|number| fits(&self.segments[*number]));
+        let numbers = (0..self.segments.len()).filter(|number| may_contain_match(&self.segments[*number]));
         // Two segments suffice. In the first, the only matching records may be below `from`. In the second,
         // every record is above `from`.
-        let views: Vec<SegmentView> = numbers.take(2).filter_map(|number| self.view(number)).collect();
+        let views: Vec<SegmentView> =
+            numbers.take(2).filter_map(|number| self.segment_view(number)).collect();
         if views.is_empty() {
             return None;
         }
@@ -390,13 +392,13 @@ impl PartitionLog {
         Some(FileJob(Work::FindTime { views, timestamp, from, up_to }))
     }
 
-    pub(super) fn view(&self, number: usize) -> Option<SegmentView> {
+    pub(super) fn segment_view(&self, number: usize) -> Option<SegmentView> {
         let segment = self.segments.get(number)?;
         Some(SegmentView {
             cache: Arc::clone(&self.store.cache),
             files: Arc::clone(&segment.files),
             summary: segment.summary,
-            active: number + 1 == self.segments.len(),
+            is_active: number + 1 == self.segments.len(),
             non_batch_entries: Arc::clone(&segment.non_batch_entries),
             terms: Arc::clone(&segment.terms),
         })

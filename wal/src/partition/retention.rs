@@ -33,7 +33,7 @@ impl PartitionLog {
         wall_ms: i64,
         high_watermark: KafkaOffset,
     ) -> Option<KafkaOffset> {
-        self.expired_end(retention_bytes, high_watermark, |summary| {
+        self.expired_end_offset(retention_bytes, high_watermark, |summary| {
             retention_ms >= 0 && wall_ms.saturating_sub(summary.retention_timestamp()) > retention_ms
         })
     }
@@ -48,7 +48,7 @@ impl PartitionLog {
         wall_ms: i64,
         tiered_end: KafkaOffset,
     ) -> Option<KafkaOffset> {
-        self.expired_end(retention_bytes, tiered_end, |summary| {
+        self.expired_end_offset(retention_bytes, tiered_end, |summary| {
             let since_ms = Some(summary.retention_timestamp())
                 .filter(|timestamp| *timestamp <= wall_ms)
                 .unwrap_or(summary.appended_ms);
@@ -56,27 +56,27 @@ impl PartitionLog {
         })
     }
 
-    fn expired_end(
+    fn expired_end_offset(
         &self,
         retention_bytes: i64,
         high_watermark: KafkaOffset,
         is_too_old: impl Fn(&SegmentSummary) -> bool,
     ) -> Option<KafkaOffset> {
-        let mut excess = match u64::try_from(retention_bytes) {
-            Ok(retained) => self.bytes().saturating_sub(retained),
+        let mut excess_bytes = match u64::try_from(retention_bytes) {
+            Ok(limit_bytes) => self.bytes().saturating_sub(limit_bytes),
             Err(_) => 0,
         };
         let mut candidate = None;
         for segment in &self.segments {
             let summary = &segment.summary;
-            let exceeds_retention_bytes = summary.log_bytes <= excess;
+            let exceeds_retention_bytes = summary.log_bytes <= excess_bytes;
             if summary.log_bytes == 0
                 || summary.next_offset > high_watermark
                 || !(is_too_old(summary) || exceeds_retention_bytes)
             {
                 break;
             }
-            excess = excess.saturating_sub(summary.log_bytes);
+            excess_bytes = excess_bytes.saturating_sub(summary.log_bytes);
             candidate = Some(summary.next_offset);
         }
         candidate.filter(|candidate| *candidate > self.start.offset)
@@ -110,15 +110,21 @@ impl PartitionLog {
     /// ORDER: only entries at or below `durable.index` may be dropped. A segment that was rolled after the
     /// call to [`Self::drop_point`] may be below the log start offset, yet hold entries above
     /// `durable.index`. If it were dropped, startup would find those entries missing.
-    pub fn drop_below(&mut self, durable: LogStart, now_ms: u64, delete_delay_ms: u64) -> Option<FileJob> {
+    pub fn drop_below(
+        &mut self,
+        durable_start: LogStart,
+        now_ms: u64,
+        delete_delay_ms: u64,
+    ) -> Option<FileJob> {
         if self.is_busy() {
             return None;
         }
-        let dropped = self.segments.iter().take_while(|segment| segment.summary.last_index <= durable.index);
+        let dropped =
+            self.segments.iter().take_while(|segment| segment.summary.last_index <= durable_start.index);
         let count = dropped.count().min(self.segments.len().saturating_sub(1));
         let summary = &self.segments[count.checked_sub(1)?].summary;
         let base_offset = self.segments[count].files.base_offset;
-        let (index, term, offset) = (summary.last_index, summary.last_term, durable.offset);
+        let (index, term, offset) = (summary.last_index, summary.last_term, durable_start.offset);
         let start = LogStart { index, term, offset, base_offset };
         let snapshots = self.snapshots.range(..start.base_offset).copied().collect();
         Some(self.drop_job(start, count, snapshots, now_ms + delete_delay_ms))
@@ -138,11 +144,11 @@ impl PartitionLog {
     /// Returns a job that unlinks dropped files whose delay has expired, or `None` if none is due. The job
     /// may run concurrently with any other.
     pub fn tick(&mut self, now_ms: u64) -> Option<FileJob> {
-        let (due_ms, _) = self.unlinks.front()?;
+        let (due_ms, _) = self.pending_unlinks.front()?;
         if *due_ms > now_ms {
             return None;
         }
-        self.unlinks.pop_front().map(|(_, paths)| FileJob(Work::Unlink(paths)))
+        self.pending_unlinks.pop_front().map(|(_, paths)| FileJob(Work::Unlink(paths)))
     }
 
     fn droppable_count(&self, log_start: KafkaOffset) -> usize {
@@ -161,8 +167,8 @@ impl PartitionLog {
             self.segments.iter().take(count).map(|segment| Arc::clone(&segment.files)).collect();
         let paths: Vec<PathBuf> = snapshots.iter().map(|offset| snapshot_path(&self.dir, *offset)).collect();
         let job = DropJob { cache: Arc::clone(&self.store.cache), segments, snapshots: paths };
-        let renamed = job.renamed();
-        self.pending = Some(Pending::Drop { start, count, renamed, unlink_at_ms, snapshots });
+        let renamed = job.renamed_paths();
+        self.pending_job = Some(Pending::Drop { start, count, renamed, unlink_at_ms, snapshots });
         FileJob(Work::Drop(job))
     }
 
@@ -172,12 +178,12 @@ impl PartitionLog {
         }
         for offset in snapshots {
             self.snapshots.remove(offset);
-            self.durable_snapshot_offset.take_if(|kept| kept == offset);
+            self.durable_snapshot_offset.take_if(|durable_offset| durable_offset == offset);
             let path = snapshot_path(&self.dir, *offset);
             self.dirty.snapshots.retain(|dirty| *dirty != path);
         }
         self.start = start;
-        self.dirty.epochs = true;
+        self.dirty.has_epoch_changes = true;
         if self.segments.is_empty() {
             self.allocated_to = 0;
             self.direct_writes = PendingDirectBatches::default();

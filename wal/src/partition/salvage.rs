@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use super::compact::finish_replacements;
 use super::error::FilesError;
 use super::jobs::unlink_all;
-use super::names::{METADATA_FILE, Part, file_name};
-use super::open::Listing;
-use super::open_segment::{Opener, split_records};
+use super::names::{METADATA_FILE, SegmentFileKind, file_name};
+use super::open::DirectoryListing;
+use super::open_segment::{SegmentOpener, split_records};
 use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile, RaftRecord};
 use super::scan::Scan;
 use super::segment::SegmentSummary;
@@ -82,15 +82,15 @@ impl PartitionLog {
             salvaged.damage =
                 Some(format!("{} is missing or corrupt", log.dir.join(METADATA_FILE).display()));
         }
-        let listing = Listing::read(disk, &log.dir)?;
+        let listing = DirectoryListing::read(disk, &log.dir)?;
         let last = match to {
             SalvageTo::Checkpoint(point) => point.segment_base,
-            SalvageTo::End => listing.bases.last().copied().unwrap_or_default(),
+            SalvageTo::End => listing.base_offsets.last().copied().unwrap_or_default(),
         };
         let (bases, _) = listing.split(last, start.base_offset);
-        let mut walk = Walk { disk, log: &log, to, salvaged: salvaged, previous_summary: None };
+        let mut walk = SalvageWalk { disk, log: &log, target: to, salvaged, previous_summary: None };
         for base in bases {
-            if !walk.segment(base)? {
+            if !walk.verify_segment(base)? {
                 break;
             }
         }
@@ -119,10 +119,10 @@ impl PartitionLog {
         }
         // The index of the last segment may count entries that are lost. Startup rebuilds it.
         let last = salvaged.segments.last().filter(|_| salvaged.damage.is_some());
-        let index = last.map(|(base, _)| dir.join(file_name(*base, Part::Index.extension())));
+        let index = last.map(|(base, _)| dir.join(file_name(*base, SegmentFileKind::Index.extension())));
         unlink_all(disk, index, Reason::NoRecords)?;
         for (base, _) in &salvaged.segments {
-            for part in [Part::Log, Part::Raft] {
+            for part in [SegmentFileKind::Log, SegmentFileKind::Raft] {
                 let path = dir.join(file_name(*base, part.extension()));
                 let sync = disk.open(&path, OpenMode::ReadWrite).and_then(|file| file.fdatasync());
                 sync.map_err(|error| FilesError::write(&path, "fdatasync", error))?;
@@ -144,10 +144,10 @@ impl PartitionLog {
         let log = Self::new(store, identity.clone(), salvaged.start, FileLimits::default());
         let (mut entries, last) = (Vec::new(), salvaged.end.unwrap_or_default().index);
         for (base, _) in &salvaged.segments {
-            let opener = Opener { disk, log: &log, base: *base };
+            let opener = SegmentOpener { disk, log: &log, base: *base };
             let (non_batch_entries, _) =
-                split_records(&opener.raft_file(&opener.files(), |record| record.index() <= last)?);
-            entries.extend(non_batch_entries.into_iter().map(|other| other.entry));
+                split_records(&opener.read_raft_file(&opener.files(), |record| record.index() <= last)?);
+            entries.extend(non_batch_entries.into_iter().map(|non_batch| non_batch.entry));
         }
         Ok(entries)
     }
@@ -165,7 +165,7 @@ impl PartitionLog {
     ) -> Result<(), FilesError> {
         let log = Self::new(store, identity.clone(), salvaged.start, FileLimits::default());
         for (base, bytes) in salvaged.segments.iter().filter(|(_, bytes)| *bytes > 0) {
-            let opener = Opener { disk, log: &log, base: *base };
+            let opener = SegmentOpener { disk, log: &log, base: *base };
             let mut view = opener.view(&opener.files(), *bytes)?;
             let (mut position, mut next) = (0, *base);
             while position < *bytes {
@@ -196,38 +196,38 @@ fn lacks_metadata(disk: &dyn Disk, log: &PartitionLog) -> Result<bool, FilesErro
 }
 
 /// The walk over the segments, oldest first.
-struct Walk<'a> {
+struct SalvageWalk<'a> {
     disk: &'a dyn Disk,
     log: &'a PartitionLog,
-    to: SalvageTo,
+    target: SalvageTo,
     salvaged: Salvaged,
     /// The summary of the last segment that survives.
     previous_summary: Option<SegmentSummary>,
 }
 
-impl Walk<'_> {
+impl SalvageWalk<'_> {
     /// Verifies one segment. Returns whether to continue with the next one.
-    fn segment(&mut self, base: KafkaOffset) -> Result<bool, FilesError> {
-        let opener = Opener { disk: self.disk, log: self.log, base };
+    fn verify_segment(&mut self, base: KafkaOffset) -> Result<bool, FilesError> {
+        let opener = SegmentOpener { disk: self.disk, log: self.log, base };
         let files = opener.files();
-        let active = self.contains_target(base);
-        let wanted = |record: &RaftRecord| match self.to {
-            SalvageTo::Checkpoint(point) if active => {
+        let is_active = self.contains_target(base);
+        let should_keep = |record: &RaftRecord| match self.target {
+            SalvageTo::Checkpoint(point) if is_active => {
                 record.index() <= point.index && !matches!(record, RaftRecord::Seal(_))
             }
             _ => true,
         };
-        let file = match opener.raft_file(&files, wanted) {
+        let file = match opener.read_raft_file(&files, should_keep) {
             Ok(file) => file,
             Err(error) => return self.stop_at_corruption(error, None),
         };
-        if let Some(error) = self.does_not_follow(&file, &files.path(Part::Raft)) {
+        if let Some(error) = self.continuity_error(&file, &files.path(SegmentFileKind::Raft)) {
             return self.stop_at_corruption(error, None);
         }
         if self.previous_summary.is_none() {
-            self.begin_at(&file);
+            self.set_log_start(&file);
         }
-        let path = files.path(Part::Log);
+        let path = files.path(SegmentFileKind::Log);
         let actual_bytes = match self.disk.file_len(&path) {
             Ok(actual_bytes) => actual_bytes,
             Err(error) => {
@@ -241,8 +241,8 @@ impl Walk<'_> {
             Some(RaftRecord::Seal(seal)) => Some(*seal),
             _ => None,
         };
-        let expected_bytes = match self.to {
-            SalvageTo::Checkpoint(point) if active => point.position,
+        let expected_bytes = match self.target {
+            SalvageTo::Checkpoint(point) if is_active => point.position,
             _ => seal.map_or(actual_bytes, |seal| seal.log_bytes),
         };
         let (non_batch_entries, terms) = split_records(&file);
@@ -253,19 +253,20 @@ impl Walk<'_> {
             non_batch_entries: &non_batch_entries,
             index_interval_bytes: u32::MAX,
             expected_terms: Some(&terms),
-            index: Vec::new(),
+            encoded_index: Vec::new(),
             // The previous segment may have ended with an empty entry.
             is_after_empty: true,
         };
-        let walked = scan.run();
+        let scan_result = scan.run();
         let mut summary = scan.summary;
         summary.raft_bytes = file.valid_bytes;
-        if let Err(error) = walked {
-            let kept = match self.has_all_raft_records(&file, &files.path(Part::Raft), active)? {
-                true => Some(summary),
-                false => self.up_to_last_record(base, &file)?,
-            };
-            return self.stop_at_corruption(error, kept.map(|summary| (base, summary)));
+        if let Err(error) = scan_result {
+            let valid_prefix =
+                match self.has_all_raft_records(&file, &files.path(SegmentFileKind::Raft), is_active)? {
+                    true => Some(summary),
+                    false => self.summary_up_to_last_record(base, &file)?,
+                };
+            return self.stop_at_corruption(error, valid_prefix.map(|summary| (base, summary)));
         }
         if actual_bytes < expected_bytes {
             let error = FilesError::corrupt(
@@ -275,16 +276,21 @@ impl Walk<'_> {
             );
             return self.stop_at_corruption(error, Some((base, summary)));
         }
-        self.check_end(base, summary, seal.map(|seal| (seal.last_index, seal.next_offset)), &file, active)
+        self.check_end(base, summary, seal.map(|seal| (seal.last_index, seal.next_offset)), &file, is_active)
     }
 
     fn raft_path(&self, base: KafkaOffset) -> PathBuf {
-        self.log.dir.join(file_name(base, Part::Raft.extension()))
+        self.log.dir.join(file_name(base, SegmentFileKind::Raft.extension()))
     }
 
     /// Returns whether the `.raft` file is certain to hold all its records. This matters because each
     /// non-batch entry takes a Raft index, and so shifts the indexes of the batches after it.
-    fn has_all_raft_records(&self, file: &RaftFile, path: &Path, active: bool) -> Result<bool, FilesError> {
+    fn has_all_raft_records(
+        &self,
+        file: &RaftFile,
+        path: &Path,
+        is_active: bool,
+    ) -> Result<bool, FilesError> {
         if matches!(file.records.last(), Some(RaftRecord::Seal(_))) {
             return Ok(true);
         }
@@ -292,11 +298,11 @@ impl Walk<'_> {
         let bytes = bytes.map_err(|error| FilesError::read(path, error))?;
         let len = bytes.len() as u64;
         let all = RaftFile::decode(path, bytes, |_| true)?;
-        Ok(all.valid_bytes == len || (active && all.valid_bytes > file.valid_bytes))
+        Ok(all.valid_bytes == len || (is_active && all.valid_bytes > file.valid_bytes))
     }
 
     fn contains_target(&self, base: KafkaOffset) -> bool {
-        matches!(self.to, SalvageTo::Checkpoint(point) if point.segment_base == base)
+        matches!(self.target, SalvageTo::Checkpoint(point) if point.segment_base == base)
     }
 
     /// Checks that the scan ended at the position that the seal or the checkpoint records. If non-batch
@@ -308,15 +314,15 @@ impl Walk<'_> {
         summary: SegmentSummary,
         seal: Option<(RaftIndex, KafkaOffset)>,
         file: &RaftFile,
-        active: bool,
+        is_active: bool,
     ) -> Result<bool, FilesError> {
-        let ends = match self.to {
-            SalvageTo::Checkpoint(point) if active => Some((point.index, point.next_offset)),
+        let expected_end = match self.target {
+            SalvageTo::Checkpoint(point) if is_active => Some((point.index, point.next_offset)),
             _ => seal,
         };
-        match ends {
-            Some(ends) if ends == (summary.last_index, summary.next_offset) => {
-                self.keep(base, summary);
+        match expected_end {
+            Some(expected_end) if expected_end == (summary.last_index, summary.next_offset) => {
+                self.keep_segment(base, summary);
                 Ok(true)
             }
             Some((index, offset)) => {
@@ -328,44 +334,45 @@ impl Walk<'_> {
                 );
                 let error = FilesError::corrupt(&path, file.valid_bytes, what);
                 // An older copy of the newest segment has every batch, and lacks only later elections.
-                let has_all_batches = active
+                let has_all_batches = is_active
                     && summary.next_offset == offset
-                    && self.has_all_raft_records(file, &path, active)?;
-                let kept = if has_all_batches { Some(summary) } else { self.up_to_last_record(base, file)? };
-                self.stop_at_corruption(error, kept.map(|summary| (base, summary)))
+                    && self.has_all_raft_records(file, &path, is_active)?;
+                let valid_prefix =
+                    if has_all_batches { Some(summary) } else { self.summary_up_to_last_record(base, file)? };
+                self.stop_at_corruption(error, valid_prefix.map(|summary| (base, summary)))
             }
             // The newest segment has no seal and there is no checkpoint, so accept the end that the scan
             // found.
-            None if self.to == SalvageTo::End
-                && self.has_all_raft_records(file, &self.raft_path(base), active)? =>
+            None if self.target == SalvageTo::End
+                && self.has_all_raft_records(file, &self.raft_path(base), is_active)? =>
             {
-                self.keep(base, summary);
+                self.keep_segment(base, summary);
                 Ok(true)
             }
             None => {
                 let path = self.raft_path(base);
                 let error =
                     FilesError::corrupt(&path, file.valid_bytes, "the seal is missing or does not verify");
-                let kept = self.up_to_last_record(base, file)?;
-                self.stop_at_corruption(error, kept.map(|summary| (base, summary)))
+                let valid_prefix = self.summary_up_to_last_record(base, file)?;
+                self.stop_at_corruption(error, valid_prefix.map(|summary| (base, summary)))
             }
         }
     }
 
     /// Returns the segment up to the last valid record of its `.raft` file. All Raft indexes before that
     /// record are known.
-    fn up_to_last_record(
+    fn summary_up_to_last_record(
         &self,
         base: KafkaOffset,
         file: &RaftFile,
     ) -> Result<Option<SegmentSummary>, FilesError> {
         let position = file.records.iter().rev().find_map(|record| match record {
-            RaftRecord::NonBatch(other) => Some(other.position),
+            RaftRecord::NonBatch(non_batch) => Some(non_batch.position),
             RaftRecord::TermRun { position, .. } => Some(*position),
             RaftRecord::Seal(_) => None,
         });
         let Some(position) = position.filter(|position| *position > 0) else { return Ok(None) };
-        let opener = Opener { disk: self.disk, log: self.log, base };
+        let opener = SegmentOpener { disk: self.disk, log: self.log, base };
         let (non_batch_entries, terms) = split_records(file);
         let view = opener.view(&opener.files(), position)?;
         let mut scan = Scan {
@@ -374,7 +381,7 @@ impl Walk<'_> {
             non_batch_entries: &non_batch_entries,
             index_interval_bytes: u32::MAX,
             expected_terms: Some(&terms),
-            index: Vec::new(),
+            encoded_index: Vec::new(),
             is_after_empty: true,
         };
         // The corruption that stops the scan has already been reported.
@@ -382,46 +389,46 @@ impl Walk<'_> {
         Ok(Some(scan.summary))
     }
 
-    fn does_not_follow(&self, file: &RaftFile, path: &Path) -> Option<FilesError> {
-        let head = &file.header;
+    fn continuity_error(&self, file: &RaftFile, path: &Path) -> Option<FilesError> {
+        let header = &file.header;
         let follows = match &self.previous_summary {
             Some(end) => {
-                end.next_offset == head.base_offset
-                    && end.last_index.next() == head.first_index
-                    && end.last_term == head.previous_term
+                end.next_offset == header.base_offset
+                    && end.last_index.next() == header.first_index
+                    && end.last_term == header.previous_term
             }
             None => true,
         };
         (!follows).then(|| {
-            let what = format!("a segment before offset {} is missing", head.base_offset);
+            let what = format!("a segment before offset {} is missing", header.base_offset);
             FilesError::corrupt(path, 0, what)
         })
     }
 
     /// Starts the partition log at the first readable segment. Any earlier data is lost.
-    fn begin_at(&mut self, file: &RaftFile) {
-        let head = &file.header;
-        if head.first_index > self.log.start.index.next() {
+    fn set_log_start(&mut self, file: &RaftFile) {
+        let header = &file.header;
+        if header.first_index > self.log.start.index.next() {
             let what = format!(
                 "{}: the files before offset {} are missing or corrupt",
                 self.log.dir.display(),
-                head.base_offset
+                header.base_offset
             );
             self.salvaged.damage.get_or_insert(what);
-            let offset = self.log.start.offset.max(head.base_offset);
-            let index = RaftIndex(head.first_index.0 - 1);
+            let offset = self.log.start.offset.max(header.base_offset);
+            let index = RaftIndex(header.first_index.0 - 1);
             self.salvaged.start =
-                LogStart { index, term: head.previous_term, offset, base_offset: head.base_offset };
+                LogStart { index, term: header.previous_term, offset, base_offset: header.base_offset };
         }
     }
 
-    /// Records a corruption that ends the valid prefix. `kept` is the valid part of the current segment, if
+    /// Records a corruption that ends the valid prefix. `valid_prefix` is the valid part of the current segment, if
     /// any. If no valid data precedes the corruption, returns true, so that the walk continues with the next
     /// segment.
     fn stop_at_corruption(
         &mut self,
         error: FilesError,
-        kept: Option<(KafkaOffset, SegmentSummary)>,
+        valid_prefix: Option<(KafkaOffset, SegmentSummary)>,
     ) -> Result<bool, FilesError> {
         if !error.is_corruption() {
             return Err(error);
@@ -433,36 +440,36 @@ impl Walk<'_> {
             other => other.to_string(),
         };
         self.salvaged.damage.get_or_insert(what);
-        if let Some((base, summary)) = kept.filter(|(_, summary)| summary.log_bytes > 0) {
-            self.keep(base, summary);
+        if let Some((base, summary)) = valid_prefix.filter(|(_, summary)| summary.log_bytes > 0) {
+            self.keep_segment(base, summary);
         }
-        let nothing_yet = self.previous_summary.is_none();
-        if nothing_yet {
+        let is_prefix_empty = self.previous_summary.is_none();
+        if is_prefix_empty {
             self.salvaged.start = self.log.start;
         }
-        Ok(nothing_yet)
+        Ok(is_prefix_empty)
     }
 
-    fn keep(&mut self, base: KafkaOffset, summary: SegmentSummary) {
+    fn keep_segment(&mut self, base: KafkaOffset, summary: SegmentSummary) {
         self.salvaged.segments.push((base, summary.log_bytes));
         self.previous_summary = Some(summary);
     }
 
     fn finish(self) -> Result<Salvaged, FilesError> {
-        let mut found = self.salvaged;
-        found.end = self.previous_summary.map(|summary| FlushPoint {
+        let mut salvaged = self.salvaged;
+        salvaged.end = self.previous_summary.map(|summary| FlushPoint {
             index: summary.last_index,
             term: summary.last_term,
             next_offset: summary.next_offset,
             segment_base: summary.header.base_offset,
             position: summary.log_bytes,
         });
-        if let SalvageTo::Checkpoint(point) = self.to
-            && found.end != Some(point)
+        if let SalvageTo::Checkpoint(point) = self.target
+            && salvaged.end != Some(point)
         {
             let path: PathBuf = self.log.dir.join(file_name(point.segment_base, "log"));
-            found.damage.get_or_insert(format!("{}: the file is missing", path.display()));
+            salvaged.damage.get_or_insert(format!("{}: the file is missing", path.display()));
         }
-        Ok(found)
+        Ok(salvaged)
     }
 }

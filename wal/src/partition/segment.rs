@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::index::IndexOrigin;
+use super::index::IndexBase;
 use super::names::SegmentFiles;
 use super::raft_log_file::{NonBatchEntry, RaftFileHeader, Seal, TermRun};
 use crate::types::{KafkaOffset, RaftIndex, Term};
@@ -86,8 +86,8 @@ impl SegmentSummary {
         }
     }
 
-    pub(super) fn index_origin(&self) -> IndexOrigin {
-        IndexOrigin::new(self.header.base_offset, self.header.first_index)
+    pub(super) fn index_origin(&self) -> IndexBase {
+        IndexBase::new(self.header.base_offset, self.header.first_index)
     }
 
     /// Returns the timestamp that time-based retention uses: the highest record timestamp, or the time of the

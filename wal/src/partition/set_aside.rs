@@ -13,10 +13,10 @@ use bytes::{Buf as _, BufMut as _};
 
 use super::delete::unused_stray_path;
 use super::error::FilesError;
-use super::headers::Headers;
+use super::headers::BatchHeaderScanner;
 use super::jobs::{FileJob, Work, move_directory};
 use super::names::{log_path, topic_id_in};
-use super::open::Listing;
+use super::open::DirectoryListing;
 use super::{FileStore, PartitionLog};
 use crate::disk::destroy::{self, Reason};
 use crate::disk::{Disk, OpenMode};
@@ -26,7 +26,7 @@ use crate::types::{KafkaOffset, PeerId, RaftGroupId};
 const SUFFIX: &str = ".replaced-stray";
 
 /// Begins a `.log` file whose first batches were freed. The position and offset of the next batch follow.
-const FREED: &[u8; 8] = b"freed-1\n";
+const FREED_PREFIX_MAGIC: &[u8; 8] = b"freed-1\n";
 
 /// The directory of a replaced replica.
 #[derive(Clone, Debug)]
@@ -56,12 +56,12 @@ impl SetAside {
         entries.iter().filter_map(|entry| Self::parse(store.data_dir.join(&entry.name))).collect()
     }
 
-    /// Returns a job that frees the records from `from` to `copied`, which the successor must have received from its
+    /// Returns a job that frees the records from `from` to `copied_end`, which the successor must have received from its
     /// leader. With `None`, the job removes the directory, unless it has records below `from`. Its result is
     /// `Unlinked`.
     #[must_use]
-    pub fn release(&self, from: KafkaOffset, copied: Option<KafkaOffset>) -> FileJob {
-        FileJob(Work::Release(ReleaseJob { dir: self.path.clone(), from, copied }))
+    pub fn release(&self, from: KafkaOffset, copied_end: Option<KafkaOffset>) -> FileJob {
+        FileJob(Work::Release(ReleaseJob { dir: self.path.clone(), from, copied_end }))
     }
 }
 
@@ -96,7 +96,7 @@ impl SetAsideJob {
             let id = topic_id_in(disk, &dir).unwrap_or_default();
             to = unused_stray_path(disk, &store.data_dir, &identity.directory_name(), &id)?;
         }
-        segments.iter().for_each(|segment| store.cache.forget(&segment.files));
+        segments.iter().for_each(|segment| store.cache.drop_segment(&segment.files));
         if is_foreign && !self.was_foreign { Ok(None) } else { move_directory(disk, &dir, to, None) }
     }
 }
@@ -104,17 +104,17 @@ impl SetAsideJob {
 pub(super) struct ReleaseJob {
     dir: PathBuf,
     from: KafkaOffset,
-    copied: Option<KafkaOffset>,
+    copied_end: Option<KafkaOffset>,
 }
 
 impl ReleaseJob {
     pub(super) fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
-        let failed = |error| FilesError::write(&self.dir, "removing", error);
-        if !disk.exists(&self.dir).map_err(failed)? {
+        let to_files_error = |error| FilesError::write(&self.dir, "removing", error);
+        if !disk.exists(&self.dir).map_err(to_files_error)? {
             return Ok(());
         }
-        let bases = Listing::read(disk, &self.dir)?.bases;
-        let Some(copied) = self.copied else {
+        let bases = DirectoryListing::read(disk, &self.dir)?.base_offsets;
+        let Some(copied_end) = self.copied_end else {
             if bases.first().is_some_and(|first| *first < self.from) {
                 tracing::warn!(path = %self.dir.display(),
                     "the files of a replaced replica are kept, because the other replicas lack the offsets below {}",
@@ -122,38 +122,42 @@ impl ReleaseJob {
                 );
                 return Ok(());
             }
-            return destroy::remove_directory(disk, &self.dir, Reason::Rebuilt).map(drop).map_err(failed);
+            return destroy::remove_directory(disk, &self.dir, Reason::Rebuilt)
+                .map(drop)
+                .map_err(to_files_error);
         };
-        let mut started = bases.range(self.from..).filter(|base| **base <= copied);
-        let Some(&last) = started.next_back() else { return Ok(()) };
-        for base in started {
-            destroy::remove_file(disk, &log_path(&self.dir, *base), Reason::Rebuilt).map_err(failed)?;
+        let mut copied_bases = bases.range(self.from..).filter(|base| **base <= copied_end);
+        let Some(&last) = copied_bases.next_back() else { return Ok(()) };
+        for base in copied_bases {
+            destroy::remove_file(disk, &log_path(&self.dir, *base), Reason::Rebuilt)
+                .map_err(to_files_error)?;
         }
-        match free_prefix(disk, &log_path(&self.dir, last), last, copied) {
+        match free_prefix(disk, &log_path(&self.dir, last), last, copied_end) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
-            freed => freed.map_err(failed),
+            freed => freed.map_err(to_files_error),
         }
     }
 }
 
-/// Frees the batches below `copied` within one segment, because the disk may not hold even that segment twice.
-fn free_prefix(disk: &dyn Disk, path: &Path, base: KafkaOffset, copied: KafkaOffset) -> io::Result<()> {
+/// Frees the batches below `copied_end` within one segment, because the disk may not hold even that segment twice.
+fn free_prefix(disk: &dyn Disk, path: &Path, base: KafkaOffset, copied_end: KafkaOffset) -> io::Result<()> {
     let block = BLOCK as u64;
     if disk.file_len(path).unwrap_or(0) <= block {
         return Ok(());
     }
     let (file, mut head) = (disk.open(path, OpenMode::ReadWrite)?, [0; 24]);
     file.read_exact_at(&mut head, 0)?;
-    let resumed = head.strip_prefix(FREED).map(|mut rest| (rest.get_u64(), KafkaOffset(rest.get_i64())));
-    let (mut end, mut next) = resumed.unwrap_or((0, base));
-    let mut headers = Headers::new(&*file, end.min(file.len()?), next)?;
-    while let Some((position, info)) = headers.next()?.filter(|(_, info)| info.next_offset() <= copied) {
+    let resume_point =
+        head.strip_prefix(FREED_PREFIX_MAGIC).map(|mut rest| (rest.get_u64(), KafkaOffset(rest.get_i64())));
+    let (mut end, mut next) = resume_point.unwrap_or((0, base));
+    let mut headers = BatchHeaderScanner::new(&*file, end.min(file.len()?), next)?;
+    while let Some((position, info)) = headers.next()?.filter(|(_, info)| info.next_offset() <= copied_end) {
         (end, next) = (position + info.size_bytes as u64, info.next_offset());
     }
     if end <= block {
         return Ok(());
     }
-    let mut head = FREED.to_vec();
+    let mut head = FREED_PREFIX_MAGIC.to_vec();
     head.put_u64(end);
     head.put_i64(next.0);
     // ORDER: the position is durable before the headers that lead to it are freed.

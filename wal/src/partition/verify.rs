@@ -9,7 +9,7 @@ use super::PartitionLog;
 use super::direct_read::LoadedRange;
 use super::error::FilesError;
 use super::jobs::{FileJob, Work};
-use super::names::{Part, REPLACING};
+use super::names::{SWAP_SUFFIX, SegmentFileKind};
 use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile};
 use super::read::{READ_BYTES_MAX, ReadBatches, SegmentView};
 use super::view::LogView;
@@ -21,7 +21,7 @@ impl PartitionLog {
     /// files. Its result is that of a read.
     #[must_use]
     pub fn verify(&self, from: KafkaOffset, max_bytes: usize) -> Option<FileJob> {
-        let view = self.view(self.segment_number(from)).filter(|view| view.summary.log_bytes > 0)?;
+        let view = self.segment_view(self.segment_number(from)).filter(|view| view.summary.log_bytes > 0)?;
         Some(FileJob(Work::Verify { view, from, max_bytes: max_bytes.min(READ_BYTES_MAX) }))
     }
 }
@@ -34,14 +34,14 @@ impl SegmentView {
         max_bytes: usize,
     ) -> Result<ReadBatches, FilesError> {
         let result = self.read_from_disk(disk, from, max_bytes).and_then(|read| {
-            if read.left_bytes == 0 && !self.active {
+            if read.left_bytes == 0 && !self.is_active {
                 self.verify_raft_file(disk)?;
             }
             Ok(read)
         });
         match self.files.is_dropped() {
             // The names may belong to the segment's replacement by now.
-            true => Err(FilesError::Gone { path: self.files.path(Part::Log) }),
+            true => Err(FilesError::Gone { path: self.files.path(SegmentFileKind::Log) }),
             false => result,
         }
     }
@@ -52,10 +52,10 @@ impl SegmentView {
         from: KafkaOffset,
         max_bytes: usize,
     ) -> Result<ReadBatches, FilesError> {
-        let path = self.files.path(Part::Log);
-        let failed = |error| self.read_error(&path, error);
-        let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
-        let len = file.len().map_err(failed)?;
+        let path = self.files.path(SegmentFileKind::Log);
+        let to_files_error = |error| self.read_error(&path, error);
+        let file = disk.open(&path, OpenMode::Read).map_err(to_files_error)?;
+        let len = file.len().map_err(to_files_error)?;
         if len < self.summary.log_bytes {
             return Err(FilesError::corrupt(
                 &path,
@@ -65,10 +65,12 @@ impl SegmentView {
         }
         let cursor = self.seek(disk, |entry| entry.offset <= from)?;
         let start = cursor.position - cursor.position % BLOCK_BYTES as u64;
-        let wanted = (self.summary.log_bytes - start).min((max_bytes + 2 * BLOCK_BYTES) as u64) as usize;
-        let mut buffer = AlignedBuffer::new(wanted.next_multiple_of(BLOCK_BYTES)).map_err(failed)?;
-        let count = file.read_past_cache_at(buffer.as_mut_bytes(), start).map_err(failed)?.min(wanted);
-        let map = file.map(self.summary.log_bytes as usize).map_err(failed)?;
+        let read_len = (self.summary.log_bytes - start).min((max_bytes + 2 * BLOCK_BYTES) as u64) as usize;
+        let mut buffer =
+            AlignedBuffer::new(read_len.next_multiple_of(BLOCK_BYTES)).map_err(to_files_error)?;
+        let count =
+            file.read_past_cache_at(buffer.as_mut_bytes(), start).map_err(to_files_error)?.min(read_len);
+        let map = file.map(self.summary.log_bytes as usize).map_err(to_files_error)?;
         let mut log = LogView::new(self.cache.wrap_mapping(map), path.clone(), self.summary.log_bytes);
         log.set_loaded(LoadedRange {
             range: start..start + count as u64,
@@ -78,10 +80,10 @@ impl SegmentView {
     }
 
     fn verify_raft_file(&self, disk: &dyn Disk) -> Result<(), FilesError> {
-        let path = self.files.path(Part::Raft);
+        let path = self.files.path(SegmentFileKind::Raft);
         // ORDER: until a replacement is finalized, this name still belongs to the segment that it has replaced.
-        let swap = path.with_extension(format!("{}{REPLACING}", Part::Raft.extension()));
-        if disk.exists(&swap).map_err(|error| FilesError::read(&swap, error))? {
+        let swap_path = path.with_extension(format!("{}{SWAP_SUFFIX}", SegmentFileKind::Raft.extension()));
+        if disk.exists(&swap_path).map_err(|error| FilesError::read(&swap_path, error))? {
             return Ok(());
         }
         let bytes = disk::read_file(disk, &path, RAFT_FILE_BYTES_MAX)

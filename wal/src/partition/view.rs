@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::direct_read::{LoadedRange, ReadBuffers, ReadRequest};
 use super::error::FilesError;
-use super::mapped::{HeldRange, MappedLog};
+use super::mapped::{MappedLog, RangeGuard};
 use crate::batch::{BatchInfo, HEADER_BYTES, check_crc, peek};
 use crate::disk::DiskFile;
 use crate::types::KafkaOffset;
@@ -32,7 +32,7 @@ pub(super) struct LogView {
     end: u64,
     populated: Range<u64>,
     /// Keeps the populated range mapped while it is scanned.
-    held: HeldRange,
+    held_range: RangeGuard,
     /// The bytes that were read bypassing the page cache.
     loaded: Option<LoadedRange>,
 }
@@ -42,7 +42,7 @@ impl LogView {
     pub(super) fn new(map: Arc<MappedLog>, path: PathBuf, end: u64) -> Self {
         assert!(end <= map.len() as u64, "the mapping covers what is read");
         let held = map.hold(0..0);
-        Self { map, path, end, populated: 0..0, held, loaded: None }
+        Self { map, path, end, populated: 0..0, held_range: held, loaded: None }
     }
 
     /// Reads up to `bytes` bytes from `position` into a read buffer, bypassing the page cache. Does nothing
@@ -87,23 +87,23 @@ impl LogView {
     /// Returns the header of the batch at `position`. Checks that it is well-formed, that the batch lies
     /// within the file, and that its base offset is at least `offset_min`.
     pub(super) fn header(&mut self, position: u64, offset_min: KafkaOffset) -> Result<BatchInfo, FilesError> {
-        let header = self.end.min(position + HEADER_BYTES as u64);
-        let parsed = peek(self.bytes(position..header)?);
+        let header_end = self.end.min(position + HEADER_BYTES as u64);
+        let parsed = peek(self.bytes(position..header_end)?);
         let info = parsed.map_err(|error| self.corrupt(position, error.to_string()))?;
         if position + info.size_bytes as u64 > self.end {
-            let what = format!(
+            let reason = format!(
                 "a batch of {} bytes extends beyond the end of the segment at byte {}",
                 info.size_bytes, self.end
             );
-            return Err(self.corrupt(position, what));
+            return Err(self.corrupt(position, reason));
         }
         if info.base_offset < offset_min || info.leader_epoch.term().is_none() {
-            let what = format!(
+            let reason = format!(
                 "a batch has base offset {} and leader epoch {}, but an offset of at least {offset_min} and \
                  a non-negative epoch were expected",
                 info.base_offset, info.leader_epoch
             );
-            return Err(self.corrupt(position, what));
+            return Err(self.corrupt(position, reason));
         }
         Ok(info)
     }
@@ -151,8 +151,8 @@ impl LogView {
     }
 
     /// Creates a corruption error for this file.
-    pub(super) fn corrupt(&self, position: u64, what: impl Into<String>) -> FilesError {
-        FilesError::corrupt(&self.path, position, what)
+    pub(super) fn corrupt(&self, position: u64, reason: impl Into<String>) -> FilesError {
+        FilesError::corrupt(&self.path, position, reason)
     }
 
     fn bytes(&mut self, range: Range<u64>) -> Result<&[u8], FilesError> {
@@ -170,9 +170,9 @@ impl LogView {
                 held.populate(to_usize(step)).map_err(|error| FilesError::read(&self.path, error))?;
             }
             self.populated = window;
-            self.held = held;
+            self.held_range = held;
         }
-        Ok(self.held.bytes(to_usize(range)))
+        Ok(self.held_range.bytes(to_usize(range)))
     }
 }
 

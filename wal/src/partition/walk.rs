@@ -19,30 +19,37 @@ pub(super) struct EntryWalk<'a> {
     non_batch_entries: &'a [NonBatchEntry],
     /// An empty batch may represent several entries. This is the number of them that the walk has already
     /// passed for the batch at the cursor.
-    passed: u64,
+    passed_removed_count: u64,
 }
 
 impl<'a> EntryWalk<'a> {
     pub(super) fn new(view: &'a SegmentView, disk: &dyn Disk, from: RaftIndex) -> Result<Self, FilesError> {
         let cursor = view.seek(disk, |entry| entry.index <= from)?;
-        let skipped = view.non_batch_entries.partition_point(|other| other.entry.index < cursor.index);
+        let skipped =
+            view.non_batch_entries.partition_point(|non_batch| non_batch.entry.index < cursor.index);
         // A segment without batches has an empty file, so nothing in its mapping is accessed.
-        let log = view.log(disk)?;
-        Ok(Self { view, log, cursor, non_batch_entries: &view.non_batch_entries[skipped..], passed: 0 })
+        let log = view.open_log_view(disk)?;
+        Ok(Self {
+            view,
+            log,
+            cursor,
+            non_batch_entries: &view.non_batch_entries[skipped..],
+            passed_removed_count: 0,
+        })
     }
 
     /// Returns the next entry at or above `from`. For a batch below `from`, only the header is read.
     pub(super) fn next(&mut self, from: RaftIndex) -> Result<Option<LogEntry>, FilesError> {
         while self.cursor.index <= self.view.summary.last_index {
             let index = self.cursor.index;
-            if let Some((other, rest)) = self.non_batch_entries.split_first()
-                && other.entry.index == index
+            if let Some((non_batch, rest)) = self.non_batch_entries.split_first()
+                && non_batch.entry.index == index
             {
                 self.cursor.index = index.next();
-                self.cursor.offset = self.cursor.offset.max(other.entry.base_offset);
+                self.cursor.offset = self.cursor.offset.max(non_batch.entry.base_offset);
                 self.non_batch_entries = rest;
                 if index >= from {
-                    return Ok(Some(other.entry.clone()));
+                    return Ok(Some(non_batch.entry.clone()));
                 }
                 continue;
             }
@@ -56,9 +63,9 @@ impl<'a> EntryWalk<'a> {
             let Some(term) = info.leader_epoch.term() else {
                 return Err(self.log.corrupt(position, "the batch has no leader epoch"));
             };
-            let removed = self.log.entry_count(position, &info)? - 1 - self.passed;
-            if removed > 0 {
-                let skipped = from.0.saturating_sub(index.0).min(removed);
+            let removed_count = self.log.entry_count(position, &info)? - 1 - self.passed_removed_count;
+            if removed_count > 0 {
+                let skipped = from.0.saturating_sub(index.0).min(removed_count);
                 if skipped > 0 {
                     self.skip_removed(skipped);
                     continue;
@@ -66,8 +73,8 @@ impl<'a> EntryWalk<'a> {
                 self.skip_removed(1);
                 return Ok(Some(removed_entry(index, term, &info)));
             }
-            self.passed = 0;
-            let at_batch = self.cursor;
+            self.passed_removed_count = 0;
+            let batch_cursor = self.cursor;
             self.cursor = Cursor {
                 position: position + info.size_bytes as u64,
                 index: index.next(),
@@ -76,7 +83,7 @@ impl<'a> EntryWalk<'a> {
             if index < from {
                 continue;
             }
-            self.view.check(&mut self.log, at_batch, &info)?;
+            self.view.verify_batch(&mut self.log, batch_cursor, &info)?;
             let data = self.log.slice(position..self.cursor.position);
             let (kind, base_offset) = (EntryKind::Batch, info.base_offset);
             return Ok(Some(LogEntry { index, term, kind, base_offset, data }));
@@ -86,7 +93,7 @@ impl<'a> EntryWalk<'a> {
 
     /// Skips entries that compaction removed.
     fn skip_removed(&mut self, count: u64) {
-        self.passed += count;
+        self.passed_removed_count += count;
         self.cursor.index = RaftIndex(self.cursor.index.0 + count);
     }
 }

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::append::{Plan, PlannedSegment, ProducerSnapshot};
+use super::append::{AppendPlan, PlannedSegment, ProducerSnapshot};
 use super::append_job::snapshot_path;
 use super::error::FilesError;
 use super::jobs::{FileDone, FileJob, SnapshotJob, SyncJob, Work};
-use super::names::{self, Part, SegmentFiles};
+use super::names::{self, SegmentFileKind, SegmentFiles};
 use super::segment::{Segment, SegmentSummary};
 use super::{PartitionLog, RollPolicy};
 use crate::direct_write::PendingDirectBatches;
@@ -60,19 +60,19 @@ pub(super) enum Pending {
 
 /// The files that were written but are not durable yet.
 #[derive(Default)]
-pub(super) struct Dirty {
+pub(super) struct DirtyFiles {
     pub(super) segments: Vec<DirtySegment>,
     pub(super) snapshots: Vec<PathBuf>,
-    pub(super) names: bool,
-    pub(super) is_created: bool,
-    pub(super) epochs: bool,
+    pub(super) has_new_dir_entries: bool,
+    pub(super) is_dir_new: bool,
+    pub(super) has_epoch_changes: bool,
 }
 
 pub(super) struct DirtySegment {
     pub(super) files: Arc<SegmentFiles>,
-    pub(super) log: bool,
-    pub(super) raft: bool,
-    pub(super) index_entries: u32,
+    pub(super) is_log_dirty: bool,
+    pub(super) is_raft_dirty: bool,
+    pub(super) unsynced_index_entries: u32,
 }
 
 impl PartitionLog {
@@ -96,13 +96,13 @@ impl PartitionLog {
         snapshot: &mut dyn FnMut(KafkaOffset) -> Option<ProducerSnapshot>,
     ) -> Option<FileJob> {
         assert!(!self.is_busy(), "one job that changes files at a time");
-        let end = self.end().log_bytes;
+        let end = self.last_segment_summary().log_bytes;
         // Directly written batches are already in the active segment's file, and must be appended first.
-        let rolls = self.closes_segment && end > 0 && self.direct_writes.end <= end;
-        if entries.is_empty() && !rolls {
+        let should_roll = self.closes_segment && end > 0 && self.direct_writes.end <= end;
+        if entries.is_empty() && !should_roll {
             return None;
         }
-        let mut plan = Plan {
+        let mut plan = AppendPlan {
             dir: self.dir.clone(),
             group: self.identity.group,
             cache: &self.store.cache,
@@ -113,15 +113,15 @@ impl PartitionLog {
             snapshots: Vec::new(),
             continues_segment: false,
             may_roll: true,
-            held: Vec::new(),
+            deferred_entries: Vec::new(),
             direct_writes: self.direct_writes.clone(),
-            is_allocated_ahead: self.allocated_to > 0,
+            is_preallocated: self.allocated_to > 0,
         };
         match self.segments.back() {
-            Some(active) => plan.resume(&active.files, active.summary),
-            None => plan.create(&self.end()),
+            Some(active) => plan.resume_segment(&active.files, active.summary),
+            None => plan.create_segment(&self.last_segment_summary()),
         }
-        if rolls {
+        if should_roll {
             plan.roll(snapshot);
         }
         let mut bytes = 0;
@@ -132,16 +132,17 @@ impl PartitionLog {
             }
             plan.add(entry, snapshot);
         }
-        plan.leave_held(self.written().index);
+        plan.postpone_deferred_entries(self.written().index);
         // Do not rewrite an existing snapshot, because a failed job removes the files that it wrote.
         plan.snapshots.retain(|snapshot| !self.snapshots.contains(&snapshot.offset));
         plan.snapshots.dedup_by_key(|snapshot| snapshot.offset);
         let create = (!self.is_created).then(|| self.identity.clone());
-        let mut job = plan.job(create, self.bypasses_page_cache);
+        let mut job = plan.take_job(create, self.bypasses_page_cache);
         job.pooled_bytes_max = if self.uses_pool { policy.segment_bytes } else { 0 };
         let snapshots = plan.snapshots.iter().map(|snapshot| snapshot.offset).collect();
         let (segments, continues) = (plan.segments, plan.continues_segment);
-        self.pending = Some(Pending::Append { segments, continues, snapshots, created: !self.is_created });
+        self.pending_job =
+            Some(Pending::Append { segments, continues, snapshots, created: !self.is_created });
         Some(FileJob(Work::Append(job)))
     }
 
@@ -173,31 +174,37 @@ impl PartitionLog {
         let mut dirty = std::mem::take(&mut self.dirty);
         let mut files = Vec::new();
         for segment in &mut dirty.segments {
-            let sealed = Some(segment.files.id) != active;
-            let index = segment.index_entries >= INDEX_UNSYNCED_MAX || (sealed && segment.index_entries > 0);
-            let parts = [(Part::Log, segment.log), (Part::Index, index), (Part::Raft, segment.raft)];
-            let chosen = parts.into_iter().filter(|(_, chosen)| *chosen);
-            files.extend(chosen.map(|(part, _)| (Arc::clone(&segment.files), part)));
-            if index {
-                segment.index_entries = 0;
+            let is_sealed = Some(segment.files.id) != active;
+            let should_sync_index = segment.unsynced_index_entries >= INDEX_UNSYNCED_MAX
+                || (is_sealed && segment.unsynced_index_entries > 0);
+            let parts = [
+                (SegmentFileKind::Log, segment.is_log_dirty),
+                (SegmentFileKind::Index, should_sync_index),
+                (SegmentFileKind::Raft, segment.is_raft_dirty),
+            ];
+            let needs_sync = parts.into_iter().filter(|(_, needs_sync)| *needs_sync);
+            files.extend(needs_sync.map(|(part, _)| (Arc::clone(&segment.files), part)));
+            if should_sync_index {
+                segment.unsynced_index_entries = 0;
             }
-            (segment.log, segment.raft) = (false, false);
+            (segment.is_log_dirty, segment.is_raft_dirty) = (false, false);
         }
-        dirty.segments.retain(|segment| segment.index_entries > 0);
-        let epochs = dirty.epochs.then(|| self.epoch_table().encode());
-        let others = if dirty.is_created { vec![self.dir.join(names::METADATA_FILE)] } else { Vec::new() };
+        dirty.segments.retain(|segment| segment.unsynced_index_entries > 0);
+        let epochs = dirty.has_epoch_changes.then(|| self.epoch_table().encode());
+        let metadata_paths =
+            if dirty.is_dir_new { vec![self.dir.join(names::METADATA_FILE)] } else { Vec::new() };
         let job = SyncJob {
             cache: Arc::clone(&self.store.cache),
             dir: self.dir.clone(),
             files,
-            active,
-            other_paths: others.into_iter().chain(dirty.snapshots).collect(),
-            names: dirty.names,
-            is_created: dirty.is_created,
-            epochs,
+            active_segment_id: active,
+            other_paths: metadata_paths.into_iter().chain(dirty.snapshots).collect(),
+            has_new_files: dirty.has_new_dir_entries,
+            is_created: dirty.is_dir_new,
+            epoch_checkpoint: epochs,
         };
         self.dirty.segments = dirty.segments;
-        self.pending = Some(Pending::Sync { point });
+        self.pending_job = Some(Pending::Sync { point });
         Some(FileJob(Work::Sync(job)))
     }
 
@@ -220,7 +227,7 @@ impl PartitionLog {
             bytes: snapshot.bytes,
             obsolete: obsolete.iter().map(|offset| snapshot_path(&self.dir, *offset)).collect(),
         };
-        self.pending = Some(Pending::Snapshot { offset: snapshot.offset, obsolete });
+        self.pending_job = Some(Pending::Snapshot { offset: snapshot.offset, obsolete });
         Some(FileJob(Work::Snapshot(job)))
     }
 
@@ -228,7 +235,7 @@ impl PartitionLog {
     /// the older snapshots must have been synced.
     #[must_use]
     pub fn may_keep_snapshot(&self, offset: KafkaOffset) -> bool {
-        let is_synced = self.is_created && !self.dirty.is_created && self.dirty.snapshots.is_empty();
+        let is_synced = self.is_created && !self.dirty.is_dir_new && self.dirty.snapshots.is_empty();
         let is_newest = self.snapshots.last().is_none_or(|newest| *newest <= offset);
         !self.is_busy() && is_synced && is_newest && self.durable_snapshot_offset != Some(offset)
     }
@@ -237,7 +244,7 @@ impl PartitionLog {
     /// start passes it.
     #[must_use]
     pub fn has_kept_snapshot(&self, offset: KafkaOffset) -> bool {
-        self.durable_snapshot_offset.is_some_and(|kept| kept >= offset)
+        self.durable_snapshot_offset.is_some_and(|durable_offset| durable_offset >= offset)
     }
 
     /// Applies the result of a finished job.
@@ -265,13 +272,13 @@ impl PartitionLog {
             | FileDone::Entries(_)
             | FileDone::FoundTime(_) => return Ok(()),
         };
-        let pending = self.pending.take().expect("a job that changes files is in flight");
+        let pending = self.pending_job.take().expect("a job that changes files is in flight");
         result?;
         match pending {
             Pending::Append { segments, continues, snapshots, created } => {
                 self.is_created = true;
-                self.dirty.is_created |= created;
-                self.dirty.names |= created || !snapshots.is_empty();
+                self.dirty.is_dir_new |= created;
+                self.dirty.has_new_dir_entries |= created || !snapshots.is_empty();
                 let paths = snapshots.iter().map(|offset| snapshot_path(&self.dir, *offset));
                 self.dirty.snapshots.extend(paths);
                 self.snapshots.extend(snapshots);
@@ -288,12 +295,12 @@ impl PartitionLog {
             }
             Pending::Drop { start, count, renamed, unlink_at_ms, snapshots } => {
                 self.on_dropped(start, count, &snapshots);
-                self.unlinks.push_back((unlink_at_ms, renamed));
+                self.pending_unlinks.push_back((unlink_at_ms, renamed));
             }
             Pending::Finalize => {}
             Pending::Replace { at, count, segment, renamed, unlink_at_ms } => {
                 self.on_replaced(at, count, segment);
-                self.unlinks.push_back((unlink_at_ms, renamed));
+                self.pending_unlinks.push_back((unlink_at_ms, renamed));
             }
         }
         Ok(())
@@ -306,10 +313,13 @@ impl PartitionLog {
                 self.allocated_to = planned.files.stale_to();
                 self.direct_writes = PendingDirectBatches::default();
             }
-            let before =
-                if planned.created { SegmentSummary::empty(planned.summary.header) } else { self.end() };
-            self.dirty.epochs |= !planned.new_terms.is_empty();
-            self.dirty.names |= planned.created;
+            let before = if planned.created {
+                SegmentSummary::empty(planned.summary.header)
+            } else {
+                self.last_segment_summary()
+            };
+            self.dirty.has_epoch_changes |= !planned.new_terms.is_empty();
+            self.dirty.has_new_dir_entries |= planned.created;
             self.mark_dirty(&planned, &before);
             if number == 0 && continues {
                 let active = self.segments.back_mut().expect("there was an active segment");
@@ -318,23 +328,30 @@ impl PartitionLog {
                 Arc::make_mut(&mut active.terms).extend(planned.new_terms);
             } else {
                 let (files, summary) = (planned.files, planned.summary);
-                let (others, terms) = (Arc::new(planned.new_non_batch_entries), Arc::new(planned.new_terms));
-                self.segments.push_back(Segment { files, summary, non_batch_entries: others, terms });
+                let (non_batch_entries, terms) =
+                    (Arc::new(planned.new_non_batch_entries), Arc::new(planned.new_terms));
+                self.segments.push_back(Segment { files, summary, non_batch_entries, terms });
             }
         }
     }
 
     fn mark_dirty(&mut self, planned: &PlannedSegment, before: &SegmentSummary) {
         let summary = &planned.summary;
-        let known = self.dirty.segments.iter().position(|dirty| dirty.files.id == planned.files.id);
-        let number = known.unwrap_or_else(|| {
+        let existing_position =
+            self.dirty.segments.iter().position(|dirty| dirty.files.id == planned.files.id);
+        let number = existing_position.unwrap_or_else(|| {
             let files = Arc::clone(&planned.files);
-            self.dirty.segments.push(DirtySegment { files, log: false, raft: false, index_entries: 0 });
+            self.dirty.segments.push(DirtySegment {
+                files,
+                is_log_dirty: false,
+                is_raft_dirty: false,
+                unsynced_index_entries: 0,
+            });
             self.dirty.segments.len() - 1
         });
         let dirty = &mut self.dirty.segments[number];
-        dirty.log |= planned.created || summary.log_bytes > before.log_bytes;
-        dirty.raft |= planned.created || summary.raft_bytes > before.raft_bytes;
-        dirty.index_entries += summary.index_count - before.index_count;
+        dirty.is_log_dirty |= planned.created || summary.log_bytes > before.log_bytes;
+        dirty.is_raft_dirty |= planned.created || summary.raft_bytes > before.raft_bytes;
+        dirty.unsynced_index_entries += summary.index_count - before.index_count;
     }
 }

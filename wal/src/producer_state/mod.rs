@@ -55,7 +55,7 @@ pub const EXPIRATION_MS_DEFAULT: i64 = 86_400_000;
 
 /// Maximum distance at which one sequence number counts as ahead of another. Sequence numbers wrap at 2^31,
 /// and this is half of that range. At a greater distance, the number counts as behind.
-const AHEAD_MAX: i32 = 1 << 30;
+const SEQUENCE_AHEAD_MAX: i32 = 1 << 30;
 /// Number of producers above which the table evicts producers when [`Bug::ProducersEvicted`] is planted.
 const PLANTED_PRODUCERS_MAX: usize = 2;
 
@@ -129,7 +129,7 @@ pub struct ProducerTable {
     /// The state already reflects all batches below this offset, so reapplying them has no effect.
     as_of: KafkaOffset,
     /// First offset and producer id of each open transaction.
-    open: BTreeSet<(KafkaOffset, i64)>,
+    open_transactions: BTreeSet<(KafkaOffset, i64)>,
     /// The aborted transactions, in the order of their markers.
     aborted: VecDeque<AbortedTransaction>,
     /// Largest offset span of any aborted transaction. Bounds the search for the aborted transactions of a
@@ -256,13 +256,13 @@ impl ProducerTable {
         if !is_tracked(info) {
             return false;
         }
-        let due = match self.producers.get(&info.producer_id) {
+        let expected_sequence = match self.producers.get(&info.producer_id) {
             Some(producer) if info.producer_epoch < producer.newest_epoch() => return false,
             Some(producer) if info.producer_epoch == producer.newest_epoch() => producer.next_sequence(),
             _ => 0,
         };
-        let distance = info.base_sequence.wrapping_sub(due) & i32::MAX;
-        (1..=AHEAD_MAX).contains(&distance)
+        let distance = info.base_sequence.wrapping_sub(expected_sequence) & i32::MAX;
+        (1..=SEQUENCE_AHEAD_MAX).contains(&distance)
     }
 
     /// Records a batch that [`Self::check`] found to be new and that Raft has accepted at (`index`, `term`).
@@ -387,10 +387,10 @@ impl ProducerTable {
     /// state.
     pub fn forget_from(&mut self, end: KafkaOffset, start: KafkaOffset) {
         self.as_of = KafkaOffset(0);
-        self.open.retain(|(first, _)| *first < start);
-        let ended = self.aborted.partition_point(|aborted| aborted.last_offset < start);
+        self.open_transactions.retain(|(first, _)| *first < start);
+        let ended_count = self.aborted.partition_point(|aborted| aborted.last_offset < start);
         let spanning =
-            self.aborted.split_off(ended).into_iter().filter(|aborted| aborted.first_offset < start);
+            self.aborted.split_off(ended_count).into_iter().filter(|aborted| aborted.first_offset < start);
         self.producers.values_mut().for_each(|producer| {
             producer.transaction_start = producer.transaction_start.filter(|first| *first < start);
         });
@@ -402,7 +402,7 @@ impl ProducerTable {
             let producer = self.producers.entry(producer_id).or_insert_with(Producer::empty);
             producer.epoch = producer.epoch.max(0);
             producer.transaction_start = Some(first_offset);
-            self.open.insert((first_offset, producer_id));
+            self.open_transactions.insert((first_offset, producer_id));
         }
         self.producers.retain(|_, producer| {
             let is_retained = producer.has_state_below(end) || producer.is_exempt_from_expiry();
@@ -417,26 +417,27 @@ impl ProducerTable {
     #[must_use]
     pub fn below(&self, offset: KafkaOffset) -> Self {
         let needed = self.producers.iter().filter(|(_, producer)| producer.has_state_below(offset));
-        self.part_below(offset, needed.map(|(producer_id, _)| *producer_id))
+        self.subset_below(offset, needed.map(|(producer_id, _)| *producer_id))
     }
 
     /// Like [`Self::below`], but includes only the producers with a transaction that spans `offset`.
     #[must_use]
     pub fn transactions_below(&self, offset: KafkaOffset) -> Self {
-        self.part_below(offset, std::iter::empty())
+        self.subset_below(offset, std::iter::empty())
     }
 
-    fn part_below(&self, offset: KafkaOffset, producer_ids: impl Iterator<Item = i64>) -> Self {
-        let mut part = Self { log_start: self.log_start, ..Self::new(self.limits) };
-        part.open = self.open.range(..(offset, i64::MIN)).copied().collect();
+    fn subset_below(&self, offset: KafkaOffset, producer_ids: impl Iterator<Item = i64>) -> Self {
+        let mut subset = Self { log_start: self.log_start, ..Self::new(self.limits) };
+        subset.open_transactions = self.open_transactions.range(..(offset, i64::MIN)).copied().collect();
         let mut aborted = self.aborted(KafkaOffset(0), offset);
         aborted.sort_unstable_by_key(|aborted| aborted.last_offset);
-        aborted.into_iter().for_each(|aborted| part.push_aborted(aborted));
-        let open = part.open.iter().map(|(_, producer_id)| *producer_id);
-        let ids = producer_ids.chain(open).chain(part.aborted.iter().map(|aborted| aborted.producer_id));
-        part.producers = ids.filter_map(|id| Some((id, self.producers.get(&id)?.applied()))).collect();
-        part.forget_from(offset, offset);
-        part
+        aborted.into_iter().for_each(|aborted| subset.push_aborted(aborted));
+        let open = subset.open_transactions.iter().map(|(_, producer_id)| *producer_id);
+        let ids = producer_ids.chain(open).chain(subset.aborted.iter().map(|aborted| aborted.producer_id));
+        subset.producers =
+            ids.filter_map(|id| Some((id, self.producers.get(&id)?.without_in_flight()))).collect();
+        subset.forget_from(offset, offset);
+        subset
     }
 
     /// Keeps only the last batch of each producer, and returns the number of producers that had more. A retry
@@ -482,7 +483,7 @@ impl ProducerTable {
     /// Removes the producers that have been idle for `producer.id.expiration.ms`, and returns their number.
     /// Call this about every ten minutes.
     pub fn expire(&mut self, wall_ms: i64) -> usize {
-        self.remove_older(wall_ms, |producer| producer.applied_wall_ms)
+        self.remove_expired(wall_ms, |producer| producer.applied_wall_ms)
     }
 
     /// Removes the producers whose last *record timestamp* is older than `producer.id.expiration.ms`, as
@@ -495,10 +496,10 @@ impl ProducerTable {
             ..0 => producer.applied_wall_ms,
             timestamp => timestamp,
         };
-        self.remove_older(wall_ms, time_ms)
+        self.remove_expired(wall_ms, time_ms)
     }
 
-    fn remove_older(&mut self, wall_ms: i64, time_ms: impl Fn(&Producer) -> i64) -> usize {
+    fn remove_expired(&mut self, wall_ms: i64, time_ms: impl Fn(&Producer) -> i64) -> usize {
         let before = self.producers.len();
         let expiration_ms = self.limits.expiration_ms;
         self.producers.retain(|_, producer| {

@@ -96,7 +96,7 @@ impl Producer {
     }
 
     /// A copy without the batches in flight.
-    pub(super) fn applied(&self) -> Self {
+    pub(super) fn without_in_flight(&self) -> Self {
         Self { in_flight: VecDeque::new(), ..self.clone() }
     }
 
@@ -107,12 +107,12 @@ impl Producer {
 
     /// Whether some of the state may come from the log below `offset`.
     pub(super) fn has_state_below(&self, offset: KafkaOffset) -> bool {
-        let by_marker = match self.marker_offset {
+        let has_marker_state_below = match self.marker_offset {
             Some(marker) => marker < offset,
             None if self.batches.is_empty() => self.epoch != NO_PRODUCER_EPOCH,
             None => self.coordinator_epoch != NO_COORDINATOR_EPOCH,
         };
-        by_marker || self.batches.front().is_some_and(|oldest| oldest.last_offset() < offset)
+        has_marker_state_below || self.batches.front().is_some_and(|oldest| oldest.last_offset() < offset)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -131,8 +131,9 @@ impl Producer {
     /// Returns the last sequence range of the newest epoch, or `None` if no batch of that epoch is kept.
     fn newest_sequences(&self) -> Option<SequenceRange> {
         let epoch = self.newest_epoch();
-        let of_epoch = self.in_flight.iter().rev().take_while(|in_flight| in_flight.epoch == epoch);
-        let mut in_flight = of_epoch.filter_map(|in_flight| match in_flight.kind {
+        let current_epoch_entries =
+            self.in_flight.iter().rev().take_while(|in_flight| in_flight.epoch == epoch);
+        let mut in_flight = current_epoch_entries.filter_map(|in_flight| match in_flight.kind {
             InFlightKind::Batch { sequences, .. } => sequences,
             InFlightKind::Marker(_) => None,
         });
@@ -166,7 +167,7 @@ impl Producer {
     /// Looks for an earlier batch that this batch duplicates: one with the same epoch and the same first and
     /// last sequence numbers.
     pub(super) fn find_duplicate(&self, info: &BatchInfo) -> Option<ProducerCheck> {
-        let wanted = SequenceRange::of(info);
+        let batch_sequences = SequenceRange::of(info);
         // With write caching, many batches are in flight. The next batch in sequence cannot be a duplicate,
         // so skip the search.
         let is_next =
@@ -178,7 +179,7 @@ impl Producer {
         let in_flight = self.in_flight.iter().rev();
         for pending in in_flight.take_while(|pending| pending.epoch == info.producer_epoch) {
             if let InFlightKind::Batch { sequences, base_offset, timestamp, .. } = pending.kind
-                && sequences == wanted
+                && sequences == batch_sequences
             {
                 let (index, term) = (pending.index, pending.term);
                 return Some(ProducerCheck::DuplicateInFlight { index, term, base_offset, timestamp });
@@ -187,7 +188,7 @@ impl Producer {
         if self.epoch != info.producer_epoch {
             return None;
         }
-        let original = self.batches.iter().rev().find(|batch| Some(batch.sequences) == wanted)?;
+        let original = self.batches.iter().rev().find(|batch| Some(batch.sequences) == batch_sequences)?;
         let (base_offset, timestamp) = (original.base_offset, original.timestamp);
         Some(ProducerCheck::Duplicate { base_offset, timestamp })
     }

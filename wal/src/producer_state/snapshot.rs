@@ -42,7 +42,7 @@ const ENTRIES_START: usize = 10;
 const ACTIVITY_DELTA: i32 = -1;
 /// Number of intervals into which `producer.id.expiration.ms` is divided. Each interval gets at most one
 /// activity entry, so a restart delays an expiry by at most one interval.
-const ACTIVITY_STEPS: i64 = 64;
+const ACTIVITY_INTERVALS: i64 = 64;
 
 #[derive(Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -122,7 +122,7 @@ impl ProducerTable {
     /// Like [`Self::encode_snapshot`], but also stores the times at which the producers were last active.
     #[must_use]
     pub fn encode_with_activity(&self) -> Vec<u8> {
-        self.encode(self.activity(), |_| true)
+        self.encode(self.activity_entries(), |_| true)
     }
 
     /// Like [`Self::encode_snapshot`], but includes only the producers that have an open transaction.
@@ -140,16 +140,16 @@ impl ProducerTable {
 
     /// Returns the activity entries. Producers are grouped by the time interval in which they were last
     /// active. Each interval yields the lowest last offset and the latest activity time of its producers.
-    fn activity(&self) -> Vec<(KafkaOffset, i64)> {
-        let step_ms = (self.limits.expiration_ms / ACTIVITY_STEPS).max(1);
-        let mut steps: BTreeMap<i64, (KafkaOffset, i64)> = BTreeMap::new();
+    fn activity_entries(&self) -> Vec<(KafkaOffset, i64)> {
+        let interval_ms = (self.limits.expiration_ms / ACTIVITY_INTERVALS).max(1);
+        let mut intervals: BTreeMap<i64, (KafkaOffset, i64)> = BTreeMap::new();
         for producer in self.producers.values() {
             let Some(offset) = producer.offsets().max() else { continue };
             let at_ms = producer.applied_wall_ms;
-            let step = steps.entry(at_ms / step_ms).or_insert((offset, at_ms));
-            *step = (step.0.min(offset), step.1.max(at_ms));
+            let interval = intervals.entry(at_ms / interval_ms).or_insert((offset, at_ms));
+            *interval = (interval.0.min(offset), interval.1.max(at_ms));
         }
-        steps.into_values().collect()
+        intervals.into_values().collect()
     }
 
     fn encode(
@@ -223,10 +223,10 @@ impl ProducerTable {
             if producer.marker_offset.is_none_or(|marker| marker <= offset) {
                 producer.last_timestamp = timestamp;
             }
-            let began = KafkaOffset(entry.current_txn_first_offset.get());
-            if began.0 >= 0 {
-                producer.transaction_start = Some(began);
-                table.open.insert((began, producer_id));
+            let transaction_start = KafkaOffset(entry.current_txn_first_offset.get());
+            if transaction_start.0 >= 0 {
+                producer.transaction_start = Some(transaction_start);
+                table.open_transactions.insert((transaction_start, producer_id));
             }
         }
         let aborted = aborted.iter().map(|entry| AbortedTransaction {
@@ -254,8 +254,8 @@ impl ProducerTable {
         }
         for producer in self.producers.values_mut() {
             let last = producer.offsets().max();
-            let steps = last.map_or(0, |last| activity.partition_point(|(offset, _)| *offset <= last));
-            producer.applied_wall_ms = activity[..steps].last().map_or(wall_ms, |(_, at_ms)| *at_ms);
+            let entry_count = last.map_or(0, |last| activity.partition_point(|(offset, _)| *offset <= last));
+            producer.applied_wall_ms = activity[..entry_count].last().map_or(wall_ms, |(_, at_ms)| *at_ms);
         }
     }
 }
@@ -311,7 +311,7 @@ impl Producer {
         producer_id: i64,
         activity: Vec<(KafkaOffset, i64)>,
     ) -> impl Iterator<Item = FileEntry> {
-        let blank = FileEntry {
+        let base_entry = FileEntry {
             producer_id: producer_id.into(),
             epoch: self.epoch.into(),
             last_sequence: NO_SEQUENCE.into(),
@@ -325,15 +325,15 @@ impl Producer {
             last_offset: offset.0.into(),
             offset_delta: ACTIVITY_DELTA.into(),
             timestamp: at_ms.into(),
-            ..blank
+            ..base_entry
         });
-        let marker = (self.batches.is_empty() || self.marker_offset.is_some()).then_some(blank);
+        let marker = (self.batches.is_empty() || self.marker_offset.is_some()).then_some(base_entry);
         let batches = self.batches.iter().map(move |batch| FileEntry {
             last_sequence: batch.sequences.last.into(),
             last_offset: batch.last_offset().0.into(),
             offset_delta: batch.last_offset_delta.into(),
             timestamp: batch.timestamp.into(),
-            ..blank
+            ..base_entry
         });
         activity.chain(marker).chain(batches)
     }

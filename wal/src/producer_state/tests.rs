@@ -25,7 +25,7 @@ fn table() -> ProducerTable {
 
 /// Returns a table to which `count` single-record batches of producer 7, epoch 0, were applied. Sequence
 /// numbers and offsets start at 0.
-fn table_with(count: i32) -> ProducerTable {
+fn table_with_batches(count: i32) -> ProducerTable {
     let mut table = table();
     for number in 0..count {
         let offset = i64::from(number);
@@ -38,7 +38,7 @@ fn duplicate(base_offset: i64) -> ProducerCheck {
     ProducerCheck::Duplicate { base_offset: KafkaOffset(base_offset), timestamp: base_offset * 10 }
 }
 
-fn in_flight(index: u64, base_offset: i64) -> ProducerCheck {
+fn duplicate_in_flight(index: u64, base_offset: i64) -> ProducerCheck {
     let timestamp = base_offset * 10;
     let base_offset = KafkaOffset(base_offset);
     ProducerCheck::DuplicateInFlight { index: RaftIndex(index), term: TERM, base_offset, timestamp }
@@ -56,7 +56,7 @@ fn batches_without_a_producer_id_are_not_checked() {
 
 #[test]
 fn last_five_batches_are_detected_as_duplicates() {
-    let table = table_with(7);
+    let table = table_with_batches(7);
     for number in 0..2 {
         let old = batch(7, 0, number, 1, 99);
         assert_eq!(table.check(&old), ProducerCheck::OutOfOrder { expected: 7 });
@@ -72,10 +72,10 @@ fn last_five_batches_are_detected_as_duplicates() {
 
 #[test]
 fn views_show_only_applied_state() {
-    let mut table = table_with(3);
+    let mut table = table_with_batches(3);
     table.propose(&batch(7, 0, 3, 1, 3), RaftIndex(4), TERM);
     table.propose(&batch(8, 0, 0, 1, 4), RaftIndex(5), TERM);
-    let known = ProducerView {
+    let expected = ProducerView {
         producer_id: 7,
         epoch: 0,
         last_sequence: 2,
@@ -83,13 +83,13 @@ fn views_show_only_applied_state() {
         coordinator_epoch: -1,
         transaction_start: None,
     };
-    assert_eq!(table.views().collect::<Vec<_>>(), [known]);
+    assert_eq!(table.views().collect::<Vec<_>>(), [expected]);
 }
 
 #[test]
 fn an_unknown_producer_may_begin_anywhere() {
     assert_eq!(table().check(&batch(7, 0, 500, 1, 0)), ProducerCheck::New);
-    assert_eq!(table_with(1).check(&batch(8, 3, 500, 1, 0)), ProducerCheck::New);
+    assert_eq!(table_with_batches(1).check(&batch(8, 3, 500, 1, 0)), ProducerCheck::New);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn sequences_continue_across_the_wrap() {
 
 #[test]
 fn a_new_epoch_begins_at_zero_and_fences_the_old() {
-    let mut table = table_with(3);
+    let mut table = table_with_batches(3);
     assert_eq!(table.check(&batch(7, 1, 3, 1, 9)), ProducerCheck::OutOfOrder { expected: 0 });
     let bumped = batch(7, 1, 0, 1, 9);
     assert_eq!(table.check(&bumped), ProducerCheck::New);
@@ -125,14 +125,14 @@ fn a_new_epoch_begins_at_zero_and_fences_the_old() {
 
 #[test]
 fn a_batch_is_ahead_when_earlier_ones_are_not_known() {
-    let table = table_with(2);
+    let table = table_with_batches(2);
     let is_ahead = |producer, epoch, sequence| table.is_ahead(&batch(producer, epoch, sequence, 1, 9));
-    let due = table.producers[&7].next_sequence();
-    assert!(is_ahead(7, 0, due + 1) && is_ahead(7, 0, due + 1_000));
-    assert!(!is_ahead(7, 0, due) && !is_ahead(7, 0, due - 1));
+    let expected_sequence = table.producers[&7].next_sequence();
+    assert!(is_ahead(7, 0, expected_sequence + 1) && is_ahead(7, 0, expected_sequence + 1_000));
+    assert!(!is_ahead(7, 0, expected_sequence) && !is_ahead(7, 0, expected_sequence - 1));
     assert!(is_ahead(7, 1, 1) && !is_ahead(7, 1, 0), "a newer epoch begins at 0");
     assert!(is_ahead(8, 0, 1) && !is_ahead(8, 0, 0), "an unknown producer begins at 0");
-    let mut wrapping = table_with(0);
+    let mut wrapping = table_with_batches(0);
     wrapping.apply(&batch(7, 0, i32::MAX, 1, 0), RaftIndex(1), 0);
     assert!(wrapping.is_ahead(&batch(7, 0, 1, 1, 1)) && !wrapping.is_ahead(&batch(7, 0, 0, 1, 1)));
     assert!(!wrapping.is_ahead(&batch(7, 0, i32::MAX - 5, 1, 1)));
@@ -140,7 +140,7 @@ fn a_batch_is_ahead_when_earlier_ones_are_not_known() {
 
 #[test]
 fn duplicate_in_flight_waits_for_the_original_entry() {
-    let mut table = table_with(2);
+    let mut table = table_with_batches(2);
     for number in 2..9 {
         let next = batch(7, 0, number, 1, i64::from(number));
         assert_eq!(table.check(&next), ProducerCheck::New);
@@ -148,23 +148,23 @@ fn duplicate_in_flight_waits_for_the_original_entry() {
     }
     for number in 2..9 {
         let again = batch(7, 0, number, 1, 99);
-        assert_eq!(table.check(&again), in_flight(number as u64 + 1, i64::from(number)));
+        assert_eq!(table.check(&again), duplicate_in_flight(number as u64 + 1, i64::from(number)));
     }
     assert_eq!(table.check(&batch(7, 0, 1, 1, 99)), duplicate(1));
     assert_eq!(table.check(&batch(7, 0, 10, 1, 99)), ProducerCheck::OutOfOrder { expected: 9 });
 
     table.apply(&batch(7, 0, 2, 1, 2), RaftIndex(3), 0);
     assert_eq!(table.check(&batch(7, 0, 2, 1, 99)), duplicate(2));
-    assert_eq!(table.check(&batch(7, 0, 3, 1, 99)), in_flight(4, 3));
+    assert_eq!(table.check(&batch(7, 0, 3, 1, 99)), duplicate_in_flight(4, 3));
 }
 
 #[test]
 fn a_new_producer_in_flight_is_forgotten_with_its_proposal() {
-    let mut table = table_with(1);
+    let mut table = table_with_batches(1);
     let first = batch(8, 0, 40, 1, 1);
     table.propose(&first, RaftIndex(2), TERM);
     assert_eq!(table.len(), 2);
-    assert_eq!(table.check(&first), in_flight(2, 1));
+    assert_eq!(table.check(&first), duplicate_in_flight(2, 1));
     assert_eq!(table.check(&batch(8, 0, 42, 1, 1)), ProducerCheck::OutOfOrder { expected: 41 });
     table.abandon_in_flight();
     assert_eq!(table.len(), 1);
@@ -173,12 +173,12 @@ fn a_new_producer_in_flight_is_forgotten_with_its_proposal() {
 
 #[test]
 fn truncation_abandons_from_an_index_up() {
-    let mut table = table_with(1);
+    let mut table = table_with_batches(1);
     for number in 1..4 {
         table.propose(&batch(7, 0, number, 1, i64::from(number)), RaftIndex(number as u64 + 1), TERM);
     }
     table.abandon_in_flight_from(RaftIndex(3));
-    assert_eq!(table.check(&batch(7, 0, 1, 1, 99)), in_flight(2, 1));
+    assert_eq!(table.check(&batch(7, 0, 1, 1, 99)), duplicate_in_flight(2, 1));
     assert_eq!(table.check(&batch(7, 0, 2, 1, 99)), ProducerCheck::New);
     assert_eq!(table.check(&batch(7, 0, 3, 1, 99)), ProducerCheck::OutOfOrder { expected: 2 });
 }
@@ -187,7 +187,7 @@ fn truncation_abandons_from_an_index_up() {
 /// truncation.
 #[test]
 fn applying_another_entry_clears_the_proposal_at_its_index() {
-    let mut table = table_with(1);
+    let mut table = table_with_batches(1);
     table.propose(&batch(8, 0, 0, 1, 1), RaftIndex(2), TERM);
     table.apply(&batch(9, 0, 0, 1, 1), RaftIndex(2), 0);
     assert_eq!(table.len(), 2);
@@ -241,7 +241,7 @@ fn idle_time_is_preserved_across_a_snapshot() {
 
 #[test]
 fn a_snapshot_keeps_all_five_batches() {
-    let mut table = table_with(7);
+    let mut table = table_with_batches(7);
     table.apply(&batch(8, 2, i32::MAX - 1, 4, 7), RaftIndex(8), 1000);
     table.propose(&batch(9, 0, 0, 1, 11), RaftIndex(9), TERM);
     let bytes = table.encode_snapshot();
@@ -273,14 +273,14 @@ fn reads_a_snapshot_written_by_kafka() {
 
 #[test]
 fn a_replay_may_begin_before_the_snapshot() {
-    let whole = table_with(9);
-    let bytes = table_with(7).encode_snapshot();
+    let full_table = table_with_batches(9);
+    let bytes = table_with_batches(7).encode_snapshot();
     let mut read = ProducerTable::decode_snapshot(&bytes, ProducerLimits::default(), 0).unwrap();
     for number in 3..9 {
         let offset = i64::from(number);
         read.apply(&batch(7, 0, number, 1, offset), RaftIndex(offset as u64 + 1), 1000);
     }
-    assert_eq!(read.encode_snapshot(), whole.encode_snapshot());
+    assert_eq!(read.encode_snapshot(), full_table.encode_snapshot());
     assert_eq!(read.check(&batch(7, 0, 9, 1, 9)), ProducerCheck::New);
 }
 
@@ -295,7 +295,7 @@ fn unreported_truncation_panics() {
 #[test]
 fn corrupt_snapshots_are_rejected() {
     let decode = |bytes: &[u8]| ProducerTable::decode_snapshot(bytes, ProducerLimits::default(), 0);
-    let good = table_with(3).encode_snapshot();
+    let good = table_with_batches(3).encode_snapshot();
     assert!(decode(&good).is_ok());
     for at in 0..good.len() {
         let mut bad = good.clone();
@@ -303,22 +303,22 @@ fn corrupt_snapshots_are_rejected() {
         assert!(decode(&bad).is_err(), "byte {at}");
         assert!(decode(&good[..at]).is_err(), "cut at {at}");
     }
-    let sealed = |change: &dyn Fn(&mut Vec<u8>)| {
+    let decode_with_fixed_crc = |change: &dyn Fn(&mut Vec<u8>)| {
         let mut bytes = good.clone();
         change(&mut bytes);
         let crc = crc32c::crc32c(&bytes[6..]);
         bytes[2..6].copy_from_slice(&crc.to_be_bytes());
         decode(&bytes).unwrap_err()
     };
-    let wrong_count = sealed(&|bytes| bytes[6..10].copy_from_slice(&i32::MAX.to_be_bytes()));
+    let wrong_count = decode_with_fixed_crc(&|bytes| bytes[6..10].copy_from_slice(&i32::MAX.to_be_bytes()));
     assert!(matches!(wrong_count, SnapshotError::WrongSize { .. }));
-    let negative_count = sealed(&|bytes| bytes[6] = 0x80);
+    let negative_count = decode_with_fixed_crc(&|bytes| bytes[6] = 0x80);
     assert!(matches!(negative_count, SnapshotError::WrongSize { .. }));
-    let trailing = sealed(&|bytes| bytes.push(0));
+    let trailing = decode_with_fixed_crc(&|bytes| bytes.push(0));
     assert!(matches!(trailing, SnapshotError::WrongSize { .. }));
-    let negative_id = sealed(&|bytes| bytes[10] = 0x80);
+    let negative_id = decode_with_fixed_crc(&|bytes| bytes[10] = 0x80);
     assert!(matches!(negative_id, SnapshotError::BadEntry { entry: 0, .. }));
-    let negative_delta = sealed(&|bytes| bytes[32] = 0x80);
+    let negative_delta = decode_with_fixed_crc(&|bytes| bytes[32] = 0x80);
     assert!(matches!(negative_delta, SnapshotError::BadEntry { entry: 0, .. }));
     assert!(matches!(decode(&[0, 2, 0, 0, 0, 0, 0, 0, 0, 0]), Err(SnapshotError::Version { version: 2 })));
 }
@@ -392,14 +392,14 @@ proptest! {
 }
 
 /// A transactional batch of one record.
-fn in_transaction(producer_id: i64, epoch: i16, sequence: i32, base_offset: i64) -> BatchInfo {
+fn transactional_batch(producer_id: i64, epoch: i16, sequence: i32, base_offset: i64) -> BatchInfo {
     let mut info = batch(producer_id, epoch, sequence, 1, base_offset);
     info.attributes |= 0x10;
     info
 }
 
 /// Applies the marker that ends a producer's transaction.
-fn end(table: &mut ProducerTable, producer_id: i64, epoch: i16, commits: bool, offset: i64) {
+fn end_transaction(table: &mut ProducerTable, producer_id: i64, epoch: i16, commits: bool, offset: i64) {
     let mut marker = Marker { commits, coordinator_epoch: 1 }.batch(producer_id, epoch, 50);
     crate::batch::assign(&mut marker, KafkaOffset(offset), crate::types::LeaderEpoch(1));
     let info = peek(&marker).unwrap();
@@ -410,20 +410,20 @@ fn end(table: &mut ProducerTable, producer_id: i64, epoch: i16, commits: bool, o
 #[test]
 fn transaction_starts_only_after_verification() {
     let mut table = table();
-    let first = in_transaction(7, 0, 0, 0);
+    let first = transactional_batch(7, 0, 0, 0);
     assert_eq!(table.check(&first), ProducerCheck::NotAdmitted);
     let number = table.start_verification(7, 0);
     assert_eq!(table.check(&first), ProducerCheck::NotAdmitted, "the verification is still pending");
     assert!(!table.complete_verification(7, number + 1) && table.complete_verification(7, number));
     assert_eq!(table.check(&first), ProducerCheck::New);
     assert_eq!(
-        table.check(&in_transaction(7, 1, 0, 0)),
+        table.check(&transactional_batch(7, 1, 0, 0)),
         ProducerCheck::NotAdmitted,
         "the verification was for another epoch"
     );
     table.propose(&first, RaftIndex(1), TERM);
     assert_eq!(
-        table.check(&in_transaction(7, 0, 1, 1)),
+        table.check(&transactional_batch(7, 0, 1, 1)),
         ProducerCheck::New,
         "the transaction is open as soon as its first batch is proposed"
     );
@@ -446,7 +446,7 @@ fn marker_invalidates_a_pending_verification() {
         !table.complete_verification(7, number),
         "the coordinator's reply refers to the previous transaction"
     );
-    assert_eq!(table.check(&in_transaction(7, 0, 0, 1)), ProducerCheck::NotAdmitted);
+    assert_eq!(table.check(&transactional_batch(7, 0, 0, 1)), ProducerCheck::NotAdmitted);
     // A marker from a coordinator that has been replaced is rejected.
     let zombie = Marker { commits: true, coordinator_epoch: 2 };
     assert_eq!(table.check_marker(7, 0, zombie, 1), Err(MarkerRejection::CoordinatorFenced));
@@ -458,13 +458,13 @@ fn marker_invalidates_a_pending_verification() {
 #[test]
 fn verification_of_the_next_transaction_survives_the_previous_marker() {
     let mut table = table();
-    table.apply(&in_transaction(7, 0, 0, 0), RaftIndex(1), 0);
+    table.apply(&transactional_batch(7, 0, 0, 0), RaftIndex(1), 0);
     let number = table.start_verification(7, 1);
     let marker = Marker { commits: true, coordinator_epoch: 3 };
     let info = peek(&marker.batch(7, 1, 0)).unwrap();
     table.propose_marker(&info, marker, 2, RaftIndex(2), TERM);
     assert!(table.complete_verification(7, number));
-    assert_eq!(table.check(&in_transaction(7, 1, 0, 2)), ProducerCheck::New);
+    assert_eq!(table.check(&transactional_batch(7, 1, 0, 2)), ProducerCheck::New);
     // The transaction was being verified, but never wrote to this partition. Its marker has a higher epoch
     // than the verification, and so invalidates it.
     let number = table.start_verification(8, 0);
@@ -478,14 +478,14 @@ fn verification_of_the_next_transaction_survives_the_previous_marker() {
 fn a_late_marker_does_not_end_the_next_transaction() {
     let mut table = table();
     let marker = Marker { commits: true, coordinator_epoch: 1 };
-    table.apply(&in_transaction(7, 4, 0, 0), RaftIndex(1), 0);
+    table.apply(&transactional_batch(7, 4, 0, 0), RaftIndex(1), 0);
     assert_eq!(table.check_marker(7, 4, marker, 2), Err(MarkerRejection::InvalidEpoch));
     assert_eq!(table.check_marker(7, 4, marker, 0), Ok(()));
     assert_eq!(table.check_marker(7, 5, marker, 2), Ok(()));
-    end(&mut table, 7, 5, true, 1);
+    end_transaction(&mut table, 7, 5, true, 1);
     assert_eq!(table.check_marker(7, 5, marker, 2), Ok(()), "a repeated marker is accepted");
-    assert_eq!(table.check(&in_transaction(7, 5, 3, 2)), ProducerCheck::OutOfOrder { expected: 0 });
-    table.apply(&in_transaction(7, 5, 0, 2), RaftIndex(3), 0);
+    assert_eq!(table.check(&transactional_batch(7, 5, 3, 2)), ProducerCheck::OutOfOrder { expected: 0 });
+    table.apply(&transactional_batch(7, 5, 0, 2), RaftIndex(3), 0);
     assert_eq!(table.check_marker(7, 5, marker, 2), Err(MarkerRejection::InvalidEpoch));
     assert_eq!(table.first_open(), Some(KafkaOffset(2)));
 }
@@ -496,14 +496,14 @@ fn aborted_transactions_are_listed_for_the_read_range() {
     // Producer 1 writes at offsets 0 and 2, and aborts at 5. Producer 2 writes at 1 and 3, and aborts at 4.
     // Producer 3 commits.
     for (offset, producer, sequence) in [(0, 1, 0), (1, 2, 0), (2, 1, 1), (3, 2, 1)] {
-        table.apply(&in_transaction(producer, 0, sequence, offset), RaftIndex(offset as u64 + 1), 0);
+        table.apply(&transactional_batch(producer, 0, sequence, offset), RaftIndex(offset as u64 + 1), 0);
     }
     assert_eq!((table.first_open(), table.open_count()), (Some(KafkaOffset(0)), 2));
-    end(&mut table, 2, 0, false, 4);
+    end_transaction(&mut table, 2, 0, false, 4);
     assert_eq!(table.first_open(), Some(KafkaOffset(0)));
-    end(&mut table, 1, 0, false, 5);
-    table.apply(&in_transaction(3, 0, 0, 6), RaftIndex(7), 0);
-    end(&mut table, 3, 0, true, 7);
+    end_transaction(&mut table, 1, 0, false, 5);
+    table.apply(&transactional_batch(3, 0, 0, 6), RaftIndex(7), 0);
+    end_transaction(&mut table, 3, 0, true, 7);
     assert_eq!(table.first_open(), None);
     let producers = |from, to| -> Vec<i64> {
         table.aborted(KafkaOffset(from), KafkaOffset(to)).iter().map(|aborted| aborted.producer_id).collect()
@@ -515,8 +515,8 @@ fn aborted_transactions_are_listed_for_the_read_range() {
     let bytes = table.encode_snapshot();
     let read = ProducerTable::decode_snapshot(&bytes, ProducerLimits::default(), 0).unwrap();
     let mut read = read.as_of(KafkaOffset(8));
-    read.apply(&in_transaction(1, 0, 1, 2), RaftIndex(3), 0);
-    end(&mut read, 1, 0, false, 5);
+    read.apply(&transactional_batch(1, 0, 1, 2), RaftIndex(3), 0);
+    end_transaction(&mut read, 1, 0, false, 5);
     assert_eq!(read.aborted(KafkaOffset(0), KafkaOffset(9)), table.aborted(KafkaOffset(0), KafkaOffset(9)));
     assert_eq!(read.first_open(), None);
     read.forget_aborted(KafkaOffset(5));
@@ -528,7 +528,7 @@ fn aborted_transactions_are_listed_for_the_read_range() {
 fn an_open_transaction_is_never_forgotten() {
     let limits = ProducerLimits { producers_max: 50, expiration_ms: 10 };
     let mut table = ProducerTable::new(limits);
-    table.apply(&in_transaction(1, 0, 0, 0), RaftIndex(1), 0);
+    table.apply(&transactional_batch(1, 0, 0, 0), RaftIndex(1), 0);
     for producer in 2..500 {
         table.apply(&batch(producer, 0, 0, 1, producer), RaftIndex(producer as u64), 0);
     }
@@ -538,17 +538,17 @@ fn an_open_transaction_is_never_forgotten() {
     let read = ProducerTable::decode_snapshot(&bytes, limits, 0).unwrap();
     assert_eq!(read.first_open(), Some(KafkaOffset(0)));
     // If the partition log has lost its end, the remaining records determine which transactions are open.
-    let mut cut = read.clone();
-    cut.forget_from(KafkaOffset(9), KafkaOffset(0));
+    let mut rolled_back = read.clone();
+    rolled_back.forget_from(KafkaOffset(9), KafkaOffset(0));
     assert_eq!(
-        cut.first_open(),
+        rolled_back.first_open(),
         None,
         "the transaction is forgotten, because a replay of the partition log restores it"
     );
-    cut = read;
-    cut.forget_from(KafkaOffset(9), KafkaOffset(5));
+    rolled_back = read;
+    rolled_back.forget_from(KafkaOffset(9), KafkaOffset(5));
     assert_eq!(
-        cut.first_open(),
+        rolled_back.first_open(),
         Some(KafkaOffset(0)),
         "the transaction stays open, because a replay cannot restore it"
     );
@@ -558,41 +558,41 @@ fn an_open_transaction_is_never_forgotten() {
 #[test]
 fn transactional_offset_commit_opens_a_transaction() {
     let mut table = table();
-    let offsets = in_transaction(9, 2, -1, 3);
+    let offsets = transactional_batch(9, 2, -1, 3);
     assert_eq!(table.check(&offsets), ProducerCheck::NotAdmitted);
     table.apply(&offsets, RaftIndex(1), 0);
     assert_eq!(table.first_open(), Some(KafkaOffset(3)));
     assert!(table.is_verified(9, 2) && !table.is_verified(9, 3));
-    end(&mut table, 9, 2, true, 4);
+    end_transaction(&mut table, 9, 2, true, 4);
     assert!(!table.is_verified(9, 2));
 }
 
 /// A batch that spans the end offset is forgotten too.
 #[test]
 fn state_beyond_the_log_end_is_forgotten() {
-    let mut table = table_with(8);
+    let mut table = table_with_batches(8);
     table.apply(&batch(8, 0, 0, 3, 8), RaftIndex(9), 1000);
     table.apply(&batch(9, 0, 0, 1, 2), RaftIndex(10), 1000);
-    let mut cut = table.clone();
-    cut.forget_from(KafkaOffset(100), KafkaOffset(0));
-    assert_eq!(cut.encode_snapshot(), table.encode_snapshot());
-    cut.forget_from(KafkaOffset(10), KafkaOffset(0));
-    assert_eq!(cut.len(), 2, "producer 8 has no remaining batch");
-    cut.forget_from(KafkaOffset(6), KafkaOffset(0));
-    assert_eq!(cut.check(&batch(7, 0, 5, 1, 0)), duplicate(5));
+    let mut rolled_back = table.clone();
+    rolled_back.forget_from(KafkaOffset(100), KafkaOffset(0));
+    assert_eq!(rolled_back.encode_snapshot(), table.encode_snapshot());
+    rolled_back.forget_from(KafkaOffset(10), KafkaOffset(0));
+    assert_eq!(rolled_back.len(), 2, "producer 8 has no remaining batch");
+    rolled_back.forget_from(KafkaOffset(6), KafkaOffset(0));
+    assert_eq!(rolled_back.check(&batch(7, 0, 5, 1, 0)), duplicate(5));
     assert_eq!(
-        cut.check(&batch(7, 0, 6, 1, 0)),
+        rolled_back.check(&batch(7, 0, 6, 1, 0)),
         ProducerCheck::New,
         "the batch is forgotten, because a replay of the partition log restores it"
     );
     // Reapplying the batches restores the original state.
     for offset in [6, 7] {
-        cut.apply(&batch(7, 0, offset, 1, i64::from(offset)), RaftIndex(9), 1000);
+        rolled_back.apply(&batch(7, 0, offset, 1, i64::from(offset)), RaftIndex(9), 1000);
     }
-    cut.apply(&batch(8, 0, 0, 3, 8), RaftIndex(9), 1000);
-    assert_eq!(cut.encode_snapshot(), table.encode_snapshot());
-    cut.forget_from(KafkaOffset(3), KafkaOffset(0));
-    assert_eq!(cut.check(&batch(9, 0, 0, 1, 0)), duplicate(2));
+    rolled_back.apply(&batch(8, 0, 0, 3, 8), RaftIndex(9), 1000);
+    assert_eq!(rolled_back.encode_snapshot(), table.encode_snapshot());
+    rolled_back.forget_from(KafkaOffset(3), KafkaOffset(0));
+    assert_eq!(rolled_back.check(&batch(9, 0, 0, 1, 0)), duplicate(2));
 }
 
 /// Applies a partition log from offset `from` on. Each step is a producer and an action: 0 commits, 1 aborts,
@@ -605,13 +605,13 @@ fn apply_log(table: &mut ProducerTable, steps: &[(i64, u8)], from: usize) -> Vec
             (*epoch, *sequence) = (*epoch + 1, 0);
         }
         if step > 2 {
-            written.push(in_transaction(id, *epoch, *sequence, offset as i64));
+            written.push(transactional_batch(id, *epoch, *sequence, offset as i64));
             *sequence += 1;
         }
         match written.last() {
             _ if offset < from => {}
             Some(info) if step > 2 => table.apply(info, RaftIndex(offset as u64 + 1), 1000),
-            _ => end(table, id, *epoch, step == 0, offset as i64),
+            _ => end_transaction(table, id, *epoch, step == 0, offset as i64),
         }
     }
     written
@@ -651,11 +651,11 @@ proptest! {
 fn compaction_ends_only_the_part_of_a_transaction_that_it_has_covered() {
     let mut table = table();
     for (offset, producer, sequence) in [(0, 1, 0), (1, 2, 0), (6, 1, 1)] {
-        table.apply(&in_transaction(producer, 0, sequence, offset), RaftIndex(offset as u64 + 1), 0);
+        table.apply(&transactional_batch(producer, 0, sequence, offset), RaftIndex(offset as u64 + 1), 0);
     }
     table.end_compacted(KafkaOffset(5));
     assert_eq!((table.first_open(), table.open_count()), (Some(KafkaOffset(5)), 1));
-    end(&mut table, 1, 0, false, 7);
+    end_transaction(&mut table, 1, 0, false, 7);
     assert_eq!(table.aborted(KafkaOffset(6), KafkaOffset(7)).len(), 1);
     assert_eq!(table.first_open(), None);
 }

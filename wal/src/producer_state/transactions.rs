@@ -57,7 +57,7 @@ impl ProducerTable {
             || self
                 .verifications
                 .get(&producer_id)
-                .is_some_and(|known| known.is_granted && known.epoch == epoch)
+                .is_some_and(|verification| verification.is_granted && verification.epoch == epoch)
     }
 
     /// Whether the producer has an open transaction here, batches in flight included.
@@ -168,7 +168,7 @@ impl ProducerTable {
         producer.last_timestamp = info.max_timestamp;
         producer.marker_offset = Some(info.base_offset);
         let Some(first_offset) = producer.transaction_start.take() else { return };
-        self.open.remove(&(first_offset, info.producer_id));
+        self.open_transactions.remove(&(first_offset, info.producer_id));
         if !marker.commits && info.base_offset >= self.log_start {
             let (producer_id, last_offset) = (info.producer_id, info.base_offset);
             self.push_aborted(AbortedTransaction { producer_id, first_offset, last_offset });
@@ -199,20 +199,20 @@ impl ProducerTable {
         let Some(producer) = self.producers.get_mut(&info.producer_id) else { return };
         if producer.transaction_start.is_none() {
             producer.transaction_start = Some(info.base_offset);
-            self.open.insert((info.base_offset, info.producer_id));
+            self.open_transactions.insert((info.base_offset, info.producer_id));
         }
     }
 
     /// Returns the first offset of the oldest open transaction.
     #[must_use]
     pub fn first_open(&self) -> Option<KafkaOffset> {
-        self.open.first().map(|(offset, _)| *offset)
+        self.open_transactions.first().map(|(offset, _)| *offset)
     }
 
     /// Returns the number of open transactions.
     #[must_use]
     pub fn open_count(&self) -> usize {
-        self.open.len()
+        self.open_transactions.len()
     }
 
     /// Returns the aborted transactions that have records or their marker in `from..end`. They are sorted by
@@ -222,10 +222,10 @@ impl ProducerTable {
         let first = self.aborted.partition_point(|aborted| aborted.last_offset < from);
         let scan_end = end.0.saturating_add(self.aborted_span_max);
         let candidates = self.aborted.range(first..).take_while(|aborted| aborted.last_offset.0 < scan_end);
-        let within = candidates.filter(|aborted| aborted.first_offset < end);
-        let mut within: Vec<AbortedTransaction> = within.copied().collect();
-        within.sort_unstable_by_key(|aborted| aborted.first_offset);
-        within
+        let overlapping = candidates.filter(|aborted| aborted.first_offset < end);
+        let mut overlapping: Vec<AbortedTransaction> = overlapping.copied().collect();
+        overlapping.sort_unstable_by_key(|aborted| aborted.first_offset);
+        overlapping
     }
 
     /// Returns the first offset of each aborted transaction, keyed by producer id and marker offset. Used by
@@ -259,13 +259,14 @@ impl ProducerTable {
         if below <= self.log_start {
             return;
         }
-        while let Some((offset, producer_id)) = self.open.first().copied().filter(|(first, _)| *first < below)
+        while let Some((offset, producer_id)) =
+            self.open_transactions.first().copied().filter(|(first, _)| *first < below)
         {
-            self.open.remove(&(offset, producer_id));
+            self.open_transactions.remove(&(offset, producer_id));
             let Some(producer) = self.producers.get_mut(&producer_id) else { continue };
             let has_later_batches = producer.batches.back().is_some_and(|batch| batch.base_offset >= below);
             producer.transaction_start = has_later_batches.then_some(below);
-            self.open.extend(has_later_batches.then_some((below, producer_id)));
+            self.open_transactions.extend(has_later_batches.then_some((below, producer_id)));
         }
     }
 }

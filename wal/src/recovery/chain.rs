@@ -26,7 +26,7 @@ struct ValidSlot<'a> {
 
 impl ValidSlot<'_> {
     /// Returns this slot as a live segment that is valid up to `end`.
-    fn live(&self, sequence: WalSeq, end: u64) -> LiveSegment {
+    fn to_live_segment(&self, sequence: WalSeq, end: u64) -> LiveSegment {
         LiveSegment {
             sequence,
             slot: self.slot.number,
@@ -41,19 +41,19 @@ struct Replay<'a> {
     identity: WalIdentity,
     /// The disk and directory of the partition files, for reading directly written batches.
     partitions: (&'a dyn Disk, &'a Path),
-    valid: BTreeMap<WalSeq, ValidSlot<'a>>,
+    valid_slots: BTreeMap<WalSeq, ValidSlot<'a>>,
     builder: GroupBuilder,
     corrupt_groups: CorruptGroups,
-    live: Vec<LiveSegment>,
-    /// Losses that a later startup could not detect from the segments in `live` alone. Each item holds the
+    live_segments: Vec<LiveSegment>,
+    /// Losses that a later startup could not detect from the segments in `live_segments` alone. Each item holds the
     /// number of live segments before the loss and, if known, the sequence number of the missing segment.
     gaps: Vec<(usize, Option<WalSeq>)>,
-    last: WalWriteNumber,
+    last_applied_write: WalWriteNumber,
     /// The highest WAL write number in any valid write header, including the headers of torn writes.
-    newest_seen: WalWriteNumber,
-    torn_tail: bool,
+    newest_seen_write: WalWriteNumber,
+    has_torn_tail: bool,
     /// The first loss that no earlier startup has recorded.
-    incomplete: Option<String>,
+    first_loss_reason: Option<String>,
 }
 
 /// Replays all live segments.
@@ -61,22 +61,22 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
     let mut replay = Replay {
         identity: *identity,
         partitions,
-        valid: BTreeMap::new(),
+        valid_slots: BTreeMap::new(),
         builder: GroupBuilder::default(),
         corrupt_groups: CorruptGroups::default(),
-        live: Vec::new(),
+        live_segments: Vec::new(),
         gaps: Vec::new(),
-        last: WalWriteNumber(0),
-        newest_seen: WalWriteNumber(0),
-        torn_tail: false,
-        incomplete: None,
+        last_applied_write: WalWriteNumber(0),
+        newest_seen_write: WalWriteNumber(0),
+        has_torn_tail: false,
+        first_loss_reason: None,
     };
     let mut oldest_live = WalSeq(0);
     for slot in slots {
         let Ok(info) = slot.header else { continue };
         oldest_live = oldest_live.max(info.oldest_live);
         if replay
-            .valid
+            .valid_slots
             .insert(info.sequence, ValidSlot { slot, len: info.len, has_direct_writes: info.has_places })
             .is_some()
         {
@@ -85,47 +85,49 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
                 .mark_all_corrupt(format!("two segments have the sequence number {}", info.sequence));
         }
     }
-    let newest_claimed = slots.iter().filter_map(|slot| slot.claimed).max();
+    let newest_claimed = slots.iter().filter_map(|slot| slot.claimed_sequence).max();
     replay.run(oldest_live, newest_claimed);
-    let newest = replay.valid.keys().next_back().copied().max(newest_claimed).unwrap_or_default();
+    let newest = replay.valid_slots.keys().next_back().copied().max(newest_claimed).unwrap_or_default();
     let (groups, live_data) = replay.builder.finish(&mut replay.corrupt_groups);
     // A gap's sequence number is never assigned to a real segment, so every later startup finds that segment
     // missing.
-    let unused = WalSeq(newest.max(oldest_live).0.saturating_add(1));
+    let unused_sequence = WalSeq(newest.max(oldest_live).0.saturating_add(1));
     let is_unused_sequence_taken = replay.gaps.iter().any(|(_, sequence)| sequence.is_none());
     Recovered {
         groups,
-        gaps: replay.gaps.iter().map(|(at, sequence)| (*at, sequence.unwrap_or(unused))).collect(),
+        gaps: replay.gaps.iter().map(|(at, sequence)| (*at, sequence.unwrap_or(unused_sequence))).collect(),
         damage: replay.corrupt_groups,
-        last_turn: replay.last,
-        torn_tail: replay.torn_tail,
+        last_turn: replay.last_applied_write,
+        torn_tail: replay.has_torn_tail,
         has_lost_cache: false,
-        incomplete: replay.incomplete,
-        live: replay.live,
+        incomplete: replay.first_loss_reason,
+        live_segments: replay.live_segments,
         slots: Vec::new(),
         live_data,
-        next_sequence: WalSeq(unused.0.saturating_add(is_unused_sequence_taken.into())),
-        next_write: WalWriteNumber(replay.newest_seen.max(replay.last).0.saturating_add(1)),
+        next_sequence: WalSeq(unused_sequence.0.saturating_add(is_unused_sequence_taken.into())),
+        next_write: WalWriteNumber(
+            replay.newest_seen_write.max(replay.last_applied_write).0.saturating_add(1),
+        ),
     }
 }
 
 impl Replay<'_> {
     fn run(&mut self, oldest_live: WalSeq, newest_claimed: Option<WalSeq>) {
-        let opened = self.newest_opened(oldest_live);
+        let opened = self.find_newest_opened_frame(oldest_live);
         let start = match opened {
-            Some((sequence, before)) => {
-                for segment in before.iter().filter(|segment| segment.sequence >= oldest_live) {
-                    self.accepted_segment(segment);
+            Some((sequence, earlier_segments)) => {
+                for segment in earlier_segments.iter().filter(|segment| segment.sequence >= oldest_live) {
+                    self.replay_accepted_segment(segment);
                 }
                 Some(sequence)
             }
-            None => self.first_without_opened(oldest_live),
+            None => self.find_oldest_live_segment(oldest_live),
         };
         let mut next = start;
         let mut newest = WalSeq(0);
         while let Some(sequence) = next {
             newest = sequence;
-            next = self.segment_and_successor(sequence);
+            next = self.replay_and_find_successor(sequence);
         }
         // A segment newer than all live segments has lost its header, so its contents are lost.
         if let Some(claimed) = newest_claimed.filter(|&claimed| claimed > newest) {
@@ -135,76 +137,78 @@ impl Replay<'_> {
 
     /// Records a loss after the segments replayed so far.
     fn record_gap(&mut self, reason: String) {
-        self.incomplete.get_or_insert_with(|| reason.clone());
+        self.first_loss_reason.get_or_insert_with(|| reason.clone());
         self.corrupt_groups.mark_all_corrupt(reason);
-        self.gaps.push((self.live.len(), None));
+        self.gaps.push((self.live_segments.len(), None));
     }
 
     /// Returns the newest live segment that begins with an `Opened` frame, and that frame's list of earlier
     /// segments.
-    fn newest_opened(&mut self, oldest_live: WalSeq) -> Option<(WalSeq, Vec<OpenedSegment>)> {
-        for (&sequence, valid) in self.valid.range(oldest_live..).rev() {
-            let mut scan = SegmentScan::new(valid.slot.file.as_ref(), &self.identity, sequence, valid.len);
+    fn find_newest_opened_frame(&mut self, oldest_live: WalSeq) -> Option<(WalSeq, Vec<OpenedSegment>)> {
+        for (&sequence, valid_slot) in self.valid_slots.range(oldest_live..).rev() {
+            let mut scan =
+                SegmentScan::new(valid_slot.slot.file.as_ref(), &self.identity, sequence, valid_slot.len);
             if let Some((_, payload)) = scan.first_frame(FrameKind::Opened) {
-                return decode_opened(&payload).ok().map(|before| (sequence, before));
+                return decode_opened(&payload).ok().map(|earlier_segments| (sequence, earlier_segments));
             }
         }
         None
     }
 
-    fn first_without_opened(&mut self, oldest_live: WalSeq) -> Option<WalSeq> {
-        if self.valid.contains_key(&oldest_live) {
+    fn find_oldest_live_segment(&mut self, oldest_live: WalSeq) -> Option<WalSeq> {
+        if self.valid_slots.contains_key(&oldest_live) {
             return Some(oldest_live);
         }
-        let (&first, _) = self.valid.range(oldest_live..).next()?;
+        let (&first, _) = self.valid_slots.range(oldest_live..).next()?;
         self.record_gap(format!("segment {oldest_live}, the oldest live segment, is missing"));
         Some(first)
     }
 
     /// Replays a segment that an earlier recovery accepted up to `end`. Any invalid data before that position
     /// is corruption.
-    fn accepted_segment(&mut self, accepted: &OpenedSegment) {
+    fn replay_accepted_segment(&mut self, accepted: &OpenedSegment) {
         let sequence = accepted.sequence;
-        let Some(&valid) = self.valid.get(&sequence) else {
+        let Some(&valid_slot) = self.valid_slots.get(&sequence) else {
             self.corrupt_groups.mark_all_corrupt(format!(
                 "segment {sequence} is missing, or is a placeholder for a loss that an earlier startup \
                      found"
             ));
             if accepted.end > FIRST_WRITE_POSITION {
-                self.incomplete.get_or_insert_with(|| format!("segment {sequence} is missing"));
+                self.first_loss_reason.get_or_insert_with(|| format!("segment {sequence} is missing"));
             }
-            self.gaps.push((self.live.len(), Some(sequence)));
+            self.gaps.push((self.live_segments.len(), Some(sequence)));
             return;
         };
-        let live = valid.live(sequence, accepted.end.min(valid.len));
-        self.replay_segment(live, valid, WalWriteNumber(u64::MAX));
-        self.live.push(live);
+        let live = valid_slot.to_live_segment(sequence, accepted.end.min(valid_slot.len));
+        self.replay_segment(live, valid_slot, WalWriteNumber(u64::MAX));
+        self.live_segments.push(live);
     }
 
     /// Replays a segment written since the last recovery, and returns its successor.
-    fn segment_and_successor(&mut self, sequence: WalSeq) -> Option<WalSeq> {
-        let valid = self.valid[&sequence];
+    fn replay_and_find_successor(&mut self, sequence: WalSeq) -> Option<WalSeq> {
+        let valid_slot = self.valid_slots[&sequence];
         let marks: Vec<(WalSeq, WalWriteNumber)> = self
-            .valid
+            .valid_slots
             .range(WalSeq(sequence.0.saturating_add(1))..)
-            .map(|(&later, valid)| {
-                let scan = SegmentScan::new(valid.slot.file.as_ref(), &self.identity, later, valid.len);
+            .map(|(&later, valid_slot)| {
+                let scan =
+                    SegmentScan::new(valid_slot.slot.file.as_ref(), &self.identity, later, valid_slot.len);
                 (later, scan.highest_durable_mark())
             })
             .collect();
         let newest_mark = marks.iter().map(|(_, mark)| *mark).max().unwrap_or_default();
-        let mut live = valid.live(sequence, valid.len);
-        let (end, ended) = self.replay_segment(live, valid, newest_mark);
+        let mut live = valid_slot.to_live_segment(sequence, valid_slot.len);
+        let (end, has_end_frame) = self.replay_segment(live, valid_slot, newest_mark);
         live.end = end;
-        self.live.push(live);
-        if ended {
+        self.live_segments.push(live);
+        if has_end_frame {
             let next = WalSeq(sequence.0.saturating_add(1));
-            if self.valid.contains_key(&next) {
+            if self.valid_slots.contains_key(&next) {
                 return Some(next);
             }
             self.record_gap(format!("segment {sequence} has an end frame, but segment {next} is missing"));
         }
-        marks.into_iter().find(|(_, mark)| *mark > self.last).map(|(later, mark)| {
+        marks.into_iter().find(|(_, mark)| *mark > self.last_applied_write).map(|(later, mark)| {
             let reason = format!("segment {sequence} lacks WAL writes up to {mark}, which were durable");
             self.record_gap(reason);
             later
@@ -217,16 +221,17 @@ impl Replay<'_> {
     fn replay_segment(
         &mut self,
         live: LiveSegment,
-        valid: ValidSlot<'_>,
+        valid_slot: ValidSlot<'_>,
         durable: WalWriteNumber,
     ) -> (u64, bool) {
-        let mut scan = SegmentScan::new(valid.slot.file.as_ref(), &self.identity, live.sequence, live.end);
-        let accepted = durable == WalWriteNumber(u64::MAX);
+        let mut scan =
+            SegmentScan::new(valid_slot.slot.file.as_ref(), &self.identity, live.sequence, live.end);
+        let is_accepted = durable == WalWriteNumber(u64::MAX);
         let mut position = FIRST_WRITE_POSITION;
         loop {
-            let found = match scan.read_write(position, self.last) {
+            let found = match scan.read_write(position, self.last_applied_write) {
                 ScanResult::Valid(wal_write)
-                    if live.has_direct_writes && !accepted && durable < wal_write.turn =>
+                    if live.has_direct_writes && !is_accepted && durable < wal_write.turn =>
                 {
                     self.verify_direct_batches(&scan, position, wal_write)
                 }
@@ -240,31 +245,34 @@ impl Replay<'_> {
                     Some(position + wal_write.padded_len())
                 }
                 ScanResult::CorruptFrames(wal_write, groups) => {
-                    self.newest_seen = self.newest_seen.max(wal_write.turn);
-                    let after = position + wal_write.padded_len();
+                    self.newest_seen_write = self.newest_seen_write.max(wal_write.turn);
+                    let write_end = position + wal_write.padded_len();
                     let is_known_durable = durable >= wal_write.turn
-                        || self.find_later_write(&scan, after, wal_write.turn).is_some();
+                        || self.find_later_write(&scan, write_end, wal_write.turn).is_some();
                     if !is_known_durable {
-                        self.torn_tail = true;
+                        self.has_torn_tail = true;
                         return (position, false);
                     }
                     self.mark_write_corrupt(live, wal_write, groups);
                     if self.apply(&scan, live, position, wal_write) {
-                        return (after, true);
+                        return (write_end, true);
                     }
-                    Some(after)
+                    Some(write_end)
                 }
-                ScanResult::Nothing if accepted && position >= live.end => None,
-                ScanResult::Nothing => self.skip_to_later(&scan, live, position, durable),
+                ScanResult::NoWrite if is_accepted && position >= live.end => None,
+                ScanResult::NoWrite => self.skip_to_later_write(&scan, live, position, durable),
                 ScanResult::Unreadable(error) => {
                     let reason = format!("segment {} cannot be read at {position}: {error}", live.sequence);
                     self.corrupt_groups.mark_all_corrupt(reason);
-                    let later = scan.find_later_write(position + BLOCK as u64, self.last).ok().flatten();
-                    if later.is_none() && !accepted {
-                        self.incomplete.get_or_insert_with(|| {
+                    let later = scan
+                        .find_later_write(position + BLOCK as u64, self.last_applied_write)
+                        .ok()
+                        .flatten();
+                    if later.is_none() && !is_accepted {
+                        self.first_loss_reason.get_or_insert_with(|| {
                             format!("the end of segment {} cannot be read", live.sequence)
                         });
-                        self.gaps.push((self.live.len() + 1, None));
+                        self.gaps.push((self.live_segments.len() + 1, None));
                     }
                     later
                 }
@@ -286,7 +294,7 @@ impl Replay<'_> {
     ) -> ScanResult {
         let is_direct = |frame: &ScannedFrame<'_>| frame.info.kind == FrameKind::Placed;
         if !scan.frames(position, wal_write).any(|frame| is_direct(&frame))
-            || scan.is_followed(position + wal_write.padded_len(), wal_write.turn)
+            || scan.has_later_write_at(position + wal_write.padded_len(), wal_write.turn)
         {
             return ScanResult::Valid(wal_write);
         }
@@ -306,7 +314,7 @@ impl Replay<'_> {
                 effective_frames.insert((group, index), frame);
             }
         }
-        let mut missing = Vec::new();
+        let mut groups_with_missing_batch = Vec::new();
         for frame in effective_frames.values() {
             let read = DirectBatchPayload::decode(frame.payload)
                 .map(|batch| read_direct_batch(disk, partitions, &batch, true));
@@ -316,31 +324,35 @@ impl Replay<'_> {
                 // the partition is opened.
                 Ok(Ok(DirectBatchRead::Valid(_) | DirectBatchRead::NoFile) | Err(_)) => {}
                 Ok(Ok(DirectBatchRead::Missing)) if is_planted(Bug::PlacedUnchecked) => {}
-                Ok(Ok(DirectBatchRead::Missing)) | Err(_) => missing.push(frame.info.group),
+                Ok(Ok(DirectBatchRead::Missing)) | Err(_) => groups_with_missing_batch.push(frame.info.group),
             }
         }
-        if missing.is_empty() {
+        if groups_with_missing_batch.is_empty() {
             ScanResult::Valid(wal_write)
         } else {
-            ScanResult::CorruptFrames(wal_write, Some(missing))
+            ScanResult::CorruptFrames(wal_write, Some(groups_with_missing_batch))
         }
     }
 
     /// Handles a position without a valid WAL write. Normally the WAL ends here. If a later write proves that
     /// a durable write existed at this position, the WAL is corrupt, and the later write's position is
     /// returned.
-    fn skip_to_later(
+    fn skip_to_later_write(
         &mut self,
         scan: &SegmentScan<'_>,
         live: LiveSegment,
         position: u64,
         durable: WalWriteNumber,
     ) -> Option<u64> {
-        let later = self.find_later_write(scan, position, WalWriteNumber(self.last.0.saturating_add(1)));
-        if later.is_some() || durable > self.last {
-            let after = self.last;
+        let later = self.find_later_write(
+            scan,
+            position,
+            WalWriteNumber(self.last_applied_write.0.saturating_add(1)),
+        );
+        if later.is_some() || durable > self.last_applied_write {
+            let last_write = self.last_applied_write;
             let reason = format!(
-                "segment {}: the WAL write after write {after}, at position {position}, is corrupt",
+                "segment {}: the WAL write after write {last_write}, at position {position}, is corrupt",
                 live.sequence
             );
             self.corrupt_groups.mark_all_corrupt(reason);
@@ -389,13 +401,13 @@ impl Replay<'_> {
         position: u64,
         wal_write: WalWriteInfo,
     ) -> bool {
-        let mut ends = false;
+        let mut has_end_frame = false;
         for frame in scan.frames(position, wal_write) {
-            ends |= frame.info.kind == FrameKind::End;
+            has_end_frame |= frame.info.kind == FrameKind::End;
             self.builder.apply(&live, wal_write.turn, &frame, &mut self.corrupt_groups);
         }
-        self.last = wal_write.turn;
-        self.newest_seen = self.newest_seen.max(wal_write.turn);
-        ends
+        self.last_applied_write = wal_write.turn;
+        self.newest_seen_write = self.newest_seen_write.max(wal_write.turn);
+        has_end_frame
     }
 }

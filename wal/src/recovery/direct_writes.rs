@@ -25,12 +25,12 @@ pub(super) enum DirectBatchRead {
 /// If a disk operation fails.
 pub(super) fn read_direct_batch(
     disk: &dyn Disk,
-    partitions: &Path,
+    partitions_dir: &Path,
     batch: &DirectBatchPayload<'_>,
     may_be_unsynced: bool,
 ) -> io::Result<DirectBatchRead> {
     let disk = &RetryOnEmfile(disk);
-    let path = log_path(&partitions.join(batch.directory), batch.place.segment_base);
+    let path = log_path(&partitions_dir.join(batch.directory), batch.place.segment_base);
     let file = match disk.open(&path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DirectBatchRead::NoFile),
         file => file?,
@@ -46,10 +46,14 @@ pub(super) fn read_direct_batch(
         return Ok(DirectBatchRead::Missing);
     }
     let (head, tail) = batch.ends;
-    let mut whole = vec![0; batch.place.len as usize];
-    whole[..head.len()].copy_from_slice(head);
-    let tail_at = whole.len() - tail.len();
-    file.read_exact_at(&mut whole[head.len()..tail_at], middle.start)?;
-    whole[tail_at..].copy_from_slice(tail);
-    Ok(if batch_is_valid(&whole) { DirectBatchRead::Valid(whole) } else { DirectBatchRead::Missing })
+    let mut batch_bytes = vec![0; batch.place.len as usize];
+    batch_bytes[..head.len()].copy_from_slice(head);
+    let tail_at = batch_bytes.len() - tail.len();
+    file.read_exact_at(&mut batch_bytes[head.len()..tail_at], middle.start)?;
+    batch_bytes[tail_at..].copy_from_slice(tail);
+    Ok(if batch_is_valid(&batch_bytes) {
+        DirectBatchRead::Valid(batch_bytes)
+    } else {
+        DirectBatchRead::Missing
+    })
 }

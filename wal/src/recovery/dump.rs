@@ -33,7 +33,7 @@ pub enum DumpError {
 pub fn is_segment(disk: &dyn Disk, path: &Path) -> bool {
     let mut block = [0; BLOCK];
     let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_exact_at(&mut block, 0));
-    read.is_ok() && SegmentHeader::is_claimed(&block)
+    read.is_ok() && SegmentHeader::has_magic(&block)
 }
 
 /// Writes one line for the segment, for each WAL write and for each frame. Entries show group, index, term
@@ -49,10 +49,10 @@ pub fn dump_segment(
     detail: Detail,
     out: &mut dyn Write,
 ) -> Result<(), DumpError> {
-    let failed = |error| DumpError::Io(path.display().to_string(), error);
-    let file = disk.open(path, OpenMode::Read).map_err(failed)?;
+    let to_dump_error = |error| DumpError::Io(path.display().to_string(), error);
+    let file = disk.open(path, OpenMode::Read).map_err(to_dump_error)?;
     let mut block = vec![0; BLOCK];
-    file.read_exact_at(&mut block, 0).map_err(failed)?;
+    file.read_exact_at(&mut block, 0).map_err(to_dump_error)?;
     let (owner, info) = SegmentHeader::read_any(&block)
         .map_err(|fault| DumpError::Header(path.display().to_string(), fault))?;
     writeln!(
@@ -60,8 +60,8 @@ pub fn dump_segment(
         "segment {} of node {} shard {}, oldest live {}, {} bytes",
         info.sequence, owner.node, owner.shard, info.oldest_live, info.len
     )
-    .map_err(failed)?;
-    let limit = file.len().map_err(failed)?.min(info.len);
+    .map_err(to_dump_error)?;
+    let limit = file.len().map_err(to_dump_error)?.min(info.len);
     let mut scan = SegmentScan::new(&*file, &owner, info.sequence, limit);
     let (mut position, mut last) = (FIRST_WRITE_POSITION, WalWriteNumber(0));
     loop {
@@ -69,23 +69,25 @@ pub fn dump_segment(
             ScanResult::Valid(wal_write) => wal_write,
             ScanResult::CorruptFrames(wal_write, groups) => {
                 writeln!(out, "turn {} at {position}: frames of {groups:?} are corrupt", wal_write.turn)
-                    .map_err(failed)?;
+                    .map_err(to_dump_error)?;
                 wal_write
             }
-            ScanResult::Nothing => return writeln!(out, "no further turn at {position}").map_err(failed),
-            ScanResult::Unreadable(error) => return Err(failed(error)),
+            ScanResult::NoWrite => {
+                return writeln!(out, "no further turn at {position}").map_err(to_dump_error);
+            }
+            ScanResult::Unreadable(error) => return Err(to_dump_error(error)),
         };
         writeln!(
             out,
             "turn {} at {position}, {} durable, {} frames",
             wal_write.turn, wal_write.durable, wal_write.frames
         )
-        .map_err(failed)?;
+        .map_err(to_dump_error)?;
         for frame in scan.frames(position, wal_write) {
-            writeln!(out, "  {}", line(&frame)).map_err(failed)?;
+            writeln!(out, "  {}", format_frame(&frame)).map_err(to_dump_error)?;
             let is_entry = matches!(frame.info.kind, FrameKind::Entry | FrameKind::Rewritten);
             if detail == Detail::Records && is_entry && frame.info.entry_kind == EntryKind::Batch {
-                write_records(frame.payload, out).map_err(failed)?;
+                write_records(frame.payload, out).map_err(to_dump_error)?;
             }
         }
         position += wal_write.padded_len();
@@ -94,7 +96,7 @@ pub fn dump_segment(
 }
 
 /// Formats one frame as a line.
-fn line(frame: &ScannedFrame<'_>) -> String {
+fn format_frame(frame: &ScannedFrame<'_>) -> String {
     let info = &frame.info;
     let kind = format!("{:?}", info.kind).to_lowercase();
     match info.kind {
@@ -158,15 +160,15 @@ mod tests {
     #[test]
     fn dump_lists_each_wal_write() {
         let mut rig = Rig::fresh(1);
-        rig.script(5).unwrap();
+        rig.run_workload(5).unwrap();
         let path = slot_path(&small_config().directory, 0);
         assert!(is_segment(&rig.disk, &path));
         let text = dump(&rig.disk, &path).unwrap();
         assert!(text.starts_with("segment 1 of node "), "{text}");
-        for reported in
+        for expected_text in
             ["\nturn 1 at 4096, 0 durable, ", "\n  state group ", "\n  entry group ", "\nno further turn at "]
         {
-            assert!(text.contains(reported), "{reported}: {text}");
+            assert!(text.contains(expected_text), "{expected_text}: {text}");
         }
         let wal_writes = text.lines().filter(|line| line.starts_with("turn ")).count();
         let frames = text.lines().filter(|line| line.starts_with("  ")).count();
@@ -176,25 +178,30 @@ mod tests {
     #[test]
     fn dump_reports_corruption_and_rejects_other_files() {
         let mut rig = Rig::fresh(1);
-        rig.script(5).unwrap();
+        rig.run_workload(5).unwrap();
         let path = slot_path(&small_config().directory, 0);
         let file = rig.disk.open(&path, OpenMode::ReadWrite).unwrap();
         let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
         file.read_exact_at(&mut bytes, 0).unwrap();
-        let planted = |at: usize| {
+        let disk_with_flipped_bit = |at: usize| {
             let mut corrupt = bytes.clone();
             corrupt[at] ^= 1;
             let disk = crate::disk::SimDisk::new(0);
-            disk.plant(&path, corrupt);
+            disk.put_file(&path, corrupt);
             disk
         };
         // Corrupt the payload of the second write's first frame. The dump reports it and continues.
-        let text =
-            dump(&planted(2 * BLOCK + crate::frame::WAL_WRITE_HEADER + crate::frame::FRAME_HEADER), &path)
-                .unwrap();
+        let text = dump(
+            &disk_with_flipped_bit(2 * BLOCK + crate::frame::WAL_WRITE_HEADER + crate::frame::FRAME_HEADER),
+            &path,
+        )
+        .unwrap();
         assert!(text.contains("are corrupt") && text.contains("\nturn 3 at "), "{text}");
-        assert!(matches!(dump(&planted(20), &path), Err(DumpError::Header(_, HeaderFault::Damaged))));
-        assert!(!is_segment(&planted(0), &path));
+        assert!(matches!(
+            dump(&disk_with_flipped_bit(20), &path),
+            Err(DumpError::Header(_, HeaderFault::Damaged))
+        ));
+        assert!(!is_segment(&disk_with_flipped_bit(0), &path));
         assert!(!is_segment(&crate::disk::SimDisk::new(0), &path), "the file does not exist");
     }
 }

@@ -21,8 +21,8 @@ impl PartialGroup {
     /// Applies a new log start. If it comes from retention, this removes the oldest entries. If it comes from
     /// a snapshot that is ahead of the Raft log or conflicts with it, this removes all entries.
     fn start_log_at(&mut self, start: &LogStart) {
-        let contradicts = self.entries.get(&start.index).is_some_and(|entry| entry.term != start.term);
-        if contradicts {
+        let has_term_conflict = self.entries.get(&start.index).is_some_and(|entry| entry.term != start.term);
+        if has_term_conflict {
             self.entries.clear();
         } else {
             self.entries = self.entries.split_off(&start.index.next());
@@ -34,7 +34,7 @@ impl PartialGroup {
 #[derive(Debug, Default)]
 pub(super) struct GroupBuilder {
     groups: BTreeMap<RaftGroupId, PartialGroup>,
-    flushed: BTreeMap<RaftGroupId, FlushPoint>,
+    flush_points: BTreeMap<RaftGroupId, FlushPoint>,
     pub(super) live_data: LiveDataTracker,
 }
 
@@ -45,14 +45,14 @@ impl GroupBuilder {
         segment: &LiveSegment,
         write_number: WalWriteNumber,
         frame: &ScannedFrame<'_>,
-        corruption: &mut CorruptGroups,
+        corrupt_groups: &mut CorruptGroups,
     ) {
         let group = frame.info.group;
         match frame.info.kind {
-            FrameKind::Entry | FrameKind::Rewritten => self.entry(segment, write_number, frame, None),
+            FrameKind::Entry | FrameKind::Rewritten => self.apply_entry(segment, write_number, frame, None),
             FrameKind::Placed | FrameKind::PlacedAgain => match DirectBatchPayload::decode(frame.payload) {
-                Ok(batch) => self.entry(segment, write_number, frame, Some(batch.place)),
-                Err(error) => corruption.mark_corrupt(
+                Ok(batch) => self.apply_entry(segment, write_number, frame, Some(batch.place)),
+                Err(error) => corrupt_groups.mark_corrupt(
                     group,
                     format!("invalid frame of a directly written batch in WAL write {write_number}: {error}"),
                 ),
@@ -65,7 +65,7 @@ impl GroupBuilder {
                     partial.start_log_at(&state.log_start);
                     partial.state = Some(state);
                 }
-                Err(error) => corruption.mark_corrupt(
+                Err(error) => corrupt_groups.mark_corrupt(
                     group,
                     format!("invalid Raft group state in WAL write {write_number}: {error}"),
                 ),
@@ -73,19 +73,19 @@ impl GroupBuilder {
             FrameKind::Removed => {
                 self.live_data.on_removed(write_number, group);
                 self.groups.remove(&group);
-                self.flushed.remove(&group);
-                corruption.reset(group);
+                self.flush_points.remove(&group);
+                corrupt_groups.reset(group);
             }
             FrameKind::Checkpoint => match decode_checkpoint(frame.payload) {
-                Ok(points) => self.checkpoint(points),
-                Err(error) => corruption
+                Ok(points) => self.apply_checkpoint(points),
+                Err(error) => corrupt_groups
                     .mark_all_corrupt(format!("invalid checkpoint in WAL write {write_number}: {error}")),
             },
             FrameKind::End | FrameKind::Close | FrameKind::Opened => {}
         }
     }
 
-    fn entry(
+    fn apply_entry(
         &mut self,
         segment: &LiveSegment,
         write_number: WalWriteNumber,
@@ -118,20 +118,20 @@ impl GroupBuilder {
 
     /// Applies a checkpoint. A checkpoint covers all Raft groups, so it replaces the previous checkpoint.
     /// Entries up to its flush points are dropped.
-    fn checkpoint(&mut self, points: Vec<(RaftGroupId, FlushPoint)>) {
+    fn apply_checkpoint(&mut self, points: Vec<(RaftGroupId, FlushPoint)>) {
         // A process that could not read the previous checkpoint has repeated an older one for its corrupt replicas.
         let newest = |(group, point): (RaftGroupId, FlushPoint)| {
             (
                 group,
-                self.flushed
+                self.flush_points
                     .get(&group)
                     .copied()
-                    .filter(|before| before.index > point.index)
+                    .filter(|previous| previous.index > point.index)
                     .unwrap_or(point),
             )
         };
-        self.flushed = points.into_iter().map(newest).collect();
-        for (group, point) in &self.flushed {
+        self.flush_points = points.into_iter().map(newest).collect();
+        for (group, point) in &self.flush_points {
             if let Some(partial) = self.groups.get_mut(group) {
                 partial.entries = partial.entries.split_off(&point.index.next());
             }
@@ -141,15 +141,15 @@ impl GroupBuilder {
     /// Returns the groups as of the end of the WAL. A gap in a group's entries is corruption.
     pub(super) fn finish(
         mut self,
-        corruption: &mut CorruptGroups,
+        corrupt_groups: &mut CorruptGroups,
     ) -> (BTreeMap<RaftGroupId, RecoveredGroup>, LiveDataTracker) {
-        for group in self.flushed.keys() {
+        for group in self.flush_points.keys() {
             self.groups.entry(*group).or_default();
         }
         let mut groups = BTreeMap::new();
         for (group, partial) in self.groups {
-            let flushed = self.flushed.get(&group).copied();
-            let recovered = finish_group(group, partial, flushed, corruption);
+            let flushed = self.flush_points.get(&group).copied();
+            let recovered = finish_group(group, partial, flushed, corrupt_groups);
             groups.insert(group, recovered);
         }
         (groups, self.live_data)
@@ -166,29 +166,35 @@ fn finish_group(
     group: RaftGroupId,
     partial: PartialGroup,
     flushed: Option<FlushPoint>,
-    corruption: &mut CorruptGroups,
+    corrupt_groups: &mut CorruptGroups,
 ) -> RecoveredGroup {
     let log_start = partial.state.as_ref().map_or(RaftIndex(0), |state| state.log_start.index);
-    let before = flushed.map_or(RaftIndex(0), |point| point.index).max(log_start);
+    let base_index = flushed.map_or(RaftIndex(0), |point| point.index).max(log_start);
     let mut entries = Vec::with_capacity(partial.entries.len());
-    let mut stranded = Vec::new();
-    let mut last = before;
+    let mut entries_after_gap = Vec::new();
+    let mut last = base_index;
     for (index, location) in partial.entries {
-        if index <= before {
+        if index <= base_index {
             continue;
         }
-        if !stranded.is_empty() {
-            stranded.push(location);
+        if !entries_after_gap.is_empty() {
+            entries_after_gap.push(location);
             continue;
         }
         if index.0 != last.0.saturating_add(1) {
             let reason = format!("entries are missing from the WAL: index {index} follows index {last}");
-            corruption.mark_corrupt(group, reason);
-            stranded.push(location);
+            corrupt_groups.mark_corrupt(group, reason);
+            entries_after_gap.push(location);
             continue;
         }
         last = index;
         entries.push(location);
     }
-    RecoveredGroup { state: partial.state, flushed, entries, stranded, commit: partial.commit }
+    RecoveredGroup {
+        state: partial.state,
+        flushed,
+        entries,
+        stranded: entries_after_gap,
+        commit: partial.commit,
+    }
 }

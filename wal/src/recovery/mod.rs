@@ -167,7 +167,7 @@ pub struct Recovered {
     /// cache may then be lost.
     pub has_lost_cache: bool,
     incomplete: Option<String>,
-    pub(crate) live: Vec<LiveSegment>,
+    pub(crate) live_segments: Vec<LiveSegment>,
     /// Sequence numbers of missing segments, each with the number of live segments before it.
     pub(crate) gaps: Vec<(usize, WalSeq)>,
     pub(crate) slots: Vec<Slot>,
@@ -201,7 +201,7 @@ impl Recovered {
             torn_tail: false,
             has_lost_cache: false,
             incomplete: None,
-            live: Vec::new(),
+            live_segments: Vec::new(),
             gaps: Vec::new(),
             slots: Vec::new(),
             live_data: LiveDataTracker::default(),
@@ -229,7 +229,7 @@ pub(crate) struct Slot {
     pub(crate) header: Result<SegmentInfo, HeaderFault>,
     /// If the segment header is corrupt: the segment's sequence number according to the header of its first
     /// WAL write, if that header is valid.
-    pub(crate) claimed: Option<WalSeq>,
+    pub(crate) claimed_sequence: Option<WalSeq>,
     file: std::sync::Arc<dyn DiskFile>,
 }
 
@@ -248,9 +248,11 @@ pub fn recover(disk: &dyn Disk, config: &WalConfig) -> Result<Recovered, WalErro
     let slots = read_slots(disk, config)?;
     let mut recovered = chain::replay(&slots, &config.identity, (disk, &config.partitions));
     recovered.slots = slots;
-    if let Some(marked) = mark::read(disk, config).filter(|marked| *marked > recovered.last_turn) {
+    if let Some(marked_write) =
+        mark::read(disk, config).filter(|marked_write| *marked_write > recovered.last_turn)
+    {
         recovered.mark_incomplete(format!(
-            "the WAL ends at write {}, but {} shows that write {marked} was durable",
+            "the WAL ends at write {}, but {} shows that write {marked_write} was durable",
             recovered.last_turn,
             mark::path(config).display()
         ));
@@ -308,7 +310,7 @@ fn read_slot(disk: &dyn Disk, identity: &WalIdentity, number: u32, path: PathBuf
         Ok(_) => None,
         Err(_) => scan::claimed_sequence(file.as_ref(), identity),
     };
-    Ok(Slot { number, file_len, header, claimed, file })
+    Ok(Slot { number, file_len, header, claimed_sequence: claimed, file })
 }
 
 /// Recovers a WAL that consists of one segment image. This is the entry point for fuzzers. Never panics, and
@@ -319,7 +321,7 @@ fn read_slot(disk: &dyn Disk, identity: &WalIdentity, number: u32, path: PathBuf
 pub fn recover_image(image: &[u8], identity: WalIdentity) -> Result<Recovered, WalError> {
     let disk = crate::disk::SimDisk::new(0);
     let config = WalConfig::new(std::path::Path::new("/"), identity);
-    disk.plant(&slot_path(&config.directory, 0), image.to_vec());
+    disk.put_file(&slot_path(&config.directory, 0), image.to_vec());
     recover(&disk, &config)
 }
 

@@ -34,7 +34,7 @@ impl EntryFrame {
 pub struct EntryReader<'a> {
     disk: &'a dyn Disk,
     directory: PathBuf,
-    partitions: PathBuf,
+    partitions_dir: PathBuf,
     identity: WalIdentity,
     files: BTreeMap<u32, Arc<dyn DiskFile>>,
 }
@@ -46,7 +46,7 @@ impl<'a> EntryReader<'a> {
         Self {
             disk,
             directory: config.directory.clone(),
-            partitions: config.partitions.clone(),
+            partitions_dir: config.partitions.clone(),
             identity: config.identity,
             files: BTreeMap::new(),
         }
@@ -61,7 +61,9 @@ impl<'a> EntryReader<'a> {
         let EntryFrame { info, payload } = self.frame(group, location)?;
         let data = match location.place {
             None => payload,
-            Some(_) => self.direct_writes(&payload).map_err(|reason| self.error(group, location, reason))?,
+            Some(_) => {
+                self.read_direct_payload(&payload).map_err(|reason| self.error(group, location, reason))?
+            }
         };
         Ok(LogEntry {
             index: info.index,
@@ -100,21 +102,23 @@ impl<'a> EntryReader<'a> {
         let (header, info) = FrameHeader::read(&frame)
             .ok_or_else(|| fail("there is no frame at the entry's position".to_owned()))?;
         let seed = self.identity.seed(location.sequence);
-        let same = info.group == group && info.index == location.index && info.term == location.term;
-        if !same || !header.verifies(seed, &info, &frame[FRAME_HEADER..]) {
+        let is_expected_entry =
+            info.group == group && info.index == location.index && info.term == location.term;
+        if !is_expected_entry || !header.verifies(seed, &info, &frame[FRAME_HEADER..]) {
             return Err(fail("the frame does not verify".to_owned()));
         }
         Ok(EntryFrame { info, payload: Bytes::from(frame).slice(FRAME_HEADER..) })
     }
 
-    fn direct_writes(&self, payload: &[u8]) -> Result<Bytes, String> {
+    fn read_direct_payload(&self, payload: &[u8]) -> Result<Bytes, String> {
         let batch = DirectBatchPayload::decode(payload).map_err(|error| error.to_string())?;
-        let file = || format!("the file of segment {} in {}", batch.place.segment_base, batch.directory);
-        match read_direct_batch(self.disk, &self.partitions, &batch, false) {
+        let describe_file =
+            || format!("the file of segment {} in {}", batch.place.segment_base, batch.directory);
+        match read_direct_batch(self.disk, &self.partitions_dir, &batch, false) {
             Ok(DirectBatchRead::Valid(data)) => Ok(data.into()),
-            Ok(DirectBatchRead::Missing) => Err(format!("{} does not contain the batch", file())),
-            Ok(DirectBatchRead::NoFile) => Err(format!("{} is missing", file())),
-            Err(error) => Err(format!("{}: {error}", file())),
+            Ok(DirectBatchRead::Missing) => Err(format!("{} does not contain the batch", describe_file())),
+            Ok(DirectBatchRead::NoFile) => Err(format!("{} is missing", describe_file())),
+            Err(error) => Err(format!("{}: {error}", describe_file())),
         }
     }
 }

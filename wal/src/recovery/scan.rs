@@ -16,7 +16,7 @@ use crate::frame::{
 use crate::types::{RaftGroupId, WalSeq, WalWriteNumber};
 
 /// Number of bytes read at a time when searching for a later WAL write.
-const SEARCH_STEP: usize = 1 << 20;
+const SEARCH_CHUNK_BYTES: usize = 1 << 20;
 
 /// Size of every window after the first. Such a window holds several WAL writes of maximum size. Only a write
 /// that consists of one huge batch may exceed it.
@@ -43,7 +43,7 @@ pub(super) enum ScanResult {
     /// the frame headers are valid.
     CorruptFrames(WalWriteInfo, Option<Vec<RaftGroupId>>),
     /// No valid write header of this segment, or only the header of an older WAL write.
-    Nothing,
+    NoWrite,
     /// The disk returned a read error.
     Unreadable(io::Error),
 }
@@ -98,9 +98,9 @@ impl<'a> SegmentScan<'a> {
         }
         let Some(window) = &mut self.window else { return false };
         // WAL writes begin and end on block boundaries.
-        let wanted = (range.end - range.start).max(self.window_bytes as u64);
-        let whole = (self.limit - range.start).min(wanted) / BLOCK as u64 * BLOCK as u64;
-        let bytes = &mut window.as_mut_bytes()[..usize::try_from(whole).unwrap_or(WINDOW_BYTES)];
+        let read_len = (range.end - range.start).max(self.window_bytes as u64);
+        let aligned_len = (self.limit - range.start).min(read_len) / BLOCK as u64 * BLOCK as u64;
+        let bytes = &mut window.as_mut_bytes()[..usize::try_from(aligned_len).unwrap_or(WINDOW_BYTES)];
         let read = self.file.read_past_cache_at(bytes, range.start);
         // After a read error, stop using windows. An unreadable sector is then read only for the WAL write
         // that contains it, not for earlier ones.
@@ -126,7 +126,7 @@ impl<'a> SegmentScan<'a> {
     pub(super) fn read_write(&mut self, position: u64, last: WalWriteNumber) -> ScanResult {
         let mut block = [0; WAL_WRITE_HEADER];
         if position + BLOCK as u64 > self.limit {
-            return ScanResult::Nothing;
+            return ScanResult::NoWrite;
         }
         let first = position..position + BLOCK as u64;
         if self.load_window(&first) {
@@ -135,11 +135,11 @@ impl<'a> SegmentScan<'a> {
             return ScanResult::Unreadable(error);
         }
         let Some(wal_write) = WalWriteHeader::read(&block, self.seed, self.sequence) else {
-            return ScanResult::Nothing;
+            return ScanResult::NoWrite;
         };
         // The header's checksum covers the length. Also check it against the segment size before allocating.
         if wal_write.turn <= last || position + wal_write.padded_len() > self.limit {
-            return ScanResult::Nothing;
+            return ScanResult::NoWrite;
         }
         if self.load_window(&(position..position + wal_write.padded_len())) {
             let start = position + WAL_WRITE_HEADER as u64;
@@ -156,7 +156,7 @@ impl<'a> SegmentScan<'a> {
 
     fn verify(&self, wal_write: WalWriteInfo) -> ScanResult {
         let mut headers_crc = self.seed;
-        let mut bad = Vec::new();
+        let mut corrupt_groups = Vec::new();
         let mut at = 0;
         for _ in 0..wal_write.frames {
             let Some((header, info, payload)) = self.frame_at(at) else {
@@ -164,17 +164,17 @@ impl<'a> SegmentScan<'a> {
             };
             headers_crc = crc32c::crc32c_append(headers_crc, header.as_bytes());
             if !header.verifies(self.seed, &info, payload) {
-                bad.push(info.group);
+                corrupt_groups.push(info.group);
             }
             at += FRAME_HEADER + payload.len();
         }
         if headers_crc != wal_write.frames_crc || at != self.body().len() {
             return ScanResult::CorruptFrames(wal_write, None);
         }
-        if bad.is_empty() {
+        if corrupt_groups.is_empty() {
             ScanResult::Valid(wal_write)
         } else {
-            ScanResult::CorruptFrames(wal_write, Some(bad))
+            ScanResult::CorruptFrames(wal_write, Some(corrupt_groups))
         }
     }
 
@@ -206,11 +206,12 @@ impl<'a> SegmentScan<'a> {
 
     /// Returns the position of the first WAL write at or after `from` whose durable mark is above `last`.
     pub(super) fn find_later_write(&self, from: u64, last: WalWriteNumber) -> io::Result<Option<u64>> {
-        let mut buffer = vec![0; SEARCH_STEP.min(usize::try_from(self.limit).unwrap_or(SEARCH_STEP))];
+        let mut buffer =
+            vec![0; SEARCH_CHUNK_BYTES.min(usize::try_from(self.limit).unwrap_or(SEARCH_CHUNK_BYTES))];
         let mut at = from;
         while at + BLOCK as u64 <= self.limit {
-            let whole = (self.limit - at).min(buffer.len() as u64) / BLOCK as u64 * BLOCK as u64;
-            let chunk = &mut buffer[..usize::try_from(whole).unwrap_or(BLOCK)];
+            let aligned_len = (self.limit - at).min(buffer.len() as u64) / BLOCK as u64 * BLOCK as u64;
+            let chunk = &mut buffer[..usize::try_from(aligned_len).unwrap_or(BLOCK)];
             self.file.read_exact_at(chunk, at)?;
             for (number, block) in chunk.chunks_exact(BLOCK).enumerate() {
                 let wal_write = WalWriteHeader::read(block, self.seed, self.sequence);
@@ -249,7 +250,7 @@ impl<'a> SegmentScan<'a> {
 
     /// Whether a WAL write with a number above `wal_write` begins at `position`. Such a write was started only
     /// after all earlier writes were durable.
-    pub(super) fn is_followed(&self, position: u64, wal_write: WalWriteNumber) -> bool {
+    pub(super) fn has_later_write_at(&self, position: u64, wal_write: WalWriteNumber) -> bool {
         self.header_at(position).is_some_and(|next| next.turn > wal_write && next.durable >= wal_write)
     }
 

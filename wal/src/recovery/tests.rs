@@ -17,7 +17,7 @@ const B: RaftGroupId = RaftGroupId(2);
 
 /// Recovers, and asserts that the result is the WAL's content after write `acked` or after the following
 /// write.
-fn recover_whole_writes(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber) -> Model {
+fn recover_and_check_atomicity(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber) -> Model {
     let recovered = recover(disk, &small_config()).unwrap();
     assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
     let model = recovered_model(disk, &small_config(), &recovered);
@@ -45,11 +45,11 @@ fn differences(expected: &Model, found: &Model) -> String {
     format!("expected\n{}found\n{}", summarize(expected), summarize(found))
 }
 
-fn script_steps(seed: u64, rounds: usize) -> u64 {
+fn count_workload_steps(seed: u64, rounds: usize) -> u64 {
     let mut rig = Rig::fresh(seed);
     let before = rig.disk.steps();
-    rig.script(rounds).unwrap();
-    assert!(rig.released > 3, "segments are recycled: {}", rig.released);
+    rig.run_workload(rounds).unwrap();
+    assert!(rig.released_segment_count > 3, "segments are recycled: {}", rig.released_segment_count);
     rig.disk.steps() - before
 }
 
@@ -60,37 +60,37 @@ fn script_steps(seed: u64, rounds: usize) -> u64 {
 fn a_crash_at_any_write_loses_nothing_acknowledged() {
     const ROUNDS: usize = 50;
     for seed in [1, 2] {
-        let steps = script_steps(seed, ROUNDS);
+        let steps = count_workload_steps(seed, ROUNDS);
         assert!(steps > 150, "the script has only {steps} write steps");
         for step in 1..=steps {
             let mut rig = Rig::fresh(seed);
             rig.disk.crash_after(step);
-            assert!(rig.script(ROUNDS).is_err(), "step {step} of {steps} crashed");
+            assert!(rig.run_workload(ROUNDS).is_err(), "step {step} of {steps} crashed");
             let acked = rig.wal.durable_write();
             let crash_policy =
                 [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][(step % 3) as usize];
             let disk = rig.disk.crash(crash_policy);
-            let model = recover_whole_writes(&disk, &rig, acked);
-            crash_in_the_next_start(&disk, &rig, acked, step);
+            let model = recover_and_check_atomicity(&disk, &rig, acked);
+            crash_during_next_startup(&disk, &rig, acked, step);
             let mut rig = Rig::open(&disk, small_config(), model, seed + step).unwrap();
-            rig.script(5).unwrap();
+            rig.run_workload(5).unwrap();
             let acked = rig.wal.durable_write();
-            recover_whole_writes(&disk.crash(CrashPolicy::SyncedOnly), &rig, acked);
+            recover_and_check_atomicity(&disk.crash(CrashPolicy::SyncedOnly), &rig, acked);
         }
     }
 }
 
-fn crash_in_the_next_start(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber, step: u64) {
+fn crash_during_next_startup(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber, step: u64) {
     let disk = disk.crash(CrashPolicy::All);
     disk.crash_after(1 + step % 9);
     let _ = Rig::open(&disk, small_config(), Model::new(), step);
-    recover_whole_writes(&disk.crash(CrashPolicy::Random), rig, acked);
+    recover_and_check_atomicity(&disk.crash(CrashPolicy::Random), rig, acked);
 }
 
 /// Recovery syncs what it reads. A killed process leaves its last WAL write in the drive's cache. Once a
 /// restarted node has served that data, a power failure must not lose it.
 #[test]
-fn what_recovery_saw_survives_a_power_cut() {
+fn recovered_data_survives_a_power_failure() {
     let mut rig = Rig::fresh(9);
     rig.append(A, 100);
     let wal_write = rig.wal.start_write().unwrap();
@@ -113,13 +113,13 @@ fn what_recovery_saw_survives_a_power_cut() {
 #[test]
 fn writes_after_a_killed_process_survive_a_power_cut() {
     let start = |disk: &SimDisk| Rig::open(disk, small_config(), Model::new(), 1);
-    let segment = |disk: &SimDisk| start(disk).map(|mut rig| rig.wal.next_job(0).unwrap());
+    let next_preparation_job = |disk: &SimDisk| start(disk).map(|mut rig| rig.wal.next_job(0).unwrap());
     let mut step = 0;
     loop {
         step += 1;
         let disk = SimDisk::new(step);
         // The first segment holds the WAL, and the second is being prepared.
-        let job = segment(&disk).unwrap();
+        let job = next_preparation_job(&disk).unwrap();
         disk.crash_after(step);
         let killed = job.run(&disk).is_err() || start(&disk).is_err();
         disk.revive();
@@ -137,7 +137,7 @@ fn writes_after_a_killed_process_survive_a_power_cut() {
 }
 
 /// Performs three WAL writes in one segment, and returns their positions.
-fn three_writes(rig: &mut Rig) -> Vec<u64> {
+fn perform_three_writes(rig: &mut Rig) -> Vec<u64> {
     let mut positions = Vec::new();
     for group in [A, B, A] {
         rig.append(group, 700);
@@ -157,7 +157,7 @@ fn slot(number: u32) -> PathBuf {
 fn invalid_last_write_is_a_torn_tail() {
     for byte in [0, 8, 60, 110, 180, 800] {
         let mut rig = Rig::fresh(10);
-        let positions = three_writes(&mut rig);
+        let positions = perform_three_writes(&mut rig);
         rig.disk.flip_bit(&slot(0), positions[2] + byte, 3);
         let recovered = recover(&rig.disk, &small_config()).unwrap();
         assert!(recovered.damage.is_empty(), "byte {byte}: {:?}", recovered.damage);
@@ -171,7 +171,7 @@ fn invalid_last_write_is_a_torn_tail() {
 fn invalid_write_below_a_durable_mark_is_corruption() {
     for byte in [0, 8, 60, 110, 180, 800] {
         let mut rig = Rig::fresh(11);
-        let positions = three_writes(&mut rig);
+        let positions = perform_three_writes(&mut rig);
         assert!(!rig.wal.idle_tick(0));
         assert!(rig.wal.idle_tick(100));
         rig.drain().unwrap();
@@ -185,7 +185,7 @@ fn invalid_write_below_a_durable_mark_is_corruption() {
 #[test]
 fn corrupt_batch_in_the_middle_affects_only_its_group() {
     let mut rig = Rig::fresh(12);
-    let positions = three_writes(&mut rig);
+    let positions = perform_three_writes(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[1] + 300, 0);
     let recovered = recover(&rig.disk, &small_config()).unwrap();
     assert!(recovered.damage.reason(B).is_some() && recovered.damage.reason(A).is_none());
@@ -195,7 +195,7 @@ fn corrupt_batch_in_the_middle_affects_only_its_group() {
 #[test]
 fn corrupt_wal_write_header_in_the_middle_affects_all_groups() {
     let mut rig = Rig::fresh(13);
-    let positions = three_writes(&mut rig);
+    let positions = perform_three_writes(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[1] + 20, 0);
     let recovered = recover(&rig.disk, &small_config()).unwrap();
     assert!(recovered.damage.all.is_some());
@@ -207,7 +207,7 @@ fn corrupt_wal_write_header_in_the_middle_affects_all_groups() {
 #[test]
 fn corruption_is_reported_until_the_group_is_removed() {
     let mut rig = Rig::fresh(14);
-    let positions = three_writes(&mut rig);
+    let positions = perform_three_writes(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[1] + 20, 0);
     let mut rig = Rig::open(&rig.disk, small_config(), Model::new(), 1).unwrap();
     assert!(recover(&rig.disk, &small_config()).unwrap().damage.reason(A).is_some());
@@ -224,7 +224,7 @@ fn corruption_is_reported_until_the_group_is_removed() {
 #[test]
 fn torn_tail_stays_discarded_after_further_writes() {
     let mut rig = Rig::fresh(15);
-    let positions = three_writes(&mut rig);
+    let positions = perform_three_writes(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[2] + 800, 3);
     let mut rig = Rig::open(&rig.disk, small_config(), Model::new(), 1).unwrap();
     rig.append(RaftGroupId(9), 50);
@@ -238,20 +238,24 @@ fn torn_tail_stays_discarded_after_further_writes() {
 }
 
 /// Writes a WAL of several segments without recycling, and returns their slots in order.
-fn several_segments(rig: &mut Rig) -> Vec<u32> {
+fn write_several_segments(rig: &mut Rig) -> Vec<u32> {
     for _ in 0..12 {
         rig.append(A, 9000);
         rig.drain().unwrap();
     }
     let recovered = recover(&rig.disk, &small_config()).unwrap();
-    assert!(recovered.damage.is_empty() && recovered.live.len() >= 3, "{:?}", recovered.live);
-    recovered.live.iter().map(|live| live.slot).collect()
+    assert!(
+        recovered.damage.is_empty() && recovered.live_segments.len() >= 3,
+        "{:?}",
+        recovered.live_segments
+    );
+    recovered.live_segments.iter().map(|live| live.slot).collect()
 }
 
 #[test]
 fn corrupt_header_of_a_live_segment_affects_all_groups() {
     let mut rig = Rig::fresh(16);
-    let slots = several_segments(&mut rig);
+    let slots = write_several_segments(&mut rig);
     for slot_number in slots {
         rig.disk.flip_bit(&slot(slot_number), 17, 1);
         let recovered = recover(&rig.disk, &small_config()).unwrap();
@@ -266,7 +270,7 @@ fn corrupt_header_of_a_live_segment_affects_all_groups() {
 fn invalid_end_of_a_segment_with_a_successor_is_corruption() {
     for byte in [20, 60, 100] {
         let mut rig = Rig::fresh(25);
-        several_segments(&mut rig);
+        write_several_segments(&mut rig);
         let entries = recover(&rig.disk, &small_config()).unwrap().groups[&A].entries.clone();
         let first = &entries[0];
         let last = entries.iter().rfind(|entry| entry.slot == first.slot).unwrap();
@@ -306,12 +310,12 @@ fn invalid_opening_write_is_corruption_once_later_writes_exist() {
 /// Startup continues with the remaining segments. Later startups must not mistake them for the complete WAL.
 #[test]
 fn lost_segment_or_segment_end_is_detected_by_every_later_startup() {
-    let slots = several_segments(&mut Rig::fresh(18));
+    let slots = write_several_segments(&mut Rig::fresh(18));
     let start = |disk: &SimDisk| Rig::open(disk, small_config(), Model::new(), 1).unwrap();
     for (number, is_header) in slots.iter().flat_map(|number| [(*number, true), (*number, false)]) {
         let mut rig = Rig::fresh(18);
-        several_segments(&mut rig);
-        let live = recover(&rig.disk, &small_config()).unwrap().live;
+        write_several_segments(&mut rig);
+        let live = recover(&rig.disk, &small_config()).unwrap().live_segments;
         let end = live.iter().find(|live| live.slot == number).unwrap().end;
         if !is_header && Some(&number) == slots.last() {
             // Corruption at the end of the last segment is a torn tail.
@@ -319,26 +323,29 @@ fn lost_segment_or_segment_end_is_detected_by_every_later_startup() {
         }
         rig.disk.flip_bit(&slot(number), if is_header { 17 } else { end - BLOCK as u64 + 20 }, 1);
         for starts in 0..3 {
-            let corruption = recover(&rig.disk, &small_config()).unwrap().damage;
+            let corrupt_groups = recover(&rig.disk, &small_config()).unwrap().damage;
             assert!(
-                corruption.reason(B).is_some(),
+                corrupt_groups.reason(B).is_some(),
                 "slot {number}, header corrupted: {is_header}, after {starts} startups"
             );
             rig = start(&rig.disk);
         }
         rig.remove(B);
         rig.drain().unwrap();
-        let corruption = recover(&start(&rig.disk).disk, &small_config()).unwrap().damage;
-        assert!(corruption.reason(B).is_none() && corruption.reason(A).is_some(), "{corruption:?}");
+        let corrupt_groups = recover(&start(&rig.disk).disk, &small_config()).unwrap().damage;
+        assert!(
+            corrupt_groups.reason(B).is_none() && corrupt_groups.reason(A).is_some(),
+            "{corrupt_groups:?}"
+        );
     }
 }
 
 #[test]
 fn missing_segment_affects_all_groups() {
-    let slots = several_segments(&mut Rig::fresh(17));
+    let slots = write_several_segments(&mut Rig::fresh(17));
     for slot_number in slots.into_iter().rev().skip(1) {
         let mut rig = Rig::fresh(17);
-        several_segments(&mut rig);
+        write_several_segments(&mut rig);
         rig.disk.remove_file(&slot(slot_number)).unwrap();
         assert!(recover(&rig.disk, &small_config()).unwrap().damage.all.is_some(), "slot {slot_number}");
     }
@@ -357,16 +364,16 @@ fn corrupt_header_of_an_unused_slot_is_harmless() {
 #[test]
 fn unreadable_sector_affects_all_groups() {
     let mut rig = Rig::fresh(19);
-    three_writes(&mut rig);
+    perform_three_writes(&mut rig);
     let mut corrupt_count = 0;
     for _ in 0..30 {
         rig.disk.set_faults(SimFaults { read_error: 0.1, ..SimFaults::default() });
         let result = recover(&rig.disk, &small_config());
         rig.disk.set_faults(SimFaults::default());
         let Ok(recovered) = result else { continue };
-        let whole = recovered.groups.get(&A).is_some_and(|group| group.entries.len() == 2);
+        let has_all_entries = recovered.groups.get(&A).is_some_and(|group| group.entries.len() == 2);
         assert!(
-            whole || recovered.damage.all.is_some(),
+            has_all_entries || recovered.damage.all.is_some(),
             "an entry is missing, but no corruption is reported"
         );
         corrupt_count += u32::from(recovered.damage.all.is_some());
@@ -385,7 +392,7 @@ fn another_owner_and_a_newer_format_are_rejected() {
     let crc = crc32c::crc32c(&header[12..64]);
     header[8..12].copy_from_slice(&crc.to_le_bytes());
     let disk = SimDisk::new(1);
-    disk.plant(&slot(0), header);
+    disk.put_file(&slot(0), header);
     assert!(matches!(recover(&disk, &small_config()), Err(WalError::NewerFormat { version: 9, .. })));
 }
 
@@ -409,16 +416,16 @@ fn an_entry_that_changed_since_recovery_is_not_served() {
 #[test]
 fn a_log_start_that_contradicts_the_log_replaces_it() {
     use crate::entry::LogStart;
-    for (term, index, left) in [(1, 2, 3), (2, 2, 0), (1, 9, 0)] {
+    for (term, index, remaining_count) in [(1, 2, 3), (2, 2, 0), (1, 9, 0)] {
         let mut rig = Rig::fresh(22);
         for _ in 0..5 {
             rig.append(A, 10);
         }
         let log_start = LogStart { index: RaftIndex(index), term: Term(term), ..LogStart::default() };
-        rig.state(A, 2, log_start);
+        rig.put_state(A, 2, log_start);
         rig.drain().unwrap();
         let recovered = recover(&rig.disk, &small_config()).unwrap();
-        assert_eq!(recovered.groups[&A].entries.len(), left, "log start {index} of term {term}");
+        assert_eq!(recovered.groups[&A].entries.len(), remaining_count, "log start {index} of term {term}");
         assert!(recovered.damage.is_empty());
     }
 }
@@ -427,7 +434,7 @@ fn a_log_start_that_contradicts_the_log_replaces_it() {
 fn gap_in_a_groups_entries_is_corruption() {
     let mut rig = Rig::fresh(23);
     rig.append(A, 10);
-    rig.entry(A, RaftIndex(3), 1, 10);
+    rig.put_entry(A, RaftIndex(3), 1, 10);
     rig.drain().unwrap();
     let recovered = recover(&rig.disk, &small_config()).unwrap();
     assert!(recovered.damage.reason(A).unwrap().contains("index 3 follows index 1"));
@@ -436,8 +443,8 @@ fn gap_in_a_groups_entries_is_corruption() {
 
 fn sample_image() -> Vec<u8> {
     let mut rig = Rig::fresh(24);
-    three_writes(&mut rig);
-    rig.state(B, 3, crate::entry::LogStart::default());
+    perform_three_writes(&mut rig);
+    rig.put_state(B, 3, crate::entry::LogStart::default());
     rig.wal.put_checkpoint(&[(A, FlushPoint { index: RaftIndex(1), ..FlushPoint::default() })]);
     let _ = rig.wal.filling_turn();
     rig.drain().unwrap();
@@ -456,14 +463,17 @@ fn one_segment_can_be_recovered_from_its_bytes() {
 #[test]
 fn flipped_bit_is_never_accepted_as_data() {
     let image = sample_image();
-    let whole = recover_image(&image, IDENTITY).unwrap();
+    let intact = recover_image(&image, IDENTITY).unwrap();
     let end = FIRST_WRITE_POSITION as usize + 5 * BLOCK;
     for position in (0..end).step_by(7) {
         let mut bad = image.clone();
         bad[position] ^= 1 << (position % 8);
         let Ok(recovered) = recover_image(&bad, IDENTITY) else { continue };
-        let tail = position >= FIRST_WRITE_POSITION as usize + 4 * BLOCK;
-        assert!(recovered.groups == whole.groups || !recovered.damage.is_empty() || tail, "byte {position}");
+        let is_in_last_write = position >= FIRST_WRITE_POSITION as usize + 4 * BLOCK;
+        assert!(
+            recovered.groups == intact.groups || !recovered.damage.is_empty() || is_in_last_write,
+            "byte {position}"
+        );
     }
 }
 

@@ -30,7 +30,7 @@ impl ShardWal {
 
     /// Copies the eligible queued batches into the write cache, and adds their Raft groups to `advanced`.
     pub fn fill_cache(&mut self, advanced: &mut impl Extend<RaftGroupId>) {
-        self.cache.copy(self.durable, advanced);
+        self.cache.copy_queued_batches(self.last_durable_write, advanced);
     }
 
     /// Returns the index of the group's last cached entry, if that entry belongs to `term`. The Raft log
@@ -45,8 +45,8 @@ impl ShardWal {
     #[must_use]
     pub fn can_wait(&self) -> bool {
         !self.open_write.frames.is_empty()
-            && self.sealed.is_empty()
+            && self.sealed_writes.is_empty()
             && self.pending_bytes() < self.config.cache_bytes / 8
-            && self.cache.holds_all(self.open_write.write_number, self.open_write.frames.len())
+            && self.cache.has_all_frames_of(self.open_write.write_number, self.open_write.frames.len())
     }
 }

@@ -105,30 +105,30 @@ impl WalConfig {
 
     pub(crate) fn check(&self) -> Result<(), WalError> {
         let block = BLOCK as u64;
-        let wrong = |what: &str| Err(WalError::Config(what.to_owned()));
+        let config_error = |what: &str| Err(WalError::Config(what.to_owned()));
         if !self.segment_bytes.is_multiple_of(block) || !self.first_segment_bytes.is_multiple_of(block) {
-            return wrong("segment sizes must be multiples of 4096 bytes");
+            return config_error("segment sizes must be multiples of 4096 bytes");
         }
         if self.piece_bytes == 0 || !self.piece_bytes.is_multiple_of(block) {
-            return wrong("piece_bytes must be a positive multiple of 4096 bytes");
+            return config_error("piece_bytes must be a positive multiple of 4096 bytes");
         }
         if self.segment_bytes > 1 << 30 || self.first_segment_bytes > self.segment_bytes {
-            return wrong(
+            return config_error(
                 "a segment must not exceed 1 GiB, and the first segment must not be larger than the others",
             );
         }
         if self.first_segment_bytes < 4 * block {
-            return wrong("a segment must have at least 16384 bytes");
+            return config_error("a segment must have at least 16384 bytes");
         }
         if self.wal_max_bytes < 4 * self.segment_bytes {
-            return wrong("wal_max_bytes must hold at least four segments");
+            return config_error("wal_max_bytes must hold at least four segments");
         }
         if self.cache_bytes != 0 && (self.cache_bytes < 2 * BLOCK || !self.cache_bytes.is_multiple_of(BLOCK))
         {
-            return wrong("the write cache must consist of two or more blocks of 4096 bytes");
+            return config_error("the write cache must consist of two or more blocks of 4096 bytes");
         }
         if self.reserve_bytes * 2 > self.segment_bytes {
-            return wrong("the reserve must not exceed half a segment");
+            return config_error("the reserve must not exceed half a segment");
         }
         Ok(())
     }
@@ -154,8 +154,8 @@ pub fn slot_path(directory: &Path, slot: u32) -> PathBuf {
 #[must_use]
 pub fn slot_of_name(name: &str) -> Option<u32> {
     let number = name.strip_suffix(".wal")?;
-    let digits = number.len() >= 4 && number.bytes().all(|byte| byte.is_ascii_digit());
-    digits.then(|| number.parse().ok()).flatten()
+    let is_numeric = number.len() >= 4 && number.bytes().all(|byte| byte.is_ascii_digit());
+    is_numeric.then(|| number.parse().ok()).flatten()
 }
 
 /// Why a WAL cannot be used.

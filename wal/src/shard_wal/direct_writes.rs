@@ -43,19 +43,19 @@ impl ShardWal {
         self.put_frame(info, payload);
         self.open_write.direct_len += middle.len() + zeros_len;
         let (position, data) = (location.middle().start, entry.data.slice(middle));
-        let mark = (zeros_len > 0).then(|| DirectWrite {
+        let end_mark_write = (zeros_len > 0).then(|| DirectWrite {
             file: file.clone(),
             position: location.middle().end,
             data: zeros(zeros_len),
         });
         self.open_write.direct_writes.push(DirectWrite { file, position, data });
-        self.open_write.direct_writes.extend(mark);
+        self.open_write.direct_writes.extend(end_mark_write);
     }
 
     /// Copies the frame of a directly written batch from another WAL. Call this only on a new WAL. The first
     /// segment of a new WAL has the older format, which cannot hold such a frame, so that segment is skipped.
     pub(crate) fn copy_direct_write(&mut self, EntryFrame { info, payload }: EntryFrame) {
-        let newest = self.segments.newest();
+        let newest = self.segments.newest_sequence();
         let from = *self.segments.direct_writes_from.get_or_insert(WalSeq(newest.0 + 1));
         while self.open_write.sequence < from {
             self.end_segment(0);
@@ -87,7 +87,7 @@ impl ShardWal {
         region: DirectWriteRegion,
         pending: impl Iterator<Item = &'a LogEntry>,
     ) {
-        let newest = self.segments.newest();
+        let newest = self.segments.newest_sequence();
         self.segments.direct_writes_from.get_or_insert(WalSeq(newest.0 + 1));
         self.direct_writes.grant_region(group, region, pending);
     }
@@ -111,7 +111,7 @@ impl ShardWal {
     /// Returns the group's directly written batches that write-behind has not completed yet.
     #[must_use]
     pub fn pending_direct_batches(&self, group: RaftGroupId) -> PendingDirectBatches {
-        self.direct_writes.direct_writes(group, self.durable)
+        self.direct_writes.direct_writes(group, self.last_durable_write)
     }
 
     /// Restores the directly written batches that recovery found for a group.

@@ -23,7 +23,7 @@ pub(crate) struct SegmentLiveData {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct GroupLiveData {
-    last: RaftIndex,
+    last_index: RaftIndex,
     log_start: RaftIndex,
     state_segment: Option<WalSeq>,
 }
@@ -56,8 +56,8 @@ impl LiveDataTracker {
         index: RaftIndex,
     ) {
         let group_data = self.groups.entry(group).or_default();
-        let truncates = index <= group_data.last;
-        group_data.last = index;
+        let truncates = index <= group_data.last_index;
+        group_data.last_index = index;
         if truncates {
             self.truncate(write_number, group, index);
         }
@@ -84,7 +84,7 @@ impl LiveDataTracker {
     /// Records an entry rewritten to `segment`. It truncates nothing.
     pub(crate) fn on_rewritten(&mut self, segment: WalSeq, group: RaftGroupId, index: RaftIndex) {
         let group_data = self.groups.entry(group).or_default();
-        group_data.last = group_data.last.max(index);
+        group_data.last_index = group_data.last_index.max(index);
         let range = self.segments.entry(segment).or_default().entries.entry(group).or_insert((index, index));
         range.0 = range.0.min(index);
         range.1 = range.1.max(index);
@@ -121,12 +121,12 @@ impl LiveDataTracker {
         state: &GroupState,
     ) {
         let group_data = self.groups.entry(group).or_default();
-        let before = group_data.state_segment.replace(segment);
+        let previous_segment = group_data.state_segment.replace(segment);
         let log_start = state.log_start.index;
         let start_moved = log_start > group_data.log_start;
         group_data.log_start = group_data.log_start.max(log_start);
         if let Some(segment_data) =
-            before.filter(|&old| old != segment).and_then(|old| self.segments.get_mut(&old))
+            previous_segment.filter(|&old| old != segment).and_then(|old| self.segments.get_mut(&old))
         {
             segment_data.states.remove(&group);
             segment_data.superseded_by = write_number;
@@ -156,9 +156,9 @@ impl LiveDataTracker {
     pub(crate) fn on_removed(&mut self, write_number: WalWriteNumber, group: RaftGroupId) {
         self.groups.remove(&group);
         for segment_data in self.segments.values_mut() {
-            let entries = segment_data.entries.remove(&group).is_some();
-            let state = segment_data.states.remove(&group);
-            if entries || state {
+            let had_entries = segment_data.entries.remove(&group).is_some();
+            let had_state = segment_data.states.remove(&group);
+            if had_entries || had_state {
                 segment_data.superseded_by = write_number;
             }
         }

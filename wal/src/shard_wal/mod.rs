@@ -95,21 +95,21 @@ struct OpenWrite {
 pub struct ShardWal {
     config: WalConfig,
     segments: Segments,
-    load: WriteLoad,
+    write_load: WriteLoad,
     live_data: LiveDataTracker,
     direct_writes: DirectWriteTracker,
     cache: WriteCache,
     open_write: OpenWrite,
-    sealed: VecDeque<SealedWrite>,
+    sealed_writes: VecDeque<SealedWrite>,
     sealed_bytes: usize,
     in_flight: Option<WalWriteNumber>,
     /// Whether the in-flight WAL write failed with a transient error and is being retried.
     is_retrying: bool,
     /// Whether a request has waited for WAL space since the last segment was prepared.
     is_urgent: Cell<bool>,
-    durable: WalWriteNumber,
+    last_durable_write: WalWriteNumber,
     /// Whether the newest WAL write ends with a close frame and nothing was added since.
-    closed: bool,
+    ends_with_close_frame: bool,
     /// When the shard was first seen idle after the last WAL write.
     idle_since_ms: Option<u64>,
     checkpoint: Option<CheckpointMark>,
@@ -123,15 +123,16 @@ impl ShardWal {
         if self.in_flight.is_some() {
             return None;
         }
-        let sequence = self.sealed.front().map_or(self.open_write.sequence, |wal_write| wal_write.sequence);
-        let has_pending_frames = !self.sealed.is_empty() || !self.open_write.frames.is_empty();
-        if !has_pending_frames || !self.segments.advance_to(sequence) || self.end_must_wait() {
+        let sequence =
+            self.sealed_writes.front().map_or(self.open_write.sequence, |wal_write| wal_write.sequence);
+        let has_pending_frames = !self.sealed_writes.is_empty() || !self.open_write.frames.is_empty();
+        if !has_pending_frames || !self.segments.advance_to(sequence) || self.is_end_frame_blocked() {
             return None;
         }
-        if self.sealed.is_empty() {
+        if self.sealed_writes.is_empty() {
             self.seal();
         }
-        let sealed = self.sealed.pop_front().expect("just sealed");
+        let sealed = self.sealed_writes.pop_front().expect("just sealed");
         self.sealed_bytes -= sealed.body_len + sealed.direct_len;
         // ORDER: one WAL write at a time. The existence of write n proves that write n − 1 was durable (rule
         // 1).
@@ -153,7 +154,7 @@ impl ShardWal {
             padded_len: padded_write_len(sealed.body_len),
             turn: sealed.write_number,
             sequence: sealed.sequence,
-            durable: self.durable,
+            durable: self.last_durable_write,
             identity: self.config.identity,
             frames: sealed.frames,
             body_len: sealed.body_len,
@@ -169,7 +170,7 @@ impl ShardWal {
         assert_eq!(self.in_flight, Some(wal_write), "the completed WAL write is the one in flight");
         self.in_flight = None;
         self.is_retrying = false;
-        self.durable = wal_write;
+        self.last_durable_write = wal_write;
         self.idle_since_ms = None;
     }
 
@@ -182,7 +183,7 @@ impl ShardWal {
     /// Returns the newest durable WAL write. All earlier writes are durable too.
     #[must_use]
     pub fn durable_write(&self) -> WalWriteNumber {
-        self.durable
+        self.last_durable_write
     }
 
     /// Returns the WAL write in flight, if any.
@@ -194,7 +195,7 @@ impl ShardWal {
     /// Whether there are frames whose WAL write has not started yet.
     #[must_use]
     pub fn has_pending(&self) -> bool {
-        !self.sealed.is_empty() || !self.open_write.frames.is_empty()
+        !self.sealed_writes.is_empty() || !self.open_write.frames.is_empty()
     }
 
     /// Returns the number of bytes whose WAL write has not started yet.
@@ -208,7 +209,7 @@ impl ShardWal {
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         let open_write = self.open_write.sequence;
-        self.segments.full_bytes(open_write) + self.open_write.position
+        self.segments.live_bytes_before(open_write) + self.open_write.position
     }
 
     /// Returns the directory of the WAL's segments.
@@ -233,10 +234,12 @@ impl ShardWal {
         }
         let required_bytes = padded_write_len(bytes + FRAME_HEADER) as u64 + self.reserve_bytes();
         let open_write = &self.open_write;
-        let beyond = self.segments.free_bytes_beyond(open_write.sequence);
-        let taken = open_write.position + padded_write_len(open_write.body_len) as u64 + BLOCK as u64;
-        let rest = open_write.segment_len.saturating_sub(taken);
-        beyond.is_some_and(|beyond| rest >= required_bytes || beyond >= required_bytes)
+        let free_bytes_in_later_segments = self.segments.free_bytes_beyond(open_write.sequence);
+        let used_bytes = open_write.position + padded_write_len(open_write.body_len) as u64 + BLOCK as u64;
+        let remaining_bytes = open_write.segment_len.saturating_sub(used_bytes);
+        free_bytes_in_later_segments.is_some_and(|free_bytes_in_later_segments| {
+            remaining_bytes >= required_bytes || free_bytes_in_later_segments >= required_bytes
+        })
     }
 
     /// Records that a request is waiting for WAL space, so that the next segment is prepared at full speed.
@@ -247,7 +250,7 @@ impl ShardWal {
     /// Adds a close frame if nothing was written for `idle_ms`. Returns true if a WAL write should be
     /// started. Call this on every tick.
     pub fn idle_tick(&mut self, now_ms: u64) -> bool {
-        if self.closed || self.has_pending() || self.in_flight.is_some() {
+        if self.ends_with_close_frame || self.has_pending() || self.in_flight.is_some() {
             self.idle_since_ms = None;
             return false;
         }
@@ -258,15 +261,15 @@ impl ShardWal {
     /// Whether the WAL ends with a durable close frame and nothing is pending.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.closed && !self.has_pending() && self.in_flight.is_none()
+        self.ends_with_close_frame && !self.has_pending() && self.in_flight.is_none()
     }
 
     /// Adds the close frame of a clean shutdown, unless the WAL already ends with one. Returns true if WAL
     /// writes must complete before the process exits.
     pub fn close(&mut self) -> bool {
-        if !self.closed {
+        if !self.ends_with_close_frame {
             self.put_frame(FrameInfo::bare(FrameKind::Close, 0), Bytes::new());
-            self.closed = true;
+            self.ends_with_close_frame = true;
         }
         self.has_pending() || self.in_flight.is_some()
     }
@@ -326,14 +329,14 @@ impl ShardWal {
     fn push_frame(&mut self, frame: Frame) {
         self.open_write.body_len += frame.len();
         self.open_write.frames.push(frame);
-        self.closed = false;
+        self.ends_with_close_frame = false;
     }
 
     /// Ensures that the WAL write that is being filled has space for `frames_len` bytes of frames and
     /// `direct_len` bytes of direct writes. Starts a new WAL write if necessary.
     fn reserve(&mut self, frames_len: usize, direct_len: usize) {
-        let grown = self.open_write.body_len + self.open_write.direct_len + frames_len + direct_len;
-        if !self.open_write.frames.is_empty() && grown > self.config.turn_bytes_max {
+        let new_len = self.open_write.body_len + self.open_write.direct_len + frames_len + direct_len;
+        if !self.open_write.frames.is_empty() && new_len > self.config.turn_bytes_max {
             self.seal();
         }
         // Segments that are already prepared may be too short for these frames. Such segments are skipped and
@@ -355,15 +358,15 @@ impl ShardWal {
     /// ORDER: recovery expects another segment after an end frame, and treats its absence as corruption. The
     /// end frame is therefore written only after the next segment's header is durable. Later frames go into
     /// that segment and must wait anyway.
-    fn end_must_wait(&self) -> bool {
-        let Some(next) = self.sealed.front() else { return false };
+    fn is_end_frame_blocked(&self) -> bool {
+        let Some(next) = self.sealed_writes.front() else { return false };
         let is_end = next.frames.iter().any(|frame| frame.info.kind == FrameKind::End);
-        is_end && self.segments.prepared_from(WalSeq(next.sequence.0 + 1)).is_none()
+        is_end && self.segments.prepared_count_after(WalSeq(next.sequence.0 + 1)).is_none()
     }
 
     /// Ends the current segment. The end frame gets its own WAL write, in the block reserved for it, so that
     /// earlier frames do not wait for the next segment.
-    fn end_segment(&mut self, needed: u64) {
+    fn end_segment(&mut self, required_len: u64) {
         if !self.open_write.frames.is_empty() {
             self.seal();
         }
@@ -372,13 +375,14 @@ impl ShardWal {
         self.open_write.frames.push(end);
         self.seal();
         self.open_write.sequence = WalSeq(self.open_write.sequence.0 + 1);
-        self.open_write.segment_len = self.segments.plan_len(self.open_write.sequence, needed, &self.config);
+        self.open_write.segment_len =
+            self.segments.plan_len(self.open_write.sequence, required_len, &self.config);
         self.open_write.position = FIRST_WRITE_POSITION;
     }
 
     fn seal(&mut self) {
         let open_write = &mut self.open_write;
-        self.sealed.push_back(SealedWrite {
+        self.sealed_writes.push_back(SealedWrite {
             write_number: open_write.write_number,
             sequence: open_write.sequence,
             position: open_write.position,
@@ -388,7 +392,8 @@ impl ShardWal {
             direct_len: open_write.direct_len,
         });
         self.sealed_bytes += open_write.body_len + open_write.direct_len;
-        self.load.window_bytes += (padded_write_len(open_write.body_len) + open_write.direct_len) as u64;
+        self.write_load.window_bytes +=
+            (padded_write_len(open_write.body_len) + open_write.direct_len) as u64;
         open_write.write_number = WalWriteNumber(open_write.write_number.0 + 1);
         open_write.position += padded_write_len(open_write.body_len) as u64;
         open_write.body_len = 0;
@@ -436,7 +441,7 @@ impl LogSink for ShardWal {
         self.push_frame(removed);
         self.live_data.on_removed(self.open_write.write_number, group);
         self.direct_writes.remove(group);
-        self.cache.restart(group);
+        self.cache.reset_group(group);
         self.push_frame(new);
         self.live_data.on_state(self.open_write.sequence, self.open_write.write_number, group, state);
     }

@@ -32,15 +32,15 @@ impl ShardWal {
     /// If a disk operation fails or the configuration is invalid.
     pub fn open(disk: &dyn Disk, config: WalConfig, recovered: &mut Recovered) -> Result<ShardWal, WalError> {
         config.check()?;
-        let live = std::mem::take(&mut recovered.live);
+        let live = std::mem::take(&mut recovered.live_segments);
         let slots = std::mem::take(&mut recovered.slots);
         let next_slot = slots.iter().map(|slot| slot.number + 1).max().unwrap_or(0);
-        let (mut free, quarantined) = sort_slots(&slots, &live, recovered.damage.all.is_some());
+        let (mut free, quarantined_bytes) = classify_slots(&slots, &live, recovered.damage.all.is_some());
         drop(slots);
 
         let slot =
-            take_best_free_slot(&mut free, &config).unwrap_or(FreeSlot { slot: next_slot, filled: None });
-        let len = match slot.filled {
+            take_best_free_slot(&mut free, &config).unwrap_or(FreeSlot { slot: next_slot, filled_len: None });
+        let len = match slot.filled_len {
             Some(len) if len == config.segment_bytes => len,
             _ => config.first_segment_bytes,
         };
@@ -51,44 +51,45 @@ impl ShardWal {
         // If a live segment already has the format with direct writes, earlier releases cannot read the WAL
         // anyway, so the new segment may use that format too.
         let has_direct_writes = live.iter().any(|live| live.has_direct_writes);
-        WalJob::whole(&config, segment, slot, oldest_live, has_direct_writes)
+        WalJob::for_whole_segment(&config, segment, slot, oldest_live, has_direct_writes)
             .run(disk)
             .map_err(WalError::io("preparation of a segment", &path))?;
-        let first = opening_write(&config, segment, &live, recovered);
-        perform_write(disk, &path, &first)?;
+        let first_write = opening_write(&config, segment, &live, recovered);
+        perform_write(disk, &path, &first_write)?;
 
-        let mut all: VecDeque<Segment> = live
+        let mut live_segments: VecDeque<Segment> = live
             .iter()
             .map(|live| Segment { sequence: live.sequence, slot: live.slot, len: live.len })
             .collect();
-        all.push_back(segment);
-        let mut segments = Segments::new(all, free, next_slot.max(slot.slot + 1), quarantined);
+        live_segments.push_back(segment);
+        let mut segments =
+            Segments::new(live_segments, free, next_slot.max(slot.slot + 1), quarantined_bytes);
         segments.direct_writes_from = has_direct_writes.then_some(segment.sequence);
         Ok(ShardWal {
             segments,
-            load: WriteLoad::new(&config, segment.len),
+            write_load: WriteLoad::new(&config, segment.len),
             live_data: std::mem::take(&mut recovered.live_data),
             direct_writes: DirectWriteTracker::default(),
             cache: WriteCache::default(),
             open_write: OpenWrite {
-                write_number: WalWriteNumber(first.turn.0 + 1),
+                write_number: WalWriteNumber(first_write.turn.0 + 1),
                 sequence: segment.sequence,
                 segment_len: segment.len,
-                position: FIRST_WRITE_POSITION + first.padded_len as u64,
+                position: FIRST_WRITE_POSITION + first_write.padded_len as u64,
                 frames: Vec::new(),
                 body_len: 0,
                 direct_writes: Vec::new(),
                 direct_len: 0,
             },
-            sealed: VecDeque::new(),
+            sealed_writes: VecDeque::new(),
             sealed_bytes: 0,
             in_flight: None,
             is_retrying: false,
             is_urgent: Cell::new(false),
-            durable: first.turn,
+            last_durable_write: first_write.turn,
             // No close frame is needed. The write with the `Opened` frame marks all earlier writes as
             // durable, and holds nothing that could be lost.
-            closed: true,
+            ends_with_close_frame: true,
             idle_since_ms: None,
             checkpoint: None,
             config,
@@ -114,29 +115,29 @@ impl ShardWal {
 
 /// Returns the slots that may be overwritten, and the total size of the quarantined slots. A slot is
 /// quarantined if a repair may need its content.
-fn sort_slots(slots: &[Slot], live: &[LiveSegment], all_corrupt: bool) -> (Vec<FreeSlot>, u64) {
+fn classify_slots(slots: &[Slot], live: &[LiveSegment], all_corrupt: bool) -> (Vec<FreeSlot>, u64) {
     let mut free = Vec::new();
-    let mut quarantined = 0;
+    let mut quarantined_bytes = 0;
     for slot in slots {
         if live.iter().any(|live| live.slot == slot.number) {
             continue;
         }
         match slot.header {
-            Ok(info) => free.push(FreeSlot { slot: slot.number, filled: Some(info.len) }),
-            Err(HeaderFault::Damaged) if all_corrupt => quarantined += slot.file_len,
-            Err(_) => free.push(FreeSlot { slot: slot.number, filled: None }),
+            Ok(info) => free.push(FreeSlot { slot: slot.number, filled_len: Some(info.len) }),
+            Err(HeaderFault::Damaged) if all_corrupt => quarantined_bytes += slot.file_len,
+            Err(_) => free.push(FreeSlot { slot: slot.number, filled_len: None }),
         }
     }
-    (free, quarantined)
+    (free, quarantined_bytes)
 }
 
 /// Takes a free slot, preferring the longest one whose blocks have already been written.
 fn take_best_free_slot(free: &mut Vec<FreeSlot>, config: &WalConfig) -> Option<FreeSlot> {
-    let filled = |len: u64| move |slot: &FreeSlot| slot.filled == Some(len);
+    let is_filled_to = |len: u64| move |slot: &FreeSlot| slot.filled_len == Some(len);
     let best = free
         .iter()
-        .position(filled(config.segment_bytes))
-        .or_else(|| free.iter().position(filled(config.first_segment_bytes)))
+        .position(is_filled_to(config.segment_bytes))
+        .or_else(|| free.iter().position(is_filled_to(config.first_segment_bytes)))
         .or(if free.is_empty() { None } else { Some(0) })?;
     Some(free.swap_remove(best))
 }
@@ -148,12 +149,12 @@ fn opening_write(
     recovered: &Recovered,
 ) -> WalWrite {
     let (wal_write, durable) = (recovered.next_write, recovered.last_turn);
-    let mut before: Vec<OpenedSegment> =
+    let mut earlier_segments: Vec<OpenedSegment> =
         live.iter().map(|live| OpenedSegment { sequence: live.sequence, end: live.end }).collect();
     for (at, sequence) in recovered.gaps.iter().rev() {
-        before.insert(*at, OpenedSegment { sequence: *sequence, end: FIRST_WRITE_POSITION });
+        earlier_segments.insert(*at, OpenedSegment { sequence: *sequence, end: FIRST_WRITE_POSITION });
     }
-    let payload = encode_opened(&before);
+    let payload = encode_opened(&earlier_segments);
     let info = FrameInfo::bare(FrameKind::Opened, frame_len(&payload));
     let body_len = FRAME_HEADER + payload.len();
     WalWrite {
@@ -181,11 +182,11 @@ fn perform_write(disk: &dyn Disk, path: &Path, wal_write: &WalWrite) -> Result<(
         if written.last().is_none_or(|(last, _)| *last != &*write.file) {
             written.push((&write.file, open(path)?));
         }
-        let (_, into) = written.last().expect("just opened");
-        into.write_all_at(&write.data, write.position).map_err(WalError::io(WRITE, path))?;
+        let (_, partition_file) = written.last().expect("just opened");
+        partition_file.write_all_at(&write.data, write.position).map_err(WalError::io(WRITE, path))?;
     }
-    for (direct, into) in written.into_iter().filter(|_| !is_planted(Bug::PlacedNotSynced)) {
-        into.fdatasync().map_err(WalError::io("sync", &direct.path))?;
+    for (direct, partition_file) in written.into_iter().filter(|_| !is_planted(Bug::PlacedNotSynced)) {
+        partition_file.fdatasync().map_err(WalError::io("sync", &direct.path))?;
     }
     file.fdatasync().map_err(WalError::io("sync", path))
 }

@@ -27,16 +27,16 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 #[derive(Debug)]
 pub(super) struct SegmentPreparation {
     pub(super) segment: Segment,
-    pub(super) free: FreeSlot,
+    pub(super) free_slot: FreeSlot,
     /// Released segments whose files are removed once this segment is ready.
     pub(super) retired: Vec<Segment>,
     /// Whether an entry is waiting for this segment.
     pub(super) has_waiter: bool,
     /// End of the part that is already written, with zeros or by the slot's previous segment.
-    filled: u64,
-    /// The value of `filled` when preparation began.
+    filled_bytes: u64,
+    /// The value of `filled_bytes` when preparation began.
     filled_at_start: u64,
-    /// The value that `filled` will have after the running job.
+    /// The value that `filled_bytes` will have after the running job.
     filled_after_job: Option<u64>,
     /// Free space in the preceding segments when preparation began, in bytes.
     free_bytes_at_start: u64,
@@ -44,13 +44,13 @@ pub(super) struct SegmentPreparation {
 
 impl SegmentPreparation {
     pub(super) fn new(segment: Segment, free: FreeSlot, retired: Vec<Segment>, free_bytes: u64) -> Self {
-        let filled = free.filled.unwrap_or(0).min(segment.len);
+        let filled = free.filled_len.unwrap_or(0).min(segment.len);
         Self {
             segment,
-            free,
+            free_slot: free,
             retired,
             has_waiter: false,
-            filled,
+            filled_bytes: filled,
             filled_at_start: filled,
             filled_after_job: None,
             free_bytes_at_start: free_bytes,
@@ -61,7 +61,7 @@ impl SegmentPreparation {
     /// At 100 or more, it needs the whole disk.
     pub(super) fn backlog_percent(&self, free_bytes: u64) -> u64 {
         let used_percent = 100 - (free_bytes * 100 / self.free_bytes_at_start.max(1)).min(100);
-        let filled_percent = self.filled * 100 / self.segment.len;
+        let filled_percent = self.filled_bytes * 100 / self.segment.len;
         // The aim is to be ready when three quarters of the space are used.
         if self.has_waiter { 100 } else { 4 * used_percent.saturating_sub(filled_percent * 3 / 4) }
     }
@@ -78,7 +78,7 @@ impl SegmentPreparation {
         has_direct_writes: bool,
     ) -> WalJob {
         let Segment { sequence, slot, len } = self.segment;
-        let to = len.min(self.filled + config.piece_bytes);
+        let to = len.min(self.filled_bytes + config.piece_bytes);
         self.filled_after_job = Some(to);
         let info = SegmentInfo { sequence, oldest_live, len, has_places: has_direct_writes };
         let path = |slot| slot_path(&config.directory, slot);
@@ -86,19 +86,19 @@ impl SegmentPreparation {
             path: path(slot),
             directory: config.directory.clone(),
             len,
-            zeros: (self.filled, to),
-            is_first: self.filled == self.filled_at_start,
-            is_new: self.free.filled != Some(len),
-            is_longer: self.free.filled > Some(len),
+            zero_range: (self.filled_bytes, to),
+            is_first_piece: self.filled_bytes == self.filled_at_start,
+            is_new: self.free_slot.filled_len != Some(len),
+            is_file_longer: self.free_slot.filled_len > Some(len),
             header: (to == len).then(|| SegmentHeader::block(&config.identity, info)),
-            remove: self.retired.iter().map(|segment| path(segment.slot)).collect(),
+            paths_to_remove: self.retired.iter().map(|segment| path(segment.slot)).collect(),
         }
     }
 
     /// Records that a piece was written. Returns whether the segment is ready.
-    pub(super) fn piece_done(&mut self) -> bool {
-        self.filled = self.filled_after_job.take().expect("a piece was being made");
-        self.filled == self.segment.len
+    pub(super) fn complete_piece(&mut self) -> bool {
+        self.filled_bytes = self.filled_after_job.take().expect("a piece was being made");
+        self.filled_bytes == self.segment.len
     }
 }
 
@@ -109,21 +109,21 @@ pub struct WalJob {
     directory: PathBuf,
     len: u64,
     /// The range to fill with zeros.
-    zeros: (u64, u64),
+    zero_range: (u64, u64),
     /// Whether this is the first piece of the segment.
-    is_first: bool,
+    is_first_piece: bool,
     /// Whether the slot's file is new, or was previously written with a different length.
     is_new: bool,
     /// Whether the slot's file is longer than the segment.
-    is_longer: bool,
+    is_file_longer: bool,
     /// The segment's header block; `Some` only for the last piece.
     header: Option<Vec<u8>>,
-    remove: Vec<PathBuf>,
+    paths_to_remove: Vec<PathBuf>,
 }
 
 impl WalJob {
     /// Returns a job that prepares a whole segment at once.
-    pub(crate) fn whole(
+    pub(crate) fn for_whole_segment(
         config: &WalConfig,
         segment: Segment,
         free: FreeSlot,
@@ -146,9 +146,9 @@ impl WalJob {
     pub fn run(&self, disk: &dyn Disk) -> io::Result<()> {
         let disk = &RetryOnEmfile(disk);
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
-        let (from, to) = self.zeros;
+        let (from, to) = self.zero_range;
         if from < to {
-            if self.is_first {
+            if self.is_first_piece {
                 // Allocate the space before writing, so that a full disk is detected here. On a file system
                 // that overwrites in place, no later write can then run out of space.
                 match file.allocate(0, self.len) {
@@ -169,7 +169,7 @@ impl WalJob {
         assert_eq!(header.len(), BLOCK, "the header block is one write");
         destroy::overwrite(&*file, header, 0, Reason::WalSuperseded)?;
         file.fdatasync()?;
-        if self.is_longer {
+        if self.is_file_longer {
             destroy::truncate(&*file, self.len, Reason::WalSuperseded)?;
         }
         if self.is_new {
@@ -177,7 +177,7 @@ impl WalJob {
         }
         // ORDER: the header just synced records the oldest live segment, so recovery will not report these
         // files as missing.
-        for path in &self.remove {
+        for path in &self.paths_to_remove {
             destroy::remove_file(disk, path, Reason::WalSuperseded)?;
         }
         Ok(())
@@ -203,17 +203,17 @@ mod tests {
                 let disk = SimDisk::new(crash_at);
                 let mut old = header(WalSeq(11), old_len);
                 old.resize(usize::try_from(old_len).unwrap(), 7);
-                disk.plant(&slot_path(&config.directory, slot), old);
+                disk.put_file(&slot_path(&config.directory, slot), old);
                 disk.crash_after(crash_at);
                 let segment = Segment { sequence: WalSeq(12), slot, len };
-                let free = FreeSlot { slot, filled: Some(old_len) };
-                let created = WalJob::whole(&config, segment, free, oldest, false).run(&disk);
-                let left = disk.crash(crate::disk::sim::CrashPolicy::Random);
-                let left = left.contents(&slot_path(&config.directory, slot)).unwrap();
-                let found = SegmentHeader::read(&left[..BLOCK], &IDENTITY).map(|info| info.sequence);
+                let free = FreeSlot { slot, filled_len: Some(old_len) };
+                let created = WalJob::for_whole_segment(&config, segment, free, oldest, false).run(&disk);
+                let after_crash = disk.crash(crate::disk::sim::CrashPolicy::Random);
+                let after_crash = after_crash.contents(&slot_path(&config.directory, slot)).unwrap();
+                let found = SegmentHeader::read(&after_crash[..BLOCK], &IDENTITY).map(|info| info.sequence);
                 assert!(found.is_ok_and(|found| found == WalSeq(11) || found == WalSeq(12)), "{found:?}");
                 if created.is_ok() {
-                    assert_eq!((found, left.len() as u64 >= len), (Ok(WalSeq(12)), true));
+                    assert_eq!((found, after_crash.len() as u64 >= len), (Ok(WalSeq(12)), true));
                     break;
                 }
             }

@@ -82,13 +82,13 @@ impl ShardWal {
     /// configured, if the write rate is low, if the WAL is at its size limit, or if the disk is low on space.
     #[must_use]
     pub fn should_recycle(&self) -> bool {
-        let full = self.segments.live_count() - 1;
-        let should_save_space = !self.load.is_busy || self.load.is_disk_low;
+        let full_segment_count = self.segments.live_count() - 1;
+        let should_save_space = !self.write_load.is_busy || self.write_load.is_disk_low;
         // The short segments of a growing WAL count by their size, because each release syncs partition files.
-        let has_surplus = full > self.config.segments_kept
+        let has_surplus = full_segment_count > self.config.segments_kept
             && (self.config.busy_bytes == 0
-                || self.segments.full_bytes(self.open_write.sequence) > self.kept_bytes());
-        full > 0 && (has_surplus || should_save_space || self.is_at_size_limit())
+                || self.segments.live_bytes_before(self.open_write.sequence) > self.kept_bytes());
+        full_segment_count > 0 && (has_surplus || should_save_space || self.is_at_size_limit())
     }
 
     /// Returns the work required to release the oldest segment, limited to about `limit` items so that each
@@ -135,12 +135,12 @@ impl ShardWal {
         if checkpoint.sequence <= oldest {
             return Err(StillNeeded::NoCheckpoint);
         }
-        if checkpoint.write_number > self.durable {
+        if checkpoint.write_number > self.last_durable_write {
             return Err(StillNeeded::NotDurable(checkpoint.write_number));
         }
         let segment_data = self.live_data.segment_data(oldest).filter(|_| !is_planted(Bug::RecycledEarly));
         if let Some(segment_data) = segment_data {
-            if segment_data.superseded_by > self.durable {
+            if segment_data.superseded_by > self.last_durable_write {
                 return Err(StillNeeded::NotDurable(segment_data.superseded_by));
             }
             if let Some(&group) = segment_data.states.first() {

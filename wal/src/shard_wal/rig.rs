@@ -80,19 +80,27 @@ pub(crate) struct Rig {
     pub(crate) wal: ShardWal,
     pub(crate) now_ms: u64,
     /// Number of segments that the script has recycled.
-    pub(crate) released: usize,
-    base: Model,
+    pub(crate) released_segment_count: usize,
+    base_model: Model,
     ops: Vec<(WalWriteNumber, Op)>,
     rng: SmallRng,
 }
 
 impl Rig {
-    /// Recovers the disk and opens a WAL on it. `base` is the state that recovery is known to find.
+    /// Recovers the disk and opens a WAL on it. `base_model` is the state that recovery is known to find.
     pub(crate) fn open(disk: &SimDisk, config: WalConfig, base: Model, seed: u64) -> Result<Rig, WalError> {
         let mut recovered = recover(disk, &config)?;
         let wal = ShardWal::open(disk, config, &mut recovered)?;
         let rng = SmallRng::seed_from_u64(seed);
-        Ok(Rig { disk: disk.clone(), wal, now_ms: 0, released: 0, base, ops: Vec::new(), rng })
+        Ok(Rig {
+            disk: disk.clone(),
+            wal,
+            now_ms: 0,
+            released_segment_count: 0,
+            base_model: base,
+            ops: Vec::new(),
+            rng,
+        })
     }
 
     pub(crate) fn fresh(seed: u64) -> Rig {
@@ -101,7 +109,7 @@ impl Rig {
 
     /// Returns the contents that recovery must find after WAL write `wal_write`.
     pub(crate) fn model_at(&self, wal_write: WalWriteNumber) -> Model {
-        let mut model = self.base.clone();
+        let mut model = self.base_model.clone();
         for (_, op) in self.ops.iter().filter(|(at, _)| *at <= wal_write) {
             apply(&mut model, op);
         }
@@ -113,7 +121,7 @@ impl Rig {
         model
     }
 
-    fn now(&self) -> Model {
+    fn current_model(&self) -> Model {
         self.model_at(WalWriteNumber(u64::MAX))
     }
 
@@ -122,33 +130,33 @@ impl Rig {
     }
 
     pub(crate) fn last_index(&self, group: RaftGroupId) -> RaftIndex {
-        self.now().get(&group).map_or(RaftIndex(0), |model| {
+        self.current_model().get(&group).map_or(RaftIndex(0), |model| {
             let flushed = model.flushed.map_or(RaftIndex(0), |point| point.index);
             model.entries.keys().next_back().copied().unwrap_or(RaftIndex(0)).max(flushed)
         })
     }
 
-    fn committed(last: RaftIndex) -> RaftIndex {
+    fn commit_index_for(last: RaftIndex) -> RaftIndex {
         RaftIndex(last.0.saturating_sub(3))
     }
 
-    pub(crate) fn entry(&mut self, group: RaftGroupId, index: RaftIndex, term: u64, bytes: usize) {
+    pub(crate) fn put_entry(&mut self, group: RaftGroupId, index: RaftIndex, term: u64, bytes: usize) {
         let mut records = vec![0; bytes];
         self.rng.fill(&mut records[..]);
         let offset = i64::try_from(index.0 * 10).unwrap();
         let data = batch(offset, 10, &records);
         let (term, base_offset) = (Term(term), KafkaOffset(offset));
         let entry = LogEntry { index, term, kind: EntryKind::Batch, base_offset, data };
-        self.wal.put_entry(group, Self::committed(index), &entry);
+        self.wal.put_entry(group, Self::commit_index_for(index), &entry);
         self.record_op(Op::Entry(group, entry));
     }
 
     pub(crate) fn append(&mut self, group: RaftGroupId, bytes: usize) {
         let next = self.last_index(group).next();
-        self.entry(group, next, 1, bytes);
+        self.put_entry(group, next, 1, bytes);
     }
 
-    pub(crate) fn state(&mut self, group: RaftGroupId, term: u64, log_start: LogStart) {
+    pub(crate) fn put_state(&mut self, group: RaftGroupId, term: u64, log_start: LogStart) {
         let state = GroupState {
             hard: HardState { term: Term(term), vote: PeerId(2), commit: RaftIndex(0) },
             log_start,
@@ -165,7 +173,7 @@ impl Rig {
     }
 
     /// Performs and syncs one WAL write, if one can start.
-    pub(crate) fn step(&mut self) -> Result<Option<WalWriteNumber>, WalError> {
+    pub(crate) fn perform_one_write(&mut self) -> Result<Option<WalWriteNumber>, WalError> {
         let Some(wal_write) = self.wal.start_write() else { return Ok(None) };
         perform_write_blocking(&self.disk, &wal_write)?;
         self.wal.on_write_done(wal_write.turn);
@@ -175,45 +183,52 @@ impl Rig {
     /// Performs all pending WAL writes, preparing segments as needed.
     pub(crate) fn drain(&mut self) -> Result<(), WalError> {
         loop {
-            self.job()?;
-            let has_written = self.step()?.is_some();
+            self.prepare_segment()?;
+            let has_written = self.perform_one_write()?.is_some();
             if !has_written && !self.wal.has_pending() {
                 return Ok(());
             }
             if !has_written {
-                assert!(self.job()?, "the WAL waits for a segment, but none is being prepared");
+                assert!(self.prepare_segment()?, "the WAL waits for a segment, but none is being prepared");
             }
         }
     }
 
     /// Prepares a segment, if one is needed.
-    pub(crate) fn job(&mut self) -> Result<bool, WalError> {
-        let mut is_created = false;
+    pub(crate) fn prepare_segment(&mut self) -> Result<bool, WalError> {
+        let mut has_run_job = false;
         while let Some(job) = self.wal.next_job(self.now_ms) {
-            is_created = true;
+            has_run_job = true;
             let result = job.run(&self.disk);
             self.wal.job_done(result, self.now_ms)?;
             if self.wal.segments.preparing.is_none() {
                 break;
             }
         }
-        Ok(is_created)
+        Ok(has_run_job)
     }
 
     /// Releases the oldest segments as the shard does, until no more recycling is wanted.
     pub(crate) fn recycle(&mut self) -> Result<usize, WalError> {
         let mut released = 0;
         while self.wal.should_recycle() && released < 8 {
-            let model = self.now();
+            let model = self.current_model();
             let mut flushed: BTreeMap<RaftGroupId, RaftIndex> = BTreeMap::new();
-            let known = |group: &RaftGroupId| model[group].flushed.map_or(RaftIndex(0), |point| point.index);
+            let checkpointed_index =
+                |group: &RaftGroupId| model[group].flushed.map_or(RaftIndex(0), |point| point.index);
             let last = |group: &RaftGroupId| {
-                model[group].entries.keys().next_back().copied().unwrap_or_default().max(known(group))
+                model[group]
+                    .entries
+                    .keys()
+                    .next_back()
+                    .copied()
+                    .unwrap_or_default()
+                    .max(checkpointed_index(group))
             };
             for _ in 0..100 {
                 let progress = |group: RaftGroupId| GroupProgress {
-                    flushed: flushed.get(&group).copied().unwrap_or_default().max(known(&group)),
-                    committed: Self::committed(last(&group)),
+                    flushed: flushed.get(&group).copied().unwrap_or_default().max(checkpointed_index(&group)),
+                    committed: Self::commit_index_for(last(&group)),
                 };
                 let needs = self.wal.oldest_needs(&progress, 2);
                 if needs.is_empty() {
@@ -228,13 +243,14 @@ impl Rig {
                 for (group, range) in needs.rewrite_entries {
                     let entries: Vec<LogEntry> =
                         range.map(|index| model[&group].entries[&RaftIndex(index)].clone()).collect();
-                    self.wal.rewrite_entries(group, Self::committed(last(&group)), &entries);
+                    self.wal.rewrite_entries(group, Self::commit_index_for(last(&group)), &entries);
                 }
             }
             let points: Vec<(RaftGroupId, FlushPoint)> = model
                 .keys()
                 .map(|&group| {
-                    let index = flushed.get(&group).copied().unwrap_or_default().max(known(&group));
+                    let index =
+                        flushed.get(&group).copied().unwrap_or_default().max(checkpointed_index(&group));
                     (group, FlushPoint { index, position: index.0 * 100, ..FlushPoint::default() })
                 })
                 .filter(|(_, point)| point.index > RaftIndex(0))
@@ -250,46 +266,46 @@ impl Rig {
 
     /// Runs `rounds` rounds of a workload of appends, truncations, states, log starts, removals and
     /// recycling.
-    pub(crate) fn script(&mut self, rounds: usize) -> Result<(), WalError> {
+    pub(crate) fn run_workload(&mut self, rounds: usize) -> Result<(), WalError> {
         for _ in 0..rounds {
             for _ in 0..self.rng.random_range(1..4) {
                 let group = RaftGroupId(self.rng.random_range(0..4));
-                self.script_step(group);
+                self.apply_random_op(group);
             }
             if self.rng.random_bool(0.5) {
-                self.step()?;
+                self.perform_one_write()?;
             } else {
                 self.drain()?;
             }
-            self.released += self.recycle()?;
+            self.released_segment_count += self.recycle()?;
         }
         self.wal.close();
         self.drain()
     }
 
-    fn script_step(&mut self, group: RaftGroupId) {
+    fn apply_random_op(&mut self, group: RaftGroupId) {
         let last = self.last_index(group);
-        let model = self.now().get(&group).cloned().unwrap_or_default();
+        let model = self.current_model().get(&group).cloned().unwrap_or_default();
         let term = model.state.as_ref().map_or(1, |state| state.hard.term.0);
         let start = model.state.as_ref().map_or(LogStart::default(), |state| state.log_start);
         let flushed = model.flushed.map_or(RaftIndex(0), |point| point.index);
         match self.rng.random_range(0..20) {
-            0 => self.state(group, term + 1, start),
-            1 if last > Self::committed(last).next() => {
+            0 => self.put_state(group, term + 1, start),
+            1 if last > Self::commit_index_for(last).next() => {
                 // The uncommitted tail is replaced by entries of a new term.
-                self.state(group, term + 1, start);
-                let from = Self::committed(last).next().max(flushed.next());
-                self.entry(group, from, term + 1, 300);
+                self.put_state(group, term + 1, start);
+                let from = Self::commit_index_for(last).next().max(flushed.next());
+                self.put_entry(group, from, term + 1, 300);
             }
-            2 if Self::committed(last) > start.index => {
-                let index = Self::committed(last);
-                let at = model.entries.get(&index).map_or(Term(term), |entry| entry.term);
-                self.state(group, term, LogStart { index, term: at, ..start });
+            2 if Self::commit_index_for(last) > start.index => {
+                let index = Self::commit_index_for(last);
+                let start_term = model.entries.get(&index).map_or(Term(term), |entry| entry.term);
+                self.put_state(group, term, LogStart { index, term: start_term, ..start });
             }
             3 if group.0 == 3 && !model.entries.is_empty() => self.remove(group),
             _ => {
                 let bytes = *[10, 200, 900, 5000, 9000].get(self.rng.random_range(0..5)).unwrap();
-                self.entry(group, last.next(), term, bytes);
+                self.put_entry(group, last.next(), term, bytes);
             }
         }
     }

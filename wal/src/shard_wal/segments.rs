@@ -22,21 +22,21 @@ pub(crate) struct Segment {
 pub(crate) struct FreeSlot {
     pub(crate) slot: u32,
     /// The length up to which the slot's blocks have been written before; `None` if unknown.
-    pub(crate) filled: Option<u64>,
+    pub(crate) filled_len: Option<u64>,
 }
 
 /// The reason why a segment is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Urgency {
     /// The segment is prepared in advance for future frames.
-    Ahead,
+    InAdvance,
     /// Frames that are exempt from the space check ([`ShardWal::has_capacity`]) are waiting for the segment. Only
     /// such frames may use the last segment within the size limit.
-    FramesWait,
+    FramesWaiting,
     /// A checkpoint is waiting for the segment, and will release an older segment once it is durable. The new
     /// segment may exceed the size limit, because recycling would otherwise deadlock. The excess is bounded:
     /// there is only one such checkpoint at a time, and each frees a segment.
-    CheckpointWaits,
+    CheckpointWaiting,
 }
 
 /// All slots of a shard.
@@ -45,7 +45,7 @@ pub(crate) struct Segments {
     /// The live segments, oldest first. The last one is the current segment.
     live: VecDeque<Segment>,
     prepared: VecDeque<Segment>,
-    pub(super) free: VecDeque<FreeSlot>,
+    pub(super) free_slots: VecDeque<FreeSlot>,
     /// Released segments of a non-standard length. Their files are removed once a newer header records that
     /// they are obsolete.
     retired: Vec<Segment>,
@@ -57,7 +57,7 @@ pub(crate) struct Segments {
     /// Total size of the unreadable slots that are kept for a repair.
     quarantined_bytes: u64,
     /// Whether releasing segments is suspended.
-    pinned: bool,
+    is_release_suspended: bool,
     /// The required length of each upcoming segment that must hold a frame too large for a regular segment.
     oversized_lens: BTreeMap<WalSeq, u64>,
     /// The segment length requested for a frame that is about to be added.
@@ -78,13 +78,13 @@ impl Segments {
         Self {
             live,
             prepared: VecDeque::new(),
-            free: free.into(),
+            free_slots: free.into(),
             retired: Vec::new(),
             next_slot,
             preparing: None,
             retry_at_ms: None,
             quarantined_bytes,
-            pinned: false,
+            is_release_suspended: false,
             oversized_lens: BTreeMap::new(),
             requested_len: None,
             direct_writes_from: None,
@@ -104,7 +104,7 @@ impl Segments {
     }
 
     /// Returns the total size of the live segments before `sequence`, in bytes.
-    pub(crate) fn full_bytes(&self, sequence: WalSeq) -> u64 {
+    pub(crate) fn live_bytes_before(&self, sequence: WalSeq) -> u64 {
         let full = self.live.iter().filter(|segment| segment.sequence < sequence);
         full.map(|segment| segment.len).sum()
     }
@@ -123,7 +123,7 @@ impl Segments {
 
     /// Returns the number of segments prepared after `sequence`, or `None` if that segment is not prepared
     /// itself.
-    pub(crate) fn prepared_from(&self, sequence: WalSeq) -> Option<usize> {
+    pub(crate) fn prepared_count_after(&self, sequence: WalSeq) -> Option<usize> {
         if self.current().sequence == sequence {
             return Some(self.prepared.len());
         }
@@ -134,47 +134,49 @@ impl Segments {
     /// Returns the usable bytes in the segments prepared after `sequence`, or `None` if that segment is not
     /// prepared itself.
     pub(crate) fn free_bytes_beyond(&self, sequence: WalSeq) -> Option<u64> {
-        self.prepared_from(sequence)?;
+        self.prepared_count_after(sequence)?;
         let beyond = self.prepared.iter().filter(|segment| segment.sequence > sequence);
         Some(beyond.map(|segment| segment.len - 2 * BLOCK as u64).sum())
     }
 
-    /// Returns the length that the upcoming segment `sequence` will have. `needed` is the length that the
+    /// Returns the length that the upcoming segment `sequence` will have. `required_len` is the length that the
     /// next frame requires. A segment that is prepared or being prepared keeps its length.
-    pub(crate) fn plan_len(&mut self, sequence: WalSeq, needed: u64, config: &WalConfig) -> u64 {
+    pub(crate) fn plan_len(&mut self, sequence: WalSeq, required_len: u64, config: &WalConfig) -> u64 {
         let in_preparation = self.preparing.iter().map(|in_progress| &in_progress.segment);
-        let created = self.prepared.iter().chain(in_preparation).find(|segment| segment.sequence == sequence);
-        if let Some(created) = created {
-            return created.len;
+        let existing =
+            self.prepared.iter().chain(in_preparation).find(|segment| segment.sequence == sequence);
+        if let Some(existing) = existing {
+            return existing.len;
         }
-        if needed > config.segment_bytes {
-            self.oversized_lens.insert(sequence, needed);
+        if required_len > config.segment_bytes {
+            self.oversized_lens.insert(sequence, required_len);
         }
-        needed.max(config.segment_bytes)
+        required_len.max(config.segment_bytes)
     }
 
     /// Returns whether a segment of at least this length is prepared after `sequence`. If not, requests that
     /// length for the next segment.
-    fn request_len(&mut self, needed: u64, sequence: WalSeq) -> bool {
-        let is_long = |segment: &&Segment| segment.sequence > sequence && segment.len >= needed;
-        if self.prepared.iter().any(|segment| is_long(&segment)) {
+    fn request_len(&mut self, required_len: u64, sequence: WalSeq) -> bool {
+        let is_long_enough = |segment: &&Segment| segment.sequence > sequence && segment.len >= required_len;
+        if self.prepared.iter().any(|segment| is_long_enough(&segment)) {
             return true;
         }
-        let in_preparation = self.preparing.as_mut().filter(|in_progress| is_long(&&in_progress.segment));
-        self.requested_len = Some(needed).filter(|_| in_preparation.is_none());
+        let in_preparation =
+            self.preparing.as_mut().filter(|in_progress| is_long_enough(&&in_progress.segment));
+        self.requested_len = Some(required_len).filter(|_| in_preparation.is_none());
         if let Some(in_progress) = in_preparation {
             in_progress.has_waiter = true;
         }
         false
     }
 
-    /// Returns the length of the next segment to prepare: `usual`, unless a frame needs a longer one.
-    fn next_len(&self, sequence: WalSeq, usual: u64) -> u64 {
-        self.oversized_lens.get(&sequence).copied().or(self.requested_len).unwrap_or(0).max(usual)
+    /// Returns the length of the next segment to prepare: `default_len`, unless a frame needs a longer one.
+    fn next_len(&self, sequence: WalSeq, default_len: u64) -> u64 {
+        self.oversized_lens.get(&sequence).copied().or(self.requested_len).unwrap_or(0).max(default_len)
     }
 
     /// Returns the newest segment that is prepared or being prepared.
-    pub(super) fn newest(&self) -> WalSeq {
+    pub(super) fn newest_sequence(&self) -> WalSeq {
         let in_preparation = self.preparing.as_ref().map(|in_progress| &in_progress.segment);
         in_preparation.or(self.prepared.back()).unwrap_or(self.current()).sequence
     }
@@ -184,7 +186,7 @@ impl Segments {
         assert!(self.live.len() > 1, "the current segment is never released");
         let segment = self.live.pop_front().expect("checked");
         if segment.len == config.segment_bytes {
-            self.free.push_back(FreeSlot { slot: segment.slot, filled: Some(segment.len) });
+            self.free_slots.push_back(FreeSlot { slot: segment.slot, filled_len: Some(segment.len) });
         } else {
             self.retired.push(segment);
         }
@@ -202,27 +204,31 @@ impl Segments {
     /// is prepared. If they were counted, they alone could reach the size limit, and would then block the
     /// preparation that removes them.
     fn unretired_bytes(&self, config: &WalConfig) -> u64 {
-        let created = self.live.iter().chain(&self.prepared).map(|segment| segment.len).sum::<u64>();
+        let live_and_prepared_bytes =
+            self.live.iter().chain(&self.prepared).map(|segment| segment.len).sum::<u64>();
         let in_preparation = self.preparing.iter().map(|in_progress| in_progress.segment.len).sum::<u64>();
-        created + in_preparation + self.free.len() as u64 * config.segment_bytes + self.quarantined_bytes
+        live_and_prepared_bytes
+            + in_preparation
+            + self.free_slots.len() as u64 * config.segment_bytes
+            + self.quarantined_bytes
     }
 
     /// Returns the size limit of all slots, which is doubled while releasing is suspended.
     fn size_limit_bytes(&self, config: &WalConfig) -> u64 {
-        config.wal_max_bytes << u32::from(self.pinned)
+        config.wal_max_bytes << u32::from(self.is_release_suspended)
     }
 
     /// Whether no further segment can be prepared until one is released.
     fn is_at_size_limit(&self, config: &WalConfig, urgency: Urgency) -> bool {
         let reserved_bytes = match urgency {
-            Urgency::Ahead => config.segment_bytes,
-            Urgency::FramesWait if self.pinned => return false,
-            Urgency::FramesWait => 0,
-            Urgency::CheckpointWaits => return false,
+            Urgency::InAdvance => config.segment_bytes,
+            Urgency::FramesWaiting if self.is_release_suspended => return false,
+            Urgency::FramesWaiting => 0,
+            Urgency::CheckpointWaiting => return false,
         };
         let next = self.requested_len.unwrap_or(0).max(config.segment_bytes);
         let free_bytes = self.size_limit_bytes(config).saturating_sub(reserved_bytes + next);
-        self.free.is_empty() && self.unretired_bytes(config) > free_bytes
+        self.free_slots.is_empty() && self.unretired_bytes(config) > free_bytes
     }
 
     /// Takes a slot for a new segment. Returns `None` if the WAL is at its size limit.
@@ -230,12 +236,12 @@ impl Segments {
         if self.is_at_size_limit(config, urgency) {
             return None;
         }
-        if let Some(free) = self.free.pop_front() {
+        if let Some(free) = self.free_slots.pop_front() {
             return Some(free);
         }
         let slot = self.next_slot;
         self.next_slot += 1;
-        Some(FreeSlot { slot, filled: None })
+        Some(FreeSlot { slot, filled_len: None })
     }
 }
 
@@ -253,20 +259,20 @@ impl ShardWal {
     /// Frames that are exempt from the space check may grow the WAL even further. The suspension ends only
     /// when the corrupt replica has been replaced, and that replacement needs writes to this same WAL.
     pub fn pin(&mut self, pinned: bool) {
-        self.segments.pinned = pinned;
+        self.segments.is_release_suspended = pinned;
     }
 
     /// Returns the value last passed to [`ShardWal::pin`].
     #[must_use]
     pub fn is_pinned(&self) -> bool {
-        self.segments.pinned
+        self.segments.is_release_suspended
     }
 
     /// Whether the WAL is retained after corruption and exceeds twice its size limit. It then accepts no
     /// records, even if its segments have free space.
     #[must_use]
     pub fn exceeds_size_limit(&self) -> bool {
-        self.segments.pinned
+        self.segments.is_release_suspended
             && self.segments.unretired_bytes(&self.config) > self.segments.size_limit_bytes(&self.config)
     }
 
@@ -274,22 +280,26 @@ impl ShardWal {
     /// is ready beyond the current one. Only one job runs at a time, and a new segment takes several jobs.
     /// Pass each result to [`ShardWal::job_done`].
     pub fn next_job(&mut self, now_ms: u64) -> Option<WalJob> {
-        self.load.update(&self.config, now_ms, self.is_urgent.get() || self.segments.requested_len.is_some());
+        self.write_load.update(
+            &self.config,
+            now_ms,
+            self.is_urgent.get() || self.segments.requested_len.is_some(),
+        );
         if self.segments.preparing.is_some() {
             return self.next_piece();
         }
-        if self.segments.retry_at_ms.is_some_and(|at| now_ms < at) || !self.wants_segment() {
+        if self.segments.retry_at_ms.is_some_and(|at| now_ms < at) || !self.needs_new_segment() {
             return None;
         }
         let free = self.segments.take_slot(&self.config, self.urgency())?;
         let newest = *self.segments.prepared.back().unwrap_or(self.segments.current());
         let sequence = WalSeq(newest.sequence.0 + 1);
         // Frames that were already assigned to this segment were positioned for a full-size segment.
-        let usual = match sequence > self.open_write.sequence {
-            true => self.len_ahead(newest.len, free.filled != Some(self.config.segment_bytes)),
+        let default_len = match sequence > self.open_write.sequence {
+            true => self.next_segment_len(newest.len, free.filled_len != Some(self.config.segment_bytes)),
             false => self.config.segment_bytes,
         };
-        let len = self.segments.next_len(sequence, usual);
+        let len = self.segments.next_len(sequence, default_len);
         // If the disk has no space for this segment, the caller that requested it asks again.
         let has_waiter = self.segments.requested_len.take().is_some();
         let segment = Segment { sequence, slot: free.slot, len };
@@ -311,10 +321,11 @@ impl ShardWal {
 
     /// Returns the number of bytes available to Produce requests in the prepared segments.
     fn free_bytes_ahead(&self) -> u64 {
-        let filling = &self.open_write;
-        let rest = filling.segment_len.saturating_sub(filling.position + filling.body_len as u64);
-        let beyond = self.segments.free_bytes_beyond(filling.sequence).unwrap_or(0);
-        (rest + beyond).saturating_sub(self.reserve_bytes())
+        let open_write = &self.open_write;
+        let remaining_bytes =
+            open_write.segment_len.saturating_sub(open_write.position + open_write.body_len as u64);
+        let beyond = self.segments.free_bytes_beyond(open_write.sequence).unwrap_or(0);
+        (remaining_bytes + beyond).saturating_sub(self.reserve_bytes())
     }
 
     /// Returns how far the preparation and the recycling of segments are behind: 0 while they keep up, and 100
@@ -322,7 +333,9 @@ impl ShardWal {
     #[must_use]
     pub fn backlog_percent(&self) -> u64 {
         let preparation = self.segments.preparing.as_ref().map_or(0, |in_progress| match self.urgency() {
-            Urgency::Ahead if !self.is_urgent.get() => in_progress.backlog_percent(self.free_bytes_ahead()),
+            Urgency::InAdvance if !self.is_urgent.get() => {
+                in_progress.backlog_percent(self.free_bytes_ahead())
+            }
             _ => 100,
         });
         // From a quarter to half of the size limit.
@@ -341,57 +354,60 @@ impl ShardWal {
     /// such a segment is requested. Call this before proposing an entry that may be larger than a regular
     /// segment.
     pub fn is_ready_for(&mut self, bytes: usize) -> bool {
-        let needed = segment_len_for(bytes + FRAME_HEADER) + self.config.reserve_bytes;
-        let filling = &self.open_write;
-        let taken = filling.position + padded_write_len(filling.body_len) as u64;
-        let is_available = taken + needed <= filling.segment_len;
-        needed <= self.config.segment_bytes
+        let required_len = segment_len_for(bytes + FRAME_HEADER) + self.config.reserve_bytes;
+        let open_write = &self.open_write;
+        let used_bytes = open_write.position + padded_write_len(open_write.body_len) as u64;
+        let is_available = used_bytes + required_len <= open_write.segment_len;
+        required_len <= self.config.segment_bytes
             || is_available
-            || self.segments.request_len(needed, filling.sequence)
+            || self.segments.request_len(required_len, open_write.sequence)
     }
 
-    fn wants_segment(&self) -> bool {
+    fn needs_new_segment(&self) -> bool {
         if self.segments.requested_len.is_some() {
             return true;
         }
-        let filling = &self.open_write;
-        let rest = filling.segment_len.saturating_sub(filling.position + filling.body_len as u64);
-        if self.segments.prepared_from(filling.sequence).is_none() {
+        let open_write = &self.open_write;
+        let remaining_bytes =
+            open_write.segment_len.saturating_sub(open_write.position + open_write.body_len as u64);
+        if self.segments.prepared_count_after(open_write.sequence).is_none() {
             return true;
         }
         let WalConfig { segment_bytes, first_segment_bytes, reserve_bytes, .. } = self.config;
-        let beyond = self.segments.prepared.iter().filter(|segment| segment.sequence > filling.sequence);
-        let ahead = beyond.map(|segment| segment.len.min(segment_bytes)).sum::<u64>();
-        if !self.load.is_busy {
+        let beyond = self.segments.prepared.iter().filter(|segment| segment.sequence > open_write.sequence);
+        let prepared_bytes = beyond.map(|segment| segment.len.min(segment_bytes)).sum::<u64>();
+        if !self.write_load.is_busy {
             // The files of released segments can be removed only after a new segment's header is written.
-            return ahead == 0 && (rest < first_segment_bytes / 2 || self.segments.retired.len() > 1);
+            return prepared_bytes == 0
+                && (remaining_bytes < first_segment_bytes / 2 || self.segments.retired.len() > 1);
         }
         // A waiting batch may be too large for the short segments that are prepared.
-        let is_too_short = self.is_urgent.get() && ahead < segment_bytes && rest < segment_bytes;
-        is_too_short || rest + ahead < reserve_bytes + self.lookahead_bytes()
+        let is_too_short =
+            self.is_urgent.get() && prepared_bytes < segment_bytes && remaining_bytes < segment_bytes;
+        is_too_short || remaining_bytes + prepared_bytes < reserve_bytes + self.lookahead_bytes()
     }
 
     /// Whether a segment is needed but none can be prepared until one is released.
     pub(super) fn is_at_size_limit(&self) -> bool {
         let idle = self.segments.preparing.is_none();
-        idle && self.wants_segment() && self.segments.is_at_size_limit(&self.config, self.urgency())
+        idle && self.needs_new_segment() && self.segments.is_at_size_limit(&self.config, self.urgency())
     }
 
     /// Whether frames are waiting for a segment that cannot be prepared until one is released, so that only
     /// recycling can make progress.
     #[must_use]
     pub fn waits_for_release(&self) -> bool {
-        matches!(self.urgency(), Urgency::FramesWait) && self.has_pending() && self.is_at_size_limit()
+        matches!(self.urgency(), Urgency::FramesWaiting) && self.has_pending() && self.is_at_size_limit()
     }
 
     fn urgency(&self) -> Urgency {
-        let is_missing = |sequence| self.segments.prepared_from(sequence).is_none();
+        let is_missing = |sequence| self.segments.prepared_count_after(sequence).is_none();
         match &self.checkpoint {
-            Some(mark) if mark.write_number > self.durable && is_missing(mark.sequence) => {
-                Urgency::CheckpointWaits
+            Some(mark) if mark.write_number > self.last_durable_write && is_missing(mark.sequence) => {
+                Urgency::CheckpointWaiting
             }
-            _ if is_missing(self.open_write.sequence) => Urgency::FramesWait,
-            _ => Urgency::Ahead,
+            _ if is_missing(self.open_write.sequence) => Urgency::FramesWaiting,
+            _ => Urgency::InAdvance,
         }
     }
 
@@ -405,7 +421,7 @@ impl ShardWal {
     pub fn job_done(&mut self, result: io::Result<()>, now_ms: u64) -> Result<(), WalError> {
         let mut in_progress = self.segments.preparing.take().expect("a job was handed out");
         match result {
-            Ok(()) if !in_progress.piece_done() => self.segments.preparing = Some(in_progress),
+            Ok(()) if !in_progress.complete_piece() => self.segments.preparing = Some(in_progress),
             Ok(()) => {
                 self.segments.oversized_lens.remove(&in_progress.segment.sequence);
                 self.segments.prepared.push_back(in_progress.segment);
@@ -415,7 +431,7 @@ impl ShardWal {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 // The retry uses the same slot and sequence number, so that no sequence number is skipped. It
                 // fills the slot again, because it is unknown how far the failed attempt got.
-                self.segments.free.push_front(in_progress.free);
+                self.segments.free_slots.push_front(in_progress.free_slot);
                 self.segments.retired.extend(in_progress.retired);
                 self.segments.retry_at_ms = Some(now_ms + self.config.retry_ms);
             }

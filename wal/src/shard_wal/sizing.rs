@@ -38,13 +38,13 @@ impl ShardWal {
     /// Sets whether the disk is low on space. If so, the WAL recycles segments early. Unless `busy_bytes` is
     /// 0, it also adds only short segments as long as no write is waiting.
     pub fn set_disk_low(&mut self, is_low: bool) {
-        self.load.is_disk_low = is_low;
+        self.write_load.is_disk_low = is_low;
     }
 
     /// Whether the WAL still uses short segments because its write rate is low.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
-        !self.load.is_busy
+        !self.write_load.is_busy
     }
 
     /// Returns the number of bytes that Produce requests leave free in the prepared segments.
@@ -55,9 +55,10 @@ impl ShardWal {
     }
 
     /// Returns the length of a segment that is prepared in advance, following a segment of `previous_len`.
-    pub(super) fn len_ahead(&self, previous_len: u64, is_new_slot: bool) -> u64 {
+    pub(super) fn next_segment_len(&self, previous_len: u64, is_new_slot: bool) -> u64 {
         let WalConfig { segment_bytes, first_segment_bytes, busy_bytes, .. } = self.config;
-        let may_stay_short = !self.load.is_busy || (self.load.is_disk_low && !self.is_urgent.get());
+        let may_stay_short =
+            !self.write_load.is_busy || (self.write_load.is_disk_low && !self.is_urgent.get());
         match (is_new_slot, busy_bytes) {
             (_, 0) | (false, _) => segment_bytes,
             _ if may_stay_short => first_segment_bytes,
@@ -72,7 +73,7 @@ impl ShardWal {
     pub(super) fn lookahead_bytes(&self) -> u64 {
         match self.config.busy_bytes {
             0 => self.config.segment_bytes,
-            _ if self.load.is_disk_low && !self.is_urgent.get() => self.config.first_segment_bytes,
+            _ if self.write_load.is_disk_low && !self.is_urgent.get() => self.config.first_segment_bytes,
             _ => self.config.segment_bytes.min(self.open_write.segment_len),
         }
     }

@@ -40,7 +40,7 @@ fn writes_are_whole_blocks_and_stay_within_a_segment() {
     let mut position = BTreeMap::new();
     for size in 0..40 {
         rig.append(A, size * 137);
-        rig.job().unwrap();
+        rig.prepare_segment().unwrap();
         while let Some(wal_write) = rig.wal.start_write() {
             assert_eq!((wal_write.position % 4096, wal_write.padded_len % 4096), (0, 0));
             let expected =
@@ -51,7 +51,7 @@ fn writes_are_whole_blocks_and_stay_within_a_segment() {
             );
             assert!(wal_write.position + wal_write.padded_len as u64 <= rig.wal.segments.current().len);
             rig.wal.on_write_done(wal_write.turn);
-            rig.job().unwrap();
+            rig.prepare_segment().unwrap();
         }
     }
     assert!(position.len() > 3);
@@ -85,7 +85,7 @@ fn removal_and_replacement_state_always_share_one_write() {
         let mut written = rig.wal.start_write().unwrap();
         while written.turn < wal_write {
             rig.wal.on_write_done(written.turn);
-            while rig.job().unwrap() {}
+            while rig.prepare_segment().unwrap() {}
             written = rig.wal.start_write().unwrap();
         }
         let kinds: Vec<FrameKind> = written.frames.iter().map(|frame| frame.info.kind).collect();
@@ -105,7 +105,7 @@ fn a_batch_of_the_largest_size_fits() {
     let largest = 3 * config.segment_bytes as usize;
     assert!(!rig.wal.is_ready_for(largest) && !rig.wal.has_capacity(largest));
     while !rig.wal.is_ready_for(largest) {
-        assert!(rig.job().unwrap(), "a segment is prepared for the entry");
+        assert!(rig.prepare_segment().unwrap(), "a segment is prepared for the entry");
     }
     assert!(rig.wal.has_capacity(largest));
     rig.append(A, largest);
@@ -126,22 +126,22 @@ fn a_batch_of_the_largest_size_fits() {
 #[test]
 fn full_disk_rejects_appends_and_recovers_automatically() {
     let mut rig = Rig::fresh(5);
-    rig.job().unwrap();
+    rig.prepare_segment().unwrap();
     rig.disk.set_faults(SimFaults { capacity: Some(90_000), ..SimFaults::default() });
     while rig.wal.has_capacity(9100) {
         rig.append(A, 9000);
-        rig.job().unwrap();
-        rig.step().unwrap();
+        rig.prepare_segment().unwrap();
+        rig.perform_one_write().unwrap();
     }
     assert!(rig.wal.disk_is_full());
     assert!(rig.wal.next_job(rig.now_ms).is_none(), "no immediate retry");
     // The reserve still has space for a state, and the WAL write succeeds.
-    rig.state(A, 2, LogStart::default());
-    rig.step().unwrap().unwrap();
+    rig.put_state(A, 2, LogStart::default());
+    rig.perform_one_write().unwrap().unwrap();
     rig.disk.set_faults(SimFaults::default());
     assert!(!rig.wal.has_capacity(9100));
     rig.now_ms += 1000;
-    assert!(rig.job().unwrap());
+    assert!(rig.prepare_segment().unwrap());
     assert!(rig.wal.has_capacity(9100) && !rig.wal.disk_is_full());
     rig.drain().unwrap();
     assert!(recover(&rig.disk, &small_config()).unwrap().damage.is_empty());
@@ -152,9 +152,9 @@ fn full_disk_rejects_appends_and_recovers_automatically() {
 #[test]
 fn write_that_fails_on_a_full_disk_is_retried_when_there_is_space() {
     let mut rig = Rig::fresh(5);
-    rig.job().unwrap();
+    rig.prepare_segment().unwrap();
     rig.append(A, 9000);
-    rig.step().unwrap();
+    rig.perform_one_write().unwrap();
     let faults =
         SimFaults { capacity: Some(rig.disk.used_bytes()), copy_on_write: true, ..SimFaults::default() };
     rig.disk.set_faults(faults);
@@ -185,8 +185,8 @@ fn write_that_fails_on_a_full_disk_is_retried_when_there_is_space() {
 fn slot_is_overwritten_only_when_nothing_depends_on_it() {
     for seed in 0..60 {
         let mut rig = Rig::fresh(seed);
-        rig.script(30).unwrap();
-        while rig.wal.segments.free.is_empty() {
+        rig.run_workload(30).unwrap();
+        while rig.wal.segments.free_slots.is_empty() {
             rig.append(A, 9_000);
             rig.drain().unwrap();
             rig.recycle().unwrap();
@@ -194,7 +194,7 @@ fn slot_is_overwritten_only_when_nothing_depends_on_it() {
         if seed % 2 == 0 {
             let capacity = Some(rig.disk.used_bytes());
             rig.disk.set_faults(SimFaults { capacity, copy_on_write: true, ..SimFaults::default() });
-            rig.job().unwrap();
+            rig.prepare_segment().unwrap();
             rig.disk.set_faults(SimFaults::default());
             rig.now_ms += 1_000;
         } else {
@@ -236,11 +236,11 @@ fn the_backlog_rises_until_a_late_segment_is_ready() {
     assert_eq!(rig.wal.backlog_percent(), 0);
     while rig.wal.backlog_percent() < 100 {
         rig.append(A, 3_000);
-        rig.step().unwrap();
+        rig.perform_one_write().unwrap();
     }
     assert!(rig.wal.has_capacity(3_000), "the backlog is reported before a request must wait");
     rig.wal.job_done(job.run(&rig.disk), rig.now_ms).unwrap();
-    assert!(rig.job().unwrap(), "a segment takes several pieces");
+    assert!(rig.prepare_segment().unwrap(), "a segment takes several pieces");
     assert_eq!(rig.wal.backlog_percent(), 0);
 
     let mut rig = Rig::fresh(6);
@@ -270,7 +270,7 @@ fn the_wal_is_bounded_and_recycled() {
             waited += 1;
             assert!(rig.wal.should_recycle(), "a full WAL requests recycling");
             rig.recycle().unwrap();
-            rig.job().unwrap();
+            rig.prepare_segment().unwrap();
         }
         assert!(rig.wal.has_capacity(9100));
         rig.append(A, 9000);
@@ -298,11 +298,11 @@ fn size_limit_is_doubled_while_segments_are_retained() {
         }
         rig.wal.usage().1
     };
-    let bound = small_config().wal_max_bytes;
-    assert!(fill(&mut rig) <= bound);
+    let size_limit = small_config().wal_max_bytes;
+    assert!(fill(&mut rig) <= size_limit);
     rig.wal.pin(true);
-    rig.job().unwrap();
-    assert!((bound + 1..=2 * bound).contains(&fill(&mut rig)));
+    rig.prepare_segment().unwrap();
+    assert!((size_limit + 1..=2 * size_limit).contains(&fill(&mut rig)));
     rig.wal.pin(false);
     while rig.wal.should_recycle() {
         rig.recycle().unwrap();
@@ -337,7 +337,7 @@ fn many_restarts_do_not_exhaust_the_size_limit() {
     for seed in 0..6 {
         let mut rig = Rig::open(&disk, small_config(), base, seed).unwrap();
         rig.append(A, 100);
-        rig.step().unwrap().expect("there is room in the first segment");
+        rig.perform_one_write().unwrap().expect("there is room in the first segment");
         base = rig.model_at(WalWriteNumber(u64::MAX));
     }
     let mut rig = Rig::open(&disk, small_config(), base, 6).unwrap();
@@ -347,7 +347,7 @@ fn many_restarts_do_not_exhaust_the_size_limit() {
     for _ in 0..60 {
         if !rig.wal.has_capacity(9100) {
             rig.recycle().unwrap();
-            rig.job().unwrap();
+            rig.prepare_segment().unwrap();
         }
         assert!(rig.wal.has_capacity(9100));
         rig.append(A, 9000);
@@ -365,13 +365,13 @@ fn recycling_at_the_size_limit_never_deadlocks() {
     let mut recycled = 0;
     for round in 0..200 {
         // States are exempt from the space check, so they use up the reserve and all other space.
-        rig.state(RaftGroupId(round % 20), 1, LogStart::default());
+        rig.put_state(RaftGroupId(round % 20), 1, LogStart::default());
         for _ in 0..4 {
             if rig.wal.has_capacity(9100) {
                 rig.append(A, 9000);
             }
         }
-        while rig.step().unwrap().is_some() || rig.job().unwrap() {}
+        while rig.perform_one_write().unwrap().is_some() || rig.prepare_segment().unwrap() {}
         recycled += rig.recycle().unwrap();
         assert!(!rig.wal.has_pending());
     }
@@ -382,7 +382,7 @@ fn recycling_at_the_size_limit_never_deadlocks() {
 /// uncommitted entry of group B.
 fn with_an_old_segment() -> Rig {
     let mut rig = Rig::fresh(8);
-    rig.state(B, 1, LogStart::default());
+    rig.put_state(B, 1, LogStart::default());
     rig.append(B, 10);
     rig.append(A, 10);
     for _ in 0..16 {
@@ -424,7 +424,7 @@ fn nothing_is_released_that_is_still_needed() {
     assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::NotDurable(wal_write)));
     rig.drain().unwrap();
     assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::State(B)));
-    rig.state(B, 1, LogStart::default());
+    rig.put_state(B, 1, LogStart::default());
     let wal_write = rig.wal.filling_turn();
     assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::NotDurable(wal_write)));
     rig.drain().unwrap();
@@ -464,7 +464,7 @@ fn truncated_entries_do_not_keep_a_segment() {
         rig.append(A, 9000);
         rig.drain().unwrap();
     }
-    rig.entry(A, RaftIndex(1), 2, 10);
+    rig.put_entry(A, RaftIndex(1), 2, 10);
     rig.drain().unwrap();
     assert!(rig.wal.oldest_needs(&progress(0, 0), 10).is_empty());
 }
@@ -521,15 +521,18 @@ fn a_segment_ends_only_when_the_next_one_is_prepared() {
         rig.append(A, 5_000);
     }
     assert!(rig.wal.open_write.sequence > WalSeq(1), "the first segment is full");
-    while rig.step().unwrap().is_some() {}
+    while rig.perform_one_write().unwrap().is_some() {}
     let durable = rig.wal.durable_write();
-    let whole = rig.model_at(durable);
-    assert!(whole[&A].entries.len() > 5, "frames before the end frame do not wait for the next segment");
+    let expected_model = rig.model_at(durable);
+    assert!(
+        expected_model[&A].entries.len() > 5,
+        "frames before the end frame do not wait for the next segment"
+    );
 
     let recovered =
         recover(&rig.disk.crash(crate::disk::sim::CrashPolicy::SyncedOnly), &small_config()).unwrap();
     assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
-    assert_eq!(recovered.groups[&A].entries.len(), whole[&A].entries.len());
+    assert_eq!(recovered.groups[&A].entries.len(), expected_model[&A].entries.len());
 
     rig.drain().unwrap();
     let recovered = recover(&rig.disk, &small_config()).unwrap();
@@ -546,7 +549,7 @@ fn a_checkpoint_is_written_even_when_the_wal_is_at_its_bound() {
     rig.append(A, 5_000);
     for _ in 0..1_000 {
         rig.append(A, 3_000);
-        while rig.step().unwrap().is_some() || rig.job().unwrap() {}
+        while rig.perform_one_write().unwrap().is_some() || rig.prepare_segment().unwrap() {}
         if rig.wal.has_pending() {
             break;
         }
@@ -558,7 +561,7 @@ fn a_checkpoint_is_written_even_when_the_wal_is_at_its_bound() {
     rig.wal.put_checkpoint(&[(A, crate::entry::FlushPoint { index: last, ..Default::default() })]);
     rig.drain().unwrap();
     while rig.wal.release_oldest().is_ok() {}
-    assert!(rig.wal.has_capacity(3_000) || rig.job().unwrap(), "there is room again");
+    assert!(rig.wal.has_capacity(3_000) || rig.prepare_segment().unwrap(), "there is room again");
 }
 
 #[test]
@@ -572,14 +575,14 @@ fn a_quiet_wal_stays_small_and_a_busy_one_gets_full_segments() {
         ..small_config()
     };
     let mut rig = Rig::open(&SimDisk::new(1), config.clone(), Model::new(), 1).unwrap();
-    assert!(!rig.job().unwrap(), "no segment is prepared for an idle shard");
+    assert!(!rig.prepare_segment().unwrap(), "no segment is prepared for an idle shard");
     let write = |rig: &mut Rig, pause_ms| {
         assert!(rig.wal.has_capacity(3_000));
         rig.append(A, 3_000);
         rig.drain().unwrap();
         rig.recycle().unwrap();
         rig.now_ms += pause_ms;
-        rig.job().unwrap();
+        rig.prepare_segment().unwrap();
     };
     for _ in 0..200 {
         write(&mut rig, 1_000);

@@ -30,7 +30,7 @@ use crate::types::{KafkaOffset, RaftIndex, Term};
 pub const ENTRY_OVERHEAD_BYTES: usize = size_of::<LogEntry>() + 64;
 
 /// Number of newest entries that a search tries one by one.
-const NEWEST_SCANNED: usize = 4;
+const LINEAR_SCAN_ENTRIES: usize = 4;
 
 /// A position between two entries of a Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl Tail {
         if entry.kind != EntryKind::Batch {
             assert_eq!(entry.base_offset, self.next_offset(), "only batches move the offset");
         }
-        self.bytes += cost(&entry);
+        self.bytes += entry_memory_bytes(&entry);
         self.next_offset = entry.next_offset();
         self.entries.push_back(entry);
     }
@@ -102,9 +102,9 @@ impl Tail {
     /// Drops the entries at and above `index`.
     fn truncate_from(&mut self, index: RaftIndex) {
         assert!(index > self.released, "an entry that is in the files is committed and never replaced");
-        let keep = self.slot(index).expect("the entry is in the tail");
-        self.bytes -= self.entries.range(keep..).map(cost).sum::<usize>();
-        self.entries.truncate(keep);
+        let keep_count = self.checked_buffer_position(index).expect("the entry is in the tail");
+        self.bytes -= self.entries.range(keep_count..).map(entry_memory_bytes).sum::<usize>();
+        self.entries.truncate(keep_count);
         self.next_offset = self.entries.back().map_or(self.start.next_offset, LogEntry::next_offset);
     }
 
@@ -177,7 +177,7 @@ impl Tail {
     /// The entry at this index, if it is held.
     #[must_use]
     pub fn entry(&self, index: RaftIndex) -> Option<&LogEntry> {
-        self.slot(index).and_then(|slot| self.entries.get(slot))
+        self.checked_buffer_position(index).and_then(|slot| self.entries.get(slot))
     }
 
     /// Returns the term of the entry at `index`, which may be the entry just before the tail. Returns `None`
@@ -205,7 +205,7 @@ impl Tail {
             low >= self.first_index() && low <= high && high <= self.last_index().next(),
             "range within the tail"
         );
-        let (from, to) = (self.offset_of(low), self.offset_of(high));
+        let (from, to) = (self.buffer_position(low), self.buffer_position(high));
         let mut taken_bytes = 0u64;
         self.entries
             .range(from..to)
@@ -217,7 +217,7 @@ impl Tail {
             .map(|(_, entry)| entry)
     }
 
-    /// Returns batches for a consumer at offset `from`: whole batches that end at or before `below` (the high
+    /// Returns batches for a consumer at offset `from`: whole batches that end at or before `end_offset` (the high
     /// watermark or the last stable offset), up to `bytes_max` in total. With `at_least_one`, the first batch
     /// is returned even if it is larger.
     ///
@@ -226,20 +226,20 @@ impl Tail {
     pub fn read(
         &self,
         from: KafkaOffset,
-        below: KafkaOffset,
+        end_offset: KafkaOffset,
         bytes_max: usize,
         at_least_one: bool,
     ) -> TailRead {
         if from < self.first_offset() {
             return TailRead::BelowTail;
         }
-        let first = self.count_below(from);
+        let first = self.count_entries_below(from);
         let mut batches = Vec::new();
         let mut taken_bytes = 0usize;
         let mut next = from;
         for entry in self.entries.range(first..) {
-            let after = entry.next_offset();
-            if after > below {
+            let entry_end = entry.next_offset();
+            if entry_end > end_offset {
                 break;
             }
             if entry.kind != EntryKind::Batch {
@@ -250,19 +250,19 @@ impl Tail {
                 break;
             }
             batches.push(entry.data.clone());
-            next = after;
+            next = entry_end;
         }
         if batches.is_empty() { TailRead::Empty } else { TailRead::Batches(batches, next) }
     }
 
-    /// Returns the total size of the batches for a consumer at `from` that end at or before `below`. Stops
-    /// counting once it reaches `enough`.
+    /// Returns the total size of the batches for a consumer at `from` that end at or before `end_offset`. Stops
+    /// counting once it reaches `stop_at_bytes`.
     #[must_use]
-    pub fn bytes_between(&self, from: KafkaOffset, below: KafkaOffset, enough: u64) -> u64 {
-        let first = self.count_below(from);
+    pub fn bytes_between(&self, from: KafkaOffset, end_offset: KafkaOffset, stop_at_bytes: u64) -> u64 {
+        let first = self.count_entries_below(from);
         let mut bytes = 0;
         for entry in self.entries.range(first..).filter(|entry| entry.kind == EntryKind::Batch) {
-            if bytes >= enough || entry.next_offset() > below {
+            if bytes >= stop_at_bytes || entry.next_offset() > end_offset {
                 break;
             }
             bytes += entry.data.len() as u64;
@@ -277,8 +277,8 @@ impl Tail {
         if offset < self.first_offset() {
             return None;
         }
-        let below = self.count_below(offset);
-        let Some(last) = below.checked_sub(1) else { return Some(self.start) };
+        let entry_count = self.count_entries_below(offset);
+        let Some(last) = entry_count.checked_sub(1) else { return Some(self.start) };
         let entry = &self.entries[last];
         Some(LogPosition { index: entry.index, term: entry.term, next_offset: entry.next_offset() })
     }
@@ -307,7 +307,7 @@ impl Tail {
         assert!(index <= self.released, "only entries that are applied and in the files may be evicted");
         while self.first_index() <= index {
             let entry = self.entries.pop_front().expect("released entries are in the tail");
-            self.bytes -= cost(&entry);
+            self.bytes -= entry_memory_bytes(&entry);
             self.start =
                 LogPosition { index: entry.index, term: entry.term, next_offset: entry.next_offset() };
         }
@@ -326,26 +326,27 @@ impl Tail {
 
     /// Returns the number of entries that end at or below `offset`. It looks at the newest entries first, where
     /// most consumers are, and reads at most one batch.
-    fn count_below(&self, offset: KafkaOffset) -> usize {
+    fn count_entries_below(&self, offset: KafkaOffset) -> usize {
         let has_started = |entry: &LogEntry| entry.base_offset <= offset;
-        let started = match self.entries.iter().rev().take(NEWEST_SCANNED).position(has_started) {
+        let started_count = match self.entries.iter().rev().take(LINEAR_SCAN_ENTRIES).position(has_started) {
             Some(later) => self.entries.len() - later,
             None => self.entries.partition_point(has_started),
         };
-        started - usize::from(started > 0 && self.entries[started - 1].next_offset() > offset)
+        started_count
+            - usize::from(started_count > 0 && self.entries[started_count - 1].next_offset() > offset)
     }
 
-    fn offset_of(&self, index: RaftIndex) -> usize {
+    fn buffer_position(&self, index: RaftIndex) -> usize {
         usize::try_from(index.0 - self.first_index().0).expect("a tail is small")
     }
 
-    fn slot(&self, index: RaftIndex) -> Option<usize> {
+    fn checked_buffer_position(&self, index: RaftIndex) -> Option<usize> {
         let distance = index.0.checked_sub(self.first_index().0)?;
         usize::try_from(distance).ok().filter(|slot| *slot < self.entries.len())
     }
 }
 
-fn cost(entry: &LogEntry) -> usize {
+fn entry_memory_bytes(entry: &LogEntry) -> usize {
     entry.data.len() + ENTRY_OVERHEAD_BYTES
 }
 

@@ -41,7 +41,7 @@ fn sample() -> Tail {
     tail
 }
 
-fn bases(read: &TailRead) -> Vec<i64> {
+fn base_offsets(read: &TailRead) -> Vec<i64> {
     let TailRead::Batches(batches, _) = read else { panic!("{read:?}") };
     batches.iter().map(|data| i64::from_be_bytes(data[0..8].try_into().unwrap())).collect()
 }
@@ -50,10 +50,10 @@ fn bases(read: &TailRead) -> Vec<i64> {
 fn reads_whole_batches_below_the_limit() {
     let tail = sample();
     let all = tail.read(KafkaOffset(0), KafkaOffset(6), usize::MAX, true);
-    assert_eq!(bases(&all), [0, 3, 5]);
+    assert_eq!(base_offsets(&all), [0, 3, 5]);
     assert!(matches!(all, TailRead::Batches(_, KafkaOffset(6))));
-    assert_eq!(bases(&tail.read(KafkaOffset(2), KafkaOffset(6), usize::MAX, true)), [0, 3, 5]);
-    assert_eq!(bases(&tail.read(KafkaOffset(3), KafkaOffset(5), usize::MAX, true)), [3]);
+    assert_eq!(base_offsets(&tail.read(KafkaOffset(2), KafkaOffset(6), usize::MAX, true)), [0, 3, 5]);
+    assert_eq!(base_offsets(&tail.read(KafkaOffset(3), KafkaOffset(5), usize::MAX, true)), [3]);
     assert_eq!(tail.read(KafkaOffset(3), KafkaOffset(4), usize::MAX, true), TailRead::Empty);
     assert_eq!(tail.read(KafkaOffset(6), KafkaOffset(6), usize::MAX, true), TailRead::Empty);
 }
@@ -61,9 +61,9 @@ fn reads_whole_batches_below_the_limit() {
 #[test]
 fn oversized_first_batch_is_returned_only_on_request() {
     let tail = sample();
-    assert_eq!(bases(&tail.read(KafkaOffset(0), KafkaOffset(6), 1, true)), [0]);
+    assert_eq!(base_offsets(&tail.read(KafkaOffset(0), KafkaOffset(6), 1, true)), [0]);
     assert_eq!(tail.read(KafkaOffset(0), KafkaOffset(6), 1, false), TailRead::Empty);
-    assert_eq!(bases(&tail.read(KafkaOffset(0), KafkaOffset(6), 2 * 127, false)), [0, 3]);
+    assert_eq!(base_offsets(&tail.read(KafkaOffset(0), KafkaOffset(6), 2 * 127, false)), [0, 3]);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn eviction_keeps_the_position_before() {
     tail.evict_to(RaftIndex(2));
     assert_eq!(tail.start(), LogPosition { index: RaftIndex(2), term: Term(1), next_offset: KafkaOffset(3) });
     assert_eq!(tail.read(KafkaOffset(2), KafkaOffset(6), usize::MAX, true), TailRead::BelowTail);
-    assert_eq!(bases(&tail.read(KafkaOffset(3), KafkaOffset(6), usize::MAX, true)), [3, 5]);
+    assert_eq!(base_offsets(&tail.read(KafkaOffset(3), KafkaOffset(6), usize::MAX, true)), [3, 5]);
     assert_eq!(tail.term(RaftIndex(2)), Some(Term(1)));
     assert_eq!(tail.term(RaftIndex(1)), None);
     assert_eq!(tail.position_before(KafkaOffset(2)), None);
@@ -155,7 +155,7 @@ proptest! {
             }
             prop_assert_eq!(tail.last_index().0 as usize, model.len());
             prop_assert_eq!(tail.len(), model.len() - evicted);
-            prop_assert_eq!(tail.bytes(), model[evicted..].iter().map(cost).sum::<usize>());
+            prop_assert_eq!(tail.bytes(), model[evicted..].iter().map(entry_memory_bytes).sum::<usize>());
             let all: Vec<_> = tail.entries(tail.first_index(), tail.last_index().next(), u64::MAX).cloned().collect();
             prop_assert_eq!(&all[..], &model[evicted..]);
             let end = tail.next_offset();
@@ -163,7 +163,7 @@ proptest! {
                 let expected: Vec<i64> = model[evicted..].iter()
                     .filter(|entry| entry.kind == EntryKind::Batch && entry.next_offset().0 > from)
                     .map(|entry| entry.base_offset.0).collect();
-                prop_assert_eq!(bases(&tail.read(KafkaOffset(from), end, usize::MAX, true)), expected);
+                prop_assert_eq!(base_offsets(&tail.read(KafkaOffset(from), end, usize::MAX, true)), expected);
             }
         }
     }

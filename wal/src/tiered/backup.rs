@@ -11,7 +11,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::wire::{FormatError, get_all, get_level, put_all, require, strip_checksum};
+use super::wire::{FormatError, get_level, get_list, put_list, require, strip_checksum};
 
 pub(super) const LEVEL: u8 = 1;
 
@@ -33,7 +33,7 @@ impl Backup {
     pub fn encode(&self) -> Bytes {
         let mut out = vec![LEVEL];
         out.put_i64_le(self.wall_ms);
-        put_all(&mut out, &self.parts, |part, out| {
+        put_list(&mut out, &self.parts, |part, out| {
             out.put_u32_le(u32::try_from(part.len()).expect("a part fits in a frame"));
             out.put_slice(part);
         });
@@ -49,7 +49,7 @@ impl Backup {
         let bytes = &mut strip_checksum(data)?;
         get_level(bytes, LEVEL)?;
         let wall_ms = bytes.try_get_i64_le()?;
-        let parts = get_all(bytes, |bytes| {
+        let parts = get_list(bytes, |bytes| {
             let size = bytes.try_get_u32_le()? as usize;
             bytes.split_off(..size).map(|part| data.slice_ref(part)).ok_or(FormatError::Truncated)
         })?;

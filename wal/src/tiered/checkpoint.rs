@@ -11,7 +11,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::list::ObjectList;
-use super::wire::{FormatError, get_all, get_level, get_offset, put_all};
+use super::wire::{FormatError, get_level, get_list, get_offset, put_list};
 use crate::epochs::EpochStart;
 use crate::types::{KafkaOffset, LeaderEpoch, RaftIndex};
 
@@ -39,7 +39,7 @@ impl Checkpoint {
         out.put_u64_le(self.index.0);
         out.put_i64_le(self.log_start.0);
         self.list.encode(&mut out);
-        put_all(&mut out, &self.epochs, |start, out| {
+        put_list(&mut out, &self.epochs, |start, out| {
             out.put_i32_le(start.epoch.0);
             out.put_i64_le(start.start_offset.0);
         });
@@ -61,7 +61,7 @@ impl Checkpoint {
             index: RaftIndex(bytes.try_get_u64_le()?),
             log_start: get_offset(bytes)?,
             list: ObjectList::decode(bytes)?,
-            epochs: get_all(bytes, |bytes| {
+            epochs: get_list(bytes, |bytes| {
                 Ok(EpochStart {
                     epoch: LeaderEpoch(bytes.try_get_i32_le()?),
                     start_offset: get_offset(bytes)?,

@@ -20,7 +20,7 @@ use bytes::{Buf, BufMut, Bytes};
 use super::key::{ObjectId, ObjectKey};
 use super::list::ObjectList;
 use super::row::Row;
-use super::wire::{FormatError, get_all, get_level, get_offset, put_all, require, strip_checksum};
+use super::wire::{FormatError, get_level, get_list, get_offset, put_list, require, strip_checksum};
 use crate::batch::{NO_TIMESTAMP, batches};
 use crate::planted::{Bug, is_planted};
 use crate::producer_state::AbortedTransaction;
@@ -133,13 +133,13 @@ impl Footer {
         let mut out = vec![LEVEL];
         self.row.encode(&mut out);
         out.put_i64_le(self.log_start.0);
-        put_all(&mut out, &self.blocks, Block::encode);
-        put_all(&mut out, &self.aborted, |aborted, out| {
+        put_list(&mut out, &self.blocks, Block::encode);
+        put_list(&mut out, &self.aborted, |aborted, out| {
             out.put_i64_le(aborted.producer_id);
             out.put_i64_le(aborted.first_offset.0);
             out.put_i64_le(aborted.last_offset.0);
         });
-        put_all(&mut out, &self.earlier, Row::encode);
+        put_list(&mut out, &self.earlier, Row::encode);
         out.put_u32_le(self.row.footer_bytes);
         out.put_u32_le(crc32c::crc32c(&out));
         out
@@ -147,8 +147,8 @@ impl Footer {
 
     /// Returns the size of the footer, given the last 8 or more bytes of an object. The size is not verified.
     #[must_use]
-    pub fn size_at_end(end: &[u8]) -> Option<u32> {
-        let (rest, _) = end.split_last_chunk::<CRC_BYTES>()?;
+    pub fn size_at_end(object_tail: &[u8]) -> Option<u32> {
+        let (rest, _) = object_tail.split_last_chunk::<CRC_BYTES>()?;
         rest.last_chunk().map(|size| u32::from_le_bytes(*size))
     }
 
@@ -164,8 +164,8 @@ impl Footer {
         let footer = Self {
             row,
             log_start: get_offset(bytes)?,
-            blocks: get_all(bytes, Block::decode)?,
-            aborted: get_all(bytes, |bytes| {
+            blocks: get_list(bytes, Block::decode)?,
+            aborted: get_list(bytes, |bytes| {
                 let (producer_id, first_offset) = (bytes.try_get_i64_le()?, get_offset(bytes)?);
                 Ok(AbortedTransaction { producer_id, first_offset, last_offset: get_offset(bytes)? })
             })?,

@@ -23,19 +23,19 @@ use crate::types::{KafkaOffset, Term};
 const COUNT_BITS: u32 = 21;
 
 /// The range of generations, which are about the Unix time in milliseconds. No plain count reaches it.
-const GENERATIONS: (u64, u64) = (1 << 36, (1 << 43) - (1 << 32));
+const GENERATION_RANGE: (u64, u64) = (1 << 36, (1 << 43) - (1 << 32));
 
 impl ObjectId {
     /// Returns the id of a leader's `count`-th object. Generation 0 means none.
     #[must_use]
     pub fn in_generation(term: Term, generation: u64, count: u64) -> Self {
-        Self { term, number: (generation.min(GENERATIONS.1) << COUNT_BITS) + count }
+        Self { term, number: (generation.min(GENERATION_RANGE.1) << COUNT_BITS) + count }
     }
 
     /// Returns the object's generation, or 0 if it has none.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        Some(self.number >> COUNT_BITS).filter(|generation| *generation >= GENERATIONS.0).unwrap_or(0)
+        Some(self.number >> COUNT_BITS).filter(|generation| *generation >= GENERATION_RANGE.0).unwrap_or(0)
     }
 }
 
@@ -54,20 +54,23 @@ pub struct History {
     generation: u64,
     pub(super) log_start: KafkaOffset,
     end: KafkaOffset,
-    last: ObjectId,
+    last_object_id: ObjectId,
 }
 
 impl History {
     /// Returns the generation that follows `previous`. It also follows the clock, in case `previous` is outdated.
     #[must_use]
     pub fn next_generation(previous: u64, wall_ms: i64) -> u64 {
-        previous.saturating_add(1_000).max(wall_ms.max(0).cast_unsigned()).clamp(GENERATIONS.0, GENERATIONS.1)
+        previous
+            .saturating_add(1_000)
+            .max(wall_ms.max(0).cast_unsigned())
+            .clamp(GENERATION_RANGE.0, GENERATION_RANGE.1)
     }
 
     /// Returns the marker for a committed list.
     #[must_use]
     pub fn of(generation: u64, log_start: KafkaOffset, list: &ObjectList) -> Self {
-        Self { generation, log_start, end: list.highest_end(), last: list.last() }
+        Self { generation, log_start, end: list.highest_end(), last_object_id: list.last() }
     }
 
     /// Returns the offset up to which the objects had been uploaded when the newest marker was stored.
@@ -85,7 +88,7 @@ impl History {
             generation,
             log_start: offset(log_start)?,
             end: offset(end)?,
-            last: ObjectId { term: Term(term), number },
+            last_object_id: ObjectId { term: Term(term), number },
         })
     }
 
@@ -95,7 +98,8 @@ impl History {
             Some(marker) if marker.generation > self.generation => *self = marker,
             Some(marker) if marker.generation == self.generation => {
                 self.log_start = self.log_start.max(marker.log_start);
-                (self.end, self.last) = (self.end.max(marker.end), self.last.max(marker.last));
+                (self.end, self.last_object_id) =
+                    (self.end.max(marker.end), self.last_object_id.max(marker.last_object_id));
             }
             _ => {}
         }
@@ -106,20 +110,20 @@ impl History {
         if self.generation == 0 || is_planted(Bug::AbandonedHistoryRestored) {
             return;
         }
-        let is_beyond = |key: &ObjectKey| key.id > self.last || key.next > self.end;
+        let is_beyond = |key: &ObjectKey| key.id > self.last_object_id || key.next > self.end;
         listing
             .objects
             .retain(|key, _| !(is_beyond(key) && (1..self.generation).contains(&key.id.generation())));
         // An older release has led since, and it writes only start markers.
-        let has_older_leader =
-            listing.objects.keys().any(|key| key.id.generation() == 0 && key.id > self.last);
-        listing.start = if has_older_leader { listing.start.max(self.log_start) } else { self.log_start };
+        let has_legacy_leader =
+            listing.objects.keys().any(|key| key.id.generation() == 0 && key.id > self.last_object_id);
+        listing.start = if has_legacy_leader { listing.start.max(self.log_start) } else { self.log_start };
     }
 }
 
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { generation, log_start, end, last } = self;
+        let Self { generation, log_start, end, last_object_id: last } = self;
         write!(f, "history.{generation}.{log_start}.{end}.{}.{}", last.term, last.number)
     }
 }

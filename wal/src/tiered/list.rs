@@ -13,7 +13,7 @@ use super::entry::{TieredChange, TieredEntry};
 use super::footer::Footer;
 use super::key::ObjectId;
 use super::row::Row;
-use super::wire::{FormatError, get_offset, get_size, put_all, require};
+use super::wire::{FormatError, get_offset, get_size, put_list, require};
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, RaftIndex};
 
@@ -196,7 +196,7 @@ impl ObjectList {
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.put_i64_le(self.end.0);
-        put_all(out, &self.rows, Row::encode);
+        put_list(out, &self.rows, Row::encode);
         out.put_i64_le(self.local_start.0);
         self.last.encode(out);
         self.cleared.encode(out);

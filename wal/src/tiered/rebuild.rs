@@ -26,21 +26,23 @@ impl Footer {
         let merged = self.earlier.split_last().map(|(last, rest)| last.with_earlier(rest));
         let mut footer = self
             .clone()
-            .fit_rows()
-            .or_else(|| Self { earlier: Vec::from_iter(merged), ..self }.fit_rows())?;
-        let (bytes, wanted) = (footer.encode().len(), footer.row.footer_bytes as usize);
-        for _ in 0..bytes.saturating_sub(wanted) / ITEM_BYTES {
+            .pad_rows_to_size()
+            .or_else(|| Self { earlier: Vec::from_iter(merged), ..self }.pad_rows_to_size())?;
+        let (bytes, target_len) = (footer.encode().len(), footer.row.footer_bytes as usize);
+        for _ in 0..bytes.saturating_sub(target_len) / ITEM_BYTES {
             let at = (1..body.len()).min_by_key(|at| body[at - 1].len() + body[*at].len())?;
             let (second, next) = (body.remove(at), footer.blocks.remove(at).next);
             body[at - 1] = [&body[at - 1][..], &second].concat().into();
             footer.blocks[at - 1] = Block::of(&body[at - 1], next);
         }
-        let beyond = AbortedTransaction {
+        let padding_transaction = AbortedTransaction {
             producer_id: -1,
             first_offset: footer.row.next(),
             last_offset: footer.row.next(),
         };
-        footer.aborted.extend(std::iter::repeat_n(beyond, wanted.saturating_sub(bytes) / ITEM_BYTES));
+        footer
+            .aborted
+            .extend(std::iter::repeat_n(padding_transaction, target_len.saturating_sub(bytes) / ITEM_BYTES));
         let encoded = footer.encode();
         Self::decode(&encoded, &footer.row.key).ok()?;
         body.push(encoded.into());
@@ -48,14 +50,14 @@ impl Footer {
     }
 
     /// Adds rows below the log start until merging blocks or adding items can give the right size.
-    fn fit_rows(mut self) -> Option<Self> {
-        let wanted = self.row.footer_bytes as usize;
-        while self.encode().len() % ITEM_BYTES != wanted % ITEM_BYTES {
+    fn pad_rows_to_size(mut self) -> Option<Self> {
+        let target_len = self.row.footer_bytes as usize;
+        while self.encode().len() % ITEM_BYTES != target_len % ITEM_BYTES {
             let next = Some(self.earlier.first().unwrap_or(&self.row).from)
                 .filter(|next| next.0 > 0 && *next <= self.log_start)?;
             let key = ObjectKey { from: next.plus(-1), next, id: Default::default() };
             self.earlier.insert(0, Row { from: key.from, key, ..self.row });
         }
-        (self.encode().len() < wanted + self.blocks.len() * ITEM_BYTES).then_some(self)
+        (self.encode().len() < target_len + self.blocks.len() * ITEM_BYTES).then_some(self)
     }
 }

@@ -28,20 +28,23 @@ pub fn batches_to_replay(
     aborted: &[AbortedTransaction],
     epoch: LeaderEpoch,
 ) -> Result<Vec<Bytes>, BatchError> {
-    let by_producer: BTreeMap<_, _> =
-        aborted.iter().map(|one| ((one.producer_id, one.first_offset), one.last_offset)).collect();
+    let by_producer: BTreeMap<_, _> = aborted
+        .iter()
+        .map(|transaction| ((transaction.producer_id, transaction.first_offset), transaction.last_offset))
+        .collect();
     let is_aborted = |info: &BatchInfo| {
-        let mut started =
+        let mut earlier_transactions =
             by_producer.range((info.producer_id, KafkaOffset(0))..=(info.producer_id, info.base_offset));
-        info.is_transactional() && started.next_back().is_some_and(|(_, marker)| *marker > info.base_offset)
+        info.is_transactional()
+            && earlier_transactions.next_back().is_some_and(|(_, marker)| *marker > info.base_offset)
     };
-    let mut log = Log { batches: Vec::new(), next: offsets.start, epoch };
+    let mut log = RestoredLog { batches: Vec::new(), next_offset: offsets.start, epoch };
     for found in batches(data) {
         let (info, batch) = found?;
         if info.is_control() || info.is_without_records() || is_aborted(&info) {
             continue;
         }
-        if info.base_offset < log.next {
+        if info.base_offset < log.next_offset {
             log.push_records(batch)?;
         } else {
             let mut copy = batch.to_vec();
@@ -49,37 +52,37 @@ pub fn batches_to_replay(
             log.push(copy, info.base_offset..info.next_offset());
         }
     }
-    log.skip_to(offsets.end);
+    log.fill_gap_to(offsets.end);
     Ok(log.batches)
 }
 
-struct Log {
+struct RestoredLog {
     batches: Vec<Bytes>,
-    next: KafkaOffset,
+    next_offset: KafkaOffset,
     epoch: LeaderEpoch,
 }
 
-impl Log {
-    fn skip_to(&mut self, offset: KafkaOffset) {
-        while self.next < offset {
-            let end = offset.min(self.next.plus(i32::MAX.into()));
-            self.batches.push(empty::replacement_for(self.next, end, self.epoch));
-            self.next = end;
+impl RestoredLog {
+    fn fill_gap_to(&mut self, offset: KafkaOffset) {
+        while self.next_offset < offset {
+            let end = offset.min(self.next_offset.plus(i32::MAX.into()));
+            self.batches.push(empty::replacement_for(self.next_offset, end, self.epoch));
+            self.next_offset = end;
         }
     }
 
     fn push(&mut self, mut batch: Vec<u8>, offsets: Range<KafkaOffset>) {
-        self.skip_to(offsets.start);
+        self.fill_gap_to(offsets.start);
         batch::assign(&mut batch, offsets.start, self.epoch);
         self.batches.push(batch.into());
-        self.next = offsets.end;
+        self.next_offset = offsets.end;
     }
 
     /// Appends, one by one, the remaining records of a batch within which the log begins.
     fn push_records(&mut self, batch: &[u8]) -> Result<(), BatchError> {
         for record in &Records::open(batch, &DecompressCaps::default())? {
             let record = record?;
-            if record.offset >= self.next {
+            if record.offset >= self.next_offset {
                 let headers: Vec<_> = record.headers.collect();
                 let mut builder = BatchBuilder::new();
                 builder.push_with_headers(record.timestamp, record.key, record.value, &headers);

@@ -64,13 +64,13 @@ impl RestorePoint {
     fn ending_with(listing: &Listing, footer: &Footer, is_compacted: bool) -> Self {
         let row = footer.row.with_earlier(&footer.earlier);
         let mut log_start = listing.start.max(footer.log_start).max(row.from);
-        let (mut missing, mut covered, mut bytes) = (Vec::new(), log_start, 0);
+        let (mut missing, mut covered_end, mut bytes) = (Vec::new(), log_start, 0);
         for (key, size) in
             listing.objects.iter().filter(|(key, _)| key.id <= row.key.id && key.from < row.next())
         {
-            missing.extend((key.from > covered).then_some(covered..key.from));
-            bytes += if key.next > covered { *size } else { 0 };
-            covered = covered.max(key.next);
+            missing.extend((key.from > covered_end).then_some(covered_end..key.from));
+            bytes += if key.next > covered_end { *size } else { 0 };
+            covered_end = covered_end.max(key.next);
         }
         // A compacted log must be copied as a whole, and a missing tombstone would bring an older value back.
         let gap =

@@ -6,7 +6,7 @@
 use bytes::{Buf, BufMut};
 
 use super::key::ObjectKey;
-use super::wire::{FormatError, get_all, get_offset, get_size, require};
+use super::wire::{FormatError, get_list, get_offset, get_size, require};
 use crate::types::KafkaOffset;
 
 /// One object or one run.
@@ -93,7 +93,7 @@ impl Row {
 
     /// Decodes rows, which must be consecutive and end at `end`.
     pub(super) fn decode_all(bytes: &mut &[u8], end: KafkaOffset) -> Result<Vec<Self>, FormatError> {
-        let rows = get_all(bytes, Self::decode)?;
+        let rows = get_list(bytes, Self::decode)?;
         let following = rows.iter().skip(1).map(|row| row.from).chain([end]);
         require(rows.iter().zip(following).all(|(row, from)| row.next() == from), "order of rows")?;
         Ok(rows)

@@ -57,14 +57,14 @@ pub enum Selection {
 #[derive(Debug)]
 pub struct Selector {
     selection: Selection,
-    kept: BTreeSet<String>,
+    newest_names: BTreeSet<String>,
 }
 
 impl Selector {
     /// Creates a selector that has seen no name yet.
     #[must_use]
     pub fn new(selection: Selection) -> Self {
-        Self { selection, kept: BTreeSet::new() }
+        Self { selection, newest_names: BTreeSet::new() }
     }
 
     /// Takes the next name, relative to the directory. Returns a name to delete, which may be an earlier one.
@@ -72,12 +72,14 @@ impl Selector {
         match self.selection {
             Selection::Garbage(garbage) => garbage.includes(name).then(|| name.to_owned()),
             Selection::AllButLast(count) => {
-                self.kept.insert(name.to_owned());
-                let ids = || self.kept.iter().filter_map(|name| parse_backup(name));
-                let oldest =
-                    self.kept.iter().min_by_key(|name| parse_backup(name).map(|id| backup_order(id, ids())));
-                let oldest = oldest.filter(|_| self.kept.len() > count)?.clone();
-                self.kept.take(&oldest)
+                self.newest_names.insert(name.to_owned());
+                let ids = || self.newest_names.iter().filter_map(|name| parse_backup(name));
+                let oldest = self
+                    .newest_names
+                    .iter()
+                    .min_by_key(|name| parse_backup(name).map(|id| backup_order(id, ids())));
+                let oldest = oldest.filter(|_| self.newest_names.len() > count)?.clone();
+                self.newest_names.take(&oldest)
             }
         }
     }

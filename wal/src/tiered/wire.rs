@@ -30,8 +30,8 @@ impl From<TryGetError> for FormatError {
     }
 }
 
-pub(super) fn require(holds: bool, field: &'static str) -> Result<(), FormatError> {
-    if holds { Ok(()) } else { Err(FormatError::Invalid(field)) }
+pub(super) fn require(is_valid: bool, field: &'static str) -> Result<(), FormatError> {
+    if is_valid { Ok(()) } else { Err(FormatError::Invalid(field)) }
 }
 
 /// Verifies the CRC-32C that ends `data`, and returns the bytes before it.
@@ -55,13 +55,13 @@ pub(super) fn get_offset(bytes: &mut &[u8]) -> Result<KafkaOffset, FormatError> 
 }
 
 /// Writes a count and then the items.
-pub(super) fn put_all<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&T, &mut Vec<u8>)) {
+pub(super) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&T, &mut Vec<u8>)) {
     out.put_u32_le(u32::try_from(items.len()).expect("a list fits in an object or a frame"));
     items.iter().for_each(|item| put(item, out));
 }
 
-/// Reads what [`put_all`] wrote. The result grows only as items are read, so a wrong count allocates nothing.
-pub(super) fn get_all<T>(
+/// Reads what [`put_list`] wrote. The result grows only as items are read, so a wrong count allocates nothing.
+pub(super) fn get_list<T>(
     bytes: &mut &[u8],
     get: impl Fn(&mut &[u8]) -> Result<T, FormatError>,
 ) -> Result<Vec<T>, FormatError> {

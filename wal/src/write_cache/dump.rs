@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use super::file::{self, Record};
+use super::file::{self, CacheRecord};
 use crate::disk::Disk;
 use crate::records::{Detail, write_records};
 
@@ -14,7 +14,7 @@ use crate::records::{Detail, write_records};
 pub fn dump_cache(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> io::Result<()> {
     let records = file::read(disk, path, &[0; 36])?.records;
     writeln!(out, "write cache with {} batches", records.len())?;
-    for Record { group, peer, entry } in records {
+    for CacheRecord { group, peer, entry } in records {
         let (index, term, offset, bytes) = (entry.index, entry.term, entry.base_offset, entry.data.len());
         writeln!(
             out,

@@ -88,24 +88,24 @@ fn remove_durably(disk: &dyn Disk, path: &Path, reason: Reason) -> io::Result<()
     if destroy::remove_file(disk, path, reason)? { sync_parent(disk, path) } else { Ok(()) }
 }
 
-fn used_path(cache: &Path) -> PathBuf {
+fn in_use_marker_path(cache: &Path) -> PathBuf {
     cache.with_file_name(format!("{}.used", cache.file_name().unwrap_or_default().display()))
 }
 
 /// ORDER: call this before a cache is removed or renamed.
 pub(super) fn mark_unused(disk: &dyn Disk, cache: &Path) -> io::Result<()> {
-    remove_durably(disk, &used_path(cache), Reason::NoRecords)
+    remove_durably(disk, &in_use_marker_path(cache), Reason::NoRecords)
 }
 
 /// Describes the loss, if the cache of a WAL directory was in use and is now missing or truncated.
 pub(crate) fn find_loss(disk: &dyn Disk, directory: &Path) -> Option<String> {
     let cache = cache_path(directory);
-    let len = u64::from_le_bytes(read_file(disk, &used_path(&cache), 8).ok()?.try_into().ok()?);
+    let len = u64::from_le_bytes(read_file(disk, &in_use_marker_path(&cache), 8).ok()?.try_into().ok()?);
     (disk.file_len(&cache).unwrap_or(0) < len).then(|| {
         format!(
             "{} is missing or truncated, and may have held acknowledged records (to start without them, delete {})",
             cache.display(),
-            used_path(&cache).display()
+            in_use_marker_path(&cache).display()
         )
     })
 }
@@ -146,7 +146,7 @@ impl CacheJob {
         // batches may be lost.
         file.fdatasync()?;
         sync_parent(disk, &self.path)?;
-        replace_file(disk, &used_path(&self.path), &(self.len as u64).to_le_bytes())?;
+        replace_file(disk, &in_use_marker_path(&self.path), &(self.len as u64).to_le_bytes())?;
         let mapping = file.map_writable(self.len)?;
         Ok(CacheFile { mapping, ring_len: (self.len - BLOCK) as u64, seed: self.seed })
     }
@@ -166,7 +166,11 @@ impl CacheFile {
     }
 
     /// Returns false if the file system rejects the record.
-    pub(super) fn write(&mut self, position: u64, Record { group, peer, entry }: &Record) -> bool {
+    pub(super) fn try_write(
+        &mut self,
+        position: u64,
+        CacheRecord { group, peer, entry }: &CacheRecord,
+    ) -> bool {
         let info = FrameInfo {
             kind: FrameKind::Entry,
             entry_kind: EntryKind::Batch,
@@ -185,7 +189,7 @@ impl CacheFile {
 
 /// A cached batch, and the replica whose log it belongs to.
 #[derive(Clone, Debug)]
-pub(super) struct Record {
+pub(super) struct CacheRecord {
     pub(super) group: RaftGroupId,
     pub(super) peer: PeerId,
     pub(super) entry: LogEntry,
@@ -198,9 +202,9 @@ pub(super) fn record_len(entry: &LogEntry) -> u64 {
 
 /// The content of a write cache at startup.
 #[derive(Debug, Default)]
-pub(super) struct Content {
+pub(super) struct CacheContents {
     /// All valid records, including those whose WAL write is durable.
-    pub(super) records: Vec<Record>,
+    pub(super) records: Vec<CacheRecord>,
     /// Whether records may have been lost, because the machine has restarted since the file was in use or the
     /// file's header is corrupt.
     pub(super) may_be_incomplete: bool,
@@ -210,13 +214,16 @@ pub(super) struct Content {
 ///
 /// # Errors
 /// If a disk operation fails, or a newer release wrote the file.
-pub(super) fn read(disk: &dyn Disk, path: &Path, boot_id: &[u8; 36]) -> io::Result<Content> {
+pub(super) fn read(disk: &dyn Disk, path: &Path, boot_id: &[u8; 36]) -> io::Result<CacheContents> {
     let bytes = &Bytes::from(read_file(disk, path, FILE_BYTES_MAX)?);
     let header = Header::read_from_prefix(bytes).ok().map(|(header, _)| header);
     let Some(header) = header.filter(|header| header.magic == MAGIC && header.crc == header.checksum())
     else {
         // A file whose creation was interrupted contains only zeros.
-        return Ok(Content { records: Vec::new(), may_be_incomplete: bytes.iter().any(|byte| *byte != 0) });
+        return Ok(CacheContents {
+            records: Vec::new(),
+            may_be_incomplete: bytes.iter().any(|byte| *byte != 0),
+        });
     };
     if header.version.get() > VERSION {
         let text = format!(
@@ -237,15 +244,15 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, boot_id: &[u8; 36]) -> io::Resu
             None => at += ALIGNMENT,
         }
     }
-    Ok(Content { records, may_be_incomplete: header.boot_id != *boot_id })
+    Ok(CacheContents { records, may_be_incomplete: header.boot_id != *boot_id })
 }
 
-fn record_at(bytes: &Bytes, at: usize, seed: u32) -> Option<Record> {
+fn record_at(bytes: &Bytes, at: usize, seed: u32) -> Option<CacheRecord> {
     let (header, info) = FrameHeader::read(&bytes[at..]).filter(|(_, info)| info.holds_batch())?;
     let payload = bytes[at + FRAME_HEADER..].get(..info.len as usize)?;
     let FrameInfo { group, index, term, entry_kind: kind, base_offset, .. } = info;
     let entry = || LogEntry { index, term, kind, base_offset, data: bytes.slice_ref(payload) };
-    header.verifies(seed, &info, payload).then(|| Record {
+    header.verifies(seed, &info, payload).then(|| CacheRecord {
         group,
         peer: PeerId(info.commit.0),
         entry: entry(),

@@ -18,7 +18,7 @@ mod replay;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use self::file::Record;
+use self::file::CacheRecord;
 use crate::entry::{EntryKind, LogEntry};
 use crate::planted::{Bug, is_planted};
 use crate::types::{PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
@@ -33,17 +33,17 @@ struct CachedGroup {
     /// The replica on this node.
     peer: PeerId,
     /// The last entry added to the WAL.
-    last: Option<(RaftIndex, Term)>,
+    last_entry: Option<(RaftIndex, Term)>,
     /// The newest WAL write that holds an uncached frame of this Raft group.
-    uncached_in: WalWriteNumber,
+    last_uncached_write: WalWriteNumber,
     /// The last entry copied to the cache.
-    copied: Option<(RaftIndex, Term)>,
+    last_copied_entry: Option<(RaftIndex, Term)>,
 }
 
 /// A batch that is not copied yet.
 #[derive(Debug)]
-struct Queued {
-    record: Record,
+struct QueuedBatch {
+    record: CacheRecord,
     /// The WAL write that contains the batch.
     write_number: WalWriteNumber,
     /// The WAL write that must be durable before the batch may be copied.
@@ -55,15 +55,15 @@ struct Queued {
 pub(crate) struct WriteCache {
     file: Option<CacheFile>,
     groups: BTreeMap<RaftGroupId, CachedGroup>,
-    queue: VecDeque<Queued>,
+    queue: VecDeque<QueuedBatch>,
     /// The ring position after the newest copy. Ring positions keep increasing across wraps.
     head: u64,
     /// For each WAL write that is not durable yet, the ring position of its first copy.
-    in_use: VecDeque<(WalWriteNumber, u64)>,
+    pending_write_positions: VecDeque<(WalWriteNumber, u64)>,
     /// The newest WAL write with queued or copied batches, and the number of those batches.
-    newest: (WalWriteNumber, usize),
+    newest_write_and_batch_count: (WalWriteNumber, usize),
     /// The copy that [`Bug::AcknowledgedBeforeCached`] delays.
-    delayed_copy: Option<(u64, Record)>,
+    delayed_copy: Option<(u64, CacheRecord)>,
 }
 
 impl WriteCache {
@@ -78,7 +78,7 @@ impl WriteCache {
     }
 
     /// Resets a group whose Raft log was replaced by a snapshot.
-    pub(crate) fn restart(&mut self, group: RaftGroupId) {
+    pub(crate) fn reset_group(&mut self, group: RaftGroupId) {
         if let Some(peer) = self.groups.get(&group).map(|cached_group| cached_group.peer) {
             self.remove(group);
             self.add(group, peer);
@@ -96,7 +96,7 @@ impl WriteCache {
     /// Records that WAL write `write_number` contains a state of the group.
     pub(crate) fn on_state(&mut self, group: RaftGroupId, write_number: WalWriteNumber) {
         if let Some(cached_group) = self.groups.get_mut(&group) {
-            cached_group.uncached_in = write_number;
+            cached_group.last_uncached_write = write_number;
         }
     }
 
@@ -104,34 +104,51 @@ impl WriteCache {
     /// cached.
     pub(crate) fn on_entry(&mut self, group: RaftGroupId, entry: &LogEntry, write_number: WalWriteNumber) {
         let Some(cached_group) = self.groups.get_mut(&group) else { return };
-        let last = cached_group.last.replace((entry.index, entry.term));
-        let extends = last.is_some_and(|(index, term)| index.next() == entry.index && term == entry.term);
+        let last = cached_group.last_entry.replace((entry.index, entry.term));
+        let is_contiguous =
+            last.is_some_and(|(index, term)| index.next() == entry.index && term == entry.term);
         let fits = self.file.as_ref().is_some_and(|file| file::record_len(entry) <= file.ring_len() / 2);
-        if !extends || !fits || entry.kind != EntryKind::Batch {
-            cached_group.uncached_in = write_number;
+        if !is_contiguous || !fits || entry.kind != EntryKind::Batch {
+            cached_group.last_uncached_write = write_number;
             return;
         }
-        let required_write =
-            if is_planted(Bug::CachedBehindGap) { WalWriteNumber(0) } else { cached_group.uncached_in };
-        let record = Record { group, peer: cached_group.peer, entry: entry.clone() };
-        self.queue.push_back(Queued { record, write_number, required_write });
-        self.newest = (write_number, if self.newest.0 == write_number { self.newest.1 + 1 } else { 1 });
+        let required_write = if is_planted(Bug::CachedBehindGap) {
+            WalWriteNumber(0)
+        } else {
+            cached_group.last_uncached_write
+        };
+        let record = CacheRecord { group, peer: cached_group.peer, entry: entry.clone() };
+        self.queue.push_back(QueuedBatch { record, write_number, required_write });
+        self.newest_write_and_batch_count = (
+            write_number,
+            if self.newest_write_and_batch_count.0 == write_number {
+                self.newest_write_and_batch_count.1 + 1
+            } else {
+                1
+            },
+        );
     }
 
-    /// Copies the eligible queued batches and adds their groups to `advanced`. `durable` is the newest
+    /// Copies the eligible queued batches and adds their groups to `advanced_groups`. `durable` is the newest
     /// durable WAL write.
-    pub(crate) fn copy(&mut self, durable: WalWriteNumber, advanced: &mut impl Extend<RaftGroupId>) {
+    pub(crate) fn copy_queued_batches(
+        &mut self,
+        durable: WalWriteNumber,
+        advanced_groups: &mut impl Extend<RaftGroupId>,
+    ) {
         let Some(file) = &mut self.file else { return };
-        self.in_use.drain(..self.in_use.partition_point(|(write_number, _)| *write_number <= durable));
+        self.pending_write_positions.drain(
+            ..self.pending_write_positions.partition_point(|(write_number, _)| *write_number <= durable),
+        );
         self.queue.drain(..self.queue.partition_point(|queued| queued.write_number <= durable));
         let ring_len = file.ring_len();
         while let Some(queued) = self.queue.front_mut().filter(|queued| queued.required_write <= durable) {
-            let Record { group, entry, .. } = &queued.record;
+            let CacheRecord { group, entry, .. } = &queued.record;
             let len = file::record_len(entry);
             // A copy never wraps around the end of the ring.
             let wraps = self.head % ring_len + len > ring_len;
             let start = if wraps { self.head.next_multiple_of(ring_len) } else { self.head };
-            let oldest = self.in_use.front().map_or(start, |(_, position)| *position);
+            let oldest = self.pending_write_positions.front().map_or(start, |(_, position)| *position);
             if start + len - oldest > ring_len && !is_planted(Bug::CacheOverwritten) {
                 return;
             }
@@ -139,19 +156,23 @@ impl WriteCache {
                 let delayed_copy = self.delayed_copy.replace((start, queued.record.clone()));
                 delayed_copy
                     .into_iter()
-                    .for_each(|(start, record)| _ = file.write(start % ring_len, &record));
-            } else if !file.write(start % ring_len, &queued.record) {
+                    .for_each(|(start, record)| _ = file.try_write(start % ring_len, &record));
+            } else if !file.try_write(start % ring_len, &queued.record) {
                 // This batch and those behind it wait for its WAL write, as without write caching.
                 queued.required_write = queued.write_number;
                 return;
             }
             self.head = start + len;
-            if self.in_use.back().is_none_or(|(write_number, _)| *write_number != queued.write_number) {
-                self.in_use.push_back((queued.write_number, start));
+            if self
+                .pending_write_positions
+                .back()
+                .is_none_or(|(write_number, _)| *write_number != queued.write_number)
+            {
+                self.pending_write_positions.push_back((queued.write_number, start));
             }
             if let Some(cached_group) = self.groups.get_mut(group) {
-                cached_group.copied = Some((entry.index, entry.term));
-                advanced.extend([*group]);
+                cached_group.last_copied_entry = Some((entry.index, entry.term));
+                advanced_groups.extend([*group]);
             }
             self.queue.pop_front();
         }
@@ -160,14 +181,14 @@ impl WriteCache {
     /// Returns the index of the group's last cached entry, if that entry belongs to `term`. The Raft log
     /// survives a process crash up to this index.
     pub(crate) fn cached_to(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
-        let (index, own_term) = self.groups.get(&group)?.copied?;
-        (own_term == term).then_some(index)
+        let (index, cached_term) = self.groups.get(&group)?.last_copied_entry?;
+        (cached_term == term).then_some(index)
     }
 
     /// Whether every frame of WAL write `write_number` has been copied. `frames` is the number of frames in that
     /// write.
-    pub(crate) fn holds_all(&self, write_number: WalWriteNumber, frames: usize) -> bool {
-        self.newest == (write_number, frames) && self.queue.is_empty()
+    pub(crate) fn has_all_frames_of(&self, write_number: WalWriteNumber, frames: usize) -> bool {
+        self.newest_write_and_batch_count == (write_number, frames) && self.queue.is_empty()
     }
 }
 

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::file::{self, Record, cache_path};
+use super::file::{self, CacheRecord, cache_path};
 use crate::disk::Disk;
 use crate::entry::{LogEntry, LogSink, LogStart};
 use crate::planted::{Bug, is_planted};
@@ -18,7 +18,7 @@ use crate::shard_wal::{ShardWal, WalConfig, WalError};
 use crate::types::{PeerId, RaftGroupId, RaftIndex, Term};
 
 /// The name of a cache with batches of a corrupt replica. They are restored if the corruption is undone.
-const KEPT_FILE_NAME: &str = "write-cache.kept";
+const RETAINED_CACHE_FILE_NAME: &str = "write-cache.kept";
 
 type Records = BTreeMap<(RaftGroupId, PeerId, Term, RaftIndex), LogEntry>;
 
@@ -41,10 +41,10 @@ pub fn restore_cache(
     config: &WalConfig,
     recovered: Recovered,
 ) -> Result<Recovered, WalError> {
-    if recovered.incomplete().is_some() || recovered.live.is_empty() {
+    if recovered.incomplete().is_some() || recovered.live_segments.is_empty() {
         return Ok(recovered);
     }
-    let recovered = restore_file(disk, config, recovered, config.directory.join(KEPT_FILE_NAME))?;
+    let recovered = restore_file(disk, config, recovered, config.directory.join(RETAINED_CACHE_FILE_NAME))?;
     restore_file(disk, config, recovered, cache_path(&config.directory))
 }
 
@@ -58,9 +58,10 @@ fn restore_file(
         return Ok(recovered);
     }
     let content = file::read(disk, &path, &config.boot_id).map_err(WalError::io("reading", &path))?;
-    let is_needed = content.records.iter().any(|record| recovered.damage.reason(record.group).is_some());
-    let keyed = |Record { group, peer, entry }| ((group, peer, entry.term, entry.index), entry);
-    let missing = missing_entries(&recovered, content.records.into_iter().map(keyed).collect());
+    let has_corrupt_group_records =
+        content.records.iter().any(|record| recovered.damage.reason(record.group).is_some());
+    let to_map_entry = |CacheRecord { group, peer, entry }| ((group, peer, entry.term, entry.index), entry);
+    let missing = missing_entries(&recovered, content.records.into_iter().map(to_map_entry).collect());
     if !missing.is_empty() {
         tracing::info!(shard = config.identity.shard.0, batches = missing.len(), "restoring the write cache");
         // Ignore the size limit here. The shard recycles the extra segments once it is running.
@@ -80,12 +81,12 @@ fn restore_file(
              write.caching=true may be missing on this node"
         );
     }
-    let kept = config.directory.join(KEPT_FILE_NAME);
-    if !is_needed {
+    let retained_path = config.directory.join(RETAINED_CACHE_FILE_NAME);
+    if !has_corrupt_group_records {
         file::remove(disk, &path).map_err(WalError::io("removal", &path))?;
-    } else if path != kept {
+    } else if path != retained_path {
         file::mark_unused(disk, &path)
-            .and_then(|()| disk.rename(&path, &kept))
+            .and_then(|()| disk.rename(&path, &retained_path))
             .and_then(|()| disk.sync_dir(&config.directory))
             .map_err(WalError::io("renaming", &path))?;
     }
@@ -96,14 +97,16 @@ fn restore_file(
 /// The cached batches that continue the recovered logs, in order.
 fn missing_entries(recovered: &Recovered, mut records: Records) -> Vec<(RaftGroupId, LogEntry)> {
     let mut missing = Vec::new();
-    for (group, found) in &recovered.groups {
-        let Some(state) = found.state.as_ref().filter(|_| recovered.damage.reason(*group).is_none()) else {
+    for (group, recovered_group) in &recovered.groups {
+        let Some(state) =
+            recovered_group.state.as_ref().filter(|_| recovered.damage.reason(*group).is_none())
+        else {
             continue;
         };
-        let (mut index, mut term) = last_entry(found, state.log_start);
+        let (mut index, mut term) = last_entry(recovered_group, state.log_start);
         if is_planted(Bug::StaleCacheReplayed) {
-            let own = records.keys().find(|key| key.0 == *group && key.3 <= index);
-            (index, term) = own.map_or((index, term), |key| (RaftIndex(key.3.0 - 1), key.2));
+            let stale_key = records.keys().find(|key| key.0 == *group && key.3 <= index);
+            (index, term) = stale_key.map_or((index, term), |key| (RaftIndex(key.3.0 - 1), key.2));
         } else if term != state.hard.term {
             // The term has changed since the last entry, so there is nothing to restore. Batches from before
             // a term change are durable, and after the change no batch of an older term is reported as

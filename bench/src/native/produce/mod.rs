@@ -22,11 +22,11 @@ use super::cluster::Cluster;
 use super::partitioner::StickyPartitioner;
 use super::producer_id::{ProducerId, request_producer_id};
 use super::queue::Queue;
-use super::request::{ACKS_ALL, Sent, acks, produce_request};
+use super::request::{ACKS_ALL, InFlightBatch, acks, produce_request};
 use super::{NANOS_PER_MILLISECOND, PRODUCE_VERSION, SLEEP_NS_MAX};
 use crate::cli::Options;
-use crate::message::Messages;
-use crate::produce::{Outcome, tasks_of};
+use crate::message::MessageGenerator;
+use crate::produce::{Outcome, client_task_count};
 use crate::run::{Event, Run, spawn};
 use crate::schedule::{Pacing, Window};
 use crate::stats::{Part, Recorder};
@@ -48,7 +48,7 @@ pub enum Completion {
 
 /// The batches of the next request to one leader, at most one per partition.
 #[derive(Default)]
-struct Outgoing {
+struct OutgoingRequest {
     batches: Vec<(usize, Batch)>,
     byte_count: usize,
 }
@@ -62,19 +62,19 @@ pub struct Producer {
     run: Arc<Run>,
     window: Window,
     recorder: Recorder,
-    cluster: Cluster<Vec<Sent>>,
-    messages: Messages,
+    cluster: Cluster<Vec<InFlightBatch>>,
+    messages: MessageGenerator,
     /// The size of the last message in a batch.
-    record_bytes: usize,
+    last_record_bytes: usize,
     pacing: Pacing,
-    free_tasks: u32,
-    tasks: u32,
-    sticky: StickyPartitioner,
+    idle_task_count: u32,
+    task_count: u32,
+    partitioner: StickyPartitioner,
     queues: Vec<Queue>,
     /// Partitions with something to send.
-    listed: Vec<usize>,
+    pending_partitions: Vec<usize>,
     /// The request being assembled for each channel.
-    outgoing: Vec<Outgoing>,
+    outgoing: Vec<OutgoingRequest>,
     next_expiry_ns: u64,
     acknowledged: Option<SequenceSet>,
     errors: BTreeSet<String>,
@@ -82,7 +82,7 @@ pub struct Producer {
 }
 
 /// A client's connections, and its producer id if it is idempotent.
-pub type Connected = (Cluster<Vec<Sent>>, Option<ProducerId>);
+pub type ProducerConnections = (Cluster<Vec<InFlightBatch>>, Option<ProducerId>);
 
 /// Starts the producer threads. Each thread records its measurements under `part`, and sends `Event::Done`
 /// when it finishes.
@@ -95,26 +95,26 @@ pub fn start(
     let clients: Vec<_> = (0..options.clients)
         .map(|client| Ok((client, connect(options, run, partitions)?)))
         .collect::<Result<_>>()?;
-    run.producers_start(options.clients);
+    run.register_producers(options.clients);
     let window = run.begin();
-    let begin = |(client, connected)| {
+    let spawn_client = |(client, connections)| {
         let (options, run) = (options.clone(), Arc::clone(run));
         let work = move || {
             let completion = Completion::Acknowledgement(part);
-            let mut producer = Producer::new(options, &run, client, connected, (window, completion));
+            let mut producer = Producer::new(options, &run, client, connections, (window, completion));
             let result = producer.produce();
             let outcome = producer.finish();
-            run.producer_ended();
+            run.mark_producer_finished();
             run.notify(Event::Done(result));
             outcome
         };
         spawn(format!("produce-{client}"), work)
     };
-    clients.into_iter().map(begin).collect()
+    clients.into_iter().map(spawn_client).collect()
 }
 
 /// Connects a client to the leaders of all partitions.
-pub fn connect(options: &Options, run: &Run, partitions: i32) -> Result<Connected> {
+pub fn connect(options: &Options, run: &Run, partitions: i32) -> Result<ProducerConnections> {
     let mut cluster = Cluster::connect(options, vec![Some(0); partitions as usize], &run.clock)?;
     let is_idempotent = options.validate && acks(options) == ACKS_ALL;
     let producer_id = is_idempotent.then(|| request_producer_id(&mut cluster, run)).transpose()?;
@@ -127,11 +127,11 @@ impl Producer {
         options: Options,
         run: &Arc<Run>,
         client: u32,
-        (cluster, producer_id): Connected,
+        (cluster, producer_id): ProducerConnections,
         (window, completion): (Window, Completion),
     ) -> Self {
         let partition_count = cluster.partition_count();
-        let tasks = tasks_of(&options, client);
+        let tasks = client_task_count(&options, client);
         let part = match completion {
             Completion::Acknowledgement(part) => part,
             Completion::Receipt => Part::Main,
@@ -141,14 +141,14 @@ impl Producer {
             completion,
             awaiting_receipt: BTreeSet::new(),
             recorder: run.recorder(part, window),
-            messages: Messages::new(&options, run, client),
+            messages: MessageGenerator::new(&options, run, client),
             pacing: Pacing::new(&options, window, client, options.clients),
-            record_bytes: usize::MAX,
-            free_tasks: tasks,
-            tasks,
-            sticky: StickyPartitioner::new(client, partition_count),
+            last_record_bytes: usize::MAX,
+            idle_task_count: tasks,
+            task_count: tasks,
+            partitioner: StickyPartitioner::new(client, partition_count),
             queues: (0..partition_count).map(|_| Queue::new(producer_id)).collect(),
-            listed: Vec::new(),
+            pending_partitions: Vec::new(),
             outgoing: Vec::new(),
             next_expiry_ns: 0,
             acknowledged: options.validate.then(SequenceSet::default),
@@ -180,8 +180,8 @@ impl Producer {
             self.handle(event);
         }
         self.expire(now_ns);
-        self.fill();
-        while self.dispatch()? {}
+        self.enqueue_for_idle_tasks();
+        while self.send_due_batches()? {}
         Ok(())
     }
 
@@ -192,7 +192,7 @@ impl Producer {
 
     /// Returns whether sending has ended and no message is outstanding.
     pub fn is_done(&self) -> bool {
-        self.free_tasks == self.tasks && self.has_ended()
+        self.idle_task_count == self.task_count && self.has_ended()
     }
 
     /// Submits the measurements and returns the outcome.
@@ -204,79 +204,79 @@ impl Producer {
     /// Returns whether sending has ended.
     pub fn has_ended(&self) -> bool {
         let is_over = self.pacing.is_over(self.run.clock.now_ns());
-        is_over || self.run.stopped() || self.run.count_reached()
+        is_over || self.run.is_stopped() || self.run.is_message_count_reached()
     }
 
     /// Queues the next message of each idle task.
-    fn fill(&mut self) {
+    fn enqueue_for_idle_tasks(&mut self) {
         let now_ns = self.run.clock.now_ns();
         let now_wall_ms = (self.run.clock.wall_ns(now_ns) / NANOS_PER_MILLISECOND) as i64;
-        while self.free_tasks > 0 {
+        while self.idle_task_count > 0 {
             let Some(intended_ns) = self.pacing.take_due(now_ns) else { break };
-            if !self.run.admit(self.window, intended_ns) {
+            if !self.run.try_admit_message(self.window, intended_ns) {
                 break;
             }
             // The loop sleeps while messages would only wait in a batch, so that time counts as their linger.
             let queued_ns = intended_ns.max(now_ns.saturating_sub(self.linger_ns()));
             self.enqueue(intended_ns, (queued_ns, now_wall_ms));
-            self.free_tasks -= 1;
+            self.idle_task_count -= 1;
         }
     }
 
     fn enqueue(&mut self, intended_ns: u64, now: (u64, i64)) {
-        let message = self.messages.next(self.run.clock.wall_ns(intended_ns));
+        let message = self.messages.peek(self.run.clock.wall_ns(intended_ns));
         if self.completion == Completion::Receipt {
             self.awaiting_receipt.insert(message.sequence);
         }
         let partition = match message.key {
             Some(key) => partition_of_key(key, self.queues.len()),
-            None => self.sticky.current(),
+            None => self.partitioner.current(),
         };
-        self.record_bytes = record_bytes(&message);
+        self.last_record_bytes = record_bytes(&message);
         let queue = &mut self.queues[partition];
-        let filled = queue.push(&message, intended_ns, now, self.options.batch_size as usize);
-        if !std::mem::replace(&mut queue.is_listed, true) {
-            self.listed.push(partition);
+        let is_batch_full = queue.push(&message, intended_ns, now, self.options.batch_size as usize);
+        if !std::mem::replace(&mut queue.is_in_pending_list, true) {
+            self.pending_partitions.push(partition);
         }
-        self.messages.take();
-        if filled {
-            self.sticky.batch_closed(partition, |other| self.cluster.leader(other).is_some());
+        self.messages.advance();
+        if is_batch_full {
+            self.partitioner.on_batch_closed(partition, |other| self.cluster.leader_channel(other).is_some());
         }
     }
 
     /// Sends the due batches, in at most one request per leader. Returns true if more may be ready to send.
-    fn dispatch(&mut self) -> Result<bool> {
+    fn send_due_batches(&mut self) -> Result<bool> {
         let now_ns = self.run.clock.now_ns();
         let linger_ns = self.linger_ns();
-        self.outgoing.resize_with(self.cluster.channel_count(), Outgoing::default);
+        self.outgoing.resize_with(self.cluster.channel_count(), OutgoingRequest::default);
         let mut at = 0;
-        while let Some(&partition) = self.listed.get(at) {
-            if let Some(channel) = self.sendable(partition, linger_ns, now_ns) {
+        while let Some(&partition) = self.pending_partitions.get(at) {
+            if let Some(channel) = self.ready_channel(partition, linger_ns, now_ns) {
                 self.take_batch(partition, channel)?;
             }
             match self.queues[partition].is_empty() {
                 true => {
-                    self.queues[partition].is_listed = false;
-                    self.listed.swap_remove(at);
+                    self.queues[partition].is_in_pending_list = false;
+                    self.pending_partitions.swap_remove(at);
                 }
                 false => at += 1,
             }
         }
-        let mut sent = false;
+        let mut has_sent = false;
         for channel in 0..self.outgoing.len() {
             if !self.outgoing[channel].batches.is_empty() {
                 let outgoing = std::mem::take(&mut self.outgoing[channel]);
                 self.send(channel, outgoing.batches, now_ns);
-                sent = true;
+                has_sent = true;
             }
         }
-        Ok(sent && !self.listed.is_empty())
+        Ok(has_sent && !self.pending_partitions.is_empty())
     }
 
     /// Returns the leader's channel if the partition's next batch can be sent now.
-    fn sendable(&self, partition: usize, linger_ns: u64, now_ns: u64) -> Option<usize> {
+    fn ready_channel(&self, partition: usize, linger_ns: u64, now_ns: u64) -> Option<usize> {
         let queue = &self.queues[partition];
-        let channel = self.cluster.leader(partition)?;
+        let channel = self.cluster.leader_channel(partition)?;
         let is_due = queue.due_ns(linger_ns)? <= now_ns;
         let keeps_order = !self.options.validate || queue.in_flight_count == 0;
         let has_capacity = self.cluster.in_flight_count(channel) < IN_FLIGHT_MAX
@@ -293,19 +293,19 @@ impl Producer {
             self.queues[partition].in_flight_count += 1;
         }
         if was_open {
-            self.sticky.batch_closed(partition, |other| self.cluster.leader(other).is_some());
+            self.partitioner.on_batch_closed(partition, |other| self.cluster.leader_channel(other).is_some());
         }
         Ok(())
     }
 
     fn send(&mut self, channel: usize, batches: Vec<(usize, Batch)>, now_ns: u64) {
         let acks = acks(&self.options);
-        let (request, waiting) = produce_request(&self.options, acks, batches);
+        let (request, batch_metadata) = produce_request(&self.options, acks, batches);
         let event = self.cluster.send(
             channel,
             (ApiKey::Produce, PRODUCE_VERSION),
             |header| request.encode(header),
-            |frame| waiting.into_sent(frame),
+            |frame| batch_metadata.into_in_flight_batches(frame),
             acks != 0,
             now_ns,
         );
@@ -323,16 +323,17 @@ impl Producer {
         let now_ns = self.run.clock.now_ns();
         let linger_ns = self.linger_ns();
         let mut wake_ns = now_ns + SLEEP_NS_MAX;
-        let open_bytes = self.listed.iter().map(|partition| self.queues[*partition].open_bytes()).max();
-        let capacity =
-            (self.options.batch_size as usize).saturating_sub(open_bytes.unwrap_or(0)) / self.record_bytes;
+        let open_bytes =
+            self.pending_partitions.iter().map(|partition| self.queues[*partition].open_bytes()).max();
+        let capacity = (self.options.batch_size as usize).saturating_sub(open_bytes.unwrap_or(0))
+            / self.last_record_bytes;
         if let Some(next_ns) = self.pacing.batch_due_ns(capacity as u64, linger_ns)
-            && self.free_tasks > 0
+            && self.idle_task_count > 0
             && !self.has_ended()
         {
             wake_ns = wake_ns.min(next_ns);
         }
-        for partition in &self.listed {
+        for partition in &self.pending_partitions {
             // A batch that is due but still queued is waiting for a response or a connection.
             let due_ns = self.queues[*partition].due_ns(linger_ns).unwrap_or(u64::MAX);
             if due_ns > now_ns {

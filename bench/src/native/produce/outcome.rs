@@ -3,123 +3,131 @@
 use chronik_net::codec::{ErrorCode, ProducePartitionResponse, ProduceResponse};
 
 use super::{Completion, Producer};
-use crate::native::batch::Stamp;
-use crate::native::channel::Finished;
+use crate::native::batch::PendingMessage;
+use crate::native::channel::CompletedRequest;
 use crate::native::cluster::Event as ClusterEvent;
-use crate::native::request::Sent;
+use crate::native::request::InFlightBatch;
 use crate::native::{NANOS_PER_MILLISECOND, PRODUCE_VERSION};
 
 /// Backoff before a partition's batch is retried.
-const RETRY_NS: u64 = 100 * NANOS_PER_MILLISECOND;
+const RETRY_BACKOFF_NS: u64 = 100 * NANOS_PER_MILLISECOND;
 /// Interval between checks for timed-out messages.
 const EXPIRY_INTERVAL_NS: u64 = 20 * NANOS_PER_MILLISECOND;
 
 impl Producer {
     /// Records the receipt of one of this client's messages, whose intended time was `intended_ns`. A message
     /// that is received twice counts once.
-    pub fn received(&mut self, sequence: u64, intended_ns: u64, now_ns: u64) {
+    pub fn on_receipt(&mut self, sequence: u64, intended_ns: u64, now_ns: u64) {
         if self.awaiting_receipt.remove(&sequence) {
             self.recorder.complete(now_ns, intended_ns, self.options.message_size);
-            self.free_tasks += 1;
+            self.idle_task_count += 1;
         }
     }
 
-    pub(super) fn handle(&mut self, event: ClusterEvent<Vec<Sent>>) {
+    pub(super) fn handle(&mut self, event: ClusterEvent<Vec<InFlightBatch>>) {
         let now_ns = self.run.clock.now_ns();
         match event {
-            ClusterEvent::Finished(Finished { context: kept, response: None }) => {
-                kept.into_iter().for_each(|sent| self.acknowledge(sent, now_ns));
+            ClusterEvent::Completed(CompletedRequest { context: batches, response: None }) => {
+                batches.into_iter().for_each(|in_flight_batch| self.acknowledge(in_flight_batch, now_ns));
             }
-            ClusterEvent::Finished(Finished { context: kept, response: Some(mut reply) }) => {
+            ClusterEvent::Completed(CompletedRequest { context: batches, response: Some(mut reply) }) => {
                 match ProduceResponse::decode(&mut reply, PRODUCE_VERSION) {
-                    Ok(response) => self.on_response(kept, &response, now_ns),
+                    Ok(response) => self.on_response(batches, &response, now_ns),
                     Err(error) => {
                         let reason = format!("cannot decode the Produce response: {error}");
-                        kept.into_iter().for_each(|sent| self.retry(sent, &reason, now_ns));
+                        batches
+                            .into_iter()
+                            .for_each(|in_flight_batch| self.retry(in_flight_batch, &reason, now_ns));
                     }
                 }
             }
-            ClusterEvent::Lost { context: kept, reason } => {
-                kept.into_iter().flatten().for_each(|sent| self.retry(sent, &reason, now_ns));
+            ClusterEvent::Disconnected { context: batches, reason } => {
+                batches
+                    .into_iter()
+                    .flatten()
+                    .for_each(|in_flight_batch| self.retry(in_flight_batch, &reason, now_ns));
             }
         }
     }
 
-    fn on_response(&mut self, batches: Vec<Sent>, response: &ProduceResponse, now_ns: u64) {
+    fn on_response(&mut self, batches: Vec<InFlightBatch>, response: &ProduceResponse, now_ns: u64) {
         let responses: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
-        for (at, sent) in batches.into_iter().enumerate() {
+        for (at, in_flight_batch) in batches.into_iter().enumerate() {
             let is_same_partition =
-                |reply: &&&ProducePartitionResponse| reply.index as usize == sent.partition;
+                |reply: &&&ProducePartitionResponse| reply.index as usize == in_flight_batch.partition;
             // Brokers normally list partitions in request order. Search the list only if the partition is not
             // at its expected position.
-            let in_order = responses.get(at).filter(is_same_partition);
-            let Some(reply) = in_order.or_else(|| responses.iter().find(is_same_partition)) else {
-                self.retry(sent, "the Produce response does not include the partition", now_ns);
+            let expected_reply = responses.get(at).filter(is_same_partition);
+            let Some(reply) = expected_reply.or_else(|| responses.iter().find(is_same_partition)) else {
+                self.retry(in_flight_batch, "the Produce response does not include the partition", now_ns);
                 continue;
             };
             match reply.error {
                 // A duplicate sequence number means that the retried batch is already stored.
-                ErrorCode::None | ErrorCode::DuplicateSequenceNumber => self.acknowledge(sent, now_ns),
+                ErrorCode::None | ErrorCode::DuplicateSequenceNumber => {
+                    self.acknowledge(in_flight_batch, now_ns)
+                }
                 error if error.retriable() => {
-                    self.cluster.refresh(now_ns);
-                    self.retry(sent, &error.to_string(), now_ns);
+                    self.cluster.schedule_metadata_refresh(now_ns);
+                    self.retry(in_flight_batch, &error.to_string(), now_ns);
                 }
                 error => {
                     let reason =
                         reply.error_message.as_deref().map_or(String::new(), |text| format!(": {text}"));
-                    self.finish_in_flight(&sent);
-                    self.queues[sent.partition].disable_idempotence();
-                    self.fail(&sent.batch.stamps, format!("{error}{reason}"), now_ns);
+                    self.finish_in_flight(&in_flight_batch);
+                    self.queues[in_flight_batch.partition].disable_idempotence();
+                    self.fail(&in_flight_batch.batch.messages, format!("{error}{reason}"), now_ns);
                 }
             }
         }
     }
 
-    fn finish_in_flight(&mut self, sent: &Sent) {
-        self.queues[sent.partition].in_flight_count -= 1;
+    fn finish_in_flight(&mut self, in_flight_batch: &InFlightBatch) {
+        self.queues[in_flight_batch.partition].in_flight_count -= 1;
     }
 
-    fn acknowledge(&mut self, sent: Sent, now_ns: u64) {
-        self.finish_in_flight(&sent);
-        self.queues[sent.partition].stored(sent.batch.stamps.len() as i32);
+    fn acknowledge(&mut self, in_flight_batch: InFlightBatch, now_ns: u64) {
+        self.finish_in_flight(&in_flight_batch);
+        self.queues[in_flight_batch.partition].advance_sequence(in_flight_batch.batch.messages.len() as i32);
         if self.completion == Completion::Receipt {
             return;
         }
-        for stamp in &sent.batch.stamps {
-            self.recorder.complete(now_ns, stamp.intended_ns, self.options.message_size);
+        for pending_message in &in_flight_batch.batch.messages {
+            self.recorder.complete(now_ns, pending_message.intended_ns, self.options.message_size);
             if let Some(acknowledged) = &mut self.acknowledged {
-                acknowledged.insert(stamp.sequence);
+                acknowledged.insert(pending_message.sequence);
             }
         }
-        self.free_tasks += sent.batch.stamps.len() as u32;
+        self.idle_task_count += in_flight_batch.batch.messages.len() as u32;
     }
 
     /// Requeues a batch for a retry, unless its messages have timed out.
-    fn retry(&mut self, sent: Sent, reason: &str, now_ns: u64) {
-        self.finish_in_flight(&sent);
+    fn retry(&mut self, in_flight_batch: InFlightBatch, reason: &str, now_ns: u64) {
+        self.finish_in_flight(&in_flight_batch);
         self.last_retry_reason = Some(reason.to_owned());
-        if sent.batch.stamps.is_empty() {
+        if in_flight_batch.batch.messages.is_empty() {
             return;
         }
-        let queue = &mut self.queues[sent.partition];
-        queue.retry_at_ns = now_ns + RETRY_NS;
-        queue.requeue(sent.batch);
-        if !std::mem::replace(&mut queue.is_listed, true) {
-            self.listed.push(sent.partition);
+        let queue = &mut self.queues[in_flight_batch.partition];
+        queue.retry_at_ns = now_ns + RETRY_BACKOFF_NS;
+        queue.requeue(in_flight_batch.batch);
+        if !std::mem::replace(&mut queue.is_in_pending_list, true) {
+            self.pending_partitions.push(in_flight_batch.partition);
         }
     }
 
-    fn fail(&mut self, stamps: &[Stamp], reason: String, now_ns: u64) {
+    fn fail(&mut self, messages: &[PendingMessage], reason: String, now_ns: u64) {
         let failed_count = match self.completion {
-            Completion::Acknowledgement(_) => stamps.len(),
+            Completion::Acknowledgement(_) => messages.len(),
             // A message that was already received cannot fail.
-            Completion::Receipt => {
-                stamps.iter().filter(|stamp| self.awaiting_receipt.remove(&stamp.sequence)).count()
-            }
+            Completion::Receipt => messages
+                .iter()
+                .filter(|pending_message| self.awaiting_receipt.remove(&pending_message.sequence))
+                .count(),
         };
         if failed_count > 0 {
             (0..failed_count).for_each(|_| self.recorder.fail(now_ns));
-            self.free_tasks += failed_count as u32;
+            self.idle_task_count += failed_count as u32;
             self.errors.insert(reason);
         }
     }
@@ -135,14 +143,16 @@ impl Producer {
             return;
         };
         let mut expired = Vec::new();
-        for partition in &self.listed {
+        for partition in &self.pending_partitions {
             expired.extend(self.queues[*partition].expire(oldest_ns));
         }
         for channel in 0..self.cluster.channel_count() {
-            let on_the_wire = self.cluster.channel_mut(channel).in_flight_mut().flatten();
-            for sent in on_the_wire.filter(|sent| sent.batch.first_ns < oldest_ns) {
-                self.queues[sent.partition].disable_idempotence();
-                expired.append(&mut sent.batch.stamps);
+            let in_flight_batches = self.cluster.channel_mut(channel).in_flight_mut().flatten();
+            for in_flight_batch in
+                in_flight_batches.filter(|in_flight_batch| in_flight_batch.batch.created_ns < oldest_ns)
+            {
+                self.queues[in_flight_batch.partition].disable_idempotence();
+                expired.append(&mut in_flight_batch.batch.messages);
             }
         }
         let retry_reason = self.last_retry_reason.as_deref().unwrap_or("no response");

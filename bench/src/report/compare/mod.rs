@@ -18,12 +18,12 @@ use serde_json::{Map, Value};
 use self::row::rows;
 pub use self::row::{Change, Row};
 use crate::cli::Options;
-use crate::report::format::bytes;
-use crate::report::{Named, Report};
+use crate::report::format::format_bytes;
+use crate::report::{NamedReport, Report};
 use crate::scenario;
 
 /// Settings that affect only the output, not the measurement.
-const INCIDENTAL: [&str; 9] = [
+const OUTPUT_ONLY_SETTINGS: [&str; 9] = [
     "broker_pid",
     "compare",
     "csv_output",
@@ -39,35 +39,35 @@ const INCIDENTAL: [&str; 9] = [
 const LOAD_AVERAGE_FIELD: &str = "load";
 
 /// A report recorded by any version of this tool. Its settings and host may have different fields.
-type Recorded = Report<Map<String, Value>, Map<String, Value>>;
+type RecordedReport = Report<Map<String, Value>, Map<String, Value>>;
 
 /// An earlier run or scenario, and the file that it was read from.
 #[derive(Debug)]
 pub struct Baseline {
     path: PathBuf,
     /// The runs by name. The name is empty for a run outside a scenario.
-    runs: BTreeMap<String, Recorded>,
+    runs: BTreeMap<String, RecordedReport>,
 }
 
 /// The JSON output of a scenario.
 #[derive(Deserialize)]
 struct Runs {
-    runs: Vec<Named<Map<String, Value>, Map<String, Value>>>,
+    runs: Vec<NamedReport<Map<String, Value>, Map<String, Value>>>,
 }
 
 /// The runs that are about to be executed.
 #[derive(Clone, Copy, Debug)]
-pub enum Planned<'a> {
+pub enum PlannedRuns<'a> {
     /// One run.
     Single(&'a Options),
     /// The runs of a scenario.
-    Scenario(&'a [scenario::Planned]),
+    Scenario(&'a [scenario::PlannedRun]),
 }
 
 impl Baseline {
     /// Reads a report written by `--json-output`. The report must match the planned runs: both must be a
     /// single run or both a scenario, and the modes must be equal.
-    pub fn read(path: &Path, planned: Planned<'_>) -> Result<Self> {
+    pub fn read(path: &Path, planned: PlannedRuns<'_>) -> Result<Self> {
         let text = file::read(path, Latin1::Nowhere)
             .with_context(|| format!("cannot read the --compare file {}", path.display()))?;
         let runs = parse(text.as_bytes(), planned)
@@ -77,16 +77,16 @@ impl Baseline {
 
     /// Compares a run with the earlier one of this name, if there is one.
     pub fn compare(&self, name: &str, report: &Report) -> Result<Option<Comparison>> {
-        let now = serde_json::from_value(serde_json::to_value(report)?)?;
-        Ok(self.runs.get(name).map(|then| Comparison::of(&self.path, then, &now)))
+        let current = serde_json::from_value(serde_json::to_value(report)?)?;
+        Ok(self.runs.get(name).map(|baseline| Comparison::between(&self.path, baseline, &current)))
     }
 }
 
-fn parse(text: &[u8], planned: Planned<'_>) -> Result<BTreeMap<String, Recorded>> {
+fn parse(text: &[u8], planned: PlannedRuns<'_>) -> Result<BTreeMap<String, RecordedReport>> {
     const NOT_A_REPORT: &str = "not a report that chronik-bench wrote with --json-output";
     let value: Value = serde_json::from_slice(text).context(NOT_A_REPORT)?;
     let is_scenario = value.get("runs").is_some();
-    let runs: BTreeMap<String, Recorded> = match is_scenario {
+    let runs: BTreeMap<String, RecordedReport> = match is_scenario {
         true => {
             let found: Runs = serde_json::from_value(value).context(NOT_A_REPORT)?;
             found.runs.into_iter().map(|run| (run.name, run.report)).collect()
@@ -94,10 +94,10 @@ fn parse(text: &[u8], planned: Planned<'_>) -> Result<BTreeMap<String, Recorded>
         false => BTreeMap::from([(String::new(), serde_json::from_value(value).context(NOT_A_REPORT)?)]),
     };
     ensure!(runs.values().all(|run| mode_of(run).is_some()), "{NOT_A_REPORT}: the mode is missing");
-    let same_mode = |name: &str, options: &Options| match runs.get(name).and_then(mode_of) {
-        Some(then) if then != options.mode.name() => {
+    let check_same_mode = |name: &str, options: &Options| match runs.get(name).and_then(mode_of) {
+        Some(baseline) if baseline != options.mode.name() => {
             bail!(
-                "the earlier run used {then} mode, but this run uses {} mode: results of different modes \
+                "the earlier run used {baseline} mode, but this run uses {} mode: results of different modes \
                  cannot be compared",
                 options.mode.name()
             )
@@ -105,26 +105,28 @@ fn parse(text: &[u8], planned: Planned<'_>) -> Result<BTreeMap<String, Recorded>
         _ => Ok(()),
     };
     match planned {
-        Planned::Single(_) if is_scenario => {
+        PlannedRuns::Single(_) if is_scenario => {
             bail!("the file holds the runs of a scenario, but this is a single run")
         }
-        Planned::Single(options) => same_mode("", options)?,
-        Planned::Scenario(_) if !is_scenario => bail!("the file holds a single run, but this is a scenario"),
-        Planned::Scenario(planned) => {
+        PlannedRuns::Single(options) => check_same_mode("", options)?,
+        PlannedRuns::Scenario(_) if !is_scenario => {
+            bail!("the file holds a single run, but this is a scenario")
+        }
+        PlannedRuns::Scenario(planned) => {
             ensure!(
                 planned.iter().any(|run| runs.contains_key(&run.name)),
                 "the file has none of this scenario's runs; it has {}",
                 runs.into_keys().collect::<Vec<_>>().join(", ")
             );
             for run in planned {
-                same_mode(&run.name, &run.options).with_context(|| format!("run \"{}\"", run.name))?;
+                check_same_mode(&run.name, &run.options).with_context(|| format!("run \"{}\"", run.name))?;
             }
         }
     }
     Ok(runs)
 }
 
-fn mode_of(run: &Recorded) -> Option<&str> {
+fn mode_of(run: &RecordedReport) -> Option<&str> {
     run.settings.get("mode")?.as_str()
 }
 
@@ -140,7 +142,7 @@ pub struct Comparison {
     /// Settings that differ and can affect the result.
     pub settings: Vec<Difference>,
     /// Names of differing settings that do not affect the result.
-    pub incidental: Vec<String>,
+    pub output_only_settings: Vec<String>,
     /// Differences in the host.
     pub host: Vec<Difference>,
     /// Differences in the broker and in this tool.
@@ -153,9 +155,9 @@ pub struct Difference {
     /// Its name.
     pub name: String,
     /// Value in the earlier run.
-    pub then: String,
+    pub baseline: String,
     /// Value in this run.
-    pub now: String,
+    pub current: String,
 }
 
 impl Comparison {
@@ -164,32 +166,35 @@ impl Comparison {
         [("settings", &self.settings), ("programs", &self.programs), ("host", &self.host)]
     }
 
-    fn of(path: &Path, then: &Recorded, now: &Recorded) -> Self {
-        let (incidental, mut settings) = differences(&then.settings, &now.settings)
+    fn between(path: &Path, baseline: &RecordedReport, current: &RecordedReport) -> Self {
+        let (output_only_settings, mut settings) = differences(&baseline.settings, &current.settings)
             .into_iter()
-            .partition::<Vec<_>, _>(|difference| INCIDENTAL.contains(&difference.name.as_str()));
+            .partition::<Vec<_>, _>(|difference| OUTPUT_ONLY_SETTINGS.contains(&difference.name.as_str()));
         settings.iter_mut().for_each(|difference| difference.name = flag_of(&difference.name));
-        let partitions = ("partitions of the topic", then.partitions.into(), now.partitions.into());
+        let partitions = ("partitions of the topic", baseline.partitions.into(), current.partitions.into());
         settings.extend(difference(partitions));
-        let mut host = differences(&then.host, &now.host);
+        let mut host = differences(&baseline.host, &current.host);
         host.retain(|difference| difference.name != LOAD_AVERAGE_FIELD);
         host.iter_mut().for_each(|difference| difference.name = host_label(&difference.name));
         let text = |known: &Option<String>| known.clone().unwrap_or("unknown".to_owned()).into();
         let programs = [
-            ("chronik-bench", then.version.clone().into(), now.version.clone().into()),
-            ("broker", text(&then.broker_version), text(&now.broker_version)),
+            ("chronik-bench", baseline.version.clone().into(), current.version.clone().into()),
+            ("broker", text(&baseline.broker_version), text(&current.broker_version)),
             (
                 "file system of the broker's data",
-                text(&then.broker_file_system),
-                text(&now.broker_file_system),
+                text(&baseline.broker_file_system),
+                text(&current.broker_file_system),
             ),
         ];
         Self {
             path: path.to_owned(),
-            age_seconds: now.finished_at.saturating_sub(then.finished_at),
-            rows: rows(then, now),
+            age_seconds: current.finished_at.saturating_sub(baseline.finished_at),
+            rows: rows(baseline, current),
             settings,
-            incidental: incidental.into_iter().map(|difference| flag_of(&difference.name)).collect(),
+            output_only_settings: output_only_settings
+                .into_iter()
+                .map(|difference| flag_of(&difference.name))
+                .collect(),
             host,
             programs: programs.into_iter().filter_map(difference).collect(),
         }
@@ -197,8 +202,8 @@ impl Comparison {
 }
 
 /// Returns the fields that differ between two maps. A field that is missing from one map counts as different.
-fn differences(then: &Map<String, Value>, now: &Map<String, Value>) -> Vec<Difference> {
-    let mut names: Vec<&String> = then.keys().chain(now.keys()).collect();
+fn differences(baseline: &Map<String, Value>, current: &Map<String, Value>) -> Vec<Difference> {
+    let mut names: Vec<&String> = baseline.keys().chain(current.keys()).collect();
     names.sort();
     names.dedup();
     let value = |side: &Map<String, Value>, name: &str| match side.get(name) {
@@ -206,16 +211,17 @@ fn differences(then: &Map<String, Value>, now: &Map<String, Value>) -> Vec<Diffe
         None => "not recorded".to_owned(),
     };
     let all = names.into_iter().map(|name| Difference {
-        then: value(then, name),
-        now: value(now, name),
+        baseline: value(baseline, name),
+        current: value(current, name),
         name: name.clone(),
     });
-    all.filter(|difference| difference.then != difference.now).collect()
+    all.filter(|difference| difference.baseline != difference.current).collect()
 }
 
-fn difference((name, then, now): (&str, Value, Value)) -> Option<Difference> {
-    let (name, then, now) = (name.to_owned(), format_field(name, &then), format_field(name, &now));
-    (then != now).then_some(Difference { name, then, now })
+fn difference((name, baseline, current): (&str, Value, Value)) -> Option<Difference> {
+    let (name, baseline, current) =
+        (name.to_owned(), format_field(name, &baseline), format_field(name, &current));
+    (baseline != current).then_some(Difference { name, baseline, current })
 }
 
 /// Returns the flag of a setting.
@@ -244,7 +250,7 @@ pub fn format_field(field: &str, value: &Value) -> String {
             }
         }
         Value::Number(number) => match number.as_u64().filter(|_| field == "memory_bytes") {
-            Some(count) => bytes(count),
+            Some(count) => format_bytes(count),
             None => number.to_string(),
         },
         Value::Bool(_) => value.to_string(),
@@ -252,7 +258,7 @@ pub fn format_field(field: &str, value: &Value) -> String {
 }
 
 /// Formats a duration as a whole number of a suitable unit.
-pub fn age(seconds: u64) -> String {
+pub fn format_age(seconds: u64) -> String {
     let (count, unit) = match seconds {
         0..120 => (seconds, "s"),
         120..7_200 => (seconds / 60, "min"),
@@ -270,27 +276,27 @@ pub fn render(comparison: &Comparison) -> String {
         text,
         "\ncompared with    {}, {} earlier",
         comparison.path.display(),
-        age(comparison.age_seconds)
+        format_age(comparison.age_seconds)
     );
     let _ = writeln!(text, "{:<36} {:>12} {:>12} {:>8}", "", "then", "now", "ratio");
     for row in &comparison.rows {
-        let [then, now, ratio] = row.texts();
-        let _ = writeln!(text, "{:<36} {then:>12} {now:>12} {ratio:>8}", row.name);
+        let [baseline, current, ratio] = row.formatted_cells();
+        let _ = writeln!(text, "{:<36} {baseline:>12} {current:>12} {ratio:>8}", row.name);
     }
     for (group, differences) in comparison.groups() {
         if differences.is_empty() {
             let _ = writeln!(text, "{group:<16} unchanged");
         }
-        for Difference { name, then, now } in differences {
-            let _ = writeln!(text, "{group:<16} DIFFERENT: {name} was {then}, is now {now}");
+        for Difference { name, baseline, current } in differences {
+            let _ = writeln!(text, "{group:<16} DIFFERENT: {name} was {baseline}, is now {current}");
         }
     }
-    if !comparison.incidental.is_empty() {
+    if !comparison.output_only_settings.is_empty() {
         let _ = writeln!(
             text,
             "{:<16} {} (no effect on the results)",
             "also changed",
-            comparison.incidental.join(", ")
+            comparison.output_only_settings.join(", ")
         );
     }
     text

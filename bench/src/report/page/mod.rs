@@ -11,15 +11,15 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use serde_json::Value;
 
 use crate::cli::Options;
-use crate::report::compare::{Change, Comparison, age, flag_of, format_field, host_label};
-use crate::report::format::{bytes, grouped, significant};
-use crate::report::{Latency, Named, Report, Secondary, charts, table};
+use crate::report::compare::{Change, Comparison, flag_of, format_age, format_field, host_label};
+use crate::report::format::{format_bytes, format_significant, format_thousands};
+use crate::report::{Latency, NamedReport, Report, SecondaryResult, charts, table};
 
 const STYLE: &str = include_str!("../assets/page.css");
 /// Included first, so that errors in the main script are recorded too.
 const ERRORS_SCRIPT: &str = include_str!("../assets/errors.js");
 const SCRIPT: &str = include_str!("../assets/page.js");
-const POLICY: &str =
+const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
 /// Maximum number of characters of a value in the normal font size. Longer values use a smaller font to fit
@@ -32,7 +32,11 @@ pub fn write_run(report: &Report, comparison: Option<&Comparison>, path: &Path) 
 }
 
 /// Writes the page of a scenario's runs to a file, replacing it.
-pub fn write_scenario(options: &Options, runs: &[(&Named, &Option<Comparison>)], path: &Path) -> Result<()> {
+pub fn write_scenario(
+    options: &Options,
+    runs: &[(&NamedReport, &Option<Comparison>)],
+    path: &Path,
+) -> Result<()> {
     write(scenario_page(options, runs)?, path)
 }
 
@@ -42,13 +46,14 @@ fn write(page: Markup, path: &Path) -> Result<()> {
 
 fn run_page(report: &Report, comparison: Option<&Comparison>) -> Result<Markup> {
     let title = format!("{} · {}", report.settings.mode.name(), report.settings.topic);
-    Ok(frame(&title, run(report, comparison, &title)?))
+    Ok(html_document(&title, run_sections(report, comparison, &title)?))
 }
 
-fn scenario_page(options: &Options, runs: &[(&Named, &Option<Comparison>)]) -> Result<Markup> {
+fn scenario_page(options: &Options, runs: &[(&NamedReport, &Option<Comparison>)]) -> Result<Markup> {
     let file = options.scenario.as_deref().and_then(Path::file_name).unwrap_or_default();
     let title = format!("scenario · {}", file.to_string_lossy());
-    let parts = runs.iter().map(|(named, comparison)| run(&named.report, comparison.as_ref(), &named.name));
+    let parts =
+        runs.iter().map(|(named, comparison)| run_sections(&named.report, comparison.as_ref(), &named.name));
     let parts = parts.collect::<Result<Vec<_>>>()?;
     let reports: Vec<_> = runs.iter().map(|(named, _)| *named).collect();
     let body = html! {
@@ -56,17 +61,17 @@ fn scenario_page(options: &Options, runs: &[(&Named, &Option<Comparison>)]) -> R
         (overview(&reports))
         @for (at, part) in parts.iter().enumerate() { article id={ "run-" (at) } { (part) } }
     };
-    Ok(frame(&title, body))
+    Ok(html_document(&title, body))
 }
 
 /// Wraps `body` in a complete HTML document.
-fn frame(title: &str, body: Markup) -> Markup {
+fn html_document(title: &str, body: Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
-                meta http-equiv="Content-Security-Policy" content=(POLICY);
+                meta http-equiv="Content-Security-Policy" content=(CONTENT_SECURITY_POLICY);
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
                 title { (title) " – chronik-bench" }
@@ -84,7 +89,7 @@ fn frame(title: &str, body: Markup) -> Markup {
 }
 
 /// Renders all sections of one run.
-fn run(report: &Report, comparison: Option<&Comparison>, title: &str) -> Result<Markup> {
+fn run_sections(report: &Report, comparison: Option<&Comparison>, title: &str) -> Result<Markup> {
     let mode = report.settings.mode;
     let latency_name = table::latency_name(mode);
     let settings = serde_json::to_value(&report.settings)?;
@@ -92,25 +97,25 @@ fn run(report: &Report, comparison: Option<&Comparison>, title: &str) -> Result<
     Ok(html! {
         (header(report, title))
         (tiles(report, latency_name))
-        @if let Some(comparison) = comparison { (compared(comparison)) }
+        @if let Some(comparison) = comparison { (comparison_section(comparison)) }
         (charts::throughput(&report.time_line, table::unit(mode)))
         (charts::latency(&report.time_line, latency_name))
         (charts::percentiles(&report.latency, latency_name))
         div.columns {
-            (pairs("Settings", entries(&settings, flag_of)))
+            (key_value_card("Settings", entries(&settings, flag_of)))
             div {
-                (pairs("Result", result(report)))
-                @for secondary in &report.beside { (pairs(&secondary.name, secondary_rows(secondary, table::unit(mode)))) }
-                @if let Some(rows) = broker(report) { (pairs("Broker", rows)) }
+                (key_value_card("Result", result_rows(report)))
+                @for secondary in &report.beside { (key_value_card(&secondary.name, secondary_rows(secondary, table::unit(mode)))) }
+                @if let Some(rows) = broker_rows(report) { (key_value_card("Broker", rows)) }
                 (validation(report))
-                (pairs("Host of chronik-bench", entries(&host, host_label)))
+                (key_value_card("Host of chronik-bench", entries(&host, host_label)))
             }
         }
     })
 }
 
 /// Renders a table with one row per run of a scenario.
-fn overview(runs: &[&Named]) -> Markup {
+fn overview(runs: &[&NamedReport]) -> Markup {
     let heads = [
         "run",
         "per second",
@@ -125,9 +130,10 @@ fn overview(runs: &[&Named]) -> Markup {
         let (rates, latency) = ([report.messages_per_second, report.megabytes_per_second], &report.latency);
         let latencies = [latency.p50_ms, latency.p99_ms, latency.p999_ms];
         let latencies =
-            latencies.map(|value| if latency.count > 0 { significant(value) } else { "–".to_owned() });
-        let cost = report.broker.map_or("–".to_owned(), |cost| significant(cost.cpu_seconds_per_million));
-        rates.map(significant).into_iter().chain(latencies).chain([cost]).collect::<Vec<_>>()
+            latencies.map(|value| if latency.count > 0 { format_significant(value) } else { "–".to_owned() });
+        let cost =
+            report.broker.map_or("–".to_owned(), |cost| format_significant(cost.cpu_seconds_per_million));
+        rates.map(format_significant).into_iter().chain(latencies).chain([cost]).collect::<Vec<_>>()
     };
     html! {
         section.card id="overview" {
@@ -135,7 +141,7 @@ fn overview(runs: &[&Named]) -> Markup {
             table {
                 thead { tr { @for head in heads { th.number[head != "run"] { (head) } } } }
                 tbody {
-                    @for (at, Named { name, report }) in runs.iter().enumerate() {
+                    @for (at, NamedReport { name, report }) in runs.iter().enumerate() {
                         tr {
                             th { a href={ "#run-" (at) } { (name) } }
                             @for cell in cells(report) { td.number { (cell) } }
@@ -150,7 +156,7 @@ fn overview(runs: &[&Named]) -> Markup {
 
 fn header(report: &Report, title: &str) -> Markup {
     let mut load = Vec::new();
-    table::settings(report, &mut load);
+    table::append_settings_rows(report, &mut load);
     let broker = report.broker_version.as_deref().unwrap_or("broker");
     html! {
         header {
@@ -171,9 +177,11 @@ fn badge(report: &Report) -> Markup {
     let (class, text) = match (report.failures, report.validation) {
         (_, Some(found)) if !found.is_clean() => ("badge bad", "validation found errors".to_owned()),
         (0, _) if report.messages == 0 => ("badge bad", "nothing was measured".to_owned()),
-        (0, Some(found)) => ("badge good", format!("clean: {} records checked", grouped(found.checked))),
+        (0, Some(found)) => {
+            ("badge good", format!("clean: {} records checked", format_thousands(found.checked)))
+        }
         (0, None) => ("badge good", "no message failed".to_owned()),
-        (count, _) => ("badge bad", format!("{} messages failed", grouped(count))),
+        (count, _) => ("badge bad", format!("{} messages failed", format_thousands(count))),
     };
     html! { span class=(class) { (text) } }
 }
@@ -192,13 +200,14 @@ fn tile(name: &str, value: &str, unit: &str, remark: &str) -> Markup {
 
 fn tiles(report: &Report, latency_name: &str) -> Markup {
     let (latency, unit) = (&report.latency, table::unit(report.settings.mode));
-    let measured = format!("{} in {} s", grouped(report.messages), significant(report.elapsed_seconds));
-    let percentile = |name: &str, value: f64| tile(name, &significant(value), "ms", latency_name);
+    let measured =
+        format!("{} in {} s", format_thousands(report.messages), format_significant(report.elapsed_seconds));
+    let percentile = |name: &str, value: f64| tile(name, &format_significant(value), "ms", latency_name);
     html! {
         section.tiles {
-            (tile("throughput", &significant(report.messages_per_second), &format!("{unit}/s"), &measured))
+            (tile("throughput", &format_significant(report.messages_per_second), &format!("{unit}/s"), &measured))
             @if report.bytes > 0 {
-                (tile("volume", &significant(report.megabytes_per_second), "MB/s", "message values, 1 MB = 10⁶ bytes"))
+                (tile("volume", &format_significant(report.megabytes_per_second), "MB/s", "message values, 1 MB = 10⁶ bytes"))
             }
             @if latency.count > 0 {
                 (percentile("p50", latency.p50_ms))
@@ -209,9 +218,9 @@ fn tiles(report: &Report, latency_name: &str) -> Markup {
             @if let Some(cost) = &report.broker {
                 @let by_bytes = match report.bytes {
                     0 => String::new(),
-                    _ => format!("{} s per GB", significant(cost.cpu_seconds_per_gb)),
+                    _ => format!("{} s per GB", format_significant(cost.cpu_seconds_per_gb)),
                 };
-                (tile("broker CPU", &significant(cost.cpu_seconds_per_million), "µs per operation", &by_bytes))
+                (tile("broker CPU", &format_significant(cost.cpu_seconds_per_million), "µs per operation", &by_bytes))
                 @let [all, own] = [cost.resident_bytes, cost.anonymous_bytes].map(mebibytes);
                 (tile("broker memory", &all, "MiB", &format!("{own} MiB anonymous")))
             }
@@ -220,10 +229,10 @@ fn tiles(report: &Report, latency_name: &str) -> Markup {
 }
 
 fn mebibytes(count: u64) -> String {
-    significant(count as f64 / f64::from(1 << 20))
+    format_significant(count as f64 / f64::from(1 << 20))
 }
 
-fn compared(comparison: &Comparison) -> Markup {
+fn comparison_section(comparison: &Comparison) -> Markup {
     let class = |change| match change {
         Change::Better => "number better",
         Change::Worse => "number worse",
@@ -233,13 +242,13 @@ fn compared(comparison: &Comparison) -> Markup {
     let same: Vec<_> = groups.iter().filter(|(_, found)| found.is_empty()).map(|(name, _)| *name).collect();
     html! {
         section.card id="comparison" {
-            h2 { "Compared with " (comparison.path.display()) ", " (age(comparison.age_seconds)) " earlier" }
+            h2 { "Compared with " (comparison.path.display()) ", " (format_age(comparison.age_seconds)) " earlier" }
             div.columns {
                 table {
                     thead { tr { th {} th.number { "then" } th.number { "now" } th.number { "ratio" } } }
                     tbody {
                         @for row in &comparison.rows {
-                            @let [then, now, ratio] = row.texts();
+                            @let [then, now, ratio] = row.formatted_cells();
                             tr {
                                 th { (row.name) } td.number { (then) } td.number { (now) }
                                 td class=(class(row.change())) { (ratio) }
@@ -255,15 +264,15 @@ fn compared(comparison: &Comparison) -> Markup {
                                 thead { tr { th {} th { "then" } th { "now" } } }
                                 tbody {
                                     @for found in differences {
-                                        tr { th { (found.name) } td { (found.then) } td { (found.now) } }
+                                        tr { th { (found.name) } td { (found.baseline) } td { (found.current) } }
                                     }
                                 }
                             }
                         }
                     }
                     @if !same.is_empty() { p { "Unchanged: " (same.join(", ")) "." } }
-                    @if !comparison.incidental.is_empty() {
-                        p { "Changed, with no effect on the results: " (comparison.incidental.join(", ")) "." }
+                    @if !comparison.output_only_settings.is_empty() {
+                        p { "Changed, with no effect on the results: " (comparison.output_only_settings.join(", ")) "." }
                     }
                 }
             }
@@ -272,7 +281,7 @@ fn compared(comparison: &Comparison) -> Markup {
 }
 
 /// Renders a table of names and values.
-fn pairs(title: &str, rows: Vec<(String, String)>) -> Markup {
+fn key_value_card(title: &str, rows: Vec<(String, String)>) -> Markup {
     html! {
         section.card {
             h2 { (title) }
@@ -287,33 +296,33 @@ fn entries(part: &Value, label: impl Fn(&str) -> String) -> Vec<(String, String)
     fields.map(|(field, value)| (label(field), format_field(field, value))).collect()
 }
 
-fn result(report: &Report) -> Vec<(String, String)> {
+fn result_rows(report: &Report) -> Vec<(String, String)> {
     let latency = &report.latency;
     let mut rows = vec![
-        (table::unit(report.settings.mode).to_owned(), grouped(report.messages)),
-        ("bytes of message values".to_owned(), grouped(report.bytes)),
+        (table::unit(report.settings.mode).to_owned(), format_thousands(report.messages)),
+        ("bytes of message values".to_owned(), format_thousands(report.bytes)),
         ("measurement duration".to_owned(), format!("{:.3} s", report.elapsed_seconds)),
-        ("failed".to_owned(), grouped(report.failures)),
-        ("completed after the measurement".to_owned(), grouped(report.stragglers)),
+        ("failed".to_owned(), format_thousands(report.failures)),
+        ("completed after the measurement".to_owned(), format_thousands(report.stragglers)),
         ("partitions of the topic".to_owned(), report.partitions.to_string()),
     ];
-    rows.extend(latencies(latency));
+    rows.extend(latency_rows(latency));
     rows
 }
 
 /// Returns the rows of a secondary measurement.
-fn secondary_rows(secondary: &Secondary, unit: &str) -> Vec<(String, String)> {
+fn secondary_rows(secondary: &SecondaryResult, unit: &str) -> Vec<(String, String)> {
     let mut rows = vec![
-        (unit.to_owned(), grouped(secondary.messages)),
+        (unit.to_owned(), format_thousands(secondary.messages)),
         ("measurement duration".to_owned(), format!("{:.3} s", secondary.elapsed_seconds)),
-        (format!("{unit}/s"), significant(secondary.messages_per_second)),
-        ("MB/s".to_owned(), significant(secondary.megabytes_per_second)),
+        (format!("{unit}/s"), format_significant(secondary.messages_per_second)),
+        ("MB/s".to_owned(), format_significant(secondary.megabytes_per_second)),
     ];
-    rows.extend(latencies(&secondary.latency));
+    rows.extend(latency_rows(&secondary.latency));
     rows
 }
 
-fn latencies(latency: &Latency) -> Vec<(String, String)> {
+fn latency_rows(latency: &Latency) -> Vec<(String, String)> {
     let values = [
         ("min", latency.min_ms),
         ("mean", latency.mean_ms),
@@ -324,11 +333,11 @@ fn latencies(latency: &Latency) -> Vec<(String, String)> {
         ("p99.99", latency.p9999_ms),
         ("max", latency.max_ms),
     ];
-    let row = |(name, value)| (format!("latency, {name}"), format!("{} ms", significant(value)));
+    let row = |(name, value)| (format!("latency, {name}"), format!("{} ms", format_significant(value)));
     values.into_iter().filter(|_| latency.count > 0).map(row).collect()
 }
 
-fn broker(report: &Report) -> Option<Vec<(String, String)>> {
+fn broker_rows(report: &Report) -> Option<Vec<(String, String)>> {
     let text = |value: &Option<String>| value.clone().unwrap_or("unknown".to_owned());
     let process = report.settings.broker_pid?;
     let mut rows = vec![
@@ -339,14 +348,23 @@ fn broker(report: &Report) -> Option<Vec<(String, String)>> {
     if let Some(cost) = &report.broker {
         let unit = table::unit(report.settings.mode);
         if report.bytes > 0 {
-            rows.push(("CPU per GB".to_owned(), format!("{} s", significant(cost.cpu_seconds_per_gb))));
+            rows.push((
+                "CPU per GB".to_owned(),
+                format!("{} s", format_significant(cost.cpu_seconds_per_gb)),
+            ));
         }
         rows.extend([
-            ("CPU time during the measurement".to_owned(), format!("{} s", significant(cost.cpu_seconds))),
-            (format!("CPU per million {unit}"), format!("{} s", significant(cost.cpu_seconds_per_million))),
-            ("memory at the end".to_owned(), bytes(cost.resident_bytes)),
-            ("anonymous memory".to_owned(), bytes(cost.anonymous_bytes)),
-            ("peak memory".to_owned(), bytes(cost.resident_peak_bytes)),
+            (
+                "CPU time during the measurement".to_owned(),
+                format!("{} s", format_significant(cost.cpu_seconds)),
+            ),
+            (
+                format!("CPU per million {unit}"),
+                format!("{} s", format_significant(cost.cpu_seconds_per_million)),
+            ),
+            ("memory at the end".to_owned(), format_bytes(cost.resident_bytes)),
+            ("anonymous memory".to_owned(), format_bytes(cost.anonymous_bytes)),
+            ("peak memory".to_owned(), format_bytes(cost.resident_peak_bytes)),
         ]);
     }
     Some(rows)
@@ -361,11 +379,11 @@ fn validation(report: &Report) -> Markup {
             ("duplicated", found.duplicated),
             ("lost", found.lost),
         ];
-        counts.map(|(name, count)| (name.to_owned(), grouped(count))).to_vec()
+        counts.map(|(name, count)| (name.to_owned(), format_thousands(count))).to_vec()
     });
     html! {
         @match findings {
-            Some(rows) => { (pairs("Validation", rows)) }
+            Some(rows) => { (key_value_card("Validation", rows)) }
             None => {
                 section.card { h2 { "Validation" } p { "Not requested. Use --validate to check every record." } }
             }

@@ -4,7 +4,7 @@ use clap::Parser;
 
 use super::*;
 use crate::run::Measurement;
-use crate::schedule::Extent;
+use crate::schedule::RunTimeRange;
 use crate::stats::Totals;
 use crate::validation::Findings;
 
@@ -15,7 +15,7 @@ fn report(options: &[&str], errors: Vec<String>) -> Report {
     let measurement = Measurement {
         totals: Totals::default(),
         elapsed_ns: 2_000_000_000,
-        extent: Extent { warmup_ns: 0, end_ns: 2_000_000_000, interval_ns: 1_000_000_000 },
+        time_range: RunTimeRange { warmup_ns: 0, end_ns: 2_000_000_000, interval_ns: 1_000_000_000 },
         is_interrupted: false,
         usage: None,
     };
@@ -66,7 +66,7 @@ fn every_setting_is_shown_by_its_flag() {
 
 #[test]
 fn a_scenario_has_a_page_with_all_its_runs() {
-    let named = |name: &str| Named { name: name.to_owned(), report: report(&["-d", "2s"], Vec::new()) };
+    let named = |name: &str| NamedReport { name: name.to_owned(), report: report(&["-d", "2s"], Vec::new()) };
     let (one, two) = (named("<one>"), named("two"));
     let options = Options::parse_from(["chronik-bench", "-m", "scenario", "dir/<runs>.toml"]);
     let page = scenario_page(&options, &[(&one, &None), (&two, &None)]).unwrap().into_string();

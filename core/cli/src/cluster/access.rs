@@ -14,12 +14,12 @@ use super::Failure;
 /// # Errors
 /// If the properties file cannot be read or is invalid.
 pub fn of(args: &ClientArgs) -> Result<Access, Failure> {
-    let variable = std::env::var_os(COMMAND_CONFIG_VARIABLE);
-    read(args, variable.filter(|file| !file.is_empty()))
+    let file_from_env = std::env::var_os(COMMAND_CONFIG_VARIABLE);
+    read(args, file_from_env.filter(|file| !file.is_empty()))
 }
 
-fn read(args: &ClientArgs, variable: Option<OsString>) -> Result<Access, Failure> {
-    let file = args.command_config.clone().or(variable.map(PathBuf::from));
+fn read(args: &ClientArgs, file_from_env: Option<OsString>) -> Result<Access, Failure> {
+    let file = args.command_config.clone().or(file_from_env.map(PathBuf::from));
     let mut access = Access::from_file(args.bootstrap.as_deref(), file)?;
     let flags = flags(args);
     access.hints = Hints {
@@ -68,8 +68,8 @@ mod tests {
         assert_eq!(bootstrap(read(&args(None, None), None)).as_deref(), Some(DEFAULT_BOOTSTRAP));
         assert_eq!(bootstrap(read(&args(None, Some(&path)), None)).as_deref(), Some("a:1,b:2"));
         assert_eq!(bootstrap(read(&args(Some("c:3"), Some(&path)), None)).as_deref(), Some("c:3"));
-        let variable = Some(path.clone().into_os_string());
-        assert_eq!(bootstrap(read(&args(None, None), variable)).as_deref(), Some("a:1,b:2"));
+        let file_from_env = Some(path.clone().into_os_string());
+        assert_eq!(bootstrap(read(&args(None, None), file_from_env)).as_deref(), Some("a:1,b:2"));
         assert_eq!(
             flags(&args(Some("c:3"), Some(&path))),
             format!(" --bootstrap c:3 --command-config {}", path.display())
@@ -90,22 +90,22 @@ mod tests {
         );
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.properties");
-        let wrong = |text: &str| {
+        let error_for = |text: &str| {
             std::fs::write(&path, text).unwrap();
             rejection(read(&args(None, Some(&path)), None))
                 .replace(&format!("{}/", folder.path().display()), "")
         };
-        let unknown = wrong("security.protocol=SSL\nssl.truststore.locaton=ca.pem\n");
+        let unknown = error_for("security.protocol=SSL\nssl.truststore.locaton=ca.pem\n");
         assert!(
             unknown.starts_with("a.properties: line 2: ssl.truststore.locaton is not known"),
             "{unknown}"
         );
-        let empty_error = wrong("security.protocol=SSL\n");
+        let empty_error = error_for("security.protocol=SSL\n");
         assert!(
             empty_error.starts_with("a.properties: ssl.truststore.location: is not set"),
             "{empty_error}"
         );
-        let no_pem = wrong("security.protocol=SSL\nssl.truststore.location=/nowhere/ca.pem\n");
+        let no_pem = error_for("security.protocol=SSL\nssl.truststore.location=/nowhere/ca.pem\n");
         assert!(no_pem.contains("/nowhere/ca.pem: cannot be read"), "{no_pem}");
     }
 

@@ -26,7 +26,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use serde_json::json;
 
-use super::layout::Layout;
+use super::layout::ShardLayout;
 use super::plan::{self, Move};
 use super::view::{Partition, View};
 use super::{Failure, Outcome};
@@ -34,36 +34,36 @@ use super::{Failure, Outcome};
 /// Number of partitions reassigned concurrently: enough to keep the disks busy without starving clients.
 const MOVE_BATCH_SIZE: usize = 50;
 /// Replication factor of internal topics, once the cluster has that many nodes.
-const INTERNAL_REPLICAS: usize = 3;
+const INTERNAL_REPLICATION_FACTOR: usize = 3;
 /// Timeout of a single change request, in milliseconds.
 const REQUEST_TIMEOUT_MS: i32 = 30_000;
 /// Maximum number of moves listed individually.
-const SHOWN_MAX: usize = 100;
+const LISTED_MOVES_MAX: usize = 100;
 
 /// Executes one command that changes the cluster.
-pub(crate) struct Change {
+pub(crate) struct ClusterAdmin {
     client: Client,
     deadline: Deadline,
 }
 
-impl Change {
+impl ClusterAdmin {
     /// Creates a change that uses `client` and times out after `timeout_secs`.
     pub(crate) fn new(client: Client, timeout_secs: u64) -> Self {
         Self { client, deadline: Deadline::after(Duration::from_secs(timeout_secs)) }
     }
 
     /// Sets the replication factor of every partition of a topic. Returns the number of partitions changed.
-    pub(crate) fn replicate(&mut self, topic: &str, replicas: usize) -> Result<usize, Failure> {
-        let view = self.view()?;
-        let up = view.eligible().len();
-        if replicas > up {
+    pub(crate) fn set_replication_factor(&mut self, topic: &str, replicas: usize) -> Result<usize, Failure> {
+        let view = self.read_view()?;
+        let eligible_count = view.eligible().len();
+        if replicas > eligible_count {
             return Err(Failure::Refused(format!(
-                "a replication factor of {replicas} needs as many nodes, but only {up} are up and not \
+                "a replication factor of {replicas} needs as many nodes, but only {eligible_count} are up and not \
                  drained: add nodes first (cluster add)"
             )));
         }
         let moves = plan::replicate(&view, topic, replicas);
-        self.execute(&moves)?;
+        self.reassign_in_batches(&moves)?;
         Ok(moves.len())
     }
 
@@ -79,7 +79,7 @@ impl Change {
                 break;
             }
             count += moves.len();
-            self.execute(&moves)?;
+            self.reassign_in_batches(&moves)?;
         }
         let text = format!(
             "node {node} is drained ({count} replicas moved); remove it with: cluster remove {node}\n"
@@ -88,13 +88,13 @@ impl Change {
     }
 
     fn drain_plan(&mut self, node: i32, shrink: bool) -> Result<Vec<Move>, Failure> {
-        let view = self.view()?;
+        let view = self.read_view()?;
         check_node_exists(&view, node)?;
         let drain = plan::drain(&view, node, shrink);
         if !drain.stuck.is_empty() {
-            let (count, some) = (drain.stuck.len(), drain.stuck[..drain.stuck.len().min(5)].join(", "));
+            let (count, examples) = (drain.stuck.len(), drain.stuck[..drain.stuck.len().min(5)].join(", "));
             return Err(Failure::Refused(format!(
-                "no other node can take this node's replicas of {count} partition(s) ({some}): add a node \
+                "no other node can take this node's replicas of {count} partition(s) ({examples}): add a node \
                  first (cluster add), or lower their replication factor (--shrink; not possible for a \
                  partition with a single replica)"
             )));
@@ -111,24 +111,25 @@ impl Change {
     }
 
     fn rebalance_plan(&self, view: &View) -> Vec<Move> {
-        plan::rebalance_shards(view, &Layout::read(view, self.client.access()))
+        plan::rebalance_shards(view, &ShardLayout::read(view, self.client.access()))
     }
 
     /// `cluster rebalance`.
     pub(super) fn rebalance(&mut self, dry_run: bool) -> Result<Outcome, Failure> {
-        let view = self.view()?;
+        let view = self.read_view()?;
         let moves = self.rebalance_plan(&view);
         if dry_run {
             return Ok(plan_outcome(&view, &moves));
         }
-        let elected = self.spread(&moves)?;
-        let text = format!("balanced: {} partition(s) moved, {elected} leader(s) changed\n", moves.len());
-        Ok(Outcome::done(text, json!({ "moved": moves.len(), "leaders_changed": elected })))
+        let elected_count = self.reassign_and_elect(&moves)?;
+        let text =
+            format!("balanced: {} partition(s) moved, {elected_count} leader(s) changed\n", moves.len());
+        Ok(Outcome::done(text, json!({ "moved": moves.len(), "leaders_changed": elected_count })))
     }
 
     /// `cluster move-leader`: the node becomes the preferred leader, and then the leader.
     pub(super) fn move_leader(&mut self, topic: &str, index: i32, node: i32) -> Result<Outcome, Failure> {
-        let view = self.view()?;
+        let view = self.read_view()?;
         check_node_exists(&view, node)?;
         let Some(partition) = view.partition(topic, index) else {
             return Err(Failure::Refused(format!("there is no partition {topic}-{index}")));
@@ -141,7 +142,7 @@ impl Change {
             )));
         };
         if partition.target() != preferred.replicas {
-            self.execute(std::slice::from_ref(&preferred))?;
+            self.reassign_in_batches(std::slice::from_ref(&preferred))?;
         }
         self.elect(std::slice::from_ref(&preferred))?;
         let text = format!("{topic}-{index} is led by node {node}\n");
@@ -151,33 +152,33 @@ impl Change {
     /// `cluster add`: waits for a newly started node, makes it a voter, and assigns it replicas of the
     /// internal topics.
     pub(super) fn add(&mut self, node: i32, rebalance: bool) -> Result<Outcome, Failure> {
-        let view = self.view()?;
+        let view = self.read_view()?;
         if !view.nodes.get(&node).is_some_and(|node| node.is_up) {
             start_instructions(&view, node, self.client.is_secured()).lines().for_each(progress);
         }
-        let what = format!(
+        let timeout_message = format!(
             "node {node} has not been started or was rejected by the cluster (its server log gives the \
              reason)"
         );
-        self.wait_until(&what, |view| view.nodes.get(&node).is_some_and(|node| node.is_up))?;
+        self.wait_until(&timeout_message, |view| view.nodes.get(&node).is_some_and(|node| node.is_up))?;
         progress(&format!("node {node} is registered"));
         self.make_voter(node)?;
         progress(&format!("node {node} is a voter in the metadata quorum"));
         if view.nodes.get(&node).is_some_and(|node| node.is_draining) {
             self.mark_draining(node, false)?;
-            let what = format!(
+            let timeout_message = format!(
                 "node {node} is still marked as drained: the active controller runs an older version"
             );
-            self.wait_until(&what, |view| !view.is_drained(node))?;
+            self.wait_until(&timeout_message, |view| !view.is_drained(node))?;
         }
-        let view = self.view()?;
-        let grown = plan::grow_internal(&view, INTERNAL_REPLICAS);
-        self.execute(&grown)?;
-        let mut moved = grown.len();
+        let view = self.read_view()?;
+        let internal_moves = plan::grow_internal(&view, INTERNAL_REPLICATION_FACTOR);
+        self.reassign_in_batches(&internal_moves)?;
+        let mut moved = internal_moves.len();
         if rebalance {
-            let view = self.view()?;
+            let view = self.read_view()?;
             let moves = self.rebalance_plan(&view);
-            self.spread(&moves)?;
+            self.reassign_and_elect(&moves)?;
             moved += moves.len();
         }
         let hint = if rebalance { "" } else { "; move partitions to it with: cluster rebalance" };
@@ -187,7 +188,7 @@ impl Change {
 
     /// `cluster remove`: unregisters a node that has no replicas.
     pub(super) fn remove(&mut self, node: i32) -> Result<Outcome, Failure> {
-        let view = self.view()?;
+        let view = self.read_view()?;
         check_node_exists(&view, node)?;
         let replica_count =
             view.partitions.iter().filter(|partition| partition.replicas.contains(&node)).count();
@@ -199,14 +200,14 @@ impl Change {
         let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
         loop {
             let response: UnregisterBrokerResponse = self.client.send(ApiKey::UnregisterBroker, &request)?;
-            let gone = response.error_code == ResponseError::BrokerIdNotRegistered.code();
-            if response.error_code == 0 || gone {
+            let is_already_unregistered = response.error_code == ResponseError::BrokerIdNotRegistered.code();
+            if response.error_code == 0 || is_already_unregistered {
                 break;
             }
-            self.retry_after_pause(response.error_code, response.error_message.as_ref())?;
+            self.backoff_or_fail(response.error_code, response.error_message.as_ref())?;
         }
-        let what = format!("node {node} is still a member of the metadata quorum");
-        self.wait_until(&what, |view| !view.nodes.contains_key(&node))?;
+        let timeout_message = format!("node {node} is still a member of the metadata quorum");
+        self.wait_until(&timeout_message, |view| !view.nodes.contains_key(&node))?;
         let text = format!(
             "node {node} is removed from the cluster: stop it, and empty its data directory before reusing \
              it\n"
@@ -214,19 +215,23 @@ impl Change {
         Ok(Outcome::done(text, json!({ "node": node })))
     }
 
-    fn view(&mut self) -> Result<View, Failure> {
+    fn read_view(&mut self) -> Result<View, Failure> {
         View::read(&mut self.client)
     }
 
-    fn wait_until(&mut self, what: &str, condition: impl Fn(&View) -> bool) -> Result<View, Failure> {
+    fn wait_until(
+        &mut self,
+        timeout_message: &str,
+        condition: impl Fn(&View) -> bool,
+    ) -> Result<View, Failure> {
         loop {
-            let view = self.view()?;
+            let view = self.read_view()?;
             if condition(&view) {
                 return Ok(view);
             }
             if !self.deadline.pause() {
                 return Err(Failure::NotInTime(format!(
-                    "{what}; timed out (--timeout), run the command again to continue"
+                    "{timeout_message}; timed out (--timeout), run the command again to continue"
                 )));
             }
         }
@@ -235,7 +240,7 @@ impl Change {
     /// Waits until the node is a voter in the metadata quorum. A newly registered node joins the quorum on
     /// its own. If the node was removed from the quorum, this function adds it again.
     fn make_voter(&mut self, node: i32) -> Result<(), Failure> {
-        let view = self.view()?;
+        let view = self.read_view()?;
         if view.quorum_error.is_none() && view.nodes.get(&node).is_some_and(|node| node.member.is_none()) {
             let request = AddRaftVoterRequest::default()
                 .with_cluster_id(Some(StrBytes::from_string(view.cluster_id)))
@@ -247,7 +252,7 @@ impl Change {
                 if response.error_code == 0 || is_already_voter {
                     break;
                 }
-                self.retry_after_pause(response.error_code, response.error_message.as_ref())?;
+                self.backoff_or_fail(response.error_code, response.error_message.as_ref())?;
             }
         }
         let is_voter = |view: &View| {
@@ -259,41 +264,42 @@ impl Change {
     }
 
     /// Moves replicas, then elects the preferred leaders. Returns the number of leaders changed.
-    fn spread(&mut self, moves: &[Move]) -> Result<usize, Failure> {
-        self.execute(moves)?;
-        let view = self.view()?;
-        let elsewhere = |partition: &&Partition| {
+    fn reassign_and_elect(&mut self, moves: &[Move]) -> Result<usize, Failure> {
+        self.reassign_in_batches(moves)?;
+        let view = self.read_view()?;
+        let has_non_preferred_leader = |partition: &&Partition| {
             let first = partition.replicas.first().copied();
             partition.leader.is_some() && partition.leader != first
         };
-        let wanted: Vec<Move> = view
+        let elections: Vec<Move> = view
             .partitions
             .iter()
-            .filter(elsewhere)
+            .filter(has_non_preferred_leader)
             .map(|partition| Move {
                 topic: partition.topic.clone(),
                 index: partition.index,
                 replicas: partition.replicas.clone(),
             })
             .collect();
-        self.elect(&wanted)?;
-        Ok(wanted.len())
+        self.elect(&elections)?;
+        Ok(elections.len())
     }
 
     /// Moves replicas in batches, and waits for each batch to complete.
-    fn execute(&mut self, moves: &[Move]) -> Result<(), Failure> {
+    fn reassign_in_batches(&mut self, moves: &[Move]) -> Result<(), Failure> {
         let mut done = 0;
-        for some in moves.chunks(MOVE_BATCH_SIZE) {
-            self.reassign(some)?;
+        for batch in moves.chunks(MOVE_BATCH_SIZE) {
+            self.start_reassignments(batch)?;
             let mut printed_count = usize::MAX;
             loop {
-                let view = self.view()?;
-                let completed_count = some.iter().filter(|one| is_move_complete(&view, one)).count();
+                let view = self.read_view()?;
+                let completed_count =
+                    batch.iter().filter(|reassignment| is_move_complete(&view, reassignment)).count();
                 if completed_count != printed_count {
                     progress(&format!("{} of {} partition(s) moved", done + completed_count, moves.len()));
                     printed_count = completed_count;
                 }
-                if completed_count == some.len() {
+                if completed_count == batch.len() {
                     break;
                 }
                 if !self.deadline.pause() {
@@ -302,23 +308,23 @@ impl Change {
                          command again to continue",
                         done + completed_count,
                         moves.len(),
-                        some.len() - completed_count
+                        batch.len() - completed_count
                     )));
                 }
             }
-            done += some.len();
+            done += batch.len();
         }
         Ok(())
     }
 
-    fn reassign(&mut self, moves: &[Move]) -> Result<(), Failure> {
+    fn start_reassignments(&mut self, moves: &[Move]) -> Result<(), Failure> {
         let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
-        for one in moves {
-            let replicas = one.replicas.iter().copied().map(BrokerId).collect();
+        for reassignment in moves {
+            let replicas = reassignment.replicas.iter().copied().map(BrokerId).collect();
             let row = ReassignablePartition::default()
-                .with_partition_index(one.index)
+                .with_partition_index(reassignment.index)
                 .with_replicas(Some(replicas));
-            topics.entry(&one.topic).or_default().push(row);
+            topics.entry(&reassignment.topic).or_default().push(row);
         }
         let topics = topics.into_iter().map(|(topic, partitions)| {
             ReassignableTopic::default().with_name(topic_name(topic)).with_partitions(partitions)
@@ -334,15 +340,15 @@ impl Change {
             let response: AlterPartitionReassignmentsResponse =
                 self.client.send(ApiKey::AlterPartitionReassignments, request)?;
             if response.error_code != 0 {
-                self.retry_after_pause(response.error_code, response.error_message.as_ref())?;
+                self.backoff_or_fail(response.error_code, response.error_message.as_ref())?;
                 continue;
             }
             let rows = response.responses.iter().flat_map(|topic| {
                 topic.partitions.iter().map(move |partition| (topic.name.to_string(), partition))
             });
             // A topic that has been deleted meanwhile has nothing left to move.
-            let gone = ResponseError::UnknownTopicOrPartition.code();
-            let failed = rows.filter(|(_, row)| row.error_code != 0 && row.error_code != gone);
+            let unknown_topic_code = ResponseError::UnknownTopicOrPartition.code();
+            let failed = rows.filter(|(_, row)| row.error_code != 0 && row.error_code != unknown_topic_code);
             let failed: Vec<String> = failed
                 .map(|(topic, row)| {
                     let reason = error_text(row.error_code, row.error_message.as_ref());
@@ -361,20 +367,20 @@ impl Change {
 
     /// Elects the preferred leaders, and waits until the cluster's metadata shows them.
     fn elect(&mut self, moves: &[Move]) -> Result<(), Failure> {
-        let mut left: Vec<&Move> = moves.iter().collect();
+        let mut pending_elections: Vec<&Move> = moves.iter().collect();
         loop {
-            let view = self.view()?;
-            left.retain(|one| {
-                let partition = view.partition(&one.topic, one.index);
-                partition.is_some_and(|partition| partition.leader != one.replicas.first().copied())
+            let view = self.read_view()?;
+            pending_elections.retain(|reassignment| {
+                let partition = view.partition(&reassignment.topic, reassignment.index);
+                partition.is_some_and(|partition| partition.leader != reassignment.replicas.first().copied())
             });
-            let Some(first) = left.first() else { return Ok(()) };
+            let Some(first) = pending_elections.first() else { return Ok(()) };
             let name = format!("{}-{}", first.topic, first.index);
-            let reason = self.request_elections(&left)?;
+            let reason = self.request_elections(&pending_elections)?;
             if !self.deadline.pause() {
                 return Err(Failure::NotInTime(format!(
                     "{} leader(s) have not changed, including {name}{}; timed out (--timeout)",
-                    left.len(),
+                    pending_elections.len(),
                     reason.map(|reason| format!(" ({reason})")).unwrap_or_default()
                 )));
             }
@@ -384,7 +390,9 @@ impl Change {
     /// Requests preferred leader elections. Returns the reason if one of them cannot be held at present.
     fn request_elections(&mut self, moves: &[&Move]) -> Result<Option<String>, Failure> {
         let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-        moves.iter().for_each(|one| topics.entry(&one.topic).or_default().push(one.index));
+        moves
+            .iter()
+            .for_each(|reassignment| topics.entry(&reassignment.topic).or_default().push(reassignment.index));
         let topics = topics.into_iter().map(|(topic, partitions)| {
             TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(partitions)
         });
@@ -409,7 +417,7 @@ impl Change {
 
     /// Pauses and returns `Ok` if the error is retriable and the deadline has not passed; otherwise returns
     /// the error.
-    fn retry_after_pause(&self, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
+    fn backoff_or_fail(&self, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
         let is_retriable = ResponseError::try_from_code(code).is_some_and(|error| error.is_retriable());
         match is_retriable && self.deadline.pause() {
             true => Ok(()),
@@ -428,24 +436,33 @@ fn check_node_exists(view: &View, node: i32) -> Result<(), Failure> {
     }
 }
 
-fn is_move_complete(view: &View, wanted: &Move) -> bool {
-    let partition = view.partition(&wanted.topic, wanted.index);
-    partition.is_none_or(|partition| !partition.is_moving() && partition.replicas == wanted.replicas)
+fn is_move_complete(view: &View, reassignment: &Move) -> bool {
+    let partition = view.partition(&reassignment.topic, reassignment.index);
+    partition.is_none_or(|partition| !partition.is_moving() && partition.replicas == reassignment.replicas)
 }
 
 fn plan_outcome(view: &View, moves: &[Move]) -> Outcome {
-    let before =
-        |one: &Move| view.partition(&one.topic, one.index).map(Partition::target).unwrap_or_default();
-    let line = |one: &Move| format!("{}-{}: {:?} -> {:?}\n", one.topic, one.index, before(one), one.replicas);
-    let mut text: String = moves.iter().take(SHOWN_MAX).map(line).collect();
-    if moves.len() > SHOWN_MAX {
-        text.push_str(&format!("and {} more\n", moves.len() - SHOWN_MAX));
+    let current_replicas = |reassignment: &Move| {
+        view.partition(&reassignment.topic, reassignment.index).map(Partition::target).unwrap_or_default()
+    };
+    let line = |reassignment: &Move| {
+        format!(
+            "{}-{}: {:?} -> {:?}\n",
+            reassignment.topic,
+            reassignment.index,
+            current_replicas(reassignment),
+            reassignment.replicas
+        )
+    };
+    let mut text: String = moves.iter().take(LISTED_MOVES_MAX).map(line).collect();
+    if moves.len() > LISTED_MOVES_MAX {
+        text.push_str(&format!("and {} more\n", moves.len() - LISTED_MOVES_MAX));
     }
     if moves.is_empty() {
         text.push_str("balanced: nothing to move\n");
     }
     let rows = moves.iter().map(
-        |one| json!({ "topic": one.topic, "partition": one.index, "from": before(one), "to": one.replicas }),
+        |reassignment| json!({ "topic": reassignment.topic, "partition": reassignment.index, "from": current_replicas(reassignment), "to": reassignment.replicas }),
     );
     Outcome::done(text, json!({ "moves": rows.collect::<Vec<_>>() }))
 }

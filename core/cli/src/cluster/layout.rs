@@ -16,7 +16,7 @@ use super::view::{Partition, View};
 
 /// The distribution of partitions over the shards of each node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Layout {
+pub(super) struct ShardLayout {
     pub(super) shard_counts: BTreeMap<i32, u16>,
     /// Raft groups by topic and partition.
     pub(super) groups: BTreeMap<String, BTreeMap<i32, u64>>,
@@ -32,7 +32,7 @@ pub(super) struct ShardUsage {
     pub(super) bytes: u64,
 }
 
-impl Layout {
+impl ShardLayout {
     /// Queries every node that is up.
     pub(super) fn read(view: &View, access: &Access) -> Self {
         let request = DescribeLogDirsRequest::default()

@@ -36,7 +36,7 @@ use chronik_text::terminal::{printable, printable_json, printable_lines};
 use serde_json::{Value, json};
 
 pub use self::change::progress;
-use self::layout::Layout;
+use self::layout::ShardLayout;
 use self::view::View;
 use crate::store_view::StoreView;
 
@@ -65,7 +65,7 @@ impl From<chronik_net_client::Error> for Failure {
     fn from(error: chronik_net_client::Error) -> Self {
         use chronik_net_client::Error;
         match error {
-            Error::Unreachable(last) => Self::Unreachable(last),
+            Error::Unreachable(last_error) => Self::Unreachable(last_error),
             Error::Refused(reason) => Self::Refused(reason),
             Error::NotInTime(reason) => Self::NotInTime(reason),
             Error::UnreadableBatch { partition, .. } => {
@@ -166,41 +166,43 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
     let access = access::of(&args.client)?;
     let mut client = Client::new(&access);
     let view = match View::read(&mut client) {
-        Err(Failure::Unreachable(last)) => return handle_unreachable(args, &access, last),
+        Err(Failure::Unreachable(last_error)) => return handle_unreachable(args, &access, last_error),
         view => view?,
     };
-    let mut change = change::Change::new(client, args.timeout);
+    let mut cluster_admin = change::ClusterAdmin::new(client, args.timeout);
     match &args.command {
-        ClusterCommand::Status => Ok(status::status(&view, &Layout::read(&view, &access))),
+        ClusterCommand::Status => Ok(status::status(&view, &ShardLayout::read(&view, &access))),
         ClusterCommand::Health => {
-            let (view, responses) = status::query_until_agreed(view, &access);
+            let (view, responses) = status::query_until_converged(view, &access);
             let conditions = status::conditions::read(&view, &responses, &access);
             let certificates = status::certificates::expiry_warnings(&view, &responses, &access);
             let mut warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
             let responding = responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| *node);
             let stores = StoreView::read_from(&mut Brokers::new(access.clone()), Some(&[]), |node| {
-                responding.clone().any(|one| one == node)
+                responding.clone().any(|responding_node| responding_node == node)
             });
             warnings.extend(stores.iter().flat_map(StoreView::warnings));
             Ok(status::health(&view, &responses, &conditions, certificates, warnings))
         }
         // The user may not describe the cluster, so the view is incomplete. A plan based on it would be
         // wrong, and an empty plan would be reported as success.
-        _ if view.is_denied => Err(Failure::Refused(view::DENIED.to_owned())),
-        ClusterCommand::Drain { node, shrink } => change.drain(*node, *shrink),
-        ClusterCommand::Add { node, rebalance } => change.add(*node, *rebalance),
-        ClusterCommand::Remove { node } => change.remove(*node),
-        ClusterCommand::Rebalance { dry_run } => change.rebalance(*dry_run),
-        ClusterCommand::MoveLeader { topic, partition, node } => change.move_leader(topic, *partition, *node),
+        _ if view.is_denied => Err(Failure::Refused(view::DESCRIBE_DENIED_MESSAGE.to_owned())),
+        ClusterCommand::Drain { node, shrink } => cluster_admin.drain(*node, *shrink),
+        ClusterCommand::Add { node, rebalance } => cluster_admin.add(*node, *rebalance),
+        ClusterCommand::Remove { node } => cluster_admin.remove(*node),
+        ClusterCommand::Rebalance { dry_run } => cluster_admin.rebalance(*dry_run),
+        ClusterCommand::MoveLeader { topic, partition, node } => {
+            cluster_admin.move_leader(topic, *partition, *node)
+        }
         ClusterCommand::Recover(_) | ClusterCommand::Restore(_) => unreachable!("handled by `run`"),
     }
 }
 
 /// Handles the case that no node accepts clients: reports the reasons given by the nodes on this machine.
-fn handle_unreachable(args: &ClusterArgs, access: &Access, last: String) -> Result<Outcome, Failure> {
+fn handle_unreachable(args: &ClusterArgs, access: &Access, last_error: String) -> Result<Outcome, Failure> {
     let reasons = waiting::reasons(access);
     match &args.command {
-        _ if reasons.is_empty() => Err(Failure::Unreachable(last)),
+        _ if reasons.is_empty() => Err(Failure::Unreachable(last_error)),
         ClusterCommand::Health => Ok(Outcome {
             text: reasons.iter().map(|reason| format!("{}\n", printable(reason))).collect(),
             json: json!({ "healthy": false, "problems": reasons }),

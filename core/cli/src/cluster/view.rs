@@ -20,7 +20,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::Failure;
 
 /// The message for a user who may not describe the cluster.
-pub(super) const DENIED: &str = "CLUSTER_AUTHORIZATION_FAILED: no ACL allows this user to describe the \
+pub(super) const DESCRIBE_DENIED_MESSAGE: &str = "CLUSTER_AUTHORIZATION_FAILED: no ACL allows this user to describe the \
     cluster; a super user can add one: chronik-server acl add --allow-principal User:NAME --operation \
     Describe --cluster";
 
@@ -141,10 +141,10 @@ impl View {
         }
         let metadata: MetadataResponse = client.send(ApiKey::Metadata, &all_topics())?;
         let request = ListPartitionReassignmentsRequest::default().with_topics(None).with_timeout_ms(10_000);
-        let moving: ListPartitionReassignmentsResponse =
+        let reassignments: ListPartitionReassignmentsResponse =
             client.send(ApiKey::ListPartitionReassignments, &request)?;
         let quorum: DescribeQuorumResponse = client.send(ApiKey::DescribeQuorum, &quorum_request())?;
-        Ok(Self::from(&cluster, &metadata, &moving, &quorum))
+        Ok(Self::from(&cluster, &metadata, &reassignments, &quorum))
     }
 
     /// Builds the view from the four responses.
@@ -152,7 +152,7 @@ impl View {
     pub fn from(
         cluster: &DescribeClusterResponse,
         metadata: &MetadataResponse,
-        moving: &ListPartitionReassignmentsResponse,
+        reassignments: &ListPartitionReassignmentsResponse,
         quorum: &DescribeQuorumResponse,
     ) -> Self {
         let mut view = Self { cluster_id: cluster.cluster_id.to_string(), ..Self::default() };
@@ -182,13 +182,13 @@ impl View {
             }
         }
         view.partitions.sort_by(|a, b| (&a.topic, a.index).cmp(&(&b.topic, b.index)));
-        view.note_moves(moving);
-        view.note_quorum(quorum);
+        view.apply_reassignments(reassignments);
+        view.apply_quorum(quorum);
         view
     }
 
-    fn note_moves(&mut self, moving: &ListPartitionReassignmentsResponse) {
-        for topic in &moving.topics {
+    fn apply_reassignments(&mut self, reassignments: &ListPartitionReassignmentsResponse) {
+        for topic in &reassignments.topics {
             for row in &topic.partitions {
                 let name: &str = &topic.name;
                 let found = self
@@ -205,7 +205,7 @@ impl View {
         }
     }
 
-    fn note_quorum(&mut self, quorum: &DescribeQuorumResponse) {
+    fn apply_quorum(&mut self, quorum: &DescribeQuorumResponse) {
         if quorum.error_code != 0 && quorum.topics.is_empty() {
             self.is_denied = quorum.error_code == ResponseError::ClusterAuthorizationFailed.code();
             self.quorum_error = Some(error_name(quorum.error_code));
@@ -236,8 +236,8 @@ impl View {
             let lag = (end - state.log_end_offset).max(0);
             let has_fetched = state.last_fetch_timestamp >= 0;
             let member = Member { is_voter, is_heard: has_fetched, lag, raft: raft_address_of(id) };
-            let known = &mut self.nodes.entry(id).or_default().member;
-            *known = Some(match known.take() {
+            let node_member = &mut self.nodes.entry(id).or_default().member;
+            *node_member = Some(match node_member.take() {
                 // The quorum contains two incarnations of this node. The node counts as a voter only after
                 // the incarnation whose disk was lost has been removed.
                 Some(other) => Member { is_voter: false, lag: lag.min(other.lag), ..member },
@@ -327,15 +327,15 @@ mod tests {
             let row = PartitionRow::default().with_current_voters(voters).with_observers(observers);
             let topic = TopicRow::default().with_partitions(vec![row]);
             let mut view = View::default();
-            view.note_quorum(&DescribeQuorumResponse::default().with_topics(vec![topic]));
+            view.apply_quorum(&DescribeQuorumResponse::default().with_topics(vec![topic]));
             view
         };
         let is_voter = |view: &View| view.nodes[&3].member.as_ref().is_some_and(|member| member.is_voter);
         let all = vec![state(1, 5), state(2, 5), state(3, 5)];
         assert!(is_voter(&view(all.clone(), Vec::new())));
         let lost = vec![state(1, 5), state(2, 5), state(3, -1)];
-        let alone = view(lost.clone(), Vec::new());
-        assert!(is_voter(&alone) && !alone.nodes[&3].member.as_ref().unwrap().is_heard);
+        let lost_disk_view = view(lost.clone(), Vec::new());
+        assert!(is_voter(&lost_disk_view) && !lost_disk_view.nodes[&3].member.as_ref().unwrap().is_heard);
         assert!(!is_voter(&view(lost, vec![state(3, 5)])), "the new incarnation is still catching up");
         let both = vec![state(1, 5), state(2, 5), state(3, -1), state(3, 5)];
         assert!(

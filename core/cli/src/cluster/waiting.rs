@@ -49,20 +49,20 @@ pub(super) fn reasons(access: &Access) -> Vec<String> {
 /// With HTTPS, the endpoint presents the node's certificate, which is valid for the host of the Kafka
 /// address.
 fn query(admin: SocketAddr, host: &str, access: &Access) -> io::Result<Vec<String>> {
-    let secured = access.tls.as_ref().map(|tls| {
+    let https_response = access.tls.as_ref().map(|tls| {
         let transport = Transport::open(connect(admin)?, host, Some(tls))?;
         get(transport, "ready", host, &authorization(access))
     });
-    match secured {
-        Some(Ok(response)) => Ok(conditions_in(&response)),
-        _ => Ok(conditions_in(&get(Transport::Plain(connect(admin)?), "ready", host, "")?)),
+    match https_response {
+        Some(Ok(response)) => Ok(parse_reasons(&response)),
+        _ => Ok(parse_reasons(&get(Transport::Plain(connect(admin)?), "ready", host, "")?)),
     }
 }
 
 /// Returns why a node is not live. An admin endpoint that uses HTTPS gives no reason.
 pub(crate) fn liveness_failure(admin: SocketAddr) -> Option<String> {
     match connect(admin).and_then(|stream| get(Transport::Plain(stream), "live", "localhost", "")) {
-        Ok(response) => conditions_in(&response).pop(),
+        Ok(response) => parse_reasons(&response).pop(),
         Err(error) if error.kind() == io::ErrorKind::ConnectionReset => None,
         Err(error) => Some(format!("the admin endpoint {admin} does not respond: {error}")),
     }
@@ -97,7 +97,7 @@ fn authorization(access: &Access) -> String {
     }
 }
 
-fn conditions_in(response: &str) -> Vec<String> {
+fn parse_reasons(response: &str) -> Vec<String> {
     let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     let body: Value = serde_json::from_str(body).unwrap_or_default();
     let reasons = body["reasons"].as_array().into_iter().flatten();

@@ -83,13 +83,13 @@ impl FromStr for Format {
         let mut parts = Vec::new();
         let mut pieces = text.split('%');
         let first = pieces.next().unwrap_or_default();
-        let mut plain = vec![unescape(first)?];
+        let mut literal_parts = vec![unescape(first)?];
         while let Some(piece) = pieces.next() {
             let Some(field) = piece.chars().next() else {
                 // `%%`: the text after the second percent sign is literal.
                 let rest =
                     pieces.next().ok_or("the format ends with a single %; write %% for a percent sign")?;
-                plain.extend(["%".into(), unescape(rest)?]);
+                literal_parts.extend(["%".into(), unescape(rest)?]);
                 continue;
             };
             let part = match field {
@@ -104,10 +104,10 @@ impl FromStr for Format {
                     return Err(format!("there is no field %{other}; the fields are %k %s %h %t %p %o %T"));
                 }
             };
-            parts.extend([Part::Text(plain.concat().into()), part]);
-            plain = vec![unescape(&piece[field.len_utf8()..])?];
+            parts.extend([Part::Text(literal_parts.concat().into()), part]);
+            literal_parts = vec![unescape(&piece[field.len_utf8()..])?];
         }
-        parts.push(Part::Text(plain.concat().into()));
+        parts.push(Part::Text(literal_parts.concat().into()));
         parts.retain(|part| !matches!(part, Part::Text(text) if text.is_empty()));
         Ok(Self(parts))
     }
@@ -144,7 +144,7 @@ mod tests {
 
     use super::*;
 
-    fn printed(format: &str) -> Vec<u8> {
+    fn format_sample_record(format: &str) -> Vec<u8> {
         let mut builder = BatchBuilder::new();
         let headers: [(&[u8], Option<&[u8]>); 2] = [(b"a", Some(b"1")), (b"b", None)];
         builder.push_with_headers(7, Some(b"k"), Some(b"v\xff"), &headers);
@@ -158,10 +158,13 @@ mod tests {
 
     #[test]
     fn formats_print_the_expected_fields() {
-        assert_eq!(printed("value"), b"v\xff");
-        assert_eq!(printed("key-value"), b"k\tv\xff");
-        assert_eq!(printed(r"%t-%p@%o %T [%h]\t%k=%s 100%%k%%"), b"t-3@0 7 [a=1,b=]\tk=v\xff 100%k%");
-        let json: Value = serde_json::from_slice(&printed("json")).unwrap();
+        assert_eq!(format_sample_record("value"), b"v\xff");
+        assert_eq!(format_sample_record("key-value"), b"k\tv\xff");
+        assert_eq!(
+            format_sample_record(r"%t-%p@%o %T [%h]\t%k=%s 100%%k%%"),
+            b"t-3@0 7 [a=1,b=]\tk=v\xff 100%k%"
+        );
+        let json: Value = serde_json::from_slice(&format_sample_record("json")).unwrap();
         let all = json!({
             "topic": "t", "partition": 3, "offset": 0, "timestamp": 7, "key": "k",
             "value": { "base64": "dv8=" }, "headers": [["a", "1"], ["b", null]]

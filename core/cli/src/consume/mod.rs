@@ -32,14 +32,14 @@ const FETCH_WAIT: Duration = Duration::from_millis(200);
 /// Interval between offset commits.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// Size of the output buffer, in bytes.
-const OUTPUT_BYTES: usize = 64 << 10;
+const OUTPUT_BUFFER_BYTES: usize = 64 << 10;
 
 /// Runs the command.
 #[must_use]
 pub fn run(args: &ConsumeArgs) -> ExitCode {
     let outcome = access::of(&args.client).map(Brokers::new).and_then(|mut brokers| match &args.group {
-        None => without_group(&mut brokers, args),
-        Some(group) => with_group(&mut brokers, args, group),
+        None => consume_standalone(&mut brokers, args),
+        Some(group) => consume_in_group(&mut brokers, args, group),
     });
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -53,11 +53,11 @@ fn warn_deleted(topic: &str, partition: i32, offsets: std::ops::Range<i64>) {
     progress(&format!("{topic}-{partition}: offsets {first} to {last} were deleted before they were read"));
 }
 
-fn without_group(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
+fn consume_standalone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
     let count = i32::try_from(brokers.leaders(&args.topic)?.len()).unwrap_or(i32::MAX);
-    if let Some(wrong) = args.partition.iter().find(|partition| **partition >= count) {
+    if let Some(unknown_partition) = args.partition.iter().find(|partition| **partition >= count) {
         return Err(Failure::Refused(format!(
-            "there is no partition {}-{wrong}; the partitions are 0 to {}",
+            "there is no partition {}-{unknown_partition}; the partitions are 0 to {}",
             args.topic,
             count - 1
         )));
@@ -80,7 +80,7 @@ fn without_group(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failur
 
 /// Reads the partitions that the group assigns to this member, until the limit is reached or a signal
 /// arrives. Then commits the final offsets.
-fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<(), Failure> {
+fn consume_in_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<(), Failure> {
     brokers.leaders(&args.topic)?;
     let is_stopped = stop_flag()?;
     let mut member = Member::new(group, &args.topic);
@@ -88,13 +88,13 @@ fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<
     let mut reader = Reader::new(&args.topic, Vec::new(), Box::new(warn_deleted));
     let mut is_member = false;
     let mut last_commit = Instant::now();
-    let mut written: Vec<Position> = Vec::new();
+    let mut written_positions: Vec<Position> = Vec::new();
     let mut outcome = Ok(true);
     while !is_stopped.load(Ordering::Relaxed) {
         if !is_member {
             let partitions = member.join(brokers)?;
-            reader.positions = shared_positions(brokers, args, &mut member, &partitions, &written)?;
-            written.clone_from(&reader.positions);
+            reader.positions = resume_positions(brokers, args, &mut member, &partitions, &written_positions)?;
+            written_positions.clone_from(&reader.positions);
             is_member = true;
         }
         if args.until_end && reader.is_done() {
@@ -104,21 +104,21 @@ fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<
         if !matches!(outcome, Ok(true)) {
             break;
         }
-        written.clone_from(&reader.positions);
+        written_positions.clone_from(&reader.positions);
         if last_commit.elapsed() >= COMMIT_INTERVAL {
             // Commits identify the topic by name, so first check that it has not been re-created.
             brokers.leaders(&args.topic)?;
-            is_member = member.commit(brokers, &written)?;
+            is_member = member.commit(brokers, &written_positions)?;
             last_commit = Instant::now();
         }
         is_member = is_member && member.heartbeat(brokers)?;
     }
     // Commit the records of the last fetch only if all of them have been written to the output.
     if outcome.is_ok() && printer.is_flushed {
-        written.clone_from(&reader.positions);
+        written_positions.clone_from(&reader.positions);
     }
     if is_member {
-        let committed = brokers.leaders(&args.topic).and_then(|_| member.commit(brokers, &written));
+        let committed = brokers.leaders(&args.topic).and_then(|_| member.commit(brokers, &written_positions));
         member.leave(brokers);
         committed?;
     }
@@ -137,12 +137,12 @@ fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
 
 /// Returns the position at which a group member resumes in each partition. This is the member's own previous
 /// position or the committed offset, whichever is later. If there is neither, `--from` applies.
-fn shared_positions(
+fn resume_positions(
     brokers: &mut Brokers,
     args: &ConsumeArgs,
     member: &mut Member,
     partitions: &[i32],
-    before: &[Position],
+    previous_positions: &[Position],
 ) -> Result<Vec<Position>, Failure> {
     let committed = member.committed(brokers)?;
     let mut positions = positions(brokers, args, partitions, args.from.unwrap_or(OffsetSpec::Beginning))?;
@@ -150,7 +150,7 @@ fn shared_positions(
         if let Some(offset) = committed.get(&position.partition) {
             (position.next, position.least) = (*offset, 0);
         }
-        if let Some(own) = before.iter().find(|own| own.partition == position.partition)
+        if let Some(own) = previous_positions.iter().find(|own| own.partition == position.partition)
             && own.next >= position.next
         {
             *position = *own;
@@ -178,11 +178,11 @@ fn positions(
 }
 
 /// Whether standard output is a pipe whose reader has exited.
-fn is_closed() -> bool {
+fn is_stdout_closed() -> bool {
     let stdout = io::stdout();
-    let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
-    let polled = poll(&mut watched, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
-    polled.is_ok() && watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
+    let mut poll_fds = [PollFd::new(&stdout, PollFlags::empty())];
+    let polled = poll(&mut poll_fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
+    polled.is_ok() && poll_fds[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
 /// Writes records to standard output.
@@ -201,7 +201,7 @@ impl<'a> Printer<'a> {
         let format = if args.client.json { Format::json() } else { args.format.clone() };
         let delimiter = args.delimiter.as_deref().unwrap_or(b"\n");
         let delimiter = if format.ends_with(delimiter) { b"" } else { delimiter };
-        let out = BufWriter::with_capacity(OUTPUT_BYTES, io::stdout());
+        let out = BufWriter::with_capacity(OUTPUT_BUFFER_BYTES, io::stdout());
         Self { out, topic: &args.topic, format, delimiter, remaining_count: args.count, is_flushed: true }
     }
 
@@ -219,7 +219,7 @@ impl<'a> Printer<'a> {
             Ok(has_records)
         });
         match flushed {
-            Ok(has_records) => Ok(self.remaining_count != Some(0) && (has_records || !is_closed())),
+            Ok(has_records) => Ok(self.remaining_count != Some(0) && (has_records || !is_stdout_closed())),
             Err(Failure::Output(error)) => {
                 ignore_broken_pipe(error)?;
                 Ok(false)

@@ -17,7 +17,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ListGroupsRequest, ListGroupsResponse};
 use serde_json::{Value, json};
 
-use self::view::{described, listed};
+use self::view::{format_description, format_list};
 use crate::args::{GroupArgs, GroupCommand};
 use crate::cluster::change::progress;
 use crate::cluster::{Failure, Outcome, access, print_outcome, table};
@@ -60,7 +60,7 @@ fn list(brokers: &mut Brokers) -> Result<Outcome, Failure> {
     if groups.is_empty() && node_errors.is_empty() {
         progress("there is no group yet; consumers create them");
     }
-    Ok(Outcome { is_ok: node_errors.is_empty(), ..listed(&groups) })
+    Ok(Outcome { is_ok: node_errors.is_empty(), ..format_list(&groups) })
 }
 
 fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {
@@ -84,7 +84,7 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
         if !text.is_empty() {
             text.push('\n');
         }
-        let (output, value) = described(name, &group, &ends);
+        let (output, value) = format_description(name, &group, &ends);
         text.push_str(&output);
         json.push(value);
     }
@@ -118,9 +118,9 @@ fn reset(
             group.description.members.len()
         )));
     }
-    let known = by_topic(&group.offsets);
+    let committed_partitions = by_topic(&group.offsets);
     let topics: BTreeSet<&String> =
-        if topics.is_empty() { known.keys().collect() } else { topics.iter().collect() };
+        if topics.is_empty() { committed_partitions.keys().collect() } else { topics.iter().collect() };
     if topics.is_empty() {
         return Err(match group.exists() {
             false => unknown_group(name),
@@ -135,8 +135,8 @@ fn reset(
     let mut json = Vec::new();
     for (partition @ (topic, index), offset) in &offsets {
         let before = committed.get(partition);
-        let output = before.map_or_else(|| "-".to_owned(), ToString::to_string);
-        rows.push(vec![topic.clone(), index.to_string(), output, offset.to_string()]);
+        let previous_offset_text = before.map_or_else(|| "-".to_owned(), ToString::to_string);
+        rows.push(vec![topic.clone(), index.to_string(), previous_offset_text, offset.to_string()]);
         json.push(json!({ "topic": topic, "partition": index, "from": before, "to": offset }));
     }
     if !dry_run {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Outcome, table};
 
 /// `group list`.
-pub(crate) fn listed(groups: &[ListedGroup]) -> Outcome {
+pub(crate) fn format_list(groups: &[ListedGroup]) -> Outcome {
     let row = |group: &ListedGroup| {
         vec![group.group_id.to_string(), group.group_state.to_string(), group.group_type.to_string()]
     };
@@ -27,31 +27,36 @@ pub(crate) fn listed(groups: &[ListedGroup]) -> Outcome {
 }
 
 /// Formats one group for `group describe`: the committed offset, lag and assigned member of each partition.
-pub(crate) fn described(name: &str, group: &Group, ends: &BTreeMap<TopicPartition, i64>) -> (String, Value) {
+pub(crate) fn format_description(
+    name: &str,
+    group: &Group,
+    ends: &BTreeMap<TopicPartition, i64>,
+) -> (String, Value) {
     let (readers, committed, group) = (group.readers(), &group.offsets, &group.description);
     let mut partitions: BTreeMap<&TopicPartition, Option<i64>> =
         readers.keys().map(|key| (key, None)).collect();
     partitions.extend(committed.iter().map(|(partition, offset)| (partition, Some(*offset))));
-    let formatted = |number: Option<i64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
+    let number_or_dash =
+        |number: Option<i64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
     let (mut rows, mut json) = (Vec::new(), Vec::new());
     for (partition, offset) in partitions {
         let end = ends.get(partition).copied();
         let lag = end.zip(offset).map(|(end, offset)| (end - offset).max(0));
-        let reader = readers.get(partition);
+        let owner = readers.get(partition);
         let (topic, index) = partition;
         let consumer_name =
-            reader.map(|member| format!("{}{}", member.client_id.as_str(), member.client_host.as_str()));
+            owner.map(|member| format!("{}{}", member.client_id.as_str(), member.client_host.as_str()));
         rows.push(vec![
             topic.clone(),
             index.to_string(),
-            formatted(offset),
-            formatted(end),
-            formatted(lag),
+            number_or_dash(offset),
+            number_or_dash(end),
+            number_or_dash(lag),
             consumer_name.unwrap_or_else(|| "-".to_owned()),
         ]);
         json.push(json!({
             "topic": topic, "partition": index, "committed": offset, "end": end, "lag": lag,
-            "member": reader.map(|member| member.member_id.as_str())
+            "member": owner.map(|member| member.member_id.as_str())
         }));
     }
     let members = group.members.iter().map(|member| {
@@ -85,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_described_with_its_lag_and_its_readers() {
+    fn description_shows_lag_and_assigned_members() {
         let assigned = Assigned::default().with_topic(topic_name("t")).with_partitions(vec![0, 2]);
         let mut assignment = BytesMut::new();
         assignment.put_i16(1);
@@ -102,7 +107,7 @@ mod tests {
         let at = |index| ("t".to_owned(), index);
         let ends = BTreeMap::from([(at(0), 9)]);
         let group = Group { description: group, offsets: vec![(at(0), 4), (at(1), 5)], ..Group::default() };
-        let (text, json) = described("g", &group, &ends);
+        let (text, json) = format_description("g", &group, &ends);
         let formatted = "\
             group g: Stable, 1 member(s)\n\
             TOPIC  PARTITION  COMMITTED  END  LAG  CONSUMER\n\

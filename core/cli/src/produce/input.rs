@@ -60,7 +60,7 @@ struct LineSplitter<R> {
     is_text: bool,
     /// Whether the previous line ended with CR. If so, an LF that follows is part of the same line ending.
     is_after_cr: bool,
-    number: u64,
+    line_number: u64,
 }
 
 impl<R: Read> LineSplitter<R> {
@@ -71,7 +71,7 @@ impl<R: Read> LineSplitter<R> {
             delimiter,
             is_text,
             is_after_cr: false,
-            number: 0,
+            line_number: 0,
         }
     }
 
@@ -80,7 +80,7 @@ impl<R: Read> LineSplitter<R> {
         let mut lines = Vec::new();
         let mut bytes = 0;
         while bytes < CHUNK_BYTES && (lines.is_empty() || self.has_whole_line()) {
-            let Some(line) = self.line()? else { break };
+            let Some(line) = self.read_line()? else { break };
             bytes += line.bytes.as_ref().map_or(0, Bytes::len);
             lines.push(line);
         }
@@ -89,19 +89,20 @@ impl<R: Read> LineSplitter<R> {
 
     fn has_whole_line(&self) -> bool {
         let buffer = self.input.buffer();
-        self.end_in(buffer.strip_prefix(b"\n").filter(|_| self.is_after_cr).unwrap_or(buffer)).is_some()
+        self.find_line_end(buffer.strip_prefix(b"\n").filter(|_| self.is_after_cr).unwrap_or(buffer))
+            .is_some()
     }
 
     /// The position of the first byte that may end a line.
-    fn end_in(&self, buffer: &[u8]) -> Option<usize> {
+    fn find_line_end(&self, buffer: &[u8]) -> Option<usize> {
         let last = *self.delimiter.last()?;
         buffer.iter().position(|byte| *byte == last || (self.is_text && *byte == b'\r'))
     }
 
     /// Reads one line. The last line needs no delimiter.
-    fn line(&mut self) -> io::Result<Option<Line>> {
+    fn read_line(&mut self) -> io::Result<Option<Line>> {
         let mut line = Vec::new();
-        let (mut is_too_long, mut is_ended) = (false, false);
+        let (mut is_too_long, mut has_delimiter) = (false, false);
         loop {
             let buffer = match self.input.fill_buf() {
                 Ok(_) => self.input.buffer(),
@@ -118,14 +119,14 @@ impl<R: Read> LineSplitter<R> {
                 self.input.consume(1);
                 continue;
             }
-            let end = self.end_in(buffer);
-            let taken = end.map_or(buffer.len(), |end| end + 1);
-            line.extend_from_slice(&buffer[..taken]);
-            self.input.consume(taken);
+            let end = self.find_line_end(buffer);
+            let consumed_bytes = end.map_or(buffer.len(), |end| end + 1);
+            line.extend_from_slice(&buffer[..consumed_bytes]);
+            self.input.consume(consumed_bytes);
             self.is_after_cr = self.is_text && line.ends_with(b"\r");
             if end.is_some() && (self.is_after_cr || line.ends_with(&self.delimiter)) {
                 line.truncate(line.len() - self.delimiter.len());
-                is_ended = true;
+                has_delimiter = true;
                 break;
             }
             if line.len() > RECORD_BYTES_MAX {
@@ -135,7 +136,7 @@ impl<R: Read> LineSplitter<R> {
                 line.drain(..line.len() - self.delimiter.len());
             }
         }
-        if self.is_text && self.number == 0 {
+        if self.is_text && self.line_number == 0 {
             if Utf16::of(&line).is_some() {
                 let problem = "it is UTF-16; convert it with iconv -f UTF-16 -t UTF-8, or pass --delimiter to store \
                      its bytes unchanged";
@@ -143,30 +144,30 @@ impl<R: Read> LineSplitter<R> {
             }
             if line.starts_with(UTF8_MARK) {
                 line.drain(..UTF8_MARK.len());
-                if line.is_empty() && !is_ended {
+                if line.is_empty() && !has_delimiter {
                     return Ok(None);
                 }
             }
         }
-        self.number += 1;
+        self.line_number += 1;
         let bytes = match is_too_long || line.len() > RECORD_BYTES_MAX {
             true => Err(format!("longer than {} MiB, the maximum request size", RECORD_BYTES_MAX >> 20)),
             false => Ok(line.into()),
         };
-        Ok(Some(Line { number: self.number, bytes }))
+        Ok(Some(Line { number: self.line_number, bytes }))
     }
 }
 
 /// The settings for parsing a line into a record.
-pub(super) struct Layout {
+pub(super) struct RecordParser {
     key_separator: Option<Bytes>,
     null: Option<Bytes>,
     headers: Vec<(Bytes, Option<Bytes>)>,
     from_json: bool,
 }
 
-impl Layout {
-    pub(super) fn of(args: &ProduceArgs) -> Self {
+impl RecordParser {
+    pub(super) fn from_args(args: &ProduceArgs) -> Self {
         let header = |(name, value): &(String, String)| (name.clone().into(), Some(value.clone().into()));
         Self {
             key_separator: args.key_separator.clone().filter(|separator| !separator.is_empty()),
@@ -182,16 +183,16 @@ impl Layout {
     }
 
     /// Parses a line into a record. The timestamp is the current time unless the line specifies one.
-    pub(super) fn record(&self, line: Bytes) -> Result<Record, String> {
+    pub(super) fn parse(&self, line: Bytes) -> Result<Record, String> {
         let mut record = match self.from_json {
             true => from_json(&line, now_ms())?,
-            false => self.record_of(line)?,
+            false => self.parse_key_value(line)?,
         };
         record.headers.extend(self.headers.iter().cloned());
         Ok(record)
     }
 
-    fn record_of(&self, line: Bytes) -> Result<Record, String> {
+    fn parse_key_value(&self, line: Bytes) -> Result<Record, String> {
         let (key, value) = match &self.key_separator {
             None => (None, line),
             Some(separator) => {
@@ -222,7 +223,7 @@ mod tests {
     use super::*;
 
     fn lines(input: &[u8], delimiter: &'static [u8]) -> Vec<Bytes> {
-        cut(input, Some(Bytes::from_static(delimiter)))
+        split_lines(input, Some(Bytes::from_static(delimiter)))
     }
 
     #[test]
@@ -230,13 +231,17 @@ mod tests {
         for byte_order_mark in ["", "\u{feff}"] {
             for ending in ["\n", "\r\n", "\r"] {
                 let text = format!("{byte_order_mark}k:v{ending}{ending}k:NULL{ending}");
-                assert_eq!(cut(text.as_bytes(), None), ["k:v", "", "k:NULL"], "{text:?}");
+                assert_eq!(split_lines(text.as_bytes(), None), ["k:v", "", "k:NULL"], "{text:?}");
                 // A pipe may split CRLF and the byte order mark across reads.
                 let (first, second) = text.as_bytes().split_at(text.len() - 1);
                 let (start, first) = first.split_at(1);
-                assert_eq!(cut(start.chain(first).chain(second), None), ["k:v", "", "k:NULL"], "{text:?}");
+                assert_eq!(
+                    split_lines(start.chain(first).chain(second), None),
+                    ["k:v", "", "k:NULL"],
+                    "{text:?}"
+                );
             }
-            assert_eq!(cut(byte_order_mark.as_bytes(), None), Vec::<Bytes>::new());
+            assert_eq!(split_lines(byte_order_mark.as_bytes(), None), Vec::<Bytes>::new());
         }
         assert_eq!(
             lines("\u{feff}a\r\n".as_bytes(), b"\n"),
@@ -247,7 +252,7 @@ mod tests {
         assert!(error.to_string().starts_with("it is UTF-16"), "{error}");
     }
 
-    fn cut(input: impl Read, delimiter: Option<Bytes>) -> Vec<Bytes> {
+    fn split_lines(input: impl Read, delimiter: Option<Bytes>) -> Vec<Bytes> {
         let mut splitter = LineSplitter::new(input, delimiter);
         let mut lines = Vec::new();
         loop {
@@ -263,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn the_input_is_cut_at_its_delimiter_and_nothing_is_lost() {
+    fn input_is_split_losslessly_at_the_delimiter() {
         assert_eq!(lines(b"", b"\n"), Vec::<Bytes>::new());
         assert_eq!(lines(b"a\n\nb\r\n\xff", b"\n"), [&b"a"[..], b"", b"b\r", b"\xff"]);
         assert_eq!(lines(b"a\nb\0", b"\0"), [&b"a\nb"[..]]);
@@ -273,8 +278,8 @@ mod tests {
         assert_eq!(lines(&[&long[..], b"\ny"].concat(), b"\n"), [&long[..], b"y"]);
     }
 
-    fn layout(key_separator: Option<&'static [u8]>, null: Option<&'static [u8]>) -> Layout {
-        Layout {
+    fn parser(key_separator: Option<&'static [u8]>, null: Option<&'static [u8]>) -> RecordParser {
+        RecordParser {
             key_separator: key_separator.map(Bytes::from_static),
             null: null.map(Bytes::from_static),
             headers: vec![(Bytes::from_static(b"h"), Some(Bytes::from_static(b"1")))],
@@ -284,13 +289,13 @@ mod tests {
 
     #[test]
     fn a_line_is_key_and_value_where_a_separator_is_given() {
-        let record = layout(Some(b": "), Some(b"NULL")).record(Bytes::from_static(b"k: v: w")).unwrap();
+        let record = parser(Some(b": "), Some(b"NULL")).parse(Bytes::from_static(b"k: v: w")).unwrap();
         assert_eq!((record.key.unwrap(), record.value.unwrap()), ("k".into(), "v: w".into()));
         assert_eq!(record.headers.len(), 1);
-        let record = layout(Some(b":"), Some(b"NULL")).record(Bytes::from_static(b"k:NULL")).unwrap();
+        let record = parser(Some(b":"), Some(b"NULL")).parse(Bytes::from_static(b"k:NULL")).unwrap();
         assert_eq!(record.value, None);
-        let rejected = layout(Some(b":"), None).record(Bytes::from_static(b"kv"));
+        let rejected = parser(Some(b":"), None).parse(Bytes::from_static(b"kv"));
         assert_eq!(rejected.unwrap_err(), "no ':' between key and value");
-        assert_eq!(layout(None, None).record(Bytes::from_static(b"k:v")).unwrap().key, None);
+        assert_eq!(parser(None, None).parse(Bytes::from_static(b"k:v")).unwrap().key, None);
     }
 }

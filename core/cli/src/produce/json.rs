@@ -71,8 +71,9 @@ fn headers(raw: &RawValue) -> Result<Vec<(Bytes, Option<Bytes>)>, String> {
     if let Ok(Members(members)) = serde_json::from_str(raw.get()) {
         return members.into_iter().map(|(name, value)| Ok((name.into(), bytes(value)?))).collect();
     }
-    let wrong = "headers must be a list of [name, value], or an object";
-    let pairs: Option<Vec<(&RawValue, &RawValue)>> = serde_json::from_str(raw.get()).map_err(|_| wrong)?;
+    let error_message = "headers must be a list of [name, value], or an object";
+    let pairs: Option<Vec<(&RawValue, &RawValue)>> =
+        serde_json::from_str(raw.get()).map_err(|_| error_message)?;
     let header = |(name, value)| Ok((bytes(name)?.ok_or("a header's name must not be null")?, bytes(value)?));
     pairs.into_iter().flatten().map(header).collect()
 }

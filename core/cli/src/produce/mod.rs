@@ -16,13 +16,13 @@ use chronik_net_client::producer::{Outgoing, Sender, Unsent};
 use chronik_wal_format::compress::Compression;
 use serde_json::{Value, json};
 
-use self::input::{Layout, Line, read_ahead};
+use self::input::{Line, RecordParser, read_ahead};
 use crate::args::{Codec, ProduceArgs};
 use crate::cluster::change::progress;
 use crate::cluster::{Failure, Outcome, access, print_outcome};
 
 /// Maximum number of failed line ranges listed in the JSON output. Further ones are only counted.
-const REPORTED_MAX: usize = 1000;
+const FAILED_RANGES_MAX: usize = 1000;
 
 /// Runs the command.
 #[must_use]
@@ -41,7 +41,7 @@ fn execute(args: &ProduceArgs) -> Result<Outcome, Failure> {
         )));
     }
     let input = open(args)?;
-    let layout = Layout::of(args);
+    let parser = RecordParser::from_args(args);
     let codec = match args.compression {
         Codec::None => Compression::None,
         Codec::Gzip => Compression::Gzip,
@@ -51,30 +51,30 @@ fn execute(args: &ProduceArgs) -> Result<Outcome, Failure> {
     };
     let mut sender =
         Sender::new(&mut brokers, &args.topic, args.partition, codec, Duration::from_secs(args.timeout))?;
-    let mut tally = Tally::default();
+    let mut stats = ProduceStats::default();
     for lines in read_ahead(input, args.delimiter.clone()) {
         let lines = lines.map_err(|error| Failure::Refused(format!("cannot read the input: {error}")))?;
         let mut records = Vec::with_capacity(lines.len());
         let mut rejected = Vec::new();
         for Line { number, bytes } in lines {
-            if bytes.as_ref().is_ok_and(|bytes| layout.is_blank(bytes)) {
+            if bytes.as_ref().is_ok_and(|bytes| parser.is_blank(bytes)) {
                 continue;
             }
-            match bytes.and_then(|bytes| layout.record(bytes)) {
+            match bytes.and_then(|bytes| parser.parse(bytes)) {
                 Ok(record) => records.push(Outgoing { line: number, record }),
                 Err(reason) => rejected.push(Unsent { line: number, why: reason }),
             }
         }
-        tally.stored += records.len() as u64;
-        let (unsent, given_up) = sender.store(records);
-        tally.stored -= unsent.len() as u64;
+        stats.stored_count += records.len() as u64;
+        let (unsent, abort_reason) = sender.store(records);
+        stats.stored_count -= unsent.len() as u64;
         rejected.extend(unsent);
-        tally.report(rejected);
-        if let Some(reason) = given_up {
-            return Ok(tally.outcome(&args.topic, Some(&reason)));
+        stats.report_failures(rejected);
+        if let Some(reason) = abort_reason {
+            return Ok(stats.outcome(&args.topic, Some(&reason)));
         }
     }
-    Ok(tally.outcome(&args.topic, None))
+    Ok(stats.outcome(&args.topic, None))
 }
 
 fn open(args: &ProduceArgs) -> Result<Box<dyn Read + Send>, Failure> {
@@ -84,26 +84,26 @@ fn open(args: &ProduceArgs) -> Result<Box<dyn Read + Send>, Failure> {
         }
         return Ok(Box::new(io::stdin()));
     };
-    let failed = |error: io::Error| Failure::Refused(format!("cannot read {}: {error}", path.display()));
-    let file = File::open(path).map_err(failed)?;
-    if file.metadata().map_err(failed)?.is_dir() {
-        return Err(failed(io::ErrorKind::IsADirectory.into()));
+    let read_error = |error: io::Error| Failure::Refused(format!("cannot read {}: {error}", path.display()));
+    let file = File::open(path).map_err(read_error)?;
+    if file.metadata().map_err(read_error)?.is_dir() {
+        return Err(read_error(io::ErrorKind::IsADirectory.into()));
     }
     Ok(Box::new(file))
 }
 
 /// Counts the lines that are stored, and those that are not.
 #[derive(Default)]
-struct Tally {
-    stored: u64,
-    not_stored: u64,
-    reported: Vec<Value>,
+struct ProduceStats {
+    stored_count: u64,
+    failed_count: u64,
+    failed_ranges: Vec<Value>,
 }
 
-impl Tally {
+impl ProduceStats {
     /// Reports the lines that were not stored, grouping consecutive lines with the same reason.
-    fn report(&mut self, mut unsent: Vec<Unsent>) {
-        self.not_stored += unsent.len() as u64;
+    fn report_failures(&mut self, mut unsent: Vec<Unsent>) {
+        self.failed_count += unsent.len() as u64;
         unsent.sort_by_key(|one| one.line);
         for run in unsent.chunk_by(|one, next| next.line == one.line + 1 && next.why == one.why) {
             let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
@@ -112,26 +112,27 @@ impl Tally {
                 false => format!("lines {} to {} are", first.line, last.line),
             };
             progress(&format!("{lines} not stored: {}", first.why));
-            if self.reported.len() < REPORTED_MAX {
-                self.reported.push(json!({ "first": first.line, "last": last.line, "reason": first.why }));
+            if self.failed_ranges.len() < FAILED_RANGES_MAX {
+                self.failed_ranges
+                    .push(json!({ "first": first.line, "last": last.line, "reason": first.why }));
             }
         }
     }
 
-    fn outcome(&self, topic: &str, given_up: Option<&str>) -> Outcome {
-        let Self { stored, not_stored, reported: formatted } = self;
+    fn outcome(&self, topic: &str, abort_reason: Option<&str>) -> Outcome {
+        let Self { stored_count: stored, failed_count: not_stored, failed_ranges } = self;
         let mut text = format!("{stored} record(s) stored in {topic}");
         if *not_stored > 0 {
             text.push_str(&format!(", {not_stored} not stored"));
         }
-        if given_up.is_some() {
+        if abort_reason.is_some() {
             text.push_str("; the rest of the input was not sent");
         }
         text.push('\n');
         let json = json!({
-            "topic": topic, "stored": stored, "not_stored": not_stored, "lines_not_stored": formatted,
-            "given_up": given_up
+            "topic": topic, "stored": stored, "not_stored": not_stored, "lines_not_stored": failed_ranges,
+            "given_up": abort_reason
         });
-        Outcome { text, json, is_ok: *not_stored == 0 && given_up.is_none() }
+        Outcome { text, json, is_ok: *not_stored == 0 && abort_reason.is_none() }
     }
 }

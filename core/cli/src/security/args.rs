@@ -97,7 +97,7 @@ Examples:
         /// The user name, without the User: prefix.
         name: String,
         /// SCRAM-SHA-256 or SCRAM-SHA-512. May be repeated.
-        #[arg(long, value_name = "NAME", value_parser = scram, default_value = "SCRAM-SHA-512")]
+        #[arg(long, value_name = "NAME", value_parser = parse_scram_mechanism, default_value = "SCRAM-SHA-512")]
         mechanism: Vec<Mechanism>,
         /// The source of the password.
         #[command(flatten)]
@@ -112,7 +112,7 @@ Examples:
         name: String,
         /// Change only the password for this mechanism. May be repeated. Default: all of the user's
         /// mechanisms.
-        #[arg(long, value_name = "NAME", value_parser = scram)]
+        #[arg(long, value_name = "NAME", value_parser = parse_scram_mechanism)]
         mechanism: Vec<Mechanism>,
         /// The source of the password.
         #[command(flatten)]
@@ -124,7 +124,7 @@ Examples:
         /// The user name, without the User: prefix.
         name: String,
         /// Delete only the password for this mechanism. May be repeated. Default: all mechanisms.
-        #[arg(long, value_name = "NAME", value_parser = scram)]
+        #[arg(long, value_name = "NAME", value_parser = parse_scram_mechanism)]
         mechanism: Vec<Mechanism>,
     },
 }
@@ -259,7 +259,7 @@ pub struct ResourceArgs {
     pub prefixed: bool,
 }
 
-fn scram(text: &str) -> Result<Mechanism, String> {
+fn parse_scram_mechanism(text: &str) -> Result<Mechanism, String> {
     let mechanism = Mechanism::from_name(&text.to_ascii_uppercase());
     let mechanism = mechanism.filter(|mechanism| mechanism.code().is_some());
     mechanism.ok_or_else(|| "must be SCRAM-SHA-256 or SCRAM-SHA-512".to_owned())

@@ -64,13 +64,13 @@ impl Terminal {
         }
     }
 
-    fn prompt(&self, request: &str) -> Result<String, String> {
-        let failed = |error: io::Error| format!("cannot prompt on the terminal: {error}");
-        let _quiet = EchoGuard::begin(&self.0).map_err(failed)?;
-        (&self.0).write_all(request.as_bytes()).map_err(failed)?;
+    fn prompt(&self, prompt_text: &str) -> Result<String, String> {
+        let prompt_error = |error: io::Error| format!("cannot prompt on the terminal: {error}");
+        let _echo_guard = EchoGuard::begin(&self.0).map_err(prompt_error)?;
+        (&self.0).write_all(prompt_text.as_bytes()).map_err(prompt_error)?;
         let line = first_line(BufReader::new(&self.0), "the terminal");
         // Echo is off, so the newline that the user typed was not shown.
-        (&self.0).write_all(b"\n").map_err(failed)?;
+        (&self.0).write_all(b"\n").map_err(prompt_error)?;
         line.map_err(|_| "the password must not be empty: nothing was changed".to_owned())
     }
 }
@@ -84,10 +84,10 @@ struct EchoGuard<'a> {
 impl<'a> EchoGuard<'a> {
     fn begin(terminal: &'a File) -> io::Result<Self> {
         let before = tcgetattr(terminal)?;
-        let mut quiet = before.clone();
-        quiet.local_modes.remove(LocalModes::ECHO);
+        let mut no_echo_termios = before.clone();
+        no_echo_termios.local_modes.remove(LocalModes::ECHO);
         // Discard type-ahead input: it was echoed, and was meant for something else.
-        tcsetattr(terminal, OptionalActions::Flush, &quiet)?;
+        tcsetattr(terminal, OptionalActions::Flush, &no_echo_termios)?;
         Ok(Self { terminal, saved_termios: before })
     }
 }

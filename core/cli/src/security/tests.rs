@@ -26,13 +26,13 @@ use crate::cluster::tests::node::{Node, SecurityRequirements, USER, encoded};
 use crate::cluster::{Failure, Outcome};
 
 #[derive(Parser)]
-struct Line {
+struct CommandLine {
     #[command(subcommand)]
-    command: Word,
+    command: TestCommand,
 }
 
 #[derive(Subcommand)]
-enum Word {
+enum TestCommand {
     User(UserArgs),
     Acl(Box<AclArgs>),
 }
@@ -66,7 +66,7 @@ fn respond(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
                 assert!(stored.unwrap().verify_password(mechanism, b"pencil"));
             }
             let changed = request.upsertions.iter().map(|new| &new.name);
-            let changed = changed.chain(request.deletions.iter().map(|gone| &gone.name));
+            let changed = changed.chain(request.deletions.iter().map(|deleted_entry| &deleted_entry.name));
             let row = |name: &StrBytes| AlterUserScramCredentialsResult::default().with_user(name.clone());
             let response =
                 AlterUserScramCredentialsResponse::default().with_results(changed.map(row).collect());
@@ -74,9 +74,9 @@ fn respond(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
         }
         ApiKey::CreateAcls => {
             let request = CreateAclsRequest::decode(body, version).unwrap();
-            let rejected = |name: &str| if name == "secret" { 31 } else { 0 };
+            let error_code_for = |name: &str| if name == "secret" { 31 } else { 0 };
             let row = |one: &kafka_protocol::messages::create_acls_request::AclCreation| {
-                AclCreationResult::default().with_error_code(rejected(&one.resource_name))
+                AclCreationResult::default().with_error_code(error_code_for(&one.resource_name))
             };
             encoded(
                 &CreateAclsResponse::default().with_results(request.creations.iter().map(row).collect()),
@@ -101,7 +101,7 @@ fn respond(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
         }
         ApiKey::DeleteAcls => {
             let request = DeleteAclsRequest::decode(body, version).unwrap();
-            let gone = DeleteAclsMatchingAcl::default()
+            let deleted_entry = DeleteAclsMatchingAcl::default()
                 .with_resource_type(2)
                 .with_resource_name(StrBytes::from_static_str("orders"))
                 .with_pattern_type(3)
@@ -109,7 +109,7 @@ fn respond(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
                 .with_host(StrBytes::from_static_str("*"))
                 .with_operation(3)
                 .with_permission_type(3);
-            let row = DeleteAclsFilterResult::default().with_matching_acls(vec![gone]);
+            let row = DeleteAclsFilterResult::default().with_matching_acls(vec![deleted_entry]);
             let rows = vec![row; request.filters.len()];
             encoded(&DeleteAclsResponse::default().with_filter_results(rows), version)
         }
@@ -125,8 +125,8 @@ impl Fixture {
     /// Starts a node and writes the files needed to connect to it.
     fn new() -> Self {
         let node = Node::start(SecurityRequirements::new(Protocol::SaslSsl), respond);
-        let directory = Self { folder: tempfile::tempdir().unwrap() };
-        directory.write(
+        let fixture = Self { folder: tempfile::tempdir().unwrap() };
+        fixture.write(
             "admin.properties",
             &format!(
                 "bootstrap.servers={}\nsecurity.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512\n\
@@ -134,11 +134,11 @@ impl Fixture {
                 node.address,
                 USER.0,
                 USER.1,
-                node.trust()
+                node.truststore_property()
             ),
         );
-        directory.write("password", "pencil\n");
-        directory
+        fixture.write("password", "pencil\n");
+        fixture
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -152,9 +152,9 @@ impl Fixture {
             Some(name) => self.folder.path().join(name).display().to_string(),
             None => word.to_owned(),
         });
-        match Line::try_parse_from(words).unwrap_or_else(|error| panic!("{error}")).command {
-            Word::User(args) => super::user::execute(&args),
-            Word::Acl(args) => super::acl::execute(&args),
+        match CommandLine::try_parse_from(words).unwrap_or_else(|error| panic!("{error}")).command {
+            TestCommand::User(args) => super::user::execute(&args),
+            TestCommand::Acl(args) => super::acl::execute(&args),
         }
     }
 
@@ -169,73 +169,75 @@ impl Fixture {
 
 #[test]
 fn users_are_created_changed_and_deleted() {
-    let directory = Fixture::new();
+    let fixture = Fixture::new();
     assert_eq!(
-        directory.output(
+        fixture.output(
             "user add bob --password-file @password --mechanism scram-sha-256 --mechanism SCRAM-SHA-512"
         ),
         "user bob was created (SCRAM-SHA-256, SCRAM-SHA-512)\n"
     );
-    directory.output("user add carol --password-file @password --write-config @carol.properties");
-    let carol = std::fs::read_to_string(directory.folder.path().join("carol.properties")).unwrap();
-    let admin = std::fs::read_to_string(directory.folder.path().join("admin.properties")).unwrap();
+    fixture.output("user add carol --password-file @password --write-config @carol.properties");
+    let carol = std::fs::read_to_string(fixture.folder.path().join("carol.properties")).unwrap();
+    let admin = std::fs::read_to_string(fixture.folder.path().join("admin.properties")).unwrap();
     let [carol, admin] = [carol, admin].map(|text| ClientSecurity::from_properties(&text).unwrap());
     let login = |security: &ClientSecurity| match &security.login {
         Some(ClientLogin::Password { user, password, .. }) => [user.clone(), password.clone()],
         other => panic!("{other:?}"),
     };
     assert_eq!((login(&carol), &carol.trusted), (["carol", "pencil"].map(str::to_owned), &admin.trusted));
-    let exists_error = directory.rejection("user add dave --generate --write-config @carol.properties");
+    let exists_error = fixture.rejection("user add dave --generate --write-config @carol.properties");
     assert!(
         exists_error.ends_with("carol.properties already exists and was not overwritten"),
         "{exists_error}"
     );
-    let taken = directory.rejection("user add alice --password-file @password --mechanism SCRAM-SHA-256");
-    assert!(taken.contains("already has a password for SCRAM-SHA-256"), "{taken}");
+    let duplicate_error =
+        fixture.rejection("user add alice --password-file @password --mechanism SCRAM-SHA-256");
+    assert!(duplicate_error.contains("already has a password for SCRAM-SHA-256"), "{duplicate_error}");
     assert_eq!(
-        directory.output("user passwd alice --password-file @password"),
+        fixture.output("user passwd alice --password-file @password"),
         "user alice has a new password (SCRAM-SHA-256)\n",
         "only the user's existing mechanisms change"
     );
-    assert!(directory.rejection("user passwd bob --generate").contains("there is no user 'bob'"));
-    let deleted = directory.run("user delete alice").unwrap();
+    assert!(fixture.rejection("user passwd bob --generate").contains("there is no user 'bob'"));
+    let deleted = fixture.run("user delete alice").unwrap();
     assert_eq!((deleted.text.as_str(), &deleted.json["rules_left"]), ("user alice is deleted\n", &1.into()));
     assert!(
-        directory
+        fixture
             .rejection("user delete alice --mechanism SCRAM-SHA-512")
             .contains("no password for SCRAM-SHA-512")
     );
-    let list = directory.run("user list").unwrap();
+    let list = fixture.run("user list").unwrap();
     assert!(list.text.contains("alice  SCRAM-SHA-256"), "{}", list.text);
     assert_eq!(list.json["users"][0]["mechanisms"][0]["iterations"], 4096);
     for (name, problem) in [("User:bob", "given as 'bob'"), ("jürgen", "ASCII")] {
-        let error = directory.rejection(&format!("user add {name} --generate"));
+        let error = fixture.rejection(&format!("user add {name} --generate"));
         assert!(error.contains(problem), "{error}");
     }
 }
 
 #[test]
 fn acls_are_added_listed_and_deleted() {
-    let directory = Fixture::new();
-    let added = directory.run("acl add --allow-principal User:bob --producer --topic orders").unwrap();
+    let fixture = Fixture::new();
+    let added = fixture.run("acl add --allow-principal User:bob --producer --topic orders").unwrap();
     assert!(added.is_ok && added.json["added"].as_array().is_some_and(|added| added.len() == 3));
-    let partly = directory
-        .run("acl add --allow-principal User:bob --operation Read --topic a --topic secret")
-        .unwrap();
+    let partial_outcome =
+        fixture.run("acl add --allow-principal User:bob --operation Read --topic a --topic secret").unwrap();
     assert!(
-        !partly.is_ok && partly.text.contains(" a ") && !partly.text.contains("secret"),
+        !partial_outcome.is_ok
+            && partial_outcome.text.contains(" a ")
+            && !partial_outcome.text.contains("secret"),
         "{}",
-        partly.text
+        partial_outcome.text
     );
-    let reason = partly.json["refused"][0]["reason"].as_str().unwrap_or_default();
+    let reason = partial_outcome.json["refused"][0]["reason"].as_str().unwrap_or_default();
     assert!(reason.contains("requires Alter on the cluster"), "{reason}");
-    let list = directory.run("acl list --principal User:alice").unwrap();
+    let list = fixture.run("acl list --principal User:alice").unwrap();
     assert_eq!(list.json["acls"][0]["name"], "orders");
     assert!(
         list.text.contains("User:alice  ALLOW       READ       TOPIC     LITERAL  orders  *"),
         "{}",
         list.text
     );
-    assert_eq!(directory.output("acl list --principal User:bob"), "");
-    assert!(directory.output("acl delete --principal User:alice").starts_with("deleted:\nPRINCIPAL"));
+    assert_eq!(fixture.output("acl list --principal User:bob"), "");
+    assert!(fixture.output("acl delete --principal User:alice").starts_with("deleted:\nPRINCIPAL"));
 }

@@ -34,7 +34,7 @@ use crate::cluster::{Failure, Outcome, access, print_outcome, table};
 pub(super) const ITERATIONS: u32 = 8192;
 
 /// The message printed after `user passwd`.
-const CHANGED: &str = "has a new password";
+const PASSWORD_CHANGED_MESSAGE: &str = "has a new password";
 
 /// A user's SCRAM mechanisms, each with its iteration count.
 type Mechanisms = BTreeMap<Mechanism, i32>;
@@ -51,44 +51,55 @@ pub(super) fn execute(args: &UserArgs) -> Result<Outcome, Failure> {
     match &args.command {
         UserCommand::Add { name, mechanism, password } => {
             check_name(name)?;
-            let known = mechanisms_of(&mut client, name)?;
-            if let Some(taken) = mechanism.iter().find(|mechanism| known.contains_key(mechanism)) {
+            let existing_mechanisms = mechanisms_of(&mut client, name)?;
+            if let Some(taken) =
+                mechanism.iter().find(|mechanism| existing_mechanisms.contains_key(mechanism))
+            {
                 let reason =
                     format!("user '{name}' already has a password for {taken}; change it with user passwd");
                 return Err(Failure::Refused(reason));
             }
-            store(&mut client, &access, name, mechanism, password, "was created")
+            set_password(&mut client, &access, name, mechanism, password, "was created")
         }
         UserCommand::Passwd { name, mechanism, password } => {
-            let known = mechanisms_of(&mut client, name)?;
-            let known: Vec<Mechanism> = known.into_keys().collect();
-            match (known.is_empty(), mechanism.is_empty()) {
-                (true, _) => Err(unknown(name)),
-                (false, true) => store(&mut client, &access, name, &known, password, CHANGED),
-                (false, false) => store(&mut client, &access, name, mechanism, password, CHANGED),
+            let existing_mechanisms = mechanisms_of(&mut client, name)?;
+            let existing_mechanisms: Vec<Mechanism> = existing_mechanisms.into_keys().collect();
+            match (existing_mechanisms.is_empty(), mechanism.is_empty()) {
+                (true, _) => Err(unknown_user(name)),
+                (false, true) => set_password(
+                    &mut client,
+                    &access,
+                    name,
+                    &existing_mechanisms,
+                    password,
+                    PASSWORD_CHANGED_MESSAGE,
+                ),
+                (false, false) => {
+                    set_password(&mut client, &access, name, mechanism, password, PASSWORD_CHANGED_MESSAGE)
+                }
             }
         }
         UserCommand::Delete { name, mechanism } => {
             delete(&mut client, name, mechanism, &access::flags(&args.client))
         }
-        UserCommand::List => Ok(listed(&describe(&mut client, None)?)),
+        UserCommand::List => Ok(format_list(&describe(&mut client, None)?)),
     }
 }
 
 /// Rejects a name that the cluster would accept but that no client could authenticate with.
 fn check_name(name: &str) -> Result<(), Failure> {
-    let wrong = |reason: &str| Err(Failure::Refused(format!("user '{name}' {reason}")));
+    let reject = |reason: &str| Err(Failure::Refused(format!("user '{name}' {reason}")));
     match name.strip_prefix("User:") {
-        Some(bare) => wrong(&format!("must be given as '{bare}': the User: prefix is used only in ACLs")),
-        None if name.is_empty() => wrong("has no name"),
+        Some(bare) => reject(&format!("must be given as '{bare}': the User: prefix is used only in ACLs")),
+        None if name.is_empty() => reject("has no name"),
         None if !name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') => {
-            wrong("cannot authenticate with SCRAM, which supports only ASCII names")
+            reject("cannot authenticate with SCRAM, which supports only ASCII names")
         }
         None => Ok(()),
     }
 }
 
-fn unknown(name: &str) -> Failure {
+fn unknown_user(name: &str) -> Failure {
     Failure::Refused(format!("there is no user '{name}'; list the users with: chronik-server user list"))
 }
 
@@ -97,8 +108,8 @@ fn mechanisms_of(client: &mut Client, name: &str) -> Result<Mechanisms, Failure>
 }
 
 /// Describes all users, or only the given user if it exists.
-fn describe(client: &mut Client, only: Option<&str>) -> Result<BTreeMap<String, Mechanisms>, Failure> {
-    let named = only.map(|name| vec![UserName::default().with_name(text(name))]);
+fn describe(client: &mut Client, user_filter: Option<&str>) -> Result<BTreeMap<String, Mechanisms>, Failure> {
+    let named = user_filter.map(|name| vec![UserName::default().with_name(to_str_bytes(name))]);
     let request = DescribeUserScramCredentialsRequest::default().with_users(named);
     let response: DescribeUserScramCredentialsResponse =
         client.send(ApiKey::DescribeUserScramCredentials, &request)?;
@@ -122,20 +133,20 @@ fn describe(client: &mut Client, only: Option<&str>) -> Result<BTreeMap<String, 
     Ok(users)
 }
 
-fn store(
+fn set_password(
     client: &mut Client,
     access: &Access,
     name: &str,
     mechanisms: &[Mechanism],
     source: &PasswordArgs,
-    done: &str,
+    success_message: &str,
 ) -> Result<Outcome, Failure> {
     let password = password::obtain(source, name).map_err(Failure::Refused)?;
     let credential = |mechanism: &Mechanism| {
         let salt = random_text().into_bytes();
         let salted = salted_password(*mechanism, password.as_bytes(), &salt, ITERATIONS);
         ScramCredentialUpsertion::default()
-            .with_name(text(name))
+            .with_name(to_str_bytes(name))
             .with_mechanism(mechanism.code().unwrap_or_default())
             .with_iterations(i32::try_from(ITERATIONS).unwrap_or(i32::MAX))
             .with_salt(salt.into())
@@ -157,7 +168,7 @@ fn store(
         return Err(failure);
     }
     let names: Vec<&str> = mechanisms.iter().map(|mechanism| mechanism.name()).collect();
-    let mut output = format!("user {} {done} ({})\n", printable(name), names.join(", "));
+    let mut output = format!("user {} {success_message} ({})\n", printable(name), names.join(", "));
     let mut json = json!({ "user": name, "mechanisms": names });
     if let Some(path) = &source.write_config {
         output.push_str(&format!("connect with: --command-config {}\n", path.display()));
@@ -213,41 +224,53 @@ fn alter(client: &mut Client, name: &str, request: &AlterUserScramCredentialsReq
     }
 }
 
-fn delete(client: &mut Client, name: &str, only: &[Mechanism], flags: &str) -> Result<Outcome, Failure> {
-    let known = mechanisms_of(client, name)?;
-    if known.is_empty() {
-        return Err(unknown(name));
+fn delete(
+    client: &mut Client,
+    name: &str,
+    selected_mechanisms: &[Mechanism],
+    flags: &str,
+) -> Result<Outcome, Failure> {
+    let existing_mechanisms = mechanisms_of(client, name)?;
+    if existing_mechanisms.is_empty() {
+        return Err(unknown_user(name));
     }
-    if let Some(missing) = only.iter().find(|mechanism| !known.contains_key(mechanism)) {
+    if let Some(missing) =
+        selected_mechanisms.iter().find(|mechanism| !existing_mechanisms.contains_key(mechanism))
+    {
         return Err(Failure::Refused(format!("user '{name}' has no password for {missing}")));
     }
-    let gone: Vec<Mechanism> = if only.is_empty() { known.keys().copied().collect() } else { only.to_vec() };
+    let deleted_mechanisms: Vec<Mechanism> = if selected_mechanisms.is_empty() {
+        existing_mechanisms.keys().copied().collect()
+    } else {
+        selected_mechanisms.to_vec()
+    };
     let deletion = |mechanism: &Mechanism| {
         ScramCredentialDeletion::default()
-            .with_name(text(name))
+            .with_name(to_str_bytes(name))
             .with_mechanism(mechanism.code().unwrap_or_default())
     };
-    let request =
-        AlterUserScramCredentialsRequest::default().with_deletions(gone.iter().map(deletion).collect());
+    let request = AlterUserScramCredentialsRequest::default()
+        .with_deletions(deleted_mechanisms.iter().map(deletion).collect());
     alter(client, name, &request)?;
-    let deletes_all_mechanisms = gone.len() == known.len();
+    let deletes_all_mechanisms = deleted_mechanisms.len() == existing_mechanisms.len();
     // A future user with the same name would inherit these ACLs.
-    let left = if deletes_all_mechanisms { acl::count_of(client, &format!("User:{name}")) } else { 0 };
-    if left > 0 {
+    let remaining_acl_count =
+        if deletes_all_mechanisms { acl::count_for_principal(client, &format!("User:{name}")) } else { 0 };
+    if remaining_acl_count > 0 {
         progress(&format!(
-            "{left} ACL(s) for User:{name} remain; delete them with: chronik-server acl delete --principal \
+            "{remaining_acl_count} ACL(s) for User:{name} remain; delete them with: chronik-server acl delete --principal \
              User:{name}{flags}"
         ));
     }
-    let names: Vec<&str> = gone.iter().map(|mechanism| mechanism.name()).collect();
+    let names: Vec<&str> = deleted_mechanisms.iter().map(|mechanism| mechanism.name()).collect();
     let output = match deletes_all_mechanisms {
         true => format!("user {} is deleted\n", printable(name)),
         false => format!("user {} has no password for {} any more\n", printable(name), names.join(", ")),
     };
-    Ok(Outcome::done(output, json!({ "user": name, "deleted": names, "rules_left": left })))
+    Ok(Outcome::done(output, json!({ "user": name, "deleted": names, "rules_left": remaining_acl_count })))
 }
 
-fn listed(users: &BTreeMap<String, Mechanisms>) -> Outcome {
+fn format_list(users: &BTreeMap<String, Mechanisms>) -> Outcome {
     if users.is_empty() {
         progress("there is no user with a password yet; create one with: chronik-server user add NAME");
         return Outcome::done(String::new(), json!({ "users": [] }));
@@ -265,6 +288,6 @@ fn listed(users: &BTreeMap<String, Mechanisms>) -> Outcome {
     Outcome::done(table(&["USER", "MECHANISMS"], &rows), json!({ "users": json }))
 }
 
-fn text(text: &str) -> StrBytes {
+fn to_str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }

@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 
 use self::view::{TOPIC_RESOURCE, describe, list};
 use crate::args::{TopicArgs, TopicCommand};
-use crate::cluster::change::{Change, progress};
+use crate::cluster::change::{ClusterAdmin, progress};
 use crate::cluster::{Failure, Outcome, access, print_outcome};
 
 /// Timeout of a single change request, in milliseconds.
@@ -50,51 +50,54 @@ fn execute(args: &TopicArgs) -> Result<Outcome, Failure> {
     match &args.command {
         TopicCommand::Create { topic, partitions, replicas, config: configs, if_not_exists } => {
             let config = |(name, value): &(String, String)| {
-                CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+                CreatableTopicConfig::default()
+                    .with_name(to_str_bytes(name))
+                    .with_value(Some(to_str_bytes(value)))
             };
-            let new = CreatableTopic::default()
+            let creatable_topic = CreatableTopic::default()
                 .with_name(topic_name(topic))
                 .with_num_partitions(partitions.unwrap_or(-1))
                 .with_replication_factor(replicas.unwrap_or(-1))
                 .with_configs(configs.iter().map(config).collect());
-            create(&mut brokers, topic, new, *if_not_exists)
+            create(&mut brokers, topic, creatable_topic, *if_not_exists)
         }
         TopicCommand::List { internal } => list(&mut brokers, *internal, &access::flags(&args.client)),
         TopicCommand::Scrub { topic } => self::scrub::run(&mut brokers, topic),
         TopicCommand::Describe { topic } => describe(&mut brokers, topic),
         TopicCommand::Alter { topic, partitions, replicas, config, reset, timeout } => {
             brokers.leaders(topic)?;
-            let mut done = Vec::new();
+            let mut applied_changes = Vec::new();
             if !config.is_empty() || !reset.is_empty() {
                 alter_configs(&mut brokers, topic, config, reset)?;
-                done.push(format!("{} config(s) changed", config.len() + reset.len()));
+                applied_changes.push(format!("{} config(s) changed", config.len() + reset.len()));
             }
             if let Some(count) = partitions {
                 add_partitions(&mut brokers, topic, *count)?;
-                done.push(format!("{count} partition(s)"));
+                applied_changes.push(format!("{count} partition(s)"));
             }
             if let Some(count) = replicas {
-                replicate(&brokers.access, topic, *count, *timeout)?;
-                done.push(format!("{count} replica(s) of each partition"));
+                change_replication_factor(&brokers.access, topic, *count, *timeout)?;
+                applied_changes.push(format!("{count} replica(s) of each partition"));
             }
             let json = json!({ "topic": topic, "partitions": partitions, "replicas": replicas });
-            Ok(Outcome::done(format!("topic {topic}: {}\n", done.join(", ")), json))
+            Ok(Outcome::done(format!("topic {topic}: {}\n", applied_changes.join(", ")), json))
         }
         TopicCommand::Delete { topic, if_exists } => delete(&mut brokers, topic, *if_exists),
     }
 }
 
-fn text(text: &str) -> StrBytes {
+fn to_str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
 fn create(
     brokers: &mut Brokers,
     topic: &str,
-    new: CreatableTopic,
+    creatable_topic: CreatableTopic,
     if_not_exists: bool,
 ) -> Result<Outcome, Failure> {
-    let request = CreateTopicsRequest::default().with_topics(vec![new]).with_timeout_ms(REQUEST_TIMEOUT_MS);
+    let request =
+        CreateTopicsRequest::default().with_topics(vec![creatable_topic]).with_timeout_ms(REQUEST_TIMEOUT_MS);
     let response: CreateTopicsResponse = brokers.client.send(ApiKey::CreateTopics, &request)?;
     let Some(row) = response.topics.first() else { return Err(missing_from_response(topic)) };
     let already_exists = row.error_code == ResponseError::TopicAlreadyExists.code();
@@ -108,14 +111,14 @@ fn create(
     Ok(Outcome::done(text, json!({ "topic": topic, "partitions": partitions, "made": !already_exists })))
 }
 
-/// Waits, for a bounded time, until a topic has at least `least` partitions and all have leaders. Returns the
+/// Waits, for a bounded time, until a topic has at least `partitions_min` partitions and all have leaders. Returns the
 /// number of partitions.
-fn wait_for_leaders(brokers: &mut Brokers, topic: &str, least: usize) -> Result<usize, Failure> {
+fn wait_for_leaders(brokers: &mut Brokers, topic: &str, partitions_min: usize) -> Result<usize, Failure> {
     let mut partitions = 0;
     for _ in 0..METADATA_ATTEMPTS_MAX {
         let leaders = brokers.leaders(topic)?;
         partitions = leaders.len();
-        if partitions >= least && leaders.iter().all(Option::is_some) {
+        if partitions >= partitions_min && leaders.iter().all(Option::is_some) {
             break;
         }
         std::thread::sleep(PAUSE);
@@ -131,16 +134,16 @@ fn alter_configs(
 ) -> Result<(), Failure> {
     let set = set.iter().map(|(name, value)| {
         AlterableConfig::default()
-            .with_name(text(name))
-            .with_value(Some(text(value)))
+            .with_name(to_str_bytes(name))
+            .with_value(Some(to_str_bytes(value)))
             .with_config_operation(SET)
     });
     let reset = reset
         .iter()
-        .map(|name| AlterableConfig::default().with_name(text(name)).with_config_operation(DELETE));
+        .map(|name| AlterableConfig::default().with_name(to_str_bytes(name)).with_config_operation(DELETE));
     let resource = AlterConfigsResource::default()
         .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(text(topic))
+        .with_resource_name(to_str_bytes(topic))
         .with_configs(set.chain(reset).collect());
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     let response: IncrementalAlterConfigsResponse =
@@ -163,8 +166,13 @@ fn add_partitions(brokers: &mut Brokers, topic: &str, count: i32) -> Result<(), 
     Ok(())
 }
 
-fn replicate(access: &Access, topic: &str, count: u16, timeout_secs: u64) -> Result<(), Failure> {
-    Change::new(Client::new(access), timeout_secs).replicate(topic, usize::from(count))?;
+fn change_replication_factor(
+    access: &Access,
+    topic: &str,
+    count: u16,
+    timeout_secs: u64,
+) -> Result<(), Failure> {
+    ClusterAdmin::new(Client::new(access), timeout_secs).set_replication_factor(topic, usize::from(count))?;
     Ok(())
 }
 
@@ -188,11 +196,11 @@ fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<O
     let (mut deleted, mut rejected) = (Vec::new(), Vec::<Value>::new());
     for row in &response.responses {
         let name = row.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
-        let is_gone = row.error_code == ResponseError::UnknownTopicOrPartition.code();
+        let is_unknown_topic = row.error_code == ResponseError::UnknownTopicOrPartition.code();
         if row.error_code == 0 {
             deleted.push(name);
-        } else if !(is_gone && if_exists) {
-            let reason = match is_gone {
+        } else if !(is_unknown_topic && if_exists) {
+            let reason = match is_unknown_topic {
                 true => "there is no such topic".to_owned(),
                 false => error_text(row.error_code, row.error_message.as_ref()),
             };

@@ -22,7 +22,7 @@ use serde_json::json;
 use crate::cluster::{Failure, Outcome};
 
 const BAR_WIDTH: usize = 30;
-const REDRAW: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state that the threads of all nodes share.
 struct Scrub<'a> {
@@ -61,8 +61,8 @@ pub(crate) fn run(brokers: &mut Brokers, topic: &str) -> Result<Outcome, Failure
             .collect();
         // The progress bar is not essential, so errors of standard error are ignored.
         while io::stderr().is_terminal() && !threads.iter().all(thread::ScopedJoinHandle::is_finished) {
-            let _ = write!(io::stderr(), "{}", scrub.bar());
-            thread::sleep(REDRAW);
+            let _ = write!(io::stderr(), "{}", scrub.progress_bar());
+            thread::sleep(REDRAW_INTERVAL);
             let _ = write!(io::stderr(), "\r\x1b[K");
         }
         threads.into_iter().flat_map(|thread| thread.join().expect("a panic ends the process")).collect()
@@ -142,7 +142,7 @@ impl Scrub<'_> {
         Ok(())
     }
 
-    fn bar(&self) -> String {
+    fn progress_bar(&self) -> String {
         let verified = self.verified_bytes.load(Ordering::Relaxed);
         let total = self.total_bytes.load(Ordering::Relaxed).max(verified);
         let filled = "#".repeat((verified * BAR_WIDTH as u64 / total.max(1)) as usize);

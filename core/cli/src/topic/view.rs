@@ -22,19 +22,19 @@ use crate::store_view::StoreView;
 /// DescribeConfigs and IncrementalAlterConfigs: the resource is a topic.
 pub(crate) const TOPIC_RESOURCE: i8 = 2;
 /// DescribeConfigs: the value was set on the topic itself.
-const SET_ON_TOPIC: i8 = 1;
+const CONFIG_SOURCE_TOPIC: i8 = 1;
 
 /// `topic list`.
 pub(crate) fn list(brokers: &mut Brokers, internal: bool, flags: &str) -> Result<Outcome, Failure> {
     let view = View::read(&mut brokers.client)?;
-    let outcome = listed(&view, internal);
+    let outcome = format_list(&view, internal);
     if outcome.text.is_empty() {
         progress(&format!("there is no topic yet; create one with: chronik-server topic create NAME{flags}"));
     }
     Ok(outcome)
 }
 
-fn listed(view: &View, internal: bool) -> Outcome {
+fn format_list(view: &View, internal: bool) -> Outcome {
     let mut topics: BTreeMap<&str, Vec<&Partition>> = BTreeMap::new();
     let partitions = view.partitions.iter().filter(|partition| internal || !partition.is_internal);
     partitions.for_each(|partition| topics.entry(&partition.topic).or_default().push(partition));
@@ -81,15 +81,15 @@ pub(crate) fn describe(brokers: &mut Brokers, topics: &[String]) -> Result<Outco
         }
         let configs = configs(brokers, topic)?;
         // The offsets of a partition without a leader cannot be queried.
-        let led: Vec<i32> =
+        let online_partitions: Vec<i32> =
             partitions.iter().filter(|one| one.leader.is_some()).map(|one| one.index).collect();
-        let extents = extents_within(brokers, topic, &led, Duration::ZERO)?;
+        let extents = extents_within(brokers, topic, &online_partitions, Duration::ZERO)?;
         if !text.is_empty() {
             text.push('\n');
         }
         // Sizes need DESCRIBE permission on the cluster, which the rest of this command does not.
-        let stores = StoreView::read(brokers, Some(&[(topic, led)])).unwrap_or_default();
-        let (output, value) = described(topic, &partitions, &configs, &extents, &stores);
+        let stores = StoreView::read(brokers, Some(&[(topic, online_partitions)])).unwrap_or_default();
+        let (output, value) = format_description(topic, &partitions, &configs, &extents, &stores);
         text.push_str(&output);
         json.push(value);
     }
@@ -109,12 +109,12 @@ fn configs(brokers: &mut Brokers, topic: &str) -> Result<BTreeMap<String, String
         let reason = error_text(row.error_code, row.error_message.as_ref());
         return Err(Failure::Refused(format!("topic '{topic}': {reason}")));
     }
-    let own = rows.flat_map(|row| &row.configs).filter(|config| config.config_source == SET_ON_TOPIC);
+    let own = rows.flat_map(|row| &row.configs).filter(|config| config.config_source == CONFIG_SOURCE_TOPIC);
     let value = |value: &Option<StrBytes>| value.as_ref().map(ToString::to_string).unwrap_or_default();
     Ok(own.map(|config| (config.name.to_string(), value(&config.value))).collect())
 }
 
-fn described(
+fn format_description(
     topic: &str,
     partitions: &[&Partition],
     configs: &BTreeMap<String, String>,
@@ -128,8 +128,9 @@ fn described(
     let mut json = Vec::new();
     for partition in partitions {
         let extent = extents.get(&partition.index);
-        let offset =
-            |of: fn(&Extent) -> i64| extent.map_or_else(|| "-".to_owned(), |one| of(one).to_string());
+        let offset = |get_offset: fn(&Extent) -> i64| {
+            extent.map_or_else(|| "-".to_owned(), |one| get_offset(one).to_string())
+        };
         rows.push(vec![
             partition.index.to_string(),
             partition.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
@@ -150,9 +151,9 @@ fn described(
             (value["local_bytes"], value["remote_bytes"]) = (json!(local), json!(remote));
         }
     }
-    let mut head = vec!["PARTITION", "LEADER", "REPLICAS", "ISR", "FIRST", "END"];
-    head.extend(stores.store().into_iter().flat_map(|_| ["LOCAL", "REMOTE"]));
-    text.push_str(&table(&head, &rows));
+    let mut header = vec!["PARTITION", "LEADER", "REPLICAS", "ISR", "FIRST", "END"];
+    header.extend(stores.store().into_iter().flat_map(|_| ["LOCAL", "REMOTE"]));
+    text.push_str(&table(&header, &rows));
     (text, json!({ "topic": topic, "configs": configs, "partitions": json }))
 }
 
@@ -168,7 +169,7 @@ mod tests {
     #[test]
     fn list_shows_unhealthy_partitions() {
         let mut view = View::default();
-        assert_eq!(listed(&view, true).text, "");
+        assert_eq!(format_list(&view, true).text, "");
         view.partitions = vec![
             partition("a", 0, Some(1), &[1, 2]),
             partition("b", 0, Some(1), &[1]),
@@ -180,18 +181,19 @@ mod tests {
                     a      1           2         ok\n\
                     b      2           2         1 without a leader\n\
                     c      1           2         1 under-replicated\n";
-        assert_eq!(listed(&view, false).text, text);
-        let all = listed(&view, true).json;
+        assert_eq!(format_list(&view, false).text, text);
+        let all = format_list(&view, true).json;
         assert_eq!(all["topics"].as_array().unwrap().len(), 4);
         assert_eq!(all["topics"][1]["under_replicated"], 1);
     }
 
     #[test]
     fn describe_shows_configs_and_offsets() {
-        let (led, lost) = (partition("a", 0, Some(1), &[1, 2]), partition("a", 1, None, &[]));
+        let (online, offline) = (partition("a", 0, Some(1), &[1, 2]), partition("a", 1, None, &[]));
         let configs = BTreeMap::from([("retention.ms".to_owned(), "5".to_owned())]);
         let extents = BTreeMap::from([(0, Extent { start: 3, end: 9 })]);
-        let (text, json) = described("a", &[&led, &lost], &configs, &extents, &StoreView::default());
+        let (text, json) =
+            format_description("a", &[&online, &offline], &configs, &extents, &StoreView::default());
         let output = "\
             topic a: 2 partition(s)\n\
             config retention.ms=5\n\

@@ -27,22 +27,23 @@ impl Settings {
     fn check_peer_addresses(&self, config: &ServerConfig) -> Result<(), ServerConfigError> {
         let mut seen: Vec<(String, &Endpoint)> = Vec::new();
         for (node, Peer { kafka, raft }) in &config.peers {
-            for (what, endpoint) in [("kafka", kafka), ("raft", raft)] {
-                let key = format!("peers.{node}.{what}");
+            for (address_kind, endpoint) in [("kafka", kafka), ("raft", raft)] {
+                let key = format!("peers.{node}.{address_kind}");
                 let Endpoint { host, port } = endpoint;
                 if *port == 0 || is_wildcard(host) {
                     let problem = format!(
-                        "the {what} address of peer {node} is {host}:{port}, which cannot be connected to; \
+                        "the {address_kind} address of peer {node} is {host}:{port}, which cannot be connected to; \
                          specify a concrete host and port"
                     );
                     return Err(self.error(&key, problem));
                 }
                 if let Some((other, _)) = seen.iter().find(|(_, other)| *other == endpoint) {
-                    let problem =
-                        format!("the {what} address of peer {node} is {host}:{port}, which is also {other}");
+                    let problem = format!(
+                        "the {address_kind} address of peer {node} is {host}:{port}, which is also {other}"
+                    );
                     return Err(self.error(&key, problem));
                 }
-                seen.push((format!("the {what} address of peer {node}"), endpoint));
+                seen.push((format!("the {address_kind} address of peer {node}"), endpoint));
             }
         }
         Ok(())
@@ -52,15 +53,15 @@ impl Settings {
     fn check_own_address(
         &self,
         key: &str,
-        listed: &Endpoint,
-        listed_key: &str,
+        peer_endpoint: &Endpoint,
+        peer_key: &str,
     ) -> Result<(), ServerConfigError> {
         match self.endpoint(key)? {
-            Some(own) if own != *listed => {
+            Some(own) if own != *peer_endpoint => {
                 let problem = format!(
-                    "{key} = {}:{} contradicts {listed_key} = {}:{}, which the other nodes use; set both to \
+                    "{key} = {}:{} contradicts {peer_key} = {}:{}, which the other nodes use; set both to \
                      the same address",
-                    own.host, own.port, listed.host, listed.port
+                    own.host, own.port, peer_endpoint.host, peer_endpoint.port
                 );
                 Err(self.error(key, problem))
             }
@@ -70,15 +71,15 @@ impl Settings {
 
     /// Checks that `bind.raft` does not share its port with another listener of this node.
     fn check_binds(&self, config: &ServerConfig) -> Result<(), ServerConfigError> {
-        let mut taken: Vec<(&str, &Endpoint)> = vec![("bind.admin", &config.admin)];
-        taken.extend(config.listeners.values().map(|Listener { bind, .. }| ("a Kafka listener", bind)));
+        let mut other_binds: Vec<(&str, &Endpoint)> = vec![("bind.admin", &config.admin)];
+        other_binds.extend(config.listeners.values().map(|Listener { bind, .. }| ("a Kafka listener", bind)));
         let Some(raft) = &config.raft else { return Ok(()) };
-        let same = |other: &Endpoint| {
+        let conflicts_with_raft = |other: &Endpoint| {
             let hosts = [&other.host, &raft.bind.host];
             let hosts_overlap = hosts[0] == hosts[1] || hosts.into_iter().any(|host| is_wildcard(host));
             raft.bind.port != 0 && other.port == raft.bind.port && hosts_overlap
         };
-        match taken.into_iter().find(|(_, other)| same(other)) {
+        match other_binds.into_iter().find(|(_, other)| conflicts_with_raft(other)) {
             Some((name, _)) => {
                 let port = raft.bind.port;
                 let problem =

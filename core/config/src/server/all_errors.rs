@@ -9,7 +9,7 @@ use super::settings::Settings;
 use super::{Origin, ServerConfig, ServerConfigError};
 
 /// The keys whose absence causes no error elsewhere.
-const INDEPENDENT: [&str; 12] = [
+const INDEPENDENT_KEYS: [&str; 12] = [
     "shards",
     "cores",
     "memory",
@@ -31,7 +31,7 @@ const SECURITY_KEY_PARTS: [&str; 6] =
 /// Returns whether other keys may be wrong only because this one is invalid.
 fn has_dependents(key: &str) -> bool {
     match key.split_once('.') {
-        _ if INDEPENDENT.contains(&key) => false,
+        _ if INDEPENDENT_KEYS.contains(&key) => false,
         Some(("kafka", name)) => SECURITY_KEY_PARTS.iter().any(|part| name.contains(part)),
         Some(("mirrors" | "store", _)) => false,
         // An unknown key outside any table is a typo of a key such as `node_id`.
@@ -41,7 +41,7 @@ fn has_dependents(key: &str) -> bool {
 
 impl Settings {
     /// Builds the configuration, or returns all its errors in the order of their lines.
-    pub(super) fn build_or_list(mut self) -> Result<ServerConfig, Vec<ServerConfigError>> {
+    pub(super) fn build_or_collect_errors(mut self) -> Result<ServerConfig, Vec<ServerConfigError>> {
         let invalid: Vec<(String, ServerConfigError)> = self
             .values
             .keys()

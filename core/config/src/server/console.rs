@@ -13,7 +13,8 @@ use crate::endpoint::Endpoint;
 const DEFAULT_PORT: u16 = 9680;
 
 /// The settings that leave the console on by default, because they say nothing about who may reach the node.
-const NEUTRAL: [&str; 6] = ["data_dir", "shards", "memory", "runtime", "log", "log_format"];
+const KEYS_ALLOWING_DEFAULT_CONSOLE: [&str; 6] =
+    ["data_dir", "shards", "memory", "runtime", "log", "log_format"];
 
 /// The settings of a console that is on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,8 +51,10 @@ impl Settings {
             );
             return Err(self.error("console.hosts", problem));
         }
-        let is_neutral = |key: &String| NEUTRAL.contains(&key.as_str()) || key.starts_with("console.");
-        let is_default = !self.has_file && self.values.keys().all(is_neutral);
+        let allows_default_console = |key: &String| {
+            KEYS_ALLOWING_DEFAULT_CONSOLE.contains(&key.as_str()) || key.starts_with("console.")
+        };
+        let is_default = !self.has_file && self.values.keys().all(allows_default_console);
         let bind = match self.text("bind.console") {
             Some(value) if is_off(value) => None,
             Some(_) => self.endpoint("bind.console")?,
@@ -119,8 +122,8 @@ mod tests {
     }
 
     #[test]
-    fn other_machines_need_tls_and_acls() {
-        let open = [("CONSOLE", "0.0.0.0:9680")];
+    fn remote_access_requires_tls_and_acls() {
+        let wildcard_bind = [("CONSOLE", "0.0.0.0:9680")];
         let tls = "[tls]\ncertificate = \"c\"\nkey = \"k\"\nconsole = true\n";
         for (file, needs) in [
             (String::new(), "needs tls.console = true and enforced ACLs"),
@@ -130,11 +133,11 @@ mod tests {
             ("[tls]\nconsole = true\n".to_owned(), "tls.console = true needs a certificate"),
             ("[console]\nhosts = \"https://a:1\"\n".to_owned(), "without a scheme, port"),
         ] {
-            let error = console(Some(&file), &open).unwrap_err();
+            let error = console(Some(&file), &wildcard_bind).unwrap_err();
             assert!(error.contains(needs), "{error}");
         }
         for file in [&format!("{tls}[authorization]\n"), "[console]\nallow_insecure = true\n"] {
-            assert!(console(Some(file), &open).unwrap().is_some());
+            assert!(console(Some(file), &wildcard_bind).unwrap().is_some());
         }
     }
 }

@@ -39,9 +39,9 @@ const TEST_VARIABLE_PREFIX: &str = "CHRONIK_TEST_";
 
 /// Rejects unknown variables, suggesting the most similar known variable.
 pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerConfigError> {
-    let lists =
+    let other_variables =
         [CONFIG_VARIABLE, COMMAND_CONFIG_VARIABLE, LISTENERS_VARIABLE, PEERS_VARIABLE, KAFKA_CONFIG_VARIABLE];
-    let known = || SETTINGS.iter().map(|setting| setting.variable).chain(lists);
+    let known = || SETTINGS.iter().map(|setting| setting.variable).chain(other_variables);
     for (name, value) in variables.range(PREFIX.to_owned()..) {
         let Some(rest) = name.strip_prefix(PREFIX) else { break };
         let is_test_variable =
@@ -51,8 +51,9 @@ pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerCo
         }
         // Compare without the common prefix, which would make all names look similar.
         let candidates = || known().filter_map(|variable| variable.strip_prefix(PREFIX));
-        let longer = || candidates().filter(|known| rest.starts_with(known)).max_by_key(|known| known.len());
-        let hint = match nearest(rest, candidates()).or_else(longer) {
+        let longest_known_prefix =
+            || candidates().filter(|known| rest.starts_with(known)).max_by_key(|known| known.len());
+        let hint = match nearest(rest, candidates()).or_else(longest_known_prefix) {
             Some(suggestion) => format!("did you mean {PREFIX}{suggestion}?"),
             None => "chronik-server start --help lists the settings".to_owned(),
         };
@@ -102,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    fn checked(name: &str, value: &str) -> Result<(), String> {
+    fn check_variable(name: &str, value: &str) -> Result<(), String> {
         let variables = BTreeMap::from([
             ("CHRONIK_LOG".to_owned(), "info".to_owned()),
             (name.to_owned(), value.to_owned()),
@@ -120,11 +121,11 @@ mod tests {
             ("CHRONIK_BANANAS", "start --help"),
             ("CHRONIK_", "start --help"),
         ] {
-            let error = checked(wrong, "x").unwrap_err();
+            let error = check_variable(wrong, "x").unwrap_err();
             assert!(error.starts_with(&format!("{wrong}: there is no such variable; ")), "{error}");
             assert!(error.contains(suggestion), "{error}");
         }
-        assert!(checked("CHRONIK_PORT", "9092").is_err());
+        assert!(check_variable("CHRONIK_PORT", "9092").is_err());
     }
 
     #[test]
@@ -138,7 +139,7 @@ mod tests {
             ("CHRONIK_0_SERVICE_HOST", "10.0.0.1"),
             ("CHRONIK_ADMIN_PORT_9644_TCP_PORT", "9644"),
         ] {
-            assert_eq!(checked(name, value), Ok(()), "{name}");
+            assert_eq!(check_variable(name, value), Ok(()), "{name}");
         }
     }
 
@@ -146,7 +147,7 @@ mod tests {
     /// test that sets one can still start a server.
     #[test]
     fn every_variable_that_the_project_names_is_known() {
-        let mut named = BTreeSet::new();
+        let mut variable_names = BTreeSet::new();
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
         for part in [
             "core/deploy",
@@ -159,21 +160,21 @@ mod tests {
             "tests/tests",
             "tests/clients",
         ] {
-            gather(&root.join(part), &mut named);
+            collect_variable_names(&root.join(part), &mut variable_names);
         }
-        assert!(named.len() > 30, "{named:?}");
-        for name in named {
-            assert_eq!(checked(&name, "x"), Ok(()), "{name}");
+        assert!(variable_names.len() > 30, "{variable_names:?}");
+        for name in variable_names {
+            assert_eq!(check_variable(&name, "x"), Ok(()), "{name}");
         }
     }
 
-    fn gather(path: &Path, named: &mut BTreeSet<String>) {
+    fn collect_variable_names(path: &Path, variable_names: &mut BTreeSet<String>) {
         if path.is_dir() {
             for entry in std::fs::read_dir(path).unwrap() {
                 let entry = entry.unwrap();
                 let skipped = ["target", "node_modules"].iter().any(|name| entry.file_name() == *name);
                 if !skipped {
-                    gather(&entry.path(), named);
+                    collect_variable_names(&entry.path(), variable_names);
                 }
             }
             return;
@@ -186,7 +187,7 @@ mod tests {
             // appends a suffix.
             let is_test_prefix = TEST_VARIABLE_PREFIX.strip_prefix(PREFIX) == Some(&format!("{name}_"));
             if !name.is_empty() && !is_test_prefix {
-                named.insert(format!("{PREFIX}{name}"));
+                variable_names.insert(format!("{PREFIX}{name}"));
             }
         }
     }

@@ -17,10 +17,10 @@ pub(super) fn read(path: &str, text: &str, settings: &mut Settings) -> Result<()
         return Err(source.error(0, problem));
     }
     let table = DeTable::parse(text).map_err(|error| {
-        let at = error.span().map_or(0, |span| span.start);
-        source.error(at, error.message().lines().collect::<Vec<_>>().join(", "))
+        let byte_offset = error.span().map_or(0, |span| span.start);
+        source.error(byte_offset, error.message().lines().collect::<Vec<_>>().join(", "))
     })?;
-    source.table("", table.get_ref(), settings)
+    source.read_table("", table.get_ref(), settings)
 }
 
 struct Source<'a> {
@@ -29,16 +29,16 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    fn origin(&self, at: usize) -> Origin {
-        let before = self.text.get(..at).unwrap_or(self.text);
+    fn origin(&self, byte_offset: usize) -> Origin {
+        let before = self.text.get(..byte_offset).unwrap_or(self.text);
         Origin::File(self.path.to_owned(), before.matches('\n').count() + 1)
     }
 
-    fn error(&self, at: usize, problem: String) -> ServerConfigError {
-        ServerConfigError { origin: self.origin(at), problem }
+    fn error(&self, byte_offset: usize, problem: String) -> ServerConfigError {
+        ServerConfigError { origin: self.origin(byte_offset), problem }
     }
 
-    fn table(
+    fn read_table(
         &self,
         prefix: &str,
         table: &DeTable<'_>,
@@ -46,22 +46,23 @@ impl Source<'_> {
     ) -> Result<(), ServerConfigError> {
         for (name, value) in table.iter() {
             let name_text: &str = name.get_ref();
-            let at = name.span().start;
+            let byte_offset = name.span().start;
             let key = if prefix.is_empty() { name_text.to_owned() } else { format!("{prefix}.{name_text}") };
             match value.get_ref() {
                 DeValue::Table(inner) => {
                     if key == "authorization" {
-                        settings.put(&key, "", self.origin(at));
+                        settings.put(&key, "", self.origin(byte_offset));
                     }
-                    self.table(&key, inner, settings)?;
+                    self.read_table(&key, inner, settings)?;
                 }
                 DeValue::Array(items) if key == "peers" => {
-                    items.iter().try_for_each(|item| self.peer(item, settings))?;
+                    items.iter().try_for_each(|item| self.read_peer(item, settings))?;
                 }
                 scalar => {
-                    let text = scalar_text(scalar, separator(&key))
-                        .map_err(|what| self.error(at, format!("{key} must not be {what}")))?;
-                    settings.put(key, text, self.origin(at));
+                    let text = scalar_text(scalar, separator(&key)).map_err(|value_kind| {
+                        self.error(byte_offset, format!("{key} must not be {value_kind}"))
+                    })?;
+                    settings.put(key, text, self.origin(byte_offset));
                 }
             }
         }
@@ -69,22 +70,27 @@ impl Source<'_> {
     }
 
     /// Adds one `[[peers]]` table to the settings, under the keys `peers.ID.…`.
-    fn peer(&self, item: &Spanned<DeValue<'_>>, settings: &mut Settings) -> Result<(), ServerConfigError> {
-        let at = item.span().start;
+    fn read_peer(
+        &self,
+        item: &Spanned<DeValue<'_>>,
+        settings: &mut Settings,
+    ) -> Result<(), ServerConfigError> {
+        let byte_offset = item.span().start;
         let Some(table) = item.get_ref().as_table() else {
-            return Err(self.error(at, "peers must be a list of tables: [[peers]]".to_owned()));
+            return Err(self.error(byte_offset, "peers must be a list of tables: [[peers]]".to_owned()));
         };
         let id = table.iter().find(|(name, _)| &**name.get_ref() == "id").map(|(_, value)| value);
         let id = id.and_then(|value| scalar_text(value.get_ref(), ",").ok());
         let Some(id) = id else {
-            return Err(self.error(at, "this peer has no id: add id = N".to_owned()));
+            return Err(self.error(byte_offset, "this peer has no id: add id = N".to_owned()));
         };
         if settings.values.contains_key(&format!("peers.{id}.kafka")) {
-            return Err(self.error(at, format!("two peers have the id {id}")));
+            return Err(self.error(byte_offset, format!("two peers have the id {id}")));
         }
         for (name, value) in table.iter().filter(|(name, _)| &**name.get_ref() != "id") {
-            let text = scalar_text(value.get_ref(), ",")
-                .map_err(|what| self.error(at, format!("{} of a peer must not be {what}", name.get_ref())))?;
+            let text = scalar_text(value.get_ref(), ",").map_err(|value_kind| {
+                self.error(byte_offset, format!("{} of a peer must not be {value_kind}", name.get_ref()))
+            })?;
             settings.put(format!("peers.{id}.{}", name.get_ref()), text, self.origin(name.span().start));
         }
         Ok(())

@@ -7,9 +7,9 @@ use super::{Origin, ServerConfigError};
 pub(super) type AddItem = fn(&mut Settings, &str, Origin) -> Result<(), ServerConfigError>;
 
 /// The only listener key whose value may contain commas.
-const RULES: &str = "ssl_principal_mapping_rules";
+const MAPPING_RULES_KEY: &str = "ssl_principal_mapping_rules";
 /// The listener key whose value is a list.
-const MECHANISMS: &str = "sasl_mechanisms";
+const MECHANISMS_KEY: &str = "sasl_mechanisms";
 
 impl Settings {
     /// `NAME=BIND[,ADVERTISE][,KEY=VALUE…]`.
@@ -20,22 +20,29 @@ impl Settings {
         };
         let (bind, mut rest) = rest.split_once(',').unwrap_or((rest, ""));
         self.put(format!("listeners.{name}.bind"), bind.trim(), origin.clone());
-        let mut is_second = true;
+        let mut may_be_advertise_address = true;
         while !rest.is_empty() {
             let (part, more) = rest.split_once(',').unwrap_or((rest, ""));
             let (key, value) = match part.trim().split_once('=') {
-                Some((RULES, _)) => {
-                    let value = rest.trim_start().strip_prefix(RULES).and_then(|rest| rest.strip_prefix('='));
-                    self.put(format!("listeners.{name}.{RULES}"), value.unwrap_or_default(), origin);
+                Some((MAPPING_RULES_KEY, _)) => {
+                    let value = rest
+                        .trim_start()
+                        .strip_prefix(MAPPING_RULES_KEY)
+                        .and_then(|rest| rest.strip_prefix('='));
+                    self.put(
+                        format!("listeners.{name}.{MAPPING_RULES_KEY}"),
+                        value.unwrap_or_default(),
+                        origin,
+                    );
                     return Ok(());
                 }
-                Some((MECHANISMS, list)) => (MECHANISMS, list.replace('+', ",")),
+                Some((MECHANISMS_KEY, list)) => (MECHANISMS_KEY, list.replace('+', ",")),
                 Some((key, value)) => (key, value.to_owned()),
-                None if is_second => ("advertise", part.trim().to_owned()),
+                None if may_be_advertise_address => ("advertise", part.trim().to_owned()),
                 None => {
                     let problem = format!(
                         "'{part}' has no key: write KEY=VALUE, and join the elements of a list with \
-                             '+', as in {MECHANISMS}=ONE+TWO"
+                             '+', as in {MECHANISMS_KEY}=ONE+TWO"
                     );
                     return reject(origin, problem);
                 }
@@ -43,7 +50,7 @@ impl Settings {
             if key != "advertise" || !value.is_empty() {
                 self.put(format!("listeners.{name}.{key}"), value, origin.clone());
             }
-            (rest, is_second) = (more, false);
+            (rest, may_be_advertise_address) = (more, false);
         }
         Ok(())
     }

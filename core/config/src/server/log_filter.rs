@@ -55,7 +55,7 @@ const ALIASES: [(&str, &str); 15] = [
 ];
 
 /// Former log targets, and the current target of each one's code.
-const RENAMED: [(&str, &str); 13] = [
+const RENAMED_TARGETS: [(&str, &str); 13] = [
     ("chronik_core::node::opening", "chronik_core::node::accept_clients"),
     ("chronik_core::node::sparing_disk", "chronik_core::node::disk"),
     ("chronik_core::runtime::links", "chronik_core::runtime::peers"),
@@ -74,7 +74,7 @@ const RENAMED: [(&str, &str); 13] = [
 /// Returns the filter for these log levels, with each aliased or former module path replaced by its log target.
 #[must_use]
 pub fn log_filter(levels: &str) -> String {
-    let parts = levels.split(',').map(|part| translate(&translate(part, &ALIASES), &RENAMED));
+    let parts = levels.split(',').map(|part| translate(&translate(part, &ALIASES), &RENAMED_TARGETS));
     parts.collect::<Vec<_>>().join(",")
 }
 
@@ -97,13 +97,13 @@ pub(super) fn check(levels: &str) -> Result<(), String> {
             Some((module, level)) => {
                 check_module(module)?;
                 if !is_level(level) {
-                    return Err(unknown("level", level, &LEVELS));
+                    return Err(unknown_name_error("level", level, &LEVELS));
                 }
             }
             None if is_level(part) => {}
             None => match CRATES.contains(&part.split("::").next().unwrap_or(part)) {
                 true => {}
-                false => return Err(unknown("level", part, &[&LEVELS[..], &CRATES[..]].concat())),
+                false => return Err(unknown_name_error("level", part, &[&LEVELS[..], &CRATES[..]].concat())),
             },
         }
     }
@@ -113,8 +113,12 @@ pub(super) fn check(levels: &str) -> Result<(), String> {
 /// Validates a module name. Modules of third-party crates are always accepted, since naming one is harmless.
 fn check_module(module: &str) -> Result<(), String> {
     let name = module.split("::").next().unwrap_or(module);
-    let is_ours = name.starts_with("chronik");
-    if is_ours && !CRATES.contains(&name) { Err(unknown("module", name, &CRATES)) } else { Ok(()) }
+    let is_chronik_crate = name.starts_with("chronik");
+    if is_chronik_crate && !CRATES.contains(&name) {
+        Err(unknown_name_error("module", name, &CRATES))
+    } else {
+        Ok(())
+    }
 }
 
 fn is_level(text: &str) -> bool {
@@ -122,7 +126,7 @@ fn is_level(text: &str) -> bool {
     is_name || matches!(text.as_bytes(), [b'0'..=b'5'])
 }
 
-fn unknown(what: &str, word: &str, known: &[&str]) -> String {
+fn unknown_name_error(what: &str, word: &str, known: &[&str]) -> String {
     let hint = match nearest(word, known.iter().copied()) {
         Some(suggestion) => format!("did you mean {suggestion}?"),
         None => format!("valid values are {}", known.join(", ")),
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn every_crate_of_ours_that_logs_can_be_named() {
+    fn every_chronik_crate_that_logs_is_a_valid_target() {
         let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.lock")).unwrap();
         let logging = lock.split("\nname = \"").filter(|package| package.contains("\n \"tracing\","));
         let names = logging.filter_map(|package| package.split('"').next());

@@ -32,20 +32,22 @@ pub fn reread(path: &str, text: &str) -> Result<BTreeMap<String, SourceConfig>, 
 impl Settings {
     pub(super) fn mirror_sources(&self) -> Result<BTreeMap<String, SourceConfig>, ServerConfigError> {
         let mut sources = BTreeMap::new();
-        for name in self.names_in("mirrors") {
+        for name in self.subtable_names("mirrors") {
             let [key, file_key] = KEYS.map(|key| format!("mirrors.{name}.{key}"));
-            let invalid = |problem: String| Err(self.error(self.set_of(&key, &file_key), problem));
-            let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-            if !(1..=64).contains(&name.len()) || !name.bytes().all(is_plain) {
+            let invalid = |problem: String| Err(self.error(self.first_set_key(&key, &file_key), problem));
+            let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+            if !(1..=64).contains(&name.len()) || !name.bytes().all(is_name_byte) {
                 return invalid(format!("[mirrors.{name}]: a name has 1 to 64 letters, digits, '-' and '_'"));
             }
             let Some(bootstrap) = self.text(&key) else {
                 return invalid(format!("[mirrors.{name}] needs bootstrap = \"HOST:PORT\""));
             };
-            if let Some(wrong) = bootstrap.split(',').find(|address| parse_endpoint(address).is_none()) {
+            if let Some(invalid_address) =
+                bootstrap.split(',').find(|address| parse_endpoint(address).is_none())
+            {
                 // A URL may contain a password.
-                let wrong = wrong.rsplit('@').next().unwrap_or_default().trim();
-                return invalid(format!("{key}: '{wrong}' must be HOST:PORT, such as kafka1:9092"));
+                let invalid_address = invalid_address.rsplit('@').next().unwrap_or_default().trim();
+                return invalid(format!("{key}: '{invalid_address}' must be HOST:PORT, such as kafka1:9092"));
             }
             sources.insert(
                 name,

@@ -190,7 +190,7 @@ pub fn resolve_all(
         .and_then(|()| settings.read_flags(flags))
         .map_err(|error| vec![error])?;
     let mut config =
-        ServerConfig { node_file: file.map(|(path, _)| path.into()), ..settings.build_or_list()? };
+        ServerConfig { node_file: file.map(|(path, _)| path.into()), ..settings.build_or_collect_errors()? };
     config.security.warnings.extend(env::ignored_warning(variables));
     Ok(config)
 }

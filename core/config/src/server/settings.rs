@@ -10,14 +10,14 @@ use chronik_wal_format::layout::is_storable;
 use chronik_wal_format::types::NodeId;
 
 use super::items::AddItem;
-use super::listeners::advertised;
+use super::listeners::resolve_listener;
 use super::security::warnings::warnings;
 use super::security::{self, described};
 use super::{
     Listener, LogFormat, Origin, Peer, SHARDS_MAX, ServerConfig, ServerConfigError, log_filter,
     parse_endpoint,
 };
-use crate::broker::check_together;
+use crate::broker::check_consistency;
 use crate::cli::{
     KAFKA_CONFIG_VARIABLE, LISTENERS_VARIABLE, PEERS_VARIABLE, SETTINGS, SettingName, StartArgs,
 };
@@ -114,9 +114,11 @@ impl Settings {
             {
                 self.endpoint(key).map(drop)
             }
-            ["kafka", _, ..] => security::kafka::check(display_key(key), value, &self.names_in("listeners"))
-                .map(drop)
-                .or_else(|problem| reject(origin.clone(), problem)),
+            ["kafka", _, ..] => {
+                security::kafka::check(display_key(key), value, &self.subtable_names("listeners"))
+                    .map(drop)
+                    .or_else(|problem| reject(origin.clone(), problem))
+            }
             _ => Ok(()),
         }
     }
@@ -124,10 +126,10 @@ impl Settings {
     pub(super) fn build(&self) -> Result<ServerConfig, ServerConfigError> {
         let node_id = NodeId(self.number("node_id", 0, i32::MAX)?.unwrap_or(1));
         let peers = self.peers(node_id)?;
-        let given = self.kafka_given()?;
+        let explicit_configs = self.explicit_kafka_configs()?;
         let protocols = self.protocols()?;
         let listeners = self.listeners(peers.get(&node_id).map(|own| (node_id, own)), &protocols)?;
-        let raft = self.raft(node_id, &peers)?;
+        let raft = self.raft_listener(node_id, &peers)?;
         let admin = self.endpoint("bind.admin")?.unwrap_or(Endpoint { host: "127.0.0.1".into(), port: 9644 });
         let data_dir = expand_home(self.text("data_dir").unwrap_or("./chronik-data"));
         let mut config = ServerConfig {
@@ -160,7 +162,7 @@ impl Settings {
         };
         self.check_address_consistency(&config)?;
         config.console = self.console(&config)?;
-        config.kafka = self.kafka(&config, given)?;
+        config.kafka = self.static_config_layer(&config, explicit_configs)?;
         config.security.warnings = warnings(&config);
         Ok(config)
     }
@@ -185,27 +187,27 @@ impl Settings {
         self.values.get(key).map_or(Origin::Default, |(_, origin)| origin.clone())
     }
 
-    pub(super) fn number<N>(&self, key: &str, least: N, most: N) -> Result<Option<N>, ServerConfigError>
+    pub(super) fn number<N>(&self, key: &str, min: N, max: N) -> Result<Option<N>, ServerConfigError>
     where
         N: std::str::FromStr + PartialOrd + fmt::Display + Copy,
     {
         let Some(text) = self.text(key) else { return Ok(None) };
         match text.parse::<N>() {
-            Ok(number) if number >= least && number <= most => Ok(Some(number)),
+            Ok(number) if number >= min && number <= max => Ok(Some(number)),
             _ => reject(
                 self.origin(key),
-                format!("{} = {text}: must be a whole number from {least} to {most}", display_key(key)),
+                format!("{} = {text}: must be a whole number from {min} to {max}", display_key(key)),
             ),
         }
     }
 
-    fn size(&self, key: &str, least_mib: u64) -> Result<Option<u64>, ServerConfigError> {
+    fn size(&self, key: &str, min_mib: u64) -> Result<Option<u64>, ServerConfigError> {
         let Some(text) = self.text(key) else { return Ok(None) };
         match parse_size(text) {
-            Some(bytes) if bytes >= least_mib << 20 => Ok(Some(bytes)),
+            Some(bytes) if bytes >= min_mib << 20 => Ok(Some(bytes)),
             _ => reject(
                 self.origin(key),
-                format!("{key} = {text}: must be a size of at least {least_mib}MiB, such as 512MiB or 4GiB"),
+                format!("{key} = {text}: must be a size of at least {min_mib}MiB, such as 512MiB or 4GiB"),
             ),
         }
     }
@@ -256,7 +258,7 @@ impl Settings {
     }
 
     /// Returns each distinct `NAME` of the keys `table.NAME.…`.
-    pub(super) fn names_in(&self, table: &str) -> Vec<String> {
+    pub(super) fn subtable_names(&self, table: &str) -> Vec<String> {
         let prefix = format!("{table}.");
         let names = self.values.keys().filter_map(|key| key.strip_prefix(&prefix)?.split('.').next());
         let mut names: Vec<String> = names.map(str::to_owned).collect();
@@ -266,26 +268,26 @@ impl Settings {
 
     fn peers(&self, node: NodeId) -> Result<BTreeMap<NodeId, Peer>, ServerConfigError> {
         let mut peers = BTreeMap::new();
-        let mut some_origin = Origin::Default;
-        for id in self.names_in("peers") {
+        let mut peer_origin = Origin::Default;
+        for id in self.subtable_names("peers") {
             let (kafka_key, raft_key) = (format!("peers.{id}.kafka"), format!("peers.{id}.raft"));
             let origin = [&kafka_key, &raft_key].map(|key| self.origin(key));
-            some_origin = origin.into_iter().find(|origin| *origin != Origin::Default).unwrap_or(some_origin);
+            peer_origin = origin.into_iter().find(|origin| *origin != Origin::Default).unwrap_or(peer_origin);
             let Some(number) = id.parse().ok().filter(|number: &i32| *number >= 0) else {
-                return reject(some_origin, format!("peer id {id}: must be a whole number, 0 or more"));
+                return reject(peer_origin, format!("peer id {id}: must be a whole number, 0 or more"));
             };
             let (Some(kafka), Some(raft)) = (self.endpoint(&kafka_key)?, self.endpoint(&raft_key)?) else {
-                return reject(some_origin, format!("peer {id} needs both kafka and raft addresses"));
+                return reject(peer_origin, format!("peer {id} needs both kafka and raft addresses"));
             };
             peers.insert(NodeId(number), Peer { kafka, raft });
         }
         if !peers.is_empty() && !peers.contains_key(&node) {
-            return reject(some_origin, format!("peers do not list this node: add one with id = {node}"));
+            return reject(peer_origin, format!("peers do not list this node: add one with id = {node}"));
         }
         Ok(peers)
     }
 
-    fn raft(
+    fn raft_listener(
         &self,
         node: NodeId,
         peers: &BTreeMap<NodeId, Peer>,
@@ -303,14 +305,16 @@ impl Settings {
         };
         let advertise =
             self.endpoint("advertise.raft")?.or_else(|| peers.get(&node).map(|peer| peer.raft.clone()));
-        let listener = advertised("bind.raft", "advertise.raft", bind, advertise);
-        listener.map(Some).map_err(|problem| self.error(self.set_of("advertise.raft", "bind.raft"), problem))
+        let listener = resolve_listener("bind.raft", "advertise.raft", bind, advertise);
+        listener
+            .map(Some)
+            .map_err(|problem| self.error(self.first_set_key("advertise.raft", "bind.raft"), problem))
     }
 
     fn timing(&self) -> Result<RaftTiming, ServerConfigError> {
-        let least = RaftTiming::default().election_timeout_ms;
+        let min = RaftTiming::default().election_timeout_ms;
         let election_timeout_ms =
-            self.number("election_timeout_ms", least, RaftTiming::ELECTION_TIMEOUT_MS_MAX)?.unwrap_or(least);
+            self.number("election_timeout_ms", min, RaftTiming::ELECTION_TIMEOUT_MS_MAX)?.unwrap_or(min);
         let heartbeat = self.number("heartbeat_interval_ms", 20, election_timeout_ms / 4)?;
         Ok(RaftTiming {
             election_timeout_ms,
@@ -319,9 +323,9 @@ impl Settings {
     }
 
     /// Returns the validated configs of `[kafka]`.
-    fn kafka_given(&self) -> Result<ConfigMap, ServerConfigError> {
+    fn explicit_kafka_configs(&self) -> Result<ConfigMap, ServerConfigError> {
         let mut kafka = ConfigMap::new();
-        let listeners = self.names_in("listeners");
+        let listeners = self.subtable_names("listeners");
         for (key, (value, origin)) in &self.values {
             let Some(name) = key.strip_prefix("kafka.") else { continue };
             match security::kafka::check(name, value, &listeners) {
@@ -333,8 +337,12 @@ impl Settings {
     }
 
     /// Builds the static config layer: the configs of `[kafka]`, plus those derived from the node's own keys.
-    fn kafka(&self, config: &ServerConfig, given: ConfigMap) -> Result<ConfigMap, ServerConfigError> {
-        let mut kafka = given;
+    fn static_config_layer(
+        &self,
+        config: &ServerConfig,
+        explicit_configs: ConfigMap,
+    ) -> Result<ConfigMap, ServerConfigError> {
+        let mut kafka = explicit_configs;
         // If the node file lists at most this node but sets a Raft address, other nodes may have joined
         // since, so the size of the cluster is unknown.
         let may_have_grown = config.raft.is_some() && config.peers.len() <= 1;
@@ -355,12 +363,12 @@ impl Settings {
             kafka.entry(name.to_owned()).or_insert(value);
         }
         let layers = BrokerLayers { fixed: kafka.clone().into(), ..BrokerLayers::default() };
-        check_together(&layers).map_err(|error| self.error("kafka", error.to_string()))?;
+        check_consistency(&layers).map_err(|error| self.error("kafka", error.to_string()))?;
         Ok(kafka)
     }
 
     /// The first key if it is set, else the second.
-    pub(super) fn set_of<'a>(&self, first: &'a str, second: &'a str) -> &'a str {
+    pub(super) fn first_set_key<'a>(&self, first: &'a str, second: &'a str) -> &'a str {
         if self.values.contains_key(first) { first } else { second }
     }
 
@@ -380,8 +388,8 @@ pub(super) fn reject<T>(origin: Origin, problem: String) -> Result<T, ServerConf
 
 /// The rows of DescribeConfigs that come from the node's own keys.
 fn node_configs(config: &ServerConfig) -> Vec<(&'static str, String)> {
-    let listed = |address: fn(&Listener) -> &Endpoint| {
-        let each = config.listeners.iter().map(|(name, listener)| {
+    let format_listeners = |address: fn(&Listener) -> &Endpoint| {
+        let entries = config.listeners.iter().map(|(name, listener)| {
             let Endpoint { host, port } = address(listener);
             if host.contains(':') {
                 format!("{name}://[{host}]:{port}")
@@ -389,10 +397,11 @@ fn node_configs(config: &ServerConfig) -> Vec<(&'static str, String)> {
                 format!("{name}://{host}:{port}")
             }
         });
-        each.collect::<Vec<_>>().join(",")
+        entries.collect::<Vec<_>>().join(",")
     };
-    let protocol =
-        |name: &String| config.security.listeners.get(name).map_or("PLAINTEXT", |of| of.protocol.name());
+    let protocol = |name: &String| {
+        config.security.listeners.get(name).map_or("PLAINTEXT", |security| security.protocol.name())
+    };
     let protocols = config.listeners.keys().map(|name| format!("{name}:{}", protocol(name)));
     let protocols = protocols.collect::<Vec<_>>();
     let data_dir = config.data_dir.display().to_string();
@@ -402,8 +411,8 @@ fn node_configs(config: &ServerConfig) -> Vec<(&'static str, String)> {
         ("process.roles", "broker,controller".to_owned()),
         ("log.dir", data_dir.clone()),
         ("log.dirs", data_dir),
-        ("listeners", listed(|listener| &listener.bind)),
-        ("advertised.listeners", listed(|listener| &listener.advertise)),
+        ("listeners", format_listeners(|listener| &listener.bind)),
+        ("advertised.listeners", format_listeners(|listener| &listener.advertise)),
         ("listener.security.protocol.map", protocols.join(",")),
     ];
     rows.extend(config.rack.clone().map(|rack| ("broker.rack", rack)));

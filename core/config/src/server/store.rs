@@ -31,28 +31,30 @@ pub fn parse_credentials(text: &str) -> Credentials {
 
 impl Settings {
     pub(super) fn object_store(&self) -> Result<Option<StoreConfig>, ServerConfigError> {
-        let given = |key: &str| self.text(key).map(str::trim).filter(|text| !text.is_empty());
+        let non_empty_text = |key: &str| self.text(key).map(str::trim).filter(|text| !text.is_empty());
         let invalid = |key: &str, problem: &str| self.error(key, format!("{key} {problem}"));
-        let Some(url) = given("store.url") else {
-            let system = format!("kafka.{SYSTEM_ENABLE}");
-            let enables = self.text(&system).is_some_and(|value| value.eq_ignore_ascii_case("true"));
-            let stray = self.values.keys().find(|key| key.starts_with("store.") && given(key).is_some());
-            return match stray.or(enables.then_some(&system)) {
+        let Some(url) = non_empty_text("store.url") else {
+            let system_enable_key = format!("kafka.{SYSTEM_ENABLE}");
+            let is_tiering_enabled =
+                self.text(&system_enable_key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+            let store_key =
+                self.values.keys().find(|key| key.starts_with("store.") && non_empty_text(key).is_some());
+            return match store_key.or(is_tiering_enabled.then_some(&system_enable_key)) {
                 Some(key) => Err(invalid(key, "needs store.url, such as s3://BUCKET or file:///srv/bucket")),
                 None => Ok(None),
             };
         };
         let url = StoreUrl::parse(&expand_home(url).to_string_lossy())
             .map_err(|problem| invalid("store.url", problem))?;
-        let endpoint = given("store.endpoint");
+        let endpoint = non_empty_text("store.endpoint");
         endpoint.map(check_endpoint).transpose().map_err(|problem| invalid("store.endpoint", problem))?;
-        let region = given("store.region");
+        let region = non_empty_text("store.region");
         if region.is_some_and(|region| {
             !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
         }) {
             return Err(invalid("store.region", "must be the name of a region, such as eu-west-1"));
         }
-        let credentials = given("store.credentials").map(parse_credentials);
+        let credentials = non_empty_text("store.credentials").map(parse_credentials);
         if credentials.is_none() && matches!(url, StoreUrl::Bucket { .. }) {
             let problem = "names a bucket, so set store.credentials: environment (keys in the provider's \
                            variables), instance (the role of the machine or pod), or the path of a file with keys";
@@ -63,7 +65,7 @@ impl Settings {
             endpoint: endpoint.map(str::to_owned),
             region: region.map(str::to_owned),
             credentials,
-            ca_file: given("store.ca_file").map(expand_home),
+            ca_file: non_empty_text("store.ca_file").map(expand_home),
         };
         let upload_interval_ms =
             self.number("store.upload_interval_ms", UPLOAD_INTERVAL_MS.0, UPLOAD_INTERVAL_MS.1)?;

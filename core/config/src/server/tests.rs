@@ -184,11 +184,11 @@ fn each_mistake_gets_one_line_with_location_problem_and_fix() {
     }
     let syntax = from_file("a = 1\nb = = 2").unwrap_err().to_string();
     assert!(syntax.starts_with("node.toml:2: ") && !syntax.contains('\n'), "{syntax}");
-    let three = "bind.kafka = \"h:1\"\npeers = [{id = 1, kafka = \"a:1\", raft = \"a:2\"}, {id = 2, kafka = \"b:1\", raft = \"b:2\"}]";
-    assert!(from_file(three).unwrap_err().to_string().contains("set bind.raft"));
-    let twice =
+    let two_peers_file = "bind.kafka = \"h:1\"\npeers = [{id = 1, kafka = \"a:1\", raft = \"a:2\"}, {id = 2, kafka = \"b:1\", raft = \"b:2\"}]";
+    assert!(from_file(two_peers_file).unwrap_err().to_string().contains("set bind.raft"));
+    let duplicate_id_file =
         "peers = [{id = 1, kafka = \"a:1\", raft = \"a:2\"}, {id = 1, kafka = \"b:1\", raft = \"b:2\"}]";
-    assert!(from_file(twice).unwrap_err().to_string().contains("two peers have the id 1"));
+    assert!(from_file(duplicate_id_file).unwrap_err().to_string().contains("two peers have the id 1"));
 }
 
 #[test]
@@ -224,13 +224,13 @@ fn addresses_that_contradict_one_another_are_rejected_in_one_line() {
         ),
     ];
     let (head, advertised) = NODE_FILE.split_once("[advertise]").unwrap();
-    let without = format!(
+    let file_without_advertise = format!(
         "{head}{}",
         advertised.split_once("[listeners").unwrap().1.replace(".INTERNAL]", "[listeners.INTERNAL]")
     );
-    assert!(from_file(&without).is_ok(), "advertised addresses default to the peer list");
+    assert!(from_file(&file_without_advertise).is_ok(), "advertised addresses default to the peer list");
     for (more, problem) in lines {
-        let error = from_file(&format!("{without}\n{more}")).unwrap_err().to_string();
+        let error = from_file(&format!("{file_without_advertise}\n{more}")).unwrap_err().to_string();
         let (location, expected) = error.split_once(": ").unwrap();
         assert_eq!(expected, problem);
         assert!(location.starts_with("node.toml:"), "{location}");
@@ -240,8 +240,11 @@ fn addresses_that_contradict_one_another_are_rejected_in_one_line() {
         assert!(error.contains(other) && error.contains("choose a different port"), "{error}");
     }
     assert!(from_file("bind.raft = \"127.0.0.2:9644\"").is_ok());
-    let grown = from_file("bind.raft = \"127.0.0.1:0\"").unwrap();
-    assert!(grown.raft.is_some() && grown.peers.is_empty(), "a single node that others can join");
+    let joinable_config = from_file("bind.raft = \"127.0.0.1:0\"").unwrap();
+    assert!(
+        joinable_config.raft.is_some() && joinable_config.peers.is_empty(),
+        "a single node that others can join"
+    );
 }
 
 #[test]

@@ -52,23 +52,23 @@ pub(crate) struct StaticRejoin {
     pub(crate) group: Name,
     pub(crate) waiter: Waiter,
     /// The member's previous state, restored if the append fails.
-    pub(crate) former: Member,
+    pub(crate) previous_member: Member,
     pub(crate) new_id: Name,
     /// The group's previous leader. It is reported as the leader to clients below JoinGroup version 9, so
     /// that they do not compute a new assignment.
-    pub(crate) former_leader: Option<Name>,
+    pub(crate) previous_leader: Option<Name>,
 }
 
 /// An append whose result has not arrived yet.
-pub(crate) struct InFlight {
+pub(crate) struct InFlightAppend {
     pub(crate) completion: Completion,
     /// The error of an earlier batch of the same split append, if one failed.
-    failed: Option<AppendError>,
+    earlier_error: Option<AppendError>,
     /// OffsetFetch requests that require stable offsets and wait for this and all earlier appends to
     /// complete.
-    pub(crate) fetches: Vec<(CallId, Box<GroupRequest>)>,
+    pub(crate) deferred_fetches: Vec<(CallId, Box<GroupRequest>)>,
     /// The records of this append that belong to modern groups.
-    pub(crate) modern: Vec<Record>,
+    pub(crate) modern_records: Vec<Record>,
     /// Responses held back until this append completes.
     pub(crate) deferred_responses: Vec<(Waiter, GroupResponse)>,
 }
@@ -87,22 +87,24 @@ impl GroupCoordinator {
         if result == Err(AppendError::TimedOut) {
             return self.time_out_append(token);
         }
-        if result.is_err() && self.in_flight.get(&token).is_some_and(|append| !append.modern.is_empty()) {
+        if result.is_err()
+            && self.in_flight.get(&token).is_some_and(|append| !append.modern_records.is_empty())
+        {
             // The in-memory state of modern groups has diverged from the partition log and must be reloaded.
             return self.deactivate();
         }
         self.timers.cancel(&TimerKey::Append(token));
         let keys = self.store.resolve(token, result.is_ok());
-        self.note_committed(&keys, result.is_ok());
+        self.mark_groups_committed(&keys, result.is_ok());
         let Some(append) = self.in_flight.remove(&token) else { return };
-        let result = append.failed.map_or(result, Err);
+        let result = append.earlier_error.map_or(result, Err);
         self.complete(append.completion, result);
-        append.modern.into_iter().for_each(|record| self.modern.store(record.key, record.value));
+        append.modern_records.into_iter().for_each(|record| self.modern.store(record.key, record.value));
         self.send_deferred_responses(append.deferred_responses, Ok(()));
         if result.is_err() {
             self.remove_uncommitted_groups(&keys);
         }
-        for (call, request) in append.fetches {
+        for (call, request) in append.deferred_fetches {
             let waiter = Waiter { call, version: request.version };
             if let RequestKind::OffsetFetch(fetch) = request.kind {
                 self.respond_to_fetch(waiter, &fetch);
@@ -113,11 +115,11 @@ impl GroupCoordinator {
     /// Appends records, split into several batches if they are too large for one. The completion runs when
     /// the last batch completes.
     pub(crate) fn append(&mut self, changes: Vec<Change>, completion: Completion) {
-        self.append_for(None, changes, completion);
+        self.append_with_producer(None, changes, completion);
     }
 
     /// Like [`Self::append`], but if `producer` is set, the offsets are part of its transaction.
-    pub(crate) fn append_for(
+    pub(crate) fn append_with_producer(
         &mut self,
         producer: Option<ProducerEpoch>,
         changes: Vec<Change>,
@@ -162,15 +164,15 @@ impl GroupCoordinator {
         records: Vec<Record>,
         producer: Option<ProducerEpoch>,
         completion: Completion,
-    ) -> &mut InFlight {
+    ) -> &mut InFlightAppend {
         let timeout_ms = u64::try_from(self.config.offsets_commit_timeout_ms).unwrap_or(0);
         self.timers.schedule(TimerKey::Append(token), self.deadline_in(timeout_ms));
         self.actions.push(Action::Append { token, records, producer });
-        let append = InFlight {
+        let append = InFlightAppend {
             completion,
-            failed: None,
-            fetches: Vec::new(),
-            modern: Vec::new(),
+            earlier_error: None,
+            deferred_fetches: Vec::new(),
+            modern_records: Vec::new(),
             deferred_responses: Vec::new(),
         };
         self.in_flight.entry(token).or_insert(append)
@@ -182,19 +184,24 @@ impl GroupCoordinator {
         result: Result<(), ResponseError>,
     ) {
         for (waiter, response) in deferred {
-            self.reply(waiter, if let Err(error) = result { response.failed(error) } else { response });
+            self.reply(waiter, if let Err(error) = result { response.into_error(error) } else { response });
         }
     }
 
-    /// Returns the next append token, for use as the `mark` of [`Self::reply_after`].
-    pub(crate) fn append_mark(&self) -> AppendToken {
+    /// Returns the next append token, for use as the `mark` of [`Self::reply_after_appends_since`].
+    pub(crate) fn next_append_token(&self) -> AppendToken {
         AppendToken(self.next_token)
     }
 
-    /// Responds once all appends since `mark` are committed, or immediately if there were none.
-    pub(crate) fn reply_after(&mut self, mark: AppendToken, waiter: Waiter, response: GroupResponse) {
+    /// Responds once all appends since `first_token` are committed, or immediately if there were none.
+    pub(crate) fn reply_after_appends_since(
+        &mut self,
+        first_token: AppendToken,
+        waiter: Waiter,
+        response: GroupResponse,
+    ) {
         match self.in_flight.last_entry() {
-            Some(mut append) if *append.key() >= mark => {
+            Some(mut append) if *append.key() >= first_token => {
                 append.get_mut().completion = Completion::Reply { waiter, response: Box::new(response) };
             }
             _ => self.reply(waiter, response),
@@ -203,10 +210,10 @@ impl GroupCoordinator {
 
     /// Defers an OffsetFetch until all appends currently in flight have completed. If no append is in flight,
     /// returns the request, which the caller then serves immediately.
-    pub(crate) fn await_in_flight(&mut self, call: CallId, request: GroupRequest) -> Option<GroupRequest> {
+    pub(crate) fn defer_offset_fetch(&mut self, call: CallId, request: GroupRequest) -> Option<GroupRequest> {
         let append = self.store.newest_in_flight().and_then(|token| self.in_flight.get_mut(&token));
         let Some(append) = append else { return Some(request) };
-        append.fetches.push((call, Box::new(request)));
+        append.deferred_fetches.push((call, Box::new(request)));
         None
     }
 
@@ -214,7 +221,7 @@ impl GroupCoordinator {
     /// keeps waiting for the result.
     pub(crate) fn time_out_append(&mut self, token: AppendToken) {
         let Some(append) = self.in_flight.get_mut(&token) else { return };
-        let fetches = std::mem::take(&mut append.fetches);
+        let fetches = std::mem::take(&mut append.deferred_fetches);
         let deferred = std::mem::take(&mut append.deferred_responses);
         let follow_up = match &append.completion {
             // No client is waiting. Keep the completion so that it runs when the result arrives.
@@ -222,8 +229,8 @@ impl GroupCoordinator {
                 Completion::Nothing
             }
             Completion::GroupsDeleted { groups, .. } => {
-                let later = Completion::GroupsDeleted { reply: None, groups: groups.clone() };
-                std::mem::replace(&mut append.completion, later)
+                let remaining_completion = Completion::GroupsDeleted { reply: None, groups: groups.clone() };
+                std::mem::replace(&mut append.completion, remaining_completion)
             }
             _ => std::mem::replace(&mut append.completion, Completion::Nothing),
         };
@@ -247,13 +254,13 @@ impl GroupCoordinator {
             Completion::Nothing => {}
             Completion::Part { last } => {
                 if let (Err(error), Some(append)) = (result, self.in_flight.get_mut(&last)) {
-                    append.failed = Some(error);
+                    append.earlier_error = Some(error);
                 }
             }
             Completion::Reply { waiter, response } => {
                 let response = match result {
                     Ok(()) => *response,
-                    Err(error) => response.failed(error.client_error()),
+                    Err(error) => response.into_error(error.client_error()),
                 };
                 self.reply(waiter, response);
             }
@@ -266,7 +273,7 @@ impl GroupCoordinator {
                 self.on_assignment_appended(&group, generation, &assignments, result);
             }
             Completion::StaticMember(rejoin) => self.on_static_member_appended(*rejoin, result),
-            Completion::GroupsDeleted { reply, groups } => self.groups_deleted(reply, &groups, result),
+            Completion::GroupsDeleted { reply, groups } => self.on_groups_deleted(reply, &groups, result),
         }
     }
 
@@ -274,9 +281,9 @@ impl GroupCoordinator {
     /// waiting group members.
     pub(crate) fn reject_completion(&mut self, completion: Completion, error: ResponseError) {
         match completion {
-            Completion::Reply { waiter, response } => self.reply(waiter, response.failed(error)),
+            Completion::Reply { waiter, response } => self.reply(waiter, response.into_error(error)),
             Completion::GroupsDeleted { reply: Some((waiter, response)), .. } => {
-                self.reply(waiter, GroupResponse::DeleteGroups(*response).failed(error));
+                self.reply(waiter, GroupResponse::DeleteGroups(*response).into_error(error));
             }
             // The other completions have no waiting client except group members, whose pending requests the
             // caller has already failed.
@@ -284,8 +291,8 @@ impl GroupCoordinator {
         }
     }
 
-    fn note_committed(&mut self, keys: &[RecordKey], committed: bool) {
-        if !committed {
+    fn mark_groups_committed(&mut self, keys: &[RecordKey], is_committed: bool) {
+        if !is_committed {
             return;
         }
         for key in keys {
@@ -302,7 +309,7 @@ impl GroupCoordinator {
             let is_uncommitted = self.groups.get(name).is_some_and(|group| {
                 !group.is_committed && group.state == State::Empty && group.pending_members.is_empty()
             });
-            if is_uncommitted && !self.store.has_any(name) {
+            if is_uncommitted && !self.store.has_records(name) {
                 self.groups.remove(name);
             }
         }

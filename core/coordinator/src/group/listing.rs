@@ -31,13 +31,14 @@ impl GroupCoordinator {
     pub(crate) fn list_groups(&mut self, waiter: Waiter, request: &ListGroupsRequest) {
         let [states, types] = [&request.states_filter, &request.types_filter]
             .map(|filter| filter.iter().map(|name| name.trim().to_lowercase()).collect::<BTreeSet<_>>());
-        let fits = |filter: &BTreeSet<String>, name: &str| {
+        let matches_filter = |filter: &BTreeSet<String>, name: &str| {
             filter.is_empty() || filter.contains(&name.to_lowercase())
         };
         let classic = self.groups.values().filter(|group| group.is_committed && group.state != State::Dead);
         let all = classic.map(Group::report).chain(self.modern.reports(Bound::Unbounded));
-        let groups =
-            all.filter(|group| fits(&states, group.state) && fits(&types, group.kind)).map(|group| {
+        let groups = all
+            .filter(|group| matches_filter(&states, group.state) && matches_filter(&types, group.kind))
+            .map(|group| {
                 ListedGroup::default()
                     .with_group_id(GroupId(to_str_bytes(&group.id)))
                     .with_protocol_type(group.protocol_type.as_deref().map(to_str_bytes).unwrap_or_default())
@@ -51,13 +52,13 @@ impl GroupCoordinator {
     pub(crate) fn describe_groups(&mut self, waiter: Waiter, request: &DescribeGroupsRequest) {
         // Describe each group only once, so that repeating a group id cannot make the response many times
         // larger than the request.
-        let mut named = BTreeSet::new();
-        let requested = request.groups.iter().filter(|group_id| named.insert(group_id.as_str()));
+        let mut seen_ids = BTreeSet::new();
+        let requested = request.groups.iter().filter(|group_id| seen_ids.insert(group_id.as_str()));
         let groups = requested.map(|group_id| {
             let group = self.groups.get(group_id.as_str());
             match group.filter(|group| group.is_committed && group.state != State::Dead) {
-                Some(group) => described(group),
-                None => missing(group_id, waiter.version),
+                Some(group) => describe_group(group),
+                None => describe_missing_group(group_id, waiter.version),
             }
         });
         let response = DescribeGroupsResponse::default().with_groups(groups.collect());
@@ -65,7 +66,7 @@ impl GroupCoordinator {
     }
 
     pub(crate) fn delete_groups(&mut self, waiter: Waiter, request: &DeleteGroupsRequest) {
-        if self.deletes_states_first(waiter, request) {
+        if self.try_delete_share_states_first(waiter, request) {
             return;
         }
         let mut changes = Vec::new();
@@ -76,7 +77,7 @@ impl GroupCoordinator {
             self.prepare_deletion(group_id);
             let state = self.groups.get(group_id.as_str()).map(|group| group.state);
             let error = match state {
-                None if self.modern.has(group_id) => Some(ResponseError::NonEmptyGroup),
+                None if self.modern.contains(group_id) => Some(ResponseError::NonEmptyGroup),
                 None | Some(State::Dead) => Some(ResponseError::GroupIdNotFound),
                 Some(State::Empty) => None,
                 Some(_) => Some(ResponseError::NonEmptyGroup),
@@ -106,25 +107,26 @@ impl GroupCoordinator {
         }
         // Also delete offsets that exist only in an open transaction. Otherwise the group would be recreated
         // when that transaction commits.
-        let open = self.store.open.of_group(name);
-        changes.extend(open.map(|(topic, partition)| offset_tombstone(name, topic, partition)));
+        let transactional_offsets = self.store.txn_offsets.partitions_of_group(name);
+        changes
+            .extend(transactional_offsets.map(|(topic, partition)| offset_tombstone(name, topic, partition)));
         changes.push(Change::Group { group: name.clone(), value: None });
     }
 
     /// Marks groups as `Dead`, so that they reject requests until their tombstones are committed or fail.
     pub(crate) fn mark_dead(&mut self, names: &[Name]) {
         for name in names {
-            let Some(mut group) = self.take(name) else { continue };
+            let Some(mut group) = self.take_group(name) else { continue };
             // The group's pending member ids become invalid.
             self.cancel_timers(&group);
             group.pending_members.clear();
             group.state = State::Dead;
-            self.put(group);
+            self.put_group(group);
         }
     }
 
     /// Handles the result of appending group tombstones.
-    pub(crate) fn groups_deleted(
+    pub(crate) fn on_groups_deleted(
         &mut self,
         reply: Option<(Waiter, Box<DeleteGroupsResponse>)>,
         names: &[Name],
@@ -146,24 +148,24 @@ impl GroupCoordinator {
             let response = GroupResponse::DeleteGroups(*response);
             let response = match result {
                 Ok(()) => response,
-                Err(error) => response.failed(error.client_error()),
+                Err(error) => response.into_error(error.client_error()),
             };
             self.reply(waiter, response);
         }
     }
 }
 
-fn described(group: &Group) -> DescribedGroup {
+fn describe_group(group: &Group) -> DescribedGroup {
     let protocol = group.protocol.as_deref().filter(|_| group.state == State::Stable);
     DescribedGroup::default()
         .with_group_id(GroupId(to_str_bytes(&group.id)))
         .with_group_state(StrBytes::from_static_str(group.state.name()))
         .with_protocol_type(group.protocol_type.as_deref().map(to_str_bytes).unwrap_or_default())
         .with_protocol_data(protocol.map(to_str_bytes).unwrap_or_default())
-        .with_members(group.members.values().map(|member| member.described(protocol)).collect())
+        .with_members(group.members.values().map(|member| member.to_described_member(protocol)).collect())
 }
 
-fn missing(group_id: &GroupId, version: i16) -> DescribedGroup {
+fn describe_missing_group(group_id: &GroupId, version: i16) -> DescribedGroup {
     let response = DescribedGroup::default()
         .with_group_id(group_id.clone())
         .with_group_state(StrBytes::from_static_str(State::Dead.name()));

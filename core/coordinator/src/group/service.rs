@@ -8,7 +8,7 @@ use chronik_wal_format::planted::{Bug, is_planted};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::JoinGroupResponse;
 
-use super::appends::InFlight;
+use super::appends::InFlightAppend;
 use super::classic::Group;
 use super::classic::member::{Member, Waiter};
 use super::modern::{ModernGroups, Sender};
@@ -61,8 +61,8 @@ pub struct GroupCoordinator {
     pub(crate) timers: Timers,
     pub(crate) topics: Arc<dyn Topics>,
     pub(crate) deletions: Deletions,
-    ids: MemberIdSource,
-    pub(crate) in_flight: BTreeMap<AppendToken, InFlight>,
+    member_id_source: MemberIdSource,
+    pub(crate) in_flight: BTreeMap<AppendToken, InFlightAppend>,
     pub(crate) next_token: u64,
     unreadable_count: u64,
     /// The last group checked by the expiry scan in progress.
@@ -71,7 +71,7 @@ pub struct GroupCoordinator {
 }
 
 impl GroupCoordinator {
-    /// Creates a coordinator with no records loaded. `ids` supplies the random part of member ids.
+    /// Creates a coordinator with no records loaded. `member_id_source` supplies the random part of member ids.
     #[must_use]
     pub fn new(config: GroupConfig, partition: i32, ids: MemberIdSource, topics: Arc<dyn Topics>) -> Self {
         Self {
@@ -85,7 +85,7 @@ impl GroupCoordinator {
             timers: Timers::default(),
             topics,
             deletions: Deletions::default(),
-            ids,
+            member_id_source: ids,
             in_flight: BTreeMap::new(),
             next_token: 1,
             unreadable_count: 0,
@@ -139,7 +139,7 @@ impl GroupCoordinator {
     /// Returns the offsets of open transactions by producer. Complements [`GroupCoordinator::live_records`].
     #[must_use]
     pub fn open_records(&self) -> Vec<(ProducerEpoch, Vec<Record>)> {
-        self.store.open_records(self.clock.wall_ms)
+        self.store.open_transaction_records(self.clock.wall_ms)
     }
 
     /// Returns how many records [`GroupCoordinator::load`] skipped. If it is nonzero, the partition must not
@@ -165,25 +165,25 @@ impl GroupCoordinator {
                     .extend((value.leader.is_none() && !value.members.is_empty()).then(|| name.clone()));
             }
         }
-        let in_transactions = self.store.open.values().map(|(key, _)| key.group());
-        for name in self.store.groups_with_offsets().chain(in_transactions) {
-            let simple = || {
+        let groups_in_transactions = self.store.txn_offsets.values().map(|(key, _)| key.group());
+        for name in self.store.groups_with_offsets().chain(groups_in_transactions) {
+            let new_simple_group = || {
                 let mut group = Group::new(name.clone(), wall_ms);
                 group.is_committed = true;
                 group
             };
-            groups.entry(name.clone()).or_insert_with(simple);
+            groups.entry(name.clone()).or_insert_with(new_simple_group);
         }
-        groups.retain(|name, _| !self.modern.has(name) && !self.groups.contains_key(name));
+        groups.retain(|name, _| !self.modern.contains(name) && !self.groups.contains_key(name));
         for (_, mut group) in groups {
             let member_ids: Vec<Name> = group.members.keys().cloned().collect();
             for member_id in member_ids {
                 self.restart_session(&group, &member_id);
             }
-            if group.members.len() > self.size_max() || downgraded.contains(&group.id) {
+            if group.members.len() > self.group_size_max() || downgraded.contains(&group.id) {
                 self.prepare_rebalance(&mut group);
             }
-            self.put(group);
+            self.put_group(group);
         }
         self.schedule_expiry();
         self.delete_orphaned_offsets();
@@ -202,7 +202,7 @@ impl GroupCoordinator {
         for (_, append) in std::mem::take(&mut self.in_flight) {
             self.reject_completion(append.completion, error);
             self.send_deferred_responses(append.deferred_responses, Err(error));
-            for (call, request) in append.fetches {
+            for (call, request) in append.deferred_fetches {
                 let response = request.rejected(error);
                 self.reply(Waiter { call, version: request.version }, response);
             }
@@ -230,7 +230,7 @@ impl GroupCoordinator {
         if let Some(response) = self.rejection(&request) {
             return self.reply(waiter, response);
         }
-        if self.serves_classic_member(waiter, &request) {
+        if self.try_handle_classic_request(waiter, &request) {
             return;
         }
         let GroupRequest { version: _, client_id, client_host, kind } = request;
@@ -269,7 +269,7 @@ impl GroupCoordinator {
                 TimerKey::Sync(group) => self.on_sync_timeout(&group),
                 TimerKey::Session { group, member_id } => self.on_session_timeout(&group, &member_id),
                 TimerKey::Expiry => self.expire_offsets(),
-                TimerKey::ModernExpiry => self.expire_modern(),
+                TimerKey::ModernExpiry => self.expire_modern_groups(),
                 TimerKey::Member { group, member_id } => self.on_member_timer(&group, &member_id),
                 TimerKey::ShareCoordinatorRequest(number) => self.on_share_request_timer(number),
                 TimerKey::Call(call) => self.reject_call(call, ResponseError::CoordinatorNotAvailable),
@@ -300,7 +300,7 @@ impl GroupCoordinator {
         let groups = self.store.group_values().filter_map(move |(group, slot)| {
             // For a modern group, only committed state is returned. This also applies to a classic group that
             // is being converted to a modern group.
-            let value = slot.newest().or(slot.committed().filter(|_| self.modern.has(group)))?.clone();
+            let value = slot.newest().or(slot.committed().filter(|_| self.modern.contains(group)))?.clone();
             Some(Change::Group { group: group.clone(), value: Some(value) }.record(timestamp_ms))
         });
         let offsets = self.store.all_offsets().filter_map(move |(group, topic, partition, slot)| {
@@ -355,7 +355,7 @@ impl GroupCoordinator {
             Phase::Inactive => return Some(request.rejected(ResponseError::NotCoordinator)),
             Phase::Active => {}
         }
-        let needs_group = match &request.kind {
+        let lacks_group_id = match &request.kind {
             RequestKind::JoinGroup(request) => request.group_id.is_empty(),
             RequestKind::SyncGroup(request) => request.group_id.is_empty(),
             RequestKind::Heartbeat(request) => request.group_id.is_empty(),
@@ -364,13 +364,13 @@ impl GroupCoordinator {
             // Offsets may be stored under the empty group id, which old consumers use.
             _ => false,
         };
-        if needs_group {
+        if lacks_group_id {
             return Some(request.rejected(ResponseError::InvalidGroupId));
         }
         if !request.fits_limits() {
             return Some(request.rejected(ResponseError::InvalidRequest));
         }
-        let writes = matches!(
+        let is_write = matches!(
             request.kind,
             RequestKind::JoinGroup(_)
                 | RequestKind::OffsetCommit(_)
@@ -380,7 +380,7 @@ impl GroupCoordinator {
                 | RequestKind::DeleteGroups(_)
                 | RequestKind::Modern(..)
         );
-        if writes && self.store.in_flight_count() >= APPENDS_IN_FLIGHT_MAX {
+        if is_write && self.store.in_flight_count() >= APPENDS_IN_FLIGHT_MAX {
             return Some(request.rejected(ResponseError::CoordinatorNotAvailable));
         }
         None
@@ -395,12 +395,12 @@ impl GroupCoordinator {
         self.reply(waiter, GroupResponse::JoinGroup(response));
     }
 
-    /// Removes a group from the map so that it can be modified and then [`put`](Self::put) back.
-    pub(crate) fn take(&mut self, group: &str) -> Option<Group> {
+    /// Removes a group from the map so that it can be modified and then [`put_group`](Self::put) back.
+    pub(crate) fn take_group(&mut self, group: &str) -> Option<Group> {
         self.groups.remove(group)
     }
 
-    pub(crate) fn put(&mut self, group: Group) {
+    pub(crate) fn put_group(&mut self, group: Group) {
         self.groups.insert(group.id.clone(), group);
     }
 
@@ -410,7 +410,7 @@ impl GroupCoordinator {
 
     /// Generates the random part of a member id.
     pub(crate) fn random_id(&mut self) -> uuid::Uuid {
-        uuid::Builder::from_random_bytes((self.ids)().to_be_bytes()).into_uuid()
+        uuid::Builder::from_random_bytes((self.member_id_source)().to_be_bytes()).into_uuid()
     }
 
     /// Sends `error` in response to the pending requests of a removed member.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use super::offsets::transactional::{OpenOffsets, SequencedOffset};
+use super::offsets::transactional::{OpenTransactionOffsets, SequencedOffset};
 use crate::Name;
 use crate::api::AppendToken;
 use crate::records::{GroupValue, OffsetAndMetadata, Record, RecordError, RecordKey};
@@ -49,13 +49,13 @@ pub(crate) struct Slot<T> {
     pub(crate) is_transactional: bool,
     committed: Option<T>,
     /// Sequence number of the committed value's record in the partition log.
-    order: u64,
+    sequence: u64,
     pending: SmallVec<[(AppendToken, Option<T>); 1]>,
 }
 
 impl<T> Default for Slot<T> {
     fn default() -> Self {
-        Self { committed: None, is_transactional: false, order: 0, pending: SmallVec::new() }
+        Self { committed: None, is_transactional: false, sequence: 0, pending: SmallVec::new() }
     }
 }
 
@@ -78,20 +78,24 @@ impl<T> Slot<T> {
         !self.pending.is_empty()
     }
 
-    fn commit(&mut self, token: AppendToken, order: u64) {
+    fn commit(&mut self, token: AppendToken, sequence: u64) {
         // Values staged earlier precede this one in the partition log, so this value supersedes them
         // regardless of their outcome.
-        let kept = self.pending.iter().position(|(staged, _)| *staged > token).unwrap_or(self.pending.len());
-        for (staged, value) in self.pending.drain(..kept) {
-            if staged == token {
+        let resolved_count = self
+            .pending
+            .iter()
+            .position(|(staged_token, _)| *staged_token > token)
+            .unwrap_or(self.pending.len());
+        for (staged_token, value) in self.pending.drain(..resolved_count) {
+            if staged_token == token {
                 self.committed = value;
-                self.order = order;
+                self.sequence = sequence;
             }
         }
     }
 
     fn abort(&mut self, token: AppendToken) {
-        self.pending.retain(|(staged, _)| *staged != token);
+        self.pending.retain(|(staged_token, _)| *staged_token != token);
     }
 
     fn is_vacant(&self) -> bool {
@@ -109,9 +113,9 @@ pub(crate) struct Store {
     offsets: BTreeMap<Name, GroupOffsets>,
     in_flight: BTreeMap<AppendToken, Vec<RecordKey>>,
     /// The offsets of open transactions.
-    pub(crate) open: OpenOffsets,
+    pub(crate) txn_offsets: OpenTransactionOffsets,
     /// Counter that numbers the records in partition log order.
-    order: u64,
+    last_sequence: u64,
 }
 
 impl Store {
@@ -123,11 +127,11 @@ impl Store {
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
         let key = RecordKey::decode(key)?;
-        self.order += 1;
-        let order = self.order;
+        self.last_sequence += 1;
+        let sequence = self.last_sequence;
         if let (Some(producer), Some(value), RecordKey::Offset { .. }) = (producer, value, &key) {
             let value = OffsetAndMetadata::decode(value)?;
-            self.open.insert(producer, key, SequencedOffset { order, value });
+            self.txn_offsets.insert(producer, key, SequencedOffset { sequence, value });
             return Ok(());
         }
         match &key {
@@ -138,10 +142,10 @@ impl Store {
             RecordKey::Offset { group, topic, partition } => {
                 let value = value.map(OffsetAndMetadata::decode).transpose()?;
                 if value.is_none() {
-                    self.open.delete(&key);
+                    self.txn_offsets.delete(&key);
                 }
                 let slot = self.offset_slot(group, topic, *partition);
-                (slot.committed, slot.order) = (value, order);
+                (slot.committed, slot.sequence) = (value, sequence);
             }
         }
         self.drop_if_vacant(&key);
@@ -178,34 +182,34 @@ impl Store {
                 _ => None,
             }
         };
-        self.open.stage(token, producer, changes.into_iter().filter_map(offset).collect());
+        self.txn_offsets.stage(token, producer, changes.into_iter().filter_map(offset).collect());
     }
 
     /// Commits or discards the changes of an append. Returns its keys, or an empty list if it was not in
     /// flight.
-    pub(crate) fn resolve(&mut self, token: AppendToken, committed: bool) -> Vec<RecordKey> {
-        if let Some(keys) = self.open.resolve(token, committed, &mut self.order) {
+    pub(crate) fn resolve(&mut self, token: AppendToken, is_committed: bool) -> Vec<RecordKey> {
+        if let Some(keys) = self.txn_offsets.resolve(token, is_committed, &mut self.last_sequence) {
             return keys;
         }
         let keys = self.in_flight.remove(&token).unwrap_or_default();
         for key in &keys {
-            self.order += 1;
-            let order = self.order;
+            self.last_sequence += 1;
+            let sequence = self.last_sequence;
             match key {
                 RecordKey::Group { group } => {
                     if let Some(slot) = self.groups.get_mut(group) {
-                        if committed { slot.commit(token, order) } else { slot.abort(token) }
+                        if is_committed { slot.commit(token, sequence) } else { slot.abort(token) }
                     }
                 }
                 RecordKey::Offset { group, topic, partition } => {
                     let slot = self.offset_slot(group, topic, *partition);
-                    if committed {
-                        slot.commit(token, order)
+                    if is_committed {
+                        slot.commit(token, sequence)
                     } else {
                         slot.abort(token)
                     }
-                    if committed && slot.committed.is_none() {
-                        self.open.delete(key);
+                    if is_committed && slot.committed.is_none() {
+                        self.txn_offsets.delete(key);
                     }
                 }
             }
@@ -215,12 +219,12 @@ impl Store {
     }
 
     /// Applies a producer's commit or abort marker.
-    pub(crate) fn end_transaction(&mut self, producer_id: i64, commits: bool) {
-        for (key, offset) in self.open.end(producer_id) {
+    pub(crate) fn end_transaction(&mut self, producer_id: i64, is_commit: bool) {
+        for (key, offset) in self.txn_offsets.end_transaction(producer_id) {
             let RecordKey::Offset { group, topic, partition } = &key else { continue };
             let slot = self.offset_slot(group, topic, *partition);
-            if commits && offset.order > slot.order {
-                (slot.committed, slot.order) = (Some(offset.value), offset.order);
+            if is_commit && offset.sequence > slot.sequence {
+                (slot.committed, slot.sequence) = (Some(offset.value), offset.sequence);
                 slot.is_transactional = true;
             }
             self.drop_if_vacant(&key);
@@ -228,14 +232,14 @@ impl Store {
     }
 
     /// Returns the offset records of open transactions, except offsets that a later commit has superseded.
-    pub(crate) fn open_records(&self, timestamp_ms: i64) -> Vec<(ProducerEpoch, Vec<Record>)> {
-        let is_still_current = |key: &RecordKey, order: u64| match key {
+    pub(crate) fn open_transaction_records(&self, timestamp_ms: i64) -> Vec<(ProducerEpoch, Vec<Record>)> {
+        let is_still_current = |key: &RecordKey, sequence: u64| match key {
             RecordKey::Offset { group, topic, partition } => {
-                self.offset(group, topic, *partition).is_none_or(|slot| order > slot.order)
+                self.offset(group, topic, *partition).is_none_or(|slot| sequence > slot.sequence)
             }
             RecordKey::Group { .. } => false,
         };
-        self.open.records(is_still_current, timestamp_ms)
+        self.txn_offsets.records(is_still_current, timestamp_ms)
     }
 
     /// The newest append that is still in flight.
@@ -297,10 +301,10 @@ impl Store {
     }
 
     /// Whether this group has any committed or pending record.
-    pub(crate) fn has_any(&self, group: &str) -> bool {
+    pub(crate) fn has_records(&self, group: &str) -> bool {
         self.groups.contains_key(group)
             || self.offsets.contains_key(group)
-            || self.open.of_group(&group.into()).next().is_some()
+            || self.txn_offsets.partitions_of_group(&group.into()).next().is_some()
     }
 
     fn offset_slot(&mut self, group: &Name, topic: &Name, partition: i32) -> &mut Slot<OffsetAndMetadata> {

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn bytes(hex: &str) -> Vec<u8> {
+fn from_hex(hex: &str) -> Vec<u8> {
     (0..hex.len() / 2).map(|i| u8::from_str_radix(&hex[2 * i..2 * i + 2], 16).unwrap()).collect()
 }
 
@@ -46,14 +46,14 @@ const GROUP_V3: &str = "00030008636f6e73756d657200000003000572616e67650003632d31
 #[test]
 fn keys_are_encoded_as_in_kafka() {
     let offset_key = RecordKey::Offset { group: "my-group".into(), topic: "orders".into(), partition: 7 };
-    let offset_bytes = bytes("000100086d792d67726f757000066f726465727300000007");
+    let offset_bytes = from_hex("000100086d792d67726f757000066f726465727300000007");
     assert_eq!(offset_key.encode(), offset_bytes);
     assert_eq!(RecordKey::decode(&offset_bytes), Ok(offset_key.clone()));
     let legacy_bytes = [&[0, 0], &offset_bytes[2..]].concat();
     assert_eq!(RecordKey::decode(&legacy_bytes), Ok(offset_key));
 
     let group_key = RecordKey::Group { group: "my-group".into() };
-    let group_bytes = bytes("000200086d792d67726f7570");
+    let group_bytes = from_hex("000200086d792d67726f7570");
     assert_eq!(group_key.encode(), group_bytes);
     assert_eq!(RecordKey::decode(&group_bytes), Ok(group_key));
 }
@@ -61,19 +61,19 @@ fn keys_are_encoded_as_in_kafka() {
 #[test]
 fn offsets_are_written_as_kafka_writes_them() {
     let plain = offset(123_456_789, 5, "meta");
-    let plain_bytes = bytes("000400000000075bcd1500000005056d6574610000018bcfe5680000");
+    let plain_bytes = from_hex("000400000000075bcd1500000005056d6574610000018bcfe5680000");
     assert_eq!(plain.encode(), plain_bytes);
     assert_eq!(OffsetAndMetadata::decode(&plain_bytes), Ok(plain));
 
     let topic_id = Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
     let with_id = OffsetAndMetadata { topic_id, ..offset(1, -1, "") };
     let id_bytes =
-        bytes("00040000000000000001ffffffff010000018bcfe568000100100102030405060708090a0b0c0d0e0f10");
+        from_hex("00040000000000000001ffffffff010000018bcfe568000100100102030405060708090a0b0c0d0e0f10");
     assert_eq!(with_id.encode(), id_bytes);
     assert_eq!(OffsetAndMetadata::decode(&id_bytes), Ok(with_id));
 
     let expiring = OffsetAndMetadata { expire_timestamp_ms: Some(1_700_000_100_000), ..offset(42, -1, "m") };
-    let expiring_bytes = bytes("0001000000000000002a00016d0000018bcfe568000000018bcfe6eea0");
+    let expiring_bytes = from_hex("0001000000000000002a00016d0000018bcfe568000000018bcfe6eea0");
     assert_eq!(expiring.encode(), expiring_bytes);
     assert_eq!(OffsetAndMetadata::decode(&expiring_bytes), Ok(expiring));
 }
@@ -86,13 +86,13 @@ fn old_versions_of_offsets_are_read() {
         ("0003000000000000002a0000000500016d0000018bcfe56800", offset(42, 5, "m")),
     ];
     for (hex, expected) in rows {
-        assert_eq!(OffsetAndMetadata::decode(&bytes(hex)), Ok(expected), "{hex}");
+        assert_eq!(OffsetAndMetadata::decode(&from_hex(hex)), Ok(expected), "{hex}");
     }
 }
 
 #[test]
 fn groups_are_written_as_kafka_writes_them() {
-    assert_eq!(group(3).encode(), bytes(GROUP_V3));
+    assert_eq!(group(3).encode(), from_hex(GROUP_V3));
     let empty = GroupValue {
         protocol_type: "".into(),
         generation: 0,
@@ -101,7 +101,7 @@ fn groups_are_written_as_kafka_writes_them() {
         state_timestamp_ms: 1_700_000_000_000,
         members: Vec::new(),
     };
-    let empty_bytes = bytes("0003000000000000ffffffff0000018bcfe5680000000000");
+    let empty_bytes = from_hex("0003000000000000ffffffff0000018bcfe5680000000000");
     assert_eq!(empty.encode(), empty_bytes);
     assert_eq!(GroupValue::decode(&empty_bytes), Ok(empty));
 }
@@ -120,7 +120,7 @@ fn all_versions_of_groups_are_read() {
          2e310000ea600000afc80401020302090000",
     ];
     for (version, hex) in (0..).zip(rows) {
-        assert_eq!(GroupValue::decode(&bytes(hex)), Ok(group(version)), "version {version}");
+        assert_eq!(GroupValue::decode(&from_hex(hex)), Ok(group(version)), "version {version}");
     }
 }
 
@@ -135,7 +135,7 @@ fn unknown_types_and_versions_are_reported() {
 #[test]
 fn lengths_beyond_the_record_are_rejected() {
     // A member count of two billion, and a string length of 32767 without the string's bytes.
-    let huge_count = bytes("00030000000000000000ffff0000018bcfe568007fffffff");
+    let huge_count = from_hex("00030000000000000000ffff0000018bcfe568007fffffff");
     assert_eq!(GroupValue::decode(&huge_count), Err(RecordError::BadLength));
     assert_eq!(
         RecordKey::decode(&[0, 2, 0x7f, 0xff, b'g']),
@@ -148,10 +148,10 @@ fn lengths_beyond_the_record_are_rejected() {
 
 #[test]
 fn every_truncated_record_is_an_error() {
-    for whole in [bytes(GROUP_V3), group(3).encode().to_vec()] {
-        for end in 0..whole.len() {
+    for encoded in [from_hex(GROUP_V3), group(3).encode().to_vec()] {
+        for end in 0..encoded.len() {
             assert!(
-                GroupValue::decode(&whole[..end]).is_err(),
+                GroupValue::decode(&encoded[..end]).is_err(),
                 "a record truncated to {end} bytes must not decode"
             );
         }
@@ -171,7 +171,7 @@ proptest! {
 
     #[test]
     fn a_flipped_byte_never_panics(position in 0usize..80, flip in 1u8..) {
-        let mut whole = bytes(GROUP_V3);
+        let mut whole = from_hex(GROUP_V3);
         let position = position % whole.len();
         whole[position] ^= flip;
         let _ = GroupValue::decode(&whole);

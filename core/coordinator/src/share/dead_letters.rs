@@ -61,18 +61,19 @@ impl DeadLetterJob {
     #[must_use]
     pub fn run(self) -> DeadLetterBatch {
         let (mut builder, mut end) = (BatchBuilder::new(), 0);
-        let mut wanted =
+        let mut pending_offsets =
             self.runs.iter().flat_map(|run| (run.first..run.end).map(move |at| (at, run))).peekable();
         let caps = DecompressCaps { bytes_max: self.bytes_max.max(RATIO_FREE_BYTES), ..Default::default() };
         let mut originals = self.originals.iter().flat_map(|data| batches(data).flatten()).peekable();
-        'batches: while let Some(&(first, _)) = wanted.peek() {
+        'batches: while let Some(&(first, _)) = pending_offsets.peek() {
             let is_before = |(info, _): &(BatchInfo, _)| info.next_offset().0 <= first;
             while originals.next_if(is_before).is_some() {}
             let original = originals.peek().filter(|(info, _)| info.base_offset.0 <= first);
-            let below = original.map_or(first + 1, |(info, _)| info.next_offset().0);
+            let batch_end_offset = original.map_or(first + 1, |(info, _)| info.next_offset().0);
             let decompressed = original.and_then(|(_, data)| Records::open(data, &caps).ok());
             let mut records = decompressed.iter().flat_map(|records| records.iter().flatten()).peekable();
-            while let Some((offset, run)) = wanted.next_if(|(offset, _)| *offset < below) {
+            while let Some((offset, run)) = pending_offsets.next_if(|(offset, _)| *offset < batch_end_offset)
+            {
                 while records.next_if(|record| record.offset.0 < offset).is_some() {}
                 let record = records.next_if(|record| record.offset.0 == offset);
                 let content = record.map_or((None, None), |record| (record.key, record.value));

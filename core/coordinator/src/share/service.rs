@@ -19,11 +19,11 @@ use crate::wire::{decode_value, encode_value, put_string, record_reader};
 use crate::{Action, AppendToken, CallId, Topics};
 
 /// Kafka's record type for a full state snapshot.
-const SNAPSHOT: i16 = 0;
+const SNAPSHOT_RECORD_TYPE: i16 = 0;
 /// Maximum number of states per partition. Each uses a few hundred bytes.
 const STATES_MAX: usize = 1_000_000;
 /// Maximum number of replies waiting for a commit. Further requests get a retriable error.
-const WAITING_MAX: usize = 65_536;
+const PENDING_REPLIES_MAX: usize = 65_536;
 
 /// Stores the states of share-partitions.
 pub struct ShareCoordinator {
@@ -32,12 +32,12 @@ pub struct ShareCoordinator {
     wall_ms: i64,
     /// The newest state of each share-partition, including uncommitted changes.
     states: BTreeMap<ShareKey, ShareState>,
-    changed: BTreeSet<ShareKey>,
+    changed_keys: BTreeSet<ShareKey>,
     /// Pending replies, each with the append that it waits for, oldest first.
-    waiting: std::collections::VecDeque<(u64, CallId, ShareMessage)>,
+    pending_replies: std::collections::VecDeque<(u64, CallId, ShareMessage)>,
     /// The numbers of the newest append and of the newest committed append.
-    appended: u64,
-    committed: u64,
+    last_append: u64,
+    last_committed_append: u64,
     unreadable_count: u64,
 }
 
@@ -50,10 +50,10 @@ impl ShareCoordinator {
             is_active: false,
             wall_ms: 0,
             states: BTreeMap::new(),
-            changed: BTreeSet::new(),
-            waiting: Default::default(),
-            appended: 0,
-            committed: 0,
+            changed_keys: BTreeSet::new(),
+            pending_replies: Default::default(),
+            last_append: 0,
+            last_committed_append: 0,
             unreadable_count: 0,
         }
     }
@@ -63,9 +63,10 @@ impl ShareCoordinator {
     /// # Errors
     /// If the record is corrupt or has a newer version. It is skipped and counted.
     pub fn load(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
-        let read = decode_key(key)
-            .and_then(|key| Ok((key, value.map(|value| decode_value((SNAPSHOT, value))).transpose()?)));
-        match read.inspect_err(|_| self.unreadable_count += 1)? {
+        let decoded = decode_key(key).and_then(|key| {
+            Ok((key, value.map(|value| decode_value((SNAPSHOT_RECORD_TYPE, value))).transpose()?))
+        });
+        match decoded.inspect_err(|_| self.unreadable_count += 1)? {
             (key, Some(state)) => self.states.insert(key, state),
             (key, None) => self.states.remove(&key),
         };
@@ -81,14 +82,14 @@ impl ShareCoordinator {
 
     /// Fails all waiting requests and discards all state.
     pub fn deactivate(&mut self) {
-        let mut waiting = std::mem::take(&mut self.waiting);
+        let mut waiting = std::mem::take(&mut self.pending_replies);
         for (append, _, response) in &mut waiting {
             (*append, *response) = (0, response.reply(ErrorCode::NotCoordinator));
         }
         *self = Self {
-            waiting,
-            appended: self.appended,
-            committed: self.appended,
+            pending_replies: waiting,
+            last_append: self.last_append,
+            last_committed_append: self.last_append,
             ..Self::new(self.topics.clone())
         };
     }
@@ -100,30 +101,38 @@ impl ShareCoordinator {
     }
 
     /// Handles a request.
-    pub fn handle(&mut self, call: CallId, requested: &ShareMessage, wall_ms: i64) {
-        if !self.is_active || self.waiting.len() >= WAITING_MAX {
-            return self.waiting.push_front((0, call, requested.reply(ErrorCode::CoordinatorNotAvailable)));
+    pub fn handle(&mut self, call: CallId, request: &ShareMessage, wall_ms: i64) {
+        if !self.is_active || self.pending_replies.len() >= PENDING_REPLIES_MAX {
+            return self.pending_replies.push_front((
+                0,
+                call,
+                request.reply(ErrorCode::CoordinatorNotAvailable),
+            ));
         }
         self.wall_ms = wall_ms;
-        let outcome = self.decide(requested);
-        if outcome.is_ok() && requested.operation != Operation::Summary {
-            self.changed.insert(requested.key.clone());
+        let outcome = self.apply_request(request);
+        if outcome.is_ok() && request.operation != Operation::Summary {
+            self.changed_keys.insert(request.key.clone());
         }
-        let mut response = requested.reply(outcome.err().unwrap_or(ErrorCode::None));
-        if let Some(state) = self.states.get(&requested.key) {
+        let mut response = request.reply(outcome.err().unwrap_or(ErrorCode::None));
+        if let Some(state) = self.states.get(&request.key) {
             response.state =
-                if requested.operation == Operation::Read { state.clone() } else { state.summary() };
+                if request.operation == Operation::Read { state.clone() } else { state.summary() };
         }
-        self.waiting.push_back((self.appended + u64::from(!self.changed.is_empty()), call, response));
+        self.pending_replies.push_back((
+            self.last_append + u64::from(!self.changed_keys.is_empty()),
+            call,
+            response,
+        ));
     }
 
-    fn decide(&mut self, requested: &ShareMessage) -> Result<(), ErrorCode> {
-        let ShareMessage { operation, key, state: new, .. } = requested;
-        let fresh = ShareState {
+    fn apply_request(&mut self, request: &ShareMessage) -> Result<(), ErrorCode> {
+        let ShareMessage { operation, key, state: new_state, .. } = request;
+        let initial_state = ShareState {
             created_ms: self.wall_ms,
             written_ms: self.wall_ms,
             done_count: Some(0),
-            ..new.summary()
+            ..new_state.summary()
         };
         let Some(state) = self.states.get_mut(key) else {
             match operation {
@@ -131,7 +140,7 @@ impl ShareCoordinator {
                     return Err(ErrorCode::CoordinatorNotAvailable);
                 }
                 Operation::Ensure | Operation::Reset if self.knows_topic(key) => {
-                    drop(self.states.insert(key.clone(), fresh))
+                    drop(self.states.insert(key.clone(), initial_state))
                 }
                 Operation::Delete => {}
                 _ => return Err(ErrorCode::UnknownTopicOrPartition),
@@ -139,24 +148,27 @@ impl ShareCoordinator {
             return Ok(());
         };
         match operation {
-            Operation::Reset | Operation::Delete if new.state_epoch < state.state_epoch => {
+            Operation::Reset | Operation::Delete if new_state.state_epoch < state.state_epoch => {
                 return Err(ErrorCode::FencedStateEpoch);
             }
-            Operation::Reset if new.state_epoch > state.state_epoch => {
-                *state = ShareState { leader_epoch: state.leader_epoch, ..fresh }
+            Operation::Reset if new_state.state_epoch > state.state_epoch => {
+                *state = ShareState { leader_epoch: state.leader_epoch, ..initial_state }
             }
             Operation::Delete => drop(self.states.remove(key)),
-            Operation::Read | Operation::Write if new.leader_epoch < state.leader_epoch => {
+            Operation::Read | Operation::Write if new_state.leader_epoch < state.leader_epoch => {
                 return Err(ErrorCode::FencedLeaderEpoch);
             }
-            Operation::Read => state.leader_epoch = new.leader_epoch,
+            Operation::Read => state.leader_epoch = new_state.leader_epoch,
             Operation::Write => {
                 // Compare the creation time too, because a re-created group restarts its epochs.
-                let is_of_it = (new.state_epoch, new.created_ms) == (state.state_epoch, state.created_ms);
-                if new != state && !(is_of_it && new.snapshot_epoch == state.snapshot_epoch.wrapping_add(1)) {
+                let is_same_state =
+                    (new_state.state_epoch, new_state.created_ms) == (state.state_epoch, state.created_ms);
+                if new_state != state
+                    && !(is_same_state && new_state.snapshot_epoch == state.snapshot_epoch.wrapping_add(1))
+                {
                     return Err(ErrorCode::FencedStateEpoch);
                 }
-                state.clone_from(new);
+                state.clone_from(new_state);
             }
             Operation::Reset
             | Operation::Ensure
@@ -169,10 +181,10 @@ impl ShareCoordinator {
 
     /// Handles the result of an append. After a failure the in-memory state has diverged from the partition
     /// log, so the coordinator deactivates.
-    pub fn appended(&mut self, token: AppendToken, is_committed: bool) {
+    pub fn last_append(&mut self, token: AppendToken, is_committed: bool) {
         match is_committed {
-            _ if token.0 <= self.committed => {}
-            true => self.committed = token.0,
+            _ if token.0 <= self.last_committed_append => {}
+            true => self.last_committed_append = token.0,
             false => self.deactivate(),
         }
     }
@@ -180,13 +192,17 @@ impl ShareCoordinator {
     /// Returns the pending actions in order.
     #[must_use]
     pub fn take_actions(&mut self) -> Vec<Action<ShareMessage>> {
-        let due = self.waiting.partition_point(|(append, ..)| *append <= self.committed);
-        let mut actions: Vec<_> =
-            self.waiting.drain(..due).map(|(_, call, response)| Action::Reply { call, response }).collect();
-        if !self.changed.is_empty() {
-            self.appended += 1;
-            let records = std::mem::take(&mut self.changed).iter().map(|key| self.record(key)).collect();
-            actions.push(Action::Append { token: AppendToken(self.appended), records, producer: None });
+        let due_count =
+            self.pending_replies.partition_point(|(append, ..)| *append <= self.last_committed_append);
+        let mut actions: Vec<_> = self
+            .pending_replies
+            .drain(..due_count)
+            .map(|(_, call, response)| Action::Reply { call, response })
+            .collect();
+        if !self.changed_keys.is_empty() {
+            self.last_append += 1;
+            let records = std::mem::take(&mut self.changed_keys).iter().map(|key| self.record(key)).collect();
+            actions.push(Action::Append { token: AppendToken(self.last_append), records, producer: None });
         }
         actions
     }
@@ -227,15 +243,15 @@ impl ShareCoordinator {
         self.states.keys().all(|key| self.knows_topic(key))
     }
 
-    fn delete_where(&mut self, wall_ms: i64, is_gone: impl Fn(&ShareKey) -> bool) {
+    fn delete_where(&mut self, wall_ms: i64, should_delete: impl Fn(&ShareKey) -> bool) {
         self.wall_ms = wall_ms;
-        self.changed.extend(self.states.keys().filter(|key| is_gone(key)).cloned());
-        self.states.retain(|key, _| !is_gone(key));
+        self.changed_keys.extend(self.states.keys().filter(|key| should_delete(key)).cloned());
+        self.states.retain(|key, _| !should_delete(key));
     }
 
     fn record(&self, key: &ShareKey) -> Record {
         let mut bytes = BytesMut::new();
-        bytes.put_i16(SNAPSHOT);
+        bytes.put_i16(SNAPSHOT_RECORD_TYPE);
         put_string(&mut bytes, &key.group);
         bytes.put_slice(key.topic_id.as_bytes());
         bytes.put_i32(key.partition);
@@ -250,7 +266,7 @@ impl ShareCoordinator {
 fn decode_key(bytes: &[u8]) -> Result<ShareKey, RecordError> {
     let mut reader = record_reader(bytes);
     match reader.i16()? {
-        SNAPSHOT => {
+        SNAPSHOT_RECORD_TYPE => {
             let group = reader.string()?.into();
             Ok(ShareKey { group, topic_id: reader.uuid()?, partition: reader.i32()? })
         }

@@ -11,7 +11,7 @@ use super::dead_letters::{DeadLetterJob, DeadLetterRange};
 use super::window::{Acquisition, Holder, RENEW, Window};
 use super::*;
 use crate::group::modern::Settings;
-use crate::tests::table;
+use crate::tests::topic_table;
 use crate::{Action, CallId};
 
 const ACCEPT: i8 = 1;
@@ -24,7 +24,12 @@ fn window() -> Window {
 
 /// Acquires up to `left` records below offset `end` for a member. Returns the acquired ranges as (first
 /// offset, last offset, delivery count).
-fn take(window: &mut Window, member: &str, end: i64, (left, is_exact): (i64, bool)) -> Vec<(i64, i64, i16)> {
+fn acquire(
+    window: &mut Window,
+    member: &str,
+    end: i64,
+    (left, is_exact): (i64, bool),
+) -> Vec<(i64, i64, i16)> {
     let holder = &Holder { member: member.into(), session: 1 };
     let mut acquisition = Acquisition {
         holder,
@@ -44,7 +49,7 @@ fn take(window: &mut Window, member: &str, end: i64, (left, is_exact): (i64, boo
         .collect()
 }
 
-fn send_and_check(
+fn acknowledge(
     window: &mut Window,
     member: &str,
     now_ms: u64,
@@ -63,33 +68,33 @@ fn send_and_check(
 fn acknowledgements_are_atomic_and_survive_a_leader_change() {
     let mut window = window();
     assert_eq!(
-        [take(&mut window, "a", 10, (4, true)), take(&mut window, "b", 10, (4, false))],
+        [acquire(&mut window, "a", 10, (4, true)), acquire(&mut window, "b", 10, (4, false))],
         [[(0, 3, 1)], [(4, 9, 1)]]
     );
-    assert_eq!(send_and_check(&mut window, "b", 0, &[(0, 0, &[ACCEPT])]), 121);
-    assert_eq!(send_and_check(&mut window, "a", 0, &[(0, 1, &[ACCEPT]), (3, 4, &[ACCEPT])]), 121);
-    assert_eq!(send_and_check(&mut window, "b", 0, &[(4, 10, &[ACCEPT])]), 42);
-    assert_eq!(send_and_check(&mut window, "a", 0, &[(0, 3, &[ACCEPT, RELEASE, REJECT, ACCEPT])]), 0);
-    assert_eq!(take(&mut window, "b", 10, (10, true)), [(1, 1, 2)]);
+    assert_eq!(acknowledge(&mut window, "b", 0, &[(0, 0, &[ACCEPT])]), 121);
+    assert_eq!(acknowledge(&mut window, "a", 0, &[(0, 1, &[ACCEPT]), (3, 4, &[ACCEPT])]), 121);
+    assert_eq!(acknowledge(&mut window, "b", 0, &[(4, 10, &[ACCEPT])]), 42);
+    assert_eq!(acknowledge(&mut window, "a", 0, &[(0, 3, &[ACCEPT, RELEASE, REJECT, ACCEPT])]), 0);
+    assert_eq!(acquire(&mut window, "b", 10, (10, true)), [(1, 1, 2)]);
     let stored = window.stored(&ShareState::default(), 0);
     assert_eq!((stored.start_offset, stored.done_count), (1, Some(2)));
     let mut next = Window::new(window.settings, stored.start_offset, &stored.runs);
-    assert_eq!(take(&mut next, "c", 11, (10, true)), [(1, 1, 3), (4, 9, 2), (10, 10, 1)]);
+    assert_eq!(acquire(&mut next, "c", 11, (10, true)), [(1, 1, 3), (4, 9, 2), (10, 10, 1)]);
     let mut with_gap = Window::new(window.settings, 1, &stored.runs[1..3]);
-    assert_eq!(take(&mut with_gap, "c", 5, (10, true)), [(1, 1, 1), (4, 4, 1)]);
+    assert_eq!(acquire(&mut with_gap, "c", 5, (10, true)), [(1, 1, 1), (4, 4, 1)]);
 }
 
 #[test]
 fn a_lock_lasts_while_it_is_renewed() {
     let mut window = window();
-    take(&mut window, "a", 2, (2, true));
+    acquire(&mut window, "a", 2, (2, true));
     for now_ms in [29_000, 58_000, 87_000] {
-        assert_eq!(send_and_check(&mut window, "a", now_ms, &[(0, 0, &[RENEW])]), 0);
+        assert_eq!(acknowledge(&mut window, "a", now_ms, &[(0, 0, &[RENEW])]), 0);
     }
-    assert_eq!(send_and_check(&mut window, "a", 87_000, &[(1, 1, &[ACCEPT])]), 121);
-    assert_eq!(take(&mut window, "b", 2, (2, true)), [(1, 1, 2)]);
+    assert_eq!(acknowledge(&mut window, "a", 87_000, &[(1, 1, &[ACCEPT])]), 121);
+    assert_eq!(acquire(&mut window, "b", 2, (2, true)), [(1, 1, 2)]);
     window.settings.may_renew = false;
-    assert_eq!(send_and_check(&mut window, "a", 88_000, &[(0, 0, &[RENEW])]), 121);
+    assert_eq!(acknowledge(&mut window, "a", 88_000, &[(0, 0, &[RENEW])]), 121);
 }
 
 #[test]
@@ -97,13 +102,13 @@ fn a_poison_record_is_archived_without_its_neighbours() {
     for bad in [0, 123, 499] {
         let (mut window, mut accepted) = (window(), 0);
         while let Some(ranges) =
-            Some(take(&mut window, "a", 500, (500, false))).filter(|ranges| !ranges.is_empty())
+            Some(acquire(&mut window, "a", 500, (500, false))).filter(|ranges| !ranges.is_empty())
         {
             let fails = ranges.iter().any(|(first, last, _)| (*first..=*last).contains(&bad));
             for (first, last, count) in ranges {
                 assert!(count <= 5);
                 assert_eq!(
-                    send_and_check(
+                    acknowledge(
                         &mut window,
                         "a",
                         0,
@@ -121,11 +126,11 @@ fn a_poison_record_is_archived_without_its_neighbours() {
 #[test]
 fn the_lock_limit_blocks_acquisition_until_the_start_offset_advances() {
     let mut window = window();
-    assert_eq!(take(&mut window, "a", 3_000, (9_999, false)), [(0, 1_999, 1)]);
-    send_and_check(&mut window, "a", 0, &[(1, 1_999, &[ACCEPT])]);
-    assert_eq!(take(&mut window, "b", 3_000, (9_999, false)), []);
-    send_and_check(&mut window, "a", 0, &[(0, 0, &[ACCEPT])]);
-    assert_eq!(take(&mut window, "b", 3_000, (9_999, false)), [(2_000, 2_999, 1)]);
+    assert_eq!(acquire(&mut window, "a", 3_000, (9_999, false)), [(0, 1_999, 1)]);
+    acknowledge(&mut window, "a", 0, &[(1, 1_999, &[ACCEPT])]);
+    assert_eq!(acquire(&mut window, "b", 3_000, (9_999, false)), []);
+    acknowledge(&mut window, "a", 0, &[(0, 0, &[ACCEPT])]);
+    assert_eq!(acquire(&mut window, "b", 3_000, (9_999, false)), [(2_000, 2_999, 1)]);
 }
 
 #[test]
@@ -134,7 +139,7 @@ fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
     let mut log: Vec<crate::records::Record> = Vec::new();
     // Columns: the operation; the state, leader and snapshot epochs; the start offset sent; the expected
     // reply.
-    for (operation, [state_epoch, leader_epoch, snapshot_epoch], start_offset, reported) in [
+    for (operation, [state_epoch, leader_epoch, snapshot_epoch], start_offset, expected) in [
         (Read, [0, 1, 0], 0, Err(E::UnknownTopicOrPartition)),
         (Ensure, [2, 0, 0], -1, Ok(-1)),
         (Read, [0, 1, 0], 0, Ok(-1)),
@@ -151,26 +156,26 @@ fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
         (Delete, [5, 0, 0], -1, Ok(-1)),
         (Summary, [0, 0, 0], 0, Err(E::UnknownTopicOrPartition)),
     ] {
-        let mut coordinator = ShareCoordinator::new(Arc::new(table()));
+        let mut coordinator = ShareCoordinator::new(Arc::new(topic_table()));
         log.iter().for_each(|record| coordinator.load(&record.key, record.value.as_deref()).unwrap());
         coordinator.activate(0);
         let key = ShareKey { group: "g".into(), topic_id: Uuid::from_u128(1), partition: 0 };
         let state =
             ShareState { state_epoch, leader_epoch, snapshot_epoch, start_offset, ..Default::default() };
         coordinator.handle(CallId(1), &ShareMessage { operation, key, state, ..Default::default() }, 0);
-        if reported.is_ok() {
+        if expected.is_ok() {
             let [Action::Append { token, records, .. }] = &coordinator.take_actions()[..] else {
                 panic!("a successful request must append a record before it gets a reply")
             };
             log.extend_from_slice(records);
-            coordinator.appended(*token, true);
+            coordinator.last_append(*token, true);
         }
         let [Action::Reply { response, .. }] = &coordinator.take_actions()[..] else {
             panic!("expected exactly one reply")
         };
         assert_eq!(
             (response.error == 0).then_some(response.state.start_offset).ok_or(response.code()),
-            reported,
+            expected,
             "{response:?}"
         );
     }
@@ -180,11 +185,8 @@ fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
 fn records_wait_for_the_dead_letter_topic_through_a_reload_and_a_new_log_start() {
     let mut window = window();
     window.settings.has_dead_letters = true;
-    take(&mut window, "one", 10, (10, true));
-    assert_eq!(
-        send_and_check(&mut window, "one", 0, &[(0, 1, &[ACCEPT]), (2, 3, &[REJECT]), (4, 4, &[0])]),
-        0
-    );
+    acquire(&mut window, "one", 10, (10, true));
+    assert_eq!(acknowledge(&mut window, "one", 0, &[(0, 1, &[ACCEPT]), (2, 3, &[REJECT]), (4, 4, &[0])]), 0);
     let stored = window.stored(&ShareState::default(), 0);
     assert_eq!((stored.start_offset, stored.done_count), (2, Some(1)));
     let mut window = Window::new(window.settings, stored.start_offset, &stored.runs);
@@ -193,7 +195,7 @@ fn records_wait_for_the_dead_letter_topic_through_a_reload_and_a_new_log_start()
     window.follow_log_start(8);
     assert_eq!(window.version(), version, "an unchanged log start causes no write");
     assert!(window.dead_runs().eq([DeadLetterRange { first: 2, end: 4, count: 1, is_rejected: true }]));
-    assert_eq!(take(&mut window, "other", 10, (10, true)), [(8, 9, 2)]);
+    assert_eq!(acquire(&mut window, "other", 10, (10, true)), [(8, 9, 2)]);
     window.archive(2, 3);
     assert_eq!(window.stored(&stored, 0).start_offset, 3);
     window.settings.has_dead_letters = false;
@@ -211,11 +213,12 @@ fn dead_letters_copy_what_fits_and_never_exceed_the_topic_s_limit() {
     while first < 7 {
         let runs = vec![DeadLetterRange { first, end: 7, count: 1, is_rejected: true }];
         let (group, source, originals) = ("g".into(), ("t".into(), 0), originals.clone());
-        let letters = DeadLetterJob { group, source, runs, originals, bytes_max: 2_000, wall_ms: 1 }.run();
-        assert!(letters.batch.len() <= 2_000);
-        let records = Records::open(&letters.batch, &Default::default()).unwrap();
+        let dead_letter_batch =
+            DeadLetterJob { group, source, runs, originals, bytes_max: 2_000, wall_ms: 1 }.run();
+        assert!(dead_letter_batch.batch.len() <= 2_000);
+        let records = Records::open(&dead_letter_batch.batch, &Default::default()).unwrap();
         found.extend(records.iter().map(|record| record.unwrap().value.map(<[u8]>::len)));
-        first = letters.end;
+        first = dead_letter_batch.end;
     }
     assert_eq!(found, [Some(10), None, Some(600), Some(600), Some(600), None, None]);
 }

@@ -56,7 +56,7 @@ struct Run {
     first: i64,
     end: i64,
     state: State,
-    count: i16,
+    delivery_count: i16,
 }
 
 /// The parameters and result of one fetch's acquisition in a partition.
@@ -112,8 +112,8 @@ impl Window {
                 4 => State::Archived,
                 _ => State::Available,
             };
-            window.change(run.first_offset, run.last_offset.saturating_add(1), |new| {
-                (new.state, new.count) = (state.clone(), run.delivery_count)
+            window.update_range(run.first_offset, run.last_offset.saturating_add(1), |new| {
+                (new.state, new.delivery_count) = (state.clone(), run.delivery_count)
             });
         }
         window.normalize();
@@ -131,9 +131,9 @@ impl Window {
         self.version += 1;
     }
 
-    /// Returns the state to persist as the successor of `before`.
+    /// Returns the state to persist as the successor of `previous_state`.
     #[must_use]
-    pub fn stored(&self, before: &ShareState, written_ms: i64) -> ShareState {
+    pub fn stored(&self, previous_state: &ShareState, written_ms: i64) -> ShareState {
         let mut runs: Vec<StoredRun> = Vec::new();
         for run in &self.runs {
             let state = match run.state {
@@ -143,42 +143,55 @@ impl Window {
                 State::Archiving { .. } => 3,
                 State::Archived => 4,
             };
-            match runs.last_mut().filter(|last| (last.state, last.delivery_count) == (state, run.count)) {
+            match runs
+                .last_mut()
+                .filter(|last| (last.state, last.delivery_count) == (state, run.delivery_count))
+            {
                 Some(last) => last.last_offset = run.end - 1,
                 None => runs.push(StoredRun {
                     first_offset: run.first,
                     last_offset: run.end - 1,
                     state,
-                    delivery_count: run.count,
+                    delivery_count: run.delivery_count,
                 }),
             }
         }
         let done: i64 = self.runs.iter().filter(|run| run.is_done()).map(|run| run.end - run.first).sum();
         let (snapshot_epoch, done_count) =
-            (before.snapshot_epoch.wrapping_add(1), Some(i32::try_from(done).unwrap_or(i32::MAX)));
-        ShareState { snapshot_epoch, start_offset: self.start, written_ms, runs, done_count, ..*before }
+            (previous_state.snapshot_epoch.wrapping_add(1), Some(i32::try_from(done).unwrap_or(i32::MAX)));
+        ShareState {
+            snapshot_epoch,
+            start_offset: self.start,
+            written_ms,
+            runs,
+            done_count,
+            ..*previous_state
+        }
     }
 
     /// Returns the first offset that could be acquired, or `None` if the record lock limit prevents it.
     #[must_use]
     pub fn next_offset(&self) -> Option<i64> {
-        self.available_from(self.start).map(|run| run.first)
+        self.next_available_run(self.start).map(|run| run.first)
     }
 
-    fn available_from(&self, offset: i64) -> Option<Run> {
-        let later = &self.runs[self.runs.partition_point(|run| run.end <= offset)..];
-        let new = Run { first: self.end(), end: i64::MAX, state: State::Available, count: 0 };
+    fn next_available_run(&self, offset: i64) -> Option<Run> {
+        let later_runs = &self.runs[self.runs.partition_point(|run| run.end <= offset)..];
+        let new = Run { first: self.end(), end: i64::MAX, state: State::Available, delivery_count: 0 };
         let has_capacity = self.end() - self.start < self.settings.locks_max;
-        let run =
-            later.iter().find(|run| run.state == State::Available).cloned().or(has_capacity.then_some(new))?;
+        let run = later_runs
+            .iter()
+            .find(|run| run.state == State::Available)
+            .cloned()
+            .or(has_capacity.then_some(new))?;
         Some(Run { first: run.first.max(offset), ..run })
     }
 
     /// Acquires the available records of one batch of the partition log. Returns whether any were acquired.
     pub fn acquire(&mut self, first: i64, end: i64, acquisition: &mut Acquisition<'_>) -> bool {
-        let (before, mut from) = (self.version, first);
+        let (previous_version, mut from) = (self.version, first);
         while acquisition.left > 0
-            && let Some(run) = self.available_from(from).filter(|run| run.first < end)
+            && let Some(run) = self.next_available_run(from).filter(|run| run.first < end)
         {
             let length = self.acquirable_count(&run, run.end.min(end) - run.first, acquisition);
             if length <= 0 {
@@ -186,10 +199,12 @@ impl Window {
             }
             let (state, delivery_count) = (
                 State::Acquired { holder: acquisition.holder.clone(), until_ms: acquisition.until_ms },
-                run.count + 1,
+                run.delivery_count + 1,
             );
             from = run.first + length;
-            self.change(run.first, from, |run| (run.state, run.count) = (state.clone(), delivery_count));
+            self.update_range(run.first, from, |run| {
+                (run.state, run.delivery_count) = (state.clone(), delivery_count)
+            });
             (acquisition.left, self.version) = (acquisition.left - length, self.version + 1);
             let is_contiguous = |last: &&mut Acquired| {
                 (last.last_offset + 1, last.delivery_count) == (run.first, delivery_count)
@@ -205,13 +220,13 @@ impl Window {
             }
         }
         self.normalize();
-        self.version != before
+        self.version != previous_version
     }
 
     /// Returns how many of the first `length` records of a run a fetch may acquire.
     fn acquirable_count(&self, run: &Run, length: i64, acquisition: &mut Acquisition<'_>) -> i64 {
         let limit = self.settings.deliveries_max;
-        if run.count < ((limit + 1) / 2).max(2) {
+        if run.delivery_count < ((limit + 1) / 2).max(2) {
             let is_new = run.first >= self.end();
             let capacity = if is_new { self.settings.locks_max - (run.first - self.start) } else { length };
             return length.min(if acquisition.is_exact {
@@ -226,7 +241,7 @@ impl Window {
         let wanted = std::mem::take(&mut acquisition.left);
         match acquisition.acquired.is_empty() {
             false => 0,
-            true if run.count + 1 >= limit => 1,
+            true if run.delivery_count + 1 >= limit => 1,
             true => (length / 2).clamp(1, wanted),
         }
     }
@@ -234,8 +249,8 @@ impl Window {
     /// Archives an offset range that has nothing to deliver, because it contains only transaction markers or
     /// deleted, compacted or aborted records.
     pub fn skip(&mut self, first: i64, end: i64) {
-        if self.available_from(first).is_some_and(|run| run.first < end) {
-            self.change(first, end, |run| {
+        if self.next_available_run(first).is_some_and(|run| run.first < end) {
+            self.update_range(first, end, |run| {
                 if run.state == State::Available {
                     run.state = State::Archived
                 }
@@ -248,9 +263,9 @@ impl Window {
     /// Advances the window to a new log start offset. Members that hold records below it may still
     /// acknowledge them. Records that wait for the dead-letter topic stay.
     pub fn follow_log_start(&mut self, log_start: i64) {
-        let mut below = self.runs.iter().take_while(|run| run.first < log_start);
-        if log_start > self.end() || below.any(|run| !run.is_done() && !run.is_archiving()) {
-            self.change(self.start, log_start, |run| {
+        let mut runs_below = self.runs.iter().take_while(|run| run.first < log_start);
+        if log_start > self.end() || runs_below.any(|run| !run.is_done() && !run.is_archiving()) {
+            self.update_range(self.start, log_start, |run| {
                 if !run.is_archiving() {
                     run.state = State::Archived
                 }
@@ -262,7 +277,7 @@ impl Window {
 
     /// Returns the records that wait for the dead-letter topic.
     pub fn dead_runs(&self) -> impl Iterator<Item = DeadLetterRange> {
-        self.runs.iter().filter_map(|&Run { first, end, count, ref state }| match *state {
+        self.runs.iter().filter_map(|&Run { first, end, delivery_count: count, ref state }| match *state {
             State::Archiving { is_rejected } => Some(DeadLetterRange { first, end, count, is_rejected }),
             _ => None,
         })
@@ -270,7 +285,7 @@ impl Window {
 
     /// Finishes the records in `first..end`, which were waiting for the dead-letter topic.
     pub fn archive(&mut self, first: i64, end: i64) {
-        self.change(first, end, |run| run.state = State::Archived);
+        self.update_range(first, end, |run| run.state = State::Archived);
         self.version += 1;
         self.normalize();
     }
@@ -285,7 +300,7 @@ impl Window {
         batches: &[Acknowledgement],
         now_ms: u64,
     ) -> Result<(), Fault> {
-        batches.iter().try_for_each(|batch| self.check(member, batch))?;
+        batches.iter().try_for_each(|batch| self.validate_acknowledgement(member, batch))?;
         let renewed_ms = now_ms + self.settings.lock_ms;
         for batch in batches {
             let mut first = batch.first_offset;
@@ -295,7 +310,7 @@ impl Window {
                 } else {
                     first + same_type.len() as i64
                 };
-                self.change(first, end, |run| match (same_type[0], &mut run.state) {
+                self.update_range(first, end, |run| match (same_type[0], &mut run.state) {
                     (RENEW, State::Acquired { until_ms, .. }) => *until_ms = renewed_ms,
                     (ACCEPT, state) => *state = State::Acknowledged,
                     (RELEASE, state) => *state = State::Available,
@@ -310,7 +325,7 @@ impl Window {
         Ok(())
     }
 
-    fn check(&self, member: &str, batch: &Acknowledgement) -> Result<(), Fault> {
+    fn validate_acknowledgement(&self, member: &str, batch: &Acknowledgement) -> Result<(), Fault> {
         if batch.last_offset >= self.end() {
             return Err(Fault::new(
                 ErrorCode::InvalidRequest,
@@ -323,19 +338,20 @@ impl Window {
                 "share.renew.acknowledge.enable is off for this group.",
             ));
         }
-        let later = &self.runs[self.runs.partition_point(|run| run.end <= batch.first_offset)..];
-        let is_own =
+        let later_runs = &self.runs[self.runs.partition_point(|run| run.end <= batch.first_offset)..];
+        let is_acquired_by_member =
             |run: &Run| matches!(&run.state, State::Acquired { holder, .. } if *holder.member == *member);
-        match later.iter().take_while(|run| run.first <= batch.last_offset).all(is_own) {
+        match later_runs.iter().take_while(|run| run.first <= batch.last_offset).all(is_acquired_by_member) {
             true => Ok(()),
             false => Err(not_acquired()),
         }
     }
 
-    /// Releases the locks for which `ends`, given the holder and the expiry time, returns true.
-    pub fn release(&mut self, ends: impl Fn(&Holder, u64) -> bool) {
+    /// Releases the locks for which `should_release`, given the holder and the expiry time, returns true.
+    pub fn release(&mut self, should_release: impl Fn(&Holder, u64) -> bool) {
         for run in &mut self.runs {
-            if matches!(&run.state, State::Acquired { holder, until_ms } if ends(holder, *until_ms)) {
+            if matches!(&run.state, State::Acquired { holder, until_ms } if should_release(holder, *until_ms))
+            {
                 run.state = State::Available;
             }
         }
@@ -344,13 +360,13 @@ impl Window {
 
     /// Releases records that were acquired for a member but never reached it, and decrements their delivery
     /// count.
-    pub fn release_undelivered(&mut self, from: &Holder, ranges: &[Acquired]) {
+    pub fn release_undelivered(&mut self, owner: &Holder, ranges: &[Acquired]) {
         for range in ranges {
-            self.change(range.first_offset, range.last_offset + 1, |run| {
-                if run.count == range.delivery_count
-                    && matches!(&run.state, State::Acquired { holder, .. } if holder == from)
+            self.update_range(range.first_offset, range.last_offset + 1, |run| {
+                if run.delivery_count == range.delivery_count
+                    && matches!(&run.state, State::Acquired { holder, .. } if holder == owner)
                 {
-                    (run.state, run.count) = (State::Available, run.count - 1);
+                    (run.state, run.delivery_count) = (State::Available, run.delivery_count - 1);
                 }
             });
             self.version += 1;
@@ -370,14 +386,14 @@ impl Window {
         self.runs.last().map_or(self.start, |run| run.end)
     }
 
-    /// Applies `change` to the offsets `first..end`, ignoring offsets below the window's start.
-    fn change(&mut self, first: i64, end: i64, change: impl FnMut(&mut Run)) {
+    /// Applies `update_range` to the offsets `first..end`, ignoring offsets below the window's start.
+    fn update_range(&mut self, first: i64, end: i64, change: impl FnMut(&mut Run)) {
         let first = first.max(self.start);
         if first >= end {
             return;
         }
         if end > self.end() {
-            self.runs.push(Run { first: self.end(), end, state: State::Available, count: 0 });
+            self.runs.push(Run { first: self.end(), end, state: State::Available, delivery_count: 0 });
         }
         let (from, to) = (self.split_at(first), self.split_at(end));
         self.runs[from..to].iter_mut().for_each(change);
@@ -397,7 +413,9 @@ impl Window {
     /// adjacent runs.
     fn normalize(&mut self) {
         let limit = self.settings.deliveries_max;
-        for run in self.runs.iter_mut().filter(|run| run.state == State::Available && run.count >= limit) {
+        for run in
+            self.runs.iter_mut().filter(|run| run.state == State::Available && run.delivery_count >= limit)
+        {
             run.state = State::Archiving { is_rejected: false };
             self.exhausted_count += run.end.abs_diff(run.first);
             self.version += 1;
@@ -410,10 +428,11 @@ impl Window {
         }
         let done = self.runs.iter().take_while(|run| run.is_done()).count();
         self.start = self.runs.drain(..done).next_back().map_or(self.start, |run| run.end);
-        self.runs.dedup_by(|later, run| {
-            let can_merge = (&later.state, later.count) == (&run.state, run.count);
+        self.runs.dedup_by(|later_runs, run| {
+            let can_merge =
+                (&later_runs.state, later_runs.delivery_count) == (&run.state, run.delivery_count);
             if can_merge {
-                run.end = later.end;
+                run.end = later_runs.end;
             }
             can_merge
         });

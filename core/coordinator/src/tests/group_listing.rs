@@ -7,8 +7,8 @@ use kafka_protocol::messages::{DeleteGroupsRequest, DescribeGroupsRequest, ListG
 use super::*;
 
 /// Lists the groups that match these filters and maps each with `row`.
-pub(super) fn listed_as<T>(
-    bench: &mut Harness,
+pub(super) fn list_groups_with<T>(
+    harness: &mut Harness,
     states: &[&str],
     types: &[&str],
     row: impl Fn(&ListedGroup) -> T,
@@ -16,22 +16,22 @@ pub(super) fn listed_as<T>(
     let request = ListGroupsRequest::default()
         .with_states_filter(states.iter().map(|state| text(state)).collect())
         .with_types_filter(types.iter().map(|name| text(name)).collect());
-    match bench.call(5, RequestKind::ListGroups(request)) {
+    match harness.call(5, RequestKind::ListGroups(request)) {
         GroupResponse::ListGroups(response) => response.groups.iter().map(row).collect(),
         other => panic!("not a ListGroups response: {other:?}"),
     }
 }
 
-fn listed(bench: &mut Harness, states: &[&str], types: &[&str]) -> Vec<(String, String, String)> {
-    listed_as(bench, states, types, |group| {
+fn list_groups(harness: &mut Harness, states: &[&str], types: &[&str]) -> Vec<(String, String, String)> {
+    list_groups_with(harness, states, types, |group| {
         assert_eq!(group.group_type.as_str(), "classic");
         (group.group_id.to_string(), group.protocol_type.to_string(), group.group_state.to_string())
     })
 }
 
-pub(super) fn described(bench: &mut Harness, version: i16, group: &str) -> DescribedGroup {
+pub(super) fn describe_group(harness: &mut Harness, version: i16, group: &str) -> DescribedGroup {
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
-    match bench.call(version, RequestKind::DescribeGroups(request)) {
+    match harness.call(version, RequestKind::DescribeGroups(request)) {
         GroupResponse::DescribeGroups(mut response) => response.groups.remove(0),
         other => panic!("not a DescribeGroups response: {other:?}"),
     }
@@ -53,34 +53,34 @@ pub(super) fn delete_codes(response: Option<GroupResponse>) -> Vec<i16> {
 
 #[test]
 fn groups_are_listed_by_state_and_type() {
-    let mut bench = Harness::new();
-    bench.stable_group("live", 1);
-    bench.call(9, commit_request("simple", 1));
+    let mut harness = Harness::new();
+    harness.stable_group("live", 1);
+    harness.call(9, commit_request("simple", 1));
     let live = ("live".to_owned(), "consumer".to_owned(), "Stable".to_owned());
     let simple = ("simple".to_owned(), String::new(), "Empty".to_owned());
-    assert_eq!(listed(&mut bench, &[], &[]), [live.clone(), simple.clone()]);
-    assert_eq!(listed(&mut bench, &[" STABLE"], &[]), [live]);
-    assert_eq!(listed(&mut bench, &["empty", "dead"], &["Classic"]), [simple]);
-    assert_eq!(listed(&mut bench, &[], &["consumer"]), []);
-    assert_eq!(listed(&mut bench, &["none"], &[]), []);
+    assert_eq!(list_groups(&mut harness, &[], &[]), [live.clone(), simple.clone()]);
+    assert_eq!(list_groups(&mut harness, &[" STABLE"], &[]), [live]);
+    assert_eq!(list_groups(&mut harness, &["empty", "dead"], &["Classic"]), [simple]);
+    assert_eq!(list_groups(&mut harness, &[], &["consumer"]), []);
+    assert_eq!(list_groups(&mut harness, &["none"], &[]), []);
 }
 
 #[test]
 fn a_group_that_is_not_yet_committed_is_not_shown() {
-    let mut bench = Harness::new();
-    bench.is_stalled = true;
-    bench.send(9, commit_request("g", 1));
-    assert_eq!(listed(&mut bench, &[], &[]), []);
-    assert_eq!(described(&mut bench, 6, "g").error_code, 69);
-    bench.commit_all();
-    assert_eq!(listed(&mut bench, &[], &[]).len(), 1);
+    let mut harness = Harness::new();
+    harness.is_stalled = true;
+    harness.send(9, commit_request("g", 1));
+    assert_eq!(list_groups(&mut harness, &[], &[]), []);
+    assert_eq!(describe_group(&mut harness, 6, "g").error_code, 69);
+    harness.commit_all();
+    assert_eq!(list_groups(&mut harness, &[], &[]).len(), 1);
 }
 
 #[test]
 fn a_missing_group_is_dead_and_an_error_from_version_6_on() {
-    let mut bench = Harness::new();
+    let mut harness = Harness::new();
     for version in 0..=6 {
-        let group = described(&mut bench, version, "nowhere");
+        let group = describe_group(&mut harness, version, "nowhere");
         let code = if version == 6 { 69 } else { 0 };
         assert_eq!((group.group_state.as_str(), group.error_code), ("Dead", code), "version {version}");
         assert_eq!(group.error_message.is_some(), version == 6);
@@ -89,9 +89,10 @@ fn a_missing_group_is_dead_and_an_error_from_version_6_on() {
 
 #[test]
 fn a_group_requested_twice_is_described_once() {
-    let mut bench = Harness::new();
+    let mut harness = Harness::new();
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text("g")); 3]);
-    let GroupResponse::DescribeGroups(response) = bench.call(5, RequestKind::DescribeGroups(request)) else {
+    let GroupResponse::DescribeGroups(response) = harness.call(5, RequestKind::DescribeGroups(request))
+    else {
         panic!("not a DescribeGroups response")
     };
     assert_eq!(response.groups.len(), 1);
@@ -99,9 +100,9 @@ fn a_group_requested_twice_is_described_once() {
 
 #[test]
 fn members_are_described_with_metadata_in_a_stable_group_only() {
-    let mut bench = Harness::new();
-    let members = bench.stable_group("g", 2);
-    let group = described(&mut bench, 5, "g");
+    let mut harness = Harness::new();
+    let members = harness.stable_group("g", 2);
+    let group = describe_group(&mut harness, 5, "g");
     assert_eq!((group.group_state.as_str(), group.protocol_type.as_str()), ("Stable", "consumer"));
     assert_eq!((group.protocol_data.as_str(), group.members.len()), ("range", 2));
     let member = &group.members[0];
@@ -109,56 +110,56 @@ fn members_are_described_with_metadata_in_a_stable_group_only() {
     assert_eq!((member.client_id.as_str(), member.client_host.as_str()), ("client", "/10.0.0.1"));
     assert_eq!(member.member_metadata, subscription());
     assert_eq!(&member.member_assignment[..], member.member_id.as_bytes());
-    bench.join("g", "");
-    let group = described(&mut bench, 5, "g");
+    harness.join("g", "");
+    let group = describe_group(&mut harness, 5, "g");
     assert_eq!((group.group_state.as_str(), group.protocol_data.as_str()), ("PreparingRebalance", ""));
     assert!(group.members.iter().all(|member| member.member_metadata.is_empty()));
 }
 
 #[test]
 fn only_empty_groups_are_deleted() {
-    let mut bench = Harness::new();
-    bench.stable_group("live", 1);
-    bench.call(9, commit_request("simple", 1));
-    let codes = delete_codes(Some(bench.call(2, delete_request(&["live", "simple", "nowhere", "simple"]))));
+    let mut harness = Harness::new();
+    harness.stable_group("live", 1);
+    harness.call(9, commit_request("simple", 1));
+    let codes = delete_codes(Some(harness.call(2, delete_request(&["live", "simple", "nowhere", "simple"]))));
     assert_eq!(codes, [68, 0, 69, 69]);
-    assert_eq!(bench.fetched("simple"), -1);
-    assert_eq!(listed(&mut bench, &[], &[]).len(), 1);
-    bench.fail_over();
-    assert_eq!((bench.state_of("simple"), bench.state_of("live")), ("none", "Stable"));
+    assert_eq!(harness.fetch_offset("simple"), -1);
+    assert_eq!(list_groups(&mut harness, &[], &[]).len(), 1);
+    harness.fail_over();
+    assert_eq!((harness.state_of("simple"), harness.state_of("live")), ("none", "Stable"));
 }
 
 #[test]
 fn a_group_rejects_writes_until_its_deletion_is_committed() {
-    let mut bench = Harness::new();
-    bench.call(9, commit_request("g", 1));
-    bench.is_stalled = true;
-    let call = bench.send(2, delete_request(&["g"]));
-    assert!(bench.response_to(call).is_none());
-    assert_eq!(bench.fetched("g"), 1, "the group's offsets can still be read");
-    assert_eq!(join_response(Some(bench.call(9, join_request("g", "")))).error_code, 15);
-    assert_eq!(commit_code(Some(bench.call(9, commit_request("g", 2)))), 15);
-    assert_eq!(delete_codes(Some(bench.call(2, delete_request(&["g"])))), [69]);
-    bench.commit_all();
-    assert_eq!(delete_codes(bench.response_to(call)), [0]);
-    assert_eq!(bench.state_of("g"), "none");
+    let mut harness = Harness::new();
+    harness.call(9, commit_request("g", 1));
+    harness.is_stalled = true;
+    let call = harness.send(2, delete_request(&["g"]));
+    assert!(harness.response_to(call).is_none());
+    assert_eq!(harness.fetch_offset("g"), 1, "the group's offsets can still be read");
+    assert_eq!(join_response(Some(harness.call(9, join_request("g", "")))).error_code, 15);
+    assert_eq!(commit_code(Some(harness.call(9, commit_request("g", 2)))), 15);
+    assert_eq!(delete_codes(Some(harness.call(2, delete_request(&["g"])))), [69]);
+    harness.commit_all();
+    assert_eq!(delete_codes(harness.response_to(call)), [0]);
+    assert_eq!(harness.state_of("g"), "none");
 }
 
 #[test]
 fn a_deletion_that_fails_leaves_the_group() {
-    let mut bench = Harness::new();
-    bench.call(9, commit_request("g", 1));
-    bench.is_stalled = true;
-    let call = bench.send(2, delete_request(&["g"]));
-    bench.fail_one(AppendError::NotEnoughReplicas);
-    assert_eq!(delete_codes(bench.response_to(call)), [15]);
-    assert_eq!((bench.fetched("g"), bench.state_of("g")), (1, "Empty"));
+    let mut harness = Harness::new();
+    harness.call(9, commit_request("g", 1));
+    harness.is_stalled = true;
+    let call = harness.send(2, delete_request(&["g"]));
+    harness.fail_one(AppendError::NotEnoughReplicas);
+    assert_eq!(delete_codes(harness.response_to(call)), [15]);
+    assert_eq!((harness.fetch_offset("g"), harness.state_of("g")), (1, "Empty"));
     // After a timeout, the outcome of the deletion is still open. The group stays `Dead` until the result of
     // the append is known.
-    let call = bench.send(2, delete_request(&["g"]));
-    bench.advance(5_000);
-    assert_eq!(delete_codes(bench.response_to(call)), [15]);
-    assert_eq!(bench.state_of("g"), "Dead");
-    bench.commit_all();
-    assert_eq!(bench.state_of("g"), "none");
+    let call = harness.send(2, delete_request(&["g"]));
+    harness.advance(5_000);
+    assert_eq!(delete_codes(harness.response_to(call)), [15]);
+    assert_eq!(harness.state_of("g"), "Dead");
+    harness.commit_all();
+    assert_eq!(harness.state_of("g"), "none");
 }

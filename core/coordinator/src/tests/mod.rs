@@ -36,7 +36,7 @@ use super::records::Record;
 use super::*;
 
 /// Unix time at which the tests begin.
-pub(super) const EPOCH_MS: i64 = 1_700_000_000_000;
+pub(super) const START_WALL_MS: i64 = 1_700_000_000_000;
 
 pub(super) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
@@ -68,7 +68,7 @@ impl Topics for TopicTable {
 }
 
 /// Returns a table with the topics `t` (id 1) and `old`.
-pub(super) fn table() -> TopicTable {
+pub(super) fn topic_table() -> TopicTable {
     TopicTable(
         BTreeMap::from([("t", 1), ("old", 2)].map(|(name, id)| (name.to_owned(), topic(name, id)))),
         Arc::default(),
@@ -85,7 +85,7 @@ pub(super) struct Harness {
     pub(super) log: Vec<Record>,
     pub(super) in_flight: VecDeque<(AppendToken, Vec<Record>)>,
     pub(super) replies: BTreeMap<CallId, GroupResponse>,
-    pub(super) versions: BTreeMap<CallId, i16>,
+    pub(super) pending_call_versions: BTreeMap<CallId, i16>,
     pub(super) is_stalled: bool,
     pub(super) now_ms: u64,
     pub(super) config: GroupConfig,
@@ -98,37 +98,37 @@ pub(super) struct Harness {
 
 impl Harness {
     pub(super) fn new() -> Self {
-        Self::with(GroupConfig::default())
+        Self::with_config(GroupConfig::default())
     }
 
-    pub(super) fn with(config: GroupConfig) -> Self {
-        let mut bench = Self {
+    pub(super) fn with_config(config: GroupConfig) -> Self {
+        let mut harness = Self {
             coordinator: coordinator(&config, 0),
             log: Vec::new(),
             in_flight: VecDeque::new(),
             replies: BTreeMap::new(),
-            versions: BTreeMap::new(),
+            pending_call_versions: BTreeMap::new(),
             is_stalled: false,
             now_ms: 0,
             config,
-            topics: table(),
+            topics: topic_table(),
             share_requests: Vec::new(),
             next_call: 1,
             next_id: 0,
         };
-        bench.coordinator.activate(0, EPOCH_MS);
-        bench
+        harness.coordinator.activate(0, START_WALL_MS);
+        harness
     }
 
     pub(super) fn wall_ms(&self) -> i64 {
-        EPOCH_MS + i64::try_from(self.now_ms).unwrap()
+        START_WALL_MS + i64::try_from(self.now_ms).unwrap()
     }
 
     /// Sends a request, whose response may arrive later.
     pub(super) fn send(&mut self, version: i16, kind: RequestKind) -> CallId {
         let call = CallId(self.next_call);
         self.next_call += 1;
-        self.versions.insert(call, version);
+        self.pending_call_versions.insert(call, version);
         let (client_id, client_host) = (text("client"), text("/10.0.0.1"));
         let request = GroupRequest { version, client_id, client_host, kind };
         let wall_ms = self.wall_ms();
@@ -158,7 +158,8 @@ impl Harness {
             for action in actions {
                 match action {
                     Action::Reply { call, response } => {
-                        let version = self.versions.remove(&call).expect("each call is answered once");
+                        let version =
+                            self.pending_call_versions.remove(&call).expect("each call is answered once");
                         assert_encodes(&response, version);
                         self.replies.insert(call, response);
                     }
@@ -214,7 +215,10 @@ impl Harness {
     pub(super) fn fail_over(&mut self) {
         self.coordinator.deactivate();
         self.drain();
-        assert!(self.versions.is_empty(), "a deposed coordinator responds to all waiting requests");
+        assert!(
+            self.pending_call_versions.is_empty(),
+            "a deposed coordinator responds to all waiting requests"
+        );
         self.in_flight.clear();
         self.next_id += 1 << 64;
         self.coordinator = coordinator(&self.config, self.next_id);
@@ -233,9 +237,9 @@ impl Harness {
         if !member_id.is_empty() {
             return (call, member_id);
         }
-        let requested = join_response(self.response_to(call));
-        assert_eq!(requested.error_code, 79);
-        member_id = requested.member_id.to_string();
+        let response = join_response(self.response_to(call));
+        assert_eq!(response.error_code, 79);
+        member_id = response.member_id.to_string();
         (self.send(9, join_request(group, &member_id)), member_id)
     }
 
@@ -291,7 +295,7 @@ impl Harness {
     }
 
     /// The committed offset of partition 0 of topic `t`.
-    pub(super) fn fetched(&mut self, group: &str) -> i64 {
+    pub(super) fn fetch_offset(&mut self, group: &str) -> i64 {
         match self.call(9, fetch_request(group, &[("t", 0)], false)) {
             GroupResponse::OffsetFetch(response) => {
                 response.groups[0].topics[0].partitions[0].committed_offset
@@ -307,7 +311,7 @@ pub(super) fn coordinator(config: &GroupConfig, first_id: u128) -> GroupCoordina
         id += 1;
         id
     };
-    GroupCoordinator::new(config.clone(), 0, Box::new(ids), Arc::new(table()))
+    GroupCoordinator::new(config.clone(), 0, Box::new(ids), Arc::new(topic_table()))
 }
 
 pub(super) fn load(coordinator: &mut GroupCoordinator, log: &[Record]) {

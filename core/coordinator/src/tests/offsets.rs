@@ -12,12 +12,12 @@ use super::*;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-fn delete_offset(bench: &mut Harness, group: &str) -> OffsetDeleteResponse {
+fn delete_offset(harness: &mut Harness, group: &str) -> OffsetDeleteResponse {
     let partition = OffsetDeleteRequestPartition::default().with_partition_index(0);
     let topic =
         OffsetDeleteRequestTopic::default().with_name(TopicName(text("t"))).with_partitions(vec![partition]);
     let request = OffsetDeleteRequest::default().with_group_id(GroupId(text(group))).with_topics(vec![topic]);
-    match bench.call(0, RequestKind::OffsetDelete(request)) {
+    match harness.call(0, RequestKind::OffsetDelete(request)) {
         GroupResponse::OffsetDelete(response) => response,
         other => panic!("not an OffsetDelete response: {other:?}"),
     }
@@ -25,19 +25,19 @@ fn delete_offset(bench: &mut Harness, group: &str) -> OffsetDeleteResponse {
 
 #[test]
 fn an_offset_is_acknowledged_and_visible_once_its_record_is_committed() {
-    let mut bench = Harness::new();
-    bench.is_stalled = true;
-    let first = bench.send(9, commit_request("g", 10));
-    let second = bench.send(9, commit_request("g", 20));
-    assert!(bench.response_to(first).is_none());
-    assert_eq!(bench.fetched("g"), -1);
-    bench.commit_one();
-    assert_eq!(commit_code(bench.response_to(first)), 0);
-    assert_eq!(bench.fetched("g"), 10);
-    assert!(bench.response_to(second).is_none());
-    bench.commit_one();
-    assert_eq!(commit_code(bench.response_to(second)), 0);
-    assert_eq!(bench.fetched("g"), 20);
+    let mut harness = Harness::new();
+    harness.is_stalled = true;
+    let first = harness.send(9, commit_request("g", 10));
+    let second = harness.send(9, commit_request("g", 20));
+    assert!(harness.response_to(first).is_none());
+    assert_eq!(harness.fetch_offset("g"), -1);
+    harness.commit_one();
+    assert_eq!(commit_code(harness.response_to(first)), 0);
+    assert_eq!(harness.fetch_offset("g"), 10);
+    assert!(harness.response_to(second).is_none());
+    harness.commit_one();
+    assert_eq!(commit_code(harness.response_to(second)), 0);
+    assert_eq!(harness.fetch_offset("g"), 20);
 }
 
 #[test]
@@ -49,35 +49,35 @@ fn a_failed_commit_returns_an_error_and_is_never_visible() {
         (AppendError::TooLarge, -1),
     ];
     for (error, code) in rows {
-        let mut bench = Harness::new();
-        bench.is_stalled = true;
-        let call = bench.send(9, commit_request("g", 10));
-        bench.fail_one(error);
-        assert_eq!(commit_code(bench.response_to(call)), code, "{error:?}");
-        assert_eq!(bench.fetched("g"), -1);
-        assert_eq!(bench.state_of("g"), "none", "the group was created only for the failed commit");
-        assert_eq!(bench.coordinator.next_deadline_ms(), Some(600_000), "only the expiry timer is left");
+        let mut harness = Harness::new();
+        harness.is_stalled = true;
+        let call = harness.send(9, commit_request("g", 10));
+        harness.fail_one(error);
+        assert_eq!(commit_code(harness.response_to(call)), code, "{error:?}");
+        assert_eq!(harness.fetch_offset("g"), -1);
+        assert_eq!(harness.state_of("g"), "none", "the group was created only for the failed commit");
+        assert_eq!(harness.coordinator.next_deadline_ms(), Some(600_000), "only the expiry timer is left");
     }
 }
 
 #[test]
 fn a_commit_that_times_out_may_still_take_effect() {
-    let mut bench = Harness::new();
-    bench.is_stalled = true;
-    let call = bench.send(9, commit_request("g", 10));
-    bench.advance(5_000);
-    assert_eq!(commit_code(bench.response_to(call)), 15);
-    assert_eq!(bench.fetched("g"), -1);
-    bench.commit_all();
-    assert_eq!(bench.fetched("g"), 10, "the state matches the partition log");
+    let mut harness = Harness::new();
+    harness.is_stalled = true;
+    let call = harness.send(9, commit_request("g", 10));
+    harness.advance(5_000);
+    assert_eq!(commit_code(harness.response_to(call)), 15);
+    assert_eq!(harness.fetch_offset("g"), -1);
+    harness.commit_all();
+    assert_eq!(harness.fetch_offset("g"), 10, "the state matches the partition log");
 }
 
 #[test]
 fn members_that_may_commit() {
-    let mut bench = Harness::new();
-    let members = bench.stable_group("g", 1);
+    let mut harness = Harness::new();
+    let members = harness.stable_group("g", 1);
     let member = members[0].as_str();
-    bench.call(9, commit_request("simple", 1));
+    harness.call(9, commit_request("simple", 1));
     let rows: &[(&str, i16, RequestKind, i16)] = &[
         ("a member", 9, member_commit("g", member, 1, 5), 0),
         ("another generation", 9, member_commit("g", member, 2, 5), 22),
@@ -92,30 +92,30 @@ fn members_that_may_commit() {
         ("a member of a simple group", 9, member_commit("simple", "m", 1, 5), 25),
     ];
     for (who, version, request, code) in rows {
-        let response = bench.call(*version, request.clone());
+        let response = harness.call(*version, request.clone());
         assert_eq!(commit_code(Some(response)), *code, "{who}, version {version}");
     }
 }
 
 #[test]
 fn commits_during_a_rebalance() {
-    let mut bench = Harness::new();
-    let members = bench.stable_group("g", 2);
-    let (call, newcomer) = bench.join("g", "");
-    assert_eq!(bench.state_of("g"), "PreparingRebalance");
-    assert_eq!(commit_code(Some(bench.call(9, member_commit("g", &members[0], 1, 7)))), 0);
+    let mut harness = Harness::new();
+    let members = harness.stable_group("g", 2);
+    let (call, newcomer) = harness.join("g", "");
+    assert_eq!(harness.state_of("g"), "PreparingRebalance");
+    assert_eq!(commit_code(Some(harness.call(9, member_commit("g", &members[0], 1, 7)))), 0);
     for member in &members {
-        bench.join("g", member);
+        harness.join("g", member);
     }
-    assert_eq!(join_response(bench.response_to(call)).generation_id, 2);
-    assert_eq!(bench.state_of("g"), "CompletingRebalance");
-    assert_eq!(commit_code(Some(bench.call(9, member_commit("g", &newcomer, 2, 8)))), 27);
-    assert_eq!(bench.fetched("g"), 7);
+    assert_eq!(join_response(harness.response_to(call)).generation_id, 2);
+    assert_eq!(harness.state_of("g"), "CompletingRebalance");
+    assert_eq!(commit_code(Some(harness.call(9, member_commit("g", &newcomer, 2, 8)))), 27);
+    assert_eq!(harness.fetch_offset("g"), 7);
 }
 
 #[test]
 fn the_metadata_size_limit_applies_per_partition() {
-    let mut bench = Harness::new();
+    let mut harness = Harness::new();
     let mut body = commit_body("g", 5);
     let mut second = body.topics[0].partitions[0].clone();
     second.partition_index = 1;
@@ -124,27 +124,27 @@ fn the_metadata_size_limit_applies_per_partition() {
     // units.
     body.topics[0].partitions[0].committed_metadata = Some(text(&"\u{20ac}".repeat(4_096)));
     body.topics[0].partitions.push(second);
-    match bench.call(9, RequestKind::OffsetCommit(body)) {
+    match harness.call(9, RequestKind::OffsetCommit(body)) {
         GroupResponse::OffsetCommit(response) => {
             let codes: Vec<_> = response.topics[0].partitions.iter().map(|p| p.error_code).collect();
             assert_eq!(codes, [0, 12]);
         }
         other => panic!("not an OffsetCommit response: {other:?}"),
     }
-    assert_eq!(bench.fetched("g"), 5);
+    assert_eq!(harness.fetch_offset("g"), 5);
 }
 
 #[test]
 fn fetch_by_version() {
-    let mut bench = Harness::new();
-    bench.call(9, commit_request("g", 5));
+    let mut harness = Harness::new();
+    harness.call(9, commit_request("g", 5));
     for version in 1..8 {
         let topic = OffsetFetchRequestTopic::default()
             .with_name(TopicName(text("t")))
             .with_partition_indexes(vec![0, 3]);
         let request =
             OffsetFetchRequest::default().with_group_id(GroupId(text("g"))).with_topics(Some(vec![topic]));
-        let GroupResponse::OffsetFetch(response) = bench.call(version, RequestKind::OffsetFetch(request))
+        let GroupResponse::OffsetFetch(response) = harness.call(version, RequestKind::OffsetFetch(request))
         else {
             panic!("not an OffsetFetch response")
         };
@@ -156,17 +156,17 @@ fn fetch_by_version() {
     // A null topic list requests all topics. For a missing group the result is empty, which is not an error.
     for (group, count) in [("g", 1), ("h", 0)] {
         let request = OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(None);
-        let GroupResponse::OffsetFetch(response) = bench.call(5, RequestKind::OffsetFetch(request)) else {
+        let GroupResponse::OffsetFetch(response) = harness.call(5, RequestKind::OffsetFetch(request)) else {
             panic!("not an OffsetFetch response")
         };
         assert_eq!((response.error_code, response.topics.len()), (0, count));
     }
     // From version 8, a request can list several groups.
-    bench.call(9, commit_request("h", 6));
+    harness.call(9, commit_request("h", 6));
     let group =
         |name: &str| OffsetFetchRequestGroup::default().with_group_id(GroupId(text(name))).with_topics(None);
     let request = OffsetFetchRequest::default().with_groups(vec![group("g"), group("h"), group("x")]);
-    let GroupResponse::OffsetFetch(response) = bench.call(8, RequestKind::OffsetFetch(request)) else {
+    let GroupResponse::OffsetFetch(response) = harness.call(8, RequestKind::OffsetFetch(request)) else {
         panic!("not an OffsetFetch response")
     };
     let counts: Vec<_> = response.groups.iter().map(|group| group.topics.len()).collect();
@@ -175,26 +175,26 @@ fn fetch_by_version() {
 
 #[test]
 fn a_fetch_of_stable_offsets_waits_for_the_commits_before_it() {
-    let mut bench = Harness::new();
-    bench.is_stalled = true;
-    bench.send(9, commit_request("g", 10));
-    let fetch = bench.send(9, fetch_request("g", &[("t", 0)], true));
-    assert!(bench.response_to(fetch).is_none());
-    let other = bench.send(9, fetch_request("h", &[("t", 0)], true));
+    let mut harness = Harness::new();
+    harness.is_stalled = true;
+    harness.send(9, commit_request("g", 10));
+    let fetch = harness.send(9, fetch_request("g", &[("t", 0)], true));
+    assert!(harness.response_to(fetch).is_none());
+    let other = harness.send(9, fetch_request("h", &[("t", 0)], true));
     assert!(
-        bench.response_to(other).is_some(),
+        harness.response_to(other).is_some(),
         "a group without commits in flight must get an immediate response"
     );
-    bench.commit_one();
-    let Some(GroupResponse::OffsetFetch(response)) = bench.response_to(fetch) else {
+    harness.commit_one();
+    let Some(GroupResponse::OffsetFetch(response)) = harness.response_to(fetch) else {
         panic!("no OffsetFetch response")
     };
     assert_eq!(response.groups[0].topics[0].partitions[0].committed_offset, 10);
     // If the wait times out, the consumer gets NOT_COORDINATOR and looks up the coordinator again.
-    bench.send(9, commit_request("g", 11));
-    let fetch = bench.send(9, fetch_request("g", &[("t", 0)], true));
-    bench.advance(5_000);
-    let Some(GroupResponse::OffsetFetch(response)) = bench.response_to(fetch) else {
+    harness.send(9, commit_request("g", 11));
+    let fetch = harness.send(9, fetch_request("g", &[("t", 0)], true));
+    harness.advance(5_000);
+    let Some(GroupResponse::OffsetFetch(response)) = harness.response_to(fetch) else {
         panic!("no OffsetFetch response")
     };
     assert_eq!(response.groups[0].error_code, 16);
@@ -202,112 +202,116 @@ fn a_fetch_of_stable_offsets_waits_for_the_commits_before_it() {
 
 #[test]
 fn offsets_of_a_topic_in_use_are_not_deleted() {
-    let mut bench = Harness::new();
-    let members = bench.stable_group("g", 1);
-    bench.call(9, member_commit("g", &members[0], 1, 5));
-    assert_eq!(delete_offset(&mut bench, "g").topics[0].partitions[0].error_code, 86);
-    assert_eq!(bench.fetched("g"), 5);
-    bench.call(5, leave_request("g", &[(&members[0], None)]));
+    let mut harness = Harness::new();
+    let members = harness.stable_group("g", 1);
+    harness.call(9, member_commit("g", &members[0], 1, 5));
+    assert_eq!(delete_offset(&mut harness, "g").topics[0].partitions[0].error_code, 86);
+    assert_eq!(harness.fetch_offset("g"), 5);
+    harness.call(5, leave_request("g", &[(&members[0], None)]));
     // An empty group of consumers subscribes to nothing.
-    assert_eq!(delete_offset(&mut bench, "g").topics[0].partitions[0].error_code, 0);
-    assert_eq!(bench.fetched("g"), -1);
-    assert_eq!(delete_offset(&mut bench, "h").error_code, 69);
-    assert_eq!(delete_offset(&mut bench, "").error_code, 24);
+    assert_eq!(delete_offset(&mut harness, "g").topics[0].partitions[0].error_code, 0);
+    assert_eq!(harness.fetch_offset("g"), -1);
+    assert_eq!(delete_offset(&mut harness, "h").error_code, 69);
+    assert_eq!(delete_offset(&mut harness, "").error_code, 24);
 }
 
 #[test]
 fn offsets_of_other_protocols_are_not_deleted_while_members_live() {
-    let mut bench = Harness::new();
-    let call = bench.send(3, RequestKind::JoinGroup(join_body("g", "").with_protocol_type(text("connect"))));
-    bench.advance(3_000);
-    assert_eq!(join_response(bench.response_to(call)).error_code, 0);
-    assert_eq!(delete_offset(&mut bench, "g").error_code, 68);
+    let mut harness = Harness::new();
+    let call =
+        harness.send(3, RequestKind::JoinGroup(join_body("g", "").with_protocol_type(text("connect"))));
+    harness.advance(3_000);
+    assert_eq!(join_response(harness.response_to(call)).error_code, 0);
+    assert_eq!(delete_offset(&mut harness, "g").error_code, 68);
 }
 
 #[test]
 fn a_simple_groups_offsets_expire_seven_days_after_the_commit_and_the_group_with_them() {
-    let mut bench = Harness::new();
-    bench.call(9, commit_request("g", 5));
-    bench.advance(7 * DAY_MS - 1);
-    assert_eq!(bench.fetched("g"), 5);
-    bench.advance(600_000);
-    assert_eq!(bench.fetched("g"), -1);
-    assert_eq!(bench.state_of("g"), "none");
-    assert_eq!(bench.coordinator.live_records().count(), 0);
+    let mut harness = Harness::new();
+    harness.call(9, commit_request("g", 5));
+    harness.advance(7 * DAY_MS - 1);
+    assert_eq!(harness.fetch_offset("g"), 5);
+    harness.advance(600_000);
+    assert_eq!(harness.fetch_offset("g"), -1);
+    assert_eq!(harness.state_of("g"), "none");
+    assert_eq!(harness.coordinator.live_records().count(), 0);
 }
 
 #[test]
 fn an_empty_groups_offsets_expire_seven_days_after_it_became_empty() {
-    let mut bench = Harness::new();
-    let members = bench.stable_group("g", 1);
-    bench.call(9, member_commit("g", &members[0], 1, 5));
+    let mut harness = Harness::new();
+    let members = harness.stable_group("g", 1);
+    harness.call(9, member_commit("g", &members[0], 1, 5));
     for _ in 0..8 * 24 * 3600 / 9 {
-        bench.advance(9_000);
-        bench.heartbeat("g", &members[0], 1);
+        harness.advance(9_000);
+        harness.heartbeat("g", &members[0], 1);
     }
-    assert_eq!(bench.fetched("g"), 5, "offsets of a subscribed topic do not expire");
-    bench.call(5, leave_request("g", &[(&members[0], None)]));
-    bench.advance(7 * DAY_MS - 1_000_000);
-    assert_eq!(bench.fetched("g"), 5);
-    bench.advance(1_000_000 + 600_000);
-    assert_eq!((bench.fetched("g"), bench.state_of("g")), (-1, "none"));
+    assert_eq!(harness.fetch_offset("g"), 5, "offsets of a subscribed topic do not expire");
+    harness.call(5, leave_request("g", &[(&members[0], None)]));
+    harness.advance(7 * DAY_MS - 1_000_000);
+    assert_eq!(harness.fetch_offset("g"), 5);
+    harness.advance(1_000_000 + 600_000);
+    assert_eq!((harness.fetch_offset("g"), harness.state_of("g")), (-1, "none"));
 }
 
 #[test]
 fn a_stable_groups_offsets_expire_for_topics_that_it_does_not_read_any_more() {
     let config = GroupConfig { offsets_retention_ms: 60_000, ..GroupConfig::default() };
-    let mut bench = Harness::with(GroupConfig { offsets_retention_check_interval_ms: 10_000, ..config });
-    let members = bench.stable_group("g", 1);
+    let mut harness =
+        Harness::with_config(GroupConfig { offsets_retention_check_interval_ms: 10_000, ..config });
+    let members = harness.stable_group("g", 1);
     let mut old = commit_body("g", 9).with_member_id(text(&members[0])).with_generation_id_or_member_epoch(1);
     old.topics[0].name = TopicName(text("old"));
-    bench.call(9, RequestKind::OffsetCommit(old));
-    bench.call(9, member_commit("g", &members[0], 1, 5));
+    harness.call(9, RequestKind::OffsetCommit(old));
+    harness.call(9, member_commit("g", &members[0], 1, 5));
     for _ in 0..9 {
-        bench.advance(9_000);
-        bench.heartbeat("g", &members[0], 1);
+        harness.advance(9_000);
+        harness.heartbeat("g", &members[0], 1);
     }
-    let left: Vec<_> = bench.coordinator.committed_offsets().collect();
-    assert_eq!(left, [("g", "t", 0, 5)]);
+    let remaining: Vec<_> = harness.coordinator.committed_offsets().collect();
+    assert_eq!(remaining, [("g", "t", 0, 5)]);
 }
 
 #[test]
 fn the_expiry_scan_is_split_across_ticks_and_finds_all_offsets() {
     let config = GroupConfig { offsets_retention_ms: 1_000, ..GroupConfig::default() };
-    let mut bench = Harness::with(config);
+    let mut harness = Harness::with_config(config);
     for index in 0..1_200 {
-        bench.call(9, commit_request(&format!("g{index}"), 5));
+        harness.call(9, commit_request(&format!("g{index}"), 5));
     }
-    bench.now_ms = 600_000;
-    let mut left = Vec::new();
+    harness.now_ms = 600_000;
+    let mut remaining = Vec::new();
     for _ in 0..3 {
-        let wall_ms = bench.wall_ms();
-        bench.coordinator.tick(bench.now_ms, wall_ms);
-        bench.drain();
-        left.push(bench.coordinator.committed_offsets().count());
-        bench.now_ms += 1;
+        let wall_ms = harness.wall_ms();
+        harness.coordinator.tick(harness.now_ms, wall_ms);
+        harness.drain();
+        remaining.push(harness.coordinator.committed_offsets().count());
+        harness.now_ms += 1;
     }
-    assert_eq!(left, [700, 200, 0]);
-    assert_eq!(bench.coordinator.next_deadline_ms(), Some(600_002 + 600_000));
+    assert_eq!(remaining, [700, 200, 0]);
+    assert_eq!(harness.coordinator.next_deadline_ms(), Some(600_002 + 600_000));
 }
 
 #[test]
 fn a_retention_time_from_the_client_is_honoured() {
-    let mut bench =
-        Harness::with(GroupConfig { offsets_retention_check_interval_ms: 1_000, ..GroupConfig::default() });
-    bench.call(4, RequestKind::OffsetCommit(commit_body("g", 5).with_retention_time_ms(30_000)));
-    bench.fail_over();
-    bench.advance(29_000);
-    assert_eq!(bench.fetched("g"), 5);
-    bench.advance(2_000);
-    assert_eq!(bench.fetched("g"), -1);
+    let mut harness = Harness::with_config(GroupConfig {
+        offsets_retention_check_interval_ms: 1_000,
+        ..GroupConfig::default()
+    });
+    harness.call(4, RequestKind::OffsetCommit(commit_body("g", 5).with_retention_time_ms(30_000)));
+    harness.fail_over();
+    harness.advance(29_000);
+    assert_eq!(harness.fetch_offset("g"), 5);
+    harness.advance(2_000);
+    assert_eq!(harness.fetch_offset("g"), -1);
 }
 
 /// librdkafka retries only the partitions listed in the response (librdkafka issue 5586). If the response has
 /// only a request-level NOT_COORDINATOR, the consumer keeps its assignment but never gets its offsets.
 #[test]
 fn a_former_coordinator_returns_partition_errors_that_trigger_a_retry() {
-    let mut bench = Harness::new();
-    bench.coordinator.deactivate();
+    let mut harness = Harness::new();
+    harness.coordinator.deactivate();
     let mut rejected = |version| {
         let RequestKind::OffsetFetch(mut request) = fetch_request("g", &[("t", 0), ("t", 3)], true) else {
             unreachable!()
@@ -321,7 +325,7 @@ fn a_former_coordinator_returns_partition_errors_that_trigger_a_retry() {
             });
             request = request.with_group_id(group.group_id).with_topics(Some(topics.collect()));
         }
-        let GroupResponse::OffsetFetch(response) = bench.call(version, RequestKind::OffsetFetch(request))
+        let GroupResponse::OffsetFetch(response) = harness.call(version, RequestKind::OffsetFetch(request))
         else {
             panic!("not an OffsetFetch response")
         };
@@ -344,24 +348,24 @@ fn a_former_coordinator_returns_partition_errors_that_trigger_a_retry() {
 
 #[test]
 fn a_large_append_is_split_into_batches_with_one_response() {
-    let mut bench = Harness::new();
+    let mut harness = Harness::new();
     let mut body = commit_body("g", 5);
     let partition = body.topics[0].partitions[0].clone();
     body.topics[0].partitions =
         (0..20_000).map(|index| partition.clone().with_partition_index(index)).collect();
-    bench.is_stalled = true;
-    let call = bench.send(9, RequestKind::OffsetCommit(body));
-    assert!(bench.in_flight.len() > 1);
-    let sizes = bench.in_flight.iter().map(|(_, records)| {
+    harness.is_stalled = true;
+    let call = harness.send(9, RequestKind::OffsetCommit(body));
+    assert!(harness.in_flight.len() > 1);
+    let sizes = harness.in_flight.iter().map(|(_, records)| {
         records
             .iter()
             .map(|record| record.key.len() + record.value.as_ref().map_or(0, Bytes::len))
             .sum::<usize>()
     });
     assert!(sizes.max().unwrap() <= 256 * 1024);
-    bench.fail_one(AppendError::NotEnoughReplicas);
-    bench.commit_all();
-    assert_eq!(commit_code(bench.response_to(call)), 15, "one failed batch fails the whole commit");
+    harness.fail_one(AppendError::NotEnoughReplicas);
+    harness.commit_all();
+    assert_eq!(commit_code(harness.response_to(call)), 15, "one failed batch fails the whole commit");
 }
 
 #[test]

@@ -15,13 +15,13 @@ const GROUP: &str = "g";
 const CLIENT_COUNT: usize = 5;
 const STEP_COUNT: usize = 500;
 /// Longer than any timeout of the run: session 10 s, rebalance 60 s, first join 5 min.
-const QUIET_MS: u64 = 1_000_000;
+const SETTLE_TIME_MS: u64 = 1_000_000;
 
 /// The stage of a client.
 #[derive(Clone, Debug, Default)]
 enum Stage {
     #[default]
-    Out,
+    Unjoined,
     Joining(CallId),
     Joined(JoinGroupResponse),
     Syncing(CallId, i32),
@@ -36,7 +36,7 @@ struct Client {
 }
 
 struct Simulation {
-    bench: Harness,
+    harness: Harness,
     random: SmallRng,
     clients: Vec<Client>,
     /// The calls of outstanding commits, by offset. Each commit uses a higher offset.
@@ -60,10 +60,10 @@ impl Simulation {
             instance_id: (index < 2).then(|| format!("instance{index}")),
             ..Client::default()
         };
-        let mut bench = Harness::new();
-        bench.is_stalled = true;
+        let mut harness = Harness::new();
+        harness.is_stalled = true;
         Self {
-            bench,
+            harness,
             random: SmallRng::seed_from_u64(seed),
             clients: (0..CLIENT_COUNT).map(client).collect(),
             commits: BTreeMap::new(),
@@ -80,18 +80,18 @@ impl Simulation {
         match self.random.random_range(0..100) {
             0..55 => {
                 let index = self.random.random_range(0..CLIENT_COUNT);
-                self.act(index);
+                self.step_client(index);
             }
             55..80 => {
-                self.bench.commit_one();
+                self.harness.commit_one();
             }
-            80..82 if !self.bench.in_flight.is_empty() => {
+            80..82 if !self.harness.in_flight.is_empty() => {
                 // A rejected append is never written, and no later append is in the partition log yet.
-                self.bench.fail_one(AppendError::NotEnoughReplicas);
+                self.harness.fail_one(AppendError::NotEnoughReplicas);
             }
             82..97 => {
                 let by_ms = self.random.random_range(0..3_000);
-                self.bench.advance(by_ms);
+                self.harness.advance(by_ms);
             }
             97 => self.fail_over(),
             _ => {
@@ -99,12 +99,12 @@ impl Simulation {
                 self.crash(index);
             }
         }
-        self.collect();
-        if !self.bench.coordinator.groups.contains_key(GROUP) {
+        self.process_responses();
+        if !self.harness.coordinator.groups.contains_key(GROUP) {
             self.incarnation += 1;
         }
-        check(&self.bench.coordinator);
-        let fetched = self.bench.fetched(GROUP);
+        check_invariants(&self.harness.coordinator);
+        let fetched = self.harness.fetch_offset(GROUP);
         assert!(
             fetched >= self.acknowledged_offset,
             "the acknowledged offset {} was lost",
@@ -119,11 +119,11 @@ impl Simulation {
     /// Fails over to a new coordinator. The first few appends in flight reach the partition log, but the
     /// waiting clients do not learn that.
     fn fail_over(&mut self) {
-        let kept = self.random.random_range(0..=self.bench.in_flight.len());
-        for (_, records) in self.bench.in_flight.drain(..kept) {
-            self.bench.log.extend(records);
+        let surviving_count = self.random.random_range(0..=self.harness.in_flight.len());
+        for (_, records) in self.harness.in_flight.drain(..surviving_count) {
+            self.harness.log.extend(records);
         }
-        self.bench.fail_over();
+        self.harness.fail_over();
         self.incarnation += 1;
         self.failover_count += 1;
     }
@@ -134,15 +134,15 @@ impl Simulation {
         self.clients[index] = Client { instance_id, ..Client::default() };
     }
 
-    fn act(&mut self, index: usize) {
+    fn step_client(&mut self, index: usize) {
         let member_id = self.clients[index].member_id.clone();
         match self.clients[index].stage.clone() {
-            Stage::Out => {
+            Stage::Unjoined => {
                 let mut body = join_body(GROUP, &member_id);
                 body.group_instance_id = self.clients[index].instance_id.as_deref().map(text);
                 let version = if self.random.random_bool(0.2) { 3 } else { 9 };
                 let version = if body.group_instance_id.is_some() { 9 } else { version };
-                let call = self.bench.send(version, RequestKind::JoinGroup(body));
+                let call = self.harness.send(version, RequestKind::JoinGroup(body));
                 self.clients[index].stage = Stage::Joining(call);
             }
             Stage::Joined(response) => {
@@ -154,29 +154,29 @@ impl Simulation {
                     assigned.iter().zip(&bytes).map(|(id, bytes)| (id.as_str(), bytes.as_bytes())).collect();
                 self.assigned.extend(assigned.iter().map(|id| (response.generation_id, id.clone())));
                 let request = sync_request(GROUP, &member_id, response.generation_id, &assignments);
-                let call = self.bench.send(5, request);
+                let call = self.harness.send(5, request);
                 self.clients[index].stage = Stage::Syncing(call, response.generation_id);
             }
-            Stage::Stable(generation) => self.act_as_member(index, &member_id, generation),
+            Stage::Stable(generation) => self.step_member(index, &member_id, generation),
             Stage::Joining(_) | Stage::Syncing(..) => {}
         }
     }
 
-    fn act_as_member(&mut self, index: usize, member_id: &str, generation: i32) {
+    fn step_member(&mut self, index: usize, member_id: &str, generation: i32) {
         match self.random.random_range(0..10) {
             0 => {
-                self.bench.send(5, leave_request(GROUP, &[(member_id, None)]));
+                self.harness.send(5, leave_request(GROUP, &[(member_id, None)]));
                 self.crash(index);
             }
             1..5 => {
                 self.next_offset += 1;
                 let request = member_commit(GROUP, member_id, generation, self.next_offset);
-                let call = self.bench.send(9, request);
+                let call = self.harness.send(9, request);
                 self.commits.insert(self.next_offset, call);
             }
-            _ => match self.bench.heartbeat(GROUP, member_id, generation) {
+            _ => match self.harness.heartbeat(GROUP, member_id, generation) {
                 0 => {}
-                27 | 22 => self.clients[index].stage = Stage::Out,
+                27 | 22 => self.clients[index].stage = Stage::Unjoined,
                 25 | 82 => self.crash(index),
                 other => panic!("unexpected Heartbeat error code {other}"),
             },
@@ -184,16 +184,16 @@ impl Simulation {
     }
 
     /// Processes the responses that have arrived.
-    fn collect(&mut self) {
+    fn process_responses(&mut self) {
         for index in 0..CLIENT_COUNT {
             match self.clients[index].stage {
                 Stage::Joining(call) => {
-                    if let Some(response) = self.bench.response_to(call) {
+                    if let Some(response) = self.harness.response_to(call) {
                         self.on_join_response(index, join_response(Some(response)));
                     }
                 }
                 Stage::Syncing(call, generation) => {
-                    if let Some(response) = self.bench.response_to(call) {
+                    if let Some(response) = self.harness.response_to(call) {
                         self.on_sync_response(index, generation, &sync_response(Some(response)));
                     }
                 }
@@ -203,12 +203,12 @@ impl Simulation {
         let responded: Vec<(i64, CallId)> = self
             .commits
             .iter()
-            .filter(|(_, call)| self.bench.replies.contains_key(call))
+            .filter(|(_, call)| self.harness.replies.contains_key(call))
             .map(|(offset, call)| (*offset, *call))
             .collect();
         for (offset, call) in responded {
             self.commits.remove(&offset);
-            if commit_code(self.bench.response_to(call)) == 0 {
+            if commit_code(self.harness.response_to(call)) == 0 {
                 self.acknowledged_offset = self.acknowledged_offset.max(offset);
             }
         }
@@ -235,9 +235,9 @@ impl Simulation {
             }
             79 => {
                 self.clients[index].member_id = response.member_id.to_string();
-                self.clients[index].stage = Stage::Out;
+                self.clients[index].stage = Stage::Unjoined;
             }
-            14 | 15 | 16 | 27 => self.clients[index].stage = Stage::Out,
+            14 | 15 | 16 | 27 => self.clients[index].stage = Stage::Unjoined,
             25 | 82 => self.crash(index),
             other => panic!("unexpected JoinGroup error code {other}"),
         }
@@ -247,22 +247,25 @@ impl Simulation {
         match response.error_code {
             0 => {
                 let assignment = std::str::from_utf8(&response.assignment).unwrap();
-                let (given, member_id) =
+                let (assigned_generation, member_id) =
                     assignment.split_once(' ').expect("every member must get an assignment");
-                let given: i32 = given.parse().unwrap();
+                let assigned_generation: i32 = assigned_generation.parse().unwrap();
                 let is_static = self.clients[index].instance_id.is_some();
-                assert_eq!(given, generation, "the member got an assignment of another generation");
+                assert_eq!(
+                    assigned_generation, generation,
+                    "the member got an assignment of another generation"
+                );
                 assert!(
                     is_static || member_id == self.clients[index].member_id,
                     "the member got another member's assignment"
                 );
                 assert!(
-                    self.assigned.contains(&(given, member_id.to_owned())),
+                    self.assigned.contains(&(assigned_generation, member_id.to_owned())),
                     "no leader sent this assignment"
                 );
                 self.clients[index].stage = Stage::Stable(generation);
             }
-            15 | 16 | 22 | 27 => self.clients[index].stage = Stage::Out,
+            15 | 16 | 22 | 27 => self.clients[index].stage = Stage::Unjoined,
             25 | 82 => self.crash(index),
             other => panic!("unexpected SyncGroup error code {other}"),
         }
@@ -270,33 +273,37 @@ impl Simulation {
 
     /// Checks that the committed state matches a replay of the partition log.
     fn check_replay(&mut self) {
-        let mut replayed = coordinator(&self.bench.config, 0);
-        load(&mut replayed, &self.bench.log);
+        let mut replayed = coordinator(&self.harness.config, 0);
+        load(&mut replayed, &self.harness.log);
         let expected: Vec<_> = replayed.committed_offsets().collect();
         assert!(
-            self.bench.coordinator.committed_offsets().eq(expected),
+            self.harness.coordinator.committed_offsets().eq(expected),
             "the state differs from the partition log"
         );
-        assert!(self.bench.fetched(GROUP) <= self.next_offset);
+        assert!(self.harness.fetch_offset(GROUP) <= self.next_offset);
     }
 
     /// Commits everything and advances the clock, then checks that every call has a response and all groups
     /// are empty.
     fn finish(&mut self) {
-        self.bench.commit_all();
-        self.bench.is_stalled = false;
-        self.bench.advance(QUIET_MS);
-        self.collect();
-        assert!(self.bench.versions.is_empty(), "calls without a response: {:?}", self.bench.versions);
-        if let Some(group) = self.bench.coordinator.groups.get(GROUP) {
+        self.harness.commit_all();
+        self.harness.is_stalled = false;
+        self.harness.advance(SETTLE_TIME_MS);
+        self.process_responses();
+        assert!(
+            self.harness.pending_call_versions.is_empty(),
+            "calls without a response: {:?}",
+            self.harness.pending_call_versions
+        );
+        if let Some(group) = self.harness.coordinator.groups.get(GROUP) {
             assert_eq!((group.state, group.members.len(), group.pending_members.len()), (State::Empty, 0, 0));
         }
         self.check_replay();
-        assert!(self.bench.fetched(GROUP) >= self.acknowledged_offset);
+        assert!(self.harness.fetch_offset(GROUP) >= self.acknowledged_offset);
         // A restart gives the same groups and offsets.
-        let before: Vec<Record> = self.bench.coordinator.live_records().collect();
-        self.bench.fail_over();
-        let after: Vec<Record> = self.bench.coordinator.live_records().collect();
+        let before: Vec<Record> = self.harness.coordinator.live_records().collect();
+        self.harness.fail_over();
+        let after: Vec<Record> = self.harness.coordinator.live_records().collect();
         let bytes =
             |records: Vec<Record>| -> Vec<_> { records.into_iter().map(|r| (r.key, r.value)).collect() };
         assert_eq!(bytes(before), bytes(after));
@@ -304,7 +311,7 @@ impl Simulation {
 }
 
 /// Checks the invariants of every group.
-fn check(coordinator: &GroupCoordinator) {
+fn check_invariants(coordinator: &GroupCoordinator) {
     for group in coordinator.groups.values() {
         let is_scheduled = |key| coordinator.timers.is_scheduled(&key);
         let session =

@@ -39,34 +39,34 @@ impl TransactionCoordinator {
     pub fn views(&self, after: Option<&str>, limit: usize) -> Vec<TransactionView> {
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
         let ids = self.transactions.range::<str, _>((after, Bound::Unbounded));
-        ids.filter_map(|(id, known)| known.view(id)).take(limit).collect()
+        ids.filter_map(|(id, transaction)| transaction.view(id)).take(limit).collect()
     }
 
     pub(super) fn matching_views(&self, filter: &ListFilter) -> Vec<TransactionView> {
-        let views = self.transactions.iter().filter_map(|(id, known)| known.view(id));
+        let views = self.transactions.iter().filter_map(|(id, transaction)| transaction.view(id));
         views.filter(|view| view.matches(filter, self.wall_ms)).collect()
     }
 
     /// Returns the current statistics.
     #[must_use]
     pub fn stats(&self, wall_ms: i64) -> TransactionStats {
-        let began_ms = self.open.first().map(|(began_ms, _)| *began_ms);
+        let began_ms = self.open_transactions.first().map(|(began_ms, _)| *began_ms);
         let oldest_ms = began_ms.map_or(0, |began_ms| wall_ms.saturating_sub(began_ms).max(0).unsigned_abs());
-        TransactionStats { open: self.open.len(), oldest_ms, ..self.stats }
+        TransactionStats { open: self.open_transactions.len(), oldest_ms, ..self.stats }
     }
 
     /// Updates the statistics after an id has changed state.
     pub(super) fn update_stats(&mut self, id: &Name) {
-        let Some(known) = self.transactions.get_mut(id) else { return };
-        let Some(value) = &known.value else { return };
-        let began_ms = known.began_ms.take();
+        let Some(transaction) = self.transactions.get_mut(id) else { return };
+        let Some(value) = &transaction.value else { return };
+        let began_ms = transaction.began_ms.take();
         if let Some(began_ms) = began_ms {
-            self.open.remove(&(began_ms, id.clone()));
+            self.open_transactions.remove(&(began_ms, id.clone()));
         }
         match value.state {
             State::Ongoing | State::PrepareCommit | State::PrepareAbort => {
-                known.began_ms = Some(value.started_ms);
-                self.open.insert((value.started_ms, id.clone()));
+                transaction.began_ms = Some(value.started_ms);
+                self.open_transactions.insert((value.started_ms, id.clone()));
             }
             // A completed transaction loaded from the partition log was already counted by the coordinator
             // that completed it.

@@ -13,10 +13,10 @@ use crate::{Action, Name};
 
 /// Time after which a marker request without a reply is resent, on the assumption that the request or the
 /// reply was lost.
-const RESEND_MS: u64 = 1_000;
+const MARKER_TIMEOUT_MS: u64 = 1_000;
 /// Delay before retrying a marker that a partition rejected temporarily, for example because it has no
 /// leader.
-const RETRY_MS: u64 = 20;
+const MARKER_RETRY_BACKOFF_MS: u64 = 20;
 
 /// A partition that still lacks its marker.
 #[derive(Debug)]
@@ -28,61 +28,65 @@ pub(super) struct PendingMarker {
 impl TransactionCoordinator {
     /// Requests markers from all partitions once the transaction's outcome is decided.
     pub(super) fn begin_markers(&mut self, id: &Name) {
-        let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
+        let Some(value) = self.transactions.get(id).and_then(|transaction| transaction.value.as_ref()) else {
+            return;
+        };
         // Deleted topics need no marker.
         let existing = value.partitions.iter().filter(|partition| self.partition_exists(partition));
         let existing: Vec<TopicPartition> = existing.cloned().collect();
         for partition in existing {
-            let number = self.next_marker;
-            self.next_marker += 1;
-            self.markers.insert(number, PendingMarker { id: id.clone(), partition: partition.clone() });
-            if let Some(known) = self.transactions.get_mut(id) {
-                known.pending_markers.insert(partition, number);
+            let token = self.next_marker_token;
+            self.next_marker_token += 1;
+            self.markers.insert(token, PendingMarker { id: id.clone(), partition: partition.clone() });
+            if let Some(transaction) = self.transactions.get_mut(id) {
+                transaction.pending_markers.insert(partition, token);
             }
-            self.request_marker(number);
+            self.request_marker(token);
         }
         self.complete_if_markers_written(id);
     }
 
     /// Sends the request for a missing marker.
-    pub(super) fn request_marker(&mut self, number: u64) {
-        let Some(PendingMarker { id, partition }) = self.markers.get(&number) else { return };
-        let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
+    pub(super) fn request_marker(&mut self, token: u64) {
+        let Some(PendingMarker { id, partition }) = self.markers.get(&token) else { return };
+        let Some(value) = self.transactions.get(id).and_then(|transaction| transaction.value.as_ref()) else {
+            return;
+        };
         let marker_request = WriteMarkerRequest {
-            token: number,
+            token,
             partition: partition.clone(),
             producer: value.producer(),
             marker: Marker { commits: value.state == State::PrepareCommit, coordinator_epoch: self.epoch },
             version: value.client_version,
         };
         self.actions.push(Action::Mark(marker_request));
-        self.timers.schedule(TransactionTimer::Marker(number), self.now_ms + RESEND_MS);
+        self.timers.schedule(TransactionTimer::Marker(token), self.now_ms + MARKER_TIMEOUT_MS);
     }
 
     /// Handles a partition leader's reply to a marker request.
-    pub fn marker_written(&mut self, number: u64, error: ErrorCode, now_ms: u64, wall_ms: i64) {
+    pub fn marker_written(&mut self, token: u64, error: ErrorCode, now_ms: u64, wall_ms: i64) {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
-        if !self.markers.contains_key(&number) {
+        if !self.markers.contains_key(&token) {
             return;
         }
         match error {
-            ErrorCode::None => self.marker_done(number),
+            ErrorCode::None => self.marker_done(token),
             // A newer coordinator or producer epoch has taken over, so any marker that was needed has been
             // written.
             ErrorCode::InvalidProducerEpoch | ErrorCode::TransactionCoordinatorFenced => {
                 tracing::info!(%error, "skipping a transaction marker: the partition has a newer coordinator or producer epoch");
-                self.marker_done(number);
+                self.marker_done(token);
             }
-            _ => self.timers.schedule(TransactionTimer::Marker(number), self.now_ms + RETRY_MS),
+            _ => self.timers.schedule(TransactionTimer::Marker(token), self.now_ms + MARKER_RETRY_BACKOFF_MS),
         }
     }
 
     /// Records that a partition does not need its marker any more.
-    pub(super) fn marker_done(&mut self, number: u64) {
-        let Some(PendingMarker { id, partition }) = self.markers.remove(&number) else { return };
-        self.timers.cancel(&TransactionTimer::Marker(number));
-        if let Some(known) = self.transactions.get_mut(&id) {
-            known.pending_markers.remove(&partition);
+    pub(super) fn marker_done(&mut self, token: u64) {
+        let Some(PendingMarker { id, partition }) = self.markers.remove(&token) else { return };
+        self.timers.cancel(&TransactionTimer::Marker(token));
+        if let Some(transaction) = self.transactions.get_mut(&id) {
+            transaction.pending_markers.remove(&partition);
         }
         self.complete_if_markers_written(&id);
     }
@@ -90,10 +94,10 @@ impl TransactionCoordinator {
     /// Writes the Complete record if every partition has its marker. The next transaction can begin once that
     /// record is committed.
     pub(super) fn complete_if_markers_written(&mut self, id: &Name) {
-        let Some(known) = self.transactions.get(id) else { return };
-        let is_done = known.pending_markers.is_empty() && !known.has_pending_transition;
-        let value = known.value.as_ref().filter(|value| is_done && value.state.is_ending());
-        if let Some(next) = value.map(|value| value.completed(self.wall_ms)) {
+        let Some(transaction) = self.transactions.get(id) else { return };
+        let is_done = transaction.pending_markers.is_empty() && !transaction.has_pending_transition;
+        let value = transaction.value.as_ref().filter(|value| is_done && value.state.is_ending());
+        if let Some(next) = value.map(|value| value.prepare_complete(self.wall_ms)) {
             self.begin_transition(id, Some(next), None);
         }
     }

@@ -65,9 +65,9 @@ impl TransactionValue {
             (TAG_CLIENT_VERSION, i64::from(self.client_version), 0, 2),
             (TAG_LAST_EPOCH, i64::from(self.last_epoch), -1, 2),
         ];
-        let given = tags.into_iter().filter(|(_, value, default, _)| value != default);
-        put_uvarint(&mut buffer, given.clone().count() as u32);
-        for (tag, value, _, bytes) in given {
+        let present_tags = tags.into_iter().filter(|(_, value, default, _)| value != default);
+        put_uvarint(&mut buffer, present_tags.clone().count() as u32);
+        for (tag, value, _, bytes) in present_tags {
             put_uvarint(&mut buffer, tag);
             put_uvarint(&mut buffer, bytes);
             buffer.put_int(value, bytes as usize);
@@ -144,8 +144,8 @@ fn read_partitions(reader: &mut Reader<'_>) -> Result<BTreeSet<TopicPartition>, 
             }
             Ok(())
         })?;
-        let of_topic = |partition| TopicPartition { topic: topic.clone(), topic_id, partition };
-        partitions.extend(numbers.into_iter().map(of_topic));
+        let topic_partition = |partition| TopicPartition { topic: topic.clone(), topic_id, partition };
+        partitions.extend(numbers.into_iter().map(topic_partition));
     }
     Ok(partitions)
 }

@@ -18,37 +18,43 @@ use crate::{CallId, Name};
 /// Maximum number of requests waiting for one transaction. Further requests get CONCURRENT_TRANSACTIONS.
 const WAITING_MAX: usize = 256;
 /// Maximum time that a request waits for a pending operation.
-const TIMEOUT_MS: u64 = 1_000;
+const WAIT_TIMEOUT_MS: u64 = 1_000;
 /// Maximum number of partitions in one transaction.
 const PARTITIONS_MAX: usize = 100_000;
 
 impl TransactionCoordinator {
     pub(super) fn serve(&mut self, call: CallId, request: TransactionRequest) {
-        let TransactionRequest { id, question: query } = request;
-        if let TransactionOperation::List(filter) = &query {
+        let TransactionRequest { id, question: operation } = request;
+        if let TransactionOperation::List(filter) = &operation {
             return self.list(call, filter);
         }
         if id.is_empty() || id.len() > STRING_BYTES_MAX {
             return self.reject(call, ErrorCode::InvalidRequest);
         }
-        match query {
-            TransactionOperation::Init { timeout_ms, former, spare } => {
-                self.init(call, &id, timeout_ms, former, spare);
+        match operation {
+            TransactionOperation::Init {
+                timeout_ms,
+                former: previous_producer,
+                spare: spare_producer_id,
+            } => {
+                self.init_producer_id(call, &id, timeout_ms, previous_producer, spare_producer_id);
             }
             TransactionOperation::Add { producer, partitions, version } => {
                 self.add_partitions(call, &id, producer, partitions, version);
             }
             TransactionOperation::Verify { producer, partitions } => {
                 match self.verify(&id, producer, &partitions) {
-                    Ok(parts) => self.respond_to_verification(call, &id, &partitions, parts),
+                    Ok(in_transaction) => {
+                        self.respond_to_verification(call, &id, &partitions, in_transaction)
+                    }
                     Err(error) => self.reject(call, error),
                 }
             }
-            TransactionOperation::End { producer, commits, version, spare } => {
-                self.end(call, &id, producer, commits, version, spare);
+            TransactionOperation::End { producer, commits: is_commit, version, spare: spare_producer_id } => {
+                self.end_transaction(call, &id, producer, is_commit, version, spare_producer_id);
             }
             TransactionOperation::Describe => {
-                let view = self.transactions.get(&id).and_then(|known| known.view(&id));
+                let view = self.transactions.get(&id).and_then(|transaction| transaction.view(&id));
                 let response = view.map(|view| TransactionResponse::Described(Box::new(view)));
                 let unknown = TransactionResponse::Refused(ErrorCode::TransactionalIdNotFound);
                 self.reply(call, response.unwrap_or(unknown));
@@ -62,44 +68,46 @@ impl TransactionCoordinator {
         self.reply(call, response);
     }
 
-    fn init(
+    fn init_producer_id(
         &mut self,
         call: CallId,
         id: &Name,
         timeout_ms: i32,
-        former: Option<ProducerEpoch>,
-        spare: Option<i64>,
+        previous_producer: Option<ProducerEpoch>,
+        spare_producer_id: Option<i64>,
     ) {
         if timeout_ms <= 0 || timeout_ms > self.config.max_timeout_ms {
             return self.reject(call, ErrorCode::InvalidTransactionTimeout);
         }
-        let Some(known) = self.transactions.get(id) else {
-            let Some(producer_id) = spare else {
+        let Some(transaction) = self.transactions.get(id) else {
+            let Some(producer_id) = spare_producer_id else {
                 return self.reply(call, TransactionResponse::NeedsProducerId);
             };
             if !self.has_capacity() {
                 return self.reject(call, ErrorCode::CoordinatorNotAvailable);
             }
-            let first = TransactionValue::first(producer_id, timeout_ms, self.wall_ms);
+            let first = TransactionValue::new(producer_id, timeout_ms, self.wall_ms);
             return self.begin_init_transition(call, id, first);
         };
-        let again = TransactionOperation::Init { timeout_ms, former, spare };
-        let Some(value) = known.value.as_ref().filter(|_| !known.has_pending_transition) else {
-            return self.wait(call, id, again);
+        let retry =
+            TransactionOperation::Init { timeout_ms, former: previous_producer, spare: spare_producer_id };
+        let Some(value) = transaction.value.as_ref().filter(|_| !transaction.has_pending_transition) else {
+            return self.queue_request(call, id, retry);
         };
-        if former.is_some_and(|former| !value.is_valid_producer(former)) {
+        if previous_producer.is_some_and(|previous_producer| !value.is_valid_producer(previous_producer)) {
             return self.reject(call, ErrorCode::ProducerFenced);
         }
         match value.state {
-            State::PrepareCommit | State::PrepareAbort => self.wait(call, id, again),
+            State::PrepareCommit | State::PrepareAbort => self.queue_request(call, id, retry),
             State::Ongoing => {
                 // Abort the open transaction, which fences the previous producer.
-                let next = value.ended(false, FIRST_VERSION_WITH_EPOCH_BUMP, spare, self.wall_ms);
+                let next =
+                    value.prepare_end(false, FIRST_VERSION_WITH_EPOCH_BUMP, spare_producer_id, self.wall_ms);
                 self.begin_transition(id, Some(next), None);
-                self.wait(call, id, again);
+                self.queue_request(call, id, retry);
             }
             State::Empty | State::CompleteCommit | State::CompleteAbort => {
-                match value.initialized(former, spare, timeout_ms, self.wall_ms) {
+                match value.prepare_init(previous_producer, spare_producer_id, timeout_ms, self.wall_ms) {
                     InitOutcome::Next(next) => self.begin_init_transition(call, id, next),
                     InitOutcome::NeedsProducerId => self.reply(call, TransactionResponse::NeedsProducerId),
                     InitOutcome::Fenced => self.reject(call, ErrorCode::ProducerFenced),
@@ -121,13 +129,15 @@ impl TransactionCoordinator {
         partitions: Vec<(Name, i32)>,
         version: i16,
     ) {
-        let Some(known) = self.transactions.get(id) else {
+        let Some(transaction) = self.transactions.get(id) else {
             return self.reject(call, ErrorCode::InvalidProducerIdMapping);
         };
-        let value =
-            known.value.as_ref().filter(|value| !known.has_pending_transition && !value.state.is_ending());
+        let value = transaction
+            .value
+            .as_ref()
+            .filter(|value| !transaction.has_pending_transition && !value.state.is_ending());
         let Some(value) = value else {
-            return self.wait(call, id, TransactionOperation::Add { producer, partitions, version });
+            return self.queue_request(call, id, TransactionOperation::Add { producer, partitions, version });
         };
         if let Some(error) = producer_mismatch(value, producer) {
             return self.reject(call, error);
@@ -135,7 +145,9 @@ impl TransactionCoordinator {
         let Some(partitions) = self.resolve_topic_ids(&partitions) else {
             return self.reject(call, ErrorCode::UnknownTopicOrPartition);
         };
-        let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
+        let Some(value) = self.transactions.get(id).and_then(|transaction| transaction.value.as_ref()) else {
+            return;
+        };
         let are_all_added = partitions.iter().all(|partition| value.partitions.contains(partition));
         if value.state == State::Ongoing && are_all_added {
             return self.reply(call, TransactionResponse::Added);
@@ -149,11 +161,12 @@ impl TransactionCoordinator {
 
     /// Adds the topic id to each partition. Returns `None` if any partition does not exist.
     fn resolve_topic_ids(&self, partitions: &[(Name, i32)]) -> Option<Vec<TopicPartition>> {
-        let named = partitions.iter().map(|(topic, partition)| {
-            let known = self.topics.topic(topic).filter(|known| known.has_partition(*partition))?;
-            Some(TopicPartition { topic: known.name, topic_id: known.id, partition: *partition })
+        let resolved = partitions.iter().map(|(topic, partition)| {
+            let known_topic =
+                self.topics.topic(topic).filter(|known_topic| known_topic.has_partition(*partition))?;
+            Some(TopicPartition { topic: known_topic.name, topic_id: known_topic.id, partition: *partition })
         });
-        named.collect()
+        resolved.collect()
     }
 
     /// Whether a request refers to partitions missing from this node's metadata. They may have just been
@@ -190,7 +203,7 @@ impl TransactionCoordinator {
         Ok(partitions.iter().map(is_in_transaction).collect())
     }
 
-    /// Responds to a verification request. `parts` has one flag per partition, which is true if the client
+    /// Responds to a verification request. `in_transaction` has one flag per partition, which is true if the client
     /// added a partition with that name. Markers are addressed by topic id, so if such a topic has since been
     /// re-created, the new topic is first added to the transaction. Kafka also accepts a write to the
     /// re-created topic.
@@ -199,21 +212,22 @@ impl TransactionCoordinator {
         call: CallId,
         id: &Name,
         partitions: &[(Name, i32)],
-        parts: Vec<bool>,
+        in_transaction: Vec<bool>,
     ) {
-        let Some(known) = self.transactions.get(id) else { return };
-        let Some(value) = &known.value else { return };
-        let confirmed = partitions.iter().zip(&parts).filter(|(_, is_in_transaction)| **is_in_transaction);
+        let Some(transaction) = self.transactions.get(id) else { return };
+        let Some(value) = &transaction.value else { return };
+        let confirmed =
+            partitions.iter().zip(&in_transaction).filter(|(_, is_in_transaction)| **is_in_transaction);
         let current = confirmed
             .filter_map(|(partition, _)| self.resolve_topic_ids(std::slice::from_ref(partition)))
             .flatten();
         let recreated: Vec<TopicPartition> =
             current.filter(|current| !value.partitions.contains(current)).collect();
-        let response = TransactionResponse::Verified(parts);
+        let response = TransactionResponse::Verified(in_transaction);
         if recreated.is_empty() || is_planted(Bug::VerifiedByName) {
             return self.reply(call, response);
         }
-        if known.has_pending_transition {
+        if transaction.has_pending_transition {
             return self.reject(call, ErrorCode::ConcurrentTransactions);
         }
         let mut next = value.with_partitions(recreated.iter().cloned(), value.client_version, self.wall_ms);
@@ -227,38 +241,41 @@ impl TransactionCoordinator {
         self.begin_transition(id, Some(next), Some((call, response)));
     }
 
-    fn end(
+    fn end_transaction(
         &mut self,
         call: CallId,
         id: &Name,
         producer: ProducerEpoch,
-        commits: bool,
+        is_commit: bool,
         version: i16,
-        spare: Option<i64>,
+        spare_producer_id: Option<i64>,
     ) {
-        let Some(known) = self.transactions.get(id) else {
+        let Some(transaction) = self.transactions.get(id) else {
             return self.reject(call, ErrorCode::InvalidProducerIdMapping);
         };
-        let again = TransactionOperation::End { producer, commits, version, spare };
-        let Some(value) = &known.value else { return self.wait(call, id, again) };
+        let retry =
+            TransactionOperation::End { producer, commits: is_commit, version, spare: spare_producer_id };
+        let Some(value) = &transaction.value else { return self.queue_request(call, id, retry) };
         let validated = match version >= FIRST_VERSION_WITH_EPOCH_BUMP {
-            true if known.has_pending_transition => Err(ErrorCode::ConcurrentTransactions),
-            true => value.validate_end_with_bump(producer, commits),
-            false => value.validate_end(producer, commits, known.has_pending_transition),
+            true if transaction.has_pending_transition => Err(ErrorCode::ConcurrentTransactions),
+            true => value.validate_end_with_bump(producer, is_commit),
+            false => value.validate_end(producer, is_commit, transaction.has_pending_transition),
         };
         match validated {
-            Err(ErrorCode::ConcurrentTransactions) => self.wait(call, id, again),
+            Err(ErrorCode::ConcurrentTransactions) => self.queue_request(call, id, retry),
             Err(error) => self.reject(call, error),
             Ok(EndTxnDecision::AlreadyEnded) => {
                 let response = TransactionResponse::Producer(value.producer());
                 self.reply(call, response);
             }
-            Ok(EndTxnDecision::Begin) if value.needs_next_producer(version) && spare.is_none() => {
+            Ok(EndTxnDecision::Begin)
+                if value.needs_next_producer(version) && spare_producer_id.is_none() =>
+            {
                 self.reply(call, TransactionResponse::NeedsProducerId);
             }
             Ok(EndTxnDecision::Begin) => {
-                let next = value.ended(commits, version, spare, self.wall_ms);
-                let response = TransactionResponse::Producer(next.completed(self.wall_ms).producer());
+                let next = value.prepare_end(is_commit, version, spare_producer_id, self.wall_ms);
+                let response = TransactionResponse::Producer(next.prepare_complete(self.wall_ms).producer());
                 self.begin_transition(id, Some(next), Some((call, response)));
             }
         }
@@ -267,20 +284,25 @@ impl TransactionCoordinator {
 
 impl TransactionCoordinator {
     /// Queues a request until the pending operation ends. The request is rejected if that takes too long.
-    fn wait(&mut self, call: CallId, id: &Name, request: TransactionOperation) {
-        let known = self.transactions.get_mut(id).filter(|known| known.waiting.len() < WAITING_MAX);
-        let Some(known) = known else { return self.reject(call, ErrorCode::ConcurrentTransactions) };
-        known.waiting.push((call, TransactionRequest { id: id.clone(), question: request }));
+    fn queue_request(&mut self, call: CallId, id: &Name, request: TransactionOperation) {
+        let transaction = self
+            .transactions
+            .get_mut(id)
+            .filter(|transaction| transaction.queued_requests.len() < WAITING_MAX);
+        let Some(transaction) = transaction else {
+            return self.reject(call, ErrorCode::ConcurrentTransactions);
+        };
+        transaction.queued_requests.push((call, TransactionRequest { id: id.clone(), question: request }));
         let timeout = TransactionTimer::WaitTimeout(id.clone());
         if !self.timers.is_scheduled(&timeout) {
-            self.timers.schedule(timeout, self.now_ms + TIMEOUT_MS);
+            self.timers.schedule(timeout, self.now_ms + WAIT_TIMEOUT_MS);
         }
     }
 
     /// Rejects the queued requests of an id with CONCURRENT_TRANSACTIONS.
     pub(super) fn expire_requests(&mut self, id: &Name) {
-        let Some(known) = self.transactions.get_mut(id) else { return };
-        let waiting = std::mem::take(&mut known.waiting);
+        let Some(transaction) = self.transactions.get_mut(id) else { return };
+        let waiting = std::mem::take(&mut transaction.queued_requests);
         waiting.into_iter().for_each(|(call, _)| self.reject(call, ErrorCode::ConcurrentTransactions));
     }
 }
@@ -299,7 +321,7 @@ impl TransactionValue {
     pub(super) fn validate_end(
         &self,
         producer: ProducerEpoch,
-        commits: bool,
+        is_commit: bool,
         has_pending_transition: bool,
     ) -> Result<EndTxnDecision, ErrorCode> {
         if let Some(error) = producer_mismatch(self, producer) {
@@ -308,7 +330,7 @@ impl TransactionValue {
         if has_pending_transition {
             return Err(ErrorCode::ConcurrentTransactions);
         }
-        match (self.state, commits) {
+        match (self.state, is_commit) {
             (State::Ongoing, _) => Ok(EndTxnDecision::Begin),
             (State::PrepareCommit, true) | (State::PrepareAbort, false) => {
                 Err(ErrorCode::ConcurrentTransactions)
@@ -323,7 +345,7 @@ impl TransactionValue {
     pub(super) fn validate_end_with_bump(
         &self,
         producer: ProducerEpoch,
-        commits: bool,
+        is_commit: bool,
     ) -> Result<EndTxnDecision, ErrorCode> {
         let is_after_last_epoch =
             self.previous_producer_id == producer.id && producer.epoch == i16::MAX - 1 && self.epoch == 0;
@@ -331,10 +353,10 @@ impl TransactionValue {
             return Err(ErrorCode::InvalidProducerIdMapping);
         }
         let is_current = producer == self.producer();
-        let is_repeated = is_after_last_epoch
+        let is_retry = is_after_last_epoch
             || (producer.id == self.producer_id && producer.epoch.checked_add(1) == Some(self.epoch));
         let invalid = Err(ErrorCode::InvalidTxnState);
-        match (self.state, commits) {
+        match (self.state, is_commit) {
             (State::Ongoing, _) if is_current => Ok(EndTxnDecision::Begin),
             (State::Empty, false) if is_current => Ok(EndTxnDecision::Begin),
             (State::Empty, true) if is_current => invalid,
@@ -343,19 +365,19 @@ impl TransactionValue {
             (State::PrepareCommit | State::PrepareAbort, _) if is_current => {
                 Err(ErrorCode::ConcurrentTransactions)
             }
-            (State::PrepareCommit, true) | (State::PrepareAbort, false) if is_repeated => {
+            (State::PrepareCommit, true) | (State::PrepareAbort, false) if is_retry => {
                 Err(ErrorCode::ConcurrentTransactions)
             }
-            (State::PrepareCommit | State::PrepareAbort, _) if is_repeated => invalid,
+            (State::PrepareCommit | State::PrepareAbort, _) if is_retry => invalid,
             (State::CompleteCommit | State::CompleteAbort, false) if is_current => Ok(EndTxnDecision::Begin),
             (State::CompleteCommit | State::CompleteAbort, true) if is_current => invalid,
             // Epoch `i16::MAX` is reserved for fencing and is never given to a client.
             (State::CompleteCommit, true) | (State::CompleteAbort, false)
-                if is_repeated && self.epoch != i16::MAX =>
+                if is_retry && self.epoch != i16::MAX =>
             {
                 Ok(EndTxnDecision::AlreadyEnded)
             }
-            (State::CompleteCommit | State::CompleteAbort, _) if is_repeated && self.epoch != i16::MAX => {
+            (State::CompleteCommit | State::CompleteAbort, _) if is_retry && self.epoch != i16::MAX => {
                 invalid
             }
             _ => Err(ErrorCode::ProducerFenced),

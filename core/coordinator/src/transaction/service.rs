@@ -20,7 +20,7 @@ use crate::{Action, AppendError, AppendToken, CallId, Name};
 /// until it expires.
 const IDS_MAX: usize = 200_000;
 /// Delay before retrying a transition that could not be started or written.
-const RETRY_MS: u64 = 100;
+const RETRY_BACKOFF_MS: u64 = 100;
 /// Maximum number of expired ids deleted per tick.
 const EXPIRED_PER_TICK_MAX: usize = 500;
 
@@ -56,8 +56,8 @@ pub(super) struct Transaction {
     /// In a Prepare state: the partitions that lack a marker, each with the token of its marker request.
     pub(super) pending_markers: BTreeMap<TopicPartition, u64>,
     /// Requests to handle again when the pending transition or the transaction has ended.
-    pub(super) waiting: Vec<(CallId, TransactionRequest)>,
-    /// Start time of the open transaction, as stored in `TransactionCoordinator::open`.
+    pub(super) queued_requests: Vec<(CallId, TransactionRequest)>,
+    /// Start time of the open transaction, as stored in `TransactionCoordinator::open_transactions`.
     pub(super) began_ms: Option<i64>,
 }
 
@@ -80,11 +80,11 @@ pub struct TransactionCoordinator {
     in_flight: BTreeMap<AppendToken, Transition>,
     next_token: u64,
     pub(super) markers: BTreeMap<u64, PendingMarker>,
-    pub(super) next_marker: u64,
+    pub(super) next_marker_token: u64,
     pub(super) timers: Timers<TransactionTimer>,
     pub(super) topics: Arc<dyn Topics>,
     /// The open transactions, oldest first.
-    pub(super) open: BTreeSet<(i64, Name)>,
+    pub(super) open_transactions: BTreeSet<(i64, Name)>,
     pub(super) stats: TransactionStats,
     unreadable_count: u64,
     pub(super) actions: Vec<Action<TransactionResponse>>,
@@ -104,10 +104,10 @@ impl TransactionCoordinator {
             in_flight: BTreeMap::new(),
             next_token: 1,
             markers: BTreeMap::new(),
-            next_marker: 1,
+            next_marker_token: 1,
             timers: Timers::default(),
             topics,
-            open: BTreeSet::new(),
+            open_transactions: BTreeSet::new(),
             stats: TransactionStats::default(),
             unreadable_count: 0,
             actions: Vec::new(),
@@ -129,7 +129,7 @@ impl TransactionCoordinator {
         let loaded = decode_key(key).and_then(|id| {
             let value = value.map(TransactionValue::decode).transpose()?;
             match value {
-                Some(value) => drop(self.transactions.insert(id, Transaction::of(value))),
+                Some(value) => drop(self.transactions.insert(id, Transaction::new(value))),
                 None => drop(self.transactions.remove(&id)),
             }
             Ok(())
@@ -160,13 +160,15 @@ impl TransactionCoordinator {
     /// Stops serving after a loss of leadership. Fails all waiting requests and discards all state.
     pub fn deactivate(&mut self) {
         self.actions.retain(|action| matches!(action, Action::Reply { .. }));
-        let waiting = std::mem::take(&mut self.transactions).into_values().flat_map(|known| known.waiting);
+        let waiting = std::mem::take(&mut self.transactions)
+            .into_values()
+            .flat_map(|transaction| transaction.queued_requests);
         let replies =
             std::mem::take(&mut self.in_flight).into_values().filter_map(|transition| transition.reply);
         let calls: Vec<CallId> = waiting.map(|(call, _)| call).chain(replies.map(|(call, _)| call)).collect();
         calls.into_iter().for_each(|call| self.reject(call, ErrorCode::NotCoordinator));
         self.markers.clear();
-        self.open.clear();
+        self.open_transactions.clear();
         self.timers.clear();
         self.unreadable_count = 0;
         self.phase = Phase::Inactive;
@@ -191,13 +193,13 @@ impl TransactionCoordinator {
     /// Advances the clock and handles the timers that are due.
     pub fn tick(&mut self, now_ms: u64, wall_ms: i64) {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
-        while let Some(due) = self.timers.pop_due(now_ms) {
-            match due {
-                TransactionTimer::Timeout(id) => self.time_out(&id),
+        while let Some(timer) = self.timers.pop_due(now_ms) {
+            match timer {
+                TransactionTimer::Timeout(id) => self.abort_timed_out(&id),
                 TransactionTimer::Completion(id) => self.complete_if_markers_written(&id),
-                TransactionTimer::Marker(number) => self.request_marker(number),
+                TransactionTimer::Marker(token) => self.request_marker(token),
                 TransactionTimer::WaitTimeout(id) => self.expire_requests(&id),
-                TransactionTimer::Expiry => self.expire(),
+                TransactionTimer::Expiry => self.expire_idle_ids(),
             }
         }
     }
@@ -215,8 +217,9 @@ impl TransactionCoordinator {
 
     /// Returns the whole committed state as records.
     pub fn live_records(&self) -> impl Iterator<Item = Record> {
-        let known = self.transactions.iter().filter_map(|(id, known)| Some((id, known.value.as_ref()?)));
-        known.map(|(id, value)| record(id, Some(value), value.updated_ms))
+        let transaction =
+            self.transactions.iter().filter_map(|(id, transaction)| Some((id, transaction.value.as_ref()?)));
+        transaction.map(|(id, value)| record(id, Some(value), value.updated_ms))
     }
 
     pub(super) fn reply(&mut self, call: CallId, response: TransactionResponse) {
@@ -258,11 +261,11 @@ impl TransactionCoordinator {
     ) {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
         let Some(Transition { id, value, reply }) = self.in_flight.remove(&token) else { return };
-        let Some(known) = self.transactions.get_mut(&id) else { return };
-        known.has_pending_transition = false;
+        let Some(transaction) = self.transactions.get_mut(&id) else { return };
+        transaction.has_pending_transition = false;
         if let Err(error) = result {
             // The previous state remains in effect.
-            if known.value.is_none() {
+            if transaction.value.is_none() {
                 self.expire_requests(&id);
                 self.transactions.remove(&id);
             }
@@ -270,7 +273,7 @@ impl TransactionCoordinator {
                 let error = ErrorCode::from_wire(error.client_error().code());
                 self.reject(call, error);
             }
-            let retry_ms = self.now_ms + RETRY_MS;
+            let retry_ms = self.now_ms + RETRY_BACKOFF_MS;
             self.timers.schedule(TransactionTimer::Completion(id.clone()), retry_ms);
             return self.serve_waiting(&id);
         }
@@ -279,12 +282,12 @@ impl TransactionCoordinator {
         }
         match value {
             Some(value) => {
-                known_value(&mut self.transactions, &id, value);
+                set_committed_value(&mut self.transactions, &id, value);
                 self.on_state_entered(&id);
             }
             None => {
-                let gone = self.transactions.remove(&id);
-                for (call, _) in gone.into_iter().flat_map(|gone| gone.waiting) {
+                let removed = self.transactions.remove(&id);
+                for (call, _) in removed.into_iter().flat_map(|removed| removed.queued_requests) {
                     self.reject(call, ErrorCode::InvalidProducerIdMapping);
                 }
             }
@@ -294,7 +297,9 @@ impl TransactionCoordinator {
     /// Runs the follow-up work after an id has entered a state.
     fn on_state_entered(&mut self, id: &Name) {
         self.update_stats(id);
-        let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
+        let Some(value) = self.transactions.get(id).and_then(|transaction| transaction.value.as_ref()) else {
+            return;
+        };
         let timeout = TransactionTimer::Timeout(id.clone());
         match value.state {
             State::Ongoing => {
@@ -314,25 +319,31 @@ impl TransactionCoordinator {
     }
 
     fn serve_waiting(&mut self, id: &Name) {
-        let Some(known) = self.transactions.get_mut(id) else { return };
-        if known.has_pending_transition || known.value.as_ref().is_none_or(|value| value.state.is_ending()) {
+        let Some(transaction) = self.transactions.get_mut(id) else { return };
+        if transaction.has_pending_transition
+            || transaction.value.as_ref().is_none_or(|value| value.state.is_ending())
+        {
             return;
         }
-        let waiting = std::mem::take(&mut known.waiting);
+        let waiting = std::mem::take(&mut transaction.queued_requests);
         self.timers.cancel(&TransactionTimer::WaitTimeout(id.clone()));
         waiting.into_iter().for_each(|(call, request)| self.serve(call, request));
     }
 
     /// Aborts a transaction that has timed out, and bumps the producer's epoch so that its delayed requests
     /// are rejected.
-    fn time_out(&mut self, id: &Name) {
-        let Some(known) = self.transactions.get(id) else { return };
-        if known.has_pending_transition {
-            return self.timers.schedule(TransactionTimer::Timeout(id.clone()), self.now_ms + RETRY_MS);
+    fn abort_timed_out(&mut self, id: &Name) {
+        let Some(transaction) = self.transactions.get(id) else { return };
+        if transaction.has_pending_transition {
+            return self
+                .timers
+                .schedule(TransactionTimer::Timeout(id.clone()), self.now_ms + RETRY_BACKOFF_MS);
         }
-        let Some(value) = known.value.as_ref().filter(|value| value.state == State::Ongoing) else { return };
+        let Some(value) = transaction.value.as_ref().filter(|value| value.state == State::Ongoing) else {
+            return;
+        };
         tracing::info!(transactional_id = &**id, "aborting a transaction that has timed out");
-        let next = value.ended(false, FIRST_VERSION_WITH_EPOCH_BUMP, None, self.wall_ms);
+        let next = value.prepare_end(false, FIRST_VERSION_WITH_EPOCH_BUMP, None, self.wall_ms);
         self.begin_transition(id, Some(next), None);
     }
 
@@ -342,18 +353,18 @@ impl TransactionCoordinator {
     }
 
     /// Deletes ids that were not used for `transactional.id.expiration.ms`.
-    fn expire(&mut self) {
-        let latest_ms = self.wall_ms.saturating_sub(self.config.id_expiration_ms);
-        let is_expired = |known: &Transaction| {
-            let value = known.value.as_ref().filter(|_| !known.has_pending_transition);
-            value.is_some_and(|value| value.state.is_idle() && value.updated_ms <= latest_ms)
+    fn expire_idle_ids(&mut self) {
+        let cutoff_ms = self.wall_ms.saturating_sub(self.config.id_expiration_ms);
+        let is_expired = |transaction: &Transaction| {
+            let value = transaction.value.as_ref().filter(|_| !transaction.has_pending_transition);
+            value.is_some_and(|value| value.state.is_idle() && value.updated_ms <= cutoff_ms)
         };
-        let expired = self.transactions.iter().filter(|(_, known)| is_expired(known));
+        let expired = self.transactions.iter().filter(|(_, transaction)| is_expired(transaction));
         let expired: Vec<Name> = expired.take(EXPIRED_PER_TICK_MAX).map(|(id, _)| id.clone()).collect();
         expired.iter().for_each(|id| self.begin_transition(id, None, None));
         match expired.len() < EXPIRED_PER_TICK_MAX {
             true => self.schedule_expiry(),
-            false => self.timers.schedule(TransactionTimer::Expiry, self.now_ms + RETRY_MS),
+            false => self.timers.schedule(TransactionTimer::Expiry, self.now_ms + RETRY_BACKOFF_MS),
         }
     }
 
@@ -375,7 +386,7 @@ impl TransactionCoordinator {
     /// deleted or are not yet known to this node.
     #[must_use]
     pub fn has_unknown_topics(&self) -> bool {
-        let values = self.transactions.values().filter_map(|known| known.value.as_ref());
+        let values = self.transactions.values().filter_map(|transaction| transaction.value.as_ref());
         let mut partitions = values.flat_map(|value| &value.partitions);
         partitions.any(|partition| !self.partition_exists(partition))
     }
@@ -383,21 +394,21 @@ impl TransactionCoordinator {
     /// Cancels the pending markers for the partitions of a deleted topic.
     pub fn topic_deleted(&mut self, topic_id: Uuid, now_ms: u64, wall_ms: i64) {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
-        let of_topic = self.markers.iter().filter(|(_, missing)| missing.partition.topic_id == topic_id);
-        let gone: Vec<u64> = of_topic.map(|(number, _)| *number).collect();
-        gone.into_iter().for_each(|number| self.marker_done(number));
+        let topic_markers = self.markers.iter().filter(|(_, marker)| marker.partition.topic_id == topic_id);
+        let tokens: Vec<u64> = topic_markers.map(|(token, _)| *token).collect();
+        tokens.into_iter().for_each(|token| self.marker_done(token));
     }
 }
 
 impl Transaction {
-    fn of(value: TransactionValue) -> Self {
+    fn new(value: TransactionValue) -> Self {
         Self { value: Some(value), ..Self::default() }
     }
 }
 
-fn known_value(transactions: &mut BTreeMap<Name, Transaction>, id: &Name, value: TransactionValue) {
-    if let Some(known) = transactions.get_mut(id) {
-        known.value = Some(value);
+fn set_committed_value(transactions: &mut BTreeMap<Name, Transaction>, id: &Name, value: TransactionValue) {
+    if let Some(transaction) = transactions.get_mut(id) {
+        transaction.value = Some(value);
     }
 }
 

@@ -109,7 +109,7 @@ pub(super) enum InitOutcome {
 
 impl TransactionValue {
     /// Returns the initial value of a new transactional id.
-    pub(super) fn first(producer_id: i64, timeout_ms: i32, wall_ms: i64) -> Self {
+    pub(super) fn new(producer_id: i64, timeout_ms: i32, wall_ms: i64) -> Self {
         Self {
             producer_id,
             previous_producer_id: NO_PRODUCER,
@@ -129,27 +129,28 @@ impl TransactionValue {
         ProducerEpoch { id: self.producer_id, epoch: self.epoch }
     }
 
-    fn is_exhausted(&self) -> bool {
-        is_exhausted(self.epoch)
+    fn is_epoch_exhausted(&self) -> bool {
+        is_epoch_exhausted(self.epoch)
     }
 
     /// Returns the base value for a transition to `state`.
-    fn next(&self, state: State, wall_ms: i64) -> Self {
+    fn transition_to(&self, state: State, wall_ms: i64) -> Self {
         Self { state, previous_producer_id: self.producer_id, updated_ms: wall_ms, ..self.clone() }
     }
 
     /// Whether a producer that presents its former id and epoch may continue. The id must be the current
     /// producer id. The previous producer id is accepted only if its epochs were exhausted.
-    pub(super) fn is_valid_producer(&self, former: ProducerEpoch) -> bool {
-        former.id == self.producer_id
-            || (former.id == self.previous_producer_id && is_exhausted(former.epoch))
+    pub(super) fn is_valid_producer(&self, previous_producer: ProducerEpoch) -> bool {
+        previous_producer.id == self.producer_id
+            || (previous_producer.id == self.previous_producer_id
+                && is_epoch_exhausted(previous_producer.epoch))
     }
 
     /// Applies InitProducerId while no transaction is in progress.
-    pub(super) fn initialized(
+    pub(super) fn prepare_init(
         &self,
-        former: Option<ProducerEpoch>,
-        spare: Option<i64>,
+        previous_producer: Option<ProducerEpoch>,
+        spare_producer_id: Option<i64>,
         timeout_ms: i32,
         wall_ms: i64,
     ) -> InitOutcome {
@@ -157,24 +158,30 @@ impl TransactionValue {
             timeout_ms,
             partitions: BTreeSet::new(),
             started_ms: -1,
-            ..self.next(State::Empty, wall_ms)
+            ..self.transition_to(State::Empty, wall_ms)
         };
         // Epoch `i16::MAX` is reserved for fencing and is never given to a client.
-        let is_fence = self.epoch == i16::MAX;
-        let repeats = |former: ProducerEpoch| former.epoch == self.last_epoch && former.epoch != self.epoch;
-        match former {
-            Some(former) if repeats(former) && !is_fence => {
+        let is_fencing_epoch = self.epoch == i16::MAX;
+        let is_retry = |previous_producer: ProducerEpoch| {
+            previous_producer.epoch == self.last_epoch && previous_producer.epoch != self.epoch
+        };
+        match previous_producer {
+            Some(previous_producer) if is_retry(previous_producer) && !is_fencing_epoch => {
                 let previous_producer_id = self.previous_producer_id;
                 return InitOutcome::Next(Self { previous_producer_id, ..next });
             }
-            Some(former) if former.epoch != self.epoch && !repeats(former) => return InitOutcome::Fenced,
+            Some(previous_producer)
+                if previous_producer.epoch != self.epoch && !is_retry(previous_producer) =>
+            {
+                return InitOutcome::Fenced;
+            }
             _ => {}
         }
-        let last_epoch = if former.is_some() { self.epoch } else { NO_EPOCH };
-        if !self.is_exhausted() {
+        let last_epoch = if previous_producer.is_some() { self.epoch } else { NO_EPOCH };
+        if !self.is_epoch_exhausted() {
             return InitOutcome::Next(Self { epoch: self.epoch + 1, last_epoch, ..next });
         }
-        match spare {
+        match spare_producer_id {
             Some(producer_id) => InitOutcome::Next(Self { producer_id, epoch: 0, last_epoch, ..next }),
             None => InitOutcome::NeedsProducerId,
         }
@@ -187,7 +194,7 @@ impl TransactionValue {
         version: i16,
         wall_ms: i64,
     ) -> Self {
-        let mut next = self.next(State::Ongoing, wall_ms);
+        let mut next = self.transition_to(State::Ongoing, wall_ms);
         if self.state.is_idle() {
             next.started_ms = wall_ms;
         }
@@ -196,11 +203,17 @@ impl TransactionValue {
         next
     }
 
-    /// Returns the value for the Prepare state. `spare` is the producer id to use if the epochs are
+    /// Returns the value for the Prepare state. `spare_producer_id` is the producer id to use if the epochs are
     /// exhausted.
-    pub(super) fn ended(&self, commits: bool, version: i16, spare: Option<i64>, wall_ms: i64) -> Self {
-        let state = if commits { State::PrepareCommit } else { State::PrepareAbort };
-        let mut next = self.next(state, wall_ms);
+    pub(super) fn prepare_end(
+        &self,
+        is_commit: bool,
+        version: i16,
+        spare_producer_id: Option<i64>,
+        wall_ms: i64,
+    ) -> Self {
+        let state = if is_commit { State::PrepareCommit } else { State::PrepareAbort };
+        let mut next = self.transition_to(state, wall_ms);
         if version >= FIRST_VERSION_WITH_EPOCH_BUMP {
             next.last_epoch = self.epoch;
             next.epoch = self.epoch.saturating_add(1);
@@ -208,21 +221,22 @@ impl TransactionValue {
         if self.state != State::Ongoing {
             next.started_ms = wall_ms;
         }
-        next.next_producer_id = spare.filter(|_| self.needs_next_producer(version)).unwrap_or(NO_PRODUCER);
+        next.next_producer_id =
+            spare_producer_id.filter(|_| self.needs_next_producer(version)).unwrap_or(NO_PRODUCER);
         next.client_version = version;
         next
     }
 
     /// Whether ending a transaction requires an unused producer id for a client of this version.
     pub(super) fn needs_next_producer(&self, version: i16) -> bool {
-        version >= FIRST_VERSION_WITH_EPOCH_BUMP && self.is_exhausted()
+        version >= FIRST_VERSION_WITH_EPOCH_BUMP && self.is_epoch_exhausted()
     }
 
     /// Returns the value for the Complete state, once every partition has its marker.
-    pub(super) fn completed(&self, wall_ms: i64) -> Self {
-        let commits = self.state == State::PrepareCommit;
-        let state = if commits { State::CompleteCommit } else { State::CompleteAbort };
-        let mut next = self.next(state, wall_ms);
+    pub(super) fn prepare_complete(&self, wall_ms: i64) -> Self {
+        let is_commit = self.state == State::PrepareCommit;
+        let state = if is_commit { State::CompleteCommit } else { State::CompleteAbort };
+        let mut next = self.transition_to(state, wall_ms);
         if self.next_producer_id != NO_PRODUCER {
             next.producer_id = self.next_producer_id;
             next.next_producer_id = NO_PRODUCER;
@@ -233,6 +247,6 @@ impl TransactionValue {
     }
 }
 
-fn is_exhausted(epoch: i16) -> bool {
+fn is_epoch_exhausted(epoch: i16) -> bool {
     epoch >= i16::MAX - 1
 }

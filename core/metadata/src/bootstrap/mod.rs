@@ -38,7 +38,7 @@ pub const POLL_INTERVAL_MS: u64 = 200;
 const STATUS_AGE_MAX_MS: u64 = 3_000;
 
 /// Maximum number of members learned from other nodes' replies. Larger than any cluster.
-const NAMED_MAX: usize = 64;
+const DISCOVERED_NODES_MAX: usize = 64;
 
 /// The bootstrap status that a node reports to other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +123,7 @@ pub struct Bootstrap {
     directory: Uuid,
     peers: Vec<NodeId>,
     /// Cluster members learned from other nodes' replies.
-    named: BTreeSet<NodeId>,
+    discovered_nodes: BTreeSet<NodeId>,
     /// The latest status of each other node, and when it was received.
     statuses: BTreeMap<NodeId, (u64, Hello)>,
 }
@@ -135,7 +135,7 @@ impl Bootstrap {
         peers.push(node);
         peers.sort_unstable();
         peers.dedup();
-        Self { node, directory, peers, named: BTreeSet::new(), statuses: BTreeMap::new() }
+        Self { node, directory, peers, discovered_nodes: BTreeSet::new(), statuses: BTreeMap::new() }
     }
 
     /// Returns this node's status.
@@ -155,7 +155,7 @@ impl Bootstrap {
     /// Returns the nodes to poll.
     #[must_use]
     pub fn others(&self) -> BTreeSet<NodeId> {
-        let all = self.peers.iter().chain(&self.named).copied();
+        let all = self.peers.iter().chain(&self.discovered_nodes).copied();
         all.filter(|peer| *peer != self.node).collect()
     }
 
@@ -169,8 +169,8 @@ impl Bootstrap {
                 let members = replicas.replicas.iter().map(|member| member.node);
                 let brokers = addresses.iter().map(|(node, _)| *node);
                 for node in leader.iter().copied().chain(members).chain(brokers) {
-                    if self.named.len() < NAMED_MAX {
-                        self.named.insert(node);
+                    if self.discovered_nodes.len() < DISCOVERED_NODES_MAX {
+                        self.discovered_nodes.insert(node);
                     }
                 }
             }
@@ -199,7 +199,7 @@ impl Bootstrap {
                 other.node
             ));
         }
-        self.decide_from_members(&statuses).unwrap_or_else(|| self.form(&statuses))
+        self.decide_from_members(&statuses).unwrap_or_else(|| self.decide_formation(&statuses))
     }
 
     /// Returns the decision based on replies from cluster members, or `None` if no member has replied.
@@ -213,20 +213,22 @@ impl Bootstrap {
                 BootstrapStatus::Fresh { .. } => None,
             })
             .collect();
-        let (first, ..) = members.iter().find(|(id, ..)| id.is_some()).or(members.first())?;
-        if let Some((other, _, _, node)) = members.iter().find(|(id, ..)| id.is_some() && id != first) {
+        let (first_cluster_id, ..) = members.iter().find(|(id, ..)| id.is_some()).or(members.first())?;
+        if let Some((other, _, _, node)) =
+            members.iter().find(|(id, ..)| id.is_some() && id != first_cluster_id)
+        {
             return Some(Decision::Obstructed(format!(
                 "the configured peers belong to different clusters: {} and {} (node {node}); list the nodes \
                  of one cluster only",
-                first.as_deref().unwrap_or("?"),
+                first_cluster_id.as_deref().unwrap_or("?"),
                 other.as_deref().unwrap_or("?"),
             )));
         }
-        let me = |replicas: &MetadataReplicas| {
+        let own_replica = |replicas: &MetadataReplicas| {
             replicas.of_node(self.node).copied().filter(|own| own.directory == self.directory)
         };
         for (_, replicas, ..) in &members {
-            let Some(own) = me(replicas) else { continue };
+            let Some(own) = own_replica(replicas) else { continue };
             let founders = replicas.base();
             return Some(match founders.contains(&own) {
                 true => Decision::Form { peer: own.peer, founders },
@@ -235,12 +237,12 @@ impl Bootstrap {
         }
         let reachable = |node: &NodeId| statuses.iter().any(|hello| hello.node == *node);
         let leader = members.iter().find_map(|(_, _, leader, _)| leader.filter(reachable));
-        let (_, _, _, any) = members.first()?;
-        Some(Decision::Register { through: leader.unwrap_or(*any) })
+        let (_, _, _, any_member) = members.first()?;
+        Some(Decision::Register { through: leader.unwrap_or(*any_member) })
     }
 
     /// Forms a cluster if all nodes in the peer list have replied, are fresh and agree.
-    fn form(&self, statuses: &[&Hello]) -> Decision {
+    fn decide_formation(&self, statuses: &[&Hello]) -> Decision {
         let mut founders = vec![Founder { node: self.node, directory: self.directory }];
         let others = || self.peers.iter().copied().filter(|peer| *peer != self.node);
         let mut views = Vec::new();
@@ -261,9 +263,9 @@ impl Bootstrap {
             if *peers != self.peers {
                 return Decision::Obstructed(format!(
                     "the peer lists differ: node {peer} has {}, this node {} has {}; give all nodes the same [[peers]]",
-                    list(peers),
+                    format_nodes(peers),
                     self.node,
-                    list(&self.peers)
+                    format_nodes(&self.peers)
                 ));
             }
             founders.push(Founder { node: peer, directory: hello.directory });
@@ -283,7 +285,7 @@ impl Bootstrap {
     }
 }
 
-fn list(peers: &[NodeId]) -> String {
+fn format_nodes(peers: &[NodeId]) -> String {
     let peers: Vec<String> = peers.iter().map(ToString::to_string).collect();
     format!("[{}]", peers.join(", "))
 }

@@ -7,28 +7,28 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn directory(of: u128) -> Uuid {
-    Uuid::from_u128(of)
+fn directory(id: u128) -> Uuid {
+    Uuid::from_u128(id)
 }
 
-fn nodes(of: &[i32]) -> Vec<NodeId> {
-    of.iter().copied().map(NodeId).collect()
+fn nodes(ids: &[i32]) -> Vec<NodeId> {
+    ids.iter().copied().map(NodeId).collect()
 }
 
-fn fresh(node: i32, peers: &[i32]) -> Bootstrap {
+fn fresh_node(node: i32, peers: &[i32]) -> Bootstrap {
     Bootstrap::new(NodeId(node), directory(node as u128), nodes(peers))
 }
 
-fn founders(of: &[(i32, u128)]) -> Vec<MetadataReplica> {
+fn founders(node_directories: &[(i32, u128)]) -> Vec<MetadataReplica> {
     let founder = |(peer, (node, dir)): (u64, &(i32, u128))| MetadataReplica {
         node: NodeId(*node),
         peer: PeerId(peer),
         directory: directory(*dir),
     };
-    (1..).zip(of).map(founder).collect()
+    (1..).zip(node_directories).map(founder).collect()
 }
 
-fn member(node: i32, replicas: MetadataReplicas, leader: Option<i32>) -> Hello {
+fn member_status(node: i32, replicas: MetadataReplicas, leader: Option<i32>) -> Hello {
     let status = BootstrapStatus::Member {
         cluster_id: Some("c".to_owned()),
         replicas,
@@ -40,15 +40,15 @@ fn member(node: i32, replicas: MetadataReplicas, leader: Option<i32>) -> Hello {
 
 /// Returns the status of a fresh node that knows all nodes in its peer list.
 fn fresh_with_known_nodes(node: i32, peers: &[i32]) -> Hello {
-    let mut own = fresh(node, peers);
-    let others: Vec<NodeId> = own.others().into_iter().collect();
+    let mut bootstrap = fresh_node(node, peers);
+    let others: Vec<NodeId> = bootstrap.others().into_iter().collect();
     for other in others {
-        own.on_status(other, fresh(other.0, peers).hello(0), 0);
+        bootstrap.on_status(other, fresh_node(other.0, peers).hello(0), 0);
     }
-    own.hello(0)
+    bootstrap.hello(0)
 }
 
-fn receives(bootstrap: &mut Bootstrap, hello: &Hello, now_ms: u64) {
+fn deliver_status(bootstrap: &mut Bootstrap, hello: &Hello, now_ms: u64) {
     bootstrap.on_status(hello.node, hello.clone(), now_ms);
 }
 
@@ -56,36 +56,36 @@ fn receives(bootstrap: &mut Bootstrap, hello: &Hello, now_ms: u64) {
 fn fresh_nodes_that_agree_form_the_same_cluster() {
     let expected = founders(&[(1, 1), (2, 2), (3, 3)]);
     for node in 1..=3 {
-        let mut own = fresh(node, &[3, 1, 2]);
+        let mut bootstrap = fresh_node(node, &[3, 1, 2]);
         for other in (1..=3).filter(|other| *other != node) {
             assert!(
-                matches!(own.decide(0), Decision::Wait(_)),
+                matches!(bootstrap.decide(0), Decision::Wait(_)),
                 "the cluster must not form without node {other}"
             );
             // It makes no difference whether a node's peer list includes the node itself.
             let others: Vec<i32> = (1..=3).filter(|peer| *peer != other).collect();
             // Replies from the other nodes are not enough. Each must also know the same directories as this
             // node.
-            let mut half = own.clone();
-            receives(&mut half, &fresh(other, &others).hello(0), 0);
-            assert!(matches!(half.decide(0), Decision::Wait(_)));
-            receives(&mut own, &fresh_with_known_nodes(other, &[1, 2, 3]), 0);
+            let mut partly_informed = bootstrap.clone();
+            deliver_status(&mut partly_informed, &fresh_node(other, &others).hello(0), 0);
+            assert!(matches!(partly_informed.decide(0), Decision::Wait(_)));
+            deliver_status(&mut bootstrap, &fresh_with_known_nodes(other, &[1, 2, 3]), 0);
         }
         let peer = PeerId(node as u64);
-        assert_eq!(own.decide(0), Decision::Form { peer, founders: expected.clone() });
+        assert_eq!(bootstrap.decide(0), Decision::Form { peer, founders: expected.clone() });
     }
 }
 
 #[test]
 fn different_peer_lists_form_no_cluster() {
-    let mut own = fresh(1, &[1, 2]);
-    receives(&mut own, &fresh(2, &[1, 2, 3]).hello(0), 0);
-    let Decision::Obstructed(reason) = own.decide(0) else {
+    let mut bootstrap = fresh_node(1, &[1, 2]);
+    deliver_status(&mut bootstrap, &fresh_node(2, &[1, 2, 3]).hello(0), 0);
+    let Decision::Obstructed(reason) = bootstrap.decide(0) else {
         panic!("expected an obstacle for the operator to fix")
     };
     assert!(reason.contains("[1, 2, 3]") && reason.contains("[1, 2]"), "{reason}");
-    let mut copied = fresh(1, &[1, 2]);
-    receives(&mut copied, &Hello { directory: directory(1), ..fresh_with_known_nodes(2, &[1, 2]) }, 0);
+    let mut copied = fresh_node(1, &[1, 2]);
+    deliver_status(&mut copied, &Hello { directory: directory(1), ..fresh_with_known_nodes(2, &[1, 2]) }, 0);
     assert!(
         matches!(copied.decide(0), Decision::Obstructed(_)),
         "a copied data directory must prevent the cluster from forming"
@@ -94,27 +94,27 @@ fn different_peer_lists_form_no_cluster() {
 
 #[test]
 fn stale_statuses_and_unreachable_nodes_are_ignored() {
-    let mut own = fresh(1, &[1, 2]);
-    receives(&mut own, &fresh_with_known_nodes(2, &[1, 2]), 0);
-    assert!(matches!(own.decide(STATUS_AGE_MAX_MS), Decision::Form { .. }));
-    assert!(matches!(own.decide(STATUS_AGE_MAX_MS + 1), Decision::Wait(_)));
-    own.on_unreachable(NodeId(2));
-    assert!(matches!(own.decide(0), Decision::Wait(_)));
-    own.on_status(NodeId(2), fresh(3, &[1, 2]).hello(0), 0);
-    assert!(matches!(own.decide(0), Decision::Wait(_)), "node 2 cannot report the status of node 3");
+    let mut bootstrap = fresh_node(1, &[1, 2]);
+    deliver_status(&mut bootstrap, &fresh_with_known_nodes(2, &[1, 2]), 0);
+    assert!(matches!(bootstrap.decide(STATUS_AGE_MAX_MS), Decision::Form { .. }));
+    assert!(matches!(bootstrap.decide(STATUS_AGE_MAX_MS + 1), Decision::Wait(_)));
+    bootstrap.on_unreachable(NodeId(2));
+    assert!(matches!(bootstrap.decide(0), Decision::Wait(_)));
+    bootstrap.on_status(NodeId(2), fresh_node(3, &[1, 2]).hello(0), 0);
+    assert!(matches!(bootstrap.decide(0), Decision::Wait(_)), "node 2 cannot report the status of node 3");
 }
 
 #[test]
 fn a_late_founder_forms_the_cluster_but_one_with_a_new_disk_must_register() {
     let formed = MetadataReplicas { replicas: founders(&[(1, 1), (2, 2), (3, 3)]), ..Default::default() };
-    let mut late = fresh(3, &[1, 2, 3]);
-    receives(&mut late, &member(1, formed.clone(), Some(2)), 0);
+    let mut late = fresh_node(3, &[1, 2, 3]);
+    deliver_status(&mut late, &member_status(1, formed.clone(), Some(2)), 0);
     let expected = Decision::Form { peer: PeerId(3), founders: formed.replicas.clone() };
     assert_eq!(late.decide(0), expected, "a reply from one founding member is enough");
     let mut wiped = Bootstrap::new(NodeId(3), directory(33), nodes(&[1, 2, 3]));
-    receives(&mut wiped, &member(1, formed.clone(), Some(2)), 0);
+    deliver_status(&mut wiped, &member_status(1, formed.clone(), Some(2)), 0);
     assert_eq!(wiped.decide(0), Decision::Register { through: NodeId(1) }, "the leader has not replied");
-    receives(&mut wiped, &member(2, formed.clone(), Some(2)), 0);
+    deliver_status(&mut wiped, &member_status(2, formed.clone(), Some(2)), 0);
     assert_eq!(wiped.decide(0), Decision::Register { through: NodeId(2) });
     // Once registered, the node joins without a vote.
     let new = MetadataReplica { node: NodeId(3), peer: PeerId(9), directory: directory(33) };
@@ -122,24 +122,24 @@ fn a_late_founder_forms_the_cluster_but_one_with_a_new_disk_must_register() {
     joining.replicas = vec![formed.replicas[0], formed.replicas[1], new, formed.replicas[2]];
     joining.adding = vec![new];
     joining.removing = vec![formed.replicas[2]];
-    receives(&mut wiped, &member(2, joining.clone(), Some(2)), 0);
+    deliver_status(&mut wiped, &member_status(2, joining.clone(), Some(2)), 0);
     assert_eq!(wiped.decide(0), Decision::Join { peer: PeerId(9), replicas: joining });
 }
 
 #[test]
 fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
     let formed = MetadataReplicas { replicas: founders(&[(1, 1)]), ..Default::default() };
-    let mut own = fresh(2, &[1, 2, 3]);
-    receives(&mut own, &fresh(3, &[3]).hello(0), 0);
-    receives(&mut own, &member(1, formed.clone(), Some(1)), 0);
-    assert_eq!(own.decide(0), Decision::Register { through: NodeId(1) });
-    let mut other = member(3, formed, Some(3));
+    let mut bootstrap = fresh_node(2, &[1, 2, 3]);
+    deliver_status(&mut bootstrap, &fresh_node(3, &[3]).hello(0), 0);
+    deliver_status(&mut bootstrap, &member_status(1, formed.clone(), Some(1)), 0);
+    assert_eq!(bootstrap.decide(0), Decision::Register { through: NodeId(1) });
+    let mut other = member_status(3, formed, Some(3));
     if let BootstrapStatus::Member { cluster_id, .. } = &mut other.standing {
         *cluster_id = Some("d".to_owned());
     }
-    receives(&mut own, &other, 0);
+    deliver_status(&mut bootstrap, &other, 0);
     assert!(
-        matches!(own.decide(0), Decision::Obstructed(_)),
+        matches!(bootstrap.decide(0), Decision::Obstructed(_)),
         "peers from two different clusters must prevent joining"
     );
 }
@@ -149,12 +149,16 @@ fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
 #[test]
 fn a_node_registers_through_a_leader_missing_from_its_peer_list() {
     let replicas = MetadataReplicas { replicas: founders(&[(1, 1), (2, 2), (4, 4)]), ..Default::default() };
-    let mut own = Bootstrap::new(NodeId(2), directory(22), nodes(&[1, 2, 3]));
-    receives(&mut own, &member(1, replicas.clone(), Some(4)), 0);
-    assert!(own.others().contains(&NodeId(4)));
-    assert_eq!(own.decide(0), Decision::Register { through: NodeId(1) }, "the leader has not replied yet");
-    receives(&mut own, &member(4, replicas, Some(4)), 0);
-    assert_eq!(own.decide(0), Decision::Register { through: NodeId(4) });
+    let mut bootstrap = Bootstrap::new(NodeId(2), directory(22), nodes(&[1, 2, 3]));
+    deliver_status(&mut bootstrap, &member_status(1, replicas.clone(), Some(4)), 0);
+    assert!(bootstrap.others().contains(&NodeId(4)));
+    assert_eq!(
+        bootstrap.decide(0),
+        Decision::Register { through: NodeId(1) },
+        "the leader has not replied yet"
+    );
+    deliver_status(&mut bootstrap, &member_status(4, replicas, Some(4)), 0);
+    assert_eq!(bootstrap.decide(0), Decision::Register { through: NodeId(4) });
 }
 
 /// The state of a node in the simulation.
@@ -171,7 +175,7 @@ proptest! {
     fn there_are_never_two_clusters(events in prop::collection::vec((0u8..8, 0usize..3, 0usize..3), 0..80)) {
         let ids = [1, 2, 3];
         let mut wipes = 0u128;
-        let mut world: Vec<Node> = ids.iter().map(|id| Node::Fresh(fresh(*id, &ids))).collect();
+        let mut world: Vec<Node> = ids.iter().map(|id| Node::Fresh(fresh_node(*id, &ids))).collect();
         let mut dirs: Vec<u128> = vec![1, 2, 3];
         // For each directory that has not been wiped, the founders of the cluster that it has formed.
         let mut promised: BTreeMap<u128, Vec<MetadataReplica>> = BTreeMap::new();
@@ -198,11 +202,11 @@ proptest! {
                         Node::Fresh(node) => node.hello(0),
                         Node::Formed(founders) => {
                             let replicas = MetadataReplicas { replicas: founders.clone(), ..Default::default() };
-                            Hello { directory: directory(dirs[from]), ..member(ids[from], replicas, None) }
+                            Hello { directory: directory(dirs[from]), ..member_status(ids[from], replicas, None) }
                         }
                     };
                     if let Node::Fresh(node) = &mut world[to] {
-                        receives(node, &hello, 0);
+                        deliver_status(node, &hello, 0);
                         if let Decision::Form { founders, .. } = node.decide(0) {
                             promised.insert(dirs[to], founders.clone());
                             world[to] = Node::Formed(founders);

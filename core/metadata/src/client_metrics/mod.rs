@@ -25,7 +25,7 @@ const VALUE_BYTES_MAX: usize = 8 << 10;
 /// Maximum size of a compiled pattern, in bytes. It bounds the time that a shard spends on one match.
 const PATTERN_COMPILED_BYTES_MAX: usize = 64 << 10;
 /// Kafka's range of `interval.ms`.
-const INTERVALS_MS: RangeInclusive<u32> = 100..=3_600_000;
+const INTERVAL_RANGE_MS: RangeInclusive<u32> = 100..=3_600_000;
 /// The default of `interval.ms`. As in Kafka, no client gets a longer interval.
 const INTERVAL_DEFAULT_MS: u32 = 300_000;
 /// The element of `metrics` that requests every metric.
@@ -76,9 +76,12 @@ impl Subscriptions {
     /// Compiles `configs`, reusing the subscriptions of `self` that have not changed.
     #[must_use]
     pub fn with_configs(&self, configs: &Arc<SubscriptionConfigs>) -> Self {
-        let compile = |own: &Arc<ConfigMap>| {
-            let known = self.compiled.get(own).cloned();
-            Some((own.clone(), known.or_else(|| Subscription::compile(own).map(Arc::new))?))
+        let compile = |subscription_configs: &Arc<ConfigMap>| {
+            let cached = self.compiled.get(subscription_configs).cloned();
+            Some((
+                subscription_configs.clone(),
+                cached.or_else(|| Subscription::compile(subscription_configs).map(Arc::new))?,
+            ))
         };
         Self { configs: configs.clone(), compiled: configs.values().filter_map(compile).collect() }
     }
@@ -88,7 +91,11 @@ impl Subscriptions {
     pub fn select(&self, client: &ClientProperties) -> Selection {
         let mut selection = Selection { prefixes: Vec::new(), interval_ms: INTERVAL_DEFAULT_MS };
         for subscription in self.compiled.values() {
-            if subscription.patterns.iter().all(|(at, pattern)| pattern.is_match(client[*at].as_bytes())) {
+            if subscription
+                .patterns
+                .iter()
+                .all(|(property_index, pattern)| pattern.is_match(client[*property_index].as_bytes()))
+            {
                 selection.prefixes.extend_from_slice(&subscription.prefixes);
                 selection.interval_ms = selection.interval_ms.min(subscription.interval_ms);
             }
@@ -107,7 +114,7 @@ impl Subscription {
         Some(Self {
             prefixes: split_list(text("metrics")).into_iter().map(prefix).collect(),
             interval_ms: text("interval.ms").parse().unwrap_or(INTERVAL_DEFAULT_MS),
-            patterns: patterns(text("match")).ok()?,
+            patterns: compile_patterns(text("match")).ok()?,
         })
     }
 }
@@ -154,38 +161,41 @@ pub(crate) fn check(name: &str, value: &str) -> Result<String, RowError> {
         return Err(invalid_config(format!("The value of {name} is longer than {VALUE_BYTES_MAX} bytes")));
     }
     let value = definition.check(value).map_err(|error| invalid_config(error.to_string()))?;
-    if name == "interval.ms" && !value.parse().is_ok_and(|interval| INTERVALS_MS.contains(&interval)) {
-        let (shortest, longest) = INTERVALS_MS.into_inner();
+    if name == "interval.ms" && !value.parse().is_ok_and(|interval| INTERVAL_RANGE_MS.contains(&interval)) {
+        let (shortest, longest) = INTERVAL_RANGE_MS.into_inner();
         return Err(invalid_request(format!(
             "Invalid value {value} for {name}, interval must be between {shortest} and {longest} (1 hour)"
         )));
     }
     if name == "match" {
-        patterns(&value).map_err(invalid_config)?;
+        compile_patterns(&value).map_err(invalid_config)?;
     }
     Ok(value)
 }
 
 /// Compiles the value of `match`.
-fn patterns(value: &str) -> Result<BTreeMap<usize, Regex>, String> {
+fn compile_patterns(value: &str) -> Result<BTreeMap<usize, Regex>, String> {
     let mut patterns = BTreeMap::new();
     for condition in split_list(value) {
         let illegal = |reason: String| format!("Illegal client matching pattern: {condition}: {reason}");
         let parts = condition.split_once('=').filter(|(_, pattern)| !pattern.is_empty());
         let (property, pattern) = parts.ok_or_else(|| illegal("expected PROPERTY=PATTERN".to_owned()))?;
-        let at = PROPERTIES.iter().position(|known| *known == property.trim());
-        let at =
-            at.ok_or_else(|| illegal(format!("the property must be one of {}", PROPERTIES.join(", "))))?;
-        if patterns.contains_key(&at) {
+        let property_index = PROPERTIES.iter().position(|known| *known == property.trim());
+        let property_index = property_index
+            .ok_or_else(|| illegal(format!("the property must be one of {}", PROPERTIES.join(", "))))?;
+        if patterns.contains_key(&property_index) {
             return Err(illegal("the property already has a pattern; join the two with |".to_owned()));
         }
-        patterns.insert(at, whole_match(pattern.trim()).map_err(|error| illegal(error.to_string()))?);
+        patterns.insert(
+            property_index,
+            compile_anchored(pattern.trim()).map_err(|error| illegal(error.to_string()))?,
+        );
     }
     Ok(patterns)
 }
 
 /// Compiles a pattern that must match a whole value. As in Java, classes such as `\w` are ASCII.
-fn whole_match(pattern: &str) -> Result<Regex, regex::Error> {
+fn compile_anchored(pattern: &str) -> Result<Regex, regex::Error> {
     let build =
         |text: &str| RegexBuilder::new(text).unicode(false).size_limit(PATTERN_COMPILED_BYTES_MAX).build();
     // Otherwise `a)|(b` would be accepted, and would escape the anchors.

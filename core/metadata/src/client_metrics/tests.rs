@@ -37,9 +37,9 @@ fn a_client_gets_the_metrics_of_all_matching_subscriptions_at_the_shortest_inter
             (metrics, interval_ms)
         );
     }
-    let some = all.select(&client("app-1", "go"));
+    let partial_selection = all.select(&client("app-1", "go"));
     assert_eq!(
-        ["a.", "a.z", "cc", "a", "b", "e", ""].map(|name| some.includes(name)),
+        ["a.", "a.z", "cc", "a", "b", "e", ""].map(|name| partial_selection.includes(name)),
         [true, true, true, false, false, false, false]
     );
     assert!(all.select(&client("app-1", "java")).includes("anything"));

@@ -29,7 +29,7 @@ pub const SECURITY_UNSUPPORTED_MESSAGE: &str =
     "Users, ACLs and quotas can be changed once every node of the cluster has been upgraded and is up.";
 
 /// Checks that every node can enforce a binding. An older node would ignore a DENY for a range.
-pub(super) fn is_supported(state: &crate::state::MetadataState, binding: &Binding) -> Result<(), String> {
+pub(super) fn check_supported(state: &crate::state::MetadataState, binding: &Binding) -> Result<(), String> {
     match binding.has_address_range() && state.feature_level(crate::command::KAFKA_4_4) == 0 {
         true => {
             Err("A host can be a range once every node of the cluster has been upgraded and is up".to_owned())
@@ -46,28 +46,30 @@ impl Controller {
         context: &PlanContext<'_>,
     ) -> Plan<CreateAclsResponse> {
         let mut added = Vec::new();
-        let known = self.speculative.security().acls.clone();
+        let existing_acls = self.speculative.security().acls.clone();
         let mut results = Vec::with_capacity(request.creations.len());
         for creation in &request.creations {
             let binding = self.require_security_feature().and_then(|()| {
                 binding(creation).map_err(|reason| RowError::new(ResponseError::InvalidRequest, reason))
             });
-            let binding = binding.and_then(|binding| match is_supported(&self.speculative, &binding) {
+            let binding = binding.and_then(|binding| match check_supported(&self.speculative, &binding) {
                 Ok(()) => Ok(binding),
                 Err(reason) => Err(RowError::new(ResponseError::InvalidRequest, reason)),
             });
-            let binding = binding.and_then(|binding| match known.len() + added.len() < BINDINGS_MAX {
-                true => Ok(binding),
-                false => {
-                    let reason =
-                        format!("The limit of {BINDINGS_MAX} ACLs has been reached: use prefixed patterns");
-                    Err(RowError::new(ResponseError::PolicyViolation, reason))
-                }
-            });
+            let binding =
+                binding.and_then(|binding| match existing_acls.len() + added.len() < BINDINGS_MAX {
+                    true => Ok(binding),
+                    false => {
+                        let reason = format!(
+                            "The limit of {BINDINGS_MAX} ACLs has been reached: use prefixed patterns"
+                        );
+                        Err(RowError::new(ResponseError::PolicyViolation, reason))
+                    }
+                });
             let row = AclCreationResult::default();
             results.push(match binding {
                 Ok(binding) => {
-                    added.extend(Some(binding).filter(|binding| !known.contains(binding)));
+                    added.extend(Some(binding).filter(|binding| !existing_acls.contains(binding)));
                     row.with_error_message(None)
                 }
                 Err(RowError { code, message }) => {
@@ -86,13 +88,13 @@ impl Controller {
         context: &PlanContext<'_>,
     ) -> Plan<DeleteAclsResponse> {
         let mut removed = BTreeSet::new();
-        let known = self.speculative.security().acls.clone();
+        let existing_acls = self.speculative.security().acls.clone();
         let mut results = Vec::with_capacity(request.filters.len());
         for requested in &request.filters {
             let found = self.require_security_feature().and_then(|()| {
                 let filter = filter(requested)
                     .map_err(|reason| RowError::new(ResponseError::InvalidRequest, reason))?;
-                Ok(known.find(&filter))
+                Ok(existing_acls.find(&filter))
             });
             let row = DeleteAclsFilterResult::default();
             results.push(match found {
@@ -179,16 +181,16 @@ pub fn filter(requested: &DeleteAclsFilter) -> Result<Filter, String> {
 ///
 /// # Errors
 /// The same as [`filter`].
-pub fn described(requested: &DescribeAclsRequest) -> Result<Filter, String> {
+pub fn parse_describe_filter(request: &DescribeAclsRequest) -> Result<Filter, String> {
     filter(
         &DeleteAclsFilter::default()
-            .with_resource_type_filter(requested.resource_type_filter)
-            .with_resource_name_filter(requested.resource_name_filter.clone())
-            .with_pattern_type_filter(requested.pattern_type_filter)
-            .with_principal_filter(requested.principal_filter.clone())
-            .with_host_filter(requested.host_filter.clone())
-            .with_operation(requested.operation)
-            .with_permission_type(requested.permission_type),
+            .with_resource_type_filter(request.resource_type_filter)
+            .with_resource_name_filter(request.resource_name_filter.clone())
+            .with_pattern_type_filter(request.pattern_type_filter)
+            .with_principal_filter(request.principal_filter.clone())
+            .with_host_filter(request.host_filter.clone())
+            .with_operation(request.operation)
+            .with_permission_type(request.permission_type),
     )
 }
 

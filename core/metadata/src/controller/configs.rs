@@ -7,7 +7,7 @@ use chronik_core_config::broker::check_dynamic;
 use chronik_core_config::definition::{ConfigDefinition, ConfigError, Kind, split_list};
 use chronik_core_config::layers::{BrokerLayers, ConfigMap, topic_value};
 use chronik_core_config::tables::{broker_config, client_metrics_config, group_config, topic_config};
-use chronik_core_config::topic::{check_together, check_topic_config};
+use chronik_core_config::topic::{check_consistency, check_topic_config};
 use chronik_core_config::{group, tiering};
 use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
@@ -59,7 +59,7 @@ struct Resource<'a> {
     kind: i8,
     name: &'a str,
     /// True for the legacy AlterConfigs, which removes every config that the request does not list.
-    replace: bool,
+    is_full_replacement: bool,
     alterations: Result<Vec<Alteration<'a>>, RowError>,
 }
 
@@ -73,7 +73,7 @@ impl Controller {
         let resources = request.resources.iter().map(|resource| Resource {
             kind: resource.resource_type,
             name: &resource.resource_name,
-            replace: true,
+            is_full_replacement: true,
             alterations: Ok(resource
                 .configs
                 .iter()
@@ -106,12 +106,12 @@ impl Controller {
         let resources = request.resources.iter().map(|resource| Resource {
             kind: resource.resource_type,
             name: &resource.resource_name,
-            replace: false,
+            is_full_replacement: false,
             alterations: resource
                 .configs
                 .iter()
                 .map(|config| {
-                    let operation = operation(config.config_operation)?;
+                    let operation = parse_operation(config.config_operation)?;
                     Ok(Alteration { name: &config.name, operation, value: config.value.as_deref() })
                 })
                 .collect(),
@@ -177,7 +177,7 @@ fn invalid_request(message: impl Into<String>) -> RowError {
     RowError::new(ResponseError::InvalidRequest, message)
 }
 
-fn operation(number: i8) -> Result<Operation, RowError> {
+fn parse_operation(number: i8) -> Result<Operation, RowError> {
     Ok(match number {
         0 => Operation::Set,
         1 => Operation::Delete,
@@ -203,12 +203,12 @@ fn plan_resource(
     bytes_left: &mut usize,
 ) -> Result<Option<Command>, RowError> {
     let alterations = resource.alterations.as_ref().map_err(RowError::clone)?;
-    check_shape(alterations, bytes_left)?;
+    validate_alterations(alterations, bytes_left)?;
     let (scope, current) = find_resource(resource, state)?;
     let mut changes = BTreeMap::new();
-    if resource.replace {
-        let kept: BTreeSet<&str> = alterations.iter().map(|alteration| alteration.name).collect();
-        let removed = current.keys().filter(|name| !kept.contains(name.as_str()));
+    if resource.is_full_replacement {
+        let listed_names: BTreeSet<&str> = alterations.iter().map(|alteration| alteration.name).collect();
+        let removed = current.keys().filter(|name| !listed_names.contains(name.as_str()));
         changes.extend(removed.map(|name| (name.clone(), None)));
     }
     for alteration in alterations {
@@ -221,7 +221,7 @@ fn plan_resource(
         changes.insert(alteration.name.to_owned(), value);
     }
     if matches!(scope, ConfigScope::Topic(_)) && is_internal(resource.name) {
-        keep_internal_policy(resource.replace, &mut changes)?;
+        protect_cleanup_policy(resource.is_full_replacement, &mut changes)?;
         if changes.get("write.caching").is_some_and(|value| value.as_deref() == Some("true")) {
             let message = "write.caching cannot be turned on for an internal topic";
             return Err(RowError::new(ResponseError::InvalidConfig, message));
@@ -236,27 +236,32 @@ fn plan_resource(
         );
         return Err(RowError::new(ResponseError::PolicyViolation, message));
     }
-    let mut after = current.clone();
+    let mut new_configs = current.clone();
     for (name, value) in &changes {
         match value {
-            Some(value) => after.insert(name.clone(), value.clone()),
-            None => after.remove(name),
+            Some(value) => new_configs.insert(name.clone(), value.clone()),
+            None => new_configs.remove(name),
         };
     }
     if matches!(scope, ConfigScope::Topic(_)) {
-        check_together(&after)
+        check_consistency(&new_configs)
             .and_then(|()| {
-                tiering::check_change(current, &after, layers, super::tiering_blocked_reason(state, layers))
+                tiering::check_change(
+                    current,
+                    &new_configs,
+                    layers,
+                    super::tiering_blocked_reason(state, layers),
+                )
             })
             .map_err(|error| config_error(&error))?;
     }
     if matches!(scope, ConfigScope::Group(_)) {
-        group::check_together(&after, layers).map_err(|error| config_error(&error))?;
+        group::check_consistency(&new_configs, layers).map_err(|error| config_error(&error))?;
     }
     Ok((!changes.is_empty()).then_some(Command::ChangeConfigs { scope, changes }))
 }
 
-fn check_shape(alterations: &[Alteration<'_>], bytes_left: &mut usize) -> Result<(), RowError> {
+fn validate_alterations(alterations: &[Alteration<'_>], bytes_left: &mut usize) -> Result<(), RowError> {
     let mut seen = BTreeSet::new();
     for alteration in alterations {
         if !seen.insert(alteration.name) {
@@ -297,9 +302,9 @@ fn find_resource<'a>(
                 let message = format!("No broker with id {node} found.");
                 return Err(RowError::new(ResponseError::BrokerIdNotRegistered, message));
             }
-            Ok((ConfigScope::Broker(node), state.set_for_broker(node)))
+            Ok((ConfigScope::Broker(node), state.broker_configs_ref(node)))
         }
-        (RESOURCE_GROUP, name) => Ok((ConfigScope::Group(name.to_owned()), find_group(name, state)?)),
+        (RESOURCE_GROUP, name) => Ok((ConfigScope::Group(name.to_owned()), find_group_configs(name, state)?)),
         (RESOURCE_CLIENT_METRICS, _) if state.feature_level(CLIENT_METRICS) == 0 => Err(invalid_request(
             "Client metrics subscriptions can be created once every node of the cluster has been upgraded and is up.",
         )),
@@ -312,7 +317,7 @@ fn find_resource<'a>(
 }
 
 /// Returns the configs that are set for a group.
-fn find_group<'a>(name: &str, state: &'a MetadataState) -> Result<&'a ConfigMap, RowError> {
+fn find_group_configs<'a>(name: &str, state: &'a MetadataState) -> Result<&'a ConfigMap, RowError> {
     match state.group_configs.get(name) {
         Some(configs) => Ok(configs),
         None if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
@@ -330,14 +335,14 @@ fn altered_value(
     current: &ConfigMap,
     layers: &BrokerLayers,
 ) -> Result<Option<String>, RowError> {
-    let of_topic = matches!(scope, ConfigScope::Topic(_));
+    let is_topic_config = matches!(scope, ConfigScope::Topic(_));
     let definition = match scope {
         ConfigScope::Topic(_) => topic_config(alteration.name),
         ConfigScope::Group(_) => group_config(alteration.name),
         ConfigScope::ClientMetrics(_) => client_metrics_config(alteration.name),
         ConfigScope::Broker(_) | ConfigScope::Cluster => broker_config(alteration.name),
     };
-    let for_all = *scope == ConfigScope::Cluster;
+    let is_cluster_wide = *scope == ConfigScope::Cluster;
     if alteration.operation == Operation::Delete {
         // Kafka never rejects the removal of a config, not even of one that cannot be set (checked with
         // 4.3.1).
@@ -347,13 +352,13 @@ fn altered_value(
         ConfigScope::ClientMetrics(_) => invalid_request(error.to_string()),
         _ => config_error(&error),
     })?;
-    let given = alteration.value.unwrap_or_default();
+    let requested_value = alteration.value.unwrap_or_default();
     let value = match alteration.operation {
         Operation::Append | Operation::Subtract => {
-            let now = current_value(definition, of_topic, current, layers);
-            merged_list(definition, alteration.operation, &now, given)?
+            let current_list = current_value(definition, is_topic_config, current, layers);
+            merged_list(definition, alteration.operation, &current_list, requested_value)?
         }
-        Operation::Set | Operation::Delete => given.to_owned(),
+        Operation::Set | Operation::Delete => requested_value.to_owned(),
     };
     if matches!(scope, ConfigScope::Group(_)) {
         return group::check_group_config(definition.name, &value, layers)
@@ -363,11 +368,11 @@ fn altered_value(
     if matches!(scope, ConfigScope::ClientMetrics(_)) {
         return client_metrics::check(definition.name, &value).map(Some);
     }
-    let checked = match of_topic {
+    let checked = match is_topic_config {
         true => check_topic_config(definition.name, &value),
-        false => check_dynamic(definition.name, &value, for_all),
+        false => check_dynamic(definition.name, &value, is_cluster_wide),
     };
-    checked.map(Some).map_err(|error| match (&error, of_topic) {
+    checked.map(Some).map_err(|error| match (&error, is_topic_config) {
         // For a bad value, Kafka returns INVALID_REQUEST if it is a broker config, and INVALID_CONFIG only if
         // it is a topic config (checked with 4.3.1).
         (ConfigError::BadValue { .. }, false) => invalid_request(error.to_string()),
@@ -377,11 +382,11 @@ fn altered_value(
 
 fn current_value(
     definition: &'static ConfigDefinition,
-    of_topic: bool,
+    is_topic_config: bool,
     current: &ConfigMap,
     layers: &BrokerLayers,
 ) -> String {
-    match (of_topic, current.get(definition.name)) {
+    match (is_topic_config, current.get(definition.name)) {
         (_, Some(value)) => value.clone(),
         (true, None) => topic_value(definition, current, layers),
         (false, None) => layers.effective(definition.name).unwrap_or_default(),
@@ -391,20 +396,20 @@ fn current_value(
 fn merged_list(
     definition: &ConfigDefinition,
     operation: Operation,
-    now: &str,
-    given: &str,
+    current_list: &str,
+    requested_value: &str,
 ) -> Result<String, RowError> {
     if definition.kind != Kind::List {
         let verb = if operation == Operation::Append { "APPEND to" } else { "SUBTRACT from" };
         let message = format!("Can't {verb} key {} because its type is not LIST.", definition.name);
         return Err(RowError::new(ResponseError::InvalidConfig, message));
     }
-    let mut items = split_list(now);
-    let given = split_list(given);
+    let mut items = split_list(current_list);
+    let requested_value = split_list(requested_value);
     match operation {
-        Operation::Subtract => items.retain(|item| !given.contains(item)),
+        Operation::Subtract => items.retain(|item| !requested_value.contains(item)),
         _ => {
-            for item in given {
+            for item in requested_value {
                 if !items.contains(&item) {
                     items.push(item);
                 }
@@ -415,7 +420,7 @@ fn merged_list(
 }
 
 /// Prevents changes to the `cleanup.policy` of an internal topic, which the coordinators rely on.
-fn keep_internal_policy(
+fn protect_cleanup_policy(
     replace: bool,
     changes: &mut BTreeMap<String, Option<String>>,
 ) -> Result<(), RowError> {

@@ -22,19 +22,19 @@ impl Controller {
         version: i16,
         context: &mut PlanContext<'_>,
     ) -> Plan<DeleteTopicsResponse> {
-        let retry = self.is_retry(context);
+        let is_retry = self.is_retry(context);
         let targets = delete_targets(request, version);
-        let enabled = context.snapshot.config.delete_topic_enable;
+        let is_deletion_enabled = context.snapshot.config.delete_topic_enable;
         let counts = occurrences(&targets);
-        let (mut commands, mut rows, mut done) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut commands, mut rows, mut reported_duplicates) = (Vec::new(), Vec::new(), BTreeSet::new());
         for target in &targets {
             let row =
                 DeletableTopicResult::default().with_name(target.name.clone()).with_topic_id(target.topic_id);
             let key = (target.name.as_ref().map(|name| name.to_string()), target.topic_id);
-            if counts.get(&key).is_some_and(|count| *count > 1) && !done.insert(key) {
+            if counts.get(&key).is_some_and(|count| *count > 1) && !reported_duplicates.insert(key) {
                 continue;
             }
-            let found = match enabled {
+            let found = match is_deletion_enabled {
                 true => self.find_to_delete(target, &counts).and_then(reject_internal),
                 false if version < 3 => {
                     Err(RowError::new(ResponseError::InvalidRequest, "Topic deletion is disabled."))
@@ -43,7 +43,7 @@ impl Controller {
                     Err(RowError::new(ResponseError::TopicDeletionDisabled, "Topic deletion is disabled."))
                 }
             };
-            if retry && found.is_ok() {
+            if is_retry && found.is_ok() {
                 // The request is a retry, but the topic exists. Either it was re-created after the first
                 // attempt deleted it, or the quota rejected this entry on the first attempt.
                 let unknown = super::outcome_unknown();
@@ -53,7 +53,8 @@ impl Controller {
                 });
                 continue;
             }
-            let found = found.and_then(|topic| context.take(topic.partitions.len()).map(|()| topic));
+            let found =
+                found.and_then(|topic| context.charge_mutation_quota(topic.partitions.len()).map(|()| topic));
             rows.push(match found {
                 Ok(topic) => {
                     // A topic given by both name and id is rejected as a duplicate, so each topic gets here
@@ -61,7 +62,7 @@ impl Controller {
                     commands.push(Command::DeleteTopic { id: topic.id });
                     row.with_name(Some(TopicName(text(&topic.name)))).with_topic_id(topic.id)
                 }
-                Err(error) if retry && is_unknown(error.code) => row,
+                Err(error) if is_retry && is_unknown(error.code) => row,
                 Err(error) => row.with_error_code(error.code.code()).with_error_message(message(&error)),
             });
         }
@@ -77,12 +78,12 @@ impl Controller {
     ) -> Result<Arc<Topic>, RowError> {
         let invalid = |message: &str| Err(RowError::new(ResponseError::InvalidRequest, message));
         let key = (target.name.as_ref().map(|name| name.to_string()), target.topic_id);
-        let repeated = counts.get(&key).is_some_and(|count| *count > 1);
+        let is_duplicate = counts.get(&key).is_some_and(|count| *count > 1);
         match (&target.name, target.topic_id.is_nil()) {
             (Some(_), false) => invalid("You may not specify both topic name and topic id."),
             (None, true) => invalid("Neither topic name nor id were specified."),
-            (Some(_), true) if repeated => invalid("Duplicate topic name."),
-            (None, false) if repeated => invalid("Duplicate topic id."),
+            (Some(_), true) if is_duplicate => invalid("Duplicate topic name."),
+            (None, false) if is_duplicate => invalid("Duplicate topic id."),
             (Some(name), true) => match self.speculative.topic(name) {
                 Some(topic) if counts.contains_key(&(None, topic.id)) => {
                     invalid("The provided topic name maps to an ID that was already supplied.")

@@ -8,7 +8,7 @@
 //! `transaction.version` and the features for consumer, share and streams groups are Kafka's own and are
 //! visible to clients. Administrators change them with UpdateFeatures.
 
-use chronik_core_config::tables::is_of_kafka_4_4;
+use chronik_core_config::tables::is_new_in_kafka_4_4;
 use chronik_core_coordinator::modern::{DEAD_LETTERS_LEVEL, Kind};
 use chronik_net_codec::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
 use chronik_net_codec::messages::update_features_response::{UpdatableFeatureResult, UpdateFeaturesResponse};
@@ -41,28 +41,28 @@ impl Controller {
     pub fn plan_feature_revocation(&mut self, version: u16) -> Plan<()> {
         let mut commands = Vec::new();
         if version < COMPACTION_FROM && self.speculative.feature_level(COMPACTION) == 1 {
-            commands.push(set(COMPACTION, 0));
+            commands.push(set_feature_command(COMPACTION, 0));
         }
         if version < SECURITY_FROM && self.speculative.feature_level(SECURITY) == 1 {
-            commands.push(set(SECURITY, 0));
+            commands.push(set_feature_command(SECURITY, 0));
         }
         if version < TRANSACTIONS_FROM && self.speculative.feature_level(TRANSACTIONS) == 1 {
-            commands.push(set(TRANSACTIONS, 0));
+            commands.push(set_feature_command(TRANSACTIONS, 0));
             commands.extend(self.set_finalized_feature(TRANSACTION_VERSION, 0));
         }
         if version < KAFKA_4_4_FROM && self.speculative.feature_level(KAFKA_4_4) == 1 {
             let share = Kind::Share.feature();
-            commands.push(set(KAFKA_4_4, 0));
+            commands.push(set_feature_command(KAFKA_4_4, 0));
             commands.extend(self.set_finalized_feature(share, self.speculative.feature_level(share).min(1)));
         }
         if version < CLIENT_METRICS_FROM && self.speculative.feature_level(CLIENT_METRICS) == 1 {
-            commands.push(set(CLIENT_METRICS, 0));
+            commands.push(set_feature_command(CLIENT_METRICS, 0));
         }
         if version < GROUPS_FROM && self.speculative.feature_level(GROUPS) == 1 {
             commands.extend(self.groups_feature_commands(0));
         }
         if version < WRITE_CACHING_FROM && self.speculative.feature_level(WRITE_CACHING) == 1 {
-            commands.push(set(WRITE_CACHING, 0));
+            commands.push(set_feature_command(WRITE_CACHING, 0));
         }
         self.finish(commands, (), Vec::new())
     }
@@ -71,20 +71,21 @@ impl Controller {
     /// them and is at least [`GROUPS_FROM`]. `compacts_all` is whether topics without their own cleanup
     /// policy are compacted.
     pub fn plan_features(&mut self, version: u16, compacts_all: bool) -> Plan<()> {
-        let caching = i16::from(version >= WRITE_CACHING_FROM);
+        let write_caching_level = i16::from(version >= WRITE_CACHING_FROM);
         let compaction = if compacts_all { COMPACTION_USED } else { 1 };
         let levels = [
             (LARGE_BATCHES, 1),
             (COMPACTION, compaction),
             (SECURITY, 1),
-            (WRITE_CACHING, caching),
+            (WRITE_CACHING, write_caching_level),
             (CLIENT_METRICS, i16::from(version >= CLIENT_METRICS_FROM)),
         ];
         let missing =
             levels.into_iter().filter(|(name, level)| self.speculative.feature_level(name) < *level);
-        let mut commands: Vec<Command> = missing.map(|(name, level)| set(name, level)).collect();
+        let mut commands: Vec<Command> =
+            missing.map(|(name, level)| set_feature_command(name, level)).collect();
         if self.speculative.feature_level(TRANSACTIONS) == 0 {
-            commands.push(set(TRANSACTIONS, 1));
+            commands.push(set_feature_command(TRANSACTIONS, 1));
             commands.extend(self.set_finalized_feature(TRANSACTION_VERSION, TRANSACTION_VERSION_MAX));
         }
         let lacks_groups = self.speculative.feature_level(GROUPS) == 0;
@@ -92,7 +93,7 @@ impl Controller {
             commands.extend(self.groups_feature_commands(1));
         }
         if version >= KAFKA_4_4_FROM && self.speculative.feature_level(KAFKA_4_4) == 0 {
-            commands.push(set(KAFKA_4_4, 1));
+            commands.push(set_feature_command(KAFKA_4_4, 1));
             // Share groups stay off if an administrator has turned them off.
             if lacks_groups || self.speculative.feature_level(Kind::Share.feature()) > 0 {
                 commands.extend(self.set_finalized_feature(Kind::Share.feature(), DEAD_LETTERS_LEVEL));
@@ -103,7 +104,8 @@ impl Controller {
 
     /// Raises the feature level of tiered storage to `level`.
     pub fn plan_tiering(&mut self, level: i16) -> Plan<()> {
-        let raise = (self.speculative.feature_level(TIERING) < level).then(|| set(TIERING, level));
+        let raise =
+            (self.speculative.feature_level(TIERING) < level).then(|| set_feature_command(TIERING, level));
         self.finish(raise.into_iter().collect(), (), Vec::new())
     }
 
@@ -120,21 +122,22 @@ impl Controller {
         Kind::ALL
             .into_iter()
             .flat_map(move |kind| self.set_finalized_feature(kind.feature(), level))
-            .chain([set(GROUPS, level)])
+            .chain([set_feature_command(GROUPS, level)])
     }
 
     /// Marks the groups feature as used, before the first consumer, share or streams group is created.
     pub fn plan_use_of_groups(&mut self) -> Plan<()> {
-        self.plan_use(GROUPS, GROUPS_USED)
+        self.plan_mark_used(GROUPS, GROUPS_USED)
     }
 
     /// Marks the features of Kafka 4.4 as used, before a streams group gets the first static member.
     pub fn plan_use_of_kafka_4_4(&mut self) -> Plan<()> {
-        self.plan_use(KAFKA_4_4, KAFKA_4_4_USED)
+        self.plan_mark_used(KAFKA_4_4, KAFKA_4_4_USED)
     }
 
-    fn plan_use(&mut self, feature: &str, used: i16) -> Plan<()> {
-        let mark = (self.speculative.feature_level(feature) > 0).then(|| set(feature, used));
+    fn plan_mark_used(&mut self, feature: &str, used_level: i16) -> Plan<()> {
+        let mark =
+            (self.speculative.feature_level(feature) > 0).then(|| set_feature_command(feature, used_level));
         self.finish(mark.into_iter().collect(), (), Vec::new())
     }
 
@@ -190,13 +193,13 @@ impl Controller {
         if level < 0 {
             return Err("A feature version cannot be less than 0.".to_owned());
         }
-        let (allowed_by, level_max) = match &*update.feature {
+        let (required_feature, level_max) = match &*update.feature {
             TRANSACTION_VERSION => (TRANSACTIONS, TRANSACTION_VERSION_MAX),
             name if name == Kind::Share.feature() && level > 1 => (KAFKA_4_4, DEAD_LETTERS_LEVEL),
             name if Kind::ALL.iter().any(|kind| kind.feature() == name) => (GROUPS, 1),
             _ => return Err("The cluster does not support this feature.".to_owned()),
         };
-        if self.speculative.feature_level(allowed_by) == 0 {
+        if self.speculative.feature_level(required_feature) == 0 {
             return Err(
                 "The feature can be changed once every node of the cluster has been upgraded and is up."
                     .to_owned(),
@@ -224,7 +227,7 @@ impl Controller {
             return Vec::new();
         }
         let epoch = self.speculative.feature_level(FEATURES_EPOCH).saturating_add(1);
-        vec![set(name, level), set(FEATURES_EPOCH, epoch)]
+        vec![set_feature_command(name, level), set_feature_command(FEATURES_EPOCH, epoch)]
     }
 }
 
@@ -249,25 +252,25 @@ pub(super) fn feature_use_commands(controller: &Controller, commands: &[Command]
     let sets_caching = |command: &Command| sets_config(command, is_write_caching);
     let mut marks = Vec::new();
     if level(KAFKA_4_4) < KAFKA_4_4_USED && commands.iter().any(needs_kafka_4_4) {
-        marks.push(set(KAFKA_4_4, KAFKA_4_4_USED));
+        marks.push(set_feature_command(KAFKA_4_4, KAFKA_4_4_USED));
     }
     if level(CLIENT_METRICS) < CLIENT_METRICS_USED && commands.iter().any(needs_client_metrics) {
-        marks.push(set(CLIENT_METRICS, CLIENT_METRICS_USED));
+        marks.push(set_feature_command(CLIENT_METRICS, CLIENT_METRICS_USED));
     }
     if level(WRITE_CACHING) < WRITE_CACHING_USED && commands.iter().any(sets_caching) {
-        marks.push(set(WRITE_CACHING, WRITE_CACHING_USED));
+        marks.push(set_feature_command(WRITE_CACHING, WRITE_CACHING_USED));
     }
     if level(GROUPS) < GROUPS_USED && commands.iter().any(uses_groups) {
-        marks.push(set(GROUPS, GROUPS_USED));
+        marks.push(set_feature_command(GROUPS, GROUPS_USED));
     }
     if level(SECURITY) < SECURITY_USED && commands.iter().any(uses_security) {
-        marks.push(set(SECURITY, SECURITY_USED));
+        marks.push(set_feature_command(SECURITY, SECURITY_USED));
     }
-    if level(COMPACTION) < COMPACTION_USED && commands.iter().any(super::compacts) {
-        marks.push(set(COMPACTION, COMPACTION_USED));
+    if level(COMPACTION) < COMPACTION_USED && commands.iter().any(super::enables_compaction) {
+        marks.push(set_feature_command(COMPACTION, COMPACTION_USED));
     }
     if level(TRANSACTIONS) < TRANSACTIONS_USED && commands.iter().any(uses_transactions) {
-        marks.push(set(TRANSACTIONS, TRANSACTIONS_USED));
+        marks.push(set_feature_command(TRANSACTIONS, TRANSACTIONS_USED));
     }
     marks
 }
@@ -287,7 +290,7 @@ fn sets_config(command: &Command, matches_name: fn(&str) -> bool) -> bool {
 pub(super) fn needs_kafka_4_4(command: &Command) -> bool {
     match command {
         Command::ChangeAcls { added, .. } => added.iter().any(|binding| binding.has_address_range()),
-        other => sets_config(other, is_of_kafka_4_4),
+        other => sets_config(other, is_new_in_kafka_4_4),
     }
 }
 
@@ -296,7 +299,7 @@ pub(super) fn needs_client_metrics(command: &Command) -> bool {
     matches!(command, Command::ChangeConfigs { scope: ConfigScope::ClientMetrics(_), .. })
 }
 
-fn set(name: &str, level: i16) -> Command {
+fn set_feature_command(name: &str, level: i16) -> Command {
     Command::SetFeature { name: name.to_owned(), level }
 }
 

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::{Controller, Plan};
 use crate::command::{Command, Replica};
 use crate::names::{CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
-use crate::placement::{Candidate, ring};
+use crate::placement::{Candidate, interleave_racks};
 use crate::requests::ReassignmentReport;
 use crate::snapshot::Snapshot;
 use crate::state::{MetadataReplicas, Partition, same_members};
@@ -25,22 +25,23 @@ impl Controller {
     pub fn plan_completed_placement(
         &mut self,
         topic: &Uuid,
-        number: i32,
-        reached: &ReassignmentReport,
+        partition_index: i32,
+        report: &ReassignmentReport,
     ) -> Plan<()> {
-        let partition = self.speculative.partition(topic, number);
+        let partition = self.speculative.partition(topic, partition_index);
         let matches_report = |partition: &Partition| {
-            let removing_matches = reached
+            let removing_matches = report
                 .going
                 .as_ref()
                 .is_none_or(|removing_matches| same_members(removing_matches, &partition.removing));
             partition.is_reassigning()
                 && removing_matches
-                && same_members(&reached.replicas, &partition.target())
+                && same_members(&report.replicas, &partition.target())
         };
         let mut commands = Vec::new();
         if partition.is_some_and(matches_report) {
-            let (id, partition, replicas, index) = (*topic, number, reached.replicas.clone(), reached.index);
+            let (id, partition, replicas, index) =
+                (*topic, partition_index, report.replicas.clone(), report.index);
             commands.push(Command::CompletePlacement { id, partition, replicas, index });
         }
         self.finish(commands, (), Vec::new())
@@ -48,10 +49,10 @@ impl Controller {
 
     /// Completes a membership change of the metadata quorum after Raft has reached the target. Ignored if the
     /// target has changed since.
-    pub fn plan_completed_metadata_placement(&mut self, assigned: &MetadataReplicas) -> Plan<()> {
+    pub fn plan_completed_metadata_placement(&mut self, observed_members: &MetadataReplicas) -> Plan<()> {
         let members = self.speculative.metadata_replicas();
         let mut commands = Vec::new();
-        if !members.is_complete() && **members == *assigned {
+        if !members.is_complete() && **members == *observed_members {
             commands.push(Command::CompleteMetadataPlacement { replicas: members.target() });
         }
         self.finish(commands, (), Vec::new())
@@ -59,17 +60,23 @@ impl Controller {
 
     /// Replaces a replica that lost part of its log with a new replica on the same node. Does nothing if the
     /// partition has no other replica to copy the log from.
-    pub fn plan_replica_replacement(&mut self, topic: &Uuid, number: i32, lost: Replica) -> Plan<()> {
+    pub fn plan_replica_replacement(
+        &mut self,
+        topic: &Uuid,
+        partition_index: i32,
+        lost_replica: Replica,
+    ) -> Plan<()> {
         // A replica that a reassignment is removing can still supply the log.
-        let partition = self.speculative.partition(topic, number).filter(|one| one.replicas.len() > 1);
+        let partition =
+            self.speculative.partition(topic, partition_index).filter(|one| one.replicas.len() > 1);
         let target = partition.map(Partition::target);
         let mut commands = Vec::new();
-        if let Some(mut replicas) = target.filter(|target| target.contains(&lost)) {
+        if let Some(mut replicas) = target.filter(|target| target.contains(&lost_replica)) {
             let (_, peer) = self.speculative.next_ids();
-            for replica in replicas.iter_mut().filter(|replica| **replica == lost) {
+            for replica in replicas.iter_mut().filter(|replica| **replica == lost_replica) {
                 replica.peer = peer;
             }
-            commands.push(Command::PlaceReplicas { id: *topic, partition: number, replicas });
+            commands.push(Command::PlaceReplicas { id: *topic, partition: partition_index, replicas });
         }
         self.finish(commands, (), Vec::new())
     }
@@ -79,35 +86,37 @@ impl Controller {
     /// Draining brokers are skipped, because adding replicas would undo the drain.
     pub fn plan_replication_increase(&mut self, snapshot: &Snapshot) -> Plan<()> {
         let candidates = candidates(self, snapshot);
-        let ring = ring(&candidates);
+        let ring = interleave_racks(&candidates);
         let mut commands = Vec::new();
         let (_, PeerId(mut peer)) = self.speculative.next_ids();
-        let internal: Vec<_> = [CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE]
+        let internal_topics: Vec<_> = [CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE]
             .iter()
             .filter_map(|name| self.speculative.topic(name))
             .collect();
-        if internal.iter().flat_map(|topic| &topic.partitions).any(Partition::is_reassigning) {
+        if internal_topics.iter().flat_map(|topic| &topic.partitions).any(Partition::is_reassigning) {
             return self.finish(Vec::new(), (), Vec::new());
         }
-        for topic in internal {
-            let wanted = internal_replicas(snapshot, &topic.name, self.speculative.brokers().len());
-            for (number, partition) in (0i32..).zip(&topic.partitions) {
-                let missing = wanted.min(ring.len()).saturating_sub(partition.replicas.len());
-                if missing == 0 || commands.len() >= REPLICATION_INCREASES_MAX {
+        for topic in internal_topics {
+            let replication_factor =
+                internal_replication_factor(snapshot, &topic.name, self.speculative.brokers().len());
+            for (partition_index, partition) in (0i32..).zip(&topic.partitions) {
+                let missing_replicas =
+                    replication_factor.min(ring.len()).saturating_sub(partition.replicas.len());
+                if missing_replicas == 0 || commands.len() >= REPLICATION_INCREASES_MAX {
                     continue;
                 }
                 let mut replicas = partition.replicas.to_vec();
                 let current_nodes: BTreeSet<NodeId> = replicas.iter().map(|replica| replica.node).collect();
-                let order = ring.iter().cycle().skip(number as usize).take(ring.len());
+                let order = ring.iter().cycle().skip(partition_index as usize).take(ring.len());
                 for node in order
                     .map(|candidate| candidate.node)
                     .filter(|node| !current_nodes.contains(node))
-                    .take(missing)
+                    .take(missing_replicas)
                 {
                     replicas.push(Replica { node, peer: PeerId(peer) });
                     peer += 1;
                 }
-                commands.push(Command::PlaceReplicas { id: topic.id, partition: number, replicas });
+                commands.push(Command::PlaceReplicas { id: topic.id, partition: partition_index, replicas });
             }
         }
         self.finish(commands, (), Vec::new())
@@ -122,7 +131,7 @@ fn candidates(controller: &Controller, snapshot: &Snapshot) -> Vec<Candidate> {
 
 /// Returns the replication factor for an internal topic: the configured value, capped at the number of
 /// brokers.
-pub(super) fn internal_replicas(snapshot: &Snapshot, topic: &str, brokers: usize) -> usize {
+pub(super) fn internal_replication_factor(snapshot: &Snapshot, topic: &str, brokers: usize) -> usize {
     let configured = match topic {
         SHARE_STATE => snapshot.config.share_coordinator_state_topic_replication_factor,
         TRANSACTION_STATE => snapshot.config.transaction_state_log_replication_factor,

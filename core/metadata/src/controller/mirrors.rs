@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_core_config::definition::ConfigError;
 use chronik_core_config::layers::ConfigMap;
 use chronik_core_config::tiering;
-use chronik_core_config::topic::{check_together, check_topic_config};
+use chronik_core_config::topic::{check_consistency, check_topic_config};
 use chronik_security::acl::Binding;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -70,7 +70,7 @@ pub enum MirrorRequest {
 }
 
 impl Controller {
-    /// Plans the [`MirrorRequest`] in `json`. `is_supported` means that every node is known to support mirrors.
+    /// Plans the [`MirrorRequest`] in `json`. `check_supported` means that every node is known to support mirrors.
     pub fn plan_mirrors(
         &mut self,
         json: &[u8],
@@ -127,22 +127,24 @@ fn commands_for(
             if link.revision != *revision {
                 return Err(format!("the settings of source {source} have changed"));
             }
-            let mut commands = follow_all(draft, source, topics, context)?;
+            let mut commands = create_or_update_topics(draft, source, topics, context)?;
             if *is_last && link.from_latest {
                 commands.push(set_link(source, Some(Link { from_latest: false, ..link })));
             }
             Ok(commands)
         }
         MirrorRequest::Acls { source, bindings } => copy_acls(state, source, bindings),
-        MirrorRequest::Enter { topics, phase } => change_each(state, topics, |_, _, topic| match phase {
-            _ if topic.phase == Phase::Promoted => Err("is already promoted".to_owned()),
-            Phase::Draining if topic.phase == Phase::Failed => Err("has failed".to_owned()),
-            Phase::Failed | Phase::Promoted => Err(format!("cannot be set to {}", phase.name())),
-            _ => Ok(MirrorTopic { phase: *phase, failure: None, ..topic }),
-        }),
+        MirrorRequest::Enter { topics, phase } => {
+            update_mirror_topics(state, topics, |_, _, topic| match phase {
+                _ if topic.phase == Phase::Promoted => Err("is already promoted".to_owned()),
+                Phase::Draining if topic.phase == Phase::Failed => Err("has failed".to_owned()),
+                Phase::Failed | Phase::Promoted => Err(format!("cannot be set to {}", phase.name())),
+                _ => Ok(MirrorTopic { phase: *phase, failure: None, ..topic }),
+            })
+        }
         MirrorRequest::Promote { topics, is_forced } => {
             let ends: BTreeMap<TopicId, &Vec<i64>> = topics.iter().map(|(id, ends)| (*id, ends)).collect();
-            change_each(state, ends.keys(), |id, partitions, topic| match topic.phase {
+            update_mirror_topics(state, ends.keys(), |id, partitions, topic| match topic.phase {
                 Phase::Promoted => Ok(topic),
                 phase if !is_forced && phase != Phase::Draining => Err(format!("is {} now", phase.name())),
                 _ if !is_forced && ends[&id].len() != partitions => Err("has new partitions".to_owned()),
@@ -154,13 +156,13 @@ fn commands_for(
                 }),
             })
         }
-        MirrorRequest::Fail { topic, why: reason } => change_each(state, [topic], |_, _, topic| {
+        MirrorRequest::Fail { topic, why: reason } => update_mirror_topics(state, [topic], |_, _, topic| {
             let failed = MirrorTopic { phase: Phase::Failed, failure: Some(reason.clone()), ..topic.clone() };
             Ok(if topic.phase.is_copying() { failed } else { topic })
         }),
-        MirrorRequest::FellBehind { topic } => {
-            change_each(state, [topic], |_, _, topic| Ok(MirrorTopic { may_lack_tombstones: true, ..topic }))
-        }
+        MirrorRequest::FellBehind { topic } => update_mirror_topics(state, [topic], |_, _, topic| {
+            Ok(MirrorTopic { may_lack_tombstones: true, ..topic })
+        }),
     }
 }
 
@@ -179,57 +181,57 @@ fn set_link(source: &str, link: Option<Link>) -> Command {
 fn start(
     state: &MetadataState,
     source: &str,
-    new: &Link,
+    new_link: &Link,
     is_supported: bool,
 ) -> Result<Vec<Command>, String> {
-    let (links, is_first) = (&state.mirrors().links, state.feature_level(MIRRORS) == 0);
-    if is_first && !(is_supported && state.compacts()) {
+    let (links, is_first_mirror) = (&state.mirrors().links, state.feature_level(MIRRORS) == 0);
+    if is_first_mirror && !(is_supported && state.supports_compaction()) {
         return Err(
             "topics can be mirrored once every node of the cluster has been upgraded and is up".to_owned()
         );
     }
-    if state.cluster_id().is_some_and(|own| **own == new.cluster_id) {
+    if state.cluster_id().is_some_and(|own| **own == new_link.cluster_id) {
         return Err(format!("source {source} is this cluster itself"));
     }
     let mut link = match links.get(source) {
-        Some(link) if link.cluster_id != new.cluster_id => {
+        Some(link) if link.cluster_id != new_link.cluster_id => {
             return Err(format!(
                 "source {source} was the cluster {}, but is now {}: correct its address, or run `mirror stop \
                  {source}` first",
-                link.cluster_id, new.cluster_id
+                link.cluster_id, new_link.cluster_id
             ));
         }
         Some(link) => link.clone(),
         None if links.len() >= SOURCES_MAX => {
             return Err(format!("a cluster may have {SOURCES_MAX} sources"));
         }
-        None => Link { cluster_id: new.cluster_id.clone(), ..Link::default() },
+        None => Link { cluster_id: new_link.cluster_id.clone(), ..Link::default() },
     };
-    link.topics.extend(new.topics.iter().cloned());
-    link.groups.extend(new.groups.iter().cloned());
+    link.topics.extend(new_link.topics.iter().cloned());
+    link.groups.extend(new_link.groups.iter().cloned());
     compile(&link.topics).and(compile(&link.groups))?;
-    link.copies_acls |= new.copies_acls;
-    link.rate = new.rate.or(link.rate).filter(|rate| *rate > 0);
-    (link.from_latest, link.revision) = (new.from_latest, link.revision + 1);
-    let feature = is_first.then(|| Command::SetFeature { name: MIRRORS.to_owned(), level: 1 });
+    link.copies_acls |= new_link.copies_acls;
+    link.rate = new_link.rate.or(link.rate).filter(|rate| *rate > 0);
+    (link.from_latest, link.revision) = (new_link.from_latest, link.revision + 1);
+    let feature = is_first_mirror.then(|| Command::SetFeature { name: MIRRORS.to_owned(), level: 1 });
     Ok(feature.into_iter().chain([set_link(source, Some(link))]).collect())
 }
 
-fn alter(state: &MetadataState, source: &str, new: &Link) -> Result<Vec<Command>, String> {
+fn alter(state: &MetadataState, source: &str, new_link: &Link) -> Result<Vec<Command>, String> {
     let Link { cluster_id, revision, from_latest, .. } = link_of(state, source)?.clone();
-    if revision != new.revision {
+    if revision != new_link.revision {
         return Err(format!("the settings of source {source} have changed; run the command again"));
     }
-    compile(&new.topics).and(compile(&new.groups))?;
-    let rate = new.rate.filter(|rate| *rate > 0);
+    compile(&new_link.topics).and(compile(&new_link.groups))?;
+    let rate = new_link.rate.filter(|rate| *rate > 0);
     Ok(vec![set_link(
         source,
-        Some(Link { cluster_id, revision: revision + 1, from_latest, rate, ..new.clone() }),
+        Some(Link { cluster_id, revision: revision + 1, from_latest, rate, ..new_link.clone() }),
     )])
 }
 
 /// Applies `change` to each topic, which is given with its id and its partition count.
-fn change_each<'a>(
+fn update_mirror_topics<'a>(
     state: &MetadataState,
     ids: impl IntoIterator<Item = &'a TopicId>,
     change: impl Fn(TopicId, usize, MirrorTopic) -> Result<MirrorTopic, String>,
@@ -248,7 +250,7 @@ fn change_each<'a>(
     Ok(commands)
 }
 
-fn follow_all(
+fn create_or_update_topics(
     draft: &mut Draft,
     source: &str,
     topics: &[SourceTopic],
@@ -280,7 +282,7 @@ fn merged_configs(
     for (name, value) in &topic.configs {
         merged.insert(name.clone(), check_topic_config(name, value)?);
     }
-    check_together(&merged)?;
+    check_consistency(&merged)?;
     tiering::check_change(current, &merged, layers, super::tiering_blocked_reason(state, layers))?;
     Ok(merged)
 }
@@ -302,8 +304,9 @@ fn create(
     let configs = merged_configs(&ConfigMap::new(), topic, &draft.state, context)
         .map_err(|reason| reason.to_string())?;
     let replicas = usize::try_from(draft.default_replication_factor(context.snapshot)).unwrap_or(1).max(1);
-    let assigned = Placer::new(draft, context.snapshot, None).automatic(topic.partitions, replicas);
-    let partitions = assigned.map_err(|error| error.message)?;
+    let assignments =
+        Placer::new(draft, context.snapshot, None).assign_automatically(topic.partitions, replicas);
+    let partitions = assignments.map_err(|error| error.message)?;
     let id: Uuid = (context.random)();
     let mirror = MirrorTopic {
         source: source.to_owned(),
@@ -345,10 +348,10 @@ fn update(
     }
     if topic.partitions > count {
         let replicas = existing.partitions.first().map_or(1, |partition| partition.target().len());
-        let assigned = Placer::new(draft, context.snapshot, Some(existing))
-            .automatic(topic.partitions - count, replicas);
+        let assignments = Placer::new(draft, context.snapshot, Some(existing))
+            .assign_automatically(topic.partitions - count, replicas);
         let (first, partitions) =
-            (i32::try_from(count).unwrap_or(i32::MAX), assigned.map_err(|error| error.message)?);
+            (i32::try_from(count).unwrap_or(i32::MAX), assignments.map_err(|error| error.message)?);
         commands.push(Command::AddPartitions { id, first, partitions });
     }
     Ok(commands)
@@ -357,18 +360,23 @@ fn update(
 fn copy_acls(
     state: &MetadataState,
     source: &str,
-    wanted: &BTreeSet<Binding>,
+    source_acls: &BTreeSet<Binding>,
 ) -> Result<Vec<Command>, String> {
     if !link_of(state, source)?.copies_acls {
         return Err(format!("the ACLs of source {source} are not being copied"));
     }
-    wanted
+    source_acls
         .iter()
-        .try_for_each(|binding| binding.check().and_then(|()| acls::is_supported(state, binding)))?;
-    let (known, own) = (&state.security().acls, state.mirrors().acls.get(source));
-    let added: Vec<Binding> = wanted.iter().filter(|binding| !known.contains(binding)).cloned().collect();
-    let removed: Vec<Binding> = own.into_iter().flat_map(|own| own.difference(wanted)).cloned().collect();
-    if known.len() + added.len() > BINDINGS_MAX {
+        .try_for_each(|binding| binding.check().and_then(|()| acls::check_supported(state, binding)))?;
+    let (existing_acls, copied_acls) = (&state.security().acls, state.mirrors().acls.get(source));
+    let added: Vec<Binding> =
+        source_acls.iter().filter(|binding| !existing_acls.contains(binding)).cloned().collect();
+    let removed: Vec<Binding> = copied_acls
+        .into_iter()
+        .flat_map(|copied_acls| copied_acls.difference(source_acls))
+        .cloned()
+        .collect();
+    if existing_acls.len() + added.len() > BINDINGS_MAX {
         return Err(format!("this cluster would have more than {BINDINGS_MAX} ACLs"));
     }
     if added.is_empty() && removed.is_empty() {

@@ -137,7 +137,7 @@ impl Controller {
     }
 
     /// Records that the oldest in-flight plan has been applied. `state` is the resulting state.
-    pub fn committed(&mut self, state: &MetadataState) {
+    pub fn on_plan_committed(&mut self, state: &MetadataState) {
         self.in_flight = self.in_flight.saturating_sub(1);
         if self.in_flight == 0 {
             self.speculative = state.clone();
@@ -146,7 +146,7 @@ impl Controller {
 
     /// Returns the state that the next plan is based on.
     #[must_use]
-    pub fn planned(&self) -> &MetadataState {
+    pub fn speculative_state(&self) -> &MetadataState {
         &self.speculative
     }
 
@@ -233,7 +233,7 @@ impl Controller {
 }
 
 /// Whether this command enables compaction for any user topic.
-fn compacts(command: &Command) -> bool {
+fn enables_compaction(command: &Command) -> bool {
     match command {
         Command::CreateTopic { name, configs, .. } => {
             !is_internal(name) && configs.get("cleanup.policy").is_some_and(|policy| is_compacting(policy))
@@ -254,12 +254,12 @@ fn is_write_caching(config: &str) -> bool {
 fn unsupported_config_error(state: &MetadataState, name: &str, value: &str) -> Option<String> {
     let lacks = |feature| state.feature_level(feature) == 0;
     if (is_write_caching(name) && lacks(super::command::WRITE_CACHING))
-        || (chronik_core_config::tables::is_of_kafka_4_4(name) && lacks(super::command::KAFKA_4_4))
+        || (chronik_core_config::tables::is_new_in_kafka_4_4(name) && lacks(super::command::KAFKA_4_4))
     {
         return Some(format!("{name} can be set once every node of the cluster has been upgraded and is up"));
     }
     let is_policy = matches!(name, "cleanup.policy" | "log.cleanup.policy");
-    if is_policy && is_compacting(value) && !state.compacts() {
+    if is_policy && is_compacting(value) && !state.supports_compaction() {
         return Some(format!(
             "Invalid value {value} for configuration {name}: topics can be compacted once every node of the \
              cluster has been upgraded and is up"

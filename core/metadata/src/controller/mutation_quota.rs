@@ -16,7 +16,7 @@ pub struct MutationQuota<'a> {
     /// Whether the client supports THROTTLING_QUOTA_EXCEEDED. If not, the request is carried out in full and
     /// the client is throttled.
     may_reject: bool,
-    wait_ms: u64,
+    throttle_ms: u64,
 }
 
 impl<'a> MutationQuota<'a> {
@@ -26,20 +26,20 @@ impl<'a> MutationQuota<'a> {
         let key = QuotaKey::ControllerMutationRate;
         let (entity, per_second) = quotas.limit(key, &mutator.user, &mutator.client_id)?;
         let bucket = buckets.bucket(entity, now_ms);
-        Some(Self { bucket, per_second, now_ms, may_reject: mutator.knows_refusal, wait_ms: 0 })
+        Some(Self { bucket, per_second, now_ms, may_reject: mutator.knows_refusal, throttle_ms: 0 })
     }
 
-    fn take(&mut self, partitions: u32) -> Result<(), RowError> {
-        let taken = match self.may_reject {
+    fn charge(&mut self, partitions: u32) -> Result<(), RowError> {
+        let result = match self.may_reject {
             true => self.bucket.take(partitions, self.per_second, self.now_ms),
             false => {
                 let wait_ms = self.bucket.take_anyway(partitions, self.per_second, self.now_ms);
-                self.wait_ms = self.wait_ms.max(wait_ms);
+                self.throttle_ms = self.throttle_ms.max(wait_ms);
                 Ok(())
             }
         };
-        taken.map_err(|wait_ms| {
-            self.wait_ms = self.wait_ms.max(wait_ms);
+        result.map_err(|wait_ms| {
+            self.throttle_ms = self.throttle_ms.max(wait_ms);
             let message = "The throttling quota has been exceeded.";
             RowError::new(ResponseError::ThrottlingQuotaExceeded, message)
         })
@@ -51,14 +51,14 @@ impl PlanContext<'_> {
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED, in which case the topic must not be changed.
-    pub(super) fn take(&mut self, partitions: usize) -> Result<(), RowError> {
+    pub(super) fn charge_mutation_quota(&mut self, partitions: usize) -> Result<(), RowError> {
         let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
-        self.quota.as_mut().map_or(Ok(()), |quota| quota.take(partitions))
+        self.quota.as_mut().map_or(Ok(()), |quota| quota.charge(partitions))
     }
 
     /// Returns the `throttle_time_ms` of the response.
     pub(super) fn throttle_ms(&self) -> i32 {
-        let wait_ms = self.quota.as_ref().map_or(0, |quota| quota.wait_ms);
+        let wait_ms = self.quota.as_ref().map_or(0, |quota| quota.throttle_ms);
         i32::try_from(wait_ms).unwrap_or(i32::MAX)
     }
 }
@@ -71,17 +71,17 @@ mod tests {
     use kafka_protocol::messages::{CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest};
 
     use super::*;
-    use crate::controller::tests::{World, name};
+    use crate::controller::tests::{ControllerFixture, name};
     use crate::controller::{Controller, Plan};
 
-    const EXISTS: i16 = 36;
-    const EXCEEDED: i16 = 89;
+    const TOPIC_ALREADY_EXISTS: i16 = 36;
+    const QUOTA_EXCEEDED: i16 = 89;
 
     /// A cluster in which the client may create or delete one partition per second, with a burst of eleven.
     /// If the quota is not yet exhausted, a topic is created or deleted in full, even if that exceeds the
     /// quota.
     struct QuotaFixture {
-        world: World,
+        controller_fixture: ControllerFixture,
         quotas: QuotaSet,
         buckets: Buckets,
     }
@@ -91,7 +91,11 @@ mod tests {
             let mut quotas = QuotaSet::default();
             let entity = Entity::from_parts([("client-id", Some("c"))]).unwrap();
             quotas.alter(&entity, &[(QuotaKey::ControllerMutationRate.name().to_owned(), Some(1.0))]);
-            Self { world: World::with(1, &[]), quotas, buckets: Buckets::default() }
+            Self {
+                controller_fixture: ControllerFixture::with_brokers(1, &[]),
+                quotas,
+                buckets: Buckets::default(),
+            }
         }
 
         fn run<R>(
@@ -100,13 +104,13 @@ mod tests {
             now_ms: u64,
             plan: impl FnOnce(&mut Controller, &mut PlanContext<'_>) -> Plan<R>,
         ) -> R {
-            let Self { world, quotas, buckets } = self;
+            let Self { controller_fixture, quotas, buckets } = self;
             let mutator = Mutator {
                 user: "u".to_owned(),
                 client_id: "c".to_owned(),
                 knows_refusal: supports_rejection,
             };
-            let plan = world.plan(|controller, context| {
+            let plan = controller_fixture.plan(|controller, context| {
                 let PlanContext { snapshot, random, request, .. } = context;
                 let quota = MutationQuota::find(quotas, buckets, &mutator, now_ms);
                 assert!(quota.is_some());
@@ -115,7 +119,7 @@ mod tests {
                     &mut PlanContext { snapshot, random: &mut **random, request: *request, quota },
                 )
             });
-            world.commit(plan)
+            controller_fixture.commit(plan)
         }
 
         /// Creates three topics of eight partitions each.
@@ -138,38 +142,39 @@ mod tests {
 
     #[test]
     fn requests_over_the_quota_are_rejected_or_throttled() {
-        let mut cluster = QuotaFixture::new();
+        let mut fixture = QuotaFixture::new();
         assert_eq!(
-            cluster.create(true, true),
+            fixture.create(true, true),
             (vec![0, 0, 0], 0),
             "a validate-only request must not be charged"
         );
-        assert_eq!(cluster.create(true, false), (vec![0, 0, EXCEEDED], 5_000));
+        assert_eq!(fixture.create(true, false), (vec![0, 0, QUOTA_EXCEEDED], 5_000));
         assert_eq!(
-            cluster.create(true, false),
-            (vec![EXISTS, EXISTS, EXCEEDED], 5_000),
+            fixture.create(true, false),
+            (vec![TOPIC_ALREADY_EXISTS, TOPIC_ALREADY_EXISTS, QUOTA_EXCEEDED], 5_000),
             "existing topics are not charged again"
         );
         assert_eq!(
-            cluster.create(false, false),
-            (vec![EXISTS, EXISTS, 0], 13_000),
+            fixture.create(false, false),
+            (vec![TOPIC_ALREADY_EXISTS, TOPIC_ALREADY_EXISTS, 0], 13_000),
             "older clients are throttled instead of rejected"
         );
     }
 
     #[test]
     fn new_partitions_and_deletions_count_too() {
-        let mut cluster = QuotaFixture::new();
-        cluster.world.create(topics(&["a", "b"]).topics);
-        let more =
+        let mut fixture = QuotaFixture::new();
+        fixture.controller_fixture.create_topics(topics(&["a", "b"]).topics);
+        let create_partitions =
             CreatePartitionsTopic::default().with_name(name("a")).with_count(20).with_assignments(None);
-        let more = CreatePartitionsRequest::default().with_topics(vec![more]);
-        let created_count =
-            cluster.run(true, 1_000, |controller, context| controller.plan_create_partitions(&more, context));
-        assert_eq!((created_count.results[0].error_code, created_count.throttle_time_ms), (0, 0));
+        let create_partitions = CreatePartitionsRequest::default().with_topics(vec![create_partitions]);
+        let response = fixture.run(true, 1_000, |controller, context| {
+            controller.plan_create_partitions(&create_partitions, context)
+        });
+        assert_eq!((response.results[0].error_code, response.throttle_time_ms), (0, 0));
         let deletion = DeleteTopicsRequest::default().with_topic_names(vec![name("b")]);
-        for (now_ms, code) in [(1_000, EXCEEDED), (2_000, 0)] {
-            let deleted = cluster.run(true, now_ms, |controller, context| {
+        for (now_ms, code) in [(1_000, QUOTA_EXCEEDED), (2_000, 0)] {
+            let deleted = fixture.run(true, now_ms, |controller, context| {
                 controller.plan_delete_topics(&deletion, 5, context)
             });
             assert_eq!(deleted.responses[0].error_code, code, "error code at {now_ms} ms");

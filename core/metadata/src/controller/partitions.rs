@@ -21,7 +21,7 @@ impl Controller {
         request: &CreatePartitionsRequest,
         context: &mut PlanContext<'_>,
     ) -> Plan<CreatePartitionsResponse> {
-        let retry = self.is_retry(context);
+        let is_retry = self.is_retry(context);
         let mut counts: BTreeMap<&TopicName, usize> = BTreeMap::new();
         request.topics.iter().for_each(|topic| *counts.entry(&topic.name).or_default() += 1);
         let mut draft = self.draft(context.snapshot);
@@ -32,13 +32,14 @@ impl Controller {
             rows.push(row(name, Some(&error)));
         }
         for topic in request.topics.iter().filter(|topic| counts[&topic.name] == 1) {
-            let planned = plan_topic(topic, &draft, context, &mut partitions_left, retry);
+            let planned = plan_topic(topic, &draft, context, &mut partitions_left, is_retry);
             let planned = planned.and_then(|command| {
-                if retry && command.is_some() {
+                if is_retry && command.is_some() {
                     return Err(super::outcome_unknown());
                 }
-                let created_count = if request.validate_only { 0 } else { command.as_ref().map_or(0, added) };
-                context.take(created_count).map(|()| command)
+                let created_count =
+                    if request.validate_only { 0 } else { command.as_ref().map_or(0, added_partition_count) };
+                context.charge_mutation_quota(created_count).map(|()| command)
             });
             let error = match planned {
                 Ok(Some(command)) => {
@@ -70,7 +71,7 @@ fn row(name: &TopicName, error: Option<&RowError>) -> CreatePartitionsTopicResul
         .with_error_message(message)
 }
 
-fn added(command: &Command) -> usize {
+fn added_partition_count(command: &Command) -> usize {
     if let Command::AddPartitions { partitions, .. } = command { partitions.len() } else { 0 }
 }
 
@@ -80,7 +81,7 @@ fn plan_topic(
     draft: &Draft,
     context: &PlanContext<'_>,
     partitions_left: &mut usize,
-    retry: bool,
+    is_retry: bool,
 ) -> Result<Option<Command>, RowError> {
     let name: &str = &request.name;
     let Some(topic) = draft.state.topic(name) else {
@@ -99,52 +100,58 @@ fn plan_topic(
                        `chronik-server mirror promote`.";
         return Err(RowError::new(ResponseError::PolicyViolation, message));
     }
-    let now = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-    if request.count == now && retry {
+    let current_count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+    if request.count == current_count && is_retry {
         return Ok(None);
     }
-    if request.count == now {
-        let message = format!("Topic already has {now} partition(s).");
+    if request.count == current_count {
+        let message = format!("Topic already has {current_count} partition(s).");
         return Err(RowError::new(ResponseError::InvalidPartitions, message));
     }
-    let Some(added) = request.count.checked_sub(now).filter(|added| *added > 0) else {
+    let Some(added_count) = request.count.checked_sub(current_count).filter(|added_count| *added_count > 0)
+    else {
         let message = format!(
-            "The topic {name} currently has {now} partition(s); {} would not be an increase.",
+            "The topic {name} currently has {current_count} partition(s); {} would not be an increase.",
             request.count
         );
         return Err(RowError::new(ResponseError::InvalidPartitions, message));
     };
-    let added = usize::try_from(added).unwrap_or(usize::MAX);
-    *partitions_left = partitions_left.checked_sub(added).ok_or_else(|| {
+    let added_count = usize::try_from(added_count).unwrap_or(usize::MAX);
+    *partitions_left = partitions_left.checked_sub(added_count).ok_or_else(|| {
         let message = "Excessively large number of partitions per request.";
         RowError::new(ResponseError::PolicyViolation, message)
     })?;
-    let partitions = placements(request, topic, added, Placer::new(draft, context.snapshot, Some(topic)))?;
-    Ok(Some(Command::AddPartitions { id: topic.id, first: now, partitions }))
+    let partitions = assign_new_partitions(
+        request,
+        topic,
+        added_count,
+        Placer::new(draft, context.snapshot, Some(topic)),
+    )?;
+    Ok(Some(Command::AddPartitions { id: topic.id, first: current_count, partitions }))
 }
 
-fn placements(
+fn assign_new_partitions(
     request: &CreatePartitionsTopic,
     topic: &Topic,
-    added: usize,
+    added_count: usize,
     mut placer: Placer<'_>,
 ) -> Result<Vec<PartitionAssignment>, RowError> {
     let replication_factor = topic.partitions.first().map_or(1, |partition| partition.replicas.len());
     let Some(assignments) = &request.assignments else {
-        return placer.automatic(added, replication_factor);
+        return placer.assign_automatically(added_count, replication_factor);
     };
-    if assignments.len() != added {
+    if assignments.len() != added_count {
         let message = format!(
-            "Attempted to add {added} additional partition(s), but only {} assignment(s) were specified.",
+            "Attempted to add {added_count} additional partition(s), but only {} assignment(s) were specified.",
             assignments.len()
         );
         return Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
     }
     let first = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-    let mut partitions = Vec::with_capacity(added);
-    for (number, assignment) in (first..).zip(assignments) {
+    let mut partitions = Vec::with_capacity(added_count);
+    for (partition_index, assignment) in (first..).zip(assignments) {
         let nodes: Vec<NodeId> = assignment.broker_ids.iter().map(|id| NodeId(id.0)).collect();
-        partitions.push(placer.manual(number, &nodes, Some(replication_factor))?);
+        partitions.push(placer.assign_manually(partition_index, &nodes, Some(replication_factor))?);
     }
     Ok(partitions)
 }

@@ -13,7 +13,7 @@ use kafka_protocol::error::ResponseError;
 
 use super::{Controller, RowError};
 use crate::command::{Command, PartitionAssignment, Replica};
-use crate::placement::{Assigner, Candidate, Load, ring};
+use crate::placement::{Assigner, Candidate, Load, interleave_racks};
 use crate::snapshot::Snapshot;
 use crate::state::{MetadataState, Topic};
 
@@ -28,7 +28,7 @@ impl Draft {
     pub(super) fn apply(&mut self, command: &Command) {
         let applied = self.state.apply(command);
         assert!(applied.is_ok(), "planned conflicting partitions: {applied:?}");
-        count_created(&mut self.load, command);
+        add_new_partitions_to_load(&mut self.load, command);
     }
 
     /// Whether a broker is drained, meaning that it is marked as draining and has no replicas. The mark alone
@@ -39,7 +39,7 @@ impl Draft {
     }
 
     /// Returns the brokers that may receive new partitions, whether or not they are reachable.
-    pub(super) fn eligible(&self) -> impl Iterator<Item = Candidate> {
+    pub(super) fn eligible_brokers(&self) -> impl Iterator<Item = Candidate> {
         let brokers = self.state.brokers().iter().filter(|(node, _)| !self.is_drained(**node));
         brokers.map(|(node, broker)| Candidate { node: *node, rack: broker.rack.clone() })
     }
@@ -48,17 +48,17 @@ impl Draft {
     /// brokers that are not drained.
     pub(super) fn default_replication_factor(&self, snapshot: &Snapshot) -> i16 {
         let factor = snapshot.config.default_replication_factor;
-        let drained = self.state.brokers().len() - self.eligible().count();
+        let drained = self.state.brokers().len() - self.eligible_brokers().count();
         let chain = || snapshot.layers.chain("default.replication.factor");
         if drained == 0 || chain().iter().any(|value| value.source != Source::Default) {
             return factor;
         }
-        let left = snapshot.layers.members.saturating_sub(drained).max(1);
-        factor.min(i16::try_from(left).unwrap_or(i16::MAX))
+        let remaining_brokers = snapshot.layers.members.saturating_sub(drained).max(1);
+        factor.min(i16::try_from(remaining_brokers).unwrap_or(i16::MAX))
     }
 }
 
-fn count_created(load: &mut Arc<Load>, command: &Command) {
+fn add_new_partitions_to_load(load: &mut Arc<Load>, command: &Command) {
     if let Command::CreateTopic { partitions, .. } | Command::AddPartitions { partitions, .. } = command {
         let load = Arc::make_mut(load);
         partitions.iter().for_each(|partition| load.add(partition.group, &partition.replicas));
@@ -86,7 +86,7 @@ impl Controller {
             self.load = None;
         }
         if let Some(load) = &mut self.load {
-            count_created(load, command);
+            add_new_partitions_to_load(load, command);
         }
     }
 }
@@ -111,19 +111,21 @@ impl<'a> Placer<'a> {
     }
 
     /// Assigns `count` partitions to the least loaded brokers.
-    pub(super) fn automatic(
+    pub(super) fn assign_automatically(
         &mut self,
         count: usize,
         replication_factor: usize,
     ) -> Result<Vec<PartitionAssignment>, RowError> {
-        let (offline, live): (Vec<_>, Vec<_>) =
-            self.draft.eligible().partition(|candidate| self.snapshot.fenced.contains(&candidate.node));
-        let (live, offline) = (ring(&live), ring(&offline));
+        let (offline, live): (Vec<_>, Vec<_>) = self
+            .draft
+            .eligible_brokers()
+            .partition(|candidate| self.snapshot.fenced.contains(&candidate.node));
+        let (live, offline) = (interleave_racks(&live), interleave_racks(&offline));
         let mut partitions = Vec::with_capacity(count);
         for _ in 0..count {
             // As in Kafka, topics can be created while one of three brokers is down. Each partition still
             // needs a live quorum.
-            let nodes = self.assigner.brokers(&live, &offline, replication_factor);
+            let nodes = self.assigner.choose_brokers(&live, &offline, replication_factor);
             let nodes = nodes.filter(|_| live.len() > replication_factor / 2);
             let nodes = nodes.ok_or_else(|| self.too_few_brokers(replication_factor, live.len()))?;
             partitions.push(self.allocate_ids(&nodes));
@@ -142,13 +144,13 @@ impl<'a> Placer<'a> {
         RowError::new(ResponseError::InvalidReplicationFactor, message)
     }
 
-    /// Assigns a partition to the brokers listed in the request. `expected` is the replica count of the
+    /// Assigns a partition to the brokers listed in the request. `expected_replicas` is the replica count of the
     /// topic's other partitions.
-    pub(super) fn manual(
+    pub(super) fn assign_manually(
         &mut self,
         partition: i32,
         nodes: &[NodeId],
-        expected: Option<usize>,
+        expected_replicas: Option<usize>,
     ) -> Result<PartitionAssignment, RowError> {
         let reject = |message: String| Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
         if nodes.is_empty() {
@@ -167,10 +169,12 @@ impl<'a> Placer<'a> {
                 ));
             }
         }
-        if let Some(expected) = expected.filter(|expected| *expected != nodes.len()) {
+        if let Some(expected_replicas) =
+            expected_replicas.filter(|expected_replicas| *expected_replicas != nodes.len())
+        {
             return reject(format!(
                 "The manual partition assignment includes a partition with {} replica(s), but this is not consistent \
-                 with previous partitions, which have {expected} replica(s).",
+                 with previous partitions, which have {expected_replicas} replica(s).",
                 nodes.len()
             ));
         }
@@ -184,7 +188,7 @@ impl<'a> Placer<'a> {
     }
 
     fn allocate_ids(&mut self, nodes: &[NodeId]) -> PartitionAssignment {
-        let group = self.assigner.group(nodes, self.next_group);
+        let group = self.assigner.choose_group_id(nodes, self.next_group);
         let replica = |(node, peer): (&NodeId, u64)| Replica { node: *node, peer: PeerId(peer) };
         let replicas: Vec<Replica> = nodes.iter().zip(self.next_peer.0..).map(replica).collect();
         self.next_group = RaftGroupId(group.0 + 1);

@@ -28,15 +28,15 @@ fn endpoint(host: &str, port: u16) -> Endpoint {
 }
 
 /// An active controller with brokers 1 to `brokers`. The test decides when plans are committed.
-pub(super) struct World {
+pub(super) struct ControllerFixture {
     pub(super) state: MetadataState,
     pub(super) builder: SnapshotBuilder,
     pub(super) controller: Controller,
     random_counter: u128,
 }
 
-impl World {
-    pub(super) fn with(brokers: i32, fixed: &[(&str, &str)]) -> Self {
+impl ControllerFixture {
+    pub(super) fn with_brokers(brokers: i32, fixed: &[(&str, &str)]) -> Self {
         // The same value as in the configuration of a single node.
         let fixed = fixed.iter().chain(&[("offsets.topic.replication.factor", "1")]);
         let fixed: ConfigMap = fixed.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
@@ -59,7 +59,7 @@ impl World {
     }
 
     fn new() -> Self {
-        Self::with(1, &[])
+        Self::with_brokers(1, &[])
     }
 
     pub(super) fn with_context<R>(
@@ -89,18 +89,21 @@ impl World {
             self.builder.apply(&change, &self.state);
         }
         if !plan.commands.is_empty() {
-            self.controller.committed(&self.state);
+            self.controller.on_plan_committed(&self.state);
         }
         plan.response
     }
 
-    pub(super) fn create(&mut self, topics: Vec<CreatableTopic>) -> CreateTopicsResponse {
+    pub(super) fn create_topics(&mut self, topics: Vec<CreatableTopic>) -> CreateTopicsResponse {
         let request = CreateTopicsRequest::default().with_topics(topics);
         let plan = self.plan(|controller, context| controller.plan_create_topics(&request, context));
         self.commit(plan)
     }
 
-    fn incremental(&mut self, resources: Vec<incremental::AlterConfigsResource>) -> Vec<(i16, String)> {
+    fn incremental_alter_configs(
+        &mut self,
+        resources: Vec<incremental::AlterConfigsResource>,
+    ) -> Vec<(i16, String)> {
         let request = IncrementalAlterConfigsRequest::default().with_resources(resources);
         let plan =
             self.plan(|controller, context| controller.plan_incremental_alter_configs(&request, context));
@@ -133,7 +136,7 @@ fn with_config(topic: CreatableTopic, key: &str, value: Option<&str>) -> Creatab
     topic.with_configs(vec![CreatableTopicConfig::default().with_name(text(key)).with_value(value.map(text))])
 }
 
-pub(super) fn assigned(topic_name: &str, assignments: &[(i32, &[i32])]) -> CreatableTopic {
+pub(super) fn topic_with_assignments(topic_name: &str, assignments: &[(i32, &[i32])]) -> CreatableTopic {
     let assignment = |(index, brokers): &(i32, &[i32])| {
         CreatableReplicaAssignment::default()
             .with_partition_index(*index)
@@ -144,11 +147,12 @@ pub(super) fn assigned(topic_name: &str, assignments: &[(i32, &[i32])]) -> Creat
 
 #[test]
 fn topics_are_created_with_defaults_configs_and_ids() {
-    let mut world = World::with(3, &[("num.partitions", "4"), ("default.replication.factor", "2")]);
-    let response = world.create(vec![with_config(topic("a", -1, -1), "retention.ms", Some("5"))]);
+    let mut fixture =
+        ControllerFixture::with_brokers(3, &[("num.partitions", "4"), ("default.replication.factor", "2")]);
+    let response = fixture.create_topics(vec![with_config(topic("a", -1, -1), "retention.ms", Some("5"))]);
     let row = &response.topics[0];
     assert_eq!((row.error_code, row.num_partitions, row.replication_factor), (0, 4, 2));
-    assert_eq!(row.topic_id, world.state.topic("a").unwrap().id);
+    assert_eq!(row.topic_id, fixture.state.topic("a").unwrap().id);
     let configs = row.configs.as_ref().unwrap();
     assert_eq!(configs.len(), 38);
     let config = |key: &str| configs.iter().find(|config| &*config.name == key).unwrap();
@@ -160,51 +164,62 @@ fn topics_are_created_with_defaults_configs_and_ids() {
         (config("segment.ms").value.as_deref(), config("segment.ms").config_source),
         (Some("604800000"), 5)
     );
-    let partitions = &world.state.topic("a").unwrap().partitions;
-    let firsts: BTreeSet<NodeId> = partitions.iter().map(|partition| partition.replicas[0].node).collect();
-    assert_eq!(firsts.len(), 3, "leaders are spread");
+    let partitions = &fixture.state.topic("a").unwrap().partitions;
+    let preferred_leaders: BTreeSet<NodeId> =
+        partitions.iter().map(|partition| partition.replicas[0].node).collect();
+    assert_eq!(preferred_leaders.len(), 3, "leaders are spread");
     assert!(partitions.iter().all(|partition| partition.first_leader == partition.replicas[0].node));
 }
 
 #[test]
 fn the_default_replication_factor_follows_the_cluster_unless_it_is_set() {
-    let factor = |world: &mut World| world.create(vec![topic("t", 1, -1)]).topics[0].replication_factor;
-    assert_eq!([1, 2, 3, 5].map(|brokers| factor(&mut World::with(brokers, &[]))), [1, 2, 3, 3]);
-    let in_file = [("default.replication.factor", "1")];
-    assert_eq!(factor(&mut World::with(5, &in_file)), 1);
-    let mut world = World::with(5, &in_file);
+    let factor = |fixture: &mut ControllerFixture| {
+        fixture.create_topics(vec![topic("t", 1, -1)]).topics[0].replication_factor
+    };
     assert_eq!(
-        world.incremental(vec![alter(4, "", &[("default.replication.factor", 0, Some("4"))])])[0].0,
+        [1, 2, 3, 5].map(|brokers| factor(&mut ControllerFixture::with_brokers(brokers, &[]))),
+        [1, 2, 3, 3]
+    );
+    let in_file = [("default.replication.factor", "1")];
+    assert_eq!(factor(&mut ControllerFixture::with_brokers(5, &in_file)), 1);
+    let mut fixture = ControllerFixture::with_brokers(5, &in_file);
+    assert_eq!(
+        fixture.incremental_alter_configs(vec![config_resource(
+            4,
+            "",
+            &[("default.replication.factor", 0, Some("4"))]
+        )])[0]
+            .0,
         0
     );
-    assert_eq!(factor(&mut world), 4);
+    assert_eq!(factor(&mut fixture), 4);
 }
 
 #[test]
-fn a_deleted_topic_frees_its_broker_for_the_next() {
-    let mut world = World::with(3, &[]);
-    let broker_of = |world: &mut World, name: &str| {
-        world.create(vec![topic(name, 1, 1)]);
-        world.state.topic(name).unwrap().partitions[0].replicas[0].node.0
+fn deleting_a_topic_lowers_its_brokers_load() {
+    let mut fixture = ControllerFixture::with_brokers(3, &[]);
+    let broker_of = |fixture: &mut ControllerFixture, name: &str| {
+        fixture.create_topics(vec![topic(name, 1, 1)]);
+        fixture.state.topic(name).unwrap().partitions[0].replicas[0].node.0
     };
-    assert_eq!(["a", "b", "c"].map(|name| broker_of(&mut world, name)), [1, 2, 3]);
+    assert_eq!(["a", "b", "c"].map(|name| broker_of(&mut fixture, name)), [1, 2, 3]);
     let request =
         DeleteTopicsRequest::default().with_topic_names(vec![TopicName(StrBytes::from_static_str("b"))]);
-    let plan = world.plan(|controller, context| controller.plan_delete_topics(&request, 3, context));
-    world.commit(plan);
-    assert_eq!(broker_of(&mut world, "d"), 2);
+    let plan = fixture.plan(|controller, context| controller.plan_delete_topics(&request, 3, context));
+    fixture.commit(plan);
+    assert_eq!(broker_of(&mut fixture, "d"), 2);
 }
 
 /// During a rolling restart, topics with three replicas can still be created. A topic is rejected only if its
 /// partitions would lack a quorum.
 #[test]
 fn unreachable_brokers_get_replicas_only_if_too_few_others_are_live() {
-    let mut world = World::with(3, &[]);
-    world.builder.broker_reachable(NodeId(3), false);
-    let response = world.create(vec![topic("two", 6, 2), topic("three", 6, 3)]);
+    let mut fixture = ControllerFixture::with_brokers(3, &[]);
+    fixture.builder.set_broker_reachable(NodeId(3), false);
+    let response = fixture.create_topics(vec![topic("two", 6, 2), topic("three", 6, 3)]);
     assert!(response.topics.iter().all(|row| row.error_code == 0), "{response:?}");
     let nodes = |topic: &str| -> Vec<Vec<i32>> {
-        let partitions = &world.state.topic(topic).unwrap().partitions;
+        let partitions = &fixture.state.topic(topic).unwrap().partitions;
         partitions.iter().map(|at| at.replicas.iter().map(|replica| replica.node.0).collect()).collect()
     };
     assert!(nodes("two").iter().all(|replicas| !replicas.contains(&3)), "{:?}", nodes("two"));
@@ -212,10 +227,10 @@ fn unreachable_brokers_get_replicas_only_if_too_few_others_are_live() {
         nodes("three").iter().all(|replicas| replicas[2] == 3),
         "the unreachable broker must be the last replica, not the preferred leader"
     );
-    let mut world = World::with(3, &[]);
-    world.builder.broker_reachable(NodeId(2), false);
-    world.builder.broker_reachable(NodeId(3), false);
-    let response = world.create(vec![topic("three", 1, 3), topic("one", 3, 1)]);
+    let mut fixture = ControllerFixture::with_brokers(3, &[]);
+    fixture.builder.set_broker_reachable(NodeId(2), false);
+    fixture.builder.set_broker_reachable(NodeId(3), false);
+    let response = fixture.create_topics(vec![topic("three", 1, 3), topic("one", 3, 1)]);
     assert_eq!((response.topics[0].error_code, response.topics[1].error_code), (38, 0));
 }
 
@@ -241,15 +256,27 @@ fn every_error_of_create_topics() {
         (topic("t", 1, -2), 38, "Replication factor must be larger than 0"),
         (topic("t", 1, 4), 38, "cannot be reached because only 3 broker(s) are registered."),
         (topic("t", 1, i16::MAX), 38, "cannot be reached"),
-        (assigned("t", &[(0, &[1])]).with_num_partitions(1), 42, "numPartitions was not set to -1"),
-        (assigned("t", &[(0, &[1])]).with_replication_factor(1), 42, "replication factor was not set to -1"),
-        (assigned("t", &[(0, &[])]), 39, "empty replica list"),
-        (assigned("t", &[(0, &[1, 1])]), 39, "the broker 1 more than once"),
-        (assigned("t", &[(0, &[9])]), 39, "broker 9, but no such broker is registered"),
-        (assigned("t", &[(0, &[1]), (1, &[1, 2])]), 39, "not consistent with previous partitions"),
-        (assigned("t", &[(0, &[1]), (2, &[2])]), 39, "consecutive 0-based integer sequence"),
         (
-            assigned("t", &[(0, &[1]), (0, &[2])]),
+            topic_with_assignments("t", &[(0, &[1])]).with_num_partitions(1),
+            42,
+            "numPartitions was not set to -1",
+        ),
+        (
+            topic_with_assignments("t", &[(0, &[1])]).with_replication_factor(1),
+            42,
+            "replication factor was not set to -1",
+        ),
+        (topic_with_assignments("t", &[(0, &[])]), 39, "empty replica list"),
+        (topic_with_assignments("t", &[(0, &[1, 1])]), 39, "the broker 1 more than once"),
+        (topic_with_assignments("t", &[(0, &[9])]), 39, "broker 9, but no such broker is registered"),
+        (
+            topic_with_assignments("t", &[(0, &[1]), (1, &[1, 2])]),
+            39,
+            "not consistent with previous partitions",
+        ),
+        (topic_with_assignments("t", &[(0, &[1]), (2, &[2])]), 39, "consecutive 0-based integer sequence"),
+        (
+            topic_with_assignments("t", &[(0, &[1]), (0, &[2])]),
             39,
             "Found multiple manual partition assignments for partition 0",
         ),
@@ -271,112 +298,114 @@ fn every_error_of_create_topics() {
         (topic("t", i32::MAX, 1), 44, "Excessively large number of partitions per request."),
     ];
     for (request, code, message) in rows {
-        let mut world = World::with(3, &[]);
-        world.create(vec![topic("exists", 1, 1), topic("dot.ted", 1, 1)]);
-        let before = world.state.clone();
+        let mut fixture = ControllerFixture::with_brokers(3, &[]);
+        fixture.create_topics(vec![topic("exists", 1, 1), topic("dot.ted", 1, 1)]);
+        let before = fixture.state.clone();
         let described = format!("{request:?}");
-        let row = world.create(vec![request]).topics.remove(0);
+        let row = fixture.create_topics(vec![request]).topics.remove(0);
         assert_eq!(row.error_code, code, "{described}");
         let found = row.error_message.unwrap().to_string();
         assert!(found.contains(message), "{described}: {found}");
-        assert_eq!(world.state, before);
-        assert_eq!(world.controller.planned(), &before, "nothing is left in flight");
+        assert_eq!(fixture.state, before);
+        assert_eq!(fixture.controller.speculative_state(), &before, "nothing is left in flight");
     }
 }
 
 #[test]
 fn valid_topics_are_created_despite_invalid_ones_and_duplicates_are_reported_once() {
-    let mut world = World::new();
+    let mut fixture = ControllerFixture::new();
     let topics = vec![topic("a", 1, 1), topic("twice", 1, 1), topic("b", 0, 1), topic("twice", 2, 1)];
-    let response = world.create(topics);
+    let response = fixture.create_topics(topics);
     let rows: BTreeMap<String, i16> =
         response.topics.iter().map(|row| (row.name.to_string(), row.error_code)).collect();
     assert_eq!(response.topics.len(), 3);
     assert_eq!(rows, BTreeMap::from([("a".into(), 0), ("twice".into(), 42), ("b".into(), 37)]));
-    assert_eq!(world.state.topics().len(), 1);
+    assert_eq!(fixture.state.topics().len(), 1);
     // If two names in one request collide, the second is rejected.
-    let response = world.create(vec![topic("x.y", 1, 1), topic("x_y", 1, 1)]);
+    let response = fixture.create_topics(vec![topic("x.y", 1, 1), topic("x_y", 1, 1)]);
     assert_eq!(response.topics.iter().map(|row| row.error_code).collect::<Vec<_>>(), [0, 17]);
 }
 
 #[test]
 fn validate_only_creates_nothing() {
-    let mut world = World::new();
+    let mut fixture = ControllerFixture::new();
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic("a", 2, 1), topic("b", 0, 1)])
         .with_validate_only(true);
-    let plan = world.plan(|controller, context| controller.plan_create_topics(&request, context));
+    let plan = fixture.plan(|controller, context| controller.plan_create_topics(&request, context));
     assert!(plan.commands.is_empty() && plan.awaited.is_empty());
     let codes: Vec<i16> = plan.response.topics.iter().map(|row| row.error_code).collect();
     assert_eq!(codes, [0, 37]);
     assert_eq!(plan.response.topics[0].num_partitions, 2);
     assert!(plan.response.topics[0].topic_id.is_nil());
-    assert!(world.controller.planned().topics().is_empty());
+    assert!(fixture.controller.speculative_state().topics().is_empty());
 }
 
 #[test]
 fn pipelined_requests_see_each_other_and_abandoned_ones_are_forgotten() {
-    let mut world = World::new();
+    let mut fixture = ControllerFixture::new();
     let request = CreateTopicsRequest::default().with_topics(vec![topic("a", 1, 1)]);
-    let first = world.plan(|controller, context| controller.plan_create_topics(&request, context));
-    let second = world.plan(|controller, context| controller.plan_create_topics(&request, context));
+    let first = fixture.plan(|controller, context| controller.plan_create_topics(&request, context));
+    let second = fixture.plan(|controller, context| controller.plan_create_topics(&request, context));
     assert_eq!((first.response.topics[0].error_code, second.response.topics[0].error_code), (0, 36));
     assert!(second.commands.is_empty());
     let delete = DeleteTopicsRequest::default().with_topic_names(vec![name("a")]);
-    let third = world.plan(|controller, context| controller.plan_delete_topics(&delete, 1, context));
-    let fourth = world.plan(|controller, context| controller.plan_create_topics(&request, context));
+    let third = fixture.plan(|controller, context| controller.plan_delete_topics(&delete, 1, context));
+    let fourth = fixture.plan(|controller, context| controller.plan_create_topics(&request, context));
     assert_eq!(
         fourth.response.topics[0].error_code, 0,
         "the topic was deleted in between, so it can be created again"
     );
     let id = first.response.topics[0].topic_id;
     assert_ne!(fourth.response.topics[0].topic_id, id, "a re-created topic has a new id");
-    world.commit(first);
-    world.commit(third);
+    fixture.commit(first);
+    fixture.commit(third);
     // Leadership is lost before the fourth plan is committed.
-    world.controller = Controller::new(&world.state);
-    assert!(world.state.topics().is_empty());
-    let again = world.plan(|controller, context| controller.plan_create_topics(&request, context));
+    fixture.controller = Controller::new(&fixture.state);
+    assert!(fixture.state.topics().is_empty());
+    let again = fixture.plan(|controller, context| controller.plan_create_topics(&request, context));
     assert_eq!(again.response.topics[0].error_code, 0);
-    world.commit(again);
-    assert_eq!(world.controller.planned(), &world.state);
+    fixture.commit(again);
+    assert_eq!(fixture.controller.speculative_state(), &fixture.state);
 }
 
 #[test]
 fn a_response_waits_for_leaders_and_fails_as_kafkas_does() {
-    let mut world = World::new();
+    let mut fixture = ControllerFixture::new();
     let request = CreateTopicsRequest::default().with_topics(vec![topic("a", 2, 1), topic("b", 0, 1)]);
-    let plan = world.plan(|controller, context| controller.plan_create_topics(&request, context));
+    let plan = fixture.plan(|controller, context| controller.plan_create_topics(&request, context));
     let awaited = plan.awaited.clone();
-    let mut response = world.commit(plan);
-    assert!(!is_ready(world.builder.current(), &awaited[0]));
-    world.builder.leader_changed(&awaited[0], 0, Term(1), NodeId(1));
-    assert!(!is_ready(world.builder.current(), &awaited[0]), "only one of the two partitions has a leader");
-    world.builder.leader_changed(&awaited[0], 1, Term(1), NodeId(1));
-    assert!(is_ready(world.builder.current(), &awaited[0]));
-    assert!(is_ready(world.builder.current(), &Uuid::from_u128(77)), "a deleted topic counts as ready");
+    let mut response = fixture.commit(plan);
+    assert!(!is_ready(fixture.builder.current(), &awaited[0]));
+    fixture.builder.leader_changed(&awaited[0], 0, Term(1), NodeId(1));
+    assert!(!is_ready(fixture.builder.current(), &awaited[0]), "only one of the two partitions has a leader");
+    fixture.builder.leader_changed(&awaited[0], 1, Term(1), NodeId(1));
+    assert!(is_ready(fixture.builder.current(), &awaited[0]));
+    assert!(is_ready(fixture.builder.current(), &Uuid::from_u128(77)), "a deleted topic counts as ready");
     response.fail(ResponseError::RequestTimedOut);
     assert_eq!(response.topics.iter().map(|row| row.error_code).collect::<Vec<_>>(), [7, 37]);
-    assert!(world.state.topic("a").is_some(), "the topic exists despite the timeout");
+    assert!(fixture.state.topic("a").is_some(), "the topic exists despite the timeout");
 }
 
 #[test]
 fn a_forwarded_retry_does_not_fail_with_topic_already_exists() {
-    let mut world = World::new();
+    let mut fixture = ControllerFixture::new();
     let id = Some(RequestId { node: NodeId(2), incarnation: 1, sequence: 1 });
     let request = CreateTopicsRequest::default().with_topics(vec![topic("a", 1, 1)]);
-    let plan = world.with_context(id, |controller, context| controller.plan_create_topics(&request, context));
-    let created = world.commit(plan);
-    let plan = world.with_context(id, |controller, context| controller.plan_create_topics(&request, context));
+    let plan =
+        fixture.with_context(id, |controller, context| controller.plan_create_topics(&request, context));
+    let created = fixture.commit(plan);
+    let plan =
+        fixture.with_context(id, |controller, context| controller.plan_create_topics(&request, context));
     assert!(plan.commands.is_empty());
     assert_eq!(plan.response, created);
     let delete = DeleteTopicsRequest::default().with_topic_names(vec![name("a")]);
     let id = Some(RequestId { node: NodeId(2), incarnation: 1, sequence: 2 });
     for expected in [1, 0] {
-        let plan =
-            world.with_context(id, |controller, context| controller.plan_delete_topics(&delete, 1, context));
+        let plan = fixture
+            .with_context(id, |controller, context| controller.plan_delete_topics(&delete, 1, context));
         assert_eq!(plan.commands.len() / 2, expected);
-        assert_eq!(world.commit(plan).responses[0].error_code, 0);
+        assert_eq!(fixture.commit(plan).responses[0].error_code, 0);
     }
 }
 
@@ -397,33 +426,33 @@ fn every_error_of_delete_topics() {
         (vec![state(None, 1), state(Some("a"), 0)], vec![0, 42]),
     ];
     for (topics, codes) in rows {
-        let mut world = World::new();
-        world.create(vec![topic("a", 1, 1)]);
+        let mut fixture = ControllerFixture::new();
+        fixture.create_topics(vec![topic("a", 1, 1)]);
         let request = DeleteTopicsRequest::default().with_topics(topics.clone());
-        let plan = world.plan(|controller, context| controller.plan_delete_topics(&request, 6, context));
-        let response = world.commit(plan);
+        let plan = fixture.plan(|controller, context| controller.plan_delete_topics(&request, 6, context));
+        let response = fixture.commit(plan);
         let found: Vec<i16> = response.responses.iter().map(|row| row.error_code).collect();
         assert_eq!(found, codes, "{topics:?}");
         if found == [0] {
             let row = &response.responses[0];
             assert_eq!((row.name.as_ref(), row.topic_id), (Some(&name("a")), Uuid::from_u128(1)));
-            assert!(world.state.topics().is_empty());
+            assert!(fixture.state.topics().is_empty());
         }
     }
     for (version, code) in [(1, 42), (3, 73), (6, 73)] {
-        let mut world = World::with(1, &[("delete.topic.enable", "false")]);
+        let mut fixture = ControllerFixture::with_brokers(1, &[("delete.topic.enable", "false")]);
         let request = DeleteTopicsRequest::default()
             .with_topic_names(vec![name("a")])
             .with_topics(vec![state(Some("a"), 0)]);
         let plan =
-            world.plan(|controller, context| controller.plan_delete_topics(&request, version, context));
+            fixture.plan(|controller, context| controller.plan_delete_topics(&request, version, context));
         assert_eq!(plan.response.responses[0].error_code, code);
     }
 }
 
 #[test]
 fn every_error_of_create_partitions() {
-    let to = |count| {
+    let grow_to = |count| {
         CreatePartitionsTopic::default().with_name(name("a")).with_count(count).with_assignments(None)
     };
     let assign = |brokers: &[&[i32]]| {
@@ -434,36 +463,37 @@ fn every_error_of_create_partitions() {
         Some(brokers.iter().map(row).collect::<Vec<_>>())
     };
     let rows = [
-        (vec![to(3)], vec![0], 3),
-        (vec![to(3).with_assignments(assign(&[&[2]]))], vec![0], 3),
-        (vec![to(2)], vec![37], 2),
-        (vec![to(1)], vec![37], 2),
-        (vec![to(i32::MIN)], vec![37], 2),
-        (vec![to(i32::MAX)], vec![44], 2),
-        (vec![to(3).with_name(name("no"))], vec![3], 2),
-        (vec![to(3), to(4)], vec![42], 2),
-        (vec![to(4).with_assignments(assign(&[&[1]]))], vec![39], 2),
-        (vec![to(3).with_assignments(assign(&[&[1, 2]]))], vec![39], 2),
-        (vec![to(3).with_assignments(assign(&[&[8]]))], vec![39], 2),
-        (vec![to(3).with_assignments(assign(&[]))], vec![39], 2),
+        (vec![grow_to(3)], vec![0], 3),
+        (vec![grow_to(3).with_assignments(assign(&[&[2]]))], vec![0], 3),
+        (vec![grow_to(2)], vec![37], 2),
+        (vec![grow_to(1)], vec![37], 2),
+        (vec![grow_to(i32::MIN)], vec![37], 2),
+        (vec![grow_to(i32::MAX)], vec![44], 2),
+        (vec![grow_to(3).with_name(name("no"))], vec![3], 2),
+        (vec![grow_to(3), grow_to(4)], vec![42], 2),
+        (vec![grow_to(4).with_assignments(assign(&[&[1]]))], vec![39], 2),
+        (vec![grow_to(3).with_assignments(assign(&[&[1, 2]]))], vec![39], 2),
+        (vec![grow_to(3).with_assignments(assign(&[&[8]]))], vec![39], 2),
+        (vec![grow_to(3).with_assignments(assign(&[]))], vec![39], 2),
     ];
     for (topics, codes, partitions) in rows {
-        let mut world = World::with(2, &[]);
-        world.create(vec![topic("a", 2, 1)]);
+        let mut fixture = ControllerFixture::with_brokers(2, &[]);
+        fixture.create_topics(vec![topic("a", 2, 1)]);
         for validate_only in [true, false] {
             let request = CreatePartitionsRequest::default()
                 .with_topics(topics.clone())
                 .with_validate_only(validate_only);
-            let plan = world.plan(|controller, context| controller.plan_create_partitions(&request, context));
+            let plan =
+                fixture.plan(|controller, context| controller.plan_create_partitions(&request, context));
             assert!(!validate_only || plan.commands.is_empty());
-            let found: Vec<i16> = world.commit(plan).results.iter().map(|row| row.error_code).collect();
+            let found: Vec<i16> = fixture.commit(plan).results.iter().map(|row| row.error_code).collect();
             assert_eq!(found, codes, "{topics:?}");
         }
-        assert_eq!(world.state.topic("a").unwrap().partitions.len(), partitions);
+        assert_eq!(fixture.state.topic("a").unwrap().partitions.len(), partitions);
     }
 }
 
-fn alter(
+fn config_resource(
     kind: i8,
     resource: &str,
     configs: &[(&str, i8, Option<&str>)],
@@ -487,95 +517,132 @@ const SUBTRACT: i8 = 3;
 
 #[test]
 fn incremental_changes_of_a_topic() {
-    let mut world = World::new();
-    world.create(vec![with_config(topic("a", 1, 1), "retention.ms", Some("5"))]);
+    let mut fixture = ControllerFixture::new();
+    fixture.create_topics(vec![with_config(topic("a", 1, 1), "retention.ms", Some("5"))]);
     let list = "leader.replication.throttled.replicas";
-    let set = world.incremental(vec![alter(
+    let set = fixture.incremental_alter_configs(vec![config_resource(
         2,
         "a",
         &[("segment.ms", SET, Some("7")), ("retention.ms", DELETE, None)],
     )]);
     assert_eq!(set[0].0, 0);
-    assert_eq!(world.topic_configs("a"), BTreeMap::from([("segment.ms", "7")]));
-    world.incremental(vec![alter(
+    assert_eq!(fixture.topic_configs("a"), BTreeMap::from([("segment.ms", "7")]));
+    fixture.incremental_alter_configs(vec![config_resource(
         2,
         "a",
         &[(list, APPEND, Some("0:1")), ("cleanup.policy", APPEND, Some("delete"))],
     )]);
-    world.incremental(vec![alter(2, "a", &[(list, APPEND, Some("0:1,1:1"))])]);
-    assert_eq!(world.topic_configs("a")[list], "0:1,1:1");
-    world.incremental(vec![alter(2, "a", &[(list, SUBTRACT, Some("0:1"))])]);
-    assert_eq!(world.topic_configs("a")[list], "1:1");
-    assert_eq!(world.topic_configs("a")["cleanup.policy"], "delete", "the value is appended to the default");
-    let nothing =
-        world.incremental(vec![alter(2, "a", &[("retention.ms", DELETE, None), ("no.such", DELETE, None)])]);
+    fixture.incremental_alter_configs(vec![config_resource(2, "a", &[(list, APPEND, Some("0:1,1:1"))])]);
+    assert_eq!(fixture.topic_configs("a")[list], "0:1,1:1");
+    fixture.incremental_alter_configs(vec![config_resource(2, "a", &[(list, SUBTRACT, Some("0:1"))])]);
+    assert_eq!(fixture.topic_configs("a")[list], "1:1");
+    assert_eq!(
+        fixture.topic_configs("a")["cleanup.policy"],
+        "delete",
+        "the value is appended to the default"
+    );
+    let nothing = fixture.incremental_alter_configs(vec![config_resource(
+        2,
+        "a",
+        &[("retention.ms", DELETE, None), ("no.such", DELETE, None)],
+    )]);
     assert_eq!(nothing[0].0, 0);
 }
 
 #[test]
 fn every_error_of_alter_configs() {
     let rows = [
-        (alter(2, "no", &[("retention.ms", SET, Some("1"))]), 3, "The topic 'no' does not exist."),
-        (alter(2, "a", &[("no.such", SET, Some("1"))]), 40, "Unknown topic config name"),
-        (alter(2, "a", &[("retention.ms", SET, Some("x"))]), 40, "Not a number"),
-        (alter(2, "a", &[("retention.ms", SET, None)]), 42, "Null value not supported for : retention.ms"),
-        (alter(2, "a", &[("retention.ms", 9, Some("1"))]), 42, "Unknown operation type id 9"),
-        (alter(2, "a", &[("retention.ms", APPEND, Some("1"))]), 40, "Can't APPEND to key retention.ms"),
-        (alter(2, "a", &[("cleanup.policy", APPEND, Some("compact"))]), 40, "once every node"),
+        (config_resource(2, "no", &[("retention.ms", SET, Some("1"))]), 3, "The topic 'no' does not exist."),
+        (config_resource(2, "a", &[("no.such", SET, Some("1"))]), 40, "Unknown topic config name"),
+        (config_resource(2, "a", &[("retention.ms", SET, Some("x"))]), 40, "Not a number"),
         (
-            alter(2, "a", &[("retention.ms", SET, Some("1")), ("retention.ms", SET, Some("2"))]),
+            config_resource(2, "a", &[("retention.ms", SET, None)]),
+            42,
+            "Null value not supported for : retention.ms",
+        ),
+        (config_resource(2, "a", &[("retention.ms", 9, Some("1"))]), 42, "Unknown operation type id 9"),
+        (
+            config_resource(2, "a", &[("retention.ms", APPEND, Some("1"))]),
+            40,
+            "Can't APPEND to key retention.ms",
+        ),
+        (config_resource(2, "a", &[("cleanup.policy", APPEND, Some("compact"))]), 40, "once every node"),
+        (
+            config_resource(2, "a", &[("retention.ms", SET, Some("1")), ("retention.ms", SET, Some("2"))]),
             42,
             "duplicate config keys : retention.ms",
         ),
-        (alter(2, "__consumer_offsets", &[("cleanup.policy", SET, Some("delete"))]), 40, "set by the broker"),
-        (alter(4, "1", &[("num.partitions", SET, Some("2"))]), 42, "Cannot update these configs dynamically"),
-        (alter(4, "", &[("listeners", SET, Some("x"))]), 42, "broker id must be specified: [listeners]"),
-        (alter(4, "1", &[("no.such", SET, Some("2"))]), 40, "Unknown broker config name"),
-        (alter(4, "1", &[("log.retention.ms", SET, Some("x"))]), 42, "Not a number"),
-        (alter(4, "9", &[("log.retention.ms", SET, Some("1"))]), 102, "No broker with id 9 found."),
-        (alter(4, "one", &[("log.retention.ms", SET, Some("1"))]), 42, "Node id must be an integer"),
-        (alter(8, "1", &[]), 42, "Resource type 8 is not supported"),
-        (alter(64, "m", &[]), 42, "Resource type 64 is not supported"),
-        (alter(32, "g", &[]), 42, "once every node of the cluster has been upgraded"),
+        (
+            config_resource(2, "__consumer_offsets", &[("cleanup.policy", SET, Some("delete"))]),
+            40,
+            "set by the broker",
+        ),
+        (
+            config_resource(4, "1", &[("num.partitions", SET, Some("2"))]),
+            42,
+            "Cannot update these configs dynamically",
+        ),
+        (
+            config_resource(4, "", &[("listeners", SET, Some("x"))]),
+            42,
+            "broker id must be specified: [listeners]",
+        ),
+        (config_resource(4, "1", &[("no.such", SET, Some("2"))]), 40, "Unknown broker config name"),
+        (config_resource(4, "1", &[("log.retention.ms", SET, Some("x"))]), 42, "Not a number"),
+        (config_resource(4, "9", &[("log.retention.ms", SET, Some("1"))]), 102, "No broker with id 9 found."),
+        (
+            config_resource(4, "one", &[("log.retention.ms", SET, Some("1"))]),
+            42,
+            "Node id must be an integer",
+        ),
+        (config_resource(8, "1", &[]), 42, "Resource type 8 is not supported"),
+        (config_resource(64, "m", &[]), 42, "Resource type 64 is not supported"),
+        (config_resource(32, "g", &[]), 42, "once every node of the cluster has been upgraded"),
     ];
     for (resource, code, message) in rows {
-        let mut world = World::new();
-        world.create(vec![topic("a", 1, 1)]);
+        let mut fixture = ControllerFixture::new();
+        fixture.create_topics(vec![topic("a", 1, 1)]);
         let offsets =
-            world.plan(|controller, context| controller.plan_auto_creation(&[CONSUMER_OFFSETS], context));
-        world.commit(offsets);
-        let before = world.state.clone();
-        let row = world.incremental(vec![resource.clone()]).remove(0);
+            fixture.plan(|controller, context| controller.plan_auto_creation(&[CONSUMER_OFFSETS], context));
+        fixture.commit(offsets);
+        let before = fixture.state.clone();
+        let row = fixture.incremental_alter_configs(vec![resource.clone()]).remove(0);
         assert_eq!(row.0, code, "{resource:?}: {}", row.1);
         assert!(row.1.contains(message), "{resource:?}: {}", row.1);
-        assert_eq!(world.state, before);
+        assert_eq!(fixture.state, before);
     }
-    let mut world = World::new();
-    let twice = vec![alter(4, "", &[]), alter(4, "", &[])];
-    assert_eq!(world.incremental(twice)[1], (42, "Each resource must appear at most once.".to_owned()));
+    let mut fixture = ControllerFixture::new();
+    let twice = vec![config_resource(4, "", &[]), config_resource(4, "", &[])];
+    assert_eq!(
+        fixture.incremental_alter_configs(twice)[1],
+        (42, "Each resource must appear at most once.".to_owned())
+    );
 }
 
 #[test]
 fn brokers_and_the_cluster_have_configs_of_their_own() {
-    let mut world = World::with(2, &[]);
+    let mut fixture = ControllerFixture::with_brokers(2, &[]);
     let set = |value| [("log.retention.ms", SET, Some(value))];
-    let rows =
-        world.incremental(vec![alter(4, "", &set("9")), alter(4, "1", &set("8")), alter(4, "2", &set("7"))]);
+    let rows = fixture.incremental_alter_configs(vec![
+        config_resource(4, "", &set("9")),
+        config_resource(4, "1", &set("8")),
+        config_resource(4, "2", &set("7")),
+    ]);
     assert!(rows.iter().all(|row| row.0 == 0), "{rows:?}");
-    let snapshot = world.builder.publish().unwrap();
+    let snapshot = fixture.builder.publish().unwrap();
     assert_eq!(snapshot.layers.effective("log.retention.ms").as_deref(), Some("8"));
-    world.incremental(vec![alter(4, "1", &[("log.retention.ms", DELETE, None)])]);
-    let snapshot = world.builder.publish().unwrap();
+    fixture.incremental_alter_configs(vec![config_resource(4, "1", &[("log.retention.ms", DELETE, None)])]);
+    let snapshot = fixture.builder.publish().unwrap();
     assert_eq!(snapshot.layers.effective("log.retention.ms").as_deref(), Some("9"));
 }
 
 #[test]
 fn legacy_alter_configs_removes_unlisted_configs() {
-    let mut world = World::new();
-    world.create(vec![with_config(topic("a", 1, 1), "retention.ms", Some("5"))]);
+    let mut fixture = ControllerFixture::new();
+    fixture.create_topics(vec![with_config(topic("a", 1, 1), "retention.ms", Some("5"))]);
     let offsets =
-        world.plan(|controller, context| controller.plan_auto_creation(&[CONSUMER_OFFSETS], context));
-    world.commit(offsets);
+        fixture.plan(|controller, context| controller.plan_auto_creation(&[CONSUMER_OFFSETS], context));
+    fixture.commit(offsets);
     let config = legacy::AlterableConfig::default().with_name(text("segment.ms")).with_value(Some(text("7")));
     let resource = |topic: &str| {
         legacy::AlterConfigsResource::default()
@@ -585,46 +652,48 @@ fn legacy_alter_configs_removes_unlisted_configs() {
     };
     let request =
         AlterConfigsRequest::default().with_resources(vec![resource("a"), resource("__consumer_offsets")]);
-    let only = request.clone().with_validate_only(true);
-    let plan = world.plan(|controller, context| controller.plan_alter_configs(&only, context));
+    let validate_only_request = request.clone().with_validate_only(true);
+    let plan =
+        fixture.plan(|controller, context| controller.plan_alter_configs(&validate_only_request, context));
     assert!(plan.commands.is_empty());
-    let plan = world.plan(|controller, context| controller.plan_alter_configs(&request, context));
-    let response = world.commit(plan);
+    let plan = fixture.plan(|controller, context| controller.plan_alter_configs(&request, context));
+    let response = fixture.commit(plan);
     assert!(response.responses.iter().all(|row| row.error_code == 0), "{response:?}");
-    assert_eq!(world.topic_configs("a"), BTreeMap::from([("segment.ms", "7")]));
-    let internal = world.topic_configs("__consumer_offsets");
+    assert_eq!(fixture.topic_configs("a"), BTreeMap::from([("segment.ms", "7")]));
+    let internal = fixture.topic_configs("__consumer_offsets");
     assert_eq!(internal, BTreeMap::from([("cleanup.policy", "compact"), ("segment.ms", "7")]));
 }
 
 #[test]
 fn topics_are_auto_created() {
-    let mut world = World::with(1, &[("num.partitions", "2"), ("offsets.topic.num.partitions", "5")]);
+    let mut fixture =
+        ControllerFixture::with_brokers(1, &[("num.partitions", "2"), ("offsets.topic.num.partitions", "5")]);
     let names = ["a", "b", "__consumer_offsets", "__transaction_state"];
-    let plan = world.plan(|controller, context| controller.plan_auto_creation(&names, context));
+    let plan = fixture.plan(|controller, context| controller.plan_auto_creation(&names, context));
     assert_eq!(plan.awaited.len(), 3);
-    let failed = world.commit(plan);
+    let failed = fixture.commit(plan);
     assert_eq!(failed, [("__transaction_state".to_owned(), ResponseError::InvalidTopicException)]);
-    assert_eq!(world.state.topic("b").unwrap().partitions.len(), 2);
-    assert_eq!(world.state.topic("__consumer_offsets").unwrap().partitions.len(), 5);
-    assert_eq!(world.topic_configs("__consumer_offsets")["cleanup.policy"], "compact");
-    let config = &world.builder.current().topic("__consumer_offsets").unwrap().config;
+    assert_eq!(fixture.state.topic("b").unwrap().partitions.len(), 2);
+    assert_eq!(fixture.state.topic("__consumer_offsets").unwrap().partitions.len(), 5);
+    assert_eq!(fixture.topic_configs("__consumer_offsets")["cleanup.policy"], "compact");
+    let config = &fixture.builder.current().topic("__consumer_offsets").unwrap().config;
     assert!(config.cleanup_compact && !config.cleanup_delete);
     assert_eq!(config.segment_bytes, 104_857_600);
-    let again = world.plan(|controller, context| controller.plan_auto_creation(&["a"], context));
+    let again = fixture.plan(|controller, context| controller.plan_auto_creation(&["a"], context));
     assert!(again.commands.is_empty() && again.response.is_empty());
     assert_eq!(again.awaited.len(), 1, "an existing topic is still awaited");
 }
 
 /// Returns the level of `transaction.version` and the features epoch, as reported to clients.
-fn reported(world: &World) -> (i16, i16) {
-    let features = world.builder.current().features;
+fn reported_features(fixture: &ControllerFixture) -> (i16, i16) {
+    let features = fixture.builder.current().features;
     (features.transaction_version, features.epoch)
 }
 
 #[test]
 fn update_features_changes_feature_levels() {
-    let mut world = World::new();
-    let update = |world: &mut World, feature: &str, level, upgrade_type, validate_only| {
+    let mut fixture = ControllerFixture::new();
+    let update = |fixture: &mut ControllerFixture, feature: &str, level, upgrade_type, validate_only| {
         let update = FeatureUpdateKey::default()
             .with_feature(text(feature))
             .with_max_version_level(level)
@@ -632,19 +701,19 @@ fn update_features_changes_feature_levels() {
         let request = UpdateFeaturesRequest::default()
             .with_feature_updates(vec![update])
             .with_validate_only(validate_only);
-        let plan = world.plan(|controller, context| controller.plan_feature_updates(&request, 2, context));
-        let response = world.commit(plan);
+        let plan = fixture.plan(|controller, context| controller.plan_feature_updates(&request, 2, context));
+        let response = fixture.commit(plan);
         (response.error_code, response.error_message.map(|reason| reason.to_string()).unwrap_or_default())
     };
     const NAME: &str = "transaction.version";
-    let (code, reason) = update(&mut world, NAME, 2, 1, false);
+    let (code, reason) = update(&mut fixture, NAME, 2, 1, false);
     assert!(code == 95 && reason.contains("once every node of the cluster has been upgraded"), "{reason}");
-    let newer = |world: &mut World| {
-        let plan = world.plan(|controller, _| controller.plan_features(u16::MAX, false));
-        world.commit(plan);
+    let enable_all_features = |fixture: &mut ControllerFixture| {
+        let plan = fixture.plan(|controller, _| controller.plan_features(u16::MAX, false));
+        fixture.commit(plan);
     };
-    newer(&mut world);
-    assert_eq!(reported(&world), (2, 1));
+    enable_all_features(&mut fixture);
+    assert_eq!(reported_features(&fixture), (2, 1));
     for (feature, level, upgrade_type, expected) in [
         (NAME, 3, 1, "only supports versions 0-2"),
         (NAME, -1, 1, "cannot be less than 0"),
@@ -653,39 +722,39 @@ fn update_features_changes_feature_levels() {
         ("group.version", 2, 1, "only supports versions 0-1"),
         ("no.such.version", 1, 1, "does not support this feature"),
     ] {
-        let (code, reason) = update(&mut world, feature, level, upgrade_type, false);
+        let (code, reason) = update(&mut fixture, feature, level, upgrade_type, false);
         assert!(code == 95 && reason.contains(expected), "{feature} {level}: {reason}");
     }
-    assert_eq!(update(&mut world, NAME, 1, 2, true).0, 0);
-    assert_eq!(reported(&world), (2, 1), "validate_only changes nothing");
-    assert_eq!(update(&mut world, NAME, 0, 2, false).0, 0);
-    newer(&mut world);
-    assert_eq!(reported(&world), (0, 2), "the administrator's level is kept");
-    assert!(update(&mut world, NAME, 1, 2, false).1.contains("Can't downgrade to a newer version"));
-    assert_eq!(update(&mut world, NAME, 2, 1, false).0, 0);
-    assert_eq!(reported(&world), (2, 3), "the features epoch never decreases");
+    assert_eq!(update(&mut fixture, NAME, 1, 2, true).0, 0);
+    assert_eq!(reported_features(&fixture), (2, 1), "validate_only changes nothing");
+    assert_eq!(update(&mut fixture, NAME, 0, 2, false).0, 0);
+    enable_all_features(&mut fixture);
+    assert_eq!(reported_features(&fixture), (0, 2), "the administrator's level is kept");
+    assert!(update(&mut fixture, NAME, 1, 2, false).1.contains("Can't downgrade to a newer version"));
+    assert_eq!(update(&mut fixture, NAME, 2, 1, false).0, 0);
+    assert_eq!(reported_features(&fixture), (2, 3), "the features epoch never decreases");
     // An older node joins before any transaction has been used.
-    let older = world.plan(|controller, _| controller.plan_feature_revocation(1));
-    world.commit(older);
-    assert_eq!(reported(&world), (0, 4));
-    newer(&mut world);
+    let revocation = fixture.plan(|controller, _| controller.plan_feature_revocation(1));
+    fixture.commit(revocation);
+    assert_eq!(reported_features(&fixture), (0, 4));
+    enable_all_features(&mut fixture);
     let names = ["__transaction_state"];
-    let plan = world.plan(|controller, context| controller.plan_auto_creation(&names, context));
-    assert!(world.commit(plan).is_empty());
-    let configs = world.topic_configs(names[0]);
+    let plan = fixture.plan(|controller, context| controller.plan_auto_creation(&names, context));
+    assert!(fixture.commit(plan).is_empty());
+    let configs = fixture.topic_configs(names[0]);
     assert_eq!((configs["cleanup.policy"], configs["min.insync.replicas"]), ("compact", "2"));
     assert_eq!(configs["compression.type"], "uncompressed");
-    assert_eq!(world.state.topic(names[0]).unwrap().partitions.len(), 50);
-    assert!(world.builder.current().has_transactions);
-    let older = world.plan(|controller, _| controller.plan_feature_revocation(1));
+    assert_eq!(fixture.state.topic(names[0]).unwrap().partitions.len(), 50);
+    assert!(fixture.builder.current().has_transactions);
+    let revocation = fixture.plan(|controller, _| controller.plan_feature_revocation(1));
     assert!(
-        older.commands.iter().all(|command| !format!("{command:?}").contains("transaction")),
-        "{older:?}"
+        revocation.commands.iter().all(|command| !format!("{command:?}").contains("transaction")),
+        "{revocation:?}"
     );
 }
 
 #[test]
-fn subscriptions_wait_for_every_node_raise_the_formats_and_are_limited() {
+fn subscriptions_need_upgraded_nodes_raise_the_image_version_and_are_limited() {
     use chronik_net_codec::peer_protocol::{CLIENT_METRICS_FROM, KAFKA_4_4_FROM};
     const SET: i8 = 0;
     const DELETE: i8 = 1;
@@ -698,65 +767,70 @@ fn subscriptions_wait_for_every_node_raise_the_formats_and_are_limited() {
             .with_resource_name(text(name))
             .with_configs(vec![config.with_config_operation(operation)])
     };
-    let code = |world: &mut World, resource| world.incremental(vec![resource])[0].0;
-    let oldest_node = |world: &mut World, version| {
+    let code =
+        |fixture: &mut ControllerFixture, resource| fixture.incremental_alter_configs(vec![resource])[0].0;
+    let set_oldest_node_version = |fixture: &mut ControllerFixture, version| {
         for plan in [
-            world.controller.plan_feature_revocation(version),
-            world.controller.plan_features(version, false),
+            fixture.controller.plan_feature_revocation(version),
+            fixture.controller.plan_features(version, false),
         ] {
-            world.commit(plan);
+            fixture.commit(plan);
         }
     };
-    let image_version = |world: &World| crate::image::encode(&world.state)[8];
-    let mut world = World::new();
+    let image_version = |fixture: &ControllerFixture| crate::image::encode(&fixture.state)[8];
+    let mut fixture = ControllerFixture::new();
     for version in [KAFKA_4_4_FROM, CLIENT_METRICS_FROM, KAFKA_4_4_FROM] {
-        oldest_node(&mut world, version);
-        assert_eq!(image_version(&world), 1);
+        set_oldest_node_version(&mut fixture, version);
+        assert_eq!(image_version(&fixture), 1);
     }
-    assert!(world.incremental(vec![resource("s", SET, "metrics", "a")])[0].1.contains("upgraded"));
-    oldest_node(&mut world, CLIENT_METRICS_FROM);
-    assert_eq!(code(&mut world, resource("", SET, "metrics", "a")), 42);
-    assert_eq!(code(&mut world, resource("s", SET, "metric", "a")), 42);
-    assert_eq!(code(&mut world, resource("s", DELETE, "metrics", "")), 0);
-    assert!(!world.builder.current().has_client_metrics, "nothing has been created");
+    assert!(
+        fixture.incremental_alter_configs(vec![resource("s", SET, "metrics", "a")])[0].1.contains("upgraded")
+    );
+    set_oldest_node_version(&mut fixture, CLIENT_METRICS_FROM);
+    assert_eq!(code(&mut fixture, resource("", SET, "metrics", "a")), 42);
+    assert_eq!(code(&mut fixture, resource("s", SET, "metric", "a")), 42);
+    assert_eq!(code(&mut fixture, resource("s", DELETE, "metrics", "")), 0);
+    assert!(!fixture.builder.current().has_client_metrics, "nothing has been created");
 
-    assert_eq!(["a", "b"].map(|prefix| code(&mut world, resource("s", APPEND, "metrics", prefix))), [0, 0]);
-    assert_eq!(world.builder.current().subscriptions.configs["s"]["metrics"], "a,b");
-    let stored = crate::image::decode(&crate::image::encode(&world.state)).unwrap();
+    assert_eq!(["a", "b"].map(|prefix| code(&mut fixture, resource("s", APPEND, "metrics", prefix))), [0, 0]);
+    assert_eq!(fixture.builder.current().subscriptions.configs["s"]["metrics"], "a,b");
+    let stored = crate::image::decode(&crate::image::encode(&fixture.state)).unwrap();
     let mut restarted = SnapshotBuilder::new(NodeId(1), 1, ConfigMap::new());
     restarted.reset(&stored);
     assert!(restarted.current().subscriptions.select(&Default::default()).includes("b"));
-    assert_eq!(code(&mut world, resource("s", DELETE, "metrics", "")), 0);
-    oldest_node(&mut world, KAFKA_4_4_FROM);
-    let snapshot = world.builder.current();
+    assert_eq!(code(&mut fixture, resource("s", DELETE, "metrics", "")), 0);
+    set_oldest_node_version(&mut fixture, KAFKA_4_4_FROM);
+    let snapshot = fixture.builder.current();
     assert!(snapshot.subscriptions.configs.is_empty() && snapshot.has_client_metrics);
-    assert_eq!(image_version(&world), 9);
+    assert_eq!(image_version(&fixture), 9);
 
-    let most = crate::client_metrics::SUBSCRIPTIONS_MAX;
-    let rows = world.incremental((0..=most).map(|n| resource(&n.to_string(), SET, "metrics", "*")).collect());
-    assert_eq!((world.state.subscriptions.len(), rows[most].0), (most, 44));
-    assert_eq!(code(&mut world, resource("0", SET, "metrics", "a")), 0);
+    let subscriptions_max = crate::client_metrics::SUBSCRIPTIONS_MAX;
+    let rows = fixture.incremental_alter_configs(
+        (0..=subscriptions_max).map(|n| resource(&n.to_string(), SET, "metrics", "*")).collect(),
+    );
+    assert_eq!((fixture.state.subscriptions.len(), rows[subscriptions_max].0), (subscriptions_max, 44));
+    assert_eq!(code(&mut fixture, resource("0", SET, "metrics", "a")), 0);
 }
 
 #[test]
 fn producer_id_blocks_never_overlap() {
-    let mut world = World::new();
-    let first = world.plan(|controller, _| controller.plan_producer_ids(NodeId(1)));
-    let second = world.plan(|controller, _| controller.plan_producer_ids(NodeId(1)));
+    let mut fixture = ControllerFixture::new();
+    let first = fixture.plan(|controller, _| controller.plan_producer_ids(NodeId(1)));
+    let second = fixture.plan(|controller, _| controller.plan_producer_ids(NodeId(1)));
     assert_eq!((first.response, second.response), ((0, 1000), (1000, 1000)));
-    world.commit(first);
-    world.commit(second);
-    assert_eq!(world.state.next_producer_id(), 2000);
+    fixture.commit(first);
+    fixture.commit(second);
+    assert_eq!(fixture.state.next_producer_id(), 2000);
 }
 
 #[test]
 fn the_cluster_id_is_assigned_once_and_brokers_register_only_on_change() {
-    let mut world = World::with(0, &[]);
-    let plan = world.plan(|controller, context| controller.plan_cluster_id(&[], context.random));
-    world.commit(plan);
-    let id = world.state.cluster_id().unwrap().to_string();
+    let mut fixture = ControllerFixture::with_brokers(0, &[]);
+    let plan = fixture.plan(|controller, context| controller.plan_cluster_id(&[], context.random));
+    fixture.commit(plan);
+    let id = fixture.state.cluster_id().unwrap().to_string();
     assert_eq!(id.len(), 22);
-    let again = world.plan(|controller, context| controller.plan_cluster_id(&[], context.random));
+    let again = fixture.plan(|controller, context| controller.plan_cluster_id(&[], context.random));
     assert!(again.commands.is_empty());
     let broker = Broker {
         directory: Uuid::nil(),
@@ -765,9 +839,9 @@ fn the_cluster_id_is_assigned_once_and_brokers_register_only_on_change() {
         listeners: BTreeMap::from([("PLAINTEXT".to_owned(), endpoint("h", 1))]),
         raft: None,
     };
-    let plan = world.plan(|controller, _| controller.plan_registration(NodeId(1), &broker));
-    world.commit(plan);
-    let again = world.plan(|controller, _| controller.plan_registration(NodeId(1), &broker));
+    let plan = fixture.plan(|controller, _| controller.plan_registration(NodeId(1), &broker));
+    fixture.commit(plan);
+    let again = fixture.plan(|controller, _| controller.plan_registration(NodeId(1), &broker));
     assert!(again.commands.is_empty());
 }
 
@@ -781,15 +855,15 @@ fn ids_are_written_as_kafka_writes_them() {
 
 #[test]
 fn three_thousand_topics_in_one_request() {
-    let mut world = World::new();
+    let mut fixture = ControllerFixture::new();
     let topics = (0..3000).map(|number| topic(&format!("topic-{number}"), 1, 1)).collect();
-    let response = world.create(topics);
+    let response = fixture.create_topics(topics);
     assert!(response.topics.iter().all(|row| row.error_code == 0));
-    assert_eq!(world.state.topics().len(), 3000);
+    assert_eq!(fixture.state.topics().len(), 3000);
     let groups: BTreeSet<RaftGroupId> =
-        world.state.topics().values().map(|topic| topic.partitions[0].group).collect();
+        fixture.state.topics().values().map(|topic| topic.partitions[0].group).collect();
     assert_eq!(groups.len(), 3000);
-    assert_eq!(world.state.next_ids(), (RaftGroupId(3001), PeerId(3002)));
+    assert_eq!(fixture.state.next_ids(), (RaftGroupId(3001), PeerId(3002)));
 }
 
 proptest! {
@@ -799,24 +873,24 @@ proptest! {
     #[test]
     fn plans_never_conflict(steps in prop::collection::vec((0u8..6, 0usize..4, 1i32..4), 0..60)) {
         let names = ["a", "b.c", "b_c", "__consumer_offsets"];
-        let mut world = World::with(2, &[("offsets.topic.num.partitions", "2")]);
+        let mut world = ControllerFixture::with_brokers(2, &[("offsets.topic.num.partitions", "2")]);
         let mut in_flight: std::collections::VecDeque<Plan<()>> = std::collections::VecDeque::new();
         for (kind, which, count) in steps {
             let plan = match kind {
                 0 | 1 => {
                     let request = CreateTopicsRequest::default().with_topics(vec![topic(names[which], count, 1)]);
-                    strip(world.plan(|controller, context| controller.plan_create_topics(&request, context)))
+                    without_response(world.plan(|controller, context| controller.plan_create_topics(&request, context)))
                 }
                 2 => {
                     let request = DeleteTopicsRequest::default().with_topic_names(vec![name(names[which])]);
-                    strip(world.plan(|controller, context| controller.plan_delete_topics(&request, 3, context)))
+                    without_response(world.plan(|controller, context| controller.plan_delete_topics(&request, 3, context)))
                 }
                 3 => {
                     let grown = CreatePartitionsTopic::default().with_name(name(names[which])).with_count(count);
                     let request = CreatePartitionsRequest::default().with_topics(vec![grown.with_assignments(None)]);
-                    strip(world.plan(|controller, context| controller.plan_create_partitions(&request, context)))
+                    without_response(world.plan(|controller, context| controller.plan_create_partitions(&request, context)))
                 }
-                4 => strip(world.plan(|controller, context| controller.plan_auto_creation(&names[which..], context))),
+                4 => without_response(world.plan(|controller, context| controller.plan_auto_creation(&names[which..], context))),
                 _ => {
                     if let Some(plan) = in_flight.pop_front() {
                         world.commit(plan);
@@ -831,11 +905,11 @@ proptest! {
         while let Some(plan) = in_flight.pop_front() {
             world.commit(plan);
         }
-        prop_assert_eq!(world.controller.planned(), &world.state);
+        prop_assert_eq!(world.controller.speculative_state(), &world.state);
         prop_assert_eq!(world.builder.current().topics.len(), world.state.topics().len());
     }
 }
 
-fn strip<R>(plan: Plan<R>) -> Plan<()> {
+fn without_response<R>(plan: Plan<R>) -> Plan<()> {
     Plan { commands: plan.commands, response: (), awaited: plan.awaited }
 }

@@ -40,7 +40,7 @@ impl Controller {
             }
         };
         let rejection = |code: ResponseError| RowError::new(code, code.to_string());
-        let token = self.speculative.security().token_by(fingerprint);
+        let token = self.speculative.security().token_by_fingerprint(fingerprint);
         let mut token = token.cloned().ok_or_else(|| rejection(ResponseError::DelegationTokenNotFound))?;
         if !token.grant.is_renewable_by(user) {
             return Err(rejection(ResponseError::DelegationTokenOwnerMismatch));
@@ -55,12 +55,13 @@ impl Controller {
         Ok(Command::ChangeTokens { removed: Vec::new(), stored: Some(Box::new(token)) })
     }
 
-    fn validate_new_token(&self, new: &Token) -> Result<Command, RowError> {
+    fn validate_new_token(&self, new_token: &Token) -> Result<Command, RowError> {
         let all = self.speculative.security().tokens.values();
         let (expired, unexpired): (Vec<_>, Vec<_>) =
-            all.partition(|token| token.grant.expires_at_ms < new.grant.issued_at_ms);
-        let own = unexpired.iter().filter(|token| token.grant.requester == new.grant.requester).count();
-        if unexpired.len() >= TOKENS_MAX || own >= TOKENS_OF_USER_MAX {
+            all.partition(|token| token.grant.expires_at_ms < new_token.grant.issued_at_ms);
+        let requester_token_count =
+            unexpired.iter().filter(|token| token.grant.requester == new_token.grant.requester).count();
+        if unexpired.len() >= TOKENS_MAX || requester_token_count >= TOKENS_OF_USER_MAX {
             let reason = format!(
                 "the limit of {TOKENS_MAX} tokens per cluster or {TOKENS_OF_USER_MAX} per requesting \
                      user has been reached"
@@ -68,6 +69,6 @@ impl Controller {
             return Err(RowError::new(ResponseError::PolicyViolation, reason));
         }
         let removed = expired.into_iter().map(|token| token.id.clone()).collect();
-        Ok(Command::ChangeTokens { removed, stored: Some(Box::new(new.clone())) })
+        Ok(Command::ChangeTokens { removed, stored: Some(Box::new(new_token.clone())) })
     }
 }

@@ -6,7 +6,7 @@ use chronik_core_config::broker::BrokerConfig;
 use chronik_core_config::layers::{BrokerLayers, ConfigMap, Source, topic_chain, topic_value};
 use chronik_core_config::tables::topic_configs;
 use chronik_core_config::tiering;
-use chronik_core_config::topic::{check_together, check_topic_config};
+use chronik_core_config::topic::{check_consistency, check_topic_config};
 use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
@@ -15,7 +15,7 @@ use kafka_protocol::messages::{CreateTopicsResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-use super::members::internal_replicas;
+use super::members::internal_replication_factor;
 use super::placer::{Draft, Placer};
 use super::{
     Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX, RowError,
@@ -42,22 +42,23 @@ impl Controller {
         request: &CreateTopicsRequest,
         context: &mut PlanContext<'_>,
     ) -> Plan<CreateTopicsResponse> {
-        let retry = self.is_retry(context);
+        let is_retry = self.is_retry(context);
         let layers = Arc::clone(&context.snapshot.layers);
         let (duplicates, unique) = split_duplicates(&request.topics);
         let mut rows: Vec<CreatableTopicResult> = duplicates.into_iter().map(duplicate_row).collect();
-        let too_many = total_partitions(&unique, &context.snapshot.config) > REQUEST_PARTITIONS_MAX;
+        let has_too_many_partitions =
+            total_partitions(&unique, &context.snapshot.config) > REQUEST_PARTITIONS_MAX;
         let mut draft = self.draft(context.snapshot);
         let (mut commands, mut awaited) = (Vec::new(), Vec::new());
         let mut config_cache = ResponseConfigCache::default();
         let mut config_bytes_left = REQUEST_CONFIG_BYTES_MAX;
         for topic in unique {
-            if let Some(existing) = draft.state.topic(&topic.name).filter(|_| retry) {
+            if let Some(existing) = draft.state.topic(&topic.name).filter(|_| is_retry) {
                 awaited.push(existing.id);
                 rows.push(created_row(existing, &layers, &mut config_cache));
                 continue;
             }
-            let planned = match too_many {
+            let planned = match has_too_many_partitions {
                 true => Err(RowError::new(
                     ResponseError::PolicyViolation,
                     "Excessively large number of partitions per request.",
@@ -65,11 +66,11 @@ impl Controller {
                 false => plan_topic(topic, &draft, context, &mut config_bytes_left),
             };
             let planned = planned.and_then(|new| {
-                if retry {
+                if is_retry {
                     return Err(super::outcome_unknown());
                 }
                 let created_count = if request.validate_only { 0 } else { new.partitions.len() };
-                context.take(created_count).map(|()| new)
+                context.charge_mutation_quota(created_count).map(|()| new)
             });
             match planned {
                 Ok(new) => {
@@ -104,14 +105,14 @@ impl Controller {
         let (mut commands, mut awaited, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         let mut partitions = 0;
         let links = draft.state.mirrors().links.values().filter(|_| !names.is_empty());
-        let mirrored: Vec<_> = links.flat_map(|link| mirror::compile(&link.topics)).collect();
+        let mirror_patterns: Vec<_> = links.flat_map(|link| mirror::compile(&link.topics)).collect();
         for name in names {
             if let Some(existing) = draft.state.topic(name) {
                 awaited.push(existing.id);
                 continue;
             }
             // The name is kept free for a mirror, which may be created at any moment.
-            if !mirror::is_reserved(name) && mirrored.iter().any(|patterns| patterns.is_match(name)) {
+            if !mirror::is_reserved(name) && mirror_patterns.iter().any(|patterns| patterns.is_match(name)) {
                 failed.push(((*name).to_owned(), ResponseError::UnknownTopicOrPartition));
                 continue;
             }
@@ -231,8 +232,9 @@ fn plan_internal(
     let mut topic = topic.clone();
     if topic.assignments.is_empty() {
         // Use as many replicas as the live brokers allow. More are added as brokers join.
-        let live = draft.eligible().filter(|broker| !context.snapshot.fenced.contains(&broker.node)).count();
-        let replicas = internal_replicas(context.snapshot, &topic.name, live);
+        let live_broker_count =
+            draft.eligible_brokers().filter(|broker| !context.snapshot.fenced.contains(&broker.node)).count();
+        let replicas = internal_replication_factor(context.snapshot, &topic.name, live_broker_count);
         topic.replication_factor = i16::try_from(replicas).unwrap_or(i16::MAX);
     }
     let (compression, segment_bytes) = match is_transaction_state {
@@ -250,8 +252,8 @@ fn plan_internal(
     .map(|(name, value)| (name.to_owned(), value.to_owned()))
     .into();
     if is_transaction_state {
-        let in_sync = config.transaction_state_log_min_isr.to_string();
-        configs.insert("min.insync.replicas".to_owned(), in_sync);
+        let min_isr = config.transaction_state_log_min_isr.to_string();
+        configs.insert("min.insync.replicas".to_owned(), min_isr);
     }
     let partitions = requested_partitions(&topic, draft, context)?;
     Ok(NewTopic { configs, partitions })
@@ -276,7 +278,7 @@ fn requested_configs(
         let value = check_topic_config(&config.name, value).map_err(|error| reject(error.to_string()))?;
         configs.insert(config.name.to_string(), value);
     }
-    check_together(&configs)
+    check_consistency(&configs)
         .and_then(|()| tiering::check_change(&ConfigMap::new(), &configs, layers, tiering_blocked_reason))
         .map_err(|error| reject(error.to_string()))?;
     Ok(configs)
@@ -317,7 +319,7 @@ fn requested_partitions(
         let message = "Number of partitions was set to an invalid non-positive value.";
         return Err(RowError::new(ResponseError::InvalidPartitions, message));
     };
-    placer.automatic(count, replication_factor)
+    placer.assign_automatically(count, replication_factor)
 }
 
 fn assigned_partitions(
@@ -332,11 +334,11 @@ fn assigned_partitions(
         return Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
     }
     let mut partitions: Vec<PartitionAssignment> = Vec::with_capacity(sorted.len());
-    for (number, assignment) in (0i32..).zip(sorted) {
+    for (expected_index, assignment) in (0i32..).zip(sorted) {
         let nodes: Vec<NodeId> = assignment.broker_ids.iter().map(|id| NodeId(id.0)).collect();
         let expected = partitions.first().map(|first| first.replicas.len());
-        let assigned = placer.manual(assignment.partition_index, &nodes, expected)?;
-        if assignment.partition_index != number {
+        let assigned = placer.assign_manually(assignment.partition_index, &nodes, expected)?;
+        if assignment.partition_index != expected_index {
             let message = "partitions should be a consecutive 0-based integer sequence";
             return Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
         }
@@ -397,7 +399,11 @@ struct ResponseConfigCache {
 }
 
 impl ResponseConfigCache {
-    fn of(&mut self, configs: &Arc<ConfigMap>, layers: &BrokerLayers) -> Vec<CreatableTopicConfigs> {
+    fn get_or_build(
+        &mut self,
+        configs: &Arc<ConfigMap>,
+        layers: &BrokerLayers,
+    ) -> Vec<CreatableTopicConfigs> {
         match &self.last {
             Some((known, rows)) if known == configs => rows.clone(),
             _ => {
@@ -422,7 +428,7 @@ fn created_row(
         .with_error_message(None)
         .with_num_partitions(count(topic.partitions.len()))
         .with_replication_factor(i16::try_from(replicas).unwrap_or(i16::MAX))
-        .with_configs(Some(config_cache.of(&topic.configs, layers)))
+        .with_configs(Some(config_cache.get_or_build(&topic.configs, layers)))
 }
 
 fn response_configs(configs: &ConfigMap, layers: &BrokerLayers) -> Vec<CreatableTopicConfigs> {

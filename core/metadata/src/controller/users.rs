@@ -53,21 +53,21 @@ impl Controller {
         self.finish_request(commands, results, Vec::new(), context.request)
     }
 
-    fn validate_passwords(&self, changes: &[&PasswordChange], more: usize) -> Result<(), RowError> {
+    fn validate_passwords(&self, changes: &[&PasswordChange], planned_count: usize) -> Result<(), RowError> {
         self.require_security_feature()?;
-        let known = &self.speculative.security().credentials;
+        let existing_credentials = &self.speculative.security().credentials;
         let mut seen = BTreeSet::new();
         for PasswordChange { key, credential } in changes {
             if !seen.insert(key) {
                 let reason = "A user credential cannot be altered twice in the same request";
                 return Err(RowError::new(ResponseError::DuplicateResource, reason));
             }
-            if credential.is_none() && !known.contains_key(key) {
+            if credential.is_none() && !existing_credentials.contains_key(key) {
                 let reason = "Attempt to delete a user credential that does not exist";
                 return Err(RowError::new(ResponseError::ResourceNotFound, reason));
             }
         }
-        if known.len() + more + changes.len() > CREDENTIALS_MAX {
+        if existing_credentials.len() + planned_count + changes.len() > CREDENTIALS_MAX {
             let reason = format!("The limit of {CREDENTIALS_MAX} credentials has been reached");
             return Err(RowError::new(ResponseError::PolicyViolation, reason));
         }
@@ -86,7 +86,7 @@ impl Controller {
         for entry in &request.entries {
             let command = self.require_security_feature().and_then(|()| {
                 let invalid = |reason: String| RowError::new(ResponseError::InvalidRequest, reason);
-                let (entity, changes) = quotas(entry).map_err(invalid)?;
+                let (entity, changes) = parse_quota_entry(entry).map_err(invalid)?;
                 if !seen.insert(entity.clone()) {
                     return Err(invalid("An entity cannot be altered twice in the same request".to_owned()));
                 }
@@ -116,7 +116,7 @@ impl Controller {
 /// Quota changes by Kafka quota name; `None` removes a quota.
 type QuotaChanges = Vec<(String, Option<f64>)>;
 
-fn quotas(entry: &EntryData) -> Result<(Entity, QuotaChanges), String> {
+fn parse_quota_entry(entry: &EntryData) -> Result<(Entity, QuotaChanges), String> {
     let parts = entry.entity.iter().map(|part| (&*part.entity_type, part.entity_name.as_deref()));
     let entity = Entity::from_parts(parts)?;
     let changes: QuotaChanges =

@@ -104,20 +104,20 @@ pub enum ForwardReply {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Head<T> {
+struct VersionedHeader<T> {
     version: u32,
     #[serde(flatten)]
     head: T,
 }
 
 #[derive(Deserialize)]
-struct VersionIn {
+struct VersionHeader {
     version: u32,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-enum ForwardRequestHead {
+enum ForwardRequestHeader {
     Hello {
         raft: Option<Endpoint>,
     },
@@ -128,7 +128,7 @@ enum ForwardRequestHead {
     Request {
         id: RequestId,
         timeout_ms: u32,
-        request: RequestHead,
+        request: ControllerRequestHeader,
         /// The client whose quota applies. Older nodes neither write nor read this field, so they apply no
         /// quota.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -138,17 +138,17 @@ enum ForwardRequestHead {
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-enum ForwardReplyHead {
+enum ForwardReplyHeader {
     Hello { hello: Hello },
     LogEnd { peer: PeerId, end: RaftIndex },
-    Done { index: RaftIndex, reply: ReplyHead },
+    Done { index: RaftIndex, reply: ControllerReplyHeader },
     NotController { leader: Option<NodeId> },
 }
 
 /// A request without the part that is in Kafka's encoding.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-enum RequestHead {
+enum ControllerRequestHeader {
     Kafka {
         key: i16,
         api_version: i16,
@@ -188,7 +188,7 @@ enum RequestHead {
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-enum ReplyHead {
+enum ControllerReplyHeader {
     Kafka { key: i16, api_version: i16 },
     AlterPasswords { results: Vec<UserResult> },
     AutoCreate { failed: Vec<(String, i16)> },
@@ -219,19 +219,19 @@ const ALTER_CLIENT_QUOTAS: (i16, i16) = (49, 1);
 pub fn encode_request(forward_request: &ForwardRequest) -> Bytes {
     let mut message = BytesMut::new();
     let head = match forward_request {
-        ForwardRequest::Hello { raft } => ForwardRequestHead::Hello { raft: raft.clone() },
-        ForwardRequest::LogEnd => ForwardRequestHead::LogEnd,
+        ForwardRequest::Hello { raft } => ForwardRequestHeader::Hello { raft: raft.clone() },
+        ForwardRequest::LogEnd => ForwardRequestHeader::LogEnd,
         ForwardRequest::Transfer { transfers } => {
-            ForwardRequestHead::Transfer { transfers: transfers.clone() }
+            ForwardRequestHeader::Transfer { transfers: transfers.clone() }
         }
-        ForwardRequest::Request { id, timeout_ms, request } => ForwardRequestHead::Request {
+        ForwardRequest::Request { id, timeout_ms, request } => ForwardRequestHeader::Request {
             id: *id,
             timeout_ms: *timeout_ms,
-            request: request_head(request, &mut message),
+            request: encode_controller_request(request, &mut message),
             mutator: request.parts().0.cloned(),
         },
     };
-    body(head, &message)
+    encode_body(head, &message)
 }
 
 /// Decodes a request written by [`encode_request`].
@@ -239,13 +239,13 @@ pub fn encode_request(forward_request: &ForwardRequest) -> Bytes {
 /// # Errors
 /// See [`ForwardError`].
 pub fn decode_request(bytes: &Bytes) -> Result<ForwardRequest, ForwardError> {
-    let (head, mut message) = split(bytes)?;
+    let (head, mut message) = split_body(bytes)?;
     Ok(match head {
-        ForwardRequestHead::Hello { raft } => ForwardRequest::Hello { raft },
-        ForwardRequestHead::LogEnd => ForwardRequest::LogEnd,
-        ForwardRequestHead::Transfer { transfers } => ForwardRequest::Transfer { transfers },
-        ForwardRequestHead::Request { id, timeout_ms, request, mutator } => {
-            let request = request_of(request, &mut message)?;
+        ForwardRequestHeader::Hello { raft } => ForwardRequest::Hello { raft },
+        ForwardRequestHeader::LogEnd => ForwardRequest::LogEnd,
+        ForwardRequestHeader::Transfer { transfers } => ForwardRequest::Transfer { transfers },
+        ForwardRequestHeader::Request { id, timeout_ms, request, mutator } => {
+            let request = decode_controller_request(request, &mut message)?;
             let request = match mutator {
                 Some(mutator) => ControllerRequest::Limited(mutator, Box::new(request)),
                 None => request,
@@ -260,14 +260,14 @@ pub fn decode_request(bytes: &Bytes) -> Result<ForwardRequest, ForwardError> {
 pub fn encode_reply(response: &ForwardReply) -> Bytes {
     let mut message = BytesMut::new();
     let head = match response {
-        ForwardReply::Hello(hello) => ForwardReplyHead::Hello { hello: hello.clone() },
-        ForwardReply::LogEnd { peer, end } => ForwardReplyHead::LogEnd { peer: *peer, end: *end },
+        ForwardReply::Hello(hello) => ForwardReplyHeader::Hello { hello: hello.clone() },
+        ForwardReply::LogEnd { peer, end } => ForwardReplyHeader::LogEnd { peer: *peer, end: *end },
         ForwardReply::Done { index, reply } => {
-            ForwardReplyHead::Done { index: *index, reply: reply_head(reply, &mut message) }
+            ForwardReplyHeader::Done { index: *index, reply: encode_controller_reply(reply, &mut message) }
         }
-        ForwardReply::NotController { leader } => ForwardReplyHead::NotController { leader: *leader },
+        ForwardReply::NotController { leader } => ForwardReplyHeader::NotController { leader: *leader },
     };
-    body(head, &message)
+    encode_body(head, &message)
 }
 
 /// Decodes a reply written by [`encode_reply`].
@@ -275,185 +275,244 @@ pub fn encode_reply(response: &ForwardReply) -> Bytes {
 /// # Errors
 /// See [`ForwardError`].
 pub fn decode_reply(bytes: &Bytes) -> Result<ForwardReply, ForwardError> {
-    let (head, mut message) = split(bytes)?;
+    let (head, mut message) = split_body(bytes)?;
     Ok(match head {
-        ForwardReplyHead::Hello { hello } => ForwardReply::Hello(hello),
-        ForwardReplyHead::LogEnd { peer, end } => ForwardReply::LogEnd { peer, end },
-        ForwardReplyHead::Done { index, reply } => {
-            ForwardReply::Done { index, reply: reply_of(reply, &mut message)? }
+        ForwardReplyHeader::Hello { hello } => ForwardReply::Hello(hello),
+        ForwardReplyHeader::LogEnd { peer, end } => ForwardReply::LogEnd { peer, end },
+        ForwardReplyHeader::Done { index, reply } => {
+            ForwardReply::Done { index, reply: decode_controller_reply(reply, &mut message)? }
         }
-        ForwardReplyHead::NotController { leader } => ForwardReply::NotController { leader },
+        ForwardReplyHeader::NotController { leader } => ForwardReply::NotController { leader },
     })
 }
 
 // --- Requests and replies: one match arm per variant and direction
 
-fn request_head(request: &ControllerRequest, out: &mut BytesMut) -> RequestHead {
+fn encode_controller_request(request: &ControllerRequest, out: &mut BytesMut) -> ControllerRequestHeader {
     let (key, api_version) = match request {
-        ControllerRequest::Limited(_, request) => return request_head(request, out),
-        ControllerRequest::CreateTopics(request) => put(request, CREATE_TOPICS, out),
+        ControllerRequest::Limited(_, request) => return encode_controller_request(request, out),
+        ControllerRequest::CreateTopics(request) => encode_kafka_message(request, CREATE_TOPICS, out),
         ControllerRequest::DeleteTopics(request, version) => {
             let (oldest, newest) = DELETE_TOPICS_VERSIONS;
-            put(request, (DELETE_TOPICS, (*version).clamp(oldest, newest)), out)
+            encode_kafka_message(request, (DELETE_TOPICS, (*version).clamp(oldest, newest)), out)
         }
-        ControllerRequest::CreatePartitions(request) => put(request, CREATE_PARTITIONS, out),
-        ControllerRequest::AlterConfigs(request) => put(request, ALTER_CONFIGS, out),
-        ControllerRequest::IncrementalAlterConfigs(request) => put(request, INCREMENTAL_ALTER_CONFIGS, out),
-        ControllerRequest::Reassign(request) => put(request, ALTER_PARTITION_REASSIGNMENTS, out),
-        ControllerRequest::UnregisterBroker(request) => put(request, UNREGISTER_BROKER, out),
-        ControllerRequest::AddVoter(request) => put(request, ADD_RAFT_VOTER, out),
-        ControllerRequest::RemoveVoter(request) => put(request, REMOVE_RAFT_VOTER, out),
-        ControllerRequest::DescribeQuorum(request) => put(request, DESCRIBE_QUORUM, out),
+        ControllerRequest::CreatePartitions(request) => encode_kafka_message(request, CREATE_PARTITIONS, out),
+        ControllerRequest::AlterConfigs(request) => encode_kafka_message(request, ALTER_CONFIGS, out),
+        ControllerRequest::IncrementalAlterConfigs(request) => {
+            encode_kafka_message(request, INCREMENTAL_ALTER_CONFIGS, out)
+        }
+        ControllerRequest::Reassign(request) => {
+            encode_kafka_message(request, ALTER_PARTITION_REASSIGNMENTS, out)
+        }
+        ControllerRequest::UnregisterBroker(request) => encode_kafka_message(request, UNREGISTER_BROKER, out),
+        ControllerRequest::AddVoter(request) => encode_kafka_message(request, ADD_RAFT_VOTER, out),
+        ControllerRequest::RemoveVoter(request) => encode_kafka_message(request, REMOVE_RAFT_VOTER, out),
+        ControllerRequest::DescribeQuorum(request) => encode_kafka_message(request, DESCRIBE_QUORUM, out),
         ControllerRequest::UpdateFeatures(request, version) => {
             let (oldest, newest) = UPDATE_FEATURES_VERSIONS;
-            put(request, (UPDATE_FEATURES, (*version).clamp(oldest, newest)), out)
+            encode_kafka_message(request, (UPDATE_FEATURES, (*version).clamp(oldest, newest)), out)
         }
-        ControllerRequest::CreateAcls(request) => put(request, CREATE_ACLS, out),
-        ControllerRequest::DeleteAcls(request) => put(request, DELETE_ACLS, out),
-        ControllerRequest::AlterQuotas(request) => put(request, ALTER_CLIENT_QUOTAS, out),
+        ControllerRequest::CreateAcls(request) => encode_kafka_message(request, CREATE_ACLS, out),
+        ControllerRequest::DeleteAcls(request) => encode_kafka_message(request, DELETE_ACLS, out),
+        ControllerRequest::AlterQuotas(request) => encode_kafka_message(request, ALTER_CLIENT_QUOTAS, out),
         ControllerRequest::AlterPasswords(changes) => {
-            return RequestHead::AlterPasswords { changes: changes.clone() };
+            return ControllerRequestHeader::AlterPasswords { changes: changes.clone() };
         }
-        ControllerRequest::AlterToken(change) => return RequestHead::AlterToken { change: change.clone() },
-        ControllerRequest::UseGroups => return RequestHead::UseGroups,
-        ControllerRequest::UseKafka44 => return RequestHead::UseKafka44,
-        ControllerRequest::AutoCreate(names) => return RequestHead::AutoCreate { names: names.clone() },
-        ControllerRequest::ProducerIds(node) => return RequestHead::ProducerIds { node: *node },
+        ControllerRequest::AlterToken(change) => {
+            return ControllerRequestHeader::AlterToken { change: change.clone() };
+        }
+        ControllerRequest::UseGroups => return ControllerRequestHeader::UseGroups,
+        ControllerRequest::UseKafka44 => return ControllerRequestHeader::UseKafka44,
+        ControllerRequest::AutoCreate(names) => {
+            return ControllerRequestHeader::AutoCreate { names: names.clone() };
+        }
+        ControllerRequest::ProducerIds(node) => return ControllerRequestHeader::ProducerIds { node: *node },
         ControllerRequest::Register(node, broker) => {
-            return RequestHead::Register { node: *node, broker: broker.clone() };
+            return ControllerRequestHeader::Register { node: *node, broker: broker.clone() };
         }
         ControllerRequest::CompletePlacement { topic, partition, reached } => {
             let (topic, partition, reached) = (*topic, *partition, reached.clone());
-            return RequestHead::CompletePlacement { topic, partition, reached };
+            return ControllerRequestHeader::CompletePlacement { topic, partition, reached };
         }
         ControllerRequest::RenewReplica { topic, partition, replica } => {
             let (topic, partition, replica) = (*topic, *partition, *replica);
-            return RequestHead::RenewReplica { topic, partition, replica };
+            return ControllerRequestHeader::RenewReplica { topic, partition, replica };
         }
     };
-    RequestHead::Kafka { key, api_version }
+    ControllerRequestHeader::Kafka { key, api_version }
 }
 
-fn request_of(head: RequestHead, message: &mut Bytes) -> Result<ControllerRequest, ForwardError> {
+fn decode_controller_request(
+    head: ControllerRequestHeader,
+    message: &mut Bytes,
+) -> Result<ControllerRequest, ForwardError> {
     let (key, version) = match head {
-        RequestHead::Kafka { key, api_version } => (key, api_version),
-        RequestHead::AlterPasswords { changes } => return Ok(ControllerRequest::AlterPasswords(changes)),
-        RequestHead::AlterToken { change } => return Ok(ControllerRequest::AlterToken(change)),
-        RequestHead::UseGroups => return Ok(ControllerRequest::UseGroups),
-        RequestHead::UseKafka44 => return Ok(ControllerRequest::UseKafka44),
-        RequestHead::AutoCreate { names } => return Ok(ControllerRequest::AutoCreate(names)),
-        RequestHead::ProducerIds { node } => return Ok(ControllerRequest::ProducerIds(node)),
-        RequestHead::Register { node, broker } => return Ok(ControllerRequest::Register(node, broker)),
-        RequestHead::CompletePlacement { topic, partition, reached } => {
+        ControllerRequestHeader::Kafka { key, api_version } => (key, api_version),
+        ControllerRequestHeader::AlterPasswords { changes } => {
+            return Ok(ControllerRequest::AlterPasswords(changes));
+        }
+        ControllerRequestHeader::AlterToken { change } => return Ok(ControllerRequest::AlterToken(change)),
+        ControllerRequestHeader::UseGroups => return Ok(ControllerRequest::UseGroups),
+        ControllerRequestHeader::UseKafka44 => return Ok(ControllerRequest::UseKafka44),
+        ControllerRequestHeader::AutoCreate { names } => return Ok(ControllerRequest::AutoCreate(names)),
+        ControllerRequestHeader::ProducerIds { node } => return Ok(ControllerRequest::ProducerIds(node)),
+        ControllerRequestHeader::Register { node, broker } => {
+            return Ok(ControllerRequest::Register(node, broker));
+        }
+        ControllerRequestHeader::CompletePlacement { topic, partition, reached } => {
             return Ok(ControllerRequest::CompletePlacement { topic, partition, reached });
         }
-        RequestHead::RenewReplica { topic, partition, replica } => {
+        ControllerRequestHeader::RenewReplica { topic, partition, replica } => {
             return Ok(ControllerRequest::RenewReplica { topic, partition, replica });
         }
     };
-    let kind = (key, version);
-    Ok(match kind {
-        CREATE_TOPICS => ControllerRequest::CreateTopics(take(kind, message)?),
-        (DELETE_TOPICS, version) => ControllerRequest::DeleteTopics(take(kind, message)?, version),
-        CREATE_PARTITIONS => ControllerRequest::CreatePartitions(take(kind, message)?),
-        ALTER_CONFIGS => ControllerRequest::AlterConfigs(take(kind, message)?),
-        INCREMENTAL_ALTER_CONFIGS => ControllerRequest::IncrementalAlterConfigs(take(kind, message)?),
-        ALTER_PARTITION_REASSIGNMENTS => ControllerRequest::Reassign(take(kind, message)?),
-        UNREGISTER_BROKER => ControllerRequest::UnregisterBroker(take(kind, message)?),
-        ADD_RAFT_VOTER => ControllerRequest::AddVoter(take(kind, message)?),
-        REMOVE_RAFT_VOTER => ControllerRequest::RemoveVoter(take(kind, message)?),
-        DESCRIBE_QUORUM => ControllerRequest::DescribeQuorum(take(kind, message)?),
-        CREATE_ACLS => ControllerRequest::CreateAcls(take(kind, message)?),
-        DELETE_ACLS => ControllerRequest::DeleteAcls(take(kind, message)?),
-        ALTER_CLIENT_QUOTAS => ControllerRequest::AlterQuotas(take(kind, message)?),
-        (UPDATE_FEATURES, version) => ControllerRequest::UpdateFeatures(take(kind, message)?, version),
-        _ => return Err(unknown(kind)),
+    let key_and_version = (key, version);
+    Ok(match key_and_version {
+        CREATE_TOPICS => ControllerRequest::CreateTopics(decode_kafka_message(key_and_version, message)?),
+        (DELETE_TOPICS, version) => {
+            ControllerRequest::DeleteTopics(decode_kafka_message(key_and_version, message)?, version)
+        }
+        CREATE_PARTITIONS => {
+            ControllerRequest::CreatePartitions(decode_kafka_message(key_and_version, message)?)
+        }
+        ALTER_CONFIGS => ControllerRequest::AlterConfigs(decode_kafka_message(key_and_version, message)?),
+        INCREMENTAL_ALTER_CONFIGS => {
+            ControllerRequest::IncrementalAlterConfigs(decode_kafka_message(key_and_version, message)?)
+        }
+        ALTER_PARTITION_REASSIGNMENTS => {
+            ControllerRequest::Reassign(decode_kafka_message(key_and_version, message)?)
+        }
+        UNREGISTER_BROKER => {
+            ControllerRequest::UnregisterBroker(decode_kafka_message(key_and_version, message)?)
+        }
+        ADD_RAFT_VOTER => ControllerRequest::AddVoter(decode_kafka_message(key_and_version, message)?),
+        REMOVE_RAFT_VOTER => ControllerRequest::RemoveVoter(decode_kafka_message(key_and_version, message)?),
+        DESCRIBE_QUORUM => ControllerRequest::DescribeQuorum(decode_kafka_message(key_and_version, message)?),
+        CREATE_ACLS => ControllerRequest::CreateAcls(decode_kafka_message(key_and_version, message)?),
+        DELETE_ACLS => ControllerRequest::DeleteAcls(decode_kafka_message(key_and_version, message)?),
+        ALTER_CLIENT_QUOTAS => {
+            ControllerRequest::AlterQuotas(decode_kafka_message(key_and_version, message)?)
+        }
+        (UPDATE_FEATURES, version) => {
+            ControllerRequest::UpdateFeatures(decode_kafka_message(key_and_version, message)?, version)
+        }
+        _ => return Err(unsupported_api_error(key_and_version)),
     })
 }
 
-fn reply_head(reply: &ControllerReply, out: &mut BytesMut) -> ReplyHead {
+fn encode_controller_reply(reply: &ControllerReply, out: &mut BytesMut) -> ControllerReplyHeader {
     let (key, api_version) = match reply {
-        ControllerReply::CreateTopics(response) => put(response, CREATE_TOPICS, out),
+        ControllerReply::CreateTopics(response) => encode_kafka_message(response, CREATE_TOPICS, out),
         ControllerReply::DeleteTopics(response) => {
-            put(response, (DELETE_TOPICS, DELETE_TOPICS_VERSIONS.1), out)
+            encode_kafka_message(response, (DELETE_TOPICS, DELETE_TOPICS_VERSIONS.1), out)
         }
-        ControllerReply::CreatePartitions(response) => put(response, CREATE_PARTITIONS, out),
-        ControllerReply::AlterConfigs(response) => put(response, ALTER_CONFIGS, out),
-        ControllerReply::IncrementalAlterConfigs(response) => put(response, INCREMENTAL_ALTER_CONFIGS, out),
-        ControllerReply::Reassign(response) => put(response, ALTER_PARTITION_REASSIGNMENTS, out),
-        ControllerReply::UnregisterBroker(response) => put(response, UNREGISTER_BROKER, out),
-        ControllerReply::AddVoter(response) => put(response, ADD_RAFT_VOTER, out),
-        ControllerReply::RemoveVoter(response) => put(response, REMOVE_RAFT_VOTER, out),
-        ControllerReply::DescribeQuorum(response) => put(response, DESCRIBE_QUORUM, out),
+        ControllerReply::CreatePartitions(response) => encode_kafka_message(response, CREATE_PARTITIONS, out),
+        ControllerReply::AlterConfigs(response) => encode_kafka_message(response, ALTER_CONFIGS, out),
+        ControllerReply::IncrementalAlterConfigs(response) => {
+            encode_kafka_message(response, INCREMENTAL_ALTER_CONFIGS, out)
+        }
+        ControllerReply::Reassign(response) => {
+            encode_kafka_message(response, ALTER_PARTITION_REASSIGNMENTS, out)
+        }
+        ControllerReply::UnregisterBroker(response) => encode_kafka_message(response, UNREGISTER_BROKER, out),
+        ControllerReply::AddVoter(response) => encode_kafka_message(response, ADD_RAFT_VOTER, out),
+        ControllerReply::RemoveVoter(response) => encode_kafka_message(response, REMOVE_RAFT_VOTER, out),
+        ControllerReply::DescribeQuorum(response) => encode_kafka_message(response, DESCRIBE_QUORUM, out),
         // Only the oldest versions have per-feature results.
         ControllerReply::UpdateFeatures(response) if response.results.is_empty() => {
-            put(response, (UPDATE_FEATURES, UPDATE_FEATURES_VERSIONS.1), out)
+            encode_kafka_message(response, (UPDATE_FEATURES, UPDATE_FEATURES_VERSIONS.1), out)
         }
-        ControllerReply::UpdateFeatures(response) => put(response, (UPDATE_FEATURES, 1), out),
-        ControllerReply::CreateAcls(response) => put(response, CREATE_ACLS, out),
-        ControllerReply::DeleteAcls(response) => put(response, DELETE_ACLS, out),
-        ControllerReply::AlterQuotas(response) => put(response, ALTER_CLIENT_QUOTAS, out),
+        ControllerReply::UpdateFeatures(response) => {
+            encode_kafka_message(response, (UPDATE_FEATURES, 1), out)
+        }
+        ControllerReply::CreateAcls(response) => encode_kafka_message(response, CREATE_ACLS, out),
+        ControllerReply::DeleteAcls(response) => encode_kafka_message(response, DELETE_ACLS, out),
+        ControllerReply::AlterQuotas(response) => encode_kafka_message(response, ALTER_CLIENT_QUOTAS, out),
         ControllerReply::AlterPasswords(results) => {
-            return ReplyHead::AlterPasswords { results: results.clone() };
+            return ControllerReplyHeader::AlterPasswords { results: results.clone() };
         }
         ControllerReply::AutoCreate(failed) => {
             let failed = failed.iter().map(|(name, code)| (name.clone(), code.code())).collect();
-            return ReplyHead::AutoCreate { failed };
+            return ControllerReplyHeader::AutoCreate { failed };
         }
-        ControllerReply::Done => return ReplyHead::Done,
+        ControllerReply::Done => return ControllerReplyHeader::Done,
         ControllerReply::Refused(code, reason) => {
-            return ReplyHead::Refused { code: code.code(), why: reason.clone() };
+            return ControllerReplyHeader::Refused { code: code.code(), why: reason.clone() };
         }
-        ControllerReply::NotController => return ReplyHead::NotController,
+        ControllerReply::NotController => return ControllerReplyHeader::NotController,
     };
-    ReplyHead::Kafka { key, api_version }
+    ControllerReplyHeader::Kafka { key, api_version }
 }
 
-fn reply_of(head: ReplyHead, message: &mut Bytes) -> Result<ControllerReply, ForwardError> {
+fn decode_controller_reply(
+    head: ControllerReplyHeader,
+    message: &mut Bytes,
+) -> Result<ControllerReply, ForwardError> {
     let error = |code| ResponseError::try_from_code(code).unwrap_or(ResponseError::UnknownServerError);
     let (key, version) = match head {
-        ReplyHead::Kafka { key, api_version } => (key, api_version),
-        ReplyHead::AutoCreate { failed } => {
+        ControllerReplyHeader::Kafka { key, api_version } => (key, api_version),
+        ControllerReplyHeader::AutoCreate { failed } => {
             let failed = failed.into_iter().map(|(name, code)| (name, error(code))).collect();
             return Ok(ControllerReply::AutoCreate(failed));
         }
-        ReplyHead::AlterPasswords { results } => return Ok(ControllerReply::AlterPasswords(results)),
-        ReplyHead::Done => return Ok(ControllerReply::Done),
-        ReplyHead::Refused { code, why: reason } => return Ok(ControllerReply::Refused(error(code), reason)),
-        ReplyHead::NotController => return Ok(ControllerReply::NotController),
+        ControllerReplyHeader::AlterPasswords { results } => {
+            return Ok(ControllerReply::AlterPasswords(results));
+        }
+        ControllerReplyHeader::Done => return Ok(ControllerReply::Done),
+        ControllerReplyHeader::Refused { code, why: reason } => {
+            return Ok(ControllerReply::Refused(error(code), reason));
+        }
+        ControllerReplyHeader::NotController => return Ok(ControllerReply::NotController),
     };
-    let kind = (key, version);
-    Ok(match kind {
-        CREATE_TOPICS => ControllerReply::CreateTopics(take(kind, message)?),
-        CREATE_ACLS => ControllerReply::CreateAcls(take(kind, message)?),
-        DELETE_ACLS => ControllerReply::DeleteAcls(take(kind, message)?),
-        ALTER_CLIENT_QUOTAS => ControllerReply::AlterQuotas(take(kind, message)?),
-        (DELETE_TOPICS, _) => ControllerReply::DeleteTopics(take(kind, message)?),
-        CREATE_PARTITIONS => ControllerReply::CreatePartitions(take(kind, message)?),
-        ALTER_CONFIGS => ControllerReply::AlterConfigs(take(kind, message)?),
-        INCREMENTAL_ALTER_CONFIGS => ControllerReply::IncrementalAlterConfigs(take(kind, message)?),
-        ALTER_PARTITION_REASSIGNMENTS => ControllerReply::Reassign(take(kind, message)?),
-        UNREGISTER_BROKER => ControllerReply::UnregisterBroker(take(kind, message)?),
-        ADD_RAFT_VOTER => ControllerReply::AddVoter(take(kind, message)?),
-        REMOVE_RAFT_VOTER => ControllerReply::RemoveVoter(take(kind, message)?),
-        DESCRIBE_QUORUM => ControllerReply::DescribeQuorum(take(kind, message)?),
-        (UPDATE_FEATURES, _) => ControllerReply::UpdateFeatures(take(kind, message)?),
-        _ => return Err(unknown(kind)),
+    let key_and_version = (key, version);
+    Ok(match key_and_version {
+        CREATE_TOPICS => ControllerReply::CreateTopics(decode_kafka_message(key_and_version, message)?),
+        CREATE_ACLS => ControllerReply::CreateAcls(decode_kafka_message(key_and_version, message)?),
+        DELETE_ACLS => ControllerReply::DeleteAcls(decode_kafka_message(key_and_version, message)?),
+        ALTER_CLIENT_QUOTAS => ControllerReply::AlterQuotas(decode_kafka_message(key_and_version, message)?),
+        (DELETE_TOPICS, _) => ControllerReply::DeleteTopics(decode_kafka_message(key_and_version, message)?),
+        CREATE_PARTITIONS => {
+            ControllerReply::CreatePartitions(decode_kafka_message(key_and_version, message)?)
+        }
+        ALTER_CONFIGS => ControllerReply::AlterConfigs(decode_kafka_message(key_and_version, message)?),
+        INCREMENTAL_ALTER_CONFIGS => {
+            ControllerReply::IncrementalAlterConfigs(decode_kafka_message(key_and_version, message)?)
+        }
+        ALTER_PARTITION_REASSIGNMENTS => {
+            ControllerReply::Reassign(decode_kafka_message(key_and_version, message)?)
+        }
+        UNREGISTER_BROKER => {
+            ControllerReply::UnregisterBroker(decode_kafka_message(key_and_version, message)?)
+        }
+        ADD_RAFT_VOTER => ControllerReply::AddVoter(decode_kafka_message(key_and_version, message)?),
+        REMOVE_RAFT_VOTER => ControllerReply::RemoveVoter(decode_kafka_message(key_and_version, message)?),
+        DESCRIBE_QUORUM => ControllerReply::DescribeQuorum(decode_kafka_message(key_and_version, message)?),
+        (UPDATE_FEATURES, _) => {
+            ControllerReply::UpdateFeatures(decode_kafka_message(key_and_version, message)?)
+        }
+        _ => return Err(unsupported_api_error(key_and_version)),
     })
 }
 
 // --- Helpers
 
 /// Appends a message in Kafka's encoding and returns its API key and version.
-fn put<T: Encodable>(message: &T, kind: (i16, i16), out: &mut BytesMut) -> (i16, i16) {
+fn encode_kafka_message<T: Encodable>(
+    message: &T,
+    key_and_version: (i16, i16),
+    out: &mut BytesMut,
+) -> (i16, i16) {
     // Encoding cannot fail, because the API versions in the constants above can represent every field of an
     // older request and of the controller's response.
-    message.encode(out, kind.1).expect("the forwarded API version can represent every field");
-    kind
+    message.encode(out, key_and_version.1).expect("the forwarded API version can represent every field");
+    key_and_version
 }
 
-fn take<T: Decodable>(kind: (i16, i16), message: &mut Bytes) -> Result<T, ForwardError> {
-    let (key, version) = kind;
+fn decode_kafka_message<T: Decodable>(
+    key_and_version: (i16, i16),
+    message: &mut Bytes,
+) -> Result<T, ForwardError> {
+    let (key, version) = key_and_version;
     // The peer connection verified the checksum, so these bytes were written by a member of this cluster.
     T::decode(message, version).map_err(|error| ForwardError::Message {
         key,
@@ -462,12 +521,13 @@ fn take<T: Decodable>(kind: (i16, i16), message: &mut Bytes) -> Result<T, Forwar
     })
 }
 
-fn unknown((key, version): (i16, i16)) -> ForwardError {
+fn unsupported_api_error((key, version): (i16, i16)) -> ForwardError {
     ForwardError::Message { key, version, why: "this node does not support it".to_owned() }
 }
 
-fn body<T: Serialize>(head: T, message: &[u8]) -> Bytes {
-    let head = serde_json::to_vec(&Head { version: FORMAT_VERSION, head }).expect("a header is plain data");
+fn encode_body<T: Serialize>(head: T, message: &[u8]) -> Bytes {
+    let head = serde_json::to_vec(&VersionedHeader { version: FORMAT_VERSION, head })
+        .expect("a header is plain data");
     let mut out = BytesMut::with_capacity(4 + head.len() + message.len());
     out.put_u32_le(u32::try_from(head.len()).expect("a header is far below 4 GiB"));
     out.put_slice(&head);
@@ -475,7 +535,7 @@ fn body<T: Serialize>(head: T, message: &[u8]) -> Bytes {
     out.freeze()
 }
 
-fn split<T: serde::de::DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), ForwardError> {
+fn split_body<T: serde::de::DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), ForwardError> {
     let mut rest = bytes.clone();
     let length = rest.try_get_u32_le().map_err(|_| ForwardError::Short)?;
     let length = usize::try_from(length).map_err(|_| ForwardError::Short)?;
@@ -483,11 +543,11 @@ fn split<T: serde::de::DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), Fo
         return Err(ForwardError::Short);
     }
     let head = rest.split_to(length);
-    let VersionIn { version } = serde_json::from_slice(&head)?;
+    let VersionHeader { version } = serde_json::from_slice(&head)?;
     if version > FORMAT_VERSION {
         return Err(ForwardError::Newer(version));
     }
-    let Head { head, .. } = serde_json::from_slice::<Head<T>>(&head)?;
+    let VersionedHeader { head, .. } = serde_json::from_slice::<VersionedHeader<T>>(&head)?;
     Ok((head, rest))
 }
 

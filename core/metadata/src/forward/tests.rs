@@ -17,10 +17,10 @@ fn name(name: &'static str) -> TopicName {
 
 fn round_trip(request: ControllerRequest) -> String {
     let id = RequestId { node: NodeId(2), incarnation: u64::MAX, sequence: 7 };
-    let send = ForwardRequest::Request { id, timeout_ms: 5, request };
-    let read = decode_request(&encode_request(&send)).expect("the request decodes");
-    assert_eq!(format!("{read:?}"), format!("{send:?}"));
-    format!("{read:?}")
+    let forward_request = ForwardRequest::Request { id, timeout_ms: 5, request };
+    let decoded = decode_request(&encode_request(&forward_request)).expect("the request decodes");
+    assert_eq!(format!("{decoded:?}"), format!("{forward_request:?}"));
+    format!("{decoded:?}")
 }
 
 #[test]
@@ -67,14 +67,14 @@ fn replies_round_trip() {
     ];
     for reply in replies {
         let response = ForwardReply::Done { index: RaftIndex(u64::MAX), reply };
-        let read = decode_reply(&encode_reply(&response)).expect("the reply decodes");
-        assert_eq!(format!("{read:?}"), format!("{response:?}"));
+        let decoded = decode_reply(&encode_reply(&response)).expect("the reply decodes");
+        assert_eq!(format!("{decoded:?}"), format!("{response:?}"));
     }
     let status = BootstrapStatus::Fresh { peers: vec![NodeId(1)], known: Vec::new() };
     let hello = Hello { node: NodeId(1), directory: Uuid::from_u128(1), standing: status };
     for response in [ForwardReply::Hello(hello), ForwardReply::NotController { leader: Some(NodeId(-1)) }] {
-        let read = decode_reply(&encode_reply(&response)).expect("the reply decodes");
-        assert_eq!(format!("{read:?}"), format!("{response:?}"));
+        let decoded = decode_reply(&encode_reply(&response)).expect("the reply decodes");
+        assert_eq!(format!("{decoded:?}"), format!("{response:?}"));
     }
 }
 
@@ -83,7 +83,7 @@ fn newer_and_malformed_bodies_are_rejected() {
     let newer = br#"{"version":2,"type":"something_new"}"#;
     let newer = [&(newer.len() as u32).to_le_bytes()[..], newer].concat();
     assert!(matches!(decode_request(&newer.into()), Err(ForwardError::Newer(2))));
-    let whole = encode_request(&ForwardRequest::Request {
+    let encoded = encode_request(&ForwardRequest::Request {
         id: RequestId { node: NodeId(1), incarnation: 1, sequence: 1 },
         timeout_ms: 1,
         request: ControllerRequest::CreateTopics(
@@ -91,9 +91,9 @@ fn newer_and_malformed_bodies_are_rejected() {
                 .with_topics(vec![CreatableTopic::default().with_name(name("topic"))]),
         ),
     });
-    for length in 0..whole.len() {
+    for length in 0..encoded.len() {
         assert!(
-            decode_request(&whole.slice(..length)).is_err(),
+            decode_request(&encoded.slice(..length)).is_err(),
             "a body truncated to {length} bytes must not decode"
         );
     }

@@ -26,7 +26,7 @@ pub struct Candidate {
 
 /// Orders brokers so that neighbours are in different racks.
 #[must_use]
-pub fn ring(candidates: &[Candidate]) -> Vec<&Candidate> {
+pub fn interleave_racks(candidates: &[Candidate]) -> Vec<&Candidate> {
     let mut sorted: Vec<&Candidate> = candidates.iter().collect();
     sorted.sort_by_key(|candidate| (candidate.rack.as_deref(), candidate.node));
     let mut within_rack = 0;
@@ -42,15 +42,15 @@ pub fn ring(candidates: &[Candidate]) -> Vec<&Candidate> {
 
 /// Numbers of preferred leaders and of replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Count {
+struct ReplicaCounts {
     leaders: u32,
     replicas: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct NodeLoad {
-    total: Count,
-    shards: Vec<Count>,
+    total: ReplicaCounts,
+    shards: Vec<ReplicaCounts>,
 }
 
 /// The numbers of preferred leaders and of replicas on each broker and shard, for one topic or for the whole
@@ -60,18 +60,18 @@ pub struct Load {
     nodes: BTreeMap<NodeId, NodeLoad>,
     /// Number of partitions for each pair of brokers that hold the first and the second replica. The second
     /// replica becomes the leader when the first fails.
-    successions: BTreeMap<(NodeId, NodeId), u32>,
+    failover_pairs: BTreeMap<(NodeId, NodeId), u32>,
 }
 
 impl Load {
     /// Creates an empty load for brokers with the given shard counts.
     pub fn new(shard_counts: impl Iterator<Item = (NodeId, u16)>) -> Self {
         let empty = |shards: u16| NodeLoad {
-            total: Count::default(),
-            shards: vec![Count::default(); usize::from(shards.max(1))],
+            total: ReplicaCounts::default(),
+            shards: vec![ReplicaCounts::default(); usize::from(shards.max(1))],
         };
         let nodes = shard_counts.map(|(node, shards)| (node, empty(shards))).collect();
-        Self { nodes, successions: BTreeMap::new() }
+        Self { nodes, failover_pairs: BTreeMap::new() }
     }
 
     /// The brokers and their numbers of shards.
@@ -90,35 +90,35 @@ impl Load {
             }
         }
         if let [first, second, ..] = replicas {
-            *self.successions.entry((first.node, second.node)).or_default() += 1;
+            *self.failover_pairs.entry((first.node, second.node)).or_default() += 1;
         }
     }
 
     /// Whether a broker has no replica.
     #[must_use]
     pub fn is_empty_on(&self, node: NodeId) -> bool {
-        self.on_node(node).replicas == 0
+        self.node_counts(node).replicas == 0
     }
 
-    fn on_node(&self, node: NodeId) -> Count {
+    fn node_counts(&self, node: NodeId) -> ReplicaCounts {
         self.nodes.get(&node).map(|load| load.total).unwrap_or_default()
     }
 
-    /// Returns the load on the shards that would host `group`. Leaders are counted only on the first of
+    /// Returns the load on the shards that would host `choose_group_id`. Leaders are counted only on the first of
     /// `nodes`, and replicas are summed over all of them.
-    fn on_shards(&self, nodes: &[NodeId], group: RaftGroupId) -> Count {
+    fn counts_on_shards(&self, nodes: &[NodeId], group: RaftGroupId) -> ReplicaCounts {
         let on_shard = |node: &NodeId| {
             let shards = &self.nodes.get(node)?.shards;
             Some(shards[usize::from(shard_of(group, shards.len() as u16).0)])
         };
-        Count {
+        ReplicaCounts {
             leaders: nodes.first().and_then(on_shard).map_or(0, |count| count.leaders),
             replicas: nodes.iter().filter_map(on_shard).map(|count| count.replicas).sum(),
         }
     }
 
-    fn succession(&self, leader: NodeId, follower: NodeId) -> u32 {
-        self.successions.get(&(leader, follower)).copied().unwrap_or(0)
+    fn failover_pair_count(&self, leader: NodeId, follower: NodeId) -> u32 {
+        self.failover_pairs.get(&(leader, follower)).copied().unwrap_or(0)
     }
 }
 
@@ -126,8 +126,8 @@ impl Load {
 #[derive(Debug)]
 pub struct Assigner {
     /// The cluster's load, including this topic.
-    cluster: Load,
-    topic: Load,
+    cluster_load: Load,
+    topic_load: Load,
     /// The broker that becomes the preferred leader if several have the same load. It is the active
     /// controller, because that node is the first to learn of a new partition.
     tie_breaker: NodeId,
@@ -142,15 +142,20 @@ impl Assigner {
     ) -> Self {
         let mut topic = Load::new(cluster.shard_counts());
         existing.for_each(|(group, replicas)| topic.add(group, replicas));
-        Self { cluster, topic, tie_breaker }
+        Self { cluster_load: cluster, topic_load: topic, tie_breaker }
     }
 
     /// Chooses brokers for the next partition, with the preferred leader first. Unreachable (`offline`) brokers
     /// are used only if there are too few `live` ones, and never as the leader. Returns `None` if there are
     /// too few brokers in total.
     #[must_use]
-    pub fn brokers(&self, live: &[&Candidate], offline: &[&Candidate], count: usize) -> Option<Vec<NodeId>> {
-        let counts = |node| (self.topic.on_node(node), self.cluster.on_node(node));
+    pub fn choose_brokers(
+        &self,
+        live: &[&Candidate],
+        offline: &[&Candidate],
+        count: usize,
+    ) -> Option<Vec<NodeId>> {
+        let counts = |node| (self.topic_load.node_counts(node), self.cluster_load.node_counts(node));
         let leader = live.iter().min_by_key(|candidate| {
             let (topic, cluster) = counts(candidate.node);
             (topic.leaders, cluster.leaders, topic.replicas, candidate.node != self.tie_breaker)
@@ -159,11 +164,11 @@ impl Assigner {
         let mut racks = BTreeSet::from([leader.rack.as_deref()]);
         while chosen.len() < count {
             let pool = if chosen.len() < live.len() { live } else { offline };
-            let left = pool.iter().filter(|candidate| !chosen.contains(&candidate.node));
-            if left.clone().all(|candidate| racks.contains(&candidate.rack.as_deref())) {
+            let remaining = pool.iter().filter(|candidate| !chosen.contains(&candidate.node));
+            if remaining.clone().all(|candidate| racks.contains(&candidate.rack.as_deref())) {
                 racks.clear();
             }
-            let follower = left.min_by_key(|candidate| {
+            let follower = remaining.min_by_key(|candidate| {
                 let (topic, cluster) = counts(candidate.node);
                 (racks.contains(&candidate.rack.as_deref()), topic.replicas, cluster.replicas)
             })?;
@@ -172,23 +177,28 @@ impl Assigner {
         }
         // Vary the second replica, so that when a broker fails, the leadership of its partitions is spread
         // over all other brokers.
-        let rarest = |node: &NodeId| {
-            (self.topic.succession(leader.node, *node), self.cluster.succession(leader.node, *node))
+        let failover_counts = |node: &NodeId| {
+            (
+                self.topic_load.failover_pair_count(leader.node, *node),
+                self.cluster_load.failover_pair_count(leader.node, *node),
+            )
         };
-        chosen[1..count.min(live.len()).max(1)].sort_by_key(rarest);
+        chosen[1..count.min(live.len()).max(1)].sort_by_key(failover_counts);
         Some(chosen)
     }
 
     /// Chooses the Raft group id that puts a partition on the least loaded shards of its brokers. The id is
     /// at least `next`.
     #[must_use]
-    pub fn group(&self, nodes: &[NodeId], next: RaftGroupId) -> RaftGroupId {
+    pub fn choose_group_id(&self, nodes: &[NodeId], next: RaftGroupId) -> RaftGroupId {
         let shards =
-            nodes.iter().filter_map(|node| self.cluster.nodes.get(node)).map(|load| load.shards.len());
+            nodes.iter().filter_map(|node| self.cluster_load.nodes.get(node)).map(|load| load.shards.len());
         let candidates = (next.0..).take(shards.max().unwrap_or(1)).map(RaftGroupId);
         let load = |group: &RaftGroupId| {
-            let (topic, cluster) =
-                (self.topic.on_shards(nodes, *group), self.cluster.on_shards(nodes, *group));
+            let (topic, cluster) = (
+                self.topic_load.counts_on_shards(nodes, *group),
+                self.cluster_load.counts_on_shards(nodes, *group),
+            );
             (topic.leaders, cluster.leaders, topic.replicas, cluster.replicas)
         };
         candidates.min_by_key(load).unwrap_or(next)
@@ -196,10 +206,13 @@ impl Assigner {
 
     /// Counts a partition that was assigned.
     pub fn add(&mut self, group: RaftGroupId, replicas: &[Replica]) {
-        self.cluster.add(group, replicas);
-        self.topic.add(group, replicas);
+        self.cluster_load.add(group, replicas);
+        self.topic_load.add(group, replicas);
     }
 }
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::placement::*;

@@ -9,7 +9,7 @@ use super::*;
 struct Cluster {
     brokers: Vec<Candidate>,
     load: Load,
-    next: RaftGroupId,
+    next_group: RaftGroupId,
 }
 
 impl Cluster {
@@ -21,26 +21,26 @@ impl Cluster {
         };
         let brokers: Vec<_> = (0..shard_counts.len()).map(broker).collect();
         let load = Load::new(brokers.iter().map(|broker| broker.node).zip(shard_counts.iter().copied()));
-        Self { brokers, load, next: RaftGroupId(1) }
+        Self { brokers, load, next_group: RaftGroupId(1) }
     }
 
     /// Creates a topic. Returns its load and the brokers of each partition.
-    fn topic(&mut self, partitions: usize, factor: usize) -> (Load, Vec<Vec<NodeId>>) {
+    fn create_topic(&mut self, partitions: usize, factor: usize) -> (Load, Vec<Vec<NodeId>>) {
         let mut assigner = Assigner::new(self.load.clone(), std::iter::empty(), NodeId(1));
-        let live = ring(&self.brokers);
+        let live = interleave_racks(&self.brokers);
         let mut assigned = Vec::new();
         for _ in 0..partitions {
-            let nodes = assigner.brokers(&live, &[], factor).unwrap();
-            let group = assigner.group(&nodes, self.next);
-            assert!(group >= self.next);
-            self.next = RaftGroupId(group.0 + 1);
+            let nodes = assigner.choose_brokers(&live, &[], factor).unwrap();
+            let group = assigner.choose_group_id(&nodes, self.next_group);
+            assert!(group >= self.next_group);
+            self.next_group = RaftGroupId(group.0 + 1);
             let replicas: Vec<_> =
                 nodes.iter().map(|node| Replica { node: *node, peer: PeerId(0) }).collect();
             assigner.add(group, &replicas);
             assigned.push(nodes);
         }
-        self.load = assigner.cluster;
-        (assigner.topic, assigned)
+        self.load = assigner.cluster_load;
+        (assigner.topic_load, assigned)
     }
 }
 
@@ -53,11 +53,11 @@ fn spread(counts: impl Iterator<Item = u32> + Clone) -> u32 {
 fn assert_leaders_even(load: &Load, partitions: usize) {
     assert!(spread(load.nodes.values().map(|node| node.total.leaders)) <= 1, "{load:?}");
     for node in load.nodes.values() {
-        let share = partitions as f64 / (load.nodes.len() * node.shards.len()) as f64;
-        let most = node.shards.iter().map(|shard| shard.leaders).max().unwrap();
+        let average_per_shard = partitions as f64 / (load.nodes.len() * node.shards.len()) as f64;
+        let busiest_shard_count = node.shards.iter().map(|shard| shard.leaders).max().unwrap();
         assert!(
-            f64::from(most) <= 1.25 * share + 1.0,
-            "a shard leads {most} partitions, but the average is {share}: {load:?}"
+            f64::from(busiest_shard_count) <= 1.25 * average_per_shard + 1.0,
+            "a shard leads {busiest_shard_count} partitions, but the average is {average_per_shard}: {load:?}"
         );
     }
 }
@@ -67,11 +67,11 @@ fn assert_leaders_even(load: &Load, partitions: usize) {
 fn assert_replicas_even(load: &Load, replicas: usize) {
     assert!(spread(load.nodes.values().map(|node| node.total.replicas)) <= 3, "{load:?}");
     for node in load.nodes.values() {
-        let share = replicas as f64 / (load.nodes.len() * node.shards.len()) as f64;
-        let most = node.shards.iter().map(|shard| shard.replicas).max().unwrap();
+        let average_per_shard = replicas as f64 / (load.nodes.len() * node.shards.len()) as f64;
+        let busiest_shard_count = node.shards.iter().map(|shard| shard.replicas).max().unwrap();
         assert!(
-            f64::from(most) <= 1.25 * share + 3.0,
-            "a shard has {most} replicas, but the average is {share}: {load:?}"
+            f64::from(busiest_shard_count) <= 1.25 * average_per_shard + 3.0,
+            "a shard has {busiest_shard_count} replicas, but the average is {average_per_shard}: {load:?}"
         );
     }
 }
@@ -90,7 +90,7 @@ proptest! {
     ) {
         let (mut cluster, factor) = (Cluster::new(&vec![shards; nodes], racks), factor.min(nodes));
         let (topics, each) = if is_wide { (1, partitions) } else { (partitions, 1) };
-        for assigned in (0..topics).flat_map(|_| cluster.topic(each, factor).1) {
+        for assigned in (0..topics).flat_map(|_| cluster.create_topic(each, factor).1) {
             prop_assert_eq!(BTreeSet::from_iter(&assigned).len(), factor);
             let used: BTreeSet<_> = assigned.iter().map(|node| (node.0 as usize - 1).checked_rem(racks)).collect();
             prop_assert_eq!(used.len(), factor.min(racks.max(1)));
@@ -108,8 +108,8 @@ proptest! {
         partitions in 1usize..400,
     ) {
         let (mut cluster, factor) = (Cluster::new(&shard_counts, 0), shard_counts.len().min(3));
-        earlier.into_iter().for_each(|partitions| drop(cluster.topic(partitions, 1)));
-        assert_leaders_even(&cluster.topic(partitions, factor).0, partitions);
+        earlier.into_iter().for_each(|partitions| drop(cluster.create_topic(partitions, 1)));
+        assert_leaders_even(&cluster.create_topic(partitions, factor).0, partitions);
     }
 }
 
@@ -117,25 +117,25 @@ proptest! {
 fn every_shard_of_three_brokers_gets_exactly_its_share() {
     for (shards, partitions) in [(4, 48), (6, 108)] {
         let mut cluster = Cluster::new(&[shards; 3], 0);
-        cluster.topic(50, 3);
-        let (load, _) = cluster.topic(partitions, 3);
+        cluster.create_topic(50, 3);
+        let (load, _) = cluster.create_topic(partitions, 3);
         let leaders = partitions as u32 / 3 / u32::from(shards);
         let mut counts = load.nodes.values().flat_map(|node| &node.shards);
-        assert!(counts.all(|count| *count == Count { leaders, replicas: 3 * leaders }), "{load:?}");
-        assert_eq!(spread(load.successions.values().copied()), 0, "{load:?}");
+        assert!(counts.all(|count| *count == ReplicaCounts { leaders, replicas: 3 * leaders }), "{load:?}");
+        assert_eq!(spread(load.failover_pairs.values().copied()), 0, "{load:?}");
     }
 }
 
 #[test]
 fn the_controller_only_breaks_ties_and_an_absent_broker_never_leads() {
     let cluster = Cluster::new(&[1; 3], 0);
-    let all = ring(&cluster.brokers);
+    let all = interleave_racks(&cluster.brokers);
     let mut assigner = Assigner::new(cluster.load.clone(), std::iter::empty(), NodeId(2));
-    assert_eq!(assigner.brokers(&all, &[], 1), Some(vec![NodeId(2)]));
+    assert_eq!(assigner.choose_brokers(&all, &[], 1), Some(vec![NodeId(2)]));
     assigner.add(RaftGroupId(1), &[Replica { node: NodeId(2), peer: PeerId(1) }]);
-    assert_eq!(assigner.brokers(&all, &[], 1), Some(vec![NodeId(1)]));
-    assert_eq!(assigner.brokers(&all[1..], &all[..1], 2), Some(vec![NodeId(3), NodeId(2)]));
-    assert_eq!(assigner.brokers(&all[1..], &all[..1], 3), Some(vec![NodeId(3), NodeId(2), NodeId(1)]));
-    assert_eq!(assigner.brokers(&all, &[], 4), None);
-    assert_eq!(assigner.brokers(&[], &all, 1), None);
+    assert_eq!(assigner.choose_brokers(&all, &[], 1), Some(vec![NodeId(1)]));
+    assert_eq!(assigner.choose_brokers(&all[1..], &all[..1], 2), Some(vec![NodeId(3), NodeId(2)]));
+    assert_eq!(assigner.choose_brokers(&all[1..], &all[..1], 3), Some(vec![NodeId(3), NodeId(2), NodeId(1)]));
+    assert_eq!(assigner.choose_brokers(&all, &[], 4), None);
+    assert_eq!(assigner.choose_brokers(&[], &all, 1), None);
 }

@@ -79,17 +79,19 @@ impl PartitionView {
     /// Returns the partition's replica on `node`, preferring one that stays over one that is being removed.
     #[must_use]
     pub fn replica_on(&self, node: NodeId) -> Option<Replica> {
-        let here = || self.replicas.iter().copied().filter(|replica| replica.node == node);
-        here().find(|replica| !self.removing.contains(replica)).or_else(|| here().next())
+        let replicas_on_node = || self.replicas.iter().copied().filter(|replica| replica.node == node);
+        replicas_on_node()
+            .find(|replica| !self.removing.contains(replica))
+            .or_else(|| replicas_on_node().next())
     }
 
     /// Returns the brokers that host the partition, without duplicates. A broker that returns with a
     /// different directory has one replica being added and one being removed.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        let first = |(at, replica): &(usize, &Replica)| {
+        let is_first_on_node = |(at, replica): &(usize, &Replica)| {
             !self.replicas[..*at].iter().any(|before| before.node == replica.node)
         };
-        self.replicas.iter().enumerate().filter(first).map(|(_, replica)| replica.node)
+        self.replicas.iter().enumerate().filter(is_first_on_node).map(|(_, replica)| replica.node)
     }
 }
 
@@ -117,8 +119,8 @@ impl TopicView {
 
     /// A partition by number.
     #[must_use]
-    pub fn partition(&self, number: i32) -> Option<&PartitionView> {
-        self.partitions.get(usize::try_from(number).ok()?)
+    pub fn partition(&self, partition_index: i32) -> Option<&PartitionView> {
+        self.partitions.get(usize::try_from(partition_index).ok()?)
     }
 }
 
@@ -230,8 +232,8 @@ impl Snapshot {
 
     /// A partition by its topic's id.
     #[must_use]
-    pub fn partition(&self, topic: &Uuid, number: i32) -> Option<&PartitionView> {
-        self.topic_by_id(topic)?.partition(number)
+    pub fn partition(&self, topic: &Uuid, partition_index: i32) -> Option<&PartitionView> {
+        self.topic_by_id(topic)?.partition(partition_index)
     }
 
     /// Returns the index and view of the partition that hosts the coordinator for `key`. The topic is
@@ -240,13 +242,13 @@ impl Snapshot {
     #[must_use]
     pub fn coordinator_partition(&self, topic: &str, key: &str) -> Option<(i32, &PartitionView)> {
         let topic = self.topic(topic)?;
-        let number = partition_for_group(key, i32::try_from(topic.partitions.len()).ok()?);
-        Some((number, topic.partition(number)?))
+        let partition_index = partition_for_group(key, i32::try_from(topic.partitions.len()).ok()?);
+        Some((partition_index, topic.partition(partition_index)?))
     }
 
     /// Returns a topic that needs the object store, because it is tiered or was restored with its records.
     #[must_use]
-    pub fn topic_in_store(&self) -> Option<&Arc<TopicView>> {
+    pub fn topic_needing_object_store(&self) -> Option<&Arc<TopicView>> {
         let is_replayed =
             |topic: &TopicView| topic.config.cleanup_compact && self.store.restored.contains_key(&topic.id);
         self.topics.values().find(|topic| topic.config.tiering.is_enabled || is_replayed(topic))

@@ -28,7 +28,7 @@ impl MetadataState {
         id: Uuid,
         name: &str,
         configs: &ConfigMap,
-        placements: &[PartitionAssignment],
+        assignments: &[PartitionAssignment],
     ) -> Result<Change, Conflict> {
         if self.topics.contains_key(name) || self.names.contains_key(&id) {
             return conflict(format!("topic {name} ({id}) exists"));
@@ -36,10 +36,10 @@ impl MetadataState {
         if let Some(other) = self.colliding_topic(name) {
             return conflict(format!("topic {name} collides with {other}"));
         }
-        if placements.is_empty() || i32::try_from(placements.len()).is_err() {
-            return conflict(format!("topic {name} with {} partitions", placements.len()));
+        if assignments.is_empty() || i32::try_from(assignments.len()).is_err() {
+            return conflict(format!("topic {name} with {} partitions", assignments.len()));
         }
-        let partitions = self.new_partitions(placements)?;
+        let partitions = self.new_partitions(assignments)?;
         let name: Arc<str> = name.into();
         let topic =
             Arc::new(Topic { id, name: Arc::clone(&name), configs: Arc::new(configs.clone()), partitions });
@@ -61,7 +61,7 @@ impl MetadataState {
         let topic = self.topics.remove(&name).expect("every id in `names` has its topic");
         self.mirrors.topics.remove(id);
         if self.feature_level(TIERING) > 0 {
-            self.store.topic_deleted(id);
+            self.store.on_topic_deleted(id);
         }
         Ok(Change::TopicDeleted(topic))
     }
@@ -70,7 +70,7 @@ impl MetadataState {
         &mut self,
         id: &Uuid,
         first: i32,
-        placements: &[PartitionAssignment],
+        assignments: &[PartitionAssignment],
     ) -> Result<Change, Conflict> {
         let count = self.topic_by_id(id).map(|topic| topic.partitions.len());
         if count.is_none() || count != usize::try_from(first).ok() {
@@ -78,10 +78,10 @@ impl MetadataState {
                 "cannot add partitions to topic {id} starting at {first}: its partition count is {count:?}"
             ));
         }
-        if i32::try_from(placements.len()).ok().and_then(|added| first.checked_add(added)).is_none() {
+        if i32::try_from(assignments.len()).ok().and_then(|added| first.checked_add(added)).is_none() {
             return conflict(format!("too many partitions for {id}"));
         }
-        let added = self.new_partitions(placements)?;
+        let added = self.new_partitions(assignments)?;
         let topic = self.topic_mut(id).expect("looked up above");
         topic.partitions.extend(added);
         Ok(Change::PartitionsAdded(self.topic_by_id(id).expect("looked up above").clone(), first))
@@ -145,27 +145,27 @@ impl MetadataState {
     pub(super) fn record_leader(
         &mut self,
         id: &Uuid,
-        number: i32,
+        partition_index: i32,
         leader: (Term, NodeId),
         in_sync: &[NodeId],
     ) -> Result<Change, Conflict> {
-        let partition = self.partition_mut(id, number)?;
+        let partition = self.partition_mut(id, partition_index)?;
         if partition
             .leader
             .is_some_and(|(term, node)| term > leader.0 || (term == leader.0 && node != leader.1))
         {
             return conflict(format!(
-                "cannot record the leader of {id}-{number} for term {}: a newer or different leader is known",
+                "cannot record the leader of {id}-{partition_index} for term {}: a newer or different leader is known",
                 leader.0
             ));
         }
         partition.leader = Some(leader);
         partition.in_sync = in_sync.into();
-        Ok(Change::LeaderRecorded(self.topic_by_id(id).expect("looked up above").clone(), number))
+        Ok(Change::LeaderRecorded(self.topic_by_id(id).expect("looked up above").clone(), partition_index))
     }
 
     pub(super) fn complete_request(&mut self, request: RequestId) -> Result<Change, Conflict> {
-        let requests = Arc::make_mut(&mut self.requests);
+        let requests = Arc::make_mut(&mut self.completed_requests);
         if !requests.set.insert(request) {
             return conflict(format!("request {request:?} was already completed"));
         }
@@ -179,33 +179,35 @@ impl MetadataState {
     }
 
     /// Checks that the replica assignments use only unused ids, and marks those ids as used.
-    fn new_partitions(&mut self, placements: &[PartitionAssignment]) -> Result<Vec<Partition>, Conflict> {
+    fn new_partitions(&mut self, assignments: &[PartitionAssignment]) -> Result<Vec<Partition>, Conflict> {
         let (mut last_group, mut last_peer) = (self.last_group, self.last_peer);
-        let mut partitions = Vec::with_capacity(placements.len());
-        for placement in placements {
-            let mut fresh = placement.group.0 > last_group && !placement.replicas.is_empty();
-            last_group = placement.group.0;
-            for replica in &placement.replicas {
-                fresh &= replica.peer.0 > last_peer;
+        let mut partitions = Vec::with_capacity(assignments.len());
+        for assignment in assignments {
+            let mut has_unused_ids = assignment.group.0 > last_group && !assignment.replicas.is_empty();
+            last_group = assignment.group.0;
+            for replica in &assignment.replicas {
+                has_unused_ids &= replica.peer.0 > last_peer;
                 last_peer = replica.peer.0;
             }
             let first_leader =
-                placement.first_leader.or(placement.replicas.first().map(|replica| replica.node));
-            let Some(first_leader) = first_leader.filter(|_| fresh && distinct(&placement.replicas)) else {
+                assignment.first_leader.or(assignment.replicas.first().map(|replica| replica.node));
+            let Some(first_leader) =
+                first_leader.filter(|_| has_unused_ids && has_distinct_nodes_and_peers(&assignment.replicas))
+            else {
                 return conflict(format!(
-                    "replica assignment {placement:?} reuses an id, has no broker, or lists a broker twice"
+                    "replica assignment {assignment:?} reuses an id, has no broker, or lists a broker twice"
                 ));
             };
             partitions.push(Partition {
-                group: placement.group,
-                replicas: placement.replicas.clone().into(),
+                group: assignment.group,
+                replicas: assignment.replicas.clone().into(),
                 adding: Arc::default(),
                 removing: Arc::default(),
                 base_index: RaftIndex(0),
                 base: Arc::default(),
                 first_leader,
                 leader: None,
-                in_sync: placement.replicas.iter().map(|replica| replica.node).collect(),
+                in_sync: assignment.replicas.iter().map(|replica| replica.node).collect(),
             });
         }
         (self.last_group, self.last_peer) = (last_group, last_peer);
@@ -217,18 +219,22 @@ impl MetadataState {
         self.topics.get_mut(name).map(Arc::make_mut)
     }
 
-    pub(super) fn partition_mut(&mut self, id: &Uuid, number: i32) -> Result<&mut Partition, Conflict> {
-        let at = usize::try_from(number).unwrap_or(usize::MAX);
+    pub(super) fn partition_mut(
+        &mut self,
+        id: &Uuid,
+        partition_index: i32,
+    ) -> Result<&mut Partition, Conflict> {
+        let at = usize::try_from(partition_index).unwrap_or(usize::MAX);
         let exists = self.topic_by_id(id).is_some_and(|topic| at < topic.partitions.len());
         if !exists {
-            return conflict(format!("partition {number} of {id} does not exist"));
+            return conflict(format!("partition {partition_index} of {id} does not exist"));
         }
         Ok(&mut self.topic_mut(id).expect("looked up above").partitions[at])
     }
 }
 
 /// Whether all nodes and all peer ids are distinct.
-pub(super) fn distinct(replicas: &[Replica]) -> bool {
+pub(super) fn has_distinct_nodes_and_peers(replicas: &[Replica]) -> bool {
     let nodes: BTreeSet<NodeId> = replicas.iter().map(|replica| replica.node).collect();
     let peers: BTreeSet<PeerId> = replicas.iter().map(|replica| replica.peer).collect();
     nodes.len() == replicas.len() && peers.len() == replicas.len()

@@ -31,24 +31,29 @@ pub fn changes_between(before: &MetadataState, after: &MetadataState) -> Vec<Cha
     for topic in after.topics.values() {
         match before.topic_by_id(&topic.id) {
             None => changes.push(Change::TopicCreated(Arc::clone(topic))),
-            Some(known) => topic_changes(known, topic, &mut changes),
+            Some(previous) => topic_changes(previous, topic, &mut changes),
         }
     }
-    let brokers = before.broker_configs != after.broker_configs;
+    let has_broker_config_change = before.broker_configs != after.broker_configs;
     // Feature levels limit the effective config values.
-    if brokers || before.cluster_configs != after.cluster_configs || before.features != after.features {
+    if has_broker_config_change
+        || before.cluster_configs != after.cluster_configs
+        || before.features != after.features
+    {
         changes.push(Change::ConfigsChanged(ConfigScope::Cluster));
     }
     changes
 }
 
 fn topic_changes(before: &Topic, after: &Arc<Topic>, changes: &mut Vec<Change>) {
-    for (number, (known, partition)) in (0i32..).zip(before.partitions.iter().zip(&after.partitions)) {
-        let same = known.replicas == partition.replicas
-            && known.adding == partition.adding
-            && known.removing == partition.removing;
+    for (partition_index, (previous, partition)) in
+        (0i32..).zip(before.partitions.iter().zip(&after.partitions))
+    {
+        let same = previous.replicas == partition.replicas
+            && previous.adding == partition.adding
+            && previous.removing == partition.removing;
         if !same {
-            changes.push(Change::ReplicasPlaced(Arc::clone(after), number));
+            changes.push(Change::ReplicasPlaced(Arc::clone(after), partition_index));
         }
     }
     if after.partitions.len() > before.partitions.len() {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use chronik_core_config::endpoint::Endpoint;
 use chronik_core_config::layers::ConfigMap;
-use chronik_core_config::topic::{MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX_FIRST};
+use chronik_core_config::topic::{LEGACY_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId, RaftIndex, Term};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -203,7 +203,7 @@ pub struct MetadataState {
     pub(super) last_group: u64,
     pub(super) last_peer: u64,
     pub(super) next_producer_id: i64,
-    pub(super) requests: Arc<CompletedRequests>,
+    pub(super) completed_requests: Arc<CompletedRequests>,
 }
 
 /// The most recently completed requests, oldest first.
@@ -314,7 +314,7 @@ impl MetadataState {
 
     /// Like [`Self::broker_configs`], but returns a reference.
     #[must_use]
-    pub fn set_for_broker(&self, node: NodeId) -> &ConfigMap {
+    pub fn broker_configs_ref(&self, node: NodeId) -> &ConfigMap {
         static NONE: ConfigMap = ConfigMap::new();
         self.broker_configs.get(&node).map_or(&NONE, |configs| configs)
     }
@@ -322,12 +322,12 @@ impl MetadataState {
     /// Returns the largest batch size that every node of the cluster accepts.
     #[must_use]
     pub fn message_bytes_max(&self) -> i32 {
-        if self.feature_level(LARGE_BATCHES) > 0 { MESSAGE_BYTES_MAX } else { MESSAGE_BYTES_MAX_FIRST }
+        if self.feature_level(LARGE_BATCHES) > 0 { MESSAGE_BYTES_MAX } else { LEGACY_MESSAGE_BYTES_MAX }
     }
 
     /// Whether every node of the cluster can read the logs of compacted topics.
     #[must_use]
-    pub fn compacts(&self) -> bool {
+    pub fn supports_compaction(&self) -> bool {
         self.feature_level(COMPACTION) > 0
     }
 
@@ -394,7 +394,7 @@ impl MetadataState {
     /// Whether a forwarded request has already been completed.
     #[must_use]
     pub fn is_request_completed(&self, request: &RequestId) -> bool {
-        self.requests.set.contains(request)
+        self.completed_requests.set.contains(request)
     }
 
     /// Returns the first unallocated producer id.
@@ -454,10 +454,10 @@ impl MetadataState {
                 self.assign_replicas(id, *partition, replicas)
             }
             Command::CompletePlacement { id, partition, replicas, index } => {
-                self.complete_placement(id, *partition, replicas, *index)
+                self.complete_reassignment(id, *partition, replicas, *index)
             }
             Command::PlaceMetadataReplicas { replicas } => self.assign_metadata_replicas(replicas),
-            Command::CompleteMetadataPlacement { replicas } => self.complete_metadata_placement(replicas),
+            Command::CompleteMetadataPlacement { replicas } => self.complete_quorum_change(replicas),
             Command::MarkDraining { node, draining } => self.mark_draining(*node, *draining),
             Command::SetFeature { name, level } => {
                 let features = Arc::make_mut(&mut self.features);

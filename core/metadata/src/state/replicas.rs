@@ -25,7 +25,7 @@ use chronik_wal_format::types::{NodeId, PeerId, RaftIndex};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::apply::distinct;
+use super::apply::has_distinct_nodes_and_peers;
 use super::{
     Broker, Change, Conflict, DEPARTED_KEPT_MAX, Departed, MetadataState, Partition, Topic, conflict,
 };
@@ -80,7 +80,7 @@ impl MetadataReplicas {
 
     /// Returns the members whose logs are lost.
     #[must_use]
-    pub fn replaced(&self) -> Vec<PeerId> {
+    pub fn lost_peers(&self) -> Vec<PeerId> {
         self.removing.iter().filter(|replica| self.is_lost(replica)).map(|replica| replica.peer).collect()
     }
 
@@ -91,7 +91,7 @@ impl MetadataReplicas {
     }
 
     fn assign(&mut self, target: &[MetadataReplica]) {
-        let (replicas, adding, removing) = assigned(&self.replicas, &self.adding, target);
+        let (replicas, adding, removing) = replica_lists_for_target(&self.replicas, &self.adding, target);
         *self = Self { replicas, adding, removing };
     }
 }
@@ -119,7 +119,7 @@ impl Partition {
     }
 
     fn assign(&mut self, target: &[Replica]) {
-        let (replicas, adding, removing) = assigned(&self.replicas, &self.adding, target);
+        let (replicas, adding, removing) = replica_lists_for_target(&self.replicas, &self.adding, target);
         (self.replicas, self.adding, self.removing) = (replicas.into(), adding.into(), removing.into());
     }
 }
@@ -131,29 +131,29 @@ impl MetadataState {
         self.last_peer.max(metadata.unwrap_or(0))
     }
 
-    fn fresh_peer(&mut self) -> PeerId {
+    fn allocate_peer_id(&mut self) -> PeerId {
         self.last_peer = self.highest_peer() + 1;
         PeerId(self.last_peer)
     }
 
     pub(super) fn register_broker(&mut self, node: NodeId, broker: Broker) -> Change {
         let directory = broker.directory;
-        let before = self.brokers.get(&node).map(|known| known.directory);
+        let previous_directory = self.brokers.get(&node).map(|known| known.directory);
         Arc::make_mut(&mut self.brokers).insert(node, broker);
         if self.is_departed(&directory) {
             // This version's controller never registers a removed broker. An older controller did not track
             // removals and may have done so.
             Arc::make_mut(&mut self.departed).retain(|departed| departed.directory != directory);
         }
-        self.admit(node, directory);
-        match before.is_some_and(|before| before != directory) {
-            true => Change::BrokerReturned(node, self.renew_replicas(node)),
+        self.add_to_metadata_quorum(node, directory);
+        match previous_directory.is_some_and(|previous_directory| previous_directory != directory) {
+            true => Change::BrokerReturned(node, self.replace_lost_replicas(node)),
             false => Change::BrokerRegistered(node),
         }
     }
 
     /// Makes a broker a member of the metadata quorum with its current directory. Every broker is a member.
-    fn admit(&mut self, node: NodeId, directory: Uuid) {
+    fn add_to_metadata_quorum(&mut self, node: NodeId, directory: Uuid) {
         if self.metadata_replicas.replicas.is_empty() {
             // The first broker created the Raft group and is its first peer.
             let replica = MetadataReplica { node, peer: PeerId(1), directory };
@@ -164,7 +164,7 @@ impl MetadataState {
         if self.metadata_replicas.of_node(node).is_some_and(|known| known.directory == directory) {
             return;
         }
-        let peer = self.fresh_peer();
+        let peer = self.allocate_peer_id();
         let members = Arc::make_mut(&mut self.metadata_replicas);
         let mut target = members.target();
         target.retain(|replica| replica.node != node);
@@ -173,20 +173,20 @@ impl MetadataState {
     }
 
     /// Gives all replicas of a node new peer ids, because their logs and votes are lost.
-    fn renew_replicas(&mut self, node: NodeId) -> Vec<(Arc<Topic>, i32)> {
+    fn replace_lost_replicas(&mut self, node: NodeId) -> Vec<(Arc<Topic>, i32)> {
         let is_retained = |partition: &Partition| {
             partition.replicas.iter().any(|r| r.node == node && !partition.removing.contains(r))
         };
         let affected = |topic: &&Arc<Topic>| topic.partitions.iter().any(is_retained);
         let topics: Vec<Uuid> = self.topics.values().filter(affected).map(|topic| topic.id).collect();
-        let mut renewed = self.renew_leaving(node);
+        let mut renewed = self.replace_lost_removing_replicas(node);
         for id in topics {
             let Some(topic) = self.topic_by_id(&id) else { continue };
             let numbers: Vec<usize> = (0..topic.partitions.len())
                 .filter(|number| is_retained(&topic.partitions[*number]))
                 .collect();
             for number in &numbers {
-                let peer = self.fresh_peer();
+                let peer = self.allocate_peer_id();
                 let number = i32::try_from(*number).expect("partition numbers are i32");
                 let partition = self.partition_mut(&id, number).expect("found above");
                 let renew = |replica: Replica| match replica.node == node {
@@ -209,7 +209,7 @@ impl MetadataState {
     /// The new replica counts as joining, so no node treats it as a voter. The lost replica stays in the base
     /// membership until the leader removes it from the Raft group. Otherwise a joining replica would not know
     /// about the lost one, and would compute different quorums than the other members.
-    fn renew_leaving(&mut self, node: NodeId) -> Vec<(Arc<Topic>, i32)> {
+    fn replace_lost_removing_replicas(&mut self, node: NodeId) -> Vec<(Arc<Topic>, i32)> {
         let mut leaving = Vec::new();
         for topic in self.topics.values() {
             for (number, partition) in (0i32..).zip(&topic.partitions) {
@@ -226,15 +226,15 @@ impl MetadataState {
         }
         let mut renewed = Vec::new();
         for (id, number, lost) in leaving {
-            let fresh = Replica { node, peer: self.fresh_peer() };
+            let new_replica = Replica { node, peer: self.allocate_peer_id() };
             let partition = self.partition_mut(&id, number).expect("found above");
-            let renew = |replica: &Replica| if *replica == lost { fresh } else { *replica };
+            let renew = |replica: &Replica| if *replica == lost { new_replica } else { *replica };
             let base = partition.base();
             if base.contains(&lost) {
                 partition.base = base.into();
             }
             let mut adding = without(&partition.adding, &[lost]);
-            adding.push(fresh);
+            adding.push(new_replica);
             partition.replicas = partition.replicas.iter().map(renew).collect();
             partition.removing = partition.removing.iter().map(renew).collect();
             partition.adding = adding.into();
@@ -282,8 +282,12 @@ impl MetadataState {
     ) -> Result<Change, Conflict> {
         let last_peer = self.last_peer;
         let partition = self.partition_mut(id, number)?;
-        let fits = |replica: &Replica| replica.peer.0 > last_peer || partition.replicas.contains(replica);
-        if target.is_empty() || !target.iter().all(fits) || !distinct(target) {
+        let is_new_or_existing =
+            |replica: &Replica| replica.peer.0 > last_peer || partition.replicas.contains(replica);
+        if target.is_empty()
+            || !target.iter().all(is_new_or_existing)
+            || !has_distinct_nodes_and_peers(target)
+        {
             return conflict(format!("invalid replicas for {id}-{number}: {target:?}"));
         }
         partition.assign(target);
@@ -292,18 +296,18 @@ impl MetadataState {
         Ok(Change::ReplicasPlaced(self.topic_by_id(id).expect("looked up above").clone(), number))
     }
 
-    pub(super) fn complete_placement(
+    pub(super) fn complete_reassignment(
         &mut self,
         id: &Uuid,
         number: i32,
-        reached: &[Replica],
+        reported_replicas: &[Replica],
         index: RaftIndex,
     ) -> Result<Change, Conflict> {
         let partition = self.partition_mut(id, number)?;
         let target = partition.target();
-        if !same_members(&target, reached) {
+        if !same_members(&target, reported_replicas) {
             return conflict(format!(
-                "{id}-{number} has reached the replicas {reached:?}, but its target is {target:?}"
+                "{id}-{number} has reached the replicas {reported_replicas:?}, but its target is {target:?}"
             ));
         }
         let nodes = |node: &NodeId| target.iter().any(|replica| replica.node == *node);
@@ -319,10 +323,14 @@ impl MetadataState {
     ) -> Result<Change, Conflict> {
         let highest = self.highest_peer();
         let known = &self.metadata_replicas.replicas;
-        let fits = |replica: &MetadataReplica| replica.peer.0 > highest || known.contains(replica);
-        let plain: Vec<Replica> =
+        let is_new_or_existing =
+            |replica: &MetadataReplica| replica.peer.0 > highest || known.contains(replica);
+        let target_replicas: Vec<Replica> =
             target.iter().map(|replica| Replica { node: replica.node, peer: replica.peer }).collect();
-        if target.is_empty() || !target.iter().all(fits) || !distinct(&plain) {
+        if target.is_empty()
+            || !target.iter().all(is_new_or_existing)
+            || !has_distinct_nodes_and_peers(&target_replicas)
+        {
             return conflict(format!("invalid members for the metadata quorum: {target:?}"));
         }
         let members = Arc::make_mut(&mut self.metadata_replicas);
@@ -334,14 +342,14 @@ impl MetadataState {
         Ok(Change::MetadataReplicasPlaced)
     }
 
-    pub(super) fn complete_metadata_placement(
+    pub(super) fn complete_quorum_change(
         &mut self,
-        reached: &[MetadataReplica],
+        reported_replicas: &[MetadataReplica],
     ) -> Result<Change, Conflict> {
         let target = self.metadata_replicas.target();
-        if !same_members(&target, reached) {
+        if !same_members(&target, reported_replicas) {
             return conflict(format!(
-                "the metadata quorum has reached the members {reached:?}, but its target is {target:?}"
+                "the metadata quorum has reached the members {reported_replicas:?}, but its target is {target:?}"
             ));
         }
         self.metadata_replicas =
@@ -351,7 +359,11 @@ impl MetadataState {
 }
 
 /// Returns the `replicas`, `adding` and `removing` lists after setting `target`.
-fn assigned<T: Copy + PartialEq>(replicas: &[T], adding: &[T], target: &[T]) -> (Vec<T>, Vec<T>, Vec<T>) {
+fn replica_lists_for_target<T: Copy + PartialEq>(
+    replicas: &[T],
+    adding: &[T],
+    target: &[T],
+) -> (Vec<T>, Vec<T>, Vec<T>) {
     let base = without(replicas, adding);
     let leaving = without(replicas, target);
     let mut all = target.to_vec();

@@ -7,7 +7,7 @@ use super::*;
 use crate::command::{MetadataReplica, PartitionAssignment};
 use crate::{command, image};
 
-fn placement(group: u64, replicas: &[(i32, u64)]) -> PartitionAssignment {
+fn partition_assignment(group: u64, replicas: &[(i32, u64)]) -> PartitionAssignment {
     let replica = |(node, peer): &(i32, u64)| Replica { node: NodeId(*node), peer: PeerId(*peer) };
     let replicas = replicas.iter().map(replica).collect();
     PartitionAssignment { group: RaftGroupId(group), replicas, first_leader: None }
@@ -18,7 +18,7 @@ fn create(id: u128, name: &str, group: u64, peer: u64) -> Command {
         id: Uuid::from_u128(id),
         name: name.to_owned(),
         configs: ConfigMap::new(),
-        partitions: vec![placement(group, &[(1, peer)])],
+        partitions: vec![partition_assignment(group, &[(1, peer)])],
     }
 }
 
@@ -55,11 +55,15 @@ fn a_conflict_changes_nothing() {
             id: missing,
             name: "d".into(),
             configs: ConfigMap::new(),
-            partitions: vec![placement(2, &[(1, 2), (1, 3)])],
+            partitions: vec![partition_assignment(2, &[(1, 2), (1, 3)])],
         },
         Command::DeleteTopic { id: missing },
-        Command::AddPartitions { id, first: 2, partitions: vec![placement(2, &[(1, 2)])] },
-        Command::AddPartitions { id: missing, first: 0, partitions: vec![placement(2, &[(1, 2)])] },
+        Command::AddPartitions { id, first: 2, partitions: vec![partition_assignment(2, &[(1, 2)])] },
+        Command::AddPartitions {
+            id: missing,
+            first: 0,
+            partitions: vec![partition_assignment(2, &[(1, 2)])],
+        },
         Command::ChangeConfigs { scope: ConfigScope::Topic(missing), changes: BTreeMap::new() },
         Command::MintClusterId { cluster_id: "y".to_owned() },
         Command::UnregisterBroker { node: NodeId(7) },
@@ -123,11 +127,11 @@ fn any_command() -> impl Strategy<Value = Command> {
     let text = "[a-c._]{1,3}";
     prop_oneof![
         4 => (id.clone(), text, 1u64..400, 1u64..400).prop_map(|(id, name, group, peer)| Command::CreateTopic {
-            id, name, configs: ConfigMap::new(), partitions: vec![placement(group, &[(1, peer), (2, peer + 1)])],
+            id, name, configs: ConfigMap::new(), partitions: vec![partition_assignment(group, &[(1, peer), (2, peer + 1)])],
         }),
         2 => id.clone().prop_map(|id| Command::DeleteTopic { id }),
         2 => (id.clone(), 0i32..3, 1u64..400).prop_map(|(id, first, ids)| Command::AddPartitions {
-            id, first, partitions: vec![placement(ids, &[(1, ids)])],
+            id, first, partitions: vec![partition_assignment(ids, &[(1, ids)])],
         }),
         2 => (id.clone(), text, proptest::option::of(text)).prop_map(|(id, key, value)| Command::ChangeConfigs {
             scope: ConfigScope::Topic(id), changes: BTreeMap::from([(key, value)]),
@@ -191,15 +195,15 @@ fn register(node: i32, directory: u128) -> Command {
     }
 }
 
-fn replicas(of: &[(i32, u64)]) -> Vec<Replica> {
-    of.iter().map(|(node, peer)| Replica { node: NodeId(*node), peer: PeerId(*peer) }).collect()
+fn replicas(node_peer_pairs: &[(i32, u64)]) -> Vec<Replica> {
+    node_peer_pairs.iter().map(|(node, peer)| Replica { node: NodeId(*node), peer: PeerId(*peer) }).collect()
 }
 
 /// Creates one topic with one partition, whose replicas are peer 1 on node 1 and peer 2 on node 2.
-fn assigned_to_two() -> (MetadataState, Uuid) {
+fn state_with_two_replicas() -> (MetadataState, Uuid) {
     let mut state = MetadataState::default();
     let id = Uuid::from_u128(1);
-    let partitions = vec![placement(1, &[(1, 1), (2, 2)])];
+    let partitions = vec![partition_assignment(1, &[(1, 1), (2, 2)])];
     let create = Command::CreateTopic { id, name: "a".to_owned(), configs: ConfigMap::new(), partitions };
     state.apply(&create).unwrap();
     (state, id)
@@ -211,13 +215,13 @@ fn partition(state: &MetadataState) -> &Partition {
 
 #[test]
 fn adding_and_removing_replicas_are_listed_until_the_reassignment_completes() {
-    let (mut state, id) = assigned_to_two();
+    let (mut state, id) = state_with_two_replicas();
     let target = replicas(&[(3, 3), (1, 1)]);
     state.apply(&Command::PlaceReplicas { id, partition: 0, replicas: target.clone() }).unwrap();
-    let now = partition(&state);
-    assert_eq!(&*now.replicas, replicas(&[(3, 3), (1, 1), (2, 2)]));
-    assert_eq!((&*now.adding, &*now.removing), (&replicas(&[(3, 3)])[..], &replicas(&[(2, 2)])[..]));
-    assert_eq!((now.base(), now.target()), (replicas(&[(1, 1), (2, 2)]), target.clone()));
+    let current = partition(&state);
+    assert_eq!(&*current.replicas, replicas(&[(3, 3), (1, 1), (2, 2)]));
+    assert_eq!((&*current.adding, &*current.removing), (&replicas(&[(3, 3)])[..], &replicas(&[(2, 2)])[..]));
+    assert_eq!((current.base(), current.target()), (replicas(&[(1, 1), (2, 2)]), target.clone()));
     let stale = replicas(&[(1, 1), (2, 2)]);
     assert!(
         state
@@ -232,10 +236,10 @@ fn adding_and_removing_replicas_are_listed_until_the_reassignment_completes() {
             index: RaftIndex(7),
         })
         .unwrap();
-    let now = partition(&state);
-    assert_eq!((&*now.replicas, now.is_reassigning()), (&target[..], false));
+    let current = partition(&state);
+    assert_eq!((&*current.replicas, current.is_reassigning()), (&target[..], false));
     assert_eq!(
-        now.base_index,
+        current.base_index,
         RaftIndex(7),
         "the base index is the index at which the target membership was reached"
     );
@@ -246,7 +250,7 @@ fn adding_and_removing_replicas_are_listed_until_the_reassignment_completes() {
         matches!(legacy_record, Command::CompletePlacement { index: RaftIndex(0), .. }),
         "older records without an index still decode"
     );
-    assert_eq!(&*now.in_sync, [NodeId(1)], "a removed replica leaves the ISR");
+    assert_eq!(&*current.in_sync, [NodeId(1)], "a removed replica leaves the ISR");
     let reused = replicas(&[(1, 1), (2, 2)]);
     assert!(state.apply(&Command::PlaceReplicas { id, partition: 0, replicas: reused }).is_err());
 }
@@ -255,34 +259,34 @@ fn adding_and_removing_replicas_are_listed_until_the_reassignment_completes() {
 /// vote.
 #[test]
 fn a_replica_being_removed_gets_a_new_id_when_its_disk_is_replaced() {
-    let (mut state, id) = assigned_to_two();
+    let (mut state, id) = state_with_two_replicas();
     let target = replicas(&[(1, 1)]);
     state.apply(&register(2, 22)).unwrap();
     state.apply(&Command::PlaceReplicas { id, partition: 0, replicas: target.clone() }).unwrap();
     let before = partition(&state).removing.to_vec();
     state.apply(&register(2, 23)).unwrap();
-    let now = partition(&state);
-    assert!(now.replicas.iter().all(|replica| !before.contains(replica)), "{now:?}");
-    assert_eq!((now.removing.len(), now.target()), (1, target));
-    assert_eq!(&*now.adding, &*now.removing, "the new replica is not a voter");
-    assert_eq!(now.base(), replicas(&[(1, 1), (2, 2)]), "the base matches the Raft membership");
+    let current = partition(&state);
+    assert!(current.replicas.iter().all(|replica| !before.contains(replica)), "{current:?}");
+    assert_eq!((current.removing.len(), current.target()), (1, target));
+    assert_eq!(&*current.adding, &*current.removing, "the new replica is not a voter");
+    assert_eq!(current.base(), replicas(&[(1, 1), (2, 2)]), "the base matches the Raft membership");
 }
 
 #[test]
 fn a_cancelled_replica_stays_listed_until_raft_has_removed_it() {
-    let (mut state, id) = assigned_to_two();
+    let (mut state, id) = state_with_two_replicas();
     let assign = |replicas| Command::PlaceReplicas { id, partition: 0, replicas };
     state.apply(&assign(replicas(&[(1, 1), (2, 2), (3, 3)]))).unwrap();
     let original = replicas(&[(1, 1), (2, 2)]);
     state.apply(&assign(original.clone())).unwrap();
-    let now = partition(&state);
-    assert_eq!((now.base(), now.target()), (original.clone(), original.clone()));
-    assert_eq!((&*now.adding, &*now.removing), (&replicas(&[(3, 3)])[..], &replicas(&[(3, 3)])[..]));
+    let current = partition(&state);
+    assert_eq!((current.base(), current.target()), (original.clone(), original.clone()));
+    assert_eq!((&*current.adding, &*current.removing), (&replicas(&[(3, 3)])[..], &replicas(&[(3, 3)])[..]));
     // A cancelled replica can be requested again.
-    let mut wanted = state.clone();
-    wanted.apply(&assign(replicas(&[(3, 3), (1, 1)]))).unwrap();
-    assert_eq!(partition(&wanted).base(), original);
-    assert_eq!(&*partition(&wanted).removing, replicas(&[(2, 2)]));
+    let mut requested_again = state.clone();
+    requested_again.apply(&assign(replicas(&[(3, 3), (1, 1)]))).unwrap();
+    assert_eq!(partition(&requested_again).base(), original);
+    assert_eq!(&*partition(&requested_again).removing, replicas(&[(2, 2)]));
     state
         .apply(&Command::CompletePlacement {
             id,
@@ -364,8 +368,11 @@ fn a_new_directory_gives_a_node_new_peer_ids_in_every_raft_group() {
     let target = state.metadata_replicas().target();
     state.apply(&Command::CompleteMetadataPlacement { replicas: target }).unwrap();
     let id = Uuid::from_u128(1);
-    let partitions =
-        vec![placement(1, &[(1, 3), (2, 4)]), placement(2, &[(1, 5)]), placement(3, &[(2, 6), (1, 7)])];
+    let partitions = vec![
+        partition_assignment(1, &[(1, 3), (2, 4)]),
+        partition_assignment(2, &[(1, 5)]),
+        partition_assignment(3, &[(2, 6), (1, 7)]),
+    ];
     state
         .apply(&Command::CreateTopic { id, name: "a".to_owned(), configs: ConfigMap::new(), partitions })
         .unwrap();
@@ -377,9 +384,9 @@ fn a_new_directory_gives_a_node_new_peer_ids_in_every_raft_group() {
     let members = state.metadata_replicas();
     assert_eq!(members.of_node(NodeId(2)).unwrap().peer, PeerId(7 + 1));
     assert_eq!((members.adding.len(), members.removing[0].peer), (1, PeerId(2)));
-    let now = partition(&state);
-    assert_eq!(now.target(), replicas(&[(1, 3), (2, 9)]));
-    assert_eq!((&*now.adding, &*now.removing), (&replicas(&[(2, 9)])[..], &replicas(&[(2, 4)])[..]));
+    let current = partition(&state);
+    assert_eq!(current.target(), replicas(&[(1, 3), (2, 9)]));
+    assert_eq!((&*current.adding, &*current.removing), (&replicas(&[(2, 9)])[..], &replicas(&[(2, 4)])[..]));
     assert!(!state.topic("a").unwrap().partitions[1].is_reassigning());
     assert_eq!(state.topic("a").unwrap().partitions[2].target(), replicas(&[(2, 10), (1, 7)]));
     // The disk is wiped again before the new replica has joined, so that replica is cancelled.
@@ -398,7 +405,7 @@ fn the_base_membership_keeps_a_replica_that_lost_its_log_during_removal() {
         state.apply(&register(node, node as u128)).unwrap();
     }
     let id = Uuid::from_u128(1);
-    let partitions = vec![placement(1, &[(1, 5), (2, 6), (3, 7)])];
+    let partitions = vec![partition_assignment(1, &[(1, 5), (2, 6), (3, 7)])];
     state
         .apply(&Command::CreateTopic { id, name: "a".to_owned(), configs: ConfigMap::new(), partitions })
         .unwrap();
@@ -473,5 +480,5 @@ fn a_member_is_replaced_when_its_node_has_a_new_directory() {
         adding: vec![member(3, 4)],
         removing: vec![member(3, 3), member(2, 2)],
     };
-    assert_eq!(replicas.replaced(), [PeerId(3)], "peer 2 is being removed but has not lost its log");
+    assert_eq!(replicas.lost_peers(), [PeerId(3)], "peer 2 is being removed but has not lost its log");
 }

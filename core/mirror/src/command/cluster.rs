@@ -17,13 +17,13 @@ use chronik_text::suggest::nearest;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::args::MirrorArgs;
-use crate::jobs::{JobRequest, JobState, Work};
+use crate::jobs::{JobKind, JobRequest, JobState};
 use crate::local::to_update_features_request;
 use crate::status::TopicStatus;
 pub(super) use crate::view::View;
 
 /// This cluster, and the time by which the command must end.
-pub(super) struct Cluster {
+pub(super) struct ClusterClient {
     brokers: Brokers,
     pub(super) deadline: Deadline,
 }
@@ -43,7 +43,7 @@ impl View {
     }
 
     /// Returns a message if the node file of a node lacks a source, or could not be reloaded.
-    pub(super) fn unconfigured(&self, source: &str) -> Option<String> {
+    pub(super) fn source_config_error(&self, source: &str) -> Option<String> {
         if let Some((node, error)) = self.reload_errors.first_key_value() {
             return Some(format!("node {node} cannot reload [mirrors] from its node file: {error}"));
         }
@@ -65,7 +65,7 @@ impl View {
     }
 }
 
-impl Cluster {
+impl ClusterClient {
     pub(super) fn new(args: &MirrorArgs) -> Result<Self, Failure> {
         let deadline = Deadline::after(Duration::from_secs(args.timeout.min(u32::MAX.into())));
         Ok(Self { brokers: Brokers::new(access::of(&args.client)?), deadline })
@@ -102,7 +102,7 @@ impl Cluster {
     }
 
     /// Sends a change to the active controller.
-    pub(super) fn change(&mut self, request: &MirrorRequest) -> Result<(), Failure> {
+    pub(super) fn send_change(&mut self, request: &MirrorRequest) -> Result<(), Failure> {
         loop {
             let response: UpdateFeaturesResponse =
                 self.brokers.client.send(ApiKey::UpdateFeatures, &to_update_features_request(request))?;
@@ -120,10 +120,10 @@ impl Cluster {
     }
 
     /// Runs a job on a node, and returns its final state.
-    pub(super) fn run_job(&mut self, node: i32, source: &str, work: Work) -> Result<JobState, Failure> {
+    pub(super) fn run_job(&mut self, node: i32, source: &str, work: JobKind) -> Result<JobState, Failure> {
         let job = JobRequest { id: rand::random(), source: source.to_owned(), work };
         loop {
-            match self.poll(node, &job)? {
+            match self.poll_job(node, &job)? {
                 JobState::Running { .. } if self.deadline.pause() => {}
                 JobState::Running { .. } => {
                     return Err(Failure::NotInTime(format!(
@@ -136,7 +136,7 @@ impl Cluster {
     }
 
     /// Starts a job on a node, or polls it.
-    pub(super) fn poll(&mut self, node: i32, job: &JobRequest) -> Result<JobState, Failure> {
+    pub(super) fn poll_job(&mut self, node: i32, job: &JobRequest) -> Result<JobState, Failure> {
         let json = serde_json::to_vec(job).expect("a request is plain data");
         let request = UpdateFeaturesRequest::default()
             .with_validate_only(true)

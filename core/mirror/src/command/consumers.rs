@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::cluster::{Cluster, View};
-use crate::jobs::{Consumers, JobState, Work};
+use super::cluster::{ClusterClient, View};
+use crate::jobs::{ConsumerReport, JobKind, JobState};
 use crate::status::TopicStatus;
 
 /// Time for which offsets must stand still. Longer than the default `auto.commit.interval.ms`.
-const IDLE: Duration = Duration::from_millis(5_500);
+const OFFSETS_IDLE_TIME: Duration = Duration::from_millis(5_500);
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -17,9 +17,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct ConsumerWatch {
     sources: BTreeMap<String, SourceWatch>,
     /// See [`Consumers`].
-    pub(super) unselected: BTreeSet<String>,
-    pub(super) split: BTreeMap<String, String>,
-    pub(super) hidden: BTreeSet<String>,
+    pub(super) unselected_groups: BTreeSet<String>,
+    pub(super) partly_promoted_groups: BTreeMap<String, String>,
+    pub(super) visibility_warnings: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ struct SourceWatch {
     topics: BTreeSet<String>,
     polled_at: Option<Instant>,
     /// The hash of each group's offsets, and since when it is unchanged.
-    offsets: BTreeMap<String, (u64, Instant)>,
+    offset_hashes: BTreeMap<String, (u64, Instant)>,
     blocked_reason: Option<String>,
 }
 
@@ -36,7 +36,7 @@ impl ConsumerWatch {
     /// Returns why the topics' consumers may still be running.
     pub(super) fn blocked_reason(
         &mut self,
-        cluster: &mut Cluster,
+        cluster: &mut ClusterClient,
         view: &View,
         topics: &BTreeMap<&str, &TopicStatus>,
     ) -> Option<String> {
@@ -47,21 +47,23 @@ impl ConsumerWatch {
         let mut blocked_reason = None;
         for (source, topics) in by_source {
             let watch = self.sources.entry(source.to_owned()).or_default();
-            let (is_new, has_groups) =
+            let (has_new_topics, has_groups) =
                 (watch.topics != topics, view.links.get(source).is_some_and(|link| !link.groups.is_empty()));
             if watch.polled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL)
-                || (is_new && watch.blocked_reason.is_none())
+                || (has_new_topics && watch.blocked_reason.is_none())
             {
-                let (polled_at, work) =
-                    (Instant::now(), Work::Consumers { topics: topics.clone(), lists_unselected: is_new });
+                let (polled_at, work) = (
+                    Instant::now(),
+                    JobKind::Consumers { topics: topics.clone(), lists_unselected: has_new_topics },
+                );
                 let node = view.reports(source).next().map_or(-1, |(node, _)| node);
                 watch.blocked_reason = match cluster.run_job(node, source, work) {
-                    Ok(JobState::Consumers(mut found)) => {
-                        self.unselected.append(&mut found.unselected);
-                        self.split.append(&mut found.split);
-                        self.hidden.extend(found.hidden.drain(..));
+                    Ok(JobState::Consumers(mut consumers)) => {
+                        self.unselected_groups.append(&mut consumers.unselected);
+                        self.partly_promoted_groups.append(&mut consumers.split);
+                        self.visibility_warnings.extend(consumers.hidden.drain(..));
                         watch.topics = topics;
-                        watch.update(found, polled_at)
+                        watch.update(consumers, polled_at)
                     }
                     Ok(_) => None,
                     Err(failure) => Some(format!("the groups cannot be checked ({failure})")),
@@ -75,19 +77,20 @@ impl ConsumerWatch {
 }
 
 impl SourceWatch {
-    fn update(&mut self, found: Consumers, polled_at: Instant) -> Option<String> {
-        let mut before = std::mem::take(&mut self.offsets);
-        for (group, hash) in found.offsets {
+    fn update(&mut self, consumers: ConsumerReport, polled_at: Instant) -> Option<String> {
+        let mut before = std::mem::take(&mut self.offset_hashes);
+        for (group, hash) in consumers.offsets {
             let unchanged = before.remove(&group).filter(|(known, _)| *known == hash);
-            self.offsets.insert(group, unchanged.unwrap_or((hash, Instant::now())));
+            self.offset_hashes.insert(group, unchanged.unwrap_or((hash, Instant::now())));
         }
-        if let Some(group) = found.running.first() {
+        if let Some(group) = consumers.running.first() {
             return Some(format!(
                 "group {group} still has consumers at the source; stop them, or deselect it with `mirror alter`"
             ));
         }
-        let (group, (_, changed_at)) = self.offsets.iter().max_by_key(|(_, (_, changed_at))| *changed_at)?;
-        (polled_at < *changed_at + IDLE)
+        let (group, (_, changed_at)) =
+            self.offset_hashes.iter().max_by_key(|(_, (_, changed_at))| *changed_at)?;
+        (polled_at < *changed_at + OFFSETS_IDLE_TIME)
             .then(|| format!("group {group} may still commit offsets at the source"))
     }
 }

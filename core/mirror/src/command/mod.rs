@@ -27,12 +27,12 @@ use chronik_core_metadata::mirror::Phase;
 use serde_json::json;
 
 use self::args::{MirrorArgs, MirrorCommand, Topics};
-use self::cluster::Cluster;
+use self::cluster::ClusterClient;
 
 /// Runs a `mirror` command.
 #[must_use]
 pub fn run(args: &MirrorArgs) -> ExitCode {
-    let outcome = Cluster::new(args).and_then(|mut cluster| match &args.command {
+    let outcome = ClusterClient::new(args).and_then(|mut cluster| match &args.command {
         MirrorCommand::Check(selection) => start::check(&mut cluster, selection),
         MirrorCommand::Start(start) => start::start(&mut cluster, start),
         MirrorCommand::Alter(alter) => start::alter(&mut cluster, alter),
@@ -43,7 +43,7 @@ pub fn run(args: &MirrorArgs) -> ExitCode {
         MirrorCommand::Failover(topics) => promote::failover(&mut cluster, topics),
         MirrorCommand::Verify(topics) => verify::run(&mut cluster, topics),
         MirrorCommand::Stop { source } => {
-            cluster.change(&MirrorRequest::Stop { source: source.clone() })?;
+            cluster.send_change(&MirrorRequest::Stop { source: source.clone() })?;
             let text =
                 format!("source {source} is no longer used; remove [mirrors.{source}] from the node files\n");
             Ok(Outcome::done(text, json!({ "stopped": source })))
@@ -52,12 +52,14 @@ pub fn run(args: &MirrorArgs) -> ExitCode {
     print_outcome(args.client.json, outcome)
 }
 
-fn set_phase(cluster: &mut Cluster, topics: &Topics, phase: Phase) -> Result<Outcome, Failure> {
+fn set_phase(cluster: &mut ClusterClient, topics: &Topics, phase: Phase) -> Result<Outcome, Failure> {
     let view = cluster.view()?;
     let mut selected = view.select(&topics.topics)?;
     selected.retain(|_, topic| !topics.all || topic.mirror.phase != Phase::Promoted);
-    cluster
-        .change(&MirrorRequest::Enter { topics: selected.values().map(|topic| topic.id).collect(), phase })?;
+    cluster.send_change(&MirrorRequest::Enter {
+        topics: selected.values().map(|topic| topic.id).collect(),
+        phase,
+    })?;
     let text = selected.keys().map(|name| format!("{name} is {}\n", phase.name())).collect();
     Ok(Outcome::done(text, json!({ "topics": selected.keys().collect::<Vec<_>>(), "state": phase })))
 }

@@ -14,23 +14,23 @@ use chronik_net_client::client::Deadline;
 use serde_json::json;
 
 use super::args::Topics;
-use super::cluster::{Cluster, View, progress_bar};
+use super::cluster::{ClusterClient, View, progress_bar};
 use super::consumers::ConsumerWatch;
 use super::{pluralize, status};
 use crate::status::{COPY_ACLS, PartitionStatus, TopicStatus};
 
 /// Time for which the source's end must have stood still.
-const IDLE_MS: u64 = 3_000;
+const SOURCE_IDLE_MS: u64 = 3_000;
 
 /// Interval at which the reason for waiting is printed.
-const EXPLAIN_INTERVAL: Duration = Duration::from_secs(10);
+const WAIT_MESSAGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum time to wait until all nodes know of a promotion.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Selected<'a> = BTreeMap<&'a str, &'a TopicStatus>;
+type SelectedTopics<'a> = BTreeMap<&'a str, &'a TopicStatus>;
 
-fn mirrors<'a>(view: &'a View, topics: &Topics) -> Result<Selected<'a>, Failure> {
+fn select_unpromoted_topics<'a>(view: &'a View, topics: &Topics) -> Result<SelectedTopics<'a>, Failure> {
     let mut selected = view.select(&topics.topics)?;
     if view.links.is_empty() {
         return Err(Failure::Refused("this cluster mirrors nothing; check --bootstrap".to_owned()));
@@ -39,45 +39,50 @@ fn mirrors<'a>(view: &'a View, topics: &Topics) -> Result<Selected<'a>, Failure>
     Ok(selected)
 }
 
-pub(super) fn promote(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
-    let (bar, started_at, mut explained_at) =
+pub(super) fn promote(cluster: &mut ClusterClient, topics: &Topics) -> Result<Outcome, Failure> {
+    let (bar, started_at, mut last_message_at) =
         (progress_bar("copying the last records"), Instant::now(), Instant::now());
-    let (mut drained, mut caught_up_since) = (BTreeSet::new(), None);
+    let (mut draining_topics, mut caught_up_since) = (BTreeSet::new(), None);
     let (mut was_searched, mut consumers) = (!topics.all, ConsumerWatch::default());
     loop {
         let (requested_at, view) = (Instant::now(), cluster.view()?);
-        let selected = mirrors(&view, topics)?;
+        let selected = select_unpromoted_topics(&view, topics)?;
         if let Some((name, topic)) = selected.iter().find(|(_, topic)| topic.mirror.phase == Phase::Failed) {
             let reason = status::error(topic).unwrap_or_default();
             return Err(Failure::Refused(format!(
                 "topic {name} has failed ({reason}); `mirror failover {name}` opens it as it is"
             )));
         }
-        let new: Vec<_> = selected.values().map(|topic| topic.id).filter(|id| drained.insert(*id)).collect();
+        let new: Vec<_> =
+            selected.values().map(|topic| topic.id).filter(|id| draining_topics.insert(*id)).collect();
         if !new.is_empty() {
-            cluster.change(&MirrorRequest::Enter { topics: new, phase: Phase::Draining })?;
+            cluster.send_change(&MirrorRequest::Enter { topics: new, phase: Phase::Draining })?;
             caught_up_since = None;
         }
         // A report of the source counts only if it was requested after this command began.
         let waited_ms = (requested_at - started_at).as_millis() as u64;
-        let behind = selected
+        let wait_reason = selected
             .iter()
             .find_map(|(name, topic)| Some(format!("topic {name}: {}", blocked_reason(topic, waited_ms)?)));
         // The topics that a search creates may be missing from the view that first reports the search.
-        let behind = behind.or_else(|| (!was_searched).then(|| unfinished_search(&view)));
-        was_searched = !topics.all || is_searched(&view, waited_ms)?;
-        let running = consumers.blocked_reason(cluster, &view, &selected);
-        let behind = behind.or(running).or_else(|| uncopied_acls(&view, &selected));
-        caught_up_since = caught_up_since.or(Some(Instant::now())).filter(|_| behind.is_none());
-        let Some(reason) = behind.or_else(|| {
-            uncopied_offsets(&view, &selected, requested_at.saturating_duration_since(caught_up_since?))
+        let wait_reason = wait_reason.or_else(|| (!was_searched).then(|| unfinished_search_reason(&view)));
+        was_searched = !topics.all || has_recent_topic_search(&view, waited_ms)?;
+        let consumers_reason = consumers.blocked_reason(cluster, &view, &selected);
+        let wait_reason = wait_reason.or(consumers_reason).or_else(|| uncopied_acls_reason(&view, &selected));
+        caught_up_since = caught_up_since.or(Some(Instant::now())).filter(|_| wait_reason.is_none());
+        let Some(reason) = wait_reason.or_else(|| {
+            uncopied_offsets_reason(
+                &view,
+                &selected,
+                requested_at.saturating_duration_since(caught_up_since?),
+            )
         }) else {
             bar.finish_and_clear();
             return open_for_writes(cluster, &view, &selected, topics.all, Some(&consumers));
         };
         status::update_progress_bar(&bar, selected.values().copied());
-        if explained_at.elapsed() >= EXPLAIN_INTERVAL {
-            explained_at = Instant::now();
+        if last_message_at.elapsed() >= WAIT_MESSAGE_INTERVAL {
+            last_message_at = Instant::now();
             bar.suspend(|| progress(&format!("waiting: {reason}")));
         }
         if !cluster.deadline.pause() {
@@ -92,7 +97,7 @@ pub(super) fn promote(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome,
 ///
 /// # Errors
 /// If such a search has found a matching topic that cannot be mirrored.
-fn is_searched(view: &View, waited_ms: u64) -> Result<bool, Failure> {
+fn has_recent_topic_search(view: &View, waited_ms: u64) -> Result<bool, Failure> {
     for (source, _) in view.links.iter().filter(|(_, link)| !link.topics.is_empty()) {
         let mut reports = view.reports(source).map(|(_, report)| report);
         let Some(report) = reports.find(|report| report.search_age_ms.is_some_and(|age| age < waited_ms))
@@ -109,7 +114,7 @@ fn is_searched(view: &View, waited_ms: u64) -> Result<bool, Failure> {
     Ok(true)
 }
 
-fn unfinished_search(view: &View) -> String {
+fn unfinished_search_reason(view: &View) -> String {
     let mut reports = view.links.keys().flat_map(|source| view.reports(source));
     let error = reports.find_map(|(_, report)| report.errors.values().next());
     format!(
@@ -118,7 +123,7 @@ fn unfinished_search(view: &View) -> String {
     )
 }
 
-fn uncopied_acls(view: &View, selected: &Selected<'_>) -> Option<String> {
+fn uncopied_acls_reason(view: &View, selected: &SelectedTopics<'_>) -> Option<String> {
     let sources = selected.values().map(|topic| &topic.mirror.source);
     let sources = sources.filter(|source| view.links.get(*source).is_some_and(|link| link.copies_acls));
     let reason = sources
@@ -129,7 +134,10 @@ fn uncopied_acls(view: &View, selected: &Selected<'_>) -> Option<String> {
 
 fn is_deleted_at_source(topic: &TopicStatus) -> bool {
     topic.partitions.len() == topic.partition_count
-        && topic.partitions.iter().all(|one| one.absent_ms.is_some_and(|absent_ms| absent_ms >= IDLE_MS))
+        && topic
+            .partitions
+            .iter()
+            .all(|partition| partition.absent_ms.is_some_and(|absent_ms| absent_ms >= SOURCE_IDLE_MS))
 }
 
 /// Returns why a topic cannot be promoted yet.
@@ -137,30 +145,34 @@ fn blocked_reason(topic: &TopicStatus, waited_ms: u64) -> Option<String> {
     if topic.mirror.phase == Phase::Draining && is_deleted_at_source(topic) {
         return None;
     }
-    let of_partition = |one: &PartitionStatus| match one
+    let partition_wait_reason = |partition: &PartitionStatus| match partition
         .source
-        .filter(|source| source.age_ms < waited_ms.min(IDLE_MS))
+        .filter(|source| source.age_ms < waited_ms.min(SOURCE_IDLE_MS))
     {
         None => Some("the source has not reported its end"),
         Some(source) if source.partitions > topic.partition_count => Some("the source has new partitions"),
-        Some(source) if one.end != Some(source.high_watermark) => Some("records remain to be copied"),
-        Some(source) if source.unchanged_ms < IDLE_MS => {
+        Some(source) if partition.end != Some(source.high_watermark) => Some("records remain to be copied"),
+        Some(source) if source.unchanged_ms < SOURCE_IDLE_MS => {
             Some("the source is still being written to; stop its producers")
         }
         Some(_) => None,
     };
-    let waits = match topic.mirror.phase {
+    let wait_reason = match topic.mirror.phase {
         Phase::Draining if topic.partitions.len() < topic.partition_count => {
             Some("a partition has no leader here")
         }
-        Phase::Draining => topic.partitions.iter().find_map(of_partition),
+        Phase::Draining => topic.partitions.iter().find_map(partition_wait_reason),
         _ => Some("it is not draining"),
     };
-    status::error(topic).or_else(|| status::open_transaction(topic)).or(waits.map(str::to_owned))
+    status::error(topic).or_else(|| status::open_transaction_reason(topic)).or(wait_reason.map(str::to_owned))
 }
 
 /// Returns why the offsets of groups may be older than `caught_up_for`.
-fn uncopied_offsets(view: &View, selected: &Selected<'_>, caught_up_for: Duration) -> Option<String> {
+fn uncopied_offsets_reason(
+    view: &View,
+    selected: &SelectedTopics<'_>,
+    caught_up_for: Duration,
+) -> Option<String> {
     let sources: BTreeSet<&str> = selected.values().map(|topic| &*topic.mirror.source).collect();
     sources
         .into_iter()
@@ -186,44 +198,47 @@ fn uncopied_offsets(view: &View, selected: &Selected<'_>, caught_up_for: Duratio
         })
 }
 
-pub(super) fn failover(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
+pub(super) fn failover(cluster: &mut ClusterClient, topics: &Topics) -> Result<Outcome, Failure> {
     let view = cluster.view()?;
-    open_for_writes(cluster, &view, &mirrors(&view, topics)?, topics.all, None)
+    open_for_writes(cluster, &view, &select_unpromoted_topics(&view, topics)?, topics.all, None)
 }
 
 /// Opens topics for writes, and reports what they lack. A failover has no `consumers`.
 fn open_for_writes(
-    cluster: &mut Cluster,
+    cluster: &mut ClusterClient,
     view: &View,
-    selected: &Selected<'_>,
+    selected: &SelectedTopics<'_>,
     is_all: bool,
     consumers: Option<&ConsumerWatch>,
 ) -> Result<Outcome, Failure> {
     let is_forced = consumers.is_none();
     let ends = |topic: &TopicStatus| {
         let mut ends = vec![-1; topic.partition_count];
-        for one in &topic.partitions {
-            ends.get_mut(one.partition as usize).into_iter().for_each(|end| *end = one.end.unwrap_or(-1));
+        for partition in &topic.partitions {
+            ends.get_mut(partition.partition as usize)
+                .into_iter()
+                .for_each(|end| *end = partition.end.unwrap_or(-1));
         }
         ends
     };
     let topics = selected.values().map(|topic| (topic.id, ends(topic))).collect();
-    cluster.change(&MirrorRequest::Promote { topics, is_forced })?;
+    cluster.send_change(&MirrorRequest::Promote { topics, is_forced })?;
     for source in view.links.keys().filter(|_| is_all) {
-        cluster.change(&MirrorRequest::Close { source: source.clone() })?;
+        cluster.send_change(&MirrorRequest::Close { source: source.clone() })?;
     }
     // A node that does not know of the promotion yet would reject a producer with an error that is not retried.
     let propagation_deadline = Deadline::after(PROPAGATION_TIMEOUT);
     let is_stale =
         |(name, phase): &(String, Phase)| selected.contains_key(name.as_str()) && *phase != Phase::Promoted;
     while cluster.view().is_ok_and(|view| view.phases.iter().any(is_stale)) && propagation_deadline.pause() {}
-    let seconds =
-        |topic: &TopicStatus| topic.partitions.iter().map(|one| one.lag_ms).max().unwrap_or(0) as f64 / 1e3;
+    let lag_seconds = |topic: &TopicStatus| {
+        topic.partitions.iter().map(|partition| partition.lag_ms).max().unwrap_or(0) as f64 / 1e3
+    };
     let mut text = format!("promoted {}; writes are accepted now\n", pluralize(selected.len(), "topic"));
     if is_forced && !selected.is_empty() {
         let row = |(name, topic): (&&str, &&TopicStatus)| {
             let missing = status::lag(topic).map_or("unknown".to_owned(), |lag| lag.to_string());
-            vec![(*name).to_owned(), missing, format!("{:.1}", seconds(topic))]
+            vec![(*name).to_owned(), missing, format!("{:.1}", lag_seconds(topic))]
         };
         let rows: Vec<_> = selected.iter().map(row).collect();
         text += &table(&["TOPIC", "OFFSETS KNOWN TO BE MISSING", "SECONDS SINCE IT WAS COMPLETE"], &rows);
@@ -236,7 +251,8 @@ fn open_for_writes(
     for group in &skipped_groups {
         text += &format!("group {group:?} has already run here, so its offsets were not copied\n");
     }
-    let unselected: Vec<&String> = consumers.iter().flat_map(|consumers| &consumers.unselected).collect();
+    let unselected: Vec<&String> =
+        consumers.iter().flat_map(|consumers| &consumers.unselected_groups).collect();
     text.extend(unselected.iter().map(|group| {
         format!("group {group:?} matches no --group pattern, so its offsets were not copied\n")
     }));
@@ -246,14 +262,16 @@ fn open_for_writes(
         format!("topic {name} was deleted at the source, and keeps the records that were copied\n")
     }));
     let mut warnings = status::data_loss_warnings(view, selected);
-    warnings.extend(consumers.iter().flat_map(|consumers| &consumers.split).map(|(group, topic)| {
-        format!("group {group:?} also reads topic {topic}: promote that too before the group runs here")
-    }));
-    let hidden = consumers.iter().filter(|_| is_all).flat_map(|consumers| &consumers.hidden);
+    warnings.extend(consumers.iter().flat_map(|consumers| &consumers.partly_promoted_groups).map(
+        |(group, topic)| {
+            format!("group {group:?} also reads topic {topic}: promote that too before the group runs here")
+        },
+    ));
+    let hidden = consumers.iter().filter(|_| is_all).flat_map(|consumers| &consumers.visibility_warnings);
     warnings.extend(hidden.map(|what| format!("not copied: {what}")));
     text.extend(view.links.keys().filter_map(|source| status::acls_line(view, source)));
     text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
-    let topic = |(name, topic): (&&str, &&TopicStatus)| json!({ "topic": name, "ends": ends(topic), "missing": status::lag(topic), "lag_seconds": seconds(topic) });
+    let topic = |(name, topic): (&&str, &&TopicStatus)| json!({ "topic": name, "ends": ends(topic), "missing": status::lag(topic), "lag_seconds": lag_seconds(topic) });
     Ok(Outcome::done(
         text,
         json!({

@@ -10,9 +10,9 @@ use chronik_core_metadata::mirror::{Link, compile};
 use serde_json::json;
 
 use super::args::{AlterMirrorArgs, Begin, Selection, StartMirrorArgs};
-use super::cluster::Cluster;
+use super::cluster::ClusterClient;
 use super::pluralize;
-use crate::jobs::{CheckReport, CheckedTopic, JobState, Work};
+use crate::jobs::{CheckReport, CheckedTopic, JobKind, JobState};
 
 fn link_of(selection: &Selection) -> Result<Link, Failure> {
     let (topics, groups) =
@@ -23,24 +23,26 @@ fn link_of(selection: &Selection) -> Result<Link, Failure> {
 }
 
 /// Runs the check on one node, and makes sure that the other nodes reach the same cluster.
-fn run_check(cluster: &mut Cluster, source: &str, link: &Link) -> Result<CheckReport, Failure> {
+fn run_check(cluster: &mut ClusterClient, source: &str, link: &Link) -> Result<CheckReport, Failure> {
     let view = cluster.view()?;
-    view.unconfigured(source).map_or(Ok(()), |reason| Err(Failure::Refused(reason)))?;
-    let mut first: Option<CheckReport> = None;
+    view.source_config_error(source).map_or(Ok(()), |reason| Err(Failure::Refused(reason)))?;
+    let mut first_report: Option<CheckReport> = None;
     for node in view.nodes.keys() {
-        let link = if first.is_none() { link.clone() } else { Link::default() };
-        let JobState::Checked(report) = cluster.run_job(*node, source, Work::Check(link))? else { continue };
-        if first.as_ref().is_some_and(|first| first.cluster_id != report.cluster_id) {
+        let link = if first_report.is_none() { link.clone() } else { Link::default() };
+        let JobState::Checked(report) = cluster.run_job(*node, source, JobKind::Check(link))? else {
+            continue;
+        };
+        if first_report.as_ref().is_some_and(|first_report| first_report.cluster_id != report.cluster_id) {
             return Err(Failure::Refused(format!(
                 "on node {node}, [mirrors.{source}] names another cluster than on the other nodes"
             )));
         }
-        first.get_or_insert(*report);
+        first_report.get_or_insert(*report);
     }
-    Ok(first.unwrap_or_default())
+    Ok(first_report.unwrap_or_default())
 }
 
-pub(super) fn check(cluster: &mut Cluster, selection: &Selection) -> Result<Outcome, Failure> {
+pub(super) fn check(cluster: &mut ClusterClient, selection: &Selection) -> Result<Outcome, Failure> {
     let mut link = link_of(selection)?;
     if link.topics.is_empty() {
         link.topics.insert(".*".to_owned());
@@ -66,7 +68,7 @@ pub(super) fn check(cluster: &mut Cluster, selection: &Selection) -> Result<Outc
     let acls = if link.copies_acls || report.acls == 0 { "" } else { " (copied only with --acls)" };
     let _ = writeln!(text, "\ngroups: {groups}\nACLs: {}{acls}", report.acls);
     text += &format_skipped(&report.left_out);
-    text += &problems(&report.skipped, &report.problems);
+    text += &format_problems(&report.skipped, &report.problems);
     let is_ok = report.skipped.is_empty() && report.problems.is_empty();
     Ok(Outcome::new(text, json!(report), is_ok))
 }
@@ -75,14 +77,14 @@ fn format_skipped(items: &[String]) -> String {
     items.iter().map(|what| format!("not copied: {what}\n")).collect()
 }
 
-fn problems(skipped: &BTreeMap<String, String>, others: &[String]) -> String {
+fn format_problems(skipped: &BTreeMap<String, String>, others: &[String]) -> String {
     let topics = skipped
         .iter()
         .map(|(topic, reason)| format!("problem: topic {topic} cannot be mirrored: {reason}\n"));
     topics.chain(others.iter().map(|problem| format!("problem: {problem}\n"))).collect()
 }
 
-pub(super) fn start(cluster: &mut Cluster, args: &StartMirrorArgs) -> Result<Outcome, Failure> {
+pub(super) fn start(cluster: &mut ClusterClient, args: &StartMirrorArgs) -> Result<Outcome, Failure> {
     let source = &args.selection.source;
     let link = Link { from_latest: args.from == Begin::Latest, ..link_of(&args.selection)? };
     if link.topics.is_empty() && !cluster.view()?.links.contains_key(source) {
@@ -90,18 +92,20 @@ pub(super) fn start(cluster: &mut Cluster, args: &StartMirrorArgs) -> Result<Out
     }
     let report = run_check(cluster, source, &link)?;
     if !report.problems.is_empty() || (report.topics.is_empty() && !report.skipped.is_empty()) {
-        let problems = problems(&report.skipped, &report.problems).replace("problem: ", "");
+        let problems = format_problems(&report.skipped, &report.problems).replace("problem: ", "");
         return Err(Failure::Refused(format!(
             "nothing was started: {}",
             problems.trim_end().replace('\n', "; ")
         )));
     }
     let link = Link { cluster_id: report.cluster_id, rate: args.rate, ..link };
-    let before = cluster.view()?.links.get(source).map_or(0, |link| link.revision);
-    cluster.change(&MirrorRequest::Start { source: source.clone(), link })?;
+    let previous_revision = cluster.view()?.links.get(source).map_or(0, |link| link.revision);
+    cluster.send_change(&MirrorRequest::Start { source: source.clone(), link })?;
     loop {
         let view = cluster.view()?;
-        if let Some((_, search_report)) = view.reports(source).find(|(_, report)| report.searched > before) {
+        if let Some((_, search_report)) =
+            view.reports(source).find(|(_, report)| report.searched > previous_revision)
+        {
             let mut skipped = report.skipped;
             skipped.extend(search_report.skipped.clone());
             let is_mirrored =
@@ -112,7 +116,7 @@ pub(super) fn start(cluster: &mut Cluster, args: &StartMirrorArgs) -> Result<Out
                 "mirroring {count} and the offsets of {groups} from {source}; `mirror status` shows the lag\n"
             );
             let json = json!({ "topics": topics, "groups": report.groups, "skipped": skipped, "left_out": report.left_out });
-            let text = text + &format_skipped(&report.left_out) + &problems(&skipped, &[]);
+            let text = text + &format_skipped(&report.left_out) + &format_problems(&skipped, &[]);
             return Ok(Outcome::new(text, json, skipped.is_empty()));
         }
         if !cluster.deadline.pause() {
@@ -123,9 +127,9 @@ pub(super) fn start(cluster: &mut Cluster, args: &StartMirrorArgs) -> Result<Out
     }
 }
 
-pub(super) fn alter(cluster: &mut Cluster, args: &AlterMirrorArgs) -> Result<Outcome, Failure> {
+pub(super) fn alter(cluster: &mut ClusterClient, args: &AlterMirrorArgs) -> Result<Outcome, Failure> {
     let source = &args.source;
-    let Some(before) = cluster.view()?.links.remove(source) else {
+    let Some(previous_link) = cluster.view()?.links.remove(source) else {
         return Err(Failure::Refused(format!(
             "nothing is mirrored from a source named {source}; see `mirror status`"
         )));
@@ -135,17 +139,17 @@ pub(super) fn alter(cluster: &mut Cluster, args: &AlterMirrorArgs) -> Result<Out
         false => new.iter().filter(|pattern| !pattern.is_empty()).cloned().collect(),
     };
     let link = Link {
-        topics: patterns(&args.topics, &before.topics),
-        groups: patterns(&args.groups, &before.groups),
-        copies_acls: args.acls.unwrap_or(before.copies_acls),
-        rate: args.rate.or(before.rate).filter(|rate| *rate > 0),
-        ..before.clone()
+        topics: patterns(&args.topics, &previous_link.topics),
+        groups: patterns(&args.groups, &previous_link.groups),
+        copies_acls: args.acls.unwrap_or(previous_link.copies_acls),
+        rate: args.rate.or(previous_link.rate).filter(|rate| *rate > 0),
+        ..previous_link.clone()
     };
     // Only what is added is checked, so that a selection can be reduced while the source is down.
     let added = Link {
-        topics: &link.topics - &before.topics,
-        groups: &link.groups - &before.groups,
-        copies_acls: link.copies_acls && !before.copies_acls,
+        topics: &link.topics - &previous_link.topics,
+        groups: &link.groups - &previous_link.groups,
+        copies_acls: link.copies_acls && !previous_link.copies_acls,
         ..Link::default()
     };
     compile(&added.topics).and(compile(&added.groups)).map_err(Failure::Refused)?;
@@ -154,7 +158,7 @@ pub(super) fn alter(cluster: &mut Cluster, args: &AlterMirrorArgs) -> Result<Out
     if !report.problems.is_empty() {
         return Err(Failure::Refused(format!("nothing was changed: {}", report.problems.join("; "))));
     }
-    cluster.change(&MirrorRequest::Alter { source: source.clone(), link: link.clone() })?;
+    cluster.send_change(&MirrorRequest::Alter { source: source.clone(), link: link.clone() })?;
     let format_patterns = |patterns: &BTreeSet<String>| match patterns.is_empty() {
         true => "none".to_owned(),
         false => patterns.iter().map(|pattern| format!("'{pattern}'")).collect::<Vec<_>>().join(", "),
@@ -165,7 +169,7 @@ pub(super) fn alter(cluster: &mut Cluster, args: &AlterMirrorArgs) -> Result<Out
         format_patterns(&link.groups),
         if link.copies_acls { "copied" } else { "not copied" },
         link.rate.map_or("unlimited".to_owned(), |rate| format!("{rate} bytes per second")),
-        problems(&report.skipped, &[])
+        format_problems(&report.skipped, &[])
     );
     let json = json!({
         "source": source,

@@ -8,7 +8,7 @@ use chronik_core_metadata::mirror::Phase;
 use serde_json::{Value, json};
 
 use super::args::StatusArgs;
-use super::cluster::{Cluster, View, progress_bar};
+use super::cluster::{ClusterClient, View, progress_bar};
 use super::pluralize;
 use crate::status::{PartitionStatus, TopicStatus};
 
@@ -33,7 +33,7 @@ fn lag_ms(topic: &TopicStatus) -> u64 {
 }
 
 /// Returns the number of offsets that the source has.
-fn size(topic: &TopicStatus) -> i64 {
+fn source_offset_count(topic: &TopicStatus) -> i64 {
     let sources = topic.partitions.iter().filter_map(|partition| partition.source);
     sources
         .map(|source| source.high_watermark.saturating_sub(source.log_start).max(0))
@@ -55,15 +55,15 @@ fn source_growth(topic: &TopicStatus) -> i64 {
 
 /// Returns a topic's failure, or else the first error of a partition.
 pub(super) fn error(topic: &TopicStatus) -> Option<String> {
-    let of_partition =
+    let partition_error =
         |one: &PartitionStatus| Some(format!("partition {}: {}", one.partition, one.error.as_ref()?));
-    let current =
-        || topic.partitions.iter().find_map(of_partition).filter(|_| topic.mirror.phase.is_copying());
-    topic.mirror.failure.clone().or_else(current)
+    let first_partition_error =
+        || topic.partitions.iter().find_map(partition_error).filter(|_| topic.mirror.phase.is_copying());
+    topic.mirror.failure.clone().or_else(first_partition_error)
 }
 
 /// Returns why a partition waits although its source has further records.
-pub(super) fn open_transaction(topic: &TopicStatus) -> Option<String> {
+pub(super) fn open_transaction_reason(topic: &TopicStatus) -> Option<String> {
     topic.partitions.iter().find_map(|one| {
         let source = one.source.filter(|source| {
             source.last_stable < source.high_watermark && one.end >= Some(source.last_stable)
@@ -75,24 +75,25 @@ pub(super) fn open_transaction(topic: &TopicStatus) -> Option<String> {
     })
 }
 
-pub(super) fn run(cluster: &mut Cluster, args: &StatusArgs) -> Result<Outcome, Failure> {
+pub(super) fn run(cluster: &mut ClusterClient, args: &StatusArgs) -> Result<Outcome, Failure> {
     if args.wait {
         wait(cluster, &args.topics)?;
     }
-    let (mut view, started_at, mut before) = (cluster.view()?, Instant::now(), BTreeMap::new());
+    let (mut view, started_at, mut previous_lag) = (cluster.view()?, Instant::now(), BTreeMap::new());
     if view.select(&args.topics)?.values().any(|topic| is_catching_up(topic)) {
-        before.extend(view.topics.iter().filter_map(|(name, topic)| Some((name.clone(), lag(topic)?))));
+        previous_lag.extend(view.topics.iter().filter_map(|(name, topic)| Some((name.clone(), lag(topic)?))));
         std::thread::sleep(SAMPLE_TIME);
         view = cluster.view()?;
     }
     let selected = view.select(&args.topics)?;
     let seconds_left = |name: &str, topic: &TopicStatus| {
-        let (lag, before) = (
+        let (lag, previous_lag) = (
             lag(topic).filter(|_| is_catching_up(topic) && lag_ms(topic) > CAUGHT_UP_MS)?,
-            *before.get(name)?,
+            *previous_lag.get(name)?,
         );
-        (before > lag)
-            .then(|| (lag as f64 / (before - lag) as f64 * started_at.elapsed().as_secs_f64()).ceil() as u64)
+        (previous_lag > lag).then(|| {
+            (lag as f64 / (previous_lag - lag) as f64 * started_at.elapsed().as_secs_f64()).ceil() as u64
+        })
     };
     let rows: Vec<_> =
         selected.iter().map(|(name, topic)| row(name, topic, seconds_left(name, topic))).collect();
@@ -113,7 +114,7 @@ pub(super) fn run(cluster: &mut Cluster, args: &StatusArgs) -> Result<Outcome, F
 
 /// Waits until every topic has all that the source had when the command began, and is at most
 /// [`CAUGHT_UP_MS`] behind.
-fn wait(cluster: &mut Cluster, names: &[String]) -> Result<(), Failure> {
+fn wait(cluster: &mut ClusterClient, names: &[String]) -> Result<(), Failure> {
     let (bar, started_at) = (progress_bar("catching up"), Instant::now());
     loop {
         let (limit_ms, view) = (CAUGHT_UP_MS.min(started_at.elapsed().as_millis() as u64), cluster.view()?);
@@ -126,7 +127,7 @@ fn wait(cluster: &mut Cluster, names: &[String]) -> Result<(), Failure> {
         update_progress_bar(&bar, topics.values().copied());
         if !cluster.deadline.pause() {
             let reason = error(topic)
-                .or_else(|| open_transaction(topic))
+                .or_else(|| open_transaction_reason(topic))
                 .map(|reason| format!(": {reason}"))
                 .unwrap_or_default();
             return Err(Failure::NotInTime(format!("topic {name} has not caught up{reason}")));
@@ -141,8 +142,9 @@ pub(super) fn update_progress_bar<'a>(
     bar: &indicatif::ProgressBar,
     topics: impl Iterator<Item = &'a TopicStatus> + Clone,
 ) {
-    let total = topics.clone().map(size).fold(0, i64::saturating_add);
-    let left = topics.map(|topic| lag(topic).unwrap_or(size(topic))).fold(0, i64::saturating_add);
+    let total = topics.clone().map(source_offset_count).fold(0, i64::saturating_add);
+    let left =
+        topics.map(|topic| lag(topic).unwrap_or(source_offset_count(topic))).fold(0, i64::saturating_add);
     bar.set_length(total.unsigned_abs());
     bar.set_position((total - left).max(0).unsigned_abs());
 }
@@ -156,17 +158,17 @@ fn row(name: &str, topic: &TopicStatus, seconds_left: Option<u64>) -> Vec<String
         let percent = if lag == 0 {
             100
         } else {
-            ((1.0 - lag as f64 / size(topic).max(lag) as f64) * 100.0).min(99.0) as i64
+            ((1.0 - lag as f64 / source_offset_count(topic).max(lag) as f64) * 100.0).min(99.0) as i64
         };
         let filled = (percent * BAR_WIDTH / 100) as usize;
         format!("[{:width$}] {percent}%", "=".repeat(filled), width = BAR_WIDTH as usize)
     });
     let estimate = seconds_left
         .map(|seconds| format!("about {} left", indicatif::HumanDuration(Duration::from_secs(seconds))));
-    let waits = || open_transaction(topic).filter(|_| lag_ms(topic) > CAUGHT_UP_MS);
+    let wait_reason = || open_transaction_reason(topic).filter(|_| lag_ms(topic) > CAUGHT_UP_MS);
     row.push(lag(topic).map_or("-".to_owned(), |lag| lag.to_string()));
     row.push(format!("{:.1}", lag_ms(topic) as f64 / 1e3));
-    row.extend([copied, error(topic).or_else(waits).or(estimate)].map(Option::unwrap_or_default));
+    row.extend([copied, error(topic).or_else(wait_reason).or(estimate)].map(Option::unwrap_or_default));
     row
 }
 
@@ -190,7 +192,7 @@ fn topic_json(name: &str, topic: &TopicStatus, seconds_left: Option<u64>) -> Val
 }
 
 /// Returns the number of groups whose offsets are copied, and the groups that have run here.
-pub(super) fn groups<'a>(view: &'a View, source: &'a str) -> (usize, BTreeSet<&'a str>) {
+pub(super) fn group_summary<'a>(view: &'a View, source: &'a str) -> (usize, BTreeSet<&'a str>) {
     let rounds = || view.reports(source).filter_map(|(_, report)| report.offsets.as_ref());
     (
         rounds().map(|round| round.copied).sum(),
@@ -199,12 +201,12 @@ pub(super) fn groups<'a>(view: &'a View, source: &'a str) -> (usize, BTreeSet<&'
 }
 
 fn groups_line(view: &View, source: &str) -> Option<String> {
-    let (copied, running_here) = groups(view, source);
-    let running_here = Vec::from_iter(running_here).join(", ");
-    let others = if running_here.is_empty() {
-        running_here
+    let (copied, locally_active_groups) = group_summary(view, source);
+    let locally_active_groups = Vec::from_iter(locally_active_groups).join(", ");
+    let others = if locally_active_groups.is_empty() {
+        locally_active_groups
     } else {
-        format!("; left alone because they have run here: {running_here}")
+        format!("; left alone because they have run here: {locally_active_groups}")
     };
     (!view.links[source].groups.is_empty())
         .then(|| format!("source {source}: copying the offsets of {}{others}\n", pluralize(copied, "group")))
@@ -221,7 +223,7 @@ pub(super) fn acls_line(view: &View, source: &str) -> Option<String> {
 }
 
 fn source_json(view: &View, source: &str) -> Value {
-    let (link, (copied, running_here)) = (&view.links[source], groups(view, source));
+    let (link, (copied, locally_active_groups)) = (&view.links[source], group_summary(view, source));
     json!({
         "source": source,
         "cluster_id": link.cluster_id,
@@ -230,14 +232,14 @@ fn source_json(view: &View, source: &str) -> Value {
         "acls": link.copies_acls,
         "rate": link.rate,
         "groups_copied": copied,
-        "groups_running_here": running_here,
+        "groups_running_here": locally_active_groups,
     })
 }
 
 fn warnings(view: &View, topics: &BTreeMap<&str, &TopicStatus>) -> Vec<String> {
     let mut warnings = Vec::new();
     for source in view.links.keys() {
-        warnings.extend(view.unconfigured(source));
+        warnings.extend(view.source_config_error(source));
         for (node, report) in view.reports(source) {
             warnings.extend(
                 report

@@ -7,11 +7,11 @@ use chronik_net_client::brokers::PAUSE;
 use serde_json::json;
 
 use super::args::Topics;
-use super::cluster::{Cluster, progress_bar};
+use super::cluster::{ClusterClient, progress_bar};
 use super::pluralize;
-use crate::jobs::{Comparison, JobRequest, JobState, Work};
+use crate::jobs::{Comparison, JobKind, JobRequest, JobState};
 
-pub(super) fn run(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
+pub(super) fn run(cluster: &mut ClusterClient, topics: &Topics) -> Result<Outcome, Failure> {
     let view = cluster.view()?;
     let selected = view.select(&topics.topics)?;
     if selected.is_empty() {
@@ -19,13 +19,13 @@ pub(super) fn run(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Fai
     }
     let mut results: BTreeMap<(String, i32), Comparison> = BTreeMap::new();
     for source in selected.values().map(|topic| &topic.mirror.source).collect::<BTreeSet<_>>() {
-        let work = Work::Verify(selected.keys().map(|name| (*name).to_owned()).collect());
+        let work = JobKind::Verify(selected.keys().map(|name| (*name).to_owned()).collect());
         let job = JobRequest { id: rand::random(), source: source.clone(), work };
-        for one in run_everywhere(cluster, view.nodes.keys().copied().collect(), &job)? {
-            let key = (one.topic.clone(), one.partition);
+        for comparison in run_on_all_nodes(cluster, view.nodes.keys().copied().collect(), &job)? {
+            let key = (comparison.topic.clone(), comparison.partition);
             // A replaced leader may report the partition too.
             if results.get(&key).is_none_or(|known| known.error.is_some()) {
-                results.insert(key, one);
+                results.insert(key, comparison);
             }
         }
     }
@@ -33,17 +33,25 @@ pub(super) fn run(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Fai
     for (name, topic) in &selected {
         let mut sums = [0; 4];
         for index in (0..).take(topic.partition_count) {
-            let Some(one) = results.get(&((*name).to_owned(), index)) else {
+            let Some(comparison) = results.get(&((*name).to_owned(), index)) else {
                 problems.push(format!(
                     "{name}-{index} was not compared: it has no leader; run the command again"
                 ));
                 continue;
             };
-            let counts = [one.equal, one.compacted, one.differences, one.not_copied.unsigned_abs()];
+            let counts = [
+                comparison.equal,
+                comparison.compacted,
+                comparison.differences,
+                comparison.not_copied.unsigned_abs(),
+            ];
             sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
-            problems.extend(one.first_difference.iter().map(|what| format!("{name}-{index}: {what}")));
+            problems.extend(comparison.first_difference.iter().map(|what| format!("{name}-{index}: {what}")));
             problems.extend(
-                one.error.iter().map(|reason| format!("{name}-{index} was not compared in full: {reason}")),
+                comparison
+                    .error
+                    .iter()
+                    .map(|reason| format!("{name}-{index} was not compared in full: {reason}")),
             );
         }
         rows.push([(*name).to_owned()].into_iter().chain(sums.map(|sum| sum.to_string())).collect());
@@ -60,7 +68,7 @@ pub(super) fn run(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Fai
     text.extend(from_latest.map(|(name, _)| {
         format!("{name} began with --from latest, so its older records were not compared\n")
     }));
-    let equal: u64 = results.values().map(|one| one.equal).sum();
+    let equal: u64 = results.values().map(|comparison| comparison.equal).sum();
     text.extend(problems.is_empty().then(|| format!("no difference in {}\n", pluralize(equal, "record"))));
     let json =
         json!({ "equal": equal, "problems": problems, "partitions": results.values().collect::<Vec<_>>() });
@@ -68,22 +76,22 @@ pub(super) fn run(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Fai
 }
 
 /// Runs a job on all nodes at once. It has no timeout, because its duration depends on the size of the topics.
-fn run_everywhere(
-    cluster: &mut Cluster,
-    mut running: Vec<i32>,
+fn run_on_all_nodes(
+    cluster: &mut ClusterClient,
+    mut running_nodes: Vec<i32>,
     job: &JobRequest,
 ) -> Result<Vec<Comparison>, Failure> {
     let (bar, mut progress, mut results) = (progress_bar("comparing"), BTreeMap::new(), Vec::new());
-    while !running.is_empty() {
-        for node in std::mem::take(&mut running) {
-            match cluster.poll(node, job)? {
+    while !running_nodes.is_empty() {
+        for node in std::mem::take(&mut running_nodes) {
+            match cluster.poll_job(node, job)? {
                 JobState::Running { done, total } => {
                     progress.insert(node, (done, total));
-                    running.push(node);
+                    running_nodes.push(node);
                 }
-                JobState::Verified(of_node) => {
+                JobState::Verified(node_results) => {
                     progress.entry(node).and_modify(|(done, total)| *done = *total);
-                    results.extend(of_node);
+                    results.extend(node_results);
                 }
                 JobState::Checked(_) | JobState::Consumers(_) | JobState::Failed(_) => {}
             }

@@ -69,7 +69,7 @@ pub struct Pending {
 struct AuthenticationConstraints {
     mechanism: Mechanism,
     /// See [`ListenerSecurityContext::reauthenticate_ms`].
-    limit_ms: u64,
+    session_lifetime_ms_max: u64,
     /// The client's previous identity, if it is reauthenticating.
     previous_identity: Option<Arc<Identity>>,
 }
@@ -81,7 +81,7 @@ enum State {
     /// SaslHandshake has named the mechanism.
     Exchange { exchange: Box<Exchange>, is_bare: bool },
     /// A password is being checked.
-    Checking(Pending),
+    CheckingPassword(Pending),
 }
 
 /// The authentication state of a connection's client.
@@ -95,7 +95,7 @@ pub struct Client {
     /// Unix time of the last successful authentication.
     authenticated_at_ms: u64,
     /// The version of the security state that the client's credential was last checked against.
-    seen_changes: u64,
+    checked_security_version: u64,
 }
 
 impl Client {
@@ -111,7 +111,7 @@ impl Client {
             state: State::Idle,
             has_requested_versions: false,
             authenticated_at_ms: 0,
-            seen_changes: 0,
+            checked_security_version: 0,
         }
     }
 
@@ -124,7 +124,8 @@ impl Client {
     /// Returns whether the client has yet to authenticate.
     #[must_use]
     pub fn is_unauthenticated(&self) -> bool {
-        let is_checked = matches!(&self.state, State::Checking(pending) if pending.identity.get().is_some());
+        let is_checked =
+            matches!(&self.state, State::CheckingPassword(pending) if pending.identity.get().is_some());
         self.identity.is_none() && !is_checked
     }
 
@@ -147,8 +148,8 @@ impl Client {
     }
 
     /// Classifies the next frame by its API key. `state` is the latest known security state.
-    pub fn admit(&mut self, key: Option<i16>, state: &SecurityState, now_ms: u64) -> FrameAction {
-        if let State::Checking(pending) = &self.state {
+    pub fn classify_frame(&mut self, key: Option<i16>, state: &SecurityState, now_ms: u64) -> FrameAction {
+        if let State::CheckingPassword(pending) = &self.state {
             let Some(identity) = pending.identity.get().cloned() else {
                 return FrameAction::Close("the client sent a request before its password was checked");
             };
@@ -173,11 +174,11 @@ impl Client {
                 _ if identity.ends_at_ms.is_some_and(|end_ms| now_ms >= end_ms) => {
                     FrameAction::Close("the client did not reauthenticate in time")
                 }
-                _ if self.seen_changes != state.changes && !identity.is_current(state) => {
+                _ if self.checked_security_version != state.changes && !identity.is_current(state) => {
                     FrameAction::Close("the client's password or delegation token is no longer valid")
                 }
                 _ => {
-                    self.seen_changes = state.changes;
+                    self.checked_security_version = state.changes;
                     FrameAction::Serve
                 }
             },
@@ -221,7 +222,7 @@ impl Client {
     pub fn mechanism(&self) -> Option<Mechanism> {
         match &self.state {
             State::Exchange { exchange, .. } => Some(exchange.mechanism()),
-            State::Checking(pending) => Some(pending.constraints.mechanism),
+            State::CheckingPassword(pending) => Some(pending.constraints.mechanism),
             State::Idle => None,
         }
     }
@@ -237,7 +238,7 @@ impl Client {
         let State::Exchange { exchange, .. } = &mut self.state else { return None };
         let constraints = AuthenticationConstraints {
             mechanism: exchange.mechanism(),
-            limit_ms: self
+            session_lifetime_ms_max: self
                 .listener_security
                 .as_ref()
                 .map_or(0, |listener_security| listener_security.reauthenticate_ms),
@@ -248,7 +249,7 @@ impl Client {
             Step::Refused(rejection) => Progress::Refused(rejection),
             Step::CheckPassword(check) => {
                 let pending = Pending { constraints, identity: Arc::default() };
-                self.state = State::Checking(pending.clone());
+                self.state = State::CheckingPassword(pending.clone());
                 Progress::Check(check, pending)
             }
             Step::Done { answer: response, login } => match constraints.identify(&login, state, now_ms) {
@@ -272,16 +273,16 @@ impl AuthenticationConstraints {
         state: &SecurityState,
         now_ms: u64,
     ) -> Result<(Arc<Identity>, u64), AuthenticationError> {
-        let Self { mechanism, limit_ms, previous_identity: before } = self;
+        let Self { mechanism, session_lifetime_ms_max: limit_ms, previous_identity: before } = self;
         let is_same = |before: &Arc<Identity>| {
             before.principal.name() == login.user && before.mechanism == Some(*mechanism)
         };
         if !before.as_ref().is_none_or(is_same) {
             return Err(AuthenticationError::ActAsOther(login.user.clone()));
         }
-        let left_ms = login.expires_at_ms.map(|end_ms| end_ms.saturating_sub(now_ms).max(1));
+        let credential_lifetime_ms = login.expires_at_ms.map(|end_ms| end_ms.saturating_sub(now_ms).max(1));
         let limit_ms = Some(*limit_ms).filter(|limit_ms| *limit_ms > 0);
-        let lifetime_ms = left_ms.into_iter().chain(limit_ms).min().unwrap_or(0);
+        let lifetime_ms = credential_lifetime_ms.into_iter().chain(limit_ms).min().unwrap_or(0);
         let ends_at_ms = (lifetime_ms > 0).then(|| now_ms.saturating_add(lifetime_ms));
         let identity = Identity::of_login(login, *mechanism, ends_at_ms);
         // The credential may have changed since the client's first token.

@@ -21,9 +21,9 @@ fn listener_security(
     }))
 }
 
-fn users(of: &[(&str, &str)]) -> SecurityState {
+fn users(user_passwords: &[(&str, &str)]) -> SecurityState {
     let mut state = SecurityState::default();
-    for (user, password) in of {
+    for (user, password) in user_passwords {
         for mechanism in [Mechanism::ScramSha256, Mechanism::ScramSha512] {
             let key = UserKey { user: (*user).to_owned(), mechanism };
             state.set_credential(&key, Some(&Credential::of_password(mechanism, password, 4_096)));
@@ -56,7 +56,7 @@ fn authenticate(
     mechanism: Mechanism,
     now_ms: u64,
 ) -> Result<u64, String> {
-    assert_eq!(client.admit(key(ApiKey::SaslHandshake), state, now_ms), FrameAction::Handshake);
+    assert_eq!(client.classify_frame(key(ApiKey::SaslHandshake), state, now_ms), FrameAction::Handshake);
     let (error, _) = client.handle_sasl_handshake(mechanism.name(), 1, now_ms);
     if error != ErrorCode::None {
         return Err(format!("{error:?}"));
@@ -64,7 +64,10 @@ fn authenticate(
     let mut exchange = ClientExchange::new(mechanism, user_and_password.0, user_and_password.1);
     let mut token = exchange.first();
     loop {
-        assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), state, now_ms), FrameAction::Authenticate);
+        assert_eq!(
+            client.classify_frame(key(ApiKey::SaslAuthenticate), state, now_ms),
+            FrameAction::Authenticate
+        );
         match client
             .handle_sasl_token(&token, &TestVerifiers(state), state, now_ms)
             .expect("an exchange is under way")
@@ -97,14 +100,14 @@ fn unauthenticated_client_may_only_authenticate() {
             ApiKey::SaslHandshake => FrameAction::Handshake,
             _ => FrameAction::Close("the client sent a request before authenticating"),
         };
-        assert_eq!(client.admit(key(range.api), &state, NOW_MS), expected, "{:?}", range.api);
+        assert_eq!(client.classify_frame(key(range.api), &state, NOW_MS), expected, "{:?}", range.api);
     }
     let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
-    assert!(matches!(client.admit(None, &state, NOW_MS), FrameAction::Close(_)));
-    assert!(matches!(client.admit(Some(999), &state, NOW_MS), FrameAction::Close(_)));
+    assert!(matches!(client.classify_frame(None, &state, NOW_MS), FrameAction::Close(_)));
+    assert!(matches!(client.classify_frame(Some(999), &state, NOW_MS), FrameAction::Close(_)));
     client.on_api_versions();
     assert!(
-        matches!(client.admit(key(ApiKey::ApiVersions), &state, NOW_MS), FrameAction::Close(_)),
+        matches!(client.classify_frame(key(ApiKey::ApiVersions), &state, NOW_MS), FrameAction::Close(_)),
         "a second ApiVersions request must close the connection"
     );
 }
@@ -113,21 +116,24 @@ fn unauthenticated_client_may_only_authenticate() {
 fn only_the_correct_password_authenticates() {
     let state = users(&[("alice", "secret")]);
     for mechanism in [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512] {
-        let new = || Client::new(listener_security(Protocol::SaslSsl, &[mechanism], 0));
-        let mut client = new();
+        let new_client = || Client::new(listener_security(Protocol::SaslSsl, &[mechanism], 0));
+        let mut client = new_client();
         assert_eq!(authenticate(&mut client, &state, ("alice", "secret"), mechanism, NOW_MS), Ok(0));
         assert!(!client.is_unauthenticated());
-        assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), FrameAction::Serve);
+        assert_eq!(client.classify_frame(key(ApiKey::Produce), &state, NOW_MS), FrameAction::Serve);
         assert!(client.may_pipeline());
         assert_eq!(client.identity().unwrap().principal.to_string(), "User:alice");
         for wrong in [("alice", "Secret"), ("bob", "secret")] {
-            let mut client = new();
+            let mut client = new_client();
             assert!(
                 authenticate(&mut client, &state, wrong, mechanism, NOW_MS).is_err(),
                 "{wrong:?} by {mechanism}"
             );
             assert!(client.is_unauthenticated());
-            assert!(matches!(client.admit(key(ApiKey::Produce), &state, NOW_MS), FrameAction::Close(_)));
+            assert!(matches!(
+                client.classify_frame(key(ApiKey::Produce), &state, NOW_MS),
+                FrameAction::Close(_)
+            ));
         }
     }
 }
@@ -147,7 +153,7 @@ fn raw_tokens_are_never_treated_as_requests() {
     let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::Plain], 0));
     assert_eq!(client.handle_sasl_handshake("PLAIN", 0, NOW_MS).0, ErrorCode::None);
     // With an empty user name, the token starts with two zero bytes, which looks like the API key of Produce.
-    assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), FrameAction::Token);
+    assert_eq!(client.classify_frame(key(ApiKey::Produce), &state, NOW_MS), FrameAction::Token);
     assert!(!client.may_pipeline());
     let rejected = client.handle_sasl_token(b"\0\0secret", &TestVerifiers(&state), &state, NOW_MS);
     assert!(matches!(rejected, Some(Progress::Refused(_))), "{rejected:?}");
@@ -159,18 +165,21 @@ fn plaintext_listener_serves_anonymous_clients_and_rejects_only_sasl() {
     let mut client = Client::new(None);
     assert!(!client.is_unauthenticated() && client.may_pipeline());
     assert_eq!(client.identity().unwrap().principal.to_string(), "User:ANONYMOUS");
-    assert_eq!(client.admit(key(ApiKey::SaslHandshake), &state, NOW_MS), FrameAction::Handshake);
+    assert_eq!(client.classify_frame(key(ApiKey::SaslHandshake), &state, NOW_MS), FrameAction::Handshake);
     assert_eq!(client.handle_sasl_handshake("PLAIN", 1, NOW_MS), (ErrorCode::IllegalSaslState, Vec::new()));
-    assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), &state, NOW_MS), FrameAction::Authenticate);
+    assert_eq!(
+        client.classify_frame(key(ApiKey::SaslAuthenticate), &state, NOW_MS),
+        FrameAction::Authenticate
+    );
     assert!(client.handle_sasl_token(b"x", &TestVerifiers(&state), &state, NOW_MS).is_none());
-    assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), FrameAction::Serve);
+    assert_eq!(client.classify_frame(key(ApiKey::Fetch), &state, NOW_MS), FrameAction::Serve);
 }
 
 #[test]
 fn session_expires_unless_the_same_user_reauthenticates() {
     let state = users(&[("alice", "secret"), ("bob", "secret")]);
     let mechanism = Mechanism::ScramSha256;
-    let new = || {
+    let new_client = || {
         let mut client =
             Client::new(listener_security(Protocol::SaslSsl, &[mechanism, Mechanism::ScramSha512], 60_000));
         assert_eq!(authenticate(&mut client, &state, ("alice", "secret"), mechanism, NOW_MS), Ok(60_000));
@@ -178,58 +187,70 @@ fn session_expires_unless_the_same_user_reauthenticates() {
     };
     let later_ms = NOW_MS + 50_000;
 
-    let mut left_out = new();
-    assert_eq!(left_out.admit(key(ApiKey::Fetch), &state, NOW_MS + 59_999), FrameAction::Serve);
-    assert!(matches!(left_out.admit(key(ApiKey::Fetch), &state, NOW_MS + 60_000), FrameAction::Close(_)));
+    let mut expiring_client = new_client();
+    assert_eq!(
+        expiring_client.classify_frame(key(ApiKey::Fetch), &state, NOW_MS + 59_999),
+        FrameAction::Serve
+    );
+    assert!(matches!(
+        expiring_client.classify_frame(key(ApiKey::Fetch), &state, NOW_MS + 60_000),
+        FrameAction::Close(_)
+    ));
 
-    let mut renewed = new();
+    let mut renewed = new_client();
     assert_eq!(
         renewed.handle_sasl_handshake(mechanism.name(), 1, NOW_MS + 500).0,
         ErrorCode::IllegalSaslState,
         "reauthentication within a second must be rejected"
     );
     assert_eq!(authenticate(&mut renewed, &state, ("alice", "secret"), mechanism, later_ms), Ok(60_000));
-    assert_eq!(renewed.admit(key(ApiKey::Fetch), &state, NOW_MS + 100_000), FrameAction::Serve);
+    assert_eq!(renewed.classify_frame(key(ApiKey::Fetch), &state, NOW_MS + 100_000), FrameAction::Serve);
 
     assert!(
-        authenticate(&mut new(), &state, ("bob", "secret"), mechanism, later_ms).is_err(),
+        authenticate(&mut new_client(), &state, ("bob", "secret"), mechanism, later_ms).is_err(),
         "reauthentication as another user must fail"
     );
     let other = Mechanism::ScramSha512;
     assert!(
-        authenticate(&mut new(), &state, ("alice", "secret"), other, later_ms).is_err(),
+        authenticate(&mut new_client(), &state, ("alice", "secret"), other, later_ms).is_err(),
         "reauthentication with another mechanism must fail"
     );
 
-    let mut midway = new();
-    assert_eq!(midway.handle_sasl_handshake(mechanism.name(), 1, later_ms).0, ErrorCode::None);
-    assert!(!midway.may_pipeline());
-    assert!(matches!(midway.admit(key(ApiKey::Produce), &state, later_ms), FrameAction::Close(_)));
+    let mut reauthenticating_client = new_client();
+    assert_eq!(
+        reauthenticating_client.handle_sasl_handshake(mechanism.name(), 1, later_ms).0,
+        ErrorCode::None
+    );
+    assert!(!reauthenticating_client.may_pipeline());
+    assert!(matches!(
+        reauthenticating_client.classify_frame(key(ApiKey::Produce), &state, later_ms),
+        FrameAction::Close(_)
+    ));
 }
 
 #[test]
 fn connection_closes_when_its_user_is_deleted_or_changes_password() {
     let mut state = users(&[("alice", "secret"), ("bob", "secret")]);
     let mechanism = Mechanism::ScramSha512;
-    let new = |state: &SecurityState| {
+    let new_client = |state: &SecurityState| {
         let mut client = Client::new(listener_security(Protocol::SaslPlaintext, &[mechanism], 0));
         authenticate(&mut client, state, ("alice", "secret"), mechanism, NOW_MS).unwrap();
         client
     };
-    let (mut one, mut two) = (new(&state), new(&state));
+    let (mut one, mut two) = (new_client(&state), new_client(&state));
     let bob = UserKey { user: "bob".to_owned(), mechanism };
     state.set_credential(&bob, None);
     assert_eq!(
-        one.admit(key(ApiKey::Fetch), &state, NOW_MS),
+        one.classify_frame(key(ApiKey::Fetch), &state, NOW_MS),
         FrameAction::Serve,
         "deleting another user must not close the connection"
     );
     let alice = UserKey { user: "alice".to_owned(), mechanism };
     let mut changed = state.clone();
     changed.set_credential(&alice, Some(&Credential::of_password(mechanism, "other", 4_096)));
-    assert!(matches!(one.admit(key(ApiKey::Fetch), &changed, NOW_MS), FrameAction::Close(_)));
+    assert!(matches!(one.classify_frame(key(ApiKey::Fetch), &changed, NOW_MS), FrameAction::Close(_)));
     state.set_credential(&alice, None);
-    assert!(matches!(two.admit(key(ApiKey::Fetch), &state, NOW_MS), FrameAction::Close(_)));
+    assert!(matches!(two.classify_frame(key(ApiKey::Fetch), &state, NOW_MS), FrameAction::Close(_)));
 }
 
 #[test]
@@ -240,9 +261,9 @@ fn certificate_authenticates_only_on_listeners_without_sasl() {
     let mut client = Client::new(listener_security(Protocol::Ssl, &[], 0));
     assert!(client.is_unauthenticated());
     client.set_tls_identity(identity());
-    assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS - 1), FrameAction::Serve);
+    assert_eq!(client.classify_frame(key(ApiKey::Fetch), &state, NOW_MS - 1), FrameAction::Serve);
     assert!(
-        matches!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), FrameAction::Close(_)),
+        matches!(client.classify_frame(key(ApiKey::Fetch), &state, NOW_MS), FrameAction::Close(_)),
         "the certificate has expired"
     );
     let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::Plain], 0));
@@ -278,7 +299,10 @@ fn password_changed_during_authentication_is_rejected() {
                 other => panic!("{other:?}"),
             };
             assert!(rejected, "{mechanism}");
-            assert!(matches!(client.admit(key(ApiKey::Produce), &changed, NOW_MS), FrameAction::Close(_)));
+            assert!(matches!(
+                client.classify_frame(key(ApiKey::Produce), &changed, NOW_MS),
+                FrameAction::Close(_)
+            ));
         }
     }
 }

@@ -14,7 +14,9 @@ mod methods {
     use crate::security::ConnectionGuard;
     use crate::security::Outcomes;
     use crate::security::SecurityMetrics;
+    use chronik_security::quota::QuotaKey;
     use chronik_security::sasl::Mechanism;
+    use chronik_wal_format::batch::BatchInfo;
 
     #[doc(hidden)]
     impl Cause {
@@ -53,6 +55,28 @@ mod methods {
     impl ShardMetrics {
         pub fn answered(&self, api_key: i16, request_bytes: usize, micros: u64) {
             self.record_request(api_key, request_bytes, micros);
+        }
+    }
+
+    #[doc(hidden)]
+    impl ConnectionGuard {
+        pub fn secured(&mut self) {
+            self.record_handshake_success();
+        }
+
+        pub fn failed(&self) {
+            self.record_tls_failure();
+        }
+    }
+
+    #[doc(hidden)]
+    impl ShardMetrics {
+        pub fn batch_in(&self, info: &BatchInfo) {
+            self.record_produced_batch(info);
+        }
+
+        pub fn throttled(&self, quota: QuotaKey, throttle_time_ms: u64) {
+            self.record_throttle_time(quota, throttle_time_ms);
         }
     }
 }

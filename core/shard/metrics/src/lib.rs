@@ -236,7 +236,7 @@ impl Default for ShardMetrics {
 
 impl ShardMetrics {
     /// Counts an accepted batch.
-    pub fn batch_in(&self, info: &BatchInfo) {
+    pub fn record_produced_batch(&self, info: &BatchInfo) {
         self.bytes_in.add(info.size_bytes as u64);
         self.records_in.add(u64::from(info.record_count.unsigned_abs()));
     }
@@ -250,8 +250,8 @@ impl ShardMetrics {
 
     /// Records the throttle time caused by a quota. Call once per response, with the throttle time that the
     /// response reports.
-    pub fn throttled(&self, quota: QuotaKey, wait_ms: u64) {
-        self.throttled_ms[quota as usize].add(wait_ms);
+    pub fn record_throttle_time(&self, quota: QuotaKey, throttle_time_ms: u64) {
+        self.throttled_ms[quota as usize].add(throttle_time_ms);
     }
 
     /// Returns the total throttle time caused by a quota, in milliseconds.
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_falls_into_the_bucket_whose_bound_holds_it() {
+    fn duration_is_counted_in_the_first_bucket_that_covers_it() {
         let latency = Latency::default();
         for micros in [0, 50, 51, 10_000_000, 10_000_001] {
             latency.record(micros);
@@ -283,7 +283,7 @@ mod tests {
     fn each_quota_has_a_counter_of_its_own() {
         let metrics = ShardMetrics::default();
         for (index, quota) in QuotaKey::ALL.into_iter().enumerate() {
-            metrics.throttled(quota, index as u64 + 1);
+            metrics.record_throttle_time(quota, index as u64 + 1);
         }
         assert_eq!(QuotaKey::ALL.map(|quota| metrics.throttled_ms(quota)), [1, 2, 3, 4, 5]);
     }

@@ -37,10 +37,10 @@ impl Cause {
         }
     }
 
-    /// Returns the cause for a shard step that took `took_ms` and used `ran_ms` of CPU time.
+    /// Returns the cause for a shard step that took `took_ms` and used `cpu_ms` of CPU time.
     #[must_use]
-    pub fn of_step(took_ms: u64, ran_ms: u64) -> Self {
-        if ran_ms * 2 < took_ms { Self::Processor } else { Self::Work }
+    pub fn of_step(took_ms: u64, cpu_ms: u64) -> Self {
+        if cpu_ms * 2 < took_ms { Self::Processor } else { Self::Work }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! There is one [`SecurityMetrics`] per node. Every shard and the admin endpoint write to it, which is cheap
 //! because these events are rare compared with requests. Quota throttle time changes per request, so each
-//! shard counts it separately ([`super::ShardMetrics::throttled`]).
+//! shard counts it separately ([`super::ShardMetrics::record_throttle_time`]).
 
 use std::sync::{Arc, OnceLock};
 
@@ -61,9 +61,9 @@ pub struct SecurityMetrics {
 impl SecurityMetrics {
     /// Registers the listeners whose connections are counted. Call once. Other listeners are not counted.
     pub fn register_listeners<'a>(&self, names: impl Iterator<Item = &'a String>) {
-        let named = names.map(|name| (name.clone(), Arc::default())).collect();
-        let first = self.listeners.set(named).is_ok();
-        debug_assert!(first, "the listeners of a node do not change");
+        let listeners = names.map(|name| (name.clone(), Arc::default())).collect();
+        let is_first_call = self.listeners.set(listeners).is_ok();
+        debug_assert!(is_first_call, "the listeners of a node do not change");
     }
 
     /// The listeners, by name.
@@ -77,7 +77,7 @@ impl SecurityMetrics {
         let found = self.listeners.get().into_iter().flatten().find(|(name, _)| name == listener);
         let listener = found.map(|(_, listener)| listener.clone());
         listener.iter().for_each(|listener| listener.plain.add(1));
-        ConnectionGuard { listener, is_secured: false }
+        ConnectionGuard { listener, is_tls_established: false }
     }
 
     /// Counts a finished authentication on a listener. `mechanism` is `None` if the client sent another
@@ -89,8 +89,9 @@ impl SecurityMetrics {
 
     /// Returns the authentication counts by mechanism.
     pub fn authentications(&self) -> impl Iterator<Item = (&'static str, &Outcomes)> {
-        let known = Mechanism::ALL.iter().map(|mechanism| mechanism.name()).zip(&self.by_mechanism);
-        known.chain([("HTTP", &self.http_logins), ("none", &self.unauthenticated)])
+        let mechanism_counts =
+            Mechanism::ALL.iter().map(|mechanism| mechanism.name()).zip(&self.by_mechanism);
+        mechanism_counts.chain([("HTTP", &self.http_logins), ("none", &self.unauthenticated)])
     }
 }
 
@@ -99,22 +100,22 @@ impl SecurityMetrics {
 #[derive(Debug, Default)]
 pub struct ConnectionGuard {
     listener: Option<Arc<ListenerMetrics>>,
-    is_secured: bool,
+    is_tls_established: bool,
 }
 
 impl ConnectionGuard {
     /// Records that the connection's TLS handshake succeeded.
-    pub fn secured(&mut self) {
-        let Some(listener) = self.listener.as_ref().filter(|_| !self.is_secured) else { return };
+    pub fn record_handshake_success(&mut self) {
+        let Some(listener) = self.listener.as_ref().filter(|_| !self.is_tls_established) else { return };
         listener.handshakes.count(true);
         listener.secured.add(1);
         listener.plain.sub(1);
-        self.is_secured = true;
+        self.is_tls_established = true;
     }
 
     /// Records a TLS failure. It is counted only if the handshake has not completed.
-    pub fn failed(&self) {
-        if let Some(listener) = self.listener.as_ref().filter(|_| !self.is_secured) {
+    pub fn record_tls_failure(&self) {
+        if let Some(listener) = self.listener.as_ref().filter(|_| !self.is_tls_established) {
             listener.handshakes.count(false);
         }
     }
@@ -123,7 +124,7 @@ impl ConnectionGuard {
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         if let Some(listener) = &self.listener {
-            if self.is_secured { &listener.secured } else { &listener.plain }.sub(1);
+            if self.is_tls_established { &listener.secured } else { &listener.plain }.sub(1);
         }
     }
 }
@@ -147,10 +148,10 @@ mod tests {
         let (mut one, other) = (metrics.track_connection("CLIENTS"), metrics.track_connection("CLIENTS"));
         let _elsewhere = (metrics.track_connection("PLAINTEXT"), metrics.track_connection("unknown"));
         assert_eq!(stats(), [2, 0, 0, 0]);
-        one.secured();
-        one.failed();
+        one.record_handshake_success();
+        one.record_tls_failure();
         assert_eq!(stats(), [1, 1, 1, 0], "a failure after the handshake is not a failed handshake");
-        other.failed();
+        other.record_tls_failure();
         drop((one, other));
         assert_eq!(stats(), [0, 0, 1, 1]);
     }

@@ -67,7 +67,7 @@ impl Partition {
         &mut self,
         mut records: BytesMut,
         header: HeaderTrust,
-        begins_at_zero: bool,
+        requires_zero_sequence: bool,
         next_offset: KafkaOffset,
         term: Term,
         now: Now,
@@ -81,16 +81,16 @@ impl Partition {
             Ok(info) => info,
             Err(error) => return Checked::Refused(rejection(&error)),
         };
-        if self.is_early(&info, now.mono_ms) {
+        if self.is_tolerated_sequence_gap(&info, now.mono_ms) {
             return Checked::Refused(ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower));
         }
         // A producer that gets a new epoch for each transaction must start each one at sequence 0, even if
         // the producer is unknown here.
-        let begins_late = begins_at_zero
+        let has_invalid_first_sequence = requires_zero_sequence
             && info.base_sequence != 0
             && !self.producers.knows_epoch(info.producer_id, info.producer_epoch);
         match self.check_sequence(&info) {
-            Ok(None) if begins_late => {
+            Ok(None) if has_invalid_first_sequence => {
                 return Checked::OutOfSequence { records, error: ErrorCode::OutOfOrderSequenceNumber };
             }
             Ok(None) if !self.producers.may_append(&info) => return Checked::NotAdmitted(records),
@@ -120,8 +120,8 @@ impl Partition {
         info: &BatchInfo,
         limits: &ProduceLimits,
     ) -> Result<i64, BatchError> {
-        let wanted = self.config.codec().filter(|(codec, _)| info.compression().ok() != Some(*codec));
-        if let Some((codec, levels)) = wanted {
+        let target_codec = self.config.codec().filter(|(codec, _)| info.compression().ok() != Some(*codec));
+        if let Some((codec, levels)) = target_codec {
             *records = records::recompress(records, codec, &levels, &DecompressCaps::default())?;
             let limit = limits.max_message_bytes;
             if records.len() > limit {
@@ -163,15 +163,15 @@ impl Partition {
     }
 
     /// Returns whether earlier batches of the producer may still arrive.
-    fn is_early(&mut self, info: &BatchInfo, mono_ms: u64) -> bool {
+    fn is_tolerated_sequence_gap(&mut self, info: &BatchInfo, mono_ms: u64) -> bool {
         self.gaps.are_expected(mono_ms)
             && self.producers.is_ahead(info)
-            && self.gaps.may_close(info.producer_id, mono_ms)
+            && self.gaps.try_tolerate(info.producer_id, mono_ms)
     }
 
     fn check_sequence(&self, info: &BatchInfo) -> Result<Option<Checked>, ErrorCode> {
-        let stamped = self.config.timestamp_type == TimestampType::LogAppendTime;
-        let append_time = |timestamp| if stamped { timestamp } else { -1 };
+        let is_log_append_time = self.config.timestamp_type == TimestampType::LogAppendTime;
+        let append_time = |timestamp| if is_log_append_time { timestamp } else { -1 };
         match self.producers.check(info) {
             ProducerCheck::New | ProducerCheck::NotAdmitted => Ok(None),
             ProducerCheck::OutsideTransaction => {

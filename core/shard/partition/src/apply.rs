@@ -47,9 +47,9 @@ impl Partition {
                 // A leader whose log is compacted sends empty entries in place of the removed batches. If
                 // another leader sends the entries that follow, the next batch may start above the high
                 // watermark.
-                let may_jump = is_after_empty && entry.base_offset > self.high_watermark;
+                let is_gap_allowed = is_after_empty && entry.base_offset > self.high_watermark;
                 assert!(
-                    entry.base_offset == self.high_watermark || may_jump,
+                    entry.base_offset == self.high_watermark || is_gap_allowed,
                     "a batch starts at the high watermark, without a gap in the offsets"
                 );
                 self.high_watermark = info.next_offset();
@@ -63,9 +63,9 @@ impl Partition {
             }
             EntryKind::LogStart => {
                 self.trimming = false;
-                self.apply_to_list(entry);
-                let moved = entry.payload_offset().filter(|offset| self.move_log_start(*offset));
-                moved.map_or(Applied::Nothing, Applied::LogStart)
+                self.apply_to_object_list(entry);
+                let new_log_start = entry.payload_offset().filter(|offset| self.move_log_start(*offset));
+                new_log_start.map_or(Applied::Nothing, Applied::LogStart)
             }
             EntryKind::CompactedTo => {
                 let offset = entry.payload_offset().unwrap_or_default();
@@ -74,8 +74,9 @@ impl Partition {
                 Applied::Nothing
             }
             EntryKind::Tiered => {
-                let moved = self.apply_to_list(entry).filter(|offset| self.move_log_start(*offset));
-                moved.map_or(Applied::Nothing, Applied::LogStart)
+                let new_log_start =
+                    self.apply_to_object_list(entry).filter(|offset| self.move_log_start(*offset));
+                new_log_start.map_or(Applied::Nothing, Applied::LogStart)
             }
             EntryKind::Empty | EntryKind::ConfChange | EntryKind::ConfChangeV2 => Applied::Nothing,
         }
@@ -83,12 +84,12 @@ impl Partition {
 
     /// Moves the log start to an offset from a committed entry. Returns whether it has moved.
     pub fn move_log_start(&mut self, offset: KafkaOffset) -> bool {
-        let moves = offset > self.log_start && offset <= self.high_watermark;
-        if moves {
+        let is_advanced = offset > self.log_start && offset <= self.high_watermark;
+        if is_advanced {
             self.log_start = offset;
             self.epochs.advance_start(offset);
             self.producers.begin_at(offset);
         }
-        moves
+        is_advanced
     }
 }

@@ -13,13 +13,13 @@ pub struct EarlyAcks {
     /// first. Entries are removed once they are applied.
     uncommitted: VecDeque<(RaftIndex, u64)>,
     /// The newest index acknowledged with `acks=all`.
-    promised: RaftIndex,
+    acks_all_index: RaftIndex,
 }
 
 impl EarlyAcks {
     /// Returns whether all batches that were acknowledged early and are not applied yet were acknowledged
     /// within the last `window_ms`.
-    pub fn is_within(&mut self, window_ms: u64, applied: RaftIndex, now_ms: u64) -> bool {
+    pub fn is_within_window(&mut self, window_ms: u64, applied: RaftIndex, now_ms: u64) -> bool {
         while self.uncommitted.front().is_some_and(|(index, _)| *index <= applied) {
             self.uncommitted.pop_front();
         }
@@ -36,12 +36,12 @@ impl EarlyAcks {
     }
 
     /// Records that a batch with `acks=all` is acknowledged. The latest offset must include it from now on.
-    pub fn promise(&mut self, index: RaftIndex) {
-        self.promised = self.promised.max(index);
+    pub fn record_acks_all(&mut self, index: RaftIndex) {
+        self.acks_all_index = self.acks_all_index.max(index);
     }
 
     /// The index that must be applied before the end of the log is reported.
-    pub fn promised(&self) -> RaftIndex {
-        self.promised
+    pub fn acks_all_index(&self) -> RaftIndex {
+        self.acks_all_index
     }
 }

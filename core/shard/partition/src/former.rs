@@ -7,13 +7,22 @@ pub(crate) mod append {
     pub use crate::append::rejection as refusal;
 }
 
+pub(crate) mod read {
+    pub use crate::read::ReadParams as Reading;
+}
+
 mod methods {
     use crate::Partition;
+    use crate::request::FetchItem;
     use crate::request::FetchOutcome;
     use crate::request::HeaderTrust;
     use crate::request::ProduceOutcome;
+    use crate::sequence_gaps::Gaps;
+    use bytes::Bytes;
     use chronik_net_codec::ErrorCode;
     use chronik_wal::batch::ProduceLimits;
+    use chronik_wal::types::NodeId;
+    use chronik_wal::types::Term;
 
     #[doc(hidden)]
     impl FetchOutcome {
@@ -37,6 +46,24 @@ mod methods {
     impl ProduceOutcome {
         pub fn refused(error: ErrorCode) -> Self {
             Self::rejected(error)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Gaps {
+        pub fn may_close(&mut self, producer_id: i64, now_ms: u64) -> bool {
+            self.try_tolerate(producer_id, now_ms)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Partition {
+        pub fn producers_as_data(&self) -> Bytes {
+            self.encode_producer_state()
+        }
+
+        pub fn read_elsewhere(&self, item: &FetchItem, term: Term, preferred: NodeId) -> FetchOutcome {
+            self.redirect_to_replica(item, term, preferred)
         }
     }
 }

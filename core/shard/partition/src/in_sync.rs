@@ -10,9 +10,9 @@ use chronik_wal::types::{NodeId, PeerId, RaftIndex};
 pub struct Follower {
     /// The last time at which the follower is known to have had the whole log.
     pub caught_up_ms: Option<u64>,
-    /// The end of the log at the last check; `seen_ms` is the time of that check.
-    seen_end: RaftIndex,
-    seen_ms: u64,
+    /// The end of the log at the last check; `last_check_ms` is the time of that check.
+    last_check_log_end: RaftIndex,
+    last_check_ms: u64,
 }
 
 impl Follower {
@@ -26,12 +26,12 @@ impl Follower {
     pub fn update(&mut self, matched: RaftIndex, end: RaftIndex, now_ms: u64) {
         if matched >= end {
             self.caught_up_ms = Some(now_ms);
-        } else if self.seen_end > RaftIndex(0) && matched >= self.seen_end {
+        } else if self.last_check_log_end > RaftIndex(0) && matched >= self.last_check_log_end {
             // The follower now has everything that the log held at the previous check, so it counts as caught
             // up as of that check.
-            self.caught_up_ms = self.caught_up_ms.max(Some(self.seen_ms));
+            self.caught_up_ms = self.caught_up_ms.max(Some(self.last_check_ms));
         }
-        (self.seen_end, self.seen_ms) = (end, now_ms);
+        (self.last_check_log_end, self.last_check_ms) = (end, now_ms);
     }
 }
 

@@ -276,8 +276,8 @@ impl Partition {
         }
         partition.epochs.advance_start(partition.log_start);
         partition.is_after_empty = true;
-        let others = partition.files.other_entries(RaftIndex(0));
-        let compacted = others.filter(|entry| entry.kind == EntryKind::CompactedTo);
+        let non_batch_entries = partition.files.non_batch_entries(RaftIndex(0));
+        let compacted = non_batch_entries.filter(|entry| entry.kind == EntryKind::CompactedTo);
         partition.compacted_everywhere =
             compacted.last().and_then(LogEntry::payload_offset).unwrap_or_default();
         partition
@@ -299,7 +299,7 @@ impl Partition {
     /// Returns whether a batch with `acks=all` is acknowledged but not yet below the high watermark.
     #[must_use]
     pub fn has_uncommitted_acks(&self) -> bool {
-        self.early_acks.promised() > self.applied
+        self.early_acks.acks_all_index() > self.applied
     }
 
     /// Resets the partition to a Raft snapshot: the log is empty and begins at `start`.
@@ -344,8 +344,8 @@ impl Partition {
                 return;
             }
             self.waiters.pop_front();
-            let is_own = first.term == term || is_planted(Bug::WaiterByIndex);
-            completed.push((first, first.index == index && is_own));
+            let is_same_term = first.term == term || is_planted(Bug::WaiterByIndex);
+            completed.push((first, first.index == index && is_same_term));
         }
     }
 

@@ -146,17 +146,17 @@ impl Partition {
 
     /// The whole producer state as of the high watermark, encoded like a log start state.
     #[must_use]
-    pub fn producers_as_data(&self) -> Bytes {
+    pub fn encode_producer_state(&self) -> Bytes {
         encode_start_state(&self.producers, self.high_watermark)
     }
 }
 
-/// Passes every batch in the files, starting at offset `from`, to `take`.
+/// Passes every batch in the files, starting at offset `from`, to `on_batch`.
 pub fn replay_files(
     disk: &dyn Disk,
     files: &PartitionLog,
     from: chronik_wal::types::KafkaOffset,
-    take: &mut dyn FnMut(&BatchInfo, &[u8]),
+    on_batch: &mut dyn FnMut(&BatchInfo, &[u8]),
 ) -> Result<(), FilesError> {
     let end = files.written().next_offset;
     let mut next = from;
@@ -164,7 +164,7 @@ pub fn replay_files(
         let FileDone::Read(read) = job.run(disk) else { return Ok(()) };
         let read = read?;
         for (info, batch) in chronik_wal::batch::batches(&read.data).flatten() {
-            take(&info, batch);
+            on_batch(&info, batch);
         }
         if read.next_offset <= next {
             break;

@@ -41,7 +41,7 @@ pub enum Source {
 
 /// The parameters for reading one fetch item.
 #[derive(Clone, Copy, Debug)]
-pub struct Reading {
+pub struct ReadParams {
     /// The isolation level.
     pub isolation: Isolation,
     /// Maximum bytes to read.
@@ -63,8 +63,8 @@ pub struct LeaderLog<'a> {
 
 impl Partition {
     /// Serves one item of a fetch on the leader.
-    pub fn read(&self, item: &FetchItem, reading: &Reading, log: &LeaderLog<'_>) -> Source {
-        let Reading { isolation, max_bytes, at_least_one } = *reading;
+    pub fn read(&self, item: &FetchItem, params: &ReadParams, log: &LeaderLog<'_>) -> Source {
+        let ReadParams { isolation, max_bytes, at_least_one } = *params;
         let LeaderLog { term, tail, end: log_end_offset } = *log;
         if let Err(code) = check_epoch(item.current_epoch, term) {
             return Source::Done(FetchOutcome::rejected(code));
@@ -72,13 +72,13 @@ impl Partition {
         if self.is_being_restored() {
             return Source::Done(FetchOutcome::rejected(ErrorCode::KafkaStorageError));
         }
-        let mut outcome = self.bounds();
-        if let Some(diverging) = self.diverging(item, log_end_offset) {
+        let mut outcome = self.outcome_with_offsets();
+        if let Some(diverging) = self.diverging_epoch(item, log_end_offset) {
             outcome.diverging = Some(diverging);
             return Source::Done(outcome);
         }
         if item.offset < self.log_start || item.offset > log_end_offset {
-            let mut rejected = self.bounds();
+            let mut rejected = self.outcome_with_offsets();
             rejected.error = ErrorCode::OffsetOutOfRange;
             rejected.high_watermark = KafkaOffset(-1);
             rejected.last_stable_offset = KafkaOffset(-1);
@@ -112,7 +112,7 @@ impl Partition {
         }
     }
 
-    fn bounds(&self) -> FetchOutcome {
+    fn outcome_with_offsets(&self) -> FetchOutcome {
         FetchOutcome {
             error: ErrorCode::None,
             high_watermark: self.high_watermark,
@@ -130,19 +130,19 @@ impl Partition {
     /// Serves one item of a fetch on a follower (KIP-392). An offset above this replica's high watermark is
     /// not reported as out of range, because another replica may have a higher high watermark
     /// (core/docs/safety.md, rule 23).
-    pub fn read_follower(&self, item: &FetchItem, reading: &Reading, log: &LeaderLog<'_>) -> Source {
+    pub fn read_follower(&self, item: &FetchItem, params: &ReadParams, log: &LeaderLog<'_>) -> Source {
         let log = LeaderLog { end: self.high_watermark, ..*log };
         if item.offset > self.high_watermark && check_epoch(item.current_epoch, log.term).is_ok() {
             return Source::Done(FetchOutcome::rejected(ErrorCode::OffsetNotAvailable));
         }
-        self.read(item, reading, &log)
+        self.read(item, params, &log)
     }
 
     /// Tells the client to read from another replica.
     #[must_use]
-    pub fn read_elsewhere(&self, item: &FetchItem, term: Term, preferred: NodeId) -> FetchOutcome {
+    pub fn redirect_to_replica(&self, item: &FetchItem, term: Term, preferred: NodeId) -> FetchOutcome {
         match check_epoch(item.current_epoch, term) {
-            Ok(()) => FetchOutcome { preferred: Some(preferred), ..self.bounds() },
+            Ok(()) => FetchOutcome { preferred: Some(preferred), ..self.outcome_with_offsets() },
             Err(code) => FetchOutcome::rejected(code),
         }
     }
@@ -190,13 +190,17 @@ impl Partition {
 
     /// Returns the point where the client's log diverges from this one, if the client has records of an epoch
     /// that ended before its fetch offset.
-    fn diverging(&self, item: &FetchItem, log_end_offset: KafkaOffset) -> Option<(LeaderEpoch, KafkaOffset)> {
+    fn diverging_epoch(
+        &self,
+        item: &FetchItem,
+        log_end_offset: KafkaOffset,
+    ) -> Option<(LeaderEpoch, KafkaOffset)> {
         if item.last_fetched_epoch == LeaderEpoch::UNKNOWN {
             return None;
         }
         let (epoch, end) = self.epochs.end_offset_for(item.last_fetched_epoch, log_end_offset);
-        let known = epoch != LeaderEpoch::UNKNOWN;
-        (known && (epoch < item.last_fetched_epoch || end < item.offset)).then_some((epoch, end))
+        let is_epoch_known = epoch != LeaderEpoch::UNKNOWN;
+        (is_epoch_known && (epoch < item.last_fetched_epoch || end < item.offset)).then_some((epoch, end))
     }
 }
 
@@ -211,3 +215,6 @@ pub fn check_epoch(client_epoch: LeaderEpoch, term: Term) -> Result<(), ErrorCod
     }
     Err(if client_epoch < current { ErrorCode::FencedLeaderEpoch } else { ErrorCode::UnknownLeaderEpoch })
 }
+
+#[doc(hidden)]
+pub use crate::former::read::*;

@@ -10,24 +10,24 @@
 //!
 //! For a minute after a leader change or a transient rejection, a batch whose sequence number is too high
 //! therefore gets NOT_LEADER_OR_FOLLOWER. If the producer has not closed the gap after two seconds, it gets
-//! the same error as in Kafka. Owned by the partition on its shard; does no I/O. Tracks at most [`OPEN_MAX`]
+//! the same error as in Kafka. Owned by the partition on its shard; does no I/O. Tracks at most [`OPEN_GAPS_MAX`]
 //! producers.
 
 use std::collections::BTreeMap;
 
 /// Time for which gaps are expected after a leader change or a transient rejection. The old leader's response
 /// may be in transit for this long.
-const EXPECTED_MS: u64 = 60_000;
+const TOLERANCE_WINDOW_MS: u64 = 60_000;
 /// Time allowed for a gap to close. Clients retry within their back-off, 100 ms to 1 s.
 const TIMEOUT_MS: u64 = 2_000;
 /// Maximum number of tracked gaps.
-const OPEN_MAX: usize = 1_000;
+const OPEN_GAPS_MAX: usize = 1_000;
 
 /// The gaps of one partition.
 #[derive(Debug, Default)]
 pub struct Gaps {
     /// The time (monotonic ms) until which gaps are expected.
-    until_ms: u64,
+    expected_until_ms: u64,
     /// By producer id: when its gap was first seen (monotonic ms).
     open: BTreeMap<i64, u64>,
 }
@@ -35,24 +35,24 @@ pub struct Gaps {
 impl Gaps {
     /// Records an event that can cause batches to arrive out of order.
     pub fn expect(&mut self, now_ms: u64) {
-        self.until_ms = now_ms + EXPECTED_MS;
+        self.expected_until_ms = now_ms + TOLERANCE_WINDOW_MS;
     }
 
     /// Whether gaps are expected now.
     #[must_use]
     pub fn are_expected(&self, now_ms: u64) -> bool {
-        now_ms < self.until_ms
+        now_ms < self.expected_until_ms
     }
 
     /// Whether the producer's gap may still close by itself.
-    pub fn may_close(&mut self, producer_id: i64, now_ms: u64) -> bool {
+    pub fn try_tolerate(&mut self, producer_id: i64, now_ms: u64) -> bool {
         if !self.are_expected(now_ms) {
             return false;
         }
-        if self.open.len() >= OPEN_MAX {
+        if self.open.len() >= OPEN_GAPS_MAX {
             self.open.retain(|_, since_ms| now_ms < *since_ms + TIMEOUT_MS);
         }
-        if self.open.len() >= OPEN_MAX && !self.open.contains_key(&producer_id) {
+        if self.open.len() >= OPEN_GAPS_MAX && !self.open.contains_key(&producer_id) {
             // The table is full, so this gap is not timed. The producer retries until a slot is free or gaps
             // are no longer expected.
             return true;
@@ -81,15 +81,15 @@ mod tests {
     #[test]
     fn gap_is_tolerated_for_two_seconds_within_a_minute_of_the_event() {
         let mut gaps = Gaps::default();
-        assert!(!gaps.may_close(1, 0), "no gap is expected yet");
+        assert!(!gaps.try_tolerate(1, 0), "no gap is expected yet");
         gaps.expect(1_000);
-        assert!(gaps.may_close(1, 1_000) && gaps.may_close(1, 2_999) && !gaps.may_close(1, 3_000));
-        assert!(!gaps.may_close(1, 3_100), "this is still the same gap");
+        assert!(gaps.try_tolerate(1, 1_000) && gaps.try_tolerate(1, 2_999) && !gaps.try_tolerate(1, 3_000));
+        assert!(!gaps.try_tolerate(1, 3_100), "this is still the same gap");
         gaps.close(1);
-        assert!(gaps.may_close(1, 60_000) && !gaps.may_close(1, 61_000), "the minute is over");
+        assert!(gaps.try_tolerate(1, 60_000) && !gaps.try_tolerate(1, 61_000), "the minute is over");
         gaps.expect(70_000);
         gaps.clear();
-        assert!(!gaps.may_close(1, 70_000));
+        assert!(!gaps.try_tolerate(1, 70_000));
     }
 
     #[test]
@@ -97,10 +97,10 @@ mod tests {
         let mut gaps = Gaps::default();
         gaps.expect(0);
         for producer_id in 0..2_000 {
-            assert!(gaps.may_close(producer_id, 0), "the limit never causes a fatal error for a producer");
+            assert!(gaps.try_tolerate(producer_id, 0), "the limit never causes a fatal error for a producer");
         }
-        assert!(gaps.may_close(5, 100) && gaps.open.len() == OPEN_MAX);
-        assert!(gaps.may_close(5_000, 2_000), "expired gaps are evicted");
-        assert!(gaps.open.len() <= OPEN_MAX);
+        assert!(gaps.try_tolerate(5, 100) && gaps.open.len() == OPEN_GAPS_MAX);
+        assert!(gaps.try_tolerate(5_000, 2_000), "expired gaps are evicted");
+        assert!(gaps.open.len() <= OPEN_GAPS_MAX);
     }
 }

@@ -18,7 +18,7 @@ use chronik_wal::types::{KafkaOffset, RaftIndex};
 use super::Partition;
 
 /// Number of leader epochs below the local start that are stored. Older ones are reported as unknown.
-const EPOCHS_KEPT: usize = 64;
+const STORED_EPOCHS_MAX: usize = 64;
 
 /// The state of a partition that has had an entry of tiered storage.
 #[derive(Clone, Debug, Default)]
@@ -42,16 +42,16 @@ const RESTORED_OFFSET_MAX: KafkaOffset = KafkaOffset(1 << 61);
 /// data. Returns `None` if `start` is invalid.
 pub fn restored_state(start: &PartitionStart) -> Option<(LogStart, Bytes)> {
     let (index, log_start) = (RaftIndex(1), start.log_start);
-    let at = |offset| LogStart { index, offset, base_offset: offset, ..LogStart::default() };
+    let log_start_at = |offset| LogStart { index, offset, base_offset: offset, ..LogStart::default() };
     let Some(list) = ObjectList::from_bytes(&start.list()?).ok()? else {
         return (KafkaOffset(0)..RESTORED_OFFSET_MAX)
             .contains(&log_start)
-            .then(|| (at(log_start), Bytes::new()));
+            .then(|| (log_start_at(log_start), Bytes::new()));
     };
     let is_valid = (list.rows().first()?.from..=list.local_start()).contains(&log_start)
         && list.replay_end() <= list.end()
         && list.end() < RESTORED_OFFSET_MAX;
-    let raft_start = at(list.local_start());
+    let raft_start = log_start_at(list.local_start());
     is_valid
         .then(|| (raft_start, Checkpoint { index, log_start, list, epochs: Vec::new() }.encode_before(&[])))
 }
@@ -112,7 +112,7 @@ impl Partition {
     }
 
     /// Applies a committed entry to the object list. Returns the log start offset that the entry implies.
-    pub(super) fn apply_to_list(&mut self, entry: &LogEntry) -> Option<KafkaOffset> {
+    pub(super) fn apply_to_object_list(&mut self, entry: &LogEntry) -> Option<KafkaOffset> {
         let change = entry.tiered();
         if change.is_some() {
             self.tiered.get_or_insert_default();
@@ -123,8 +123,8 @@ impl Partition {
         }
         if let Some(change) = change {
             tiered.index = entry.index;
-            let clears = tiered.list.apply(&change) && matches!(change.change, TieredChange::Clear(_));
-            return clears.then(|| tiered.list.local_start());
+            let is_cleared = tiered.list.apply(&change) && matches!(change.change, TieredChange::Clear(_));
+            return is_cleared.then(|| tiered.list.local_start());
         }
         let is_valid =
             |offset: &KafkaOffset| entry.kind == EntryKind::LogStart && *offset <= entry.base_offset;
@@ -160,9 +160,9 @@ impl Partition {
     pub fn replay_tiered(&mut self) {
         let is_relevant = |entry: &&LogEntry| matches!(entry.kind, EntryKind::Tiered | EntryKind::LogStart);
         let entries: Vec<LogEntry> =
-            self.files.other_entries(RaftIndex(0)).filter(is_relevant).cloned().collect();
+            self.files.non_batch_entries(RaftIndex(0)).filter(is_relevant).cloned().collect();
         for entry in entries {
-            if let Some(offset) = self.apply_to_list(&entry) {
+            if let Some(offset) = self.apply_to_object_list(&entry) {
                 self.move_log_start(offset);
             }
         }
@@ -176,7 +176,7 @@ impl Partition {
         };
         let epochs = self.epochs.entries();
         let below = epochs.partition_point(|epoch| epoch.start_offset < start);
-        let epochs = epochs[below.saturating_sub(EPOCHS_KEPT)..below].to_vec();
+        let epochs = epochs[below.saturating_sub(STORED_EPOCHS_MAX)..below].to_vec();
         Checkpoint { index: tiered.index, log_start: self.log_start, list: tiered.list.clone(), epochs }
             .encode_before(&producers)
     }

@@ -14,18 +14,18 @@ pub struct Traffic {
 impl Traffic {
     /// Counts `bytes` at the monotonic time `now_ms`.
     pub fn add(&mut self, bytes: usize, now_ms: u64) {
-        *self = self.at(now_ms);
+        *self = self.advanced_to(now_ms);
         self.current += bytes as u64;
     }
 
     /// Returns the average bytes per second over the last four to eight seconds.
     #[must_use]
     pub fn per_second(self, now_ms: u64) -> u64 {
-        let Self { current, previous, .. } = self.at(now_ms);
+        let Self { current, previous, .. } = self.advanced_to(now_ms);
         (current + previous) * 1_000 / (WINDOW_MS + now_ms % WINDOW_MS)
     }
 
-    fn at(self, now_ms: u64) -> Self {
+    fn advanced_to(self, now_ms: u64) -> Self {
         let window = now_ms / WINDOW_MS;
         match window.wrapping_sub(self.window) {
             0 => self,

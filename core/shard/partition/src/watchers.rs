@@ -47,14 +47,14 @@ impl Marks {
 }
 
 /// Number of watchers that are found by a scan, which needs no allocation.
-const SCANNED_MAX: usize = 32;
+const LINEAR_SCAN_MAX: usize = 32;
 
 /// The consumers that have read a partition since it last changed.
 #[derive(Debug, Default)]
 pub struct Watchers {
     list: Vec<Weak<Marks>>,
-    /// The addresses of the watchers after the first [`SCANNED_MAX`]. Never iterated, because they differ between runs.
-    indexed: BTreeSet<usize>,
+    /// The addresses of the watchers after the first [`LINEAR_SCAN_MAX`]. Never iterated, because they differ between runs.
+    overflow_addresses: BTreeSet<usize>,
 }
 
 impl Watchers {
@@ -66,27 +66,27 @@ impl Watchers {
     /// Registers a consumer for the next change, unless it is registered already.
     pub fn register(&mut self, marks: &Arc<Marks>) {
         let address = Arc::as_ptr(marks).addr();
-        let address_of = |known: &Weak<Marks>| known.as_ptr().addr();
-        if self.list.iter().take(SCANNED_MAX).any(|known| address_of(known) == address)
-            || self.indexed.contains(&address)
+        let address_of = |watcher: &Weak<Marks>| watcher.as_ptr().addr();
+        if self.list.iter().take(LINEAR_SCAN_MAX).any(|watcher| address_of(watcher) == address)
+            || self.overflow_addresses.contains(&address)
         {
             return;
         }
         // A consumer leaves without notice, so departed ones are dropped before the list grows.
         if self.list.len() == self.list.capacity() {
-            self.list.retain(|known| known.strong_count() > 0);
+            self.list.retain(|watcher| watcher.strong_count() > 0);
             self.list.reserve(self.list.len());
-            self.indexed = self.list.iter().skip(SCANNED_MAX).map(address_of).collect();
+            self.overflow_addresses = self.list.iter().skip(LINEAR_SCAN_MAX).map(address_of).collect();
         }
-        if self.list.len() >= SCANNED_MAX {
-            self.indexed.insert(address);
+        if self.list.len() >= LINEAR_SCAN_MAX {
+            self.overflow_addresses.insert(address);
         }
         self.list.push(Arc::downgrade(marks));
     }
 
     /// Marks and unregisters all watchers, and adds the fetches that wait for a mark to `woken`.
     pub fn mark(&mut self, group: RaftGroupId, woken: &mut Vec<Call>) {
-        self.indexed.clear();
+        self.overflow_addresses.clear();
         for marks in self.list.drain(..).filter_map(|marks| marks.upgrade()) {
             marks.changed.push(group);
             fence(Ordering::SeqCst);

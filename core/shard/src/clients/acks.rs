@@ -40,23 +40,23 @@ impl ClientRequests {
     /// Records that a WAL write is durable, so produce requests that wait only for the local disk must be
     /// rechecked.
     pub(crate) fn on_wal_durable(&mut self) {
-        self.is_local_due = true;
+        self.should_check_local_waits = true;
     }
 
     /// Records that a Raft group's quorum has responded. Produce requests with acks=1 also need quorum
     /// contact, so they must be rechecked.
     pub(crate) fn on_quorum_contact(&mut self, group: RaftGroupId) {
-        self.is_local_due |= self.local_waits.contains(&group);
+        self.should_check_local_waits |= self.local_waits.contains(&group);
     }
 
     /// Acknowledges the produce requests that wait only for the local disk, if any may have become ready.
     pub(crate) fn acknowledge_local(&mut self, context: &mut ShardContext) {
-        if !std::mem::take(&mut self.is_local_due) {
+        if !std::mem::take(&mut self.should_check_local_waits) {
             return;
         }
         for group in std::mem::take(&mut self.local_waits) {
             let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { continue };
-            if context.lacks_contact(group) {
+            if context.lacks_quorum_contact(group) {
                 // Another replica may have become leader, and may not have these batches, so do not
                 // acknowledge them (rule 22).
                 self.local_waits.insert(group);
@@ -79,41 +79,44 @@ impl ClientRequests {
 
     /// Called when a produce item's entry is applied or is known to be lost. Completes the item, unless
     /// `min.insync.replicas` requires more replicas to have the entry.
-    pub(crate) fn produce_applied(
+    pub(crate) fn on_produce_applied(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
         waiter: Waiter,
-        applied: bool,
+        is_applied: bool,
     ) {
-        let wanted = context.required_in_sync(group);
-        let is_quorum_enough = wanted <= 1 || wanted <= context.voter_count(group) / 2 + 1;
-        if !applied || is_quorum_enough || self.holder_count(context, group, waiter.index) >= wanted {
-            return self.on_produce_completed(context, group, waiter.who, applied);
+        let min_isr = context.required_in_sync(group);
+        let is_quorum_enough = min_isr <= 1 || min_isr <= context.voter_count(group) / 2 + 1;
+        if !is_applied
+            || is_quorum_enough
+            || self.durable_replica_count(context, group, waiter.index) >= min_isr
+        {
+            return self.on_produce_completed(context, group, waiter.who, is_applied);
         }
         if let Some(partition) = context.partitions.get_mut(&group) {
             partition.lagging_waiters.push_back(waiter);
         }
-        context.changed.progressed.insert(group);
+        context.step_changes.follower_progress.insert(group);
     }
 
     /// Returns how many voters have the entry on disk.
-    fn holder_count(&self, context: &ShardContext, group: RaftGroupId, index: RaftIndex) -> usize {
+    fn durable_replica_count(&self, context: &ShardContext, group: RaftGroupId, index: RaftIndex) -> usize {
         let members = context.driver.progress(group);
         members.iter().filter(|member| member.is_voter && member.matched >= index).count()
     }
 
     /// Rechecks the produce requests that wait for more replicas than a quorum, after followers have advanced
     /// or left the ISR.
-    pub(crate) fn recheck_lagging(&mut self, context: &mut ShardContext) {
-        for group in std::mem::take(&mut context.changed.progressed) {
+    pub(crate) fn recheck_min_isr_waiters(&mut self, context: &mut ShardContext) {
+        for group in std::mem::take(&mut context.step_changes.follower_progress) {
             let Some(partition) = context.partitions.get(&group) else { continue };
-            let wanted = context.required_in_sync(group);
-            let has_enough_in_sync = partition.in_sync.count() >= wanted;
+            let min_isr = context.required_in_sync(group);
+            let has_enough_in_sync = partition.in_sync.count() >= min_isr;
             while let Some(first) =
                 context.partitions.get(&group).and_then(|p| p.lagging_waiters.front()).copied()
             {
-                let has_enough_copies = self.holder_count(context, group, first.index) >= wanted;
+                let has_enough_copies = self.durable_replica_count(context, group, first.index) >= min_isr;
                 if !has_enough_copies && has_enough_in_sync {
                     break;
                 }

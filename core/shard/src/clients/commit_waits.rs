@@ -20,30 +20,30 @@ use crate::message::{Call, Reply, Request};
 const WAIT_MS_MAX: u64 = 1_000;
 
 #[derive(Debug)]
-struct Held {
+struct DelayedRequest {
     request: Request,
     since_ms: u64,
     /// The entries that must be applied first.
-    missing: Vec<(RaftGroupId, RaftIndex)>,
+    unapplied_entries: Vec<(RaftGroupId, RaftIndex)>,
 }
 
 /// The requests that wait for a commit.
 #[derive(Debug, Default)]
 pub(super) struct CommitWaits {
     /// Whether this shard has acknowledged any batch early since startup.
-    pub(super) is_needed: bool,
-    held: BTreeMap<Call, Held>,
+    pub(super) has_early_acks: bool,
+    requests: BTreeMap<Call, DelayedRequest>,
 }
 
 impl CommitWaits {
     pub(super) fn count(&self) -> usize {
-        self.held.len()
+        self.requests.len()
     }
 
     /// Makes a delayed fetch return the available data as soon as it is served.
     pub(super) fn expedite(&mut self, call: Call) {
         if let Some(Request::Fetch(slice) | Request::FetchFrom { slice, .. }) =
-            self.held.get_mut(&call).map(|held| &mut held.request)
+            self.requests.get_mut(&call).map(|delayed| &mut delayed.request)
         {
             slice.max_wait_ms = 0;
         }
@@ -59,7 +59,7 @@ impl ClientRequests {
         call: Call,
         request: Request,
     ) -> Option<Request> {
-        if !self.commit_waits.is_needed || is_planted(Bug::LatestBehindAcknowledged) {
+        if !self.commit_waits.has_early_acks || is_planted(Bug::LatestBehindAcknowledged) {
             return Some(request);
         }
         let missing = uncommitted_for(context, &request);
@@ -71,28 +71,33 @@ impl ClientRequests {
             return None;
         }
         let since_ms = context.now.mono_ms;
-        context.set_timer(since_ms + WAIT_MS_MAX, Timer::Commit(call));
-        self.commit_waits.held.insert(call, Held { request, since_ms, missing });
+        context.set_timer(since_ms + WAIT_MS_MAX, Timer::CommitWait(call));
+        self.commit_waits
+            .requests
+            .insert(call, DelayedRequest { request, since_ms, unapplied_entries: missing });
         None
     }
 
     /// Takes the requests whose entries are applied, or whose partitions are no longer led here.
     pub(crate) fn take_committed(&mut self, context: &mut ShardContext) -> Vec<(Call, Request)> {
-        let is_met = |(group, index): &mut (RaftGroupId, RaftIndex)| {
+        let is_applied = |(group, index): &mut (RaftGroupId, RaftIndex)| {
             let partition = context.partitions.get(group);
-            partition.is_none_or(|partition| partition.applied >= partition.early_acks.promised().min(*index))
+            partition.is_none_or(|partition| {
+                partition.applied >= partition.early_acks.acks_all_index().min(*index)
+            })
         };
         let mut calls = Vec::new();
-        for (call, held) in &mut self.commit_waits.held {
-            while held.missing.pop_if(is_met).is_some() {}
-            calls.extend(held.missing.is_empty().then_some(*call));
+        for (call, delayed) in &mut self.commit_waits.requests {
+            while delayed.unapplied_entries.pop_if(is_applied).is_some() {}
+            calls.extend(delayed.unapplied_entries.is_empty().then_some(*call));
         }
         let mut due = Vec::new();
         for call in calls {
-            let Some(Held { mut request, since_ms, .. }) = self.commit_waits.held.remove(&call) else {
+            let Some(DelayedRequest { mut request, since_ms, .. }) = self.commit_waits.requests.remove(&call)
+            else {
                 continue;
             };
-            context.timers.remove(&(since_ms + WAIT_MS_MAX, Timer::Commit(call)));
+            context.timers.remove(&(since_ms + WAIT_MS_MAX, Timer::CommitWait(call)));
             if let Request::Fetch(slice) | Request::FetchFrom { slice, .. } = &mut request {
                 let waited_ms = u32::try_from(context.now.mono_ms - since_ms).unwrap_or(u32::MAX);
                 slice.max_wait_ms = slice.max_wait_ms.saturating_sub(waited_ms);
@@ -103,7 +108,7 @@ impl ClientRequests {
     }
 
     pub(crate) fn commit_timed_out(&mut self, context: &mut ShardContext, call: Call) {
-        if self.commit_waits.held.remove(&call).is_some() {
+        if self.commit_waits.requests.remove(&call).is_some() {
             context.reply(call, Reply::Unavailable);
         }
     }
@@ -111,19 +116,23 @@ impl ClientRequests {
 
 /// Returns the acknowledged but unapplied entries that the response to a request must include.
 fn uncommitted_for(context: &ShardContext, request: &Request) -> Vec<(RaftGroupId, RaftIndex)> {
-    let of = |group: RaftGroupId| {
+    let unapplied_entry = |group: RaftGroupId| {
         let partition = context.partitions.get(&group)?;
-        let acked_index = partition.early_acks.promised();
+        let acked_index = partition.early_acks.acks_all_index();
         (acked_index > partition.applied).then_some((group, acked_index))
     };
     match request {
-        Request::ListOffsets(queries) => queries.iter().filter_map(|query| of(query.group)).collect(),
-        Request::DeleteRecords { items, .. } => items.iter().filter_map(|item| of(item.group)).collect(),
-        Request::Producers(groups) => groups.iter().copied().filter_map(of).collect(),
+        Request::ListOffsets(queries) => {
+            queries.iter().filter_map(|query| unapplied_entry(query.group)).collect()
+        }
+        Request::DeleteRecords { items, .. } => {
+            items.iter().filter_map(|item| unapplied_entry(item.group)).collect()
+        }
+        Request::Producers(groups) => groups.iter().copied().filter_map(unapplied_entry).collect(),
         // Some clients stop reading when they reach the high watermark in a Fetch response, so that watermark
         // must cover all acknowledged batches.
         Request::Fetch(slice) | Request::FetchFrom { slice, .. } => {
-            slice.items.iter().filter_map(|item| of(item.group)).collect()
+            slice.items.iter().filter_map(|item| unapplied_entry(item.group)).collect()
         }
         _ => Vec::new(),
     }

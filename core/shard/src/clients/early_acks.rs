@@ -25,40 +25,44 @@ impl ClientRequests {
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let (now_ms, applied) = (context.now.mono_ms, partition.applied);
         let Some(window_ms) = partition.write_caching_ms() else { return };
-        if !partition.early_acks.is_within(window_ms, applied, now_ms) {
+        if !partition.early_acks.is_within_window(window_ms, applied, now_ms) {
             return;
         }
-        let (waits_for_all, waits_for_own) =
+        let (has_acks_all_waiters, has_local_waiters) =
             (!partition.waiters.is_empty(), !partition.local_waiters.is_empty());
         let voter_count = context.voter_count(group);
-        let own = context.wal.cached_to(group, term).unwrap_or_default();
-        let all_cached_index = match waits_for_all && context.required_in_sync(group) <= voter_count {
-            true => context.driver.held_by_all(group, own).unwrap_or_default(),
+        let local_cached_index = context.wal.cached_to(group, term).unwrap_or_default();
+        let all_cached_index = match has_acks_all_waiters && context.required_in_sync(group) <= voter_count {
+            true => context.driver.held_by_all(group, local_cached_index).unwrap_or_default(),
             false => RaftIndex(0),
         };
-        let own_cached_index =
-            if waits_for_own && !context.lacks_contact(group) { own } else { RaftIndex(0) };
+        let leader_ack_index = if has_local_waiters && !context.lacks_quorum_contact(group) {
+            local_cached_index
+        } else {
+            RaftIndex(0)
+        };
         let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
         else {
             return;
         };
-        let count = |queue: &VecDeque<Waiter>, held: RaftIndex| {
-            let is_due =
-                |waiter: &&Waiter| waiter.index <= held && may_be_early(partition, tail, waiter, term);
+        let count = |queue: &VecDeque<Waiter>, cached_index: RaftIndex| {
+            let is_due = |waiter: &&Waiter| {
+                waiter.index <= cached_index && can_acknowledge_early(partition, tail, waiter, term)
+            };
             queue.iter().take_while(is_due).count()
         };
-        let (all_count, own_count) =
-            (count(&partition.waiters, all_cached_index), count(&partition.local_waiters, own_cached_index));
+        let (all_count, local_count) =
+            (count(&partition.waiters, all_cached_index), count(&partition.local_waiters, leader_ack_index));
         let mut due = std::mem::take(&mut self.early_ack_buffer);
         due.extend(partition.waiters.drain(..all_count));
-        due.extend(partition.local_waiters.drain(..own_count));
+        due.extend(partition.local_waiters.drain(..local_count));
         // With one replica, `acks=1` gives the same guarantee as `acks=all`.
-        let promised = &due[..if voter_count == 1 { due.len() } else { all_count }];
-        if let Some(newest) = promised.iter().map(|waiter| waiter.index).max() {
-            partition.early_acks.promise(newest);
-            self.commit_waits.is_needed = true;
+        let acks_all_waiters = &due[..if voter_count == 1 { due.len() } else { all_count }];
+        if let Some(newest) = acks_all_waiters.iter().map(|waiter| waiter.index).max() {
+            partition.early_acks.record_acks_all(newest);
+            self.commit_waits.has_early_acks = true;
             if !partition.watchers.is_empty() && !is_planted(Bug::EarlyAckNotMarked) {
-                context.changed.touched.insert(group);
+                context.step_changes.fetch_wakeups.insert(group);
             }
         }
         if let Some(newest) = due.iter().map(|waiter| waiter.index).max() {
@@ -74,7 +78,7 @@ impl ClientRequests {
 
 /// Returns whether a waiter may be acknowledged early: it must wait for a produced, non-transactional batch,
 /// and the number of uncommitted records must stay below `flush.messages`.
-fn may_be_early(partition: &Partition, tail: &Tail, waiter: &Waiter, term: Term) -> bool {
+fn can_acknowledge_early(partition: &Partition, tail: &Tail, waiter: &Waiter, term: Term) -> bool {
     if waiter.term != term || !matches!(waiter.who, Waiting::Produce { .. }) {
         return false;
     }

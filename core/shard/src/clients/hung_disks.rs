@@ -14,12 +14,13 @@ use crate::partition::Waiting;
 
 impl ShardContext {
     pub(crate) fn needs_hung_disk(&self, group: RaftGroupId) -> bool {
-        let is_hung = |peer| self.node_of(group, peer).is_some_and(|node| self.fitness.hangs_alone(node));
+        let is_hung =
+            |peer| self.node_of(group, peer).is_some_and(|node| self.fitness.is_minority_disk_hung(node));
         self.fitness.has_hung_node() && !self.driver.is_quorum(group, |peer| !is_hung(peer))
     }
 
     pub(super) fn rejection_for_hung_disk(&self, group: RaftGroupId) -> Option<ProduceOutcome> {
-        (self.fitness.hangs_alone(self.node) || self.needs_hung_disk(group)).then(|| {
+        (self.fitness.is_minority_disk_hung(self.node) || self.needs_hung_disk(group)).then(|| {
             self.leader_term(group).err().unwrap_or(ProduceOutcome::rejected(ErrorCode::KafkaStorageError))
         })
     }
@@ -27,8 +28,8 @@ impl ShardContext {
 
 impl ClientRequests {
     /// Ends all requests if the local disk hangs.
-    pub(crate) fn end_hung_produces(&mut self, context: &mut ShardContext) {
-        if context.fitness.hangs_alone(context.node) {
+    pub(crate) fn fail_produces_if_disk_hung(&mut self, context: &mut ShardContext) {
+        if context.fitness.is_minority_disk_hung(context.node) {
             let mut slices: Vec<u64> = self.produces.keys().copied().collect();
             slices.sort_unstable();
             slices.into_iter().for_each(|slice| self.produce_timed_out(context, slice));
@@ -36,7 +37,7 @@ impl ClientRequests {
     }
 
     /// Ends the wait of the proposed batches that cannot be committed for now. Called every second.
-    pub(crate) fn end_waits_for_hung_followers(&mut self, context: &mut ShardContext) {
+    pub(crate) fn fail_waiters_on_hung_followers(&mut self, context: &mut ShardContext) {
         if !context.fitness.has_hung_node() {
             return;
         }

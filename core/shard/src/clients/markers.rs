@@ -32,7 +32,7 @@ pub(crate) enum MarkerRequester {
         token: u64,
     },
     /// A client, with the number of its request and the marker's index in that request.
-    Client { request: u64, place: usize },
+    Client { request: u64, index: usize },
 }
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl ClientRequests {
         let request = context.allocate_number();
         self.markers.requests.insert(request, MarkerRequest { call, outcomes: vec![None; items.len()] });
         for (index, item) in items.iter().enumerate() {
-            self.write_marker(context, *item, MarkerRequester::Client { request, place: index });
+            self.write_marker(context, *item, MarkerRequester::Client { request, index });
         }
         if items.is_empty() {
             self.markers.requests.remove(&request);
@@ -83,8 +83,10 @@ impl ClientRequests {
         let (group, producer_id) = (item.group, item.producer.id);
         let producer_range = (group, producer_id, 0)..=(group, producer_id, u64::MAX);
         let mut producer_range = self.markers.in_flight.range_mut(producer_range);
-        if let Some((_, written)) = producer_range.find(|(_, written)| written.item == item) {
-            return written.requesters.push(requester);
+        if let Some((_, in_flight_marker)) =
+            producer_range.find(|(_, in_flight_marker)| in_flight_marker.item == item)
+        {
+            return in_flight_marker.requesters.push(requester);
         }
         // A marker would take an offset of the source. It is needed only if the producer has written here,
         // which means that the topic is promoted and this node's metadata is stale.
@@ -97,8 +99,8 @@ impl ClientRequests {
                 self.respond_to_marker(context, requester, ErrorCode::None)
             }
             Ok(number) => {
-                let written = InFlightMarker { item, requesters: vec![requester] };
-                self.markers.in_flight.insert((group, producer_id, number), written);
+                let in_flight_marker = InFlightMarker { item, requesters: vec![requester] };
+                self.markers.in_flight.insert((group, producer_id, number), in_flight_marker);
             }
             Err(error) => self.respond_to_marker(context, requester, error),
         }
@@ -115,7 +117,7 @@ impl ClientRequests {
         let mut data = marker.batch(producer.id, producer.epoch, context.now.wall_ms);
         let is_full =
             !context.has_capacity(data.len() as u64) || context.is_proposal_blocked(group, data.len());
-        if is_full || !context.serves() {
+        if is_full || !context.is_serving() {
             return Err(ErrorCode::NotEnoughReplicas);
         }
         let offset = context.driver.log_end_offset(group).unwrap_or_default();
@@ -129,7 +131,7 @@ impl ClientRequests {
             partition.producers.propose_marker(&info, marker, version, index, term);
         }
         let number = context.allocate_number();
-        context.wait_for(
+        context.wait_until_applied(
             group,
             Waiter { index, term, who: Waiting::Marker { producer_id: producer.id, number } },
         );
@@ -143,9 +145,11 @@ impl ClientRequests {
         (group, producer_id, number): (RaftGroupId, i64, u64),
         is_applied: bool,
     ) {
-        let Some(written) = self.markers.in_flight.remove(&(group, producer_id, number)) else { return };
+        let Some(in_flight_marker) = self.markers.in_flight.remove(&(group, producer_id, number)) else {
+            return;
+        };
         let error = if is_applied { ErrorCode::None } else { ErrorCode::NotLeaderOrFollower };
-        written
+        in_flight_marker
             .requesters
             .into_iter()
             .for_each(|requester| self.respond_to_marker(context, requester, error));
@@ -162,7 +166,7 @@ impl ClientRequests {
                 let message = TransactionMessage::Ended { token, error };
                 context.send_to_node(node, PeerMessage::Transaction { group, message });
             }
-            MarkerRequester::Client { request, place: index } => {
+            MarkerRequester::Client { request, index } => {
                 let Some(pending) = self.markers.requests.get_mut(&request) else { return };
                 pending.outcomes[index] = Some(error);
                 let outcomes: Option<Vec<ErrorCode>> = pending.outcomes.iter().copied().collect();

@@ -50,7 +50,7 @@ pub(super) fn read_only_rejection() -> ProduceOutcome {
 }
 
 /// Checks that a batch which was fetched for `term` continues the log.
-pub(super) fn check(
+pub(super) fn check_mirrored_batch(
     context: &ShardContext,
     group: RaftGroupId,
     mut records: BytesMut,
@@ -74,7 +74,7 @@ pub(super) fn check(
 impl ClientRequests {
     /// Reports the positions of partitions, and moves their log starts towards those of their sources.
     pub(crate) fn mirror_positions(&self, context: &mut ShardContext, call: Call, queries: &[MirrorQuery]) {
-        if !context.serves() {
+        if !context.is_serving() {
             return context.reply(call, Reply::Unavailable);
         }
         let positions = queries.iter().map(|query| position(context, query)).collect();

@@ -36,8 +36,8 @@ pub(crate) use self::markers::MarkerRequester;
 use self::markers::Markers;
 pub use self::offsets::special;
 use self::offsets::{PendingDelete, PendingOffsets};
-use self::produce::{PendingProduce, Stalled};
-use self::quorum_check::Contacts;
+use self::produce::{PendingProduce, StalledProduce};
+use self::quorum_check::QuorumWaits;
 use self::txn_verification::Verifications;
 use self::validation::ValidationQueue;
 pub use self::validation::{ValidateJob, ValidatedBatch};
@@ -51,18 +51,18 @@ use super::partition::Waiter;
 pub(super) struct ClientRequests {
     produces: BTreeMap<u64, PendingProduce>,
     /// Produce requests with batches that wait for memory or WAL space, in arrival order.
-    stalled: VecDeque<Stalled>,
+    stalled: VecDeque<StalledProduce>,
     /// The time since which the first stalled request has been waiting.
     stalled_since_ms: Option<u64>,
     validation: ValidationQueue,
-    held: HeldBatches,
+    held_batches: HeldBatches,
     out_of_sequence: OutOfSequenceBatches,
     verifications: Verifications,
     markers: Markers,
     /// Raft groups with produce requests that wait only for the local disk.
     local_waits: BTreeSet<RaftGroupId>,
     /// Whether a WAL write has become durable since `local_waits` was last checked.
-    is_local_due: bool,
+    should_check_local_waits: bool,
     fetches: BTreeMap<u64, PendingFetch>,
     /// The keys of `fetches`, by call.
     fetch_calls: BTreeMap<Call, u64>,
@@ -76,7 +76,7 @@ pub(super) struct ClientRequests {
     search_deadlines: BTreeMap<u64, u64>,
     deletes: BTreeMap<u64, PendingDelete>,
     /// Requests that wait for quorum contact.
-    quorum_waits: Contacts,
+    quorum_waits: QuorumWaits,
     commit_waits: CommitWaits,
     /// A scratch buffer for early acknowledgements. It is empty between steps, and is kept only to reuse its
     /// allocation.

@@ -61,7 +61,7 @@ pub struct PendingOffsets {
     /// The result of each query. While a query's file search is running, its element holds the fallback
     /// result, which is used if the search finds nothing.
     results: Vec<OffsetOutcome>,
-    searching: usize,
+    searches_in_flight: usize,
 }
 
 /// A DeleteRecords request that waits for its entries to be applied.
@@ -100,14 +100,15 @@ impl ClientRequests {
             call,
             queries: queries.to_vec(),
             results: Vec::with_capacity(queries.len()),
-            searching: 0,
+            searches_in_flight: 0,
         };
         for (index, query) in queries.iter().enumerate() {
-            let (response, searching) = self.look_up_or_search(context, number, index, query, KafkaOffset(0));
+            let (response, is_searching) =
+                self.look_up_or_search(context, number, index, query, KafkaOffset(0));
             pending.results.push(response);
-            pending.searching += usize::from(searching);
+            pending.searches_in_flight += usize::from(is_searching);
         }
-        if pending.searching == 0 {
+        if pending.searches_in_flight == 0 {
             return context.reply(call, Reply::Offsets(pending.results));
         }
         self.offset_requests.insert(number, pending);
@@ -129,7 +130,7 @@ impl ClientRequests {
         if has_objects && query.timestamp >= 0 {
             match self.search_remote(context, request, item, query, from) {
                 RemoteSearch::Known(response) => return (response, false),
-                RemoteSearch::Waits => return (OffsetOutcome::not_found(), true),
+                RemoteSearch::Pending => return (OffsetOutcome::not_found(), true),
                 RemoteSearch::NoMatch => {}
             }
         }
@@ -138,7 +139,8 @@ impl ClientRequests {
             Lookup::InFiles(timestamp, fallback) => (timestamp, fallback),
         };
         let found = context.partitions.get(&query.group);
-        let job = found.and_then(|p| p.files.find_time(timestamp, p.log_start, end_of(p, query.isolation)));
+        let job = found
+            .and_then(|p| p.files.find_time(timestamp, p.log_start, visible_end_offset(p, query.isolation)));
         let Some(job) = job else { return (fallback, false) };
         context.start_job(JobOwner::Offsets { request, item }, Job::File(job));
         (fallback, true)
@@ -146,27 +148,27 @@ impl ClientRequests {
 
     fn look_up(&self, context: &ShardContext, query: &OffsetQuery) -> Lookup {
         let (partition, term) = match context.leader_partition(query.group) {
-            Ok(led) => led,
+            Ok(partition_and_term) => partition_and_term,
             Err(error) => return Lookup::Known(OffsetOutcome::rejected(error)),
         };
         if let Err(code) = check_epoch(query.current_epoch, term) {
             return Lookup::Known(OffsetOutcome::rejected(code));
         }
-        let end = end_of(partition, query.isolation);
-        let at = |offset: KafkaOffset| {
+        let end = visible_end_offset(partition, query.isolation);
+        let lookup_at = |offset: KafkaOffset| {
             let fallback =
                 if offset < partition.local_start() { LeaderEpoch::UNKNOWN } else { term.leader_epoch() };
             let epoch = partition.epochs.epoch_at(offset).unwrap_or(fallback);
             Lookup::Known(OffsetOutcome { error: ErrorCode::None, offset, timestamp: -1, epoch })
         };
         match query.timestamp {
-            special::LATEST => at(end),
-            special::EARLIEST => at(partition.log_start),
-            special::EARLIEST_LOCAL => at(partition.local_start()),
+            special::LATEST => lookup_at(end),
+            special::EARLIEST => lookup_at(partition.log_start),
+            special::EARLIEST_LOCAL => lookup_at(partition.local_start()),
             special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => {
                 match partition.objects().filter(|list| list.is_in_use() && !partition.is_compacted()) {
-                    Some(list) if query.timestamp == special::LATEST_TIERED => at(list.end().plus(-1)),
-                    Some(list) => at(list.end()),
+                    Some(list) if query.timestamp == special::LATEST_TIERED => lookup_at(list.end().plus(-1)),
+                    Some(list) => lookup_at(list.end()),
                     None => Lookup::Known(OffsetOutcome::not_found()),
                 }
             }
@@ -189,7 +191,10 @@ impl ClientRequests {
             .max_by_key(|(info, _)| (info.max_timestamp, -info.base_offset.0));
         let in_memory = newest.map_or(-1, |(info, _)| info.max_timestamp);
         let fallback = match newest {
-            Some((info, data)) => found(find_in(data, info.max_timestamp, partition.log_start), partition),
+            Some((info, data)) => record_outcome(
+                find_timestamp_in_batch(data, info.max_timestamp, partition.log_start),
+                partition,
+            ),
             None => OffsetOutcome::not_found(),
         };
         if in_files >= 0 && in_files >= in_memory {
@@ -208,7 +213,7 @@ impl ClientRequests {
         end: KafkaOffset,
     ) -> Lookup {
         let record = partition.find_time_in_memory(context.driver.tail(group), timestamp, end);
-        let fallback = found(record, partition);
+        let fallback = record_outcome(record, partition);
         if partition.files.max_timestamp() >= timestamp {
             Lookup::InFiles(timestamp, fallback)
         } else {
@@ -217,7 +222,7 @@ impl ClientRequests {
     }
 
     /// Handles the result of a file search by timestamp.
-    pub(crate) fn offset_found(
+    pub(crate) fn on_timestamp_search_done(
         &mut self,
         context: &mut ShardContext,
         request: u64,
@@ -231,7 +236,7 @@ impl ClientRequests {
         };
         let response = match result {
             Ok(Some(record)) => match context.partitions.get(&query.group) {
-                Some(partition) => Some(found(Some(record), partition)),
+                Some(partition) => Some(record_outcome(Some(record), partition)),
                 None => Some(OffsetOutcome::rejected(context.missing_partition_error(query.group))),
             },
             // Keep the fallback that was found in memory when the search began.
@@ -245,7 +250,7 @@ impl ClientRequests {
                 Some(OffsetOutcome::rejected(ErrorCode::KafkaStorageError))
             }
         };
-        self.search_done(context, request, item, response);
+        self.complete_search(context, request, item, response);
     }
 
     /// Repeats a search that was interrupted. `from` is as in [`Self::look_up_or_search`].
@@ -262,13 +267,13 @@ impl ClientRequests {
         let (response, is_searching) = self.look_up_or_search(context, request, item, &query, from);
         match self.offset_requests.get_mut(&request) {
             Some(pending) if is_searching => pending.results[item] = response,
-            _ => self.search_done(context, request, item, Some(response)),
+            _ => self.complete_search(context, request, item, Some(response)),
         }
     }
 
     /// Ends a search, with its fallback result if `response` is `None`. Replies if it was the request's last
     /// search.
-    pub(super) fn search_done(
+    pub(super) fn complete_search(
         &mut self,
         context: &mut ShardContext,
         request: u64,
@@ -276,11 +281,11 @@ impl ClientRequests {
         response: Option<OffsetOutcome>,
     ) {
         let Some(pending) = self.offset_requests.get_mut(&request) else { return };
-        pending.searching -= 1;
-        if let (Some(index), Some(response)) = (pending.results.get_mut(item), response) {
-            *index = response;
+        pending.searches_in_flight -= 1;
+        if let (Some(slot), Some(response)) = (pending.results.get_mut(item), response) {
+            *slot = response;
         }
-        if pending.searching == 0
+        if pending.searches_in_flight == 0
             && let Some(pending) = self.offset_requests.remove(&request)
         {
             if let Some(deadline_ms) = self.search_deadlines.remove(&request) {
@@ -299,7 +304,7 @@ impl ClientRequests {
         let rejected =
             |error| EpochOutcome { error, epoch: LeaderEpoch::UNKNOWN, end_offset: KafkaOffset(-1) };
         let (partition, term) = match context.leader_partition(query.group) {
-            Ok(led) => led,
+            Ok(partition_and_term) => partition_and_term,
             Err(error) => return rejected(error),
         };
         if let Err(code) = check_epoch(query.current_epoch, term) {
@@ -317,7 +322,7 @@ impl ClientRequests {
         items: &[DeleteItem],
         timeout_ms: u32,
     ) {
-        if !context.serves() || self.is_full(context) {
+        if !context.is_serving() || self.is_full(context) {
             return context.reply(call, Reply::Unavailable);
         }
         let number = context.allocate_number();
@@ -327,11 +332,11 @@ impl ClientRequests {
         let mut outcomes = Vec::with_capacity(items.len());
         for (index, item) in items.iter().enumerate() {
             let waiting_request = Waiting::Delete { request: number, item: index as u32 };
-            let compacted = context
+            let is_compact_only = context
                 .partitions
                 .get(&item.group)
                 .is_some_and(|p| p.config.cleanup_compact && !p.config.cleanup_delete);
-            outcomes.push(match compacted || context.is_mirror(item.group) {
+            outcomes.push(match is_compact_only || context.is_mirror(item.group) {
                 true => Some(Err(ErrorCode::PolicyViolation)),
                 false => context.propose_log_start(item.group, item.before, waiting_request),
             });
@@ -339,7 +344,7 @@ impl ClientRequests {
         let groups = items.iter().map(|item| item.group).collect();
         self.deletes.insert(number, PendingDelete { call, outcomes, groups, deadline_ms });
         context.set_timer(deadline_ms, Timer::Delete(number));
-        self.finish_delete(context, number, false);
+        self.try_complete_delete(context, number, false);
     }
 
     /// Called when the log start entry of a DeleteRecords request is applied or is known to be lost.
@@ -347,35 +352,40 @@ impl ClientRequests {
         &mut self,
         context: &mut ShardContext,
         waiting_request: Waiting,
-        applied: bool,
+        is_applied: bool,
     ) {
         let Waiting::Delete { request, item } = waiting_request else { return };
         let Some(pending) = self.deletes.get_mut(&request) else { return };
         let Some(group) = pending.groups.get(item as usize) else { return };
         let low_watermark = context.partitions.get(group).map(|partition| partition.log_start);
         let outcome = match low_watermark {
-            Some(offset) if applied => Ok(offset),
+            Some(offset) if is_applied => Ok(offset),
             _ => Err(ErrorCode::NotLeaderOrFollower),
         };
         pending.outcomes[item as usize] = Some(outcome);
-        self.finish_delete(context, request, false);
+        self.try_complete_delete(context, request, false);
     }
 
     /// Responds to the DeleteRecords requests whose log start has reached the object store.
-    pub(crate) fn finish_deletes(&mut self, context: &mut ShardContext) {
+    pub(crate) fn try_complete_deletes(&mut self, context: &mut ShardContext) {
         for request in self.deletes.keys().copied().collect::<Vec<_>>() {
-            self.finish_delete(context, request, false);
+            self.try_complete_delete(context, request, false);
         }
     }
 
-    pub(crate) fn finish_delete(&mut self, context: &mut ShardContext, request: u64, has_timed_out: bool) {
+    pub(crate) fn try_complete_delete(
+        &mut self,
+        context: &mut ShardContext,
+        request: u64,
+        has_timed_out: bool,
+    ) {
         let Some(pending) = self.deletes.get(&request) else { return };
         // A deletion is acknowledged only once a restore would not undo it.
         let outcome = |(outcome, group): (&Option<Result<_, _>>, &RaftGroupId)| match *outcome {
-            Some(Ok(log_start)) if context.awaits_marker(*group, log_start) => context
+            Some(Ok(log_start)) if context.awaits_stored_log_start(*group, log_start) => context
                 .leader_partition(*group)
                 .err()
-                .or((!context.serves()).then_some(ErrorCode::NotLeaderOrFollower))
+                .or((!context.is_serving()).then_some(ErrorCode::NotLeaderOrFollower))
                 .map(Err),
             outcome => outcome,
         };
@@ -385,12 +395,12 @@ impl ClientRequests {
         }
         let Some(pending) = self.deletes.remove(&request) else { return };
         context.timers.remove(&(pending.deadline_ms, Timer::Delete(request)));
-        let decide = |outcome: Option<_>| outcome.unwrap_or(Err(ErrorCode::RequestTimedOut));
-        let outcomes = outcomes.into_iter().map(decide).collect();
+        let or_timed_out = |outcome: Option<_>| outcome.unwrap_or(Err(ErrorCode::RequestTimedOut));
+        let outcomes = outcomes.into_iter().map(or_timed_out).collect();
         context.reply(pending.call, Reply::Deleted(outcomes));
     }
 
-    pub(crate) fn sizes(&mut self, context: &mut ShardContext, call: Call) {
+    pub(crate) fn report_partition_sizes(&mut self, context: &mut ShardContext, call: Call) {
         let sizes = context.partitions.iter().map(|(group, partition)| PartitionSize {
             group: *group,
             bytes: partition.files.bytes() + partition.unwritten_bytes,
@@ -405,18 +415,18 @@ impl ClientRequests {
 }
 
 /// Returns the end offset of the records visible at an isolation level.
-pub(super) fn end_of(partition: &Partition, isolation: Isolation) -> KafkaOffset {
+pub(super) fn visible_end_offset(partition: &Partition, isolation: Isolation) -> KafkaOffset {
     match isolation {
         Isolation::ReadUncommitted => partition.high_watermark,
         Isolation::ReadCommitted => partition.last_stable_offset(),
     }
 }
 
-fn find_in(batch: &[u8], timestamp: i64, from: KafkaOffset) -> Option<(KafkaOffset, i64)> {
+fn find_timestamp_in_batch(batch: &[u8], timestamp: i64, from: KafkaOffset) -> Option<(KafkaOffset, i64)> {
     find_timestamp(batch, timestamp, from).ok().flatten()
 }
 
-pub(super) fn found(record: Option<(KafkaOffset, i64)>, partition: &Partition) -> OffsetOutcome {
+pub(super) fn record_outcome(record: Option<(KafkaOffset, i64)>, partition: &Partition) -> OffsetOutcome {
     match record {
         Some((offset, timestamp)) => OffsetOutcome {
             error: ErrorCode::None,

@@ -30,7 +30,7 @@ use crate::metrics::limits::Limit;
 use crate::metrics::pauses::Cause;
 use crate::partition::append::{Accepted, Checked};
 use crate::partition::{Waiter, Waiting};
-use crate::shares::DEAD_LETTERS_MS;
+use crate::shares::DEAD_LETTER_WRITE_TIMEOUT_MS;
 
 /// Approximate overhead of an entry in the WAL and in memory.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
@@ -44,7 +44,7 @@ const TIMEOUT_MIN_MS: u64 = 100;
 /// A produce request in which some batches have no outcome yet.
 #[derive(Debug)]
 pub struct PendingProduce {
-    writer: Writer,
+    requester: ProduceRequester,
     pending_count: usize,
     deadline_ms: u64,
     outcomes: Vec<Option<ProduceOutcome>>,
@@ -52,7 +52,7 @@ pub struct PendingProduce {
 
 /// The sender of a produce request.
 #[derive(Debug)]
-enum Writer {
+enum ProduceRequester {
     Client(Call),
     /// The leader of a share group's partition, with its request to write dead letters.
     ShareGroup(NodeId, Box<ShareMessage>),
@@ -60,7 +60,7 @@ enum Writer {
 
 /// The batches of a request that wait for capacity, with their indexes in the request.
 #[derive(Debug)]
-pub struct Stalled {
+pub struct StalledProduce {
     slice: u64,
     acks: Acks,
     items: VecDeque<(u32, ProduceItem)>,
@@ -71,10 +71,10 @@ impl ClientRequests {
         if self.stalled.len() >= context.limits.pending_max {
             return context.reply(call, Reply::Unavailable);
         }
-        if !context.serves() {
+        if !context.is_serving() {
             return self.reject_produce(context, call, &slice);
         }
-        self.begin_produce(context, Writer::Client(call), slice);
+        self.begin_produce(context, ProduceRequester::Client(call), slice);
     }
 
     /// Appends a share group's batch to a partition of its dead-letter topic.
@@ -85,24 +85,29 @@ impl ClientRequests {
         group: RaftGroupId,
         mut message: ShareMessage,
     ) {
-        if self.stalled.len() >= context.limits.pending_max || !context.serves() {
+        if self.stalled.len() >= context.limits.pending_max || !context.is_serving() {
             return context.send_share_response(from, message.reply(ErrorCode::NotLeaderOrFollower));
         }
         let records = message.records.take().unwrap_or_default().into();
         let items = vec![ProduceItem { group, records, header: HeaderTrust::Claimed, transaction: None }];
-        let slice = ProduceSlice { acks: Acks::All, timeout_ms: DEAD_LETTERS_MS, items };
-        self.begin_produce(context, Writer::ShareGroup(from, Box::new(message)), slice);
+        let slice = ProduceSlice { acks: Acks::All, timeout_ms: DEAD_LETTER_WRITE_TIMEOUT_MS, items };
+        self.begin_produce(context, ProduceRequester::ShareGroup(from, Box::new(message)), slice);
     }
 
-    fn begin_produce(&mut self, context: &mut ShardContext, writer: Writer, slice: ProduceSlice) {
+    fn begin_produce(
+        &mut self,
+        context: &mut ShardContext,
+        requester: ProduceRequester,
+        slice: ProduceSlice,
+    ) {
         let number = context.allocate_number();
         let deadline_ms = context.now.mono_ms + timeout_ms(&slice);
         let pending_count = slice.items.len();
         let outcomes = vec![None; pending_count];
-        self.produces.insert(number, PendingProduce { writer, pending_count, deadline_ms, outcomes });
+        self.produces.insert(number, PendingProduce { requester, pending_count, deadline_ms, outcomes });
         context.set_timer(deadline_ms, Timer::Produce(number));
         let items = (0..).zip(slice.items).collect();
-        self.stalled.push_back(Stalled { slice: number, acks: slice.acks, items });
+        self.stalled.push_back(StalledProduce { slice: number, acks: slice.acks, items });
         if pending_count == 0 {
             self.finish_produce(context, number);
         } else if self.stalled.len() == 1 {
@@ -112,9 +117,10 @@ impl ClientRequests {
 
     /// Rejects a request because this node is shutting down, and reports the new leaders.
     fn reject_produce(&mut self, context: &mut ShardContext, call: Call, slice: &ProduceSlice) {
-        let outcomes: Vec<_> = slice.items.iter().map(|item| context.not_leader(item.group)).collect();
-        let is_any_led = outcomes.iter().any(|outcome| outcome.leader.is_some());
-        context.reply(call, if is_any_led { Reply::Produce(outcomes) } else { Reply::Unavailable });
+        let outcomes: Vec<_> =
+            slice.items.iter().map(|item| context.not_leader_outcome(item.group)).collect();
+        let has_leader_hint = outcomes.iter().any(|outcome| outcome.leader.is_some());
+        context.reply(call, if has_leader_hint { Reply::Produce(outcomes) } else { Reply::Unavailable });
     }
 
     /// Proposes stalled batches, oldest first, while there is capacity. Works batch by batch, because a whole
@@ -127,7 +133,7 @@ impl ClientRequests {
                 continue;
             };
             if let Some(outcome) = context.rejection_for_hung_disk(item.group) {
-                context.expect_gaps(item.group);
+                context.expect_sequence_gaps(item.group);
                 self.complete_item(context, slice, index, outcome);
                 continue;
             }
@@ -155,7 +161,7 @@ impl ClientRequests {
                 // Waiting does not help until disk space is freed. Return an error, which the client retries.
                 false => {
                     context.record_limit_hit(Limit::DiskSpace, lacks_space.into());
-                    context.expect_gaps(item.group);
+                    context.expect_sequence_gaps(item.group);
                     Some(ProduceOutcome::rejected(ErrorCode::KafkaStorageError))
                 }
             };
@@ -175,8 +181,8 @@ impl ClientRequests {
         acks: Acks,
         item: ProduceItem,
     ) -> Option<ProduceOutcome> {
-        let held = self.queue_for_validation(context, WaitingBatch { slice, index, acks, item })?;
-        self.hold_or_propose(context, held)
+        let waiting_batch = self.queue_for_validation(context, WaitingBatch { slice, index, acks, item })?;
+        self.hold_or_propose(context, waiting_batch)
     }
 
     /// Proposes one batch, or holds it while its Raft group accepts no proposals. Returns the outcome if it
@@ -184,13 +190,13 @@ impl ClientRequests {
     pub(crate) fn hold_or_propose(
         &mut self,
         context: &mut ShardContext,
-        held: WaitingBatch,
+        waiting_batch: WaitingBatch,
     ) -> Option<ProduceOutcome> {
-        if self.must_queue(context, held.item.group, held.item.records.len()) {
-            self.hold(context, held);
+        if self.must_queue(context, waiting_batch.item.group, waiting_batch.item.records.len()) {
+            self.hold(context, waiting_batch);
             return None;
         }
-        self.propose_now(context, held, false)
+        self.propose_now(context, waiting_batch, false)
     }
 
     /// Proposes one batch. Returns the outcome if it is already known.
@@ -199,10 +205,10 @@ impl ClientRequests {
     pub(crate) fn propose_now(
         &mut self,
         context: &mut ShardContext,
-        held: WaitingBatch,
+        waiting_batch: WaitingBatch,
         is_leadership_confirmed: bool,
     ) -> Option<ProduceOutcome> {
-        let WaitingBatch { slice, index: position, acks, item } = held;
+        let WaitingBatch { slice, index: position, acks, item } = waiting_batch;
         let term = match context.leader_term(item.group) {
             Ok(term) => term,
             Err(outcome) => return Some(outcome),
@@ -212,9 +218,9 @@ impl ClientRequests {
         }
         let is_restored =
             context.partitions.get(&item.group).is_none_or(|partition| !partition.is_being_restored());
-        let restored = if is_restored { Ok(()) } else { Err(ErrorCode::KafkaStorageError) };
-        if let Err(code) = restored.and_then(|()| self.check_min_isr(context, item.group, acks)) {
-            context.expect_gaps(item.group);
+        let restore_check = if is_restored { Ok(()) } else { Err(ErrorCode::KafkaStorageError) };
+        if let Err(code) = restore_check.and_then(|()| self.check_min_isr(context, item.group, acks)) {
+            context.expect_sequence_gaps(item.group);
             return Some(ProduceOutcome::rejected(code));
         }
         let producer = item.transaction.as_ref().and_then(|_| producer_of(&item.records));
@@ -223,9 +229,15 @@ impl ClientRequests {
             self.await_verification(context, producer, WaitingBatch { slice, index: position, acks, item });
             return None;
         }
-        let begins_at_zero = item.transaction.as_ref().is_some_and(|transaction| transaction.adds);
-        let accepted = match self.check(context, item.group, item.records, item.header, begins_at_zero, term)
-        {
+        let requires_zero_sequence = item.transaction.as_ref().is_some_and(|transaction| transaction.adds);
+        let accepted = match self.check_batch(
+            context,
+            item.group,
+            item.records,
+            item.header,
+            requires_zero_sequence,
+            term,
+        ) {
             Checked::Append(accepted) => accepted,
             Checked::Refused(outcome) => return Some(outcome),
             Checked::OutOfSequence { error, .. }
@@ -263,7 +275,7 @@ impl ClientRequests {
         if let Some(rejected) = rejection_at_limit(context, item.group, &accepted.info) {
             return Some(rejected);
         }
-        context.metrics.batch_in(&accepted.info);
+        context.metrics.record_produced_batch(&accepted.info);
         match self.propose_batch(context, item.group, accepted) {
             Ok((waiter, base_offset, log_append_time_ms)) => {
                 let waiting_request =
@@ -275,23 +287,28 @@ impl ClientRequests {
         }
     }
 
-    fn check(
+    fn check_batch(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
         records: BytesMut,
         header: HeaderTrust,
-        begins_at_zero: bool,
+        requires_zero_sequence: bool,
         term: Term,
     ) -> Checked {
-        if let HeaderTrust::Mirrored(fetched_in) = header {
-            return mirrored::check(context, group, records, fetched_in);
+        if let HeaderTrust::Mirrored(fetch_term) = header {
+            return mirrored::check_mirrored_batch(context, group, records, fetch_term);
         }
         let next_offset = context.driver.log_end_offset(group).unwrap_or_default();
         match context.partitions.get_mut(&group) {
-            Some(partition) => {
-                partition.check_append(records, header, begins_at_zero, next_offset, term, context.now)
-            }
+            Some(partition) => partition.check_append(
+                records,
+                header,
+                requires_zero_sequence,
+                next_offset,
+                term,
+                context.now,
+            ),
             None => Checked::Refused(ProduceOutcome::rejected(context.missing_partition_error(group))),
         }
     }
@@ -307,7 +324,7 @@ impl ClientRequests {
         match context.driver.propose(group, proposal) {
             Ok((index, term)) => {
                 context.memory.proposed_bytes += info.size_bytes as u64 + ENTRY_OVERHEAD_BYTES;
-                context.space.record_accepted(info.size_bytes as u64);
+                context.disk_space.record_accepted(info.size_bytes as u64);
                 if let Some(partition) = context.partitions.get_mut(&group) {
                     partition.producers.propose(&info, index, term);
                     partition.traffic_in.add(info.size_bytes, context.now.mono_ms);
@@ -315,7 +332,7 @@ impl ClientRequests {
                 let waiting_request = Waiting::Coordinator { token: 0 };
                 Ok((Waiter { index, term, who: waiting_request }, info.base_offset, log_append_time_ms))
             }
-            Err(ProposeError::NotLeader) => Err(context.not_leader(group)),
+            Err(ProposeError::NotLeader) => Err(context.not_leader_outcome(group)),
             Err(_) => Err(ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower)),
         }
     }
@@ -352,15 +369,15 @@ impl ClientRequests {
         context: &mut ShardContext,
         group: RaftGroupId,
         waiting_request: Waiting,
-        applied: bool,
+        is_applied: bool,
     ) {
         let Waiting::Produce { slice, item, base_offset, log_append_time_ms } = waiting_request else {
             return;
         };
-        let outcome = if applied {
+        let outcome = if is_applied {
             self.success_outcome(context, group, base_offset, log_append_time_ms)
         } else {
-            context.not_leader(group)
+            context.not_leader_outcome(group)
         };
         self.complete_item(context, slice, item, outcome);
     }
@@ -373,8 +390,8 @@ impl ClientRequests {
         outcome: ProduceOutcome,
     ) {
         let Some(pending) = self.produces.get_mut(&slice) else { return };
-        let Some(index) = pending.outcomes.get_mut(item as usize) else { return };
-        if index.replace(outcome).is_none() {
+        let Some(slot) = pending.outcomes.get_mut(item as usize) else { return };
+        if slot.replace(outcome).is_none() {
             pending.pending_count -= 1;
         }
         if pending.pending_count == 0 {
@@ -390,7 +407,7 @@ impl ClientRequests {
             stalled
                 .into_iter()
                 .flat_map(|stalled| stalled.items)
-                .for_each(|(_, item)| context.expect_gaps(item.group));
+                .for_each(|(_, item)| context.expect_sequence_gaps(item.group));
         }
         self.finish_produce(context, slice);
     }
@@ -401,9 +418,9 @@ impl ClientRequests {
         let timed_out = || ProduceOutcome::rejected(ErrorCode::RequestTimedOut);
         let outcomes = pending.outcomes.into_iter().map(|outcome| outcome.unwrap_or_else(timed_out));
         let outcomes: Vec<ProduceOutcome> = outcomes.collect();
-        match pending.writer {
-            Writer::Client(call) => context.reply(call, Reply::Produce(outcomes)),
-            Writer::ShareGroup(node, message) => {
+        match pending.requester {
+            ProduceRequester::Client(call) => context.reply(call, Reply::Produce(outcomes)),
+            ProduceRequester::ShareGroup(node, message) => {
                 context.send_share_response(node, message.reply(outcomes[0].error))
             }
         }

@@ -39,7 +39,7 @@ pub(super) fn rejection_at_limit(
     };
     tracing::info_span!("partition", topic = &*partition.name.topic, index = partition.name.index)
         .in_scope(|| context.record_limit_hit(limit, 1));
-    context.expect_gaps(group);
+    context.expect_sequence_gaps(group);
     let message = Some(limit.warning().to_owned());
     Some(ProduceOutcome { message, ..ProduceOutcome::rejected(ErrorCode::ThrottlingQuotaExceeded) })
 }

@@ -21,20 +21,20 @@ use crate::message::{Call, Reply, Request};
 
 /// A waiting request, and the Raft groups whose quorum contact it still needs.
 #[derive(Debug)]
-struct Waiting {
+struct WaitingRequest {
     call: Call,
     request: Request,
-    missing: BTreeSet<RaftGroupId>,
+    unconfirmed_groups: BTreeSet<RaftGroupId>,
 }
 
 /// The requests that wait for quorum contact.
 #[derive(Debug, Default)]
-pub struct Contacts {
-    waiting: BTreeMap<u64, Waiting>,
+pub struct QuorumWaits {
+    waiting: BTreeMap<u64, WaitingRequest>,
     by_group: BTreeMap<RaftGroupId, BTreeSet<u64>>,
 }
 
-impl Contacts {
+impl QuorumWaits {
     /// Returns the number of waiting requests.
     pub(crate) fn count(&self) -> usize {
         self.waiting.len()
@@ -44,42 +44,42 @@ impl Contacts {
 impl ClientRequests {
     /// Delays a request until all its Raft groups have quorum contact. Returns the request if it need not
     /// wait.
-    pub(crate) fn delay_until_contact(
+    pub(crate) fn delay_until_quorum_contact(
         &mut self,
         context: &mut ShardContext,
         call: Call,
         request: Request,
     ) -> Option<Request> {
-        let missing = self.groups_without_contact(context, &request);
-        if missing.is_empty() {
+        let unconfirmed_groups = self.groups_without_contact(context, &request);
+        if unconfirmed_groups.is_empty() {
             return Some(request);
         }
         match self.is_full(context) {
             true => context.reply(call, Reply::Unavailable),
-            false => self.wait_for_contact(context, call, request, missing),
+            false => self.wait_for_quorum_contact(context, call, request, unconfirmed_groups),
         }
         None
     }
 
     /// Queues the request until each of these Raft groups has quorum contact or has lost leadership.
-    pub(crate) fn wait_for_contact(
+    pub(crate) fn wait_for_quorum_contact(
         &mut self,
         context: &mut ShardContext,
         call: Call,
         request: Request,
-        missing: BTreeSet<RaftGroupId>,
+        unconfirmed_groups: BTreeSet<RaftGroupId>,
     ) {
         let number = context.allocate_number();
-        for group in &missing {
+        for group in &unconfirmed_groups {
             self.quorum_waits.by_group.entry(*group).or_default().insert(number);
             context.driver.request_quorum_check(*group);
         }
-        self.quorum_waits.waiting.insert(number, Waiting { call, request, missing });
+        self.quorum_waits.waiting.insert(number, WaitingRequest { call, request, unconfirmed_groups });
     }
 
     fn groups_without_contact(&self, context: &ShardContext, request: &Request) -> BTreeSet<RaftGroupId> {
         let lacks_contact = |group: &RaftGroupId| {
-            self.quorum_waits.by_group.contains_key(group) || context.lacks_contact(*group)
+            self.quorum_waits.by_group.contains_key(group) || context.lacks_quorum_contact(*group)
         };
         match request {
             Request::ListOffsets(queries) => {
@@ -100,7 +100,7 @@ impl ClientRequests {
     }
 
     /// Takes the numbers of the requests that wait for this Raft group's quorum.
-    pub(crate) fn waiting_for(&mut self, group: RaftGroupId) -> BTreeSet<u64> {
+    pub(crate) fn take_quorum_waiters(&mut self, group: RaftGroupId) -> BTreeSet<u64> {
         self.quorum_waits.by_group.remove(&group).unwrap_or_default()
     }
 
@@ -108,11 +108,11 @@ impl ClientRequests {
     /// waits for no other Raft group.
     pub(crate) fn take_confirmed(&mut self, number: u64, group: RaftGroupId) -> Option<(Call, Request)> {
         let waiting = self.quorum_waits.waiting.get_mut(&number)?;
-        waiting.missing.remove(&group);
-        if !waiting.missing.is_empty() {
+        waiting.unconfirmed_groups.remove(&group);
+        if !waiting.unconfirmed_groups.is_empty() {
             return None;
         }
-        let Waiting { call, request, .. } = self.quorum_waits.waiting.remove(&number)?;
+        let WaitingRequest { call, request, .. } = self.quorum_waits.waiting.remove(&number)?;
         Some((call, request))
     }
 }

@@ -9,7 +9,7 @@ use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::ClientRequests;
-use super::offsets::{end_of, found};
+use super::offsets::{record_outcome, visible_end_offset};
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::message::{OffsetOutcome, OffsetQuery};
@@ -19,7 +19,7 @@ use crate::remote::Unavailable;
 pub(super) enum RemoteSearch {
     Known(OffsetOutcome),
     /// The search continues when the partition's waiting requests are woken.
-    Waits,
+    Pending,
     NoMatch,
 }
 
@@ -37,8 +37,8 @@ impl ClientRequests {
             Ok(None) => RemoteSearch::NoMatch,
             Ok(Some(record)) => {
                 let partition = &context.partitions[&query.group];
-                let is_visible = record.0 < end_of(partition, query.isolation);
-                RemoteSearch::Known(found(is_visible.then_some(record), partition))
+                let is_visible = record.0 < visible_end_offset(partition, query.isolation);
+                RemoteSearch::Known(record_outcome(is_visible.then_some(record), partition))
             }
             Err(Unavailable::Failed) => {
                 RemoteSearch::Known(OffsetOutcome::rejected(ErrorCode::KafkaStorageError))
@@ -49,7 +49,7 @@ impl ClientRequests {
                 let deadline_ms =
                     *self.search_deadlines.entry(request).or_insert(context.now.mono_ms + timeout_ms);
                 context.set_timer(deadline_ms, Timer::Offsets(request));
-                RemoteSearch::Waits
+                RemoteSearch::Pending
             }
         }
     }
@@ -68,7 +68,7 @@ impl ClientRequests {
         let keys = self.remote_searches.keys().filter(|key| request.is_none_or(|request| key.1 == request));
         for key in keys.copied().collect::<Vec<_>>() {
             self.remote_searches.remove(&key);
-            self.search_done(
+            self.complete_search(
                 context,
                 key.1,
                 key.2,

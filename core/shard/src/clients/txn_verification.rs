@@ -27,7 +27,7 @@ use super::waiting_batches::WaitingBatch;
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::message::{
-    Call, Candidate, PeerMessage, ProduceOutcome, ProduceTransaction, Reply, TransactionMessage,
+    Call, PeerMessage, ProduceOutcome, ProduceTransaction, Reply, TransactionMessage, VerificationRequest,
 };
 
 /// Timeout for the coordinator's response. The coordinator may first have to wait for the previous
@@ -39,7 +39,7 @@ const IMPLICIT_ADD_MIN_VERSION: i16 = 5;
 
 /// A write that waits for verification.
 #[derive(Debug)]
-enum Waiting {
+enum UnverifiedWrite {
     Batch(WaitingBatch),
     /// Offsets that are committed in a transaction.
     Offsets(Call, Box<GroupRequest>),
@@ -47,17 +47,17 @@ enum Waiting {
 
 /// A pending verification request, and the writes that wait for its response.
 #[derive(Debug)]
-struct PendingRequest {
+struct PendingVerification {
     number: u64,
     transaction: Arc<ProduceTransaction>,
     deadline_ms: u64,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<UnverifiedWrite>,
 }
 
 /// The pending verification requests, by partition and producer.
 #[derive(Debug, Default)]
 pub(super) struct Verifications {
-    pending: BTreeMap<(RaftGroupId, i64), PendingRequest>,
+    pending: BTreeMap<(RaftGroupId, i64), PendingVerification>,
 }
 
 impl Verifications {
@@ -85,7 +85,13 @@ impl ClientRequests {
     ) {
         let Some(transaction) = batch.item.transaction.clone() else { return };
         context.memory.held_bytes += batch.bytes();
-        self.send_to_coordinator(context, batch.item.group, producer, transaction, Waiting::Batch(batch));
+        self.send_to_coordinator(
+            context,
+            batch.item.group,
+            producer,
+            transaction,
+            UnverifiedWrite::Batch(batch),
+        );
     }
 
     /// Queues a TxnOffsetCommit request whose transaction needs verification, and returns `None`. Returns any
@@ -104,10 +110,17 @@ impl ClientRequests {
         if is_verified && !self.must_wait_for_verification(group, producer.id) {
             return Some(request);
         }
-        let adds = request.version >= IMPLICIT_ADD_MIN_VERSION;
+        let adds_partition = request.version >= IMPLICIT_ADD_MIN_VERSION;
         let id: Arc<str> = commit.transactional_id.as_str().into();
-        let transaction = Arc::new(ProduceTransaction { id, adds, knows_abortable: adds });
-        self.send_to_coordinator(context, group, producer, transaction, Waiting::Offsets(call, request));
+        let transaction =
+            Arc::new(ProduceTransaction { id, adds: adds_partition, knows_abortable: adds_partition });
+        self.send_to_coordinator(
+            context,
+            group,
+            producer,
+            transaction,
+            UnverifiedWrite::Offsets(call, request),
+        );
         None
     }
 
@@ -117,14 +130,14 @@ impl ClientRequests {
         group: RaftGroupId,
         producer: ProducerEpoch,
         transaction: Arc<ProduceTransaction>,
-        waiting: Waiting,
+        waiting: UnverifiedWrite,
     ) {
         if let Some(pending) = self.verifications.pending.get_mut(&(group, producer.id)) {
             return pending.waiting.push_back(waiting);
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let number = partition.producers.start_verification(producer.id, producer.epoch);
-        let candidate = Candidate {
+        let candidate = VerificationRequest {
             group,
             number,
             id: transaction.id.clone(),
@@ -137,7 +150,8 @@ impl ClientRequests {
         let coordinator = coordinator.and_then(|(_, view)| Some((view.group, view.leader?.node)));
         // Without a coordinator the verification times out immediately, and the client retries later.
         let deadline_ms = context.now.mono_ms + coordinator.map_or(0, |_| TIMEOUT_MS);
-        let pending = PendingRequest { number, transaction, deadline_ms, waiting: VecDeque::from([waiting]) };
+        let pending =
+            PendingVerification { number, transaction, deadline_ms, waiting: VecDeque::from([waiting]) };
         self.verifications.pending.insert((group, producer.id), pending);
         context.set_timer(deadline_ms, Timer::Verification(group, producer.id));
         if let Some((to, node)) = coordinator {
@@ -175,11 +189,11 @@ impl ClientRequests {
         let mut verified = Vec::new();
         for waiting in pending.waiting {
             match waiting {
-                Waiting::Batch(batch) => {
+                UnverifiedWrite::Batch(batch) => {
                     context.memory.held_bytes -= batch.bytes();
-                    self.propose_again(context, batch);
+                    self.propose_verified(context, batch);
                 }
-                Waiting::Offsets(call, request) => verified.push((call, group, request)),
+                UnverifiedWrite::Offsets(call, request) => verified.push((call, group, request)),
             }
         }
         verified
@@ -221,19 +235,19 @@ impl ClientRequests {
         }
     }
 
-    fn reject_waiting(&mut self, context: &mut ShardContext, pending: PendingRequest, error: ErrorCode) {
+    fn reject_waiting(&mut self, context: &mut ShardContext, pending: PendingVerification, error: ErrorCode) {
         for waiting in pending.waiting {
             match waiting {
-                Waiting::Batch(batch) => {
+                UnverifiedWrite::Batch(batch) => {
                     context.memory.held_bytes -= batch.bytes();
                     let outcome = match error {
-                        ErrorCode::NotLeaderOrFollower => context.not_leader(batch.item.group),
+                        ErrorCode::NotLeaderOrFollower => context.not_leader_outcome(batch.item.group),
                         error => ProduceOutcome::rejected(produce_error(error, &pending.transaction)),
                     };
-                    context.expect_gaps(batch.item.group);
+                    context.expect_sequence_gaps(batch.item.group);
                     self.complete_item(context, batch.slice, batch.index, outcome);
                 }
-                Waiting::Offsets(call, request) => {
+                UnverifiedWrite::Offsets(call, request) => {
                     let response = request.rejected(offset_commit_error(error, request.version));
                     context.reply(call, Reply::Group(Box::new(response)));
                 }

@@ -36,13 +36,13 @@ pub(crate) struct ValidationQueue {
     /// The batches of the running job, without their bytes.
     in_flight: Vec<WaitingBatch>,
     /// Number of batches per Raft group in `waiting` and `in_flight` together.
-    groups: BTreeMap<RaftGroupId, usize>,
+    batch_counts: BTreeMap<RaftGroupId, usize>,
 }
 
 impl ValidationQueue {
-    fn push(&mut self, held: WaitingBatch, limits: Option<ProduceLimits>) {
-        *self.groups.entry(held.item.group).or_default() += 1;
-        self.waiting.push_back((held, limits));
+    fn push(&mut self, waiting_batch: WaitingBatch, limits: Option<ProduceLimits>) {
+        *self.batch_counts.entry(waiting_batch.item.group).or_default() += 1;
+        self.waiting.push_back((waiting_batch, limits));
     }
 
     /// Returns the next job, or `None` while one is running.
@@ -54,22 +54,22 @@ impl ValidationQueue {
         let mut bytes = 0;
         while bytes < JOB_BYTES
             && batches.len() < JOB_BATCHES_MAX
-            && let Some((mut held, limits)) = self.waiting.pop_front()
+            && let Some((mut waiting_batch, limits)) = self.waiting.pop_front()
         {
-            let records = std::mem::take(&mut held.item.records);
+            let records = std::mem::take(&mut waiting_batch.item.records);
             bytes += records.len();
             batches.push((records, limits));
-            self.in_flight.push(held);
+            self.in_flight.push(waiting_batch);
         }
         (!batches.is_empty()).then_some(ValidateJob(batches))
     }
 
     /// Removes one batch of a finished job from its Raft group's count.
     fn finish_batch(&mut self, group: RaftGroupId) {
-        if let Some(count) = self.groups.get_mut(&group) {
+        if let Some(count) = self.batch_counts.get_mut(&group) {
             *count -= 1;
             if *count == 0 {
-                self.groups.remove(&group);
+                self.batch_counts.remove(&group);
             }
         }
     }
@@ -92,7 +92,7 @@ impl ValidateJob {
     /// Validates the batches and corrects their headers. Can take a long time.
     #[must_use]
     pub fn run(self) -> Vec<ValidatedBatch> {
-        let open = |(mut records, limits): (BytesMut, Option<ProduceLimits>)| {
+        let validate = |(mut records, limits): (BytesMut, Option<ProduceLimits>)| {
             let validated = limits.map(|limits| {
                 let info = validate_produced(&records, &limits)?;
                 store_max_timestamp(&mut records, &info);
@@ -100,7 +100,7 @@ impl ValidateJob {
             });
             ValidatedBatch { records, validated }
         };
-        self.0.into_iter().map(open).collect()
+        self.0.into_iter().map(validate).collect()
     }
 }
 
@@ -110,21 +110,21 @@ impl ClientRequests {
     pub(crate) fn queue_for_validation(
         &mut self,
         context: &mut ShardContext,
-        held: WaitingBatch,
+        waiting_batch: WaitingBatch,
     ) -> Option<WaitingBatch> {
-        let item = &held.item;
+        let item = &waiting_batch.item;
         let limits = match context.partitions.get(&item.group) {
             Some(partition) if matches!(item.header, HeaderTrust::Claimed | HeaderTrust::Known) => {
                 partition.must_decompress(&item.records, item.header, context.now.wall_ms)
             }
             _ => None,
         };
-        let is_behind = self.validation.groups.contains_key(&item.group);
-        if !is_behind && (limits.is_none() || !self.may_be_accepted(context, item)) {
-            return Some(held);
+        let has_queued_batches = self.validation.batch_counts.contains_key(&item.group);
+        if !has_queued_batches && (limits.is_none() || !self.may_be_accepted(context, item)) {
+            return Some(waiting_batch);
         }
-        context.memory.validating_bytes += held.item.records.len() as u64;
-        self.validation.push(held, limits);
+        context.memory.validating_bytes += waiting_batch.item.records.len() as u64;
+        self.validation.push(waiting_batch, limits);
         self.start_next_validation(context);
         None
     }
@@ -144,22 +144,24 @@ impl ClientRequests {
     pub(crate) fn on_validated(&mut self, context: &mut ShardContext, batches: Vec<ValidatedBatch>) {
         let in_flight = std::mem::take(&mut self.validation.in_flight);
         assert_eq!(in_flight.len(), batches.len(), "a validation job returns every batch");
-        for (mut held, ValidatedBatch { records, validated }) in in_flight.into_iter().zip(batches) {
-            self.validation.finish_batch(held.item.group);
+        for (mut waiting_batch, ValidatedBatch { records, validated }) in in_flight.into_iter().zip(batches) {
+            self.validation.finish_batch(waiting_batch.item.group);
             context.memory.validating_bytes -= records.len() as u64;
-            held.item.records = records;
-            if !self.produces.contains_key(&held.slice) {
-                context.expect_gaps(held.item.group);
+            waiting_batch.item.records = records;
+            if !self.produces.contains_key(&waiting_batch.slice) {
+                context.expect_sequence_gaps(waiting_batch.item.group);
                 continue;
             }
-            let (slice, index) = (held.slice, held.index);
+            let (slice, index) = (waiting_batch.slice, waiting_batch.index);
             let outcome = match validated {
-                Some(Err(error)) => Some(self.invalid_batch_outcome(context, held.item.group, &error)),
-                Some(Ok(())) => {
-                    held.item.header = HeaderTrust::Checked;
-                    self.hold_or_propose(context, held)
+                Some(Err(error)) => {
+                    Some(self.invalid_batch_outcome(context, waiting_batch.item.group, &error))
                 }
-                None => self.hold_or_propose(context, held),
+                Some(Ok(())) => {
+                    waiting_batch.item.header = HeaderTrust::Checked;
+                    self.hold_or_propose(context, waiting_batch)
+                }
+                None => self.hold_or_propose(context, waiting_batch),
             };
             if let Some(outcome) = outcome {
                 self.complete_item(context, slice, index, outcome);

@@ -68,45 +68,45 @@ pub(super) struct OutOfSequenceBatches {
 #[derive(Debug, Default)]
 struct OutOfSequence {
     /// Batches that arrived before the current quorum check started.
-    checked: Vec<WaitingBatch>,
+    awaiting_current_check: Vec<WaitingBatch>,
     /// Batches that wait for the next quorum check.
-    later: Vec<WaitingBatch>,
+    awaiting_next_check: Vec<WaitingBatch>,
 }
 
 impl ClientRequests {
     /// Returns whether a batch must wait, because its Raft group accepts no proposals now or earlier batches
     /// are already waiting.
     pub(super) fn must_queue(&self, context: &ShardContext, group: RaftGroupId, bytes: usize) -> bool {
-        self.held.groups.contains_key(&group) || context.is_proposal_blocked(group, bytes)
+        self.held_batches.groups.contains_key(&group) || context.is_proposal_blocked(group, bytes)
     }
 
     /// Holds a batch until its Raft group accepts proposals again.
     pub(super) fn hold(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
         context.memory.held_bytes += batch.bytes();
-        self.held.groups.entry(batch.item.group).or_default().push_back(batch);
+        self.held_batches.groups.entry(batch.item.group).or_default().push_back(batch);
     }
 
     /// Retries the held batches of all Raft groups. Called once per step.
     pub(crate) fn retry_held(&mut self, context: &mut ShardContext) {
         debug_assert!(
             context.memory.held_bytes == 0
-                || !(self.held.groups.is_empty()
+                || !(self.held_batches.groups.is_empty()
                     && self.out_of_sequence.groups.is_empty()
                     && self.verifications.is_empty()),
             "memory is counted for batches that no longer wait"
         );
-        let groups: Vec<RaftGroupId> = self.held.groups.keys().copied().collect();
-        groups.into_iter().for_each(|group| self.retry_held_of(context, group));
+        let groups: Vec<RaftGroupId> = self.held_batches.groups.keys().copied().collect();
+        groups.into_iter().for_each(|group| self.retry_held_for_group(context, group));
     }
 
     /// Proposes a Raft group's held batches, oldest first. They are rejected if this replica is no longer the
     /// leader.
-    pub(crate) fn retry_held_of(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        while let Some(bytes) = self.held.next_bytes(group) {
+    pub(crate) fn retry_held_for_group(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        while let Some(bytes) = self.held_batches.next_bytes(group) {
             if context.is_proposal_blocked(group, bytes) {
                 return;
             }
-            let Some(batch) = self.held.pop(group) else { return };
+            let Some(batch) = self.held_batches.pop(group) else { return };
             context.memory.held_bytes -= batch.bytes();
             self.propose_waiting(context, batch, false);
         }
@@ -119,15 +119,16 @@ impl ClientRequests {
         let is_new = context.driver.request_quorum_check(group);
         let out_of_sequence = self.out_of_sequence.groups.entry(group).or_default();
         match is_new {
-            true => out_of_sequence.checked.push(batch),
-            false => out_of_sequence.later.push(batch),
+            true => out_of_sequence.awaiting_current_check.push(batch),
+            false => out_of_sequence.awaiting_next_check.push(batch),
         }
     }
 
     /// Proposes or rejects a Raft group's out-of-sequence batches, after its quorum has responded or this
     /// replica has lost leadership.
     pub(crate) fn retry_out_of_sequence(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let Some(OutOfSequence { checked: requested, later }) = self.out_of_sequence.groups.remove(&group)
+        let Some(OutOfSequence { awaiting_current_check: requested, awaiting_next_check: later }) =
+            self.out_of_sequence.groups.remove(&group)
         else {
             return;
         };
@@ -144,7 +145,7 @@ impl ClientRequests {
     }
 
     /// Proposes a batch that has waited for transaction verification.
-    pub(super) fn propose_again(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
+    pub(super) fn propose_verified(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
         match self.must_queue(context, batch.item.group, batch.item.records.len()) {
             true => self.hold(context, batch),
             false => self.propose_waiting(context, batch, false),
@@ -160,7 +161,7 @@ impl ClientRequests {
     ) {
         let (slice, index) = (batch.slice, batch.index);
         if !self.produces.contains_key(&slice) {
-            return context.expect_gaps(batch.item.group);
+            return context.expect_sequence_gaps(batch.item.group);
         }
         if let Some(outcome) = self.propose_now(context, batch, is_leadership_confirmed) {
             self.complete_item(context, slice, index, outcome);

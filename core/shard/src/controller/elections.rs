@@ -41,17 +41,17 @@ pub struct Election {
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingElections {
     call: Call,
     /// The elections that have not completed yet.
-    left: Vec<Election>,
+    remaining: Vec<Election>,
     deadline_ms: u64,
 }
 
 /// The elections that clients wait for.
 #[derive(Debug, Default)]
 pub struct Elections {
-    pending: BTreeMap<u64, Pending>,
+    pending: BTreeMap<u64, PendingElections>,
 }
 
 impl ControllerHost {
@@ -71,7 +71,7 @@ impl ControllerHost {
         }
         let number = context.allocate_number();
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
-        self.elections.pending.insert(number, Pending { call, left: elections, deadline_ms });
+        self.elections.pending.insert(number, PendingElections { call, remaining: elections, deadline_ms });
         self.advance_election(context, number)
     }
 
@@ -80,8 +80,8 @@ impl ControllerHost {
         let snapshot = self.builder.current();
         let mut done = Vec::new();
         for (number, pending) in &mut self.elections.pending {
-            pending.left.retain(|election| !is_election_complete(snapshot, election));
-            if pending.left.is_empty() {
+            pending.remaining.retain(|election| !is_election_complete(snapshot, election));
+            if pending.remaining.is_empty() {
                 done.push(*number);
             }
         }
@@ -102,15 +102,15 @@ impl ControllerHost {
             self.end_election(context, number);
             return Vec::new();
         }
-        let (left, deadline_ms) = (pending.left.clone(), pending.deadline_ms);
-        let own = self.request_transfers(context, &left);
+        let (remaining, deadline_ms) = (pending.remaining.clone(), pending.deadline_ms);
+        let local_transfers = self.request_transfers(context, &remaining);
         context.set_timer(deadline_ms.min(now_ms + RETRY_MS), Timer::Election(number));
-        own
+        local_transfers
     }
 
     fn end_election(&mut self, context: &mut ShardContext, number: u64) {
-        if let Some(Pending { call, left, .. }) = self.elections.pending.remove(&number) {
-            context.reply(call, Reply::Elected(left));
+        if let Some(PendingElections { call, remaining, .. }) = self.elections.pending.remove(&number) {
+            context.reply(call, Reply::Elected(remaining));
         }
     }
 
@@ -128,15 +128,15 @@ impl ControllerHost {
                 by_leader.entry(leader.node).or_default().push((election.group, election.to));
             }
         }
-        let own = by_leader.remove(&context.node).unwrap_or_default();
+        let local_transfers = by_leader.remove(&context.node).unwrap_or_default();
         for (leader, transfers) in by_leader {
             if context.nodes_up.contains(&leader) {
                 let id = context.allocate_number();
                 let body = encode_request(&ForwardRequest::Transfer { transfers });
-                context.out.peer.push(PeerOut { node: leader, message: PeerMessage::Ask { id, body } });
+                context.outputs.peer.push(PeerOut { node: leader, message: PeerMessage::Ask { id, body } });
             }
         }
-        own
+        local_transfers
     }
 }
 

@@ -36,7 +36,7 @@ impl ControllerHost {
         context: &mut ShardContext,
         peers: &[NodeId],
     ) -> Result<(), OpenError> {
-        let (node, directory) = (context.node, Uuid::from_bytes(context.directory));
+        let (node, directory) = (context.node, Uuid::from_bytes(context.directory_id));
         if context.driver.contains(RaftGroupId::METADATA) {
             self.update_metadata_members(context);
         } else if peers.iter().all(|peer| *peer == node) {
@@ -46,7 +46,7 @@ impl ControllerHost {
         } else {
             self.bootstrap = Some(Bootstrap::new(node, directory, peers.to_vec()));
         }
-        self.run_tasks_within(context, 0);
+        self.schedule_periodic_tasks(context, 0);
         Ok(())
     }
 
@@ -56,10 +56,13 @@ impl ControllerHost {
         let body = encode_request(&ForwardRequest::Hello { raft: self.local_broker.raft.clone() });
         let requested: Vec<NodeId> = bootstrap.others().intersection(&context.nodes_up).copied().collect();
         for node in requested {
-            context.out.peer.push(PeerOut { node, message: PeerMessage::Ask { id: 0, body: body.clone() } });
+            context
+                .outputs
+                .peer
+                .push(PeerOut { node, message: PeerMessage::Ask { id: 0, body: body.clone() } });
         }
         self.decide_bootstrap(context);
-        self.run_tasks_within(context, POLL_INTERVAL_MS);
+        self.schedule_periodic_tasks(context, POLL_INTERVAL_MS);
     }
 
     fn decide_bootstrap(&mut self, context: &mut ShardContext) {
@@ -69,7 +72,7 @@ impl ControllerHost {
             Decision::Wait(reason) => return self.report_join_error(context, &reason, false),
             Decision::Obstructed(reason) => return self.report_join_error(context, &reason, true),
             Decision::Register { through } => {
-                self.forwards.set_hint(Some(through));
+                self.forwards.set_leader_hint(Some(through));
                 self.report_join_error(context, "this node is joining its cluster", false);
                 return self.register(context);
             }
@@ -93,7 +96,7 @@ impl ControllerHost {
         self.bootstrap = None;
         self.blocked_reason = None;
         self.leaders.schedule_full_announcement();
-        self.run_tasks_within(context, 0);
+        self.schedule_periodic_tasks(context, 0);
     }
 
     /// Creates Raft group 0 with these members. The initial metadata contains only the member list.
@@ -105,7 +108,7 @@ impl ControllerHost {
     ) -> Result<(), OpenError> {
         let group = RaftGroupId::METADATA;
         let voters: Vec<PeerId> = replicas.base().iter().map(|member| member.peer).collect();
-        let campaigns = voters.iter().min() == Some(&peer);
+        let should_campaign = voters.iter().min() == Some(&peer);
         let snapshot_data: Bytes = image::encode(&MetadataState::of_members(replicas)).into();
         let new = NewGroup {
             group,
@@ -118,8 +121,8 @@ impl ControllerHost {
             .driver
             .create_group(new, &mut context.wal)
             .map_err(|error| OpenError::Group { group, why: error.to_string() })?;
-        self.metadata_installed(context, RaftIndex(0), &snapshot_data);
-        if campaigns {
+        self.install_metadata_image(context, RaftIndex(0), &snapshot_data);
+        if should_campaign {
             // Campaign without waiting for an election timeout. If the other nodes have not created the Raft
             // group yet, the timeout starts a later election.
             context.driver.campaign(group);
@@ -152,10 +155,10 @@ impl ControllerHost {
             Ok(ForwardRequest::Transfer { transfers }) => return transfers,
             Ok(ForwardRequest::Request { id, timeout_ms, request }) => {
                 if !self.is_active_controller() || self.has_too_many_plans() {
-                    let leader = self.metadata_leader(context);
+                    let leader = self.remote_metadata_leader(context);
                     self.respond_to_node(context, from, request_id, &ForwardReply::NotController { leader });
                 } else {
-                    let requester = PlanRequester::Node { node: from, ask: request_id };
+                    let requester = PlanRequester::Node { node: from, request_id };
                     self.plan_request(context, requester, id, &request, timeout_ms);
                 }
             }
@@ -171,16 +174,16 @@ impl ControllerHost {
         if let Some(bootstrap) = &self.bootstrap {
             return bootstrap.hello(context.now.mono_ms);
         }
-        let leads =
+        let is_leader =
             matches!(context.driver.leadership(RaftGroupId::METADATA), Some(Leadership::Leader { .. }));
         let brokers = self.state.brokers().iter();
         let status = BootstrapStatus::Member {
             cluster_id: self.state.cluster_id().map(|id| id.to_string()),
             replicas: (**self.state.metadata_replicas()).clone(),
-            leader: if leads { Some(context.node) } else { self.metadata_leader(context) },
+            leader: if is_leader { Some(context.node) } else { self.remote_metadata_leader(context) },
             addresses: brokers.filter_map(|(node, broker)| Some((*node, broker.raft.clone()?))).collect(),
         };
-        Hello { node: context.node, directory: Uuid::from_bytes(context.directory), standing: status }
+        Hello { node: context.node, directory: Uuid::from_bytes(context.directory_id), standing: status }
     }
 
     /// Handles another node's report of its bootstrap state.
@@ -194,7 +197,7 @@ impl ControllerHost {
         if has_changes {
             // This node's state has changed, so exchange states again soon instead of at the next regular
             // poll.
-            self.run_tasks_within(context, REPOLL_DELAY_MS);
+            self.schedule_periodic_tasks(context, REPOLL_DELAY_MS);
         }
     }
 
@@ -206,7 +209,7 @@ impl ControllerHost {
         if is_new {
             self.blocked_reason = Some(reason.to_owned());
         }
-        if self.may_log_join_error(now_ms) {
+        if self.try_acquire_join_log_permit(now_ms) {
             match is_error {
                 true => tracing::error!("{reason}"),
                 false => tracing::info!("{reason}"),

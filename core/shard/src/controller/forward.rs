@@ -90,7 +90,7 @@ pub struct Forwards {
     sequence: u64,
     incarnation: u64,
     /// The node to send requests to while Raft knows no leader.
-    hint: Option<NodeId>,
+    leader_hint: Option<NodeId>,
 }
 
 impl Forwards {
@@ -107,8 +107,8 @@ impl Forwards {
     }
 
     /// Records the node that another node reports as the active controller.
-    pub(crate) fn set_hint(&mut self, leader: Option<NodeId>) {
-        self.hint = leader;
+    pub(crate) fn set_leader_hint(&mut self, leader: Option<NodeId>) {
+        self.leader_hint = leader;
     }
 
     /// Returns a message id for a query that is not a forwarded request.
@@ -124,8 +124,8 @@ impl Forwards {
     }
 
     /// Returns the unanswered request that was sent with this message id.
-    fn find_by_message_id(&mut self, number: u64) -> Option<&mut Forward> {
-        let forward = self.by_sequence.get_mut(&number.wrapping_sub(self.incarnation))?;
+    fn find_by_message_id(&mut self, message_id: u64) -> Option<&mut Forward> {
+        let forward = self.by_sequence.get_mut(&message_id.wrapping_sub(self.incarnation))?;
         matches!(forward.stage, Stage::Sent { .. } | Stage::Waiting).then_some(forward)
     }
 }
@@ -176,14 +176,14 @@ impl ControllerHost {
 
     /// Plans a waiting request locally, or sends it to the active controller.
     fn dispatch(&mut self, context: &mut ShardContext, sequence: u64) {
-        let (now_ms, too_many) = (context.now.mono_ms, self.has_too_many_plans());
-        let leader = self.metadata_leader(context);
-        let leads = self.is_active_controller();
+        let (now_ms, has_too_many_plans) = (context.now.mono_ms, self.has_too_many_plans());
+        let leader = self.remote_metadata_leader(context);
+        let is_active_controller = self.is_active_controller();
         let id = RequestId { node: context.node, incarnation: self.forwards.incarnation, sequence };
-        let number = self.forwards.message_id(sequence);
+        let message_id = self.forwards.message_id(sequence);
         let Some(forward) = self.forwards.by_sequence.get_mut(&sequence) else { return };
         let timeout_ms = u32::try_from(forward.deadline_ms.saturating_sub(now_ms)).unwrap_or(u32::MAX);
-        if leads && !too_many {
+        if is_active_controller && !has_too_many_plans {
             forward.stage = Stage::Planned;
             let request = forward.request.clone();
             return self.plan_request(
@@ -195,10 +195,12 @@ impl ControllerHost {
             );
         }
         let reachable = leader.filter(|leader| context.nodes_up.contains(leader));
-        let Some(to) = reachable.filter(|_| !leads) else { return self.run_tasks_within(context, RETRY_MS) };
+        let Some(to) = reachable.filter(|_| !is_active_controller) else {
+            return self.schedule_periodic_tasks(context, RETRY_MS);
+        };
         if forward.request.is_security_request()
             && !self.state.has_security()
-            && context.is_older_than(to, SECURITY_FROM)
+            && context.has_protocol_version_below(to, SECURITY_FROM)
         {
             let rejection = ControllerReply::Refused(
                 ResponseError::UnsupportedVersion,
@@ -206,28 +208,28 @@ impl ControllerHost {
             );
             return self.end_forward(context, sequence, Some(rejection));
         }
-        let known_from = match *forward.request {
+        let min_version = match *forward.request {
             ControllerRequest::UseGroups => Some(GROUPS_FROM),
             ControllerRequest::UseKafka44 => Some(KAFKA_4_4_FROM),
             _ => None,
         };
-        if known_from.is_some_and(|version| context.is_older_than(to, version)) {
+        if min_version.is_some_and(|version| context.has_protocol_version_below(to, version)) {
             return self.end_forward(context, sequence, None);
         }
         forward.stage = Stage::Sent { to, at_ms: now_ms };
         let body =
             encode_request(&ForwardRequest::Request { id, timeout_ms, request: (*forward.request).clone() });
-        context.out.peer.push(PeerOut { node: to, message: PeerMessage::Ask { id: number, body } });
-        self.run_tasks_within(context, RESEND_MS);
+        context.outputs.peer.push(PeerOut { node: to, message: PeerMessage::Ask { id: message_id, body } });
+        self.schedule_periodic_tasks(context, RESEND_MS);
     }
 
     /// Returns the active controller if it is known and is another node.
-    pub(crate) fn metadata_leader(&self, context: &ShardContext) -> Option<NodeId> {
+    pub(crate) fn remote_metadata_leader(&self, context: &ShardContext) -> Option<NodeId> {
         let group = RaftGroupId::METADATA;
         let leader = match context.driver.leadership(group) {
             Some(Leadership::Follower { leader, .. }) => context.node_of(group, leader),
             Some(Leadership::Leader { .. } | Leadership::Elected { .. }) => None,
-            Some(Leadership::Unknown { .. }) | None => self.forwards.hint,
+            Some(Leadership::Unknown { .. }) | None => self.forwards.leader_hint,
         };
         leader.filter(|leader| *leader != context.node)
     }
@@ -235,19 +237,20 @@ impl ControllerHost {
     /// Retries the waiting requests, and resends those whose destination is unreachable, is no longer the
     /// leader or has not responded in time.
     pub(crate) fn dispatch_all(&mut self, context: &mut ShardContext) {
-        let (now_ms, leader) = (context.now.mono_ms, self.metadata_leader(context));
-        let leads = self.is_active_controller();
+        let (now_ms, leader) = (context.now.mono_ms, self.remote_metadata_leader(context));
+        let is_active_controller = self.is_active_controller();
         let mut due = Vec::new();
         for (sequence, forward) in &mut self.forwards.by_sequence {
-            let stale = match &forward.stage {
+            let needs_dispatch = match &forward.stage {
                 Stage::Waiting => true,
                 Stage::Sent { to, at_ms } => {
-                    let is_elsewhere = leads || leader.is_some_and(|leader| leader != *to);
-                    is_elsewhere || at_ms + RESEND_MS <= now_ms || !context.nodes_up.contains(to)
+                    let has_leader_changed =
+                        is_active_controller || leader.is_some_and(|leader| leader != *to);
+                    has_leader_changed || at_ms + RESEND_MS <= now_ms || !context.nodes_up.contains(to)
                 }
                 Stage::Planned | Stage::Responded { .. } => false,
             };
-            if stale {
+            if needs_dispatch {
                 forward.stage = Stage::Waiting;
                 due.push(*sequence);
             }
@@ -259,7 +262,7 @@ impl ControllerHost {
     pub(crate) fn requeue_forward(&mut self, context: &mut ShardContext, sequence: u64) {
         if let Some(forward) = self.forwards.by_sequence.get_mut(&sequence) {
             forward.stage = Stage::Waiting;
-            self.run_tasks_within(context, 0);
+            self.schedule_periodic_tasks(context, 0);
         }
     }
 
@@ -268,7 +271,7 @@ impl ControllerHost {
         &mut self,
         context: &mut ShardContext,
         from: NodeId,
-        number: u64,
+        message_id: u64,
         body: &Bytes,
     ) {
         let response = match decode_reply(body) {
@@ -279,28 +282,28 @@ impl ControllerHost {
         };
         match response {
             ForwardReply::Hello(hello) => self.on_hello(context, from, hello),
-            ForwardReply::LogEnd { peer, end } => self.on_log_end(context, number, peer, end),
+            ForwardReply::LogEnd { peer, end } => self.on_log_end(context, message_id, peer, end),
             ForwardReply::Done { index, reply } => {
-                let Some(forward) = self.forwards.find_by_message_id(number) else { return };
+                let Some(forward) = self.forwards.find_by_message_id(message_id) else { return };
                 forward.stage = Stage::Responded { index, reply };
-                self.forwards_applied(context);
+                self.complete_published_forwards(context);
             }
             ForwardReply::NotController { leader } => {
-                let Some(forward) = self.forwards.find_by_message_id(number) else { return };
+                let Some(forward) = self.forwards.find_by_message_id(message_id) else { return };
                 if !matches!(forward.stage, Stage::Sent { to, .. } if to == from) {
                     return;
                 }
                 forward.stage = Stage::Waiting;
-                self.forwards.hint = leader;
+                self.forwards.leader_hint = leader;
                 // An immediate retry would go to the same node, before either node has learned of the new
                 // leader.
-                self.run_tasks_within(context, RETRY_MS);
+                self.schedule_periodic_tasks(context, RETRY_MS);
             }
         }
     }
 
     /// Delivers the responses whose changes this node has published.
-    pub(crate) fn forwards_applied(&mut self, context: &mut ShardContext) {
+    pub(crate) fn complete_published_forwards(&mut self, context: &mut ShardContext) {
         let is_joining = !context.driver.contains(RaftGroupId::METADATA);
         let readable = self.readable_index();
         let is_due = |(sequence, forward): (&u64, &Forward)| match &forward.stage {
@@ -359,7 +362,7 @@ impl ControllerHost {
                 // The published snapshot is sent before this event, so the coordinator's shard already has it
                 // when the event arrives.
                 let is_known = matches!(reply, ControllerReply::AutoCreate(_));
-                context.out.messages.push((wait.shard, Event::MetadataKnown(wait, is_known)));
+                context.outputs.messages.push((wait.shard, Event::MetadataKnown(wait, is_known)));
             }
         }
     }
@@ -388,6 +391,6 @@ impl ControllerHost {
         request_id: u64,
         body: Bytes,
     ) {
-        context.out.peer.push(PeerOut { node, message: PeerMessage::Answer { id: request_id, body } });
+        context.outputs.peer.push(PeerOut { node, message: PeerMessage::Answer { id: request_id, body } });
     }
 }

@@ -31,15 +31,15 @@ impl ControllerHost {
             return false;
         }
         let group = RaftGroupId::METADATA;
-        let Some(own) = context.driver.state(group).map(|state| state.peer) else { return true };
+        let Some(local_peer) = context.driver.state(group).map(|state| state.peer) else { return true };
         // ORDER: a new member is added to the replica assignment before it joins the Raft group. While this
         // node is the only member, nothing can be committed without it, so its metadata is complete.
         let is_sole_voter = self.state.metadata_replicas().replicas.len() <= 1
-            && context.driver.is_quorum(group, |peer| peer == own);
+            && context.driver.is_quorum(group, |peer| peer == local_peer);
         if is_sole_voter {
             let is_up_to_date = self.is_active_controller()
                 && self.readable_index() == self.applied
-                && context.out.publish.is_none();
+                && context.outputs.publish.is_none();
             if is_up_to_date {
                 freshness.mark_always_fresh();
             }
@@ -49,15 +49,16 @@ impl ControllerHost {
             freshness.confirm(context.now.mono_ms);
         }
         self.confirm_freshness(context);
-        self.request_log_ends(context, own);
+        self.request_log_ends(context, local_peer);
         true
     }
 
-    fn request_log_ends(&mut self, context: &mut ShardContext, own: PeerId) {
+    fn request_log_ends(&mut self, context: &mut ShardContext, local_peer: PeerId) {
         let now_ms = context.now.mono_ms;
         if self.freshness_check.as_ref().is_none_or(|check| check.is_next_due(now_ms)) {
             let Some(end) = context.driver.last_index(RaftGroupId::METADATA) else { return };
-            self.freshness_check = Some(FreshnessCheck::new(self.forwards.new_query_id(), now_ms, own, end));
+            self.freshness_check =
+                Some(FreshnessCheck::new(self.forwards.new_query_id(), now_ms, local_peer, end));
         }
         let Some(check) = &mut self.freshness_check else { return };
         if !self.freshness.is_fresh(now_ms) {
@@ -66,10 +67,10 @@ impl ControllerHost {
         let members = self.state.metadata_replicas().replicas.iter().map(|member| member.node);
         for node in members.filter(|node| *node != context.node && context.nodes_up.contains(node)) {
             // A node that runs an older chronik does not support this request.
-            if !context.is_older_than(node, SECURITY_FROM) && check.mark_requested(node) {
+            if !context.has_protocol_version_below(node, SECURITY_FROM) && check.mark_requested(node) {
                 let message =
                     PeerMessage::Ask { id: check.number(), body: encode_request(&ForwardRequest::LogEnd) };
-                context.out.peer.push(PeerOut { node, message });
+                context.outputs.peer.push(PeerOut { node, message });
             }
         }
     }
@@ -78,16 +79,16 @@ impl ControllerHost {
     /// published on this node.
     fn confirm_freshness(&mut self, context: &ShardContext) {
         let group = RaftGroupId::METADATA;
-        let (readable, Some(check)) = (self.readable_index(), &self.freshness_check) else { return };
-        let configured = context.driver.state(group).map(|state| state.configuration_index);
+        let (readable_index, Some(check)) = (self.readable_index(), &self.freshness_check) else { return };
+        let configuration_index = context.driver.state(group).map(|state| state.configuration_index);
         // A snapshot published in this step reaches the shards only at the end of the step, so it does not
         // count yet. The entry that set the current Raft configuration must be published too. Otherwise a
         // majority of the new members could respond, and still lack committed entries that this node has not
         // published.
-        let is_config_published =
-            context.out.publish.is_none() && configured.is_some_and(|index| index <= readable);
+        let is_config_published = context.outputs.publish.is_none()
+            && configuration_index.is_some_and(|index| index <= readable_index);
         if is_config_published
-            && context.driver.is_quorum(group, |peer| check.has_last_index_at_most(peer, readable))
+            && context.driver.is_quorum(group, |peer| check.has_last_index_at_most(peer, readable_index))
         {
             self.freshness.confirm(check.started_ms());
         }

@@ -40,14 +40,14 @@ const FENCE_AFTER_MS: u64 = 3_000;
 #[derive(Debug, Default)]
 pub struct KnownLeaders {
     /// The partitions that this node leads, as last announced.
-    led: BTreeMap<(Uuid, i32), LeaderEvent>,
+    led_partitions: BTreeMap<(Uuid, i32), LeaderEvent>,
     /// Changes to announce at the end of the step.
     changes: Vec<LeaderEvent>,
     /// Events of partitions that are not known yet.
     pending: BTreeMap<(Uuid, i32), LeaderEvent>,
     announced_all_at_ms: Option<u64>,
     /// When each node last announced its leaders.
-    received: BTreeMap<NodeId, u64>,
+    last_announcement_ms: BTreeMap<NodeId, u64>,
     /// The time since which each unreachable broker has been down.
     down_since: BTreeMap<NodeId, u64>,
 }
@@ -55,7 +55,7 @@ pub struct KnownLeaders {
 impl KnownLeaders {
     /// Returns when a node last announced its leaders. Only cluster members send these announcements.
     pub(crate) fn received_at_ms(&self, node: NodeId) -> Option<u64> {
-        self.received.get(&node).copied()
+        self.last_announcement_ms.get(&node).copied()
     }
 
     /// Makes a full announcement due, because this node has just become a cluster member.
@@ -84,12 +84,12 @@ impl KnownLeaders {
 
     /// Records a leader reported by a shard of this node. Partitions that this node leads are announced to
     /// the other nodes.
-    fn report(&mut self, event: &LeaderEvent, this_node: NodeId) {
+    fn record_local_event(&mut self, event: &LeaderEvent, this_node: NodeId) {
         let key = (event.topic_id, event.partition);
-        let known = self.led.get(&key);
+        let known = self.led_partitions.get(&key);
         if event.leader != this_node {
             if known.is_some_and(|known| known.term < event.term) {
-                self.led.remove(&key);
+                self.led_partitions.remove(&key);
             }
             return;
         }
@@ -102,7 +102,7 @@ impl KnownLeaders {
                 event.in_sync.clone_from(&known.in_sync);
             }
         }
-        self.led.insert(key, event.clone());
+        self.led_partitions.insert(key, event.clone());
         self.changes.push(event);
     }
 
@@ -120,8 +120,8 @@ impl KnownLeaders {
                 }
             }
             Change::TopicDeleted(topic) => {
-                for kept in [&mut self.pending, &mut self.led] {
-                    kept.retain(|(id, _), _| *id != topic.id);
+                for events in [&mut self.pending, &mut self.led_partitions] {
+                    events.retain(|(id, _), _| *id != topic.id);
                 }
             }
             _ => {}
@@ -133,13 +133,13 @@ impl ControllerHost {
     /// Records the new active controller.
     pub(crate) fn on_metadata_leader(&mut self, context: &mut ShardContext, leader: NodeId) {
         self.builder.controller_changed(leader);
-        self.run_tasks_within(context, 0);
+        self.schedule_periodic_tasks(context, 0);
     }
 
     /// Handles the leaders that shards of this node report.
-    pub(crate) fn leaders_reported(&mut self, context: &ShardContext, events: Vec<LeaderEvent>) {
+    pub(crate) fn on_leaders_reported(&mut self, context: &ShardContext, events: Vec<LeaderEvent>) {
         for event in events {
-            self.leaders.report(&event, context.node);
+            self.leaders.record_local_event(&event, context.node);
             self.leaders.apply_event(event, &mut self.builder);
         }
     }
@@ -152,7 +152,7 @@ impl ControllerHost {
         events: Vec<LeaderEvent>,
     ) {
         let now_ms = context.now.mono_ms;
-        self.leaders.received.insert(from, now_ms);
+        self.leaders.last_announcement_ms.insert(from, now_ms);
         for event in events.into_iter().filter(|event| event.leader == from) {
             self.leaders.apply_event(event, &mut self.builder);
         }
@@ -172,7 +172,7 @@ impl ControllerHost {
         // An empty list is sent too, to show that this node is alive.
         let chunks = events.chunks(EVENTS_PER_MESSAGE_MAX).chain(events.is_empty().then_some(events));
         for chunk in chunks {
-            context.out.peer.push(PeerOut { node, message: PeerMessage::Leaders(chunk.to_vec()) });
+            context.outputs.peer.push(PeerOut { node, message: PeerMessage::Leaders(chunk.to_vec()) });
         }
     }
 
@@ -181,32 +181,32 @@ impl ControllerHost {
             // A node that has not joined the cluster yet must not appear to be a live member.
             return;
         }
-        let led: Vec<LeaderEvent> = self.leaders.led.values().cloned().collect();
+        let led: Vec<LeaderEvent> = self.leaders.led_partitions.values().cloned().collect();
         nodes.iter().for_each(|node| self.announce_to(context, *node, &led));
     }
 
     /// Handles a peer connection coming up or going down.
-    pub(crate) fn reachable_changed(
+    pub(crate) fn on_reachability_changed(
         &mut self,
         context: &mut ShardContext,
         node: NodeId,
-        reachable: bool,
-        rejected: bool,
+        is_reachable: bool,
+        is_process_down: bool,
     ) {
-        if rejected {
-            self.leaders.received.remove(&node);
+        if is_process_down {
+            self.leaders.last_announcement_ms.remove(&node);
         }
-        if !reachable {
+        if !is_reachable {
             self.on_check_connection_lost(node);
         }
-        if reachable {
+        if is_reachable {
             self.leaders.down_since.remove(&node);
-            self.builder.broker_reachable(node, true);
+            self.builder.set_broker_reachable(node, true);
             self.announce_all_to(context, &[node]);
         } else if let Some(bootstrap) = &mut self.bootstrap {
             bootstrap.on_unreachable(node);
         }
-        self.run_tasks_within(context, 0);
+        self.schedule_periodic_tasks(context, 0);
     }
 
     /// Notes the number of shards of another node, for the assignment of new partitions.
@@ -216,29 +216,29 @@ impl ControllerHost {
 
     /// Repeats the full announcement when it is due, and fences brokers that have been unreachable for too
     /// long or have fenced themselves.
-    pub(crate) fn announce_again(&mut self, context: &mut ShardContext) {
+    pub(crate) fn reannounce_and_fence(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let nodes: Vec<NodeId> = context.nodes_up.iter().copied().collect();
-        let in_contact = self.is_in_contact(context);
-        let reported = &mut self.leaders.announced_all_at_ms;
-        let due = reported.is_none_or(|at_ms| at_ms + ANNOUNCE_ALL_EVERY_MS <= now_ms);
+        let can_reach_controller = self.can_reach_controller(context);
+        let announced_at_ms = &mut self.leaders.announced_all_at_ms;
+        let due = announced_at_ms.is_none_or(|at_ms| at_ms + ANNOUNCE_ALL_EVERY_MS <= now_ms);
         if due {
-            *reported = Some(now_ms);
+            *announced_at_ms = Some(now_ms);
         }
         let brokers: Vec<NodeId> =
             self.state.brokers().keys().copied().filter(|node| *node != context.node).collect();
         self.leaders.down_since.retain(|node, _| brokers.contains(node));
-        self.builder.broker_reachable(context.node, !context.fitness.of(context.node).is_withdrawn);
+        self.builder.set_broker_reachable(context.node, !context.fitness.of(context.node).is_self_fenced);
         for node in brokers {
-            if context.nodes_up.contains(&node) && !context.fitness.silent.contains(&node) {
+            if context.nodes_up.contains(&node) && !context.fitness.silent_nodes.contains(&node) {
                 self.leaders.down_since.remove(&node);
-                self.builder.broker_reachable(node, !context.fitness.of(node).is_withdrawn);
+                self.builder.set_broker_reachable(node, !context.fitness.of(node).is_self_fenced);
                 continue;
             }
             let since_ms = *self.leaders.down_since.entry(node).or_insert(now_ms);
             // An isolated node cannot tell which brokers are up, so it lists all of them rather than none.
-            let fenced = in_contact && since_ms + FENCE_AFTER_MS <= now_ms;
-            self.builder.broker_reachable(node, !fenced);
+            let fenced = can_reach_controller && since_ms + FENCE_AFTER_MS <= now_ms;
+            self.builder.set_broker_reachable(node, !fenced);
         }
         if due {
             self.announce_all_to(context, &nodes);
@@ -246,7 +246,7 @@ impl ControllerHost {
     }
 
     /// Returns whether this node is the active controller or can reach it.
-    fn is_in_contact(&self, context: &ShardContext) -> bool {
+    fn can_reach_controller(&self, context: &ShardContext) -> bool {
         let group = RaftGroupId::METADATA;
         match context.driver.leadership(group) {
             Some(Leadership::Leader { .. }) => true,

@@ -22,7 +22,7 @@ const CHANGE_BYTES_MAX: u64 = 16 << 20;
 
 /// Time within which a node may resend a request. It resends after 2 s without a response, or when the active
 /// controller changes.
-const RESENT_WITHIN_MS: u64 = 5_000;
+const RESEND_WINDOW_MS: u64 = 5_000;
 
 /// When the remembered admin requests were applied, oldest first (monotonic ms).
 #[derive(Debug, Default)]
@@ -35,13 +35,13 @@ impl ControllerHost {
         if bytes > CHANGE_BYTES_MAX {
             return Some(Limit::MetadataChange);
         }
-        if !commands.iter().any(grows) {
+        if !commands.iter().any(grows_metadata) {
             return None;
         }
         // The estimate is the size of the last image plus all log entries since, even those that delete
         // something. Writing a new image makes the estimate exact.
         let image = context.driver.state(RaftGroupId::METADATA).map_or(0, |state| state.snapshot_data.len());
-        let pending: u64 = self.plans.values().filter(|plan| !plan.applied).map(|plan| plan.bytes).sum();
+        let pending: u64 = self.plans.values().filter(|plan| !plan.is_applied).map(|plan| plan.bytes).sum();
         if image as u64 + self.bytes_since_image + pending + bytes <= context.limits.metadata_bytes_max {
             return None;
         }
@@ -60,7 +60,7 @@ impl ControllerHost {
                 times.push_back(now_ms);
                 let evicted = if times.len() > REQUESTS_KEPT_MAX { times.pop_front() } else { None };
                 // Only other nodes resend requests, so the eviction is harmless if none is connected.
-                if evicted.is_some_and(|at_ms| now_ms < at_ms + RESENT_WITHIN_MS)
+                if evicted.is_some_and(|at_ms| now_ms < at_ms + RESEND_WINDOW_MS)
                     && !context.nodes_up.is_empty()
                 {
                     context.record_limit_hit(Limit::AdminRequestIds, 1);
@@ -77,7 +77,7 @@ pub(super) fn encoded_bytes(commands: &[Command]) -> u64 {
 }
 
 /// Returns whether a command adds something that users can create in unbounded numbers.
-fn grows(command: &Command) -> bool {
+fn grows_metadata(command: &Command) -> bool {
     match command {
         Command::CreateTopic { name, .. } => !is_internal(name),
         Command::AddPartitions { .. } => true,

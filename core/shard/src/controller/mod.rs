@@ -73,7 +73,7 @@ const JOIN_ERROR_LOG_INTERVAL_MS: u64 = 5_000;
 
 /// A metadata snapshot that waits to be published. It is published once this node has durably stored a commit
 /// index that covers all its entries.
-struct Unpublished {
+struct UnpublishedSnapshot {
     write_number: WalWriteNumber,
     snapshot: Arc<Snapshot>,
     changes: Arc<[Change]>,
@@ -92,20 +92,20 @@ pub struct ControllerHost {
     pub(super) initial_users: Vec<PasswordChange>,
     changes: Vec<Change>,
     /// Snapshots still to be published, in order.
-    unpublished: VecDeque<Unpublished>,
+    unpublished: VecDeque<UnpublishedSnapshot>,
     /// The last entry in the most recently published snapshot.
-    published: RaftIndex,
+    published_index: RaftIndex,
     /// The WAL write that holds the latest commit index of Raft group 0.
     commit_write: WalWriteNumber,
     /// Each client's remaining quota for creations and deletions. A new active controller starts with full
     /// buckets.
-    mutations: Buckets,
+    mutation_quota_buckets: Buckets,
     plans: BTreeMap<u64, PendingPlan>,
     /// Plans whose commands are not proposed yet, in order.
-    unproposed: VecDeque<u64>,
+    unproposed_plans: VecDeque<u64>,
     response_cache: ResponseCache,
     producer_ids: ProducerIds,
-    id_waiters: VecDeque<(Call, u64)>,
+    producer_id_waiters: VecDeque<(Call, u64)>,
     random: SmallRng,
     bytes_since_image: u64,
     /// Whether a new metadata image should be written. Set when a change is rejected because of the estimated
@@ -142,7 +142,7 @@ impl ControllerHost {
         state: MetadataState,
         applied: RaftIndex,
         builder: SnapshotBuilder,
-        own: Broker,
+        local_broker: Broker,
         random: SmallRng,
     ) -> Self {
         Self {
@@ -151,21 +151,21 @@ impl ControllerHost {
             controller: None,
             changes: Vec::new(),
             unpublished: VecDeque::new(),
-            published: applied,
+            published_index: applied,
             commit_write: WalWriteNumber::default(),
-            mutations: Buckets::default(),
+            mutation_quota_buckets: Buckets::default(),
             plans: BTreeMap::new(),
-            unproposed: VecDeque::new(),
+            unproposed_plans: VecDeque::new(),
             response_cache: ResponseCache::default(),
             producer_ids: ProducerIds::default(),
-            id_waiters: VecDeque::new(),
+            producer_id_waiters: VecDeque::new(),
             random,
             bytes_since_image: 0,
             wants_image: false,
             request_times: limits::RequestTimes::default(),
             applied,
             elections: Elections::default(),
-            forwards: Forwards::new(own.incarnation),
+            forwards: Forwards::new(local_broker.incarnation),
             registration: Registration::default(),
             leaders: KnownLeaders::default(),
             freshness_check: None,
@@ -175,7 +175,7 @@ impl ControllerHost {
             blocked_reason: None,
             join_error_logged_at_ms: None,
             tasks_at_ms: None,
-            local_broker: own,
+            local_broker,
             initial_users: Vec::new(),
         }
     }
@@ -210,7 +210,7 @@ impl ControllerHost {
     /// The last entry whose changes every shard of this node can read.
     pub(crate) fn readable_index(&self) -> RaftIndex {
         let is_published = self.unpublished.is_empty() && self.changes.is_empty();
-        if is_published { self.applied } else { self.published }
+        if is_published { self.applied } else { self.published_index }
     }
 
     /// Returns whether the state includes entries after `index`.
@@ -231,7 +231,7 @@ impl ControllerHost {
 
     /// Rate-limits log messages about why this node cannot join its cluster. If this returns true, the caller
     /// must log.
-    pub(super) fn may_log_join_error(&mut self, now_ms: u64) -> bool {
+    pub(super) fn try_acquire_join_log_permit(&mut self, now_ms: u64) -> bool {
         let is_due =
             self.join_error_logged_at_ms.is_none_or(|at_ms| at_ms + JOIN_ERROR_LOG_INTERVAL_MS <= now_ms);
         if is_due {

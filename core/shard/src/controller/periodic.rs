@@ -19,7 +19,7 @@ const RUN_EVERY_MS: u64 = 200;
 impl ControllerHost {
     /// Schedules [`ControllerHost::run_periodic_tasks`] to run in `ms` milliseconds, unless it is already
     /// scheduled to run earlier.
-    pub(crate) fn run_tasks_within(&mut self, context: &mut ShardContext, ms: u64) {
+    pub(crate) fn schedule_periodic_tasks(&mut self, context: &mut ShardContext, ms: u64) {
         let at_ms = context.now.mono_ms + ms;
         if self.tasks_at_ms.is_some_and(|scheduled_ms| scheduled_ms <= at_ms) {
             return;
@@ -38,27 +38,27 @@ impl ControllerHost {
         }
         // ORDER: check metadata freshness before changing the membership. A single node may assume that its
         // metadata is complete only while it is the only member (`freshness.rs`).
-        let may_lag = self.check_freshness(context);
+        let needs_freshness_check = self.check_freshness(context);
         self.bootstrap(context);
         self.register(context);
         self.dispatch_all(context);
-        self.announce_again(context);
+        self.reannounce_and_fence(context);
         self.change_metadata_members(context, is_image_in_progress);
-        self.grow_internal_topics(context);
-        self.allow_features(context);
-        let must_wait = may_lag
+        self.increase_internal_replication(context);
+        self.enable_supported_features(context);
+        let has_pending_work = needs_freshness_check
             || !self.forwards.is_empty()
-            || !self.id_waiters.is_empty()
+            || !self.producer_id_waiters.is_empty()
             || !self.is_registered(context.node);
-        if self.has_other_nodes() || must_wait {
-            self.run_tasks_within(context, RUN_EVERY_MS);
+        if self.has_other_nodes() || has_pending_work {
+            self.schedule_periodic_tasks(context, RUN_EVERY_MS);
         }
     }
 
     /// Adds replicas to internal topics when more brokers are available.
-    fn grow_internal_topics(&mut self, context: &mut ShardContext) {
+    fn increase_internal_replication(&mut self, context: &mut ShardContext) {
         let Some(controller) = &mut self.controller else { return };
-        if !self.unproposed.is_empty() {
+        if !self.unproposed_plans.is_empty() {
             return;
         }
         let plan =
@@ -70,20 +70,23 @@ impl ControllerHost {
 
     /// Enables features that an older chronik could not read, once every broker is known to run a newer
     /// version.
-    fn allow_features(&mut self, context: &mut ShardContext) {
+    fn enable_supported_features(&mut self, context: &mut ShardContext) {
         let Some(controller) = &mut self.controller else { return };
-        let (up, older) = (&context.nodes_up, &context.older_nodes);
-        let brokers = controller.planned().brokers();
-        if brokers.is_empty() || !self.unproposed.is_empty() {
+        let (nodes_up, older_nodes) = (&context.nodes_up, &context.older_nodes);
+        let brokers = controller.speculative_state().brokers();
+        if brokers.is_empty() || !self.unproposed_plans.is_empty() {
             return;
         }
-        let are_all_up = brokers.keys().all(|node| *node == context.node || up.contains(node));
-        let oldest =
-            brokers.keys().filter_map(|node| older.get(node)).min().map_or(VERSION_MAX, |version| *version);
+        let are_all_up = brokers.keys().all(|node| *node == context.node || nodes_up.contains(node));
+        let min_version = brokers
+            .keys()
+            .filter_map(|node| older_nodes.get(node))
+            .min()
+            .map_or(VERSION_MAX, |version| *version);
         let policy = self.builder.current().layers.effective("log.cleanup.policy").unwrap_or_default();
-        let mut plan = controller.plan_feature_revocation(oldest);
-        if are_all_up && plan.commands.is_empty() && oldest >= GROUPS_FROM {
-            plan = controller.plan_features(oldest, is_compacting(&policy));
+        let mut plan = controller.plan_feature_revocation(min_version);
+        if are_all_up && plan.commands.is_empty() && min_version >= GROUPS_FROM {
+            plan = controller.plan_features(min_version, is_compacting(&policy));
         }
         if !plan.commands.is_empty() {
             self.submit_plan(
@@ -93,7 +96,7 @@ impl ControllerHost {
                 u32::MAX,
             );
         }
-        if are_all_up && oldest >= TIERING_FROM && context.limits.tiering.is_some() {
+        if are_all_up && min_version >= TIERING_FROM && context.limits.tiering.is_some() {
             self.enable_tiering(context);
         }
     }
@@ -115,7 +118,7 @@ impl ControllerHost {
         }
         let members = Members {
             own: state.peer,
-            replaced: &assigned.replaced(),
+            replaced: &assigned.lost_peers(),
             is_caught_up: |peer| context.driver.is_caught_up(group, peer),
             may_add_learner: |_| true,
         };

@@ -16,25 +16,25 @@ const ID_WAITERS_MAX: usize = 10_000;
 const ID_WAIT_MS: u64 = 5_000;
 
 impl ControllerHost {
-    pub(crate) fn producer_id(&mut self, context: &mut ShardContext, call: Call) {
+    pub(crate) fn request_producer_id(&mut self, context: &mut ShardContext, call: Call) {
         let deadline_ms = context.now.mono_ms + ID_WAIT_MS;
-        if self.id_waiters.len() >= ID_WAITERS_MAX {
+        if self.producer_id_waiters.len() >= ID_WAITERS_MAX {
             return context.reply(call, Reply::ProducerId(Err(ErrorCode::CoordinatorLoadInProgress)));
         }
-        self.id_waiters.push_back((call, deadline_ms));
+        self.producer_id_waiters.push_back((call, deadline_ms));
         self.serve_producer_ids(context);
     }
 
     pub(super) fn serve_producer_ids(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
-        while let Some((call, deadline_ms)) = self.id_waiters.front().copied() {
+        while let Some((call, deadline_ms)) = self.producer_id_waiters.front().copied() {
             match self.producer_ids.take(self.is_registered(context.node)) {
                 ProducerIdAllocation::Id(id) => {
-                    self.id_waiters.pop_front();
+                    self.producer_id_waiters.pop_front();
                     context.reply(call, Reply::ProducerId(Ok(id)));
                 }
                 ProducerIdAllocation::Wait if deadline_ms <= now_ms => {
-                    self.id_waiters.pop_front();
+                    self.producer_id_waiters.pop_front();
                     context.reply(call, Reply::ProducerId(Err(ErrorCode::CoordinatorNotAvailable)));
                 }
                 ProducerIdAllocation::Wait => return,

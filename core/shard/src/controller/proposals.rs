@@ -43,7 +43,7 @@ pub(crate) enum PlanRequester {
     /// A request that came in on this node, by its sequence number.
     Local(u64),
     /// A request from another node, with that node's id for it.
-    Node { node: NodeId, ask: u64 },
+    Node { node: NodeId, request_id: u64 },
 }
 
 /// A plan that has not been answered or applied yet.
@@ -57,10 +57,10 @@ pub(super) struct PendingPlan {
     changes_nothing: bool,
     reply: ControllerReply,
     /// Topics that may have no leaders yet.
-    awaited: Vec<Uuid>,
+    awaited_topics: Vec<Uuid>,
     /// Whether the plan is published and waits only for partition leaders.
     awaits_leaders: bool,
-    pub(super) applied: bool,
+    pub(super) is_applied: bool,
     /// For a plan without commands: the latest earlier plan that was still unapplied. The reply depends on
     /// that plan, which may still be lost.
     depends_on: Option<u64>,
@@ -96,41 +96,41 @@ impl ControllerHost {
     ) {
         let number = context.allocate_number();
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
-        let applied = plan.commands.is_empty();
+        let has_no_commands = plan.commands.is_empty();
         // DescribeQuorum needs no quorum contact. Its response names the leader that produced it, so a
         // response from a former leader is not misleading.
         let is_describe_quorum = matches!(plan.response, ControllerReply::DescribeQuorum(_));
         let needs_quorum_check =
-            applied && !is_describe_quorum && context.lacks_contact(RaftGroupId::METADATA);
+            has_no_commands && !is_describe_quorum && context.lacks_quorum_contact(RaftGroupId::METADATA);
         if needs_quorum_check {
             context.driver.request_quorum_check(RaftGroupId::METADATA);
         }
         // The reply may depend on changes that are applied but not yet published, for example if an earlier
         // leader already executed the same request.
-        let published = self.publish_wal_write();
+        let publish_write = self.publish_wal_write();
         let dependency =
-            self.plans.iter().rev().find(|(_, before)| !before.applied).map(|(before, _)| *before);
+            self.plans.iter().rev().find(|(_, earlier)| !earlier.is_applied).map(|(earlier, _)| *earlier);
         let pending = PendingPlan {
             requester,
             bytes: super::limits::encoded_bytes(&plan.commands),
             commands: plan.commands,
-            changes_nothing: applied,
+            changes_nothing: has_no_commands,
             reply: plan.response,
-            awaited: plan.awaited,
+            awaited_topics: plan.awaited,
             awaits_leaders: false,
-            applied,
-            depends_on: dependency.filter(|_| applied),
+            is_applied: has_no_commands,
+            depends_on: dependency.filter(|_| has_no_commands),
             needs_quorum_check,
-            publish_wal_write: published.filter(|_| applied),
+            publish_wal_write: publish_write.filter(|_| has_no_commands),
             deadline_ms,
         };
         self.plans.insert(number, pending);
-        if !applied {
-            self.unproposed.push_back(number);
+        if !has_no_commands {
+            self.unproposed_plans.push_back(number);
         }
         context.set_timer(deadline_ms, Timer::Plan(number));
         self.propose_plans(context);
-        self.finish_plan(context, number);
+        self.try_complete_plan(context, number);
     }
 
     /// Returns whether the limit of pending plans is reached.
@@ -140,21 +140,21 @@ impl ControllerHost {
 
     /// Proposes the waiting plans in order, while there is capacity.
     pub(super) fn propose_plans(&mut self, context: &mut ShardContext) {
-        while let Some(number) = self.unproposed.front().copied() {
+        while let Some(number) = self.unproposed_plans.front().copied() {
             let Some(plan) = self.plans.get_mut(&number) else {
-                self.unproposed.pop_front();
+                self.unproposed_plans.pop_front();
                 continue;
             };
             let commands = std::mem::take(&mut plan.commands);
             let proposed = self.propose_commands(context, &commands, Waiting::Metadata { plan: number });
             if proposed {
-                self.unproposed.pop_front();
+                self.unproposed_plans.pop_front();
                 continue;
             }
             if let Some(plan) = self.plans.get_mut(&number) {
                 plan.commands = commands;
             }
-            return self.run_tasks_within(context, RETRY_MS);
+            return self.schedule_periodic_tasks(context, RETRY_MS);
         }
     }
 
@@ -188,7 +188,7 @@ impl ControllerHost {
         match context.driver.propose(group, Proposal { kind: EntryKind::Batch, data }) {
             Ok((index, term)) => {
                 context.memory.proposed_bytes += size;
-                context.wait_for(group, Waiter { index, term, who: waiting_request });
+                context.wait_until_applied(group, Waiter { index, term, who: waiting_request });
                 true
             }
             // Both conditions end within an election timeout. A transfer either succeeds, and the new leader
@@ -202,37 +202,43 @@ impl ControllerHost {
     }
 
     /// Called when a plan's entry is applied or is known to be lost.
-    pub(crate) fn plan_committed(&mut self, context: &mut ShardContext, number: u64, applied: bool) {
-        if !applied {
-            return self.plan_lost(context, number);
+    pub(crate) fn on_plan_entry_completed(
+        &mut self,
+        context: &mut ShardContext,
+        number: u64,
+        is_applied: bool,
+    ) {
+        if !is_applied {
+            return self.abandon_plan(context, number);
         }
         if let Some(controller) = &mut self.controller {
-            controller.committed(&self.state);
+            controller.on_plan_committed(&self.state);
         }
         if let Some(plan) = self.plans.get_mut(&number) {
-            plan.applied = true;
+            plan.is_applied = true;
         }
     }
 
     /// Called when this node loses leadership. Drops the plans that were not proposed, and those whose reply
     /// may be wrong.
     pub(super) fn drop_unproposed(&mut self, context: &mut ShardContext) {
-        let quiescent = self.plans.iter().filter(|(_, plan)| plan.may_be_stale()).map(|(number, _)| *number);
-        let quiescent: Vec<u64> = quiescent.collect();
-        quiescent.into_iter().for_each(|number| self.plan_lost(context, number));
-        for number in std::mem::take(&mut self.unproposed) {
-            self.plan_lost(context, number);
+        let stale_plans =
+            self.plans.iter().filter(|(_, plan)| plan.may_be_stale()).map(|(number, _)| *number);
+        let stale_plans: Vec<u64> = stale_plans.collect();
+        stale_plans.into_iter().for_each(|number| self.abandon_plan(context, number));
+        for number in std::mem::take(&mut self.unproposed_plans) {
+            self.abandon_plan(context, number);
         }
     }
 
     /// Drops a plan, so that its request is retried with the next leader.
-    fn plan_lost(&mut self, context: &mut ShardContext, number: u64) {
+    fn abandon_plan(&mut self, context: &mut ShardContext, number: u64) {
         let Some(plan) = self.plans.remove(&number) else { return };
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
         match plan.requester {
             PlanRequester::Controller => {}
             PlanRequester::Local(sequence) => self.requeue_forward(context, sequence),
-            PlanRequester::Node { node, ask: request_id } => {
+            PlanRequester::Node { node, request_id } => {
                 self.respond_to_node(
                     context,
                     node,
@@ -245,58 +251,58 @@ impl ControllerHost {
 
     /// Called when the metadata quorum has confirmed this node's leadership, which validates the replies
     /// computed without quorum contact.
-    pub(crate) fn leadership_confirmed(&mut self, context: &mut ShardContext) {
+    pub(crate) fn on_leadership_confirmed(&mut self, context: &mut ShardContext) {
         let mut confirmed = Vec::new();
         for (number, plan) in self.plans.iter_mut().filter(|(_, plan)| plan.needs_quorum_check) {
             plan.needs_quorum_check = false;
             confirmed.push(*number);
         }
-        confirmed.into_iter().for_each(|number| self.finish_plan(context, number));
+        confirmed.into_iter().for_each(|number| self.try_complete_plan(context, number));
     }
 
     /// Answers a plan if it is applied and published, and its partitions have leaders.
-    pub(super) fn finish_plan(&mut self, context: &mut ShardContext, number: u64) {
+    pub(super) fn try_complete_plan(&mut self, context: &mut ShardContext, number: u64) {
         let durable = context.wal.durable_write();
         let Some(plan) = self.plans.get(&number) else { return };
         if let Some(last) = plan.depends_on
-            && self.plans.range(..=last).any(|(_, before)| !before.applied)
+            && self.plans.range(..=last).any(|(_, earlier)| !earlier.is_applied)
         {
             return;
         }
         if plan.needs_quorum_check {
             return;
         }
-        let published = self.publish_wal_write();
+        let publish_write = self.publish_wal_write();
         let Some(plan) = self.plans.get_mut(&number) else { return };
         if plan.depends_on.take().is_some() {
             // The plans that this one depends on are applied now.
-            plan.publish_wal_write = published;
+            plan.publish_wal_write = publish_write;
         }
-        if !plan.applied || plan.publish_wal_write.is_none_or(|write_number| write_number > durable) {
+        if !plan.is_applied || plan.publish_wal_write.is_none_or(|write_number| write_number > durable) {
             return;
         }
         // A known leader is never forgotten, so each topic is checked only until it is ready.
         let snapshot = self.builder.current();
-        while plan.awaited.last().is_some_and(|topic| is_ready(snapshot, topic)) {
-            plan.awaited.pop();
+        while plan.awaited_topics.last().is_some_and(|topic| is_ready(snapshot, topic)) {
+            plan.awaited_topics.pop();
         }
-        if plan.awaited.is_empty() {
-            return self.end_plan(context, number);
+        if plan.awaited_topics.is_empty() {
+            return self.complete_plan(context, number);
         }
-        let (before_ms, until_ms) = (plan.deadline_ms, context.now.mono_ms + LEADERS_WAIT_MS);
-        if !std::mem::replace(&mut plan.awaits_leaders, true) && until_ms < before_ms {
+        let (old_deadline_ms, until_ms) = (plan.deadline_ms, context.now.mono_ms + LEADERS_WAIT_MS);
+        if !std::mem::replace(&mut plan.awaits_leaders, true) && until_ms < old_deadline_ms {
             plan.deadline_ms = until_ms;
-            context.timers.remove(&(before_ms, Timer::Plan(number)));
+            context.timers.remove(&(old_deadline_ms, Timer::Plan(number)));
             context.set_timer(until_ms, Timer::Plan(number));
         }
     }
 
     /// Sends the reply of a completed plan.
-    fn end_plan(&mut self, context: &mut ShardContext, number: u64) {
+    fn complete_plan(&mut self, context: &mut ShardContext, number: u64) {
         let Some(plan) = self.plans.remove(&number) else { return };
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
         match plan.requester {
-            PlanRequester::Node { node, ask: request_id } if plan.changes_nothing => {
+            PlanRequester::Node { node, request_id } if plan.changes_nothing => {
                 let body = encode_reply(&ForwardReply::Done { index: self.applied, reply: plan.reply });
                 let evicted = self.response_cache.insert(node, request_id, body.clone(), context.now.mono_ms);
                 context.record_limit_hit(Limit::AdminRequestIds, evicted);
@@ -309,7 +315,7 @@ impl ControllerHost {
     pub(crate) fn plan_timed_out(&mut self, context: &mut ShardContext, number: u64) {
         let Some(plan) = self.plans.get_mut(&number) else { return };
         if plan.awaits_leaders {
-            return self.end_plan(context, number);
+            return self.complete_plan(context, number);
         }
         let requester = std::mem::replace(&mut plan.requester, PlanRequester::Controller);
         // An empty reply has no place for an error, and would confirm that the requester's metadata is current.
@@ -322,7 +328,7 @@ impl ControllerHost {
             false => plan.reply.clone(),
         };
         // Keep a plan that is not applied yet, because later plans depend on it.
-        if plan.applied {
+        if plan.is_applied {
             self.plans.remove(&number);
         }
         reply.fail(ResponseError::RequestTimedOut);
@@ -339,7 +345,7 @@ impl ControllerHost {
         match requester {
             PlanRequester::Controller => {}
             PlanRequester::Local(sequence) => self.forward_done(context, sequence, reply),
-            PlanRequester::Node { node, ask: request_id } => {
+            PlanRequester::Node { node, request_id } => {
                 self.respond_to_node(context, node, request_id, &ForwardReply::Done { index, reply })
             }
         }

@@ -74,7 +74,7 @@ pub fn describe(
         let row = quorum_error(0, ResponseError::NotLeaderOrFollower);
         return response.with_topics(vec![quorum_topic(CLUSTER_METADATA, row)]);
     };
-    let some = |is_voter: bool| {
+    let replica_states = |is_voter: bool| {
         let members = view.members.iter().filter(move |member| member.is_voter == is_voter);
         members.map(|member| replica_state(member, view)).collect()
     };
@@ -83,8 +83,8 @@ pub fn describe(
         .with_leader_id(BrokerId(view.leader.0))
         .with_leader_epoch(view.term.leader_epoch().0)
         .with_high_watermark(offset_after(view.commit))
-        .with_current_voters(some(true))
-        .with_observers(some(false));
+        .with_current_voters(replica_states(true))
+        .with_observers(replica_states(false));
     response.with_topics(vec![quorum_topic(CLUSTER_METADATA, row)]).with_nodes(quorum_nodes(view, snapshot))
 }
 
@@ -217,12 +217,12 @@ mod tests {
     }
 
     fn view() -> QuorumView {
-        let member = |node: i32, is_voter, matched, is_heard| QuorumMember {
+        let member = |node: i32, is_voter, matched, is_reachable| QuorumMember {
             node: NodeId(node),
             directory: Uuid::from_u128(node as u128),
             is_voter,
             matched: RaftIndex(matched),
-            is_heard,
+            is_heard: is_reachable,
         };
         QuorumView {
             leader: NodeId(2),
@@ -246,10 +246,10 @@ mod tests {
         let row = &response.topics[0].partitions[0];
         assert_eq!((row.error_code, row.leader_id.0, row.leader_epoch, row.high_watermark), (0, 2, 9, 42));
         let states = |states: &[ReplicaState]| -> Vec<(i32, i64, i64, i64)> {
-            let one = |s: &ReplicaState| {
+            let to_tuple = |s: &ReplicaState| {
                 (s.replica_id.0, s.log_end_offset, s.last_fetch_timestamp, s.last_caught_up_timestamp)
             };
-            states.iter().map(one).collect()
+            states.iter().map(to_tuple).collect()
         };
         assert_eq!(states(&row.current_voters), [(1, 41, -1, -1), (2, 42, 1_000, 1_000), (3, 31, 1_000, -1)]);
         assert_eq!(states(&row.observers), [(4, 6, 1_000, -1)]);

@@ -34,9 +34,9 @@ impl ControllerHost {
     pub(crate) fn register(&mut self, context: &mut ShardContext) {
         let (node, now_ms) = (context.node, context.now.mono_ms);
         let has_group = context.driver.contains(RaftGroupId::METADATA);
-        let knows_leader = self.metadata_leader(context).is_some();
+        let knows_leader = self.remote_metadata_leader(context).is_some();
         let reporter_suffix = match self.removal_reported_by {
-            Some(by) => Some(format!(" (reported by node {by})")),
+            Some(reporter) => Some(format!(" (reported by node {reporter})")),
             None => self.state.is_departed(&self.local_broker.directory).then(String::new),
         };
         if let Some(reporter_suffix) = reporter_suffix {
@@ -76,7 +76,7 @@ impl ControllerHost {
     fn warn_no_leader(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let since_ms = *self.registration.leaderless_since_ms.get_or_insert(now_ms);
-        if now_ms < since_ms + NO_LEADER_WARN_MS || !self.may_log_join_error(now_ms) {
+        if now_ms < since_ms + NO_LEADER_WARN_MS || !self.try_acquire_join_log_permit(now_ms) {
             return;
         }
         let is_unreachable = |node: &&NodeId| **node != context.node && !context.nodes_up.contains(*node);
@@ -91,8 +91,8 @@ impl ControllerHost {
     }
 
     /// Handles another node's report that this node was removed from the cluster.
-    pub(crate) fn on_removal_reported(&mut self, context: &mut ShardContext, by: NodeId) {
-        self.removal_reported_by.get_or_insert(by);
+    pub(crate) fn on_removal_reported(&mut self, context: &mut ShardContext, reporter: NodeId) {
+        self.removal_reported_by.get_or_insert(reporter);
         self.register(context);
     }
 
@@ -101,11 +101,11 @@ impl ControllerHost {
     pub(crate) fn on_registration_response(&mut self, context: &mut ShardContext, reply: &ControllerReply) {
         let now_ms = context.now.mono_ms;
         let registration = &mut self.registration;
-        let (first, longest) = BACKOFF_MS;
+        let (initial_backoff_ms, max_backoff_ms) = BACKOFF_MS;
         registration.in_flight = false;
         registration.backoff_ms = match reply {
-            ControllerReply::Done => first,
-            _ => (registration.backoff_ms * 2).clamp(first, longest),
+            ControllerReply::Done => initial_backoff_ms,
+            _ => (registration.backoff_ms * 2).clamp(initial_backoff_ms, max_backoff_ms),
         };
         registration.next_at_ms = now_ms + registration.backoff_ms;
         if let ControllerReply::Refused(_, reason) = reply {

@@ -33,7 +33,7 @@ impl ControllerHost {
             // This is a duplicate of a pending request.
             return;
         }
-        if let PlanRequester::Node { node, ask: request_id } = requester
+        if let PlanRequester::Node { node, request_id } = requester
             && let Some(body) = self.response_cache.find(node, request_id, context.now.mono_ms)
         {
             return self.send_response(context, node, request_id, body);
@@ -50,14 +50,15 @@ impl ControllerHost {
         let now_ms = context.now.mono_ms;
         let supports_mirrors = self.state.brokers().keys().all(|node| {
             *node == context.node
-                || (context.nodes_up.contains(node) && !context.is_older_than(*node, MIRRORS_FROM))
+                || (context.nodes_up.contains(node)
+                    && !context.has_protocol_version_below(*node, MIRRORS_FROM))
         });
-        let before = self.controller.clone();
+        let previous_controller = self.controller.clone();
         let Some(mut plan) = self.plan(request, id, now_ms, supports_mirrors) else { return };
-        context.record_limit_hit(Limit::MutationQuotas, self.mutations.take_evicted());
+        context.record_limit_hit(Limit::MutationQuotas, self.mutation_quota_buckets.take_evicted());
         if let Some(limit) = self.exceeded_limit(context, &plan.commands) {
             context.record_limit_hit(limit, 1);
-            self.controller = before;
+            self.controller = previous_controller;
             (plan.commands, plan.awaited) = (Vec::new(), Vec::new());
             plan.response.fail(ResponseError::PolicyViolation);
         }
@@ -81,8 +82,8 @@ impl ControllerHost {
         let random = &mut || random_uuid(&mut self.random);
         let (mutator, request) = request.parts();
         let quotas = &self.state.security().quotas;
-        let quota =
-            mutator.and_then(|client| MutationQuota::find(quotas, &mut self.mutations, client, now_ms));
+        let quota = mutator
+            .and_then(|client| MutationQuota::find(quotas, &mut self.mutation_quota_buckets, client, now_ms));
         let mut context = PlanContext { snapshot, random, request: Some(id), quota };
         Some(match request {
             ControllerRequest::CreateTopics(request) => {
@@ -108,7 +109,7 @@ impl ControllerHost {
                 controller.plan_unregistration(request, &context).map(ControllerReply::UnregisterBroker)
             }
             ControllerRequest::AddVoter(request) => {
-                controller.plan_voter(request, &context).map(ControllerReply::AddVoter)
+                controller.plan_voter_addition(request, &context).map(ControllerReply::AddVoter)
             }
             ControllerRequest::RemoveVoter(request) => {
                 controller.plan_voter_removal(request, &context).map(ControllerReply::RemoveVoter)
@@ -178,10 +179,10 @@ impl ControllerHost {
             return Some(ControllerReply::Refused(ResponseError::BrokerIdNotRegistered, reason));
         }
         let known = self.state.brokers().get(&node)?;
-        let other = known.directory != broker.directory;
+        let has_other_directory = known.directory != broker.directory;
         let is_alive = node == self.builder.current().node
             || self.leaders.received_at_ms(node).is_some_and(|at_ms| at_ms + LIVENESS_TIMEOUT_MS > now_ms);
-        (other && is_alive).then(|| {
+        (has_other_directory && is_alive).then(|| {
             let reason = format!(
                 "node {node} is already running with another data directory: give one of the two nodes a \
                  different node_id, or stop the one that is being replaced"

@@ -80,33 +80,33 @@ mod tests {
 
     #[test]
     fn response_is_found_by_node_and_id_until_it_expires() {
-        let mut rejections = ResponseCache::default();
-        rejections.insert(NODE, 7, Bytes::from_static(b"one"), 1_000);
-        rejections.insert(OTHER, 7, Bytes::from_static(b"other"), 20_000);
-        assert_eq!(rejections.find(NODE, 7, 31_000).as_deref(), Some(&b"one"[..]));
-        assert_eq!(rejections.find(OTHER, 7, 31_000).as_deref(), Some(&b"other"[..]));
-        assert_eq!(rejections.find(OTHER, 8, 31_000), None);
-        assert_eq!(rejections.find(NODE, 7, 31_001), None);
-        assert_eq!(rejections.find(OTHER, 7, 31_001).as_deref(), Some(&b"other"[..]));
+        let mut cache = ResponseCache::default();
+        cache.insert(NODE, 7, Bytes::from_static(b"one"), 1_000);
+        cache.insert(OTHER, 7, Bytes::from_static(b"other"), 20_000);
+        assert_eq!(cache.find(NODE, 7, 31_000).as_deref(), Some(&b"one"[..]));
+        assert_eq!(cache.find(OTHER, 7, 31_000).as_deref(), Some(&b"other"[..]));
+        assert_eq!(cache.find(OTHER, 8, 31_000), None);
+        assert_eq!(cache.find(NODE, 7, 31_001), None);
+        assert_eq!(cache.find(OTHER, 7, 31_001).as_deref(), Some(&b"other"[..]));
     }
 
     #[test]
     fn oldest_response_is_evicted_at_the_limits() {
-        let mut rejections = ResponseCache::default();
+        let mut cache = ResponseCache::default();
         let last = ENTRIES_MAX as u64;
         (0..=last).for_each(|request_id| {
             assert_eq!(
-                rejections.insert(NODE, request_id, Bytes::from_static(b"no"), 0),
+                cache.insert(NODE, request_id, Bytes::from_static(b"no"), 0),
                 usize::from(request_id == last)
             )
         });
-        assert_eq!(rejections.find(NODE, 0, 0), None);
-        assert!(rejections.find(NODE, 1, 0).is_some() && rejections.find(NODE, last, 0).is_some());
-        rejections.insert(NODE, last + 1, Bytes::from(vec![0; CACHED_BYTES_MAX]), 0);
-        assert_eq!((rejections.find(NODE, last, 0), rejections.recent.len()), (None, 1));
-        rejections.insert(NODE, last + 2, Bytes::from(vec![0; CACHED_BYTES_MAX + 1]), 0);
+        assert_eq!(cache.find(NODE, 0, 0), None);
+        assert!(cache.find(NODE, 1, 0).is_some() && cache.find(NODE, last, 0).is_some());
+        cache.insert(NODE, last + 1, Bytes::from(vec![0; CACHED_BYTES_MAX]), 0);
+        assert_eq!((cache.find(NODE, last, 0), cache.recent.len()), (None, 1));
+        cache.insert(NODE, last + 2, Bytes::from(vec![0; CACHED_BYTES_MAX + 1]), 0);
         assert_eq!(
-            (rejections.recent.len(), rejections.bytes),
+            (cache.recent.len(), cache.bytes),
             (0, 0),
             "a response above the size limit is not remembered"
         );

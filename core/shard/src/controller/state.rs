@@ -16,7 +16,7 @@ use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::proposals::PlanRequester;
 use super::response_cache::ResponseCache;
-use super::{ControllerHost, ControllerReply, Unpublished, random_uuid};
+use super::{ControllerHost, ControllerReply, UnpublishedSnapshot, random_uuid};
 use crate::context::ShardContext;
 
 impl ControllerHost {
@@ -63,7 +63,7 @@ impl ControllerHost {
         }
         if members_changed {
             self.update_metadata_members(context);
-            self.run_tasks_within(context, 0);
+            self.schedule_periodic_tasks(context, 0);
         }
     }
 
@@ -93,13 +93,18 @@ impl ControllerHost {
     }
 
     /// Encodes the current metadata state as the image for a new log start.
-    pub(crate) fn metadata_image(&mut self) -> Vec<u8> {
+    pub(crate) fn create_metadata_image(&mut self) -> Vec<u8> {
         (self.bytes_since_image, self.wants_image) = (0, false);
         chronik_core_metadata::image::encode(&self.state)
     }
 
     /// Handles a Raft snapshot that replaced the metadata log.
-    pub(crate) fn metadata_installed(&mut self, context: &mut ShardContext, index: RaftIndex, image: &[u8]) {
+    pub(crate) fn install_metadata_image(
+        &mut self,
+        context: &mut ShardContext,
+        index: RaftIndex,
+        image: &[u8],
+    ) {
         let Ok(state) = chronik_core_metadata::image::decode(image) else {
             return context.fail("the metadata image that the leader sent cannot be read".to_owned());
         };
@@ -113,7 +118,7 @@ impl ControllerHost {
         self.applied = index;
         self.commit_write = context.wal.filling_turn();
         self.update_metadata_members(context);
-        self.run_tasks_within(context, 0);
+        self.schedule_periodic_tasks(context, 0);
     }
 
     /// Called when this node stops being the active controller.
@@ -121,7 +126,7 @@ impl ControllerHost {
         self.controller = None;
         self.response_cache = ResponseCache::default();
         self.drop_unproposed(context);
-        self.run_tasks_within(context, 0);
+        self.schedule_periodic_tasks(context, 0);
     }
 
     /// Called when this node becomes the active controller.
@@ -156,7 +161,7 @@ impl ControllerHost {
     /// Publishes metadata, sends the replies that are ready, and keeps the metadata log short. Called once
     /// per step.
     pub(crate) fn run(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
-        self.builder.applied_to(self.applied);
+        self.builder.set_applied_index(self.applied);
         if let Some(snapshot) = self.builder.publish() {
             let changes = std::mem::take(&mut self.changes).into();
             let write_number = self.commit_write;
@@ -169,21 +174,21 @@ impl ControllerHost {
                 self.unpublished.pop_back();
             }
             let applied = self.applied;
-            self.unpublished.push_back(Unpublished { write_number, snapshot, changes, applied });
-            let applied = self.plans.values_mut().filter(|plan| plan.applied);
+            self.unpublished.push_back(UnpublishedSnapshot { write_number, snapshot, changes, applied });
+            let applied = self.plans.values_mut().filter(|plan| plan.is_applied);
             applied.for_each(|plan| plan.publish_wal_write = plan.publish_wal_write.or(Some(write_number)));
         }
         if self.publish_durable(context) {
             let waiting: Vec<u64> = self.plans.keys().copied().collect();
-            waiting.into_iter().for_each(|number| self.finish_plan(context, number));
+            waiting.into_iter().for_each(|number| self.try_complete_plan(context, number));
             self.check_elections(context);
             if !self.freshness.is_fresh(context.now.mono_ms) {
                 // The published changes may complete the freshness check.
-                self.run_tasks_within(context, 0);
+                self.schedule_periodic_tasks(context, 0);
             }
         }
-        self.publish_withdrawal(context);
-        self.forwards_applied(context);
+        self.publish_self_fencing(context);
+        self.complete_published_forwards(context);
         self.propose_plans(context);
         self.serve_producer_ids(context);
         let is_image_due = self.wants_image || self.bytes_since_image >= context.limits.metadata_log_bytes;
@@ -193,10 +198,10 @@ impl ControllerHost {
     }
 
     /// Sends clients to other nodes even though the snapshot that says so is waiting for a disk that hangs.
-    fn publish_withdrawal(&self, context: &mut ShardContext) {
+    fn publish_self_fencing(&self, context: &mut ShardContext) {
         let is_waiting =
             self.unpublished.back().is_some_and(|newest| newest.snapshot.fenced.contains(&context.node));
-        let is_latest = context.snapshot.index == self.published && context.out.publish.is_none();
+        let is_latest = context.snapshot.index == self.published_index && context.outputs.publish.is_none();
         if is_waiting && is_latest && !context.snapshot.fenced.contains(&context.node) {
             let mut snapshot = Snapshot::clone(&context.snapshot);
             Arc::make_mut(&mut snapshot.fenced).insert(context.node);
@@ -211,7 +216,7 @@ impl ControllerHost {
         while self.unpublished.front().is_some_and(|next| next.write_number <= durable)
             && let Some(next) = self.unpublished.pop_front()
         {
-            self.published = next.applied;
+            self.published_index = next.applied;
             publish(context, next.snapshot, next.changes);
             published = true;
         }
@@ -235,12 +240,12 @@ pub(super) fn propose_metadata_image(context: &mut ShardContext) {
 
 fn publish(context: &mut ShardContext, snapshot: Arc<Snapshot>, changes: Arc<[Change]>) {
     // If the previous snapshot has not been taken from the outputs yet, replace it and merge the changes.
-    match &mut context.out.publish {
-        Some((newest, before)) => {
+    match &mut context.outputs.publish {
+        Some((newest, pending_changes)) => {
             *newest = snapshot;
-            *before = before.iter().chain(changes.iter()).cloned().collect();
+            *pending_changes = pending_changes.iter().chain(changes.iter()).cloned().collect();
         }
-        None => context.out.publish = Some((snapshot, changes)),
+        None => context.outputs.publish = Some((snapshot, changes)),
     }
 }
 

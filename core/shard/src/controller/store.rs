@@ -24,13 +24,13 @@ impl ControllerHost {
     }
 
     /// Records that the identity object is in the store, if it is, and the sweeps of deleted topics.
-    pub(crate) fn store_progressed(
+    pub(crate) fn record_store_progress(
         &mut self,
         context: &mut ShardContext,
-        is_identified: bool,
+        has_identity_object: bool,
         changes: Vec<StoreChange>,
     ) {
-        if is_identified {
+        if has_identity_object {
             self.submit_internal_plan(context, |controller| controller.plan_tiering(TIERING_IDENTIFIED));
         }
         self.submit_internal_plan(context, |controller| controller.plan_store_changes(changes));

@@ -56,22 +56,22 @@ impl AllCoordinators {
     /// Runs the coordinators that have pending work. The caller must request newer metadata for each returned
     /// wait.
     pub(crate) fn run(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
-        let mut waits = self.groups.run_busy(context);
-        waits.extend(self.transactions.run_busy(context));
-        waits.extend(self.shares.run_busy(context));
+        let mut waits = self.groups.run_pending(context);
+        waits.extend(self.transactions.run_pending(context));
+        waits.extend(self.shares.run_pending(context));
         waits
     }
 
-    pub(crate) fn begin(&mut self, context: &ShardContext, group: RaftGroupId) {
-        self.groups.begin(context, group);
-        self.transactions.begin(context, group);
-        self.shares.begin(context, group);
+    pub(crate) fn on_election(&mut self, context: &ShardContext, group: RaftGroupId) {
+        self.groups.on_election(context, group);
+        self.transactions.on_election(context, group);
+        self.shares.on_election(context, group);
     }
 
-    pub(crate) fn end(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        self.groups.end(context, group);
-        self.transactions.end(context, group);
-        self.shares.end(context, group);
+    pub(crate) fn on_resignation(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        self.groups.on_resignation(context, group);
+        self.transactions.on_resignation(context, group);
+        self.shares.on_resignation(context, group);
     }
 
     pub(crate) fn remove(&mut self, group: RaftGroupId) {
@@ -106,7 +106,7 @@ impl AllCoordinators {
         self.shares.on_batch_completed(context, group, number, is_applied);
     }
 
-    pub(crate) fn log_read(
+    pub(crate) fn on_log_read(
         &mut self,
         context: &ShardContext,
         group: RaftGroupId,
@@ -114,9 +114,9 @@ impl AllCoordinators {
         done: FileDone,
     ) {
         match self.groups.hosts(group) {
-            true => self.groups.log_read(context, group, from, done),
-            false if self.shares.hosts(group) => self.shares.log_read(context, group, from, done),
-            false => self.transactions.log_read(context, group, from, done),
+            true => self.groups.on_log_read(context, group, from, done),
+            false if self.shares.hosts(group) => self.shares.on_log_read(context, group, from, done),
+            false => self.transactions.on_log_read(context, group, from, done),
         }
     }
 

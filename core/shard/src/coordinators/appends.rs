@@ -16,7 +16,7 @@ use chronik_wal::entry::EntryKind;
 use chronik_wal::records::BatchBuilder;
 use chronik_wal::types::RaftGroupId;
 
-use super::{Coordinator, Coordinators, Host, Phase};
+use super::{Coordinator, CoordinatorHost, Coordinators, Phase};
 use crate::context::ShardContext;
 use crate::metrics::limits::Limit;
 use crate::partition::{Waiter, Waiting};
@@ -27,7 +27,7 @@ const LIVE_BATCH_BYTES_MAX: usize = 512 << 10;
 /// fits in one batch. It is enough for the target assignments of about 100,000 members.
 const APPEND_BATCH_BYTES_MAX: usize = 16 << 20;
 /// The placeholder waiter for rewrites of the live state, because no request waits for them.
-const NOT_AWAITED: Waiting = Waiting::Coordinator { token: 0 };
+const NO_WAITER: Waiting = Waiting::Coordinator { token: 0 };
 
 /// An append that has not been proposed yet.
 pub(super) struct PendingAppend {
@@ -45,20 +45,20 @@ impl PendingAppend {
 }
 
 /// A coordinator's append in flight. It may span several batches, and completes when the last one does.
-pub(super) struct Append {
+pub(super) struct InFlightAppend {
     token: AppendToken,
-    batches: usize,
-    failed: Option<AppendError>,
+    pending_batches: usize,
+    error: Option<AppendError>,
 }
 
-impl<C: Coordinator> Host<C> {
+impl<C: Coordinator> CoordinatorHost<C> {
     pub(super) fn needs_reload(&self) -> bool {
         matches!(self.phase, Phase::Active) && self.coordinator.needs_reload()
     }
 
-    fn is_log_long(&self, at_least_bytes: u64) -> bool {
+    fn is_rewrite_due(&self, min_log_bytes: u64) -> bool {
         let active = matches!(self.phase, Phase::Active);
-        active && self.appended_bytes >= at_least_bytes.max(4 * self.live_bytes)
+        active && self.appended_bytes >= min_log_bytes.max(4 * self.live_bytes)
     }
 }
 
@@ -66,16 +66,16 @@ impl<C: Coordinator> Coordinators<C> {
     /// Proposes the waiting appends, oldest first, while there is capacity. Coordinators must wait for
     /// capacity too, because the WAL needs one spare segment in order to recycle the others
     /// (core/docs/safety.md, rule 4).
-    pub(super) fn append_waiting(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let at_least_bytes = context.limits.coordinator_log_bytes;
+    pub(super) fn propose_pending_appends(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let min_log_bytes = context.limits.coordinator_log_bytes;
         loop {
             let Some(host) = self.hosts.get_mut(&group) else { return };
             // A rewrite of the live state is due, and it waits for the appends in flight. They complete
             // within a WAL write or two. Appending resumes after the rewrite.
-            if host.needs_reload() || (host.is_log_long(at_least_bytes) && host.in_flight > 0) {
+            if host.needs_reload() || (host.is_rewrite_due(min_log_bytes) && host.appends_in_flight > 0) {
                 return;
             }
-            let Some(next) = host.waiting.front() else { return };
+            let Some(next) = host.pending_appends.front() else { return };
             let bytes: usize = next.records.iter().map(record_bytes).sum();
             let mut must_wait =
                 || !has_capacity(context, bytes as u64) || context.is_proposal_blocked(group, bytes);
@@ -83,18 +83,18 @@ impl<C: Coordinator> Coordinators<C> {
                 self.waiting_for_space.insert(group);
                 return;
             }
-            let Some(next) = host.waiting.pop_front() else { return };
+            let Some(next) = host.pending_appends.pop_front() else { return };
             self.append(context, group, &next);
         }
     }
 
     /// Retries the appends that wait for capacity. Called once per step.
     pub(crate) fn retry_appends(&mut self) {
-        self.busy.append(&mut self.waiting_for_space);
+        self.runnable.append(&mut self.waiting_for_space);
     }
 
-    fn append(&mut self, context: &mut ShardContext, group: RaftGroupId, wanted: &PendingAppend) {
-        let PendingAppend { token, records, producer } = wanted;
+    fn append(&mut self, context: &mut ShardContext, group: RaftGroupId, pending: &PendingAppend) {
+        let PendingAppend { token, records, producer } = pending;
         let number = context.allocate_number();
         let waiting_request = Waiting::Coordinator { token: number };
         // A marker may have ended the transaction while this append waited for capacity.
@@ -104,7 +104,7 @@ impl<C: Coordinator> Coordinators<C> {
         });
         let (batches, failed) = if has_ended {
             (0, Some(AppendError::TransactionEnded))
-        } else if wanted.is_too_large() {
+        } else if pending.is_too_large() {
             context.record_limit_hit(Limit::CoordinatorRecord, 1);
             (0, Some(AppendError::TooLarge))
         } else {
@@ -115,9 +115,10 @@ impl<C: Coordinator> Coordinators<C> {
         };
         context.record_limit_hit(Limit::CoordinatorBatch, usize::from(batches > 1));
         if let Some(host) = self.hosts.get_mut(&group) {
-            host.in_flight += 1;
+            host.appends_in_flight += 1;
         }
-        self.appends.insert(number, Append { token: *token, batches, failed });
+        self.appends
+            .insert(number, InFlightAppend { token: *token, pending_batches: batches, error: failed });
         if batches == 0 {
             self.append_done(context, group, number);
         }
@@ -171,7 +172,7 @@ impl<C: Coordinator> Coordinators<C> {
             if let (Some(partition), Ok(info)) = (context.partitions.get_mut(&group), info) {
                 partition.producers.propose(&info, index, term);
             }
-            context.wait_for(group, Waiter { index, term, who: waiting_request });
+            context.wait_until_applied(group, Waiter { index, term, who: waiting_request });
             context.memory.proposed_bytes += size;
             batches += 1;
             if let Some(host) = self.hosts.get_mut(&group) {
@@ -190,11 +191,11 @@ impl<C: Coordinator> Coordinators<C> {
         is_applied: bool,
     ) {
         let Some(append) = self.appends.get_mut(&number) else { return };
-        append.batches -= 1;
+        append.pending_batches -= 1;
         if !is_applied {
-            append.failed.get_or_insert(AppendError::NotLeader);
+            append.error.get_or_insert(AppendError::NotLeader);
         }
-        if append.batches == 0 {
+        if append.pending_batches == 0 {
             self.append_done(context, group, number);
         }
     }
@@ -202,10 +203,10 @@ impl<C: Coordinator> Coordinators<C> {
     fn append_done(&mut self, context: &ShardContext, group: RaftGroupId, number: u64) {
         let Some(append) = self.appends.remove(&number) else { return };
         let Some(host) = self.hosts.get_mut(&group) else { return };
-        host.in_flight = host.in_flight.saturating_sub(1);
-        let result = append.failed.map_or(Ok(()), Err);
+        host.appends_in_flight = host.appends_in_flight.saturating_sub(1);
+        let result = append.error.map_or(Ok(()), Err);
         host.coordinator.appended(append.token, result, context.now);
-        self.busy.insert(group);
+        self.runnable.insert(group);
     }
 
     /// If the log has grown long, appends the live state and moves the log start offset to its first record.
@@ -214,9 +215,9 @@ impl<C: Coordinator> Coordinators<C> {
     /// reflected in the live state. The entry that moves the log start follows the live state in the log.
     /// Once that entry is committed, the whole state is therefore committed too. No transaction marker may be
     /// in flight either, because the rewritten records of its transaction would end up after the marker.
-    pub(super) fn shorten_log(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(super) fn maybe_rewrite_live_state(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
-        if host.in_flight > 0 || !host.is_log_long(context.limits.coordinator_log_bytes) {
+        if host.appends_in_flight > 0 || !host.is_rewrite_due(context.limits.coordinator_log_bytes) {
             return;
         }
         if host.is_incomplete || host.coordinator.unreadable_count() > 0 {
@@ -237,13 +238,12 @@ impl<C: Coordinator> Coordinators<C> {
         host.live_bytes = live_bytes;
         host.appended_bytes = 0;
         let start = context.driver.log_end_offset(group).unwrap_or_default();
-        let mut is_complete = self.propose_records(context, group, &live, None, NOT_AWAITED).is_ok();
+        let mut is_complete = self.propose_records(context, group, &live, None, NO_WAITER).is_ok();
         for (producer, records) in open {
-            is_complete &=
-                self.propose_records(context, group, &records, Some(producer), NOT_AWAITED).is_ok();
+            is_complete &= self.propose_records(context, group, &records, Some(producer), NO_WAITER).is_ok();
         }
         if is_complete {
-            context.propose_log_start(group, start, NOT_AWAITED);
+            context.propose_log_start(group, start, NO_WAITER);
         }
     }
 }

@@ -120,7 +120,7 @@ impl Coordinator for GroupCoordinator {
 impl Coordinators<GroupCoordinator> {
     /// Hosts the coordinator of a partition of `__consumer_offsets`. `start_seed` differs at each startup of
     /// the node.
-    pub(crate) fn add_groups(
+    pub(crate) fn add_group_coordinator(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -136,7 +136,7 @@ impl Coordinators<GroupCoordinator> {
     }
 
     /// Calls [`GroupCoordinator::renew`] on the coordinator of this partition.
-    pub(crate) fn renew(
+    pub(crate) fn try_fast_heartbeat(
         &mut self,
         partition: RaftGroupId,
         renewal: &Renewal<'_>,
@@ -155,7 +155,7 @@ impl Coordinators<GroupCoordinator> {
     ) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         host.coordinator.on_share_reply(response, context.now.mono_ms, context.now.wall_ms);
-        self.busy.insert(group);
+        self.runnable.insert(group);
     }
 
     /// Returns the key and the value of each offset's record, or `None` unless the coordinator is active.

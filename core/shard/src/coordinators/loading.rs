@@ -23,28 +23,32 @@ const LOADING_MS_MAX: u64 = 15_000;
 impl<C: Coordinator> Coordinators<C> {
     /// Reads the next chunk of a coordinator's log, if the coordinator is loading. Returns a [`MetadataWait`]
     /// if the whole log is loaded and refers to unknown topics. The caller must then request newer metadata.
-    pub(crate) fn load(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Option<MetadataWait> {
+    pub(crate) fn load_next_chunk(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+    ) -> Option<MetadataWait> {
         let partition = context.partitions.get_mut(&group)?;
         let host = self.hosts.get_mut(&group)?;
         let Phase::Loading { next, reading: false } = host.phase else { return None };
         let end = partition.high_watermark;
         if next >= end {
-            return self.loaded(context, group);
+            return self.on_log_loaded(context, group);
         }
         match context.driver.tail(group)?.read(next, end, LOAD_BYTES, true) {
-            TailRead::Batches(batches, reached) => self.replay(group, &batches, reached),
+            TailRead::Batches(batches, next_offset) => self.replay(group, &batches, next_offset),
             TailRead::Empty => self.replay(group, &[], end),
             TailRead::BelowTail => {
                 let job = partition.files.read(next, end, LOAD_BYTES, true)?;
                 host.phase = Phase::Loading { next, reading: true };
-                context.start_job(JobOwner::Load(group, next), Job::File(job));
+                context.start_job(JobOwner::CoordinatorLoad(group, next), Job::File(job));
             }
         }
         None
     }
 
     /// Handles a chunk of the log that was read from files.
-    pub(crate) fn log_read(
+    pub(crate) fn on_log_read(
         &mut self,
         context: &ShardContext,
         group: RaftGroupId,
@@ -65,11 +69,11 @@ impl<C: Coordinator> Coordinators<C> {
             Err(FilesError::Gone { .. }) => {
                 // The log start has moved past this offset. The live state begins at the new log start.
                 host.phase = Phase::Loading { next: from.max(log_start), reading: false };
-                self.busy.insert(group);
+                self.runnable.insert(group);
             }
             Err(error) if error.lacks_descriptor() => {
                 host.phase = Phase::Loading { next: from, reading: false };
-                self.busy.insert(group);
+                self.runnable.insert(group);
             }
             Err(error) => {
                 // `retry_loading` tries again, because the segment may be repaired.
@@ -87,7 +91,7 @@ impl<C: Coordinator> Coordinators<C> {
             .hosts
             .iter()
             .filter(|(_, host)| host.has_read_failed && matches!(host.phase, Phase::Loading { .. }));
-        self.busy.extend(failed.map(|(group, _)| *group));
+        self.runnable.extend(failed.map(|(group, _)| *group));
     }
 
     /// Returns the partitions whose coordinator has been loading for unusually long, or cannot read its log.
@@ -101,8 +105,8 @@ impl<C: Coordinator> Coordinators<C> {
             .map(|(group, _)| *group)
     }
 
-    /// Replays batches up to offset `reached`.
-    fn replay(&mut self, group: RaftGroupId, chunks: &[Bytes], reached: KafkaOffset) {
+    /// Replays batches up to offset `next_offset`.
+    fn replay(&mut self, group: RaftGroupId, chunks: &[Bytes], next_offset: KafkaOffset) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         let Phase::Loading { next, .. } = host.phase else { return };
         for (info, batch) in chunks.iter().flat_map(|chunk| batch::batches(chunk)).flatten() {
@@ -112,7 +116,7 @@ impl<C: Coordinator> Coordinators<C> {
                 tracing::warn!(group = group.0, offset = info.base_offset.0, %error, "a batch of a coordinator's partition was skipped");
             }
         }
-        if reached <= next {
+        if next_offset <= next {
             tracing::error!(
                 group = group.0,
                 offset = next.0,
@@ -120,8 +124,8 @@ impl<C: Coordinator> Coordinators<C> {
             );
             return;
         }
-        host.phase = Phase::Loading { next: reached, reading: false };
-        self.busy.insert(group);
+        host.phase = Phase::Loading { next: next_offset, reading: false };
+        self.runnable.insert(group);
     }
 }
 

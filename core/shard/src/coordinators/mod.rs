@@ -38,7 +38,7 @@ use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 pub(crate) use self::all::AllCoordinators;
-use self::appends::{Append, PendingAppend};
+use self::appends::{InFlightAppend, PendingAppend};
 pub(crate) use self::topics::MetadataWait;
 use super::Now;
 use super::context::ShardContext;
@@ -109,7 +109,7 @@ pub(super) trait Coordinator {
     /// Sends a response to another node.
     fn send_to_node(_context: &mut ShardContext, _node: NodeId, _response: Self::Response) {}
     /// Converts a response to the error code that answers a partition leader's verification request.
-    fn word(_response: &Self::Response) -> ErrorCode {
+    fn verification_error_code(_response: &Self::Response) -> ErrorCode {
         ErrorCode::UnknownServerError
     }
 }
@@ -125,7 +125,7 @@ enum Phase {
     Active,
 }
 
-struct Host<C: Coordinator> {
+struct CoordinatorHost<C: Coordinator> {
     coordinator: C,
     phase: Phase,
     /// When the last load began, and whether one of its reads has failed.
@@ -133,10 +133,10 @@ struct Host<C: Coordinator> {
     has_read_failed: bool,
     timer_ms: Option<u64>,
     /// Number of appends in flight.
-    in_flight: usize,
+    appends_in_flight: usize,
     /// Appends that wait for capacity or for the live state to be rewritten, in token order. The coordinator
     /// bounds their number.
-    waiting: VecDeque<PendingAppend>,
+    pending_appends: VecDeque<PendingAppend>,
     /// Bytes appended or replayed since the live state was written last.
     appended_bytes: u64,
     /// Bytes of the live state when it was written last.
@@ -151,7 +151,7 @@ struct Host<C: Coordinator> {
 /// A request to all coordinators of the shard.
 struct BroadcastRequest<R> {
     call: Call,
-    missing: usize,
+    pending_count: usize,
     responses: Vec<R>,
 }
 
@@ -159,23 +159,23 @@ struct BroadcastRequest<R> {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Requester {
     /// A connection of this node.
-    One(Call),
+    Client(Call),
     /// A partition leader that is verifying a producer's transaction.
-    Leader { node: NodeId, group: RaftGroupId, producer_id: i64, number: u64 },
+    PartitionLeader { node: NodeId, group: RaftGroupId, producer_id: i64, number: u64 },
     /// A node, which may be this one.
     Node(NodeId),
     /// A request that collects the responses of all coordinators of the shard.
-    All(u64),
+    Broadcast(u64),
 }
 
 /// The coordinators of one kind on one shard.
 pub(super) struct Coordinators<C: Coordinator> {
-    hosts: BTreeMap<RaftGroupId, Host<C>>,
+    hosts: BTreeMap<RaftGroupId, CoordinatorHost<C>>,
     requesters: BTreeMap<u64, Requester>,
     broadcasts: BTreeMap<u64, BroadcastRequest<C::Response>>,
-    appends: BTreeMap<u64, Append>,
+    appends: BTreeMap<u64, InFlightAppend>,
     /// Coordinators with pending work.
-    busy: BTreeSet<RaftGroupId>,
+    runnable: BTreeSet<RaftGroupId>,
     /// Coordinators with appends that wait for capacity.
     waiting_for_space: BTreeSet<RaftGroupId>,
 }
@@ -187,7 +187,7 @@ impl<C: Coordinator> Default for Coordinators<C> {
             requesters: BTreeMap::new(),
             broadcasts: BTreeMap::new(),
             appends: BTreeMap::new(),
-            busy: BTreeSet::new(),
+            runnable: BTreeSet::new(),
             waiting_for_space: BTreeSet::new(),
         }
     }
@@ -202,26 +202,27 @@ impl<C: Coordinator> Coordinators<C> {
 
     /// Returns whether any coordinator has pending work.
     pub(super) fn has_work(&self) -> bool {
-        !self.busy.is_empty()
+        !self.runnable.is_empty()
     }
 
     /// Returns the number of coordinators that are still loading.
     pub(super) fn loading_count(&self) -> usize {
-        let is_loading =
-            |host: &&Host<C>| matches!(host.phase, Phase::Loading { .. } | Phase::CatchingUp { .. });
+        let is_loading = |host: &&CoordinatorHost<C>| {
+            matches!(host.phase, Phase::Loading { .. } | Phase::CatchingUp { .. })
+        };
         self.hosts.values().filter(is_loading).count()
     }
 
     /// Hosts the coordinator of a partition of this shard.
     pub(super) fn add(&mut self, context: &ShardContext, group: RaftGroupId, coordinator: C) {
-        let host = Host {
+        let host = CoordinatorHost {
             coordinator,
             phase: Phase::Idle,
             loading_since_ms: 0,
             has_read_failed: false,
             timer_ms: None,
-            in_flight: 0,
-            waiting: VecDeque::new(),
+            appends_in_flight: 0,
+            pending_appends: VecDeque::new(),
             appended_bytes: 0,
             live_bytes: 0,
             awaiting_metadata: BTreeMap::new(),
@@ -229,11 +230,11 @@ impl<C: Coordinator> Coordinators<C> {
         };
         self.hosts.insert(group, host);
         if matches!(context.driver.leadership(group), Some(Leadership::Leader { .. })) {
-            self.begin(context, group);
+            self.on_election(context, group);
         }
     }
 
-    /// Removes the coordinator of a removed partition. Call [`Coordinators::end`] first.
+    /// Removes the coordinator of a removed partition. Call [`Coordinators::on_resignation`] first.
     pub(super) fn remove(&mut self, group: RaftGroupId) {
         self.hosts.remove(&group);
     }
@@ -247,13 +248,13 @@ impl<C: Coordinator> Coordinators<C> {
         partition: RaftGroupId,
         request: C::Request,
     ) -> Option<MetadataWait> {
-        let host = self.hosts.get_mut(&partition).filter(|_| context.serves());
+        let host = self.hosts.get_mut(&partition).filter(|_| context.is_serving());
         let Some(host) = host.filter(|host| !matches!(host.phase, Phase::Idle)) else {
             self.deliver(context, requester, C::reject(&request, ResponseError::NotCoordinator));
             return None;
         };
         if host.coordinator.names_unknown_topics(&request) {
-            return self.wait_with_request(context, requester, partition, request);
+            return self.delay_until_metadata(context, requester, partition, request);
         }
         self.dispatch(context, requester, partition, request);
         None
@@ -270,7 +271,7 @@ impl<C: Coordinator> Coordinators<C> {
         let Some(host) = self.hosts.get_mut(&partition) else { return };
         self.requesters.insert(number, requester);
         host.coordinator.handle(CallId(number), request, context.now);
-        self.busy.insert(partition);
+        self.runnable.insert(partition);
     }
 
     /// Handles a request for all coordinators of the shard.
@@ -281,57 +282,60 @@ impl<C: Coordinator> Coordinators<C> {
         if responders.is_empty() {
             return context.reply(call, C::reply_of_all(Vec::new()));
         }
-        let missing = responders.len();
-        self.broadcasts.insert(broadcast_number, BroadcastRequest { call, missing, responses: Vec::new() });
+        let pending_count = responders.len();
+        self.broadcasts
+            .insert(broadcast_number, BroadcastRequest { call, pending_count, responses: Vec::new() });
         for group in responders {
             let number = context.allocate_number();
-            self.requesters.insert(number, Requester::All(broadcast_number));
+            self.requesters.insert(number, Requester::Broadcast(broadcast_number));
             if let Some(host) = self.hosts.get_mut(&group) {
                 host.coordinator.handle(CallId(number), request.clone(), context.now);
             }
-            self.busy.insert(group);
+            self.runnable.insert(group);
         }
     }
 
     /// Starts loading a coordinator, because this replica has become its partition's leader.
-    pub(super) fn begin(&mut self, context: &ShardContext, group: RaftGroupId) {
+    pub(super) fn on_election(&mut self, context: &ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
         let Some(host) = self.hosts.get_mut(&group) else { return };
         if matches!(host.phase, Phase::Idle) {
             host.phase = Phase::Loading { next: partition.log_start, reading: false };
             (host.loading_since_ms, host.has_read_failed) = (context.now.mono_ms, false);
             host.appended_bytes = 0;
-            host.in_flight = 0;
+            host.appends_in_flight = 0;
             host.is_incomplete = false;
-            self.busy.insert(group);
+            self.runnable.insert(group);
         }
     }
 
     /// Deactivates a coordinator, because this replica is no longer its partition's leader.
-    pub(super) fn end(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(super) fn on_resignation(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         if matches!(host.phase, Phase::Idle) {
             return;
         }
         host.phase = Phase::Idle;
-        host.waiting.clear();
+        host.pending_appends.clear();
         host.coordinator.deactivate();
         for (requester, request) in std::mem::take(&mut host.awaiting_metadata).into_values() {
             self.deliver(context, requester, C::reject(&request, ResponseError::NotCoordinator));
         }
-        self.busy.insert(group);
+        self.runnable.insert(group);
     }
 
     /// During shutdown, deactivates each coordinator whose appends have all completed. Clients that wait for
     /// other members of their group get an error. Returns true if any coordinator was deactivated, in which
     /// case the caller must run the coordinators to send those errors.
     pub(super) fn deactivate_drained(&mut self, context: &mut ShardContext) -> bool {
-        let is_done = |(group, host): &(&RaftGroupId, &Host<C>)| {
-            let writes = host.in_flight > 0 || !host.waiting.is_empty() || self.busy.contains(group);
-            !writes && !matches!(host.phase, Phase::Idle)
+        let is_done = |(group, host): &(&RaftGroupId, &CoordinatorHost<C>)| {
+            let has_pending_work = host.appends_in_flight > 0
+                || !host.pending_appends.is_empty()
+                || self.runnable.contains(group);
+            !has_pending_work && !matches!(host.phase, Phase::Idle)
         };
         let done: Vec<RaftGroupId> = self.hosts.iter().filter(is_done).map(|(group, _)| *group).collect();
-        done.iter().for_each(|group| self.end(context, *group));
+        done.iter().for_each(|group| self.on_resignation(context, *group));
         !done.is_empty()
     }
 
@@ -341,10 +345,10 @@ impl<C: Coordinator> Coordinators<C> {
     }
 
     /// Runs the coordinators that have pending work.
-    fn run_busy(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
+    fn run_pending(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let mut waits = Vec::new();
-        for group in std::mem::take(&mut self.busy) {
-            waits.extend(self.load(context, group));
+        for group in std::mem::take(&mut self.runnable) {
+            waits.extend(self.load_next_chunk(context, group));
             self.run(context, group);
         }
         waits
@@ -356,20 +360,20 @@ impl<C: Coordinator> Coordinators<C> {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         if matches!(host.phase, Phase::CatchingUp { .. } | Phase::Active) {
             host.coordinator.transaction_ended(producer_id, commits);
-            self.busy.insert(group);
+            self.runnable.insert(group);
         }
     }
 
     /// Runs one coordinator.
     fn run(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        if self.hosts.get(&group).is_some_and(|host| host.needs_reload() && host.in_flight == 0) {
-            self.end(context, group);
+        if self.hosts.get(&group).is_some_and(|host| host.needs_reload() && host.appends_in_flight == 0) {
+            self.on_resignation(context, group);
             if context.leader_partition(group).is_ok() {
-                self.begin(context, group);
+                self.on_election(context, group);
             }
         }
-        self.shorten_log(context, group);
-        self.execute(context, group);
+        self.maybe_rewrite_live_state(context, group);
+        self.execute_actions(context, group);
         self.reset_timer(context, group);
     }
 
@@ -378,7 +382,7 @@ impl<C: Coordinator> Coordinators<C> {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         host.timer_ms = None;
         host.coordinator.tick(context.now);
-        self.busy.insert(group);
+        self.runnable.insert(group);
     }
 
     fn reset_timer(&mut self, context: &mut ShardContext, group: RaftGroupId) {
@@ -396,21 +400,21 @@ impl<C: Coordinator> Coordinators<C> {
         }
     }
 
-    fn execute(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    fn execute_actions(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         for action in host.coordinator.take_actions() {
             match action {
                 Action::Reply { call, response } => self.respond(context, call, response),
                 Action::Append { token, records, producer } => {
                     if let Some(host) = self.hosts.get_mut(&group) {
-                        host.waiting.push_back(PendingAppend { token, records, producer });
+                        host.pending_appends.push_back(PendingAppend { token, records, producer });
                     }
                 }
                 Action::Mark(order) => request_marker(context, group, &order),
                 Action::Share(message) => context.send_share_request(group, message),
             }
         }
-        self.append_waiting(context, group);
+        self.propose_pending_appends(context, group);
     }
 
     fn respond(&mut self, context: &mut ShardContext, call: CallId, response: C::Response) {
@@ -421,21 +425,25 @@ impl<C: Coordinator> Coordinators<C> {
 
     fn deliver(&mut self, context: &mut ShardContext, requester: Requester, response: C::Response) {
         match requester {
-            Requester::One(call) => context.reply(call, C::reply(response)),
-            Requester::Leader { node, group, producer_id, number } => {
-                let message = TransactionMessage::Begin { producer_id, number, error: C::word(&response) };
+            Requester::Client(call) => context.reply(call, C::reply(response)),
+            Requester::PartitionLeader { node, group, producer_id, number } => {
+                let message = TransactionMessage::Begin {
+                    producer_id,
+                    number,
+                    error: C::verification_error_code(&response),
+                };
                 context.send_to_node(node, PeerMessage::Transaction { group, message });
             }
             Requester::Node(node) => C::send_to_node(context, node, response),
-            Requester::All(number) => {
-                let Some(to_all) = self.broadcasts.get_mut(&number) else { return };
-                to_all.responses.push(response);
-                to_all.missing -= 1;
-                if to_all.missing > 0 {
+            Requester::Broadcast(number) => {
+                let Some(broadcast) = self.broadcasts.get_mut(&number) else { return };
+                broadcast.responses.push(response);
+                broadcast.pending_count -= 1;
+                if broadcast.pending_count > 0 {
                     return;
                 }
-                if let Some(to_all) = self.broadcasts.remove(&number) {
-                    context.reply(to_all.call, C::reply_of_all(to_all.responses));
+                if let Some(broadcast) = self.broadcasts.remove(&number) {
+                    context.reply(broadcast.call, C::reply_of_all(broadcast.responses));
                 }
             }
         }

@@ -48,7 +48,7 @@ impl Coordinator for ShareCoordinator {
     }
 
     fn appended(&mut self, token: AppendToken, result: Result<(), AppendError>, _: Now) {
-        self.appended(token, result.is_ok());
+        self.last_append(token, result.is_ok());
     }
 
     fn tick(&mut self, _: Now) {}

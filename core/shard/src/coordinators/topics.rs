@@ -46,12 +46,16 @@ impl<C: Coordinator> Coordinators<C> {
     pub(crate) fn topic_deleted(&mut self, context: &ShardContext, topic: &str, id: Uuid) {
         for (group, host) in &mut self.hosts {
             host.coordinator.topic_deleted(topic, id, context.now);
-            self.busy.insert(*group);
+            self.runnable.insert(*group);
         }
     }
 
     /// Called when a coordinator has read its whole log.
-    pub(super) fn loaded(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Option<MetadataWait> {
+    pub(super) fn on_log_loaded(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+    ) -> Option<MetadataWait> {
         if self.hosts.get(&group)?.coordinator.has_unknown_topics() {
             return self.wait_for_metadata(context, group);
         }
@@ -75,7 +79,7 @@ impl<C: Coordinator> Coordinators<C> {
 
     /// Holds a request that refers to unknown topics until newer metadata arrives. Each connection has at
     /// most one such request.
-    pub(super) fn wait_with_request(
+    pub(super) fn delay_until_metadata(
         &mut self,
         context: &mut ShardContext,
         requester: Requester,
@@ -87,7 +91,7 @@ impl<C: Coordinator> Coordinators<C> {
         Some(MetadataWait { shard: context.id, group, number })
     }
 
-    /// Called when this shard has the requested metadata. `is_known` is false if the active controller could
+    /// Called when this shard has the requested metadata. `is_known_user` is false if the active controller could
     /// not be reached.
     pub(crate) fn on_metadata_available(
         &mut self,
@@ -106,7 +110,7 @@ impl<C: Coordinator> Coordinators<C> {
         // If the request failed, the coordinator repeats it later.
         if is_known && matches!(host.phase, Phase::CatchingUp { number, .. } if number == wait.number) {
             self.activate(context, wait.group);
-            self.busy.insert(wait.group);
+            self.runnable.insert(wait.group);
         }
     }
 

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::{Coordinator, Coordinators, MetadataWait, Requester};
 use crate::Now;
 use crate::context::ShardContext;
-use crate::message::{Candidate, Reply};
+use crate::message::{Reply, VerificationRequest};
 use crate::report::TransactionPage;
 
 impl Coordinator for TransactionCoordinator {
@@ -99,7 +99,7 @@ impl Coordinator for TransactionCoordinator {
         Reply::TransactionAll(responses)
     }
 
-    fn word(response: &TransactionResponse) -> ErrorCode {
+    fn verification_error_code(response: &TransactionResponse) -> ErrorCode {
         match response {
             TransactionResponse::Added => ErrorCode::None,
             TransactionResponse::Verified(parts)
@@ -116,7 +116,7 @@ impl Coordinator for TransactionCoordinator {
 
 impl Coordinators<TransactionCoordinator> {
     /// Hosts the coordinator of a partition of `__transaction_state`.
-    pub(crate) fn add_transactions(&mut self, context: &ShardContext, group: RaftGroupId) {
+    pub(crate) fn add_transaction_coordinator(&mut self, context: &ShardContext, group: RaftGroupId) {
         let config = transaction_config(&context.config);
         self.add(context, group, TransactionCoordinator::new(config, context.snapshot.clone()));
     }
@@ -133,10 +133,10 @@ impl Coordinators<TransactionCoordinator> {
         context: &mut ShardContext,
         node: NodeId,
         coordinator: RaftGroupId,
-        candidate: Candidate,
+        candidate: VerificationRequest,
     ) -> Option<MetadataWait> {
-        let Candidate { group, number, id, producer, topic, partition, adds } = candidate;
-        let requester = Requester::Leader { node, group, producer_id: producer.id, number };
+        let VerificationRequest { group, number, id, producer, topic, partition, adds } = candidate;
+        let requester = Requester::PartitionLeader { node, group, producer_id: producer.id, number };
         // The coordinator looks up the topic name in this node's metadata, where the name may refer to a
         // deleted or recreated topic. Raft group ids are never reused, so comparing them shows whether both
         // nodes mean the same topic. If they do not, one node's metadata is outdated, and the client retries.
@@ -167,7 +167,7 @@ impl Coordinators<TransactionCoordinator> {
     ) {
         let Some(host) = self.hosts.get_mut(&coordinator) else { return };
         host.coordinator.marker_written(token, error, context.now.mono_ms, context.now.wall_ms);
-        self.busy.insert(coordinator);
+        self.runnable.insert(coordinator);
     }
 
     /// Returns a page of the transactional ids of every active coordinator, not sorted across coordinators.

@@ -31,13 +31,13 @@ pub(crate) struct DiskSample {
 
 /// The oldest pending operation of one kind.
 #[derive(Debug, Default)]
-struct Oldest {
+struct OldestOperation {
     id: Option<u64>,
     age_ms: u64,
 }
 
-impl Oldest {
-    fn check(&mut self, id: Option<u64>) -> u64 {
+impl OldestOperation {
+    fn update_age(&mut self, id: Option<u64>) -> u64 {
         self.age_ms = if id.is_some() && id == self.id { self.age_ms + super::CHECK_MS } else { 0 };
         self.id = id;
         self.age_ms
@@ -45,76 +45,82 @@ impl Oldest {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct DiskWatch {
-    wal: Oldest,
+pub(crate) struct DiskMonitor {
+    wal: OldestOperation,
     /// Like `wal`, but each completed piece of the segment that the write waits for resets it.
-    wal_progress: Oldest,
-    files: Oldest,
-    extension_ms: u64,
-    extended_checks: u32,
+    wal_progress: OldestOperation,
+    files: OldestOperation,
+    stall_extension_ms: u64,
+    extension_checks_remaining: u32,
     writes: u64,
-    write_ms: u64,
+    total_write_ms: u64,
     backlog_ms: u64,
     /// Whether the disk has rejected the WAL write in flight.
     pub(crate) is_write_rejected: bool,
-    pub(crate) last: DiskSample,
+    pub(crate) last_sample: DiskSample,
 }
 
-impl DiskWatch {
+impl DiskMonitor {
     /// Returns whether an operation has been pending for longer than it takes to detect a stall of the WAL.
     pub(crate) fn is_long_stalled(&self) -> bool {
-        self.last.pending_ms > WAL_STALL_MS
+        self.last_sample.pending_ms > WAL_STALL_MS
     }
 
     pub(crate) fn write_started(&mut self, bytes: usize) {
         let extension_ms = bytes as u64 / BYTES_PER_SECOND_MIN * 1_000;
         if extension_ms > 0 {
-            (self.extension_ms, self.extended_checks) =
-                (extension_ms.max(self.extension_ms), EXTENDED_CHECKS);
+            (self.stall_extension_ms, self.extension_checks_remaining) =
+                (extension_ms.max(self.stall_extension_ms), EXTENDED_CHECKS);
         }
     }
 
     /// Records that a piece of a new WAL segment was written while no WAL write was in flight.
     pub(crate) fn segment_progressed(&mut self) {
-        self.wal_progress = Oldest::default();
+        self.wal_progress = OldestOperation::default();
     }
 
-    pub(crate) fn backlog_seen(&mut self, backlog_ms: u64) {
+    pub(crate) fn record_backlog(&mut self, backlog_ms: u64) {
         self.backlog_ms = self.backlog_ms.max(backlog_ms);
     }
 
     pub(crate) fn write_done(&mut self, took_ms: u64) {
         self.writes += 1;
-        self.write_ms += took_ms;
+        self.total_write_ms += took_ms;
         self.is_write_rejected = false;
     }
 
     pub(super) fn check(&mut self, context: &ShardContext) -> DiskSample {
-        use JobOwner::{CatchUp, Fetch, Files, Load, Offsets, ReadAhead};
+        use JobOwner::{CatchUp, CoordinatorLoad, Fetch, Files, Offsets, ReadAhead};
         let (wal, timing) = (&context.wal, context.limits.timing);
         let write = (wal.has_pending() || wal.in_flight().is_some()).then_some(wal.durable_write().0);
-        let (waited_ms, wal_ms) = (self.wal.check(write), self.wal_progress.check(write));
+        let (waited_ms, wal_ms) = (self.wal.update_age(write), self.wal_progress.update_age(write));
         let job = context.jobs.iter().find(|(_, owner)| {
             matches!(
                 owner,
-                Files(_) | Fetch { .. } | Offsets { .. } | CatchUp { .. } | Load(..) | ReadAhead(_)
+                Files(_)
+                    | Fetch { .. }
+                    | Offsets { .. }
+                    | CatchUp { .. }
+                    | CoordinatorLoad(..)
+                    | ReadAhead(_)
             )
         });
-        let files_ms = self.files.check(job.map(|(id, _)| id.0));
-        let is_full = context.space.is_low() || context.memory.files_are_full || self.is_write_rejected;
-        let mean_ms = std::mem::take(&mut self.write_ms).checked_div(std::mem::take(&mut self.writes));
-        let stall_ms = |ms| timing.scaled(ms) + self.extension_ms;
-        self.last = DiskSample {
+        let files_ms = self.files.update_age(job.map(|(id, _)| id.0));
+        let is_full =
+            context.disk_space.is_low() || context.memory.has_disk_full_error || self.is_write_rejected;
+        let mean_ms = std::mem::take(&mut self.total_write_ms).checked_div(std::mem::take(&mut self.writes));
+        let stall_ms = |ms| timing.scaled(ms) + self.stall_extension_ms;
+        self.last_sample = DiskSample {
             latency_ms: mean_ms.or((waited_ms > 0).then_some(waited_ms)),
             backlog_ms: std::mem::take(&mut self.backlog_ms),
             pending_ms: wal_ms.max(files_ms),
             is_stalled: !is_full && (wal_ms >= stall_ms(WAL_STALL_MS) || files_ms >= stall_ms(FILE_STALL_MS)),
             is_full,
         };
-        self.extended_checks = self.extended_checks.saturating_sub(1);
-        if self.extended_checks == 0 {
-            self.extension_ms = 0;
+        self.extension_checks_remaining = self.extension_checks_remaining.saturating_sub(1);
+        if self.extension_checks_remaining == 0 {
+            self.stall_extension_ms = 0;
         }
-        self.last
+        self.last_sample
     }
 }

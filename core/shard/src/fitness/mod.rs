@@ -15,7 +15,7 @@ use std::sync::Arc;
 use chronik_net_codec::peer_protocol::SELF_REPAIR_FROM;
 use chronik_wal::types::{NodeId, ShardId};
 
-use self::disk::{DiskSample, DiskWatch};
+use self::disk::{DiskMonitor, DiskSample};
 use self::status::NodeStatus;
 pub(crate) use self::status::{Impairment, NodeFitness};
 use crate::Event;
@@ -27,19 +27,19 @@ use crate::step::PERIODIC_TASKS_EVERY_MS as CHECK_MS;
 const SILENT_MS: u64 = 4_000;
 
 /// Time for which a connection must last before other nodes rely on it. Those of a starved node keep breaking.
-const STABLE_MS: u64 = 5_000;
+const STABLE_CONNECTION_MS: u64 = 5_000;
 
 /// Time for which a fault of the network, or a full disk, must last.
-const PERSISTENT_MS: u64 = 4_000;
+const FAULT_DURATION_MIN_MS: u64 = 4_000;
 
-/// A disk is slow if, for `SLOW_FOR_MS` of activity, its WAL writes take at least `SLOW_WRITE_MS`, and
+/// A disk is slow if, for `SLOW_DURATION_MIN_MS` of activity, its WAL writes take at least `SLOW_WRITE_MS`, and
 /// `SLOW_FACTOR` times as long as those of a majority.
-const SLOW_FOR_MS: u64 = 6_000;
+const SLOW_DURATION_MIN_MS: u64 = 6_000;
 const SLOW_WRITE_MS: u64 = 50;
 const SLOW_FACTOR: u64 = 10;
 
 /// Time without a WAL write after which slow writes are forgotten.
-const IDLE_MS: u64 = 60_000;
+const WAL_IDLE_RESET_MS: u64 = 60_000;
 
 /// Time without an impairment after which leadership returns. It doubles if the impairment returns soon after that.
 const RECOVERY_MS: u64 = 15_000;
@@ -50,19 +50,19 @@ const RECOVERY_MS_MAX: u64 = 480_000;
 pub(crate) struct ClusterFitness {
     pub(crate) nodes: BTreeMap<NodeId, NodeFitness>,
     /// Nodes to which this node has a connection, but from which it receives nothing.
-    pub(crate) silent: BTreeSet<NodeId>,
+    pub(crate) silent_nodes: BTreeSet<NodeId>,
 }
 
 impl ClusterFitness {
     /// Returns whether a node's disk hangs while those of a majority do not.
-    pub(crate) fn hangs_alone(&self, node: NodeId) -> bool {
-        self.nodes
-            .get(&node)
-            .is_some_and(|one| one.is_withdrawn && one.impairment == Some(Impairment::DiskStalled))
+    pub(crate) fn is_minority_disk_hung(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|fitness| {
+            fitness.is_self_fenced && fitness.impairment == Some(Impairment::DiskStalled)
+        })
     }
 
     pub(crate) fn has_hung_node(&self) -> bool {
-        self.nodes.keys().any(|node| self.hangs_alone(*node))
+        self.nodes.keys().any(|node| self.is_minority_disk_hung(*node))
     }
 
     pub(crate) fn of(&self, node: NodeId) -> NodeFitness {
@@ -96,31 +96,31 @@ struct Peer {
 
 /// The state of the checks. Only shard 0 uses the fields after `disk`.
 #[derive(Debug, Default)]
-pub(crate) struct Fitness {
+pub(crate) struct FitnessMonitor {
     /// The last result from shard 0.
-    received: Arc<ClusterFitness>,
-    pub(crate) disk: DiskWatch,
+    cluster_fitness: Arc<ClusterFitness>,
+    pub(crate) disk: DiskMonitor,
     shards: BTreeMap<ShardId, ShardStatus>,
     peers: BTreeMap<NodeId, Peer>,
-    own: NodeStatus,
-    slow_ms: u64,
-    idle_ms: u64,
-    full_ms: u64,
-    partial_ms: u64,
+    local_status: NodeStatus,
+    disk_slow_ms: u64,
+    wal_idle_ms: u64,
+    disk_full_ms: u64,
+    partial_network_ms: u64,
     impaired_at_ms: u64,
     recovery_ms: u64,
 }
 
 /// Extends or resets the time for which something has been true, and returns it.
-fn update_duration(duration_ms: &mut u64, holds: bool) -> u64 {
-    *duration_ms = if holds { *duration_ms + CHECK_MS } else { 0 };
+fn update_duration(duration_ms: &mut u64, is_active: bool) -> u64 {
+    *duration_ms = if is_active { *duration_ms + CHECK_MS } else { 0 };
     *duration_ms
 }
 
-impl Fitness {
+impl FitnessMonitor {
     /// Runs the check that is due every second.
     pub(crate) fn check(&mut self, context: &mut ShardContext) {
-        let was_stalled = self.disk.last.is_stalled;
+        let was_stalled = self.disk.last_sample.is_stalled;
         let disk = self.disk.check(context);
         match (was_stalled, disk.is_stalled) {
             (false, true) => tracing::error!(
@@ -136,25 +136,28 @@ impl Fitness {
         if context.id != ShardId(0) {
             self.apply_received(context);
             let update = FitnessUpdate(Update::FromShard(context.id, status));
-            return context.out.messages.extend(is_clustered.then_some((ShardId(0), Event::Fitness(update))));
+            return context
+                .outputs
+                .messages
+                .extend(is_clustered.then_some((ShardId(0), Event::Fitness(update))));
         }
         self.shards.insert(context.id, status);
         self.shards.retain(|_, _| is_clustered);
         self.check_peers(context);
-        self.assess(context);
+        self.update_local_fitness(context);
         for node in context.nodes_up.clone() {
-            if !context.is_older_than(node, SELF_REPAIR_FROM) {
-                context.send_to_node(node, PeerMessage::Status(self.own.encode()));
+            if !context.has_protocol_version_below(node, SELF_REPAIR_FROM) {
+                context.send_to_node(node, PeerMessage::Status(self.local_status.encode()));
             }
         }
         self.publish(context);
     }
 
-    pub(crate) fn updated(&mut self, context: &mut ShardContext, update: FitnessUpdate) {
+    pub(crate) fn on_update(&mut self, context: &mut ShardContext, update: FitnessUpdate) {
         match update.0 {
             Update::FromShard(shard, status) => drop(self.shards.insert(shard, status)),
             Update::ToShards(fitness) => {
-                self.received = fitness;
+                self.cluster_fitness = fitness;
                 self.apply_received(context);
             }
         }
@@ -162,10 +165,10 @@ impl Fitness {
 
     /// Adds a stall that shard 0 has failed to confirm, because its own thread waits for the disk.
     fn apply_received(&self, context: &mut ShardContext) {
-        context.fitness = self.received.clone();
-        if self.disk.last.is_stalled
+        context.fitness = self.cluster_fitness.clone();
+        if self.disk.last_sample.is_stalled
             && self.disk.is_long_stalled()
-            && self.received.of(context.node).impairment != Some(Impairment::DiskStalled)
+            && self.cluster_fitness.of(context.node).impairment != Some(Impairment::DiskStalled)
         {
             Arc::make_mut(&mut context.fitness).nodes.entry(context.node).or_default().impairment =
                 Some(Impairment::DiskStalled);
@@ -199,20 +202,21 @@ impl Fitness {
         self.peers.retain(|node, _| brokers.contains_key(node));
         for node in brokers.keys().filter(|node| **node != context.node) {
             let peer = self.peers.entry(*node).or_default();
-            let is_silent =
-                update_duration(&mut peer.silent_ms, !context.is_older_than(*node, SELF_REPAIR_FROM))
-                    >= silent_ms;
+            let is_silent = update_duration(
+                &mut peer.silent_ms,
+                !context.has_protocol_version_below(*node, SELF_REPAIR_FROM),
+            ) >= silent_ms;
             peer.status.take_if(|_| is_silent);
-            let is_dialled = self.shards.values().all(|shard| shard.nodes_up.contains(node));
-            update_duration(&mut peer.connected_ms, is_dialled && !is_silent);
+            let is_connected = self.shards.values().all(|shard| shard.nodes_up.contains(node));
+            update_duration(&mut peer.connected_ms, is_connected && !is_silent);
         }
-        let stable = self.peers.iter().filter(|(_, peer)| peer.connected_ms >= STABLE_MS);
-        self.own.connected = stable.map(|(node, _)| *node).collect();
+        let stable = self.peers.iter().filter(|(_, peer)| peer.connected_ms >= STABLE_CONNECTION_MS);
+        self.local_status.connected = stable.map(|(node, _)| *node).collect();
     }
 
-    /// Returns whether the other nodes whose status satisfies `holds` are a majority of the cluster.
-    fn is_majority(&self, holds: impl Fn(&NodeStatus) -> bool) -> bool {
-        2 * self.peers.values().filter(|peer| peer.status.as_ref().is_some_and(&holds)).count()
+    /// Returns whether the other nodes whose status satisfies `predicate` are a majority of the cluster.
+    fn is_majority(&self, predicate: impl Fn(&NodeStatus) -> bool) -> bool {
+        2 * self.peers.values().filter(|peer| peer.status.as_ref().is_some_and(&predicate)).count()
             > self.peers.len() + 1
     }
 
@@ -227,18 +231,18 @@ impl Fitness {
             let is_slow = latency_ms >= SLOW_WRITE_MS
                 && self.is_majority(|peer| peer.latency_ms <= latency_ms / SLOW_FACTOR);
             // One fast write does not end the condition.
-            self.slow_ms = if is_slow {
-                (self.slow_ms + CHECK_MS).min(2 * SLOW_FOR_MS)
+            self.disk_slow_ms = if is_slow {
+                (self.disk_slow_ms + CHECK_MS).min(2 * SLOW_DURATION_MIN_MS)
             } else {
-                self.slow_ms.saturating_sub(CHECK_MS)
+                self.disk_slow_ms.saturating_sub(CHECK_MS)
             };
-            self.own.latency_ms = latency_ms.max(backlog_ms);
+            self.local_status.latency_ms = latency_ms.max(backlog_ms);
         }
         // A stall says nothing about the disk's speed after it.
-        if update_duration(&mut self.idle_ms, latency_ms.is_none()) >= IDLE_MS
+        if update_duration(&mut self.wal_idle_ms, latency_ms.is_none()) >= WAL_IDLE_RESET_MS
             || self.shards.values().any(|shard| shard.disk.is_stalled)
         {
-            self.slow_ms = 0;
+            self.disk_slow_ms = 0;
         }
         let statuses = self.peers.values().filter_map(|peer| peer.status.as_ref());
         let is_partial = statuses
@@ -250,18 +254,19 @@ impl Fitness {
         let is_full = self.shards.values().any(|shard| shard.disk.is_full);
         let found = [
             (Impairment::DiskStalled, self.shards.values().any(is_stalled)),
-            (Impairment::DiskFull, update_duration(&mut self.full_ms, is_full) >= PERSISTENT_MS),
-            (Impairment::DiskSlow, self.slow_ms >= SLOW_FOR_MS),
+            (Impairment::DiskFull, update_duration(&mut self.disk_full_ms, is_full) >= FAULT_DURATION_MIN_MS),
+            (Impairment::DiskSlow, self.disk_slow_ms >= SLOW_DURATION_MIN_MS),
             (
                 Impairment::PartialNetwork,
-                update_duration(&mut self.partial_ms, is_partial) >= timing.scaled(PERSISTENT_MS),
+                update_duration(&mut self.partial_network_ms, is_partial)
+                    >= timing.scaled(FAULT_DURATION_MIN_MS),
             ),
         ];
-        found.into_iter().find_map(|(impairment, holds)| holds.then_some(impairment))
+        found.into_iter().find_map(|(impairment, is_present)| is_present.then_some(impairment))
     }
 
-    fn assess(&mut self, context: &ShardContext) {
-        let (now_ms, before) = (context.now.mono_ms, self.own.fitness);
+    fn update_local_fitness(&mut self, context: &ShardContext) {
+        let (now_ms, before) = (context.now.mono_ms, self.local_status.fitness);
         let impairment = self.find_impairment(context);
         if let Some(impairment) = impairment {
             if before.impairment.is_none() && !before.is_recovering {
@@ -282,12 +287,12 @@ impl Fitness {
             tracing::info!("this node has recovered, and may lead its partitions again");
         }
         let is_isolated = impairment.is_some() && self.peers.values().all(|peer| peer.connected_ms == 0);
-        self.own.fitness = NodeFitness {
+        self.local_status.fitness = NodeFitness {
             impairment,
-            is_overdue: self.shards.values().any(|shard| shard.disk.pending_ms > 0),
+            has_overdue_io: self.shards.values().any(|shard| shard.disk.pending_ms > 0),
             is_recovering,
-            is_withdrawn: (is_isolated || impairment == Some(Impairment::DiskStalled))
-                && self.is_majority(|peer| !peer.fitness.is_overdue),
+            is_self_fenced: (is_isolated || impairment == Some(Impairment::DiskStalled))
+                && self.is_majority(|peer| !peer.fitness.has_overdue_io),
         };
     }
 
@@ -302,15 +307,15 @@ impl Fitness {
             .filter(|(node, peer)| peer.silent_ms >= silent_ms && context.nodes_up.contains(node));
         let fitness = ClusterFitness {
             nodes: peer_fitness
-                .chain([(context.node, self.own.fitness)])
+                .chain([(context.node, self.local_status.fitness)])
                 .filter(|(_, fitness)| *fitness != NodeFitness::default())
                 .collect(),
-            silent: silent.map(|(node, _)| *node).collect(),
+            silent_nodes: silent.map(|(node, _)| *node).collect(),
         };
         if *context.fitness == fitness {
             return;
         }
-        for node in fitness.silent.difference(&context.fitness.silent) {
+        for node in fitness.silent_nodes.difference(&context.fitness.silent_nodes) {
             tracing::warn!(
                 node = node.0,
                 "a node accepts connections from this node but sends nothing; check that it can connect to this node's raft port"
@@ -319,7 +324,7 @@ impl Fitness {
         context.fitness = Arc::new(fitness);
         for shard in (1..context.shard_count).map(ShardId) {
             context
-                .out
+                .outputs
                 .messages
                 .push((shard, Event::Fitness(FitnessUpdate(Update::ToShards(context.fitness.clone())))));
         }

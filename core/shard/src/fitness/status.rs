@@ -44,11 +44,11 @@ impl Impairment {
 pub(crate) struct NodeFitness {
     pub(crate) impairment: Option<Impairment>,
     /// Whether a disk operation is overdue, so that the node may be about to report a stall.
-    pub(crate) is_overdue: bool,
+    pub(crate) has_overdue_io: bool,
     /// Whether an impairment has ended so recently that leadership does not return yet.
     pub(crate) is_recovering: bool,
     /// Whether the node asks to be left out of Metadata responses, because its own metadata cannot advance.
-    pub(crate) is_withdrawn: bool,
+    pub(crate) is_self_fenced: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,7 +62,12 @@ pub(super) struct NodeStatus {
 
 impl NodeStatus {
     pub(super) fn encode(&self) -> Bytes {
-        let NodeFitness { impairment, is_overdue, is_recovering, is_withdrawn } = self.fitness;
+        let NodeFitness {
+            impairment,
+            has_overdue_io: is_overdue,
+            is_recovering,
+            is_self_fenced: is_withdrawn,
+        } = self.fitness;
         let flags = u8::from(is_overdue) | u8::from(is_recovering) << 1 | u8::from(is_withdrawn) << 2;
         let mut body = vec![impairment.map_or(0, |impairment| impairment as u8), flags];
         body.put_u64_le(self.latency_ms);
@@ -75,9 +80,9 @@ impl NodeStatus {
             (body.try_get_u8().ok()?, body.try_get_u8().ok()?, body.try_get_u64_le().ok()?);
         let fitness = NodeFitness {
             impairment: Impairment::ALL.into_iter().find(|impairment| *impairment as u8 == code),
-            is_overdue: flags & 1 != 0,
+            has_overdue_io: flags & 1 != 0,
             is_recovering: flags & 2 != 0,
-            is_withdrawn: flags & 4 != 0,
+            is_self_fenced: flags & 4 != 0,
         };
         let connected =
             body.chunks_exact(4).take(CONNECTED_MAX).map(|mut id| NodeId(id.get_i32_le())).collect();

@@ -6,7 +6,7 @@ pub(crate) mod names;
 pub use crate::controller::{elections, formation, forward, registration};
 
 pub mod contact {
-    pub use crate::clients::quorum_check::Contacts;
+    pub use crate::clients::quorum_check::QuorumWaits as Contacts;
 }
 
 pub mod dissemination {
@@ -30,7 +30,7 @@ pub mod housekeeping {
 }
 
 pub mod in_sync {
-    pub use crate::{partition::in_sync::InSync, replication::in_sync::Watch};
+    pub use crate::{partition::in_sync::InSync, replication::in_sync::IsrChecks as Watch};
 }
 
 pub mod making {
@@ -50,7 +50,7 @@ pub mod peers {
 }
 
 pub mod produce {
-    pub use crate::clients::produce::{PendingProduce, Stalled};
+    pub use crate::clients::produce::{PendingProduce, StalledProduce as Stalled};
 }
 
 pub mod recycle {

@@ -16,7 +16,7 @@ pub(crate) mod controller {
 pub(crate) mod message {
     pub use crate::message::{
         EpochOutcome as EpochAnswer, OffsetOutcome as OffsetAnswer, SharedFetch as FoundElsewhere,
-        SharedFetch as SharedFetchBytes,
+        SharedFetch as SharedFetchBytes, VerificationRequest as Candidate,
     };
 }
 
@@ -33,9 +33,13 @@ pub(crate) mod shares {
 }
 
 mod methods {
+    use crate::Shard;
     use crate::controller::ControllerHost;
+    use chronik_core_coordinator::modern::Renewal;
     use chronik_core_metadata::freshness::Freshness;
     use chronik_core_metadata::security::PasswordChange;
+    use chronik_net_codec::modern::ModernResponse;
+    use chronik_wal::types::RaftGroupId;
     use std::sync::Arc;
 
     #[doc(hidden)]
@@ -46,6 +50,26 @@ mod methods {
 
         pub fn greet_first(&mut self, users: Vec<PasswordChange>) {
             self.set_initial_users(users);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Shard {
+        pub fn renew(
+            &mut self,
+            partition: RaftGroupId,
+            renewal: &Renewal<'_>,
+            now_ms: u64,
+        ) -> Option<ModernResponse> {
+            self.try_fast_heartbeat(partition, renewal, now_ms)
+        }
+
+        pub fn groups_known(&mut self, newest: RaftGroupId) {
+            self.on_groups_known(newest);
+        }
+
+        pub fn serves(&self) -> bool {
+            self.is_serving()
         }
     }
 }

@@ -18,7 +18,7 @@ const FLUSH_BYTES: usize = 4 << 20;
 
 /// A Raft group with at most this many bytes of entries keeps them in memory regardless of the budget,
 /// because thousands of small writes would delay startup.
-const KEPT_BYTES_MIN: u64 = 8 << 10;
+const IN_MEMORY_BYTES_MIN: u64 = 8 << 10;
 
 /// Maximum bytes of WAL entries kept in memory for a corrupt replica.
 const CORRUPT_BYTES_MAX: u64 = 1 << 20;
@@ -42,11 +42,11 @@ impl OpenedGroup {
         budget: &mut u64,
     ) -> Result<Self, FilesError> {
         let bytes = |entries: &[LogEntry]| entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
-        if bytes(&self.entries) > KEPT_BYTES_MIN.max(*budget) {
-            let is_sole = is_sole_voter(&self.state);
-            let committed =
-                self.entries.partition_point(|entry| is_sole || entry.index <= self.state.hard.commit);
-            append_all(disk, &mut self.files, &self.entries[..committed], &self.state, policy)?;
+        if bytes(&self.entries) > IN_MEMORY_BYTES_MIN.max(*budget) {
+            let has_one_voter = is_sole_voter(&self.state);
+            let committed_count =
+                self.entries.partition_point(|entry| has_one_voter || entry.index <= self.state.hard.commit);
+            append_all(disk, &mut self.files, &self.entries[..committed_count], &self.state, policy)?;
             let written = self.files.written().index;
             self.entries.retain(|entry| entry.index > written);
             self.direct_writes.retain(|direct| direct.index > written);
@@ -62,12 +62,12 @@ pub(super) struct OpenFailure {
     /// Whether its data is missing or wrong. Any other fault ends the startup, and leaves the replica as it is.
     pub(super) is_corruption: bool,
     /// Whether its directory names another partition.
-    pub(super) is_foreign: bool,
+    pub(super) has_identity_mismatch: bool,
 }
 
 impl OpenFailure {
     pub(super) fn new(reason: String, is_corruption: bool) -> Self {
-        Self { reason, is_corruption, is_foreign: false }
+        Self { reason, is_corruption, has_identity_mismatch: false }
     }
 
     pub(super) fn into_error(self, group: RaftGroupId) -> OpenError {
@@ -89,7 +89,7 @@ impl OpenFailure {
 impl From<FilesError> for OpenFailure {
     fn from(error: FilesError) -> Self {
         Self {
-            is_foreign: matches!(error, FilesError::Identity { .. }),
+            has_identity_mismatch: matches!(error, FilesError::Identity { .. }),
             ..Self::new(error.to_string(), error.is_corruption())
         }
     }
@@ -106,16 +106,16 @@ impl From<WalError> for OpenFailure {
 /// too large to keep in memory.
 pub(super) fn entries_if_small(
     disk: &dyn Disk,
-    seed: &ShardParams,
+    params: &ShardParams,
     group: RaftGroupId,
-    found: &RecoveredGroup,
+    recovered: &RecoveredGroup,
 ) -> Vec<EntryFrame> {
-    let bytes: u64 = found.entries.iter().map(|location| u64::from(location.len)).sum();
+    let bytes: u64 = recovered.entries.iter().map(|location| u64::from(location.len)).sum();
     if bytes > CORRUPT_BYTES_MAX {
         return Vec::new();
     }
-    let mut reader = EntryReader::new(disk, &seed.wal);
-    let entries = found.entries.iter().map(|location| reader.frame(group, location));
+    let mut reader = EntryReader::new(disk, &params.wal);
+    let entries = recovered.entries.iter().map(|location| reader.frame(group, location));
     // Keep all entries or none, because the rewritten entries must have no gap.
     entries.collect::<Result<_, _>>().unwrap_or_default()
 }
@@ -125,7 +125,7 @@ pub(super) fn entries_if_small(
 #[expect(clippy::too_many_arguments, reason = "one call site per kind of Raft group")]
 pub(super) fn open_group(
     disk: &dyn Disk,
-    seed: &ShardParams,
+    params: &ShardParams,
     store: &FileStore,
     identity: PartitionIdentity,
     limits: FileLimits,
@@ -139,11 +139,11 @@ pub(super) fn open_group(
         OpenFailure::new("the WAL has entries for this Raft group but no state".to_owned(), true)
     })?;
     let start = state.log_start;
-    let behind = PendingDirectBatches::new(direct.clone(), 0);
-    let opened = PartitionLog::open(disk, store, identity, recovered.flushed, behind, start, limits);
+    let pending_direct = PendingDirectBatches::new(direct.clone(), 0);
+    let opened = PartitionLog::open(disk, store, identity, recovered.flushed, pending_direct, start, limits);
     let Opened { log: mut files, snapshot, replay_from: _ } = opened?;
-    let sole = is_sole_voter(&state);
-    let mut reader = EntryReader::new(disk, &seed.wal);
+    let has_one_voter = is_sole_voter(&state);
+    let mut reader = EntryReader::new(disk, &params.wal);
     let mut entries = Vec::new();
     let mut bytes = 0;
     let from: FlushPoint = files.written();
@@ -151,8 +151,8 @@ pub(super) fn open_group(
         let entry = reader.read(group, location)?;
         bytes += entry.data.len();
         entries.push(entry);
-        let committed = sole || location.index <= recovered.commit;
-        if committed && bytes > FLUSH_BYTES && *budget < bytes {
+        let is_committed = has_one_voter || location.index <= recovered.commit;
+        if is_committed && bytes > FLUSH_BYTES && *budget < bytes {
             append_all(disk, &mut files, &entries, &state, policy)?;
             entries.retain(|entry| entry.index > files.written().index);
             bytes = 0;
@@ -218,7 +218,7 @@ mod tests {
 
     /// Recovers three entries, the second of which has type `kind`. Returns the index of the last entry that
     /// recovery writes to the files.
-    fn written(kind: EntryKind, state: &GroupState) -> u64 {
+    fn last_written_index(kind: EntryKind, state: &GroupState) -> u64 {
         let entry = |(index, kind)| LogEntry {
             index: RaftIndex(index),
             term: Term(1),
@@ -242,8 +242,8 @@ mod tests {
         let log_start = LogStart { offset: KafkaOffset(5), ..LogStart::default() };
         let applied = GroupState { log_start, configuration_index: RaftIndex(2), ..GroupState::default() };
         for kind in [EntryKind::LogStart, EntryKind::ConfChange, EntryKind::ConfChangeV2] {
-            assert_eq!(written(kind, &GroupState::default()), 1, "{kind:?}");
-            assert_eq!(written(kind, &applied), 3, "{kind:?}");
+            assert_eq!(last_written_index(kind, &GroupState::default()), 1, "{kind:?}");
+            assert_eq!(last_written_index(kind, &applied), 3, "{kind:?}");
         }
     }
 }

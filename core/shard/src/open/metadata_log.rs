@@ -35,7 +35,7 @@ impl MetadataLog {
     ///
     /// # Errors
     /// If the log is corrupt. This is fatal because a node must not guess which topics it has.
-    pub fn open(disk: &dyn Disk, seed: &ShardParams, recovered: &mut Recovered) -> Result<Self, OpenError> {
+    pub fn open(disk: &dyn Disk, params: &ShardParams, recovered: &mut Recovered) -> Result<Self, OpenError> {
         if let Some(reason) = recovered.damage.reason(RaftGroupId::METADATA) {
             return Err(OpenError::Metadata(format!(
                 "it is corrupt ({reason}); restore the data directory from a backup, or run `chronik-server \
@@ -45,11 +45,11 @@ impl MetadataLog {
         let Some(group) = recovered.groups.remove(&RaftGroupId::METADATA) else {
             return Ok(Self { state: MetadataState::default(), applied: RaftIndex(0), opened: None });
         };
-        let store = seed.store();
+        let store = params.store();
         let mut budget = usize::MAX;
         let opened = open_group(
             disk,
-            seed,
+            params,
             &store,
             metadata_identity(),
             FileLimits::default(),
@@ -64,18 +64,18 @@ impl MetadataLog {
             false => image::decode(&opened.state.snapshot_data)
                 .map_err(|error| OpenError::Metadata(format!("cannot decode its image: {error}")))?,
         };
-        let mut undecodable = None;
+        let mut decode_error = None;
         replay_files(disk, &opened.files, opened.files.start().base_offset, &mut |_, batch| {
-            undecodable = undecodable.take().or_else(|| try_apply_batch(&mut state, batch).err());
+            decode_error = decode_error.take().or_else(|| try_apply_batch(&mut state, batch).err());
         })
         .map_err(|error| OpenError::Metadata(error.to_string()))?;
-        if let Some(cause) = undecodable {
+        if let Some(cause) = decode_error {
             return Err(OpenError::Metadata(cause));
         }
         let mut applied = opened.files.written().index.max(opened.state.log_start.index);
-        let sole = is_sole_voter(&opened.state);
+        let has_one_voter = is_sole_voter(&opened.state);
         for entry in &opened.entries {
-            if !sole && entry.index > opened.state.hard.commit {
+            if !has_one_voter && entry.index > opened.state.hard.commit {
                 break;
             }
             if entry.kind == EntryKind::Batch {

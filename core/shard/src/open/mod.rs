@@ -28,7 +28,7 @@ use chronik_wal::types::{NodeId, PeerId, RaftGroupId, ShardId, WalWriteNumber};
 use chronik_wal::write_cache::recover_with_cache;
 
 use super::clients::ClientRequests;
-use super::context::{Changed, ShardContext};
+use super::context::{ShardContext, StepChanges};
 use super::controller::ControllerHost;
 use super::coordinators::AllCoordinators;
 use super::creation::PartitionCreation;
@@ -108,9 +108,9 @@ impl ShardParams {
 /// # Errors
 /// If the disk fails or the WAL belongs to another node. Corruption is reported in the returned value
 /// instead.
-pub fn recover_wal(disk: &dyn Disk, seed: &ShardParams) -> Result<Recovered, OpenError> {
-    debug_assert_eq!(seed.identity().shard, seed.shard);
-    Ok(recover_with_cache(disk, &seed.wal)?)
+pub fn recover_wal(disk: &dyn Disk, params: &ShardParams) -> Result<Recovered, OpenError> {
+    debug_assert_eq!(params.identity().shard, params.shard);
+    Ok(recover_with_cache(disk, &params.wal)?)
 }
 
 /// The additional startup state of shard 0.
@@ -142,11 +142,11 @@ pub(crate) struct CorruptReplica {
     pub(crate) entries: Vec<EntryFrame>,
     /// Whether WAL segments must be kept instead of recycled. If the segment that proves the corruption were
     /// recycled, a later startup would treat the replica as valid.
-    pub(crate) in_wal: bool,
+    pub(crate) must_retain_wal: bool,
     /// Whether the replica's directory names another partition.
-    pub(crate) is_foreign: bool,
+    pub(crate) has_identity_mismatch: bool,
     /// The heartbeats that the replica has received, which show whether it can be rebuilt.
-    pub(crate) leader: LeaderContact,
+    pub(crate) leader_contact: LeaderContact,
 }
 
 impl Shard {
@@ -157,17 +157,17 @@ impl Shard {
     /// If the disk fails or a Raft group's state is inconsistent.
     pub fn open(
         disk: &dyn Disk,
-        seed: &ShardParams,
+        params: &ShardParams,
         mut recovered: Recovered,
         snapshot: Arc<Snapshot>,
         metadata: Option<MetadataPart>,
     ) -> Result<Self, OpenError> {
-        let wal = ShardWal::open(disk, seed.wal.clone(), &mut recovered)?;
-        let mut shard = Self::empty(seed, wal, snapshot);
+        let wal = ShardWal::open(disk, params.wal.clone(), &mut recovered)?;
+        let mut shard = Self::empty(params, wal, snapshot);
         if let Some(part) = metadata {
             shard.load_metadata(part)?;
         }
-        shard.load_partitions(disk, seed, &mut recovered)?;
+        shard.load_partitions(disk, params, &mut recovered)?;
         for group in recovered.groups.keys() {
             tracing::info!(group = group.0, "removing the Raft group of a deleted topic");
             shard.context.wal.put_removed(*group);
@@ -177,7 +177,7 @@ impl Shard {
         }
         shard.tiering.on_opened(&shard.context);
         shard.context.set_timer(0, Timer::Periodic);
-        shard.context.set_timer(0, Timer::Balance);
+        shard.context.set_timer(0, Timer::LeaderBalance);
         Ok(shard)
     }
 
@@ -187,15 +187,15 @@ impl Shard {
         self.context.wal.durable_write()
     }
 
-    fn empty(seed: &ShardParams, wal: ShardWal, snapshot: Arc<Snapshot>) -> Self {
-        let timing = seed.limits.timing;
+    fn empty(params: &ShardParams, wal: ShardWal, snapshot: Arc<Snapshot>) -> Self {
+        let timing = params.limits.timing;
         let tick_ms = timing.heartbeat_interval_ms / 2;
         let driver = Driver::new(DriverConfig {
             tick_ms,
             heartbeat_ticks: 2,
             election_ticks: (timing.election_timeout_ms / tick_ms) as usize,
-            seed: seed.seed,
-            tail_budget_bytes: usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX),
+            seed: params.seed,
+            tail_budget_bytes: usize::try_from(params.limits.tail_bytes_max / 4).unwrap_or(usize::MAX),
             // Effectively unlimited: the shard's memory budget stops produce requests long before this limit.
             uncommitted_bytes_max: 1 << 40,
             ..DriverConfig::default()
@@ -203,13 +203,13 @@ impl Shard {
         let groups = snapshot.topics.values().flat_map(|topic| &topic.partitions).map(|view| view.group);
         let newest_group = groups.max().unwrap_or(RaftGroupId::METADATA);
         let context = ShardContext {
-            id: seed.shard,
-            node: seed.node,
-            directory: seed.identity().directory,
-            shard_count: seed.shard_count,
-            limits: seed.limits.clone(),
+            id: params.shard,
+            node: params.node,
+            directory_id: params.identity().directory,
+            shard_count: params.shard_count,
+            limits: params.limits.clone(),
             config: snapshot.config.clone(),
-            store: seed.store(),
+            store: params.store(),
             driver,
             wal,
             partitions: BTreeMap::new(),
@@ -224,18 +224,18 @@ impl Shard {
             timers: std::collections::BTreeSet::new(),
             next_number: 0,
             now: super::Now::default(),
-            metrics: seed.metrics.clone(),
-            changed: Changed::default(),
+            metrics: params.metrics.clone(),
+            step_changes: StepChanges::default(),
             memory: MemoryUse::default(),
-            space: Default::default(),
-            remote: crate::remote::Remote::new(seed.budgets.clone()),
+            disk_space: Default::default(),
+            remote: crate::remote::Remote::new(params.budgets.clone()),
             stopping: Stopping::No,
-            out: super::Outputs::default(),
+            outputs: super::Outputs::default(),
         };
         Self {
             context,
             clients: ClientRequests::default(),
-            replication: Replication::new(seed.budgets.clone(), newest_group),
+            replication: Replication::new(params.budgets.clone(), newest_group),
             storage: Storage::default(),
             tiering: Default::default(),
             coordinators: AllCoordinators::default(),
@@ -246,7 +246,7 @@ impl Shard {
             fitness: Default::default(),
             caching: Default::default(),
             controller: None,
-            start_seed: seed.seed,
+            start_seed: params.seed,
             closing_mark_count: 0,
         }
     }
@@ -305,7 +305,7 @@ impl Shard {
         self.context.partitions.insert(group, partition);
         self.configure_replica(group);
         self.context.report_unreachable(group, &[]);
-        self.storage.delete_leftovers(&mut self.context, group);
+        self.storage.resume_interrupted_deletion(&mut self.context, group);
         Ok(())
     }
 }

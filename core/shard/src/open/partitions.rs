@@ -28,19 +28,19 @@ impl Shard {
     pub(super) fn load_partitions(
         &mut self,
         disk: &dyn Disk,
-        seed: &ShardParams,
+        params: &ShardParams,
         recovered: &mut Recovered,
     ) -> Result<(), OpenError> {
         let snapshot = self.context.snapshot.clone();
-        let tail_bytes = usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX);
+        let tail_bytes = usize::try_from(params.limits.tail_bytes_max / 4).unwrap_or(usize::MAX);
         let mut loader =
-            Loader { disk, params: seed, tail_bytes, recovery_bytes: seed.limits.recovery_bytes_max };
+            Loader { disk, params, tail_bytes, recovery_bytes: params.limits.recovery_bytes_max };
         for topic in snapshot.topics.values() {
-            for number in 0..topic.partitions.len() {
-                self.load_partition(&mut loader, topic, number, recovered)?;
+            for partition_index in 0..topic.partitions.len() {
+                self.load_partition(&mut loader, topic, partition_index, recovered)?;
             }
         }
-        self.storage.find_set_aside(&self.context, SetAside::list(disk, &self.context.store));
+        self.storage.recover_set_aside(&self.context, SetAside::list(disk, &self.context.store));
         Ok(())
     }
 
@@ -48,26 +48,32 @@ impl Shard {
         &mut self,
         loader: &mut Loader<'_>,
         topic: &TopicView,
-        number: usize,
+        partition_index: usize,
         recovered: &mut Recovered,
     ) -> Result<(), OpenError> {
-        let view = &topic.partitions[number];
-        let Some(own) = self.context.own_replica(view) else { return Ok(()) };
-        let (group, identity) = (view.group, topics::identity(topic, number as i32, view.group));
-        let (found, in_wal) = (recovered.groups.remove(&group), recovered.damage.reason(group));
-        let is_current = |found: &RecoveredGroup| found.state.as_ref().is_none_or(|state| state.peer == own);
-        let failure = match (in_wal, &found) {
+        let view = &topic.partitions[partition_index];
+        let Some(local_peer) = self.context.own_replica(view) else { return Ok(()) };
+        let (group, identity) = (view.group, topics::identity(topic, partition_index as i32, view.group));
+        let (recovered_group, wal_corruption) =
+            (recovered.groups.remove(&group), recovered.damage.reason(group));
+        let is_current = |recovered_group: &RecoveredGroup| {
+            recovered_group.state.as_ref().is_none_or(|state| state.peer == local_peer)
+        };
+        let failure = match (wal_corruption, &recovered_group) {
             (Some(reason), _) => OpenFailure::new(reason.to_owned(), true),
-            (None, Some(found)) if is_current(found) => match self.open_replica(loader, topic, number, found)
-            {
-                Ok((partition, state, entries)) => {
-                    self.add_recovered(partition, state, entries)?;
-                    self.add_coordinator(&topic.name, group, number as i32);
-                    return Ok(());
+            (None, Some(recovered_group)) if is_current(recovered_group) => {
+                match self.open_replica(loader, topic, partition_index, recovered_group) {
+                    Ok((partition, state, entries)) => {
+                        self.add_recovered(partition, state, entries)?;
+                        self.add_coordinator(&topic.name, group, partition_index as i32);
+                        return Ok(());
+                    }
+                    Err(failure) if failure.is_corruption || is_planted(Bug::UnopenedReplicaDeleted) => {
+                        failure
+                    }
+                    Err(failure) => return Err(failure.into_error(group)),
                 }
-                Err(failure) if failure.is_corruption || is_planted(Bug::UnopenedReplicaDeleted) => failure,
-                Err(failure) => return Err(failure.into_error(group)),
-            },
+            }
             // This node's replica is new and starts empty (rule 8). Any files belong to an earlier one.
             (None, earlier) => {
                 if earlier.is_some() {
@@ -80,31 +86,31 @@ impl Shard {
                     topics::file_limits(topic),
                 );
                 if !is_planted(Bug::MissingWalIsEmpty)
-                    && let FileDone::Moved(Err(error)) = files.set_aside(own, true).run(loader.disk)
+                    && let FileDone::Moved(Err(error)) = files.set_aside(local_peer, true).run(loader.disk)
                 {
                     return Err(OpenFailure::from(error).into_error(group));
                 }
-                self.add_partition(topic, number);
+                self.add_partition(topic, partition_index);
                 return Ok(());
             }
         };
-        let found = found.unwrap_or_default();
-        let entries = if in_wal.is_some() {
+        let recovered_group = recovered_group.unwrap_or_default();
+        let entries = if wal_corruption.is_some() {
             Vec::new()
         } else {
-            entries_if_small(loader.disk, loader.params, group, &found)
+            entries_if_small(loader.disk, loader.params, group, &recovered_group)
         };
         let corrupt = CorruptReplica {
             identity,
             reason: failure.reason,
-            peer: own,
+            peer: local_peer,
             // Entries that are not in memory cannot be written again, so their WAL segments must be kept.
-            in_wal: in_wal.is_some() || entries.len() < found.entries.len(),
-            state: found.state,
-            flushed: found.flushed,
+            must_retain_wal: wal_corruption.is_some() || entries.len() < recovered_group.entries.len(),
+            state: recovered_group.state,
+            flushed: recovered_group.flushed,
             entries,
-            is_foreign: failure.is_foreign,
-            leader: Default::default(),
+            has_identity_mismatch: failure.has_identity_mismatch,
+            leader_contact: Default::default(),
         };
         self.mark_corrupt(corrupt, view.target().len() > 1);
         Ok(())
@@ -115,11 +121,11 @@ impl Shard {
         &mut self,
         loader: &mut Loader<'_>,
         topic: &TopicView,
-        number: usize,
-        found: &RecoveredGroup,
+        partition_index: usize,
+        recovered_group: &RecoveredGroup,
     ) -> Result<(Partition, GroupState, Vec<LogEntry>), OpenFailure> {
-        let (context, view, disk) = (&mut self.context, &topic.partitions[number], loader.disk);
-        let (group, identity) = (view.group, topics::identity(topic, number as i32, view.group));
+        let (context, view, disk) = (&mut self.context, &topic.partitions[partition_index], loader.disk);
+        let (group, identity) = (view.group, topics::identity(topic, partition_index as i32, view.group));
         let (policy, limits) =
             (topics::roll_policy(&context.snapshot, &topic.config, &topic.name), topics::file_limits(topic));
         let opened = open_group(
@@ -129,20 +135,22 @@ impl Shard {
             identity,
             limits,
             group,
-            found.clone(),
+            recovered_group.clone(),
             &policy,
             &mut loader.tail_bytes,
         )?
         .fit_to_budget(disk, &policy, &mut loader.recovery_bytes)?;
-        let (name, state) = (topics::partition_name(topic, number as i32), opened.state);
+        let (name, state) = (topics::partition_name(topic, partition_index as i32), opened.state);
         let log_end = opened.entries.last().map_or(opened.files.written().next_offset, LogEntry::next_offset);
         let mut partition =
             Partition::recovered(name, group, topic.config.clone(), opened.files, &state, &context.config);
         partition.members = view.replicas.to_vec();
         let producers =
             partition.restore_tiered(&state.snapshot_data, state.log_start.base_offset).map_err(|error| {
-                let reason =
-                    format!("the list of the objects of {}-{number} in tiered storage: {error}", topic.name);
+                let reason = format!(
+                    "the list of the objects of {}-{partition_index} in tiered storage: {error}",
+                    topic.name
+                );
                 OpenFailure::new(reason, !matches!(error, FormatError::Level(_)))
             })?;
         partition.replay_tiered();
@@ -165,9 +173,9 @@ impl Shard {
     }
 
     /// Takes a replica offline because its log has lost acknowledged data (core/docs/safety.md, rules 3 and 8).
-    fn mark_corrupt(&mut self, corrupt: CorruptReplica, has_replicas: bool) {
+    fn mark_corrupt(&mut self, corrupt: CorruptReplica, has_other_replicas: bool) {
         let (group, name) = (corrupt.identity.group, corrupt.identity.directory_name());
-        let rebuild = if has_replicas {
+        let rebuild = if has_other_replicas {
             "it is rebuilt as soon as the other replicas have a leader; if they have none, "
         } else {
             ""
@@ -178,7 +186,7 @@ impl Shard {
             "{name} is corrupt and stays offline (KAFKA_STORAGE_ERROR), and its files are kept: {rebuild}stop this \
              node, and put the right files back or run `chronik-server log repair`"
         );
-        if corrupt.in_wal {
+        if corrupt.must_retain_wal {
             tracing::error!(
                 shard = self.context.id.0,
                 "the WAL of this shard is not recycled until the corrupt partition {name} is repaired or \

@@ -36,9 +36,9 @@ pub(super) enum Kind {
 pub(super) struct Key {
     pub(super) group: RaftGroupId,
     /// The list's `cleared` id. After tiered storage was disabled, other objects may cover the same offsets.
-    pub(super) generation: ObjectId,
+    pub(super) cleared_id: ObjectId,
     pub(super) kind: Kind,
-    pub(super) next: KafkaOffset,
+    pub(super) end_offset: KafkaOffset,
 }
 
 /// A verified block, with everything that is needed to serve it.
@@ -61,7 +61,7 @@ pub(super) enum Content {
 
 #[derive(Debug)]
 struct Slot {
-    from: KafkaOffset,
+    start_offset: KafkaOffset,
     bytes: u64,
     content: Content,
     evictable_at_ms: Option<u64>,
@@ -81,9 +81,9 @@ pub(crate) struct Cache {
     /// Bytes of loaded slots that were removed without having been read.
     unused_bytes: u64,
     /// Partitions whose readers wait for memory or for the rate limit.
-    starved: BTreeSet<RaftGroupId>,
+    blocked_partitions: BTreeSet<RaftGroupId>,
     /// Partitions whose readers should try again.
-    pub(crate) woken: BTreeSet<RaftGroupId>,
+    pub(crate) woken_partitions: BTreeSet<RaftGroupId>,
 }
 
 impl Cache {
@@ -97,8 +97,8 @@ impl Cache {
     }
 
     /// Wakes the readers that wait for memory or for the rate limit.
-    pub(crate) fn wake_starved(&mut self) {
-        self.woken.append(&mut self.starved);
+    pub(crate) fn wake_blocked(&mut self) {
+        self.woken_partitions.append(&mut self.blocked_partitions);
     }
 
     pub(super) fn unread_bytes(&self) -> u64 {
@@ -107,8 +107,11 @@ impl Cache {
 
     /// Returns the first slot that ends above `after.next`, with its first offset.
     pub(super) fn first_above(&self, after: Key) -> Option<(Key, KafkaOffset, &Content)> {
-        let range = Key { next: after.next.plus(1), ..after }..=Key { next: KafkaOffset(i64::MAX), ..after };
-        self.slots.range(range).next().map(|(key, slot)| (*key, slot.from, &slot.content))
+        let range = Key { end_offset: after.end_offset.plus(1), ..after }..=Key {
+            end_offset: KafkaOffset(i64::MAX),
+            ..after
+        };
+        self.slots.range(range).next().map(|(key, slot)| (*key, slot.start_offset, &slot.content))
     }
 
     pub(super) fn get(&self, key: &Key) -> Option<&Content> {
@@ -128,14 +131,20 @@ impl Cache {
 
     /// Wakes the partition's readers when memory may have become available.
     pub(super) fn wait_for_memory(&mut self, group: RaftGroupId) {
-        self.starved.insert(group);
+        self.blocked_partitions.insert(group);
     }
 
     /// Reserves memory for a load. The key must not be in the cache.
     pub(super) fn begin_load(&mut self, key: Key, from: KafkaOffset, bytes: u64) {
         self.bytes += bytes;
         self.unread_bytes += bytes;
-        let slot = Slot { from, bytes, content: Content::Loading, evictable_at_ms: None, is_read: false };
+        let slot = Slot {
+            start_offset: from,
+            bytes,
+            content: Content::Loading,
+            evictable_at_ms: None,
+            is_read: false,
+        };
         assert!(self.slots.insert(key, slot).is_none(), "readers of the same data share one load");
     }
 
@@ -147,12 +156,12 @@ impl Cache {
             let bytes = std::mem::take(&mut slot.bytes);
             (self.bytes, self.unread_bytes) = (self.bytes - bytes, self.unread_bytes - bytes);
             self.failed.insert((now_ms + FAILURE_TTL_MS, key));
-            self.wake_starved();
+            self.wake_blocked();
         } else {
             slot.evictable_at_ms = Some(now_ms + UNREAD_TTL_MS);
             self.evictable.insert((now_ms + UNREAD_TTL_MS, key));
         }
-        self.woken.insert(key.group);
+        self.woken_partitions.insert(key.group);
     }
 
     /// Records a read of loaded data. The least recently read data is evicted first.
@@ -163,7 +172,7 @@ impl Cache {
         self.evictable.insert((now_ms, key));
         if !std::mem::replace(&mut slot.is_read, true) {
             self.unread_bytes -= slot.bytes;
-            self.wake_starved();
+            self.wake_blocked();
         }
     }
 
@@ -179,9 +188,9 @@ impl Cache {
         {
             self.failed.pop_first();
             self.remove(key);
-            self.woken.insert(key.group);
+            self.woken_partitions.insert(key.group);
         }
-        self.wake_starved();
+        self.wake_blocked();
     }
 
     fn remove(&mut self, key: Key) {
@@ -204,9 +213,9 @@ mod tests {
     fn key(group: u64) -> Key {
         Key {
             group: RaftGroupId(group),
-            generation: ObjectId::default(),
+            cleared_id: ObjectId::default(),
             kind: Kind::Block,
-            next: KafkaOffset(9),
+            end_offset: KafkaOffset(9),
         }
     }
 
@@ -219,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_take_turns_when_the_cache_is_full() {
+    fn unread_block_is_not_evicted_for_another_reader() {
         let mut cache = Cache::default();
         assert!(cache.evict_for(500, 100, 0), "one large block is allowed in an empty cache");
         cache.begin_load(key(1), KafkaOffset(0), 80);
@@ -228,7 +237,7 @@ mod tests {
         assert!(!cache.evict_for(80, 100, UNREAD_TTL_MS - 1), "the block has not been read");
         cache.wait_for_memory(RaftGroupId(2));
         cache.mark_read(key(1), 7);
-        assert!(cache.woken.contains(&RaftGroupId(2)) && cache.evict_for(80, 100, 7));
+        assert!(cache.woken_partitions.contains(&RaftGroupId(2)) && cache.evict_for(80, 100, 7));
         assert_eq!((cache.usage(), cache.unread_bytes()), ((0, 0), 0));
     }
 

@@ -16,7 +16,7 @@ const RESTART_GRACE_MS: i64 = 12_000;
 
 /// Why objects may be deleted.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Reason {
+pub(crate) enum DeletionReason {
     /// This shard has uploaded the object, and its entry will never take effect. The records are still on disk.
     NeverListed,
     /// The objects are below the committed log start, or a committed entry has cleared their list.
@@ -34,7 +34,7 @@ pub(crate) struct Deletion {
     pub(crate) task: Task,
     /// The object, or the directory.
     pub(crate) path: String,
-    reason: Reason,
+    reason: DeletionReason,
 }
 
 /// What the latest check has found, as far as other components need it.
@@ -43,7 +43,7 @@ pub(crate) struct Ownership {
     /// The cluster's generation, or 0 if it has none yet.
     pub(crate) generation: u64,
     /// The newest generation in the metadata; known only on shard 0.
-    pub(crate) recorded: u64,
+    pub(crate) recorded_generation: u64,
     /// Whether the store is known to belong to another cluster, or is read-only.
     pub(crate) is_lost: bool,
     /// The Unix time in milliseconds at which the cluster was found to be an older copy.
@@ -53,18 +53,24 @@ pub(crate) struct Ownership {
     /// The Unix time in milliseconds at which `cluster restore` ended.
     pub(crate) restored_ms: Option<i64>,
     /// The deletions that wait for the next check.
-    pub(crate) waiting: Vec<Deletion>,
+    pub(crate) pending_deletions: Vec<Deletion>,
 }
 
 impl ShardContext {
     /// Requests a deletion. Its result goes to `task`.
-    pub(crate) fn delete_objects(&mut self, group: RaftGroupId, task: Task, path: String, reason: Reason) {
-        self.remote.ownership.waiting.push(Deletion { group, task, path, reason });
+    pub(crate) fn queue_object_deletion(
+        &mut self,
+        group: RaftGroupId,
+        task: Task,
+        path: String,
+        reason: DeletionReason,
+    ) {
+        self.remote.ownership.pending_deletions.push(Deletion { group, task, path, reason });
     }
 
     /// Returns whether a path is in the directory of a cluster from which this one was restored.
     pub(crate) fn is_inherited(&self, path: &str) -> bool {
-        !path.starts_with(&self.own_path(""))
+        !path.starts_with(&self.cluster_path(""))
     }
 
     /// Returns whether the records in a directory are kept, so that an operator can repeat a restore, or because this
@@ -82,17 +88,19 @@ impl ShardContext {
 
     /// Sends a deletion whose check has succeeded. Gives it back during a grace period.
     pub(crate) fn send_deletion(&mut self, deletion: Deletion) -> Option<Deletion> {
-        if matches!(deletion.reason, Reason::Garbage(_) | Reason::TopicDeleted)
+        if matches!(deletion.reason, DeletionReason::Garbage(_) | DeletionReason::TopicDeleted)
             && self.is_in_grace_period(&deletion.path)
         {
             return Some(deletion);
         }
         let Deletion { group, task, path, reason } = deletion;
         let request = match reason {
-            Reason::NeverListed => StoreRequest::Delete(path),
-            Reason::Garbage(garbage) => StoreRequest::Sweep(path, Selection::Garbage(garbage)),
-            Reason::TopicDeleted => StoreRequest::Sweep(path, Selection::AllButLast(0)),
-            Reason::NewerBackups(kept) => StoreRequest::Sweep(path, Selection::AllButLast(kept)),
+            DeletionReason::NeverListed => StoreRequest::Delete(path),
+            DeletionReason::Garbage(garbage) => StoreRequest::Sweep(path, Selection::Garbage(garbage)),
+            DeletionReason::TopicDeleted => StoreRequest::Sweep(path, Selection::AllButLast(0)),
+            DeletionReason::NewerBackups(keep_count) => {
+                StoreRequest::Sweep(path, Selection::AllButLast(keep_count))
+            }
         };
         self.send_to_store(StoreOwner::Task(group, task), request);
         None

@@ -33,43 +33,49 @@ impl ShardContext {
     /// must wait.
     pub(super) fn load_footer(&mut self, key: Key, row: &Row) -> Unavailable {
         let range = u64::from(row.body_bytes)..row.object_bytes();
-        if self.reserve(key.group, range.end - range.start, false) {
+        if self.try_reserve_load(key.group, range.end - range.start, false) {
             self.remote.cache.begin_load(key, row.key.from, range.end - range.start);
-            self.get(key.group, &row.key, range, LoadRequest::Footer(key, row.key));
+            self.send_get_request(key.group, &row.key, range, LoadRequest::Footer(key, row.key));
         }
         Unavailable::Loading
     }
 
-    /// Starts loading consecutive blocks, none of which is in the cache. `near` is any key of the partition.
+    /// Starts loading consecutive blocks, none of which is in the cache. `base_key` is any key of the partition.
     /// Returns false if there is no memory for them, or the rate limit is reached.
     pub(super) fn load_blocks(
         &mut self,
-        near: Key,
+        base_key: Key,
         footer: Arc<Footer>,
         blocks: Range<usize>,
         is_read_ahead: bool,
     ) -> bool {
         let range = footer.positions_of(blocks.clone());
-        if !self.reserve(near.group, range.end - range.start, is_read_ahead) {
+        if !self.try_reserve_load(base_key.group, range.end - range.start, is_read_ahead) {
             return false;
         }
-        let key_of = |block: usize| Key { kind: Kind::Block, next: footer.blocks[block].next, ..near };
+        let key_of =
+            |block: usize| Key { kind: Kind::Block, end_offset: footer.blocks[block].next, ..base_key };
         for block in blocks.clone() {
             let bytes = u64::from(footer.blocks[block].bytes);
             self.remote.cache.begin_load(key_of(block), footer.offsets_of(block).start, bytes);
         }
         let (first, object) = (key_of(blocks.start), footer.row.key);
-        self.get(near.group, &object, range, LoadRequest::Blocks { first, footer, blocks, is_read_ahead });
+        self.send_get_request(
+            base_key.group,
+            &object,
+            range,
+            LoadRequest::Blocks { first, footer, blocks, is_read_ahead },
+        );
         true
     }
 
-    fn reserve(&mut self, group: RaftGroupId, bytes: u64, is_read_ahead: bool) -> bool {
+    fn try_reserve_load(&mut self, group: RaftGroupId, bytes: u64, is_read_ahead: bool) -> bool {
         let bytes_max = self.limits.tiering.map_or(0, |limits| limits.cache_bytes_max);
-        let has_capacity = self.is_within_rate(|budgets| &budgets.loaded)
+        let has_capacity = self.is_within_rate(|budgets| &budgets.downloaded)
             && self.remote.cache.evict_for(bytes, bytes_max, self.now.mono_ms);
         if let Some(rate) = self.config.remote_log_manager_fetch_max_bytes_per_second.filter(|_| has_capacity)
         {
-            self.remote.budgets.loaded.charge(bytes, rate, self.now.mono_ms);
+            self.remote.budgets.downloaded.charge(bytes, rate, self.now.mono_ms);
         }
         if !has_capacity && !is_read_ahead {
             self.remote.cache.wait_for_memory(group);
@@ -77,11 +83,17 @@ impl ShardContext {
         has_capacity
     }
 
-    fn get(&mut self, group: RaftGroupId, object: &ObjectKey, range: Range<u64>, wanted: LoadRequest) {
+    fn send_get_request(
+        &mut self,
+        group: RaftGroupId,
+        object: &ObjectKey,
+        range: Range<u64>,
+        request: LoadRequest,
+    ) {
         let path = self.object_path(group, object);
         // A block that covers only a gap in the offsets is empty, but stores reject an empty range.
         let range = range.start..range.end.max(range.start + 1);
-        self.send_to_store(StoreOwner::Load(Load(wanted)), StoreRequest::Get(path, range));
+        self.send_to_store(StoreOwner::Load(Load(request)), StoreRequest::Get(path, range));
     }
 
     /// Handles the result of a load.
@@ -90,7 +102,7 @@ impl ShardContext {
         let group = match &load.0 {
             LoadRequest::Footer(key, _) | LoadRequest::Blocks { first: key, .. } => key.group,
         };
-        let data = self.data_of(group, result);
+        let data = self.process_get_result(group, result);
         match load.0 {
             LoadRequest::Footer(key, object) => {
                 let content =
@@ -120,7 +132,7 @@ impl ShardContext {
                             }
                         }
                     };
-                    self.remote.cache.end_load(Key { next: block.next, ..first }, content, now_ms);
+                    self.remote.cache.end_load(Key { end_offset: block.next, ..first }, content, now_ms);
                 }
             }
         }
@@ -143,29 +155,29 @@ impl ShardContext {
     }
 
     /// Returns the bytes of a GET, or else whether clients must get an error.
-    fn data_of(
+    fn process_get_result(
         &mut self,
         group: RaftGroupId,
         result: Result<StoreResponse, StoreError>,
     ) -> Result<Bytes, bool> {
         let error = match result {
             Ok(StoreResponse::Data(data)) => {
-                self.remote.failing_ms = None;
+                self.remote.outage_span_ms = None;
                 return Ok(data);
             }
             Ok(response) => unreachable!("a GET returned {response:?}"),
             Err(error) => error,
         };
-        self.store_failed(group, "read an object", &error);
+        self.record_store_failure(group, "read an object", &error);
         if error == StoreError::NotFound {
             return Err(true);
         }
         let (now_ms, failure_ms) =
             (self.now.mono_ms, self.limits.tiering.map_or(0, |limits| limits.failure_ms));
         // A load may take as long as `failure_ms` to fail. After a much longer gap, this is a new outage.
-        let recent = self.remote.failing_ms.filter(|(_, last_ms)| now_ms <= last_ms + 2 * failure_ms);
+        let recent = self.remote.outage_span_ms.filter(|(_, last_ms)| now_ms <= last_ms + 2 * failure_ms);
         let since_ms = recent.map_or(now_ms, |(since_ms, _)| since_ms);
-        self.remote.failing_ms = Some((since_ms, now_ms));
+        self.remote.outage_span_ms = Some((since_ms, now_ms));
         Err(since_ms + failure_ms <= now_ms)
     }
 
@@ -175,7 +187,7 @@ impl ShardContext {
         object: &ObjectKey,
         error: FormatError,
     ) -> Content {
-        self.store_failed(
+        self.record_store_failure(
             group,
             "read an object",
             &StoreError::Failed(format!("{object} is corrupt: {error}")),

@@ -96,7 +96,7 @@ pub(crate) enum StoreOwner {
 
 /// A request in flight.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct PendingStoreRequest {
     owner: StoreOwner,
     operation: usize,
     put_bytes: u64,
@@ -127,18 +127,18 @@ pub struct StoreCounters {
 /// The requests in flight and the cache.
 #[derive(Default)]
 pub(crate) struct Remote {
-    pub(crate) requests: BTreeMap<JobId, Pending>,
+    pub(crate) requests: BTreeMap<JobId, PendingStoreRequest>,
     pub(crate) cache: Cache,
     pub(crate) budgets: Arc<Budgets>,
     pub(crate) counters: StoreCounters,
     /// The time and the description of the latest failure.
     pub(crate) last_failure: Option<(u64, String)>,
     /// The times of the first and the last failure since a load last succeeded.
-    failing_ms: Option<(u64, u64)>,
-    warnings: LogRateLimit,
+    outage_span_ms: Option<(u64, u64)>,
+    warning_rate_limit: LogRateLimit,
     pub(crate) ownership: deletions::Ownership,
     /// The log start that the store has recorded, for each partition that this shard leads.
-    pub(crate) marked_starts: BTreeMap<RaftGroupId, KafkaOffset>,
+    pub(crate) stored_log_starts: BTreeMap<RaftGroupId, KafkaOffset>,
     /// Number of object ids that this shard has used.
     object_count: u64,
 }
@@ -154,7 +154,7 @@ impl Remote {
         id: JobId,
         result: &Result<StoreResponse, StoreError>,
     ) -> Option<StoreOwner> {
-        let Pending { owner, operation, put_bytes, .. } = self.requests.remove(&id)?;
+        let PendingStoreRequest { owner, operation, put_bytes, .. } = self.requests.remove(&id)?;
         self.counters.requests[operation] += 1;
         match result {
             Ok(_) if matches!(owner, StoreOwner::Task(_, Task::Identity(_))) => {}
@@ -183,14 +183,18 @@ impl ShardContext {
             StoreRequest::Put(_, body) => body.iter().map(|part| part.len() as u64).sum(),
             _ => 0,
         };
-        let pending =
-            Pending { owner, operation: request.operation(), put_bytes, sent_at_ms: self.now.mono_ms };
+        let pending = PendingStoreRequest {
+            owner,
+            operation: request.operation(),
+            put_bytes,
+            sent_at_ms: self.now.mono_ms,
+        };
         self.remote.requests.insert(id, pending);
-        self.out.store.push((id, request));
+        self.outputs.store.push((id, request));
     }
 
     /// Returns the path of `name` in this cluster's directory.
-    pub(crate) fn own_path(&self, name: impl Display) -> String {
+    pub(crate) fn cluster_path(&self, name: impl Display) -> String {
         format!("{}/{name}", self.snapshot.cluster_id.as_deref().unwrap_or_default())
     }
 
@@ -202,7 +206,7 @@ impl ShardContext {
         let path = partition.directory().object(key);
         match restored.and_then(|topic| topic.origin_of(partition.name.index, key.id.term)) {
             Some(origin) => format!("{}/{path}", origin.cluster),
-            None => self.own_path(path),
+            None => self.cluster_path(path),
         }
     }
 
@@ -234,10 +238,10 @@ impl ShardContext {
     }
 
     /// Returns whether a restore could still bring back records below `log_start`.
-    pub(crate) fn awaits_marker(&self, group: RaftGroupId, log_start: KafkaOffset) -> bool {
+    pub(crate) fn awaits_stored_log_start(&self, group: RaftGroupId, log_start: KafkaOffset) -> bool {
         self.partitions.get(&group).is_some_and(|partition| self.is_in_store(partition))
             && !self.remote.ownership.is_lost
-            && self.remote.marked_starts.get(&group).copied().unwrap_or_default() < log_start
+            && self.remote.stored_log_starts.get(&group).copied().unwrap_or_default() < log_start
     }
 
     /// Returns the generation of a partition's next object. It is never below that of an earlier object.
@@ -253,7 +257,7 @@ impl ShardContext {
 
     /// Shares the newest generation in the metadata with all shards of the node.
     pub(crate) fn publish_recorded_generation(&mut self, generation: u64) {
-        if std::mem::replace(&mut self.remote.ownership.recorded, generation) != generation {
+        if std::mem::replace(&mut self.remote.ownership.recorded_generation, generation) != generation {
             self.remote.budgets.recorded_generation.store(generation, Ordering::Relaxed);
         }
     }
@@ -289,14 +293,14 @@ impl ShardContext {
         };
         if rates(before) != rates(&self.config) {
             self.remote.budgets.uploaded.forget();
-            self.remote.budgets.loaded.forget();
+            self.remote.budgets.downloaded.forget();
         }
     }
 
     /// Records a failed operation on a partition's objects, and logs it with a rate limit.
-    pub(crate) fn store_failed(&mut self, group: RaftGroupId, operation: &str, error: &StoreError) {
+    pub(crate) fn record_store_failure(&mut self, group: RaftGroupId, operation: &str, error: &StoreError) {
         self.remote.last_failure = Some((self.now.mono_ms, format!("cannot {operation}: {error}")));
-        if self.remote.warnings.is_due_at(self.now.mono_ms) {
+        if self.remote.warning_rate_limit.is_due_at(self.now.mono_ms) {
             let name = self
                 .partitions
                 .get(&group)

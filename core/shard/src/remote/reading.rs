@@ -34,20 +34,20 @@ impl ShardContext {
     fn cache_key(&self, group: RaftGroupId, kind: Kind, next: KafkaOffset) -> Result<Key, Unavailable> {
         let list =
             self.limits.tiering.and(self.partitions.get(&group)).and_then(|partition| partition.objects());
-        Ok(Key { group, generation: list.ok_or(Unavailable::Failed)?.cleared(), kind, next })
+        Ok(Key { group, cleared_id: list.ok_or(Unavailable::Failed)?.cleared(), kind, end_offset: next })
     }
 
     /// Returns the narrowest known row that contains `offset`, or `None` at the tiered end.
     fn row_at(&mut self, group: RaftGroupId, offset: KafkaOffset) -> Result<Option<Row>, Unavailable> {
-        let at = self.cache_key(group, Kind::Footer, offset)?;
+        let lookup_key = self.cache_key(group, Kind::Footer, offset)?;
         let list = self.partitions[&group].objects();
         let Some(listed) = list.and_then(|list| Row::containing(list.rows(), offset)) else {
             return Ok(None);
         };
         // Every footer lists all earlier objects, and the nearest one does so in the most detail.
-        let mut after = at;
+        let mut after = lookup_key;
         while let Some((key, _, content)) =
-            self.remote.cache.first_above(after).filter(|(key, ..)| key.next <= listed.next())
+            self.remote.cache.first_above(after).filter(|(key, ..)| key.end_offset <= listed.next())
         {
             after = key;
             let Content::Footer(footer) = content else { continue };
@@ -72,17 +72,17 @@ impl ShardContext {
         }
     }
 
-    /// Advances `from` past the objects for which `skips` is true, and returns the first other object.
-    /// Returns `None` at the tiered end. `skips` also gets runs, and must be true for a run only if it is
+    /// Advances `from` past the objects for which `should_skip` is true, and returns the first other object.
+    /// Returns `None` at the tiered end. `should_skip` also gets runs, and must be true for a run only if it is
     /// true for each of its objects.
     pub(crate) fn first_object(
         &mut self,
         group: RaftGroupId,
         from: &mut KafkaOffset,
-        skips: impl Fn(&Row) -> bool,
+        should_skip: impl Fn(&Row) -> bool,
     ) -> Result<Option<Row>, Unavailable> {
         while let Some(row) = self.row_at(group, *from)? {
-            if skips(&row) {
+            if should_skip(&row) {
                 *from = row.next();
             } else if row.level == 0 {
                 return Ok(Some(row));
@@ -100,8 +100,8 @@ impl ShardContext {
     }
 
     /// Returns the key and the first offset of the cached or loading block that contains `at.next`.
-    fn slot_at(&self, at: Key) -> Option<(Key, KafkaOffset, &Content)> {
-        self.remote.cache.first_above(at).filter(|(_, from, _)| *from <= at.next)
+    fn slot_at(&self, lookup_key: Key) -> Option<(Key, KafkaOffset, &Content)> {
+        self.remote.cache.first_above(lookup_key).filter(|(_, from, _)| *from <= lookup_key.end_offset)
     }
 
     /// Returns the block that contains `offset`, with its key and first offset.
@@ -110,8 +110,8 @@ impl ShardContext {
         group: RaftGroupId,
         offset: KafkaOffset,
     ) -> Result<(Key, KafkaOffset, Arc<CachedBlock>), Unavailable> {
-        let at = self.cache_key(group, Kind::Block, offset)?;
-        match self.slot_at(at) {
+        let lookup_key = self.cache_key(group, Kind::Block, offset)?;
+        match self.slot_at(lookup_key) {
             Some((key, from, Content::Block(block))) => {
                 let block = block.clone();
                 self.remote.cache.mark_read(key, self.now.mono_ms);
@@ -122,7 +122,7 @@ impl ShardContext {
             None => {
                 let footer = self.footer_at(group, offset)?;
                 let block = footer.block_at(offset);
-                let is_loading = self.load_blocks(at, footer, block..block + 1, false);
+                let is_loading = self.load_blocks(lookup_key, footer, block..block + 1, false);
                 self.remote.counters.cache_misses += u64::from(is_loading);
                 Err(Unavailable::Loading)
             }
@@ -142,10 +142,10 @@ impl ShardContext {
         let (key, block_from, block) = self.block_at(group, from)?;
         // A reader of a single block may be looking for one record, so only its second block starts a
         // read-ahead.
-        if block.is_read_ahead || self.remote.cache.get(&Key { next: block_from, ..key }).is_some() {
+        if block.is_read_ahead || self.remote.cache.get(&Key { end_offset: block_from, ..key }).is_some() {
             self.read_ahead(key);
         }
-        let (mut start, mut end, mut next) = (0, 0, key.next.min(below));
+        let (mut start, mut end, mut next) = (0, 0, key.end_offset.min(below));
         for (info, _) in batches(&block.data).flatten() {
             if info.next_offset() <= from {
                 start += info.size_bytes;
@@ -166,9 +166,9 @@ impl ShardContext {
 
     /// Loads the blocks after the one with this key, across objects. Stops before unread data would exceed
     /// half of the cache, so that requested blocks still fit.
-    fn read_ahead(&mut self, mut at: Key) {
+    fn read_ahead(&mut self, mut cursor: Key) {
         let Some(limits) = self.limits.tiering else { return };
-        let partition = &self.partitions[&at.group];
+        let partition = &self.partitions[&cursor.group];
         let end = partition
             .objects()
             .map(|list| list.replay_end())
@@ -177,27 +177,27 @@ impl ShardContext {
         let mut window = limits.get_bytes_max * GETS_AHEAD_MAX;
         // With a rate limit, a large GET would make all other readers wait.
         let rate = self.config.remote_log_manager_fetch_max_bytes_per_second.unwrap_or(u64::MAX);
-        let wanted = limits.get_bytes_max.min(limits.cache_bytes_max / 4).min(rate / 4);
-        while at.next < end && window >= limits.get_bytes_max {
-            if let Some((key, ..)) = self.slot_at(at) {
-                (at, window) = (key, window.saturating_sub(limits.block_bytes as u64));
+        let get_bytes = limits.get_bytes_max.min(limits.cache_bytes_max / 4).min(rate / 4);
+        while cursor.end_offset < end && window >= limits.get_bytes_max {
+            if let Some((key, ..)) = self.slot_at(cursor) {
+                (cursor, window) = (key, window.saturating_sub(limits.block_bytes as u64));
                 continue;
             }
-            if self.remote.cache.unread_bytes() + wanted > limits.cache_bytes_max / 2 {
+            if self.remote.cache.unread_bytes() + get_bytes > limits.cache_bytes_max / 2 {
                 return;
             }
-            let Ok(footer) = self.footer_at(at.group, at.next) else { return };
-            let first = footer.block_at(at.next);
+            let Ok(footer) = self.footer_at(cursor.group, cursor.end_offset) else { return };
+            let first = footer.block_at(cursor.end_offset);
             let mut bytes = 0;
             let is_wanted = |number: &usize| {
                 let block = &footer.blocks[*number];
                 bytes += u64::from(block.bytes);
-                (bytes <= wanted || *number == first)
+                (bytes <= get_bytes || *number == first)
                     && footer.offsets_of(*number).start < end
-                    && self.remote.cache.get(&Key { next: block.next, ..at }).is_none()
+                    && self.remote.cache.get(&Key { end_offset: block.next, ..cursor }).is_none()
             };
             let count = (first..footer.blocks.len()).take_while(is_wanted).count();
-            if count == 0 || !self.load_blocks(at, footer, first..first + count, true) {
+            if count == 0 || !self.load_blocks(cursor, footer, first..first + count, true) {
                 return;
             }
         }
@@ -237,7 +237,7 @@ impl ShardContext {
                     return Ok(Some(found));
                 }
             }
-            *from = key.next;
+            *from = key.end_offset;
         }
         Ok(None)
     }

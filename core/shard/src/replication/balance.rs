@@ -6,7 +6,7 @@
 //! concurrently.
 //!
 //! Invariants: leadership moves only to a preferred replica that has caught up, and whose node has been up
-//! for [`LEADER_MIN_MS`]. If leadership returns to this replica soon after a transfer, the wait before the next
+//! for [`LEADER_TENURE_MIN_MS`]. If leadership returns to this replica soon after a transfer, the wait before the next
 //! transfer doubles, so that leadership does not flap.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,15 +29,15 @@ const BUSY_STEP_MS: u64 = 10;
 
 /// Minimum time that a leader keeps a partition before transferring it. The target node must also have been
 /// up for this long.
-const LEADER_MIN_MS: u64 = 5_000;
+const LEADER_TENURE_MIN_MS: u64 = 5_000;
 
 /// A follower counts as caught up if it had the whole log at most this long ago. ISR membership is not
 /// enough, because it allows a lag of 30 seconds. A transfer to a follower with such a lag would block
 /// producers and then fail.
-const CAUGHT_UP_MS: u64 = 500;
+const FOLLOWER_LAG_MAX_MS: u64 = 500;
 
 /// A partition is flapping if its leadership returns to this replica within this time after a transfer.
-const FLAP_MS: u64 = 15_000;
+const FLAP_WINDOW_MS: u64 = 15_000;
 
 /// Maximum number of times that a flapping partition's wait doubles. The longest wait is 320 seconds, which
 /// is close to Kafka's default check interval.
@@ -45,20 +45,20 @@ const DOUBLINGS_MAX: u32 = 6;
 
 /// The last transfer of a partition.
 #[derive(Clone, Copy, Debug)]
-struct Attempt {
+struct TransferAttempt {
     at_ms: u64,
     /// Number of earlier transfers after which leadership soon returned to this replica.
-    failures: u32,
+    flap_count: u32,
 }
 
 /// The state of leader balancing on a shard.
 #[derive(Debug, Default)]
-pub(super) struct Balance {
+pub(super) struct LeaderBalancer {
     up_since_ms: BTreeMap<NodeId, u64>,
     /// Partitions led by this shard whose preferred replica is on another node, each with the time at which
     /// that became so.
     non_preferred: BTreeMap<RaftGroupId, u64>,
-    attempts: BTreeMap<RaftGroupId, Attempt>,
+    attempts: BTreeMap<RaftGroupId, TransferAttempt>,
     /// Partitions that the current check has yet to examine.
     to_check: Vec<RaftGroupId>,
     in_progress: BTreeSet<RaftGroupId>,
@@ -68,7 +68,7 @@ pub(super) struct Balance {
 }
 
 impl Replication {
-    pub(super) fn node_changed(&mut self, context: &ShardContext, node: NodeId, is_up: bool) {
+    pub(super) fn update_node_uptime(&mut self, context: &ShardContext, node: NodeId, is_up: bool) {
         match is_up {
             true => drop(self.balance.up_since_ms.insert(node, context.now.mono_ms)),
             false => drop(self.balance.up_since_ms.remove(&node)),
@@ -83,12 +83,12 @@ impl Replication {
     ) {
         self.balance.non_preferred.remove(&group);
         if matches!(leadership, Leadership::Leader { .. }) {
-            self.preference_changed(context, group);
+            self.recheck_preferred_leader(context, group);
         }
     }
 
     /// Rechecks a partition whose preferred replica may have changed.
-    pub(crate) fn preference_changed(&mut self, context: &ShardContext, group: RaftGroupId) {
+    pub(crate) fn recheck_preferred_leader(&mut self, context: &ShardContext, group: RaftGroupId) {
         if context.config.auto_leader_rebalance_enable && self.remote_preferred_node(context, group).is_some()
         {
             self.balance.non_preferred.entry(group).or_insert(context.now.mono_ms);
@@ -99,7 +99,7 @@ impl Replication {
     /// is on another node.
     fn remote_preferred_node(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
         context.leader_partition(group).ok()?;
-        self.preferred(context, group).filter(|node| *node != context.node)
+        self.preferred_node(context, group).filter(|node| *node != context.node)
     }
 
     /// Starts a check if one is due, and starts transfers up to the concurrency limit.
@@ -111,14 +111,15 @@ impl Replication {
         if impairment.is_some() && balance.to_check.is_empty() {
             balance.to_check = context.partitions.keys().rev().copied().collect();
         }
-        if context.serves() && balance.to_check.is_empty() && now_ms >= balance.next_check_ms {
-            let every_s = u64::try_from(context.config.leader_imbalance_check_interval_seconds).unwrap_or(1);
-            balance.next_check_ms = now_ms.saturating_add(every_s.saturating_mul(1_000));
+        if context.is_serving() && balance.to_check.is_empty() && now_ms >= balance.next_check_ms {
+            let check_interval_s =
+                u64::try_from(context.config.leader_imbalance_check_interval_seconds).unwrap_or(1);
+            balance.next_check_ms = now_ms.saturating_add(check_interval_s.saturating_mul(1_000));
             balance.to_check = balance.non_preferred.keys().rev().copied().collect();
             let non_preferred = &balance.non_preferred;
-            balance
-                .attempts
-                .retain(|group, last| non_preferred.contains_key(group) || now_ms < last.at_ms + FLAP_MS);
+            balance.attempts.retain(|group, last| {
+                non_preferred.contains_key(group) || now_ms < last.at_ms + FLAP_WINDOW_MS
+            });
         }
         let is_transferring = |group: &RaftGroupId| {
             matches!(context.driver.may_propose(*group, 0), Err(ProposeError::Transferring))
@@ -134,16 +135,19 @@ impl Replication {
             }
         }
         let step_ms = if self.balance.to_check.is_empty() { IDLE_STEP_MS } else { BUSY_STEP_MS };
-        context.set_timer(now_ms + step_ms, Timer::Balance);
+        context.set_timer(now_ms + step_ms, Timer::LeaderBalance);
     }
 
     /// Transfers leadership to the most up-to-date replica on a fitter node. This needs nothing from the local disk.
     fn give_up_leadership(&mut self, context: &mut ShardContext, group: RaftGroupId, impairment: Impairment) {
         let fitness_of = |peer| {
-            let node =
-                context.reachable_node(group, peer).filter(|node| !context.fitness.silent.contains(node))?;
+            let node = context
+                .reachable_node(group, peer)
+                .filter(|node| !context.fitness.silent_nodes.contains(node))?;
             Some(context.fitness.of(node)).filter(|fitness| {
-                !fitness.is_overdue && fitness.impairment < Some(impairment) && !context.space.is_low_on(node)
+                !fitness.has_overdue_io
+                    && fitness.impairment < Some(impairment)
+                    && !context.disk_space.is_low_on(node)
             })
         };
         // A new leader would gain nothing if its quorum still needed this disk.
@@ -175,34 +179,35 @@ impl Replication {
             self.balance.non_preferred.remove(&group);
             return;
         };
-        let (Some(&since_ms), Some(&up_ms)) =
+        let (Some(&since_ms), Some(&up_since_ms)) =
             (self.balance.non_preferred.get(&group), self.balance.up_since_ms.get(&node))
         else {
             return;
         };
-        let last = self.balance.attempts.get(&group).filter(|last| since_ms < last.at_ms + FLAP_MS);
-        let failures = last.map_or(0, |last| (last.failures + 1).min(DOUBLINGS_MAX));
-        let from_ms = since_ms.max(up_ms).max(last.map_or(0, |last| last.at_ms));
-        if now_ms < from_ms + (LEADER_MIN_MS << failures)
+        let last = self.balance.attempts.get(&group).filter(|last| since_ms < last.at_ms + FLAP_WINDOW_MS);
+        let flap_count = last.map_or(0, |last| (last.flap_count + 1).min(DOUBLINGS_MAX));
+        let from_ms = since_ms.max(up_since_ms).max(last.map_or(0, |last| last.at_ms));
+        if now_ms < from_ms + (LEADER_TENURE_MIN_MS << flap_count)
             || context.fitness.of(node) != NodeFitness::default()
             || now_ms < context.partitions[&group].keeps_leadership_until_ms
         {
             return;
         }
         self.refresh_isr(context, group);
-        let Some((_, peer)) = self.successors(context, group).into_iter().find(|(other, _)| *other == node)
+        let Some((_, peer)) =
+            self.eligible_successors(context, group).into_iter().find(|(other, _)| *other == node)
         else {
             return;
         };
         let follower =
             context.partitions.get(&group).and_then(|partition| partition.in_sync.followers.get(&peer));
-        let recent_ms = context.limits.timing.scaled(CAUGHT_UP_MS);
+        let recent_ms = context.limits.timing.scaled(FOLLOWER_LAG_MAX_MS);
         let has_caught_up = follower
             .and_then(|follower| follower.caught_up_ms)
             .is_some_and(|at_ms| now_ms <= at_ms + recent_ms);
         if has_caught_up && context.driver.transfer_leader(group, peer) {
             tracing::debug!(group = group.0, to = node.0, "returning leadership to the preferred replica");
-            self.balance.attempts.insert(group, Attempt { at_ms: now_ms, failures });
+            self.balance.attempts.insert(group, TransferAttempt { at_ms: now_ms, flap_count });
             self.balance.in_progress.insert(group);
         }
     }

@@ -33,9 +33,9 @@ const TRACKED_READS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub struct CatchUp {
     waiting: VecDeque<EntryFetch>,
-    reading: usize,
+    reads_in_flight: usize,
     /// When the next read may begin.
-    free_at_ms: u64,
+    next_read_at_ms: u64,
     unacknowledged: VecDeque<SentRead>,
 }
 
@@ -51,7 +51,8 @@ impl CatchUp {
     fn count_read(&mut self, read: SentRead, now_ms: u64, is_unacknowledged: impl Fn(&SentRead) -> bool) {
         self.unacknowledged.retain(is_unacknowledged);
         if self.unacknowledged.iter().map(|sent| sent.bytes).sum::<u64>() >= WINDOW_BYTES {
-            self.free_at_ms = self.free_at_ms.max(now_ms) + read.bytes * 1_000 / FULL_WINDOW_BYTES_PER_S;
+            self.next_read_at_ms =
+                self.next_read_at_ms.max(now_ms) + read.bytes * 1_000 / FULL_WINDOW_BYTES_PER_S;
         }
         if self.unacknowledged.len() == TRACKED_READS_MAX {
             self.unacknowledged.pop_front();
@@ -68,18 +69,18 @@ impl Replication {
             return context.driver.on_entries_fetched(fetch.group, fetch.low, Vec::new());
         }
         self.catch_up.waiting.push_back(fetch);
-        self.catch_up_due(context);
+        self.start_queued_catch_ups(context);
     }
 
     /// Starts queued reads, within the concurrency and rate limits.
-    pub(crate) fn catch_up_due(&mut self, context: &mut ShardContext) {
+    pub(crate) fn start_queued_catch_ups(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
-        while self.catch_up.reading < CATCH_UP_READS_MAX {
+        while self.catch_up.reads_in_flight < CATCH_UP_READS_MAX {
             if self.catch_up.waiting.is_empty() {
                 return;
             }
-            if now_ms < self.catch_up.free_at_ms {
-                return context.set_timer(self.catch_up.free_at_ms, Timer::CatchUp);
+            if now_ms < self.catch_up.next_read_at_ms {
+                return context.set_timer(self.catch_up.next_read_at_ms, Timer::CatchUp);
             }
             if let Some(fetch) = self.catch_up.waiting.pop_front() {
                 self.start_catch_up(context, fetch);
@@ -94,7 +95,7 @@ impl Replication {
             context.partitions.get(&group).and_then(|partition| partition.files.read_entries(low, bytes));
         match job {
             Some(job) => {
-                self.catch_up.reading += 1;
+                self.catch_up.reads_in_flight += 1;
                 context.start_job(JobOwner::CatchUp { group, low, high }, Job::File(job));
             }
             None => context.driver.on_entries_fetched(group, low, Vec::new()),
@@ -110,7 +111,7 @@ impl Replication {
         high: RaftIndex,
         done: FileDone,
     ) {
-        self.catch_up.reading -= 1;
+        self.catch_up.reads_in_flight -= 1;
         let FileDone::Entries(read) = done else { return };
         let mut entries: Vec<LogEntry> = match read {
             Ok(entries) => entries,
@@ -131,7 +132,7 @@ impl Replication {
             });
         }
         context.driver.on_entries_fetched(group, low, entries);
-        self.catch_up_due(context);
+        self.start_queued_catch_ups(context);
     }
 }
 
@@ -140,13 +141,13 @@ mod tests {
     use super::*;
 
     /// Returns the MiB that were read in a second, and the most that were unacknowledged.
-    fn one_second(follower_mib_per_s: u64) -> (u64, u64) {
+    fn simulate_one_second(follower_mib_per_s: u64) -> (u64, u64) {
         let (mut catch_up, mut read_mib, mut stored_thousandths, mut ahead_mib) =
             (CatchUp::default(), 0, 0, 0);
         for now_ms in 0..1_000 {
             stored_thousandths = (stored_thousandths + follower_mib_per_s).min(read_mib * 1_000);
             let stored_mib = stored_thousandths / 1_000;
-            while now_ms >= catch_up.free_at_ms {
+            while now_ms >= catch_up.next_read_at_ms {
                 read_mib += 1;
                 let read = SentRead { group: RaftGroupId(1), last: RaftIndex(read_mib), bytes: 1 << 20 };
                 catch_up.count_read(read, now_ms, |sent| stored_mib < sent.last.0);
@@ -159,13 +160,13 @@ mod tests {
     #[test]
     fn reads_keep_pace_with_the_follower_without_overrunning_it() {
         for rate in [80, 120, 300] {
-            let (read_mib, ahead_mib) = one_second(rate);
+            let (read_mib, ahead_mib) = simulate_one_second(rate);
             assert!(read_mib >= rate * 9 / 10 && ahead_mib <= 6, "{rate} MiB/s: {read_mib}, {ahead_mib}");
         }
     }
 
     #[test]
     fn a_silent_follower_leaves_the_minimum_rate() {
-        assert!((64..80).contains(&one_second(0).0));
+        assert!((64..80).contains(&simulate_one_second(0).0));
     }
 }

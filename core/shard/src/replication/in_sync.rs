@@ -31,7 +31,7 @@ const UNREACHABLE_MS: u64 = 6_000;
 
 /// The Raft groups whose ISR is due to be rechecked.
 #[derive(Debug, Default)]
-pub struct Watch {
+pub struct IsrChecks {
     groups: BTreeSet<RaftGroupId>,
     is_timer_set: bool,
 }
@@ -42,8 +42,9 @@ impl Replication {
     pub(crate) fn init_isr(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let members = context.driver.progress(group);
         let now_ms = context.now.mono_ms;
-        let reached = |peer: PeerId| context.reachable_node(group, peer).map(|_| now_ms);
-        let follower = |member: &MemberProgress| (member.peer, Follower::caught_up_at(reached(member.peer)));
+        let now_if_reachable = |peer: PeerId| context.reachable_node(group, peer).map(|_| now_ms);
+        let follower =
+            |member: &MemberProgress| (member.peer, Follower::caught_up_at(now_if_reachable(member.peer)));
         let followers = members.iter().map(follower).collect();
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         partition.in_sync = InSync { followers, ..InSync::default() };
@@ -98,35 +99,36 @@ impl Replication {
     pub(crate) fn refresh_isr(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(Leadership::Leader { .. }) = context.driver.leadership(group) else { return };
         let members = context.driver.progress(group);
-        let end = context.driver.last_index(group).unwrap_or_default();
+        let last_index = context.driver.last_index(group).unwrap_or_default();
         let lag_ms = u64::try_from(context.config.replica_lag_time_max_ms).unwrap_or(0);
-        let (now_ms, own) = (context.now.mono_ms, context.node);
+        let (now_ms, local_node) = (context.now.mono_ms, context.node);
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let nodes_up = &context.nodes_up;
         let assigned = &partition.members;
         let node_of = |peer| assigned.iter().find(|member| member.peer == peer).map(|member| member.node);
         let in_sync = &mut partition.in_sync;
         in_sync.followers.retain(|peer, _| members.iter().any(|member| member.peer == *peer));
-        let mut lags = false;
+        let mut has_lagging_follower = false;
         let mut peers = BTreeSet::new();
         for member in &members {
             let node = node_of(member.peer);
             let follower = in_sync.followers.entry(member.peer).or_default();
-            let is_reached = node.is_some_and(|node| node == own || nodes_up.contains(&node));
-            if is_reached {
-                follower.update(member.matched, end, now_ms);
+            let is_reachable = node.is_some_and(|node| node == local_node || nodes_up.contains(&node));
+            if is_reachable {
+                follower.update(member.matched, last_index, now_ms);
             }
-            if member.matched < end
-                && node.is_some_and(|node| node != own && context.fitness.hangs_alone(node))
+            if member.matched < last_index
+                && node.is_some_and(|node| node != local_node && context.fitness.is_minority_disk_hung(node))
             {
                 *follower = Follower::default();
             }
             let lag_ms =
-                if is_reached { lag_ms } else { lag_ms.min(context.limits.timing.scaled(UNREACHABLE_MS)) };
+                if is_reachable { lag_ms } else { lag_ms.min(context.limits.timing.scaled(UNREACHABLE_MS)) };
             let is_recent = follower.caught_up_ms.is_some_and(|at_ms| now_ms - at_ms <= lag_ms);
             // An unreachable follower needs rechecks only until it has dropped out of the ISR.
-            lags |= node != Some(own) && if is_reached { member.matched < end } else { is_recent };
-            if member.is_voter && (is_recent || node == Some(own)) {
+            has_lagging_follower |= node != Some(local_node)
+                && if is_reachable { member.matched < last_index } else { is_recent };
+            if member.is_voter && (is_recent || node == Some(local_node)) {
                 peers.insert(member.peer);
             }
         }
@@ -137,12 +139,12 @@ impl Replication {
         in_sync.voter_count = members.iter().filter(|member| member.is_voter).count();
         if has_changed {
             self.report_isr(context, group);
-            context.changed.progressed.insert(group);
+            context.step_changes.follower_progress.insert(group);
         }
-        if lags {
+        if has_lagging_follower {
             self.schedule_isr_check(context, group);
         }
-        self.throttle_members(context, group);
+        self.refresh_throttled_members(context, group);
     }
 
     fn report_isr(&mut self, context: &mut ShardContext, group: RaftGroupId) {
@@ -154,7 +156,7 @@ impl Replication {
         if group == RaftGroupId::METADATA {
             return;
         }
-        context.changed.leaders.push(LeaderEvent {
+        context.step_changes.leaders.push(LeaderEvent {
             topic_id: partition.name.topic_id,
             partition: partition.name.index,
             term,

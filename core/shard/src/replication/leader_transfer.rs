@@ -23,10 +23,10 @@ use crate::message::{Call, Reply};
 pub(super) const TRANSFERS_MAX: usize = 128;
 
 /// Maximum time that a shutdown waits for other nodes to take over leadership.
-const STOP_MS: u64 = 2_000;
+const SHUTDOWN_TRANSFER_TIMEOUT_MS: u64 = 2_000;
 
 /// Interval at which a shutdown checks its transfers.
-const STOP_CHECK_MS: u64 = 5;
+const SHUTDOWN_CHECK_INTERVAL_MS: u64 = 5;
 
 /// Timeout of a requested transfer: two election timeouts.
 const TRANSFER_TIMEOUT_MS: u64 = 1_200;
@@ -102,33 +102,39 @@ impl Replication {
         if is_full {
             return Err(ErrorCode::PreferredLeaderNotAvailable);
         }
-        let node =
-            to.or_else(|| self.preferred(context, group)).ok_or(ErrorCode::PreferredLeaderNotAvailable)?;
+        let node = to
+            .or_else(|| self.preferred_node(context, group))
+            .ok_or(ErrorCode::PreferredLeaderNotAvailable)?;
         if node == context.node {
             return Err(ErrorCode::ElectionNotNeeded);
         }
-        let successor = self.successors(context, group).into_iter().find(|(successor, _)| *successor == node);
+        let successor =
+            self.eligible_successors(context, group).into_iter().find(|(successor, _)| *successor == node);
         let (_, peer) = successor.ok_or(ErrorCode::PreferredLeaderNotAvailable)?;
         let is_in_progress = context.driver.transfer_leader(group, peer);
         is_in_progress.then_some(peer).ok_or(ErrorCode::PreferredLeaderNotAvailable)
     }
 
     /// Returns the preferred replica: the first one in the target assignment.
-    pub(super) fn preferred(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
-        context.placement(group)?.target().first().map(|replica| replica.node)
+    pub(super) fn preferred_node(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
+        context.partition_view(group)?.target().first().map(|replica| replica.node)
     }
 
     /// Returns the other replicas that could become leader: in-sync voters whose nodes are up and no
     /// more impaired than this one, most
     /// up-to-date first.
-    pub(super) fn successors(&self, context: &ShardContext, group: RaftGroupId) -> Vec<(NodeId, PeerId)> {
+    pub(super) fn eligible_successors(
+        &self,
+        context: &ShardContext,
+        group: RaftGroupId,
+    ) -> Vec<(NodeId, PeerId)> {
         let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
         let in_sync = partition.in_sync.nodes();
         let is_eligible = |node: NodeId| {
             node != context.node
                 && in_sync.contains(&node)
                 && context.nodes_up.contains(&node)
-                && !context.fitness.silent.contains(&node)
+                && !context.fitness.silent_nodes.contains(&node)
                 && context.fitness.of(node).impairment <= context.fitness.of(context.node).impairment
         };
         let voters = context.driver.progress(group).into_iter().filter(|member| member.is_voter);
@@ -154,18 +160,18 @@ impl Replication {
         let is_ready = |(node, peer): &(NodeId, PeerId)| {
             may_be_intact(*node) && context.driver.is_caught_up(group, *peer)
         };
-        let (node, peer) = self.successors(context, group).into_iter().find(is_ready)?;
+        let (node, peer) = self.eligible_successors(context, group).into_iter().find(is_ready)?;
         context.driver.transfer_leader(group, peer).then_some(node)
     }
 
     /// Fails the transfer requests that have timed out.
-    pub(crate) fn transfers_due(&mut self, context: &mut ShardContext) {
+    pub(crate) fn expire_transfer_requests(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
-        let (late, rest) = std::mem::take(&mut self.transfers.requested)
+        let (expired, rest) = std::mem::take(&mut self.transfers.requested)
             .into_iter()
             .partition::<Vec<_>, _>(|pending| pending.deadline_ms <= now_ms);
         self.transfers.requested = rest;
-        for pending in late {
+        for pending in expired {
             context.reply(pending.call, Reply::Transferred(Err(ErrorCode::PreferredLeaderNotAvailable)));
         }
     }
@@ -174,7 +180,8 @@ impl Replication {
 
     /// Starts the transfers of a shutdown. Returns false if there is nothing to transfer.
     pub(crate) fn begin_shutdown(&mut self, context: &mut ShardContext) -> bool {
-        self.transfers.stop_deadline_ms = context.now.mono_ms + context.limits.timing.scaled(STOP_MS);
+        self.transfers.stop_deadline_ms =
+            context.now.mono_ms + context.limits.timing.scaled(SHUTDOWN_TRANSFER_TIMEOUT_MS);
         !self.groups_to_transfer(context).is_empty()
     }
 
@@ -185,20 +192,20 @@ impl Replication {
             let leadership = context.driver.leadership(*group);
             matches!(leadership, Some(Leadership::Leader { .. } | Leadership::Elected { .. }))
         };
-        let has_others = |group: &RaftGroupId| {
+        let has_other_voters = |group: &RaftGroupId| {
             let configuration = context.driver.configuration(*group);
             configuration.is_some_and(|configuration| configuration.voters.len() > 1)
         };
-        context.partitions.keys().copied().filter(|group| leads(group) && has_others(group)).collect()
+        context.partitions.keys().copied().filter(|group| leads(group) && has_other_voters(group)).collect()
     }
 
     /// Starts more transfers. Returns true when none is left or the deadline has passed.
     pub(crate) fn advance_shutdown(&mut self, context: &mut ShardContext) -> bool {
-        let mut led = self.groups_to_transfer(context);
-        if led.is_empty() || context.now.mono_ms >= self.transfers.stop_deadline_ms {
-            if !led.is_empty() {
+        let mut led_groups = self.groups_to_transfer(context);
+        if led_groups.is_empty() || context.now.mono_ms >= self.transfers.stop_deadline_ms {
+            if !led_groups.is_empty() {
                 tracing::warn!(
-                    groups = led.len(),
+                    groups = led_groups.len(),
                     "no other node took over the leadership of these Raft groups in time; stopping anyway"
                 );
             }
@@ -206,18 +213,18 @@ impl Replication {
         }
         // Transfer the metadata Raft group last, because the other nodes need it while they learn the new
         // partition leaders.
-        if led.len() > 1 {
-            led.retain(|group| *group != RaftGroupId::METADATA);
+        if led_groups.len() > 1 {
+            led_groups.retain(|group| *group != RaftGroupId::METADATA);
         }
-        let (in_progress, rest): (Vec<_>, Vec<_>) = led.into_iter().partition(|group| {
+        let (in_progress, rest): (Vec<_>, Vec<_>) = led_groups.into_iter().partition(|group| {
             matches!(context.driver.may_propose(*group, 0), Err(ProposeError::Transferring))
         });
         for group in rest.into_iter().take(TRANSFERS_MAX.saturating_sub(in_progress.len())) {
-            if let Some((_, successor)) = self.successors(context, group).first().copied() {
+            if let Some((_, successor)) = self.eligible_successors(context, group).first().copied() {
                 context.driver.transfer_leader(group, successor);
             }
         }
-        context.set_timer(context.now.mono_ms + STOP_CHECK_MS, Timer::Transfers);
+        context.set_timer(context.now.mono_ms + SHUTDOWN_CHECK_INTERVAL_MS, Timer::Transfers);
         false
     }
 }

@@ -44,7 +44,7 @@ const DRIVE_EVERY_MS: u64 = 50;
 const CHECK_EVERY_MS: u64 = 200;
 
 /// Maximum number of learners that catch up concurrently across the Raft groups of one shard.
-const CATCHING_UP_MAX: usize = 4;
+const CATCHING_UP_LEARNERS_MAX: usize = 4;
 
 /// Timeout of a request for a new peer id.
 const RENEWAL_TIMEOUT_MS: u32 = 5_000;
@@ -60,10 +60,10 @@ const REPORT_EVERY_MS: u64 = 2_000;
 pub(crate) type TimedRequest = (ControllerRequest, u32);
 
 /// One round over the Raft groups that are being reassigned.
-pub(crate) struct Round {
+pub(crate) struct ReassignmentRound {
     groups: BTreeSet<RaftGroupId>,
     /// Number of learners that are catching up.
-    catching_up: usize,
+    catching_up_count: usize,
     /// Whether any Raft group's members changed, or are being verified, in this round.
     made_progress: bool,
 }
@@ -72,19 +72,19 @@ pub(crate) struct Round {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaderContact {
     term: u64,
-    first_ms: u64,
-    last_ms: u64,
+    first_heartbeat_ms: u64,
+    last_heartbeat_ms: u64,
     report_at_ms: u64,
 }
 
 impl LeaderContact {
     /// Returns whether to make the leader check its quorum, which a quiescent one would only assume.
-    pub(super) fn heartbeat(&mut self, term: u64, now_ms: u64, interval_ms: u64) -> bool {
+    pub(super) fn record_heartbeat(&mut self, term: u64, now_ms: u64, interval_ms: u64) -> bool {
         if term > self.term {
-            (self.term, self.first_ms) = (term, now_ms);
+            (self.term, self.first_heartbeat_ms) = (term, now_ms);
         }
         if term == self.term {
-            self.last_ms = now_ms;
+            self.last_heartbeat_ms = now_ms;
         }
         let is_due = now_ms >= self.report_at_ms;
         if is_due {
@@ -97,7 +97,8 @@ impl LeaderContact {
     /// two election timeouts.
     pub(crate) fn has_quorum(&self, context: &ShardContext) -> bool {
         let timeout_ms = context.limits.timing.election_timeout_ms;
-        self.last_ms >= self.first_ms + 3 * timeout_ms && context.now.mono_ms <= self.last_ms + timeout_ms
+        self.last_heartbeat_ms >= self.first_heartbeat_ms + 3 * timeout_ms
+            && context.now.mono_ms <= self.last_heartbeat_ms + timeout_ms
     }
 }
 
@@ -119,7 +120,7 @@ impl Replication {
     /// Starts or stops driving a Raft group's reassignment, after its assignment or leader has changed.
     pub(crate) fn drive_membership(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
-        if !leads || self.reassignment(context, group).is_none() {
+        if !leads || self.reassignment_target(context, group).is_none() {
             self.membership.groups.remove(&group);
             self.membership.reported_ms.remove(&group);
             context.kept_copy_checks.forget(group);
@@ -140,8 +141,8 @@ impl Replication {
     /// The metadata alone cannot show whether they differ. If the removal of a replica was cancelled, the
     /// metadata lists it as an ordinary replica, although it may already have left the Raft group or be about
     /// to leave. A leader with an outdated assignment may also have added a replica that is no longer wanted.
-    fn reassignment(&self, context: &ShardContext, group: RaftGroupId) -> Option<Vec<Replica>> {
-        let view = context.placement(group)?;
+    fn reassignment_target(&self, context: &ShardContext, group: RaftGroupId) -> Option<Vec<Replica>> {
+        let view = context.partition_view(group)?;
         let target = view.target();
         let configuration = context.driver.configuration(group)?;
         let is_not_voter = |replica: &Replica| !configuration.get_voters().contains(&replica.peer.0);
@@ -153,11 +154,11 @@ impl Replication {
     }
 
     /// Starts a round over the Raft groups that are being reassigned.
-    pub(crate) fn begin_round(&mut self, context: &ShardContext) -> Round {
+    pub(crate) fn begin_round(&mut self, context: &ShardContext) -> ReassignmentRound {
         self.membership.is_timer_set = false;
         let groups = self.membership.groups.clone();
         let catching_up_count = groups.iter().map(|group| self.catching_up_count(context, *group)).sum();
-        Round { groups, catching_up: catching_up_count, made_progress: false }
+        ReassignmentRound { groups, catching_up_count, made_progress: false }
     }
 
     /// Takes the next reassignment step for the remaining Raft groups of the round. Returns early with a
@@ -166,10 +167,10 @@ impl Replication {
     pub(crate) fn advance_round(
         &mut self,
         context: &mut ShardContext,
-        round: &mut Round,
+        round: &mut ReassignmentRound,
     ) -> Option<TimedRequest> {
         while let Some(group) = round.groups.pop_first() {
-            match self.reassignment(context, group) {
+            match self.reassignment_target(context, group) {
                 Some(target) => self.drive_group(context, group, &target, round),
                 None => self.drive_membership(context, group),
             }
@@ -196,8 +197,8 @@ impl Replication {
             let leader = context
                 .corrupt
                 .get(group)
-                .map(|corrupt| corrupt.leader)
-                .or_else(|| context.lost_files.get(group)?.leader);
+                .map(|corrupt| corrupt.leader_contact)
+                .or_else(|| context.lost_files.get(group)?.leader_contact);
             leader.is_some_and(|leader| leader.has_quorum(context) || is_planted(Bug::UnopenedReplicaDeleted))
         };
         if !context.corrupt.keys().chain(context.lost_files.keys()).any(has_leader)
@@ -210,14 +211,17 @@ impl Replication {
             now_ms + if context.lost_files.is_empty() { RENEWAL_EVERY_MS } else { 0 };
         let mut requests = Vec::new();
         for topic in context.snapshot.topics.values() {
-            for (number, view) in (0i32..).zip(&topic.partitions) {
+            for (partition_index, view) in (0i32..).zip(&topic.partitions) {
                 if !has_leader(&view.group) || view.replicas.len() < 2 {
                     continue;
                 }
                 if let Some(peer) = context.own_replica(view) {
                     let replica = Replica { node: context.node, peer };
-                    let request =
-                        ControllerRequest::RenewReplica { topic: topic.id, partition: number, replica };
+                    let request = ControllerRequest::RenewReplica {
+                        topic: topic.id,
+                        partition: partition_index,
+                        replica,
+                    };
                     requests.push((request, RENEWAL_TIMEOUT_MS));
                 }
             }
@@ -240,7 +244,7 @@ impl Replication {
         context: &mut ShardContext,
         group: RaftGroupId,
         target: &[Replica],
-        round: &mut Round,
+        round: &mut ReassignmentRound,
     ) {
         let (Some(configuration), Some(state), Some(partition)) = (
             context.driver.configuration(group),
@@ -255,10 +259,11 @@ impl Replication {
             replaced: &partition.gone,
             is_caught_up: |peer| context.driver.is_caught_up(group, peer),
             may_add_learner: |peer| {
-                round.catching_up < CATCHING_UP_MAX && context.reachable_node(group, peer).is_some()
+                round.catching_up_count < CATCHING_UP_LEARNERS_MAX
+                    && context.reachable_node(group, peer).is_some()
             },
         };
-        let is_to_change = context.placement(group).is_some_and(PartitionView::is_reassigning);
+        let is_reassigning = context.partition_view(group).is_some_and(PartitionView::is_reassigning);
         let step = next_step(configuration, &peers, &members);
         let (removes_voter, is_replaced) = match step {
             Step::Change(MemberChange::Remove(peer)) => {
@@ -266,11 +271,11 @@ impl Replication {
             }
             _ => (false, false),
         };
-        let adds_none = context.placement(group).is_some_and(|view| view.adding.is_empty());
-        if is_to_change
+        let has_no_additions = context.partition_view(group).is_some_and(|view| view.adding.is_empty());
+        if is_reassigning
             && removes_voter
             && !is_replaced
-            && adds_none
+            && has_no_additions
             && !is_planted(Bug::KeptCopyUnverified)
             && !context.verify_kept_copy(group, target)
         {
@@ -280,15 +285,15 @@ impl Replication {
         match step {
             Step::Wait => {}
             // A reassignment is reported as complete only once.
-            Step::Reached if !is_to_change => {}
+            Step::Reached if !is_reassigning => {}
             // Keep the voter: it was added by a newer assignment that this leader does not know yet.
-            Step::Change(MemberChange::Remove(_)) if !is_to_change && removes_voter => {}
+            Step::Change(MemberChange::Remove(_)) if !is_reassigning && removes_voter => {}
             // The assignment lists a replica that is not in the Raft group. Either its removal was cancelled
             // too late, or this leader has not yet learned that the removal is permanent. The controller
             // decides which. In the first case the replica restarts under a new peer id, through an ordinary
             // reassignment.
-            Step::Change(MemberChange::AddLearner(peer)) if !is_to_change => {
-                self.request_return(context, group, peer)
+            Step::Change(MemberChange::AddLearner(peer)) if !is_reassigning => {
+                self.request_replica_renewal(context, group, peer)
             }
             // A membership change for an earlier assignment is still pending. Wait for it, because it may add
             // a member that must then be removed.
@@ -296,7 +301,7 @@ impl Replication {
             Step::Change(change) => match context.driver.change_member(group, change) {
                 Ok(_) => {
                     tracing::info!(group = group.0, ?change, "changing the replicas of a partition");
-                    round.catching_up += usize::from(matches!(change, MemberChange::AddLearner(_)));
+                    round.catching_up_count += usize::from(matches!(change, MemberChange::AddLearner(_)));
                     round.made_progress = true;
                 }
                 Err(ProposeError::NotLeader) => self.drive_membership(context, group),
@@ -309,7 +314,7 @@ impl Replication {
     }
 
     /// Rate-limits controller requests about a Raft group. Returns whether one may be sent now.
-    fn may_report(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
+    fn try_acquire_report_permit(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
         let now_ms = context.now.mono_ms;
         let reported_ms = self.membership.reported_ms.get(&group);
         let is_allowed = reported_ms.is_none_or(|at_ms| now_ms >= at_ms + REPORT_EVERY_MS);
@@ -319,12 +324,12 @@ impl Replication {
         is_allowed
     }
 
-    fn request_return(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
+    fn request_replica_renewal(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
         let Some(node) = context.node_of(group, peer) else { return };
         let Some(name) = context.partitions.get(&group).map(|partition| partition.name.clone()) else {
             return;
         };
-        if self.may_report(context, group) {
+        if self.try_acquire_report_permit(context, group) {
             let (topic, partition, replica) = (name.topic_id, name.index, Replica { node, peer });
             let request = ControllerRequest::RenewReplica { topic, partition, replica };
             self.membership.request = Some((request, RENEWAL_TIMEOUT_MS));
@@ -332,17 +337,17 @@ impl Replication {
     }
 
     fn report_target_reached(&mut self, context: &mut ShardContext, group: RaftGroupId, target: &[Replica]) {
-        if !self.may_report(context, group) {
+        if !self.try_acquire_report_permit(context, group) {
             return;
         }
         // A replica that joins later starts with these members as its configuration, and skips the
         // configuration entries up to this index.
         let index = context.driver.state(group).map_or(RaftIndex(0), |state| state.configuration_index);
-        let removing = context.placement(group).map(|view| view.removing.to_vec());
+        let removing = context.partition_view(group).map(|view| view.removing.to_vec());
         let Some(name) = context.partitions.get(&group).map(|partition| &partition.name) else { return };
         let (topic, partition) = (name.topic_id, name.index);
-        let reached = ReassignmentReport { replicas: target.to_vec(), index, going: removing };
-        let request = ControllerRequest::CompletePlacement { topic, partition, reached };
+        let report = ReassignmentReport { replicas: target.to_vec(), index, going: removing };
+        let request = ControllerRequest::CompletePlacement { topic, partition, reached: report };
         let timeout_ms = u32::try_from(REPORT_EVERY_MS).unwrap_or(u32::MAX);
         self.membership.request = Some((request, timeout_ms));
     }

@@ -30,7 +30,7 @@ const MEMBERS_MAX: usize = 32;
 
 /// Maximum number of messages kept for Raft groups that this node does not know yet. Enough for a few
 /// thousand topics created at once.
-const EARLY_MAX: usize = 16_384;
+const EARLY_MESSAGES_MAX: usize = 16_384;
 
 /// Messages for Raft groups that are not known yet.
 pub(crate) type EarlyMessages = VecDeque<(NodeId, RaftGroupId, Message)>;
@@ -54,7 +54,7 @@ impl Replication {
         message: Message,
     ) {
         let peer = PeerId(message.from);
-        if !is_replica_on(context, group, peer, from) {
+        if !try_register_sender(context, group, peer, from) {
             return tracing::debug!(
                 group = group.0,
                 peer = peer.0,
@@ -64,36 +64,39 @@ impl Replication {
         }
         context.on_follower_response(group);
         let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);
-        let corrupt = context.corrupt.get_mut(&group).map(|corrupt| &mut corrupt.leader);
-        if let Some(leader) = corrupt.or_else(|| context.lost_files.get_mut(&group)?.leader.as_mut()) {
+        let corrupt = context.corrupt.get_mut(&group).map(|corrupt| &mut corrupt.leader_contact);
+        if let Some(leader) = corrupt.or_else(|| context.lost_files.get_mut(&group)?.leader_contact.as_mut())
+        {
             let interval_ms = context.limits.timing.election_timeout_ms / 2;
-            if commit.is_some() && leader.heartbeat(message.term, context.now.mono_ms, interval_ms) {
+            if commit.is_some() && leader.record_heartbeat(message.term, context.now.mono_ms, interval_ms) {
                 context.report_corrupt(from, group);
             }
             return;
         }
-        let taken = match group {
+        let step_result = match group {
             RaftGroupId::METADATA => context.driver.step(peer, group, message),
             _ => {
-                let throttled = self.may_accept_throttled(context, group, &message);
+                let throttled = self.try_accept_throttled_append(context, group, &message);
                 let capacity = match throttled {
                     Some(false) => MemoryCapacity { bytes: 0, takes_one: false },
                     _ => capacity_for(context, &message),
                 };
-                let before = context.driver.taken_bytes();
-                let taken = context.driver.step_within(peer, group, message, capacity);
-                context.space.record_accepted((context.driver.taken_bytes() - before) as u64);
+                let accepted_bytes_before = context.driver.taken_bytes();
+                let step_result = context.driver.step_within(peer, group, message, capacity);
+                context
+                    .disk_space
+                    .record_accepted((context.driver.taken_bytes() - accepted_bytes_before) as u64);
                 if throttled.is_some() {
                     context.driver.throttle_leader(group, true);
                 }
-                taken
+                step_result
             }
         };
         self.on_throttled_response(context, group, peer);
-        if let (Err(StepError::PastEnd), Some(commit)) = (taken, commit) {
-            report_outdated(context, from, group, commit);
+        if let (Err(StepError::PastEnd), Some(commit)) = (step_result, commit) {
+            report_outdated_data_dir(context, from, group, commit);
         }
-        if let Err(error) = taken {
+        if let Err(error) = step_result {
             tracing::debug!(group = group.0, node = from.0, %error, "a message of a peer is dropped");
         }
     }
@@ -107,17 +110,17 @@ impl Replication {
         group: RaftGroupId,
         mut message: Message,
     ) {
-        if self.early.len() >= EARLY_MAX {
+        if self.early_messages.len() >= EARLY_MESSAGES_MAX {
             context.record_limit_hit(Limit::EarlyRaftMessages, 1);
-            let oldest = self.early.pop_front();
-            context.memory.early_bytes -= oldest.map_or(0, |(_, _, message)| message_bytes(&message));
+            let oldest = self.early_messages.pop_front();
+            context.memory.early_message_bytes -= oldest.map_or(0, |(_, _, message)| message_bytes(&message));
         }
         let bytes = message_bytes(&message);
         if bytes > context.follower_capacity(bytes).bytes {
             message.entries.clear();
         }
-        context.memory.early_bytes += message_bytes(&message);
-        self.early.push_back((from, group, message));
+        context.memory.early_message_bytes += message_bytes(&message);
+        self.early_messages.push_back((from, group, message));
     }
 
     /// Called when the metadata contains all Raft groups up to `newest`. Returns the messages that arrived
@@ -130,10 +133,10 @@ impl Replication {
     ) -> EarlyMessages {
         self.newest_group = self.newest_group.max(newest);
         let mut known = EarlyMessages::new();
-        self.early.retain_mut(|(from, group, message)| {
+        self.early_messages.retain_mut(|(from, group, message)| {
             let is_known = *group <= self.newest_group;
             if is_known {
-                context.memory.early_bytes -= message_bytes(message);
+                context.memory.early_message_bytes -= message_bytes(message);
                 known.push_back((*from, *group, std::mem::take(message)));
             }
             !is_known
@@ -144,7 +147,7 @@ impl Replication {
     /// Handles a node becoming reachable.
     pub(crate) fn node_up(&mut self, context: &mut ShardContext, node: NodeId) {
         context.nodes_up.insert(node);
-        self.node_changed(context, node, true);
+        self.update_node_uptime(context, node, true);
         for (group, peer) in context.replicas_on(node) {
             if context.reachable_node(group, peer).is_some() {
                 context.driver.peer_found(group, peer);
@@ -155,7 +158,12 @@ impl Replication {
 
     /// Handles a node becoming unreachable. The Raft groups that it led hold elections, with the replicas
     /// campaigning in staggered order.
-    pub(crate) fn node_down(&mut self, context: &mut ShardContext, node: NodeId, rejected: bool) {
+    pub(crate) fn node_down(
+        &mut self,
+        context: &mut ShardContext,
+        node: NodeId,
+        is_connection_refused: bool,
+    ) {
         for (group, _) in context.replicas_on(node) {
             // Refresh the ISR before marking the node as down. Quiescent Raft groups are not checked
             // regularly, so this records that their replicas on that node were caught up until now.
@@ -163,13 +171,13 @@ impl Replication {
         }
         context.nodes_up.remove(&node);
         context.older_nodes.remove(&node);
-        self.node_changed(context, node, false);
+        self.update_node_uptime(context, node, false);
         for (group, peer) in context.replicas_on(node) {
             let Some(partition) = context.partitions.get(&group) else { continue };
             let others = partition.members.iter().filter(|member| member.node != node);
             let rank = others.take_while(|member| member.node != context.node).count();
-            context.driver.peer_lost(group, peer, rank, rejected);
-            match rejected {
+            context.driver.peer_lost(group, peer, rank, is_connection_refused);
+            match is_connection_refused {
                 true => self.remove_from_isr(context, group, peer),
                 false => self.schedule_isr_check(context, group),
             }
@@ -177,7 +185,7 @@ impl Replication {
     }
 
     /// Handles the loss of the connection from shard `source` of another node.
-    pub(crate) fn incoming_down(
+    pub(crate) fn on_incoming_link_down(
         &mut self,
         context: &mut ShardContext,
         node: NodeId,
@@ -196,7 +204,7 @@ impl Replication {
     }
 
     /// Sends Raft's outgoing messages.
-    pub(crate) fn send_out(
+    pub(crate) fn send_messages(
         &mut self,
         context: &mut ShardContext,
         messages: Vec<Outgoing>,
@@ -205,8 +213,11 @@ impl Replication {
         for Outgoing { to, group, message } in messages {
             match context.reachable_node(group, to) {
                 Some(node) => {
-                    self.throttled_sent(context, group, to, &message);
-                    context.out.peer.push(PeerOut { node, message: PeerMessage::Raft { group, message } });
+                    self.charge_sent_append(context, group, to, &message);
+                    context
+                        .outputs
+                        .peer
+                        .push(PeerOut { node, message: PeerMessage::Raft { group, message } });
                 }
                 None => context.on_send_failed(group, to, message.get_msg_type()),
             }
@@ -220,7 +231,7 @@ impl Replication {
             }
         }
         for (node, list) in by_node {
-            context.out.peer.push(PeerOut { node, message: PeerMessage::Heartbeats(list) });
+            context.outputs.peer.push(PeerOut { node, message: PeerMessage::Heartbeats(list) });
         }
     }
 }
@@ -229,12 +240,12 @@ impl Replication {
 /// log start, are accepted even if disk space is low.
 fn capacity_for(context: &ShardContext, message: &Message) -> MemoryCapacity {
     let capacity = context.follower_capacity(message_bytes(message));
-    if !context.space.is_low() {
+    if !context.disk_space.is_low() {
         return capacity;
     }
-    let small = message.entries.iter().take_while(|entry| entry.data.len() < BATCH_HEADER);
+    let non_batch_entries = message.entries.iter().take_while(|entry| entry.data.len() < BATCH_HEADER);
     MemoryCapacity {
-        bytes: capacity.bytes.max(small.map(|entry| entry_bytes(entry) as u64).sum()),
+        bytes: capacity.bytes.max(non_batch_entries.map(|entry| entry_bytes(entry) as u64).sum()),
         ..capacity
     }
 }
@@ -243,13 +254,13 @@ fn capacity_for(context: &ShardContext, message: &Message) -> MemoryCapacity {
 /// heartbeat covers only entries that this replica has acknowledged, and those entries were durable. If the
 /// local log ends before that index, the data directory must be an older copy, and it may have lost votes
 /// too.
-fn report_outdated(context: &mut ShardContext, leader: NodeId, group: RaftGroupId, commit: u64) {
+fn report_outdated_data_dir(context: &mut ShardContext, leader: NodeId, group: RaftGroupId, commit: u64) {
     let Some(partition) = context.partitions.get(&group).filter(|_| !is_planted(Bug::OutdatedDataIgnored))
     else {
         return;
     };
     let (name, last) = (&partition.name, context.driver.last_index(group).unwrap_or_default());
-    context.out.outdated.get_or_insert(format!(
+    context.outputs.outdated.get_or_insert(format!(
         "node {leader} reports that this node had acknowledged entry {commit} of {}-{}, but the log here ends at \
          entry {last}",
         name.topic, name.index
@@ -258,7 +269,7 @@ fn report_outdated(context: &mut ShardContext, leader: NodeId, group: RaftGroupI
 
 /// Returns whether `node` may send messages as replica `peer`. A replica that is not in the assignment is
 /// accepted, because the local assignment may be older or newer than the sender's.
-fn is_replica_on(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, node: NodeId) -> bool {
+fn try_register_sender(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, node: NodeId) -> bool {
     let Some(partition) = context.partitions.get_mut(&group) else { return true };
     if let Some(member) = partition.members.iter().find(|member| member.peer == peer) {
         return member.node == node;
@@ -296,8 +307,8 @@ mod tests {
 
     #[test]
     fn a_replica_is_gone_when_its_node_has_a_newer_one() {
-        let on = |peer, node| Replica { node: NodeId(node), peer: PeerId(peer) };
-        let assigned = [on(1, 1), on(2, 2), on(4, 3), on(3, 3), on(9, 7)];
+        let replica = |peer, node| Replica { node: NodeId(node), peer: PeerId(peer) };
+        let assigned = [replica(1, 1), replica(2, 2), replica(4, 3), replica(3, 3), replica(9, 7)];
         assert_eq!(
             replaced_replicas(&assigned),
             [PeerId(3)],

@@ -20,9 +20,9 @@ use chronik_wal::types::RaftGroupId;
 pub(super) use self::messages::replaced_replicas;
 pub use self::throttle::{Budget, Budgets};
 
-use self::balance::Balance;
+use self::balance::LeaderBalancer;
 use self::catch_up::CatchUp;
-use self::in_sync::Watch;
+use self::in_sync::IsrChecks;
 use self::leader_transfer::LeaderTransfers;
 pub(crate) use self::membership::LeaderContact;
 use self::membership::Membership;
@@ -32,12 +32,12 @@ use self::throttle::Throttle;
 /// A shard's replication state that is not stored in its partitions.
 pub(super) struct Replication {
     transfers: LeaderTransfers,
-    balance: Balance,
+    balance: LeaderBalancer,
     membership: Membership,
     catch_up: CatchUp,
-    in_sync: Watch,
+    in_sync: IsrChecks,
     throttle: Throttle,
-    early: EarlyMessages,
+    early_messages: EarlyMessages,
     /// The highest Raft group id seen in the metadata, on any shard. Ids only increase, so a higher id
     /// belongs to a Raft group that is not known yet.
     newest_group: RaftGroupId,
@@ -48,12 +48,12 @@ impl Replication {
     pub(super) fn new(budgets: Arc<Budgets>, newest_group: RaftGroupId) -> Self {
         Self {
             transfers: LeaderTransfers::default(),
-            balance: Balance::default(),
+            balance: LeaderBalancer::default(),
             membership: Membership::default(),
             catch_up: CatchUp::default(),
-            in_sync: Watch::default(),
+            in_sync: IsrChecks::default(),
             throttle: Throttle::new(budgets),
-            early: EarlyMessages::new(),
+            early_messages: EarlyMessages::new(),
             newest_group,
         }
     }

@@ -33,7 +33,7 @@ use crate::partition::Partition;
 
 /// Bytes charged in advance for an append: the maximum size of an append with several entries. The charge is
 /// corrected when the append is sent.
-const APPEND_BYTES: u64 = 1 << 20;
+const APPEND_PRECHARGE_BYTES: u64 = 1 << 20;
 
 /// Interval at which paused leaders are resumed. They are resumed one at a time, because the first append
 /// that arrives uses up the budget that they all share.
@@ -44,7 +44,7 @@ const RESUME_INTERVAL_MS: u64 = 5;
 pub struct Budget {
     /// The time at which all bytes charged so far would have been transferred at the configured rate
     /// (monotonic µs).
-    paid_at_us: AtomicU64,
+    available_at_us: AtomicU64,
 }
 
 impl Budget {
@@ -57,30 +57,31 @@ impl Budget {
     /// Returns when more bytes may pass.
     #[must_use]
     pub fn free_at_ms(&self) -> u64 {
-        self.paid_at_us.load(Ordering::Relaxed).div_ceil(1_000)
+        self.available_at_us.load(Ordering::Relaxed).div_ceil(1_000)
     }
 
     /// Charges `bytes` at `rate` bytes per second.
     pub fn charge(&self, bytes: u64, rate: u64, now_ms: u64) {
-        let add_cost = |paid_at_us: u64| paid_at_us.max(now_ms * 1_000).saturating_add(cost_us(bytes, rate));
-        self.change(add_cost);
+        let add_cost =
+            |available_at_us: u64| available_at_us.max(now_ms * 1_000).saturating_add(cost_us(bytes, rate));
+        self.update(add_cost);
     }
 
     /// Refunds `bytes` that were charged but not transferred.
     pub fn refund(&self, bytes: u64, rate: u64) {
-        self.change(|paid_at_us| paid_at_us.saturating_sub(cost_us(bytes, rate)));
+        self.update(|available_at_us| available_at_us.saturating_sub(cost_us(bytes, rate)));
     }
 
     /// Clears the outstanding charges. Called when the rate changes, because they were computed with the old
     /// rate.
     pub fn forget(&self) {
-        self.paid_at_us.store(0, Ordering::Relaxed);
+        self.available_at_us.store(0, Ordering::Relaxed);
     }
 
-    fn change(&self, change: impl Fn(u64) -> u64) {
-        let changed = |paid_at_us| Some(change(paid_at_us));
+    fn update(&self, change: impl Fn(u64) -> u64) {
+        let changed = |available_at_us| Some(change(available_at_us));
         // The closure always returns `Some`, so this cannot fail.
-        let _ = self.paid_at_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed);
+        let _ = self.available_at_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed);
     }
 }
 
@@ -100,7 +101,7 @@ pub struct Budgets {
     /// The budget for uploads to the object store.
     pub(crate) uploaded: Budget,
     /// The budget for reads from the object store.
-    pub(crate) loaded: Budget,
+    pub(crate) downloaded: Budget,
     /// The newest generation that any shard has found in the object store. It makes the others check at once.
     pub(crate) store_generation: AtomicU64,
     /// The newest generation of the store that the node's metadata records. Written by shard 0.
@@ -124,7 +125,7 @@ pub(crate) struct Throttle {
     /// The throttled members that wait for an append.
     queue: VecDeque<(RaftGroupId, PeerId)>,
     /// Raft groups whose leaders on other nodes are paused.
-    held: VecDeque<RaftGroupId>,
+    paused_groups: VecDeque<RaftGroupId>,
     timer_at_ms: Option<u64>,
 }
 
@@ -139,19 +140,20 @@ impl Throttle {
 impl Replication {
     /// Recomputes the throttled members of a Raft group that this shard leads, after its members, ISR or
     /// configuration changed.
-    pub(crate) fn throttle_members(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn refresh_throttled_members(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if context.config.leader_replication_throttled_rate.is_none() && self.throttle.members.is_empty() {
             return;
         }
         let throttled = self.throttled_members(context, group);
-        let known = self.throttle.members.range((group, PeerId(0))..=(group, PeerId(u64::MAX)));
-        let known: Vec<PeerId> = known.map(|((_, peer), _)| *peer).collect();
-        for peer in known.iter().filter(|peer| !throttled.contains(peer)) {
+        let previously_throttled =
+            self.throttle.members.range((group, PeerId(0))..=(group, PeerId(u64::MAX)));
+        let previously_throttled: Vec<PeerId> = previously_throttled.map(|((_, peer), _)| *peer).collect();
+        for peer in previously_throttled.iter().filter(|peer| !throttled.contains(peer)) {
             let member = self.throttle.members.remove(&(group, *peer));
             self.refund_unsent(context, member.map_or(0, |member| member.precharged_bytes));
             context.driver.set_paced(group, *peer, false);
         }
-        for peer in throttled.iter().filter(|peer| !known.contains(peer)) {
+        for peer in throttled.iter().filter(|peer| !previously_throttled.contains(peer)) {
             self.throttle.members.insert((group, *peer), ThrottledMember::default());
             context.driver.set_paced(group, *peer, true);
             self.on_throttled_response(context, group, *peer);
@@ -174,9 +176,9 @@ impl Replication {
             true => has_quorum && !is_in_sync(member),
             false => true,
         };
-        let own = context.driver.state(group).map(|state| state.peer);
+        let local_peer = context.driver.state(group).map(|state| state.peer);
         let members = context.driver.progress(group).into_iter().filter(is_throttled);
-        members.map(|member| member.peer).filter(|peer| Some(*peer) != own).collect()
+        members.map(|member| member.peer).filter(|peer| Some(*peer) != local_peer).collect()
     }
 
     /// Returns whether `replicas` includes this node's replica of the partition.
@@ -239,15 +241,15 @@ impl Replication {
             if let Some(rate) = rate {
                 // Refund the advance charge of an append that was never sent.
                 budget.refund(throttled_member.precharged_bytes, rate);
-                budget.charge(APPEND_BYTES, rate, now_ms);
-                throttled_member.precharged_bytes = APPEND_BYTES;
+                budget.charge(APPEND_PRECHARGE_BYTES, rate, now_ms);
+                throttled_member.precharged_bytes = APPEND_PRECHARGE_BYTES;
             }
             context.driver.send_paced_append(group, peer);
         }
     }
 
     /// Charges the actual size of an append that is sent to a throttled member.
-    pub(crate) fn throttled_sent(
+    pub(crate) fn charge_sent_append(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -272,7 +274,7 @@ impl Replication {
     /// Returns whether an append from a leader on another node may be accepted now, or `None` if it is not
     /// throttled. An accepted append is charged, and the caller must pause the leader
     /// ([`chronik_raft::Driver::throttle_leader`]).
-    pub(crate) fn may_accept_throttled(
+    pub(crate) fn try_accept_throttled_append(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -287,7 +289,7 @@ impl Replication {
             // This append brings the replica up to the commit index, so do not throttle it. The replica may
             // already have been promoted to a voter that commits depend on, and the promotion may be among
             // these very entries.
-            self.throttle.held.retain(|other| *other != group);
+            self.throttle.paused_groups.retain(|other| *other != group);
             context.driver.throttle_leader(group, false);
             return None;
         }
@@ -297,8 +299,8 @@ impl Replication {
             budget.charge(bytes, rate, context.now.mono_ms);
         }
         let free_at_ms = budget.free_at_ms();
-        if !self.throttle.held.contains(&group) {
-            self.throttle.held.push_back(group);
+        if !self.throttle.paused_groups.contains(&group) {
+            self.throttle.paused_groups.push_back(group);
         }
         self.set_throttle_timer(context, free_at_ms);
         Some(is_free)
@@ -307,10 +309,10 @@ impl Replication {
     /// Resumes the paused leaders of Raft groups that need this replica for their quorum. Called when an ISR
     /// may have changed.
     pub(crate) fn resume_needed_leaders(&mut self, context: &mut ShardContext) {
-        for _ in 0..self.throttle.held.len() {
-            let Some(group) = self.throttle.held.pop_front() else { return };
+        for _ in 0..self.throttle.paused_groups.len() {
+            let Some(group) = self.throttle.paused_groups.pop_front() else { return };
             match self.is_follower_throttled(context, group) {
-                true => self.throttle.held.push_back(group),
+                true => self.throttle.paused_groups.push_back(group),
                 false => context.driver.throttle_leader(group, false),
             }
         }
@@ -329,10 +331,10 @@ impl Replication {
         if !configuration.get_voters().contains(&state.peer.0) {
             return true;
         }
-        let is_spare = |view: &PartitionView| {
+        let has_quorum_without_local_replica = |view: &PartitionView| {
             !view.in_sync.contains(&context.node) && view.in_sync.len() > configuration.get_voters().len() / 2
         };
-        context.placement(group).is_some_and(is_spare)
+        context.partition_view(group).is_some_and(has_quorum_without_local_replica)
     }
 
     fn set_throttle_timer(&mut self, context: &mut ShardContext, at_ms: u64) {
@@ -355,15 +357,15 @@ impl Replication {
 
     fn resume_paused_leaders(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
-        while !self.throttle.held.is_empty() {
+        while !self.throttle.paused_groups.is_empty() {
             let is_throttled = context.config.follower_replication_throttled_rate.is_some();
             let free_at_ms = self.throttle.budgets.received.free_at_ms();
             if is_throttled && free_at_ms > now_ms {
                 return self.set_throttle_timer(context, free_at_ms);
             }
-            let Some(group) = self.throttle.held.pop_front() else { return };
+            let Some(group) = self.throttle.paused_groups.pop_front() else { return };
             context.driver.throttle_leader(group, false);
-            if is_throttled && !self.throttle.held.is_empty() {
+            if is_throttled && !self.throttle.paused_groups.is_empty() {
                 return self.set_throttle_timer(context, now_ms + RESUME_INTERVAL_MS);
             }
         }
@@ -373,8 +375,8 @@ impl Replication {
     pub(crate) fn throttle_changed(&mut self, context: &mut ShardContext) {
         self.throttle.budgets.sent.forget();
         self.throttle.budgets.received.forget();
-        let led: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
-        led.into_iter().for_each(|group| self.throttle_members(context, group));
+        let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
+        groups.into_iter().for_each(|group| self.refresh_throttled_members(context, group));
         self.throttle_due(context);
     }
 }

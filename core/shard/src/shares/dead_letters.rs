@@ -40,7 +40,7 @@ const PAUSE_MS: u64 = 20;
 /// Timeout of a write at the dead-letter topic's leader.
 pub(crate) const WRITE_TIMEOUT_MS: u32 = 5_000;
 /// Number of failed file reads after which records are written without their keys and values.
-const READS_MAX: u32 = 20;
+const FAILED_READS_MAX: u32 = 20;
 /// Time for which writes must have failed before a warning.
 const WARN_AFTER_MS: u64 = 10_000;
 /// Minimum time between two warnings of one window.
@@ -48,9 +48,9 @@ const WARN_EVERY_MS: u64 = 60_000;
 
 /// The progress of one window's dead letters.
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct DeadLetterOutbox {
     /// The records to write next, and the window version that must be committed before.
-    chosen: Option<(Vec<DeadLetterRange>, u64)>,
+    selected_ranges: Option<(Vec<DeadLetterRange>, u64)>,
     stage: Stage,
     /// The time of the next attempt, or the deadline of the write in flight.
     pub due_ms: u64,
@@ -59,7 +59,7 @@ pub(super) struct Outbox {
     /// Number of consecutive such reads that have failed.
     failed_reads: u32,
     failing_since_ms: Option<u64>,
-    warns_from_ms: u64,
+    next_warning_at_ms: u64,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -76,14 +76,14 @@ enum Stage {
 
 /// The state that the windows of a shard share.
 #[derive(Default)]
-pub(super) struct Writers {
+pub(super) struct DeadLetterWriters {
     /// The windows that hold a batch.
     pub active: BTreeSet<u64>,
     /// The earliest time for the next request to create a topic.
-    creates_from_ms: u64,
+    next_create_at_ms: u64,
 }
 
-impl Outbox {
+impl DeadLetterOutbox {
     /// Called when a file job of the window has ended.
     pub(crate) fn on_read_done(&mut self, is_ok: bool, now_ms: u64) {
         if std::mem::take(&mut self.is_reading) {
@@ -98,7 +98,7 @@ impl SharePartition {
     pub(crate) fn advance_dead_letters(
         &mut self,
         context: &mut ShardContext,
-        writers: &mut Writers,
+        writers: &mut DeadLetterWriters,
         stats: &mut ShareStats,
     ) {
         let now_ms = context.now.mono_ms;
@@ -115,11 +115,12 @@ impl SharePartition {
         let has_topic = context.snapshot.groups.settings(&self.key.group).dead_letters.is_some();
         let window = self.window.as_ref().filter(|window| has_topic && window.dead_runs().next().is_some());
         let Some(window) = window else {
-            (self.outbox.chosen, self.outbox.failing_since_ms) = (None, None);
+            (self.outbox.selected_ranges, self.outbox.failing_since_ms) = (None, None);
             return;
         };
         let choose = || (window.dead_runs().take(RANGES_MAX).collect(), window.version());
-        if self.durable < self.outbox.chosen.get_or_insert_with(choose).1 && !is_planted(Bug::DeadLetterEarly)
+        if self.durable_version < self.outbox.selected_ranges.get_or_insert_with(choose).1
+            && !is_planted(Bug::DeadLetterEarly)
         {
             return;
         }
@@ -147,22 +148,22 @@ impl SharePartition {
     fn dead_letter_job(
         &mut self,
         context: &mut ShardContext,
-        copies: bool,
+        copies_records: bool,
         topic: &TopicView,
     ) -> Option<DeadLetterJob> {
-        let mut runs = self.outbox.chosen.as_ref()?.0.clone();
+        let mut runs = self.outbox.selected_ranges.as_ref()?.0.clone();
         let partition = context.partitions.get(&self.partition)?;
         let (name, log_start, end) = (partition.name.clone(), partition.log_start, partition.high_watermark);
         let first = KafkaOffset(runs.first()?.first);
-        let (originals, below) = match copies && self.outbox.failed_reads < READS_MAX {
+        let (originals, end_offset) = match copies_records && self.outbox.failed_reads < FAILED_READS_MAX {
             false => (Vec::new(), end),
             true if first < log_start => (Vec::new(), log_start),
             true => self.source_batches(context, first, end)?,
         };
         self.outbox.failed_reads = 0;
-        let below = below.0.max(first.0 + 1);
-        runs.retain(|run| run.first < below);
-        runs.iter_mut().for_each(|run| run.end = run.end.min(below));
+        let end_offset = end_offset.0.max(first.0 + 1);
+        runs.retain(|run| run.first < end_offset);
+        runs.iter_mut().for_each(|run| run.end = run.end.min(end_offset));
         Some(DeadLetterJob {
             group: self.key.group.clone(),
             source: (name.topic, name.index),
@@ -180,17 +181,17 @@ impl SharePartition {
         first: KafkaOffset,
         end: KafkaOffset,
     ) -> Option<(Vec<Bytes>, KafkaOffset)> {
-        if self.reading.is_some() {
+        if self.pending_read.is_some() {
             return None;
         }
         // The flag is for fetches, which must not fail because of this read.
-        let was_unreadable = std::mem::take(&mut self.is_unreadable);
+        let was_unreadable = std::mem::take(&mut self.has_remote_read_failed);
         let found = self.batches_in_memory(context, first, end, true);
-        self.outbox.is_reading = self.reading.is_some();
-        if std::mem::replace(&mut self.is_unreadable, was_unreadable) {
+        self.outbox.is_reading = self.pending_read.is_some();
+        if std::mem::replace(&mut self.has_remote_read_failed, was_unreadable) {
             self.retry_later(context, "they cannot be read from the object store");
         }
-        found.map(|(batches, reached, _)| (batches, reached))
+        found.map(|(batches, next_offset, _)| (batches, next_offset))
     }
 
     /// Sends a finished batch to the leader of the dead-letter partition.
@@ -211,7 +212,7 @@ impl SharePartition {
         };
         let message = ShareMessage {
             asker: self.partition.0.cast_signed(),
-            number: self.request_number(context),
+            number: self.allocate_request_number(context),
             operation: Operation::DeadLetters,
             key: self.key.clone(),
             records: Some(dead_letters.batch),
@@ -235,7 +236,7 @@ impl SharePartition {
         }
         (self.outbox.stage, self.outbox.due_ms) = (Stage::Idle, 0);
         match response.code() {
-            ErrorCode::None => stats.dead_letters += self.archive_chosen(end),
+            ErrorCode::None => stats.dead_letters += self.archive_selected_ranges(end),
             error if error.retriable() && !is_planted(Bug::DeadLetterNotRepeated) => {
                 self.retry_later(context, error.name());
             }
@@ -256,10 +257,10 @@ impl SharePartition {
         reason: &str,
         stats: &mut ShareStats,
     ) {
-        let records = self.archive_chosen(end);
+        let records = self.archive_selected_ranges(end);
         stats.dead_letters_dropped += records;
         self.outbox.due_ms = context.now.mono_ms + 1;
-        if self.may_warn(context) {
+        if self.try_acquire_warning_permit(context) {
             let group = &*self.key.group;
             tracing::warn!(
                 group,
@@ -274,7 +275,7 @@ impl SharePartition {
         let now_ms = context.now.mono_ms;
         (self.outbox.stage, self.outbox.due_ms) = (Stage::Idle, now_ms + RETRY_MS);
         if *self.outbox.failing_since_ms.get_or_insert(now_ms) + WARN_AFTER_MS <= now_ms
-            && self.may_warn(context)
+            && self.try_acquire_warning_permit(context)
         {
             tracing::warn!(
                 group = &*self.key.group,
@@ -283,17 +284,17 @@ impl SharePartition {
         }
     }
 
-    fn may_warn(&mut self, context: &ShardContext) -> bool {
-        let is_due = self.outbox.warns_from_ms <= context.now.mono_ms;
+    fn try_acquire_warning_permit(&mut self, context: &ShardContext) -> bool {
+        let is_due = self.outbox.next_warning_at_ms <= context.now.mono_ms;
         if is_due {
-            self.outbox.warns_from_ms = context.now.mono_ms + WARN_EVERY_MS;
+            self.outbox.next_warning_at_ms = context.now.mono_ms + WARN_EVERY_MS;
         }
         is_due
     }
 
     /// Archives the chosen records below `end`, and returns their number.
-    fn archive_chosen(&mut self, end: i64) -> u64 {
-        let Some(((runs, _), window)) = self.outbox.chosen.as_mut().zip(self.window.as_mut()) else {
+    fn archive_selected_ranges(&mut self, end: i64) -> u64 {
+        let Some(((runs, _), window)) = self.outbox.selected_ranges.as_mut().zip(self.window.as_mut()) else {
             return 0;
         };
         self.outbox.failing_since_ms = None;
@@ -304,7 +305,7 @@ impl SharePartition {
             count += run.first.abs_diff(first);
         }
         runs.retain(|run| run.first < run.end);
-        self.outbox.chosen.take_if(|(runs, _)| runs.is_empty());
+        self.outbox.selected_ranges.take_if(|(runs, _)| runs.is_empty());
         count
     }
 }
@@ -327,13 +328,13 @@ fn blocked_reason(settings: &DeadLetterSettings, topic: Option<&TopicView>) -> O
     }
 }
 
-impl Writers {
+impl DeadLetterWriters {
     /// Requests a dead-letter topic from the controller. The result shows in the metadata.
     fn create_topic(&mut self, context: &mut ShardContext, name: &str) {
-        if context.now.mono_ms < self.creates_from_ms {
+        if context.now.mono_ms < self.next_create_at_ms {
             return;
         }
-        self.creates_from_ms = context.now.mono_ms + PAUSE_MS;
+        self.next_create_at_ms = context.now.mono_ms + PAUSE_MS;
         let configs =
             [("errors.deadletterqueue.group.enable", "true"), ("message.timestamp.type", "CreateTime")];
         let configs = configs.map(|(name, value)| {
@@ -351,6 +352,6 @@ impl Writers {
         let request = Request::Controller { request: Box::new(request), timeout_ms: WRITE_TIMEOUT_MS };
         // Id 0 means that no caller waits for the reply.
         let call = Call { origin: context.id, id: 0 };
-        context.out.messages.push((ShardId(0), Event::Request { call, request }));
+        context.outputs.messages.push((ShardId(0), Event::Request { call, request }));
     }
 }

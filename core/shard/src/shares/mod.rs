@@ -28,10 +28,10 @@ use chronik_net_codec::ErrorCode;
 use chronik_wal::partition::FileDone;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
-pub(crate) use self::dead_letters::WRITE_TIMEOUT_MS as DEAD_LETTERS_MS;
-use self::dead_letters::Writers;
+use self::dead_letters::DeadLetterWriters;
+pub(crate) use self::dead_letters::WRITE_TIMEOUT_MS as DEAD_LETTER_WRITE_TIMEOUT_MS;
 pub use self::message::{Budget, ShareFetchParams, ShareItem, ShareRequest, ShareSlice, ShareStats};
-use self::requests::Pending;
+use self::requests::PendingShareRequest;
 use self::state::SharePartition;
 use super::context::ShardContext;
 use super::message::PeerMessage;
@@ -39,7 +39,7 @@ use super::message::PeerMessage;
 /// Maximum number of windows per shard. An idle window takes a few hundred bytes.
 const WINDOWS_MAX: usize = 100_000;
 /// Maximum number of windows that cache a chunk of a partition's files for their next fetches.
-const CHUNKS_MAX: usize = 64;
+const CACHED_CHUNKS_MAX: usize = 64;
 
 /// The share groups of one shard.
 #[derive(Default)]
@@ -47,13 +47,13 @@ pub(super) struct ShareLeaders {
     /// The windows, by a number that is never reused. Timers, jobs and requests refer to a window by this
     /// number.
     partitions: BTreeMap<u64, SharePartition>,
-    numbers: BTreeMap<(RaftGroupId, Name), u64>,
-    pending: BTreeMap<u64, Pending>,
+    window_numbers: BTreeMap<(RaftGroupId, Name), u64>,
+    pending: BTreeMap<u64, PendingShareRequest>,
     /// Windows that have pending work in this step.
-    busy: BTreeSet<u64>,
+    dirty_windows: BTreeSet<u64>,
     /// Windows that cache a chunk read from files, most recent last.
-    with_chunk: VecDeque<u64>,
-    writers: Writers,
+    windows_with_chunk: VecDeque<u64>,
+    writers: DeadLetterWriters,
     stats: ShareStats,
 }
 
@@ -67,68 +67,77 @@ impl ShareLeaders {
         group: &Name,
     ) -> Result<u64, ErrorCode> {
         let key = (partition, group.clone());
-        if let Some(number) = self.numbers.get(&key).copied() {
-            if self.partitions[&number].is_led(context) {
+        if let Some(number) = self.window_numbers.get(&key).copied() {
+            if self.partitions[&number].is_leader(context) {
                 return Ok(number);
             }
             self.close(context, number, ErrorCode::NotLeaderOrFollower);
         }
-        if !context.serves() || self.partitions.len() >= WINDOWS_MAX {
+        if !context.is_serving() || self.partitions.len() >= WINDOWS_MAX {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         let number = context.allocate_number();
         self.partitions.insert(number, SharePartition::open(context, number, partition, group)?);
-        self.numbers.insert(key, number);
+        self.window_numbers.insert(key, number);
         Ok(number)
     }
 
     /// Closes a window, and fails the requests that wait for it with `error`.
     fn close(&mut self, context: &mut ShardContext, number: u64, error: ErrorCode) {
-        let Some(shared) = self.partitions.remove(&number) else { return };
+        let Some(share_partition) = self.partitions.remove(&number) else { return };
         self.writers.active.remove(&number);
-        self.numbers.remove(&(shared.partition, shared.key.group.clone()));
-        shared.waiting.iter().for_each(|request| self.on_window_closed(context, *request, &shared, error));
+        self.window_numbers.remove(&(share_partition.partition, share_partition.key.group.clone()));
+        share_partition
+            .waiting_requests
+            .iter()
+            .for_each(|request| self.on_window_closed(context, *request, &share_partition, error));
     }
 
     /// Called when a partition has new records, a new log start or a new leader, or was removed.
-    pub(super) fn partition_touched(&mut self, partition: RaftGroupId) {
-        if !self.numbers.is_empty() {
-            let from = self.numbers.range((partition, Name::default())..);
-            self.busy.extend(from.take_while(|((of, _), _)| *of == partition).map(|(_, number)| *number));
+    pub(super) fn on_partition_changed(&mut self, partition: RaftGroupId) {
+        if !self.window_numbers.is_empty() {
+            let windows = self.window_numbers.range((partition, Name::default())..);
+            self.dirty_windows.extend(
+                windows
+                    .take_while(|((window_partition, _), _)| *window_partition == partition)
+                    .map(|(_, number)| *number),
+            );
         }
     }
 
     /// Closes all windows, because the shard is shutting down.
     pub(super) fn stop(&mut self, context: &mut ShardContext) {
-        self.busy.extend(self.partitions.keys());
+        self.dirty_windows.extend(self.partitions.keys());
         self.run(context);
     }
 
     /// Handles the expired timer of a window or a request.
     pub(super) fn timer_due(&mut self, context: &mut ShardContext, number: u64) {
-        self.busy.insert(number);
+        self.dirty_windows.insert(number);
         self.advance(context, number, true);
     }
 
     /// Serves the requests that wait on changed windows, and persists those windows. Called once per step.
     pub(super) fn run(&mut self, context: &mut ShardContext) {
-        while let Some(number) = self.busy.pop_first() {
-            let Some(shared) = self.partitions.get_mut(&number) else { continue };
-            if !shared.is_led(context) || shared.is_idle(context) {
+        while let Some(number) = self.dirty_windows.pop_first() {
+            let Some(share_partition) = self.partitions.get_mut(&number) else { continue };
+            if !share_partition.is_leader(context) || share_partition.is_idle(context) {
                 self.close(context, number, ErrorCode::NotLeaderOrFollower);
                 continue;
             }
-            shared.catch_up(context);
+            share_partition.refresh_window(context);
             // ORDER: before the fetches, which would discard a chunk that was read for the dead letters.
-            shared.advance_dead_letters(context, &mut self.writers, &mut self.stats);
-            for request in shared.waiting.clone() {
-                let has_records = self.partitions[&number].next_offset(context).is_some();
+            share_partition.advance_dead_letters(context, &mut self.writers, &mut self.stats);
+            for request in share_partition.waiting_requests.clone() {
+                let has_records = self.partitions[&number].deliverable_range(context).is_some();
                 self.advance(context, request, has_records);
             }
-            let Some(shared) = self.partitions.get_mut(&number) else { continue };
-            self.stats.exhausted +=
-                shared.window.as_mut().map_or(0, |window| std::mem::take(&mut window.exhausted_count));
-            shared.store(context);
+            let Some(share_partition) = self.partitions.get_mut(&number) else { continue };
+            self.stats.exhausted += share_partition
+                .window
+                .as_mut()
+                .map_or(0, |window| std::mem::take(&mut window.exhausted_count));
+            share_partition.sync_with_coordinator(context);
         }
     }
 
@@ -139,14 +148,14 @@ impl ShareLeaders {
         partition: RaftGroupId,
         response: ShareMessage,
     ) {
-        let Some(number) = self.numbers.get(&(partition, response.key.group.clone())).copied() else {
+        let Some(number) = self.window_numbers.get(&(partition, response.key.group.clone())).copied() else {
             return;
         };
-        let Some(shared) = self.partitions.get_mut(&number) else { return };
-        self.busy.insert(number);
+        let Some(share_partition) = self.partitions.get_mut(&number) else { return };
+        self.dirty_windows.insert(number);
         if response.operation == Operation::DeadLetters {
-            shared.on_dead_letters_response(context, &response, &mut self.stats);
-        } else if let Err(error) = shared.on_response(context, response) {
+            share_partition.on_dead_letters_response(context, &response, &mut self.stats);
+        } else if let Err(error) = share_partition.on_response(context, response) {
             self.close(context, number, error);
         }
     }
@@ -158,26 +167,26 @@ impl ShareLeaders {
         number: u64,
         dead_letters: DeadLetterBatch,
     ) {
-        let Some(shared) = self.partitions.get_mut(&number) else { return };
-        self.busy.insert(number);
-        shared.on_dead_letters_built(context, dead_letters);
+        let Some(share_partition) = self.partitions.get_mut(&number) else { return };
+        self.dirty_windows.insert(number);
+        share_partition.on_dead_letters_built(context, dead_letters);
     }
 
     /// Handles a completed file read or file search.
     pub(super) fn job_done(&mut self, context: &mut ShardContext, number: u64, done: FileDone) {
-        let Some(shared) = self.partitions.get_mut(&number) else { return };
-        self.busy.insert(number);
-        let outcome = shared.job_done(context, done);
-        shared.outbox.on_read_done(outcome.is_ok(), context.now.mono_ms);
+        let Some(share_partition) = self.partitions.get_mut(&number) else { return };
+        self.dirty_windows.insert(number);
+        let outcome = share_partition.job_done(context, done);
+        share_partition.outbox.on_read_done(outcome.is_ok(), context.now.mono_ms);
         if let Err(error) = outcome {
-            let waiting = shared.waiting.clone();
+            let waiting = share_partition.waiting_requests.clone();
             return waiting.into_iter().for_each(|request| self.on_read_failed(request, number, error));
         }
-        self.with_chunk.retain(|other| *other != number);
-        self.with_chunk.push_back(number);
-        if self.with_chunk.len() > CHUNKS_MAX
+        self.windows_with_chunk.retain(|other| *other != number);
+        self.windows_with_chunk.push_back(number);
+        if self.windows_with_chunk.len() > CACHED_CHUNKS_MAX
             && let Some(oldest) =
-                self.with_chunk.pop_front().and_then(|oldest| self.partitions.get_mut(&oldest))
+                self.windows_with_chunk.pop_front().and_then(|oldest| self.partitions.get_mut(&oldest))
         {
             oldest.chunk = None;
         }
@@ -188,21 +197,24 @@ impl ShareLeaders {
         context: &mut ShardContext,
         to: NodeId,
         partition: RaftGroupId,
-        requested: &ShareMessage,
+        request: &ShareMessage,
     ) {
         let response = match context.leader_partition(partition) {
             Ok((partition, _)) => {
-                ShareMessage { end_offset: partition.high_watermark.0, ..requested.reply(ErrorCode::None) }
+                ShareMessage { end_offset: partition.high_watermark.0, ..request.reply(ErrorCode::None) }
             }
-            Err(error) => requested.reply(error),
+            Err(error) => request.reply(error),
         };
         context.send_share_response(to, response);
     }
 
     /// Returns the statistics for the admin endpoint.
     pub(super) fn stats(&self) -> ShareStats {
-        let locks =
-            self.partitions.values().flat_map(|shared| &shared.window).flat_map(|window| window.locks());
+        let locks = self
+            .partitions
+            .values()
+            .flat_map(|share_partition| &share_partition.window)
+            .flat_map(|window| window.locks());
         ShareStats {
             windows: self.partitions.len() as u64,
             locked: locks.map(|(count, _)| count.unsigned_abs()).sum(),

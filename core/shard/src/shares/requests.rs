@@ -27,10 +27,10 @@ const WINDOW_LOAD_WAIT_MS: u64 = 500;
 const BUDGET_RETRY_MS: u64 = 5;
 
 /// A request that is not answered yet.
-pub(super) struct Pending {
+pub(super) struct PendingShareRequest {
     call: Call,
     holder: Holder,
-    rows: Vec<Row>,
+    rows: Vec<PartitionRow>,
     /// The fetch parameters; `None` once the request acquires no more records.
     fetch_params: Option<ShareFetchParams>,
     wait_ends_ms: u64,
@@ -39,22 +39,22 @@ pub(super) struct Pending {
     timer_ms: u64,
 }
 
-struct Row {
+struct PartitionRow {
     item: ShareItem,
     /// The number of the row's window; 0 if it has none.
-    window: u64,
+    window_number: u64,
     /// The window version that must be committed before the reply.
-    depends_on: u64,
-    outcome: Delivery,
+    required_version: u64,
+    delivery: Delivery,
 }
 
-impl Row {
+impl PartitionRow {
     /// Fails the row, discarding its results.
     fn fail(&mut self, context: &ShardContext, error: ErrorCode) {
-        (self.window, self.depends_on) = (0, 0);
-        self.outcome = Delivery::rejected(error, self.item.is_fetched, !self.item.acknowledged.is_empty());
+        (self.window_number, self.required_version) = (0, 0);
+        self.delivery = Delivery::rejected(error, self.item.is_fetched, !self.item.acknowledged.is_empty());
         if let Some(hint) = context.leader_hint(self.item.partition) {
-            self.outcome.leader = PartitionLeader { node_id: hint.node.0, epoch: hint.epoch.0 };
+            self.delivery.leader = PartitionLeader { node_id: hint.node.0, epoch: hint.epoch.0 };
         }
     }
 }
@@ -83,10 +83,11 @@ impl ShareLeaders {
         let ShareSlice { group, holder, items, wish: fetch_params } = slice;
         let (number, mut rows) = (context.allocate_number(), Vec::with_capacity(items.len()));
         for item in items {
-            let mut row = Row { item, window: 0, depends_on: 0, outcome: Delivery::empty() };
+            let mut row =
+                PartitionRow { item, window_number: 0, required_version: 0, delivery: Delivery::empty() };
             match self.open(context, row.item.partition, &group) {
                 Ok(window) => {
-                    row.window = window;
+                    row.window_number = window;
                     self.acknowledge(context, number, &holder, &mut row);
                 }
                 Err(error) => row.fail(context, error),
@@ -98,10 +99,10 @@ impl ShareLeaders {
         let deadline_ms = wait_ends_ms + write_timeout_ms(context);
         // A request that has windows is processed when those windows run, so that older requests come first.
         // A request without any window is processed immediately.
-        let is_alone = rows.iter().all(|row| row.window == 0);
+        let has_no_windows = rows.iter().all(|row| row.window_number == 0);
         self.pending.insert(
             number,
-            Pending {
+            PendingShareRequest {
                 call,
                 holder,
                 rows,
@@ -112,25 +113,31 @@ impl ShareLeaders {
                 timer_ms: 0,
             },
         );
-        if is_alone {
+        if has_no_windows {
             self.advance(context, number, false);
         }
     }
 
-    fn acknowledge(&mut self, context: &mut ShardContext, request: u64, holder: &Holder, row: &mut Row) {
-        let Some(shared) = self.partitions.get_mut(&row.window) else { return };
-        self.busy.insert(row.window);
-        shared.waiting.insert(request);
-        shared.used_ms = context.now.mono_ms;
+    fn acknowledge(
+        &mut self,
+        context: &mut ShardContext,
+        request: u64,
+        holder: &Holder,
+        row: &mut PartitionRow,
+    ) {
+        let Some(share_partition) = self.partitions.get_mut(&row.window_number) else { return };
+        self.dirty_windows.insert(row.window_number);
+        share_partition.waiting_requests.insert(request);
+        share_partition.last_used_ms = context.now.mono_ms;
         // The reply waits at least for version 1 of the window, which stores the start offset.
-        row.depends_on = 1;
+        row.required_version = 1;
         if row.item.is_new {
             // Force a write. The coordinator's response shows whether an administrator moved the start offset
             // while the share group was empty.
-            shared.window.iter_mut().for_each(Window::touch);
+            share_partition.window.iter_mut().for_each(Window::touch);
             // Stop the fetches of the member's older sessions, because the client may never read their
             // responses.
-            for other in &shared.waiting {
+            for other in &share_partition.waiting_requests {
                 if let Some(older) =
                     self.pending.get_mut(other).filter(|older| older.holder.member == holder.member)
                 {
@@ -142,35 +149,38 @@ impl ShareLeaders {
         if batches.is_empty() {
             return;
         }
-        shared.catch_up(context);
-        let window = shared.window.as_mut().ok_or_else(not_acquired);
+        share_partition.refresh_window(context);
+        let window = share_partition.window.as_mut().ok_or_else(not_acquired);
         match window.and_then(|window| {
             window.acknowledge(&holder.member, batches, context.now.mono_ms).map(|()| window.version())
         }) {
-            Ok(version) => row.depends_on = version,
-            Err(fault) => return row.outcome.acknowledge_fault = fault,
+            Ok(version) => row.required_version = version,
+            Err(fault) => return row.delivery.acknowledge_fault = fault,
         }
         for batch in batches {
-            let each =
+            let records_per_type =
                 if batch.types.len() == 1 { batch.last_offset.abs_diff(batch.first_offset) + 1 } else { 1 };
-            batch.types.iter().for_each(|kind| self.stats.acknowledged[*kind as usize] += each);
+            batch.types.iter().for_each(|kind| self.stats.acknowledged[*kind as usize] += records_per_type);
         }
     }
 
-    fn release(&mut self, group: &Name, ended: &Holder) {
-        let is_ended = |holder: &Holder| holder.member == ended.member && holder.session <= ended.session;
-        for shared in self.partitions.values_mut().filter(|shared| shared.key.group == *group) {
-            for request in &shared.waiting {
+    fn release(&mut self, group: &Name, ended_holder: &Holder) {
+        let is_ended =
+            |holder: &Holder| holder.member == ended_holder.member && holder.session <= ended_holder.session;
+        for share_partition in
+            self.partitions.values_mut().filter(|share_partition| share_partition.key.group == *group)
+        {
+            for request in &share_partition.waiting_requests {
                 let Some(pending) = self.pending.get_mut(request).filter(|pending| is_ended(&pending.holder))
                 else {
                     continue;
                 };
                 pending.fetch_params = None;
-                let rows = pending.rows.iter_mut().filter(|row| row.window == shared.number);
-                rows.for_each(|row| release_acquired(&mut shared.window, &pending.holder, row));
+                let rows = pending.rows.iter_mut().filter(|row| row.window_number == share_partition.number);
+                rows.for_each(|row| release_acquired(&mut share_partition.window, &pending.holder, row));
             }
-            shared.window.iter_mut().for_each(|window| window.release(|holder, _| is_ended(holder)));
-            self.busy.insert(shared.number);
+            share_partition.window.iter_mut().for_each(|window| window.release(|holder, _| is_ended(holder)));
+            self.dirty_windows.insert(share_partition.number);
         }
     }
 
@@ -185,7 +195,7 @@ impl ShareLeaders {
             let should_retry =
                 is_due && !fetch_params.only_waits && self.acquire(context, &mut pending, &fetch_params);
             let is_wait_over = is_wait_over || (is_due && fetch_params.only_waits);
-            let has_changes = pending.rows.iter().any(|row| row.outcome.has_records_or_error());
+            let has_changes = pending.rows.iter().any(|row| row.delivery.has_records_or_error());
             pending.fetch_params =
                 Some(fetch_params).filter(|_| !has_changes && (!is_wait_over || should_retry));
         }
@@ -193,18 +203,18 @@ impl ShareLeaders {
             pending.deadline_ms = pending.deadline_ms.min(now_ms + write_timeout_ms(context));
         }
         // A partition whose coordinator is unavailable must not delay the others.
-        let opening_ends_ms = pending.wait_ends_ms + WINDOW_LOAD_WAIT_MS;
+        let load_deadline_ms = pending.wait_ends_ms + WINDOW_LOAD_WAIT_MS;
         let waits_for_all =
-            now_ms < opening_ends_ms && !pending.rows.iter().any(|row| row.outcome.has_records_or_error());
+            now_ms < load_deadline_ms && !pending.rows.iter().any(|row| row.delivery.has_records_or_error());
         let mut awaited = pending.rows.iter().filter(|row| {
-            waits_for_all || !(row.item.acknowledged.is_empty() && row.outcome.acquired.is_empty())
+            waits_for_all || !(row.item.acknowledged.is_empty() && row.delivery.acquired.is_empty())
         });
         if now_ms >= pending.deadline_ms
             || (pending.fetch_params.is_none() && awaited.all(|row| self.is_durable(row)))
         {
             return self.finish(context, number, pending);
         }
-        let deadlines_ms = [pending.retry_at_ms, pending.wait_ends_ms, opening_ends_ms];
+        let deadlines_ms = [pending.retry_at_ms, pending.wait_ends_ms, load_deadline_ms];
         let due_ms =
             deadlines_ms.into_iter().filter(|at_ms| *at_ms > now_ms).fold(pending.deadline_ms, u64::min);
         if pending.timer_ms != due_ms {
@@ -217,12 +227,12 @@ impl ShareLeaders {
     fn has_min_bytes(
         &self,
         context: &ShardContext,
-        pending: &Pending,
+        pending: &PendingShareRequest,
         fetch_params: &ShareFetchParams,
     ) -> bool {
         let fetched = pending.rows.iter().filter(|row| row.item.is_fetched);
         let ready = fetched.filter_map(|row| {
-            Some(self.partitions.get(&row.window)?.bytes_ready(context, fetch_params.min_bytes))
+            Some(self.partitions.get(&row.window_number)?.bytes_ready(context, fetch_params.min_bytes))
         });
         fetch_params.min_bytes <= 1 || ready.sum::<usize>() >= fetch_params.min_bytes
     }
@@ -232,82 +242,90 @@ impl ShareLeaders {
     fn acquire(
         &mut self,
         context: &mut ShardContext,
-        pending: &mut Pending,
+        pending: &mut PendingShareRequest,
         fetch_params: &ShareFetchParams,
     ) -> bool {
-        let Some((mut left, mut bytes_left)) = fetch_params.budget.take() else {
+        let Some((mut records_left, mut bytes_left)) = fetch_params.budget.take() else {
             pending.retry_at_ms = context.now.mono_ms + BUDGET_RETRY_MS;
             return true;
         };
-        let mut is_first = true;
-        let (mut is_reading, mut is_opening) = (false, false);
-        for row in pending.rows.iter_mut().filter(|row| row.item.is_fetched && row.outcome.fault.is_none()) {
-            let Some(shared) =
-                self.partitions.get_mut(&row.window).filter(|shared| left > 0 && shared.is_led(context))
+        let mut is_response_empty = true;
+        let (mut is_reading, mut is_loading) = (false, false);
+        for row in pending.rows.iter_mut().filter(|row| row.item.is_fetched && row.delivery.fault.is_none()) {
+            let Some(share_partition) = self
+                .partitions
+                .get_mut(&row.window_number)
+                .filter(|share_partition| records_left > 0 && share_partition.is_leader(context))
             else {
                 continue;
             };
-            let version = |shared: &SharePartition| shared.window.as_ref().map(|window| window.version());
-            let before = version(shared);
-            shared.catch_up(context);
+            let version = |share_partition: &SharePartition| {
+                share_partition.window.as_ref().map(|window| window.version())
+            };
+            let before = version(share_partition);
+            share_partition.refresh_window(context);
             let (holder, until_ms) =
-                (&pending.holder, context.now.mono_ms + shared.settings(context).lock_ms);
+                (&pending.holder, context.now.mono_ms + share_partition.settings(context).lock_ms);
             let mut acquisition = Acquisition {
                 holder,
                 until_ms,
-                left,
+                left: records_left,
                 is_exact: fetch_params.is_exact,
                 range_records: fetch_params.range_records,
                 acquired: Vec::new(),
             };
             let mut response_batches = ResponseBatches {
-                batches: &mut row.outcome.records.0,
+                batches: &mut row.delivery.records.0,
                 bytes_left: &mut bytes_left,
-                is_first,
+                is_response_empty,
             };
-            shared.acquire(context, &mut acquisition, &mut response_batches, !is_reading);
-            (left, is_first) = (acquisition.left, response_batches.is_first);
-            is_reading |= shared.reading.is_some();
-            is_opening |= shared.window.is_none();
-            if version(shared) != before {
-                self.busy.insert(row.window);
+            share_partition.acquire(context, &mut acquisition, &mut response_batches, !is_reading);
+            (records_left, is_response_empty) = (acquisition.left, response_batches.is_response_empty);
+            is_reading |= share_partition.pending_read.is_some();
+            is_loading |= share_partition.window.is_none();
+            if version(share_partition) != before {
+                self.dirty_windows.insert(row.window_number);
             }
-            if std::mem::take(&mut shared.is_unreadable) && acquisition.acquired.is_empty() {
-                row.outcome.fault = ErrorCode::KafkaStorageError.into();
+            if std::mem::take(&mut share_partition.has_remote_read_failed) && acquisition.acquired.is_empty()
+            {
+                row.delivery.fault = ErrorCode::KafkaStorageError.into();
             }
             if !acquisition.acquired.is_empty() {
-                (row.outcome.acquired, row.depends_on) = (acquisition.acquired, version(shared).unwrap_or(0));
+                (row.delivery.acquired, row.required_version) =
+                    (acquisition.acquired, version(share_partition).unwrap_or(0));
             }
         }
-        fetch_params.budget.put_back(left, bytes_left);
-        is_reading || (is_opening && context.now.mono_ms < pending.wait_ends_ms + WINDOW_LOAD_WAIT_MS)
+        fetch_params.budget.put_back(records_left, bytes_left);
+        is_reading || (is_loading && context.now.mono_ms < pending.wait_ends_ms + WINDOW_LOAD_WAIT_MS)
     }
 
-    fn is_durable(&self, row: &Row) -> bool {
-        self.partitions.get(&row.window).is_none_or(|shared| shared.durable >= row.depends_on)
+    fn is_durable(&self, row: &PartitionRow) -> bool {
+        self.partitions
+            .get(&row.window_number)
+            .is_none_or(|share_partition| share_partition.durable_version >= row.required_version)
             || is_planted(Bug::ShareAnsweredEarly)
     }
 
-    fn finish(&mut self, context: &mut ShardContext, number: u64, mut pending: Pending) {
+    fn finish(&mut self, context: &mut ShardContext, number: u64, mut pending: PendingShareRequest) {
         context.timers.remove(&(pending.timer_ms, Timer::Share(number)));
         for row in &mut pending.rows {
             let is_durable = self.is_durable(row);
-            let Some(shared) = self.partitions.get_mut(&row.window) else { continue };
-            shared.waiting.remove(&number);
+            let Some(share_partition) = self.partitions.get_mut(&row.window_number) else { continue };
+            share_partition.waiting_requests.remove(&number);
             if !is_durable {
-                release_acquired(&mut shared.window, &pending.holder, row);
-                self.busy.insert(row.window);
-                if !row.item.acknowledged.is_empty() && row.outcome.acknowledge_fault.is_none() {
+                release_acquired(&mut share_partition.window, &pending.holder, row);
+                self.dirty_windows.insert(row.window_number);
+                if !row.item.acknowledged.is_empty() && row.delivery.acknowledge_fault.is_none() {
                     let reason = "The share coordinator did not respond in time. The acknowledgement may or may not \
                          take effect.";
-                    row.outcome.acknowledge_fault = Fault::new(ErrorCode::RequestTimedOut, reason);
+                    row.delivery.acknowledge_fault = Fault::new(ErrorCode::RequestTimedOut, reason);
                 }
             }
             let counts =
-                row.outcome.acquired.iter().map(|range| range.last_offset.abs_diff(range.first_offset) + 1);
+                row.delivery.acquired.iter().map(|range| range.last_offset.abs_diff(range.first_offset) + 1);
             self.stats.delivered += counts.sum::<u64>();
         }
-        context.reply(pending.call, Reply::Share(pending.rows.into_iter().map(|row| row.outcome).collect()));
+        context.reply(pending.call, Reply::Share(pending.rows.into_iter().map(|row| row.delivery).collect()));
     }
 
     /// Fails a request's rows for a closed window. Acknowledgements that are already committed still succeed.
@@ -319,7 +337,7 @@ impl ShareLeaders {
         error: ErrorCode,
     ) {
         for row in self.rows_of(request, closed.number) {
-            if row.depends_on <= closed.durable && row.outcome.acknowledge_fault.is_none() {
+            if row.required_version <= closed.durable_version && row.delivery.acknowledge_fault.is_none() {
                 row.item.acknowledged.clear();
             }
             row.fail(context, error);
@@ -330,23 +348,23 @@ impl ShareLeaders {
     pub(super) fn on_read_failed(&mut self, request: u64, window: u64, error: ErrorCode) {
         let empty = self
             .rows_of(request, window)
-            .filter(|row| row.item.is_fetched && row.outcome.acquired.is_empty());
-        empty.for_each(|row| row.outcome.fault = error.into());
+            .filter(|row| row.item.is_fetched && row.delivery.acquired.is_empty());
+        empty.for_each(|row| row.delivery.fault = error.into());
     }
 
-    fn rows_of(&mut self, request: u64, window: u64) -> impl Iterator<Item = &mut Row> {
+    fn rows_of(&mut self, request: u64, window: u64) -> impl Iterator<Item = &mut PartitionRow> {
         self.pending
             .get_mut(&request)
             .into_iter()
             .flat_map(|pending| &mut pending.rows)
-            .filter(move |row| row.window == window)
+            .filter(move |row| row.window_number == window)
     }
 }
 
 /// Releases the records that were acquired for a row, because they will not be delivered.
-fn release_acquired(window: &mut Option<Window>, holder: &Holder, row: &mut Row) {
-    row.outcome.records.0.clear();
-    let acquired = std::mem::take(&mut row.outcome.acquired);
+fn release_acquired(window: &mut Option<Window>, holder: &Holder, row: &mut PartitionRow) {
+    row.delivery.records.0.clear();
+    let acquired = std::mem::take(&mut row.delivery.acquired);
     window.iter_mut().for_each(|window| window.release_undelivered(holder, &acquired));
 }
 

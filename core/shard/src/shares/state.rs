@@ -13,8 +13,8 @@ use chronik_core_coordinator::share::{Operation, ShareKey, ShareMessage, ShareSt
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
-use super::dead_letters::Outbox;
-use super::reading::{Chunk, Reading};
+use super::dead_letters::DeadLetterOutbox;
+use super::reading::{Chunk, PendingRead};
 use crate::Timer;
 use crate::context::ShardContext;
 
@@ -24,7 +24,7 @@ const RETRY_BACKOFF_MS: u64 = 50;
 /// Time after which an unused window is evicted from memory.
 const IDLE_MS: u64 = 60_000;
 /// Time after which an unused window is evicted if its state has not been loaded from the coordinator yet.
-const UNREAD_IDLE_MS: u64 = 2_000;
+const UNLOADED_IDLE_MS: u64 = 2_000;
 
 pub(super) struct SharePartition {
     pub number: u64,
@@ -33,27 +33,27 @@ pub(super) struct SharePartition {
     term: Term,
     /// The state stored at the coordinator, without the per-record delivery states; `None` until it has been
     /// read.
-    stored: Option<ShareState>,
+    stored_state: Option<ShareState>,
     /// The window; `None` until its start offset is known.
     pub window: Option<Window>,
     /// The newest version of the window that is committed.
-    pub durable: u64,
-    pending: Option<PendingQuery>,
+    pub durable_version: u64,
+    pending: Option<CoordinatorRequest>,
     /// The pending requests for this window, oldest first.
-    pub waiting: BTreeSet<u64>,
-    pub used_ms: u64,
+    pub waiting_requests: BTreeSet<u64>,
+    pub last_used_ms: u64,
     timer_ms: u64,
     pub chunk: Option<Chunk>,
     /// The file job that a helper thread is running for this window.
-    pub reading: Option<Reading>,
+    pub pending_read: Option<PendingRead>,
     /// The offset that the search for the start offset has reached in the object store.
-    pub searched_to: KafkaOffset,
+    pub remote_search_offset: KafkaOffset,
     /// Whether the last read from the object store has failed, and no request has got that error yet.
-    pub is_unreadable: bool,
-    pub outbox: Outbox,
+    pub has_remote_read_failed: bool,
+    pub outbox: DeadLetterOutbox,
 }
 
-struct PendingQuery {
+struct CoordinatorRequest {
     message: ShareMessage,
     /// The window version that the request writes.
     version: u64,
@@ -68,41 +68,48 @@ impl SharePartition {
         partition: RaftGroupId,
         group: &Name,
     ) -> Result<Self, ErrorCode> {
-        let (led, term) = context.leader_partition(partition).map_err(|_| ErrorCode::NotLeaderOrFollower)?;
-        let key = ShareKey { group: group.clone(), topic_id: led.name.topic_id, partition: led.name.index };
+        let (leader_partition, term) =
+            context.leader_partition(partition).map_err(|_| ErrorCode::NotLeaderOrFollower)?;
+        let key = ShareKey {
+            group: group.clone(),
+            topic_id: leader_partition.name.topic_id,
+            partition: leader_partition.name.index,
+        };
         Ok(Self {
             number,
             partition,
             key,
             term,
-            stored: None,
+            stored_state: None,
             window: None,
-            durable: 0,
+            durable_version: 0,
             pending: None,
-            waiting: BTreeSet::new(),
-            used_ms: context.now.mono_ms,
+            waiting_requests: BTreeSet::new(),
+            last_used_ms: context.now.mono_ms,
             timer_ms: 0,
             chunk: None,
-            reading: None,
-            searched_to: KafkaOffset(0),
-            is_unreadable: false,
-            outbox: Outbox::default(),
+            pending_read: None,
+            remote_search_offset: KafkaOffset(0),
+            has_remote_read_failed: false,
+            outbox: DeadLetterOutbox::default(),
         })
     }
 
-    pub(crate) fn is_led(&self, context: &ShardContext) -> bool {
-        context.serves() && context.leader_partition(self.partition).is_ok_and(|(_, term)| term == self.term)
+    pub(crate) fn is_leader(&self, context: &ShardContext) -> bool {
+        context.is_serving()
+            && context.leader_partition(self.partition).is_ok_and(|(_, term)| term == self.term)
     }
 
     pub(crate) fn is_idle(&self, context: &ShardContext) -> bool {
-        let is_quiescent = |window: &Window| {
-            window.version() == self.durable
+        let is_window_idle = |window: &Window| {
+            window.version() == self.durable_version
                 && window.locks().next().is_none()
                 && window.dead_runs().next().is_none()
         };
-        self.used_ms + if self.stored.is_some() { IDLE_MS } else { UNREAD_IDLE_MS } <= context.now.mono_ms
-            && self.waiting.is_empty()
-            && self.window.as_ref().is_none_or(is_quiescent)
+        self.last_used_ms + if self.stored_state.is_some() { IDLE_MS } else { UNLOADED_IDLE_MS }
+            <= context.now.mono_ms
+            && self.waiting_requests.is_empty()
+            && self.window.as_ref().is_none_or(is_window_idle)
     }
 
     pub(crate) fn settings(&self, context: &ShardContext) -> ShareSettings {
@@ -116,13 +123,13 @@ impl SharePartition {
     ///
     /// ORDER: call before each use of the window, so that no record is acknowledged under an expired lock,
     /// even if the process was suspended.
-    pub(crate) fn catch_up(&mut self, context: &mut ShardContext) {
+    pub(crate) fn refresh_window(&mut self, context: &mut ShardContext) {
         if self.window.is_none()
-            && self.stored.is_some()
-            && self.reading.is_none()
-            && !self.waiting.is_empty()
+            && self.stored_state.is_some()
+            && self.pending_read.is_none()
+            && !self.waiting_requests.is_empty()
         {
-            self.find_start(context);
+            self.resolve_start_offset(context);
         }
         let settings = self.settings(context);
         let (Some(window), Some(partition)) = (&mut self.window, context.partitions.get(&self.partition))
@@ -135,10 +142,10 @@ impl SharePartition {
     }
 
     /// Sends the next read or write to the coordinator if one is due, and sets the timer.
-    pub(crate) fn store(&mut self, context: &mut ShardContext) {
+    pub(crate) fn sync_with_coordinator(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         if self.pending.is_none() {
-            self.pending = self.next_query(context);
+            self.pending = self.next_coordinator_request(context);
         }
         if let Some(pending) = self.pending.as_mut().filter(|pending| pending.retry_at_ms <= now_ms) {
             pending.retry_at_ms = now_ms + 10 * RETRY_BACKOFF_MS;
@@ -158,26 +165,26 @@ impl SharePartition {
         }
     }
 
-    fn next_query(&self, context: &mut ShardContext) -> Option<PendingQuery> {
-        let (operation, state, version) = match &self.stored {
+    fn next_coordinator_request(&self, context: &mut ShardContext) -> Option<CoordinatorRequest> {
+        let (operation, state, version) = match &self.stored_state {
             None => (
                 Operation::Read,
                 ShareState { leader_epoch: self.term.leader_epoch().0, ..ShareState::default() },
                 0,
             ),
             Some(stored) => {
-                let window = self.window.as_ref().filter(|window| window.version() > self.durable)?;
+                let window = self.window.as_ref().filter(|window| window.version() > self.durable_version)?;
                 (Operation::Write, window.stored(stored, context.now.wall_ms), window.version())
             }
         };
-        let number = self.request_number(context);
+        let number = self.allocate_request_number(context);
         let message =
             ShareMessage { number, operation, key: self.key.clone(), state, ..ShareMessage::default() };
-        Some(PendingQuery { message, version, retry_at_ms: 0, rejections: 0 })
+        Some(CoordinatorRequest { message, version, retry_at_ms: 0, rejections: 0 })
     }
 
     /// Returns a new request number. It includes the term, because a shard's numbers restart with its node.
-    pub(crate) fn request_number(&self, context: &mut ShardContext) -> i64 {
+    pub(crate) fn allocate_request_number(&self, context: &mut ShardContext) -> i64 {
         ((self.term.0 << 44) ^ context.allocate_number()).cast_signed()
     }
 
@@ -202,7 +209,8 @@ impl SharePartition {
                 return Ok(());
             }
         }
-        (self.durable, self.pending, self.stored) = (pending.version, None, Some(response.state.summary()));
+        (self.durable_version, self.pending, self.stored_state) =
+            (pending.version, None, Some(response.state.summary()));
         if response.operation == Operation::Read && response.state.start_offset >= 0 {
             self.window =
                 Some(Window::new(self.settings(context), response.state.start_offset, &response.state.runs));

@@ -34,7 +34,7 @@ use crate::partition::Partition;
 use crate::{Job, JobOwner};
 
 /// Minimum memory for the table of keys. With less, compacting a large log takes many rounds.
-const KEYS_BYTES_MIN: u64 = 1 << 20;
+const OFFSET_MAP_BYTES_MIN: u64 = 1 << 20;
 
 /// This shard's compaction state, and the progress of other replicas.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ pub(super) struct Compactor {
     /// When the logs are checked next (monotonic ms).
     check_at_ms: u64,
     /// For each Raft group, the base offset of the segment that the last durable WAL checkpoint records.
-    checkpoint: BTreeMap<RaftGroupId, KafkaOffset>,
+    checkpoint_bases: BTreeMap<RaftGroupId, KafkaOffset>,
     /// The WAL write of a checkpoint that is not durable yet, and the segment base offsets in that
     /// checkpoint.
     next_checkpoint: Option<(WalWriteNumber, BTreeMap<RaftGroupId, KafkaOffset>)>,
@@ -94,13 +94,13 @@ impl Compactor {
 
     pub(super) fn on_wal_durable(&mut self, write_number: WalWriteNumber) {
         if let Some((_, bases)) = self.next_checkpoint.take_if(|(written, _)| *written <= write_number) {
-            self.checkpoint = bases;
+            self.checkpoint_bases = bases;
         }
     }
 
     /// Returns whether a repair may replace the segment with this base offset.
     pub(super) fn may_replace(&self, group: RaftGroupId, base_offset: KafkaOffset) -> bool {
-        self.checkpoint.get(&group).is_some_and(|checkpoint| base_offset < *checkpoint)
+        self.checkpoint_bases.get(&group).is_some_and(|checkpoint| base_offset < *checkpoint)
             && self.round.as_ref().is_none_or(|round| round.group != group)
     }
 
@@ -123,8 +123,8 @@ impl Storage {
     /// Periodically looks for a partition to compact.
     pub(super) fn select_compaction(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
-        let is_wanted = context.config.log_cleaner_enable && context.snapshot.compacts;
-        if now_ms < self.compactor.check_at_ms || !is_wanted || !context.serves() {
+        let is_enabled = context.config.log_cleaner_enable && context.snapshot.compacts;
+        if now_ms < self.compactor.check_at_ms || !is_enabled || !context.is_serving() {
             return;
         }
         let groups: Vec<RaftGroupId> =
@@ -139,21 +139,23 @@ impl Storage {
             let Some(partition) = context.partitions.get(&group) else { continue };
             if self.deletions.blocks_writes(group)
                 || self.compactor.uncompactable.contains_key(&group)
-                || self.repairs.has_corrupt(group)
+                || self.repairs.has_corrupt_segment(group)
             {
                 continue;
             }
             let is_requested = self.compactor.requested.contains(&group);
-            let now = partition.files.compactable(&self.compaction_limits(context, partition));
-            if let Some(ratio) = dirty_ratio(partition, &now, context.now.wall_ms, is_requested) {
+            let compactable = partition.files.compactable(&self.compaction_limits(context, partition));
+            if let Some(ratio) = dirty_ratio(partition, &compactable, context.now.wall_ms, is_requested) {
                 if dirtiest.is_none_or(|(max_ratio, _)| ratio > max_ratio) {
                     dirtiest = Some((ratio, group));
                 }
                 continue;
             }
             let limits = CompactionLimits { checkpoint: None, ..self.compaction_limits(context, partition) };
-            let soon = partition.files.compactable(&limits);
-            if dirty_ratio(partition, &soon, context.now.wall_ms, is_requested).is_some() {
+            let compactable_after_checkpoint = partition.files.compactable(&limits);
+            if dirty_ratio(partition, &compactable_after_checkpoint, context.now.wall_ms, is_requested)
+                .is_some()
+            {
                 lacks_checkpoint = true;
                 let written = partition.files.written().index;
                 if partition.files.synced().index < written {
@@ -175,7 +177,7 @@ impl Storage {
     }
 
     fn compaction_limits(&self, context: &ShardContext, partition: &Partition) -> CompactionLimits {
-        let checkpoint = self.compactor.checkpoint.get(&partition.group).copied();
+        let checkpoint = self.compactor.checkpoint_bases.get(&partition.group).copied();
         CompactionLimits {
             below: match is_planted(Bug::OpenCompacted) {
                 true => partition.high_watermark,
@@ -190,26 +192,28 @@ impl Storage {
     fn begin_round(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
         self.compactor.requested.remove(&group);
-        let early = is_planted(Bug::TombstoneRemovedEarly);
-        let keys_bytes = context.config.log_cleaner_dedupe_buffer_size.unsigned_abs();
-        let keys_bytes = keys_bytes / u64::from(context.shard_count);
-        let keys_bytes = keys_bytes.min(context.limits.compaction_bytes_max).max(KEYS_BYTES_MIN);
+        let removes_tombstones_early = is_planted(Bug::TombstoneRemovedEarly);
+        let offset_map_bytes = context.config.log_cleaner_dedupe_buffer_size.unsigned_abs();
+        let offset_map_bytes = offset_map_bytes / u64::from(context.shard_count);
+        let offset_map_bytes =
+            offset_map_bytes.min(context.limits.compaction_bytes_max).max(OFFSET_MAP_BYTES_MIN);
         // The backup may have an older value of the key, so it must get the tombstone too.
-        let backed_up = match context.is_backup_enabled(partition) && !is_planted(Bug::TombstoneNotBackedUp) {
-            true => partition.objects().map(|list| list.end()).unwrap_or_default(),
-            false => KafkaOffset(i64::MAX),
-        };
+        let backup_end_offset =
+            match context.is_backup_enabled(partition) && !is_planted(Bug::TombstoneNotBackedUp) {
+                true => partition.objects().map(|list| list.end()).unwrap_or_default(),
+                false => KafkaOffset(i64::MAX),
+            };
         let policy = CompactionPolicy {
             segment_bytes: partition.config.segment_bytes,
             delete_retention_ms: i64::try_from(partition.config.delete_retention_ms).unwrap_or(i64::MAX),
-            tombstones_end: if early {
+            tombstones_end: if removes_tombstones_early {
                 KafkaOffset(i64::MAX)
             } else {
-                partition.compacted_everywhere.min(backed_up)
+                partition.compacted_everywhere.min(backup_end_offset)
             },
             producers: partition.producers.oldest_batches(),
             aborted: partition.producers.aborted_by_producer(),
-            keys_bytes_max: usize::try_from(keys_bytes).unwrap_or(usize::MAX),
+            keys_bytes_max: usize::try_from(offset_map_bytes).unwrap_or(usize::MAX),
             wall_ms: context.now.wall_ms,
         };
         let limits = self.compaction_limits(context, partition);
@@ -228,7 +232,7 @@ impl Storage {
     /// Advances the current round. A shutdown does not wait for it.
     pub(crate) fn advance_compaction(&mut self, context: &mut ShardContext) {
         let due_ms = self.compaction_due_ms(context);
-        let Some(Round { group, state, last_step }) = self.compactor.round.take_if(|_| context.serves())
+        let Some(Round { group, state, last_step }) = self.compactor.round.take_if(|_| context.is_serving())
         else {
             return;
         };
@@ -237,18 +241,19 @@ impl Storage {
                 context.start_job(JobOwner::Compaction(group), Job::File(round.job()));
                 State::Running
             }
-            State::HasSegment(round, new)
-                if self.may_start(context, group) && !self.deletions.blocks_writes(group) =>
+            State::HasSegment(round, replacement)
+                if self.may_start_file_job(context, group) && !self.deletions.blocks_writes(group) =>
             {
                 let Some(partition) = context.partitions.get_mut(&group) else { return };
-                let (delay_ms, last_index) = (partition.config.file_delete_delay_ms, new.last_index());
-                match partition.files.replace(new, context.now.mono_ms, delay_ms) {
+                let (delay_ms, last_index) =
+                    (partition.config.file_delete_delay_ms, replacement.last_index());
+                match partition.files.replace(replacement, context.now.mono_ms, delay_ms) {
                     Ok(job) => {
                         self.start_file_job(context, group, job);
                         State::Replacing(round, last_index)
                     }
                     // Retention has deleted the segments that the new one was built from.
-                    Err(discard) => return context.start_job(JobOwner::Deleted, Job::File(*discard)),
+                    Err(discard) => return context.start_job(JobOwner::SegmentDeletion, Job::File(*discard)),
                 }
             }
             state => state,
@@ -261,8 +266,8 @@ impl Storage {
         let round = self.compactor.round.as_ref().filter(|round| matches!(round.state, State::Paused(_)))?;
         let (ended_ms, bytes) = round.last_step;
         let rate = context.config.log_cleaner_io_max_bytes_per_second / f64::from(context.shard_count);
-        let share_ms = (bytes as f64 * 1_000.0 / rate.max(1.0)) as u64;
-        context.serves().then_some(ended_ms.saturating_add(share_ms))
+        let throttle_ms = (bytes as f64 * 1_000.0 / rate.max(1.0)) as u64;
+        context.is_serving().then_some(ended_ms.saturating_add(throttle_ms))
     }
 
     /// Handles a finished step of the round.
@@ -283,7 +288,7 @@ impl Storage {
         }
         let (state, bytes) = match step {
             Ok(CompactionStep::Read(bytes)) => (State::Paused(round), bytes),
-            Ok(CompactionStep::Replace(new, bytes)) => (State::HasSegment(round, new), bytes),
+            Ok(CompactionStep::Replace(replacement, bytes)) => (State::HasSegment(round, replacement), bytes),
             Ok(CompactionStep::Done) => {
                 self.compactor.round = None;
                 context.metrics.compactions.add(1);
@@ -314,7 +319,7 @@ impl Storage {
     fn compaction_failed(&mut self, context: &mut ShardContext, group: RaftGroupId, error: &FilesError) {
         let retry_at_ms = context.now.mono_ms + context.config.log_cleaner_backoff_ms.unsigned_abs();
         match error {
-            FilesError::Fatal { .. } if context.files_lost(group, error).is_none() => {
+            FilesError::Fatal { .. } if context.try_begin_replacement(group, error).is_none() => {
                 context.fail(format!("compacting group {group}: {error}"))
             }
             FilesError::Fatal { .. } => self.compactor.check_at_ms = retry_at_ms,
@@ -336,7 +341,7 @@ impl Storage {
                     "compaction of this partition failed and is disabled until it is repaired or the node restarts"
                 );
                 self.compactor.uncompactable.insert(group, partition.files.bytes());
-                self.count_uncompactable(context);
+                self.update_uncompactable_metrics(context);
                 self.scrub_up_to(context, group, KafkaOffset(i64::MAX));
             }
         }
@@ -345,11 +350,11 @@ impl Storage {
     /// Forgets that the compaction of a partition has failed.
     pub(super) fn resume_compaction(&mut self, context: &ShardContext, group: RaftGroupId) {
         if self.compactor.uncompactable.remove(&group).is_some() {
-            self.count_uncompactable(context);
+            self.update_uncompactable_metrics(context);
         }
     }
 
-    fn count_uncompactable(&self, context: &ShardContext) {
+    fn update_uncompactable_metrics(&self, context: &ShardContext) {
         let bytes = self.compactor.uncompactable.values().sum();
         context.metrics.uncompactable_partitions.set(self.compactor.uncompactable.len() as u64);
         context.metrics.uncompactable_bytes.set(bytes);
@@ -360,7 +365,7 @@ impl Storage {
         self.compactor.replica_offsets.retain(|(other, _), _| *other != group);
         self.compactor.proposed.remove(&group);
         self.compactor.reported.remove(&group);
-        self.compactor.checkpoint.remove(&group);
+        self.compactor.checkpoint_bases.remove(&group);
         if let Some((_, bases)) = &mut self.compactor.next_checkpoint {
             bases.remove(&group);
         }
@@ -396,7 +401,7 @@ impl Storage {
                 {
                     self.compactor.reported.insert(group, (term, up_to));
                     let message = PeerMessage::Compacted { group, peer, up_to };
-                    context.out.peer.push(PeerOut { node, message });
+                    context.outputs.peer.push(PeerOut { node, message });
                 }
             }
             _ => {}
@@ -405,7 +410,7 @@ impl Storage {
 
     /// Causes the compacted offsets to be reported again. Called when a node becomes reachable, because
     /// earlier reports may have been lost.
-    pub(crate) fn report_compacted_again(&mut self) {
+    pub(crate) fn clear_reported_compacted_offsets(&mut self) {
         self.compactor.reported.clear();
     }
 
@@ -436,17 +441,17 @@ impl Storage {
         ) else {
             return;
         };
-        let own = partition.files.compacted_to();
+        let local_offset = partition.files.compacted_to();
         let lists = [&members.voters, &members.voters_outgoing, &members.learners, &members.learners_next];
         let others = lists.into_iter().flatten().filter(|peer| **peer != state.peer.0);
         let reported = |peer: &u64| match self.compactor.replica_offsets.get(&(group, PeerId(*peer))) {
             Some((reported, up_to)) if *reported == term => *up_to,
             _ => KafkaOffset(0),
         };
-        let min_compacted = others.map(reported).fold(own, KafkaOffset::min);
+        let min_compacted = others.map(reported).fold(local_offset, KafkaOffset::min);
         let proposed = self.compactor.proposed.get(&group).filter(|(in_term, _)| *in_term == term);
-        let known = proposed.map_or(partition.compacted_everywhere, |(_, offset)| *offset);
-        if min_compacted <= known {
+        let proposed_offset = proposed.map_or(partition.compacted_everywhere, |(_, offset)| *offset);
+        if min_compacted <= proposed_offset {
             return;
         }
         let data = offset_payload(min_compacted);
@@ -459,18 +464,23 @@ impl Storage {
 /// Deletes the unused output of an abandoned round.
 fn abandon(context: &mut ShardContext, round: Compaction) {
     if let Some(discard) = round.abandon() {
-        context.start_job(JobOwner::Deleted, Job::File(discard));
+        context.start_job(JobOwner::SegmentDeletion, Job::File(discard));
     }
 }
 
 /// Returns the dirty ratio of a log if compaction is due, and `None` otherwise. Compaction is due if the
 /// ratio exceeds `min.cleanable.dirty.ratio`, or if dirty records are older than `max.compaction.lag.ms`.
-fn dirty_ratio(partition: &Partition, found: &Compactable, wall_ms: i64, is_requested: bool) -> Option<f64> {
-    if found.dirty_bytes == 0 {
+fn dirty_ratio(
+    partition: &Partition,
+    compactable: &Compactable,
+    wall_ms: i64,
+    is_requested: bool,
+) -> Option<f64> {
+    if compactable.dirty_bytes == 0 {
         return None;
     }
-    let ratio = found.dirty_bytes as f64 / (found.dirty_bytes + found.clean_bytes) as f64;
-    let lag_ms = found.dirty_since_ms.map_or(0, |since_ms| wall_ms.saturating_sub(since_ms));
+    let ratio = compactable.dirty_bytes as f64 / (compactable.dirty_bytes + compactable.clean_bytes) as f64;
+    let lag_ms = compactable.dirty_since_ms.map_or(0, |since_ms| wall_ms.saturating_sub(since_ms));
     let is_due =
         ratio > partition.config.min_cleanable_ratio || lag_ms > partition.config.max_compaction_lag_ms;
     (is_due || is_requested).then_some(ratio)

@@ -40,25 +40,25 @@ pub(super) struct DeletionPlan {
     running: BTreeMap<RaftGroupId, Deletion>,
     /// Partitions whose files are about to be reset, with the index of the newest reset. Their files are not
     /// written until it is done.
-    held: BTreeMap<RaftGroupId, RaftIndex>,
+    pending_resets: BTreeMap<RaftGroupId, RaftIndex>,
 }
 
 impl DeletionPlan {
     /// Stops writes to a Raft group's files. They are obsolete, because the log is reset to continue after
     /// index `log_start_index`.
-    pub(super) fn hold(&mut self, group: RaftGroupId, log_start_index: RaftIndex) {
-        let newest = self.held.entry(group).or_default();
+    pub(super) fn begin_reset(&mut self, group: RaftGroupId, log_start_index: RaftIndex) {
+        let newest = self.pending_resets.entry(group).or_default();
         *newest = log_start_index.max(*newest);
     }
 
     /// Returns whether the Raft group's files are about to be reset.
-    pub(super) fn is_held(&self, group: RaftGroupId) -> bool {
-        self.held.contains_key(&group)
+    pub(super) fn has_pending_reset(&self, group: RaftGroupId) -> bool {
+        self.pending_resets.contains_key(&group)
     }
 
     /// Returns whether a pending deletion blocks writes to the Raft group's files.
     pub(super) fn blocks_writes(&self, group: RaftGroupId) -> bool {
-        self.is_held(group) || self.ready.contains_key(&group)
+        self.has_pending_reset(group) || self.ready.contains_key(&group)
     }
 
     /// Schedules a deletion for when WAL write `write_number` is durable.
@@ -66,15 +66,15 @@ impl DeletionPlan {
         &mut self,
         write_number: WalWriteNumber,
         group: RaftGroupId,
-        drop: Deletion,
+        deletion: Deletion,
     ) {
-        self.by_wal_write.entry(write_number).or_default().push((group, drop));
+        self.by_wal_write.entry(write_number).or_default().push((group, deletion));
     }
 
     /// Schedules a deletion that may start immediately.
-    pub(super) fn schedule_now(&mut self, group: RaftGroupId, drop: Deletion) {
-        if self.is_wanted(group, drop) {
-            self.ready.insert(group, drop);
+    pub(super) fn schedule_now(&mut self, group: RaftGroupId, deletion: Deletion) {
+        if self.is_still_needed(group, deletion) {
+            self.ready.insert(group, deletion);
         }
     }
 
@@ -83,7 +83,7 @@ impl DeletionPlan {
         while let Some(entry) = self.by_wal_write.first_entry()
             && *entry.key() <= write_number
         {
-            entry.remove().into_iter().for_each(|(group, drop)| self.schedule_now(group, drop));
+            entry.remove().into_iter().for_each(|(group, deletion)| self.schedule_now(group, deletion));
         }
     }
 
@@ -94,32 +94,32 @@ impl DeletionPlan {
 
     /// Takes the Raft group's ready deletion.
     pub(super) fn take(&mut self, group: RaftGroupId) -> Option<Deletion> {
-        let drop = self.ready.remove(&group)?;
-        self.is_wanted(group, drop).then_some(drop)
+        let deletion = self.ready.remove(&group)?;
+        self.is_still_needed(group, deletion).then_some(deletion)
     }
 
     /// Records that a deletion has started.
-    pub(super) fn mark_running(&mut self, group: RaftGroupId, drop: Deletion) {
-        self.running.insert(group, drop);
+    pub(super) fn mark_running(&mut self, group: RaftGroupId, deletion: Deletion) {
+        self.running.insert(group, deletion);
     }
 
     /// Records that the Raft group's deletion has finished. Returns true if that completed a reset, so the
     /// files may be written again.
-    pub(super) fn done(&mut self, group: RaftGroupId) -> bool {
+    pub(super) fn mark_done(&mut self, group: RaftGroupId) -> bool {
         let Some(Deletion::All(start)) = self.running.remove(&group) else { return false };
-        let ends_hold = self.held.get(&group).is_some_and(|newest| *newest <= start.index);
-        if ends_hold {
-            self.held.remove(&group);
+        let completes_reset = self.pending_resets.get(&group).is_some_and(|newest| *newest <= start.index);
+        if completes_reset {
+            self.pending_resets.remove(&group);
         }
-        ends_hold
+        completes_reset
     }
 
     /// Reschedules the Raft group's deletion, which failed without changing anything.
-    pub(super) fn failed(&mut self, group: RaftGroupId) {
-        if let Some(drop) = self.running.remove(&group)
+    pub(super) fn mark_failed(&mut self, group: RaftGroupId) {
+        if let Some(deletion) = self.running.remove(&group)
             && !self.ready.contains_key(&group)
         {
-            self.schedule_now(group, drop);
+            self.schedule_now(group, deletion);
         }
     }
 
@@ -128,14 +128,14 @@ impl DeletionPlan {
     pub(super) fn forget(&mut self, group: RaftGroupId) {
         self.ready.remove(&group);
         self.running.remove(&group);
-        self.held.remove(&group);
-        self.by_wal_write.values_mut().for_each(|drops| drops.retain(|(other, _)| *other != group));
+        self.pending_resets.remove(&group);
+        self.by_wal_write.values_mut().for_each(|deletions| deletions.retain(|(other, _)| *other != group));
     }
 
     /// Returns whether a deletion should still run. While files are held, only the deletion for the newest
     /// reset should.
-    fn is_wanted(&self, group: RaftGroupId, drop: Deletion) -> bool {
-        self.held.get(&group).is_none_or(|newest| match drop {
+    fn is_still_needed(&self, group: RaftGroupId, deletion: Deletion) -> bool {
+        self.pending_resets.get(&group).is_none_or(|newest| match deletion {
             Deletion::Below(_) => false,
             Deletion::All(start) => start.index >= *newest,
         })
@@ -161,81 +161,81 @@ mod tests {
     }
 
     /// Starts the ready deletion and returns it.
-    fn begin(drops: &mut DeletionPlan) -> Option<Deletion> {
-        let drop = drops.take(GROUP)?;
-        drops.mark_running(GROUP, drop);
-        Some(drop)
+    fn begin(plan: &mut DeletionPlan) -> Option<Deletion> {
+        let deletion = plan.take(GROUP)?;
+        plan.mark_running(GROUP, deletion);
+        Some(deletion)
     }
 
     #[test]
     fn nothing_is_deleted_before_its_wal_write_is_durable() {
-        let mut drops = DeletionPlan::default();
-        drops.schedule_after(WalWriteNumber(3), GROUP, below(5));
-        drops.on_wal_durable(WalWriteNumber(2));
-        assert_eq!(drops.take(GROUP), None);
-        drops.on_wal_durable(WalWriteNumber(3));
-        assert_eq!((drops.ready(), drops.take(GROUP)), (vec![GROUP], Some(below(5))));
+        let mut plan = DeletionPlan::default();
+        plan.schedule_after(WalWriteNumber(3), GROUP, below(5));
+        plan.on_wal_durable(WalWriteNumber(2));
+        assert_eq!(plan.take(GROUP), None);
+        plan.on_wal_durable(WalWriteNumber(3));
+        assert_eq!((plan.ready(), plan.take(GROUP)), (vec![GROUP], Some(below(5))));
     }
 
     #[test]
     fn files_are_held_until_the_newest_reset_is_done() {
-        let mut drops = DeletionPlan::default();
-        drops.hold(GROUP, RaftIndex(12));
-        drops.schedule_after(WalWriteNumber(1), GROUP, all(12));
-        drops.on_wal_durable(WalWriteNumber(1));
-        assert_eq!(begin(&mut drops), Some(all(12)));
-        drops.hold(GROUP, RaftIndex(22));
-        assert!(!drops.done(GROUP), "another reset is pending");
-        assert!(drops.is_held(GROUP) && drops.blocks_writes(GROUP));
-        drops.schedule_after(WalWriteNumber(2), GROUP, all(22));
-        drops.on_wal_durable(WalWriteNumber(2));
-        assert_eq!(begin(&mut drops), Some(all(22)));
-        assert!(drops.done(GROUP));
-        assert!(!drops.is_held(GROUP) && !drops.blocks_writes(GROUP));
+        let mut plan = DeletionPlan::default();
+        plan.begin_reset(GROUP, RaftIndex(12));
+        plan.schedule_after(WalWriteNumber(1), GROUP, all(12));
+        plan.on_wal_durable(WalWriteNumber(1));
+        assert_eq!(begin(&mut plan), Some(all(12)));
+        plan.begin_reset(GROUP, RaftIndex(22));
+        assert!(!plan.mark_done(GROUP), "another reset is pending");
+        assert!(plan.has_pending_reset(GROUP) && plan.blocks_writes(GROUP));
+        plan.schedule_after(WalWriteNumber(2), GROUP, all(22));
+        plan.on_wal_durable(WalWriteNumber(2));
+        assert_eq!(begin(&mut plan), Some(all(22)));
+        assert!(plan.mark_done(GROUP));
+        assert!(!plan.has_pending_reset(GROUP) && !plan.blocks_writes(GROUP));
     }
 
     #[test]
     fn deletions_superseded_by_a_newer_reset_are_skipped() {
-        let mut drops = DeletionPlan::default();
-        drops.schedule_now(GROUP, below(3));
-        drops.hold(GROUP, RaftIndex(12));
-        assert_eq!(drops.take(GROUP), None, "the reset deletes all files");
-        drops.schedule_now(GROUP, all(12));
-        drops.hold(GROUP, RaftIndex(22));
-        assert_eq!(drops.take(GROUP), None, "a newer reset supersedes this deletion");
-        drops.schedule_now(GROUP, all(22));
-        drops.schedule_now(GROUP, below(22));
-        assert_eq!(drops.take(GROUP), Some(all(22)), "a smaller deletion does not replace the reset");
+        let mut plan = DeletionPlan::default();
+        plan.schedule_now(GROUP, below(3));
+        plan.begin_reset(GROUP, RaftIndex(12));
+        assert_eq!(plan.take(GROUP), None, "the reset deletes all files");
+        plan.schedule_now(GROUP, all(12));
+        plan.begin_reset(GROUP, RaftIndex(22));
+        assert_eq!(plan.take(GROUP), None, "a newer reset supersedes this deletion");
+        plan.schedule_now(GROUP, all(22));
+        plan.schedule_now(GROUP, below(22));
+        assert_eq!(plan.take(GROUP), Some(all(22)), "a smaller deletion does not replace the reset");
     }
 
     #[test]
     fn failed_deletion_is_retried_up_to_the_durable_log_start() {
-        let mut drops = DeletionPlan::default();
-        drops.schedule_now(GROUP, below(3));
-        assert_eq!(begin(&mut drops), Some(below(3)));
-        drops.failed(GROUP);
-        assert_eq!(begin(&mut drops), Some(below(3)));
-        drops.schedule_now(GROUP, below(9));
-        drops.failed(GROUP);
-        assert_eq!(begin(&mut drops), Some(below(9)), "a newer deletion replaces the failed one");
-        assert!(!drops.done(GROUP));
-        drops.hold(GROUP, RaftIndex(12));
-        drops.schedule_now(GROUP, all(12));
-        assert_eq!(begin(&mut drops), Some(all(12)));
-        drops.hold(GROUP, RaftIndex(22));
-        drops.failed(GROUP);
-        assert_eq!(drops.take(GROUP), None, "the newer reset is not durable yet");
+        let mut plan = DeletionPlan::default();
+        plan.schedule_now(GROUP, below(3));
+        assert_eq!(begin(&mut plan), Some(below(3)));
+        plan.mark_failed(GROUP);
+        assert_eq!(begin(&mut plan), Some(below(3)));
+        plan.schedule_now(GROUP, below(9));
+        plan.mark_failed(GROUP);
+        assert_eq!(begin(&mut plan), Some(below(9)), "a newer deletion replaces the failed one");
+        assert!(!plan.mark_done(GROUP));
+        plan.begin_reset(GROUP, RaftIndex(12));
+        plan.schedule_now(GROUP, all(12));
+        assert_eq!(begin(&mut plan), Some(all(12)));
+        plan.begin_reset(GROUP, RaftIndex(22));
+        plan.mark_failed(GROUP);
+        assert_eq!(plan.take(GROUP), None, "the newer reset is not durable yet");
     }
 
     #[test]
     fn removed_partition_leaves_no_pending_deletion() {
-        let mut drops = DeletionPlan::default();
-        drops.hold(GROUP, RaftIndex(12));
-        drops.schedule_after(WalWriteNumber(1), GROUP, all(12));
-        drops.schedule_after(WalWriteNumber(1), RaftGroupId(8), all(1));
-        drops.forget(GROUP);
-        drops.on_wal_durable(WalWriteNumber(1));
-        assert!(!drops.blocks_writes(GROUP));
-        assert_eq!((drops.take(GROUP), drops.take(RaftGroupId(8))), (None, Some(all(1))));
+        let mut plan = DeletionPlan::default();
+        plan.begin_reset(GROUP, RaftIndex(12));
+        plan.schedule_after(WalWriteNumber(1), GROUP, all(12));
+        plan.schedule_after(WalWriteNumber(1), RaftGroupId(8), all(1));
+        plan.forget(GROUP);
+        plan.on_wal_durable(WalWriteNumber(1));
+        assert!(!plan.blocks_writes(GROUP));
+        assert_eq!((plan.take(GROUP), plan.take(RaftGroupId(8))), (None, Some(all(1))));
     }
 }

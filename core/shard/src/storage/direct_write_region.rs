@@ -32,16 +32,16 @@ const SPARE_SPACE_DIVISOR: u64 = 4;
 /// The direct-write state of the partitions that receive large batches.
 #[derive(Debug, Default)]
 pub(super) struct DirectWrites {
-    wanted: BTreeMap<RaftGroupId, RegionRequest>,
+    region_requests: BTreeMap<RaftGroupId, RegionRequest>,
     /// Removed replicas whose files may still receive direct writes. Each is kept until the given WAL write
     /// is durable.
     in_use: BTreeMap<RaftGroupId, WalWriteNumber>,
     /// Bytes written directly since file syncs were last requested for a checkpoint.
     direct_bytes: u64,
     /// The file syncs that the next checkpoint waits for: each Raft group with the index to reach.
-    awaited: Vec<(RaftGroupId, RaftIndex)>,
+    awaited_syncs: Vec<(RaftGroupId, RaftIndex)>,
     /// When write-behind last wrote a large batch of any partition (monotonic ms).
-    large_at_ms: Option<u64>,
+    last_large_write_ms: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -49,9 +49,9 @@ struct RegionRequest {
     /// The first checkpoint that includes the active segment, and its WAL write.
     checkpoint: Option<(WalWriteNumber, FlushPoint)>,
     /// When write-behind last wrote a large batch of this partition (monotonic ms).
-    large_at_ms: u64,
+    last_large_write_ms: u64,
     /// Bytes of all large batches so far.
-    large_bytes: u64,
+    large_batch_bytes: u64,
 }
 
 impl DirectWrites {
@@ -61,15 +61,15 @@ impl DirectWrites {
         write_number: WalWriteNumber,
         points: &[(RaftGroupId, FlushPoint)],
     ) {
-        if self.wanted.is_empty() {
+        if self.region_requests.is_empty() {
             return;
         }
         for (group, point) in points {
-            if let Some(wanted) = self.wanted.get_mut(group)
-                && wanted.checkpoint.is_none_or(|(_, known)| known.segment_base != point.segment_base)
+            if let Some(region_request) = self.region_requests.get_mut(group)
+                && region_request.checkpoint.is_none_or(|(_, known)| known.segment_base != point.segment_base)
             {
                 // At position 0 the segment has no batch, so its file may not exist yet.
-                wanted.checkpoint = (point.position > 0).then_some((write_number, *point));
+                region_request.checkpoint = (point.position > 0).then_some((write_number, *point));
             }
         }
     }
@@ -77,7 +77,7 @@ impl DirectWrites {
     /// Drops the state of a Raft group whose files were reset. No earlier checkpoint covers the new files,
     /// even if it has a segment with the same base offset.
     pub(super) fn forget(&mut self, group: RaftGroupId) {
-        self.wanted.remove(&group);
+        self.region_requests.remove(&group);
     }
 
     /// Returns whether the files of a removed replica must not be moved yet.
@@ -99,9 +99,9 @@ impl Storage {
         let is_synced = |(group, index): &(RaftGroupId, RaftIndex)| {
             context.partitions.get(group).is_none_or(|partition| partition.files.synced().index >= *index)
         };
-        if !self.direct_writes.awaited.is_empty() {
-            if self.direct_writes.awaited.iter().all(is_synced) {
-                self.direct_writes.awaited.clear();
+        if !self.direct_writes.awaited_syncs.is_empty() {
+            if self.direct_writes.awaited_syncs.iter().all(is_synced) {
+                self.direct_writes.awaited_syncs.clear();
                 self.checkpoint(context);
             }
             return;
@@ -110,11 +110,11 @@ impl Storage {
             return;
         }
         self.direct_writes.direct_bytes = 0;
-        let groups: Vec<RaftGroupId> = self.direct_writes.wanted.keys().copied().collect();
+        let groups: Vec<RaftGroupId> = self.direct_writes.region_requests.keys().copied().collect();
         for group in groups {
             if let Some(partition) = context.partitions.get(&group) {
                 let written = partition.files.written().index;
-                self.direct_writes.awaited.push((group, written));
+                self.direct_writes.awaited_syncs.push((group, written));
                 self.flush_soon(context, group, written);
             }
         }
@@ -122,11 +122,11 @@ impl Storage {
 
     /// Records that one write-behind job wrote `bytes` bytes of large batches.
     pub(super) fn record_large_write(&mut self, context: &ShardContext, group: RaftGroupId, bytes: u64) {
-        if is_large(context, group, bytes) {
-            let wanted = self.direct_writes.wanted.entry(group).or_default();
-            wanted.large_at_ms = context.now.mono_ms;
-            wanted.large_bytes += bytes;
-            self.direct_writes.large_at_ms = Some(context.now.mono_ms);
+        if should_use_direct_writes(context, group, bytes) {
+            let region_request = self.direct_writes.region_requests.entry(group).or_default();
+            region_request.last_large_write_ms = context.now.mono_ms;
+            region_request.large_batch_bytes += bytes;
+            self.direct_writes.last_large_write_ms = Some(context.now.mono_ms);
         }
     }
 
@@ -137,15 +137,16 @@ impl Storage {
         group: RaftGroupId,
         entries: &[LogEntry],
     ) -> bool {
-        if context.store.cache.pooled_bytes() == 0 || context.space.is_low() {
+        if context.store.cache.pooled_bytes() == 0 || context.disk_space.is_low() {
             return false;
         }
-        if is_large(context, group, large_bytes(context, entries)) {
-            // Add the partition to `wanted`, because only partitions in that map later release their unused
+        if should_use_direct_writes(context, group, large_bytes(context, entries)) {
+            // Add the partition to `region_requests`, because only partitions in that map later release their unused
             // space.
-            self.direct_writes.wanted.entry(group).or_default().large_at_ms = context.now.mono_ms;
+            self.direct_writes.region_requests.entry(group).or_default().last_large_write_ms =
+                context.now.mono_ms;
         }
-        self.direct_writes.wanted.contains_key(&group)
+        self.direct_writes.region_requests.contains_key(&group)
     }
 
     /// Makes a deletion move its segment files to the segment pool, if this shard has received large batches
@@ -153,7 +154,7 @@ impl Storage {
     pub(super) fn with_pool(&self, context: &ShardContext, deletion: FileJob) -> FileJob {
         let limits = context.limits.segment_pool;
         let is_recent = |at_ms: u64| at_ms + limits.keep_ms > context.now.mono_ms;
-        if limits.bytes_max == 0 || !self.direct_writes.large_at_ms.is_some_and(is_recent) {
+        if limits.bytes_max == 0 || !self.direct_writes.last_large_write_ms.is_some_and(is_recent) {
             return deletion;
         }
         pool_job(context, Some(deletion))
@@ -162,17 +163,21 @@ impl Storage {
     /// Takes the next step towards a direct-write region, if the partition receives large batches. Call when
     /// a job on its files has finished.
     pub(super) fn prepare_direct_writes(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let Some(wanted) = self.direct_writes.wanted.get(&group) else { return };
-        let share = context.spare_space() / SPARE_SPACE_DIVISOR / self.direct_writes.wanted.len() as u64;
-        let preallocation_bytes =
-            context.limits.ahead_bytes.min(wanted.large_bytes.max(INITIAL_PREALLOCATION_BYTES)).min(share);
+        let Some(region_request) = self.direct_writes.region_requests.get(&group) else { return };
+        let spare_bytes_per_partition =
+            context.spare_space() / SPARE_SPACE_DIVISOR / self.direct_writes.region_requests.len() as u64;
+        let preallocation_bytes = context
+            .limits
+            .ahead_bytes
+            .min(region_request.large_batch_bytes.max(INITIAL_PREALLOCATION_BYTES))
+            .min(spare_bytes_per_partition);
         // A smaller region would be used up before the next allocation, so the batches go through the WAL
         // instead.
         if preallocation_bytes < context.limits.ahead_bytes.min(INITIAL_PREALLOCATION_BYTES / 2) {
             return;
         }
         // A repair may be waiting to close the active segment.
-        if self.repairs.has_corrupt(group) {
+        if self.repairs.has_corrupt_segment(group) {
             return;
         }
         let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
@@ -183,11 +188,12 @@ impl Storage {
             return;
         }
         let (written, synced) = (partition.files.written(), partition.files.synced());
-        let is_named = |point: &FlushPoint| point.segment_base == written.segment_base && point.position > 0;
-        match wanted.checkpoint.filter(|(_, point)| is_named(point)) {
+        let is_in_active_segment =
+            |point: &FlushPoint| point.segment_base == written.segment_base && point.position > 0;
+        match region_request.checkpoint.filter(|(_, point)| is_in_active_segment(point)) {
             Some((write_number, _)) if write_number <= context.wal.durable_write() => {}
             Some(_) => return,
-            None if is_named(&synced) => return self.checkpoint(context),
+            None if is_in_active_segment(&synced) => return self.checkpoint(context),
             None => return self.flush_soon(context, group, written.index),
         }
         if partition.files.allocated_to() < written.position + preallocation_bytes / 2 {
@@ -208,10 +214,11 @@ impl Storage {
     /// Releases the preallocated space of partitions that no longer receive large batches, or of all
     /// partitions if the disk is low on space.
     pub(super) fn release_idle_regions(&mut self, context: &mut ShardContext) {
-        let is_idle = |wanted: &RegionRequest| {
-            context.space.is_low() || wanted.large_at_ms + IDLE_MS <= context.now.mono_ms
+        let is_idle = |region_request: &RegionRequest| {
+            context.disk_space.is_low() || region_request.last_large_write_ms + IDLE_MS <= context.now.mono_ms
         };
-        let idle = self.direct_writes.wanted.iter().filter(|(_, wanted)| is_idle(wanted));
+        let idle =
+            self.direct_writes.region_requests.iter().filter(|(_, region_request)| is_idle(region_request));
         let idle = idle.map(|(group, _)| *group).collect();
         self.release_regions(context, idle);
     }
@@ -221,7 +228,7 @@ impl Storage {
     pub(crate) fn truncate_stale_bytes(&mut self, context: &mut ShardContext) {
         let has_stale =
             |group: &RaftGroupId| context.partitions.get(group).is_some_and(|p| p.files.has_stale_bytes());
-        let groups = self.direct_writes.wanted.keys().copied().filter(has_stale).collect();
+        let groups = self.direct_writes.region_requests.keys().copied().filter(has_stale).collect();
         self.release_regions(context, groups);
     }
 
@@ -232,13 +239,13 @@ impl Storage {
                 continue;
             }
             let Some(partition) = context.partitions.get_mut(&group) else {
-                self.direct_writes.wanted.remove(&group);
+                self.direct_writes.region_requests.remove(&group);
                 continue;
             };
             if partition.files.is_busy() || self.deletions.blocks_writes(group) {
                 continue;
             }
-            self.direct_writes.wanted.remove(&group);
+            self.direct_writes.region_requests.remove(&group);
             partition.files.set_direct_writes(PendingDirectBatches::default());
             if let Some(job) = partition.files.release_preallocated() {
                 self.start_file_job(context, group, job);
@@ -247,30 +254,33 @@ impl Storage {
     }
 
     /// Called before a replica is removed. If direct writes to its files may be pending, keeps the files
-    /// until the WAL write `mark`, which records the removal, is durable.
+    /// until the WAL write `removal_write`, which records the removal, is durable.
     ///
     /// ORDER: if the removal is not in the WAL after a crash, recovery looks for the directly written batches
     /// in these files.
-    pub(crate) fn keep_while_written(
+    pub(crate) fn retain_files_until_durable(
         &mut self,
         context: &ShardContext,
         group: RaftGroupId,
-        mark: WalWriteNumber,
+        removal_write: WalWriteNumber,
     ) {
-        if self.direct_writes.wanted.remove(&group).is_some() && mark > context.wal.durable_write() {
-            self.direct_writes.in_use.insert(group, mark);
+        if self.direct_writes.region_requests.remove(&group).is_some()
+            && removal_write > context.wal.durable_write()
+        {
+            self.direct_writes.in_use.insert(group, removal_write);
         }
     }
 
     /// Deletes the files of removed replicas that were kept until WAL write `write_number` was durable.
-    pub(super) fn delete_kept_files(&mut self, context: &mut ShardContext, write_number: WalWriteNumber) {
+    pub(super) fn delete_retained_files(&mut self, context: &mut ShardContext, write_number: WalWriteNumber) {
         if self.direct_writes.in_use.is_empty() {
             return;
         }
-        let is_free =
-            |(group, mark): (&RaftGroupId, &WalWriteNumber)| (*mark <= write_number).then_some(*group);
+        let is_free = |(group, removal_write): (&RaftGroupId, &WalWriteNumber)| {
+            (*removal_write <= write_number).then_some(*group)
+        };
         let free: Vec<RaftGroupId> = self.direct_writes.in_use.iter().filter_map(is_free).collect();
-        self.direct_writes.in_use.retain(|_, mark| *mark > write_number);
+        self.direct_writes.in_use.retain(|_, removal_write| *removal_write > write_number);
         free.into_iter().for_each(|group| self.delete_unused_files(context, group));
     }
 }
@@ -286,9 +296,9 @@ pub(super) fn large_bytes<'a>(
 
 /// Returns whether a partition should use direct writes, given that one append contained `bytes` bytes of
 /// large batches.
-fn is_large(context: &ShardContext, group: RaftGroupId, bytes: u64) -> bool {
+fn should_use_direct_writes(context: &ShardContext, group: RaftGroupId, bytes: u64) -> bool {
     bytes * 2 >= context.limits.write_behind_bytes
-        && !context.space.is_low()
+        && !context.disk_space.is_low()
         && group != RaftGroupId::METADATA
 }
 
@@ -297,7 +307,7 @@ fn is_large(context: &ShardContext, group: RaftGroupId, bytes: u64) -> bool {
 pub(super) fn trim_pool(context: &mut ShardContext) {
     if context.id.0 == 0 && context.store.cache.pooled_bytes() > 0 {
         let job = pool_job(context, None);
-        context.start_job(JobOwner::Deleted, Job::File(job));
+        context.start_job(JobOwner::SegmentDeletion, Job::File(job));
     }
 }
 

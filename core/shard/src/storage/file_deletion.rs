@@ -61,24 +61,24 @@ impl Storage {
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         partition.on_raft_start_moved(start.base_offset);
         let partition = &context.partitions[&group];
-        let producers = self.start_state(context, partition, start.base_offset);
+        let producers = self.log_start_state(context, partition, start.base_offset);
         let data = partition.with_tiered_state(producers, start.base_offset);
         context.driver.compact_to(group, start, data);
     }
 
-    /// Replaces the metadata log before the entry at index `at` with an image. `offset` is the offset of that
+    /// Replaces the metadata log before the entry at index `image_index` with an image. `offset` is the offset of that
     /// entry.
     pub(crate) fn on_metadata_image(
         &mut self,
         context: &mut ShardContext,
         image: Vec<u8>,
         offset: KafkaOffset,
-        at: RaftIndex,
+        image_index: RaftIndex,
     ) {
         let group = RaftGroupId::METADATA;
-        let index = RaftIndex(at.0 - 1);
+        let index = RaftIndex(image_index.0 - 1);
         let term = context.driver.term(group, index).unwrap_or_default();
-        self.deletions.hold(group, index);
+        self.deletions.begin_reset(group, index);
         let start = LogStart { index, term, offset, base_offset: offset };
         context.driver.compact_to(group, start, image.into());
     }
@@ -89,7 +89,7 @@ impl Storage {
     /// snapshot is durable.
     pub(crate) fn snapshot_installed(&mut self, installed: &Installed) {
         let Installed { group, log_start, turn: write_number, .. } = installed;
-        self.deletions.hold(*group, log_start.index);
+        self.deletions.begin_reset(*group, log_start.index);
         self.deletions.schedule_after(*write_number, *group, Deletion::All(*log_start));
     }
 
@@ -106,12 +106,12 @@ impl Storage {
     pub(crate) fn on_wal_durable(&mut self, context: &mut ShardContext, write_number: WalWriteNumber) {
         self.deletions.on_wal_durable(write_number);
         self.compactor.on_wal_durable(write_number);
-        self.delete_kept_files(context, write_number);
+        self.delete_retained_files(context, write_number);
     }
 
     /// Returns whether all files of the Raft group are about to be deleted because its log is reset.
     pub(crate) fn is_being_reset(&self, group: RaftGroupId) -> bool {
-        self.deletions.is_held(group)
+        self.deletions.has_pending_reset(group)
     }
 
     /// Deletes segments that are below the log start, but were still active when the log start moved and have
@@ -129,7 +129,7 @@ impl Storage {
     }
 
     /// Finishes, at startup, a deletion that a crash interrupted after the log start became durable.
-    pub(crate) fn delete_leftovers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn resume_interrupted_deletion(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let raft_log_start = context.driver.log_start(group).unwrap_or_default();
         match self.new_file_start(context, group) {
             Some(start) if start.index > raft_log_start.index => self.delete_closed_segments(context, group),
@@ -141,7 +141,7 @@ impl Storage {
     /// Returns where the files would begin if all whole segments that are no longer needed were deleted.
     /// Returns `None` while the log is about to be reset.
     fn new_file_start(&self, context: &ShardContext, group: RaftGroupId) -> Option<LogStart> {
-        if group == RaftGroupId::METADATA || self.deletions.is_held(group) {
+        if group == RaftGroupId::METADATA || self.deletions.has_pending_reset(group) {
             return None;
         }
         let partition = context.partitions.get(&group)?;
@@ -152,7 +152,7 @@ impl Storage {
 
     /// Starts the Raft group's ready deletion, unless another job is using its files.
     pub(super) fn start_deletion(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        if !self.may_start(context, group) {
+        if !self.may_start_file_job(context, group) {
             return;
         }
         let (Some(partition), Some(deletion)) =
@@ -173,7 +173,7 @@ impl Storage {
 
     /// Handles a finished deletion of segments.
     pub(super) fn segments_deleted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        if self.deletions.done(group) {
+        if self.deletions.mark_done(group) {
             self.direct_writes.forget(group);
             self.resume_after_reset(context, group);
         }
@@ -184,7 +184,7 @@ impl Storage {
     /// Returns whether files of an earlier replica of the Raft group still exist. A new replica must wait
     /// until they are deleted.
     pub(crate) fn is_being_removed(&self, group: RaftGroupId) -> bool {
-        self.removed.contains_key(&group)
+        self.removed_replicas.contains_key(&group)
     }
 
     /// Deletes or sets aside the files of a removed replica.
@@ -203,8 +203,8 @@ impl Storage {
         self.deletions.forget(group);
         self.forget_compaction(context, group);
         self.repairs.forget_partition(context, group);
-        self.removed.insert(group, (partition.name.topic_id, partition.name.index, removal));
-        self.in_use.insert(group, partition.files);
+        self.removed_replicas.insert(group, (partition.name.topic_id, partition.name.index, removal));
+        self.removed_logs_in_use.insert(group, partition.files);
         self.delete_unused_files(context, group);
     }
 
@@ -217,22 +217,26 @@ impl Storage {
         removal: Removal,
     ) {
         let identity = corrupt.identity;
-        self.removed.insert(group, (Uuid::from_bytes(identity.topic_id), identity.partition, removal));
+        self.removed_replicas
+            .insert(group, (Uuid::from_bytes(identity.topic_id), identity.partition, removal));
         let files = PartitionLog::new(&context.store, identity, LogStart::default(), FileLimits::default());
-        context.start_job(JobOwner::RemovedFiles(group), removal.job(files, corrupt.is_foreign));
+        context.start_job(
+            JobOwner::ReplicaFilesDeletion(group),
+            removal.job(files, corrupt.has_identity_mismatch),
+        );
     }
 
     /// Moves the files of a removed replica aside once no job works on them.
     pub(super) fn delete_unused_files(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        if let Some(files) = self.in_use.get(&group)
+        if let Some(files) = self.removed_logs_in_use.get(&group)
             && !files.is_busy()
             && !self.compactor.is_reading(group)
             && !self.repairs.is_writing(group)
             && !self.direct_writes.is_in_use(group)
-            && let Some(files) = self.in_use.remove(&group)
+            && let Some(files) = self.removed_logs_in_use.remove(&group)
         {
-            let (.., removal) = self.removed[&group];
-            context.start_job(JobOwner::RemovedFiles(group), removal.job(files, false));
+            let (.., removal) = self.removed_replicas[&group];
+            context.start_job(JobOwner::ReplicaFilesDeletion(group), removal.job(files, false));
         }
     }
 
@@ -244,7 +248,7 @@ impl Storage {
         group: RaftGroupId,
         done: FileDone,
     ) -> Option<(Uuid, i32)> {
-        let (topic, index, removal) = *self.removed.get(&group)?;
+        let (topic, index, removal) = *self.removed_replicas.get(&group)?;
         match (done, removal) {
             (FileDone::Moved(Ok(Some(path))), Removal::Replaced(_))
                 if !is_planted(Bug::UnopenedReplicaDeleted) =>
@@ -253,18 +257,18 @@ impl Storage {
             }
             (FileDone::Moved(Ok(Some(path))), _) => {
                 let job = self.with_pool(context, FileJob::remove_directory(path));
-                context.start_job(JobOwner::RemovedFiles(group), Job::File(job));
+                context.start_job(JobOwner::ReplicaFilesDeletion(group), Job::File(job));
                 return None;
             }
-            (done, _) => files_deleted(context, done),
+            (done, _) => on_files_deleted(context, done),
         }
-        self.removed.remove(&group);
+        self.removed_replicas.remove(&group);
         Some((topic, index))
     }
 }
 
 /// Handles the result of a file deletion step.
-pub(crate) fn files_deleted(context: &mut ShardContext, done: FileDone) {
+pub(crate) fn on_files_deleted(context: &mut ShardContext, done: FileDone) {
     match done {
         // This is fatal because the old directory remains, so a new topic of the same name could never write
         // its files.

@@ -19,10 +19,10 @@ use crate::context::ShardContext;
 use crate::replication::LeaderContact;
 
 /// Time for which other partitions may have to wait for the replacement.
-const REPLACED_WITHIN_MS: u64 = 20_000;
+const REPLACEMENT_TIMEOUT_MS: u64 = 20_000;
 
 /// Time for which a replica ignores its peers before it lets another one try.
-const ATTEMPT_MS: u64 = 4_000;
+const QUORUM_PROBE_MS: u64 = 4_000;
 
 /// A replica that waits for its replacement.
 #[derive(Default)]
@@ -32,12 +32,12 @@ pub(crate) struct LostFiles {
     /// The target of the last leadership transfer.
     successor: Option<NodeId>,
     /// Whether a new peer id may have been requested. The replica must then never be part of a quorum again.
-    is_confirmed: bool,
+    is_replacement_confirmed: bool,
     /// The result of the job that the partition's files still wait for. `None` if only a repair or a compaction
     /// has failed.
     pub(super) failed_job: Option<FileDone>,
     /// The leader's heartbeats, once this replica ignores its peers.
-    pub(crate) leader: Option<LeaderContact>,
+    pub(crate) leader_contact: Option<LeaderContact>,
 }
 
 /// Returns the error of a job that modifies a partition's files.
@@ -52,12 +52,16 @@ pub(super) fn write_error(done: &FileDone) -> Option<&FilesError> {
 
 impl ShardContext {
     /// Begins to replace a replica, if the error calls for that and the other replicas are enough for a quorum.
-    pub(super) fn files_lost(&mut self, group: RaftGroupId, error: &FilesError) -> Option<&mut LostFiles> {
-        self.placement(group).filter(|_| {
+    pub(super) fn try_begin_replacement(
+        &mut self,
+        group: RaftGroupId,
+        error: &FilesError,
+    ) -> Option<&mut LostFiles> {
+        self.partition_view(group).filter(|_| {
             error.is_displaced() && self.voter_count(group) > 2 && !is_planted(Bug::LostFilesIgnored)
         })?;
         self.wal.revoke_direct_write_region(group);
-        let deadline_ms = self.now.mono_ms + self.limits.timing.scaled(REPLACED_WITHIN_MS);
+        let deadline_ms = self.now.mono_ms + self.limits.timing.scaled(REPLACEMENT_TIMEOUT_MS);
         Some(self.lost_files.entry(group).or_insert_with(|| {
             tracing::error!(%error, "a replica has lost files, and is rebuilt as soon as the other replicas have a leader; if they have none, put the files back and restart this node");
             LostFiles { deadline_ms, ..LostFiles::default() }
@@ -65,7 +69,7 @@ impl ShardContext {
     }
 
     /// Stops the node because it cannot write a partition's files.
-    pub(super) fn files_failed(&mut self, group: RaftGroupId, error: &FilesError) {
+    pub(super) fn fail_on_file_error(&mut self, group: RaftGroupId, error: &FilesError) {
         let remedy = if error.is_displaced() {
             "; put back any missing files and restart the node, whose WAL has the newest records"
         } else {
@@ -78,11 +82,11 @@ impl ShardContext {
 impl LostFiles {
     /// Begins or ends an attempt to show that the other replicas have a quorum.
     fn toggle_quorum_probe(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let (now_ms, attempt_ms) = (context.now.mono_ms, context.limits.timing.scaled(ATTEMPT_MS));
-        if self.is_confirmed || now_ms < self.next_step_ms {
+        let (now_ms, attempt_ms) = (context.now.mono_ms, context.limits.timing.scaled(QUORUM_PROBE_MS));
+        if self.is_replacement_confirmed || now_ms < self.next_step_ms {
             return;
         }
-        if self.leader.take_if(|_| now_ms < self.deadline_ms).is_some() {
+        if self.leader_contact.take_if(|_| now_ms < self.deadline_ms).is_some() {
             // Another replica may be trying the same, so they take turns.
             let rank =
                 context.partitions[&group].members.iter().filter(|member| member.node < context.node).count();
@@ -90,7 +94,7 @@ impl LostFiles {
         } else if let Some(Leadership::Follower { leader, .. }) = context.driver.leadership(group)
             && context.driver.is_quorum(group, |peer| context.reachable_node(group, peer).is_some())
         {
-            self.leader.get_or_insert_default();
+            self.leader_contact.get_or_insert_default();
             self.next_step_ms = now_ms + attempt_ms;
             // The pre-votes that follow make a quiescent leader send heartbeats.
             context.driver.peer_silent(group, leader);
@@ -107,11 +111,12 @@ impl Shard {
             && (self.waits_for_capacity() || self.context.wal.exceeds_size_limit());
         let context = &mut self.context;
         for (group, mut lost) in std::mem::take(&mut context.lost_files) {
-            lost.is_confirmed |= lost.leader.is_some_and(|leader| leader.has_quorum(context));
+            lost.is_replacement_confirmed |=
+                lost.leader_contact.is_some_and(|leader| leader.has_quorum(context));
             if context.now.mono_ms >= lost.deadline_ms {
                 match lost.failed_job.as_ref().and_then(write_error) {
-                    Some(error) if is_low_on_capacity => context.files_failed(group, error),
-                    None if !lost.is_confirmed => continue,
+                    Some(error) if is_low_on_capacity => context.fail_on_file_error(group, error),
+                    None if !lost.is_replacement_confirmed => continue,
                     _ => {}
                 }
             }

@@ -31,8 +31,8 @@ use chronik_wal::partition::PartitionLog;
 use chronik_wal::types::RaftGroupId;
 use uuid::Uuid;
 
-pub(super) use self::file_deletion::{Removal, files_deleted};
-pub(super) use self::producers::complete_snapshot;
+pub(super) use self::file_deletion::{Removal, on_files_deleted};
+pub(super) use self::producers::fill_snapshot_producer_state;
 
 use self::compaction::Compactor;
 use self::deletion_plan::DeletionPlan;
@@ -51,19 +51,19 @@ pub(super) struct Storage {
     scrubber: scrub::Scrubber,
     direct_writes: DirectWrites,
     /// Files of removed replicas that a job is still using.
-    in_use: BTreeMap<RaftGroupId, PartitionLog>,
+    removed_logs_in_use: BTreeMap<RaftGroupId, PartitionLog>,
     /// Removed replicas whose files still exist, with their topic id and partition index.
-    removed: BTreeMap<RaftGroupId, (Uuid, i32, Removal)>,
+    removed_replicas: BTreeMap<RaftGroupId, (Uuid, i32, Removal)>,
     set_aside: set_aside::Directories,
     /// When retention was last checked.
-    retention_at_ms: u64,
+    last_retention_check_ms: u64,
 }
 
 #[cfg(test)]
 impl Storage {
     /// Whether a job still works on files of a removed replica.
     pub(super) fn has_removed_files(&self) -> bool {
-        !self.in_use.is_empty()
+        !self.removed_logs_in_use.is_empty()
     }
 
     /// Whether files of the Raft group must be deleted before it is written again.

@@ -30,19 +30,20 @@ const FRAME_RESERVE_BYTES: usize = 2 << 20;
 
 impl Storage {
     /// Returns the producer state to store in the WAL for a log whose first batch will be at `start`.
-    pub(super) fn start_state(
+    pub(super) fn log_start_state(
         &self,
         context: &ShardContext,
         partition: &Partition,
         start: KafkaOffset,
     ) -> Bytes {
         let is_large = partition.producers.snapshot_bytes_max() > context.limits.producer_state_bytes_max;
-        let is_in_file = partition.files.has_kept_snapshot(start) && !self.deletions.is_held(partition.group);
+        let is_in_file =
+            partition.files.has_kept_snapshot(start) && !self.deletions.has_pending_reset(partition.group);
         match is_in_file || (is_large && is_planted(Bug::ProducerStateCut)) {
             true if is_large || self.is_start_state_large(context, partition.group) => {
                 encode_start_state(&partition.producers.transactions_below(start), start)
             }
-            _ => start_state_within(context, partition, start, BODY_BYTES_MAX),
+            _ => encode_start_state_to_fit(context, partition, start, BODY_BYTES_MAX),
         }
     }
 
@@ -65,7 +66,7 @@ impl Storage {
         if partition.files.has_kept_snapshot(start) {
             // If very many transactions are open at the log start, the WAL's copy would not shrink, so do not
             // rewrite it.
-            if self.start_state(context, partition, start).len() < stored_producers(state).len() {
+            if self.log_start_state(context, partition, start).len() < stored_producers(state).len() {
                 self.log_start_moved(context, group, partition.log_start);
             }
         } else if partition.files.may_keep_snapshot(partition.high_watermark) {
@@ -83,15 +84,18 @@ impl Storage {
         // snapshot itself takes.
         let bytes = context.limits.producer_replay_bytes.max(partition.producers.snapshot_bytes_max() as u64);
         let start = context.driver.log_start(group).unwrap_or_default().base_offset;
-        let is_awaited =
+        let is_spill_pending =
             self.is_start_state_large(context, group) && !partition.files.has_kept_snapshot(start);
-        if partition.unkept_bytes >= bytes || is_awaited {
+        if partition.unkept_bytes >= bytes || is_spill_pending {
             self.write_producer_snapshot(context, group);
         }
     }
 
     fn write_producer_snapshot(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        if context.memory.files_are_full || !self.may_start(context, group) || self.deletions.is_held(group) {
+        if context.memory.has_disk_full_error
+            || !self.may_start_file_job(context, group)
+            || self.deletions.has_pending_reset(group)
+        {
             return;
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return };
@@ -115,7 +119,7 @@ fn stored_producers(state: &GroupState) -> &[u8] {
 }
 
 /// Puts the complete log start state into a Raft snapshot that is about to be sent to `node`.
-pub(crate) fn complete_snapshot(
+pub(crate) fn fill_snapshot_producer_state(
     context: &ShardContext,
     group: RaftGroupId,
     node: NodeId,
@@ -124,13 +128,13 @@ pub(crate) fn complete_snapshot(
     let Some(partition) = context.partitions.get(&group).filter(|_| group != RaftGroupId::METADATA) else {
         return;
     };
-    let frame_bytes = if context.is_older_than(node, FRAGMENTS_FROM) {
+    let frame_bytes = if context.has_protocol_version_below(node, FRAGMENTS_FROM) {
         UNFRAGMENTED_BODY_BYTES_MAX
     } else {
         BODY_BYTES_MAX
     };
     chronik_raft::replace_snapshot_data(message, |start| {
-        let producers = start_state_within(context, partition, start.base_offset, frame_bytes);
+        let producers = encode_start_state_to_fit(context, partition, start.base_offset, frame_bytes);
         partition.with_tiered_state(producers, start.base_offset)
     });
 }
@@ -138,7 +142,7 @@ pub(crate) fn complete_snapshot(
 /// Encodes the log start state so that it fits in a frame of `frame_bytes`. The complete state does not fit
 /// if it tracks more than two million batches. In that case only the last batch of each producer is kept. If
 /// the state is still too large, the producers that are not in a transaction are omitted too.
-fn start_state_within(
+fn encode_start_state_to_fit(
     context: &ShardContext,
     partition: &Partition,
     start: KafkaOffset,

@@ -26,13 +26,13 @@ impl Storage {
     pub(crate) fn check_retention(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         // If the disk is low on space, unlink the files without waiting for `file.delete.delay.ms`.
-        let due_ms = if context.space.is_low() { u64::MAX } else { now_ms };
+        let due_ms = if context.disk_space.is_low() { u64::MAX } else { now_ms };
         // One pass, because thousands of idle partitions do not fit in the CPU's caches.
-        let (mut unlinks, mut trimmed, mut producers, mut aborted) = (Vec::new(), Vec::new(), 0, 0);
+        let (mut unlinks, mut trimmed_groups, mut producers, mut aborted) = (Vec::new(), Vec::new(), 0, 0);
         for (group, partition) in &mut context.partitions {
             unlinks.extend(partition.files.tick(due_ms));
             // Only these have producer state below their log start.
-            trimmed.extend((partition.local_start().0 > 0).then_some(*group));
+            trimmed_groups.extend((partition.local_start().0 > 0).then_some(*group));
             producers += partition.producers.len() as u64;
             aborted += partition.producers.aborted_count() as u64;
         }
@@ -40,19 +40,19 @@ impl Storage {
         context.metrics.aborted_transactions.set(aborted);
         for job in unlinks {
             let job = self.with_pool(context, job);
-            context.start_job(JobOwner::Deleted, Job::File(job));
+            context.start_job(JobOwner::SegmentDeletion, Job::File(job));
         }
-        if context.serves() {
-            trimmed.into_iter().for_each(|group| self.spill_producers(context, group));
+        if context.is_serving() {
+            trimmed_groups.into_iter().for_each(|group| self.spill_producers(context, group));
         }
         self.release_set_aside(context);
         self.release_idle_regions(context);
         trim_pool(context);
         self.select_compaction(context);
-        if now_ms < self.retention_at_ms.saturating_add(context.retention_interval_ms()) {
+        if now_ms < self.last_retention_check_ms.saturating_add(context.retention_interval_ms()) {
             return;
         }
-        self.retention_at_ms = now_ms;
+        self.last_retention_check_ms = now_ms;
         let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
         groups.into_iter().for_each(|group| apply_retention(context, group));
     }
@@ -62,11 +62,11 @@ impl Storage {
 fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
     expire_producers(context, group);
     let wall_ms = context.now.wall_ms;
-    let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
+    let is_leader = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
     // A mirror's log start follows that of its source, whose segments expire at other times.
     let is_mirror = context.is_mirror(group);
     let Some(partition) = context.partitions.get_mut(&group) else { return };
-    if !leads
+    if !is_leader
         || is_mirror
         || partition.trimming
         || partition.is_being_restored()

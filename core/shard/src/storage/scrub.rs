@@ -20,9 +20,9 @@ use crate::partition::Partition;
 use crate::{Job, JobOwner, Timer};
 
 /// Size of one background read.
-const STEP_BYTES: usize = 256 << 10;
+const BACKGROUND_READ_BYTES: usize = 256 << 10;
 /// A smaller read counts as this many bytes, which limits the number of disk operations.
-const STEP_BYTES_MIN: u64 = 32 << 10;
+const CHARGED_READ_BYTES_MIN: u64 = 32 << 10;
 /// A request is answered after this many bytes, well within its timeout.
 const REQUEST_BYTES: u64 = 16 << 20;
 
@@ -59,11 +59,11 @@ pub(super) struct Scrubber {
     /// The unrepairable segment that was saved in place of the position, so that a restart finds it again.
     saved_corrupt: Option<SegmentKey>,
     /// The corrupt segments that are being verified again from their start, with the offset reached so far.
-    rechecked: BTreeSet<(RaftGroupId, KafkaOffset, KafkaOffset)>,
+    rechecks_in_progress: BTreeSet<(RaftGroupId, KafkaOffset, KafkaOffset)>,
 }
 
 /// Returns the first offset at or above `from` that a client can still read from this replica's files.
-fn readable_from(partition: &Partition, from: KafkaOffset) -> KafkaOffset {
+fn first_readable_offset(partition: &Partition, from: KafkaOffset) -> KafkaOffset {
     from.max(partition.log_start).max(partition.files.start().base_offset)
 }
 
@@ -72,7 +72,7 @@ impl Storage {
     pub(crate) fn scrub_due(&mut self, context: &mut ShardContext) {
         let (scrubber, now) = (&mut self.scrubber, context.now);
         let rate = scrub_rate(&context.snapshot.layers).div_ceil(context.shard_count.into());
-        if scrubber.is_busy || rate == 0 || now.mono_ms < scrubber.idle_until_ms || !context.serves() {
+        if scrubber.is_busy || rate == 0 || now.mono_ms < scrubber.idle_until_ms || !context.is_serving() {
             return;
         }
         let corrupt =
@@ -92,7 +92,7 @@ impl Storage {
             return;
         }
         let next = context.partitions.range(position.group..).find_map(|(group, partition)| {
-            let from = readable_from(
+            let from = first_readable_offset(
                 partition,
                 if *group == position.group { position.offset } else { KafkaOffset(0) },
             );
@@ -133,8 +133,9 @@ impl Storage {
     pub(super) fn scrub_position_stored(&mut self, context: &mut ShardContext, position: ScrubPosition) {
         (self.scrubber.position, self.scrubber.is_busy) = (Some(position), false);
         self.scrubber.saved_at_ms = context.now.mono_ms;
-        let ahead = context.partitions.range(position.group..).filter(|_| position.started_ms > 0);
-        let closed_bytes = ahead.map(|(group, partition)| {
+        let remaining_partitions =
+            context.partitions.range(position.group..).filter(|_| position.started_ms > 0);
+        let closed_bytes = remaining_partitions.map(|(group, partition)| {
             let (within, after) = partition.files.bytes_around(if *group == position.group {
                 position.offset
             } else {
@@ -185,39 +186,44 @@ impl Storage {
         self.verify_next(context, Box::new(Verification { group, requester, progress }));
     }
 
-    fn verify_next(&mut self, context: &mut ShardContext, mut run: Box<Verification>) {
-        let Some(partition) = context.partitions.get(&run.group).filter(|_| context.serves()) else {
-            run.progress.errors.push("the replica is offline".to_owned());
-            return self.end_verification(context, *run);
+    fn verify_next(&mut self, context: &mut ShardContext, mut verification: Box<Verification>) {
+        let Some(partition) = context.partitions.get(&verification.group).filter(|_| context.is_serving())
+        else {
+            verification.progress.errors.push("the replica is offline".to_owned());
+            return self.end_verification(context, *verification);
         };
-        let from = readable_from(partition, KafkaOffset(run.progress.next_offset));
-        (run.progress.next_offset, run.progress.end_offset) =
+        let from = first_readable_offset(partition, KafkaOffset(verification.progress.next_offset));
+        (verification.progress.next_offset, verification.progress.end_offset) =
             (from.0, partition.files.written().next_offset.0);
-        let bytes = if matches!(run.requester, Requester::Background) { STEP_BYTES } else { READ_BYTES_MAX };
+        let bytes = if matches!(verification.requester, Requester::Background) {
+            BACKGROUND_READ_BYTES
+        } else {
+            READ_BYTES_MAX
+        };
         match partition.files.verify(from, bytes) {
-            Some(job) => context.start_job(JobOwner::Verify(run), Job::File(job)),
+            Some(job) => context.start_job(JobOwner::ScrubRead(verification), Job::File(job)),
             None => {
-                run.progress.next_offset = from.0.max(run.progress.end_offset);
-                self.end_verification(context, *run);
+                verification.progress.next_offset = from.0.max(verification.progress.end_offset);
+                self.end_verification(context, *verification);
             }
         }
     }
 
-    pub(crate) fn verified(
+    pub(crate) fn on_verification_read(
         &mut self,
         context: &mut ShardContext,
-        mut run: Box<Verification>,
+        mut verification: Box<Verification>,
         done: FileDone,
     ) {
         let FileDone::Read(result) = done else { return };
-        let from = KafkaOffset(run.progress.next_offset);
+        let from = KafkaOffset(verification.progress.next_offset);
         match result {
             Ok(read) => {
                 context.metrics.scrubbed_bytes.add(read.data.len() as u64);
-                run.progress.bytes += read.data.len() as u64;
+                verification.progress.bytes += read.data.len() as u64;
                 let next = if read.left_bytes == 0 { read.segment_end } else { read.next_offset };
-                run.progress.next_offset = next.0.max(from.0 + 1);
-                self.recheck_corrupt(context, run.group, from, next);
+                verification.progress.next_offset = next.0.max(from.0 + 1);
+                self.recheck_corrupt(context, verification.group, from, next);
             }
             // The segment was deleted or compacted meanwhile.
             Err(FilesError::Gone { .. }) => {}
@@ -227,10 +233,10 @@ impl Storage {
                 }
                 let bounds = context
                     .partitions
-                    .get(&run.group)
+                    .get(&verification.group)
                     .and_then(|partition| partition.files.segment_bounds(from));
-                run.progress.next_offset = bounds.map_or(from.0 + 1, |bounds| bounds.next_offset.0);
-                run.progress.errors.push(match error {
+                verification.progress.next_offset = bounds.map_or(from.0 + 1, |bounds| bounds.next_offset.0);
+                verification.progress.errors.push(match error {
                     FilesError::Damaged { path, position, what } => {
                         format!("{}: corrupt at byte {position}: {what}", path.display())
                     }
@@ -238,14 +244,16 @@ impl Storage {
                 });
             }
         }
-        match run.requester {
+        match verification.requester {
             Requester::Client(_) | Requester::Leader(..)
-                if run.progress.bytes < REQUEST_BYTES && run.progress.errors.is_empty() =>
+                if verification.progress.bytes < REQUEST_BYTES && verification.progress.errors.is_empty() =>
             {
-                self.verify_next(context, run)
+                self.verify_next(context, verification)
             }
-            Requester::Storage(end) if run.progress.next_offset < end.0 => self.verify_next(context, run),
-            _ => self.end_verification(context, *run),
+            Requester::Storage(end) if verification.progress.next_offset < end.0 => {
+                self.verify_next(context, verification)
+            }
+            _ => self.end_verification(context, *verification),
         }
     }
 
@@ -257,13 +265,13 @@ impl Storage {
         from: KafkaOffset,
         next: KafkaOffset,
     ) {
-        let (rechecked, corrupt) = (&mut self.scrubber.rechecked, &self.repairs.segments);
+        let (rechecked, corrupt) = (&mut self.scrubber.rechecks_in_progress, &self.repairs.segments);
         rechecked.retain(|(group, base_offset, _)| corrupt.contains_key(&(*group, *base_offset)));
         let Some(partition) = context.partitions.get(&group) else { return };
         let Some(bounds) = partition.files.segment_bounds(from) else { return };
         let key = (group, bounds.base_offset);
         let is_contiguous =
-            rechecked.remove(&(group, key.1, from)) || from == readable_from(partition, key.1);
+            rechecked.remove(&(group, key.1, from)) || from == first_readable_offset(partition, key.1);
         if !is_contiguous || !corrupt.get(&key).is_some_and(|segment| segment.is_stuck()) {
             return;
         }
@@ -282,19 +290,20 @@ impl Storage {
         }
     }
 
-    fn end_verification(&mut self, context: &mut ShardContext, run: Verification) {
-        match run.requester {
-            Requester::Client(call) => context.reply(call, Reply::Scrubbed(run.progress)),
+    fn end_verification(&mut self, context: &mut ShardContext, verification: Verification) {
+        match verification.requester {
+            Requester::Client(call) => context.reply(call, Reply::Scrubbed(verification.progress)),
             Requester::Leader(node, from) => {
-                self.report_verified(context, (node, from), run.group, &run.progress)
+                self.report_verified(context, (node, from), verification.group, &verification.progress)
             }
             Requester::Storage(_) => {}
             Requester::Background => {
                 let scrubber = &mut self.scrubber;
-                let (group, offset) = (run.group, KafkaOffset(run.progress.next_offset));
+                let (group, offset) = (verification.group, KafkaOffset(verification.progress.next_offset));
                 scrubber.position =
                     scrubber.position.map(|position| ScrubPosition { group, offset, ..position });
-                (scrubber.is_busy, scrubber.last_step.1) = (false, run.progress.bytes.max(STEP_BYTES_MIN));
+                (scrubber.is_busy, scrubber.last_step.1) =
+                    (false, verification.progress.bytes.max(CHARGED_READ_BYTES_MIN));
                 context.set_timer(context.now.mono_ms + 1, Timer::Scrub);
             }
         }

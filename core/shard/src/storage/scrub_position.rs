@@ -67,7 +67,7 @@ mod tests {
         assert_eq!(disk.contents(path).unwrap(), include_bytes!("../../../../tests/fixtures/6936162.scrub"));
         assert_eq!(ScrubPosition::load(&disk, path), Some(position));
         for text in ["", "2 7 80 900 5\n", "1 7 80\n", "1 7 -80 900 5\n", "1 x 80 900 5\n"] {
-            disk.plant(path, text.into());
+            disk.put_file(path, text.into());
             assert_eq!(ScrubPosition::load(&disk, path), None, "{text}");
         }
     }

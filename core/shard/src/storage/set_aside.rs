@@ -16,20 +16,20 @@ use crate::context::ShardContext;
 use crate::partition::Partition;
 use crate::{Job, JobOwner};
 
-struct Directory {
+struct SetAsideDirectory {
     files: SetAside,
     topic: Uuid,
     index: i32,
     freed_below: KafkaOffset,
     /// The offset below which the successor lacks records that no user has deleted.
-    lacks_below: KafkaOffset,
+    missing_below: KafkaOffset,
     /// Whether the replacement is complete, and a job has looked for such records.
     is_checked: bool,
 }
 
 /// Returns the offset below which a replica lacks records although no committed entry has deleted them, because
 /// `log repair` has shortened the log of its leader.
-fn lacks_below(context: &ShardContext, partition: &Partition, is_complete: bool) -> KafkaOffset {
+fn missing_records_end(context: &ShardContext, partition: &Partition, is_complete: bool) -> KafkaOffset {
     let start = partition.log_start.min(partition.files.start().base_offset);
     // An emptied log may have lost that entry too. But a replica that has only just got its snapshot is also empty.
     let is_deleted = (is_complete && start >= partition.high_watermark)
@@ -41,15 +41,15 @@ fn lacks_below(context: &ShardContext, partition: &Partition, is_complete: bool)
 
 /// The directories that this shard will remove.
 #[derive(Default)]
-pub(super) struct Directories(Vec<Directory>);
+pub(super) struct Directories(Vec<SetAsideDirectory>);
 
 impl Storage {
     /// Resumes the replacements that a restart has interrupted. Any other directory is left to the operator: after
     /// `cluster recover`, for example, it may have more records than its successor.
-    pub(crate) fn find_set_aside(&mut self, context: &ShardContext, found: Vec<SetAside>) {
+    pub(crate) fn recover_set_aside(&mut self, context: &ShardContext, found: Vec<SetAside>) {
         for files in found {
             let (Some(partition), Some(view)) =
-                (context.partitions.get(&files.group), context.placement(files.group))
+                (context.partitions.get(&files.group), context.partition_view(files.group))
             else {
                 continue;
             };
@@ -73,39 +73,54 @@ impl Storage {
         tracing::info!(path = %path.display(),
             "the files of a replaced replica are kept until the new replica is in sync"
         );
-        let (freed_below, lacks_below) = Default::default();
-        self.set_aside.0.push(Directory { files, topic, index, freed_below, lacks_below, is_checked: false });
+        let (freed_below, missing_below) = Default::default();
+        self.set_aside.0.push(SetAsideDirectory {
+            files,
+            topic,
+            index,
+            freed_below,
+            missing_below,
+            is_checked: false,
+        });
     }
 
     /// Removes what is no longer needed. Called every second.
     pub(super) fn release_set_aside(&mut self, context: &mut ShardContext) {
         if self.set_aside.0.is_empty()
-            || context.jobs.values().any(|owner| matches!(owner, JobOwner::SetAside))
+            || context.jobs.values().any(|owner| matches!(owner, JobOwner::ReplacedFilesDeletion))
         {
             return;
         }
         let needs_space =
-            context.space.is_low() || context.spare_space() == 0 || context.memory.files_are_full;
+            context.disk_space.is_low() || context.spare_space() == 0 || context.memory.has_disk_full_error;
         self.set_aside.0.retain_mut(|directory| {
             let view = context.snapshot.partition(&directory.topic, directory.index);
             let successor = context.partitions.get(&directory.files.group);
             let is_complete = view.is_none_or(|view| !view.is_reassigning());
             if view.is_none() {
-                directory.lacks_below = KafkaOffset(0);
+                directory.missing_below = KafkaOffset(0);
             } else if let Some(successor) = successor {
-                directory.lacks_below = lacks_below(context, successor, is_complete);
+                directory.missing_below = missing_records_end(context, successor, is_complete);
             }
-            let from = directory.lacks_below;
+            let from = directory.missing_below;
             if is_complete {
                 if !std::mem::replace(&mut directory.is_checked, true) || from == KafkaOffset(0) {
-                    context.start_job(JobOwner::SetAside, Job::File(directory.files.release(from, None)));
+                    context.start_job(
+                        JobOwner::ReplacedFilesDeletion,
+                        Job::File(directory.files.release(from, None)),
+                    );
                 }
                 return from > KafkaOffset(0);
             }
-            let copied = successor.map(|partition| partition.high_watermark);
-            if let Some(copied) = copied.filter(|copied| needs_space && *copied > directory.freed_below) {
-                directory.freed_below = copied;
-                context.start_job(JobOwner::SetAside, Job::File(directory.files.release(from, Some(copied))));
+            let copied_offset = successor.map(|partition| partition.high_watermark);
+            if let Some(copied_offset) =
+                copied_offset.filter(|copied_offset| needs_space && *copied_offset > directory.freed_below)
+            {
+                directory.freed_below = copied_offset;
+                context.start_job(
+                    JobOwner::ReplacedFilesDeletion,
+                    Job::File(directory.files.release(from, Some(copied_offset))),
+                );
             }
             true
         });

@@ -18,7 +18,7 @@ use super::Storage;
 use crate::context::ShardContext;
 
 /// Maximum number of rewrites and flush requests per step.
-const STEP_MAX: usize = 256;
+const OPERATIONS_PER_STEP_MAX: usize = 256;
 
 /// If a Raft group's unwritten entries total at most this many bytes, they are written to the WAL again
 /// instead of being flushed to the partition files.
@@ -80,7 +80,7 @@ impl Storage {
     }
 
     fn is_corruption_in_wal(&self, context: &ShardContext) -> bool {
-        context.corrupt.values().any(|corrupt| corrupt.in_wal)
+        context.corrupt.values().any(|corrupt| corrupt.must_retain_wal)
             || context.lost_files.values().any(|lost| lost.failed_job.is_some())
     }
 
@@ -101,7 +101,7 @@ impl Storage {
             let committed = if is_small { flushed } else { applied };
             GroupProgress { flushed, committed }
         };
-        let needs = context.wal.oldest_needs(&progress, STEP_MAX);
+        let needs = context.wal.oldest_needs(&progress, OPERATIONS_PER_STEP_MAX);
         if needs.is_empty() || is_planted(Bug::RecycledEarly) {
             return self.checkpoint(context);
         }

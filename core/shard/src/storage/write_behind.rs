@@ -34,7 +34,7 @@ const SYNCS_MAX: usize = FILE_JOBS_MAX / 2;
 
 /// Average time between two writes that are due only because of their age. With thousands of slow partitions,
 /// each is then written less often, and their files are created gradually.
-const AGED_EVERY_MS: u64 = 8;
+const AGED_WRITE_INTERVAL_MS: u64 = 8;
 
 /// Number of such writes that may start together after a break.
 const AGED_BURST_MAX: u64 = 8;
@@ -51,7 +51,7 @@ const APPEND_BYTES_MAX: u64 = 8 << 20;
 const RECENT_READ_MS: u64 = 60_000;
 
 /// Retry delay for file writes after the disk was full.
-const FULL_RETRY_MS: u64 = 1_000;
+const DISK_FULL_RETRY_MS: u64 = 1_000;
 
 /// Retry delay for file writes while a deleted topic of the same name still occupies the directory.
 const OCCUPIED_RETRY_MS: u64 = 20;
@@ -70,34 +70,34 @@ pub struct WriteBehind {
     in_flight: usize,
     syncs_in_flight: usize,
     /// When the next partition may be written because of its age.
-    next_aged_ms: u64,
+    next_aged_write_ms: u64,
     /// When file jobs are retried after the disk was full.
     retry_at_ms: Option<u64>,
     /// Partitions whose file writes found the disk full. Cleared by any successful write.
     waiting_for_space: BTreeSet<RaftGroupId>,
     /// The partition that was written last, for round-robin order.
-    last: RaftGroupId,
+    last_written_group: RaftGroupId,
 }
 
 impl WriteBehind {
     /// Publishes the write-behind state to the memory budget. Call after anything that may have changed it.
     pub(crate) fn publish_state(&self, memory: &mut MemoryUse) {
         let is_idle = self.urgent.is_empty() && self.by_age.is_empty() && self.to_sync.is_empty();
-        memory.files_are_busy = self.in_flight > 0 || !is_idle;
-        memory.files_are_full = !self.waiting_for_space.is_empty();
+        memory.has_pending_file_writes = self.in_flight > 0 || !is_idle;
+        memory.has_disk_full_error = !self.waiting_for_space.is_empty();
     }
 
     /// Returns when entries that have been unwritten since `since_ms` are due.
     fn aged_at_ms(&self, context: &ShardContext, since_ms: u64) -> u64 {
         // Uploads read the files, so a delay here would add to the records that a restore can lose.
-        let paced_ms = if context.limits.tiering.is_some() { 0 } else { self.next_aged_ms };
+        let paced_ms = if context.limits.tiering.is_some() { 0 } else { self.next_aged_write_ms };
         (since_ms + context.limits.write_behind_age_ms).max(paced_ms)
     }
 
     /// Returns the urgent partitions in round-robin order, starting after the one written last.
     fn urgent_round_robin(&self) -> impl Iterator<Item = RaftGroupId> {
-        let after = (Bound::Excluded(self.last), Bound::Unbounded);
-        self.urgent.range(after).chain(self.urgent.range(..=self.last)).copied()
+        let after = (Bound::Excluded(self.last_written_group), Bound::Unbounded);
+        self.urgent.range(after).chain(self.urgent.range(..=self.last_written_group)).copied()
     }
 
     /// Schedules an append to a partition's files now.
@@ -153,7 +153,7 @@ impl Storage {
     }
 
     fn start_file_jobs(&mut self, context: &mut ShardContext, is_low_on_capacity: bool) {
-        self.choose_by_age(context, is_low_on_capacity);
+        self.expedite_aged_partitions(context, is_low_on_capacity);
         if self.write_behind.retry_at_ms.is_some_and(|at_ms| at_ms > context.now.mono_ms) {
             return;
         }
@@ -167,14 +167,14 @@ impl Storage {
         {
             self.start_sync(context, group);
         }
-        let free = FILE_JOBS_MAX.saturating_sub(self.write_behind.in_flight);
+        let free_slots = FILE_JOBS_MAX.saturating_sub(self.write_behind.in_flight);
         let ready = |group: &RaftGroupId| !context.partitions.get(group).is_some_and(|p| p.files.is_busy());
         let urgent: Vec<RaftGroupId> =
-            self.write_behind.urgent_round_robin().filter(ready).take(free).collect();
+            self.write_behind.urgent_round_robin().filter(ready).take(free_slots).collect();
         urgent.into_iter().for_each(|group| self.start_append(context, group));
     }
 
-    fn choose_by_age(&mut self, context: &mut ShardContext, is_low_on_capacity: bool) {
+    fn expedite_aged_partitions(&mut self, context: &mut ShardContext, is_low_on_capacity: bool) {
         let is_under_pressure =
             context.driver.tail_bytes() as u64 > context.limits.tail_bytes_max / 2 || is_low_on_capacity;
         while let Some((since_ms, group)) = self.write_behind.by_age.first().copied() {
@@ -191,9 +191,10 @@ impl Storage {
                 .is_some_and(|p| p.unwritten_since_ms.is_some_and(|ms| ms <= since_ms))
             {
                 self.write_behind.urgent.insert(group);
-                let (now_ms, next_ms) = (context.now.mono_ms, &mut self.write_behind.next_aged_ms);
-                *next_ms = (*next_ms).clamp(now_ms.saturating_sub(AGED_BURST_MAX * AGED_EVERY_MS), now_ms)
-                    + AGED_EVERY_MS;
+                let (now_ms, next_ms) = (context.now.mono_ms, &mut self.write_behind.next_aged_write_ms);
+                *next_ms = (*next_ms)
+                    .clamp(now_ms.saturating_sub(AGED_BURST_MAX * AGED_WRITE_INTERVAL_MS), now_ms)
+                    + AGED_WRITE_INTERVAL_MS;
             }
         }
     }
@@ -206,7 +207,7 @@ impl Storage {
     }
 
     /// Returns whether a job on the Raft group's files may be started.
-    pub(crate) fn may_start(&self, context: &ShardContext, group: RaftGroupId) -> bool {
+    pub(crate) fn may_start_file_job(&self, context: &ShardContext, group: RaftGroupId) -> bool {
         let busy = context.partitions.get(&group).is_none_or(|partition| partition.files.is_busy());
         !busy && self.write_behind.in_flight < FILE_JOBS_MAX
     }
@@ -215,7 +216,7 @@ impl Storage {
         if !context.partitions.contains_key(&group) {
             return self.write_behind.forget(group);
         }
-        if !self.may_start(context, group) || self.deletions.blocks_writes(group) {
+        if !self.may_start_file_job(context, group) || self.deletions.blocks_writes(group) {
             return;
         }
         self.write_behind.urgent.remove(&group);
@@ -244,14 +245,14 @@ impl Storage {
             may_snapshot.then(|| ProducerSnapshot { offset, bytes: producers.encode_with_activity().into() })
         };
         let read_at_ms = partition.files_read_at_ms;
-        let is_read = read_at_ms.is_some_and(|at_ms| at_ms + RECENT_READ_MS > context.now.mono_ms);
-        partition.files.set_bypasses_page_cache(!is_read);
+        let was_recently_read = read_at_ms.is_some_and(|at_ms| at_ms + RECENT_READ_MS > context.now.mono_ms);
+        partition.files.set_bypasses_page_cache(!was_recently_read);
         partition.files.set_direct_writes(context.wal.pending_direct_batches(group));
         let job = partition.files.append(&entries, policy, context.now.wall_ms, &mut snapshot);
         if partition.files.is_closing_segment() {
             context.wal.revoke_direct_write_region(group);
         }
-        self.write_behind.last = group;
+        self.write_behind.last_written_group = group;
         match job {
             Some(job) => self.start_file_job(context, group, job),
             // The entries that were waiting to be written no longer exist.
@@ -292,40 +293,40 @@ impl Storage {
         if self.write_behind.to_sync.contains_key(&group) {
             self.write_behind.sync_candidates.insert(group);
         }
-        if let Some(files) = self.in_use.get_mut(&group) {
+        if let Some(files) = self.removed_logs_in_use.get_mut(&group) {
             // The partition is deleted, so the result of its last job is irrelevant.
             let _ = files.finished(done);
             return self.delete_unused_files(context, group);
         }
-        if let Some(lost) = write_error(&done).and_then(|error| context.files_lost(group, error)) {
+        if let Some(lost) = write_error(&done).and_then(|error| context.try_begin_replacement(group, error)) {
             lost.failed_job = Some(done);
             return;
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let before = partition.files.written().index;
         context.metrics.segments_reused.add(u64::from(partition.files.has_taken_from_pool()));
-        let dropped = matches!(done, FileDone::Dropped(_));
-        let synced = matches!(done, FileDone::Synced(_));
-        let allocated = matches!(done, FileDone::Allocated(_));
-        let replaced = matches!(done, FileDone::Replaced(_));
+        let is_deletion = matches!(done, FileDone::Dropped(_));
+        let is_sync = matches!(done, FileDone::Synced(_));
+        let is_allocation = matches!(done, FileDone::Allocated(_));
+        let is_replacement = matches!(done, FileDone::Replaced(_));
         match partition.files.finished(done) {
-            Ok(()) if dropped => {
+            Ok(()) if is_deletion => {
                 self.write_behind.waiting_for_space.remove(&group);
                 return self.segments_deleted(context, group);
             }
-            Ok(()) if replaced => {
+            Ok(()) if is_replacement => {
                 let job = partition.files.finalize_replacement();
                 self.start_file_job(context, group, job);
                 self.finish_repair(context, group);
                 return self.segments_replaced(context, group);
             }
-            Ok(()) if synced => {
+            Ok(()) if is_sync => {
                 self.persist_producers(context, group);
                 return self.prepare_direct_writes(context, group);
             }
-            Ok(()) if allocated => return self.prepare_direct_writes(context, group),
+            Ok(()) if is_allocation => return self.prepare_direct_writes(context, group),
             // Without preallocation, large batches go through the WAL like all others.
-            Err(FilesError::NoSpace { .. }) if allocated => return,
+            Err(FilesError::NoSpace { .. }) if is_allocation => return,
             Ok(()) => {}
             Err(FilesError::NoSpace { .. }) => {
                 tracing::warn!(
@@ -334,12 +335,12 @@ impl Storage {
                      continue"
                 );
                 self.write_behind.waiting_for_space.insert(group);
-                return self.schedule_file_retry(context, group, dropped, FULL_RETRY_MS);
+                return self.schedule_file_retry(context, group, is_deletion, DISK_FULL_RETRY_MS);
             }
             Err(FilesError::Occupied { .. }) => {
-                return self.schedule_file_retry(context, group, dropped, OCCUPIED_RETRY_MS);
+                return self.schedule_file_retry(context, group, is_deletion, OCCUPIED_RETRY_MS);
             }
-            Err(error) => return context.files_failed(group, &error),
+            Err(error) => return context.fail_on_file_error(group, &error),
         }
         let written = partition.files.written().index;
         if written > before {
@@ -355,12 +356,12 @@ impl Storage {
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
-        dropping: bool,
+        is_deletion: bool,
         after_ms: u64,
     ) {
         self.write_behind.retry_at_ms = Some(context.now.mono_ms + after_ms);
-        if dropping {
-            self.deletions.failed(group);
+        if is_deletion {
+            self.deletions.mark_failed(group);
         } else {
             self.write_behind.urgent.insert(group);
         }
@@ -373,8 +374,9 @@ impl Storage {
             return;
         };
         let written = partition.files.written().index;
-        let rest = tail.entries(written.next().max(tail.first_index()), partition.applied.next(), u64::MAX);
-        partition.unwritten_bytes = rest.map(|entry| entry.data.len() as u64).sum();
+        let unwritten_entries =
+            tail.entries(written.next().max(tail.first_index()), partition.applied.next(), u64::MAX);
+        partition.unwritten_bytes = unwritten_entries.map(|entry| entry.data.len() as u64).sum();
         self.write_behind.urgent.insert(group);
     }
 
@@ -393,16 +395,16 @@ impl Storage {
         let bytes: u64 = entries().map(|entry| entry.data.len() as u64).sum();
         let large_bytes = large_bytes(context, entries());
         let Some(partition) = context.partitions.get_mut(&group) else { return };
-        let direct = context.wal.written_to_files(group, written);
-        context.metrics.file_bytes.add(bytes - direct);
+        let direct_bytes = context.wal.written_to_files(group, written);
+        context.metrics.file_bytes.add(bytes - direct_bytes);
         partition.unwritten_bytes = partition.unwritten_bytes.saturating_sub(bytes);
-        let rest = partition.applied > written;
-        partition.unwritten_since_ms = rest.then_some(context.now.mono_ms);
+        let has_unwritten = partition.applied > written;
+        partition.unwritten_since_ms = has_unwritten.then_some(context.now.mono_ms);
         context.driver.release(group, written);
         self.record_large_write(context, group, large_bytes);
         if self.write_behind.to_sync.get(&group).is_some_and(|target| *target > written) {
             self.write_behind.urgent.insert(group);
-        } else if rest {
+        } else if has_unwritten {
             self.schedule_write(context, group);
         }
     }

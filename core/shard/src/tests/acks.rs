@@ -8,13 +8,13 @@ use super::*;
 use crate::message::*;
 use crate::report::ReportScope;
 
-fn value() -> BytesMut {
-    records_of(&[b"value"], WALL_MS)
+fn small_batch() -> BytesMut {
+    batch_of_values(&[b"value"], WALL_MS)
 }
 
-fn with_lag_ms(ms: &str) -> Cluster {
+fn cluster_with_max_lag_ms(ms: &str) -> Cluster {
     let configs = ConfigMap::from([("replica.lag.time.max.ms".to_owned(), ms.to_owned())]);
-    Cluster::with(&Setup { configs, ..Setup::default() })
+    Cluster::with_setup(&Setup { configs, ..Setup::default() })
 }
 
 #[test]
@@ -22,51 +22,54 @@ fn acks_1_is_acknowledged_from_the_leaders_disk_alone() {
     let (mut cluster, group, leader) = Cluster::with_topic();
     cluster.isolate(leader);
     cluster[leader].hold_wal_writes = true;
-    let call = cluster.send_produce(leader, group, value(), Acks::Leader);
-    let all = cluster.send_produce(leader, group, value(), Acks::All);
+    let call = cluster.send_produce(leader, group, small_batch(), Acks::Leader);
+    let acks_all_call = cluster.send_produce(leader, group, small_batch(), Acks::All);
     cluster.run_until_idle();
-    assert!(cluster.produced(leader, call).is_none(), "acks=1 waits for the leader's disk");
+    assert!(cluster.take_produce_outcome(leader, call).is_none(), "acks=1 waits for the leader's disk");
     cluster[leader].hold_wal_writes = false;
     cluster[leader].complete_wal_write();
     cluster.run_until_idle();
-    let outcome = cluster.produced(leader, call).expect("the batch is on the leader's disk");
+    let outcome = cluster.take_produce_outcome(leader, call).expect("the batch is on the leader's disk");
     assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, 0));
     assert_eq!(
         cluster.high_watermark(leader, group),
         0,
         "consumers cannot read the batch before it is committed"
     );
-    assert!(cluster.produced(leader, all).is_none());
+    assert!(cluster.take_produce_outcome(leader, acks_all_call).is_none());
 }
 
 #[test]
 fn acks_1_fails_when_leadership_is_lost() {
     let (mut cluster, group, leader) = Cluster::with_topic();
     cluster[leader].hold_wal_writes = true;
-    let call = cluster.send_produce(leader, group, value(), Acks::Leader);
+    let call = cluster.send_produce(leader, group, small_batch(), Acks::Leader);
     cluster.run_until_idle();
     cluster.isolate(leader);
     cluster.advance(1_500);
-    let outcome = cluster.produced(leader, call).expect("answered");
+    let outcome = cluster.take_produce_outcome(leader, call).expect("answered");
     assert_eq!(outcome.error, ErrorCode::NotLeaderOrFollower);
 }
 
 #[test]
-fn acks_all_waits_for_as_many_disks_as_the_topic_wants() {
+fn acks_all_waits_for_min_insync_replicas() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
-    let leader = cluster.leader(group);
-    let slow = cluster.others(leader)[0];
+    let group = cluster.create_topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.wait_for_leader(group);
+    let slow = cluster.other_running_nodes(leader)[0];
     cluster[slow].hold_wal_writes = true;
-    let call = cluster.send_produce(leader, group, value(), Acks::All);
+    let call = cluster.send_produce(leader, group, small_batch(), Acks::All);
     cluster.run_until_idle();
     assert_eq!(cluster.high_watermark(leader, group), 1, "a quorum has the batch");
-    assert!(cluster.produced(leader, call).is_none(), "min.insync.replicas=3 requires the third disk");
+    assert!(
+        cluster.take_produce_outcome(leader, call).is_none(),
+        "min.insync.replicas=3 requires the third disk"
+    );
     cluster[slow].hold_wal_writes = false;
     cluster[slow].complete_wal_write();
     cluster.run_until_idle();
     assert_eq!(
-        cluster.produced(leader, call).expect("the batch is on all three disks").error,
+        cluster.take_produce_outcome(leader, call).expect("the batch is on all three disks").error,
         ErrorCode::None
     );
 }
@@ -74,105 +77,105 @@ fn acks_all_waits_for_as_many_disks_as_the_topic_wants() {
 #[test]
 fn produce_is_rejected_before_the_append_while_the_isr_is_too_small() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
-    let leader = cluster.leader(group);
+    let group = cluster.create_topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.wait_for_leader(group);
     assert_eq!(cluster.isr(leader, group), [1, 2, 3]);
-    let gone = cluster.others(leader)[0];
-    cluster.kill(gone, true);
-    let outcome = cluster.produce(leader, group, value(), Acks::All);
+    let killed_node = cluster.other_running_nodes(leader)[0];
+    cluster.kill(killed_node, true);
+    let outcome = cluster.produce(leader, group, small_batch(), Acks::All);
     assert_eq!(outcome.error, ErrorCode::NotEnoughReplicas);
     assert_eq!(
         cluster[leader].shard.context.driver.log_end_offset(group).map(|end| end.0),
         Some(0),
         "the rejected batch is not appended"
     );
-    assert_eq!(cluster.produce(leader, group, value(), Acks::Leader).error, ErrorCode::None);
-    cluster.restart(gone);
+    assert_eq!(cluster.produce(leader, group, small_batch(), Acks::Leader).error, ErrorCode::None);
+    cluster.restart(killed_node);
     cluster.wait_until("the restarted follower rejoins the ISR", |cluster| {
         cluster.isr(leader, group).len() == 3
     });
-    assert_eq!(cluster.high_watermark(gone, group), 1, "the restarted follower has caught up");
-    assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::None);
+    assert_eq!(cluster.high_watermark(killed_node, group), 1, "the restarted follower has caught up");
+    assert_eq!(cluster.produce(leader, group, small_batch(), Acks::All).error, ErrorCode::None);
 }
 
 #[test]
 fn min_insync_replicas_is_capped_at_the_replica_count() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "5")]);
-    let leader = cluster.leader(group);
+    let group = cluster.create_topic(TOPIC, 1, &[("min.insync.replicas", "5")]);
+    let leader = cluster.wait_for_leader(group);
     let stats = |cluster: &Cluster| {
         let totals = cluster[leader].shard.report(&ReportScope::default()).totals;
         (totals.under_min_isr, totals.at_min_isr)
     };
-    assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::None);
+    assert_eq!(cluster.produce(leader, group, small_batch(), Acks::All).error, ErrorCode::None);
     assert_eq!(stats(&cluster), (0, 1));
-    let slow = cluster.others(leader)[0];
+    let slow = cluster.other_running_nodes(leader)[0];
     cluster[slow].hold_wal_writes = true;
-    let call = cluster.send_produce(leader, group, value(), Acks::All);
+    let call = cluster.send_produce(leader, group, small_batch(), Acks::All);
     cluster.run_until_idle();
-    assert!(cluster.produced(leader, call).is_none(), "all three replicas are required");
+    assert!(cluster.take_produce_outcome(leader, call).is_none(), "all three replicas are required");
     cluster[slow].hold_wal_writes = false;
     cluster[slow].complete_wal_write();
     cluster.run_until_idle();
     assert_eq!(
-        cluster.produced(leader, call).expect("the batch is on all three disks").error,
+        cluster.take_produce_outcome(leader, call).expect("the batch is on all three disks").error,
         ErrorCode::None
     );
     cluster.kill(slow, true);
     cluster.run_until_idle();
     assert_eq!(stats(&cluster), (1, 0));
-    assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::NotEnoughReplicas);
+    assert_eq!(cluster.produce(leader, group, small_batch(), Acks::All).error, ErrorCode::NotEnoughReplicas);
 }
 
 #[test]
 fn isr_shrinking_after_the_append_fails_the_request() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
-    let leader = cluster.leader(group);
-    let gone = cluster.others(leader)[0];
-    cluster[gone].hold_wal_writes = true;
-    let call = cluster.send_produce(leader, group, value(), Acks::All);
+    let group = cluster.create_topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.wait_for_leader(group);
+    let killed_node = cluster.other_running_nodes(leader)[0];
+    cluster[killed_node].hold_wal_writes = true;
+    let call = cluster.send_produce(leader, group, small_batch(), Acks::All);
     cluster.run_until_idle();
-    cluster.kill(gone, true);
+    cluster.kill(killed_node, true);
     cluster.run_until_idle();
-    let outcome = cluster.produced(leader, call).expect("the request fails instead of waiting");
+    let outcome = cluster.take_produce_outcome(leader, call).expect("the request fails instead of waiting");
     assert_eq!(outcome.error, ErrorCode::NotEnoughReplicasAfterAppend);
     assert_eq!(cluster.high_watermark(leader, group), 1);
 }
 
 #[test]
 fn a_follower_that_lags_too_long_is_out_of_sync_until_it_has_caught_up() {
-    let mut cluster = with_lag_ms("2000");
-    let group = cluster.topic(TOPIC, 1, &[]);
-    let leader = cluster.leader(group);
-    let silent = cluster.others(leader)[0];
-    cluster.pause(silent);
+    let mut cluster = cluster_with_max_lag_ms("2000");
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let leader = cluster.wait_for_leader(group);
+    let paused_node = cluster.other_running_nodes(leader)[0];
+    cluster.pause(paused_node);
     for _ in 0..15 {
-        cluster.produce(leader, group, value(), Acks::All);
+        cluster.produce(leader, group, small_batch(), Acks::All);
         cluster.advance(100);
     }
     assert_eq!(cluster.isr(leader, group).len(), 3, "replica.lag.time.max.ms has not passed yet");
     cluster.advance(1_000);
-    assert!(!cluster.isr(leader, group).contains(&silent));
+    assert!(!cluster.isr(leader, group).contains(&paused_node));
     assert_eq!(cluster.isr(leader, group).len(), 2);
-    cluster.resume(silent);
+    cluster.resume(paused_node);
     cluster.wait_until("the follower rejoins the ISR", |cluster| cluster.isr(leader, group).len() == 3);
-    assert_eq!(cluster.high_watermark(silent, group), 15);
+    assert_eq!(cluster.high_watermark(paused_node, group), 15);
 }
 
 #[test]
 fn a_follower_that_is_always_a_little_behind_is_in_sync() {
-    let mut cluster = with_lag_ms("1000");
-    let group = cluster.topic(TOPIC, 1, &[]);
-    let leader = cluster.leader(group);
-    let slow = cluster.others(leader)[0];
+    let mut cluster = cluster_with_max_lag_ms("1000");
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let leader = cluster.wait_for_leader(group);
+    let slow = cluster.other_running_nodes(leader)[0];
     for _ in 0..20 {
         cluster[slow].hold_wal_writes = true;
-        cluster.produce(leader, group, value(), Acks::All);
+        cluster.produce(leader, group, small_batch(), Acks::All);
         cluster.advance(80);
         cluster[slow].hold_wal_writes = false;
         cluster[slow].complete_wal_write();
-        cluster.send_produce(leader, group, value(), Acks::All);
+        cluster.send_produce(leader, group, small_batch(), Acks::All);
         cluster.advance(20);
         assert_eq!(cluster.isr(leader, group).len(), 3);
     }
@@ -180,17 +183,17 @@ fn a_follower_that_is_always_a_little_behind_is_in_sync() {
 
 #[test]
 fn quiescent_group_stays_in_sync_while_the_peer_connection_is_up() {
-    let mut cluster = with_lag_ms("2000");
-    let group = cluster.topic(TOPIC, 1, &[]);
-    let leader = cluster.leader(group);
-    cluster.produce(leader, group, value(), Acks::All);
+    let mut cluster = cluster_with_max_lag_ms("2000");
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let leader = cluster.wait_for_leader(group);
+    cluster.produce(leader, group, small_batch(), Acks::All);
     cluster.advance(10_000);
     assert_eq!(cluster.isr(leader, group).len(), 3);
-    let quiet = cluster.others(leader)[0];
-    cluster.cut(leader, quiet);
-    cluster.notice_down(chronik_wal::types::NodeId(quiet), false);
+    let disconnected_node = cluster.other_running_nodes(leader)[0];
+    cluster.cut(leader, disconnected_node);
+    cluster.notify_node_down(chronik_wal::types::NodeId(disconnected_node), false);
     cluster.advance(1_900);
-    if cluster.leader(group) == leader {
+    if cluster.wait_for_leader(group) == leader {
         assert_eq!(cluster.isr(leader, group).len(), 3);
         cluster.advance(500);
         assert_eq!(cluster.isr(leader, group).len(), 2);
@@ -201,15 +204,15 @@ fn quiescent_group_stays_in_sync_while_the_peer_connection_is_up() {
 fn commit_sends_no_message_and_followers_learn_it_from_the_next_heartbeat() {
     let (mut cluster, group, leader) = Cluster::with_topic();
     let sent = std::rc::Rc::new(std::cell::Cell::new(0));
-    let counted = sent.clone();
+    let counter = sent.clone();
     cluster.drop_filter = Some(Box::new(move |_, _, message| {
-        counted.set(
-            counted.get()
-                + usize::from(matches!(message, PeerMessage::Raft { group: of, .. } if *of == group)),
+        counter.set(
+            counter.get()
+                + usize::from(matches!(message, PeerMessage::Raft { group: message_group, .. } if *message_group == group)),
         );
         false
     }));
-    (0..10).for_each(|_| drop(cluster.produce(leader, group, value(), Acks::All)));
+    (0..10).for_each(|_| drop(cluster.produce(leader, group, small_batch(), Acks::All)));
     assert_eq!(sent.get(), 10 * 4, "an append to each follower, and its response");
     cluster.advance(60);
     assert_eq!([1, 2, 3].map(|node| cluster.high_watermark(node, group)), [10; 3]);

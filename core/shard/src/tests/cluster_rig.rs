@@ -14,7 +14,9 @@ use chronik_wal::disk::SimDisk;
 use chronik_wal::disk::sim::CrashPolicy;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
-use super::{Rig, Setup, TOPIC, WALL_MS, creation_of, fetch_of, offsets_in, slice};
+use super::{
+    Rig, Setup, TOPIC, WALL_MS, create_topic_request_with_replicas, fetch_slice_of, offsets_in, produce_slice,
+};
 use crate::controller::{ControllerReply, ControllerRequest};
 use crate::message::*;
 use crate::{Event, Now};
@@ -58,30 +60,30 @@ impl IndexMut<i32> for Cluster {
 impl Cluster {
     /// Creates three nodes and waits for an active controller.
     pub(crate) fn new() -> Self {
-        Self::with(&Setup::default())
+        Self::with_setup(&Setup::default())
     }
 
     /// Creates a cluster with a single-partition topic. Also returns the partition's Raft group and leader.
     pub(crate) fn with_topic() -> (Self, RaftGroupId, i32) {
         let mut cluster = Self::new();
-        let group = cluster.topic(TOPIC, 1, &[]);
-        let leader = cluster.leader(group);
+        let group = cluster.create_topic(TOPIC, 1, &[]);
+        let leader = cluster.wait_for_leader(group);
         (cluster, group, leader)
     }
 
     /// Like [`Cluster::new`], with this setup for each node.
-    pub(crate) fn with(setup: &Setup) -> Self {
+    pub(crate) fn with_setup(setup: &Setup) -> Self {
         let mut cluster = Self::start(setup);
-        cluster.leader(RaftGroupId::METADATA);
+        cluster.wait_for_leader(RaftGroupId::METADATA);
         cluster
     }
 
-    /// Like [`Cluster::with`], but returns before any node has run.
+    /// Like [`Cluster::with_setup`], but returns before any node has run.
     pub(crate) fn start(setup: &Setup) -> Self {
         let now = Now { mono_ms: 1_000_000, wall_ms: WALL_MS };
         let node_ids: Vec<NodeId> = (1..=3).map(NodeId).collect();
         let start = |node: &NodeId| {
-            let setup = Setup { node: *node, cluster: node_ids.clone(), ..setup.clone() };
+            let setup = Setup { node: *node, initial_voters: node_ids.clone(), ..setup.clone() };
             let seed = node.0 as u64;
             Rig::start(Arc::new(SimDisk::new(seed)), setup, now, seed)
         };
@@ -96,7 +98,7 @@ impl Cluster {
             drop_filter: None,
         };
         for node in &node_ids {
-            cluster.links_up(*node);
+            cluster.connect_node(*node);
         }
         cluster
     }
@@ -106,12 +108,12 @@ impl Cluster {
         assert!(self.down.remove(&NodeId(node)), "the node must have been killed");
         let index = node as usize - 1;
         let killed = self.nodes.remove(index);
-        let disks = killed.setup.disks + 1;
-        let setup = Setup { fresh: true, disks, ..killed.setup };
+        let disks = killed.setup.disk_replacements + 1;
+        let setup = Setup { starts_empty: true, disk_replacements: disks, ..killed.setup };
         let seed = 100 * disks + node as u64;
         let wiped = Rig::start(Arc::new(SimDisk::new(seed)), setup, self.now, seed);
         self.nodes.insert(index, wiped);
-        self.links_up(NodeId(node));
+        self.connect_node(NodeId(node));
     }
 
     fn is_running(&self, node: NodeId) -> bool {
@@ -123,7 +125,7 @@ impl Cluster {
         (1..=self.nodes.len() as i32).collect()
     }
 
-    fn links_up(&mut self, node: NodeId) {
+    fn connect_node(&mut self, node: NodeId) {
         for other in self.node_ids().into_iter().map(NodeId) {
             if other != node && !self.down.contains(&other) {
                 self[node.0].handle(Event::NodeUp(other));
@@ -134,42 +136,42 @@ impl Cluster {
 
     // --- faults
 
-    /// Cuts the power of a node. If `noticed`, the other nodes immediately see that its port refuses
+    /// Cuts the power of a node. If `notify_peers`, the other nodes immediately see that its port refuses
     /// connections.
-    pub(crate) fn kill(&mut self, node: i32, noticed: bool) {
+    pub(crate) fn kill(&mut self, node: i32, notify_peers: bool) {
         let node = NodeId(node);
         self.down.insert(node);
         self.messages.retain(|(from, to, _)| *from != node && *to != node);
-        if noticed {
-            self.notice_down(node, true);
+        if notify_peers {
+            self.notify_node_down(node, true);
         }
     }
 
     /// Tells the other nodes that their connections to a node are down.
-    pub(crate) fn notice_down(&mut self, node: NodeId, rejected: bool) {
+    pub(crate) fn notify_node_down(&mut self, node: NodeId, is_connection_refused: bool) {
         for other in self.node_ids().into_iter().map(NodeId) {
             if other != node && !self.down.contains(&other) {
-                self[other.0].handle(Event::NodeDown { node, refused: rejected });
+                self[other.0].handle(Event::NodeDown { node, refused: is_connection_refused });
             }
         }
     }
 
     /// Restarts a killed node with only the data that was synced.
     pub(crate) fn restart(&mut self, node: i32) {
-        self.start_again(node, CrashPolicy::SyncedOnly);
+        self.restart_with_policy(node, CrashPolicy::SyncedOnly);
     }
 
     /// Restarts a killed node as if only its process had died, so unsynced data survives.
     pub(crate) fn restart_process(&mut self, node: i32) {
-        self.start_again(node, CrashPolicy::All);
+        self.restart_with_policy(node, CrashPolicy::All);
     }
 
-    fn start_again(&mut self, node: i32, crash_policy: CrashPolicy) {
+    fn restart_with_policy(&mut self, node: i32, crash_policy: CrashPolicy) {
         assert!(self.down.remove(&NodeId(node)), "the node must have been killed");
         let index = node as usize - 1;
         let killed = self.nodes.remove(index);
         self.nodes.insert(index, killed.crash_at(self.now, crash_policy));
-        self.links_up(NodeId(node));
+        self.connect_node(NodeId(node));
     }
 
     /// Pauses a node.
@@ -208,7 +210,7 @@ impl Cluster {
         for node in self.node_ids() {
             if self.is_running(NodeId(node)) {
                 worked |= self[node].step();
-                for PeerOut { node: to, message } in std::mem::take(&mut self[node].peer) {
+                for PeerOut { node: to, message } in std::mem::take(&mut self[node].peer_outbox) {
                     self.enqueue_message(NodeId(node), to, message);
                 }
             }
@@ -217,7 +219,7 @@ impl Cluster {
     }
 
     fn enqueue_message(&mut self, from: NodeId, to: NodeId, message: PeerMessage) {
-        let lost = self.drop_filter.as_mut().is_some_and(|lose| lose(from, to, &message));
+        let lost = self.drop_filter.as_mut().is_some_and(|should_drop| should_drop(from, to, &message));
         if !lost && !self.cut.contains(&(from, to)) && !self.down.contains(&to) {
             self.messages.push_back((from, to, message));
         }
@@ -279,13 +281,13 @@ impl Cluster {
     // --- queries and requests
 
     /// Waits until a running node leads the Raft group, and returns that node.
-    pub(crate) fn leader(&mut self, group: RaftGroupId) -> i32 {
-        self.wait_until("the Raft group has a leader", |cluster| cluster.leader_now(group).is_some());
-        self.leader_now(group).expect("the Raft group has a leader")
+    pub(crate) fn wait_for_leader(&mut self, group: RaftGroupId) -> i32 {
+        self.wait_until("the Raft group has a leader", |cluster| cluster.current_leader(group).is_some());
+        self.current_leader(group).expect("the Raft group has a leader")
     }
 
     /// Returns the running node that leads the Raft group in the newest term.
-    pub(crate) fn leader_now(&self, group: RaftGroupId) -> Option<i32> {
+    pub(crate) fn current_leader(&self, group: RaftGroupId) -> Option<i32> {
         let leading = self.nodes.iter().filter(|rig| self.is_running(rig.setup.node)).filter_map(|rig| {
             match rig.shard.context.driver.leadership(group) {
                 Some(Leadership::Leader { term }) => Some((term, rig.setup.node.0)),
@@ -296,7 +298,7 @@ impl Cluster {
     }
 
     /// Returns the running nodes other than `node`.
-    pub(crate) fn others(&self, node: i32) -> Vec<i32> {
+    pub(crate) fn other_running_nodes(&self, node: i32) -> Vec<i32> {
         let node_ids = self.node_ids().into_iter();
         node_ids.filter(|other| *other != node && self.is_running(NodeId(*other))).collect()
     }
@@ -315,13 +317,18 @@ impl Cluster {
     }
 
     /// Creates a topic with replicas on all nodes, and waits until its partitions have leaders.
-    pub(crate) fn topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> RaftGroupId {
-        self.topic_of(name, partitions, 3, configs)
+    pub(crate) fn create_topic(
+        &mut self,
+        name: &str,
+        partitions: i32,
+        configs: &[(&str, &str)],
+    ) -> RaftGroupId {
+        self.create_topic_with_replicas(name, partitions, 3, configs)
     }
 
     /// Sends a request to the active controller.
     pub(crate) fn admin(&mut self, request: ControllerRequest) -> ControllerReply {
-        let controller = self.leader(RaftGroupId::METADATA);
+        let controller = self.wait_for_leader(RaftGroupId::METADATA);
         match self.call(controller, Request::Controller { request: Box::new(request), timeout_ms: 10_000 }) {
             Reply::Controller(reply) => *reply,
             other => panic!("expected a controller reply, got {other:?}"),
@@ -329,15 +336,15 @@ impl Cluster {
     }
 
     /// Like [`Cluster::topic`], with `replicas` replicas per partition.
-    pub(crate) fn topic_of(
+    pub(crate) fn create_topic_with_replicas(
         &mut self,
         name: &str,
         partitions: i32,
         replicas: i16,
         configs: &[(&str, &str)],
     ) -> RaftGroupId {
-        let controller = self.leader(RaftGroupId::METADATA);
-        let request = creation_of(name, partitions, replicas, configs);
+        let controller = self.wait_for_leader(RaftGroupId::METADATA);
+        let request = create_topic_request_with_replicas(name, partitions, replicas, configs);
         let Reply::Controller(reply) = self.call(controller, request) else {
             panic!("expected a controller reply")
         };
@@ -348,7 +355,7 @@ impl Cluster {
         let groups: Vec<RaftGroupId> =
             (0..partitions).map(|number| self[controller].group(name, number as usize)).collect();
         for group in &groups {
-            self.leader(*group);
+            self.wait_for_leader(*group);
         }
         groups[0]
     }
@@ -356,15 +363,15 @@ impl Cluster {
     /// Sends a request to a node and waits for the reply.
     pub(crate) fn call(&mut self, node: i32, request: Request) -> Reply {
         let call = self[node].send(request);
-        self.reply_to(node, call)
+        self.wait_for_reply(node, call)
     }
 
     /// Waits for the reply to an earlier request.
-    pub(crate) fn reply_to(&mut self, node: i32, call: Call) -> Reply {
+    pub(crate) fn wait_for_reply(&mut self, node: i32, call: Call) -> Reply {
         let responded =
             |cluster: &Self| cluster[node].replies.iter().any(|(request_call, _)| *request_call == call);
         self.wait_until("the request is answered", responded);
-        self[node].take(call).expect("the request is answered")
+        self[node].take_reply(call).expect("the request is answered")
     }
 
     /// Produces to a node.
@@ -375,7 +382,7 @@ impl Cluster {
         records: BytesMut,
         acks: Acks,
     ) -> ProduceOutcome {
-        match self.call(node, Request::Produce(slice(vec![(group, records)], acks))) {
+        match self.call(node, Request::Produce(produce_slice(vec![(group, records)], acks))) {
             Reply::Produce(mut outcomes) => outcomes.remove(0),
             other => panic!("expected a Produce reply, got {other:?}"),
         }
@@ -389,12 +396,12 @@ impl Cluster {
         records: BytesMut,
         acks: Acks,
     ) -> Call {
-        self[node].send(Request::Produce(slice(vec![(group, records)], acks)))
+        self[node].send(Request::Produce(produce_slice(vec![(group, records)], acks)))
     }
 
     /// The outcome of [`Cluster::send_produce`], if there is one.
-    pub(crate) fn produced(&mut self, node: i32, call: Call) -> Option<ProduceOutcome> {
-        match self[node].take(call)? {
+    pub(crate) fn take_produce_outcome(&mut self, node: i32, call: Call) -> Option<ProduceOutcome> {
+        match self[node].take_reply(call)? {
             Reply::Produce(mut outcomes) => Some(outcomes.remove(0)),
             other => panic!("expected a Produce reply, got {other:?}"),
         }
@@ -402,7 +409,7 @@ impl Cluster {
 
     /// Fetches from a node, without waiting for more records.
     pub(crate) fn fetch(&mut self, node: i32, group: RaftGroupId, offset: i64) -> FetchOutcome {
-        match self.call(node, Request::Fetch(fetch_of(&[(group, offset)], 0))) {
+        match self.call(node, Request::Fetch(fetch_slice_of(&[(group, offset)], 0))) {
             Reply::Fetch(mut outcomes) => outcomes.remove(0),
             other => panic!("expected a Fetch reply, got {other:?}"),
         }
@@ -413,7 +420,7 @@ impl Cluster {
         let mut all = Vec::new();
         let mut next = from;
         loop {
-            let leader = self.leader(group);
+            let leader = self.wait_for_leader(group);
             let outcome = self.fetch(leader, group, next);
             assert_eq!(outcome.error, ErrorCode::None);
             if KafkaOffset(next) >= outcome.high_watermark {

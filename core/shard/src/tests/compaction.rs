@@ -12,7 +12,7 @@ use chronik_wal::planted::{Bug, plant};
 use chronik_wal::records::{BatchBuilder, Records};
 use chronik_wal::types::{NodeId, RaftGroupId};
 
-use super::topics::delete;
+use super::topics::delete_topic;
 use super::*;
 use crate::JobOwner;
 use crate::message::*;
@@ -20,7 +20,7 @@ use crate::topics::roll_policy;
 
 /// Topic configs that roll a new segment every second while records arrive, and compact as soon as a segment
 /// is closed.
-const COMPACTED: [(&str, &str); 4] = [
+const COMPACTED_CONFIGS: [(&str, &str); 4] = [
     ("cleanup.policy", "compact"),
     ("segment.ms", "900"),
     ("min.cleanable.dirty.ratio", "0.01"),
@@ -31,11 +31,11 @@ const COMPACTED: [(&str, &str); 4] = [
 /// nothing to compact.
 const ROUND_MS: u64 = 20_000;
 
-const NONE: [i64; 0] = [];
+const NO_OFFSETS: [i64; 0] = [];
 
-type Written = (i64, Vec<u8>, Option<Vec<u8>>);
+type TestRecord = (i64, Vec<u8>, Option<Vec<u8>>);
 
-fn keyed(records: &[(&str, Option<&str>)], timestamp: i64) -> BytesMut {
+fn keyed_batch(records: &[(&str, Option<&str>)], timestamp: i64) -> BytesMut {
     let mut builder = BatchBuilder::new();
     for (key, value) in records {
         builder.push(timestamp, Some(key.as_bytes()), value.map(str::as_bytes));
@@ -43,7 +43,7 @@ fn keyed(records: &[(&str, Option<&str>)], timestamp: i64) -> BytesMut {
     builder.build().expect("a batch")
 }
 
-fn records_in(chunks: &[Bytes]) -> (Vec<Written>, Option<i64>) {
+fn records_in(chunks: &[Bytes]) -> (Vec<TestRecord>, Option<i64>) {
     let mut records = Vec::new();
     let mut next = None;
     for (info, batch) in
@@ -60,11 +60,11 @@ fn records_in(chunks: &[Bytes]) -> (Vec<Written>, Option<i64>) {
 }
 
 /// Offsets of the records with this key.
-fn offsets_of(records: &[Written], key: &str) -> Vec<i64> {
+fn offsets_of(records: &[TestRecord], key: &str) -> Vec<i64> {
     records.iter().filter(|record| record.1 == key.as_bytes()).map(|record| record.0).collect()
 }
 
-fn read(mut fetch: impl FnMut(i64) -> FetchOutcome) -> Vec<Written> {
+fn consume_all(mut fetch: impl FnMut(i64) -> FetchOutcome) -> Vec<TestRecord> {
     let (mut all, mut next) = (Vec::new(), 0);
     loop {
         let outcome = fetch(next);
@@ -82,18 +82,18 @@ fn read(mut fetch: impl FnMut(i64) -> FetchOutcome) -> Vec<Written> {
 }
 
 impl Cluster {
-    fn write(&mut self, group: RaftGroupId, records: &[(&str, Option<&str>)]) {
-        let leader = self.leader(group);
-        let batch = keyed(records, self.now.wall_ms);
+    fn produce_keyed(&mut self, group: RaftGroupId, records: &[(&str, Option<&str>)]) {
+        let leader = self.wait_for_leader(group);
+        let batch = keyed_batch(records, self.now.wall_ms);
         let outcome = self.produce(leader, group, batch, Acks::All);
         assert_eq!(outcome.error, ErrorCode::None, "{outcome:?}");
         self.advance(1_000);
     }
 
     /// Returns the records in one replica's own files and memory.
-    fn contents(&mut self, node: i32, group: RaftGroupId) -> Vec<Written> {
-        read(|offset| {
-            let slice = fetch_of(&[(group, offset)], 0);
+    fn replica_records(&mut self, node: i32, group: RaftGroupId) -> Vec<TestRecord> {
+        consume_all(|offset| {
+            let slice = fetch_slice_of(&[(group, offset)], 0);
             match self.call(node, Request::FetchFrom { slice, rack: "here".into() }) {
                 Reply::Fetch(mut outcomes) => outcomes.remove(0),
                 other => panic!("expected a Fetch reply, got {other:?}"),
@@ -117,11 +117,11 @@ fn no_log_is_written_that_an_older_node_cannot_read() {
 }
 
 #[test]
-fn the_newest_record_of_each_key_is_left() {
+fn compaction_keeps_the_newest_record_of_each_key() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &COMPACTED);
+    let group = rig.create_topic(TOPIC, 1, &COMPACTED_CONFIGS);
     let write = |rig: &mut Rig, records: &[(&str, Option<&str>)]| {
-        let outcome = rig.produce(group, keyed(records, rig.now.wall_ms));
+        let outcome = rig.produce(group, keyed_batch(records, rig.now.wall_ms));
         assert_eq!(outcome.error, ErrorCode::None, "{outcome:?}");
         rig.advance(1_000);
     };
@@ -132,18 +132,18 @@ fn the_newest_record_of_each_key_is_left() {
     write(&mut rig, &[("a", None)]);
     write(&mut rig, &[("last", Some("1"))]);
     rig.advance(ROUND_MS);
-    let all = |rig: &mut Rig| read(|offset| rig.fetch(group, offset));
-    let left = all(&mut rig);
-    assert_eq!(offsets_of(&left, "once"), [7]);
-    assert_eq!(offsets_of(&left, "b"), [39], "{left:?}");
-    assert_eq!(offsets_of(&left, "a"), [40], "only the tombstone remains");
+    let all = |rig: &mut Rig| consume_all(|offset| rig.fetch(group, offset));
+    let remaining = all(&mut rig);
+    assert_eq!(offsets_of(&remaining, "once"), [7]);
+    assert_eq!(offsets_of(&remaining, "b"), [39], "{remaining:?}");
+    assert_eq!(offsets_of(&remaining, "a"), [40], "only the tombstone remains");
     let mut rig = rig.crash();
-    assert_eq!(all(&mut rig), left);
+    assert_eq!(all(&mut rig), remaining);
     rig.advance(60_000);
     write(&mut rig, &[("last", Some("2"))]);
     write(&mut rig, &[("last", Some("3"))]);
     rig.advance(ROUND_MS);
-    assert_eq!(offsets_of(&all(&mut rig), "a"), NONE, "the tombstone has expired");
+    assert_eq!(offsets_of(&all(&mut rig), "a"), NO_OFFSETS, "the tombstone has expired");
     assert_eq!(offsets_of(&all(&mut rig), "once"), [7]);
     assert!(rig.fatal.is_none());
 }
@@ -151,7 +151,7 @@ fn the_newest_record_of_each_key_is_left() {
 #[test]
 fn record_without_key_is_rejected_and_its_index_reported() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &COMPACTED);
+    let group = rig.create_topic(TOPIC, 1, &COMPACTED_CONFIGS);
     let mut builder = BatchBuilder::new();
     builder.push(WALL_MS, Some(b"key"), Some(b"1")).push(WALL_MS, None, Some(b"2"));
     let outcome = rig.produce(group, builder.build().unwrap());
@@ -164,17 +164,18 @@ fn record_without_key_is_rejected_and_its_index_reported() {
 fn retention_applies_to_a_topic_with_both_cleanup_policies() {
     let mut rig = Rig::new();
     let configs =
-        [&COMPACTED[1..], &[("cleanup.policy", "compact,delete"), ("retention.ms", "100000")]].concat();
-    let group = rig.topic(TOPIC, 1, &configs);
+        [&COMPACTED_CONFIGS[1..], &[("cleanup.policy", "compact,delete"), ("retention.ms", "100000")]]
+            .concat();
+    let group = rig.create_topic(TOPIC, 1, &configs);
     for number in 0..10 {
         let key = (number % 3).to_string();
-        let outcome = rig.produce(group, keyed(&[(&key, Some("value"))], rig.now.wall_ms));
+        let outcome = rig.produce(group, keyed_batch(&[(&key, Some("value"))], rig.now.wall_ms));
         assert_eq!(outcome.error, ErrorCode::None);
         rig.advance(1_000);
     }
     rig.advance(ROUND_MS);
-    let left = read(|offset| rig.fetch(group, offset));
-    assert_eq!(left.iter().map(|record| record.0).collect::<Vec<_>>(), [6, 7, 8, 9]);
+    let remaining = consume_all(|offset| rig.fetch(group, offset));
+    assert_eq!(remaining.iter().map(|record| record.0).collect::<Vec<_>>(), [6, 7, 8, 9]);
     rig.advance(100_000);
     rig.advance(300_000);
     assert_eq!(rig.shard.context.partitions[&group].log_start.0, 10, "all records have expired");
@@ -184,29 +185,29 @@ fn retention_applies_to_a_topic_with_both_cleanup_policies() {
 #[test]
 fn a_topic_may_be_compacted_later() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[("segment.ms", "900"), ("min.cleanable.dirty.ratio", "0.01")]);
+    let group = rig.create_topic(TOPIC, 1, &[("segment.ms", "900"), ("min.cleanable.dirty.ratio", "0.01")]);
     let write = |rig: &mut Rig, count: usize| {
         for _ in 0..count {
-            let outcome = rig.produce(group, keyed(&[("key", Some("value"))], rig.now.wall_ms));
+            let outcome = rig.produce(group, keyed_batch(&[("key", Some("value"))], rig.now.wall_ms));
             assert_eq!(outcome.error, ErrorCode::None);
             rig.advance(1_000);
         }
     };
     // A record without a key, written before the topic was compacted.
-    assert_eq!(rig.produce(group, records_of(&[b"no key"], rig.now.wall_ms)).error, ErrorCode::None);
+    assert_eq!(rig.produce(group, batch_of_values(&[b"no key"], rig.now.wall_ms)).error, ErrorCode::None);
     write(&mut rig, 5);
     rig.advance(ROUND_MS);
-    assert_eq!(read(|offset| rig.fetch(group, offset)).len(), 6);
+    assert_eq!(consume_all(|offset| rig.fetch(group, offset)).len(), 6);
     rig.set_config("cleanup.policy", "compact");
     write(&mut rig, 2);
     rig.advance(ROUND_MS);
-    let left = read(|offset| rig.fetch(group, offset));
-    assert_eq!(offsets_of(&left, "key").last(), Some(&7));
-    assert!(left.len() <= 2, "{left:?}");
+    let remaining = consume_all(|offset| rig.fetch(group, offset));
+    assert_eq!(offsets_of(&remaining, "key").last(), Some(&7));
+    assert!(remaining.len() <= 2, "{remaining:?}");
     rig.set_config("cleanup.policy", "delete");
     write(&mut rig, 5);
     rig.advance(ROUND_MS);
-    assert_eq!(read(|offset| rig.fetch(group, offset)).len(), left.len() + 5);
+    assert_eq!(consume_all(|offset| rig.fetch(group, offset)).len(), remaining.len() + 5);
     assert!(rig.crash().fatal.is_none());
 }
 
@@ -215,22 +216,22 @@ fn a_topic_may_be_compacted_later() {
 fn value_after_a_lost_tombstone(bug: Option<Bug>) -> Vec<i64> {
     plant(bug);
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &COMPACTED);
-    cluster.write(group, &[("gone", Some("1"))]);
-    let leader = cluster.leader(group);
-    let down_node = cluster.others(leader)[0];
+    let group = cluster.create_topic(TOPIC, 1, &COMPACTED_CONFIGS);
+    cluster.produce_keyed(group, &[("gone", Some("1"))]);
+    let leader = cluster.wait_for_leader(group);
+    let down_node = cluster.other_running_nodes(leader)[0];
     cluster.kill(down_node, true);
-    cluster.write(group, &[("gone", None)]);
+    cluster.produce_keyed(group, &[("gone", None)]);
     for _ in 0..3 {
-        cluster.write(group, &[("other", Some("1"))]);
-        cluster.write(group, &[("other", Some("2"))]);
+        cluster.produce_keyed(group, &[("other", Some("1"))]);
+        cluster.produce_keyed(group, &[("other", Some("2"))]);
         cluster.advance(ROUND_MS + 60_000);
     }
     cluster.restart(down_node);
     cluster.advance(2 * ROUND_MS);
-    let held = offsets_of(&cluster.contents(down_node, group), "gone");
+    let key_offsets = offsets_of(&cluster.replica_records(down_node, group), "gone");
     plant(None);
-    held
+    key_offsets
 }
 
 /// Deletes a key whose value is backed up while the object store is stalled. Returns the key's offsets on
@@ -240,29 +241,29 @@ fn tombstone_around_a_stall(bug: Option<Bug>) -> [Vec<i64>; 2] {
     plant(bug);
     let mut setup = Setup::default();
     setup.limits.tiering = Some(crate::TieringLimits { upload_interval_ms: 2_000, ..Default::default() });
-    let mut rig = Rig::with(setup);
-    let group = rig.topic(TOPIC, 1, &COMPACTED);
-    rig.produce(group, keyed(&[("gone", Some("1"))], rig.now.wall_ms));
+    let mut rig = Rig::with_setup(setup);
+    let group = rig.create_topic(TOPIC, 1, &COMPACTED_CONFIGS);
+    rig.produce(group, keyed_batch(&[("gone", Some("1"))], rig.now.wall_ms));
     rig.advance(ROUND_MS);
     rig.store.is_stalled = true;
-    rig.produce(group, keyed(&[("gone", None)], rig.now.wall_ms));
-    let held = [true, false].map(|is_stalled| {
+    rig.produce(group, keyed_batch(&[("gone", None)], rig.now.wall_ms));
+    let key_offsets = [true, false].map(|is_stalled| {
         rig.store.is_stalled = is_stalled;
         for _ in 0..4 {
             rig.advance(ROUND_MS + 60_000);
-            rig.produce(group, keyed(&[("other", Some("1"))], rig.now.wall_ms));
+            rig.produce(group, keyed_batch(&[("other", Some("1"))], rig.now.wall_ms));
         }
-        offsets_of(&read(|offset| rig.fetch(group, offset)), "gone")
+        offsets_of(&consume_all(|offset| rig.fetch(group, offset)), "gone")
     });
     plant(None);
-    held
+    key_offsets
 }
 
 #[test]
 #[cfg(debug_assertions)]
 fn a_tombstone_is_kept_until_the_backup_has_it() {
     assert_eq!(tombstone_around_a_stall(None), [vec![1], vec![]]);
-    assert_eq!(tombstone_around_a_stall(Some(Bug::TombstoneNotBackedUp)), [NONE, NONE]);
+    assert_eq!(tombstone_around_a_stall(Some(Bug::TombstoneNotBackedUp)), [NO_OFFSETS, NO_OFFSETS]);
 }
 
 #[test]
@@ -279,64 +280,68 @@ fn removing_a_tombstone_too_early_is_detected() {
 #[test]
 fn a_replica_that_was_down_does_not_bring_a_key_back() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &COMPACTED);
-    cluster.write(group, &[("gone", Some("1")), ("kept", Some("1"))]);
-    let leader = cluster.leader(group);
-    let down_node = cluster.others(leader)[0];
+    let group = cluster.create_topic(TOPIC, 1, &COMPACTED_CONFIGS);
+    cluster.produce_keyed(group, &[("gone", Some("1")), ("kept", Some("1"))]);
+    let leader = cluster.wait_for_leader(group);
+    let down_node = cluster.other_running_nodes(leader)[0];
     cluster.kill(down_node, true);
-    cluster.write(group, &[("gone", None)]);
+    cluster.produce_keyed(group, &[("gone", None)]);
     for number in 0..5 {
-        cluster.write(group, &[("other", Some(&number.to_string()))]);
+        cluster.produce_keyed(group, &[("other", Some(&number.to_string()))]);
     }
     cluster.advance(ROUND_MS + 60_000);
-    cluster.write(group, &[("other", Some("more"))]);
-    cluster.write(group, &[("other", Some("more"))]);
+    cluster.produce_keyed(group, &[("other", Some("more"))]);
+    cluster.produce_keyed(group, &[("other", Some("more"))]);
     cluster.advance(ROUND_MS);
-    let left = cluster.contents(leader, group);
-    assert_eq!(offsets_of(&left, "gone"), [2], "the tombstone is kept because one replica does not have it");
+    let remaining = cluster.replica_records(leader, group);
+    assert_eq!(
+        offsets_of(&remaining, "gone"),
+        [2],
+        "the tombstone is kept because one replica does not have it"
+    );
     cluster.restart(down_node);
     cluster.advance(2 * ROUND_MS);
     assert_eq!(
-        offsets_of(&cluster.contents(down_node, group), "gone"),
+        offsets_of(&cluster.replica_records(down_node, group), "gone"),
         [2],
         "the tombstone replaces the value on the restarted replica too"
     );
     // All replicas have the tombstone now. Let its retention time pass again.
     cluster.advance(60_000);
     for _ in 0..2 {
-        cluster.write(group, &[("other", Some("again"))]);
-        cluster.write(group, &[("other", Some("again"))]);
+        cluster.produce_keyed(group, &[("other", Some("again"))]);
+        cluster.produce_keyed(group, &[("other", Some("again"))]);
         cluster.advance(ROUND_MS);
     }
     for node in [1, 2, 3] {
-        let left = cluster.contents(node, group);
-        assert_eq!(offsets_of(&left, "gone"), NONE, "on node {node}: {left:?}");
-        assert_eq!(offsets_of(&left, "kept"), [1]);
+        let remaining = cluster.replica_records(node, group);
+        assert_eq!(offsets_of(&remaining, "gone"), NO_OFFSETS, "on node {node}: {remaining:?}");
+        assert_eq!(offsets_of(&remaining, "kept"), [1]);
     }
 }
 
 #[test]
-fn a_replica_is_filled_from_a_compacted_log() {
+fn new_replica_catches_up_from_a_compacted_log() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &COMPACTED);
+    let group = cluster.create_topic(TOPIC, 1, &COMPACTED_CONFIGS);
     for number in 0..30 {
         let key = (number % 4).to_string();
-        cluster.write(group, &[(&key, Some("value")), ("all", Some(&key))]);
+        cluster.produce_keyed(group, &[(&key, Some("value")), ("all", Some(&key))]);
     }
     cluster.advance(ROUND_MS);
-    let leader = cluster.leader(group);
-    let left = cluster.contents(leader, group);
-    assert!(left.len() < 12, "{left:?}");
-    let other = cluster.others(leader)[0];
+    let leader = cluster.wait_for_leader(group);
+    let remaining = cluster.replica_records(leader, group);
+    assert!(remaining.len() < 12, "{remaining:?}");
+    let other = cluster.other_running_nodes(leader)[0];
     cluster.kill(other, true);
     cluster.restart_wiped(other);
     cluster.advance(ROUND_MS);
-    assert_eq!(cluster.contents(other, group), left);
+    assert_eq!(cluster.replica_records(other, group), remaining);
     // After a failover, the new leader continues at the same offset.
     cluster.kill(leader, true);
-    cluster.write(group, &[("all", Some("new"))]);
-    let now_leads = cluster.leader(group);
-    assert_eq!(offsets_of(&cluster.contents(now_leads, group), "all").last(), Some(&60));
+    cluster.produce_keyed(group, &[("all", Some("new"))]);
+    let new_leader = cluster.wait_for_leader(group);
+    assert_eq!(offsets_of(&cluster.replica_records(new_leader, group), "all").last(), Some(&60));
 }
 
 /// The topic is deleted while a segment is being replaced or a compaction step is running. Other topics are
@@ -345,12 +350,12 @@ fn a_replica_is_filled_from_a_compacted_log() {
 fn deleted_topic_does_not_block_compaction_of_others() {
     for held_jobs in 1..12 {
         let mut rig = Rig::new();
-        let group = rig.topic(TOPIC, 1, &COMPACTED);
-        let other = rig.topic("other", 1, &COMPACTED);
+        let group = rig.create_topic(TOPIC, 1, &COMPACTED_CONFIGS);
+        let other = rig.create_topic("other", 1, &COMPACTED_CONFIGS);
         let write = |rig: &mut Rig, group: RaftGroupId| {
             for number in 0..6 {
                 let value = number.to_string();
-                let outcome = rig.produce(group, keyed(&[("key", Some(&value))], rig.now.wall_ms));
+                let outcome = rig.produce(group, keyed_batch(&[("key", Some(&value))], rig.now.wall_ms));
                 assert_eq!(outcome.error, ErrorCode::None);
                 rig.advance(1_000);
             }
@@ -361,32 +366,33 @@ fn deleted_topic_does_not_block_compaction_of_others() {
         while seen < held_jobs {
             rig.hold_jobs = true;
             rig.advance(1_000);
-            let works = |owner: &JobOwner| matches!(owner, JobOwner::Compaction(_) | JobOwner::Files(_));
-            seen += rig.shard.context.jobs.values().filter(|owner| works(owner)).count().max(1);
+            let is_compaction_job =
+                |owner: &JobOwner| matches!(owner, JobOwner::Compaction(_) | JobOwner::Files(_));
+            seen += rig.shard.context.jobs.values().filter(|owner| is_compaction_job(owner)).count().max(1);
             if seen < held_jobs {
                 rig.run_jobs();
             }
         }
-        delete(&mut rig);
+        delete_topic(&mut rig);
         rig.hold_jobs = false;
         rig.run_jobs();
         rig.advance(ROUND_MS);
         write(&mut rig, other);
         rig.advance(2 * ROUND_MS);
-        let left = read(|offset| rig.fetch(other, offset));
-        assert!(left.len() <= 2, "after {held_jobs} jobs: {left:?}");
+        let remaining = consume_all(|offset| rig.fetch(other, offset));
+        assert!(remaining.len() <= 2, "after {held_jobs} jobs: {remaining:?}");
         assert!(!rig.shard.storage.has_removed_files() && rig.fatal.is_none());
     }
 }
 
 /// A shutdown does not wait for a round, and compaction resumes after the restart.
 #[test]
-fn a_stop_does_not_wait_for_a_round() {
+fn shutdown_does_not_wait_for_compaction() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &COMPACTED);
+    let group = rig.create_topic(TOPIC, 1, &COMPACTED_CONFIGS);
     for number in 0..12 {
         let value = number.to_string();
-        rig.produce(group, keyed(&[("key", Some(&value))], rig.now.wall_ms));
+        rig.produce(group, keyed_batch(&[("key", Some(&value))], rig.now.wall_ms));
         rig.advance(300);
     }
     rig.hold_jobs = true;
@@ -395,7 +401,7 @@ fn a_stop_does_not_wait_for_a_round() {
     let mut rig = rig.restart();
     rig.advance(ROUND_MS);
     assert!(
-        read(|offset| rig.fetch(group, offset)).len() <= 6,
+        consume_all(|offset| rig.fetch(group, offset)).len() <= 6,
         "everything except the newest segment is compacted"
     );
 }

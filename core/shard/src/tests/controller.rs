@@ -18,7 +18,7 @@ use crate::controller::{ControllerReply, ControllerRequest};
 use crate::message::*;
 use crate::{Event, ShardLimits};
 
-fn short_log() -> Setup {
+fn short_metadata_log_setup() -> Setup {
     let limits = ShardLimits { metadata_log_bytes: 4 << 10, ..Setup::default().limits };
     Setup { limits, ..Setup::default() }
 }
@@ -30,7 +30,7 @@ fn topics(rig: &Rig) -> Vec<(String, RaftGroupId)> {
     found
 }
 
-fn producer_id(rig: &mut Rig) -> i64 {
+fn allocate_producer_id(rig: &mut Rig) -> i64 {
     match rig.call(Request::ProducerId) {
         Reply::ProducerId(Ok(id)) => id,
         other => panic!("expected a producer id, got {other:?}"),
@@ -38,12 +38,12 @@ fn producer_id(rig: &mut Rig) -> i64 {
 }
 
 #[test]
-fn no_producer_id_is_given_twice() {
+fn no_producer_id_is_allocated_twice() {
     let mut rig = Rig::new();
-    let mut given = BTreeSet::new();
+    let mut allocated_ids = BTreeSet::new();
     for round in 0..4 {
         for _ in 0..(1 + round * 700) {
-            assert!(given.insert(producer_id(&mut rig)));
+            assert!(allocated_ids.insert(allocate_producer_id(&mut rig)));
         }
         rig = if round % 2 == 0 { rig.crash() } else { rig.restart() };
     }
@@ -54,16 +54,19 @@ fn no_producer_id_is_given_twice() {
 #[test]
 fn change_with_zero_timeout_times_out_and_is_not_applied() {
     let mut rig = Rig::new();
-    rig.topic(TOPIC, 1, &[]);
+    rig.create_topic(TOPIC, 1, &[]);
     let name = || TopicName(StrBytes::from_static_str(TOPIC));
-    let more = CreatePartitionsTopic::default().with_name(name()).with_count(3).with_assignments(None);
-    let Request::Controller { request: creation, .. } = create("made") else {
+    let added_partitions =
+        CreatePartitionsTopic::default().with_name(name()).with_count(3).with_assignments(None);
+    let Request::Controller { request: creation, .. } = simple_create_topic_request("made") else {
         panic!("expected a controller request")
     };
     let deletion = DeleteTopicsRequest::default().with_topic_names(vec![name()]);
     let changes = [
         *creation,
-        ControllerRequest::CreatePartitions(CreatePartitionsRequest::default().with_topics(vec![more])),
+        ControllerRequest::CreatePartitions(
+            CreatePartitionsRequest::default().with_topics(vec![added_partitions]),
+        ),
         ControllerRequest::DeleteTopics(deletion, 3),
     ];
     let before = rig.shard.context.snapshot.clone();
@@ -83,7 +86,9 @@ fn change_with_zero_timeout_times_out_and_is_not_applied() {
         rig.hold_wal_writes = false;
         rig.complete_wal_write();
         rig.advance(100);
-        let Some(Reply::Controller(reply)) = rig.take(call) else { panic!("expected a controller reply") };
+        let Some(Reply::Controller(reply)) = rig.take_reply(call) else {
+            panic!("expected a controller reply")
+        };
         let code = match *reply {
             ControllerReply::CreateTopics(response) => response.topics[0].error_code,
             ControllerReply::CreatePartitions(response) => response.results[0].error_code,
@@ -101,14 +106,14 @@ fn change_with_zero_timeout_times_out_and_is_not_applied() {
 #[test]
 fn producer_id_block_is_not_reused_after_a_restart() {
     let mut cluster = Cluster::new();
-    let leader = cluster.leader(RaftGroupId::METADATA);
-    let node = cluster.others(leader)[0];
+    let leader = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let node = cluster.other_running_nodes(leader)[0];
     cluster.run_until_idle();
     cluster[node].hold_wal_writes = true;
     let call = cluster[node].send(Request::ProducerId);
-    let given = loop {
+    let before_restart = loop {
         cluster.step();
-        if let Some(reply) = cluster[node].take(call) {
+        if let Some(reply) = cluster[node].take_reply(call) {
             break reply;
         }
         assert!(
@@ -118,20 +123,22 @@ fn producer_id_block_is_not_reused_after_a_restart() {
     };
     cluster.kill(node, true);
     cluster.restart(node);
-    let again = cluster.call(node, Request::ProducerId);
-    match (given, again) {
-        (Reply::ProducerId(Ok(given)), Reply::ProducerId(Ok(again))) => assert_ne!(given, again),
+    let after_restart = cluster.call(node, Request::ProducerId);
+    match (before_restart, after_restart) {
+        (Reply::ProducerId(Ok(before_restart)), Reply::ProducerId(Ok(after_restart))) => {
+            assert_ne!(before_restart, after_restart)
+        }
         other => panic!("expected two producer ids, got {other:?}"),
     }
 }
 
 #[test]
 fn metadata_log_is_truncated_and_recovered_from_its_image() {
-    let mut rig = Rig::with(short_log());
+    let mut rig = Rig::with_setup(short_metadata_log_setup());
     let mut created = Vec::new();
     for number in 0..60 {
         let name = format!("topic-{number:02}");
-        let group = rig.topic(&name, 1, &[]);
+        let group = rig.create_topic(&name, 1, &[]);
         created.push((name, group));
         if number % 10 == 0 {
             rig.advance(1_000);
@@ -143,29 +150,29 @@ fn metadata_log_is_truncated_and_recovered_from_its_image() {
         rig = if round == 1 { rig.restart() } else { rig.crash() };
         assert_eq!(topics(&rig), created, "round {round}");
         let name = format!("topic-{}", 60 + round);
-        let group = rig.topic(&name, 1, &[]);
-        assert_eq!(rig.produce(group, records_of(&[b"x"], WALL_MS)).base_offset.0, 0);
+        let group = rig.create_topic(&name, 1, &[]);
+        assert_eq!(rig.produce(group, batch_of_values(&[b"x"], WALL_MS)).base_offset.0, 0);
         created.push((name, group));
         rig.advance(1_000);
     }
 }
 
 #[test]
-fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
-    let mut rig = Rig::with(short_log());
+fn metadata_survives_a_power_cut_at_any_step() {
+    let mut rig = Rig::with_setup(short_metadata_log_setup());
     let mut created = Vec::new();
     let mut steps: usize = 0;
     for number in 0..24 {
         let name = format!("topic-{number:02}");
-        let request = rig.send(create(&name));
-        while rig.take(request).is_none() {
+        let request = rig.send(simple_create_topic_request(&name));
+        while rig.take_reply(request).is_none() {
             rig.step();
             steps += 1;
             assert!(steps < 1_000, "every topic is created within 1,000 steps");
             // Every acknowledged topic survives two consecutive power cuts at this point.
-            let cut = Arc::new(rig.disk.crash(CrashPolicy::SyncedOnly));
-            let again = Rig::on(cut, rig.setup.clone(), rig.now).crash();
-            let found = topics(&again);
+            let crashed_disk = Arc::new(rig.disk.crash(CrashPolicy::SyncedOnly));
+            let recovered_rig = Rig::on_disk(crashed_disk, rig.setup.clone(), rig.now).crash();
+            let found = topics(&recovered_rig);
             assert_eq!(&found[..created.len()], &created[..], "topic {number}, step {steps}");
             assert!(found.len() <= created.len() + 1);
         }
@@ -178,11 +185,11 @@ fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
 #[test]
 fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
     let mut rig = Rig::new();
-    rig.topic("before", 1, &[]);
+    rig.create_topic("before", 1, &[]);
     rig.hold_wal_writes = true;
     let end = rig.shard.context.driver.log_end_offset(RaftGroupId::METADATA).expect("a log");
     rig.shard.context.propose_trim(RaftGroupId::METADATA, end);
-    rig.send(create("after"));
+    rig.send(simple_create_topic_request("after"));
     rig.run_until_idle();
     // Both entries reach the disk, but the node crashes before it sees the write complete.
     let wal_write = rig.wal_write.take().expect("a WAL write with both entries");
@@ -202,13 +209,14 @@ fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
 #[test]
 fn duplicate_of_a_rejected_request_is_rejected_too() {
     let (mut cluster, group, _) = Cluster::with_topic();
-    let controller = cluster.leader(RaftGroupId::METADATA);
-    let requester = cluster.others(controller)[0];
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let requester = cluster.other_running_nodes(controller)[0];
     let sent = Rc::new(RefCell::new(Vec::new()));
     let recorded = sent.clone();
     cluster.drop_filter = Some(Box::new(move |from, to, message| {
-        let between = [from, to].contains(&NodeId(requester)) && [from, to].contains(&NodeId(controller));
-        if between && matches!(message, PeerMessage::Ask { .. } | PeerMessage::Answer { .. }) {
+        let is_between_pair =
+            [from, to].contains(&NodeId(requester)) && [from, to].contains(&NodeId(controller));
+        if is_between_pair && matches!(message, PeerMessage::Ask { .. } | PeerMessage::Answer { .. }) {
             recorded.borrow_mut().push(message.clone());
         }
         false
@@ -220,7 +228,10 @@ fn duplicate_of_a_rejected_request_is_rejected_too() {
         },
         other => panic!("expected a controller reply, got {other:?}"),
     };
-    assert_eq!(code(cluster.call(requester, create(TOPIC))), ResponseError::TopicAlreadyExists.code());
+    assert_eq!(
+        code(cluster.call(requester, simple_create_topic_request(TOPIC))),
+        ResponseError::TopicAlreadyExists.code()
+    );
     let exchanged = sent.borrow().clone();
     let [request @ PeerMessage::Ask { .. }, PeerMessage::Answer { body: response, .. }] = &exchanged[..]
     else {
@@ -236,13 +247,13 @@ fn duplicate_of_a_rejected_request_is_rejected_too() {
     cluster[controller].handle(Event::Peer { from: NodeId(requester), message: request.clone() });
     cluster.advance(1_000);
     assert_eq!(topics(&cluster[controller]), [], "the client already received a rejection");
-    let reported = sent.borrow().clone();
+    let responses = sent.borrow().clone();
     assert!(
-        matches!(&reported[..], [PeerMessage::Answer { body, .. }] if body == response),
-        "expected the same response again, got {reported:?}"
+        matches!(&responses[..], [PeerMessage::Answer { body, .. }] if body == response),
+        "expected the same response again, got {responses:?}"
     );
     // A new request succeeds.
-    assert_eq!(code(cluster.call(requester, create(TOPIC))), 0);
+    assert_eq!(code(cluster.call(requester, simple_create_topic_request(TOPIC))), 0);
 }
 
 /// DeleteTopics identifies the topic by name. By the time a duplicate arrives, the name belongs to a new
@@ -250,8 +261,8 @@ fn duplicate_of_a_rejected_request_is_rejected_too() {
 #[test]
 fn duplicate_of_a_deletion_leaves_a_recreated_topic_alone() {
     let (mut cluster, ..) = Cluster::with_topic();
-    let controller = cluster.leader(RaftGroupId::METADATA);
-    let requester = cluster.others(controller)[0];
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let requester = cluster.other_running_nodes(controller)[0];
     let sent = Rc::new(RefCell::new(None));
     let recorded = sent.clone();
     cluster.drop_filter = Some(Box::new(move |from, _, message| {
@@ -265,7 +276,7 @@ fn duplicate_of_a_deletion_leaves_a_recreated_topic_alone() {
     let request = Box::new(ControllerRequest::DeleteTopics(deletion, 3));
     cluster.call(requester, Request::Controller { request, timeout_ms: 5_000 });
     assert_eq!(topics(&cluster[controller]), []);
-    cluster.topic(TOPIC, 1, &[]);
+    cluster.create_topic(TOPIC, 1, &[]);
 
     let message = sent.borrow_mut().take().expect("the request was forwarded");
     cluster[controller].handle(Event::Peer { from: NodeId(requester), message });
@@ -278,18 +289,21 @@ fn duplicate_of_a_deletion_leaves_a_recreated_topic_alone() {
 #[test]
 fn a_catch_up_fails_while_the_node_lacks_metadata_although_the_controller_has_responded() {
     let mut cluster = Cluster::new();
-    let controller = cluster.leader(RaftGroupId::METADATA);
-    let behind = cluster.others(controller)[0];
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let lagging_node = cluster.other_running_nodes(controller)[0];
     cluster.drop_filter = Some(Box::new(move |_, to, message| {
-        to.0 == behind && matches!(message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
+        to.0 == lagging_node
+            && matches!(message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
     }));
-    cluster.topic(TOPIC, 1, &[]);
+    cluster.create_topic(TOPIC, 1, &[]);
     let catch_up = |cluster: &mut Cluster| {
         let request =
             Request::Controller { request: Box::new(ControllerRequest::CATCH_UP), timeout_ms: 1_000 };
-        let Reply::Controller(reply) = cluster.call(behind, request) else { panic!("a controller response") };
-        let knows = cluster[behind].shard.context.snapshot.topic(TOPIC).is_some();
-        (matches!(*reply, ControllerReply::AutoCreate(_)), knows)
+        let Reply::Controller(reply) = cluster.call(lagging_node, request) else {
+            panic!("a controller response")
+        };
+        let knows_topic = cluster[lagging_node].shard.context.snapshot.topic(TOPIC).is_some();
+        (matches!(*reply, ControllerReply::AutoCreate(_)), knows_topic)
     };
     assert_eq!(catch_up(&mut cluster), (false, false));
     cluster.drop_filter = None;

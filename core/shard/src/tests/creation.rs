@@ -12,7 +12,7 @@ use crate::message::*;
 
 const TOPICS: usize = 1_200;
 
-fn many() -> Request {
+fn create_many_topics_request() -> Request {
     let topic = |number: usize| {
         CreatableTopic::default()
             .with_name(TopicName(StrBytes::from_string(format!("many-{number}"))))
@@ -30,21 +30,21 @@ fn created_count(cluster: &Cluster, node: i32) -> usize {
 #[test]
 fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
     let mut cluster = Cluster::new();
-    let controller = cluster.leader(RaftGroupId::METADATA);
-    let call = cluster[controller].send(many());
-    let mut awake_max = 0;
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let call = cluster[controller].send(create_many_topics_request());
+    let mut active_groups_max = 0;
     for _ in 0..100_000 {
         if !cluster.step() {
             cluster.advance(1);
         }
         let driver = &cluster[controller].shard.context.driver;
-        awake_max = awake_max.max(driver.group_count() - driver.quiescent_count());
+        active_groups_max = active_groups_max.max(driver.group_count() - driver.quiescent_count());
         if created_count(&cluster, controller) == TOPICS {
             break;
         }
     }
-    assert!(awake_max < TOPICS / 2, "{awake_max} Raft groups were active at once");
-    let Reply::Controller(reply) = cluster.reply_to(controller, call) else {
+    assert!(active_groups_max < TOPICS / 2, "{active_groups_max} Raft groups were active at once");
+    let Reply::Controller(reply) = cluster.wait_for_reply(controller, call) else {
         panic!("expected a controller reply")
     };
     let ControllerReply::CreateTopics(response) = *reply else { panic!("expected a reply to CreateTopics") };
@@ -55,13 +55,13 @@ fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
             cluster.node_ids().into_iter().all(|node| {
                 let driver = &cluster[node].shard.context.driver;
                 let topics = &cluster[node].shard.context.snapshot.topics;
-                let is_led = |name: usize| {
+                let has_leader = |name: usize| {
                     topics
                         .get(&*format!("many-{name}"))
                         .is_some_and(|view| view.partitions[0].leader.is_some())
                 };
                 created_count(cluster, node) == TOPICS
-                    && (0..TOPICS).all(is_led)
+                    && (0..TOPICS).all(has_leader)
                     && driver.group_count() - driver.quiescent_count() <= 1
             })
         },
@@ -71,12 +71,12 @@ fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
 #[test]
 fn creating_a_topic_without_a_quorum_succeeds_after_a_short_wait() {
     let mut cluster = Cluster::new();
-    let controller = cluster.leader(RaftGroupId::METADATA);
-    let others = cluster.others(controller);
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let others = cluster.other_running_nodes(controller);
     // The other nodes have not noticed yet that this node is down.
     cluster.kill(others[1], false);
     let started_ms = cluster.now.mono_ms;
-    let mut request = creation_of(TOPIC, 1, 2, &[]);
+    let mut request = create_topic_request_with_replicas(TOPIC, 1, 2, &[]);
     if let Request::Controller { request, timeout_ms } = &mut request
         && let ControllerRequest::CreateTopics(creation) = &mut **request
     {
@@ -97,7 +97,7 @@ fn creating_a_topic_without_a_quorum_succeeds_after_a_short_wait() {
     let waited_ms = cluster.now.mono_ms - started_ms;
     assert!((1_000..2_000).contains(&waited_ms), "the response took {waited_ms} ms of simulated time");
     let group = cluster[controller].group(TOPIC, 0);
-    assert_eq!(cluster.leader_now(group), None, "the partition has no quorum");
+    assert_eq!(cluster.current_leader(group), None, "the partition has no quorum");
     cluster.restart(others[1]);
-    cluster.leader(group);
+    cluster.wait_for_leader(group);
 }

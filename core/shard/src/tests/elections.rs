@@ -11,9 +11,9 @@ fn election(cluster: &Cluster, group: RaftGroupId, to: i32) -> Election {
     Election { topic_id, partition: 0, group, to: NodeId(to) }
 }
 
-fn elect(cluster: &mut Cluster, at: i32, elections: Vec<Election>) -> Vec<Election> {
-    match cluster.call(at, Request::Elect { elections, timeout_ms: 4_000 }) {
-        Reply::Elected(left) => left,
+fn elect(cluster: &mut Cluster, node: i32, elections: Vec<Election>) -> Vec<Election> {
+    match cluster.call(node, Request::Elect { elections, timeout_ms: 4_000 }) {
+        Reply::Elected(failed_elections) => failed_elections,
         other => panic!("expected an Elect reply, got {other:?}"),
     }
 }
@@ -21,40 +21,43 @@ fn elect(cluster: &mut Cluster, at: i32, elections: Vec<Election>) -> Vec<Electi
 #[test]
 fn election_reaches_the_leader_from_any_node() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[]);
+    let group = cluster.create_topic(TOPIC, 1, &[]);
     for _ in 0..2 {
-        let leader = cluster.leader(group);
-        let [to, call] = cluster.others(leader)[..] else { panic!("three nodes") };
-        let wanted = election(&cluster, group, to);
-        assert_eq!(elect(&mut cluster, call, vec![wanted]), []);
-        assert_eq!(cluster.leader(group), to);
-        let here = election(&cluster, group, call);
+        let leader = cluster.wait_for_leader(group);
+        let [to, third_node] = cluster.other_running_nodes(leader)[..] else { panic!("three nodes") };
+        let requested_election = election(&cluster, group, to);
+        assert_eq!(elect(&mut cluster, third_node, vec![requested_election]), []);
+        assert_eq!(cluster.wait_for_leader(group), to);
+        let second_election = election(&cluster, group, third_node);
         assert_eq!(
-            elect(&mut cluster, to, vec![here]),
+            elect(&mut cluster, to, vec![second_election]),
             [],
             "the request also works on the leader's own node"
         );
-        assert_eq!(cluster.leader(group), call);
+        assert_eq!(cluster.wait_for_leader(group), third_node);
     }
 }
 
 #[test]
 fn election_of_the_current_leader_or_a_deleted_partition_completes_immediately() {
     let (mut cluster, group, leader) = Cluster::with_topic();
-    let there = election(&cluster, group, leader);
-    let gone = Election { partition: 7, ..there };
-    assert_eq!(elect(&mut cluster, leader, vec![there, gone]), []);
+    let current_leader_election = election(&cluster, group, leader);
+    let deleted_partition_election = Election { partition: 7, ..current_leader_election };
+    assert_eq!(elect(&mut cluster, leader, vec![current_leader_election, deleted_partition_election]), []);
 }
 
 #[test]
 fn failed_election_is_reported_at_the_timeout() {
     let (mut cluster, group, leader) = Cluster::with_topic();
-    let to = cluster.others(leader)[0];
+    let to = cluster.other_running_nodes(leader)[0];
     cluster.kill(to, true);
-    let wanted = election(&cluster, group, to);
-    let call = cluster[leader].send(Request::Elect { elections: vec![wanted], timeout_ms: 4_000 });
+    let requested_election = election(&cluster, group, to);
+    let call =
+        cluster[leader].send(Request::Elect { elections: vec![requested_election], timeout_ms: 4_000 });
     cluster.advance(5_000);
-    let Reply::Elected(left) = cluster.reply_to(leader, call) else { panic!("expected an Elect reply") };
-    assert_eq!(left, [wanted]);
-    assert_eq!(cluster.leader(group), leader);
+    let Reply::Elected(failed_elections) = cluster.wait_for_reply(leader, call) else {
+        panic!("expected an Elect reply")
+    };
+    assert_eq!(failed_elections, [requested_election]);
+    assert_eq!(cluster.wait_for_leader(group), leader);
 }

@@ -7,14 +7,14 @@ use chronik_wal::types::{LeaderEpoch, NodeId, RaftGroupId};
 use super::*;
 use crate::message::*;
 
-fn send(cluster: &mut Cluster, node: i32, group: RaftGroupId, sequence: i32) -> (ErrorCode, i64) {
-    let outcome = cluster.produce(node, group, idempotent(5, 0, sequence, 1), Acks::All);
+fn produce_sequence(cluster: &mut Cluster, node: i32, group: RaftGroupId, sequence: i32) -> (ErrorCode, i64) {
+    let outcome = cluster.produce(node, group, idempotent_batch(5, 0, sequence, 1), Acks::All);
     (outcome.error, outcome.base_offset.0)
 }
 
 /// Transfers leadership to a node.
 fn transfer(cluster: &mut Cluster, group: RaftGroupId, to: i32) {
-    let leader = cluster.leader(group);
+    let leader = cluster.wait_for_leader(group);
     cluster.wait_until("the target is in the ISR", |cluster| cluster.isr(leader, group).contains(&to));
     match cluster.call(leader, Request::TransferLeader { group, to: Some(NodeId(to)) }) {
         Reply::Transferred(result) => assert_eq!(result, Ok(())),
@@ -25,14 +25,18 @@ fn transfer(cluster: &mut Cluster, group: RaftGroupId, to: i32) {
 #[test]
 fn a_new_leader_knows_what_the_old_one_has_acknowledged() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[]);
-    let old = cluster.leader(group);
-    assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 0));
-    assert_eq!(send(&mut cluster, old, group, 1), (ErrorCode::None, 1));
-    cluster.kill(old, true);
-    let new = cluster.leader(group);
-    assert_eq!(send(&mut cluster, new, group, 1), (ErrorCode::None, 1), "the retry gets the original offset");
-    assert_eq!(send(&mut cluster, new, group, 2), (ErrorCode::None, 2));
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let old_leader = cluster.wait_for_leader(group);
+    assert_eq!(produce_sequence(&mut cluster, old_leader, group, 0), (ErrorCode::None, 0));
+    assert_eq!(produce_sequence(&mut cluster, old_leader, group, 1), (ErrorCode::None, 1));
+    cluster.kill(old_leader, true);
+    let new_leader = cluster.wait_for_leader(group);
+    assert_eq!(
+        produce_sequence(&mut cluster, new_leader, group, 1),
+        (ErrorCode::None, 1),
+        "the retry gets the original offset"
+    );
+    assert_eq!(produce_sequence(&mut cluster, new_leader, group, 2), (ErrorCode::None, 2));
     assert_eq!(cluster.read_all(group, 0), [0, 1, 2]);
 }
 
@@ -41,93 +45,102 @@ fn a_new_leader_knows_what_the_old_one_has_acknowledged() {
 #[test]
 fn batch_that_overtakes_another_after_a_leader_change_gets_a_retriable_error() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[]);
-    let old = cluster.leader(group);
-    assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 0));
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let old_leader = cluster.wait_for_leader(group);
+    assert_eq!(produce_sequence(&mut cluster, old_leader, group, 0), (ErrorCode::None, 0));
     assert_eq!(
-        send(&mut cluster, old, group, 2).0,
+        produce_sequence(&mut cluster, old_leader, group, 2).0,
         ErrorCode::OutOfOrderSequenceNumber,
         "there has been no leader change"
     );
-    cluster.kill(old, true);
-    let new = cluster.leader(group);
-    assert_eq!(send(&mut cluster, new, group, 2).0, ErrorCode::NotLeaderOrFollower);
-    assert_eq!(send(&mut cluster, new, group, 1), (ErrorCode::None, 1));
-    assert_eq!(send(&mut cluster, new, group, 2), (ErrorCode::None, 2));
+    cluster.kill(old_leader, true);
+    let new_leader = cluster.wait_for_leader(group);
+    assert_eq!(produce_sequence(&mut cluster, new_leader, group, 2).0, ErrorCode::NotLeaderOrFollower);
+    assert_eq!(produce_sequence(&mut cluster, new_leader, group, 1), (ErrorCode::None, 1));
+    assert_eq!(produce_sequence(&mut cluster, new_leader, group, 2), (ErrorCode::None, 2));
 
     // The same applies to an unknown producer, whose first batch may still be in transit.
-    let first = |cluster: &mut Cluster, sequence| {
-        let outcome = cluster.produce(new, group, idempotent(6, 0, sequence, 1), Acks::All);
+    let produce_as_unknown_producer = |cluster: &mut Cluster, sequence| {
+        let outcome = cluster.produce(new_leader, group, idempotent_batch(6, 0, sequence, 1), Acks::All);
         (outcome.error, outcome.base_offset.0)
     };
-    assert_eq!(first(&mut cluster, 1).0, ErrorCode::NotLeaderOrFollower);
-    assert_eq!(first(&mut cluster, 0), (ErrorCode::None, 3));
-    assert_eq!(first(&mut cluster, 1), (ErrorCode::None, 4));
+    assert_eq!(produce_as_unknown_producer(&mut cluster, 1).0, ErrorCode::NotLeaderOrFollower);
+    assert_eq!(produce_as_unknown_producer(&mut cluster, 0), (ErrorCode::None, 3));
+    assert_eq!(produce_as_unknown_producer(&mut cluster, 1), (ErrorCode::None, 4));
 
     // After the grace period, a gap that has not closed is rejected, and a producer whose state has expired
     // is accepted.
-    assert_eq!(send(&mut cluster, new, group, 9).0, ErrorCode::NotLeaderOrFollower);
-    let idle = |cluster: &mut Cluster| cluster.produce(new, group, idempotent(7, 0, 9, 1), Acks::All).error;
-    assert_eq!(idle(&mut cluster), ErrorCode::NotLeaderOrFollower);
+    assert_eq!(produce_sequence(&mut cluster, new_leader, group, 9).0, ErrorCode::NotLeaderOrFollower);
+    let produce_as_expired_producer = |cluster: &mut Cluster| {
+        cluster.produce(new_leader, group, idempotent_batch(7, 0, 9, 1), Acks::All).error
+    };
+    assert_eq!(produce_as_expired_producer(&mut cluster), ErrorCode::NotLeaderOrFollower);
     cluster.advance(2_500);
-    assert_eq!(send(&mut cluster, new, group, 9).0, ErrorCode::OutOfOrderSequenceNumber);
-    assert_eq!(idle(&mut cluster), ErrorCode::None);
+    assert_eq!(produce_sequence(&mut cluster, new_leader, group, 9).0, ErrorCode::OutOfOrderSequenceNumber);
+    assert_eq!(produce_as_expired_producer(&mut cluster), ErrorCode::None);
     assert_eq!(cluster.read_all(group, 0), [0, 1, 2, 3, 4, 5]);
 }
 
 #[test]
 fn replicated_in_flight_batch_is_a_duplicate_at_the_new_leader() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[]);
-    let old = cluster.leader(group);
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let old_leader = cluster.wait_for_leader(group);
     // The followers get the batch, but the old leader never receives their responses.
-    cluster.drop_filter = Some(Box::new(move |_, to, _| to == NodeId(old)));
-    let call = cluster.send_produce(old, group, idempotent(5, 0, 0, 1), Acks::All);
+    cluster.drop_filter = Some(Box::new(move |_, to, _| to == NodeId(old_leader)));
+    let call = cluster.send_produce(old_leader, group, idempotent_batch(5, 0, 0, 1), Acks::All);
     cluster.run_until_idle();
-    assert!(cluster.produced(old, call).is_none());
-    cluster.kill(old, true);
+    assert!(cluster.take_produce_outcome(old_leader, call).is_none());
+    cluster.kill(old_leader, true);
     cluster.drop_filter = None;
-    let new = cluster.leader(group);
-    assert_eq!(send(&mut cluster, new, group, 0), (ErrorCode::None, 0));
-    assert_eq!(send(&mut cluster, new, group, 1), (ErrorCode::None, 1));
+    let new_leader = cluster.wait_for_leader(group);
+    assert_eq!(produce_sequence(&mut cluster, new_leader, group, 0), (ErrorCode::None, 0));
+    assert_eq!(produce_sequence(&mut cluster, new_leader, group, 1), (ErrorCode::None, 1));
     assert_eq!(cluster.read_all(group, 0), [0, 1]);
 }
 
 #[test]
 fn lost_in_flight_batch_is_not_treated_as_a_duplicate() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[]);
-    let old = cluster.leader(group);
-    cluster.produce(old, group, records_of(&[b"first"], WALL_MS), Acks::All);
-    cluster.isolate(old);
-    let lost = cluster.send_produce(old, group, idempotent(5, 0, 0, 1), Acks::All);
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let old_leader = cluster.wait_for_leader(group);
+    cluster.produce(old_leader, group, batch_of_values(&[b"first"], WALL_MS), Acks::All);
+    cluster.isolate(old_leader);
+    let lost = cluster.send_produce(old_leader, group, idempotent_batch(5, 0, 0, 1), Acks::All);
     cluster.advance(1_500);
-    assert_eq!(cluster.produced(old, lost).expect("answered").error, ErrorCode::NotLeaderOrFollower);
-    let new = cluster.leader(group);
-    cluster.produce(new, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
+    assert_eq!(
+        cluster.take_produce_outcome(old_leader, lost).expect("answered").error,
+        ErrorCode::NotLeaderOrFollower
+    );
+    let new_leader = cluster.wait_for_leader(group);
+    cluster.produce(new_leader, group, batch_of_values(&[b"a", b"b"], WALL_MS), Acks::All);
     cluster.heal();
     cluster.wait_until("the old leader's uncommitted entries are replaced", |cluster| {
-        cluster.high_watermark(old, group) == 3
+        cluster.high_watermark(old_leader, group) == 3
     });
-    transfer(&mut cluster, group, old);
+    transfer(&mut cluster, group, old_leader);
     assert_eq!(
-        send(&mut cluster, old, group, 0),
+        produce_sequence(&mut cluster, old_leader, group, 0),
         (ErrorCode::None, 3),
         "the lost batch is appended as a new one"
     );
-    assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 3), "a further retry is a duplicate");
-    assert_eq!(send(&mut cluster, old, group, 1), (ErrorCode::None, 4));
+    assert_eq!(
+        produce_sequence(&mut cluster, old_leader, group, 0),
+        (ErrorCode::None, 3),
+        "a further retry is a duplicate"
+    );
+    assert_eq!(produce_sequence(&mut cluster, old_leader, group, 1), (ErrorCode::None, 4));
     assert_eq!(cluster.read_all(group, 0), [0, 1, 2, 3, 4]);
 }
 
 #[test]
 fn epochs_end_at_the_same_offsets_on_every_leader() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[]);
+    let group = cluster.create_topic(TOPIC, 1, &[]);
     let mut ends = Vec::new();
     for _ in 0..3 {
-        let leader = cluster.leader(group);
-        cluster.produce(leader, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
+        let leader = cluster.wait_for_leader(group);
+        cluster.produce(leader, group, batch_of_values(&[b"a", b"b"], WALL_MS), Acks::All);
         let term = cluster[leader]
             .shard
             .context
@@ -137,13 +150,13 @@ fn epochs_end_at_the_same_offsets_on_every_leader() {
             .term();
         ends.push((term.leader_epoch(), cluster.high_watermark(leader, group)));
         cluster.kill(leader, true);
-        cluster.leader(group);
+        cluster.wait_for_leader(group);
         cluster.restart(leader);
         cluster.wait_until("the restarted node has caught up", |cluster| {
             cluster.high_watermark(leader, group) == ends.len() as i64 * 2
         });
     }
-    let leader = cluster.leader(group);
+    let leader = cluster.wait_for_leader(group);
     for (epoch, end) in ends {
         let query = EpochQuery { group, current_epoch: LeaderEpoch::UNKNOWN, epoch };
         match cluster.call(leader, Request::EpochEnd(vec![query])) {
@@ -163,20 +176,20 @@ fn a_silent_leader_is_replaced_after_the_configured_election_timeout() {
     for (election_timeout_ms, heartbeat_interval_ms) in [(300, 60), (300, 75), (1_500, 300), (3_000, 20)] {
         let mut setup = Setup::default();
         setup.limits.timing = RaftTiming { election_timeout_ms, heartbeat_interval_ms };
-        let mut cluster = Cluster::with(&setup);
-        let group = cluster.topic(TOPIC, 1, &[]);
-        let leader = cluster.leader(group);
-        assert_eq!(send(&mut cluster, leader, group, 0).0, ErrorCode::None);
+        let mut cluster = Cluster::with_setup(&setup);
+        let group = cluster.create_topic(TOPIC, 1, &[]);
+        let leader = cluster.wait_for_leader(group);
+        assert_eq!(produce_sequence(&mut cluster, leader, group, 0).0, ErrorCode::None);
         cluster.pause(leader);
         cluster.advance(election_timeout_ms * 3 / 4);
         assert_eq!(
-            cluster.leader_now(group),
+            cluster.current_leader(group),
             None,
             "a leader was elected before the election timeout of {election_timeout_ms} ms"
         );
         cluster.advance(election_timeout_ms * 4);
         assert!(
-            cluster.leader_now(group).is_some(),
+            cluster.current_leader(group).is_some(),
             "no leader was elected with an election timeout of {election_timeout_ms} ms"
         );
     }

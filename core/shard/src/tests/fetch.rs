@@ -18,7 +18,7 @@ fn outcomes(reply: Option<Reply>) -> Vec<FetchOutcome> {
     }
 }
 
-fn waiting(rig: &mut Rig, slice: FetchSlice) -> Call {
+fn start_waiting_fetch(rig: &mut Rig, slice: FetchSlice) -> Call {
     let call = rig.send(Request::Fetch(slice));
     rig.run_until_idle();
     assert!(rig.replies.is_empty(), "the fetch is still waiting");
@@ -32,43 +32,46 @@ fn epoch(rig: &mut Rig, group: RaftGroupId) -> LeaderEpoch {
 #[test]
 fn a_fetch_waits_for_the_high_watermark() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[]);
-    let call = waiting(&mut rig, fetch_of(&[(group, 0)], 500));
-    rig.fill(group, 1, 10);
-    assert_eq!(offsets_in(&outcomes(rig.take(call))[0].records), [0]);
-    let call = waiting(&mut rig, fetch_of(&[(group, 1)], 500));
+    let group = rig.create_topic(TOPIC, 1, &[]);
+    let call = start_waiting_fetch(&mut rig, fetch_slice_of(&[(group, 0)], 500));
+    rig.produce_batches(group, 1, 10);
+    assert_eq!(offsets_in(&outcomes(rig.take_reply(call))[0].records), [0]);
+    let call = start_waiting_fetch(&mut rig, fetch_slice_of(&[(group, 1)], 500));
     rig.advance(499);
     assert!(rig.replies.is_empty());
     rig.advance(1);
-    let outcome = outcomes(rig.take(call)).remove(0);
+    let outcome = outcomes(rig.take_reply(call)).remove(0);
     assert_eq!((outcome.error, outcome.high_watermark.0, outcome.bytes()), (ErrorCode::None, 1, 0));
     assert!(rig.shard.clients.is_empty());
     assert!(rig.shard.context.partitions[&group].fetch_waiters.is_empty());
 }
 
 #[test]
-fn a_fetch_waits_for_as_many_bytes_as_it_wants() {
+fn fetch_waits_for_min_bytes() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[]);
-    let call = waiting(&mut rig, FetchSlice { min_bytes: 2_000, ..fetch_of(&[(group, 0)], 5_000) });
-    rig.fill(group, 1, 1_000);
-    assert!(rig.take(call).is_none());
-    rig.fill(group, 1, 1_000);
-    assert_eq!(offsets_in(&outcomes(rig.take(call))[0].records), [0, 1]);
+    let group = rig.create_topic(TOPIC, 1, &[]);
+    let call = start_waiting_fetch(
+        &mut rig,
+        FetchSlice { min_bytes: 2_000, ..fetch_slice_of(&[(group, 0)], 5_000) },
+    );
+    rig.produce_batches(group, 1, 1_000);
+    assert!(rig.take_reply(call).is_none());
+    rig.produce_batches(group, 1, 1_000);
+    assert_eq!(offsets_in(&outcomes(rig.take_reply(call))[0].records), [0, 1]);
 }
 
 #[test]
-fn the_first_batch_is_given_however_large_it_is() {
+fn first_batch_is_returned_even_if_it_exceeds_max_bytes() {
     let mut rig = Rig::new();
-    let first = rig.topic(TOPIC, 2, &[]);
+    let first = rig.create_topic(TOPIC, 2, &[]);
     let second = rig.group(TOPIC, 1);
-    rig.fill(first, 2, 5_000);
-    rig.fill(second, 1, 5_000);
-    let slice = FetchSlice { max_bytes: 10, ..fetch_of(&[(first, 0), (second, 0)], 0) };
+    rig.produce_batches(first, 2, 5_000);
+    rig.produce_batches(second, 1, 5_000);
+    let slice = FetchSlice { max_bytes: 10, ..fetch_slice_of(&[(first, 0), (second, 0)], 0) };
     let outcomes = rig.fetch_slice(slice);
     assert_eq!(offsets_in(&outcomes[0].records), [0]);
     assert!(outcomes[1].records.is_empty());
-    let slice = FetchSlice { max_bytes: 11_000, ..fetch_of(&[(first, 0), (second, 0)], 0) };
+    let slice = FetchSlice { max_bytes: 11_000, ..fetch_slice_of(&[(first, 0), (second, 0)], 0) };
     let outcomes = rig.fetch_slice(slice);
     assert_eq!(offsets_in(&outcomes[0].records), [0, 1]);
     assert!(outcomes[1].records.is_empty(), "the second partition would exceed the request's size limit");
@@ -77,18 +80,18 @@ fn the_first_batch_is_given_however_large_it_is() {
 #[test]
 fn old_records_come_from_files_and_new_ones_from_memory() {
     let limits = ShardLimits { tail_bytes_max: 256 << 10, ..Setup::default().limits };
-    let mut rig = Rig::with(Setup { limits, ..Setup::default() });
-    let group = rig.topic(TOPIC, 1, &[]);
-    rig.fill(group, 30, 10 << 10);
+    let mut rig = Rig::with_setup(Setup { limits, ..Setup::default() });
+    let group = rig.create_topic(TOPIC, 1, &[]);
+    rig.produce_batches(group, 30, 10 << 10);
     rig.advance(2_000);
     let first = rig.shard.context.driver.tail(group).expect("a tail").first_offset();
     assert!(
         first > KafkaOffset(10),
         "most records have been evicted from memory: the tail starts at {first:?}"
     );
-    rig.fill(group, 2, 10 << 10);
+    rig.produce_batches(group, 2, 10 << 10);
     assert_eq!(rig.read_all(group, 0), (0..32).collect::<Vec<_>>());
-    let slice = FetchSlice { min_bytes: 1, ..fetch_of(&[(group, first.0 - 1), (group, 31)], 0) };
+    let slice = FetchSlice { min_bytes: 1, ..fetch_slice_of(&[(group, first.0 - 1), (group, 31)], 0) };
     let outcomes = rig.fetch_slice(slice);
     assert_eq!(offsets_in(&outcomes[0].records)[0], first.0 - 1);
     assert_eq!(offsets_in(&outcomes[1].records), [31]);
@@ -116,7 +119,7 @@ fn run_all_but_reads(rig: &mut Rig) -> Vec<(JobId, Job)> {
 }
 
 /// Marks the record at `offset` as part of an aborted transaction.
-fn abort(rig: &mut Rig, group: RaftGroupId, offset: i64) {
+fn mark_aborted(rig: &mut Rig, group: RaftGroupId, offset: i64) {
     let mut record = BatchBuilder::new().producer(7, 0, 0).transactional();
     record.push(0, None, Some(b"aborted"));
     let marker = Marker { commits: false, coordinator_epoch: 0 }.batch(7, 0, 0);
@@ -133,29 +136,29 @@ fn abort(rig: &mut Rig, group: RaftGroupId, offset: i64) {
 #[test]
 fn older_read_does_not_drop_aborted_transactions_from_the_response() {
     let limits = ShardLimits { tail_bytes_max: 64 << 10, write_behind_bytes: 1, ..Setup::default().limits };
-    let mut rig = Rig::with(Setup { limits, ..Setup::default() });
-    let group = rig.topic(TOPIC, 1, &[]);
-    rig.fill(group, 10, 10 << 10);
-    let wanted = FetchSlice {
+    let mut rig = Rig::with_setup(Setup { limits, ..Setup::default() });
+    let group = rig.create_topic(TOPIC, 1, &[]);
+    rig.produce_batches(group, 10, 10 << 10);
+    let fetch_slice = FetchSlice {
         min_bytes: 1 << 20,
         isolation: Isolation::ReadCommitted,
-        ..fetch_of(&[(group, 0)], 500)
+        ..fetch_slice_of(&[(group, 0)], 500)
     };
-    let call = waiting(&mut rig, wanted);
+    let call = start_waiting_fetch(&mut rig, fetch_slice);
     let mut reads = Vec::new();
     for _ in 0..4 {
-        let records = records_of(&[&vec![0; 10 << 10]], 0);
-        rig.send(Request::Produce(slice(vec![(group, records)], Acks::All)));
+        let records = batch_of_values(&[&vec![0; 10 << 10]], 0);
+        rig.send(Request::Produce(produce_slice(vec![(group, records)], Acks::All)));
         reads.extend(run_all_but_reads(&mut rig));
         if reads.len() == 1 {
-            abort(&mut rig, group, 11);
+            mark_aborted(&mut rig, group, 11);
         }
     }
     assert!(reads.len() >= 2, "{reads:?}");
     rig.jobs.extend(reads);
     rig.run_jobs();
     rig.advance(500);
-    let outcome = outcomes(rig.take(call)).remove(0);
+    let outcome = outcomes(rig.take_reply(call)).remove(0);
     assert!(offsets_in(&outcome.records).contains(&11), "{outcome:?}");
     assert_eq!(outcome.aborted.len(), 1, "{outcome:?}");
 }
@@ -163,8 +166,8 @@ fn older_read_does_not_drop_aborted_transactions_from_the_response() {
 #[test]
 fn offsets_outside_the_log_are_rejected() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[]);
-    rig.fill(group, 3, 10);
+    let group = rig.create_topic(TOPIC, 1, &[]);
+    rig.produce_batches(group, 3, 10);
     assert_eq!(rig.delete_records(group, 1), Ok(KafkaOffset(1)));
     for offset in [-1, 0, 4] {
         assert_eq!(rig.fetch(group, offset).error, ErrorCode::OffsetOutOfRange, "{offset}");
@@ -176,15 +179,15 @@ fn offsets_outside_the_log_are_rejected() {
 #[test]
 fn fetch_with_another_leader_epoch_is_rejected() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[]);
-    rig.fill(group, 2, 10);
+    let group = rig.create_topic(TOPIC, 1, &[]);
+    rig.produce_batches(group, 2, 10);
     let old = epoch(&mut rig, group);
     let mut rig = rig.crash();
-    rig.fill(group, 1, 10);
+    rig.produce_batches(group, 1, 10);
     let new = epoch(&mut rig, group);
     assert!(new > old);
     let fetch = |rig: &mut Rig, item: FetchItem| {
-        let slice = FetchSlice { items: vec![item], ..fetch_of(&[], 0) };
+        let slice = FetchSlice { items: vec![item], ..fetch_slice_of(&[], 0) };
         rig.fetch_slice(slice).remove(0)
     };
     for (client_epoch, error) in [
@@ -205,11 +208,11 @@ fn fetch_with_another_leader_epoch_is_rejected() {
 #[test]
 fn another_shard_may_end_the_wait() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[]);
-    let call = waiting(&mut rig, fetch_of(&[(group, 0)], 60_000));
+    let group = rig.create_topic(TOPIC, 1, &[]);
+    let call = start_waiting_fetch(&mut rig, fetch_slice_of(&[(group, 0)], 60_000));
     rig.send(Request::FetchNow { fetch: call });
     rig.run_until_idle();
-    assert_eq!(outcomes(rig.take(call))[0].error, ErrorCode::None);
+    assert_eq!(outcomes(rig.take_reply(call))[0].error, ErrorCode::None);
     rig.send(Request::FetchNow { fetch: call });
     rig.run_until_idle();
     assert!(rig.replies.is_empty(), "a repeated FetchNow produces no second reply");
@@ -217,16 +220,16 @@ fn another_shard_may_end_the_wait() {
 
 #[test]
 fn waiting_fetch_completes_when_its_topic_is_deleted() {
-    for held in [false, true] {
+    for hold_jobs in [false, true] {
         let limits = ShardLimits { tail_bytes_max: 64 << 10, ..Setup::default().limits };
-        let mut rig = Rig::with(Setup { limits, ..Setup::default() });
-        let group = rig.topic(TOPIC, 1, &[]);
-        rig.fill(group, 10, 10 << 10);
+        let mut rig = Rig::with_setup(Setup { limits, ..Setup::default() });
+        let group = rig.create_topic(TOPIC, 1, &[]);
+        rig.produce_batches(group, 10, 10 << 10);
         rig.advance(2_000);
         // With jobs held, a file read and a write are in flight when the topic is deleted.
-        rig.hold_jobs = held;
-        let from = if held { 0 } else { 10 };
-        let call = rig.send(Request::Fetch(fetch_of(&[(group, from)], 60_000)));
+        rig.hold_jobs = hold_jobs;
+        let from = if hold_jobs { 0 } else { 10 };
+        let call = rig.send(Request::Fetch(fetch_slice_of(&[(group, from)], 60_000)));
         rig.run_until_idle();
         let name = TopicName(StrBytes::from_static_str(TOPIC));
         let request = DeleteTopicsRequest::default().with_topic_names(vec![name]).with_timeout_ms(1_000);
@@ -234,8 +237,8 @@ fn waiting_fetch_completes_when_its_topic_is_deleted() {
         rig.hold_jobs = false;
         rig.run_jobs();
         rig.run_until_idle();
-        let outcome = outcomes(rig.take(call)).remove(0);
-        assert!(held || outcome.error == ErrorCode::UnknownTopicOrPartition, "{outcome:?}");
+        let outcome = outcomes(rig.take_reply(call)).remove(0);
+        assert!(hold_jobs || outcome.error == ErrorCode::UnknownTopicOrPartition, "{outcome:?}");
         assert!(
             rig.shard.clients.is_empty()
                 && rig.shard.context.jobs.is_empty()
@@ -248,12 +251,12 @@ fn waiting_fetch_completes_when_its_topic_is_deleted() {
 #[test]
 fn a_segment_dropped_while_it_is_read_is_out_of_range() {
     let limits = ShardLimits { tail_bytes_max: 256 << 10, ..Setup::default().limits };
-    let mut rig = Rig::with(Setup { limits, ..Setup::default() });
-    let group = rig.topic(TOPIC, 1, &[("segment.bytes", "1048576"), ("file.delete.delay.ms", "0")]);
-    rig.fill(group, 25, 100 << 10);
+    let mut rig = Rig::with_setup(Setup { limits, ..Setup::default() });
+    let group = rig.create_topic(TOPIC, 1, &[("segment.bytes", "1048576"), ("file.delete.delay.ms", "0")]);
+    rig.produce_batches(group, 25, 100 << 10);
     rig.advance(2_000);
     rig.hold_jobs = true;
-    let call = rig.send(Request::Fetch(fetch_of(&[(group, 0)], 0)));
+    let call = rig.send(Request::Fetch(fetch_slice_of(&[(group, 0)], 0)));
     rig.run_until_idle();
     let mut reads = std::mem::take(&mut rig.jobs);
     rig.hold_jobs = false;
@@ -263,14 +266,14 @@ fn a_segment_dropped_while_it_is_read_is_out_of_range() {
     rig.jobs.append(&mut reads);
     rig.run_jobs();
     rig.run_until_idle();
-    assert_eq!(outcomes(rig.take(call))[0].error, ErrorCode::OffsetOutOfRange);
+    assert_eq!(outcomes(rig.take_reply(call))[0].error, ErrorCode::OffsetOutOfRange);
 }
 
 // --- min_bytes
 
 /// Builds a fetch of one partition with these `min_bytes` and `max_bytes`.
 fn fetch_with_limits(group: RaftGroupId, offset: i64, min_bytes: u32, max_bytes: u32) -> FetchSlice {
-    let mut slice = FetchSlice { min_bytes, ..fetch_of(&[(group, offset)], 5_000) };
+    let mut slice = FetchSlice { min_bytes, ..fetch_slice_of(&[(group, offset)], 5_000) };
     slice.items[0].max_bytes = max_bytes;
     slice
 }
@@ -279,9 +282,9 @@ fn fetch_with_limits(group: RaftGroupId, offset: i64, min_bytes: u32, max_bytes:
 fn min_bytes_counts_available_bytes_not_the_response_size() {
     let limits = ShardLimits { tail_bytes_max: 256 << 10, ..Setup::default().limits };
     for (limits, is_in_files) in [(Setup::default().limits, false), (limits, true)] {
-        let mut rig = Rig::with(Setup { limits, ..Setup::default() });
-        let group = rig.topic(TOPIC, 1, &[]);
-        rig.fill(group, 20, 60_000);
+        let mut rig = Rig::with_setup(Setup { limits, ..Setup::default() });
+        let group = rig.create_topic(TOPIC, 1, &[]);
+        rig.produce_batches(group, 20, 60_000);
         rig.advance(3_000);
         let is_evicted = rig.shard.context.driver.tail(group).unwrap().first_offset() > KafkaOffset(0);
         assert_eq!(is_evicted, is_in_files);
@@ -297,69 +300,69 @@ fn min_bytes_counts_available_bytes_not_the_response_size() {
             outcome.bytes()
         );
         // The count is exact across the boundary between files and memory.
-        let call = waiting(&mut rig, fetch_with_limits(group, 0, available_bytes + 1, 8 << 20));
-        rig.fill(group, 1, 1);
-        assert!(rig.take(call).is_some(), "in files: {is_in_files}");
+        let call = start_waiting_fetch(&mut rig, fetch_with_limits(group, 0, available_bytes + 1, 8 << 20));
+        rig.produce_batches(group, 1, 1);
+        assert!(rig.take_reply(call).is_some(), "in files: {is_in_files}");
     }
 }
 
 #[test]
 fn partition_counts_towards_min_bytes_only_up_to_its_max_bytes() {
     let mut rig = Rig::new();
-    let first = rig.topic(TOPIC, 2, &[]);
+    let first = rig.create_topic(TOPIC, 2, &[]);
     let second = rig.group(TOPIC, 1);
-    rig.fill(first, 5, 1_000);
+    rig.produce_batches(first, 5, 1_000);
     let mut slice = fetch_with_limits(first, 0, 2_000, 1_500);
     slice.items.push(FetchItem { group: second, ..slice.items[0] });
-    let call = waiting(&mut rig, slice);
-    rig.fill(second, 1, 300);
-    assert!(rig.take(call).is_none(), "1500 bytes plus about 400 bytes are below min_bytes");
-    rig.fill(second, 1, 100);
-    let found = outcomes(rig.take(call));
+    let call = start_waiting_fetch(&mut rig, slice);
+    rig.produce_batches(second, 1, 300);
+    assert!(rig.take_reply(call).is_none(), "1500 bytes plus about 400 bytes are below min_bytes");
+    rig.produce_batches(second, 1, 100);
+    let found = outcomes(rig.take_reply(call));
     assert_eq!((offsets_in(&found[0].records), offsets_in(&found[1].records)), (vec![0], vec![0, 1]));
 }
 
 #[test]
 fn a_fetch_in_an_older_segment_does_not_wait() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[("segment.bytes", "1048576")]);
-    rig.fill(group, 15, 100_000);
+    let group = rig.create_topic(TOPIC, 1, &[("segment.bytes", "1048576")]);
+    rig.produce_batches(group, 15, 100_000);
     rig.advance(3_000);
     let outcome = rig.fetch_slice(fetch_with_limits(group, 0, 5_000_000, 8 << 20)).remove(0);
     assert!(outcome.bytes() > 0);
-    waiting(&mut rig, fetch_with_limits(group, 14, 5_000_000, 8 << 20));
+    start_waiting_fetch(&mut rig, fetch_with_limits(group, 14, 5_000_000, 8 << 20));
 }
 
 #[test]
 fn min_bytes_is_counted_across_shards() {
     let mut rig = Rig::new();
-    let first = rig.topic(TOPIC, 2, &[]);
+    let first = rig.create_topic(TOPIC, 2, &[]);
     let second = rig.group(TOPIC, 1);
-    rig.fill(first, 1, 1_000);
-    let elsewhere = Some(SharedFetch::default());
+    rig.produce_batches(first, 1, 1_000);
+    let shared_fetch = Some(SharedFetch::default());
     let part =
-        |group| FetchSlice { elsewhere: elsewhere.clone(), ..fetch_with_limits(group, 0, 2_000, 1 << 20) };
-    let one = waiting(&mut rig, part(first));
-    let other = waiting(&mut rig, part(second));
-    rig.fill(second, 1, 500);
+        |group| FetchSlice { elsewhere: shared_fetch.clone(), ..fetch_with_limits(group, 0, 2_000, 1 << 20) };
+    let one = start_waiting_fetch(&mut rig, part(first));
+    let other = start_waiting_fetch(&mut rig, part(second));
+    rig.produce_batches(second, 1, 500);
     assert!(rig.replies.is_empty());
-    rig.fill(second, 1, 500);
-    assert!(rig.take(other).is_some());
+    rig.produce_batches(second, 1, 500);
+    assert!(rig.take_reply(other).is_some());
     // The requesting shard ends the wait of the other parts.
     rig.handle(Event::Request { call: other, request: Request::FetchNow { fetch: one } });
     rig.run_until_idle();
-    assert_eq!(offsets_in(&outcomes(rig.take(one))[0].records), [0]);
+    assert_eq!(offsets_in(&outcomes(rig.take_reply(one))[0].records), [0]);
 }
 
 #[test]
 fn a_waiting_fetch_gets_all_partitions_of_a_commit() {
     let mut rig = Rig::new();
-    rig.topic(TOPIC, 3, &[]);
+    rig.create_topic(TOPIC, 3, &[]);
     let groups = [2, 0, 1].map(|partition| rig.group(TOPIC, partition));
-    let call = rig.send(Request::Fetch(fetch_of(&groups.map(|group| (group, 0)), 500)));
+    let call = rig.send(Request::Fetch(fetch_slice_of(&groups.map(|group| (group, 0)), 500)));
     rig.run_until_idle();
-    let batches = groups.map(|group| (group, records_of(&[b"value"], WALL_MS)));
-    rig.call(Request::Produce(slice(batches.into(), Acks::All)));
-    let Some(Reply::Fetch(outcomes)) = rig.take(call) else { panic!("the fetch has its response") };
+    let batches = groups.map(|group| (group, batch_of_values(&[b"value"], WALL_MS)));
+    rig.call(Request::Produce(produce_slice(batches.into(), Acks::All)));
+    let Some(Reply::Fetch(outcomes)) = rig.take_reply(call) else { panic!("the fetch has its response") };
     assert!(outcomes.iter().all(|outcome| offsets_in(&outcome.records) == [0]), "{outcomes:?}");
 }

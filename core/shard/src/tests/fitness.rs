@@ -7,7 +7,7 @@ use chronik_wal::types::{NodeId, RaftGroupId};
 use super::*;
 use crate::message::*;
 
-fn send(cluster: &mut Cluster, node: i32, group: RaftGroupId) -> Call {
+fn send_one_record(cluster: &mut Cluster, node: i32, group: RaftGroupId) -> Call {
     let mut builder = BatchBuilder::new();
     builder.push(WALL_MS, None, Some(b"value"));
     cluster.send_produce(node, group, builder.build().unwrap(), Acks::All)
@@ -18,28 +18,30 @@ fn a_leader_with_a_hung_disk_resigns_and_returns_after_it_has_recovered() {
     let (mut cluster, group, leader) = Cluster::with_topic();
     cluster.advance(2_000);
     cluster[leader].hold_wal_writes = true;
-    let call = send(&mut cluster, leader, group);
+    let call = send_one_record(&mut cluster, leader, group);
     cluster.advance(6_000);
-    assert_eq!(cluster.produced(leader, call).unwrap().error, ErrorCode::NotLeaderOrFollower);
-    assert!(cluster.leader(group) != leader && cluster.leader(RaftGroupId::METADATA) != leader);
+    assert_eq!(cluster.take_produce_outcome(leader, call).unwrap().error, ErrorCode::NotLeaderOrFollower);
+    assert!(
+        cluster.wait_for_leader(group) != leader && cluster.wait_for_leader(RaftGroupId::METADATA) != leader
+    );
     assert!(cluster.nodes.iter().all(|rig| rig.shard.context.snapshot.fenced.contains(&NodeId(leader))));
     cluster[leader].hold_wal_writes = false;
     cluster.advance(13_000);
     assert!(cluster.nodes.iter().all(|rig| rig.shard.context.snapshot.fenced.is_empty()));
-    assert_ne!(cluster.leader(group), leader);
-    cluster.wait_until("leadership returns", |cluster| cluster.leader_now(group) == Some(leader));
+    assert_ne!(cluster.wait_for_leader(group), leader);
+    cluster.wait_until("leadership returns", |cluster| cluster.current_leader(group) == Some(leader));
 }
 
 #[test]
-fn nothing_moves_while_a_majority_of_the_disks_hangs() {
+fn leadership_stays_while_a_majority_of_the_disks_hangs() {
     for hung_followers in 1..=2 {
         let (mut cluster, group, leader) = Cluster::with_topic();
         cluster.advance(2_000);
         let before = cluster[leader].shard.driver().leadership(group);
-        for node in cluster.others(leader).into_iter().take(hung_followers).chain([leader]) {
+        for node in cluster.other_running_nodes(leader).into_iter().take(hung_followers).chain([leader]) {
             cluster[node].hold_wal_writes = true;
         }
-        send(&mut cluster, leader, group);
+        send_one_record(&mut cluster, leader, group);
         cluster.advance(20_000);
         assert!(cluster.nodes.iter().all(|rig| rig.shard.context.snapshot.fenced.is_empty()));
         cluster.nodes.iter_mut().for_each(|rig| rig.hold_wal_writes = false);
@@ -51,19 +53,19 @@ fn nothing_moves_while_a_majority_of_the_disks_hangs() {
 #[test]
 fn a_follower_that_lags_causes_a_bounded_number_of_messages_and_none_to_the_other() {
     let mut cluster = Cluster::new();
-    cluster.topic(TOPIC, 900, &[]);
+    cluster.create_topic(TOPIC, 900, &[]);
     cluster[3].hold_wal_writes = true;
     for partition in 0..900 {
         let group = cluster[1].group(TOPIC, partition);
-        let leader = cluster.leader(group);
-        send(&mut cluster, leader, group);
+        let leader = cluster.wait_for_leader(group);
+        send_one_record(&mut cluster, leader, group);
     }
     cluster.advance(7_000);
     let counts = std::rc::Rc::new(std::cell::RefCell::new([0; 4]));
-    let counted = counts.clone();
+    let counter = counts.clone();
     cluster.drop_filter = Some(Box::new(move |from, to, message| {
         if let (NodeId(1), PeerMessage::Heartbeats(list)) = (from, message) {
-            counted.borrow_mut()[to.0 as usize] += list.len();
+            counter.borrow_mut()[to.0 as usize] += list.len();
         }
         false
     }));
@@ -74,14 +76,14 @@ fn a_follower_that_lags_causes_a_bounded_number_of_messages_and_none_to_the_othe
 #[test]
 fn a_partition_that_cannot_leave_a_hung_disk_does_not_keep_requests_waiting() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic_of(TOPIC, 1, 1, &[]);
-    let leader = cluster.leader(group);
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
+    let leader = cluster.wait_for_leader(group);
     cluster.advance(2_000);
     cluster[leader].hold_wal_writes = true;
     for (wait_ms, error) in [(7_000, ErrorCode::RequestTimedOut), (10, ErrorCode::KafkaStorageError)] {
-        let call = send(&mut cluster, leader, group);
+        let call = send_one_record(&mut cluster, leader, group);
         cluster.advance(wait_ms);
-        assert_eq!(cluster.produced(leader, call).unwrap().error, error);
+        assert_eq!(cluster.take_produce_outcome(leader, call).unwrap().error, error);
     }
 }
 
@@ -93,18 +95,19 @@ fn a_follower_with_a_hung_disk_does_not_keep_requests_waiting() {
         (3, "3", [NotEnoughReplicasAfterAppend, NotEnoughReplicas]),
     ] {
         let mut cluster = Cluster::new();
-        let group = cluster.topic_of(TOPIC, 1, replicas, &[("min.insync.replicas", min_in_sync)]);
-        let leader = cluster.leader(group);
+        let group =
+            cluster.create_topic_with_replicas(TOPIC, 1, replicas, &[("min.insync.replicas", min_in_sync)]);
+        let leader = cluster.wait_for_leader(group);
         let follower = cluster[leader].shard.context.partitions[&group].members[1].node.0;
         cluster.advance(2_000);
         for (is_hung, wait_ms, error) in [(true, 4_000, errors[0]), (true, 10, errors[1]), (false, 10, None)]
         {
             cluster[follower].hold_wal_writes = is_hung;
-            send(&mut cluster, leader, group);
+            send_one_record(&mut cluster, leader, group);
             cluster.advance(3_000);
-            let call = send(&mut cluster, leader, group);
+            let call = send_one_record(&mut cluster, leader, group);
             cluster.advance(wait_ms);
-            assert_eq!(cluster.produced(leader, call).unwrap().error, error);
+            assert_eq!(cluster.take_produce_outcome(leader, call).unwrap().error, error);
         }
     }
 }
@@ -112,8 +115,8 @@ fn a_follower_with_a_hung_disk_does_not_keep_requests_waiting() {
 #[test]
 fn a_dead_follower_of_two_replicas_does_not_cost_clients_their_connection() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic_of(TOPIC, 1, 2, &[]);
-    let leader = cluster.leader(group);
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 2, &[]);
+    let leader = cluster.wait_for_leader(group);
     cluster.kill(cluster[leader].shard.context.partitions[&group].members[1].node.0, true);
     cluster.advance(5_000);
     let outcome = cluster.fetch(leader, group, 0);
@@ -123,42 +126,45 @@ fn a_dead_follower_of_two_replicas_does_not_cost_clients_their_connection() {
 #[test]
 fn an_unreachable_follower_soon_leaves_the_isr() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
-    let leader = cluster.leader(group);
-    let follower = cluster.others(leader)[0];
+    let group = cluster.create_topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.wait_for_leader(group);
+    let follower = cluster.other_running_nodes(leader)[0];
     cluster.kill(follower, false);
-    cluster.notice_down(NodeId(follower), false);
+    cluster.notify_node_down(NodeId(follower), false);
     cluster.advance(4_000);
-    let call = send(&mut cluster, leader, group);
+    let call = send_one_record(&mut cluster, leader, group);
     cluster.advance(1_000);
-    assert!(cluster.produced(leader, call).is_none());
+    assert!(cluster.take_produce_outcome(leader, call).is_none());
     cluster.advance(2_000);
-    assert_eq!(cluster.produced(leader, call).unwrap().error, ErrorCode::NotEnoughReplicasAfterAppend);
+    assert_eq!(
+        cluster.take_produce_outcome(leader, call).unwrap().error,
+        ErrorCode::NotEnoughReplicasAfterAppend
+    );
 }
 
 #[test]
 fn a_very_large_batch_on_a_working_disk_is_no_stall() {
     const BYTES: usize = 33 << 20;
-    let mut cluster = Cluster::with(&Setup { wal_max_bytes: 256 << 20, ..Setup::default() });
-    let group = cluster.topic(TOPIC, 1, &[("max.message.bytes", "50000000")]);
-    let leader = cluster.leader(group);
-    let follower = cluster.others(leader)[0];
+    let mut cluster = Cluster::with_setup(&Setup { wal_max_bytes: 256 << 20, ..Setup::default() });
+    let group = cluster.create_topic(TOPIC, 1, &[("max.message.bytes", "50000000")]);
+    let leader = cluster.wait_for_leader(group);
+    let follower = cluster.other_running_nodes(leader)[0];
     (cluster[follower].hold_wal_writes, cluster[follower].hold_jobs) = (true, true);
-    cluster.send_produce(leader, group, records_of(&[&vec![7; BYTES]], WALL_MS), Acks::All);
-    let is_stalled = |cluster: &Cluster| cluster[follower].shard.fitness.disk.last.is_stalled;
+    cluster.send_produce(leader, group, batch_of_values(&[&vec![7; BYTES]], WALL_MS), Acks::All);
+    let is_stalled = |cluster: &Cluster| cluster[follower].shard.fitness.disk.last_sample.is_stalled;
 
     // The batch needs a longer WAL segment, of which the disk at first writes one chunk per second.
     let is_written = |cluster: &Cluster| {
         cluster[follower].wal_write.as_ref().is_some_and(|wal_write| wal_write.written_len() > BYTES)
     };
-    let piece_count = (0..10_000).position(|piece| {
+    let chunk_count = (0..10_000).position(|chunk| {
         cluster[follower].complete_wal_write();
         cluster[follower].run_jobs();
-        cluster.advance(if piece < 8 { 1_000 } else { 1 });
-        assert!(!is_stalled(&cluster), "after {piece} pieces");
+        cluster.advance(if chunk < 8 { 1_000 } else { 1 });
+        assert!(!is_stalled(&cluster), "after {chunk} pieces");
         is_written(&cluster)
     });
-    assert!(piece_count > Some(5), "{piece_count:?}");
+    assert!(chunk_count > Some(5), "{chunk_count:?}");
     cluster.advance(4_000);
     assert!(!is_stalled(&cluster));
     cluster.advance(3_000);

@@ -7,8 +7,8 @@ use super::*;
 use crate::controller::{ControllerReply, ControllerRequest};
 use crate::message::*;
 
-fn fresh() -> Setup {
-    Setup { fresh: true, ..Setup::default() }
+fn fresh_setup() -> Setup {
+    Setup { starts_empty: true, ..Setup::default() }
 }
 
 /// Returns whether every node knows all three brokers, and Raft group 0 has three voters and no change in
@@ -25,19 +25,21 @@ fn is_fully_formed(cluster: &Cluster) -> bool {
     })
 }
 
-fn formed() -> Cluster {
-    let mut cluster = Cluster::start(&fresh());
+fn formed_cluster() -> Cluster {
+    let mut cluster = Cluster::start(&fresh_setup());
     cluster.wait_until("the cluster forms", is_fully_formed);
     cluster
 }
 
 /// Creates a topic through this node and returns the error code.
-fn create_through(cluster: &mut Cluster, node: i32, name: &str, replicas: i16) -> i16 {
-    let Reply::Controller(reply) = cluster.call(node, creation_of(name, 3, replicas, &[])) else {
+fn create_topic_via(cluster: &mut Cluster, node: i32, name: &str, replicas: i16) -> i16 {
+    let Reply::Controller(reply) =
+        cluster.call(node, create_topic_request_with_replicas(name, 3, replicas, &[]))
+    else {
         panic!("expected a controller reply")
     };
     match *reply {
-        ControllerReply::CreateTopics(created) => created.topics[0].error_code,
+        ControllerReply::CreateTopics(create_request) => create_request.topics[0].error_code,
         other => panic!("expected a reply to CreateTopics, got {other:?}"),
     }
 }
@@ -54,40 +56,47 @@ fn leaders(cluster: &Cluster, node: i32, topic: &str) -> Vec<Option<NodeId>> {
 
 #[test]
 fn fresh_nodes_form_one_cluster_and_any_of_them_takes_changes() {
-    let mut cluster = formed();
+    let mut cluster = formed_cluster();
     let ids: Vec<_> = cluster.nodes.iter().map(|rig| rig.shard.context.snapshot.cluster_id.clone()).collect();
     assert!(ids.iter().all(|id| *id == ids[0]));
     for node in cluster.node_ids() {
         let name = format!("through-{node}");
-        assert_eq!(create_through(&mut cluster, node, &name, 3), 0);
+        assert_eq!(create_topic_via(&mut cluster, node, &name, 3), 0);
         // The topic is immediately visible on the node that it was created through.
         assert!(cluster[node].shard.context.snapshot.topic(&name).is_some());
         assert_eq!(
-            create_through(&mut cluster, node, &name, 3),
+            create_topic_via(&mut cluster, node, &name, 3),
             36,
             "a second creation fails with TOPIC_ALREADY_EXISTS"
         );
         cluster.advance(50);
-        let named = leaders(&cluster, node, &name);
-        assert!(named.iter().all(Option::is_some));
+        let reported_leaders = leaders(&cluster, node, &name);
+        assert!(reported_leaders.iter().all(Option::is_some));
         for other in cluster.node_ids() {
-            assert_eq!(leaders(&cluster, other, &name), named, "node {other} reports the same leaders");
+            assert_eq!(
+                leaders(&cluster, other, &name),
+                reported_leaders,
+                "node {other} reports the same leaders"
+            );
         }
     }
-    assert_eq!(create_through(&mut cluster, 2, "too-many", 4), 38, "INVALID_REPLICATION_FACTOR");
+    assert_eq!(create_topic_via(&mut cluster, 2, "too-many", 4), 38, "INVALID_REPLICATION_FACTOR");
 }
 
 #[test]
 fn every_node_reports_new_leaders_within_a_second() {
-    let mut cluster = formed();
-    assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
-    let victim = cluster.leader(RaftGroupId::METADATA);
+    let mut cluster = formed_cluster();
+    assert_eq!(create_topic_via(&mut cluster, 1, TOPIC, 3), 0);
+    let victim = cluster.wait_for_leader(RaftGroupId::METADATA);
     cluster.kill(victim, true);
     cluster.advance(1_000);
-    let others = cluster.others(victim);
-    let named = leaders(&cluster, others[0], TOPIC);
-    assert!(named.iter().all(|leader| leader.is_some_and(|leader| leader.0 != victim)), "{named:?}");
-    assert_eq!(leaders(&cluster, others[1], TOPIC), named);
+    let others = cluster.other_running_nodes(victim);
+    let reported_leaders = leaders(&cluster, others[0], TOPIC);
+    assert!(
+        reported_leaders.iter().all(|leader| leader.is_some_and(|leader| leader.0 != victim)),
+        "{reported_leaders:?}"
+    );
+    assert_eq!(leaders(&cluster, others[1], TOPIC), reported_leaders);
     // The failed node is fenced after a while, and is listed again as soon as it returns.
     let fenced =
         |cluster: &Cluster, node: i32| cluster[node].shard.context.snapshot.fenced.contains(&NodeId(victim));
@@ -102,10 +111,10 @@ fn every_node_reports_new_leaders_within_a_second() {
 
 #[test]
 fn change_is_resent_to_the_next_controller_and_applied_once() {
-    let mut cluster = formed();
-    let old = cluster.leader(RaftGroupId::METADATA);
-    let requester = cluster.others(old)[0];
-    let topic = |name: &str| creation_of(name, 1, 2, &[]);
+    let mut cluster = formed_cluster();
+    let old = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let requester = cluster.other_running_nodes(old)[0];
+    let topic = |name: &str| create_topic_request_with_replicas(name, 1, 2, &[]);
     // The request reaches the active controller, but the response is lost.
     cluster.drop_filter = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Answer { .. })));
     let call = cluster[requester].send(topic("once"));
@@ -113,31 +122,33 @@ fn change_is_resent_to_the_next_controller_and_applied_once() {
     assert!(cluster[requester].replies.is_empty());
     cluster.drop_filter = None;
     cluster.kill(old, true);
-    let Reply::Controller(reply) = cluster.reply_to(requester, call) else {
+    let Reply::Controller(reply) = cluster.wait_for_reply(requester, call) else {
         panic!("expected a controller reply")
     };
-    let ControllerReply::CreateTopics(created) = *reply else {
+    let ControllerReply::CreateTopics(create_request) = *reply else {
         panic!("expected a reply to CreateTopics, got {reply:?}")
     };
     assert_eq!(
-        created.topics[0].error_code, 0,
-        "the retry must not fail with TOPIC_ALREADY_EXISTS: {created:?}"
+        create_request.topics[0].error_code, 0,
+        "the retry must not fail with TOPIC_ALREADY_EXISTS: {create_request:?}"
     );
     // Without a majority nothing is committed, and the request fails at its timeout.
-    let other = cluster.others(requester)[0];
+    let other = cluster.other_running_nodes(requester)[0];
     cluster.kill(other, true);
     let request = ControllerRequest::AutoCreate(vec!["never".to_owned()]);
     let call = cluster[requester].send(Request::Controller { request: Box::new(request), timeout_ms: 2_000 });
     cluster.advance(2_100);
-    let Some(Reply::Controller(reply)) = cluster[requester].take(call) else { panic!("answered in time") };
+    let Some(Reply::Controller(reply)) = cluster[requester].take_reply(call) else {
+        panic!("answered in time")
+    };
     assert!(matches!(*reply, ControllerReply::Refused(..)), "{reply:?}");
 }
 
 #[test]
-fn a_power_cut_at_any_moment_of_forming_leaves_a_cluster_that_forms() {
+fn cluster_forms_despite_a_power_cut_at_any_step() {
     for steps in (0..40).step_by(3) {
         for node in 1..=3 {
-            let mut cluster = Cluster::start(&fresh());
+            let mut cluster = Cluster::start(&fresh_setup());
             for _ in 0..steps {
                 cluster.step();
                 cluster.advance(7);
@@ -146,17 +157,17 @@ fn a_power_cut_at_any_moment_of_forming_leaves_a_cluster_that_forms() {
             cluster.advance(50);
             cluster.restart(node);
             cluster.wait_until("the cluster forms", is_fully_formed);
-            assert_eq!(create_through(&mut cluster, node, TOPIC, 3), 0, "power cut after {steps} steps");
+            assert_eq!(create_topic_via(&mut cluster, node, TOPIC, 3), 0, "power cut after {steps} steps");
         }
     }
 }
 
 #[test]
 fn a_node_with_an_empty_disk_comes_back_as_another_peer() {
-    let mut cluster = formed();
-    assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
-    let leader = cluster.leader(RaftGroupId::METADATA);
-    let victim = cluster.others(leader)[0];
+    let mut cluster = formed_cluster();
+    assert_eq!(create_topic_via(&mut cluster, 1, TOPIC, 3), 0);
+    let leader = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let victim = cluster.other_running_nodes(leader)[0];
     let peer = |cluster: &Cluster| {
         cluster[victim].shard.context.driver.state(RaftGroupId::METADATA).map(|state| state.peer)
     };
@@ -167,7 +178,7 @@ fn a_node_with_an_empty_disk_comes_back_as_another_peer() {
     cluster.wait_until("the wiped node is a member again", is_fully_formed);
     assert!(peer(&cluster) > before, "the wiped node gets a new peer id");
     assert!(cluster[victim].shard.context.snapshot.topic(TOPIC).is_some());
-    assert_eq!(create_through(&mut cluster, victim, "after", 3), 0);
+    assert_eq!(create_topic_via(&mut cluster, victim, "after", 3), 0);
     for group in [0, 1, 2].map(|number| cluster[victim].group(TOPIC, number)) {
         let own = cluster[victim].shard.context.driver.state(group).map(|state| state.peer);
         assert!(own > before, "the wiped node's replicas get new peer ids: {own:?}");
@@ -178,22 +189,22 @@ fn a_node_with_an_empty_disk_comes_back_as_another_peer() {
 /// members: the old one and its replacement.
 #[test]
 fn wiped_node_is_refilled_despite_a_leader_restart() {
-    let mut cluster = formed();
-    assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
+    let mut cluster = formed_cluster();
+    assert_eq!(create_topic_via(&mut cluster, 1, TOPIC, 3), 0);
     let group = cluster[1].group(TOPIC, 0);
-    let leader = cluster.leader(group);
-    let victim = cluster.others(leader)[0];
+    let leader = cluster.wait_for_leader(group);
+    let victim = cluster.other_running_nodes(leader)[0];
     cluster.kill(victim, true);
     cluster.advance(200);
     // Drop all partition traffic to the wiped node for now.
-    let is_held = move |_: NodeId, to: NodeId, message: &PeerMessage| {
+    let should_drop = move |_: NodeId, to: NodeId, message: &PeerMessage| {
         let is_data = match message {
             PeerMessage::Raft { group, .. } => *group != RaftGroupId::METADATA,
             _ => false,
         };
         to == NodeId(victim) && is_data
     };
-    cluster.drop_filter = Some(Box::new(is_held));
+    cluster.drop_filter = Some(Box::new(should_drop));
     cluster.restart_wiped(victim);
     cluster.wait_until("the new replica is assigned", |cluster| {
         cluster[leader].shard.context.partitions[&group].members.len() == 4
@@ -202,9 +213,9 @@ fn wiped_node_is_refilled_despite_a_leader_restart() {
     cluster.advance(100);
     cluster.restart(leader);
     cluster.advance(100);
-    let reported = cluster[leader].shard.context.replicas_on(NodeId(victim));
-    let reported = reported.iter().filter(|(of, _)| *of == group).count();
-    assert_eq!(reported, 2, "the leader knows both replicas on the wiped node");
+    let known_replicas = cluster[leader].shard.context.replicas_on(NodeId(victim));
+    let known_replicas = known_replicas.iter().filter(|(message_group, _)| *message_group == group).count();
+    assert_eq!(known_replicas, 2, "the leader knows both replicas on the wiped node");
     cluster.drop_filter = None;
     cluster.wait_until("all partitions have three replicas and no reassignment", |cluster| {
         let views =
@@ -217,11 +228,11 @@ fn wiped_node_is_refilled_despite_a_leader_restart() {
 /// evicted to make space for a new sender.
 #[test]
 fn former_members_do_not_crowd_out_a_new_one() {
-    let mut cluster = formed();
-    assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
+    let mut cluster = formed_cluster();
+    assert_eq!(create_topic_via(&mut cluster, 1, TOPIC, 3), 0);
     let group = cluster[1].group(TOPIC, 0);
-    let leader = cluster.leader(group);
-    let other = cluster.others(leader)[0];
+    let leader = cluster.wait_for_leader(group);
+    let other = cluster.other_running_nodes(leader)[0];
     for peer in 1_000..1_100 {
         let mut message = chronik_raft::eraftpb::Message::default();
         message.set_msg_type(chronik_raft::eraftpb::MessageType::MsgHeartbeatResponse);
@@ -240,7 +251,7 @@ fn former_members_do_not_crowd_out_a_new_one() {
 
 #[test]
 fn internal_topics_get_as_many_replicas_as_the_nodes_allow() {
-    let mut cluster = formed();
+    let mut cluster = formed_cluster();
     let request = ControllerRequest::AutoCreate(vec!["__consumer_offsets".to_owned()]);
     let request = Request::Controller { request: Box::new(request), timeout_ms: 5_000 };
     let Reply::Controller(reply) = cluster.call(3, request) else { panic!("expected a controller reply") };
@@ -250,7 +261,7 @@ fn internal_topics_get_as_many_replicas_as_the_nodes_allow() {
     assert!(topic.partitions.iter().all(|partition| partition.replicas.len() == 3));
 }
 
-const OFFSETS: &str = "__consumer_offsets";
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// Removes an internal topic's replicas from one of three nodes, as `cluster drain --shrink` does.
 fn drain_internal_topic(cluster: &mut Cluster, drained: i32) {
@@ -258,12 +269,14 @@ fn drain_internal_topic(cluster: &mut Cluster, drained: i32) {
         ReassignablePartition, ReassignableTopic,
     };
     use chronik_net_codec::messages::{AlterPartitionReassignmentsRequest, BrokerId, TopicName};
-    let stay: Vec<BrokerId> =
+    let remaining_brokers: Vec<BrokerId> =
         cluster.node_ids().into_iter().filter(|node| *node != drained).map(BrokerId).collect();
     let row = |number| {
-        ReassignablePartition::default().with_partition_index(number).with_replicas(Some(stay.clone()))
+        ReassignablePartition::default()
+            .with_partition_index(number)
+            .with_replicas(Some(remaining_brokers.clone()))
     };
-    let name = TopicName(chronik_net_codec::StrBytes::from_static_str(OFFSETS));
+    let name = TopicName(chronik_net_codec::StrBytes::from_static_str(OFFSETS_TOPIC));
     let topic = ReassignableTopic::default().with_name(name).with_partitions((0..50).map(row).collect());
     let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
     let ControllerReply::Reassign(_) = cluster.admin(ControllerRequest::Reassign(request)) else {
@@ -275,7 +288,7 @@ fn drain_internal_topic(cluster: &mut Cluster, drained: i32) {
 /// `drained`.
 fn is_drained(cluster: &Cluster, drained: i32, observer: i32) -> bool {
     let views =
-        &cluster[observer].shard.context.snapshot.topic(OFFSETS).expect("the topic exists").partitions;
+        &cluster[observer].shard.context.snapshot.topic(OFFSETS_TOPIC).expect("the topic exists").partitions;
     views.iter().all(|view| {
         view.replicas.len() == 2 && view.replicas.iter().all(|replica| replica.node != NodeId(drained))
     })
@@ -284,41 +297,50 @@ fn is_drained(cluster: &Cluster, drained: i32, observer: i32) -> bool {
 /// The automatic growth of internal topics does not undo a drain that reduced their replica count.
 #[test]
 fn internal_topics_do_not_grow_back_onto_a_node_that_is_drained() {
-    let mut cluster = formed();
-    let created = ControllerRequest::AutoCreate(vec![OFFSETS.to_owned()]);
-    assert!(matches!(cluster.admin(created), ControllerReply::AutoCreate(failed) if failed.is_empty()));
-    let staying = cluster.leader(RaftGroupId::METADATA);
-    let drained = cluster.others(staying)[1];
+    let mut cluster = formed_cluster();
+    let create_request = ControllerRequest::AutoCreate(vec![OFFSETS_TOPIC.to_owned()]);
+    assert!(
+        matches!(cluster.admin(create_request), ControllerReply::AutoCreate(failed) if failed.is_empty())
+    );
+    let remaining_node = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let drained = cluster.other_running_nodes(remaining_node)[1];
     drain_internal_topic(&mut cluster, drained);
-    cluster.wait_until("the drained node has no replicas", |cluster| is_drained(cluster, drained, staying));
+    cluster.wait_until("the drained node has no replicas", |cluster| {
+        is_drained(cluster, drained, remaining_node)
+    });
     cluster.advance(2_000);
-    assert!(is_drained(&cluster, drained, staying), "no replica returns to the drained node");
+    assert!(is_drained(&cluster, drained, remaining_node), "no replica returns to the drained node");
 }
 
 /// The next controller does not undo the drain either, although it knows of it only from the metadata log.
 #[test]
-fn a_drain_goes_on_when_the_controller_changes_in_the_middle_of_it() {
-    let mut cluster = formed();
-    let created = ControllerRequest::AutoCreate(vec![OFFSETS.to_owned()]);
-    assert!(matches!(cluster.admin(created), ControllerReply::AutoCreate(failed) if failed.is_empty()));
-    let controller = cluster.leader(RaftGroupId::METADATA);
-    let (staying, drained) = (cluster.others(controller)[0], cluster.others(controller)[1]);
+fn drain_continues_after_a_controller_failover() {
+    let mut cluster = formed_cluster();
+    let create_request = ControllerRequest::AutoCreate(vec![OFFSETS_TOPIC.to_owned()]);
+    assert!(
+        matches!(cluster.admin(create_request), ControllerReply::AutoCreate(failed) if failed.is_empty())
+    );
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let (remaining_node, drained) =
+        (cluster.other_running_nodes(controller)[0], cluster.other_running_nodes(controller)[1]);
     drain_internal_topic(&mut cluster, drained);
     assert!(!is_drained(&cluster, drained, controller), "the drain is still in progress");
     cluster.kill(controller, true);
-    let next = cluster.leader(RaftGroupId::METADATA);
+    let next = cluster.wait_for_leader(RaftGroupId::METADATA);
     assert_ne!(next, controller);
     cluster.restart(controller);
-    cluster.wait_until("the drained node has no replicas", |cluster| is_drained(cluster, drained, staying));
+    cluster.wait_until("the drained node has no replicas", |cluster| {
+        is_drained(cluster, drained, remaining_node)
+    });
     cluster.advance(3_000);
-    assert!(is_drained(&cluster, drained, staying), "no replica returns to the drained node");
+    assert!(is_drained(&cluster, drained, remaining_node), "no replica returns to the drained node");
     assert!(cluster.node_ids().iter().all(|node| {
         *cluster[*node].shard.context.snapshot.draining == [NodeId(drained)].into_iter().collect()
     }));
 }
 
 /// Removes a node without replicas from the cluster.
-fn remove(cluster: &mut Cluster, node: i32) {
+fn unregister_broker(cluster: &mut Cluster, node: i32) {
     use chronik_net_codec::messages::{BrokerId, UnregisterBrokerRequest};
     let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
     match cluster.admin(ControllerRequest::UnregisterBroker(request)) {
@@ -337,15 +359,16 @@ fn blocked_reason(cluster: &Cluster, node: i32) -> String {
 #[test]
 fn removed_node_reports_its_removal_and_cannot_rejoin() {
     for was_down in [false, true] {
-        let mut cluster = formed();
-        let controller = cluster.leader(RaftGroupId::METADATA);
-        let (other, removed) = (cluster.others(controller)[0], cluster.others(controller)[1]);
+        let mut cluster = formed_cluster();
+        let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+        let (other, removed) =
+            (cluster.other_running_nodes(controller)[0], cluster.other_running_nodes(controller)[1]);
         if was_down {
             cluster.kill(removed, true);
             cluster.advance(8_000);
         }
-        remove(&mut cluster, removed);
-        let directory = uuid::Uuid::from_bytes(cluster[removed].shard.context.directory);
+        unregister_broker(&mut cluster, removed);
+        let directory = uuid::Uuid::from_bytes(cluster[removed].shard.context.directory_id);
         cluster.wait_until("the other nodes have completed the removal", |cluster| {
             [controller, other]
                 .iter()
@@ -371,8 +394,8 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
             blocked_reason(&cluster, removed)
         );
         cluster.advance(20_000);
-        let removed_leads = cluster[removed].shard.context.driver.leadership(RaftGroupId::METADATA);
-        assert!(!matches!(removed_leads, Some(chronik_raft::leadership::Leadership::Leader { .. })));
+        let removed_leadership = cluster[removed].shard.context.driver.leadership(RaftGroupId::METADATA);
+        assert!(!matches!(removed_leadership, Some(chronik_raft::leadership::Leadership::Leader { .. })));
         // Even if its registration reached the controller, it would be rejected.
         let broker = cluster[removed].shard.controller.as_ref().expect("shard 0").local_broker.clone();
         let reply = cluster.admin(ControllerRequest::Register(NodeId(removed), Box::new(broker)));
@@ -397,11 +420,11 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
 fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     use std::cell::Cell;
     use std::rc::Rc;
-    let mut cluster = formed();
-    assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
+    let mut cluster = formed_cluster();
+    assert_eq!(create_topic_via(&mut cluster, 1, TOPIC, 3), 0);
     let group = cluster[1].group(TOPIC, 0);
-    let leader = cluster.leader(group);
-    let victim = cluster.others(leader)[0];
+    let leader = cluster.wait_for_leader(group);
+    let victim = cluster.other_running_nodes(leader)[0];
     let assigned = cluster[leader].shard.context.partitions[&group].members.clone();
     let old =
         assigned.iter().find(|replica| replica.node == NodeId(victim)).expect("a replica on each node").peer;
@@ -416,9 +439,10 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
             PeerMessage::Heartbeats(list) => list.iter().map(|(group, message)| (*group, message)).collect(),
             _ => return false,
         };
-        let group_messages = messages.iter().filter(|(of, _)| *of == group);
+        let group_messages = messages.iter().filter(|(message_group, _)| *message_group == group);
         count.set(count.get() + group_messages.filter(|(_, message)| message.to == old.0).count());
-        to == NodeId(victim) && messages.iter().any(|(of, message)| *of == group && message.to != old.0)
+        to == NodeId(victim)
+            && messages.iter().any(|(message_group, message)| *message_group == group && message.to != old.0)
     }));
     cluster.restart_wiped(victim);
     cluster.wait_until("the replacement replica is assigned", |cluster| {
@@ -433,7 +457,7 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     );
     cluster.wait_until("the old replica is removed", |cluster| !voters(cluster).contains(&old.0));
     for _ in 0..10 {
-        let records = records_of(&[b"value"], WALL_MS);
+        let records = batch_of_values(&[b"value"], WALL_MS);
         let outcome = cluster.produce(leader, group, records, Acks::All);
         assert_eq!(outcome.error, chronik_net_codec::ErrorCode::None);
         cluster.advance(200);

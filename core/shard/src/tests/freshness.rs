@@ -8,11 +8,11 @@ use super::*;
 use crate::message::PeerMessage;
 
 /// Time allowed for a reconnected node to catch up.
-const SOON_MS: u64 = 1_000;
+const CATCH_UP_MS: u64 = 1_000;
 
 fn authorizing_cluster() -> Cluster {
-    let mut cluster = Cluster::with(&Setup { authorizes: true, ..Setup::default() });
-    cluster.advance(SOON_MS);
+    let mut cluster = Cluster::with_setup(&Setup { is_authorization_enabled: true, ..Setup::default() });
+    cluster.advance(CATCH_UP_MS);
     cluster
 }
 
@@ -28,8 +28,8 @@ fn is_fresh(cluster: &Cluster, node: i32) -> bool {
 fn assert_fresh_for(cluster: &mut Cluster, nodes: &[i32], ms: u64) {
     for passed_ms in (0..ms).step_by(100) {
         cluster.advance(100);
-        let behind = nodes.iter().find(|node| !is_fresh(cluster, **node));
-        assert_eq!(behind, None, "a node's metadata is stale after {passed_ms} ms");
+        let stale_node = nodes.iter().find(|node| !is_fresh(cluster, **node));
+        assert_eq!(stale_node, None, "a node's metadata is stale after {passed_ms} ms");
     }
 }
 
@@ -38,8 +38,8 @@ fn a_majority_serves_its_clients_whichever_node_is_down() {
     let mut cluster = authorizing_cluster();
     assert_fresh_for(&mut cluster, &[1, 2, 3], 2 * STALENESS_MAX_MS);
     for round in 0..2 {
-        let down_node = cluster.leader(RaftGroupId::METADATA);
-        let others = cluster.others(down_node);
+        let down_node = cluster.wait_for_leader(RaftGroupId::METADATA);
+        let others = cluster.other_running_nodes(down_node);
         match round {
             0 => cluster.pause(down_node),
             _ => cluster.kill(down_node, true),
@@ -53,8 +53,8 @@ fn a_majority_serves_its_clients_whichever_node_is_down() {
             !is_fresh(&cluster, down_node),
             "the node was down for longer than it may trust its metadata"
         );
-        cluster.advance(SOON_MS);
-        assert_fresh_for(&mut cluster, &[1, 2, 3], SOON_MS);
+        cluster.advance(CATCH_UP_MS);
+        assert_fresh_for(&mut cluster, &[1, 2, 3], CATCH_UP_MS);
     }
 }
 
@@ -67,8 +67,8 @@ fn isolated_node_trusts_its_metadata_for_a_limited_time() {
         cluster.advance(FRESHNESS_CHECK_INTERVAL_MS + 200);
         assert!(!is_fresh(&cluster, node));
         cluster.heal();
-        cluster.advance(FRESHNESS_CHECK_INTERVAL_MS + SOON_MS);
-        assert_fresh_for(&mut cluster, &[1, 2, 3], SOON_MS);
+        cluster.advance(FRESHNESS_CHECK_INTERVAL_MS + CATCH_UP_MS);
+        assert_fresh_for(&mut cluster, &[1, 2, 3], CATCH_UP_MS);
     }
 }
 
@@ -77,25 +77,26 @@ fn isolated_node_trusts_its_metadata_for_a_limited_time() {
 #[test]
 fn a_node_that_lacks_entries_is_not_fresh() {
     let mut cluster = authorizing_cluster();
-    let leader = cluster.leader(RaftGroupId::METADATA);
-    let behind = cluster.others(leader)[0];
+    let leader = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let lagging_node = cluster.other_running_nodes(leader)[0];
     cluster.drop_filter = Some(Box::new(move |_, to, message| {
-        to.0 == behind
+        to.0 == lagging_node
             && matches!(message, PeerMessage::Raft { group, .. } if *group == RaftGroupId::METADATA)
     }));
-    cluster.topic(TOPIC, 1, &[]);
-    cluster.advance(STALENESS_MAX_MS + SOON_MS);
-    assert!(!is_fresh(&cluster, behind) && is_fresh(&cluster, leader));
+    cluster.create_topic(TOPIC, 1, &[]);
+    cluster.advance(STALENESS_MAX_MS + CATCH_UP_MS);
+    assert!(!is_fresh(&cluster, lagging_node) && is_fresh(&cluster, leader));
     cluster.drop_filter = None;
-    cluster.wait_until("the node has caught up", |cluster| is_fresh(cluster, behind));
+    cluster.wait_until("the node has caught up", |cluster| is_fresh(cluster, lagging_node));
 }
 
 /// The metadata Raft group stays quiescent (rule 16), and no requests are sent if authorization is disabled.
 #[test]
 fn freshness_requests_are_few_and_wake_no_raft_group() {
     for authorizes in [false, true] {
-        let mut cluster = Cluster::with(&Setup { authorizes: authorizes, ..Setup::default() });
-        cluster.advance(3 * SOON_MS);
+        let mut cluster =
+            Cluster::with_setup(&Setup { is_authorization_enabled: authorizes, ..Setup::default() });
+        cluster.advance(3 * CATCH_UP_MS);
         let counts = std::rc::Rc::new(std::cell::Cell::new((0, 0)));
         let count = counts.clone();
         cluster.drop_filter = Some(Box::new(move |_, _, message| {
@@ -122,7 +123,7 @@ fn freshness_requests_are_few_and_wake_no_raft_group() {
 
 #[test]
 fn single_node_always_has_fresh_metadata() {
-    let mut rig = Rig::with(Setup { authorizes: true, ..Setup::default() });
+    let mut rig = Rig::with_setup(Setup { is_authorization_enabled: true, ..Setup::default() });
     rig.run_until_idle();
     for now_ms in [rig.now.mono_ms, rig.now.mono_ms + 100 * STALENESS_MAX_MS] {
         assert!(freshness(&rig).is_fresh(now_ms));
@@ -133,11 +134,11 @@ fn single_node_always_has_fresh_metadata() {
 /// metadata Raft group yet ignore it.
 #[test]
 fn a_node_without_a_response_retries_long_before_its_next_freshness_check() {
-    let mut cluster = Cluster::start(&Setup { authorizes: true, ..Setup::default() });
+    let mut cluster = Cluster::start(&Setup { is_authorization_enabled: true, ..Setup::default() });
     cluster.drop_filter = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Ask { .. })));
-    cluster.advance(FRESHNESS_CHECK_INTERVAL_MS + SOON_MS / 2);
+    cluster.advance(FRESHNESS_CHECK_INTERVAL_MS + CATCH_UP_MS / 2);
     assert!(!is_fresh(&cluster, 1));
     cluster.drop_filter = None;
-    cluster.advance(SOON_MS / 2);
-    assert_fresh_for(&mut cluster, &[1, 2, 3], SOON_MS);
+    cluster.advance(CATCH_UP_MS / 2);
+    assert_fresh_for(&mut cluster, &[1, 2, 3], CATCH_UP_MS);
 }

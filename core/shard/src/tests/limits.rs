@@ -12,36 +12,37 @@ use crate::metrics::limits::Limit;
 fn at_the_limit_of_producers_new_ones_are_rejected_and_known_ones_stay_deduplicated() {
     let mut setup = Setup::default();
     setup.limits.producers_max = 3;
-    let mut rig = Rig::with(setup);
-    let group = rig.topic(TOPIC, 1, &[]);
+    let mut rig = Rig::with_setup(setup);
+    let group = rig.create_topic(TOPIC, 1, &[]);
     for id in 0..3 {
-        assert_eq!(rig.produce(group, idempotent(id, 0, 0, 1)).error, ErrorCode::None);
+        assert_eq!(rig.produce(group, idempotent_batch(id, 0, 0, 1)).error, ErrorCode::None);
     }
     rig.advance(2_000);
-    let rejected = rig.produce(group, idempotent(3, 0, 0, 1));
+    let rejected = rig.produce(group, idempotent_batch(3, 0, 0, 1));
     assert_eq!(rejected.error, ErrorCode::ThrottlingQuotaExceeded);
     assert!(rejected.message.is_some_and(|message| message.contains("producer.id.expiration.ms")));
     assert_eq!(rig.shard.metrics().limits.get(Limit::Producers), 1);
     assert_eq!(
-        rig.produce(group, idempotent(0, 0, 0, 1)).base_offset.0,
+        rig.produce(group, idempotent_batch(0, 0, 0, 1)).base_offset.0,
         0,
         "a retry gets the original offset"
     );
     assert_eq!(
-        rig.produce(group, idempotent(0, 0, 1, 1)).base_offset.0,
+        rig.produce(group, idempotent_batch(0, 0, 1, 1)).base_offset.0,
         3,
         "a known producer's next batch is accepted"
     );
-    assert_eq!(rig.produce(group, records_of(&[b"no producer id"], WALL_MS)).base_offset.0, 4);
+    assert_eq!(rig.produce(group, batch_of_values(&[b"no producer id"], WALL_MS)).base_offset.0, 4);
 }
 
 #[test]
 fn metadata_that_would_outgrow_its_limit_is_rejected_and_the_node_restarts() {
     let mut setup = Setup::default();
     setup.limits.metadata_bytes_max = 4 << 10;
-    let mut rig = Rig::with(setup);
+    let mut rig = Rig::with_setup(setup);
     let mut create = |number: usize| {
-        let Reply::Controller(reply) = rig.call(creation(&format!("{number:0>200}"), 1, &[])) else {
+        let Reply::Controller(reply) = rig.call(create_topic_request(&format!("{number:0>200}"), 1, &[]))
+        else {
             panic!()
         };
         matches!(&*reply, ControllerReply::CreateTopics(created) if created.topics[0].error_code == 0)
@@ -64,5 +65,5 @@ fn early_messages_are_handled_only_once_their_raft_group_is_known() {
         let known = rig.shard.replication.take_early_messages(&mut rig.shard.context, RaftGroupId(newest));
         assert_eq!(known.iter().map(|(_, group, _)| group.0).collect::<Vec<_>>(), expected);
     }
-    assert_eq!(rig.shard.context.memory.early_bytes, 0);
+    assert_eq!(rig.shard.context.memory.early_message_bytes, 0);
 }

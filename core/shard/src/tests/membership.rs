@@ -15,8 +15,8 @@ use super::*;
 use crate::controller::{ControllerReply, ControllerRequest};
 use crate::message::*;
 
-fn value(bytes: usize) -> BytesMut {
-    records_of(&[&vec![7; bytes]], WALL_MS)
+fn batch_of_size(bytes: usize) -> BytesMut {
+    batch_of_values(&[&vec![7; bytes]], WALL_MS)
 }
 
 /// Reassigns partition 0 of the topic to these nodes.
@@ -39,12 +39,12 @@ fn reassign_partition(cluster: &mut Cluster, number: i32, nodes: &[i32]) {
 }
 
 /// The topic's partition 0, as node 1 knows it.
-pub(super) fn view(cluster: &Cluster) -> PartitionView {
+pub(super) fn partition_view(cluster: &Cluster) -> PartitionView {
     cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0].clone()
 }
 
 /// The nodes that hold a replica.
-fn holders(cluster: &Cluster, group: RaftGroupId) -> Vec<i32> {
+fn replica_nodes(cluster: &Cluster, group: RaftGroupId) -> Vec<i32> {
     let holds = |node: &i32| cluster[*node].shard.context.partitions.contains_key(&group);
     cluster.node_ids().into_iter().filter(holds).collect()
 }
@@ -53,10 +53,10 @@ fn holders(cluster: &Cluster, group: RaftGroupId) -> Vec<i32> {
 fn produce_until_reassigned(cluster: &mut Cluster, group: RaftGroupId, nodes: &[i32]) -> usize {
     let mut acknowledged = 0;
     for _ in 0..1_000 {
-        let leader = cluster.leader(group);
-        let outcome = cluster.produce(leader, group, value(10), Acks::All);
+        let leader = cluster.wait_for_leader(group);
+        let outcome = cluster.produce(leader, group, batch_of_size(10), Acks::All);
         acknowledged += usize::from(outcome.error == ErrorCode::None);
-        let view = view(cluster);
+        let view = partition_view(cluster);
         let assigned: Vec<i32> = view.replicas.iter().map(|replica| replica.node.0).collect();
         if assigned == nodes && !view.is_reassigning() {
             cluster.run_until_idle();
@@ -70,18 +70,18 @@ fn produce_until_reassigned(cluster: &mut Cluster, group: RaftGroupId, nodes: &[
 #[test]
 fn a_partition_grows_from_one_node_to_three() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic_of(TOPIC, 1, 1, &[]);
-    let leader = cluster.leader(group);
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
+    let leader = cluster.wait_for_leader(group);
     for _ in 0..20 {
-        cluster.produce(leader, group, value(10), Acks::All);
+        cluster.produce(leader, group, batch_of_size(10), Acks::All);
     }
     reassign(&mut cluster, &[leader, leader % 3 + 1, (leader + 1) % 3 + 1]);
     let target = [leader, leader % 3 + 1, (leader + 1) % 3 + 1];
-    let more = produce_until_reassigned(&mut cluster, group, &target);
-    assert_eq!(holders(&cluster, group), [1, 2, 3]);
+    let acknowledged_during_move = produce_until_reassigned(&mut cluster, group, &target);
+    assert_eq!(replica_nodes(&cluster, group), [1, 2, 3]);
     cluster.wait_until("all are in sync", |cluster| cluster.isr(leader, group).len() == 3);
     cluster.kill(leader, true);
-    assert_eq!(cluster.read_all(group, 0).len(), 20 + more);
+    assert_eq!(cluster.read_all(group, 0).len(), 20 + acknowledged_during_move);
 }
 
 /// When replicas are added to a partition that has fewer than `min.insync.replicas`, Kafka rejects acks=all
@@ -90,25 +90,25 @@ fn a_partition_grows_from_one_node_to_three() {
 #[test]
 fn required_isr_size_grows_with_the_replicas_and_no_write_is_rejected() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic_of(TOPIC, 1, 1, &[("min.insync.replicas", "3")]);
-    let leader = cluster.leader(group);
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.wait_for_leader(group);
     reassign(&mut cluster, &[leader, leader % 3 + 1, (leader + 1) % 3 + 1]);
-    while cluster.isr(leader, group).len() < 3 || holders(&cluster, group).len() < 3 {
+    while cluster.isr(leader, group).len() < 3 || replica_nodes(&cluster, group).len() < 3 {
         for _ in 0..3 {
-            let outcome = cluster.produce(leader, group, value(10), Acks::All);
+            let outcome = cluster.produce(leader, group, batch_of_size(10), Acks::All);
             assert_eq!(outcome.error, ErrorCode::None, "with {:?} in sync", cluster.isr(leader, group));
         }
         cluster.advance(5);
     }
     produce_until_reassigned(&mut cluster, group, &[leader, leader % 3 + 1, (leader + 1) % 3 + 1]);
-    let gone = cluster.others(leader)[0];
-    cluster.kill(gone, true);
-    let outcome = cluster.produce(leader, group, value(10), Acks::All);
+    let killed_node = cluster.other_running_nodes(leader)[0];
+    cluster.kill(killed_node, true);
+    let outcome = cluster.produce(leader, group, batch_of_size(10), Acks::All);
     assert_eq!(outcome.error, ErrorCode::NotEnoughReplicas, "with three replicas, all three must be in sync");
 }
 
 /// Returns whether all partitions of the topic have these replicas, according to node 1.
-fn all_are_on(cluster: &Cluster, nodes: &[i32]) -> bool {
+fn are_all_partitions_on(cluster: &Cluster, nodes: &[i32]) -> bool {
     let views = &cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions;
     let mut nodes: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
     nodes.sort_unstable();
@@ -124,36 +124,38 @@ fn all_are_on(cluster: &Cluster, nodes: &[i32]) -> bool {
 #[test]
 fn many_quiescent_partitions_grow_from_one_node_to_three() {
     let mut cluster = Cluster::new();
-    cluster.topic_of(TOPIC, 24, 1, &[]);
+    cluster.create_topic_with_replicas(TOPIC, 24, 1, &[]);
     cluster.advance(1_000);
     for number in 0..24 {
         reassign_partition(&mut cluster, number, &[1, 2, 3]);
     }
-    cluster.wait_until("all partitions have three replicas", |cluster| all_are_on(cluster, &[1, 2, 3]));
+    cluster.wait_until("all partitions have three replicas", |cluster| {
+        are_all_partitions_on(cluster, &[1, 2, 3])
+    });
 }
 
 /// New replicas on a node that is down do not delay new replicas on other nodes.
 #[test]
 fn node_that_is_down_delays_only_its_own_new_replicas() {
     let mut cluster = Cluster::new();
-    let controller = cluster.leader(RaftGroupId::METADATA);
-    let victim = cluster.others(controller)[0];
-    let other = cluster.others(controller)[1];
-    cluster.topic_of(TOPIC, 24, 1, &[]);
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let victim = cluster.other_running_nodes(controller)[0];
+    let other = cluster.other_running_nodes(controller)[1];
+    cluster.create_topic_with_replicas(TOPIC, 24, 1, &[]);
     cluster.kill(victim, true);
     cluster.advance(1_000);
     let snapshot = cluster[controller].shard.context.snapshot.clone();
     let views = snapshot.topic(TOPIC).expect("the topic exists").partitions.clone();
-    let alive = (0..).zip(&views).filter(|(_, view)| view.replicas[0].node != NodeId(victim));
-    let alive: Vec<i32> = alive.map(|(number, _)| number).collect();
-    assert!(alive.len() > 8, "more partitions than may catch up concurrently: {alive:?}");
-    for number in &alive {
+    let live_partitions = (0..).zip(&views).filter(|(_, view)| view.replicas[0].node != NodeId(victim));
+    let live_partitions: Vec<i32> = live_partitions.map(|(number, _)| number).collect();
+    assert!(live_partitions.len() > 8, "more partitions than may catch up concurrently: {live_partitions:?}");
+    for number in &live_partitions {
         reassign_partition(&mut cluster, *number, &[victim, controller, other]);
     }
     cluster.wait_until("the running nodes have all their new replicas", |cluster| {
-        alive.iter().all(|number| {
+        live_partitions.iter().all(|number| {
             let group = views[*number as usize].group;
-            let Some(leader) = cluster.leader_now(group) else { return false };
+            let Some(leader) = cluster.current_leader(group) else { return false };
             let configuration = cluster[leader].shard.context.driver.configuration(group);
             configuration.is_some_and(|members| members.get_voters().len() == 2)
         })
@@ -162,7 +164,7 @@ fn node_that_is_down_delays_only_its_own_new_replicas() {
     cluster.wait_until("the restarted node has all its new replicas", |cluster| {
         let views =
             &cluster[controller].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions;
-        alive.iter().all(|number| {
+        live_partitions.iter().all(|number| {
             let view = &views[*number as usize];
             view.replicas.len() == 3 && !view.is_reassigning()
         })
@@ -172,17 +174,19 @@ fn node_that_is_down_delays_only_its_own_new_replicas() {
 #[test]
 fn a_partition_moves_to_other_nodes_and_its_leader_goes_last() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic_of(TOPIC, 1, 1, &[]);
-    let old = cluster.leader(group);
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
+    let old = cluster.wait_for_leader(group);
     for _ in 0..20 {
-        cluster.produce(old, group, value(10), Acks::All);
+        cluster.produce(old, group, batch_of_size(10), Acks::All);
     }
-    let others = cluster.others(old);
+    let others = cluster.other_running_nodes(old);
     reassign(&mut cluster, &others);
-    let more = produce_until_reassigned(&mut cluster, group, &others);
-    cluster.wait_until("the old node has removed its replica", |cluster| holders(cluster, group) == others);
-    assert_eq!(cluster.read_all(group, 0).len(), 20 + more);
-    let leader = cluster.leader(group);
+    let acknowledged_during_move = produce_until_reassigned(&mut cluster, group, &others);
+    cluster.wait_until("the old node has removed its replica", |cluster| {
+        replica_nodes(cluster, group) == others
+    });
+    assert_eq!(cluster.read_all(group, 0).len(), 20 + acknowledged_during_move);
+    let leader = cluster.wait_for_leader(group);
     let voters = cluster[leader]
         .shard
         .context
@@ -193,7 +197,7 @@ fn a_partition_moves_to_other_nodes_and_its_leader_goes_last() {
         .len();
     assert_eq!(voters, 2);
     cluster.kill(old, true);
-    assert_eq!(cluster.produce(leader, group, value(10), Acks::All).error, ErrorCode::None);
+    assert_eq!(cluster.produce(leader, group, batch_of_size(10), Acks::All).error, ErrorCode::None);
 }
 
 /// The removal is cancelled at various times. The replica may have left the Raft group by then, although the
@@ -202,12 +206,12 @@ fn a_partition_moves_to_other_nodes_and_its_leader_goes_last() {
 fn replica_comes_back_when_its_removal_is_cancelled() {
     for wait_ms in [0, 40, 80, 120, 160, 200, 300] {
         let mut cluster = Cluster::new();
-        let group = cluster.topic_of(TOPIC, 1, 3, &[]);
-        let leader = cluster.leader(group);
-        let removed_node = cluster.others(leader)[1];
-        let stays = [leader, cluster.others(leader)[0]];
-        let all = [stays[0], stays[1], removed_node];
-        reassign(&mut cluster, &stays);
+        let group = cluster.create_topic_with_replicas(TOPIC, 1, 3, &[]);
+        let leader = cluster.wait_for_leader(group);
+        let removed_node = cluster.other_running_nodes(leader)[1];
+        let retained_nodes = [leader, cluster.other_running_nodes(leader)[0]];
+        let all = [retained_nodes[0], retained_nodes[1], removed_node];
+        reassign(&mut cluster, &retained_nodes);
         cluster.advance(wait_ms);
         reassign(&mut cluster, &all);
         cluster.wait_until("all three replicas are voters", |cluster| {
@@ -215,7 +219,7 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
             let all_vote = configuration.is_some_and(|members| members.get_voters().len() == 3);
             all_vote
                 && !cluster[leader].shard.context.driver.is_changing_members(group)
-                && all_are_on(cluster, &all)
+                && are_all_partitions_on(cluster, &all)
         });
         cluster.advance(3_000);
         let configuration =
@@ -230,27 +234,28 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
 #[test]
 fn replica_whose_addition_is_cancelled_while_it_joins_is_removed() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic_of(TOPIC, 1, 2, &[]);
-    let leader = cluster.leader(group);
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 2, &[]);
+    let leader = cluster.wait_for_leader(group);
     let views = |cluster: &Cluster| {
         cluster[leader].shard.context.snapshot.topic(TOPIC).expect("there").partitions[0].clone()
     };
-    let stay: Vec<i32> = views(&cluster).replicas.iter().map(|replica| replica.node.0).collect();
-    let added_node = cluster.node_ids().into_iter().find(|node| !stay.contains(node)).expect("a third node");
+    let retained_nodes: Vec<i32> = views(&cluster).replicas.iter().map(|replica| replica.node.0).collect();
+    let added_node =
+        cluster.node_ids().into_iter().find(|node| !retained_nodes.contains(node)).expect("a third node");
     // Drop appends but not heartbeats, so that nothing is committed and the leader stays.
     cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
-        PeerMessage::Raft { group: of, message } => {
-            *of == group && message.get_msg_type() == MessageType::MsgAppend
+        PeerMessage::Raft { group: message_group, message } => {
+            *message_group == group && message.get_msg_type() == MessageType::MsgAppend
         }
         _ => false,
     }));
-    reassign(&mut cluster, &[stay[0], stay[1], added_node]);
+    reassign(&mut cluster, &[retained_nodes[0], retained_nodes[1], added_node]);
     let is_changing = |cluster: &Cluster| cluster[leader].shard.context.driver.is_changing_members(group);
     cluster.wait_until("the replica is being added", is_changing);
-    reassign(&mut cluster, &stay);
+    reassign(&mut cluster, &retained_nodes);
     cluster.advance(400);
     assert!(
-        is_changing(&cluster) && cluster.leader(group) == leader,
+        is_changing(&cluster) && cluster.wait_for_leader(group) == leader,
         "the membership change is still pending"
     );
     cluster.drop_filter = None;
@@ -265,13 +270,13 @@ fn replica_whose_addition_is_cancelled_while_it_joins_is_removed() {
 /// A new replica gets the state below the log start as a snapshot, and the entries that are only in files
 /// through file reads.
 #[test]
-fn a_new_replica_is_filled_from_the_log_start_on() {
+fn new_replica_catches_up_from_the_log_start() {
     let limits = crate::ShardLimits { tail_bytes_max: 512 << 10, ..Setup::default().limits };
-    let mut cluster = Cluster::with(&Setup { limits, ..Setup::default() });
-    let group = cluster.topic_of(TOPIC, 1, 1, &[("segment.bytes", "1048576")]);
-    let leader = cluster.leader(group);
+    let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[("segment.bytes", "1048576")]);
+    let leader = cluster.wait_for_leader(group);
     for _ in 0..30 {
-        cluster.produce(leader, group, value(100_000), Acks::All);
+        cluster.produce(leader, group, batch_of_size(100_000), Acks::All);
         cluster.advance(50);
     }
     cluster.advance(2_000);
@@ -283,17 +288,17 @@ fn a_new_replica_is_filled_from_the_log_start_on() {
     assert!(start.index.0 > 0, "the Raft log start has moved");
     let target = [leader, leader % 3 + 1];
     reassign(&mut cluster, &target);
-    let more = produce_until_reassigned(&mut cluster, group, &target) as i64;
+    let acknowledged_during_move = produce_until_reassigned(&mut cluster, group, &target) as i64;
     cluster.wait_until("the new replica has caught up", |cluster| {
-        cluster.high_watermark(target[1], group) == 30 + more
+        cluster.high_watermark(target[1], group) == 30 + acknowledged_during_move
     });
     cluster.wait_until("the replica is in the ISR", |cluster| cluster.isr(leader, group).len() == 2);
     match cluster.call(leader, Request::TransferLeader { group, to: Some(NodeId(target[1])) }) {
         Reply::Transferred(result) => assert_eq!(result, Ok(())),
         other => panic!("expected a reply to TransferLeader, got {other:?}"),
     }
-    assert_eq!(cluster.leader(group), target[1]);
-    assert_eq!(cluster.read_all(group, 15), (15..30 + more).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_for_leader(group), target[1]);
+    assert_eq!(cluster.read_all(group, 15), (15..30 + acknowledged_during_move).collect::<Vec<_>>());
     assert_eq!(cluster[target[1]].shard.context.partitions[&group].log_start, KafkaOffset(15));
 }
 
@@ -302,9 +307,9 @@ fn a_new_replica_is_filled_from_the_log_start_on() {
 #[test]
 fn joining_replica_does_not_reapply_old_configurations() {
     let mut cluster = Cluster::new();
-    let group = cluster.topic_of(TOPIC, 1, 1, &[]);
-    let first = cluster.leader(group);
-    let (second, third) = (cluster.others(first)[0], cluster.others(first)[1]);
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
+    let first = cluster.wait_for_leader(group);
+    let (second, third) = (cluster.other_running_nodes(first)[0], cluster.other_running_nodes(first)[1]);
     let mut acknowledged = 0;
     for target in [vec![first, second], vec![second]] {
         reassign(&mut cluster, &target);
@@ -314,10 +319,13 @@ fn joining_replica_does_not_reapply_old_configurations() {
         let driver = &cluster[node].shard.context.driver;
         driver.state(group).map(|state| (state.configuration_index, driver.log_start(group)))
     };
-    let Some((reported, log_start)) = state_of(&cluster, second) else {
+    let Some((initial_configuration_index, log_start)) = state_of(&cluster, second) else {
         panic!("the leader has the Raft group")
     };
-    assert!(reported.0 >= 5, "several configuration changes have been applied: {reported}");
+    assert!(
+        initial_configuration_index.0 >= 5,
+        "several configuration changes have been applied: {initial_configuration_index}"
+    );
     assert_eq!(log_start.map(|start| start.index.0), Some(0), "no snapshot will be sent");
     reassign(&mut cluster, &[second, third]);
     cluster.wait_until("the new replica is created", |cluster| state_of(cluster, third).is_some());
@@ -328,8 +336,11 @@ fn joining_replica_does_not_reapply_old_configurations() {
     let mut power_cut = false;
     for _ in 0..400 {
         if let Some((index, _)) = state_of(&cluster, third) {
-            assert!(index >= reported, "the configuration index {index} is below the initial {reported}");
-            if !power_cut && index > reported {
+            assert!(
+                index >= initial_configuration_index,
+                "the configuration index {index} is below the initial {initial_configuration_index}"
+            );
+            if !power_cut && index > initial_configuration_index {
                 power_cut = true;
                 cluster.kill(third, true);
                 cluster.restart(third);
@@ -352,17 +363,17 @@ fn joining_replica_does_not_reapply_old_configurations() {
 fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is_installed() {
     for steps in 0..8 {
         let limits = crate::ShardLimits { tail_bytes_max: 512 << 10, ..Setup::default().limits };
-        let mut cluster = Cluster::with(&Setup { limits, ..Setup::default() });
-        let group = cluster.topic_of(TOPIC, 1, 1, &[("segment.bytes", "1048576")]);
-        let leader = cluster.leader(group);
-        let old = |cluster: &mut Cluster, node| {
-            let outcome = cluster.produce(node, group, idempotent(5, 0, 0, 1), Acks::All);
+        let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
+        let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[("segment.bytes", "1048576")]);
+        let leader = cluster.wait_for_leader(group);
+        let produce_first_batch = |cluster: &mut Cluster, node| {
+            let outcome = cluster.produce(node, group, idempotent_batch(5, 0, 0, 1), Acks::All);
             (outcome.error, outcome.base_offset.0)
         };
-        assert_eq!(old(&mut cluster, leader), (ErrorCode::None, 0));
+        assert_eq!(produce_first_batch(&mut cluster, leader), (ErrorCode::None, 0));
         for sequence in 0..24 {
-            cluster.produce(leader, group, value(100_000), Acks::All);
-            cluster.produce(leader, group, idempotent(6, 0, sequence, 1), Acks::All);
+            cluster.produce(leader, group, batch_of_size(100_000), Acks::All);
+            cluster.produce(leader, group, idempotent_batch(6, 0, sequence, 1), Acks::All);
             cluster.advance(50);
         }
         cluster.advance(2_000);
@@ -379,8 +390,8 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
         // Deliver the snapshot, but drop all entries that follow it.
         let mut is_sent = false;
         cluster.drop_filter = Some(Box::new(move |_, to, message| {
-            let PeerMessage::Raft { group: of, message } = message else { return false };
-            if *of != group || to != NodeId(joiner) {
+            let PeerMessage::Raft { group: message_group, message } = message else { return false };
+            if *message_group != group || to != NodeId(joiner) {
                 return false;
             }
             is_sent |= message.get_msg_type() == MessageType::MsgSnapshot;
@@ -409,9 +420,9 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
             Reply::Transferred(result) => assert_eq!(result, Ok(())),
             other => panic!("expected a reply to TransferLeader, got {other:?}"),
         }
-        assert_eq!(cluster.leader(group), joiner);
-        assert_eq!(old(&mut cluster, joiner), (ErrorCode::None, 0), "after {steps} steps");
-        let next = cluster.produce(joiner, group, idempotent(6, 0, 24, 1), Acks::All);
+        assert_eq!(cluster.wait_for_leader(group), joiner);
+        assert_eq!(produce_first_batch(&mut cluster, joiner), (ErrorCode::None, 0), "after {steps} steps");
+        let next = cluster.produce(joiner, group, idempotent_batch(6, 0, 24, 1), Acks::All);
         assert_eq!(next.error, ErrorCode::None);
     }
 }
@@ -421,21 +432,21 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
 #[test]
 fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     let (mut cluster, group, leader) = Cluster::with_topic();
-    let controller = cluster.leader(RaftGroupId::METADATA);
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
     let corrupt = cluster
-        .others(leader)
+        .other_running_nodes(leader)
         .into_iter()
         .find(|node| *node != controller)
         .expect("a node that leads neither Raft group");
     for number in 0..10 {
         let text = format!("the value of number {number}");
-        let sent = cluster.produce(leader, group, records_of(&[text.as_bytes()], WALL_MS), Acks::All);
+        let sent = cluster.produce(leader, group, batch_of_values(&[text.as_bytes()], WALL_MS), Acks::All);
         assert_eq!(sent.error, ErrorCode::None);
         cluster.advance(20);
     }
     let peer_of =
         |cluster: &Cluster| cluster[corrupt].shard.context.driver.state(group).map(|state| state.peer);
-    let old = peer_of(&cluster).expect("the node has a replica");
+    let old_peer = peer_of(&cluster).expect("the node has a replica");
     cluster.kill(corrupt, true);
     let path = slot_path(&shard_directory(std::path::Path::new("/chronik"), ShardId(0)), 0);
     let contents = cluster[corrupt].disk.contents(&path).expect("the first segment");
@@ -465,7 +476,7 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     );
     cluster.drop_filter = None;
     cluster.wait_until("the replica has a new peer id", |cluster| peer_of(cluster).is_some());
-    assert_ne!(peer_of(&cluster), Some(old));
+    assert_ne!(peer_of(&cluster), Some(old_peer));
     cluster
         .wait_until("the new replica has caught up", |cluster| cluster.high_watermark(corrupt, group) == 10);
 }

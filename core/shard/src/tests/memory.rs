@@ -12,74 +12,74 @@ use super::*;
 use crate::ShardLimits;
 use crate::message::*;
 
-const BUDGET: usize = 256 << 10;
-const VALUE: usize = 10 << 10;
+const BUDGET_BYTES: usize = 256 << 10;
+const VALUE_BYTES: usize = 10 << 10;
 
-fn value() -> BytesMut {
-    records_of(&[&vec![7; VALUE]], WALL_MS)
+fn large_batch() -> BytesMut {
+    batch_of_values(&[&vec![7; VALUE_BYTES]], WALL_MS)
 }
 
 fn tail_bytes(cluster: &Cluster, node: i32) -> usize {
     cluster[node].shard.context.driver.tail_bytes()
 }
 
-/// Three nodes with little memory, and two partitions: the node `slow` follows one and leads the other.
-struct Slow {
+/// Three nodes with little memory, and two partitions: the node `slow_node_fixture` follows one and leads the other.
+struct SlowNodeFixture {
     cluster: Cluster,
     slow: i32,
     leader: i32,
-    followed: RaftGroupId,
-    led: RaftGroupId,
+    followed_group: RaftGroupId,
+    led_group: RaftGroupId,
 }
 
-fn slow() -> Slow {
-    let limits = ShardLimits { tail_bytes_max: BUDGET as u64, ..Setup::default().limits };
-    let mut cluster = Cluster::with(&Setup { limits, ..Setup::default() });
-    cluster.topic(TOPIC, 2, &[]);
+fn slow_node_fixture() -> SlowNodeFixture {
+    let limits = ShardLimits { tail_bytes_max: BUDGET_BYTES as u64, ..Setup::default().limits };
+    let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
+    cluster.create_topic(TOPIC, 2, &[]);
     let (followed, led) = (cluster[1].group(TOPIC, 0), cluster[1].group(TOPIC, 1));
-    let slow = cluster.leader(led);
-    let leader = cluster.others(slow)[0];
-    let now = cluster.leader(followed);
-    if now != leader {
-        transfer(&mut cluster, now, followed, leader);
+    let slow = cluster.wait_for_leader(led);
+    let leader = cluster.other_running_nodes(slow)[0];
+    let current_leader = cluster.wait_for_leader(followed);
+    if current_leader != leader {
+        transfer(&mut cluster, current_leader, followed, leader);
     }
-    Slow { cluster, slow, leader, followed, led }
+    SlowNodeFixture { cluster, slow, leader, followed_group: followed, led_group: led }
 }
 
 pub(super) fn transfer(cluster: &mut Cluster, from: i32, group: RaftGroupId, to: i32) {
     cluster.advance(500);
     let request = Request::TransferLeader { group, to: Some(NodeId(to)) };
     assert!(matches!(cluster.call(from, request), Reply::Transferred(Ok(()))));
-    assert_eq!(cluster.leader(group), to);
+    assert_eq!(cluster.wait_for_leader(group), to);
 }
 
-impl Slow {
-    /// Produces to the partition that `slow` follows. The other two nodes form a quorum.
+impl SlowNodeFixture {
+    /// Produces to the partition that `slow_node_fixture` follows. The other two nodes form a quorum.
     fn produce(&mut self, count: usize) {
         for _ in 0..count {
-            let outcome = self.cluster.produce(self.leader, self.followed, value(), Acks::All);
+            let outcome = self.cluster.produce(self.leader, self.followed_group, large_batch(), Acks::All);
             assert_eq!(outcome.error, ErrorCode::None);
             self.cluster.advance(20);
             let bytes = tail_bytes(&self.cluster, self.slow);
-            assert!(bytes <= BUDGET, "{bytes}");
+            assert!(bytes <= BUDGET_BYTES, "{bytes}");
         }
     }
 
-    fn rejected(&self) -> u64 {
+    fn truncated_append_count(&self) -> u64 {
         self.cluster[self.slow].shard.context.driver.counters().appends_cut
     }
 
-    /// Advances time by `ms`, and returns how many messages with entries the leader sent to `slow`.
-    fn appends_in(&mut self, ms: u64) -> usize {
+    /// Advances time by `ms`, and returns how many messages with entries the leader sent to `slow_node_fixture`.
+    fn count_appends_during(&mut self, ms: u64) -> usize {
         let (count, slow) = (Rc::new(Cell::new(0)), NodeId(self.slow));
-        let counted = count.clone();
+        let counter = count.clone();
         self.cluster.drop_filter = Some(Box::new(move |_, to, message| {
             if let PeerMessage::Raft { message, .. } = message
                 && message.get_msg_type() == MessageType::MsgAppend
                 && !message.entries.is_empty()
                 && to == slow
             {
-                counted.set(counted.get() + 1);
+                counter.set(counter.get() + 1);
             }
             false
         }));
@@ -88,14 +88,17 @@ impl Slow {
         count.get()
     }
 
-    /// Checks that `slow` catches up and keeps every acknowledged record.
-    fn catches_up(&mut self, records: i64) {
-        let Self { slow, followed, .. } = *self;
+    /// Checks that `slow_node_fixture` catches up and keeps every acknowledged record.
+    fn assert_catches_up(&mut self, records: i64) {
+        let Self { slow, followed_group: followed, .. } = *self;
         self.cluster.wait_until("the node has caught up", |cluster| {
             cluster.high_watermark(slow, followed) == records
         });
         assert!(!self.cluster[slow].shard.context.driver.has_backpressure());
-        assert_eq!(self.cluster.produce(self.leader, followed, value(), Acks::All).error, ErrorCode::None);
+        assert_eq!(
+            self.cluster.produce(self.leader, followed, large_batch(), Acks::All).error,
+            ErrorCode::None
+        );
         transfer(&mut self.cluster, self.leader, followed, slow);
         assert_eq!(self.cluster.read_all(followed, 0), (0..=records).collect::<Vec<_>>());
     }
@@ -103,69 +106,72 @@ impl Slow {
 
 #[test]
 fn a_follower_whose_files_lag_keeps_within_its_memory() {
-    let mut test = slow();
-    let slow = test.slow;
-    test.cluster[slow].prepare_wal();
-    test.cluster[slow].hold_jobs = true;
-    test.produce(40);
-    assert!(tail_bytes(&test.cluster, slow) > BUDGET / 2, "the follower accepts as much as fits");
-    assert!(test.rejected() > 0);
-    assert!(test.cluster.high_watermark(slow, test.followed) < 40);
+    let mut fixture = slow_node_fixture();
+    let slow = fixture.slow;
+    fixture.cluster[slow].prepare_wal();
+    fixture.cluster[slow].hold_jobs = true;
+    fixture.produce(40);
+    assert!(tail_bytes(&fixture.cluster, slow) > BUDGET_BYTES / 2, "the follower accepts as much as fits");
+    assert!(fixture.truncated_append_count() > 0);
+    assert!(fixture.cluster.high_watermark(slow, fixture.followed_group) < 40);
     // The leader neither sends entries that would be rejected nor reads them from its files.
-    let read = test.cluster[test.leader].shard.context.metrics.catch_up_bytes.get();
-    assert_eq!(test.appends_in(2_000), 0);
-    assert_eq!(test.cluster[test.leader].shard.context.metrics.catch_up_bytes.get(), read);
+    let read = fixture.cluster[fixture.leader].shard.context.metrics.catch_up_bytes.get();
+    assert_eq!(fixture.count_appends_during(2_000), 0);
+    assert_eq!(fixture.cluster[fixture.leader].shard.context.metrics.catch_up_bytes.get(), read);
     // The partitions that the node leads have their own share of the budget.
-    let own = test.cluster.produce(slow, test.led, value(), Acks::All);
+    let own = fixture.cluster.produce(slow, fixture.led_group, large_batch(), Acks::All);
     assert_eq!(own.error, ErrorCode::None);
-    assert!(tail_bytes(&test.cluster, slow) <= BUDGET);
-    test.cluster[slow].hold_jobs = false;
-    test.catches_up(40);
+    assert!(tail_bytes(&fixture.cluster, slow) <= BUDGET_BYTES);
+    fixture.cluster[slow].hold_jobs = false;
+    fixture.assert_catches_up(40);
 }
 
 #[test]
 fn follower_with_a_stalled_wal_keeps_within_its_memory() {
-    let mut test = slow();
-    let slow = test.slow;
-    test.cluster[slow].hold_wal_writes = true;
-    test.produce(40);
-    assert!(test.rejected() > 0);
-    test.cluster[slow].hold_wal_writes = false;
-    test.catches_up(40);
+    let mut fixture = slow_node_fixture();
+    let slow = fixture.slow;
+    fixture.cluster[slow].hold_wal_writes = true;
+    fixture.produce(40);
+    assert!(fixture.truncated_append_count() > 0);
+    fixture.cluster[slow].hold_wal_writes = false;
+    fixture.assert_catches_up(40);
 }
 
 /// The third node is down. Each of the other two has filled its memory with entries of the partition it
 /// leads, and needs the other node to commit them.
 #[test]
 fn leaders_with_full_memory_still_replicate_from_each_other() {
-    let mut test = slow();
-    let Slow { slow, leader, followed, led, .. } = test;
+    let mut fixture = slow_node_fixture();
+    let SlowNodeFixture { slow, leader, followed_group: followed, led_group: led, .. } = fixture;
     let third = 6 - slow - leader;
-    test.cluster.kill(third, true);
-    test.cluster.advance(100);
-    test.cluster.cut(slow, leader);
+    fixture.cluster.kill(third, true);
+    fixture.cluster.advance(100);
+    fixture.cluster.cut(slow, leader);
     let mut calls = Vec::new();
     for _ in 0..40 {
-        calls.push((leader, test.cluster.send_produce(leader, followed, value(), Acks::All)));
-        calls.push((slow, test.cluster.send_produce(slow, led, value(), Acks::All)));
-        test.cluster.run_until_idle();
+        calls.push((leader, fixture.cluster.send_produce(leader, followed, large_batch(), Acks::All)));
+        calls.push((slow, fixture.cluster.send_produce(slow, led, large_batch(), Acks::All)));
+        fixture.cluster.run_until_idle();
     }
     for node in [slow, leader] {
-        let bytes = tail_bytes(&test.cluster, node);
-        assert!((BUDGET / 2..BUDGET * 3 / 4 + VALUE).contains(&bytes), "{bytes}");
-        assert!(test.cluster[node].shard.clients.waits_for_capacity(), "batches that do not fit are waiting");
+        let bytes = tail_bytes(&fixture.cluster, node);
+        assert!((BUDGET_BYTES / 2..BUDGET_BYTES * 3 / 4 + VALUE_BYTES).contains(&bytes), "{bytes}");
+        assert!(
+            fixture.cluster[node].shard.clients.waits_for_capacity(),
+            "batches that do not fit are waiting"
+        );
     }
-    test.cluster.heal();
+    fixture.cluster.heal();
     for (node, call) in calls {
-        test.cluster.wait_until("the batch is acknowledged", |cluster| {
+        fixture.cluster.wait_until("the batch is acknowledged", |cluster| {
             cluster[node].replies.iter().any(|(request_call, _)| *request_call == call)
         });
-        let outcome = test.cluster.produced(node, call).expect("there is an answer");
+        let outcome = fixture.cluster.take_produce_outcome(node, call).expect("there is an answer");
         assert_eq!(outcome.error, ErrorCode::None);
         for node in [slow, leader] {
-            assert!(tail_bytes(&test.cluster, node) <= BUDGET);
+            assert!(tail_bytes(&fixture.cluster, node) <= BUDGET_BYTES);
         }
     }
-    assert_eq!(test.cluster.read_all(followed, 0).len(), 40);
-    assert_eq!(test.cluster.read_all(led, 0).len(), 40);
+    assert_eq!(fixture.cluster.read_all(followed, 0).len(), 40);
+    assert_eq!(fixture.cluster.read_all(led, 0).len(), 40);
 }

@@ -13,7 +13,7 @@ use crate::ShardLimits;
 use crate::message::*;
 use crate::report::ReportScope;
 
-fn small_memory() -> Setup {
+fn small_memory_setup() -> Setup {
     let limits = ShardLimits { tail_bytes_max: 64 << 10, ..Setup::default().limits };
     Setup { limits, ..Setup::default() }
 }
@@ -25,25 +25,28 @@ fn outcomes(reply: Option<Reply>) -> Vec<ProduceOutcome> {
     }
 }
 
-fn value(bytes: usize) -> BytesMut {
-    records_of(&[&vec![7; bytes]], WALL_MS)
+fn batch_of_size(bytes: usize) -> BytesMut {
+    batch_of_values(&[&vec![7; bytes]], WALL_MS)
 }
 
 #[test]
 fn nothing_is_acknowledged_before_its_wal_write_is_durable() {
     for acks in [Acks::None, Acks::Leader, Acks::All] {
         let mut rig = Rig::new();
-        let group = rig.topic(TOPIC, 1, &[]);
+        let group = rig.create_topic(TOPIC, 1, &[]);
         rig.hold_wal_writes = true;
-        let call = rig.send(Request::Produce(slice(vec![(group, records_of(&[b"a", b"b"], WALL_MS))], acks)));
+        let call = rig.send(Request::Produce(produce_slice(
+            vec![(group, batch_of_values(&[b"a", b"b"], WALL_MS))],
+            acks,
+        )));
         rig.run_until_idle();
         assert!(rig.wal_write.is_some(), "the batch's WAL write is in flight");
-        assert!(rig.take(call).is_none(), "{acks:?} is not answered before the batch is on disk");
+        assert!(rig.take_reply(call).is_none(), "{acks:?} is not answered before the batch is on disk");
         assert_eq!(rig.fetch(group, 0).high_watermark.0, 0, "the batch is not readable before it is on disk");
         rig.hold_wal_writes = false;
         rig.complete_wal_write();
         rig.run_until_idle();
-        let outcomes = outcomes(rig.take(call));
+        let outcomes = outcomes(rig.take_reply(call));
         assert_eq!((outcomes[0].error, outcomes[0].base_offset.0), (ErrorCode::None, 0));
         assert_eq!(rig.fetch(group, 0).high_watermark.0, 2);
         let mut rig = rig.crash();
@@ -54,9 +57,9 @@ fn nothing_is_acknowledged_before_its_wal_write_is_durable() {
 #[test]
 fn a_batch_sent_again_is_stored_once() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[]);
+    let group = rig.create_topic(TOPIC, 1, &[]);
     let send = |rig: &mut Rig, epoch, sequence, count| {
-        let outcome = rig.produce(group, idempotent(5, epoch, sequence, count));
+        let outcome = rig.produce(group, idempotent_batch(5, epoch, sequence, count));
         (outcome.error, outcome.base_offset.0)
     };
     assert_eq!(send(&mut rig, 0, 0, 2), (ErrorCode::None, 0));
@@ -77,7 +80,7 @@ fn producer_recovered_from_files_is_kept_regardless_of_record_timestamps() {
     const DAY_MS: u64 = 86_400_000;
     for timestamp in [WALL_MS, WALL_MS - 30 * DAY_MS as i64, -1] {
         let mut rig = Rig::new();
-        let group = rig.topic(TOPIC, 1, &[("retention.ms", "-1")]);
+        let group = rig.create_topic(TOPIC, 1, &[("retention.ms", "-1")]);
         let send = |rig: &mut Rig| {
             let mut batch = chronik_wal::records::BatchBuilder::new().producer(5, 0, 0);
             batch.push(timestamp, None, Some(b"value"));
@@ -101,9 +104,9 @@ fn producer_recovered_from_files_is_kept_regardless_of_record_timestamps() {
 #[test]
 fn retry_of_a_batch_in_flight_waits_for_the_same_entry() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[]);
+    let group = rig.create_topic(TOPIC, 1, &[]);
     rig.hold_wal_writes = true;
-    let send = || Request::Produce(slice(vec![(group, idempotent(5, 0, 0, 1))], Acks::All));
+    let send = || Request::Produce(produce_slice(vec![(group, idempotent_batch(5, 0, 0, 1))], Acks::All));
     let calls = [rig.send(send()), rig.send(send())];
     rig.run_until_idle();
     assert!(rig.replies.is_empty());
@@ -111,7 +114,7 @@ fn retry_of_a_batch_in_flight_waits_for_the_same_entry() {
     rig.complete_wal_write();
     rig.run_until_idle();
     for call in calls {
-        let outcomes = outcomes(rig.take(call));
+        let outcomes = outcomes(rig.take_reply(call));
         assert_eq!((outcomes[0].error, outcomes[0].base_offset.0), (ErrorCode::None, 0));
     }
     assert_eq!(rig.read_all(group, 0), [0]);
@@ -120,8 +123,8 @@ fn retry_of_a_batch_in_flight_waits_for_the_same_entry() {
 #[test]
 fn retry_gets_the_log_append_time_of_the_original_batch() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[("message.timestamp.type", "LogAppendTime")]);
-    let send = || Request::Produce(slice(vec![(group, idempotent(5, 0, 0, 1))], Acks::All));
+    let group = rig.create_topic(TOPIC, 1, &[("message.timestamp.type", "LogAppendTime")]);
+    let send = || Request::Produce(produce_slice(vec![(group, idempotent_batch(5, 0, 0, 1))], Acks::All));
     rig.hold_wal_writes = true;
     rig.now.wall_ms += 77;
     let appended_ms = rig.now.wall_ms;
@@ -136,7 +139,7 @@ fn retry_gets_the_log_append_time_of_the_original_batch() {
     let applied = rig.send(send());
     rig.run_until_idle();
     for call in [first, in_flight, applied] {
-        let outcome = outcomes(rig.take(call)).remove(0);
+        let outcome = outcomes(rig.take_reply(call)).remove(0);
         assert_eq!((outcome.error, outcome.log_append_time_ms), (ErrorCode::None, appended_ms));
     }
 }
@@ -144,19 +147,19 @@ fn retry_gets_the_log_append_time_of_the_original_batch() {
 #[test]
 fn a_batch_beyond_the_topics_limit_is_rejected() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[("max.message.bytes", "1000")]);
-    assert_eq!(rig.produce(group, value(2_000)).error, ErrorCode::MessageTooLarge);
-    assert_eq!(rig.produce(group, value(500)).base_offset.0, 0, "the rejected batch used no offset");
+    let group = rig.create_topic(TOPIC, 1, &[("max.message.bytes", "1000")]);
+    assert_eq!(rig.produce(group, batch_of_size(2_000)).error, ErrorCode::MessageTooLarge);
+    assert_eq!(rig.produce(group, batch_of_size(500)).base_offset.0, 0, "the rejected batch used no offset");
 }
 
 #[test]
 fn topic_compression_and_timestamp_type_override_the_batch() {
     let mut rig = Rig::new();
     let configs = [("compression.type", "gzip"), ("message.timestamp.type", "LogAppendTime")];
-    let group = rig.topic(TOPIC, 1, &configs);
+    let group = rig.create_topic(TOPIC, 1, &configs);
     rig.now.wall_ms += 77;
     let now_ms = rig.now.wall_ms;
-    let outcome = rig.produce(group, value(5_000));
+    let outcome = rig.produce(group, batch_of_size(5_000));
     assert_eq!((outcome.error, outcome.log_append_time_ms), (ErrorCode::None, now_ms));
     let records = rig.fetch(group, 0).records;
     let info = batch::peek(&records[0]).expect("a batch");
@@ -170,59 +173,66 @@ fn topic_compression_and_timestamp_type_override_the_batch() {
 #[test]
 fn single_replica_satisfies_a_higher_min_insync_replicas() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[("min.insync.replicas", "2")]);
+    let group = rig.create_topic(TOPIC, 1, &[("min.insync.replicas", "2")]);
     for acks in [Acks::All, Acks::Leader] {
-        assert_eq!(rig.produce_with(group, value(1), acks).error, ErrorCode::None);
+        assert_eq!(rig.produce_with(group, batch_of_size(1), acks).error, ErrorCode::None);
     }
     let totals = rig.shard.report(&ReportScope::default()).totals;
     assert_eq!((totals.under_min_isr, totals.at_min_isr), (0, 1));
-    assert_eq!(rig.produce(RaftGroupId(999), value(1)).error, ErrorCode::UnknownTopicOrPartition);
+    assert_eq!(rig.produce(RaftGroupId(999), batch_of_size(1)).error, ErrorCode::UnknownTopicOrPartition);
 }
 
 #[test]
 fn stalled_batches_keep_their_order_and_time_out_individually() {
-    let mut rig = Rig::with(small_memory());
-    let group = rig.topic(TOPIC, 1, &[]);
+    let mut rig = Rig::with_setup(small_memory_setup());
+    let group = rig.create_topic(TOPIC, 1, &[]);
     rig.hold_jobs = true;
-    rig.fill(group, 2, 20 << 10);
-    let request_call = |rig: &mut Rig, timeout_ms| {
-        let slice = slice(vec![(group, value(30 << 10))], Acks::All);
+    rig.produce_batches(group, 2, 20 << 10);
+    let send_stalled_batch = |rig: &mut Rig, timeout_ms| {
+        let slice = produce_slice(vec![(group, batch_of_size(30 << 10))], Acks::All);
         let call = rig.send(Request::Produce(ProduceSlice { timeout_ms, ..slice }));
         rig.run_until_idle();
-        assert!(rig.take(call).is_none(), "the batch waits for memory");
+        assert!(rig.take_reply(call).is_none(), "the batch waits for memory");
         call
     };
-    let (long, short, other) =
-        (request_call(&mut rig, 5_000), request_call(&mut rig, 100), request_call(&mut rig, 4_000));
+    let (long, short, other) = (
+        send_stalled_batch(&mut rig, 5_000),
+        send_stalled_batch(&mut rig, 100),
+        send_stalled_batch(&mut rig, 4_000),
+    );
     rig.advance(100);
-    assert_eq!(outcomes(rig.take(short))[0].error, ErrorCode::RequestTimedOut);
-    assert!(rig.take(long).is_none(), "the request with the longer timeout is still waiting");
+    assert_eq!(outcomes(rig.take_reply(short))[0].error, ErrorCode::RequestTimedOut);
+    assert!(rig.take_reply(long).is_none(), "the request with the longer timeout is still waiting");
     rig.hold_jobs = false;
     rig.run_jobs();
     rig.advance(2_000);
-    assert_eq!(outcomes(rig.take(long))[0].base_offset.0, 2, "the oldest batch gets the first offset");
-    assert_eq!(outcomes(rig.take(other))[0].base_offset.0, 3, "the batch that timed out gets no offset");
+    assert_eq!(outcomes(rig.take_reply(long))[0].base_offset.0, 2, "the oldest batch gets the first offset");
+    assert_eq!(
+        outcomes(rig.take_reply(other))[0].base_offset.0,
+        3,
+        "the batch that timed out gets no offset"
+    );
     assert!(rig.shard.clients.is_empty());
 }
 
 #[test]
 fn request_larger_than_the_wal_capacity_succeeds() {
     let mut rig = Rig::new();
-    rig.topic(TOPIC, 4, &[]);
-    let batches = (0..4).map(|number| (rig.group(TOPIC, number), value(700 << 10))).collect();
-    let call = rig.send(Request::Produce(slice(batches, Acks::All)));
+    rig.create_topic(TOPIC, 4, &[]);
+    let batches = (0..4).map(|number| (rig.group(TOPIC, number), batch_of_size(700 << 10))).collect();
+    let call = rig.send(Request::Produce(produce_slice(batches, Acks::All)));
     rig.advance(1_000);
-    let errors: Vec<_> = outcomes(rig.take(call)).iter().map(|outcome| outcome.error).collect();
+    let errors: Vec<_> = outcomes(rig.take_reply(call)).iter().map(|outcome| outcome.error).collect();
     assert_eq!(errors, [ErrorCode::None; 4]);
 }
 
 #[test]
 fn requests_in_one_step_share_the_memory_budget() {
-    let mut rig = Rig::with(small_memory());
-    let group = rig.topic(TOPIC, 1, &[]);
+    let mut rig = Rig::with_setup(small_memory_setup());
+    let group = rig.create_topic(TOPIC, 1, &[]);
     rig.hold_jobs = true;
     for _ in 0..20 {
-        rig.send(Request::Produce(slice(vec![(group, value(10 << 10))], Acks::All)));
+        rig.send(Request::Produce(produce_slice(vec![(group, batch_of_size(10 << 10))], Acks::All)));
     }
     rig.run_until_idle();
     assert!(rig.replies.len() >= 4, "the batches that fit are acknowledged");
@@ -234,18 +244,19 @@ fn requests_in_one_step_share_the_memory_budget() {
 }
 
 #[test]
-fn a_full_disk_rejects_produce_at_once_and_recovers_alone() {
-    let mut rig = Rig::with(small_memory());
-    let group = rig.topic(TOPIC, 1, &[]);
-    rig.fill(group, 1, 1 << 10);
+fn full_disk_rejects_produce_immediately_and_recovers_automatically() {
+    let mut rig = Rig::with_setup(small_memory_setup());
+    let group = rig.create_topic(TOPIC, 1, &[]);
+    rig.produce_batches(group, 1, 1 << 10);
     rig.advance(1_000);
     rig.disk.set_faults(SimFaults { capacity: Some(1), ..SimFaults::default() });
     let mut accepted = 1;
     let rejected = (0..500).find_map(|_| {
         rig.advance(10);
-        let call = rig.send(Request::Produce(slice(vec![(group, value(10 << 10))], Acks::All)));
+        let call =
+            rig.send(Request::Produce(produce_slice(vec![(group, batch_of_size(10 << 10))], Acks::All)));
         rig.advance(1_200);
-        let outcome = outcomes(rig.take(call)).remove(0);
+        let outcome = outcomes(rig.take_reply(call)).remove(0);
         accepted += i64::from(outcome.error == ErrorCode::None);
         (outcome.error != ErrorCode::None).then_some(outcome.error)
     });
@@ -257,7 +268,7 @@ fn a_full_disk_rejects_produce_at_once_and_recovers_alone() {
     assert_eq!(rig.read_all(group, 0).len() as i64, accepted, "reads continue on a full disk");
     rig.disk.set_faults(SimFaults::default());
     rig.advance(3_000);
-    assert_eq!(rig.produce(group, value(10 << 10)).base_offset.0, accepted);
+    assert_eq!(rig.produce(group, batch_of_size(10 << 10)).base_offset.0, accepted);
     assert_eq!(rig.fatal, None);
     let mut rig = rig.crash();
     assert_eq!(rig.read_all(group, 0).len() as i64, accepted + 1);

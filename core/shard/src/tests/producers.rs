@@ -26,21 +26,21 @@ fn setups() -> [Setup; 2] {
 
 /// Produces the first batch of each producer, and returns the base offsets. On later calls the batches are
 /// retries.
-fn retried(mut produce: impl FnMut(bytes::BytesMut) -> ProduceOutcome) -> Vec<i64> {
-    (0..PRODUCERS).map(|id| produce(idempotent(id, 0, 0, 1)).base_offset.0).collect()
+fn produce_first_batches(mut produce: impl FnMut(bytes::BytesMut) -> ProduceOutcome) -> Vec<i64> {
+    (0..PRODUCERS).map(|id| produce(idempotent_batch(id, 0, 0, 1)).base_offset.0).collect()
 }
 
 #[test]
 fn producers_of_deleted_records_survive_a_crash_at_any_time() {
     for (setup, wait_ms) in setups().iter().flat_map(|setup| [0, 300, 1_000, 20_000].map(|ms| (setup, ms))) {
-        let mut rig = Rig::with(setup.clone());
-        let group = rig.topic(TOPIC, 1, &[]);
-        let first = retried(|batch| rig.produce(group, batch));
+        let mut rig = Rig::with_setup(setup.clone());
+        let group = rig.create_topic(TOPIC, 1, &[]);
+        let first = produce_first_batches(|batch| rig.produce(group, batch));
         assert_eq!(rig.delete_records(group, PRODUCERS - 1), Ok(KafkaOffset(PRODUCERS - 1)));
         for _ in 0..2 {
             rig.advance(wait_ms);
             rig = rig.crash();
-            assert_eq!(retried(|batch| rig.produce(group, batch)), first, "after {wait_ms} ms");
+            assert_eq!(produce_first_batches(|batch| rig.produce(group, batch)), first, "after {wait_ms} ms");
         }
     }
 }
@@ -48,9 +48,9 @@ fn producers_of_deleted_records_survive_a_crash_at_any_time() {
 #[test]
 fn a_large_state_moves_from_the_wal_to_a_snapshot_file() {
     let [spilling, _] = setups();
-    let mut rig = Rig::with(spilling);
-    let group = rig.topic(TOPIC, 1, &[]);
-    retried(|batch| rig.produce(group, batch));
+    let mut rig = Rig::with_setup(spilling);
+    let group = rig.create_topic(TOPIC, 1, &[]);
+    produce_first_batches(|batch| rig.produce(group, batch));
     assert!(rig.delete_records(group, PRODUCERS).is_ok());
     rig.advance(20_000);
     assert!(rig.shard.driver().state(group).unwrap().snapshot_data.len() < 200);
@@ -67,37 +67,37 @@ fn producers_on(cluster: &Cluster, node: i32, group: RaftGroupId) -> Vec<(i64, i
 fn a_replica_that_restarts_at_any_step_of_its_catch_up_has_all_producers() {
     for (setup, steps) in setups().iter().flat_map(|setup| [1, 3, 6, 10, 20, 60].map(|steps| (setup, steps)))
     {
-        let mut cluster = Cluster::with(setup);
-        let group = cluster.topic(TOPIC, 1, &[]);
-        let leader = cluster.leader(group);
-        let behind = cluster.others(leader)[0];
-        cluster.kill(behind, true);
-        retried(|batch| cluster.produce(leader, group, batch, Acks::All));
+        let mut cluster = Cluster::with_setup(setup);
+        let group = cluster.create_topic(TOPIC, 1, &[]);
+        let leader = cluster.wait_for_leader(group);
+        let lagging_node = cluster.other_running_nodes(leader)[0];
+        cluster.kill(lagging_node, true);
+        produce_first_batches(|batch| cluster.produce(leader, group, batch, Acks::All));
         for sequence in 1..30 {
-            let outcome = cluster.produce(leader, group, idempotent(0, 0, sequence, 1), Acks::All);
+            let outcome = cluster.produce(leader, group, idempotent_batch(0, 0, sequence, 1), Acks::All);
             assert_eq!(outcome.error, ErrorCode::None);
         }
         let items = vec![DeleteItem { group, before: KafkaOffset(PRODUCERS) }];
         cluster.call(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
         cluster.advance(20_000);
 
-        cluster.restart(behind);
+        cluster.restart(lagging_node);
         (0..steps).for_each(|_| _ = cluster.step());
-        cluster.kill(behind, true);
-        cluster.restart(behind);
+        cluster.kill(lagging_node, true);
+        cluster.restart(lagging_node);
         cluster.wait_until("the restarted replica catches up", |cluster| {
-            cluster.high_watermark(behind, group) == PRODUCERS + 29
+            cluster.high_watermark(lagging_node, group) == PRODUCERS + 29
         });
         cluster.advance(3_000);
-        cluster.kill(behind, true);
-        cluster.restart(behind);
+        cluster.kill(lagging_node, true);
+        cluster.restart(lagging_node);
         cluster.advance(3_000);
         assert_eq!(
-            producers_on(&cluster, behind, group).len(),
+            producers_on(&cluster, lagging_node, group).len(),
             PRODUCERS as usize,
             "restarted after {steps} steps"
         );
-        assert_eq!(producers_on(&cluster, behind, group), producers_on(&cluster, leader, group));
+        assert_eq!(producers_on(&cluster, lagging_node, group), producers_on(&cluster, leader, group));
     }
 }
 
@@ -106,14 +106,14 @@ fn a_replica_that_restarts_at_any_step_of_its_catch_up_has_all_producers() {
 fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snapshot_a_start_uses() {
     const RECORDS: i64 = 8;
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[]);
+    let group = rig.create_topic(TOPIC, 1, &[]);
     let producers = &mut rig.shard.context.partitions.get_mut(&group).unwrap().producers;
     let number = producers.start_verification(7, 0);
     assert!(producers.complete_verification(7, number));
     let encoded = |rig: &Rig| rig.shard.partitions()[&group].producers.encode_with_activity();
     let mut states = vec![encoded(&rig)];
     for sequence in 0..RECORDS as i32 {
-        let reply = rig.call(in_transaction(group, 7, sequence));
+        let reply = rig.call(transactional_produce_request(group, 7, sequence));
         assert!(matches!(reply, Reply::Produce(outcomes) if outcomes[0].error == ErrorCode::None));
         states.push(encoded(&rig));
     }
@@ -143,9 +143,9 @@ fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snaps
 #[test]
 fn no_snapshot_is_written_before_the_log_start_is_durable() {
     let limits = crate::ShardLimits { write_behind_bytes: 1, producer_replay_bytes: 1, ..Default::default() };
-    let mut rig = Rig::with(Setup { limits, ..Setup::default() });
-    let group = rig.topic(TOPIC, 1, &[]);
-    rig.fill(group, 3, 100);
+    let mut rig = Rig::with_setup(Setup { limits, ..Setup::default() });
+    let group = rig.create_topic(TOPIC, 1, &[]);
+    rig.produce_batches(group, 3, 100);
     let snapshots = |rig: &Rig| rig.files(TOPIC, 0, ".snapshot").len();
     let before = snapshots(&rig);
     rig.hold_wal_writes = true;
@@ -159,7 +159,7 @@ fn no_snapshot_is_written_before_the_log_start_is_durable() {
     rig.run_until_idle();
     assert_eq!((rig.files(TOPIC, 0, ".log").len(), snapshots(&rig)), (2, before));
     rig.hold_wal_writes = false;
-    rig.fill(group, 1, 100);
+    rig.produce_batches(group, 1, 100);
     rig.checkpoint(group);
     assert!(snapshots(&rig) > before);
 }

@@ -16,10 +16,10 @@ const FETCH_BYTES: u32 = 4_500;
 
 /// Creates a node with a closed segment of 40 batches that all have the same key. None of the batches is in
 /// memory.
-fn backlog(configs: &[(&str, &str)]) -> (Rig, RaftGroupId) {
+fn rig_with_backlog(configs: &[(&str, &str)]) -> (Rig, RaftGroupId) {
     let limits = ShardLimits { read_ahead_from_bytes: 2_000, ..ShardLimits::default() };
-    let mut rig = Rig::with(Setup { limits, ..Setup::default() });
-    let group = rig.topic(TOPIC, 1, &[&[("segment.ms", "900")], configs].concat());
+    let mut rig = Rig::with_setup(Setup { limits, ..Setup::default() });
+    let group = rig.create_topic(TOPIC, 1, &[&[("segment.ms", "900")], configs].concat());
     for number in 0..41 {
         let mut builder = BatchBuilder::new();
         builder.push(rig.now.wall_ms + number / 40 * 1_000, Some(b"key"), Some(&[7; 1_000]));
@@ -31,7 +31,7 @@ fn backlog(configs: &[(&str, &str)]) -> (Rig, RaftGroupId) {
 }
 
 fn request(group: RaftGroupId, offset: i64, max_bytes: u32) -> FetchSlice {
-    let mut slice = fetch_of(&[(group, offset)], 0);
+    let mut slice = fetch_slice_of(&[(group, offset)], 0);
     slice.items[0].max_bytes = max_bytes;
     slice
 }
@@ -47,24 +47,24 @@ fn used_bytes(rig: &Rig) -> u64 {
 
 #[test]
 fn the_next_fetch_of_a_backlog_needs_no_read() {
-    let (mut rig, group) = backlog(&[]);
+    let (mut rig, group) = rig_with_backlog(&[]);
     assert_eq!(read(&mut rig, group, 0, FETCH_BYTES), Ok(vec![0, 1, 2, 3]));
     rig.hold_jobs = true;
     assert_eq!(read(&mut rig, group, 4, FETCH_BYTES), Ok(vec![4, 5, 6, 7]));
     // This fetch finds its read-ahead still running, and starts no other read.
     let call = rig.send(Request::Fetch(request(group, 8, FETCH_BYTES)));
     rig.run_until_idle();
-    assert!(rig.take(call).is_none() && rig.jobs.len() == 1);
+    assert!(rig.take_reply(call).is_none() && rig.jobs.len() == 1);
     rig.hold_jobs = false;
     rig.run_until_idle();
     assert!(
-        matches!(rig.take(call), Some(Reply::Fetch(out)) if offsets_in(&out[0].records) == [8, 9, 10, 11])
+        matches!(rig.take_reply(call), Some(Reply::Fetch(out)) if offsets_in(&out[0].records) == [8, 9, 10, 11])
     );
 }
 
 #[test]
 fn a_smaller_or_a_late_fetch_reads_by_itself() {
-    let (mut rig, group) = backlog(&[]);
+    let (mut rig, group) = rig_with_backlog(&[]);
     read(&mut rig, group, 0, FETCH_BYTES).unwrap();
     assert_eq!(read(&mut rig, group, 4, 2_500), Ok(vec![4, 5]));
     rig.advance(5_000);
@@ -74,7 +74,7 @@ fn a_smaller_or_a_late_fetch_reads_by_itself() {
 
 #[test]
 fn a_flipped_bit_and_a_deletion_are_not_hidden() {
-    let (mut rig, group) = backlog(&[]);
+    let (mut rig, group) = rig_with_backlog(&[]);
     let directory = rig.shard.context.store.data_dir.join(format!("{TOPIC}-0"));
     rig.disk.flip_bit(&log_path(&directory, KafkaOffset(0)), 4_800, 1);
     read(&mut rig, group, 0, FETCH_BYTES).unwrap();
@@ -90,7 +90,7 @@ fn read_ahead_does_not_return_records_that_compaction_removed() {
     for bug in [None, Some(Bug::AheadOfOldSegment)] {
         plant(bug);
         let compacted = [("cleanup.policy", "compact"), ("min.compaction.lag.ms", "30000")];
-        let (mut rig, group) = backlog(&compacted);
+        let (mut rig, group) = rig_with_backlog(&compacted);
         while rig.shard.metrics().compactions.get() == 0 {
             // A smaller fetch consumes the older read-ahead, so that the one at offset 4 is always new.
             read(&mut rig, group, 4, 1).unwrap();

@@ -8,7 +8,7 @@ use chronik_core_coordinator::{GroupResponse, RequestKind};
 use chronik_net_codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
 use chronik_wal::types::RaftGroupId;
 
-use super::groups::{cluster, request, rig, setup};
+use super::groups::{cluster_with_offsets_topic, request, rig_with_offsets_topic, setup};
 use super::*;
 use crate::Event;
 use crate::message::{Reply, Request};
@@ -30,7 +30,7 @@ fn heartbeat(group: &str, member_epoch: i32) -> ModernRequest {
     })
 }
 
-fn queued_heartbeat(partition: RaftGroupId, group: &str, epoch: i32) -> Request {
+fn heartbeat_request(partition: RaftGroupId, group: &str, epoch: i32) -> Request {
     request(partition, 1, RequestKind::Modern(Arc::new(heartbeat(group, epoch)), None))
 }
 
@@ -45,18 +45,18 @@ fn epoch_in(reply: Reply) -> i32 {
 }
 
 /// Returns whether a heartbeat sent `after_ms` after the shard's last step is answered without a step.
-fn is_renewed(rig: &mut Rig, partition: RaftGroupId, epoch: i32, after_ms: u64) -> bool {
+fn try_renew(rig: &mut Rig, partition: RaftGroupId, epoch: i32, after_ms: u64) -> bool {
     let heartbeat = heartbeat("g", epoch);
     let renewal = Renewal::of(&heartbeat, "client", "/127.0.0.1").unwrap();
-    rig.shard.renew(partition, &renewal, rig.now.mono_ms + after_ms).is_some()
+    rig.shard.try_fast_heartbeat(partition, &renewal, rig.now.mono_ms + after_ms).is_some()
 }
 
 fn stable_group() -> (Rig, RaftGroupId, i32) {
-    let (mut rig, partition) = rig(setup());
-    let epoch = epoch_in(rig.call(queued_heartbeat(partition, "g", 0)));
+    let (mut rig, partition) = rig_with_offsets_topic(setup());
+    let epoch = epoch_in(rig.call(heartbeat_request(partition, "g", 0)));
     rig.advance(STABLE_MS);
-    rig.call(queued_heartbeat(partition, "g", epoch));
-    assert!(is_renewed(&mut rig, partition, epoch, 0));
+    rig.call(heartbeat_request(partition, "g", epoch));
+    assert!(try_renew(&mut rig, partition, epoch, 0));
     (rig, partition, epoch)
 }
 
@@ -67,7 +67,7 @@ fn a_session_lasts_by_renewals_alone_and_ends_without_them() {
         [(SESSION_MS - 1_000, true), (SESSION_MS - 1_000, true), (SESSION_MS + 1_000, false)]
     {
         rig.advance(silent_ms);
-        assert_eq!(is_renewed(&mut rig, partition, epoch, 0), is_member);
+        assert_eq!(try_renew(&mut rig, partition, epoch, 0), is_member);
     }
 }
 
@@ -76,37 +76,37 @@ fn pending_append_new_metadata_and_shutdown_each_require_a_step() {
     let changes: [fn(&mut Rig, RaftGroupId); 3] = [
         |rig, partition| {
             rig.hold_wal_writes = true;
-            rig.send(queued_heartbeat(partition, "other", 0));
+            rig.send(heartbeat_request(partition, "other", 0));
         },
-        |rig, _| _ = rig.topic("another", 1, &[]),
+        |rig, _| _ = rig.create_topic("another", 1, &[]),
         |rig, _| rig.handle(Event::Stop),
     ];
     for (number, change) in changes.into_iter().enumerate() {
         let (mut rig, partition, epoch) = stable_group();
         change(&mut rig, partition);
         rig.run_until_idle();
-        assert!(!is_renewed(&mut rig, partition, epoch, 0), "{number}");
+        assert!(!try_renew(&mut rig, partition, epoch, 0), "{number}");
     }
 }
 
 #[test]
 fn only_a_leader_with_recent_quorum_contact_renews() {
-    let (mut cluster, partition) = cluster();
-    let leader = cluster.leader(partition);
-    let epoch = epoch_in(cluster.call(leader, queued_heartbeat(partition, "g", 0)));
+    let (mut cluster, partition) = cluster_with_offsets_topic();
+    let leader = cluster.wait_for_leader(partition);
+    let epoch = epoch_in(cluster.call(leader, heartbeat_request(partition, "g", 0)));
     cluster.advance(STABLE_MS);
-    assert_eq!(epoch_in(cluster.call(leader, queued_heartbeat(partition, "g", epoch))), epoch);
+    assert_eq!(epoch_in(cluster.call(leader, heartbeat_request(partition, "g", epoch))), epoch);
     for node in cluster.node_ids() {
-        assert_eq!(is_renewed(&mut cluster[node], partition, epoch, 0), node == leader);
+        assert_eq!(try_renew(&mut cluster[node], partition, epoch, 0), node == leader);
     }
     assert!(
-        !is_renewed(&mut cluster[leader], partition, epoch, 310),
+        !try_renew(&mut cluster[leader], partition, epoch, 310),
         "a suspended leader has no recent quorum contact"
     );
     cluster.isolate(leader);
     cluster.advance(310);
     assert!(
-        !is_renewed(&mut cluster[leader], partition, epoch, 0),
+        !try_renew(&mut cluster[leader], partition, epoch, 0),
         "an isolated leader has no recent quorum contact"
     );
 }

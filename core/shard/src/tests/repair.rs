@@ -12,13 +12,13 @@ use super::*;
 use crate::message::*;
 
 /// Creates a partition with four segments of three batches, which are no longer in memory.
-fn filled(scrub_rate: &str, configs: &[(&str, &str)]) -> (Cluster, RaftGroupId) {
+fn cluster_with_segments(scrub_rate: &str, configs: &[(&str, &str)]) -> (Cluster, RaftGroupId) {
     let mut setup = Setup::default();
     setup.configs.insert("log.scrub.bytes.per.second".to_owned(), scrub_rate.to_owned());
     setup.configs.insert("log.scrub.interval.ms".to_owned(), "1000".to_owned());
-    let mut cluster = Cluster::with(&setup);
-    let group = cluster.topic(TOPIC, 1, &[&[("segment.ms", "2500")], configs].concat());
-    let leader = cluster.leader(group);
+    let mut cluster = Cluster::with_setup(&setup);
+    let group = cluster.create_topic(TOPIC, 1, &[&[("segment.ms", "2500")], configs].concat());
+    let leader = cluster.wait_for_leader(group);
     for number in 0..12u8 {
         let mut builder = BatchBuilder::new();
         builder.push(WALL_MS + 1_000 * i64::from(number), Some(&[number / 2]), Some(&[number; 5_000]));
@@ -50,7 +50,7 @@ fn segments(rig: &Rig) -> Vec<(PathBuf, Vec<u8>)> {
     all.filter(|(_, contents)| !contents.is_empty()).collect()
 }
 
-fn reports(rig: &Rig, kind: Kind) -> bool {
+fn has_condition(rig: &Rig, kind: Kind) -> bool {
     rig.shard.conditions().iter().any(|condition| condition.is(kind))
 }
 
@@ -70,15 +70,15 @@ fn scrub(cluster: &mut Cluster, node: i32, group: RaftGroupId) -> usize {
 #[test]
 fn a_failed_fetch_moves_the_leader_and_repairs_a_closed_or_active_segment() {
     for (segment, is_removed) in [(1, false), (1, true), (3, false), (3, true)] {
-        let (mut cluster, group) = filled("0", &[]);
-        let leader = cluster.leader(group);
+        let (mut cluster, group) = cluster_with_segments("0", &[]);
+        let leader = cluster.wait_for_leader(group);
         let before = segments(&cluster[leader]);
         match is_removed {
             true => cluster[leader].disk.remove_file(&before[segment].0).unwrap(),
             false => cluster[leader].disk.flip_bit(&before[segment].0, 100, 0),
         }
         assert_eq!(cluster.fetch(leader, group, 3 * segment as i64).error, ErrorCode::KafkaStorageError);
-        assert_ne!(cluster.leader(group), leader);
+        assert_ne!(cluster.wait_for_leader(group), leader);
         assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12));
         cluster.wait_until("the segment is repaired", |cluster| {
             cluster[leader].shard.metrics().repaired_segments.get() == 1
@@ -91,7 +91,7 @@ fn a_failed_fetch_moves_the_leader_and_repairs_a_closed_or_active_segment() {
 
 #[test]
 fn the_scrubber_finds_a_flip_in_every_byte_of_a_header_and_each_lost_file() {
-    let (mut cluster, group) = filled("1000000", &[]);
+    let (mut cluster, group) = cluster_with_segments("1000000", &[]);
     cluster.advance(10_000);
     let before = segments(&cluster[2]);
     let path = &before[1].0;
@@ -114,14 +114,14 @@ fn the_scrubber_finds_a_flip_in_every_byte_of_a_header_and_each_lost_file() {
 
 #[test]
 fn replicas_that_are_all_corrupt_in_different_batches_recover() {
-    for indexes in [
+    for corruption_sites in [
         [(0, 100), (1, 100), (3, 100)],
         [(1, 100), (1, 6_000), (1, 12_000)],
         [(3, 100), (3, 100), (3, 6_000)],
     ] {
-        let (mut cluster, group) = filled("0", &[]);
+        let (mut cluster, group) = cluster_with_segments("0", &[]);
         let before = segments(&cluster[1]);
-        for (node, (segment, position)) in (1..).zip(indexes) {
+        for (node, (segment, position)) in (1..).zip(corruption_sites) {
             cluster[node].disk.flip_bit(&before[segment].0, position, 0);
         }
         (1..=3).for_each(|node| _ = scrub(&mut cluster, node, group));
@@ -130,7 +130,7 @@ fn replicas_that_are_all_corrupt_in_different_batches_recover() {
         });
         cluster.kill(3, true);
         cluster.restart(3);
-        let leader = cluster.leader(group);
+        let leader = cluster.wait_for_leader(group);
         let mut builder = BatchBuilder::new();
         builder.push(WALL_MS, None, None);
         cluster.produce(leader, group, builder.build().unwrap(), Acks::All);
@@ -140,13 +140,13 @@ fn replicas_that_are_all_corrupt_in_different_batches_recover() {
 
 #[test]
 fn a_batch_that_is_corrupt_everywhere_is_kept_and_reported_without_moving_the_leader_again() {
-    let (mut cluster, group) = filled("0", &[]);
+    let (mut cluster, group) = cluster_with_segments("0", &[]);
     let path = segments(&cluster[1])[1].0.clone();
     cluster.nodes.iter().for_each(|rig| rig.disk.flip_bit(&path, 6_000, 0));
     let corrupt = segments(&cluster[1]);
     let terms = [(); 2].map(|()| {
         for _ in 0..20 {
-            let leader = cluster.leader(group);
+            let leader = cluster.wait_for_leader(group);
             assert_ne!(cluster.fetch(leader, group, 4).error, ErrorCode::None);
             cluster.advance(1_000);
         }
@@ -154,7 +154,10 @@ fn a_batch_that_is_corrupt_everywhere_is_kept_and_reported_without_moving_the_le
     });
     assert_eq!(terms[0], terms[1]);
     assert!(
-        cluster.nodes.iter().all(|rig| segments(rig) == corrupt && reports(rig, Kind::SegmentUnrepairable))
+        cluster
+            .nodes
+            .iter()
+            .all(|rig| segments(rig) == corrupt && has_condition(rig, Kind::SegmentUnrepairable))
     );
     cluster[2].disk.flip_bit(&path, 6_000, 0);
     cluster.wait_until("one restored file repairs all", |cluster| {
@@ -166,23 +169,23 @@ fn a_batch_that_is_corrupt_everywhere_is_kept_and_reported_without_moving_the_le
 #[test]
 fn an_unrepairable_segment_is_found_again_after_a_restart() {
     // At this rate, a pass from the start would reach the segment only after a minute.
-    let (mut cluster, group) = filled("1024", &[]);
+    let (mut cluster, group) = cluster_with_segments("1024", &[]);
     let path = segments(&cluster[1])[2].0.clone();
     cluster.nodes.iter().for_each(|rig| rig.disk.flip_bit(&path, 6_000, 0));
     assert_eq!(scrub(&mut cluster, 2, group), 1);
     cluster.advance(15_000);
     cluster.kill(2, true);
     cluster.restart_process(2);
-    cluster.wait_until("it is reported", |cluster| reports(&cluster[2], Kind::SegmentUnrepairable));
+    cluster.wait_until("it is reported", |cluster| has_condition(&cluster[2], Kind::SegmentUnrepairable));
 }
 
 #[test]
 fn a_segment_is_repaired_from_a_replica_that_has_compacted_it() {
     for (segment, wait_ms) in [(0, 0), (1, 0), (0, 30_000)] {
         let (mut cluster, group) =
-            filled("0", &[("cleanup.policy", "compact"), ("min.compaction.lag.ms", "0")]);
+            cluster_with_segments("0", &[("cleanup.policy", "compact"), ("min.compaction.lag.ms", "0")]);
         cluster.advance(wait_ms);
-        let leader = cluster.leader(group);
+        let leader = cluster.wait_for_leader(group);
         let path = segments(&cluster[leader])[segment].0.clone();
         cluster[leader].disk.flip_bit(&path, 200, 0);
         cluster[leader].hold_jobs = true;
@@ -191,7 +194,7 @@ fn a_segment_is_repaired_from_a_replica_that_has_compacted_it() {
         scrub(&mut cluster, leader, group);
         cluster.advance(40_000);
         assert_eq!(
-            (cluster.leader(group), cluster[leader].shard.metrics().repaired_segments.get()),
+            (cluster.wait_for_leader(group), cluster[leader].shard.metrics().repaired_segments.get()),
             (leader, 1)
         );
         assert_eq!(cluster.read_all(group, 0), [1, 3, 5, 7, 8, 9, 10, 11]);
@@ -201,7 +204,7 @@ fn a_segment_is_repaired_from_a_replica_that_has_compacted_it() {
 #[test]
 fn the_scrubber_keeps_its_rate_and_resumes_after_a_restart() {
     // Each segment counts as 32 KiB, and therefore takes 16 s.
-    let (mut cluster, _) = filled("2048", &[]);
+    let (mut cluster, _) = cluster_with_segments("2048", &[]);
     let segment_bytes = segments(&cluster[2])[0].1.len() as u64;
     cluster.advance(30_000);
     assert_eq!(cluster[2].shard.metrics().scrubbed_bytes.get(), 2 * segment_bytes);
@@ -215,30 +218,30 @@ fn the_scrubber_keeps_its_rate_and_resumes_after_a_restart() {
 
 #[test]
 fn leadership_does_not_return_until_the_segment_is_repaired() {
-    let (mut cluster, group) = filled("0", &[]);
-    let preferred = cluster.leader(group);
+    let (mut cluster, group) = cluster_with_segments("0", &[]);
+    let preferred = cluster.wait_for_leader(group);
     let path = segments(&cluster[1])[1].0.clone();
     cluster.nodes.iter().for_each(|rig| rig.disk.flip_bit(&path, 6_000, 0));
     cluster.fetch(preferred, group, 4);
     cluster.advance(30_000);
-    assert_ne!(cluster.leader(group), preferred);
+    assert_ne!(cluster.wait_for_leader(group), preferred);
     cluster[preferred].disk.flip_bit(&path, 6_000, 0);
-    cluster.wait_until("leadership returns", |cluster| cluster.leader_now(group) == Some(preferred));
+    cluster.wait_until("leadership returns", |cluster| cluster.current_leader(group) == Some(preferred));
 }
 
 #[test]
 fn a_replica_whose_directory_is_removed_is_rebuilt_while_its_node_runs() {
     for (is_leader, is_written) in [(true, true), (true, false), (false, true), (false, false)] {
-        let (mut cluster, group) = filled("0", &[]);
-        let leader = cluster.leader(group);
-        let node = if is_leader { leader } else { cluster.others(leader)[0] };
+        let (mut cluster, group) = cluster_with_segments("0", &[]);
+        let leader = cluster.wait_for_leader(group);
+        let node = if is_leader { leader } else { cluster.other_running_nodes(leader)[0] };
         cluster[node].disk.remove_dir_all(segments(&cluster[node])[0].0.parent().unwrap()).unwrap();
         if is_written {
-            cluster.produce(leader, group, records_of(&[b"rolls"], WALL_MS + 60_000), Acks::All);
+            cluster.produce(leader, group, batch_of_values(&[b"rolls"], WALL_MS + 60_000), Acks::All);
         } else {
             cluster.call(node, Request::Scrub { group, from: KafkaOffset(0) });
         }
-        cluster.wait_until("it is reported", |cluster| reports(&cluster[node], Kind::ReplicaCorrupt));
+        cluster.wait_until("it is reported", |cluster| has_condition(&cluster[node], Kind::ReplicaCorrupt));
         cluster.advance(30_000);
         assert!(cluster.nodes.iter().all(|rig| rig.shard.conditions().iter().count() == 0));
         assert!(cluster.nodes.iter().all(|rig| segments(rig) == segments(&cluster[node])));
@@ -248,9 +251,9 @@ fn a_replica_whose_directory_is_removed_is_rebuilt_while_its_node_runs() {
 
 #[test]
 fn a_replica_with_lost_files_is_kept_while_the_others_have_no_quorum_without_it() {
-    let (mut cluster, group) = filled("0", &[]);
-    let leader = cluster.leader(group);
-    let others = cluster.others(leader);
+    let (mut cluster, group) = cluster_with_segments("0", &[]);
+    let leader = cluster.wait_for_leader(group);
+    let others = cluster.other_running_nodes(leader);
     let members = cluster[leader].shard.context.partitions[&group].members.clone();
     cluster.isolate(others[1]);
     cluster[others[0]].disk.remove_dir_all(segments(&cluster[leader])[0].0.parent().unwrap()).unwrap();
@@ -265,15 +268,15 @@ fn lose_directories(cluster: &mut Cluster, group: RaftGroupId, nodes: &[i32]) {
     for &node in nodes {
         cluster[node].disk.remove_dir_all(segments(&cluster[node])[0].0.parent().unwrap()).unwrap();
     }
-    let leader = cluster.leader(group);
-    cluster.produce(leader, group, records_of(&[b"rolls"], WALL_MS + 60_000), Acks::All);
+    let leader = cluster.wait_for_leader(group);
+    cluster.produce(leader, group, batch_of_values(&[b"rolls"], WALL_MS + 60_000), Acks::All);
     cluster.advance(60_000);
 }
 
 #[test]
 fn two_replicas_that_lose_their_directories_are_rebuilt_in_turn() {
     for nodes in [[1, 2], [1, 3], [2, 3]] {
-        let (mut cluster, group) = filled("0", &[]);
+        let (mut cluster, group) = cluster_with_segments("0", &[]);
         lose_directories(&mut cluster, group, &nodes);
         assert!(cluster.nodes.iter().all(|rig| rig.shard.conditions().iter().count() == 0), "{nodes:?}");
         assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..13));
@@ -282,19 +285,19 @@ fn two_replicas_that_lose_their_directories_are_rebuilt_in_turn() {
 
 #[test]
 fn other_topics_are_served_after_all_nodes_have_lost_the_directory_of_one() {
-    let (mut cluster, group) = filled("0", &[]);
+    let (mut cluster, group) = cluster_with_segments("0", &[]);
     lose_directories(&mut cluster, group, &[1, 2, 3]);
-    assert!(cluster.nodes.iter().filter(|rig| reports(rig, Kind::ReplicaCorrupt)).count() >= 2);
-    let other = cluster.topic("other", 1, &[]);
-    let leader = cluster.leader(other);
+    assert!(cluster.nodes.iter().filter(|rig| has_condition(rig, Kind::ReplicaCorrupt)).count() >= 2);
+    let other = cluster.create_topic("other", 1, &[]);
+    let leader = cluster.wait_for_leader(other);
     assert_eq!(
-        cluster.produce(leader, other, records_of(&[b"value"], WALL_MS), Acks::All).error,
+        cluster.produce(leader, other, batch_of_values(&[b"value"], WALL_MS), Acks::All).error,
         ErrorCode::None
     );
 }
 
 fn is_assigned_to(cluster: &Cluster, nodes: &[i32]) -> bool {
-    let view = super::membership::view(cluster);
+    let view = super::membership::partition_view(cluster);
     !view.is_reassigning() && view.replicas.iter().map(|replica| replica.node.0).eq(nodes.iter().copied())
 }
 
@@ -302,20 +305,27 @@ fn is_assigned_to(cluster: &Cluster, nodes: &[i32]) -> bool {
 fn replicas_are_removed_only_after_one_that_stays_is_intact() {
     for (segment, is_removed) in [(0, false), (1, true), (2, false), (3, false), (3, true)] {
         for (keeps_leader, keeps_follower) in [(true, false), (false, true), (true, true)] {
-            let (mut cluster, group) = filled("0", &[]);
-            let leader = cluster.leader(group);
-            let kept = [keeps_leader.then_some(leader), keeps_follower.then(|| cluster.others(leader)[0])];
-            let kept: Vec<i32> = kept.into_iter().flatten().collect();
+            let (mut cluster, group) = cluster_with_segments("0", &[]);
+            let leader = cluster.wait_for_leader(group);
+            let retained_nodes = [
+                keeps_leader.then_some(leader),
+                keeps_follower.then(|| cluster.other_running_nodes(leader)[0]),
+            ];
+            let retained_nodes: Vec<i32> = retained_nodes.into_iter().flatten().collect();
             let before = segments(&cluster[leader]);
-            for node in &kept {
+            for node in &retained_nodes {
                 match is_removed {
                     true => cluster[*node].disk.remove_file(&before[segment].0).unwrap(),
                     false => cluster[*node].disk.flip_bit(&before[segment].0, 6_000, 0),
                 }
             }
-            super::membership::reassign(&mut cluster, &kept);
-            cluster.wait_until("the reassignment completes", |cluster| is_assigned_to(cluster, &kept));
-            assert!(kept.iter().any(|node| segments(&cluster[*node]) == before), "{segment} on {kept:?}");
+            super::membership::reassign(&mut cluster, &retained_nodes);
+            cluster
+                .wait_until("the reassignment completes", |cluster| is_assigned_to(cluster, &retained_nodes));
+            assert!(
+                retained_nodes.iter().any(|node| segments(&cluster[*node]) == before),
+                "{segment} on {retained_nodes:?}"
+            );
         }
     }
 }
@@ -323,27 +333,27 @@ fn replicas_are_removed_only_after_one_that_stays_is_intact() {
 #[test]
 fn a_replica_that_stays_but_has_lost_its_directory_is_rebuilt_before_the_others_are_removed() {
     for node in 1..=3 {
-        let (mut cluster, group) = filled("0", &[]);
+        let (mut cluster, group) = cluster_with_segments("0", &[]);
         let before = segments(&cluster[node]);
         cluster[node].disk.remove_dir_all(before[0].0.parent().unwrap()).unwrap();
         super::membership::reassign(&mut cluster, &[node]);
         cluster.advance(30_000);
-        assert!(is_assigned_to(&cluster, &[node]), "{:?}", super::membership::view(&cluster));
+        assert!(is_assigned_to(&cluster, &[node]), "{:?}", super::membership::partition_view(&cluster));
         assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12));
     }
 }
 
 #[test]
 fn the_only_intact_replica_is_not_removed_while_its_node_is_down() {
-    let (mut cluster, group) = filled("0", &[]);
+    let (mut cluster, group) = cluster_with_segments("0", &[]);
     let before = segments(&cluster[1]);
     cluster.kill(3, true);
     (1..=2).for_each(|node| cluster[node].disk.flip_bit(&before[1].0, 6_000, 0));
-    cluster.leader(group);
+    cluster.wait_for_leader(group);
     super::membership::reassign(&mut cluster, &[1, 2]);
     cluster.advance(30_000);
-    assert!(super::membership::view(&cluster).is_reassigning());
-    assert!((1..=2).any(|node| reports(&cluster[node], Kind::SegmentUnrepairable)));
+    assert!(super::membership::partition_view(&cluster).is_reassigning());
+    assert!((1..=2).any(|node| has_condition(&cluster[node], Kind::SegmentUnrepairable)));
     cluster.restart(3);
     cluster.wait_until("the reassignment completes", |cluster| is_assigned_to(cluster, &[1, 2]));
     assert!((1..=2).any(|node| segments(&cluster[node]) == before));

@@ -14,15 +14,20 @@ use crate::controller::ControllerRequest;
 use crate::message::*;
 
 /// CreateTopics for one topic of one partition.
-pub(crate) fn create(name: &str) -> Request {
-    creation(name, 1, &[])
+pub(crate) fn simple_create_topic_request(name: &str) -> Request {
+    create_topic_request(name, 1, &[])
 }
 
-pub(crate) fn creation(name: &str, partitions: i32, configs: &[(&str, &str)]) -> Request {
-    creation_of(name, partitions, 1, configs)
+pub(crate) fn create_topic_request(name: &str, partitions: i32, configs: &[(&str, &str)]) -> Request {
+    create_topic_request_with_replicas(name, partitions, 1, configs)
 }
 
-pub(crate) fn creation_of(name: &str, partitions: i32, replicas: i16, configs: &[(&str, &str)]) -> Request {
+pub(crate) fn create_topic_request_with_replicas(
+    name: &str,
+    partitions: i32,
+    replicas: i16,
+    configs: &[(&str, &str)],
+) -> Request {
     let text = |text: &str| StrBytes::from_string(text.to_owned());
     let config = |(key, value): &(&str, &str)| {
         CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)))
@@ -37,7 +42,7 @@ pub(crate) fn creation_of(name: &str, partitions: i32, replicas: i16, configs: &
 }
 
 /// A produce request of these batches.
-pub(crate) fn slice(batches: Vec<(RaftGroupId, BytesMut)>, acks: Acks) -> ProduceSlice {
+pub(crate) fn produce_slice(batches: Vec<(RaftGroupId, BytesMut)>, acks: Acks) -> ProduceSlice {
     let items = batches.into_iter().map(|(group, records)| ProduceItem {
         group,
         records,
@@ -48,7 +53,7 @@ pub(crate) fn slice(batches: Vec<(RaftGroupId, BytesMut)>, acks: Acks) -> Produc
 }
 
 /// A batch of records with these values.
-pub(crate) fn records_of(values: &[&[u8]], timestamp: i64) -> BytesMut {
+pub(crate) fn batch_of_values(values: &[&[u8]], timestamp: i64) -> BytesMut {
     let mut builder = BatchBuilder::new();
     for value in values {
         builder.push(timestamp, None, Some(value));
@@ -57,7 +62,7 @@ pub(crate) fn records_of(values: &[&[u8]], timestamp: i64) -> BytesMut {
 }
 
 /// A batch of `count` records of an idempotent producer.
-pub(crate) fn idempotent(producer: i64, epoch: i16, sequence: i32, count: usize) -> BytesMut {
+pub(crate) fn idempotent_batch(producer: i64, epoch: i16, sequence: i32, count: usize) -> BytesMut {
     let mut builder = BatchBuilder::new().producer(producer, epoch, sequence);
     for _ in 0..count {
         builder.push(WALL_MS, None, Some(b"value"));
@@ -66,10 +71,10 @@ pub(crate) fn idempotent(producer: i64, epoch: i16, sequence: i32, count: usize)
 }
 
 /// A Produce request with one record of a transaction, in epoch 0.
-pub(crate) fn in_transaction(group: RaftGroupId, producer: i64, sequence: i32) -> Request {
+pub(crate) fn transactional_produce_request(group: RaftGroupId, producer: i64, sequence: i32) -> Request {
     let mut builder = BatchBuilder::new().producer(producer, 0, sequence).transactional();
     builder.push(WALL_MS, None, Some(b"value"));
-    let mut slice = slice(vec![(group, builder.build().expect("a batch"))], Acks::All);
+    let mut slice = produce_slice(vec![(group, builder.build().expect("a batch"))], Acks::All);
     let transaction = ProduceTransaction { id: "writer".into(), adds: true, knows_abortable: true };
     slice.items[0].transaction = Some(transaction.into());
     Request::Produce(slice)
@@ -86,7 +91,7 @@ pub(crate) fn fetch_item(group: RaftGroupId, offset: i64) -> FetchItem {
 }
 
 /// A fetch that waits for at least one byte.
-pub(crate) fn fetch_of(items: &[(RaftGroupId, i64)], max_wait_ms: u32) -> FetchSlice {
+pub(crate) fn fetch_slice_of(items: &[(RaftGroupId, i64)], max_wait_ms: u32) -> FetchSlice {
     FetchSlice {
         min_bytes: 1,
         max_bytes: 8 << 20,

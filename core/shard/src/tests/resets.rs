@@ -7,13 +7,13 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex};
 use super::*;
 use crate::message::*;
 
-fn value(bytes: usize) -> BytesMut {
-    records_of(&[&vec![7; bytes]], WALL_MS)
+fn batch_of_size(bytes: usize) -> BytesMut {
+    batch_of_values(&[&vec![7; bytes]], WALL_MS)
 }
 
 /// Makes every member replace the metadata log so far with an image.
 fn request_image(cluster: &mut Cluster) {
-    let leader = cluster.leader(RaftGroupId::METADATA);
+    let leader = cluster.wait_for_leader(RaftGroupId::METADATA);
     let shard = &mut cluster[leader].shard;
     let end = shard.context.driver.log_end_offset(RaftGroupId::METADATA).expect("a log");
     shard.context.propose_trim(RaftGroupId::METADATA, end);
@@ -24,7 +24,7 @@ fn log_start(cluster: &Cluster, node: i32, group: RaftGroupId) -> RaftIndex {
     cluster[node].shard.context.driver.log_start(group).expect("the Raft group exists").index
 }
 
-fn written(cluster: &Cluster, node: i32, group: RaftGroupId) -> RaftIndex {
+fn written_index(cluster: &Cluster, node: i32, group: RaftGroupId) -> RaftIndex {
     cluster[node].shard.context.partitions[&group].files.written().index
 }
 
@@ -33,14 +33,14 @@ fn written(cluster: &Cluster, node: i32, group: RaftGroupId) -> RaftIndex {
 #[test]
 fn metadata_image_arrives_during_the_deletion_for_the_previous_one() {
     let mut cluster = Cluster::new();
-    let leader = cluster.leader(RaftGroupId::METADATA);
-    let follower = cluster.others(leader)[0];
-    cluster.topic("one", 1, &[]);
+    let leader = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let follower = cluster.other_running_nodes(leader)[0];
+    cluster.create_topic("one", 1, &[]);
     cluster[follower].hold_jobs = true;
     request_image(&mut cluster);
     cluster.run_until_idle();
     let first = log_start(&cluster, follower, RaftGroupId::METADATA);
-    cluster.topic("two", 1, &[]);
+    cluster.create_topic("two", 1, &[]);
     request_image(&mut cluster);
     // Keep the WAL write with the second image in flight while the files are deleted for the first.
     cluster[follower].hold_wal_writes = true;
@@ -58,13 +58,13 @@ fn metadata_image_arrives_during_the_deletion_for_the_previous_one() {
     cluster.run_until_idle();
     cluster.advance(1_000);
     assert_eq!(
-        written(&cluster, follower, RaftGroupId::METADATA),
+        written_index(&cluster, follower, RaftGroupId::METADATA),
         first,
         "nothing is written that the next reset would delete"
     );
     cluster[follower].hold_wal_writes = false;
     cluster[follower].complete_wal_write();
-    cluster.topic("three", 1, &[]);
+    cluster.create_topic("three", 1, &[]);
     cluster.advance(2_000);
     let second = log_start(&cluster, follower, RaftGroupId::METADATA);
     assert!(second > first);
@@ -84,12 +84,12 @@ fn metadata_image_arrives_during_the_deletion_for_the_previous_one() {
 /// Sets up a follower with several segments on disk, and makes it receive a Raft snapshot whose start is far
 /// beyond those segments.
 fn snapshot_over_old_segments(cluster: &mut Cluster) -> (RaftGroupId, i32, i32) {
-    let group = cluster.topic(TOPIC, 1, &[("segment.bytes", "1048576")]);
-    let leader = cluster.leader(group);
-    let follower = cluster.others(leader)[0];
+    let group = cluster.create_topic(TOPIC, 1, &[("segment.bytes", "1048576")]);
+    let leader = cluster.wait_for_leader(group);
+    let follower = cluster.other_running_nodes(leader)[0];
     let fill = |cluster: &mut Cluster| {
         for _ in 0..30 {
-            let outcome = cluster.produce(leader, group, value(100_000), Acks::All);
+            let outcome = cluster.produce(leader, group, batch_of_size(100_000), Acks::All);
             assert_eq!(outcome.error, ErrorCode::None);
         }
         cluster.advance(2_000);
@@ -99,11 +99,11 @@ fn snapshot_over_old_segments(cluster: &mut Cluster) -> (RaftGroupId, i32, i32) 
     cluster.isolate(follower);
     fill(cluster);
     delete_before(cluster, leader, group, 55);
-    assert!(log_start(cluster, leader, group) > written(cluster, follower, group));
+    assert!(log_start(cluster, leader, group) > written_index(cluster, follower, group));
     cluster[follower].hold_jobs = true;
     cluster.heal();
     cluster.wait_until("the snapshot is installed", |cluster| {
-        log_start(cluster, follower, group) > written(cluster, follower, group)
+        log_start(cluster, follower, group) > written_index(cluster, follower, group)
     });
     (group, leader, follower)
 }
@@ -121,7 +121,7 @@ fn the_log_start_moves_while_the_files_are_dropped_for_a_snapshot() {
     let mut cluster = Cluster::new();
     let (group, leader, follower) = snapshot_over_old_segments(&mut cluster);
     for _ in 0..3 {
-        cluster.produce(leader, group, value(10), Acks::All);
+        cluster.produce(leader, group, batch_of_size(10), Acks::All);
     }
     delete_before(&mut cluster, leader, group, 61);
     cluster.wait_until("the follower has applied the new log start", |cluster| {

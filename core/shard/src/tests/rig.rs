@@ -26,7 +26,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use uuid::Uuid;
 
-use super::{creation, fetch_of, offsets_in, records_of, slice};
+use super::{batch_of_values, create_topic_request, fetch_slice_of, offsets_in, produce_slice};
 use crate::controller::{ControllerHost, ControllerReply, ControllerRequest};
 use crate::message::*;
 use crate::metrics::ShardMetrics;
@@ -46,16 +46,16 @@ const REPLY_TRIES: usize = 20;
 pub(crate) struct Setup {
     pub(crate) node: NodeId,
     /// The initial voters of the metadata quorum; empty for a single node.
-    pub(crate) cluster: Vec<NodeId>,
+    pub(crate) initial_voters: Vec<NodeId>,
     /// Whether the nodes start empty and must form the cluster themselves.
-    pub(crate) fresh: bool,
+    pub(crate) starts_empty: bool,
     /// Number of times that the node's disk has been replaced.
-    pub(crate) disks: u64,
+    pub(crate) disk_replacements: u64,
     pub(crate) racks: BTreeMap<NodeId, String>,
     pub(crate) limits: ShardLimits,
     pub(crate) configs: ConfigMap,
     /// Whether authorization is enabled.
-    pub(crate) authorizes: bool,
+    pub(crate) is_authorization_enabled: bool,
     pub(crate) wal_max_bytes: u64,
     pub(crate) segments_kept: usize,
 }
@@ -65,13 +65,13 @@ impl Default for Setup {
         let limits = ShardLimits { write_behind_age_ms: 500, ..ShardLimits::default() };
         Self {
             node: NodeId(1),
-            cluster: Vec::new(),
-            fresh: false,
-            disks: 0,
+            initial_voters: Vec::new(),
+            starts_empty: false,
+            disk_replacements: 0,
             racks: BTreeMap::new(),
             limits,
             configs: ConfigMap::new(),
-            authorizes: false,
+            is_authorization_enabled: false,
             wal_max_bytes: 8 << 20,
             segments_kept: 4,
         }
@@ -91,31 +91,31 @@ pub(crate) struct Rig {
     pub(crate) hold_jobs: bool,
     pub(crate) jobs: VecDeque<(JobId, Job)>,
     /// Messages for other nodes, until [`super::Cluster`] takes them.
-    pub(crate) peer: Vec<PeerOut>,
+    pub(crate) peer_outbox: Vec<PeerOut>,
     pub(crate) store: super::tiering::MemoryStore,
     pub(crate) fatal: Option<String>,
     pub(crate) setup: Setup,
-    starts: u64,
+    start_count: u64,
     next_call: u64,
 }
 
 impl Rig {
     pub(crate) fn new() -> Self {
-        Self::with(Setup::default())
+        Self::with_setup(Setup::default())
     }
 
-    pub(crate) fn with(setup: Setup) -> Self {
+    pub(crate) fn with_setup(setup: Setup) -> Self {
         let now = Now { mono_ms: 1_000_000, wall_ms: WALL_MS };
         Self::start(Arc::new(SimDisk::new(7)), setup, now, 1)
     }
 
     /// Starts a node on an existing disk.
-    pub(crate) fn on(disk: Arc<SimDisk>, setup: Setup, now: Now) -> Self {
+    pub(crate) fn on_disk(disk: Arc<SimDisk>, setup: Setup, now: Now) -> Self {
         Self::start(disk, setup, now, 1_000)
     }
 
-    pub(super) fn start(disk: Arc<SimDisk>, setup: Setup, now: Now, starts: u64) -> Self {
-        let shard = open(&*disk, &setup, now, starts);
+    pub(super) fn start(disk: Arc<SimDisk>, setup: Setup, now: Now, start_count: u64) -> Self {
+        let shard = open(&*disk, &setup, now, start_count);
         let mut rig = Self {
             shard,
             disk,
@@ -125,12 +125,12 @@ impl Rig {
             wal_write: None,
             hold_jobs: false,
             jobs: VecDeque::new(),
-            peer: Vec::new(),
+            peer_outbox: Vec::new(),
             store: Default::default(),
             fatal: None,
             setup,
-            starts,
-            next_call: starts << 32,
+            start_count,
+            next_call: start_count << 32,
         };
         rig.run_until_idle();
         rig
@@ -145,7 +145,7 @@ impl Rig {
     /// Like [`Rig::crash`], but restarts at time `now`.
     pub(crate) fn crash_at(self, now: Now, crash_policy: CrashPolicy) -> Self {
         let disk = Arc::new(self.disk.crash(crash_policy));
-        Self::start(disk, self.setup, now, self.starts + 1)
+        Self::start(disk, self.setup, now, self.start_count + 1)
     }
 
     /// Stops the node cleanly and starts it again.
@@ -177,7 +177,7 @@ impl Rig {
         let call = self.send(request);
         self.run_until_idle();
         for _ in 0..REPLY_TRIES {
-            if let Some(reply) = self.take(call) {
+            if let Some(reply) = self.take_reply(call) {
                 return reply;
             }
             // Stalled batches proceed when WAL segments are freed, a few milliseconds later.
@@ -186,7 +186,7 @@ impl Rig {
         panic!("the request was not answered in time")
     }
 
-    pub(crate) fn take(&mut self, call: Call) -> Option<Reply> {
+    pub(crate) fn take_reply(&mut self, call: Call) -> Option<Reply> {
         let index = self.replies.iter().position(|(request_call, _)| *request_call == call)?;
         self.replies.remove(index).map(|(_, reply)| reply)
     }
@@ -198,8 +198,11 @@ impl Rig {
         let Outputs { replies, messages, peer, turn: wal_write, jobs, publish, fatal, outdated, store } =
             outputs;
         assert_eq!(outdated, None);
-        assert!(peer.is_empty() || !self.setup.cluster.is_empty(), "a single node sends no peer messages");
-        self.peer.extend(peer);
+        assert!(
+            peer.is_empty() || !self.setup.initial_voters.is_empty(),
+            "a single node sends no peer messages"
+        );
+        self.peer_outbox.extend(peer);
         if let Some(reason) = fatal {
             self.fatal.get_or_insert(reason);
         }
@@ -249,12 +252,12 @@ impl Rig {
 
     pub(crate) fn run_jobs(&mut self) -> bool {
         let jobs = std::mem::take(&mut self.jobs);
-        let any = !jobs.is_empty();
+        let has_jobs = !jobs.is_empty();
         for (id, job) in jobs {
             let done = job.run(&*self.disk);
             self.handle(Event::JobDone(id, done));
         }
-        any
+        has_jobs
     }
 
     /// Runs until there is no work left at the current time. Like the pump, runs no further step once the
@@ -307,8 +310,13 @@ impl Rig {
     }
 
     /// Creates a topic, and waits until its partitions have leaders.
-    pub(crate) fn topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> RaftGroupId {
-        let Reply::Controller(reply) = self.call(creation(name, partitions, configs)) else {
+    pub(crate) fn create_topic(
+        &mut self,
+        name: &str,
+        partitions: i32,
+        configs: &[(&str, &str)],
+    ) -> RaftGroupId {
+        let Reply::Controller(reply) = self.call(create_topic_request(name, partitions, configs)) else {
             panic!("expected a controller reply")
         };
         let ControllerReply::CreateTopics(created) = *reply else {
@@ -341,7 +349,7 @@ impl Rig {
     }
 
     /// Returns the topic from the controller's metadata state.
-    pub(crate) fn state_topic(&self, name: &str) -> Arc<Topic> {
+    pub(crate) fn topic_metadata(&self, name: &str) -> Arc<Topic> {
         let host = self.shard.controller.as_ref().expect("shard 0 has the controller");
         host.state().topics().get(name).expect("the topic is there").clone()
     }
@@ -358,22 +366,23 @@ impl Rig {
         records: BytesMut,
         acks: Acks,
     ) -> ProduceOutcome {
-        match self.call(Request::Produce(slice(vec![(group, records)], acks))) {
+        match self.call(Request::Produce(produce_slice(vec![(group, records)], acks))) {
             Reply::Produce(mut outcomes) => outcomes.remove(0),
             other => panic!("expected a reply to Produce, got {other:?}"),
         }
     }
 
     /// Produces batches of one record of `bytes` each.
-    pub(crate) fn fill(&mut self, group: RaftGroupId, count: usize, bytes: usize) {
+    pub(crate) fn produce_batches(&mut self, group: RaftGroupId, count: usize, bytes: usize) {
         for number in 0..count {
-            let outcome = self.produce(group, records_of(&[&vec![number as u8; bytes]], self.now.wall_ms));
+            let outcome =
+                self.produce(group, batch_of_values(&[&vec![number as u8; bytes]], self.now.wall_ms));
             assert_eq!(outcome.error, ErrorCode::None, "batch {number}: {outcome:?}");
         }
     }
 
     pub(crate) fn fetch(&mut self, group: RaftGroupId, offset: i64) -> FetchOutcome {
-        let mut outcomes = self.fetch_slice(fetch_of(&[(group, offset)], 0));
+        let mut outcomes = self.fetch_slice(fetch_slice_of(&[(group, offset)], 0));
         outcomes.remove(0)
     }
 
@@ -426,12 +435,12 @@ impl Rig {
         }
     }
 
-    /// Returns the names of the partition's files on disk that end with `ending`.
-    pub(crate) fn files(&self, topic: &str, partition: i32, ending: &str) -> Vec<String> {
+    /// Returns the names of the partition's files on disk that end with `suffix`.
+    pub(crate) fn files(&self, topic: &str, partition: i32, suffix: &str) -> Vec<String> {
         let dir = data_dir().join("data").join(format!("{topic}-{partition}"));
         let listed = self.disk.list_dir(&dir).unwrap_or_default();
         let mut names: Vec<String> = listed.into_iter().map(|entry| entry.name).collect();
-        names.retain(|name| name.ends_with(ending));
+        names.retain(|name| name.ends_with(suffix));
         names.sort();
         names
     }
@@ -441,9 +450,9 @@ fn data_dir() -> PathBuf {
     PathBuf::from("/chronik")
 }
 
-fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
+fn open(disk: &dyn Disk, setup: &Setup, now: Now, start_count: u64) -> Shard {
     let node = setup.node;
-    let identity = WalIdentity { node, directory: directory(setup, node).into_bytes(), shard: ShardId(0) };
+    let identity = WalIdentity { node, directory: directory_id(setup, node).into_bytes(), shard: ShardId(0) };
     let mut wal = WalConfig::new(&data_dir(), identity);
     wal.segment_bytes = 1 << 20;
     wal.first_segment_bytes = 256 << 10;
@@ -452,7 +461,7 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
     wal.turn_bytes_max = 256 << 10;
     wal.wal_max_bytes = setup.wal_max_bytes;
     wal.segments_kept = setup.segments_kept;
-    let seed = ShardParams {
+    let params = ShardParams {
         node,
         shard: ShardId(0),
         shard_count: 1,
@@ -461,28 +470,33 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
         wal,
         files: Arc::new(FileCache::new(64)),
         budgets: Arc::default(),
-        seed: starts,
+        seed: start_count,
         wall_ms: now.wall_ms,
         metrics: Arc::new(ShardMetrics::default()),
     };
-    let mut recovered = recover_wal(disk, &seed).expect("the WAL is read");
-    let mut log = MetadataLog::open(disk, &seed, &mut recovered).expect("the metadata log is read");
-    let begins = log.is_missing() && !setup.cluster.is_empty() && !setup.fresh;
-    if begins {
-        log.state = formed(setup);
+    let mut recovered = recover_wal(disk, &params).expect("the WAL is read");
+    let mut log = MetadataLog::open(disk, &params, &mut recovered).expect("the metadata log is read");
+    let is_first_start = log.is_missing() && !setup.initial_voters.is_empty() && !setup.starts_empty;
+    if is_first_start {
+        log.state = formed_metadata_state(setup);
     }
     let mut builder = SnapshotBuilder::new(node, 1, setup.configs.clone());
     builder.reset(&log.state);
     let snapshot = Arc::new(builder.current().clone());
-    let own = Broker { incarnation: Uuid::from_u128(u128::from(starts)), ..broker(setup, node) };
+    let own = Broker { incarnation: Uuid::from_u128(u128::from(start_count)), ..broker(setup, node) };
     let image = image::encode(&log.state);
-    let mut host =
-        ControllerHost::new(log.state.clone(), log.applied, builder, own, SmallRng::seed_from_u64(starts));
-    host.set_freshness(Arc::new(Freshness::new(setup.authorizes)));
+    let mut host = ControllerHost::new(
+        log.state.clone(),
+        log.applied,
+        builder,
+        own,
+        SmallRng::seed_from_u64(start_count),
+    );
+    host.set_freshness(Arc::new(Freshness::new(setup.is_authorization_enabled)));
     let part = MetadataPart { log, host };
-    let mut shard = Shard::open(disk, &seed, recovered, snapshot, Some(part)).expect("the shard starts");
-    if setup.cluster.is_empty() || setup.fresh {
-        shard.begin_cluster(&setup.cluster).expect("the metadata Raft group is created");
+    let mut shard = Shard::open(disk, &params, recovered, snapshot, Some(part)).expect("the shard starts");
+    if setup.initial_voters.is_empty() || setup.starts_empty {
+        shard.begin_cluster(&setup.initial_voters).expect("the metadata Raft group is created");
         return shard;
     }
     let members = members(setup);
@@ -513,17 +527,17 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
 
 /// Returns the replicas of the metadata Raft group.
 fn members(setup: &Setup) -> Vec<Replica> {
-    (1..).zip(&setup.cluster).map(|(peer, node)| Replica { node: *node, peer: PeerId(peer) }).collect()
+    (1..).zip(&setup.initial_voters).map(|(peer, node)| Replica { node: *node, peer: PeerId(peer) }).collect()
 }
 
-fn directory(setup: &Setup, node: NodeId) -> Uuid {
-    let disks = if node == setup.node { setup.disks } else { 0 };
+fn directory_id(setup: &Setup, node: NodeId) -> Uuid {
+    let disks = if node == setup.node { setup.disk_replacements } else { 0 };
     Uuid::from_u64_pair(disks, node.0 as u64)
 }
 
 fn broker(setup: &Setup, node: NodeId) -> Broker {
     Broker {
-        directory: directory(setup, node),
+        directory: directory_id(setup, node),
         incarnation: Uuid::from_u128(1),
         rack: setup.racks.get(&node).cloned(),
         listeners: BTreeMap::new(),
@@ -532,17 +546,17 @@ fn broker(setup: &Setup, node: NodeId) -> Broker {
 }
 
 /// Returns the initial metadata of a cluster in which all nodes are registered.
-fn formed(setup: &Setup) -> MetadataState {
+fn formed_metadata_state(setup: &Setup) -> MetadataState {
     let member = |member: &Replica| {
         let Replica { node, peer } = *member;
-        MetadataReplica { node, peer, directory: directory(setup, node) }
+        MetadataReplica { node, peer, directory: directory_id(setup, node) }
     };
     let replicas = members(setup).iter().map(member).collect();
     let mut commands = vec![
         Command::MintClusterId { cluster_id: "cluster-of-the-tests".to_owned() },
         Command::PlaceMetadataReplicas { replicas },
     ];
-    for node in &setup.cluster {
+    for node in &setup.initial_voters {
         let Broker { directory, incarnation, rack, listeners, raft } = broker(setup, *node);
         let node = *node;
         commands.push(Command::RegisterBroker { node, directory, incarnation, rack, listeners, raft });

@@ -22,35 +22,36 @@ const LOCK_MS: u64 = 30_000;
 type Range<T> = (i64, i64, T);
 
 /// A cluster with ten records that the member `one` has acquired. The delivery limit is three.
-struct Queue {
+struct ShareFixture {
     cluster: Cluster,
     partition: RaftGroupId,
     coordinator: i32,
 }
 
-impl Queue {
+impl ShareFixture {
     fn new(replicas: i16) -> Self {
         let mut setup = Setup::default();
         setup.configs.insert("share.coordinator.state.topic.num.partitions".into(), "1".into());
         setup.configs.insert("group.share.delivery.count.limit".into(), "3".into());
         setup.configs.insert("auto.leader.rebalance.enable".into(), "false".into());
-        let mut cluster = Cluster::with(&setup);
-        let partition = cluster.topic_of(TOPIC, 1, replicas, &[]);
+        let mut cluster = Cluster::with_setup(&setup);
+        let partition = cluster.create_topic_with_replicas(TOPIC, 1, replicas, &[]);
         cluster.admin(ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]));
         cluster.advance(1_000);
-        let (leader, states) = (cluster.leader(partition), cluster[1].group(SHARE_STATE, 0));
+        let (leader, state_partition) =
+            (cluster.wait_for_leader(partition), cluster[1].group(SHARE_STATE, 0));
         let coordinator = leader % 3 + 1;
-        move_leader(&mut cluster, states, coordinator);
+        move_leader(&mut cluster, state_partition, coordinator);
         cluster.advance(1_000);
         let topic_id = cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").id;
         let key = ShareKey { group: "g".into(), topic_id, partition: 0 };
         let message = ShareMessage { operation: Operation::Ensure, key, ..ShareMessage::default() };
-        let message = PeerMessage::Share { group: states, message };
+        let message = PeerMessage::Share { group: state_partition, message };
         cluster[coordinator].handle(Event::Peer { from: NodeId(leader), message });
-        cluster.produce(leader, partition, records_of(&[&b"job"[..]; 10], WALL_MS), Acks::All);
-        let mut queue = Self { cluster, partition, coordinator };
-        assert_eq!(queue.acquire("one"), [(0, 9, 1)]);
-        queue
+        cluster.produce(leader, partition, batch_of_values(&[&b"job"[..]; 10], WALL_MS), Acks::All);
+        let mut fixture = Self { cluster, partition, coordinator };
+        assert_eq!(fixture.acquire("one"), [(0, 9, 1)]);
+        fixture
     }
 
     /// Sends these acknowledgements, or a fetch if there are none.
@@ -75,18 +76,18 @@ impl Queue {
                 budget: Budget::new(100, 1 << 20),
             }),
         };
-        let leader = self.cluster.leader(self.partition);
+        let leader = self.cluster.wait_for_leader(self.partition);
         let call = self.cluster[leader].send(Request::Share(Box::new(ShareRequest::Serve(slice))));
         self.cluster.run_until_idle();
         (leader, call)
     }
 
     fn is_waiting(&self, (node, call): (i32, Call)) -> bool {
-        self.cluster[node].replies.iter().all(|(responded, _)| *responded != call)
+        self.cluster[node].replies.iter().all(|(reply_call, _)| *reply_call != call)
     }
 
     fn outcome(&mut self, (node, call): (i32, Call)) -> Delivery {
-        match self.cluster.reply_to(node, call) {
+        match self.cluster.wait_for_reply(node, call) {
             Reply::Share(mut rows) => rows.remove(0),
             other => panic!("expected a reply to a share fetch, got {other:?}"),
         }
@@ -111,7 +112,7 @@ impl Queue {
 
     /// Replaces the partition leader. The new leader has only the state stored at the coordinator.
     fn replace_leader(&mut self) {
-        let leader = self.cluster.leader(self.partition);
+        let leader = self.cluster.wait_for_leader(self.partition);
         self.cluster.kill(leader, true);
         self.cluster.advance(2_000);
     }
@@ -128,58 +129,58 @@ fn acquired(delivery: &Delivery) -> Vec<Range<i16>> {
 #[test]
 fn write_survives_a_coordinator_failure_whether_or_not_it_was_committed() {
     for was_committed in [false, true] {
-        let mut queue = Queue::new(3);
-        queue.drop_writes(was_committed);
-        let call = queue.send("one", &[(2, 5, ACCEPT), (6, 7, RELEASE)]);
-        assert!(queue.is_waiting(call));
-        queue.cluster.kill(queue.coordinator, true);
-        queue.cluster.drop_filter = None;
-        assert_eq!(queue.outcome(call).acknowledge_fault.code, 0);
-        queue.cluster.restart(queue.coordinator);
-        queue.cluster.advance(2_000);
-        queue.replace_leader();
-        assert_eq!(queue.acquire("other"), [(0, 1, 2), (6, 9, 2)], "committed: {was_committed}");
+        let mut fixture = ShareFixture::new(3);
+        fixture.drop_writes(was_committed);
+        let call = fixture.send("one", &[(2, 5, ACCEPT), (6, 7, RELEASE)]);
+        assert!(fixture.is_waiting(call));
+        fixture.cluster.kill(fixture.coordinator, true);
+        fixture.cluster.drop_filter = None;
+        assert_eq!(fixture.outcome(call).acknowledge_fault.code, 0);
+        fixture.cluster.restart(fixture.coordinator);
+        fixture.cluster.advance(2_000);
+        fixture.replace_leader();
+        assert_eq!(fixture.acquire("other"), [(0, 1, 2), (6, 9, 2)], "committed: {was_committed}");
     }
 }
 
 #[test]
 fn record_acquired_during_its_release_gets_a_lock_that_expires() {
-    let mut queue = Queue::new(3);
-    queue.drop_writes(false);
-    let calls = [queue.send("one", &[(0, 3, RELEASE), (4, 9, ACCEPT)]), queue.send("other", &[])];
-    queue.cluster.advance(1_000);
-    assert!(calls.iter().all(|call| queue.is_waiting(*call)));
-    queue.cluster.drop_filter = None;
-    assert_eq!(queue.outcome(calls[0]).acknowledge_fault.code, 0);
-    assert_eq!(acquired(&queue.outcome(calls[1])), [(0, 3, 2)]);
-    assert_eq!(queue.acquire("third"), []);
-    queue.cluster.advance(LOCK_MS);
-    assert_eq!(queue.acquire("third"), [(0, 0, 3)]);
+    let mut fixture = ShareFixture::new(3);
+    fixture.drop_writes(false);
+    let calls = [fixture.send("one", &[(0, 3, RELEASE), (4, 9, ACCEPT)]), fixture.send("other", &[])];
+    fixture.cluster.advance(1_000);
+    assert!(calls.iter().all(|call| fixture.is_waiting(*call)));
+    fixture.cluster.drop_filter = None;
+    assert_eq!(fixture.outcome(calls[0]).acknowledge_fault.code, 0);
+    assert_eq!(acquired(&fixture.outcome(calls[1])), [(0, 3, 2)]);
+    assert_eq!(fixture.acquire("third"), []);
+    fixture.cluster.advance(LOCK_MS);
+    assert_eq!(fixture.acquire("third"), [(0, 0, 3)]);
 }
 
 #[test]
 fn writes_failing_past_lock_expiry_cause_no_extra_delivery() {
     for (drops_responses, changes_leader) in [(false, false), (false, true), (true, false), (true, true)] {
-        let mut queue = Queue::new(3);
-        queue.drop_writes(drops_responses);
-        assert_eq!(queue.acknowledge("one", &[(0, 3, RELEASE)]), 7, "REQUEST_TIMED_OUT");
+        let mut fixture = ShareFixture::new(3);
+        fixture.drop_writes(drops_responses);
+        assert_eq!(fixture.acknowledge("one", &[(0, 3, RELEASE)]), 7, "REQUEST_TIMED_OUT");
         for _ in 0..8 {
             assert_eq!(
-                queue.acquire("other"),
+                fixture.acquire("other"),
                 [],
                 "nothing is delivered before its delivery count is committed"
             );
         }
-        queue.cluster.advance(LOCK_MS);
-        queue.cluster.drop_filter = None;
+        fixture.cluster.advance(LOCK_MS);
+        fixture.cluster.drop_filter = None;
         if changes_leader {
-            queue.replace_leader();
+            fixture.replace_leader();
         }
         let mut counts = vec![vec![1]; 10];
-        while let Some(ranges) = Some(queue.acquire("other")).filter(|ranges| !ranges.is_empty()) {
+        while let Some(ranges) = Some(fixture.acquire("other")).filter(|ranges| !ranges.is_empty()) {
             for (first, last, count) in ranges {
                 (first..=last).for_each(|offset| counts[offset as usize].push(count));
-                assert_eq!(queue.acknowledge("other", &[(first, last, RELEASE)]), 0);
+                assert_eq!(fixture.acknowledge("other", &[(first, last, RELEASE)]), 0);
             }
         }
         assert_eq!(
@@ -192,22 +193,22 @@ fn writes_failing_past_lock_expiry_cause_no_extra_delivery() {
 
 #[test]
 fn leader_suspended_past_lock_expiry_rejects_a_late_acknowledgement() {
-    let mut queue = Queue::new(1);
-    let leader = queue.cluster.leader(queue.partition);
-    queue.cluster.pause(leader);
-    queue.cluster.advance(LOCK_MS + 1);
-    queue.cluster.resume(leader);
-    assert_eq!(queue.acknowledge("one", &[(0, 9, ACCEPT)]), 121, "INVALID_RECORD_STATE");
-    assert_eq!(queue.acquire("other"), [(0, 9, 2)]);
+    let mut fixture = ShareFixture::new(1);
+    let leader = fixture.cluster.wait_for_leader(fixture.partition);
+    fixture.cluster.pause(leader);
+    fixture.cluster.advance(LOCK_MS + 1);
+    fixture.cluster.resume(leader);
+    assert_eq!(fixture.acknowledge("one", &[(0, 9, ACCEPT)]), 121, "INVALID_RECORD_STATE");
+    assert_eq!(fixture.acquire("other"), [(0, 9, 2)]);
 }
 
 #[test]
 fn a_fetch_without_time_to_wait_still_waits_for_the_budget_that_another_shard_holds() {
-    let mut queue = Queue::new(3);
-    assert_eq!(queue.acknowledge("one", &[(0, 3, RELEASE)]), 0);
+    let mut fixture = ShareFixture::new(3);
+    assert_eq!(fixture.acknowledge("one", &[(0, 3, RELEASE)]), 0);
     let budget = Budget::new(100, 1 << 20);
     let (records, bytes) = budget.take().expect("no shard holds the budget");
-    let (partition, acknowledged) = (queue.partition, Vec::new());
+    let (partition, acknowledged) = (fixture.partition, Vec::new());
     let fetch_params = ShareFetchParams {
         min_bytes: 1,
         max_wait_ms: 0,
@@ -222,10 +223,10 @@ fn a_fetch_without_time_to_wait_still_waits_for_the_budget_that_another_shard_ho
         items: vec![ShareItem { partition, acknowledged, is_fetched: true, is_new: false }],
         wish: Some(fetch_params),
     };
-    let leader = queue.cluster.leader(partition);
-    let call = (leader, queue.cluster[leader].send(Request::Share(Box::new(ShareRequest::Serve(slice)))));
-    queue.cluster.run_until_idle();
-    assert!(queue.is_waiting(call));
+    let leader = fixture.cluster.wait_for_leader(partition);
+    let call = (leader, fixture.cluster[leader].send(Request::Share(Box::new(ShareRequest::Serve(slice)))));
+    fixture.cluster.run_until_idle();
+    assert!(fixture.is_waiting(call));
     budget.put_back(records, bytes);
-    assert_eq!(acquired(&queue.outcome(call)), [(0, 3, 2)]);
+    assert_eq!(acquired(&fixture.outcome(call)), [(0, 3, 2)]);
 }

@@ -8,7 +8,7 @@ use chronik_core_config::layers::ConfigMap;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
-use super::membership::{reassign, view};
+use super::membership::{partition_view, reassign};
 use super::*;
 use crate::message::*;
 
@@ -16,13 +16,13 @@ const BATCH_BYTES: usize = 100 << 10;
 
 const BATCHES: usize = 120;
 
-fn value(bytes: usize) -> BytesMut {
-    records_of(&[&vec![7; bytes]], WALL_MS)
+fn batch_of_size(bytes: usize) -> BytesMut {
+    batch_of_values(&[&vec![7; bytes]], WALL_MS)
 }
 
-fn with_rate(config: &str, rate: u64) -> Cluster {
+fn cluster_with_rate(config: &str, rate: u64) -> Cluster {
     let configs = ConfigMap::from([(config.to_owned(), rate.to_string())]);
-    Cluster::with(&Setup { configs, ..Setup::default() })
+    Cluster::with_setup(&Setup { configs, ..Setup::default() })
 }
 
 /// Counts the bytes of entries that are sent to a node.
@@ -42,19 +42,22 @@ fn count_bytes_sent_to(cluster: &mut Cluster, node: i32) -> Rc<Cell<u64>> {
     counted
 }
 
-fn fill(cluster: &mut Cluster, leader: i32, group: RaftGroupId) {
+fn produce_backlog(cluster: &mut Cluster, leader: i32, group: RaftGroupId) {
     for _ in 0..BATCHES {
-        assert_eq!(cluster.produce(leader, group, value(BATCH_BYTES), Acks::All).error, ErrorCode::None);
+        assert_eq!(
+            cluster.produce(leader, group, batch_of_size(BATCH_BYTES), Acks::All).error,
+            ErrorCode::None
+        );
     }
 }
 
 /// Returns whether a record is acknowledged within a few heartbeats, which is far sooner than a throttled
 /// append would allow.
 fn is_acknowledged_soon(cluster: &mut Cluster, leader: i32, group: RaftGroupId) -> bool {
-    let call = cluster.send_produce(leader, group, value(10), Acks::All);
+    let call = cluster.send_produce(leader, group, batch_of_size(10), Acks::All);
     cluster.run_until_idle();
     (0..20).any(|_| {
-        let outcome = cluster.produced(leader, call);
+        let outcome = cluster.take_produce_outcome(leader, call);
         cluster.advance(if outcome.is_some() { 0 } else { 10 });
         outcome.is_some_and(|outcome| outcome.error == ErrorCode::None)
     })
@@ -67,16 +70,16 @@ const BURST_BYTES: u64 = 2 << 20;
 /// Adds a replica on a second node at a throttled rate, while the partition receives writes.
 fn add_throttled_replica(rate_config: &str, replicas_config: &str) {
     const RATE: u64 = 2_000_000;
-    let mut cluster = with_rate(rate_config, RATE);
-    let group = cluster.topic_of(TOPIC, 1, 1, &[(replicas_config, "*")]);
-    let leader = cluster.leader(group);
-    fill(&mut cluster, leader, group);
-    let new_replica = cluster.others(leader)[0];
+    let mut cluster = cluster_with_rate(rate_config, RATE);
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[(replicas_config, "*")]);
+    let leader = cluster.wait_for_leader(group);
+    produce_backlog(&mut cluster, leader, group);
+    let new_replica = cluster.other_running_nodes(leader)[0];
     let sent = count_bytes_sent_to(&mut cluster, new_replica);
     reassign(&mut cluster, &[leader, new_replica]);
     let start_ms = cluster.now.mono_ms;
     let mut took_ms = 0;
-    while view(&cluster).is_reassigning() || cluster.isr(leader, group).len() < 2 {
+    while partition_view(&cluster).is_reassigning() || cluster.isr(leader, group).len() < 2 {
         took_ms = cluster.now.mono_ms - start_ms;
         assert!(took_ms < 30_000, "the reassignment completes within 30 s");
         let allowed = took_ms * RATE / 1_000 + BURST_BYTES;
@@ -96,48 +99,49 @@ fn add_throttled_replica(rate_config: &str, replicas_config: &str) {
         (ideal_ms / 2..ideal_ms * 3).contains(&took_ms),
         "the reassignment took {took_ms} ms, expected about {ideal_ms} ms"
     );
-    assert_eq!(cluster.leader(group), leader, "throttling causes no leader change");
+    assert_eq!(cluster.wait_for_leader(group), leader, "throttling causes no leader change");
     cluster.wait_until("the new replica has caught up", |cluster| {
         cluster.high_watermark(new_replica, group) == cluster.high_watermark(leader, group)
     });
 }
 
 #[test]
-fn a_leader_fills_a_new_replica_no_faster_than_it_may() {
+fn leader_throttle_limits_the_catch_up_rate() {
     add_throttled_replica("leader.replication.throttled.rate", "leader.replication.throttled.replicas");
 }
 
 #[test]
-fn a_new_replica_is_filled_no_faster_than_it_may() {
+fn follower_throttle_limits_the_catch_up_rate() {
     add_throttled_replica("follower.replication.throttled.rate", "follower.replication.throttled.replicas");
 }
 
 #[test]
-fn a_replica_in_sync_or_needed_is_never_held_back() {
+fn replica_that_is_in_sync_or_needed_for_quorum_is_not_throttled() {
     for side in ["leader", "follower"] {
-        let mut cluster = with_rate(&format!("{side}.replication.throttled.rate"), 1_000);
+        let mut cluster = cluster_with_rate(&format!("{side}.replication.throttled.rate"), 1_000);
         let replicas = format!("{side}.replication.throttled.replicas");
-        let group = cluster.topic(TOPIC, 1, &[(&replicas, "*"), ("min.insync.replicas", "2")]);
-        let leader = cluster.leader(group);
-        let [late, other] = cluster.others(leader)[..] else { panic!("three nodes") };
+        let group = cluster.create_topic(TOPIC, 1, &[(&replicas, "*"), ("min.insync.replicas", "2")]);
+        let leader = cluster.wait_for_leader(group);
+        let [lagging_node, other] = cluster.other_running_nodes(leader)[..] else { panic!("three nodes") };
         let before_ms = cluster.now.mono_ms;
-        fill(&mut cluster, leader, group);
+        produce_backlog(&mut cluster, leader, group);
         assert!(cluster.now.mono_ms - before_ms < 2_000, "{side}: in-sync replicas are not throttled");
-        cluster.kill(late, true);
-        fill(&mut cluster, leader, group);
-        cluster.restart(late);
+        cluster.kill(lagging_node, true);
+        produce_backlog(&mut cluster, leader, group);
+        cluster.restart(lagging_node);
         cluster.advance(3_000);
-        let all = cluster.high_watermark(leader, group);
-        let high_watermark = cluster.high_watermark(late, group);
+        let leader_high_watermark = cluster.high_watermark(leader, group);
+        let high_watermark = cluster.high_watermark(lagging_node, group);
         assert!(
-            high_watermark < all,
-            "{side}: the lagging replica must be throttled, but has {high_watermark} of {all} records"
+            high_watermark < leader_high_watermark,
+            "{side}: the lagging replica must be throttled, but has {high_watermark} of {leader_high_watermark} records"
         );
         assert!(is_acknowledged_soon(&mut cluster, leader, group));
         // With the other follower down, every commit needs the lagging replica.
         cluster.kill(other, true);
         cluster.wait_until("the lagging replica has caught up", |cluster| {
-            cluster.isr(leader, group).len() == 2 && cluster.high_watermark(late, group) >= all
+            cluster.isr(leader, group).len() == 2
+                && cluster.high_watermark(lagging_node, group) >= leader_high_watermark
         });
         assert!(is_acknowledged_soon(&mut cluster, leader, group), "{side}");
     }
@@ -148,22 +152,22 @@ fn a_replica_in_sync_or_needed_is_never_held_back() {
 #[test]
 fn a_catch_up_that_starts_with_a_snapshot_is_charged_only_for_the_bytes_sent() {
     for side in ["leader", "follower"] {
-        let mut cluster = with_rate(&format!("{side}.replication.throttled.rate"), 10_000);
+        let mut cluster = cluster_with_rate(&format!("{side}.replication.throttled.rate"), 10_000);
         let replicas = format!("{side}.replication.throttled.replicas");
-        let group = cluster.topic(TOPIC, 1, &[(&replicas, "*"), ("segment.bytes", "1048576")]);
-        let leader = cluster.leader(group);
-        let late = cluster.others(leader)[0];
-        cluster.kill(late, true);
-        fill(&mut cluster, leader, group);
+        let group = cluster.create_topic(TOPIC, 1, &[(&replicas, "*"), ("segment.bytes", "1048576")]);
+        let leader = cluster.wait_for_leader(group);
+        let lagging_node = cluster.other_running_nodes(leader)[0];
+        cluster.kill(lagging_node, true);
+        produce_backlog(&mut cluster, leader, group);
         cluster.advance(40_000);
         let items = vec![DeleteItem { group, before: KafkaOffset(BATCHES as i64) }];
         cluster.call(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
         cluster.advance(2_000);
         let start = cluster[leader].shard.context.driver.log_start(group).expect("the Raft group exists");
         assert!(start.index.0 > 0, "{side}: the Raft log start has moved");
-        assert_eq!(cluster.produce(leader, group, value(10), Acks::All).error, ErrorCode::None);
-        cluster.restart(late);
+        assert_eq!(cluster.produce(leader, group, batch_of_size(10), Acks::All).error, ErrorCode::None);
+        cluster.restart(lagging_node);
         cluster.advance(30_000);
-        assert_eq!(cluster.high_watermark(late, group), BATCHES as i64 + 1, "{side}");
+        assert_eq!(cluster.high_watermark(lagging_node, group), BATCHES as i64 + 1, "{side}");
     }
 }

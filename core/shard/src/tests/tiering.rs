@@ -48,7 +48,7 @@ impl MemoryStore {
     }
 
     /// Returns the objects that hold records.
-    fn records(&self) -> impl Iterator<Item = (&String, &Bytes)> {
+    fn record_objects(&self) -> impl Iterator<Item = (&String, &Bytes)> {
         self.objects.iter().filter(|(path, _)| holds_records(path))
     }
 
@@ -104,7 +104,7 @@ fn tiered_rig() -> (Rig, RaftGroupId) {
     setup.configs.insert("remote.log.storage.system.enable".into(), "true".into());
     setup.configs.insert("log.retention.check.interval.ms".into(), "1000".into());
     setup.configs.insert("share.coordinator.state.topic.num.partitions".into(), "1".into());
-    let mut rig = Rig::with(setup);
+    let mut rig = Rig::with_setup(setup);
     rig.advance(2_000);
     let configs = [
         ("remote.storage.enable", "true"),
@@ -112,10 +112,10 @@ fn tiered_rig() -> (Rig, RaftGroupId) {
         ("segment.bytes", "1048576"),
         ("file.delete.delay.ms", "0"),
     ];
-    let group = rig.topic(TOPIC, 1, &configs);
-    assert_eq!(offsets(&mut rig, group), [0, 0, -1, -1]);
+    let group = rig.create_topic(TOPIC, 1, &configs);
+    assert_eq!(tiering_offsets(&mut rig, group), [0, 0, -1, -1]);
     for number in 0..RECORDS {
-        rig.produce(group, records_of(&[&[7; RECORD_BYTES]], WALL_MS + 10 * number));
+        rig.produce(group, batch_of_values(&[&[7; RECORD_BYTES]], WALL_MS + 10 * number));
     }
     rig.advance(8_000);
     assert_eq!(rig.files(TOPIC, 0, ".log").len(), 1);
@@ -123,7 +123,7 @@ fn tiered_rig() -> (Rig, RaftGroupId) {
 }
 
 /// Returns the log start, the local start, the last tiered offset and the first offset to be uploaded.
-fn offsets(rig: &mut Rig, group: RaftGroupId) -> [i64; 4] {
+fn tiering_offsets(rig: &mut Rig, group: RaftGroupId) -> [i64; 4] {
     [-2, -4, -5, -6].map(|timestamp| rig.list_offset(group, timestamp).offset.0)
 }
 
@@ -131,7 +131,7 @@ fn offsets(rig: &mut Rig, group: RaftGroupId) -> [i64; 4] {
 fn consume(rig: &mut Rig, group: RaftGroupId) -> Vec<i64> {
     let mut all = vec![];
     while all.len() < RECORDS as usize {
-        let outcome = rig.fetch_slice(fetch_of(&[(group, all.len() as i64)], 500)).remove(0);
+        let outcome = rig.fetch_slice(fetch_slice_of(&[(group, all.len() as i64)], 500)).remove(0);
         assert!(!outcome.records.is_empty(), "{outcome:?}");
         all.extend(offsets_in(&outcome.records));
     }
@@ -142,7 +142,7 @@ fn consume(rig: &mut Rig, group: RaftGroupId) -> Vec<i64> {
 fn tiered_records_are_found_by_offset_and_by_time_also_after_a_crash() {
     let (mut rig, group) = tiered_rig();
     for _ in 0..2 {
-        assert_eq!(offsets(&mut rig, group), [0, 68, RECORDS - 1, RECORDS]);
+        assert_eq!(tiering_offsets(&mut rig, group), [0, 68, RECORDS - 1, RECORDS]);
         for number in [0, 33, 67, 68, 99] {
             let response = rig.list_offset(group, WALL_MS + 10 * number - 5);
             assert_eq!((response.offset.0, response.timestamp), (number, WALL_MS + 10 * number));
@@ -177,11 +177,11 @@ fn a_cold_read_loads_each_byte_once_and_an_idle_partition_costs_nothing() {
 #[test]
 fn a_stalled_store_delays_neither_producers_nor_local_reads_nor_a_shutdown() {
     let (mut rig, group) = tiered_rig();
-    let local = rig.topic("local", 1, &[]);
+    let local = rig.create_topic("local", 1, &[]);
     rig.store.is_stalled = true;
-    rig.fill(local, 1, 10);
-    rig.fill(group, 70, RECORD_BYTES);
-    let outcomes = rig.fetch_slice(fetch_of(&[(group, 0), (local, 0)], 500));
+    rig.produce_batches(local, 1, 10);
+    rig.produce_batches(group, 70, RECORD_BYTES);
+    let outcomes = rig.fetch_slice(fetch_slice_of(&[(group, 0), (local, 0)], 500));
     assert_eq!([0, 1].map(|item| offsets_in(&outcomes[item].records).len()), [0, 1]);
     let query = OffsetQuery {
         group,
@@ -189,15 +189,23 @@ fn a_stalled_store_delays_neither_producers_nor_local_reads_nor_a_shutdown() {
         current_epoch: LeaderEpoch::UNKNOWN,
         isolation: Isolation::ReadUncommitted,
     };
-    let (lookup, fetch) =
-        (rig.send(Request::ListOffsets(vec![query])), rig.send(Request::Fetch(fetch_of(&[(group, 0)], 500))));
+    let (lookup, fetch) = (
+        rig.send(Request::ListOffsets(vec![query])),
+        rig.send(Request::Fetch(fetch_slice_of(&[(group, 0)], 500))),
+    );
     rig.advance(500);
-    assert!(matches!(rig.take(fetch), Some(Reply::Fetch(outcomes)) if outcomes[0].error == ErrorCode::None));
+    assert!(
+        matches!(rig.take_reply(fetch), Some(Reply::Fetch(outcomes)) if outcomes[0].error == ErrorCode::None)
+    );
     rig.advance(60_000);
     assert!(
-        matches!(rig.take(lookup), Some(Reply::Offsets(outcomes)) if outcomes[0].error == ErrorCode::RequestTimedOut)
+        matches!(rig.take_reply(lookup), Some(Reply::Offsets(outcomes)) if outcomes[0].error == ErrorCode::RequestTimedOut)
     );
-    assert_eq!(offsets(&mut rig, group), [0, 68, RECORDS - 1, RECORDS], "nothing more has left the disk");
+    assert_eq!(
+        tiering_offsets(&mut rig, group),
+        [0, 68, RECORDS - 1, RECORDS],
+        "nothing more has left the disk"
+    );
     assert_eq!(rig.read_all(group, 68).len(), 102);
     rig.stop();
     assert!(rig.shard.has_stopped() && !rig.store.waiting.is_empty());
@@ -207,13 +215,13 @@ fn a_stalled_store_delays_neither_producers_nor_local_reads_nor_a_shutdown() {
 fn a_missing_or_corrupt_object_is_a_storage_error_until_it_is_back() {
     let (mut rig, group) = tiered_rig();
     rig.advance(60_000);
-    let path = rig.store.records().next().expect("the first object").0.clone();
+    let path = rig.store.record_objects().next().expect("the first object").0.clone();
     let object = rig.store.objects.remove(&path).expect("it exists");
     let mut flipped = object.to_vec();
     flipped[7] ^= 1;
     for replacement in [None, Some(flipped.into())] {
         rig.store.objects.extend(replacement.map(|bytes| (path.clone(), bytes)));
-        let outcome = rig.fetch_slice(fetch_of(&[(group, 0)], 500)).remove(0);
+        let outcome = rig.fetch_slice(fetch_slice_of(&[(group, 0)], 500)).remove(0);
         assert_eq!((outcome.error, outcome.records.len()), (ErrorCode::KafkaStorageError, 0));
         rig.advance(2_000);
     }
@@ -224,16 +232,16 @@ fn a_missing_or_corrupt_object_is_a_storage_error_until_it_is_back() {
 #[test]
 fn retention_and_disabling_delete_objects() {
     let (mut rig, group) = tiered_rig();
-    let stored_bytes = |rig: &Rig| rig.store.records().map(|(_, object)| object.len()).sum::<usize>();
+    let stored_bytes = |rig: &Rig| rig.store.record_objects().map(|(_, object)| object.len()).sum::<usize>();
     rig.set_config("retention.bytes", "2000000");
     rig.advance(5_000);
-    let log_start = offsets(&mut rig, group)[0];
+    let log_start = tiering_offsets(&mut rig, group)[0];
     assert!((24..=33).contains(&log_start), "the limit is exceeded by less than one object: {log_start}");
     assert_eq!(stored_bytes(&rig) / RECORD_BYTES, (RECORDS - log_start) as usize);
     rig.set_config("remote.log.delete.on.disable", "true");
     rig.set_config("remote.storage.enable", "false");
     rig.advance(5_000);
-    assert_eq!((offsets(&mut rig, group), stored_bytes(&rig)), ([68, 68, -1, -1], 0));
+    assert_eq!((tiering_offsets(&mut rig, group), stored_bytes(&rig)), ([68, 68, -1, -1], 0));
     assert_eq!(rig.read_all(group, 68), Vec::from_iter(68..RECORDS));
 }
 
@@ -289,9 +297,9 @@ fn upload_lag_is_above_zero_from_the_acknowledgement_until_the_upload() {
     let (mut rig, group) = tiered_rig();
     let lag = |rig: &Rig| rig.shard.tiering.stats(&rig.shard.context).expect("a store").lag_bytes;
     assert_eq!(lag(&rig), 0);
-    rig.produce(group, records_of(&[b"small"], WALL_MS));
+    rig.produce(group, batch_of_values(&[b"small"], WALL_MS));
     for _ in 0..100 {
-        assert_eq!(lag(&rig) > 0, offsets(&mut rig, group)[3] == RECORDS);
+        assert_eq!(lag(&rig) > 0, tiering_offsets(&mut rig, group)[3] == RECORDS);
         rig.advance(100);
     }
     assert_eq!(lag(&rig), 0);
@@ -302,17 +310,17 @@ fn upload_lag_is_above_zero_from_the_acknowledgement_until_the_upload() {
 fn uploads_resume_soon_after_a_false_report_of_a_take_over() {
     for (bytes, is_plausible) in [(0, true), (22, true), (5_000, false)] {
         let (mut rig, group) = tiered_rig();
-        let path = rig.shard.context.own_path(layout::TAKEN_OVER);
+        let path = rig.shard.context.cluster_path(layout::TAKEN_OVER);
         rig.store.objects.insert(path.clone(), vec![b' '; bytes].into());
         rig.advance(6_000);
-        rig.fill(group, 1, 10);
+        rig.produce_batches(group, 1, 10);
         rig.advance(10_000);
         let problem = rig.shard.tiering.stats(&rig.shard.context).unwrap().problem.unwrap();
         assert_eq!(problem.contains("stop this cluster"), is_plausible, "{problem}");
-        assert_eq!(offsets(&mut rig, group)[3], RECORDS, "nothing is uploaded while in doubt");
+        assert_eq!(tiering_offsets(&mut rig, group)[3], RECORDS, "nothing is uploaded while in doubt");
         rig.store.objects.remove(&path);
         rig.advance(7_000);
-        assert_eq!(offsets(&mut rig, group)[3], RECORDS + 1, "{bytes} bytes");
+        assert_eq!(tiering_offsets(&mut rig, group)[3], RECORDS + 1, "{bytes} bytes");
     }
 }
 
@@ -321,19 +329,19 @@ fn a_restore_includes_an_object_that_was_in_flight_when_a_generation_began() {
     let (mut rig, group) = tiered_rig();
     let generation = rig.shard.context.generation_of(group);
     rig.store.rejects_records = true;
-    rig.fill(group, 1, 10);
+    rig.produce_batches(group, 1, 10);
     rig.advance(8_000);
     // A copy of the cluster claims the store, and is evicted.
-    let owner = rig.store.objects.get_mut(&rig.shard.context.own_path(layout::OWNER)).unwrap();
+    let owner = rig.store.objects.get_mut(&rig.shard.context.cluster_path(layout::OWNER)).unwrap();
     let mut claim = Backup::decode(owner).unwrap();
     claim.parts[1] = vec![9; 16].into();
     *owner = claim.encode();
     rig.advance(12_000);
     assert!(rig.shard.context.generation_of(group) > generation);
     rig.store.rejects_records = false;
-    rig.fill(group, 1, 10);
+    rig.produce_batches(group, 1, 10);
     rig.advance(8_000);
-    assert_eq!(offsets(&mut rig, group)[3], RECORDS + 2);
+    assert_eq!(tiering_offsets(&mut rig, group)[3], RECORDS + 2);
 
     let (mut listing, mut history) = (Listing::default(), History::default());
     for (path, object) in &rig.store.objects {
@@ -341,14 +349,14 @@ fn a_restore_includes_an_object_that_was_in_flight_when_a_generation_began() {
         history.add(name_of(path));
     }
     history.select(&mut listing);
-    assert_eq!(listing.objects.len(), rig.store.records().count());
+    assert_eq!(listing.objects.len(), rig.store.record_objects().count());
 }
 
 #[test]
 fn the_marker_of_a_new_generation_precedes_its_objects() {
     for is_being_built in [false, true] {
         let (mut rig, group) = tiered_rig();
-        rig.fill(group, 1, 10);
+        rig.produce_batches(group, 1, 10);
         if is_being_built {
             rig.advance(rig.shard.context.limits.write_behind_age_ms + 100);
             rig.hold_jobs = true;
@@ -364,7 +372,7 @@ fn the_marker_of_a_new_generation_precedes_its_objects() {
         rig.store.uploaded.clear();
         rig.hold_jobs = false;
         rig.advance(8_000);
-        assert_eq!(offsets(&mut rig, group)[3], RECORDS + 1);
+        assert_eq!(tiering_offsets(&mut rig, group)[3], RECORDS + 1);
         let first = rig.store.uploaded.iter().find(|path| path.contains(&directory)).unwrap();
         assert!(!holds_records(first), "{is_being_built}: {first}");
     }
@@ -373,14 +381,14 @@ fn the_marker_of_a_new_generation_precedes_its_objects() {
 #[test]
 fn a_thousand_slow_partitions_upload_within_the_interval_plus_five_seconds() {
     let (mut rig, _) = tiered_rig();
-    rig.topic("wide", 1_000, &[("remote.storage.enable", "true")]);
+    rig.create_topic("wide", 1_000, &[("remote.storage.enable", "true")]);
     rig.advance(2_000);
-    let before = rig.store.records().count();
+    let before = rig.store.record_objects().count();
     // One WAL write, so that no WAL recycling writes the files early.
-    let batches = (0..1_000).map(|index| (rig.group("wide", index), records_of(&[b"slow"], WALL_MS)));
-    rig.call(Request::Produce(slice(batches.collect(), Acks::All)));
+    let batches = (0..1_000).map(|index| (rig.group("wide", index), batch_of_values(&[b"slow"], WALL_MS)));
+    rig.call(Request::Produce(produce_slice(batches.collect(), Acks::All)));
     rig.advance(7_000);
-    assert_eq!(rig.store.records().count() - before, 1_000);
+    assert_eq!(rig.store.record_objects().count() - before, 1_000);
 }
 
 #[test]
@@ -395,7 +403,7 @@ fn a_corrupt_segment_without_another_replica_is_read_from_the_store() {
         .local_retention_bytes = i64::MAX;
     let path = rig.disk.files().into_iter().find(|path| path.ends_with(format!("{:020}.log", 68))).unwrap();
     rig.disk.flip_bit(&path, 100, 0);
-    assert_eq!(rig.fetch_slice(fetch_of(&[(group, 68)], 0))[0].error, ErrorCode::KafkaStorageError);
+    assert_eq!(rig.fetch_slice(fetch_slice_of(&[(group, 68)], 0))[0].error, ErrorCode::KafkaStorageError);
     rig.advance(15_000);
     assert_eq!(consume(&mut rig, group), Vec::from_iter(0..RECORDS));
     assert_eq!(rig.shard.conditions().iter().count(), 0);

@@ -20,10 +20,10 @@ fn batch_of(codec: Compression, times: &[i64], max_timestamp: i64) -> BytesMut {
     for time in times {
         builder.push(*time, None, Some(b"value"));
     }
-    let mut created = builder.build().expect("a batch");
-    let info = batch::peek(&created).expect("a header");
-    batch::store_max_timestamp(&mut created, &BatchInfo { max_timestamp, ..info });
-    created
+    let mut encoded = builder.build().expect("a batch");
+    let info = batch::peek(&encoded).expect("a header");
+    batch::store_max_timestamp(&mut encoded, &BatchInfo { max_timestamp, ..info });
+    encoded
 }
 
 /// Builds two batches with a wrong maximum timestamp in the header. kafkajs sends the last record's
@@ -33,7 +33,7 @@ fn batches_with_wrong_max_timestamp(codec: Compression) -> [BytesMut; 2] {
     [batch_of(codec, &times, WALL_MS - HOUR_MS), batch_of(codec, &times, -1)]
 }
 
-fn known(group: RaftGroupId, records: BytesMut) -> Request {
+fn trusted_produce_request(group: RaftGroupId, records: BytesMut) -> Request {
     let item = ProduceItem { group, records, header: HeaderTrust::Known, transaction: None };
     Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: 5_000, items: vec![item] })
 }
@@ -46,10 +46,10 @@ fn outcome(reply: Option<Reply>) -> ProduceOutcome {
 }
 
 #[test]
-fn the_greatest_timestamp_is_that_of_the_records() {
+fn max_timestamp_is_recomputed_from_the_records() {
     for codec in CODECS {
         let mut rig = Rig::new();
-        let group = rig.topic(TOPIC, 1, &[]);
+        let group = rig.create_topic(TOPIC, 1, &[]);
         for (offset, records) in (0..).zip(batches_with_wrong_max_timestamp(codec)) {
             let outcome = rig.produce(group, records);
             assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, 2 * offset), "{codec:?}");
@@ -70,7 +70,7 @@ fn the_greatest_timestamp_is_that_of_the_records() {
 fn retention_keeps_fresh_records_whatever_the_header_says() {
     for codec in CODECS {
         let mut rig = Rig::new();
-        let group = rig.topic(TOPIC, 1, &[("retention.ms", "1800000"), ("file.delete.delay.ms", "0")]);
+        let group = rig.create_topic(TOPIC, 1, &[("retention.ms", "1800000"), ("file.delete.delay.ms", "0")]);
         for records in batches_with_wrong_max_timestamp(codec) {
             assert_eq!(rig.produce(group, records).error, ErrorCode::None);
         }
@@ -86,20 +86,20 @@ fn timestamps_out_of_bounds_are_rejected_record_by_record() {
     let bounds = [("message.timestamp.before.max.ms", "60000"), ("message.timestamp.after.max.ms", "60000")];
     for codec in CODECS {
         let mut rig = Rig::new();
-        let group = rig.topic(TOPIC, 1, &bounds);
-        let old = [WALL_MS, WALL_MS - HOUR_MS];
-        let early = [WALL_MS, WALL_MS + HOUR_MS];
-        for (records, is_known) in [
-            (batch_of(codec, &old, WALL_MS), true),
-            (batch_of(codec, &old, -1), false),
-            (batch_of(codec, &early, WALL_MS + HOUR_MS), true),
-            (batch_of(codec, &early, WALL_MS), false),
+        let group = rig.create_topic(TOPIC, 1, &bounds);
+        let past_times = [WALL_MS, WALL_MS - HOUR_MS];
+        let future_times = [WALL_MS, WALL_MS + HOUR_MS];
+        for (records, is_header_trusted) in [
+            (batch_of(codec, &past_times, WALL_MS), true),
+            (batch_of(codec, &past_times, -1), false),
+            (batch_of(codec, &future_times, WALL_MS + HOUR_MS), true),
+            (batch_of(codec, &future_times, WALL_MS), false),
         ] {
-            let rejected = match is_known {
+            let rejected = match is_header_trusted {
                 true => {
-                    let call = rig.send(known(group, records));
+                    let call = rig.send(trusted_produce_request(group, records));
                     rig.run_until_idle();
-                    outcome(rig.take(call))
+                    outcome(rig.take_reply(call))
                 }
                 false => rig.produce(group, records),
             };
@@ -115,7 +115,7 @@ fn timestamps_out_of_bounds_are_rejected_record_by_record() {
 fn undecodable_batch_is_rejected() {
     for codec in CODECS {
         let mut rig = Rig::new();
-        let group = rig.topic(TOPIC, 1, &[]);
+        let group = rig.create_topic(TOPIC, 1, &[]);
         let mut records = batch_of(codec, &[WALL_MS, WALL_MS], -1);
         let info = batch::peek(&records).expect("a header");
         records[batch::HEADER_BYTES..].fill(0xa5);
@@ -129,39 +129,40 @@ fn undecodable_batch_is_rejected() {
 #[test]
 fn validation_delays_later_batches_of_the_same_partition_only() {
     let mut rig = Rig::new();
-    let (group, other) = (rig.topic(TOPIC, 1, &[]), rig.topic("other", 1, &[]));
+    let (group, other) = (rig.create_topic(TOPIC, 1, &[]), rig.create_topic("other", 1, &[]));
     rig.hold_jobs = true;
-    let first = rig.send(Request::Produce(slice(
+    let first = rig.send(Request::Produce(produce_slice(
         vec![(group, batches_with_wrong_max_timestamp(Compression::Lz4)[1].clone())],
         Acks::All,
     )));
-    let second = rig.send(known(group, records_of(&[b"plain"], WALL_MS)));
-    let elsewhere = rig.send(known(other, batch_of(Compression::Lz4, &[WALL_MS, WALL_MS], WALL_MS)));
+    let second = rig.send(trusted_produce_request(group, batch_of_values(&[b"plain"], WALL_MS)));
+    let other_partition_call =
+        rig.send(trusted_produce_request(other, batch_of(Compression::Lz4, &[WALL_MS, WALL_MS], WALL_MS)));
     rig.run_until_idle();
-    assert!(rig.take(first).is_none() && rig.take(second).is_none());
+    assert!(rig.take_reply(first).is_none() && rig.take_reply(second).is_none());
     assert_eq!(
-        outcome(rig.take(elsewhere)).error,
+        outcome(rig.take_reply(other_partition_call)).error,
         ErrorCode::None,
         "a trusted header needs no helper thread"
     );
     assert!(rig.shard.context.memory.validating_bytes > 0, "queued batches count against the memory budget");
     rig.hold_jobs = false;
     rig.run_until_idle();
-    assert_eq!(outcome(rig.take(first)).base_offset.0, 0);
-    assert_eq!(outcome(rig.take(second)).base_offset.0, 2);
+    assert_eq!(outcome(rig.take_reply(first)).base_offset.0, 0);
+    assert_eq!(outcome(rig.take_reply(second)).base_offset.0, 2);
     assert_eq!(rig.shard.context.memory.validating_bytes, 0);
 }
 
 #[test]
 fn batch_that_times_out_during_validation_is_never_written() {
     let mut rig = Rig::new();
-    let group = rig.topic(TOPIC, 1, &[]);
+    let group = rig.create_topic(TOPIC, 1, &[]);
     rig.hold_jobs = true;
     let [records, _] = batches_with_wrong_max_timestamp(Compression::Zstd);
-    let slice = ProduceSlice { timeout_ms: 100, ..slice(vec![(group, records)], Acks::All) };
+    let slice = ProduceSlice { timeout_ms: 100, ..produce_slice(vec![(group, records)], Acks::All) };
     let call = rig.send(Request::Produce(slice));
     rig.advance(150);
-    assert_eq!(outcome(rig.take(call)).error, ErrorCode::RequestTimedOut);
+    assert_eq!(outcome(rig.take_reply(call)).error, ErrorCode::RequestTimedOut);
     rig.hold_jobs = false;
     rig.advance(150);
     assert_eq!(rig.list_offset(group, -1).offset.0, 0);

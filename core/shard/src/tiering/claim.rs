@@ -37,18 +37,18 @@ pub(super) struct Claim {
 pub(super) struct Claimant {
     /// The incarnation ids of this process, of all registered nodes, and of those that are up. A node that has just
     /// started is still registered with the id of its previous process, or that of the node that was copied.
-    pub(super) own: u128,
-    pub(super) registered: Vec<u128>,
-    pub(super) up: Vec<u128>,
+    pub(super) own_incarnation: u128,
+    pub(super) registered_incarnations: Vec<u128>,
+    pub(super) live_incarnations: Vec<u128>,
     /// The ids that were registered earlier, as far as this process has seen them.
-    pub(super) former: Vec<u128>,
+    pub(super) former_incarnations: Vec<u128>,
     pub(super) metadata_index: RaftIndex,
     /// The last index of the metadata log when this process started.
     pub(super) startup_index: RaftIndex,
     /// The newest generation that this process has owned, or 0.
     pub(super) generation: u64,
     /// The newest generation in the metadata, or 0.
-    pub(super) recorded: u64,
+    pub(super) recorded_generation: u64,
     pub(super) wall_ms: i64,
 }
 
@@ -79,38 +79,44 @@ impl Claim {
         })
     }
 
-    pub(super) fn has_member(&self, process: u128) -> bool {
-        self.members.contains(&process)
+    pub(super) fn has_member(&self, incarnation: u128) -> bool {
+        self.members.contains(&incarnation)
     }
 
-    pub(super) fn belongs_to(&self, cluster: &Claimant) -> bool {
-        cluster.up.iter().any(|process| self.has_member(*process))
+    pub(super) fn belongs_to(&self, claimant: &Claimant) -> bool {
+        claimant.live_incarnations.iter().any(|incarnation| self.has_member(*incarnation))
     }
 
     /// Returns the claim that the active controller should store, or `None` if its cluster was evicted.
-    pub(super) fn renewed(&self, cluster: &Claimant) -> Option<Self> {
-        let mut next =
-            Self { members: cluster.up.clone(), metadata_index: cluster.metadata_index, ..self.clone() };
-        next.evicted.retain(|process| !cluster.registered.contains(process));
-        if next.evicted.len() < self.evicted.len() && !self.has_member(cluster.own) {
+    pub(super) fn next_claim(&self, claimant: &Claimant) -> Option<Self> {
+        let mut next = Self {
+            members: claimant.live_incarnations.clone(),
+            metadata_index: claimant.metadata_index,
+            ..self.clone()
+        };
+        next.evicted.retain(|incarnation| !claimant.registered_incarnations.contains(incarnation));
+        if next.evicted.len() < self.evicted.len() && !self.has_member(claimant.own_incarnation) {
             return None;
         }
-        let mut unknown = self.members.clone();
-        unknown.retain(|process| !cluster.registered.contains(process) && !cluster.former.contains(process));
-        let has_owned = cluster.generation > 0;
-        let newest = self.generation.max(cluster.generation).max(cluster.recorded);
+        let mut unknown_members = self.members.clone();
+        unknown_members.retain(|incarnation| {
+            !claimant.registered_incarnations.contains(incarnation)
+                && !claimant.former_incarnations.contains(incarnation)
+        });
+        let has_owned = claimant.generation > 0;
+        let newest_generation = self.generation.max(claimant.generation).max(claimant.recorded_generation);
         // An older claim than the known one comes from a delayed write, or the object was lost.
-        if has_owned && !unknown.is_empty() && self.generation >= cluster.generation {
-            next.evicted = unknown;
-        } else if has_owned || self.belongs_to(cluster) {
-            return Some(Self { generation: newest, ..next });
+        if has_owned && !unknown_members.is_empty() && self.generation >= claimant.generation {
+            next.evicted = unknown_members;
+        } else if has_owned || self.belongs_to(claimant) {
+            return Some(Self { generation: newest_generation, ..next });
         } else if !self.members.is_empty() {
-            next.restarted_ms = Some(cluster.wall_ms);
-            if self.metadata_index > cluster.startup_index {
-                next.rolled_back_ms = Some(cluster.wall_ms);
+            next.restarted_ms = Some(claimant.wall_ms);
+            if self.metadata_index > claimant.startup_index {
+                next.rolled_back_ms = Some(claimant.wall_ms);
             }
         }
-        Some(Self { generation: History::next_generation(newest, cluster.wall_ms), ..next })
+        Some(Self { generation: History::next_generation(newest_generation, claimant.wall_ms), ..next })
     }
 }
 
@@ -121,33 +127,33 @@ mod tests {
     fn cluster(nodes: &[u128], startup_index: u64, generation: u64) -> Claimant {
         let (metadata_index, startup_index) = (RaftIndex(startup_index + 3), RaftIndex(startup_index));
         Claimant {
-            own: nodes[0],
-            registered: nodes.to_vec(),
-            up: nodes.to_vec(),
-            former: Vec::new(),
+            own_incarnation: nodes[0],
+            registered_incarnations: nodes.to_vec(),
+            live_incarnations: nodes.to_vec(),
+            former_incarnations: Vec::new(),
             metadata_index,
             startup_index,
             generation,
-            recorded: generation,
+            recorded_generation: generation,
             wall_ms: 7,
         }
     }
 
     #[test]
     fn only_a_restart_of_all_nodes_begins_a_generation_and_only_older_disks_a_grace_period() {
-        let first = Claim::default().renewed(&cluster(&[1, 2, 3], 0, 0)).unwrap();
+        let first = Claim::default().next_claim(&cluster(&[1, 2, 3], 0, 0)).unwrap();
         for rolling in [
             cluster(&[4, 2, 3], 3, 0),
-            Claimant { former: vec![1], ..cluster(&[2, 3, 4], 0, first.generation) },
+            Claimant { former_incarnations: vec![1], ..cluster(&[2, 3, 4], 0, first.generation) },
         ] {
-            let claim = first.renewed(&rolling).unwrap();
+            let claim = first.next_claim(&rolling).unwrap();
             assert_eq!(
                 (claim.generation, claim.restarted_ms, claim.rolled_back_ms),
                 (first.generation, None, None)
             );
         }
         for (startup_index, rolled_back_ms) in [(3, None), (2, Some(7))] {
-            let restarted = first.renewed(&cluster(&[5, 6, 7], startup_index, 0)).unwrap();
+            let restarted = first.next_claim(&cluster(&[5, 6, 7], startup_index, 0)).unwrap();
             assert!(restarted.generation > first.generation);
             assert_eq!((restarted.restarted_ms, restarted.rolled_back_ms), (Some(7), rolled_back_ms));
             assert_eq!(Claim::decode(&restarted.encode()), Ok(restarted));
@@ -156,33 +162,35 @@ mod tests {
 
     #[test]
     fn a_generation_is_above_the_last_even_without_the_object_and_with_an_earlier_clock() {
-        let recorded = History::next_generation(0, 1 << 41);
-        let claim = Claim::default().renewed(&Claimant { recorded, ..cluster(&[1], 5, 0) }).unwrap();
-        assert!(claim.generation > recorded);
+        let recorded_generation = History::next_generation(0, 1 << 41);
+        let claim =
+            Claim::default().next_claim(&Claimant { recorded_generation, ..cluster(&[1], 5, 0) }).unwrap();
+        assert!(claim.generation > recorded_generation);
     }
 
     #[test]
     fn the_running_cluster_evicts_its_copy_even_if_it_restarts_later() {
-        let original = Claim::default().renewed(&cluster(&[1], 9, 0)).unwrap();
-        let copy = original.renewed(&cluster(&[2], 5, 0)).unwrap();
-        let reclaimed = copy.renewed(&cluster(&[1], 9, original.generation)).unwrap();
-        let restarted = reclaimed.renewed(&cluster(&[3], 12, 0)).unwrap();
+        let original = Claim::default().next_claim(&cluster(&[1], 9, 0)).unwrap();
+        let copy = original.next_claim(&cluster(&[2], 5, 0)).unwrap();
+        let reclaimed = copy.next_claim(&cluster(&[1], 9, original.generation)).unwrap();
+        let restarted = reclaimed.next_claim(&cluster(&[3], 12, 0)).unwrap();
         for claim in [reclaimed, restarted] {
             assert!(claim.generation > copy.generation);
-            assert_eq!(claim.renewed(&cluster(&[2], 5, copy.generation)), None);
+            assert_eq!(claim.next_claim(&cluster(&[2], 5, copy.generation)), None);
         }
     }
 
     /// The copy's third node is still registered as the original's process, whether or not it runs.
     #[test]
     fn a_copy_of_running_nodes_is_evicted_although_it_knows_their_ids() {
-        let original = Claim::default().renewed(&cluster(&[1, 2, 3], 0, 0)).unwrap();
-        for up in [vec![4, 5], vec![4, 5, 3]] {
-            let copy = Claimant { up, former: vec![1, 2], ..cluster(&[4, 5, 3], 3, 0) };
-            let claim = original.renewed(&copy).unwrap();
-            let reclaimed = claim.renewed(&cluster(&[1, 2, 3], 0, original.generation)).unwrap();
+        let original = Claim::default().next_claim(&cluster(&[1, 2, 3], 0, 0)).unwrap();
+        for live_incarnations in [vec![4, 5], vec![4, 5, 3]] {
+            let copy =
+                Claimant { live_incarnations, former_incarnations: vec![1, 2], ..cluster(&[4, 5, 3], 3, 0) };
+            let claim = original.next_claim(&copy).unwrap();
+            let reclaimed = claim.next_claim(&cluster(&[1, 2, 3], 0, original.generation)).unwrap();
             assert!(reclaimed.generation > claim.generation);
-            assert_eq!(reclaimed.renewed(&Claimant { generation: claim.generation, ..copy }), None);
+            assert_eq!(reclaimed.next_claim(&Claimant { generation: claim.generation, ..copy }), None);
         }
     }
 }

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::Task;
 use crate::context::ShardContext;
-use crate::remote::deletions::Reason;
+use crate::remote::deletions::DeletionReason;
 
 /// Maximum number of sweeps that begin in one second, or are in flight.
 const SWEEPS_MAX: usize = 32;
@@ -25,7 +25,7 @@ const SWEEPS_MAX: usize = 32;
 #[derive(Debug)]
 pub(crate) struct Purge {
     id: Uuid,
-    is_second: bool,
+    is_final_sweep: bool,
     /// The directories that are still to be emptied.
     directories: Vec<String>,
 }
@@ -34,10 +34,10 @@ pub(crate) struct Purge {
 #[derive(Debug, Default)]
 pub(super) struct DeletedTopics {
     /// The tombstones in the backup that is being uploaded, and in the newest stored one.
-    sent: StoreState,
-    stored: StoreState,
+    uploading_state: StoreState,
+    backed_up_state: StoreState,
     /// The sweeps that have begun and not failed, by topic and whether it is the second.
-    started: BTreeSet<(Uuid, bool)>,
+    started_sweeps: BTreeSet<(Uuid, bool)>,
     in_flight: usize,
     /// The results that the controller has not taken yet.
     pub(super) changes: Vec<StoreChange>,
@@ -45,22 +45,22 @@ pub(super) struct DeletedTopics {
 
 impl DeletedTopics {
     pub(super) fn on_backup_started(&mut self, context: &ShardContext) {
-        self.sent = context.snapshot.store.clone();
+        self.uploading_state = context.snapshot.store.clone();
     }
 
-    pub(super) fn backup_stored(&mut self) {
-        self.stored = self.sent.clone();
+    pub(super) fn on_backup_stored(&mut self) {
+        self.backed_up_state = self.uploading_state.clone();
     }
 
     /// Begins the sweeps that are due. Called every second.
-    pub(super) fn proceed(&mut self, context: &mut ShardContext) {
+    pub(super) fn start_due_sweeps(&mut self, context: &mut ShardContext) {
         let Some(limits) =
             context.limits.tiering.filter(|_| context.leader_partition(RaftGroupId::METADATA).is_ok())
         else {
-            return self.started.clear();
+            return self.started_sweeps.clear();
         };
         let snapshot = context.snapshot.clone();
-        self.started.retain(|(id, _)| snapshot.store.deleted.contains_key(id));
+        self.started_sweeps.retain(|(id, _)| snapshot.store.deleted.contains_key(id));
         for (id, tombstone) in snapshot.store.deleted.iter() {
             if self.in_flight >= SWEEPS_MAX {
                 return;
@@ -69,54 +69,58 @@ impl DeletedTopics {
                 Some(at_ms) => {
                     context.now.wall_ms.saturating_sub(at_ms) >= limits.sweep_interval_ms.cast_signed()
                 }
-                None => self.stored.deleted.contains_key(id),
+                None => self.backed_up_state.deleted.contains_key(id),
             };
-            let is_second = tombstone.swept_at_ms.is_some();
-            let is_kept = || {
+            let is_final_sweep = tombstone.swept_at_ms.is_some();
+            let is_in_grace_period = || {
                 tombstone
                     .clusters
                     .iter()
-                    .chain([&context.own_path("")])
+                    .chain([&context.cluster_path("")])
                     .any(|directory| context.is_in_grace_period(directory))
             };
-            if is_due && !is_kept() && self.started.insert((*id, is_second)) {
+            if is_due && !is_in_grace_period() && self.started_sweeps.insert((*id, is_final_sweep)) {
                 let topic = layout::topic(*id.as_bytes());
                 let others = tombstone.clusters.iter().map(|cluster| format!("{cluster}/{topic}"));
-                let directories = others.chain([context.own_path(&topic)]).collect();
+                let directories = others.chain([context.cluster_path(&topic)]).collect();
                 self.in_flight += 1;
-                self.request_done(context, Purge { id: *id, is_second, directories }, Ok(()));
+                self.continue_sweep(context, Purge { id: *id, is_final_sweep, directories }, Ok(()));
             }
         }
     }
 
     /// Ends a sweep that has failed, so that it begins again.
     pub(super) fn retry(&mut self, purge: &Purge) {
-        self.started.remove(&(purge.id, purge.is_second));
+        self.started_sweeps.remove(&(purge.id, purge.is_final_sweep));
         self.in_flight -= 1;
     }
 
     /// Continues a sweep with its next directory.
-    pub(super) fn request_done(
+    pub(super) fn continue_sweep(
         &mut self,
         context: &mut ShardContext,
         mut purge: Purge,
         result: Result<(), StoreError>,
     ) {
-        let Purge { id, is_second, .. } = purge;
+        let Purge { id, is_final_sweep, .. } = purge;
         match (result, purge.directories.pop()) {
             (Ok(()), Some(directory)) => {
-                return context.delete_objects(
+                return context.queue_object_deletion(
                     RaftGroupId::METADATA,
                     Task::Purge(purge),
                     directory,
-                    Reason::TopicDeleted,
+                    DeletionReason::TopicDeleted,
                 );
             }
-            (Ok(()), None) if !is_second => {
+            (Ok(()), None) if !is_final_sweep => {
                 self.changes.push(StoreChange::Swept { id, at_ms: context.now.wall_ms })
             }
             (Err(error), _) if !is_planted(Bug::TombstoneDropped) => {
-                context.store_failed(RaftGroupId::METADATA, "delete the objects of a deleted topic", &error);
+                context.record_store_failure(
+                    RaftGroupId::METADATA,
+                    "delete the objects of a deleted topic",
+                    &error,
+                );
                 return self.retry(&purge);
             }
             _ => self.changes.push(StoreChange::Forgotten { id }),

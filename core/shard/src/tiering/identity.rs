@@ -27,13 +27,13 @@ const CHECK_INTERVAL_MS: u64 = 60_000;
 /// The same on shard 0, which must notice a copy of its cluster.
 const CLAIM_INTERVAL_MS: u64 = 5_000;
 /// Time for which a shard waits for the controller's claim before it reports another owner.
-const FOREIGN_MS: u64 = 20_000;
+const OTHER_OWNER_TIMEOUT_MS: u64 = 20_000;
 /// Time within which a node that is up has registered its current process.
-const REGISTRATION_MS: u64 = 3_000;
+const REGISTRATION_TIMEOUT_MS: u64 = 3_000;
 /// Maximum number of earlier incarnation ids that are remembered.
-const FORMER_MAX: usize = 1_024;
+const FORMER_INCARNATIONS_MAX: usize = 1_024;
 /// Maximum time before the claim follows a change of the metadata.
-const REFRESH_MS: u64 = 2_000;
+const CLAIM_REFRESH_MS: u64 = 2_000;
 /// Maximum size of the objects that a check reads.
 const OBJECT_BYTES_MAX: u64 = 64 << 10;
 /// Maximum size of the object that records a take-over.
@@ -41,18 +41,18 @@ const TAKE_OVER_BYTES_MAX: u64 = 64;
 
 const TAKEN_OVER: &str = "a restored cluster has taken over this cluster's objects, so this cluster may not change the \
                           store; stop this cluster";
-const NO_IDENTITY: &str = "this cluster's identity object is not in the store; check that store.url names the same \
+const NO_IDENTITY_REASON: &str = "this cluster's identity object is not in the store; check that store.url names the same \
                            bucket or shared directory on every node; if it does, and the object was deleted, \
                            create an empty object `identity` in the cluster's directory there";
-const OTHER_OWNER: &str = "another copy of this cluster owns its objects, so this cluster may not change the store; \
+const OTHER_OWNER_REASON: &str = "another copy of this cluster owns its objects, so this cluster may not change the store; \
                            stop one of them, and restart all nodes of this one if it is to continue";
-const IS_READ_ONLY: &str = "store.read.only is set, so this cluster may not change the store; if the original cluster \
+const READ_ONLY_REASON: &str = "store.read.only is set, so this cluster may not change the store; if the original cluster \
                             is gone, run `chronik-server store take-over`";
 
 /// A request of the check.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
-    Write,
+    WriteIdentity,
     FindTakeOver,
     FindIdentity,
     ReadClaim,
@@ -62,33 +62,33 @@ pub(crate) enum Step {
 
 /// The result of the latest check.
 #[derive(Debug, Default)]
-pub(super) struct Identity {
+pub(super) struct OwnershipCheck {
     is_owner: bool,
     /// Why this shard must not write, if that is known.
     pub(super) blocked_reason: Option<&'static str>,
     /// Whether this shard has written the identity object.
-    pub(super) is_written: bool,
+    pub(super) has_written_identity: bool,
     is_checking: bool,
     has_failed: bool,
-    next_at_ms: u64,
+    next_check_at_ms: u64,
     /// The deletions that the running check is for.
     deletions: Vec<Deletion>,
     /// The deletions that were not sent, and must be requested again.
-    pub(super) rejected: Vec<Deletion>,
+    pub(super) rejected_deletions: Vec<Deletion>,
     /// The claim that the running check has read or written.
     claim: Claim,
     /// The generation that the controller must propose, and the time until which `claim` waits for its commit.
-    pub(super) to_record: Option<u64>,
-    recording_until_ms: Option<u64>,
-    foreign_since_ms: Option<u64>,
+    pub(super) generation_to_propose: Option<u64>,
+    commit_deadline_ms: Option<u64>,
+    other_owner_since_ms: Option<u64>,
     /// The incarnation ids that are no longer registered, oldest first.
-    former: Vec<u128>,
+    former_incarnations: Vec<u128>,
     /// The newest generation that another shard of this node had found at the last look.
     node_generation: u64,
     /// The incarnation id of this node's previous process, and the end of the metadata log that it has left.
-    previous: (Option<Uuid>, RaftIndex),
+    startup_incarnation_and_index: (Option<Uuid>, RaftIndex),
     /// The metadata that the latest check is based on: its index, its incarnation ids, and `store.read.only`.
-    metadata: (RaftIndex, Vec<u128>, bool),
+    checked_metadata: (RaftIndex, Vec<u128>, bool),
 }
 
 fn own_incarnation(context: &ShardContext) -> Option<Uuid> {
@@ -99,12 +99,12 @@ fn is_controller(context: &ShardContext) -> bool {
     context.leader_partition(RaftGroupId::METADATA).is_ok()
 }
 
-impl Identity {
+impl OwnershipCheck {
     /// Records the state on disk. Called before the shard's first step.
     pub(super) fn on_opened(&mut self, context: &ShardContext) {
         // A node with an empty disk is no older copy of anything.
         let index = context.driver.last_index(RaftGroupId::METADATA).unwrap_or(RaftIndex(u64::MAX));
-        self.previous = (own_incarnation(context), index);
+        self.startup_incarnation_and_index = (own_incarnation(context), index);
         self.follow_metadata(context);
     }
 
@@ -114,24 +114,25 @@ impl Identity {
     }
 
     /// Stops uploads until the next check, which is due at once.
-    pub(super) fn check_again(&mut self) {
-        (self.is_owner, self.next_at_ms) = (false, 0);
+    pub(super) fn invalidate(&mut self) {
+        (self.is_owner, self.next_check_at_ms) = (false, 0);
     }
 
-    pub(super) fn proceed(&mut self, context: &mut ShardContext) {
+    pub(super) fn drive(&mut self, context: &mut ShardContext) {
         if is_planted(Bug::DeletesWithoutOwnership) {
-            std::mem::take(&mut context.remote.ownership.waiting)
+            std::mem::take(&mut context.remote.ownership.pending_deletions)
                 .into_iter()
-                .for_each(|one| drop(context.send_deletion(one)));
+                .for_each(|deletion| drop(context.send_deletion(deletion)));
         }
         if self.is_checking || context.snapshot.tiering_level == 0 {
             return;
         }
-        if let Some(until_ms) = self.recording_until_ms.take() {
-            if self.claim.generation <= context.remote.ownership.recorded && is_controller(context) {
+        if let Some(until_ms) = self.commit_deadline_ms.take() {
+            if self.claim.generation <= context.remote.ownership.recorded_generation && is_controller(context)
+            {
                 self.send(context, Step::WriteClaim);
             } else if context.now.mono_ms < until_ms {
-                self.recording_until_ms = Some(until_ms);
+                self.commit_deadline_ms = Some(until_ms);
             } else {
                 self.retry(context, 0);
             }
@@ -139,25 +140,25 @@ impl Identity {
         }
         self.follow_metadata(context);
         // Until this process is registered, its metadata may be that of an old backup.
-        if own_incarnation(context) == self.previous.0 {
+        if own_incarnation(context) == self.startup_incarnation_and_index.0 {
             return;
         }
         let node_generation = context.remote.budgets.store_generation.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.node_generation, node_generation) < node_generation
             && self.claim.generation < node_generation
         {
-            self.check_again();
+            self.invalidate();
         }
-        let has_deletions = !context.remote.ownership.waiting.is_empty() && !self.has_failed;
-        if self.next_at_ms > context.now.mono_ms && !has_deletions {
+        let has_deletions = !context.remote.ownership.pending_deletions.is_empty() && !self.has_failed;
+        if self.next_check_at_ms > context.now.mono_ms && !has_deletions {
             return;
         }
-        self.deletions.append(&mut context.remote.ownership.waiting);
+        self.deletions.append(&mut context.remote.ownership.pending_deletions);
         match context.snapshot.tiering_level {
-            _ if self.metadata.2 => self.reject(context, IS_READ_ONLY, CHECK_INTERVAL_MS),
+            _ if self.checked_metadata.2 => self.reject(context, READ_ONLY_REASON, CHECK_INTERVAL_MS),
             TIERING_IDENTIFIED.. => self.send(context, Step::FindTakeOver),
             // ORDER: the claim precedes the identity object, so that every object of a new cluster has a generation.
-            _ if !self.is_written && is_controller(context) => self.on_claim_read(context, None),
+            _ if !self.has_written_identity && is_controller(context) => self.on_claim_read(context, None),
             _ => {}
         }
     }
@@ -165,38 +166,44 @@ impl Identity {
     /// Makes a check due if the metadata has changed in a way that affects it.
     fn follow_metadata(&mut self, context: &ShardContext) {
         let snapshot = &context.snapshot;
-        if snapshot.index == self.metadata.0 {
+        if snapshot.index == self.checked_metadata.0 {
             return;
         }
         let registered: Vec<u128> =
             snapshot.brokers.values().map(|broker| broker.incarnation.as_u128()).collect();
         let is_read_only = snapshot.layers.effective(READ_ONLY).is_some_and(|value| value == "true");
-        if registered != self.metadata.1 || is_read_only != self.metadata.2 {
-            self.check_again();
+        if registered != self.checked_metadata.1 || is_read_only != self.checked_metadata.2 {
+            self.invalidate();
         } else if is_controller(context) {
-            self.next_at_ms = self.next_at_ms.min(context.now.mono_ms + REFRESH_MS);
+            self.next_check_at_ms = self.next_check_at_ms.min(context.now.mono_ms + CLAIM_REFRESH_MS);
         }
-        self.former.extend(self.metadata.1.iter().filter(|process| !registered.contains(process)));
-        self.former.drain(..self.former.len().saturating_sub(FORMER_MAX));
-        self.metadata = (snapshot.index, registered, is_read_only);
+        self.former_incarnations
+            .extend(self.checked_metadata.1.iter().filter(|incarnation| !registered.contains(incarnation)));
+        self.former_incarnations
+            .drain(..self.former_incarnations.len().saturating_sub(FORMER_INCARNATIONS_MAX));
+        self.checked_metadata = (snapshot.index, registered, is_read_only);
     }
 
     fn send(&mut self, context: &mut ShardContext, step: Step) {
         let request = match step {
-            Step::Write => {
-                StoreRequest::Put(context.own_path(layout::IDENTITY), vec![layout::IDENTITY_TEXT.into()])
+            Step::WriteIdentity => {
+                StoreRequest::Put(context.cluster_path(layout::IDENTITY), vec![layout::IDENTITY_TEXT.into()])
             }
-            Step::FindTakeOver => StoreRequest::Head(context.own_path(layout::TAKEN_OVER)),
-            Step::FindIdentity => StoreRequest::Head(context.own_path(layout::IDENTITY)),
-            Step::ReadClaim => StoreRequest::Get(context.own_path(layout::OWNER), 0..OBJECT_BYTES_MAX),
-            Step::WriteClaim => StoreRequest::Put(context.own_path(layout::OWNER), vec![self.claim.encode()]),
-            Step::ReadRestore => StoreRequest::Get(context.own_path(layout::RESTORED), 0..OBJECT_BYTES_MAX),
+            Step::FindTakeOver => StoreRequest::Head(context.cluster_path(layout::TAKEN_OVER)),
+            Step::FindIdentity => StoreRequest::Head(context.cluster_path(layout::IDENTITY)),
+            Step::ReadClaim => StoreRequest::Get(context.cluster_path(layout::OWNER), 0..OBJECT_BYTES_MAX),
+            Step::WriteClaim => {
+                StoreRequest::Put(context.cluster_path(layout::OWNER), vec![self.claim.encode()])
+            }
+            Step::ReadRestore => {
+                StoreRequest::Get(context.cluster_path(layout::RESTORED), 0..OBJECT_BYTES_MAX)
+            }
         };
         self.is_checking = true;
         context.send_to_store(StoreOwner::Task(RaftGroupId::METADATA, Task::Identity(step)), request);
     }
 
-    pub(super) fn request_done(
+    pub(super) fn on_store_response(
         &mut self,
         context: &mut ShardContext,
         step: Step,
@@ -204,19 +211,21 @@ impl Identity {
     ) {
         self.is_checking = false;
         match (step, result) {
-            (Step::Write, Ok(_)) => (self.is_written, self.next_at_ms) = (true, 0),
+            (Step::WriteIdentity, Ok(_)) => (self.has_written_identity, self.next_check_at_ms) = (true, 0),
             (Step::FindTakeOver, Err(StoreError::NotFound)) => self.send(context, Step::FindIdentity),
             // A faulty proxy may report that every object exists, so neither result is final.
             (Step::FindTakeOver, Ok(StoreResponse::Size(bytes))) if bytes > TAKE_OVER_BYTES_MAX => {
                 self.is_owner = false;
-                let path = context.own_path(layout::TAKEN_OVER);
+                let path = context.cluster_path(layout::TAKEN_OVER);
                 let reason = format!(
                     "{path} has {bytes} bytes, too many for a cluster id; check the store's endpoint"
                 );
                 self.fail(context, step, &StoreError::Failed(reason));
             }
             (Step::FindTakeOver, Ok(_)) => self.reject(context, TAKEN_OVER, CLAIM_INTERVAL_MS),
-            (Step::FindIdentity, Err(StoreError::NotFound)) => self.reject(context, NO_IDENTITY, RETRY_MS),
+            (Step::FindIdentity, Err(StoreError::NotFound)) => {
+                self.reject(context, NO_IDENTITY_REASON, RETRY_MS)
+            }
             (Step::FindIdentity, Ok(_)) => self.send(context, Step::ReadClaim),
             (Step::ReadClaim, Err(StoreError::NotFound)) => self.on_claim_read(context, None),
             (Step::ReadClaim, Ok(StoreResponse::Data(data))) => match Claim::decode(&data) {
@@ -224,7 +233,7 @@ impl Identity {
                 Err(error) => self.fail(context, step, &StoreError::Failed(error.to_string())),
             },
             (Step::WriteClaim, Ok(_)) if context.snapshot.tiering_level < TIERING_IDENTIFIED => {
-                self.send(context, Step::Write)
+                self.send(context, Step::WriteIdentity)
             }
             (Step::WriteClaim, Ok(_)) => self.on_claim_confirmed(context),
             (Step::ReadRestore, result) => {
@@ -243,43 +252,50 @@ impl Identity {
         }
     }
 
-    fn on_claim_read(&mut self, context: &mut ShardContext, found: Option<Claim>) {
+    fn on_claim_read(&mut self, context: &mut ShardContext, stored_claim: Option<Claim>) {
         let brokers =
             || context.snapshot.brokers.iter().map(|(node, broker)| (node, broker.incarnation.as_u128()));
-        let cluster = Claimant {
-            own: own_incarnation(context).unwrap_or_default().as_u128(),
-            registered: brokers().map(|(_, id)| id).collect(),
-            former: [&self.former[..], &self.metadata.1].concat(),
-            up: brokers()
+        let claimant = Claimant {
+            own_incarnation: own_incarnation(context).unwrap_or_default().as_u128(),
+            registered_incarnations: brokers().map(|(_, id)| id).collect(),
+            former_incarnations: [&self.former_incarnations[..], &self.checked_metadata.1].concat(),
+            live_incarnations: brokers()
                 .filter(|(node, _)| **node == context.node || context.nodes_up.contains(node))
                 .map(|(_, id)| id)
                 .collect(),
             metadata_index: context.snapshot.index,
-            startup_index: self.previous.1,
+            startup_index: self.startup_incarnation_and_index.1,
             generation: context.remote.ownership.generation,
-            recorded: context.remote.ownership.recorded,
+            recorded_generation: context.remote.ownership.recorded_generation,
             wall_ms: context.now.wall_ms,
         };
         // There is no claim while the controller runs an older release.
-        let is_own = found.as_ref().is_none_or(|claim| claim.has_member(cluster.own));
-        self.claim = found.unwrap_or_default();
+        let is_own = stored_claim.as_ref().is_none_or(|claim| claim.has_member(claimant.own_incarnation));
+        self.claim = stored_claim.unwrap_or_default();
         context.remote.budgets.store_generation.fetch_max(self.claim.generation, Ordering::Relaxed);
         let now_ms = context.now.mono_ms;
-        let foreign_ms = if is_own { 0 } else { now_ms - *self.foreign_since_ms.get_or_insert(now_ms) };
+        let other_owner_elapsed_ms =
+            if is_own { 0 } else { now_ms - *self.other_owner_since_ms.get_or_insert(now_ms) };
         // In a copy of running nodes, the others look like the owner until they have registered.
-        let is_unsure = !is_own && cluster.generation == 0 && self.claim.belongs_to(&cluster);
-        match self.claim.renewed(&cluster) {
-            None => self.reject(context, OTHER_OWNER, CLAIM_INTERVAL_MS),
-            Some(_) if is_unsure && foreign_ms < REGISTRATION_MS => self.retry(context, RETRY_MS),
+        let may_be_unregistered_copy =
+            !is_own && claimant.generation == 0 && self.claim.belongs_to(&claimant);
+        match self.claim.next_claim(&claimant) {
+            None => self.reject(context, OTHER_OWNER_REASON, CLAIM_INTERVAL_MS),
+            Some(_) if may_be_unregistered_copy && other_owner_elapsed_ms < REGISTRATION_TIMEOUT_MS => {
+                self.retry(context, RETRY_MS)
+            }
             Some(claim) if is_controller(context) && claim != self.claim => {
                 self.is_owner &= is_own;
                 // ORDER: the metadata has a generation before it is used. A later one is then higher even if the
                 // claim is lost and the clock has gone back; otherwise a restore would take it for abandoned.
-                self.to_record = Some(claim.generation).filter(|generation| *generation > cluster.recorded);
-                (self.claim, self.recording_until_ms) = (claim, Some(now_ms + REFRESH_MS));
+                self.generation_to_propose =
+                    Some(claim.generation).filter(|generation| *generation > claimant.recorded_generation);
+                (self.claim, self.commit_deadline_ms) = (claim, Some(now_ms + CLAIM_REFRESH_MS));
             }
-            Some(_) if is_own || self.claim.belongs_to(&cluster) => self.on_claim_confirmed(context),
-            Some(_) if foreign_ms > FOREIGN_MS => self.reject(context, OTHER_OWNER, REFRESH_MS),
+            Some(_) if is_own || self.claim.belongs_to(&claimant) => self.on_claim_confirmed(context),
+            Some(_) if other_owner_elapsed_ms > OTHER_OWNER_TIMEOUT_MS => {
+                self.reject(context, OTHER_OWNER_REASON, CLAIM_REFRESH_MS)
+            }
             Some(_) => {
                 self.is_owner = false;
                 self.retry(context, RETRY_MS);
@@ -294,14 +310,14 @@ impl Identity {
         ownership.restarted_ms = self.claim.restarted_ms;
         context.remote.budgets.store_generation.fetch_max(self.claim.generation, Ordering::Relaxed);
         ownership.rolled_back_ms = ownership.rolled_back_ms.max(self.claim.rolled_back_ms);
-        if should_log && context.id.0 == 0 && context.is_in_grace_period(&context.own_path("")) {
+        if should_log && context.id.0 == 0 && context.is_in_grace_period(&context.cluster_path("")) {
             tracing::warn!(
                 "an older copy of this cluster's disks was started, so no records are deleted from the object store \
                  until store.restore.grace.ms has passed"
             );
         }
         match context.remote.ownership.restored_ms.is_some()
-            || self.deletions.iter().any(|one| context.is_inherited(&one.path))
+            || self.deletions.iter().any(|deletion| context.is_inherited(&deletion.path))
         {
             true => self.send(context, Step::ReadRestore),
             false => self.succeed(context),
@@ -309,35 +325,36 @@ impl Identity {
     }
 
     fn succeed(&mut self, context: &mut ShardContext) {
-        (self.is_owner, self.has_failed, self.blocked_reason, self.foreign_since_ms) =
+        (self.is_owner, self.has_failed, self.blocked_reason, self.other_owner_since_ms) =
             (true, false, None, None);
         context.remote.ownership.is_lost = false;
         let is_restoring = context.remote.ownership.restored_ms == Some(i64::MAX);
-        self.next_at_ms = context.now.mono_ms
+        self.next_check_at_ms = context.now.mono_ms
             + if context.id.0 == 0 || is_restoring { CLAIM_INTERVAL_MS } else { CHECK_INTERVAL_MS };
-        self.rejected.extend(self.deletions.drain(..).filter_map(|deletion| context.send_deletion(deletion)));
+        self.rejected_deletions
+            .extend(self.deletions.drain(..).filter_map(|deletion| context.send_deletion(deletion)));
     }
 
     fn retry(&mut self, context: &ShardContext, after_ms: u64) {
-        (self.has_failed, self.next_at_ms) = (true, context.now.mono_ms + after_ms);
-        self.rejected.append(&mut self.deletions);
+        (self.has_failed, self.next_check_at_ms) = (true, context.now.mono_ms + after_ms);
+        self.rejected_deletions.append(&mut self.deletions);
     }
 
     fn fail(&mut self, context: &mut ShardContext, step: Step, error: &StoreError) {
         let operation = match step {
             Step::ReadClaim => {
-                format!("read {} (if it is corrupt, delete it)", context.own_path(layout::OWNER))
+                format!("read {} (if it is corrupt, delete it)", context.cluster_path(layout::OWNER))
             }
             _ => "access the store".to_owned(),
         };
-        context.store_failed(RaftGroupId::METADATA, &operation, error);
+        context.record_store_failure(RaftGroupId::METADATA, &operation, error);
         self.retry(context, RETRY_MS);
     }
 
     fn reject(&mut self, context: &mut ShardContext, reason: &'static str, retry_after_ms: u64) {
         (self.is_owner, self.blocked_reason) = (false, Some(reason));
-        context.remote.ownership.is_lost = reason != NO_IDENTITY;
-        context.store_failed(RaftGroupId::METADATA, "upload", &StoreError::Failed(reason.to_owned()));
+        context.remote.ownership.is_lost = reason != NO_IDENTITY_REASON;
+        context.record_store_failure(RaftGroupId::METADATA, "upload", &StoreError::Failed(reason.to_owned()));
         // The obstacle itself is reported, for exactly as long as it lasts.
         context.remote.last_failure = None;
         self.retry(context, retry_after_ms);

@@ -14,9 +14,9 @@ use crate::remote::StoreOwner;
 #[derive(Debug, Default)]
 pub(super) struct Marker {
     /// The generation and the log start of the stored marker.
-    stored: (u64, KafkaOffset),
+    stored_generation_and_start: (u64, KafkaOffset),
     /// The time of the next attempt; `u64::MAX` during one.
-    next_at_ms: u64,
+    next_attempt_at_ms: u64,
     /// The path of the newest marker, and when to check that it still exists.
     path: String,
     check_at_ms: u64,
@@ -24,7 +24,7 @@ pub(super) struct Marker {
 
 impl Marker {
     /// Stores a marker if one is due. Returns whether `generation` has one.
-    pub(super) fn proceed(
+    pub(super) fn store_if_due(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -32,11 +32,13 @@ impl Marker {
         generation: u64,
     ) -> bool {
         let partition = &context.partitions[&group];
-        let wanted = (generation, partition.log_start);
+        let generation_and_start = (generation, partition.log_start);
         if !context.is_in_store(partition) {
             return true;
         }
-        if wanted != self.stored && self.next_at_ms <= context.now.mono_ms {
+        if generation_and_start != self.stored_generation_and_start
+            && self.next_attempt_at_ms <= context.now.mono_ms
+        {
             let (directory, empty) = (partition.directory(), ObjectList::default());
             let path = match generation {
                 0 => directory.start_marker(partition.log_start),
@@ -45,12 +47,15 @@ impl Marker {
                     History::of(generation, partition.log_start, partition.objects().unwrap_or(&empty))
                 ),
             };
-            (self.path, self.next_at_ms) = (context.own_path(path), u64::MAX);
+            (self.path, self.next_attempt_at_ms) = (context.cluster_path(path), u64::MAX);
             context.send_to_store(
-                StoreOwner::Task(group, Task::Marker(term, wanted)),
+                StoreOwner::Task(group, Task::Marker(term, generation_and_start)),
                 StoreRequest::Put(self.path.clone(), Vec::new()),
             );
-        } else if self.next_at_ms == 0 && !self.path.is_empty() && self.check_at_ms <= context.now.mono_ms {
+        } else if self.next_attempt_at_ms == 0
+            && !self.path.is_empty()
+            && self.check_at_ms <= context.now.mono_ms
+        {
             self.check_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
             context.send_to_store(
                 StoreOwner::Task(group, Task::FindMarker),
@@ -61,27 +66,27 @@ impl Marker {
     }
 
     pub(super) fn is_stored_for(&self, generation: u64) -> bool {
-        self.stored.0 == generation
+        self.stored_generation_and_start.0 == generation
     }
 
     /// Makes a new marker due, because the stored one is missing.
     pub(super) fn on_lost(&mut self) {
-        self.stored = Default::default();
+        self.stored_generation_and_start = Default::default();
     }
 
-    pub(super) fn request_done(
+    pub(super) fn on_put_done(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
-        sent: (u64, KafkaOffset),
+        generation_and_start: (u64, KafkaOffset),
         result: Result<(), StoreError>,
     ) {
         if let Err(error) = result {
-            self.next_at_ms = context.now.mono_ms + RETRY_MS;
-            return context.store_failed(group, "upload the log start offset", &error);
+            self.next_attempt_at_ms = context.now.mono_ms + RETRY_MS;
+            return context.record_store_failure(group, "upload the log start offset", &error);
         }
-        (self.stored, self.next_at_ms) = (sent, 0);
+        (self.stored_generation_and_start, self.next_attempt_at_ms) = (generation_and_start, 0);
         self.check_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
-        context.remote.marked_starts.insert(group, sent.1);
+        context.remote.stored_log_starts.insert(group, generation_and_start.1);
     }
 }

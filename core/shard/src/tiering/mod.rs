@@ -7,7 +7,7 @@
 //! `upload` builds and uploads objects, `retention` decides what leaves the disks and the list, `sweep`
 //! deletes objects, and `verify` is each replica's own check. Reads are in [`crate::remote`].
 //!
-//! `identity` checks that the store is the right one, and `deleted` empties the directories of deleted topics.
+//! `ownership_check` checks that the store is the right one, and `deleted_topics` empties the directories of deleted topics.
 //! `claim` decides which copy of a cluster owns the objects, `marker` records the log start, and `scrub` replaces
 //! lost objects.
 //! `backups` copies the metadata and the committed offsets for a restore. Compacted partitions are uploaded
@@ -44,7 +44,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
 use self::backups::Backups;
 use self::deleted::{DeletedTopics, Purge};
-use self::identity::Identity;
+use self::identity::OwnershipCheck;
 pub(crate) use self::identity::Step;
 use self::retention::Retention;
 pub use self::stats::{PartitionObjects, TieringStats};
@@ -99,20 +99,20 @@ struct LeaderState {
 pub(super) struct Tiering {
     /// Partitions to examine in this step.
     changed: BTreeSet<RaftGroupId>,
-    led: BTreeMap<RaftGroupId, LeaderState>,
+    leader_states: BTreeMap<RaftGroupId, LeaderState>,
     /// Partitions for which an object is due, with the time since which its records have been waiting.
-    due: BTreeMap<RaftGroupId, u64>,
+    due_uploads: BTreeMap<RaftGroupId, u64>,
     /// The object that is being built. Only one is built at a time, so that uploads occupy at most one helper
     /// thread.
     pending_object: Option<PendingObject>,
     /// Bytes of the objects whose PUT is in flight.
-    sending_bytes: u64,
+    uploading_bytes: u64,
     /// Earliest time of each partition's next HEAD request; `u64::MAX` while one is in flight.
-    verifying: BTreeMap<RaftGroupId, u64>,
-    identity: Identity,
+    next_verify_at_ms: BTreeMap<RaftGroupId, u64>,
+    ownership_check: OwnershipCheck,
     backups: Backups,
-    deleted: DeletedTopics,
-    pass: Option<scrub::Pass>,
+    deleted_topics: DeletedTopics,
+    scrub_pass: Option<scrub::Pass>,
     scrubs_due: VecDeque<RaftGroupId>,
 }
 
@@ -123,7 +123,7 @@ fn is_tiered(context: &ShardContext, partition: &Partition) -> bool {
 impl Tiering {
     /// Called once, when the shard has loaded its Raft groups.
     pub(super) fn on_opened(&mut self, context: &ShardContext) {
-        self.identity.on_opened(context);
+        self.ownership_check.on_opened(context);
     }
 
     /// Called when a partition has new entries or a new leader, or when a load for it has ended.
@@ -135,93 +135,95 @@ impl Tiering {
 
     /// Schedules every tiered partition. Called every second.
     pub(super) fn tick(&mut self, context: &mut ShardContext) {
-        if self.identity.may_write() && context.serves() {
-            self.deleted.proceed(context);
+        if self.ownership_check.may_write() && context.is_serving() {
+            self.deleted_topics.start_due_sweeps(context);
             self.backups.check_newest_exists(context);
         }
         let tiered = context.partitions.iter().filter(|(_, partition)| is_tiered(context, partition));
-        self.changed.extend(tiered.map(|(group, _)| group).chain(self.led.keys()));
-        self.verifying.retain(|_, until_ms| *until_ms > context.now.mono_ms);
+        self.changed.extend(tiered.map(|(group, _)| group).chain(self.leader_states.keys()));
+        self.next_verify_at_ms.retain(|_, until_ms| *until_ms > context.now.mono_ms);
     }
 
     /// Takes what the controller should record, if there is anything: whether this shard has written the
     /// identity object, and the progress with deleted topics.
     pub(super) fn take_progress(&mut self, context: &ShardContext) -> Option<(bool, Vec<StoreChange>)> {
-        let is_identified = self.identity.is_written && context.snapshot.tiering_level < TIERING_IDENTIFIED;
-        let mut changes = std::mem::take(&mut self.deleted.changes);
-        changes.extend(self.identity.to_record.take().map(StoreChange::generation_began));
+        let is_identified =
+            self.ownership_check.has_written_identity && context.snapshot.tiering_level < TIERING_IDENTIFIED;
+        let mut changes = std::mem::take(&mut self.deleted_topics.changes);
+        changes.extend(self.ownership_check.generation_to_propose.take().map(StoreChange::generation_began));
         (is_identified || !changes.is_empty()).then_some((is_identified, changes))
     }
 
     /// Does the work that is due. Returns the partitions whose segments may now be deleted.
     pub(super) fn run(&mut self, context: &mut ShardContext) -> Vec<RaftGroupId> {
-        let mut shortened = Vec::new();
-        if !context.serves() {
-            return shortened;
+        let mut groups_to_trim = Vec::new();
+        if !context.is_serving() {
+            return groups_to_trim;
         }
-        self.identity.proceed(context);
+        self.ownership_check.drive(context);
         for group in std::mem::take(&mut self.changed) {
             // Another owner may delete the objects, so they do not replace this cluster's segments.
-            if self.identity.may_write() {
+            if self.ownership_check.may_write() {
                 self.verify(context, group);
             }
-            self.lead(context, group);
+            self.run_leader_tasks(context, group);
             let partition = context.partitions.get(&group);
-            shortened.extend(partition.filter(|p| p.deletable_below() > p.local_start()).map(|_| group));
+            groups_to_trim.extend(partition.filter(|p| p.deletable_below() > p.local_start()).map(|_| group));
         }
         self.continue_object(context);
         self.scrub(context);
-        self.identity.proceed(context);
-        for deletion in std::mem::take(&mut self.identity.rejected) {
-            match (deletion.task, self.led.get_mut(&deletion.group)) {
-                (Task::Sweep(term, garbage, _), Some(led)) if led.term == term => {
-                    led.sweeper.retry(context, garbage)
+        self.ownership_check.drive(context);
+        for deletion in std::mem::take(&mut self.ownership_check.rejected_deletions) {
+            match (deletion.task, self.leader_states.get_mut(&deletion.group)) {
+                (Task::Sweep(term, garbage, _), Some(leader_state)) if leader_state.term == term => {
+                    leader_state.sweeper.retry(context, garbage)
                 }
-                (Task::Purge(purge), _) => self.deleted.retry(&purge),
+                (Task::Purge(purge), _) => self.deleted_topics.retry(&purge),
                 _ => {}
             }
         }
-        shortened
+        groups_to_trim
     }
 
-    fn lead(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    fn run_leader_tasks(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let term = match (context.driver.leadership(group), context.partitions.get(&group)) {
             (Some(Leadership::Leader { term }), Some(partition)) if is_tiered(context, partition) => {
                 Some(term)
             }
             _ => None,
         };
-        self.due.remove(&group);
-        if self.led.get(&group).is_some_and(|led| Some(led.term) != term)
-            && let Some(led) = self.led.remove(&group)
+        self.due_uploads.remove(&group);
+        if self.leader_states.get(&group).is_some_and(|leader_state| Some(leader_state.term) != term)
+            && let Some(leader_state) = self.leader_states.remove(&group)
         {
-            led.uploads.abandon(context, group);
-            context.remote.marked_starts.remove(&group);
+            leader_state.uploads.abandon(context, group);
+            context.remote.stored_log_starts.remove(&group);
             self.scrubs_due.retain(|due| *due != group);
         }
         let Some(term) = term else { return };
-        let led = self.led.entry(group).or_insert_with(|| LeaderState {
+        let leader_state = self.leader_states.entry(group).or_insert_with(|| LeaderState {
             term,
             uploads: Uploads::inherit(context, group),
             ..LeaderState::default()
         });
         if context.partitions[&group].is_being_restored() {
-            return replay::proceed(context, group, term);
+            return replay::append_next_block(context, group, term);
         }
-        led.uploads.proceed(context, group, &mut self.sending_bytes);
-        led.retention.proceed(context, group, term);
-        let due_since_ms = led.uploads.due_since_ms(context, group);
+        leader_state.uploads.drive(context, group, &mut self.uploading_bytes);
+        leader_state.retention.enforce(context, group, term);
+        let due_since_ms = leader_state.uploads.due_since_ms(context, group);
         // Read once, because another shard can raise it at any time.
         let generation = context.generation_of(group);
         // ORDER: a generation's marker must cover all objects of earlier generations, or a restore skips them.
-        let may_mark = self.identity.may_write() && !led.uploads.has_any_before(generation);
-        if may_mark && led.marker.proceed(context, group, term, generation) {
-            if led.scrub_at_ms <= context.now.mono_ms {
-                led.scrub_at_ms = u64::MAX;
+        let may_store_marker = self.ownership_check.may_write()
+            && !leader_state.uploads.has_upload_before_generation(generation);
+        if may_store_marker && leader_state.marker.store_if_due(context, group, term, generation) {
+            if leader_state.scrub_at_ms <= context.now.mono_ms {
+                leader_state.scrub_at_ms = u64::MAX;
                 self.scrubs_due.push_back(group);
             }
-            led.sweeper.proceed(context, group, term);
-            self.due.extend(due_since_ms.map(|since_ms| (group, since_ms)));
+            leader_state.sweeper.sweep_if_due(context, group, term);
+            self.due_uploads.extend(due_since_ms.map(|since_ms| (group, since_ms)));
         }
     }
 
@@ -234,47 +236,58 @@ impl Tiering {
         result: Result<StoreResponse, StoreError>,
     ) {
         self.changed.insert(group);
-        let led = self.led.get_mut(&group);
+        let leader_state = self.leader_states.get_mut(&group);
         match task {
             Task::Upload(row, path) => {
-                self.sending_bytes -= row.object_bytes();
-                if !led.is_some_and(|led| led.uploads.put_done(context, group, &row.key, result.map(drop))) {
+                self.uploading_bytes -= row.object_bytes();
+                if !leader_state.is_some_and(|leader_state| {
+                    leader_state.uploads.on_put_done(context, group, &row.key, result.map(drop))
+                }) {
                     upload::discard(context, group, path);
                 }
             }
             Task::Discard => {}
             Task::Verify(row, below) => self.on_verified(context, group, &row, below, result),
             Task::Sweep(term, garbage, directories) => {
-                if let Some(led) = led.filter(|led| led.term == term) {
-                    led.sweeper.request_done(context, group, term, garbage, directories, result.map(drop));
+                if let Some(leader_state) = leader_state.filter(|leader_state| leader_state.term == term) {
+                    leader_state.sweeper.continue_sweep(
+                        context,
+                        group,
+                        term,
+                        garbage,
+                        directories,
+                        result.map(drop),
+                    );
                 }
             }
             Task::Identity(step) => {
-                let could_write = self.identity.may_write();
-                self.identity.request_done(context, step, result);
-                if !could_write && self.identity.may_write() {
-                    self.changed.extend(self.led.keys());
+                let could_write = self.ownership_check.may_write();
+                self.ownership_check.on_store_response(context, step, result);
+                if !could_write && self.ownership_check.may_write() {
+                    self.changed.extend(self.leader_states.keys());
                 }
             }
-            Task::Marker(term, sent) => {
-                if let Some(led) = led.filter(|led| led.term == term) {
-                    led.marker.request_done(context, group, sent, result.map(drop));
+            Task::Marker(term, generation_and_start) => {
+                if let Some(leader_state) = leader_state.filter(|leader_state| leader_state.term == term) {
+                    leader_state.marker.on_put_done(context, group, generation_and_start, result.map(drop));
                 }
             }
             Task::FindMarker => {
-                if let (Some(led), Err(StoreError::NotFound)) = (led, result) {
-                    led.marker.on_lost();
-                    self.identity.check_again();
+                if let (Some(leader_state), Err(StoreError::NotFound)) = (leader_state, result) {
+                    leader_state.marker.on_lost();
+                    self.ownership_check.invalidate();
                 }
             }
             Task::Scrub => self.scrub_request_done(context, result),
             Task::FindBackup => {
-                if self.backups.is_lost(group, &result) {
-                    self.identity.check_again();
+                if self.backups.invalidate_if_lost(group, &result) {
+                    self.ownership_check.invalidate();
                 }
             }
-            Task::Backup(term, offset) => self.backup_done(context, group, (term, offset), result.map(drop)),
-            Task::Purge(purge) => self.deleted.request_done(context, purge, result.map(drop)),
+            Task::Backup(term, offset) => {
+                self.on_backup_uploaded(context, group, (term, offset), result.map(drop))
+            }
+            Task::Purge(purge) => self.deleted_topics.continue_sweep(context, purge, result.map(drop)),
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::context::ShardContext;
 
 /// Appends the next block, if it is loaded and there is memory for it. Each commit and each load causes the
 /// next call.
-pub(super) fn proceed(context: &mut ShardContext, group: RaftGroupId, term: Term) {
+pub(super) fn append_next_block(context: &mut ShardContext, group: RaftGroupId, term: Term) {
     let (Some(list), Some(from)) =
         (context.partitions[&group].objects(), context.driver.log_end_offset(group))
     else {
@@ -35,7 +35,11 @@ pub(super) fn proceed(context: &mut ShardContext, group: RaftGroupId, term: Term
     let batches = match batches_to_replay(&read.data, from..read.next, &read.aborted, term.leader_epoch()) {
         Ok(batches) => batches,
         Err(error) => {
-            return context.store_failed(group, "restore a batch", &StoreError::Failed(error.to_string()));
+            return context.record_store_failure(
+                group,
+                "restore a batch",
+                &StoreError::Failed(error.to_string()),
+            );
         }
     };
     for data in batches {

@@ -20,13 +20,13 @@ use crate::remote::Unavailable;
 #[derive(Debug, Default)]
 pub(super) struct Retention {
     /// The last `LocalStart` or `Clear` entry that was proposed. Only one is in flight at a time.
-    proposed: RaftIndex,
+    last_proposed_index: RaftIndex,
     local_check_at_ms: u64,
     total_check_at_ms: u64,
     /// The oldest object, if it had not expired at the last check. Until it has, no footer needs to be read.
-    oldest: Option<Row>,
+    oldest_object: Option<Row>,
     /// The newest object of a compacted partition's backup that is missing from the store.
-    lost: ObjectId,
+    lost_object_id: ObjectId,
 }
 
 /// Returns whether a partition's objects are to be given up.
@@ -39,15 +39,15 @@ fn must_clear(context: &ShardContext, partition: &Partition, list: &ObjectList) 
     }
     // A backup keeps every value that it has uploaded, so it begins again once it is twice as large as the log.
     let slack_bytes = context.limits.tiering.map_or(0, |limits| 2 * limits.object_bytes);
-    let is_outgrown =
+    let is_backup_too_large =
         list.listed_bytes() > 2 * partition.files.bytes() + slack_bytes && list.replaces_cleared();
-    !context.is_backup_enabled(partition) || is_outgrown
+    !context.is_backup_enabled(partition) || is_backup_too_large
 }
 
 impl Retention {
     /// Makes the backup of a compacted partition begin again.
     pub(super) fn on_object_lost(&mut self, id: ObjectId) {
-        self.lost = id;
+        self.lost_object_id = id;
     }
 
     /// Returns the bytes of the partition's objects that have not expired.
@@ -56,33 +56,34 @@ impl Retention {
         let from_oldest = |oldest: Row| {
             list.total_bytes().saturating_sub(oldest.total_bytes) + u64::from(oldest.body_bytes)
         };
-        self.oldest.map_or(u64::MAX, from_oldest).min(list.listed_bytes())
+        self.oldest_object.map_or(u64::MAX, from_oldest).min(list.listed_bytes())
     }
 
-    pub(super) fn proceed(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) {
+    pub(super) fn enforce(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) {
         let now_ms = context.now.mono_ms;
         let next_check_ms = now_ms.saturating_add(context.retention_interval_ms());
         let partition = &context.partitions[&group];
         let Some(list) = partition.objects().filter(|list| list.is_in_use()) else { return };
-        let (config, is_idle) = (partition.config.tiering, partition.applied >= self.proposed);
-        let gets_replica = context.config.follower_fetch_last_tiered_offset_enable
-            && context.placement(group).is_some_and(|view| !view.adding.is_empty());
-        let frees_disk = context.is_any_disk_low() || gets_replica;
-        let unrepairable = partition
+        let (config, has_no_pending_proposal) =
+            (partition.config.tiering, partition.applied >= self.last_proposed_index);
+        let is_adding_replica = context.config.follower_fetch_last_tiered_offset_enable
+            && context.partition_view(group).is_some_and(|view| !view.adding.is_empty());
+        let should_free_disk = context.is_any_disk_low() || is_adding_replica;
+        let unrepairable_below = partition
             .tiered
             .as_ref()
             .map(|tiered| tiered.unrepairable_below)
             .filter(|end| *end > list.local_start() && *end <= list.end());
         let change = if must_clear(context, partition, list)
-            || (self.lost > list.cleared() && context.is_backup_enabled(partition))
+            || (self.lost_object_id > list.cleared() && context.is_backup_enabled(partition))
         {
             let is_current = context.snapshot.index >= list.metadata_index();
             is_current.then(|| TieredChange::Clear(context.next_object_id(group, term)))
-        } else if config.is_enabled && unrepairable.is_some() {
-            unrepairable.map(TieredChange::LocalStart)
-        } else if config.is_enabled && (self.local_check_at_ms <= now_ms || frees_disk) {
+        } else if config.is_enabled && unrepairable_below.is_some() {
+            unrepairable_below.map(TieredChange::LocalStart)
+        } else if config.is_enabled && (self.local_check_at_ms <= now_ms || should_free_disk) {
             self.local_check_at_ms = next_check_ms;
-            let bytes = if frees_disk { 0 } else { config.local_retention_bytes };
+            let bytes = if should_free_disk { 0 } else { config.local_retention_bytes };
             let end = if is_planted(Bug::LocalStartAhead) { partition.high_watermark } else { list.end() };
             let start = partition.files.local_retention_candidate(
                 bytes,
@@ -94,8 +95,9 @@ impl Retention {
         } else {
             None
         };
-        if let Some(change) = change.filter(|_| is_idle) {
-            self.proposed = propose(context, group, &entry_for(context, change)).unwrap_or(self.proposed);
+        if let Some(change) = change.filter(|_| has_no_pending_proposal) {
+            self.last_proposed_index =
+                propose(context, group, &entry_for(context, change)).unwrap_or(self.last_proposed_index);
         }
         if self.total_check_at_ms <= now_ms && self.expire(context, group) != Err(Unavailable::Loading) {
             self.total_check_at_ms = next_check_ms;
@@ -125,9 +127,11 @@ impl Retention {
             |oldest: Row| oldest.next() > start && oldest.key.id > cleared && !has_expired(&oldest);
         let mut result = Ok(());
         // The size of the partition depends on its oldest object too, if a run has expired in part.
-        let is_cut = list.rows()[0].from < start;
-        if (!is_unlimited || is_cut) && !self.oldest.is_some_and(is_retained) {
-            result = context.first_object(group, &mut start, has_expired).map(|oldest| self.oldest = oldest);
+        let is_partly_expired = list.rows()[0].from < start;
+        if (!is_unlimited || is_partly_expired) && !self.oldest_object.is_some_and(is_retained) {
+            result = context
+                .first_object(group, &mut start, has_expired)
+                .map(|oldest| self.oldest_object = oldest);
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return result };
         // If the local segments alone exceed the size limit, all older objects have expired too.

@@ -21,16 +21,16 @@ use crate::remote::{StoreOwner, Unavailable};
 use crate::{Job, JobOwner};
 
 /// Number of upload intervals between two passes: six hours by default.
-const UPLOAD_INTERVALS: u64 = 36;
+const UPLOAD_INTERVALS_PER_PASS: u64 = 36;
 /// Minimum time between two passes over a partition.
-pub(super) const PAUSE_MS: u64 = 5_000;
+pub(super) const PASS_INTERVAL_MS_MIN: u64 = 5_000;
 
 pub(super) fn interval_ms(context: &ShardContext) -> u64 {
     context
         .limits
         .tiering
-        .map_or(0, |limits| limits.upload_interval_ms.saturating_mul(UPLOAD_INTERVALS))
-        .max(PAUSE_MS)
+        .map_or(0, |limits| limits.upload_interval_ms.saturating_mul(UPLOAD_INTERVALS_PER_PASS))
+        .max(PASS_INTERVAL_MS_MIN)
 }
 
 /// A pass over one partition.
@@ -50,25 +50,25 @@ pub(super) struct Pass {
 fn logged_objects(context: &ShardContext, group: RaftGroupId) -> Option<Vec<(Row, u8)>> {
     let partition = context.partitions.get(&group)?;
     let entries: Vec<_> = context.applied_entries(partition).filter_map(|entry| entry.tiered()).collect();
-    let (mut wanted, mut rows) = (partition.objects()?.last(), Vec::new());
+    let (mut expected_id, mut rows) = (partition.objects()?.last(), Vec::new());
     for entry in entries.iter().rev() {
         if let TieredChange::Object { previous, run_length, row, .. } = entry.change
-            && row.key.id == wanted
+            && row.key.id == expected_id
         {
             rows.push((row, run_length));
-            wanted = previous;
+            expected_id = previous;
         }
     }
     Some(rows)
 }
 
 impl Pass {
-    fn advance(&mut self) {
+    fn advance_to_next_object(&mut self) {
         (self.previous, self.blocks) = (self.rows.pop().map(|(row, _)| row), None);
     }
 
     /// Takes the next step. Returns `None` at the end of the pass.
-    fn proceed(&mut self, context: &mut ShardContext) -> Option<()> {
+    fn step(&mut self, context: &mut ShardContext) -> Option<()> {
         let (group, (row, run_length)) = (self.group, *self.rows.last()?);
         let (partition, _) = context.leader_partition(group).ok().filter(|(_, term)| *term == self.term)?;
         let is_listed = row.next() > partition.log_start && row.key.id > partition.objects()?.cleared();
@@ -76,7 +76,7 @@ impl Pass {
             || row.from < partition.files.start().base_offset
             || partition.is_remote(row.from.max(partition.log_start))
         {
-            self.advance();
+            self.advance_to_next_object();
             return Some(());
         }
         let (owner, path) = (StoreOwner::Task(group, Task::Scrub), context.object_path(group, &row.key));
@@ -87,7 +87,7 @@ impl Pass {
             Some(from) if from < row.next() => {
                 let job =
                     partition.files.read(from, row.next(), context.limits.tiering?.block_bytes, true)?;
-                context.start_job(JobOwner::Scrub, Job::Block(BlockJob(job)));
+                context.start_job(JobOwner::LostObjectRead, Job::Block(BlockJob(job)));
             }
             Some(_) => match self.rebuild(context, row, run_length) {
                 Ok(body) => context.send_to_store(owner, StoreRequest::Put(path, body)),
@@ -96,8 +96,8 @@ impl Pass {
                     let error = StoreError::Failed(format!(
                         "{path} needs an older object that cannot be read; run `store check`"
                     ));
-                    context.store_failed(group, "upload a lost object again", &error);
-                    self.advance();
+                    context.record_store_failure(group, "upload a lost object again", &error);
+                    self.advance_to_next_object();
                     return Some(());
                 }
             },
@@ -115,11 +115,11 @@ impl Pass {
         let (group, log_start) = (self.group, context.partitions[&self.group].log_start);
         let mut earlier = Vec::new();
         if row.from > log_start {
-            let stored = || {
+            let row_from_checkpoint = || {
                 let checkpoint = Checkpoint::split(&context.driver.state(group)?.snapshot_data).ok()?.0?;
                 checkpoint.list.rows().iter().find(|before| before.next() == row.from).copied()
             };
-            let previous = match self.previous.or_else(stored) {
+            let previous = match self.previous.or_else(row_from_checkpoint) {
                 Some(previous) => previous,
                 None => context
                     .first_object(group, &mut row.from.plus(-1), |_| false)?
@@ -136,15 +136,15 @@ impl Pass {
 impl Tiering {
     /// Continues the running pass, or begins the next one that is due.
     pub(super) fn scrub(&mut self, context: &mut ShardContext) {
-        while self.identity.may_write() {
-            let Some(pass) = &mut self.pass else {
+        while self.ownership_check.may_write() {
+            let Some(pass) = &mut self.scrub_pass else {
                 let Some(group) = self.scrubs_due.pop_front() else { return };
-                let Some(led) = self.led.get_mut(&group) else { continue };
-                led.scrub_at_ms = context.now.mono_ms.saturating_add(interval_ms(context));
+                let Some(leader_state) = self.leader_states.get_mut(&group) else { continue };
+                leader_state.scrub_at_ms = context.now.mono_ms.saturating_add(interval_ms(context));
                 let rows = logged_objects(context, group).unwrap_or_default();
-                self.pass = Some(Pass {
+                self.scrub_pass = Some(Pass {
                     group,
-                    term: led.term,
+                    term: leader_state.term,
                     rows,
                     previous: None,
                     blocks: None,
@@ -152,10 +152,10 @@ impl Tiering {
                 });
                 continue;
             };
-            let left = pass.rows.len();
-            if !pass.is_waiting && pass.proceed(context).is_none() {
-                self.pass = None;
-            } else if pass.rows.len() == left {
+            let remaining_objects = pass.rows.len();
+            if !pass.is_waiting && pass.step(context).is_none() {
+                self.scrub_pass = None;
+            } else if pass.rows.len() == remaining_objects {
                 return;
             }
         }
@@ -167,43 +167,42 @@ impl Tiering {
         context: &mut ShardContext,
         result: Result<StoreResponse, StoreError>,
     ) {
-        let Some(mut pass) = self.pass.take() else { return };
-        let (Some((row, _)), Some(led), Some(partition)) =
-            (pass.rows.last(), self.led.get_mut(&pass.group), context.partitions.get(&pass.group))
+        let Some(mut pass) = self.scrub_pass.take() else { return };
+        let (Some((row, _)), Some(leader_state), Some(partition)) =
+            (pass.rows.last(), self.leader_states.get_mut(&pass.group), context.partitions.get(&pass.group))
         else {
             return;
         };
         let (topic, index) = (&*partition.name.topic, partition.name.index);
         match result {
-            Ok(StoreResponse::Size(bytes)) if bytes == row.object_bytes() => pass.advance(),
+            Ok(StoreResponse::Size(bytes)) if bytes == row.object_bytes() => pass.advance_to_next_object(),
             Ok(StoreResponse::Done) => {
                 tracing::warn!(topic, partition = index, object = %row.key,
                     "an object was missing from the store or truncated, and was uploaded again"
                 );
-                pass.advance();
+                pass.advance_to_next_object();
             }
             // The object may have expired while the request was in flight.
-            _ if row.next() <= partition.log_start => pass.advance(),
+            _ if row.next() <= partition.log_start => pass.advance_to_next_object(),
             Ok(_) | Err(StoreError::NotFound) if context.is_backup_enabled(partition) => {
                 tracing::warn!(topic, partition = index, object = %row.key,
                     "an object is missing from the store or truncated, so the partition's backup begins again"
                 );
-                return led.retention.on_object_lost(row.key.id);
+                return leader_state.retention.on_object_lost(row.key.id);
             }
             Ok(_) | Err(StoreError::NotFound) if pass.blocks.is_none() => {
                 pass.blocks = Some(Vec::new());
                 // A directory that is no longer mounted has lost its objects too, and must not be filled.
-                self.identity.check_again();
+                self.ownership_check.invalidate();
             }
             _ => {
-                led.scrub_at_ms = context.now.mono_ms + PAUSE_MS;
-                return result
-                    .err()
-                    .iter()
-                    .for_each(|error| context.store_failed(pass.group, "check or replace an object", error));
+                leader_state.scrub_at_ms = context.now.mono_ms + PASS_INTERVAL_MS_MIN;
+                return result.err().iter().for_each(|error| {
+                    context.record_store_failure(pass.group, "check or replace an object", error)
+                });
             }
         }
-        self.pass = Some(Pass { is_waiting: false, ..pass });
+        self.scrub_pass = Some(Pass { is_waiting: false, ..pass });
     }
 
     /// Handles a block of a lost object that a helper thread has read.
@@ -212,20 +211,20 @@ impl Tiering {
         context: &mut ShardContext,
         result: Result<ReadBlock, FilesError>,
     ) {
-        let Some(mut pass) = self.pass.take() else { return };
+        let Some(mut pass) = self.scrub_pass.take() else { return };
         match result {
             Ok(read) if !read.data.is_empty() => {
                 pass.blocks.get_or_insert_default().push((read.block, read.data))
             }
-            Ok(_) | Err(FilesError::Gone { .. }) => pass.advance(),
+            Ok(_) | Err(FilesError::Gone { .. }) => pass.advance_to_next_object(),
             Err(error) => {
-                return context.store_failed(
+                return context.record_store_failure(
                     pass.group,
                     "read a segment to upload it again",
                     &StoreError::Failed(error.to_string()),
                 );
             }
         }
-        self.pass = Some(Pass { is_waiting: false, ..pass });
+        self.scrub_pass = Some(Pass { is_waiting: false, ..pass });
     }
 }

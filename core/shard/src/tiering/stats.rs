@@ -50,27 +50,27 @@ impl TieringStats {
             true => format!("object store {url}: {problem}"),
             false => "the object store is failing; `cluster health` says why".to_owned(),
         }));
-        let late_ms = if problem.is_some() {
+        let lag_threshold_ms = if problem.is_some() {
             1_000
         } else {
             shards.first().map_or(0, |of| of.upload_interval_ms) + LATE_AFTER_MS
         };
         let longest =
             shards.iter().filter_map(|shard| shard.longest_lag.as_ref()).max_by_key(|(lag_ms, _)| *lag_ms);
-        if let Some((lag_ms, name)) = longest.filter(|(lag_ms, _)| *lag_ms >= late_ms) {
+        if let Some((lag_ms, name)) = longest.filter(|(lag_ms, _)| *lag_ms >= lag_threshold_ms) {
             let bytes: u64 = shards.iter().map(|shard| shard.lag_bytes).sum();
-            let index =
+            let partition_text =
                 if shows_details { format!(", in {}-{},", name.topic, name.index) } else { String::new() };
             warnings.push(format!(
-                "{bytes} bytes are not uploaded to the object store yet; the oldest{index} have waited {} s",
+                "{bytes} bytes are not uploaded to the object store yet; the oldest{partition_text} have waited {} s",
                 lag_ms / 1_000
             ));
         }
-        let backup_ms = shards.iter().map(|shard| shard.backup_lag_ms).max().unwrap_or(0);
-        if backup_ms >= 2 * LATE_AFTER_MS {
+        let backup_lag_ms = shards.iter().map(|shard| shard.backup_lag_ms).max().unwrap_or(0);
+        if backup_lag_ms >= 2 * LATE_AFTER_MS {
             warnings.push(format!(
                 "the backup of metadata or committed offsets is {} s behind",
-                backup_ms / 1_000
+                backup_lag_ms / 1_000
             ));
         }
         let restoring: usize = shards.iter().map(|shard| shard.restoring).sum();
@@ -103,7 +103,7 @@ impl Tiering {
         let waited_ms = remote.requests.values().next().map_or(0, |request| now_ms - request.sent_at_ms);
         let slow = || format!("a request has had no response for {} s", waited_ms / 1_000);
         let problem = self
-            .identity
+            .ownership_check
             .blocked_reason
             .map(str::to_owned)
             .or_else(|| failure.map(|(_, reason)| reason.clone()));
@@ -115,11 +115,11 @@ impl Tiering {
             problem: problem.or_else(|| (waited_ms >= SLOW_REQUEST_MS).then(slow)),
             ..TieringStats::default()
         };
-        for (group, led) in &self.led {
+        for (group, leader_state) in &self.leader_states {
             let Some(partition) = context.partitions.get(group) else { continue };
-            stats.remote_bytes += led.retention.remote_bytes(partition);
+            stats.remote_bytes += leader_state.retention.remote_bytes(partition);
             stats.restoring += usize::from(partition.is_being_restored());
-            let Some((bytes, waited_ms)) = led.uploads.lag(context, partition) else { continue };
+            let Some((bytes, waited_ms)) = leader_state.uploads.lag(context, partition) else { continue };
             stats.lag_bytes += bytes;
             if stats.longest_lag.as_ref().is_none_or(|(lag_ms, _)| *lag_ms < waited_ms) {
                 stats.longest_lag = Some((waited_ms, partition.name.clone()));
@@ -134,7 +134,7 @@ impl Tiering {
         led.map(|(partition, _)| PartitionObjects {
             group: partition.group,
             log_start: partition.log_start,
-            bytes: match self.led.get(&partition.group) {
+            bytes: match self.leader_states.get(&partition.group) {
                 Some(led) => led.retention.remote_bytes(partition),
                 None => partition.objects().map_or(0, ObjectList::listed_bytes),
             },

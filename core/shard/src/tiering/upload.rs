@@ -26,7 +26,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 use super::{RETRY_MS, Task, Tiering, entry_for, propose};
 use crate::context::ShardContext;
 use crate::partition::Partition;
-use crate::remote::deletions::Reason;
+use crate::remote::deletions::DeletionReason;
 use crate::remote::{StoreOwner, TieringLimits};
 use crate::{Job, JobOwner};
 
@@ -64,11 +64,11 @@ pub(super) struct PendingObject {
     group: RaftGroupId,
     term: Term,
     object: ObjectBuilder,
-    below: KafkaOffset,
+    end_offset_max: KafkaOffset,
     /// The size of the segment that a job reads; `None` while the next block waits for the rate limit.
     segment_bytes: Option<u64>,
     /// [`Partition::compacted_everywhere`] at the start. Aborted transactions below it are forgotten.
-    compacted: KafkaOffset,
+    compacted_below: KafkaOffset,
 }
 
 #[derive(Debug)]
@@ -102,7 +102,7 @@ pub(super) struct Uploads {
     waiting_since_ms: Option<u64>,
     /// The end of the files when they first had enough bytes for an object. The object is built once that
     /// offset is stable. Otherwise every short advance of the last stable offset would cause a small object.
-    full_at: Option<KafkaOffset>,
+    size_threshold_offset: Option<KafkaOffset>,
     paused_until_ms: u64,
     /// The records below this offset were waiting before this term began. They are due at once, so that restarts and
     /// elections never postpone an upload.
@@ -119,7 +119,7 @@ fn uploadable_below(partition: &Partition) -> KafkaOffset {
 
 /// Deletes an object that no entry names or will name.
 pub(super) fn discard(context: &mut ShardContext, group: RaftGroupId, path: String) {
-    context.delete_objects(group, Task::Discard, path, Reason::NeverListed);
+    context.queue_object_deletion(group, Task::Discard, path, DeletionReason::NeverListed);
 }
 
 impl Uploads {
@@ -144,7 +144,7 @@ impl Uploads {
 
     /// Returns the list as it will be once all queued objects are applied. Returns `None` if one of them will
     /// be ignored.
-    fn predicted(&self, partition: &Partition) -> Option<ObjectList> {
+    fn predicted_list(&self, partition: &Partition) -> Option<ObjectList> {
         let mut list = partition.objects().cloned().unwrap_or_default();
         let is_applied =
             |upload: &&Upload| matches!(upload.stage, Stage::Proposed(index) if index <= partition.applied);
@@ -184,16 +184,16 @@ impl Uploads {
         let oldest = self.queue.front().map_or(from, |upload| upload.row.from);
         let inherited =
             self.inherited_since_ms.filter(|timestamp| *timestamp >= 0 && oldest < self.inherited_end);
-        let inherited_ms =
+        let inherited_lag_ms =
             inherited.and_then(|timestamp| u64::try_from(context.now.wall_ms - timestamp).ok()).unwrap_or(0);
         Some((
             queued + self.backlog_bytes(partition, from) + unwritten,
-            inherited_ms.max(context.now.mono_ms - since_ms),
+            inherited_lag_ms.max(context.now.mono_ms - since_ms),
         ))
     }
 
     /// Returns whether an object of an earlier generation is still to be listed.
-    pub(super) fn has_any_before(&self, generation: u64) -> bool {
+    pub(super) fn has_upload_before_generation(&self, generation: u64) -> bool {
         self.queue.iter().any(|upload| (1..generation).contains(&upload.row.key.id.generation()))
     }
 
@@ -213,23 +213,23 @@ impl Uploads {
             return None;
         }
         let since_ms = *self.waiting_since_ms.get_or_insert(now_ms);
-        if self.full_at.is_none() {
+        if self.size_threshold_offset.is_none() {
             let is_full = self.backlog_bytes(partition, from) >= limits.object_bytes;
-            self.full_at = is_full.then(|| partition.files.written().next_offset);
+            self.size_threshold_offset = is_full.then(|| partition.files.written().next_offset);
         }
-        let low_space_ms = if context.is_any_disk_low() { LOW_SPACE_INTERVAL_MS } else { u64::MAX };
+        let low_space_interval_ms = if context.is_any_disk_low() { LOW_SPACE_INTERVAL_MS } else { u64::MAX };
         let is_due = from < self.inherited_end
-            || self.full_at.is_some_and(|offset| offset <= below)
-            || since_ms + limits.upload_interval_ms.min(low_space_ms) <= now_ms;
+            || self.size_threshold_offset.is_some_and(|offset| offset <= below)
+            || since_ms + limits.upload_interval_ms.min(low_space_interval_ms) <= now_ms;
         (is_due && self.queue.len() < IN_FLIGHT_MAX && self.paused_until_ms <= now_ms).then_some(since_ms)
     }
 
     /// Sends the PUTs that are due, proposes the stored objects, and removes the applied ones.
-    pub(super) fn proceed(
+    pub(super) fn drive(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
-        sending_bytes: &mut u64,
+        uploading_bytes: &mut u64,
     ) {
         let partition = &context.partitions[&group];
         let (applied, last) = (partition.applied, partition.objects().map(ObjectList::last));
@@ -244,27 +244,27 @@ impl Uploads {
                 discard(context, group, upload.path);
             }
         }
-        let mut is_next = true;
+        let mut are_predecessors_proposed = true;
         for upload in &mut self.queue {
             match upload.stage {
                 Stage::Waiting(at_ms) if at_ms <= context.now.mono_ms => {
                     upload.stage = Stage::Sending;
-                    *sending_bytes += upload.row.object_bytes();
+                    *uploading_bytes += upload.row.object_bytes();
                     let owner = StoreOwner::Task(group, Task::Upload(upload.row, upload.path.clone()));
                     context.send_to_store(owner, StoreRequest::Put(upload.path.clone(), upload.body.clone()));
                 }
-                Stage::Stored if is_next => {
+                Stage::Stored if are_predecessors_proposed => {
                     upload.stage =
                         propose(context, group, &upload.entry).map_or(Stage::Stored, Stage::Proposed);
                 }
                 _ => {}
             }
-            is_next &= matches!(upload.stage, Stage::Proposed(_));
+            are_predecessors_proposed &= matches!(upload.stage, Stage::Proposed(_));
         }
     }
 
     /// Handles the result of a PUT. Returns false if the object is no longer wanted.
-    pub(super) fn put_done(
+    pub(super) fn on_put_done(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -274,7 +274,7 @@ impl Uploads {
         let Some(upload) = self.queue.iter_mut().find(|upload| upload.row.key == *key) else { return false };
         match result {
             Err(error) if !is_planted(Bug::ProposedBeforePut) => {
-                context.store_failed(group, "upload an object", &error);
+                context.record_store_failure(group, "upload an object", &error);
                 upload.stage = Stage::Waiting(context.now.mono_ms + RETRY_MS);
             }
             _ => (upload.stage, upload.body) = (Stage::Stored, Vec::new()),
@@ -310,29 +310,42 @@ impl Tiering {
     /// Begins the object that has waited longest, if there is memory for it.
     fn start_object(&mut self, context: &mut ShardContext) {
         let Some(limits) =
-            context.limits.tiering.filter(|_| self.pending_object.is_none() && !self.due.is_empty())
+            context.limits.tiering.filter(|_| self.pending_object.is_none() && !self.due_uploads.is_empty())
         else {
             return;
         };
-        let held_bytes =
-            self.sending_bytes + self.led.values().map(|led| led.uploads.waiting_bytes()).sum::<u64>();
+        let held_bytes = self.uploading_bytes
+            + self
+                .leader_states
+                .values()
+                .map(|leader_state| leader_state.uploads.waiting_bytes())
+                .sum::<u64>();
         if held_bytes > 0 && held_bytes + limits.object_bytes > limits.upload_bytes_max {
             return;
         }
         while self.pending_object.is_none()
             && let Some(group) =
-                self.due.iter().min_by_key(|(_, since_ms)| **since_ms).map(|(group, _)| *group)
+                self.due_uploads.iter().min_by_key(|(_, since_ms)| **since_ms).map(|(group, _)| *group)
         {
-            self.due.remove(&group);
-            let (Some(led), Some(partition)) = (self.led.get(&group), context.partitions.get(&group)) else {
+            self.due_uploads.remove(&group);
+            let (Some(leader_state), Some(partition)) =
+                (self.leader_states.get(&group), context.partitions.get(&group))
+            else {
                 continue;
             };
-            let Some(list) = led.uploads.predicted(partition) else { continue };
+            let Some(list) = leader_state.uploads.predicted_list(partition) else { continue };
             let (object, below) = (ObjectBuilder::new(list.end()), uploadable_below(partition));
             let compacted = partition.compacted_everywhere;
             self.pending_object = read_block(
                 context,
-                PendingObject { group, term: led.term, object, below, segment_bytes: None, compacted },
+                PendingObject {
+                    group,
+                    term: leader_state.term,
+                    object,
+                    end_offset_max: below,
+                    segment_bytes: None,
+                    compacted_below: compacted,
+                },
             );
         }
     }
@@ -343,8 +356,8 @@ impl Tiering {
         group: RaftGroupId,
         result: Result<ReadBlock, FilesError>,
     ) {
-        if let (Some(led), Ok(read)) = (self.led.get_mut(&group), result) {
-            led.uploads.inherited_since_ms = Some(read.block.max_timestamp);
+        if let (Some(leader_state), Ok(read)) = (self.leader_states.get_mut(&group), result) {
+            leader_state.uploads.inherited_since_ms = Some(read.block.max_timestamp);
         }
     }
 
@@ -356,15 +369,15 @@ impl Tiering {
         result: Result<ReadBlock, FilesError>,
     ) -> Option<RaftGroupId> {
         let (mut pending_object, limits) = (self.pending_object.take()?, context.limits.tiering?);
-        let is_led = context.serves()
+        let is_leader = context.is_serving()
             && context
                 .leader_partition(pending_object.group)
                 .is_ok_and(|(_, term)| term == pending_object.term);
-        let led = self
-            .led
+        let leader_state = self
+            .leader_states
             .get_mut(&pending_object.group)
-            .filter(|led| is_led && led.term == pending_object.term)?;
-        let (group, uploads) = (pending_object.group, &mut led.uploads);
+            .filter(|leader_state| is_leader && leader_state.term == pending_object.term)?;
+        let (group, uploads) = (pending_object.group, &mut leader_state.uploads);
         self.changed.insert(group);
         let read = match result {
             Ok(read) if read.block.next > pending_object.object.offsets().end => read,
@@ -374,7 +387,7 @@ impl Tiering {
                 return None;
             }
             Err(error) => {
-                context.store_failed(
+                context.record_store_failure(
                     group,
                     "read a segment to upload it",
                     &StoreError::Failed(error.to_string()),
@@ -390,11 +403,11 @@ impl Tiering {
             (read.block.next, pending_object.segment_bytes.take()?.saturating_sub(read.left_bytes));
         pending_object.object.push(read.block, read.data);
         let generation = context.generation_of(group);
-        if pending_object.object.bytes() < limits.object_bytes && position.0 < pending_object.below {
+        if pending_object.object.bytes() < limits.object_bytes && position.0 < pending_object.end_offset_max {
             self.pending_object = read_block(context, pending_object);
-        } else if led.marker.is_stored_for(generation) {
+        } else if leader_state.marker.is_stored_for(generation) {
             // ORDER: an object follows its generation's marker. Without the marker, it is dropped and built again.
-            uploads.finish(context, pending_object, generation, position, limits);
+            uploads.queue_upload(context, pending_object, generation, position, limits);
         }
         None
     }
@@ -402,7 +415,7 @@ impl Tiering {
 
 impl Uploads {
     /// Queues the upload of a complete object. `position` is its end, and the bytes before that in its segment.
-    fn finish(
+    fn queue_upload(
         &mut self,
         context: &mut ShardContext,
         pending_object: PendingObject,
@@ -412,9 +425,11 @@ impl Uploads {
     ) {
         let (group, id) = (pending_object.group, context.next_object_id_in(generation, pending_object.term));
         let (partition, offsets) = (&context.partitions[&group], pending_object.object.offsets());
-        let knows_aborted = partition.compacted_everywhere <= pending_object.compacted.max(offsets.start);
-        let Some(list) =
-            self.predicted(partition).filter(|list| list.end() == offsets.start && knows_aborted)
+        let has_all_aborted_transactions =
+            partition.compacted_everywhere <= pending_object.compacted_below.max(offsets.start);
+        let Some(list) = self
+            .predicted_list(partition)
+            .filter(|list| list.end() == offsets.start && has_all_aborted_transactions)
         else {
             return;
         };
@@ -430,10 +445,11 @@ impl Uploads {
         let since_ms = self.waiting_since_ms.unwrap_or(context.now.mono_ms);
         self.queue.push_back(Upload { entry, row, path, body, stage: Stage::Waiting(0), since_ms });
         self.position = Some(position);
-        // Keep `full_at` only if it is beyond this object and the remaining bytes fill another object.
+        // Keep `size_threshold_offset` only if it is beyond this object and the remaining bytes fill another object.
         let is_full = self.backlog_bytes(partition, offsets.end) >= limits.object_bytes;
-        self.full_at = self.full_at.filter(|offset| is_full && *offset > offsets.end);
-        if offsets.end >= pending_object.below || !is_full {
+        self.size_threshold_offset =
+            self.size_threshold_offset.filter(|offset| is_full && *offset > offsets.end);
+        if offsets.end >= pending_object.end_offset_max || !is_full {
             self.waiting_since_ms = None;
         }
     }
@@ -447,7 +463,7 @@ fn read_block(context: &mut ShardContext, pending_object: PendingObject) -> Opti
     }
     let (files, from) =
         (&context.partitions.get(&pending_object.group)?.files, pending_object.object.offsets().end);
-    let job = files.read(from, pending_object.below, context.limits.tiering?.block_bytes, true)?;
+    let job = files.read(from, pending_object.end_offset_max, context.limits.tiering?.block_bytes, true)?;
     let segment_bytes = Some(files.segment_bytes_at(from));
     context.start_job(JobOwner::Upload, Job::Block(BlockJob(job)));
     Some(PendingObject { segment_bytes, ..pending_object })

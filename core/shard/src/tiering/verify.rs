@@ -23,10 +23,10 @@ impl Tiering {
         if is_planted(Bug::DroppedUnseen) || is_planted(Bug::LocalStartAhead) {
             return mark_verified(context, group, below);
         }
-        if !self.verifying.contains_key(&group)
+        if !self.next_verify_at_ms.contains_key(&group)
             && let Ok(Some(row)) = context.first_object(group, &mut from, |_| false)
         {
-            self.verifying.insert(group, u64::MAX);
+            self.next_verify_at_ms.insert(group, u64::MAX);
             let request = StoreRequest::Head(context.object_path(group, &row.key));
             context.send_to_store(StoreOwner::Task(group, Task::Verify(row, below.min(row.next()))), request);
         }
@@ -44,19 +44,22 @@ impl Tiering {
         let expected = row.object_bytes();
         let reason = match result {
             Ok(StoreResponse::Size(bytes)) if bytes == expected => {
-                self.verifying.remove(&group);
+                self.next_verify_at_ms.remove(&group);
                 return mark_verified(context, group, below);
             }
             Ok(StoreResponse::Size(bytes)) => format!("it has {bytes} bytes instead of {expected}"),
             Ok(response) => unreachable!("a HEAD returned {response:?}"),
             Err(error) => error.to_string(),
         };
-        if let Some(led) = self.led.get_mut(&group).filter(|led| led.scrub_at_ms < u64::MAX) {
-            led.scrub_at_ms = led.scrub_at_ms.min(context.now.mono_ms + super::scrub::PAUSE_MS);
+        if let Some(leader_state) =
+            self.leader_states.get_mut(&group).filter(|leader_state| leader_state.scrub_at_ms < u64::MAX)
+        {
+            leader_state.scrub_at_ms =
+                leader_state.scrub_at_ms.min(context.now.mono_ms + super::scrub::PASS_INTERVAL_MS_MIN);
         }
         let error = StoreError::Failed(format!("{}: {reason}", row.key));
-        context.store_failed(group, "verify an object before deleting its local segments", &error);
-        self.verifying.insert(group, context.now.mono_ms + RETRY_MS);
+        context.record_store_failure(group, "verify an object before deleting its local segments", &error);
+        self.next_verify_at_ms.insert(group, context.now.mono_ms + RETRY_MS);
     }
 }
 

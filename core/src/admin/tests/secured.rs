@@ -29,20 +29,20 @@ const PASSWORD: &str = "never-to-be-shown";
 
 /// A CA, and a directory for the certificates that it signs.
 struct Fixture {
-    folder: tempfile::TempDir,
+    temp_dir: tempfile::TempDir,
     authority: Authority,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let directory = Self { folder, authority: Authority::new("Test CA", 100).unwrap() };
-        directory.write("ca.pem", &directory.authority.certificate_pem());
-        directory
+        let temp_dir = tempfile::tempdir().unwrap();
+        let fixture = Self { temp_dir, authority: Authority::new("Test CA", 100).unwrap() };
+        fixture.write("ca.pem", &fixture.authority.certificate_pem());
+        fixture
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+        let path = self.temp_dir.path().join(name);
         std::fs::write(&path, text).unwrap();
         std::fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
         path
@@ -54,7 +54,7 @@ impl Fixture {
         let files = Files {
             certificate: self.write("node.pem", &issued.certificate_pem),
             key: self.write("node.key", &issued.key_pem),
-            trusted: Some(self.folder.path().join("ca.pem")),
+            trusted: Some(self.temp_dir.path().join("ca.pem")),
             revoked: None,
             by_name: Vec::new(),
         };
@@ -66,18 +66,18 @@ impl Fixture {
         let identity = issued.map(|issued| {
             (self.write("client.pem", &issued.certificate_pem), self.write("client.key", &issued.key_pem))
         });
-        let trusted = Some(self.folder.path().join("ca.pem"));
+        let trusted = Some(self.temp_dir.path().join("ca.pem"));
         client(&ClientSettings { trusted, identity, verify_host: true }).unwrap()
     }
 }
 
-fn https(identity: ServerIdentity, authorization: Option<AuthorizationConfig>) -> Protection {
+fn https(identity: ServerIdentity, authorization: Option<AuthorizationConfig>) -> EndpointSecurity {
     let security = NodeSecurity::new(BTreeMap::new(), authorization, None);
-    Protection::new(Arc::new(security), Some(Arc::new(ArcSwap::from_pointee(identity))), None)
+    EndpointSecurity::new(Arc::new(security), Some(Arc::new(ArcSwap::from_pointee(identity))), None)
 }
 
-fn http(authorization: Option<AuthorizationConfig>) -> Protection {
-    Protection::new(Arc::new(NodeSecurity::new(BTreeMap::new(), authorization, None)), None, None)
+fn http(authorization: Option<AuthorizationConfig>) -> EndpointSecurity {
+    EndpointSecurity::new(Arc::new(NodeSecurity::new(BTreeMap::new(), authorization, None)), None, None)
 }
 
 fn authorization(enforce: bool) -> Option<AuthorizationConfig> {
@@ -88,15 +88,15 @@ fn authorization(enforce: bool) -> Option<AuthorizationConfig> {
 
 /// A serving node with two users: alice has DESCRIBE permission on the cluster, and bob does not.
 struct TestEndpoint {
-    world: World,
+    test_node: TestNode,
     address: SocketAddr,
     _server: Server,
 }
 
 impl TestEndpoint {
-    fn new(protection: Protection) -> Self {
-        let world = World::protected(vec![healthy(0)], true, protection);
-        let view = world.state.view.get().unwrap();
+    fn new(endpoint_security: EndpointSecurity) -> Self {
+        let test_node = TestNode::with_security(vec![healthy_shard(0)], true, endpoint_security);
+        let view = test_node.state.view.get().unwrap();
         let mut snapshot = (**view.snapshot.load()).clone();
         let security = Arc::make_mut(&mut snapshot.security);
         for user in ["alice", "bob"] {
@@ -104,14 +104,14 @@ impl TestEndpoint {
             let credential = Credential::of_password(Mechanism::ScramSha256, PASSWORD, 4096);
             security.set_credential(&key, Some(&credential));
         }
-        security.change_acls(&[], &[may_describe("User:alice")]);
+        security.change_acls(&[], &[describe_cluster_acl("User:alice")]);
         view.snapshot.store(Arc::new(snapshot));
         let listener =
             bind(&ListenerConfig { name: "admin".to_owned(), address: "127.0.0.1:0".parse().unwrap() })
                 .unwrap();
         let address = listener.address();
-        let server = Server::start(listener, world.state.clone()).unwrap();
-        Self { world, address, _server: server }
+        let server = Server::start(listener, test_node.state.clone()).unwrap();
+        Self { test_node, address, _server: server }
     }
 
     fn connect(&self) -> TcpStream {
@@ -121,7 +121,7 @@ impl TestEndpoint {
     }
 
     /// Sends a request over plain HTTP. Returns the status and the whole response.
-    fn plain(&self, request: &[u8]) -> (u16, String) {
+    fn send_http(&self, request: &[u8]) -> (u16, String) {
         let mut socket = self.connect();
         socket.write_all(request).unwrap();
         let mut response = String::new();
@@ -130,7 +130,7 @@ impl TestEndpoint {
     }
 
     /// Sends a GET over HTTPS. Returns the status and the whole response.
-    fn secured(
+    fn get_https(
         &self,
         client: &Arc<ClientConfig>,
         path: &str,
@@ -139,7 +139,7 @@ impl TestEndpoint {
         let name = "127.0.0.1".try_into().unwrap();
         let mut stream =
             StreamOwned::new(ClientConnection::new(client.clone(), name).unwrap(), self.connect());
-        stream.write_all(get(path, header).as_bytes())?;
+        stream.write_all(get_request(path, header).as_bytes())?;
         let mut response = String::new();
         // Fails if the connection ends without a TLS close_notify.
         stream.read_to_string(&mut response)?;
@@ -155,15 +155,15 @@ fn status(response: &str) -> u16 {
         .unwrap_or_else(|| panic!("{response:?}"))
 }
 
-fn get(path: &str, header: &str) -> String {
+fn get_request(path: &str, header: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: x\r\n{header}\r\n")
 }
 
-fn basic(user: &str, password: &str) -> String {
+fn basic_auth_header(user: &str, password: &str) -> String {
     format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("{user}:{password}")))
 }
 
-fn may_describe(principal: &str) -> Binding {
+fn describe_cluster_acl(principal: &str) -> Binding {
     Binding {
         resource: ResourceType::Cluster,
         pattern: PatternType::Literal,
@@ -177,11 +177,11 @@ fn may_describe(principal: &str) -> Binding {
 
 #[test]
 fn plain_endpoint_without_acls_is_open_to_everyone() {
-    let site = TestEndpoint::new(Protection::default());
+    let endpoint = TestEndpoint::new(EndpointSecurity::default());
     for path in ["/", "/metrics", "/metrics/clients", "/v1/status", "/v1/groups", "/health"] {
-        assert_eq!(site.plain(get(path, "").as_bytes()).0, 200, "{path}");
+        assert_eq!(endpoint.send_http(get_request(path, "").as_bytes()).0, 200, "{path}");
         assert_eq!(
-            site.plain(get(path, &basic("alice", "wrong")).as_bytes()).0,
+            endpoint.send_http(get_request(path, &basic_auth_header("alice", "wrong")).as_bytes()).0,
             200,
             "credentials are ignored: {path}"
         );
@@ -196,49 +196,54 @@ fn plain_endpoint_without_acls_is_open_to_everyone() {
         (&long, 431),
     ];
     for (request, expected) in rejected {
-        assert_eq!(site.plain(request).0, expected);
+        assert_eq!(endpoint.send_http(request).0, expected);
     }
-    let (_, head) = site.plain(b"HEAD /metrics HTTP/1.1\r\n\r\n");
+    let (_, head) = endpoint.send_http(b"HEAD /metrics HTTP/1.1\r\n\r\n");
     assert!(head.starts_with("HTTP/1.1 200 OK\r\nContent-Type: text/plain;") && head.ends_with("\r\n\r\n"));
-    let status = site.world.json("/v1/status").1;
+    let status = endpoint.test_node.json("/v1/status").1;
     assert!(status.get("certificates").is_none() && status.get("warnings").is_none());
 }
 
 #[test]
 fn https_authenticates_clients_by_certificate() {
-    let directory = Fixture::new();
-    let site = TestEndpoint::new(https(directory.identity(50), None));
-    let anonymous = directory.client(None);
+    let fixture = Fixture::new();
+    let endpoint = TestEndpoint::new(https(fixture.identity(50), None));
+    let anonymous = fixture.client(None);
     assert_eq!(
-        site.secured(&anonymous, "/health/live", "").unwrap().0,
+        endpoint.get_https(&anonymous, "/health/live", "").unwrap().0,
         200,
         "health probes must not need a certificate"
     );
-    assert_eq!(site.secured(&anonymous, "/nothing", "").unwrap().0, 404);
+    assert_eq!(endpoint.get_https(&anonymous, "/nothing", "").unwrap().0, 404);
     for path in
         ["/", "/metrics", "/v1/status", "/v1/cluster", "/v1/partitions", "/v1/groups", "/v1/transactions"]
     {
-        let (status, response) = site.secured(&anonymous, path, "").unwrap();
+        let (status, response) = endpoint.get_https(&anonymous, path, "").unwrap();
         assert_eq!(status, 401, "{path}");
         assert!(response.to_lowercase().contains("\r\nwww-authenticate: basic realm="), "{response}");
     }
-    let certified_client = directory.client(Some(&directory.authority.client("anybody", 5).unwrap()));
-    assert_eq!(site.secured(&certified_client, "/metrics", "").unwrap().0, 200);
-    let (_, index) = site.secured(&certified_client, "/", "").unwrap();
+    let certified_client = fixture.client(Some(&fixture.authority.client("anybody", 5).unwrap()));
+    assert_eq!(endpoint.get_https(&certified_client, "/metrics", "").unwrap().0, 200);
+    let (_, index) = endpoint.get_https(&certified_client, "/", "").unwrap();
     assert!(index.contains("/v1/transactions"), "{index}");
 
     let other = Fixture::new();
-    let forged = other.authority.client("anybody", 5).unwrap();
-    let (certificate, key) =
-        (other.write("c.pem", &forged.certificate_pem), other.write("c.key", &forged.key_pem));
-    let trusted = Some(directory.folder.path().join("ca.pem"));
-    let forger =
+    let untrusted_certificate = other.authority.client("anybody", 5).unwrap();
+    let (certificate, key) = (
+        other.write("c.pem", &untrusted_certificate.certificate_pem),
+        other.write("c.key", &untrusted_certificate.key_pem),
+    );
+    let trusted = Some(fixture.temp_dir.path().join("ca.pem"));
+    let untrusted_client =
         client(&ClientSettings { trusted, identity: Some((certificate, key)), verify_host: true }).unwrap();
-    assert!(site.secured(&forger, "/health/live", "").is_err(), "a presented certificate must be valid");
+    assert!(
+        endpoint.get_https(&untrusted_client, "/health/live", "").is_err(),
+        "a presented certificate must be valid"
+    );
 
-    let (status, response) = site.plain(get("/metrics", "").as_bytes());
+    let (status, response) = endpoint.send_http(get_request("/metrics", "").as_bytes());
     assert!(status == 400 && response.contains("https://"), "{response}");
-    let (_, metrics) = site.secured(&certified_client, "/metrics", "").unwrap();
+    let (_, metrics) = endpoint.get_https(&certified_client, "/metrics", "").unwrap();
     assert!(
         metrics.contains("\nchronik_tls_handshakes_total{place=\"admin\",outcome=\"failed\"} 2\n"),
         "{metrics}"
@@ -251,7 +256,7 @@ fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
     let issued = Fixture::new().authority.client("alice", 5).unwrap();
     let certificate =
         rustls::pki_types::CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
-    let client = ClientInfo { certificates: Some(vec![certificate]), ..anonymous() };
+    let client = ClientInfo { certificates: Some(vec![certificate]), ..anonymous_client() };
     let principal = |rules: &str| {
         let mapping = chronik_security::tls::MappingRules::parse(rules).unwrap();
         let listener_security = Arc::new(ListenerSecurityContext {
@@ -260,7 +265,7 @@ fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
             ..ListenerSecurityContext::default()
         });
         let security = NodeSecurity::new(BTreeMap::from([("TLS".to_owned(), listener_security)]), None, None);
-        let identity = Protection::new(Arc::new(security), None, None).certificate_identity(&client);
+        let identity = EndpointSecurity::new(Arc::new(security), None, None).certificate_identity(&client);
         identity.map(|identity| identity.principal.to_string())
     };
     assert_eq!(principal("DEFAULT").as_deref(), Some("User:CN=alice"));
@@ -269,33 +274,36 @@ fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
 
 #[test]
 fn reloaded_certificate_applies_to_new_connections() {
-    let directory = Fixture::new();
-    let site = TestEndpoint::new(https(directory.identity(50), None));
-    let current = site.world.state.protection.identity.clone().unwrap();
-    let client = directory.client(None);
+    let fixture = Fixture::new();
+    let endpoint = TestEndpoint::new(https(fixture.identity(50), None));
+    let current = endpoint.test_node.state.endpoint_security.identity.clone().unwrap();
+    let client = fixture.client(None);
     let health = |expected: &str| {
-        let (status, response) = site.secured(&client, "/health/ready", "").unwrap();
+        let (status, response) = endpoint.get_https(&client, "/health/ready", "").unwrap();
         assert!(status == 200 && response.contains(expected), "{response}");
     };
     health("\"warnings\": []");
-    current.store(Arc::new(directory.identity(9)));
+    current.store(Arc::new(fixture.identity(9)));
     health("the certificate for admin expires in ");
 }
 
 #[test]
 fn users_are_authenticated_and_authorized() {
-    let directory = Fixture::new();
-    let site = TestEndpoint::new(https(directory.identity(50), authorization(true)));
-    let anonymous = directory.client(None);
-    let send = |header: &str| site.secured(&anonymous, "/v1/cluster", header).unwrap();
-    assert_eq!(send(&basic("alice", PASSWORD)).0, 200);
-    let (status, reply) = send(&basic("bob", PASSWORD));
+    let fixture = Fixture::new();
+    let endpoint = TestEndpoint::new(https(fixture.identity(50), authorization(true)));
+    let anonymous = fixture.client(None);
+    let send = |header: &str| endpoint.get_https(&anonymous, "/v1/cluster", header).unwrap();
+    assert_eq!(send(&basic_auth_header("alice", PASSWORD)).0, 200);
+    let (status, reply) = send(&basic_auth_header("bob", PASSWORD));
     assert!(
         status == 403 && reply.contains("User:bob does not have DESCRIBE permission on the cluster"),
         "{reply}"
     );
-    let rejected =
-        [basic("alice", "wrong"), basic("nobody", PASSWORD), "Authorization: Basic ~\r\n".to_owned()];
+    let rejected = [
+        basic_auth_header("alice", "wrong"),
+        basic_auth_header("nobody", PASSWORD),
+        "Authorization: Basic ~\r\n".to_owned(),
+    ];
     let responses = rejected.map(|header| {
         let started_at = Instant::now();
         let (status, response) = send(&header);
@@ -320,10 +328,15 @@ fn users_are_authenticated_and_authorized() {
         "a request head above the limit must be rejected"
     );
 
-    let client = |name: &str| directory.client(Some(&directory.authority.client(name, 5).unwrap()));
-    assert_eq!(site.secured(&client("root"), "/metrics", "").unwrap().0, 200, "a super user must be allowed");
-    assert_eq!(site.secured(&client("anybody"), "/metrics", "").unwrap().0, 403);
-    let (_, metrics) = site.secured(&anonymous, "/metrics", &basic("alice", PASSWORD)).unwrap();
+    let client = |name: &str| fixture.client(Some(&fixture.authority.client(name, 5).unwrap()));
+    assert_eq!(
+        endpoint.get_https(&client("root"), "/metrics", "").unwrap().0,
+        200,
+        "a super user must be allowed"
+    );
+    assert_eq!(endpoint.get_https(&client("anybody"), "/metrics", "").unwrap().0, 403);
+    let (_, metrics) =
+        endpoint.get_https(&anonymous, "/metrics", &basic_auth_header("alice", PASSWORD)).unwrap();
     for line in [
         "logins_total{mechanism=\"HTTP\",outcome=\"succeeded\"} 3",
         "logins_total{mechanism=\"HTTP\",outcome=\"failed\"} 4",
@@ -338,34 +351,38 @@ fn users_are_authenticated_and_authorized() {
 
 #[test]
 fn plain_endpoint_treats_unauthenticated_clients_as_anonymous() {
-    let header = basic("alice", PASSWORD);
-    let requested = |site: &TestEndpoint, header: &str| site.plain(get("/metrics", header).as_bytes()).0;
-    let site = TestEndpoint::new(http(authorization(true)));
-    assert_eq!([requested(&site, ""), requested(&site, &header)], [401, 200]);
-    assert_eq!(site.plain(get("/health/ready", "").as_bytes()).0, 200);
-    let view = site.world.state.view.get().unwrap();
+    let header = basic_auth_header("alice", PASSWORD);
+    let metrics_status = |endpoint: &TestEndpoint, header: &str| {
+        endpoint.send_http(get_request("/metrics", header).as_bytes()).0
+    };
+    let endpoint = TestEndpoint::new(http(authorization(true)));
+    assert_eq!([metrics_status(&endpoint, ""), metrics_status(&endpoint, &header)], [401, 200]);
+    assert_eq!(endpoint.send_http(get_request("/health/ready", "").as_bytes()).0, 200);
+    let view = endpoint.test_node.state.view.get().unwrap();
     let mut snapshot = (**view.snapshot.load()).clone();
-    Arc::make_mut(&mut snapshot.security).change_acls(&[], &[may_describe("User:ANONYMOUS")]);
+    Arc::make_mut(&mut snapshot.security).change_acls(&[], &[describe_cluster_acl("User:ANONYMOUS")]);
     view.snapshot.store(Arc::new(snapshot));
-    assert_eq!(requested(&site, ""), 200);
-    let site = TestEndpoint::new(http(authorization(false)));
-    assert_eq!(requested(&site, ""), 200, "unenforced ACLs reject no request");
-    assert_eq!(site.world.state.protection.security.audit.counts.let_through.get(), 1);
+    assert_eq!(metrics_status(&endpoint, ""), 200);
+    let endpoint = TestEndpoint::new(http(authorization(false)));
+    assert_eq!(metrics_status(&endpoint, ""), 200, "unenforced ACLs reject no request");
+    assert_eq!(endpoint.test_node.state.endpoint_security.security.audit.counts.let_through.get(), 1);
 }
 
 #[test]
 fn a_silent_client_is_disconnected_at_the_deadline() {
-    let directory = Fixture::new();
-    let (secured, plain) =
-        (TestEndpoint::new(https(directory.identity(50), None)), TestEndpoint::new(Protection::default()));
+    let fixture = Fixture::new();
+    let (secured, plain) = (
+        TestEndpoint::new(https(fixture.identity(50), None)),
+        TestEndpoint::new(EndpointSecurity::default()),
+    );
     let clients = [
         (&secured, &b""[..], ""),
         (&secured, b"\x16", ""),
         (&secured, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc", ""),
         (&plain, b"GET /metr", "HTTP/1.1 408"),
     ];
-    let clients = clients.map(|(site, sent, expected)| {
-        let mut client = site.connect();
+    let clients = clients.map(|(endpoint, sent, expected)| {
+        let mut client = endpoint.connect();
         client.write_all(sent).unwrap();
         (client, expected)
     });
@@ -378,10 +395,10 @@ fn a_silent_client_is_disconnected_at_the_deadline() {
 
 #[test]
 fn metrics_cover_listeners_and_quotas() {
-    let directory = Fixture::new();
+    let fixture = Fixture::new();
     let listener_security = ListenerSecurityContext {
         protocol: Protocol::SaslSsl,
-        identity: Some(Arc::new(ArcSwap::from_pointee(directory.identity(3)))),
+        identity: Some(Arc::new(ArcSwap::from_pointee(fixture.identity(3)))),
         ..ListenerSecurityContext::default()
     };
     let security =
@@ -393,16 +410,17 @@ fn metrics_cover_listeners_and_quotas() {
         counts.track_connection("CLIENTS"),
         counts.track_connection("PLAINTEXT"),
     );
-    first.secured();
-    second.failed();
+    first.record_handshake_success();
+    second.record_tls_failure();
     drop(second);
     counts.record_authentication(Some(Mechanism::ScramSha512), true);
-    let protection = Protection::new(Arc::new(security), None, None);
-    let world = World::protected(vec![healthy(0), healthy(1)], true, protection);
-    for shard in &world.state.view.get().unwrap().metrics {
-        shard.throttled(QuotaKey::ProducerByteRate, 750);
+    let endpoint_security = EndpointSecurity::new(Arc::new(security), None, None);
+    let test_node =
+        TestNode::with_security(vec![healthy_shard(0), healthy_shard(1)], true, endpoint_security);
+    for shard in &test_node.state.view.get().unwrap().metrics {
+        shard.record_throttle_time(QuotaKey::ProducerByteRate, 750);
     }
-    let (_, metrics) = world.get("/metrics");
+    let (_, metrics) = test_node.get("/metrics");
     for line in [
         "listener_connections{listener=\"CLIENTS\",secured=\"true\"} 1",
         "listener_connections{listener=\"CLIENTS\",secured=\"false\"} 0",
@@ -420,7 +438,7 @@ fn metrics_cover_listeners_and_quotas() {
         metrics.split("chronik_certificate_remaining_seconds{place=\"listener CLIENTS\"} ").nth(1).unwrap();
     let left_s: i64 = left.lines().next().unwrap().parse().unwrap();
     assert!((2 * 86_400..=3 * 86_400).contains(&left_s), "{left_s}");
-    let (_, status) = world.json("/v1/status");
+    let (_, status) = test_node.json("/v1/status");
     assert_eq!(status["certificates"][0]["place"], "listener CLIENTS");
     assert!((2..=3).contains(&status["certificates"][0]["days_left"].as_i64().unwrap()));
     assert!(status["warnings"][0].as_str().unwrap().contains("for listener CLIENTS expires in "));
@@ -429,21 +447,23 @@ fn metrics_cover_listeners_and_quotas() {
 
 #[test]
 fn no_response_contains_a_secret() {
-    let site = TestEndpoint::new(http(authorization(false)));
-    let credentials = basic("alice", PASSWORD);
-    let view = site.world.state.view.get().unwrap();
+    let endpoint = TestEndpoint::new(http(authorization(false)));
+    let credentials = basic_auth_header("alice", PASSWORD);
+    let view = endpoint.test_node.state.view.get().unwrap();
     let security = view.snapshot.load().security.clone();
     let stored = serde_json::to_value(security.credentials.values().next().unwrap()).unwrap();
     let secrets = [PASSWORD, credentials.trim_end().rsplit(' ').next().unwrap()]
         .into_iter()
         .chain(["salt", "stored_key", "server_key"].map(|key| stored[key].as_str().unwrap()));
-    let mut reported = format!("{:?}", request::parse(get("/", &credentials).as_bytes()).unwrap());
+    let mut output = format!("{:?}", request::parse(get_request("/", &credentials).as_bytes()).unwrap());
     for path in ["/", "/metrics", "/health", "/v1/status", "/v1/cluster", "/v1/partitions", "/v1/groups"] {
-        reported.push_str(&site.plain(get(path, &credentials).as_bytes()).1);
+        output.push_str(&endpoint.send_http(get_request(path, &credentials).as_bytes()).1);
     }
-    reported.push_str(&site.plain(get("/", &basic("alice", "also-secret")).as_bytes()).1);
+    output.push_str(
+        &endpoint.send_http(get_request("/", &basic_auth_header("alice", "also-secret")).as_bytes()).1,
+    );
     for secret in secrets.chain(["also-secret"]) {
-        assert!(!reported.contains(secret), "{secret}");
+        assert!(!output.contains(secret), "{secret}");
     }
 }
 
@@ -455,11 +475,15 @@ fn node_with_stale_acls_is_not_ready() {
             Arc::new(Freshness::new(true)),
         );
         security.recency = freshness.clone();
-        let world = World::protected(vec![healthy(0)], true, Protection::new(Arc::new(security), None, None));
-        let (status, body) = world.get("/health/ready");
+        let test_node = TestNode::with_security(
+            vec![healthy_shard(0)],
+            true,
+            EndpointSecurity::new(Arc::new(security), None, None),
+        );
+        let (status, body) = test_node.get("/health/ready");
         assert_eq!((status == 503, body.contains("only super users")), (enforce, enforce), "{body}");
-        assert_eq!(world.get("/health/live").0, 200);
+        assert_eq!(test_node.get("/health/live").0, 200);
         freshness.mark_always_fresh();
-        assert_eq!(world.get("/health/ready").0, 200);
+        assert_eq!(test_node.get("/health/ready").0, 200);
     }
 }

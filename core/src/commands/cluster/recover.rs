@@ -14,7 +14,7 @@ use crate::node::repair::RepairError;
 use crate::node::repair::recover::{RecoverySummary, plan};
 
 /// Maximum number of partitions named. The reported count always includes all of them.
-const NAMED_MAX: usize = 20;
+const PARTITIONS_LISTED_MAX: usize = 20;
 
 const STORE_NOTE: &str = "the node will only read the object store, because the original cluster may still need its \
                           objects; if that cluster is gone, run `chronik-server store take-over` to resume uploads\n";
@@ -34,12 +34,12 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     let recovery = plan(&disk, &args.data_dir).map_err(rejected)?;
     // The warning always goes to standard error, even with --yes.
     let _ = write!(io::stderr(), "{}", warning(recovery.summary()));
-    if !args.yes && !confirmed(recovery.summary(), &mut io::stdin().lock())? {
+    if !args.yes && !prompt_for_confirmation(recovery.summary(), &mut io::stdin().lock())? {
         return Err(Failure::Refused("nothing was changed".to_owned()));
     }
     let store_note = if recovery.uses_store() { STORE_NOTE } else { "" };
-    let done = recovery.execute().map_err(rejected)?;
-    Ok(Outcome::done(summarize(&done) + store_note, json(&done, !store_note.is_empty())))
+    let summary = recovery.execute().map_err(rejected)?;
+    Ok(Outcome::done(summarize(&summary) + store_note, json(&summary, !store_note.is_empty())))
 }
 
 fn warning(summary: &RecoverySummary) -> String {
@@ -57,7 +57,7 @@ fn warning(summary: &RecoverySummary) -> String {
         summary.kept
     );
     if !summary.elsewhere.is_empty() {
-        let named = summary.elsewhere[..summary.elsewhere.len().min(NAMED_MAX)].join(", ");
+        let named = summary.elsewhere[..summary.elsewhere.len().min(PARTITIONS_LISTED_MAX)].join(", ");
         text.push_str(&format!(
             "- {} partition(s) have NO replica on this node and stay offline until they are deleted: \
              {named}\n",
@@ -73,18 +73,18 @@ fn warning(summary: &RecoverySummary) -> String {
 }
 
 /// Returns the phrase that the user must type to confirm.
-fn phrase(summary: &RecoverySummary) -> String {
+fn confirmation_phrase(summary: &RecoverySummary) -> String {
     format!("node {} goes on alone", summary.node)
 }
 
-fn confirmed(summary: &RecoverySummary, input: &mut dyn BufRead) -> Result<bool, Failure> {
-    let wanted = phrase(summary);
+fn prompt_for_confirmation(summary: &RecoverySummary, input: &mut dyn BufRead) -> Result<bool, Failure> {
+    let expected_phrase = confirmation_phrase(summary);
     let mut err = io::stderr();
-    write!(err, "Type '{wanted}' to confirm: ")?;
+    write!(err, "Type '{expected_phrase}' to confirm: ")?;
     err.flush()?;
     let mut typed = String::new();
     input.read_line(&mut typed)?;
-    Ok(typed.trim() == wanted)
+    Ok(typed.trim() == expected_phrase)
 }
 
 fn summarize(summary: &RecoverySummary) -> String {
@@ -113,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    fn lost_two() -> RecoverySummary {
+    fn summary_with_two_lost_nodes() -> RecoverySummary {
         RecoverySummary {
             node: NodeId(1),
             cluster_id: "cid".to_owned(),
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn warning_lists_everything_that_is_lost() {
-        let text = warning(&lost_two());
+        let text = warning(&summary_with_two_lost_nodes());
         for part in
             ["ALONE", "[2, 3] are abandoned", "LOST", "NO replica on this node", "t-4", "a flipped bit"]
         {
@@ -136,10 +136,10 @@ mod tests {
 
     #[test]
     fn only_the_whole_phrase_confirms() {
-        let summary = lost_two();
-        assert!(confirmed(&summary, &mut &b"node 1 goes on alone\n"[..]).unwrap());
+        let summary = summary_with_two_lost_nodes();
+        assert!(prompt_for_confirmation(&summary, &mut &b"node 1 goes on alone\n"[..]).unwrap());
         for typed in ["yes\n", "node 2 goes on alone\n", "", "node 1 goes on\n"] {
-            assert!(!confirmed(&summary, &mut typed.as_bytes()).unwrap(), "{typed}");
+            assert!(!prompt_for_confirmation(&summary, &mut typed.as_bytes()).unwrap(), "{typed}");
         }
     }
 }

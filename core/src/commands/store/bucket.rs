@@ -27,7 +27,7 @@ const THROTTLED_TIMEOUT: Duration = Duration::from_secs(120);
 const BLOCKS_PER_READ: usize = 4;
 
 /// Bytes read from the end of an object to get its footer. Few footers are larger.
-const FOOTER_BYTES_USUAL: u64 = 16 << 10;
+const FOOTER_PREFETCH_BYTES: u64 = 16 << 10;
 
 /// An open store.
 pub(super) struct Bucket {
@@ -87,7 +87,7 @@ impl Bucket {
     }
 
     /// Returns `None` if the object does not exist.
-    fn attempt<T>(&self, request: impl Fn() -> Result<T, StoreError>) -> Result<Option<T>, Failure> {
+    fn with_retries<T>(&self, request: impl Fn() -> Result<T, StoreError>) -> Result<Option<T>, Failure> {
         // The store's client pauses after each failure.
         let (started, mut attempts, mut result) = (Instant::now(), 1, request());
         while let Err(error @ StoreError::Failed(_)) = &result
@@ -104,7 +104,7 @@ impl Bucket {
 
     /// Executes a request. Returns `None` if its object does not exist.
     pub(super) fn execute(&self, request: &StoreRequest) -> Result<Option<StoreResponse>, Failure> {
-        self.attempt(|| self.store.execute(request.clone()))
+        self.with_retries(|| self.store.execute(request.clone()))
     }
 
     pub(super) fn size(&self, path: &str) -> Result<Option<u64>, Failure> {
@@ -122,11 +122,11 @@ impl Bucket {
     }
 
     pub(super) fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Failure> {
-        Ok(self.attempt(|| self.store.list(directory))?.unwrap_or_default())
+        Ok(self.with_retries(|| self.store.list(directory))?.unwrap_or_default())
     }
 
     pub(super) fn directories(&self, directory: &str) -> Result<Vec<String>, Failure> {
-        Ok(self.attempt(|| self.store.directories(directory))?.unwrap_or_default())
+        Ok(self.with_retries(|| self.store.directories(directory))?.unwrap_or_default())
     }
 }
 
@@ -169,7 +169,11 @@ impl PartitionDirectory<'_> {
     }
 
     /// Downloads an object's blocks in order. Stops and returns false at the first whose checksum does not match.
-    pub(super) fn read_blocks(&self, footer: &Footer, mut take: impl FnMut(&[u8])) -> Result<bool, Failure> {
+    pub(super) fn read_blocks(
+        &self,
+        footer: &Footer,
+        mut on_block: impl FnMut(&[u8]),
+    ) -> Result<bool, Failure> {
         for (first, blocks) in (0..).step_by(BLOCKS_PER_READ).zip(footer.blocks.chunks(BLOCKS_PER_READ)) {
             let mut rest = self
                 .bucket
@@ -179,7 +183,7 @@ impl PartitionDirectory<'_> {
                 if block.verify(&data).is_err() {
                     return Ok(false);
                 }
-                take(&data);
+                on_block(&data);
             }
         }
         Ok(true)
@@ -193,7 +197,7 @@ impl PartitionDirectory<'_> {
     /// Reads the footer of an object with `size` bytes. Returns `None` if it is missing or corrupt.
     pub(super) fn footer(&self, key: &ObjectKey, size: u64) -> Result<Option<Footer>, Failure> {
         let read_end = |bytes: u64| self.bucket.read(&self.path(key), size.saturating_sub(bytes)..size);
-        let mut end = read_end(FOOTER_BYTES_USUAL)?;
+        let mut end = read_end(FOOTER_PREFETCH_BYTES)?;
         let Some(bytes) = Footer::size_at_end(&end) else { return Ok(None) };
         if bytes as usize > end.len() {
             end = read_end(bytes.into())?;

@@ -26,11 +26,11 @@ use crate::metadata::store::RestoredTopic;
 const LINES_MAX: usize = 100;
 
 /// A partition's topic and index.
-type Name = (String, i32);
+type TopicPartition = (String, i32);
 
 /// The result for one partition.
 #[derive(Debug, Default)]
-struct Finding {
+struct PartitionFindings {
     objects: u64,
     bytes: u64,
     orphans: u64,
@@ -52,20 +52,24 @@ pub(super) fn run(client: &ClientArgs, args: &CheckArgs) -> Result<Outcome, Fail
     let all =
         View::read(&mut brokers.client)?.partitions.into_iter().filter(|partition| !partition.is_internal);
     let wanted = all.filter(|partition| args.topics.is_empty() || args.topics.contains(&partition.topic));
-    let names: Vec<Name> = wanted.map(|partition| (partition.topic, partition.index)).collect();
-    let check_all = |activity, view: &StoreView, names: &[Name]| {
+    let names: Vec<TopicPartition> = wanted.map(|partition| (partition.topic, partition.index)).collect();
+    let check_all = |activity, view: &StoreView, names: &[TopicPartition]| {
         workers::for_each(activity, names, || (), |(), name| check_partition(&bucket, view, name, args))
     };
     let mut findings = check_all("checking partitions", &view, &names)?;
-    let suspect: Vec<usize> = (0..names.len()).filter(|at| !findings[*at].problems.is_empty()).collect();
+    let indexes_to_recheck: Vec<usize> =
+        (0..names.len()).filter(|index| !findings[*index].problems.is_empty()).collect();
     // A partition may have been changing its leader.
-    std::thread::sleep(std::time::Duration::from_secs((!suspect.is_empty()).into()));
+    std::thread::sleep(std::time::Duration::from_secs((!indexes_to_recheck.is_empty()).into()));
     let view = StoreView::read(&mut brokers, None)?;
-    let again =
-        check_all("checking again", &view, &suspect.iter().map(|at| names[*at].clone()).collect::<Vec<_>>())?;
-    for (at, finding) in suspect.into_iter().zip(again) {
-        let deleted = if args.delete_orphans { findings[at].orphans } else { 0 };
-        findings[at] = Finding { orphans: finding.orphans + deleted, ..finding };
+    let rechecked_findings = check_all(
+        "checking again",
+        &view,
+        &indexes_to_recheck.iter().map(|index| names[*index].clone()).collect::<Vec<_>>(),
+    )?;
+    for (index, finding) in indexes_to_recheck.into_iter().zip(rechecked_findings) {
+        let deleted = if args.delete_orphans { findings[index].orphans } else { 0 };
+        findings[index] = PartitionFindings { orphans: finding.orphans + deleted, ..finding };
     }
     let mut notes = view.warnings();
     if args.topics.is_empty() {
@@ -77,10 +81,10 @@ pub(super) fn run(client: &ClientArgs, args: &CheckArgs) -> Result<Outcome, Fail
 fn check_partition(
     bucket: &Bucket,
     view: &StoreView,
-    name: &Name,
+    name: &TopicPartition,
     args: &CheckArgs,
-) -> Result<Finding, Failure> {
-    let problem = |text: String| Finding { problems: vec![text], ..Finding::default() };
+) -> Result<PartitionFindings, Failure> {
+    let problem = |text: String| PartitionFindings { problems: vec![text], ..PartitionFindings::default() };
     let Some((topic, state)) = view.topics.get(&name.0).zip(view.partitions.get(name)) else {
         return Ok(problem(
             "not checked, because no node with an object store leads and serves it".to_owned(),
@@ -88,32 +92,38 @@ fn check_partition(
     };
     let list = match ObjectList::from_bytes(&state.list) {
         Ok(Some(list)) => list,
-        Ok(None) => return Ok(Finding::default()),
+        Ok(None) => return Ok(PartitionFindings::default()),
         Err(error) => return Ok(problem(format!("its object list cannot be read: {error}"))),
     };
     let origins = topic.origins.iter().cloned().flat_map(serde_json::from_value).collect();
     let restored = RestoredTopic { origins, partitions: Vec::new() };
     let (cluster, directory) =
         (&bucket.cluster.cluster_id, Directory { topic_id: topic.id, partition: name.1 });
-    let fixture = PartitionDirectory { bucket, cluster, directory, restored: Some(&restored) };
-    let (listing, log_start) = (fixture.list()?.0, KafkaOffset(state.log_start));
-    let mut audit = Audit::of(&list, log_start, &listing, &mut |key, size| fixture.footer(key, size))?;
+    let partition_directory = PartitionDirectory { bucket, cluster, directory, restored: Some(&restored) };
+    let (listing, log_start) = (partition_directory.list()?.0, KafkaOffset(state.log_start));
+    let mut audit =
+        Audit::of(&list, log_start, &listing, &mut |key, size| partition_directory.footer(key, size))?;
     // The directories of earlier clusters may have objects of a cluster that is still running.
-    audit.orphans.retain(|key| fixture.cluster_of(key) == cluster);
-    audit.newer.retain(|key| fixture.cluster_of(key) == cluster && key.next > list.end());
-    let mut finding = Finding {
+    audit.orphans.retain(|key| partition_directory.cluster_of(key) == cluster);
+    audit.newer.retain(|key| partition_directory.cluster_of(key) == cluster && key.next > list.end());
+    let mut finding = PartitionFindings {
         objects: audit.present.len() as u64,
         bytes: audit.present.iter().map(Row::object_bytes).sum(),
         orphans: audit.orphans.len() as u64,
-        ..Finding::default()
+        ..PartitionFindings::default()
     };
     let describe = |key: &ObjectKey, fault: &str| {
-        let copy = if key.from.max(log_start) >= list.local_start() {
+        let local_copy_note = if key.from.max(log_start) >= list.local_start() {
             "; the records are still on disk"
         } else {
             ""
         };
-        format!("offsets {} to {}: {} {fault}{copy}", key.from, key.next.plus(-1), fixture.path(key))
+        format!(
+            "offsets {} to {}: {} {fault}{local_copy_note}",
+            key.from,
+            key.next.plus(-1),
+            partition_directory.path(key)
+        )
     };
     for key in &audit.lost {
         let fault = if listing.objects.contains_key(key) { "has the wrong size" } else { "is missing" };
@@ -131,7 +141,7 @@ fn check_partition(
         args.delete_orphans && audit.orphans.iter().any(|key| key.from < row.next() && row.from < key.next)
     };
     for row in audit.present.iter().filter(|row| args.read || replaces_orphan(row)) {
-        if !fixture.is_intact(&row.key, row.object_bytes())? {
+        if !partition_directory.is_intact(&row.key, row.object_bytes())? {
             finding.problems.push(describe(&row.key, "is corrupt"));
         }
     }
@@ -145,12 +155,13 @@ fn check_partition(
     for key in audit.orphans.iter().filter(|_| args.delete_orphans) {
         // An orphan may hold the same records as an object that is lost.
         if finding.problems.is_empty() {
-            bucket.execute(&StoreRequest::Delete(fixture.path(key)))?;
+            bucket.execute(&StoreRequest::Delete(partition_directory.path(key)))?;
         } else {
             finding.orphans -= 1;
-            finding
-                .notes
-                .push(format!("the orphan {} is kept until the problems are fixed", fixture.path(key)));
+            finding.notes.push(format!(
+                "the orphan {} is kept until the problems are fixed",
+                partition_directory.path(key)
+            ));
         }
     }
     Ok(finding)
@@ -173,30 +184,32 @@ fn unknown_directories(bucket: &Bucket, view: &StoreView) -> Result<Vec<String>,
 fn report(
     bucket: &Bucket,
     args: &CheckArgs,
-    names: &[Name],
-    findings: &[Finding],
+    names: &[TopicPartition],
+    findings: &[PartitionFindings],
     mut notes: Vec<String>,
 ) -> Outcome {
     let (mut rows, mut topics, mut problems) = (Vec::new(), Vec::new(), Vec::new());
     let all: Vec<_> = names.iter().zip(findings).collect();
-    for of_topic in all.chunk_by(|(one, _), (next, _)| one.0 == next.0) {
-        let topic = &of_topic[0].0.0;
-        for ((_, index), finding) in of_topic {
+    for topic_findings in all.chunk_by(|(one, _), (next, _)| one.0 == next.0) {
+        let topic = &topic_findings[0].0.0;
+        for ((_, index), finding) in topic_findings {
             problems.extend(finding.problems.iter().map(|problem| format!("{topic}-{index}: {problem}")));
             notes.extend(finding.notes.iter().map(|note| format!("{topic}-{index}: {note}")));
         }
-        let sum = |of: fn(&Finding) -> u64| of_topic.iter().map(|(_, finding)| of(finding)).sum::<u64>();
+        let sum = |of: fn(&PartitionFindings) -> u64| {
+            topic_findings.iter().map(|(_, finding)| of(finding)).sum::<u64>()
+        };
         let (objects, bytes, orphans) = (sum(|of| of.objects), sum(|of| of.bytes), sum(|of| of.orphans));
-        let faults = sum(|of| of.problems.len() as u64);
-        if objects + orphans + faults > 0 {
+        let problem_count = sum(|of| of.problems.len() as u64);
+        if objects + orphans + problem_count > 0 {
             rows.push(vec![
                 topic.clone(),
                 objects.to_string(),
                 human_size(bytes),
                 orphans.to_string(),
-                faults.to_string(),
+                problem_count.to_string(),
             ]);
-            topics.push(json!({ "topic": topic, "objects": objects, "bytes": bytes, "orphans": orphans, "problems": faults }));
+            topics.push(json!({ "topic": topic, "objects": objects, "bytes": bytes, "orphans": orphans, "problems": problem_count }));
         }
     }
     let mut text = format!("store {}, cluster {}\n", bucket.cluster.url, bucket.cluster.cluster_id);

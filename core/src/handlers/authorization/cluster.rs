@@ -36,16 +36,16 @@ impl RequestAuthorizer<'_> {
     pub(super) fn authorize_on_cluster(&self, operation: Operation, request: Request) -> AuthorizationResult {
         match self.access.may_on_cluster(operation) {
             true => AuthorizationResult::Allowed(request),
-            false => AuthorizationResult::Denied(rejected(&request, self.version)),
+            false => AuthorizationResult::Denied(denied_response(&request, self.version)),
         }
     }
 }
 
 /// Builds the CLUSTER_AUTHORIZATION_FAILED response. Returns `None` for APIs that are not authorized here.
-fn rejected(request: &Request, version: i16) -> Option<Response> {
+fn denied_response(request: &Request, version: i16) -> Option<Response> {
     use Response as R;
     /// Builds a response or row with the error code and message set.
-    macro_rules! whole {
+    macro_rules! denied_with_message {
         ($response:ty) => {
             <$response>::default().with_error_code(DENIED.code()).with_error_message(message(DENIED))
         };
@@ -56,13 +56,11 @@ fn rejected(request: &Request, version: i16) -> Option<Response> {
         Request::CreateAcls(request) => R::CreateAcls(acls::create_error(request, DENIED, reason)),
         Request::DeleteAcls(request) => R::DeleteAcls(acls::delete_error(request, DENIED, reason)),
         Request::DescribeUserScramCredentials(request) => {
-            let rows = request
-                .users
-                .iter()
-                .flatten()
-                .map(|user| whole!(DescribeUserScramCredentialsResult).with_user(user.name.clone()));
+            let rows = request.users.iter().flatten().map(|user| {
+                denied_with_message!(DescribeUserScramCredentialsResult).with_user(user.name.clone())
+            });
             R::DescribeUserScramCredentials(
-                whole!(DescribeUserScramCredentialsResponse).with_results(rows.collect()),
+                denied_with_message!(DescribeUserScramCredentialsResponse).with_results(rows.collect()),
             )
         }
         Request::AlterUserScramCredentials(request) => {
@@ -78,32 +76,35 @@ fn rejected(request: &Request, version: i16) -> Option<Response> {
             R::DescribeLogDirs(DescribeLogDirsResponse::default().with_error_code(DENIED.code()))
         }
         Request::AlterReplicaLogDirs(request) => R::AlterReplicaLogDirs(denied_log_dir_moves(request)),
-        Request::DescribeQuorum(_) => R::DescribeQuorum(whole!(DescribeQuorumResponse)),
+        Request::DescribeQuorum(_) => R::DescribeQuorum(denied_with_message!(DescribeQuorumResponse)),
         Request::ElectLeaders(request) => R::ElectLeaders(denied_elections(request, version)),
         Request::AlterPartitionReassignments(request) => {
             let topics = request.topics.iter().map(|topic| {
                 let rows = topic.partitions.iter().map(|row| {
-                    whole!(ReassignablePartitionResponse).with_partition_index(row.partition_index)
+                    denied_with_message!(ReassignablePartitionResponse)
+                        .with_partition_index(row.partition_index)
                 });
                 ReassignableTopicResponse::default()
                     .with_name(topic.name.clone())
                     .with_partitions(rows.collect())
             });
             R::AlterPartitionReassignments(
-                whole!(AlterPartitionReassignmentsResponse).with_responses(topics.collect()),
+                denied_with_message!(AlterPartitionReassignmentsResponse).with_responses(topics.collect()),
             )
         }
         Request::ListPartitionReassignments(_) => {
-            R::ListPartitionReassignments(whole!(ListPartitionReassignmentsResponse))
+            R::ListPartitionReassignments(denied_with_message!(ListPartitionReassignmentsResponse))
         }
         Request::ListConfigResources(_) => {
             R::ListConfigResources(ListConfigResourcesResponse::default().with_error_code(DENIED.code()))
         }
-        Request::UpdateFeatures(_) => R::UpdateFeatures(whole!(UpdateFeaturesResponse)),
-        Request::UnregisterBroker(_) => R::UnregisterBroker(whole!(UnregisterBrokerResponse)),
-        Request::UnregisterController(_) => R::UnregisterController(whole!(UnregisterBrokerResponse)),
-        Request::AddRaftVoter(_) => R::AddRaftVoter(whole!(AddRaftVoterResponse)),
-        Request::RemoveRaftVoter(_) => R::RemoveRaftVoter(whole!(RemoveRaftVoterResponse)),
+        Request::UpdateFeatures(_) => R::UpdateFeatures(denied_with_message!(UpdateFeaturesResponse)),
+        Request::UnregisterBroker(_) => R::UnregisterBroker(denied_with_message!(UnregisterBrokerResponse)),
+        Request::UnregisterController(_) => {
+            R::UnregisterController(denied_with_message!(UnregisterBrokerResponse))
+        }
+        Request::AddRaftVoter(_) => R::AddRaftVoter(denied_with_message!(AddRaftVoterResponse)),
+        Request::RemoveRaftVoter(_) => R::RemoveRaftVoter(denied_with_message!(RemoveRaftVoterResponse)),
         Request::WriteTxnMarkers(request) => R::WriteTxnMarkers(denied_markers(request)),
         Request::AddPartitionsToTxn(_) => {
             R::AddPartitionsToTxn(AddPartitionsToTxnResponse::default().with_error_code(DENIED.code()))
@@ -138,8 +139,10 @@ fn denied_elections(request: &ElectLeadersRequest, version: i16) -> ElectLeaders
             .with_topic(topic.topic.clone())
             .with_partition_result(topic.partitions.iter().map(row).collect())
     });
-    let whole = if version >= ELECTION_ERROR_FROM { DENIED.code() } else { 0 };
-    ElectLeadersResponse::default().with_error_code(whole).with_replica_election_results(topics.collect())
+    let top_level_code = if version >= ELECTION_ERROR_FROM { DENIED.code() } else { 0 };
+    ElectLeadersResponse::default()
+        .with_error_code(top_level_code)
+        .with_replica_election_results(topics.collect())
 }
 
 fn denied_markers(request: &WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {

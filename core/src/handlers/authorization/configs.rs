@@ -37,17 +37,17 @@ impl RequestAuthorizer<'_> {
             self.may_configure(Operation::DescribeConfigs, resource.resource_type, &resource.resource_name)
         });
         let rows = denied.iter().map(|resource| {
-            let (code, message) = rejection(resource.resource_type);
+            let (code, message) = denial_code_and_message(resource.resource_type);
             DescribeConfigsResult::default()
                 .with_resource_type(resource.resource_type)
                 .with_resource_name(resource.resource_name.clone())
                 .with_error_code(code)
                 .with_error_message(message)
         });
-        let rejected = DescribeConfigsResponse::default().with_results(rows.collect());
+        let denied_response = DescribeConfigsResponse::default().with_results(rows.collect());
         AuthorizationResult::from_counts(
             (request.resources.len(), Request::DescribeConfigs(request)),
-            (denied.len(), Response::DescribeConfigs(rejected)),
+            (denied.len(), Response::DescribeConfigs(denied_response)),
         )
     }
 
@@ -56,17 +56,17 @@ impl RequestAuthorizer<'_> {
             self.may_configure(Operation::AlterConfigs, resource.resource_type, &resource.resource_name)
         });
         let rows = denied.iter().map(|resource| {
-            let (code, message) = rejection(resource.resource_type);
+            let (code, message) = denial_code_and_message(resource.resource_type);
             AlterConfigsResourceResponse::default()
                 .with_resource_type(resource.resource_type)
                 .with_resource_name(resource.resource_name.clone())
                 .with_error_code(code)
                 .with_error_message(message)
         });
-        let rejected = AlterConfigsResponse::default().with_responses(rows.collect());
+        let denied_response = AlterConfigsResponse::default().with_responses(rows.collect());
         AuthorizationResult::from_counts(
             (request.resources.len(), Request::AlterConfigs(request)),
-            (denied.len(), Response::AlterConfigs(rejected)),
+            (denied.len(), Response::AlterConfigs(denied_response)),
         )
     }
 
@@ -78,22 +78,22 @@ impl RequestAuthorizer<'_> {
             self.may_configure(Operation::AlterConfigs, resource.resource_type, &resource.resource_name)
         });
         let rows = denied.iter().map(|resource| {
-            let (code, message) = rejection(resource.resource_type);
+            let (code, message) = denial_code_and_message(resource.resource_type);
             IncrementalRow::default()
                 .with_resource_type(resource.resource_type)
                 .with_resource_name(resource.resource_name.clone())
                 .with_error_code(code)
                 .with_error_message(message)
         });
-        let rejected = IncrementalAlterConfigsResponse::default().with_responses(rows.collect());
+        let denied_response = IncrementalAlterConfigsResponse::default().with_responses(rows.collect());
         AuthorizationResult::from_counts(
             (request.resources.len(), Request::IncrementalAlterConfigs(request)),
-            (denied.len(), Response::IncrementalAlterConfigs(rejected)),
+            (denied.len(), Response::IncrementalAlterConfigs(denied_response)),
         )
     }
 }
 
-fn rejection(kind: i8) -> (i16, Option<StrBytes>) {
+fn denial_code_and_message(kind: i8) -> (i16, Option<StrBytes>) {
     let code = match kind {
         RESOURCE_TOPIC => ResponseError::TopicAuthorizationFailed,
         RESOURCE_GROUP => ResponseError::GroupAuthorizationFailed,

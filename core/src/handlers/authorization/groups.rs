@@ -18,41 +18,61 @@ use crate::security::access::Access;
 pub(super) const DENIED: ResponseError = ResponseError::GroupAuthorizationFailed;
 
 /// First FindCoordinator version that names several keys.
-const KEYS_FROM: i16 = 4;
+const BATCHED_KEYS_FROM: i16 = 4;
 
 impl RequestAuthorizer<'_> {
-    pub(super) fn join(&self, request: JoinGroupRequest) -> AuthorizationResult {
-        self.member(request, |request| &request.group_id, Request::JoinGroup, RequestKind::JoinGroup)
+    pub(super) fn join_group(&self, request: JoinGroupRequest) -> AuthorizationResult {
+        self.authorize_member_request(
+            request,
+            |request| &request.group_id,
+            Request::JoinGroup,
+            RequestKind::JoinGroup,
+        )
     }
 
-    pub(super) fn sync(&self, request: SyncGroupRequest) -> AuthorizationResult {
-        self.member(request, |request| &request.group_id, Request::SyncGroup, RequestKind::SyncGroup)
+    pub(super) fn sync_group(&self, request: SyncGroupRequest) -> AuthorizationResult {
+        self.authorize_member_request(
+            request,
+            |request| &request.group_id,
+            Request::SyncGroup,
+            RequestKind::SyncGroup,
+        )
     }
 
     pub(super) fn heartbeat(&self, request: HeartbeatRequest) -> AuthorizationResult {
-        self.member(request, |request| &request.group_id, Request::Heartbeat, RequestKind::Heartbeat)
+        self.authorize_member_request(
+            request,
+            |request| &request.group_id,
+            Request::Heartbeat,
+            RequestKind::Heartbeat,
+        )
     }
 
-    pub(super) fn leave(&self, request: LeaveGroupRequest) -> AuthorizationResult {
-        self.member(request, |request| &request.group_id, Request::LeaveGroup, RequestKind::LeaveGroup)
+    pub(super) fn leave_group(&self, request: LeaveGroupRequest) -> AuthorizationResult {
+        self.authorize_member_request(
+            request,
+            |request| &request.group_id,
+            Request::LeaveGroup,
+            RequestKind::LeaveGroup,
+        )
     }
 
     /// Authorizes a group member's request, which needs Read on the group.
-    fn member<R>(
+    fn authorize_member_request<R>(
         &self,
         request: R,
         group: fn(&R) -> &GroupId,
-        allowed: fn(R) -> Request,
-        rejected: fn(R) -> RequestKind,
+        into_request: fn(R) -> Request,
+        into_request_kind: fn(R) -> RequestKind,
     ) -> AuthorizationResult {
         match self.allows_group(Operation::Read, group(&request)) {
-            true => AuthorizationResult::Allowed(allowed(request)),
-            false => self.deny_kind(rejected(request), DENIED),
+            true => AuthorizationResult::Allowed(into_request(request)),
+            false => self.deny_group_request(into_request_kind(request), DENIED),
         }
     }
 
     /// Denies a coordinator request as a whole.
-    pub(super) fn deny_kind(&self, kind: RequestKind, code: ResponseError) -> AuthorizationResult {
+    pub(super) fn deny_group_request(&self, kind: RequestKind, code: ResponseError) -> AuthorizationResult {
         AuthorizationResult::Denied(Some(groups::rejected(self.version, kind, code)))
     }
 
@@ -92,7 +112,7 @@ impl RequestAuthorizer<'_> {
             // The handler rejects unknown key types.
             _ => (true, ResponseError::InvalidRequest),
         };
-        if self.version < KEYS_FROM {
+        if self.version < BATCHED_KEYS_FROM {
             return match check(&request.key) {
                 (true, _) => AuthorizationResult::Allowed(Request::FindCoordinator(request)),
                 (false, code) => {

@@ -7,18 +7,22 @@ use super::{groups, offsets, topics, transactions};
 use crate::security::access::Access;
 
 /// Completes a handler's response. `rejected` is the response to the denied part of the request.
-pub(crate) fn finish(access: &Access, mut response: Response, rejected: Option<Response>) -> Response {
-    if access.is_limited() {
-        hide(access, &mut response);
+pub(crate) fn merge_response(
+    access: &Access,
+    mut response: Response,
+    rejected: Option<Response>,
+) -> Response {
+    if access.is_acl_enabled() {
+        remove_unauthorized(access, &mut response);
     }
     if let Some(rejected) = rejected {
-        add(&mut response, rejected);
+        append_denied_rows(&mut response, rejected);
     }
     response
 }
 
 /// Removes entries that the client did not request by name and may not see.
-fn hide(access: &Access, response: &mut Response) {
+fn remove_unauthorized(access: &Access, response: &mut Response) {
     match response {
         Response::ListGroups(response) => groups::hide_groups(access, response),
         Response::OffsetFetch(response) => offsets::hide_topics(access, response),
@@ -30,7 +34,7 @@ fn hide(access: &Access, response: &mut Response) {
 }
 
 /// Appends the denied rows after the others, so that their position reveals nothing.
-fn add(response: &mut Response, rejected: Response) {
+fn append_denied_rows(response: &mut Response, rejected: Response) {
     match (response, rejected) {
         (Response::ListOffsets(response), Response::ListOffsets(rejected)) => {
             response.topics.extend(rejected.topics)
@@ -78,7 +82,7 @@ fn add(response: &mut Response, rejected: Response) {
             response.topics.extend(rejected.topics);
         }
         (Response::OffsetFetch(response), Response::OffsetFetch(rejected)) => {
-            offsets::add(response, rejected)
+            offsets::append_denied_rows(response, rejected)
         }
         // A response with a group-level error has no topic rows.
         (Response::OffsetDelete(response), Response::OffsetDelete(rejected)) if response.error_code == 0 => {

@@ -36,7 +36,7 @@ use uuid::Uuid;
 
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
-pub(crate) use merge::finish;
+pub(crate) use merge::merge_response;
 
 /// The result of authorizing a request.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ pub(crate) fn authorize_request(
     version: i16,
     request: Request,
 ) -> AuthorizationResult {
-    if !access.is_limited() {
+    if !access.is_acl_enabled() {
         return AuthorizationResult::Allowed(request);
     }
     let authorizer = RequestAuthorizer { access, snapshot, version };
@@ -136,10 +136,10 @@ pub(crate) fn authorize_request(
         Request::IncrementalAlterConfigs(request) => authorizer.alter_configs_incrementally(request),
 
         Request::FindCoordinator(request) => authorizer.find_coordinator(request),
-        Request::JoinGroup(request) => authorizer.join(request),
-        Request::SyncGroup(request) => authorizer.sync(request),
+        Request::JoinGroup(request) => authorizer.join_group(request),
+        Request::SyncGroup(request) => authorizer.sync_group(request),
         Request::Heartbeat(request) => authorizer.heartbeat(request),
-        Request::LeaveGroup(request) => authorizer.leave(request),
+        Request::LeaveGroup(request) => authorizer.leave_group(request),
         Request::DescribeGroups(request) => authorizer.describe_groups(request),
         Request::DeleteGroups(request) => authorizer.delete_groups(request),
         Request::OffsetCommit(request) => authorizer.commit_offsets(request),
@@ -174,7 +174,7 @@ impl RequestAuthorizer<'_> {
     /// Resolves a topic id to its name. If the id is unknown here, the caller must report it as unknown
     /// rather than pass it to the handler. The handler might know the id a moment later, and would then act
     /// on the topic without authorization.
-    fn name_of(&self, id: &Uuid) -> Option<&str> {
+    fn topic_name_of(&self, id: &Uuid) -> Option<&str> {
         self.snapshot.names.get(id).map(|name| &**name)
     }
 }
@@ -198,14 +198,17 @@ fn message(code: ResponseError) -> Option<StrBytes> {
 }
 
 /// Removes the unauthorized parts of a request and returns them.
-fn take_denied<T>(parts: &mut Vec<T>, may: impl Fn(&T) -> bool) -> Vec<T> {
-    parts.extract_if(.., |part| !may(part)).collect()
+fn take_denied<T>(parts: &mut Vec<T>, is_allowed: impl Fn(&T) -> bool) -> Vec<T> {
+    parts.extract_if(.., |part| !is_allowed(part)).collect()
 }
 
 impl AuthorizationResult {
     /// Builds the result from the numbers of allowed and denied parts.
-    fn from_counts((left, request): (usize, Request), (denied, rejected): (usize, Response)) -> Self {
-        match (left, denied) {
+    fn from_counts(
+        (allowed_count, request): (usize, Request),
+        (denied_count, rejected): (usize, Response),
+    ) -> Self {
+        match (allowed_count, denied_count) {
             (_, 0) => Self::Allowed(request),
             (0, _) => Self::Denied(Some(rejected)),
             _ => Self::PartlyAllowed(request, rejected),

@@ -18,7 +18,7 @@ pub(crate) struct RemainingChecks {
     /// The client's authorized operations on the group, if requested.
     operations: Option<i32>,
     /// The unauthorized topics that were removed from the request, with their partitions.
-    denied: Vec<(Name, Vec<i32>)>,
+    denied_topics: Vec<(Name, Vec<i32>)>,
 }
 
 pub(crate) fn check_group(access: &Access, operation: Operation, group: &str) -> Result<(), Fault> {
@@ -33,8 +33,8 @@ fn topic_denied() -> Fault {
 }
 
 fn check_topics<'a>(access: &Access, mut names: impl Iterator<Item = &'a Name>) -> Result<(), Fault> {
-    let are_all_allowed =
-        !access.is_limited() || names.all(|name| access.may(Operation::Describe, ResourceType::Topic, name));
+    let are_all_allowed = !access.is_acl_enabled()
+        || names.all(|name| access.may(Operation::Describe, ResourceType::Topic, name));
     if are_all_allowed { Ok(()) } else { Err(topic_denied()) }
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn authorize_request(
     };
     check_group(access, operation, group)?;
     let is_denied = |operation, name: &str| !access.may(operation, ResourceType::Topic, name);
-    let mut rest = RemainingChecks::default();
+    let mut remaining_checks = RemainingChecks::default();
     match request {
         R::ConsumerGroupHeartbeat(heartbeat) => check_topics(access, heartbeat.topic_names.iter().flatten())?,
         R::ShareGroupHeartbeat(heartbeat) => check_topics(access, heartbeat.topic_names.iter().flatten())?,
@@ -74,13 +74,13 @@ pub(crate) fn authorize_request(
         R::ConsumerGroupDescribe(requested)
         | R::ShareGroupDescribe(requested)
         | R::StreamsGroupDescribe(requested) => {
-            rest.operations = requested
+            remaining_checks.operations = requested
                 .include_authorized_operations
                 .then(|| access.operations(ResourceType::Group, group));
         }
         R::DescribeShareGroupOffsets(requested) => {
             for topics in requested.groups.iter_mut().flat_map(|group| &mut group.topics) {
-                rest.denied.extend(
+                remaining_checks.denied_topics.extend(
                     topics
                         .extract_if(.., |row| is_denied(Operation::Describe, &row.of))
                         .map(|row| (row.of, row.partitions)),
@@ -89,38 +89,38 @@ pub(crate) fn authorize_request(
         }
         R::AlterShareGroupOffsets(requested) => {
             let denied = requested.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
-            rest.denied = denied
+            remaining_checks.denied_topics = denied
                 .map(|row| (row.topic_name, row.partitions.iter().map(|one| one.partition).collect()))
                 .collect();
         }
         R::DeleteShareGroupOffsets(requested) => {
             let denied = requested.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
-            rest.denied = denied.map(|row| (row.topic_name, Vec::new())).collect();
+            remaining_checks.denied_topics = denied.map(|row| (row.topic_name, Vec::new())).collect();
         }
         R::StreamsGroupTopologyDescriptionUpdate(_) => {}
         // `share_fetch` authorizes these per partition.
         R::ShareFetch(_) | R::ShareAcknowledge(_) => {}
     }
-    Ok(rest)
+    Ok(remaining_checks)
 }
 
 impl RemainingChecks {
     /// Filters the response for the client. A group is not described at all if it uses a topic that the
     /// client may not describe.
-    pub(crate) fn finish(self, access: &Access, mut response: ModernResponse) -> ModernResponse {
-        match self.complete(access, &mut response) {
+    pub(crate) fn filter_response(self, access: &Access, mut response: ModernResponse) -> ModernResponse {
+        match self.apply(access, &mut response) {
             Ok(()) => response,
             Err(fault) => response.failed(fault),
         }
     }
 
-    fn complete(self, access: &Access, response: &mut ModernResponse) -> Result<(), Fault> {
+    fn apply(self, access: &Access, response: &mut ModernResponse) -> Result<(), Fault> {
         let set_operations = |fault: &Fault, operations: &mut i32| {
             *operations = self.operations.filter(|_| fault.is_none()).unwrap_or(*operations)
         };
         match response {
-            ModernResponse::ConsumerGroupDescribe(all) => {
-                for group in &mut all.groups {
+            ModernResponse::ConsumerGroupDescribe(describe_response) => {
+                for group in &mut describe_response.groups {
                     set_operations(&group.fault, &mut group.authorized_operations);
                     let rows = group
                         .members
@@ -129,8 +129,8 @@ impl RemainingChecks {
                     check_topics(access, rows.map(|row| &row.topic_name))?;
                 }
             }
-            ModernResponse::ShareGroupDescribe(all) => {
-                for group in &mut all.groups {
+            ModernResponse::ShareGroupDescribe(describe_response) => {
+                for group in &mut describe_response.groups {
                     set_operations(&group.fault, &mut group.authorized_operations);
                     check_topics(
                         access,
@@ -142,20 +142,28 @@ impl RemainingChecks {
                     )?;
                 }
             }
-            ModernResponse::StreamsGroupDescribe(all) => {
-                for group in &mut all.groups {
+            ModernResponse::StreamsGroupDescribe(describe_response) => {
+                for group in &mut describe_response.groups {
                     set_operations(&group.fault, &mut group.authorized_operations);
-                    for part in group.topology.iter().flat_map(|topology| &topology.subtopologies).flatten() {
-                        let internal =
-                            part.changelogs.iter().chain(&part.repartition_sources).map(|topic| &topic.name);
-                        check_topics(access, internal.chain(&part.sources).chain(&part.repartition_sinks))?;
+                    for subtopology in
+                        group.topology.iter().flat_map(|topology| &topology.subtopologies).flatten()
+                    {
+                        let internal = subtopology
+                            .changelogs
+                            .iter()
+                            .chain(&subtopology.repartition_sources)
+                            .map(|topic| &topic.name);
+                        check_topics(
+                            access,
+                            internal.chain(&subtopology.sources).chain(&subtopology.repartition_sinks),
+                        )?;
                     }
                 }
             }
-            ModernResponse::DescribeShareGroupOffsets(all) => {
-                for group in all.groups.iter_mut().filter(|group| group.fault.is_none()) {
+            ModernResponse::DescribeShareGroupOffsets(describe_response) => {
+                for group in describe_response.groups.iter_mut().filter(|group| group.fault.is_none()) {
                     group.topics.retain(|row| TopicVisibility::sees(access, &row.topic_name));
-                    group.topics.extend(self.rows(|partition, fault| Start {
+                    group.topics.extend(self.denied_rows(|partition, fault| Start {
                         partition,
                         start_offset: -1,
                         leader_epoch: -1,
@@ -165,7 +173,7 @@ impl RemainingChecks {
                 }
             }
             ModernResponse::AlterShareGroupOffsets(reply) if reply.fault.is_none() => {
-                reply.topics.extend(self.rows(|partition, fault| AlteredStart { partition, fault }));
+                reply.topics.extend(self.denied_rows(|partition, fault| AlteredStart { partition, fault }));
             }
             ModernResponse::DeleteShareGroupOffsets(reply) if reply.fault.is_none() => {
                 let row = |(topic_name, _)| DeletedStarts {
@@ -173,15 +181,15 @@ impl RemainingChecks {
                     fault: topic_denied(),
                     ..Default::default()
                 };
-                reply.topics.extend(self.denied.into_iter().map(row));
+                reply.topics.extend(self.denied_topics.into_iter().map(row));
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn rows<P: Default>(&self, row: fn(i32, Fault) -> P) -> impl Iterator<Item = TopicRows<P>> {
-        self.denied.iter().map(move |(name, numbers)| {
+    fn denied_rows<P: Default>(&self, row: fn(i32, Fault) -> P) -> impl Iterator<Item = TopicRows<P>> {
+        self.denied_topics.iter().map(move |(name, numbers)| {
             let partitions = numbers.iter().map(|number| row(*number, topic_denied())).collect();
             TopicRows { topic_name: name.clone(), partitions, ..Default::default() }
         })

@@ -21,7 +21,7 @@ use kafka_protocol::ResponseError;
 use super::groups::DENIED as GROUP_DENIED;
 use super::{AuthorizationResult, RequestAuthorizer, take_denied};
 use crate::coordinator::RequestKind;
-use crate::handlers::groups::{self, FETCH_BATCH_FROM};
+use crate::handlers::groups::{self, BATCHED_OFFSET_FETCH_MIN_VERSION};
 use crate::security::access::Access;
 
 const DENIED: ResponseError = ResponseError::TopicAuthorizationFailed;
@@ -33,24 +33,24 @@ impl RequestAuthorizer<'_> {
     /// Returns the error for a topic, or `None` if the operation is allowed. The request's version determines
     /// whether `name` or `id` identifies the topic.
     fn topic_error(&self, operation: Operation, name: &str, id: &uuid::Uuid) -> Option<ResponseError> {
-        self.topic_error_by(operation, name, (self.version >= BY_ID_FROM).then_some(*id))
+        self.topic_error_by_id_or_name(operation, name, (self.version >= BY_ID_FROM).then_some(*id))
     }
 
     /// Returns the error for the topic with `id`, or for the topic `name` if there is no id.
-    fn topic_error_by(
+    fn topic_error_by_id_or_name(
         &self,
         operation: Operation,
         name: &str,
         id: Option<uuid::Uuid>,
     ) -> Option<ResponseError> {
-        let name = id.map_or(Some(name), |id| self.name_of(&id));
+        let name = id.map_or(Some(name), |id| self.topic_name_of(&id));
         let Some(name) = name else { return Some(ResponseError::UnknownTopicId) };
         (!self.allows_topic(operation, name)).then_some(DENIED)
     }
 
     pub(super) fn commit_offsets(&self, mut request: OffsetCommitRequest) -> AuthorizationResult {
         if !self.allows_group(Operation::Read, &request.group_id) {
-            return self.deny_kind(RequestKind::OffsetCommit(request), GROUP_DENIED);
+            return self.deny_group_request(RequestKind::OffsetCommit(request), GROUP_DENIED);
         }
         let mut rejected = OffsetCommitResponse::default();
         let rows = &mut rejected.topics;
@@ -78,15 +78,17 @@ impl RequestAuthorizer<'_> {
     ) -> AuthorizationResult {
         if !self.allows_transactional_id(Operation::Write, &request.transactional_id) {
             let code = ResponseError::TransactionalIdAuthorizationFailed;
-            return self.deny_kind(RequestKind::TxnOffsetCommit(request), code);
+            return self.deny_group_request(RequestKind::TxnOffsetCommit(request), code);
         }
         if !self.allows_group(Operation::Read, &request.group_id) {
-            return self.deny_kind(RequestKind::TxnOffsetCommit(request), GROUP_DENIED);
+            return self.deny_group_request(RequestKind::TxnOffsetCommit(request), GROUP_DENIED);
         }
         let mut rejected = TxnOffsetCommitResponse::default();
         request.topics.retain(|topic| {
             let id = txn_offsets_by_id::topic_id(self.version, &topic.name);
-            let Some(code) = self.topic_error_by(Operation::Read, &topic.name, id) else { return true };
+            let Some(code) = self.topic_error_by_id_or_name(Operation::Read, &topic.name, id) else {
+                return true;
+            };
             let requested = TxnOffsetCommitRequest::default().with_topics(vec![topic.clone()]);
             let response = groups::rejected(self.version, RequestKind::TxnOffsetCommit(requested), code);
             if let Response::TxnOffsetCommit(response) = response {
@@ -102,7 +104,7 @@ impl RequestAuthorizer<'_> {
 
     pub(super) fn delete_offsets(&self, mut request: OffsetDeleteRequest) -> AuthorizationResult {
         if !self.allows_group(Operation::Delete, &request.group_id) {
-            return self.deny_kind(RequestKind::OffsetDelete(request), GROUP_DENIED);
+            return self.deny_group_request(RequestKind::OffsetDelete(request), GROUP_DENIED);
         }
         let denied =
             take_denied(&mut request.topics, |topic| self.allows_topic(Operation::Read, &topic.name));
@@ -124,17 +126,17 @@ impl RequestAuthorizer<'_> {
     }
 
     pub(super) fn fetch_offsets(&self, request: OffsetFetchRequest) -> AuthorizationResult {
-        match self.version >= FETCH_BATCH_FROM {
-            true => self.fetch_offsets_of_many(request),
-            false => self.fetch_offsets_of_one(request),
+        match self.version >= BATCHED_OFFSET_FETCH_MIN_VERSION {
+            true => self.fetch_offsets_batched(request),
+            false => self.fetch_offsets_single_group(request),
         }
     }
 
     /// Authorizes a single-group OffsetFetch. If all topics are denied, the coordinator still gets a request
     /// without topics, so that group-level errors are reported.
-    fn fetch_offsets_of_one(&self, mut request: OffsetFetchRequest) -> AuthorizationResult {
+    fn fetch_offsets_single_group(&self, mut request: OffsetFetchRequest) -> AuthorizationResult {
         if !self.allows_group(Operation::Describe, &request.group_id) {
-            return self.deny_kind(RequestKind::OffsetFetch(request), GROUP_DENIED);
+            return self.deny_group_request(RequestKind::OffsetFetch(request), GROUP_DENIED);
         }
         let Some(topics) = &mut request.topics else {
             return AuthorizationResult::Allowed(Request::OffsetFetch(request));
@@ -156,7 +158,7 @@ impl RequestAuthorizer<'_> {
         AuthorizationResult::from_counts((1, Request::OffsetFetch(request)), (denied.len(), rejected))
     }
 
-    fn fetch_offsets_of_many(&self, mut request: OffsetFetchRequest) -> AuthorizationResult {
+    fn fetch_offsets_batched(&self, mut request: OffsetFetchRequest) -> AuthorizationResult {
         let denied =
             take_denied(&mut request.groups, |group| self.allows_group(Operation::Describe, &group.group_id));
         let requested = RequestKind::OffsetFetch(OffsetFetchRequest::default().with_groups(denied));
@@ -164,7 +166,7 @@ impl RequestAuthorizer<'_> {
             Response::OffsetFetch(rejected) => rejected.groups,
             _ => Vec::new(),
         };
-        rejected.extend(request.groups.iter_mut().filter_map(|group| self.take_topics(group)));
+        rejected.extend(request.groups.iter_mut().filter_map(|group| self.take_denied_topics(group)));
         let count = rejected.len();
         let rejected = Response::OffsetFetch(OffsetFetchResponse::default().with_groups(rejected));
         AuthorizationResult::from_counts(
@@ -175,7 +177,7 @@ impl RequestAuthorizer<'_> {
 
     /// Removes the topics that the client may not describe from one group's request, and returns their error
     /// rows.
-    fn take_topics(&self, group: &mut OffsetFetchRequestGroup) -> Option<OffsetFetchResponseGroup> {
+    fn take_denied_topics(&self, group: &mut OffsetFetchRequestGroup) -> Option<OffsetFetchResponseGroup> {
         let mut rows = Vec::new();
         group.topics.as_mut()?.retain(|topic| {
             let Some(code) = self.topic_error(Operation::Describe, &topic.name, &topic.topic_id) else {
@@ -214,7 +216,7 @@ pub(super) fn hide_topics(access: &Access, response: &mut OffsetFetchResponse) {
 }
 
 /// Adds the denied rows to the response. A group with a group-level error reports only that error.
-pub(super) fn add(response: &mut OffsetFetchResponse, rejected: OffsetFetchResponse) {
+pub(super) fn append_denied_rows(response: &mut OffsetFetchResponse, rejected: OffsetFetchResponse) {
     if response.error_code == 0 {
         response.topics.extend(rejected.topics);
     }

@@ -157,26 +157,26 @@ impl RequestAuthorizer<'_> {
             return AuthorizationResult::Allowed(Request::DeleteTopics(request));
         }
         let mut rows = Vec::new();
-        let mut is_kept = |topic: &DeleteTopicState| {
+        let mut is_authorized = |topic: &DeleteTopicState| {
             let rejected = self.deletion_error(topic);
-            let is_kept = rejected.is_none();
+            let is_authorized = rejected.is_none();
             rows.extend(rejected);
-            is_kept
+            is_authorized
         };
-        let left = match self.version >= DELETE_BY_ID_FROM {
+        let allowed_count = match self.version >= DELETE_BY_ID_FROM {
             true => {
-                request.topics.retain(&mut is_kept);
+                request.topics.retain(&mut is_authorized);
                 request.topics.len()
             }
             false => {
                 let by_name = |name: &TopicName| DeleteTopicState::default().with_name(Some(name.clone()));
-                request.topic_names.retain(|name| is_kept(&by_name(name)));
+                request.topic_names.retain(|name| is_authorized(&by_name(name)));
                 request.topic_names.len()
             }
         };
         let denied = rows.len();
         let rejected = Response::DeleteTopics(DeleteTopicsResponse::default().with_responses(rows));
-        AuthorizationResult::from_counts((left, Request::DeleteTopics(request)), (denied, rejected))
+        AuthorizationResult::from_counts((allowed_count, Request::DeleteTopics(request)), (denied, rejected))
     }
 
     /// Returns the error row for a topic that the client may not delete. If the client may not describe the
@@ -197,13 +197,13 @@ impl RequestAuthorizer<'_> {
                 let code = if is_known_absent { ResponseError::UnknownTopicOrPartition } else { DENIED };
                 row(Some(name.clone()), code)
             }
-            (None, false) => match self.name_of(&topic.topic_id) {
+            (None, false) => match self.topic_name_of(&topic.topic_id) {
                 None => row(None, ResponseError::UnknownTopicId),
                 Some(name) if self.allows_topic(Operation::Delete, name) => None,
                 Some(name) => {
-                    let reported =
+                    let visible_name =
                         is_visible(name).then(|| TopicName(StrBytes::from_string(name.to_owned())));
-                    row(reported, DENIED)
+                    row(visible_name, DENIED)
                 }
             },
             // The active controller rejects an entry with both a name and an id, or neither.

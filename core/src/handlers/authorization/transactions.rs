@@ -12,7 +12,7 @@ use chronik_net::codec::{ErrorCode, Request, Response};
 use chronik_security::acl::{Operation, ResourceType};
 
 use super::{AuthorizationResult, RequestAuthorizer, take_denied};
-use crate::handlers::transactions::{BATCHED_FROM, partition_error, results};
+use crate::handlers::transactions::{BATCHED_MIN_VERSION, partition_error, results};
 use crate::security::access::Access;
 
 const DENIED: ErrorCode = ErrorCode::TransactionalIdAuthorizationFailed;
@@ -21,7 +21,7 @@ impl RequestAuthorizer<'_> {
     /// Authorizes InitProducerId. A request without a transactional id needs only Write on any one topic,
     /// because every idempotent producer sends this request, and Java producers are idempotent by default.
     pub(super) fn init_producer(&self, request: InitProducerIdRequest) -> AuthorizationResult {
-        let rejected = match &request.transactional_id {
+        let error = match &request.transactional_id {
             Some(id) if !self.allows_transactional_id(Operation::Write, id) => DENIED,
             Some(id)
                 if request.enable_2_pc && !self.allows_transactional_id(Operation::TwoPhaseCommit, id) =>
@@ -38,7 +38,7 @@ impl RequestAuthorizer<'_> {
             None => ErrorCode::ClusterAuthorizationFailed,
         };
         let response = InitProducerIdResponse::default()
-            .with_error_code(rejected.code())
+            .with_error_code(error.code())
             .with_producer_id(ProducerId(-1))
             .with_producer_epoch(-1);
         AuthorizationResult::Denied(Some(Response::InitProducerId(response)))
@@ -47,7 +47,7 @@ impl RequestAuthorizer<'_> {
     /// Authorizes AddPartitionsToTxn, which is atomic: if any topic is denied, the other valid partitions get
     /// OPERATION_NOT_ATTEMPTED.
     pub(super) fn add_partitions(&self, request: AddPartitionsToTxnRequest) -> AuthorizationResult {
-        if self.version >= BATCHED_FROM {
+        if self.version >= BATCHED_MIN_VERSION {
             return self.authorize_on_cluster(Operation::ClusterAction, Request::AddPartitionsToTxn(request));
         }
         let topics = &request.v3_and_below_topics;
@@ -72,14 +72,14 @@ impl RequestAuthorizer<'_> {
     }
 
     pub(super) fn add_offsets(&self, request: AddOffsetsToTxnRequest) -> AuthorizationResult {
-        let rejected = if !self.allows_transactional_id(Operation::Write, &request.transactional_id) {
+        let error = if !self.allows_transactional_id(Operation::Write, &request.transactional_id) {
             DENIED
         } else if !self.allows_group(Operation::Read, &request.group_id) {
             ErrorCode::GroupAuthorizationFailed
         } else {
             return AuthorizationResult::Allowed(Request::AddOffsetsToTxn(request));
         };
-        let response = AddOffsetsToTxnResponse::default().with_error_code(rejected.code());
+        let response = AddOffsetsToTxnResponse::default().with_error_code(error.code());
         AuthorizationResult::Denied(Some(Response::AddOffsetsToTxn(response)))
     }
 

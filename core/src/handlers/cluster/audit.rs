@@ -58,7 +58,7 @@ impl RequestedChange {
     pub(crate) fn audit(&self, audit: &Audit, response: &Response) {
         let (action, items) = applied_changes(&self.request, response);
         for items in items.chunks(ITEMS_PER_LINE_MAX) {
-            audit.changed(&self.principal, self.from, &format_args!("{action}: {}", items.join(", ")));
+            audit.log_change(&self.principal, self.from, &format_args!("{action}: {}", items.join(", ")));
         }
     }
 }
@@ -94,16 +94,16 @@ fn applied_changes(request: &Request, response: &Response) -> (&'static str, Vec
     match (request, response) {
         (_, Response::CreateTopics(response)) => {
             let rows = response.topics.iter().map(|row| (row.error_code, quoted(&row.name)));
-            ("topics created", applied(rows))
+            ("topics created", applied_items(rows))
         }
         (_, Response::DeleteTopics(response)) => {
             let name = |name: &Option<TopicName>| name.as_ref().map_or_else(String::new, |name| quoted(name));
             let rows = response.responses.iter().map(|row| (row.error_code, name(&row.name)));
-            ("topics deleted", applied(rows))
+            ("topics deleted", applied_items(rows))
         }
         (_, Response::CreatePartitions(response)) => {
             let rows = response.results.iter().map(|row| (row.error_code, quoted(&row.name)));
-            ("partitions added to topics", applied(rows))
+            ("partitions added to topics", applied_items(rows))
         }
         (_, Response::AlterPartitionReassignments(response)) => {
             let rows = response.responses.iter().flat_map(|topic| {
@@ -111,21 +111,21 @@ fn applied_changes(request: &Request, response: &Response) -> (&'static str, Vec
                 partitions
                     .map(|row| (row.error_code, format!("{} {}", quoted(&topic.name), row.partition_index)))
             });
-            ("partitions reassigned", applied(rows.filter(|_| response.error_code == 0)))
+            ("partitions reassigned", applied_items(rows.filter(|_| response.error_code == 0)))
         }
         (Request::AlterConfigs(request), Response::AlterConfigs(response)) => {
             let rows = request.resources.iter().zip(&response.responses).map(|(resource, row)| {
                 let names = resource.configs.iter().map(|config| &*config.name);
-                (row.error_code, configs(resource.resource_type, &resource.resource_name, names))
+                (row.error_code, format_configs(resource.resource_type, &resource.resource_name, names))
             });
-            ("configs replaced", applied(rows))
+            ("configs replaced", applied_items(rows))
         }
         (Request::IncrementalAlterConfigs(request), Response::IncrementalAlterConfigs(response)) => {
             let rows = request.resources.iter().zip(&response.responses).map(|(resource, row)| {
                 let names = resource.configs.iter().map(|config| &*config.name);
-                (row.error_code, configs(resource.resource_type, &resource.resource_name, names))
+                (row.error_code, format_configs(resource.resource_type, &resource.resource_name, names))
             });
-            ("configs changed", applied(rows))
+            ("configs changed", applied_items(rows))
         }
         _ => security_changes(request, response),
     }
@@ -135,25 +135,28 @@ fn security_changes(request: &Request, response: &Response) -> (&'static str, Ve
     match (request, response) {
         (Request::CreateAcls(request), Response::CreateAcls(response)) => {
             let rows = request.creations.iter().zip(&response.results);
-            ("ACLs created", applied(rows.map(|(creation, row)| (row.error_code, acl(creation)))))
+            (
+                "ACLs created",
+                applied_items(rows.map(|(creation, row)| (row.error_code, format_acl(creation)))),
+            )
         }
         (_, Response::DeleteAcls(response)) => {
             let rows = response.filter_results.iter().flat_map(|filter| &filter.matching_acls);
-            ("ACLs deleted", applied(rows.map(|row| (row.error_code, acl(&as_creation(row))))))
+            ("ACLs deleted", applied_items(rows.map(|row| (row.error_code, format_acl(&as_creation(row))))))
         }
         (Request::AlterUserScramCredentials(request), Response::AlterUserScramCredentials(response)) => {
-            ("passwords changed", passwords(request, response))
+            ("passwords changed", password_changes(request, response))
         }
         (Request::AlterClientQuotas(request), Response::AlterClientQuotas(response)) => {
             let codes = response.entries.iter().map(|row| row.error_code);
-            ("quotas changed", applied(codes.zip(quotas(request))))
+            ("quotas changed", applied_items(codes.zip(quota_changes(request))))
         }
         _ => membership_changes(request, response),
     }
 }
 
 fn membership_changes(request: &Request, response: &Response) -> (&'static str, Vec<String>) {
-    let one = |code, action: String| applied([(code, action)].into_iter());
+    let one = |code, action: String| applied_items([(code, action)].into_iter());
     match (request, response) {
         (Request::UnregisterBroker(request), Response::UnregisterBroker(response)) => {
             ("broker removed", one(response.error_code, request.broker_id.0.to_string()))
@@ -169,7 +172,7 @@ fn membership_changes(request: &Request, response: &Response) -> (&'static str, 
         {
             (
                 "metadata restored",
-                applied([(response.error_code, "a step of cluster restore".to_owned())].into_iter()),
+                applied_items([(response.error_code, "a step of cluster restore".to_owned())].into_iter()),
             )
         }
         (Request::UpdateFeatures(request), Response::UpdateFeatures(response))
@@ -186,14 +189,14 @@ fn membership_changes(request: &Request, response: &Response) -> (&'static str, 
             let rows = updates.map(|one| {
                 (response.error_code, format!("{} {}", quoted(&one.feature), one.max_version_level))
             });
-            ("features changed", applied(rows))
+            ("features changed", applied_items(rows))
         }
         _ => ("", Vec::new()),
     }
 }
 
 /// Takes items with their error codes and returns the items whose change took effect.
-fn applied(rows: impl Iterator<Item = (i16, String)>) -> Vec<String> {
+fn applied_items(rows: impl Iterator<Item = (i16, String)>) -> Vec<String> {
     const REQUEST_TIMED_OUT: i16 = 7;
     debug_assert_eq!(REQUEST_TIMED_OUT, ResponseError::RequestTimedOut.code());
     let reported = rows.filter_map(|(code, action)| match code {
@@ -209,7 +212,7 @@ fn quoted(name: &str) -> String {
     format!("{name:?}")
 }
 
-fn configs<'a>(kind: i8, resource: &str, names: impl Iterator<Item = &'a str>) -> String {
+fn format_configs<'a>(kind: i8, resource: &str, names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<String> = names.map(quoted).collect();
     let names = names.join(" ");
     match (kind, resource) {
@@ -222,7 +225,7 @@ fn configs<'a>(kind: i8, resource: &str, names: impl Iterator<Item = &'a str>) -
 
 /// Formats an ACL without quoting it. An accepted ACL has been validated, so its text cannot be mistaken for
 /// another log line.
-fn acl(creation: &AclCreation) -> String {
+fn format_acl(creation: &AclCreation) -> String {
     binding(creation).map_or_else(|reason| reason, |binding| binding.to_string())
 }
 
@@ -237,7 +240,7 @@ fn as_creation(row: &DeleteAclsMatchingAcl) -> AclCreation {
         .with_permission_type(row.permission_type)
 }
 
-fn passwords(
+fn password_changes(
     request: &AlterUserScramCredentialsRequest,
     response: &AlterUserScramCredentialsResponse,
 ) -> Vec<String> {
@@ -251,10 +254,10 @@ fn passwords(
     };
     let deleted = request.deletions.iter().filter_map(|one| row(&one.name, one.mechanism, "deleted"));
     let set = request.upsertions.iter().filter_map(|one| row(&one.name, one.mechanism, "set"));
-    applied(deleted.chain(set))
+    applied_items(deleted.chain(set))
 }
 
-fn quotas(request: &AlterClientQuotasRequest) -> impl Iterator<Item = String> {
+fn quota_changes(request: &AlterClientQuotasRequest) -> impl Iterator<Item = String> {
     request.entries.iter().map(|entry| {
         let mut text = String::new();
         for part in &entry.entity {

@@ -24,7 +24,7 @@ pub(crate) fn list_config_resources(
     version: i16,
     listener: &str,
 ) -> ListConfigResourcesResponse {
-    let known: &[i8] = match version {
+    let supported_types: &[i8] = match version {
         0 => &[RESOURCE_CLIENT_METRICS],
         _ => &[
             RESOURCE_GROUP,
@@ -35,11 +35,11 @@ pub(crate) fn list_config_resources(
         ],
     };
     let requested: BTreeSet<i8> = request.resource_types.iter().copied().collect();
-    if requested.iter().any(|kind| !known.contains(kind)) {
+    if requested.iter().any(|kind| !supported_types.contains(kind)) {
         return ListConfigResourcesResponse::default()
             .with_error_code(ResponseError::UnsupportedVersion.code());
     }
-    let wanted = known.iter().filter(|kind| requested.is_empty() || requested.contains(kind));
+    let wanted = supported_types.iter().filter(|kind| requested.is_empty() || requested.contains(kind));
     let resources = wanted.flat_map(|kind| {
         let row = |name| ConfigResource::default().with_resource_name(name).with_resource_type(*kind);
         names(snapshot, *kind, listener).into_iter().map(row)
@@ -66,13 +66,13 @@ fn names(snapshot: &Snapshot, kind: i8, listener: &str) -> Vec<StrBytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::handlers::tests::{LISTENER, World};
+    use crate::handlers::tests::{LISTENER, MetadataFixture};
 
     /// Returns the type and name of each listed resource, or the error code.
     fn list(version: i16, kinds: &[i8], listener: &str) -> Result<Vec<(i8, String)>, i16> {
-        let mut world = World::new();
-        world.topic(7, "t", 2);
-        world.topic(8, "__consumer_offsets", 1);
+        let mut world = MetadataFixture::new();
+        world.create_topic(7, "t", 2);
+        world.create_topic(8, "__consumer_offsets", 1);
         let request = ListConfigResourcesRequest::default().with_resource_types(kinds.to_vec());
         let response = list_config_resources(world.builder.current(), &request, version, listener);
         if response.error_code != 0 {

@@ -31,7 +31,7 @@ pub(crate) const RESOURCE_BROKER_LOGGER: i8 = 8;
 const SOURCE_BROKER_LOGGER: i8 = 6;
 
 /// This config is always reported as `false`, because Raft never elects an unclean leader.
-const NEVER_UNCLEAN: &str = "unclean.leader.election.enable";
+const UNCLEAN_ELECTION_CONFIG: &str = "unclean.leader.election.enable";
 
 /// Handles a DescribeConfigs request.
 #[must_use]
@@ -57,14 +57,14 @@ pub fn describe_configs(snapshot: &Snapshot, request: &DescribeConfigsRequest) -
     DescribeConfigsResponse::default().with_results(results.collect())
 }
 
-type Described = Result<Vec<DescribeConfigsResourceResult>, (ResponseError, String)>;
+type DescribeResult = Result<Vec<DescribeConfigsResourceResult>, (ResponseError, String)>;
 
 fn describe(
     snapshot: &Snapshot,
     request: &DescribeConfigsRequest,
     resource: &DescribeConfigsResource,
-) -> Described {
-    let wanted = Selection {
+) -> DescribeResult {
+    let selection = Selection {
         keys: resource.configuration_keys.as_ref().filter(|keys| !keys.is_empty()),
         synonyms: request.include_synonyms,
         documentation: request.include_documentation,
@@ -77,31 +77,43 @@ fn describe(
                 let message = "This server does not host this topic-partition.".to_owned();
                 return Err((ResponseError::UnknownTopicOrPartition, message));
             };
-            Ok(wanted.of_topic(&topic.overrides, &snapshot.layers))
+            Ok(selection.describe_topic(&topic.overrides, &snapshot.layers))
         }
-        (RESOURCE_BROKER, "") => Ok(wanted.of_all_brokers(&snapshot.layers)),
+        (RESOURCE_BROKER, "") => Ok(selection.describe_cluster_defaults(&snapshot.layers)),
         (RESOURCE_BROKER, name) if name.parse() == Ok(snapshot.node.0) => {
-            Ok(wanted.of_broker(&snapshot.layers))
+            Ok(selection.describe_broker(&snapshot.layers))
         }
         (RESOURCE_BROKER, name) => invalid(format!(
             "Unexpected broker id, expected {} or empty string, but received {name}",
             snapshot.node
         )),
-        (RESOURCE_BROKER_LOGGER, name) if name.parse() == Ok(snapshot.node.0) => Ok(wanted.of_loggers()),
+        (RESOURCE_BROKER_LOGGER, name) if name.parse() == Ok(snapshot.node.0) => {
+            Ok(selection.describe_loggers())
+        }
         (RESOURCE_BROKER_LOGGER, name) => {
             invalid(format!("Unexpected broker id, expected {} but received {name}", snapshot.node))
         }
         (RESOURCE_GROUP, "") => invalid("Group name must not be empty".to_owned()),
         (RESOURCE_GROUP, name) => {
-            let own = snapshot.groups.configs.get(name).cloned().unwrap_or_default();
-            Ok(wanted.of_named(group_configs(), Source::Group, &own, &snapshot.layers))
+            let overrides = snapshot.groups.configs.get(name).cloned().unwrap_or_default();
+            Ok(selection.describe_group_or_subscription(
+                group_configs(),
+                Source::Group,
+                &overrides,
+                &snapshot.layers,
+            ))
         }
         (RESOURCE_CLIENT_METRICS, "") => {
             invalid("Client metrics subscription name must not be empty".to_owned())
         }
         (RESOURCE_CLIENT_METRICS, name) => {
-            let own = snapshot.subscriptions.configs.get(name).cloned().unwrap_or_default();
-            Ok(wanted.of_named(client_metrics_configs(), Source::ClientMetrics, &own, &snapshot.layers))
+            let overrides = snapshot.subscriptions.configs.get(name).cloned().unwrap_or_default();
+            Ok(selection.describe_group_or_subscription(
+                client_metrics_configs(),
+                Source::ClientMetrics,
+                &overrides,
+                &snapshot.layers,
+            ))
         }
         (kind, _) => invalid(format!("Resource type {kind} is not supported by this broker.")),
     }
@@ -118,7 +130,11 @@ impl Selection<'_> {
         self.keys.is_none_or(|keys| keys.iter().any(|key| &**key == name))
     }
 
-    fn of_topic(&self, overrides: &ConfigMap, layers: &BrokerLayers) -> Vec<DescribeConfigsResourceResult> {
+    fn describe_topic(
+        &self,
+        overrides: &ConfigMap,
+        layers: &BrokerLayers,
+    ) -> Vec<DescribeConfigsResourceResult> {
         let wanted = topic_configs().iter().filter(|definition| self.includes(definition.name));
         wanted
             .map(|definition| {
@@ -128,28 +144,28 @@ impl Selection<'_> {
             .collect()
     }
 
-    /// Reports the configs of a group or a subscription. `source` is the source of the values in `own`.
-    fn of_named(
+    /// Reports the configs of a group or a subscription. `source` is the source of the values in `overrides`.
+    fn describe_group_or_subscription(
         &self,
         definitions: &'static [ConfigDefinition],
         source: Source,
-        own: &ConfigMap,
+        overrides: &ConfigMap,
         layers: &BrokerLayers,
     ) -> Vec<DescribeConfigsResourceResult> {
         let wanted = definitions.iter().filter(|definition| self.includes(definition.name));
         wanted
             .map(|definition| {
-                let mut chain = topic_chain(definition, own, layers);
+                let mut chain = topic_chain(definition, overrides, layers);
                 chain
                     .iter_mut()
                     .filter(|entry| entry.source == Source::Topic)
                     .for_each(|entry| entry.source = source);
-                self.row(definition, Some(topic_value(definition, own, layers)), chain, false)
+                self.row(definition, Some(topic_value(definition, overrides, layers)), chain, false)
             })
             .collect()
     }
 
-    fn of_broker(&self, layers: &BrokerLayers) -> Vec<DescribeConfigsResourceResult> {
+    fn describe_broker(&self, layers: &BrokerLayers) -> Vec<DescribeConfigsResourceResult> {
         let wanted = broker_configs().iter().filter(|definition| self.includes(definition.name));
         wanted
             .map(|definition| {
@@ -160,7 +176,7 @@ impl Selection<'_> {
     }
 
     /// Reports the most verbose level at which any part of this node logs.
-    fn of_loggers(&self) -> Vec<DescribeConfigsResourceResult> {
+    fn describe_loggers(&self) -> Vec<DescribeConfigsResourceResult> {
         let level = LevelFilter::current().into_level().map_or("OFF", |level| level.as_str());
         let root = DescribeConfigsResourceResult::default()
             .with_name(StrBytes::from_static_str("root"))
@@ -172,7 +188,7 @@ impl Selection<'_> {
     }
 
     /// Reports only the configs that are set cluster-wide.
-    fn of_all_brokers(&self, layers: &BrokerLayers) -> Vec<DescribeConfigsResourceResult> {
+    fn describe_cluster_defaults(&self, layers: &BrokerLayers) -> Vec<DescribeConfigsResourceResult> {
         let set = broker_configs().iter().filter(|definition| layers.cluster.contains_key(definition.name));
         set.filter(|definition| self.includes(definition.name))
             .map(|definition| {
@@ -194,7 +210,7 @@ impl Selection<'_> {
     ) -> DescribeConfigsResourceResult {
         let redact = |value: String| match definition.is_sensitive() {
             true => None,
-            false if definition.name == NEVER_UNCLEAN => Some(StrBytes::from_static_str("false")),
+            false if definition.name == UNCLEAN_ELECTION_CONFIG => Some(StrBytes::from_static_str("false")),
             false => Some(StrBytes::from_string(value)),
         };
         let source = chain.first().map_or(Source::Default, |first| first.source);

@@ -19,7 +19,7 @@ use chronik_net::codec::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use chronik_net::rt::clock;
 use kafka_protocol::ResponseError;
 
-use super::metadata_changes::send;
+use super::metadata_changes::send_to_controller;
 use crate::config::broker::BrokerConfig;
 use crate::handlers::context::HandlerContext;
 use crate::handlers::quotas::QuotaMeter;
@@ -47,15 +47,16 @@ pub(crate) async fn create_topics(
     let mut response = CreateTopicsResponse::default();
     for chunk in chunks {
         // If no time is left, the chunk is rejected and none of its topics are created.
-        let requested = ControllerRequest::CreateTopics(chunk.clone());
-        let requested = meter.with_mutation_quota(requested, version >= QUOTA_EXCEEDED_FROM);
-        match send(context, requested, remaining_ms(deadline_ms)).await {
+        let controller_request = ControllerRequest::CreateTopics(chunk.clone());
+        let controller_request =
+            meter.with_mutation_quota(controller_request, version >= QUOTA_EXCEEDED_FROM);
+        match send_to_controller(context, controller_request, remaining_ms(deadline_ms)).await {
             ControllerReply::CreateTopics(created) => {
                 response.throttle_time_ms = response.throttle_time_ms.max(created.throttle_time_ms);
                 response.topics.extend(created.topics);
             }
-            ControllerReply::Refused(code, _) => response.topics.extend(failed(&chunk, code)),
-            _ => response.topics.extend(failed(&chunk, ResponseError::NotController)),
+            ControllerReply::Refused(code, _) => response.topics.extend(error_rows(&chunk, code)),
+            _ => response.topics.extend(error_rows(&chunk, ResponseError::NotController)),
         }
     }
     response
@@ -78,7 +79,7 @@ pub(crate) async fn auto_create(
             break;
         }
         if let ControllerReply::AutoCreate(rows) =
-            send(context, ControllerRequest::AutoCreate(chunk.to_vec()), left_ms).await
+            send_to_controller(context, ControllerRequest::AutoCreate(chunk.to_vec()), left_ms).await
         {
             failed.extend(rows);
         }
@@ -92,7 +93,7 @@ fn remaining_ms(deadline_ms: u64) -> u32 {
 }
 
 /// Returns a result with the given error for each topic in the request.
-pub(crate) fn failed(request: &CreateTopicsRequest, code: ResponseError) -> Vec<CreatableTopicResult> {
+pub(crate) fn error_rows(request: &CreateTopicsRequest, code: ResponseError) -> Vec<CreatableTopicResult> {
     let row = |topic: &CreatableTopic| {
         CreatableTopicResult::default().with_name(topic.name.clone()).with_error_code(code.code())
     };
@@ -103,37 +104,37 @@ pub(crate) fn failed(request: &CreateTopicsRequest, code: ResponseError) -> Vec<
 /// be validated as a whole.
 fn split_into_chunks(mut request: CreateTopicsRequest, config: &BrokerConfig) -> Vec<CreateTopicsRequest> {
     let partitions = |topic: &CreatableTopic| partitions_of(topic, config);
-    let all = request.topics.iter().map(partitions).fold(0, usize::saturating_add);
+    let partition_count = request.topics.iter().map(partitions).fold(0, usize::saturating_add);
     let values = request.topics.iter().flat_map(|topic| &topic.configs).flat_map(|config| &config.value);
     let config_bytes: usize = values.map(|value| value.len()).sum();
-    let is_whole = request.validate_only
+    let must_stay_unsplit = request.validate_only
         || request.timeout_ms <= 0
-        || all <= CHUNK_PARTITIONS_MAX
-        || all > REQUEST_PARTITIONS_MAX
+        || partition_count <= CHUNK_PARTITIONS_MAX
+        || partition_count > REQUEST_PARTITIONS_MAX
         || config_bytes > REQUEST_CONFIG_BYTES_MAX;
-    if is_whole {
+    if must_stay_unsplit {
         return vec![request];
     }
     let mut counts = BTreeMap::new();
     request.topics.iter().for_each(|topic| *counts.entry(topic.name.clone()).or_insert(0) += 1);
     let topics = std::mem::take(&mut request.topics);
-    let (singles, repeated): (Vec<_>, Vec<_>) =
+    let (unique_topics, duplicate_topics): (Vec<_>, Vec<_>) =
         topics.into_iter().partition(|topic| counts[&topic.name] == 1);
-    let mut cut: Vec<Vec<CreatableTopic>> = Vec::new();
+    let mut chunks: Vec<Vec<CreatableTopic>> = Vec::new();
     let mut capacity = 0;
-    for topic in singles {
+    for topic in unique_topics {
         let needed = partitions(&topic).max(1);
-        match cut.last_mut().filter(|_| needed <= capacity) {
+        match chunks.last_mut().filter(|_| needed <= capacity) {
             Some(chunk) => chunk.push(topic),
             None => {
                 capacity = CHUNK_PARTITIONS_MAX;
-                cut.push(vec![topic]);
+                chunks.push(vec![topic]);
             }
         }
         capacity = capacity.saturating_sub(needed);
     }
-    cut.extend((!repeated.is_empty()).then_some(repeated));
-    cut.into_iter().map(|topics| request.clone().with_topics(topics)).collect()
+    chunks.extend((!duplicate_topics.is_empty()).then_some(duplicate_topics));
+    chunks.into_iter().map(|topics| request.clone().with_topics(topics)).collect()
 }
 
 #[cfg(test)]
@@ -154,7 +155,7 @@ mod tests {
         CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(30_000)
     }
 
-    fn cut(request: CreateTopicsRequest) -> Vec<Vec<String>> {
+    fn chunk_topic_names(request: CreateTopicsRequest) -> Vec<Vec<String>> {
         let names = |chunk: &CreateTopicsRequest| {
             assert_eq!(chunk.timeout_ms, 30_000);
             chunk.topics.iter().map(|topic| topic.name.to_string()).collect()
@@ -168,8 +169,8 @@ mod tests {
     #[test]
     fn splits_only_large_requests_and_keeps_their_order() {
         let many = |count: usize| request((0..count).map(|n| topic(&format!("t{n:04}"), 1)).collect());
-        assert_eq!(cut(many(64)).len(), 1);
-        let chunks = cut(many(1_000));
+        assert_eq!(chunk_topic_names(many(64)).len(), 1);
+        let chunks = chunk_topic_names(many(1_000));
         assert!(chunks.iter().all(|chunk| chunk.len() <= CHUNK_PARTITIONS_MAX));
         assert_eq!(chunks.len(), 16);
         let names: Vec<String> = chunks.concat();
@@ -187,20 +188,31 @@ mod tests {
             topic("d", -1),
             topic("twice", 1),
         ];
-        assert_eq!(cut(request(topics)), [vec!["a"], vec!["b", "c"], vec!["d"], vec!["twice", "twice"]]);
+        assert_eq!(
+            chunk_topic_names(request(topics)),
+            [vec!["a"], vec!["b", "c"], vec!["d"], vec!["twice", "twice"]]
+        );
     }
 
     #[test]
     fn does_not_split_requests_that_must_be_validated_as_a_whole() {
         let many = |partitions: i32| request(vec![topic("a", partitions), topic("b", partitions)]);
-        assert_eq!(cut(many(50)).len(), 2);
-        assert_eq!(cut(many(5_001)).len(), 1, "a request over the partition limit must not be split");
-        assert_eq!(cut(many(50).with_validate_only(true)).len(), 1);
+        assert_eq!(chunk_topic_names(many(50)).len(), 2);
+        assert_eq!(
+            chunk_topic_names(many(5_001)).len(),
+            1,
+            "a request over the partition limit must not be split"
+        );
+        assert_eq!(chunk_topic_names(many(50).with_validate_only(true)).len(), 1);
         let long = StrBytes::from_string("x".repeat(REQUEST_CONFIG_BYTES_MAX / 2 + 1));
         let mut large = many(50);
         large.topics.iter_mut().for_each(|topic| {
             topic.configs = vec![CreatableTopicConfig::default().with_value(Some(long.clone()))];
         });
-        assert_eq!(cut(large).len(), 1, "a request over the config size limit must not be split");
+        assert_eq!(
+            chunk_topic_names(large).len(),
+            1,
+            "a request over the config size limit must not be split"
+        );
     }
 }

@@ -46,15 +46,19 @@ pub enum Step {
 #[derive(Debug)]
 pub struct LeaderCheck {
     deadline_ms: u64,
-    alive: BTreeSet<NodeId>,
-    lost: BTreeSet<NodeId>,
+    reachable_nodes: BTreeSet<NodeId>,
+    unreachable_nodes: BTreeSet<NodeId>,
 }
 
 impl LeaderCheck {
-    /// Starts a check on node `own`.
+    /// Starts a check on node `own_node`.
     #[must_use]
-    pub fn new(own: NodeId, now_ms: u64) -> Self {
-        Self { deadline_ms: now_ms + WAIT_MS, alive: BTreeSet::from([own]), lost: BTreeSet::new() }
+    pub fn new(own_node: NodeId, now_ms: u64) -> Self {
+        Self {
+            deadline_ms: now_ms + WAIT_MS,
+            reachable_nodes: BTreeSet::from([own_node]),
+            unreachable_nodes: BTreeSet::new(),
+        }
     }
 
     /// Returns the next action, given the currently known leaders.
@@ -63,28 +67,30 @@ impl LeaderCheck {
         if now_ms >= self.deadline_ms {
             return Step::Answer;
         }
-        let is_unprobed = |node: &NodeId| !self.alive.contains(node) && !self.lost.contains(node);
+        let is_unprobed =
+            |node: &NodeId| !self.reachable_nodes.contains(node) && !self.unreachable_nodes.contains(node);
         if let Some(node) = leaders.iter().map(|leader| leader.node).find(is_unprobed) {
             return Step::Ask(node);
         }
         // The new leader will appear in one of the next snapshots.
-        let waits = leaders.iter().any(|leader| self.lost.contains(&leader.node));
-        if waits { Step::Wait } else { Step::Answer }
+        let has_unreachable_leader =
+            leaders.iter().any(|leader| self.unreachable_nodes.contains(&leader.node));
+        if has_unreachable_leader { Step::Wait } else { Step::Answer }
     }
 
     /// Records the result of [`Step::Ask`].
     pub fn on_response(&mut self, node: NodeId, is_alive: bool) {
         if is_alive {
-            self.alive.insert(node)
+            self.reachable_nodes.insert(node)
         } else {
-            self.lost.insert(node)
+            self.unreachable_nodes.insert(node)
         };
     }
 
     /// Returns the nodes that were found to be down.
     #[must_use]
     pub fn into_lost(self) -> BTreeSet<NodeId> {
-        self.lost
+        self.unreachable_nodes
     }
 }
 
@@ -96,18 +102,18 @@ pub async fn wait_for_live_leaders(
 ) -> BTreeSet<NodeId> {
     let mut check = LeaderCheck::new(context.router.snapshot().node, clock::monotonic_ms());
     loop {
-        let found = leaders(&context.router.snapshot());
+        let current_leaders = leaders(&context.router.snapshot());
         let now_ms = clock::monotonic_ms();
-        match check.step(&found, now_ms) {
+        match check.step(&current_leaders, now_ms) {
             Step::Answer => return check.into_lost(),
             Step::Wait => sleep(CHECK_INTERVAL).await,
             Step::Ask(node) => {
-                let rest = Duration::from_millis(check.deadline_ms.saturating_sub(now_ms));
-                let too_late = async {
-                    sleep(rest).await;
+                let remaining = Duration::from_millis(check.deadline_ms.saturating_sub(now_ms));
+                let timeout = async {
+                    sleep(remaining).await;
                     true
                 };
-                let is_alive = or(context.node_probe.is_alive(node), too_late).await;
+                let is_alive = or(context.node_probe.is_alive(node), timeout).await;
                 check.on_response(node, is_alive);
             }
         }

@@ -225,13 +225,13 @@ pub fn metadata(snapshot: &Arc<Snapshot>, query: &MetadataQuery<'_>) -> Metadata
     let topics = match &query.topics {
         TopicSelection::All => {
             let visible = snapshot.topics.values().filter(|view| query.is_visible(view));
-            visible.map(|view| known_row(view, query)).collect()
+            visible.map(|view| existing_topic_row(view, query)).collect()
         }
         TopicSelection::These(keys) => {
             // As in Kafka, a repeated topic gets one entry, so that a small request cannot produce a huge
             // response.
             let distinct = keys.iter().filter(|key| seen.insert(**key));
-            distinct.map(|key| named_row(snapshot, query, key, &mut to_create)).collect()
+            distinct.map(|key| requested_topic_row(snapshot, query, key, &mut to_create)).collect()
         }
     };
     let includes_cluster_operations =
@@ -248,7 +248,7 @@ pub fn metadata(snapshot: &Arc<Snapshot>, query: &MetadataQuery<'_>) -> Metadata
     }
 }
 
-fn known_row(view: &Arc<TopicView>, query: &MetadataQuery<'_>) -> TopicRow {
+fn existing_topic_row(view: &Arc<TopicView>, query: &MetadataQuery<'_>) -> TopicRow {
     TopicRow {
         error_code: NONE,
         name: Some(Arc::clone(&view.name)),
@@ -259,7 +259,7 @@ fn known_row(view: &Arc<TopicView>, query: &MetadataQuery<'_>) -> TopicRow {
     }
 }
 
-fn named_row(
+fn requested_topic_row(
     snapshot: &Snapshot,
     query: &MetadataQuery<'_>,
     key: &TopicKey<'_>,
@@ -284,7 +284,7 @@ fn row_by_id(snapshot: &Snapshot, query: &MetadataQuery<'_>, id: Uuid) -> TopicR
         Some(view) if !query.may_describe(&view.name) => {
             error_row(None, id, ResponseError::TopicAuthorizationFailed)
         }
-        Some(view) => known_row(view, query),
+        Some(view) => existing_topic_row(view, query),
     }
 }
 
@@ -299,11 +299,11 @@ fn row_by_name(
         return rejected(ResponseError::TopicAuthorizationFailed);
     }
     if let Some(view) = snapshot.topic(name) {
-        return known_row(view, query);
+        return existing_topic_row(view, query);
     }
-    let is_wanted = query.allow_auto_topic_creation && snapshot.config.auto_create_topics_enable;
+    let should_auto_create = query.allow_auto_topic_creation && snapshot.config.auto_create_topics_enable;
     let may_create = || query.access.may_on_resource_or_cluster(Operation::Create, ResourceType::Topic, name);
-    if is_wanted && !may_create() {
+    if should_auto_create && !may_create() {
         return TopicRow {
             is_internal: is_internal(name),
             ..rejected(ResponseError::TopicAuthorizationFailed)
@@ -313,9 +313,9 @@ fn row_by_name(
         Ok(()) => ResponseError::UnknownTopicOrPartition,
         Err(_) => ResponseError::InvalidTopicException,
     };
-    let is_possible =
+    let can_auto_create =
         error == ResponseError::UnknownTopicOrPartition && to_create.len() < REQUEST_PARTITIONS_MAX;
-    if is_wanted && is_possible {
+    if should_auto_create && can_auto_create {
         to_create.push(name.to_owned());
     }
     TopicRow {

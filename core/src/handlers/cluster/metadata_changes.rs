@@ -38,13 +38,13 @@ use crate::shard::controller::{ControllerReply, ControllerRequest, quorum};
 use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// Maximum time that a request waits for auto-created topics.
-pub(crate) const AUTO_CREATE_MS: u32 = 5_000;
+pub(crate) const AUTO_CREATE_TIMEOUT_MS: u32 = 5_000;
 
 /// Timeout for changes whose request has no timeout field, such as config changes.
-pub(crate) const ALTER_MS: u32 = 30_000;
+pub(crate) const ALTER_TIMEOUT_MS: u32 = 30_000;
 
 /// Maximum time that DescribeQuorum waits for an active controller.
-const QUORUM_MS: u32 = 2_000;
+const DESCRIBE_QUORUM_TIMEOUT_MS: u32 = 2_000;
 
 /// First versions whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const DELETION_QUOTA_FROM: i16 = 5;
@@ -98,12 +98,12 @@ pub async fn handle(
                 UpdateFeaturesResponse::default().with_unknown_tagged_field(tags::MIRROR_JOB, state.into()),
             )
         }
-        request => change(&context, version, meter, request).await?,
+        request => forward_change(&context, version, meter, request).await?,
     })
 }
 
 /// Sends a metadata change to the active controller.
-async fn change(
+async fn forward_change(
     context: &Rc<HandlerContext>,
     version: i16,
     meter: &QuotaMeter,
@@ -117,40 +117,48 @@ async fn change(
         }
         Request::DeleteTopics(request) => {
             let timeout_ms = timeout(request.timeout_ms);
-            let requested = ControllerRequest::DeleteTopics(request.clone(), version);
-            let requested = meter.with_mutation_quota(requested, version >= DELETION_QUOTA_FROM);
-            (requested, Request::DeleteTopics(request), timeout_ms)
+            let controller_request = ControllerRequest::DeleteTopics(request.clone(), version);
+            let controller_request =
+                meter.with_mutation_quota(controller_request, version >= DELETION_QUOTA_FROM);
+            (controller_request, Request::DeleteTopics(request), timeout_ms)
         }
         Request::CreatePartitions(request) => {
             let timeout_ms = timeout(request.timeout_ms);
-            let requested = ControllerRequest::CreatePartitions(request.clone());
-            let requested = meter.with_mutation_quota(requested, version >= PARTITIONS_QUOTA_FROM);
-            (requested, Request::CreatePartitions(request), timeout_ms)
+            let controller_request = ControllerRequest::CreatePartitions(request.clone());
+            let controller_request =
+                meter.with_mutation_quota(controller_request, version >= PARTITIONS_QUOTA_FROM);
+            (controller_request, Request::CreatePartitions(request), timeout_ms)
         }
-        Request::AlterConfigs(request) => {
-            (ControllerRequest::AlterConfigs(request.clone()), Request::AlterConfigs(request), ALTER_MS)
-        }
+        Request::AlterConfigs(request) => (
+            ControllerRequest::AlterConfigs(request.clone()),
+            Request::AlterConfigs(request),
+            ALTER_TIMEOUT_MS,
+        ),
         Request::IncrementalAlterConfigs(request) => {
-            let requested = ControllerRequest::IncrementalAlterConfigs(request.clone());
-            (requested, Request::IncrementalAlterConfigs(request), ALTER_MS)
+            let controller_request = ControllerRequest::IncrementalAlterConfigs(request.clone());
+            (controller_request, Request::IncrementalAlterConfigs(request), ALTER_TIMEOUT_MS)
         }
-        request => return change_cluster(context, version, request).await,
+        request => return forward_cluster_change(context, version, request).await,
     };
-    Some(match send(context, request, timeout_ms).await {
+    Some(match send_to_controller(context, request, timeout_ms).await {
         ControllerReply::DeleteTopics(response) => Response::DeleteTopics(response),
         ControllerReply::CreatePartitions(response) => Response::CreatePartitions(response),
         ControllerReply::AlterConfigs(response) => Response::AlterConfigs(response),
         ControllerReply::IncrementalAlterConfigs(response) => Response::IncrementalAlterConfigs(response),
-        ControllerReply::Refused(code, _) => rejected(&original, code)?,
-        _ => rejected(&original, ResponseError::NotController)?,
+        ControllerReply::Refused(code, _) => error_response(&original, code)?,
+        _ => error_response(&original, ResponseError::NotController)?,
     })
 }
 
 /// Sends a request about replica assignments, cluster membership or features to the active controller. Each
 /// of these responses has a top-level error.
-async fn change_cluster(context: &Rc<HandlerContext>, version: i16, request: Request) -> Option<Response> {
+async fn forward_cluster_change(
+    context: &Rc<HandlerContext>,
+    version: i16,
+    request: Request,
+) -> Option<Response> {
     let timeout = |timeout_ms: i32| u32::try_from(timeout_ms).unwrap_or(0);
-    let (requested, timeout_ms) = match request.clone() {
+    let (controller_request, timeout_ms) = match request.clone() {
         Request::AlterPartitionReassignments(request) => {
             let timeout_ms = timeout(request.timeout_ms);
             (ControllerRequest::Reassign(request), timeout_ms)
@@ -159,16 +167,20 @@ async fn change_cluster(context: &Rc<HandlerContext>, version: i16, request: Req
             let timeout_ms = timeout(request.timeout_ms);
             (ControllerRequest::AddVoter(request), timeout_ms)
         }
-        Request::RemoveRaftVoter(request) => (ControllerRequest::RemoveVoter(request), ALTER_MS),
-        Request::UnregisterBroker(request) => (ControllerRequest::UnregisterBroker(request), ALTER_MS),
+        Request::RemoveRaftVoter(request) => (ControllerRequest::RemoveVoter(request), ALTER_TIMEOUT_MS),
+        Request::UnregisterBroker(request) => {
+            (ControllerRequest::UnregisterBroker(request), ALTER_TIMEOUT_MS)
+        }
         Request::UpdateFeatures(request) => {
             let timeout_ms = timeout(request.timeout_ms);
             (ControllerRequest::UpdateFeatures(request, version), timeout_ms)
         }
-        Request::DescribeQuorum(request) => (ControllerRequest::DescribeQuorum(request), QUORUM_MS),
+        Request::DescribeQuorum(request) => {
+            (ControllerRequest::DescribeQuorum(request), DESCRIBE_QUORUM_TIMEOUT_MS)
+        }
         _ => return None,
     };
-    let response = match send(context, requested, timeout_ms).await {
+    let response = match send_to_controller(context, controller_request, timeout_ms).await {
         ControllerReply::Reassign(response) => Response::AlterPartitionReassignments(response),
         ControllerReply::UnregisterBroker(response) => Response::UnregisterBroker(response),
         ControllerReply::UpdateFeatures(response) => Response::UpdateFeatures(response),
@@ -187,20 +199,20 @@ async fn change_cluster(context: &Rc<HandlerContext>, version: i16, request: Req
 fn top_level_error(context: &Rc<HandlerContext>, request: &Request, code: ResponseError) -> Option<Response> {
     Some(match request {
         Request::AlterPartitionReassignments(request) => {
-            let factor = request.allow_replication_factor_change;
-            let response =
-                AlterPartitionReassignmentsResponse::default().with_allow_replication_factor_change(factor);
-            Response::AlterPartitionReassignments(failed(response, code))
+            let allows_factor_change = request.allow_replication_factor_change;
+            let response = AlterPartitionReassignmentsResponse::default()
+                .with_allow_replication_factor_change(allows_factor_change);
+            Response::AlterPartitionReassignments(with_error(response, code))
         }
         Request::UpdateFeatures(_) => {
-            Response::UpdateFeatures(failed(UpdateFeaturesResponse::default(), code))
+            Response::UpdateFeatures(with_error(UpdateFeaturesResponse::default(), code))
         }
-        Request::AddRaftVoter(_) => Response::AddRaftVoter(failed(AddRaftVoterResponse::default(), code)),
+        Request::AddRaftVoter(_) => Response::AddRaftVoter(with_error(AddRaftVoterResponse::default(), code)),
         Request::RemoveRaftVoter(_) => {
-            Response::RemoveRaftVoter(failed(RemoveRaftVoterResponse::default(), code))
+            Response::RemoveRaftVoter(with_error(RemoveRaftVoterResponse::default(), code))
         }
         Request::UnregisterBroker(_) => {
-            Response::UnregisterBroker(failed(UnregisterBrokerResponse::default(), code))
+            Response::UnregisterBroker(with_error(UnregisterBrokerResponse::default(), code))
         }
         Request::DescribeQuorum(request) => {
             Response::DescribeQuorum(quorum::describe(None, &context.router.snapshot(), request))
@@ -209,12 +221,12 @@ fn top_level_error(context: &Rc<HandlerContext>, request: &Request, code: Respon
     })
 }
 
-fn failed<R: AdminResponse>(mut response: R, code: ResponseError) -> R {
+fn with_error<R: AdminResponse>(mut response: R, code: ResponseError) -> R {
     response.fail(code);
     response
 }
 
-pub(crate) async fn send(
+pub(crate) async fn send_to_controller(
     context: &Rc<HandlerContext>,
     request: ControllerRequest,
     timeout_ms: u32,
@@ -230,8 +242,8 @@ pub(crate) async fn send(
 /// one node and immediately read through another. If there is no active controller, the wait ends after a
 /// short timeout, and the client sees this node's current state.
 pub(crate) async fn catch_up(context: &Rc<HandlerContext>) {
-    const CATCH_UP_MS: u32 = 2_000;
-    send(context, ControllerRequest::CATCH_UP, CATCH_UP_MS).await;
+    const CATCH_UP_TIMEOUT_MS: u32 = 2_000;
+    send_to_controller(context, ControllerRequest::CATCH_UP, CATCH_UP_TIMEOUT_MS).await;
 }
 
 /// Handles UnregisterController. A node has no registration as a controller besides its membership in the
@@ -245,7 +257,7 @@ pub(crate) async fn unregister_controller(
         .with_partitions(vec![Default::default()]);
     let describe =
         ControllerRequest::DescribeQuorum(DescribeQuorumRequest::default().with_topics(vec![topic]));
-    let quorum = match send(context, describe, ALTER_MS).await {
+    let quorum = match send_to_controller(context, describe, ALTER_TIMEOUT_MS).await {
         ControllerReply::DescribeQuorum(response) => {
             response.topics.into_iter().flat_map(|one| one.partitions).next()
         }
@@ -273,7 +285,7 @@ pub(crate) async fn unregister_controller(
 }
 
 /// Builds a response in which every entry of the request has the given error.
-fn rejected(request: &Request, code: ResponseError) -> Option<Response> {
+fn error_response(request: &Request, code: ResponseError) -> Option<Response> {
     let code = code.code();
     Some(match request {
         Request::DeleteTopics(request) => {
@@ -323,17 +335,17 @@ async fn handle_find_coordinator(
     version: i16,
     listener: &str,
 ) -> Response {
-    let lost =
+    let unreachable_nodes =
         wait_for_live_leaders(context, |snapshot| find_coordinator::leaders(snapshot, &request, version))
             .await;
     let find = || {
         let snapshot = context.router.snapshot();
-        find_coordinator::find_coordinator(&snapshot, &request, version, listener, &lost)
+        find_coordinator::find_coordinator(&snapshot, &request, version, listener, &unreachable_nodes)
     };
     let response = find();
     let Some(topic) = response.needs_topic else { return Response::FindCoordinator(response.response) };
     let create = ControllerRequest::AutoCreate(vec![topic.to_owned()]);
-    send(context, create, AUTO_CREATE_MS).await;
+    send_to_controller(context, create, AUTO_CREATE_TIMEOUT_MS).await;
     Response::FindCoordinator(find().response)
 }
 
@@ -356,15 +368,16 @@ async fn respond_with_metadata(
         include_topic_authorized_operations: request.include_topic_authorized_operations,
         access,
     };
-    let lost = wait_for_live_leaders(context, |snapshot| query.leaders(snapshot, LEADERS_MAX)).await;
+    let unreachable_nodes =
+        wait_for_live_leaders(context, |snapshot| query.leaders(snapshot, LEADERS_MAX)).await;
     let mut response = metadata(&context.router.snapshot(), &query);
     if !response.to_create.is_empty() {
         let names = std::mem::take(&mut response.to_create);
-        let failed = creation::auto_create(context, &names, AUTO_CREATE_MS).await;
+        let failed = creation::auto_create(context, &names, AUTO_CREATE_TIMEOUT_MS).await;
         response = metadata(&context.router.snapshot(), &query);
         response.creation_failed(&failed);
     }
-    response.lost = lost;
+    response.lost = unreachable_nodes;
     write_metadata(header, &response)
 }
 

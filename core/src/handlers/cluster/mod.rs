@@ -30,7 +30,7 @@ use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::security::access::Access;
 
 /// Endpoint type of brokers (KIP-919). Type 2 is for controllers.
-const ENDPOINTS_OF_BROKERS: i8 = 1;
+const ENDPOINT_TYPE_BROKER: i8 = 1;
 
 /// Handles a DescribeCluster request received on `listener`. Every client may see the brokers.
 #[must_use]
@@ -41,7 +41,7 @@ pub fn describe_cluster(
     access: &Access,
 ) -> DescribeClusterResponse {
     let text = |value: &str| StrBytes::from_string(value.to_owned());
-    if request.endpoint_type != ENDPOINTS_OF_BROKERS {
+    if request.endpoint_type != ENDPOINT_TYPE_BROKER {
         let error = match request.endpoint_type {
             2 => ResponseError::MismatchedEndpointType,
             _ => ResponseError::UnsupportedEndpointType,
@@ -70,7 +70,7 @@ pub fn describe_cluster(
     let operations = cluster_operations(access, request.include_cluster_authorized_operations);
     DescribeClusterResponse::default()
         .with_error_message(None)
-        .with_endpoint_type(ENDPOINTS_OF_BROKERS)
+        .with_endpoint_type(ENDPOINT_TYPE_BROKER)
         .with_cluster_id(text(snapshot.cluster_id.as_deref().unwrap_or_default()))
         .with_controller_id(BrokerId(snapshot.controller_for(listener).0))
         .with_brokers(listed.collect())
@@ -84,23 +84,26 @@ pub fn list_reassignments(
     request: &ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
     let topics: Vec<OngoingTopicReassignment> = match &request.topics {
-        None => snapshot.topics.values().filter_map(|view| ongoing(view, |_| true)).collect(),
+        None => snapshot.topics.values().filter_map(|view| ongoing_reassignments(view, |_| true)).collect(),
         Some(named) => named
             .iter()
             .filter_map(|topic| {
                 let view = snapshot.topic(topic.name.as_str())?;
-                ongoing(view, |index| topic.partition_indexes.contains(&index))
+                ongoing_reassignments(view, |index| topic.partition_indexes.contains(&index))
             })
             .collect(),
     };
     ListPartitionReassignmentsResponse::default().with_error_message(None).with_topics(topics)
 }
 
-fn ongoing(view: &TopicView, wanted: impl Fn(i32) -> bool) -> Option<OngoingTopicReassignment> {
+fn ongoing_reassignments(
+    view: &TopicView,
+    is_requested: impl Fn(i32) -> bool,
+) -> Option<OngoingTopicReassignment> {
     let ids = |replicas: &[Replica]| replicas.iter().map(|replica| BrokerId(replica.node.0)).collect();
-    let moving = view.partitions.iter().zip(0..).filter(|(partition, _)| partition.is_reassigning());
-    let rows: Vec<_> = moving
-        .filter(|(_, index)| wanted(*index))
+    let reassigning = view.partitions.iter().zip(0..).filter(|(partition, _)| partition.is_reassigning());
+    let rows: Vec<_> = reassigning
+        .filter(|(_, index)| is_requested(*index))
         .map(|(partition, index)| {
             OngoingPartitionReassignment::default()
                 .with_partition_index(index)

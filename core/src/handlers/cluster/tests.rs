@@ -4,7 +4,7 @@ use chronik_net::codec::messages::list_partition_reassignments_request::ListPart
 use chronik_wal::types::{NodeId, PeerId};
 use uuid::Uuid;
 
-use super::super::tests::World;
+use super::super::tests::MetadataFixture;
 use super::*;
 use crate::metadata::command::Command;
 
@@ -15,7 +15,7 @@ fn topic_name(name: &str) -> TopicName {
 /// A partition's index, replicas, adding replicas and removing replicas.
 type Row = (i32, Vec<i32>, Vec<i32>, Vec<i32>);
 
-fn list(world: &World, named: Option<(&str, i32)>) -> Vec<Row> {
+fn list(world: &MetadataFixture, named: Option<(&str, i32)>) -> Vec<Row> {
     let topics = named.map(|(name, index)| {
         vec![
             ListPartitionReassignmentsTopics::default()
@@ -35,11 +35,11 @@ fn list(world: &World, named: Option<(&str, i32)>) -> Vec<Row> {
 
 #[test]
 fn only_partitions_that_move_are_listed() {
-    let mut world = World::new();
-    world.topic(7, "t", 2);
+    let mut world = MetadataFixture::new();
+    world.create_topic(7, "t", 2);
     assert_eq!(list(&world, None), []);
     let topic = world.state.topic("t").unwrap().clone();
-    let kept = topic.partitions[1].replicas[0];
+    let retained_replica = topic.partitions[1].replicas[0];
     let peer = world.state.next_ids().1;
     let command = Command::RegisterBroker {
         node: NodeId(4),
@@ -51,9 +51,13 @@ fn only_partitions_that_move_are_listed() {
     };
     world.apply(&command);
     let adding = Replica { node: NodeId(4), peer: PeerId(peer.0 + 10) };
-    world.apply(&Command::PlaceReplicas { id: topic.id, partition: 1, replicas: vec![kept, adding] });
+    world.apply(&Command::PlaceReplicas {
+        id: topic.id,
+        partition: 1,
+        replicas: vec![retained_replica, adding],
+    });
     let removing: Vec<i32> = topic.partitions[1].replicas[1..].iter().map(|replica| replica.node.0).collect();
-    let all: Vec<i32> = [vec![kept.node.0, 4], removing.clone()].concat();
+    let all: Vec<i32> = [vec![retained_replica.node.0, 4], removing.clone()].concat();
     let expected = [(1, all, vec![4], removing)];
     assert_eq!(list(&world, None), expected);
     assert_eq!(list(&world, Some(("t", 1))), expected);

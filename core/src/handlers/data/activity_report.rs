@@ -52,7 +52,7 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
         shards: shards.iter().collect(),
         mirrors: context.mirrors.status(&snapshot),
         store_url: store_url.as_deref(),
-        shows_store_details: !access.is_limited(),
+        shows_store_details: !access.is_acl_enabled(),
         has_stale_acls: context.security.has_stale_acls(clock::boottime_ms),
     };
     report.conditions = state.conditions();

@@ -73,7 +73,7 @@ pub struct ReportedState {
 }
 
 impl ReportedState {
-    const NOTHING: ReportedState =
+    const UNREPORTED: ReportedState =
         ReportedState { high_watermark: KafkaOffset(-1), log_start_offset: KafkaOffset(-1), error: false };
 }
 
@@ -89,8 +89,8 @@ struct Slot {
 struct Session {
     principal: Option<Principal>,
     epoch: i32,
-    by_id: bool,
-    used_ms: u64,
+    uses_topic_ids: bool,
+    last_used_ms: u64,
     /// Partitions in the order in which they are served. A partition that returned records moves to the end.
     slots: BTreeMap<u64, Slot>,
     positions: BTreeMap<PartitionKey, u64>,
@@ -102,8 +102,8 @@ impl Session {
         Self {
             principal: principal.cloned(),
             epoch: 1,
-            by_id,
-            used_ms: now_ms,
+            uses_topic_ids: by_id,
+            last_used_ms: now_ms,
             slots: BTreeMap::new(),
             positions: BTreeMap::new(),
             next_position: 0,
@@ -117,7 +117,7 @@ impl Session {
             return position;
         }
         self.positions.insert(key.clone(), self.next_position);
-        self.slots.insert(self.next_position, Slot { key, params, reported: ReportedState::NOTHING });
+        self.slots.insert(self.next_position, Slot { key, params, reported: ReportedState::UNREPORTED });
         self.next_position += 1;
         self.next_position - 1
     }
@@ -174,7 +174,7 @@ pub struct SessionCache {
     shard_count: i32,
     next_id: i32,
     /// Number of sessions evicted or denied for lack of capacity since the last [`Self::take_lost`].
-    lost: usize,
+    evicted_or_denied_count: usize,
 }
 
 impl SessionCache {
@@ -191,13 +191,13 @@ impl SessionCache {
             shard: i32::from(shard),
             shard_count,
             next_id,
-            lost: 0,
+            evicted_or_denied_count: 0,
         }
     }
 
     /// Returns the number of sessions evicted or denied for lack of capacity since the last call.
     pub fn take_lost(&mut self) -> usize {
-        std::mem::take(&mut self.lost)
+        std::mem::take(&mut self.evicted_or_denied_count)
     }
 
     /// Returns the number of sessions and the total number of partitions in them.
@@ -242,7 +242,7 @@ impl SessionCache {
     }
 
     /// Returns the number of partitions of a request that was just accepted.
-    pub(super) fn size_of(&self, plan: &Plan) -> usize {
+    pub(super) fn plan_partition_count(&self, plan: &Plan) -> usize {
         let session = self.sessions.get(&plan.session_id).filter(|_| plan.incremental);
         session.map_or(plan.partitions.len(), |session| session.slots.len())
     }
@@ -258,7 +258,7 @@ impl SessionCache {
     }
 
     /// Returns whether `epoch` is the next one of a session.
-    pub(super) fn expects(&self, id: i32, epoch: i32) -> bool {
+    pub(super) fn is_next_epoch(&self, id: i32, epoch: i32) -> bool {
         self.sessions.get(&id).is_some_and(|session| session.epoch == epoch)
     }
 
@@ -309,7 +309,7 @@ impl SessionCache {
         if session.epoch != request.epoch {
             return Err(ErrorCode::InvalidFetchSessionEpoch);
         }
-        if session.by_id != request.by_id {
+        if session.uses_topic_ids != request.by_id {
             return Err(ErrorCode::FetchSessionTopicIdError);
         }
         let (before, has_invalid_name) = (session.slots.len(), has_invalid_name(&request));
@@ -317,12 +317,12 @@ impl SessionCache {
         for key in &request.forgotten {
             session.remove(key);
         }
-        session.used_ms = now_ms;
+        session.last_used_ms = now_ms;
         session.epoch = next_epoch(session.epoch);
         self.partition_count = self.partition_count + session.slots.len() - before;
         if self.partition_count > PARTITIONS_MAX || has_invalid_name {
             self.drop_session(request.id);
-            self.lost += 1;
+            self.evicted_or_denied_count += 1;
             return Err(ErrorCode::FetchSessionIdNotFound);
         }
         let incremental = !session.slots.is_empty();
@@ -342,11 +342,11 @@ impl SessionCache {
         reported: ReportedState,
         has_records: bool,
     ) -> bool {
-        self.report(session_id, key, reported, has_records).is_none_or(|(_, should_log)| should_log)
+        self.update_slot(session_id, key, reported, has_records).is_none_or(|(_, must_include)| must_include)
     }
 
     /// Like [`Self::record_reported`], but also returns the partition's slot, or `None` if the session has none for it.
-    pub(super) fn report(
+    pub(super) fn update_slot(
         &mut self,
         id: i32,
         key: &PartitionKey,
@@ -390,9 +390,9 @@ impl SessionCache {
             if fits {
                 return true;
             }
-            self.lost += 1;
-            let oldest = self.sessions.iter().min_by_key(|(_, session)| session.used_ms);
-            let Some((id, used_ms)) = oldest.map(|(id, session)| (*id, session.used_ms)) else {
+            self.evicted_or_denied_count += 1;
+            let oldest = self.sessions.iter().min_by_key(|(_, session)| session.last_used_ms);
+            let Some((id, used_ms)) = oldest.map(|(id, session)| (*id, session.last_used_ms)) else {
                 return false;
             };
             if now_ms.saturating_sub(used_ms) < EVICTABLE_AFTER_MS {
@@ -433,18 +433,18 @@ mod tests {
     #[test]
     fn incremental_fetches_cannot_grow_a_session_beyond_the_limit() {
         let mut cache = SessionCache::new(10, 0, 1, 0);
-        let adding = |id, epoch, partitions: Vec<PartitionKey>| SessionRequest {
+        let request_with = |id, epoch, partitions: Vec<PartitionKey>| SessionRequest {
             principal: None,
             id,
             epoch,
             by_id: false,
-            partitions: partitions.into_iter().map(|key| (key, wanted(0))).collect(),
+            partitions: partitions.into_iter().map(|key| (key, params_at(0))).collect(),
             forgotten: Vec::new(),
         };
         let long = PartitionKey { topic: TopicKey::Name(vec![b'x'; 250].into()), partition: 0 };
         for added in [(1..=PARTITIONS_MAX as i32).map(key).collect(), vec![long]] {
-            let id = cache.plan(adding(0, 0, vec![key(0)]), 0).unwrap().session_id;
-            assert_eq!(cache.plan(adding(id, 1, added), 0), Err(ErrorCode::FetchSessionIdNotFound));
+            let id = cache.plan(request_with(0, 0, vec![key(0)]), 0).unwrap().session_id;
+            assert_eq!(cache.plan(request_with(id, 1, added), 0), Err(ErrorCode::FetchSessionIdNotFound));
             assert_eq!((cache.sizes(), cache.take_lost()), ((0, 0), 1));
         }
     }
@@ -453,7 +453,7 @@ mod tests {
         PartitionKey { topic: TopicKey::Name(Bytes::from_static(b"t")), partition }
     }
 
-    fn wanted(offset: i64) -> PartitionFetchParams {
+    fn params_at(offset: i64) -> PartitionFetchParams {
         PartitionFetchParams {
             offset: KafkaOffset(offset),
             max_bytes: 100,
@@ -468,7 +468,7 @@ mod tests {
             id,
             epoch,
             by_id: false,
-            partitions: partitions.iter().map(|(p, o)| (key(*p), wanted(*o))).collect(),
+            partitions: partitions.iter().map(|(p, o)| (key(*p), params_at(*o))).collect(),
             forgotten: forgotten.iter().map(|p| key(*p)).collect(),
         }
     }
@@ -495,7 +495,7 @@ mod tests {
 
         let next = cache.plan(request(id, 1, &[(1, 7)], &[]), 1).unwrap();
         assert!(next.incremental);
-        assert_eq!(next.partitions, [(key(0), wanted(5)), (key(1), wanted(7))]);
+        assert_eq!(next.partitions, [(key(0), params_at(5)), (key(1), params_at(7))]);
         assert!(
             !cache.record_reported(id, &key(0), reported(9), false),
             "an unchanged partition must be omitted"
@@ -506,12 +506,12 @@ mod tests {
         );
 
         let dropped = cache.plan(request(id, 2, &[], &[0]), 1).unwrap();
-        assert_eq!(dropped.partitions, [(key(1), wanted(7))]);
+        assert_eq!(dropped.partitions, [(key(1), params_at(7))]);
         assert_eq!(cache.sizes(), (1, 1));
     }
 
     #[test]
-    fn a_partition_that_got_records_waits_behind_the_others() {
+    fn partition_that_returned_records_moves_to_the_end_of_the_order() {
         let mut cache = SessionCache::new(10, 0, 1, 1);
         let id = cache.plan(request(0, 0, &[(0, 0), (1, 0)], &[]), 0).unwrap().session_id;
         cache.record_reported(id, &key(0), reported(1), true);
@@ -536,60 +536,65 @@ mod tests {
     fn only_the_user_who_opened_a_session_can_continue_it() {
         let (alice, bob) = (Principal::user("alice"), Principal::user("bob"));
         let mut cache = SessionCache::new(10, 0, 1, 1);
-        let by = |principal, id, epoch| SessionRequest {
+        let request_from = |principal, id, epoch| SessionRequest {
             principal: Some(principal),
             ..request(id, epoch, &[], &[])
         };
         let opening = SessionRequest { principal: Some(&alice), ..request(0, 0, &[(0, 5)], &[]) };
         let id = cache.plan(opening, 0).unwrap().session_id;
-        assert_eq!(cache.plan(by(&bob, id, 1), 0), Err(ErrorCode::FetchSessionIdNotFound));
+        assert_eq!(cache.plan(request_from(&bob, id, 1), 0), Err(ErrorCode::FetchSessionIdNotFound));
         for epoch in [0, -1] {
-            assert_eq!(cache.plan(by(&bob, id, epoch), 0).unwrap().partitions, []);
+            assert_eq!(cache.plan(request_from(&bob, id, epoch), 0).unwrap().partitions, []);
         }
-        assert_eq!(cache.plan(by(&alice, id, 1), 0).unwrap().partitions, [(key(0), wanted(5))]);
-        cache.plan(by(&alice, id, -1), 0).unwrap();
+        assert_eq!(cache.plan(request_from(&alice, id, 1), 0).unwrap().partitions, [(key(0), params_at(5))]);
+        cache.plan(request_from(&alice, id, -1), 0).unwrap();
         assert_eq!(cache.sizes(), (0, 0));
     }
 
     #[test]
     fn session_keeps_its_state_when_moved_to_another_shard() {
-        let (mut here, mut there) = (SessionCache::new(1, 0, 2, 1), SessionCache::new(1, 1, 2, 1));
-        let id = here.plan(request(0, 0, &[(0, 5), (1, 6)], &[]), 0).unwrap().session_id;
-        here.record_reported(id, &key(0), reported(9), true);
-        let moved = here.take(id).expect("the session exists");
-        assert!(here.take(id).is_none() && here.take(0).is_none());
-        assert_eq!(here.sizes(), (0, 0));
-        assert_eq!(here.plan(request(id, 1, &[], &[]), 1), Err(ErrorCode::FetchSessionIdNotFound));
+        let (mut source_cache, mut target_cache) =
+            (SessionCache::new(1, 0, 2, 1), SessionCache::new(1, 1, 2, 1));
+        let id = source_cache.plan(request(0, 0, &[(0, 5), (1, 6)], &[]), 0).unwrap().session_id;
+        source_cache.record_reported(id, &key(0), reported(9), true);
+        let moved = source_cache.take(id).expect("the session exists");
+        assert!(source_cache.take(id).is_none() && source_cache.take(0).is_none());
+        assert_eq!(source_cache.sizes(), (0, 0));
+        assert_eq!(source_cache.plan(request(id, 1, &[], &[]), 1), Err(ErrorCode::FetchSessionIdNotFound));
 
-        there.put(moved, 1);
-        assert_eq!(there.sizes(), (1, 2));
-        let next = there.plan(request(id, 1, &[(0, 9)], &[]), 2).unwrap();
+        target_cache.put(moved, 1);
+        assert_eq!(target_cache.sizes(), (1, 2));
+        let next = target_cache.plan(request(id, 1, &[(0, 9)], &[]), 2).unwrap();
         assert!(next.incremental);
         assert_eq!(next.session_id, id);
-        assert_eq!(next.partitions, [(key(1), wanted(6)), (key(0), wanted(9))]);
+        assert_eq!(next.partitions, [(key(1), params_at(6)), (key(0), params_at(9))]);
         assert!(
-            !there.record_reported(id, &key(0), reported(9), false),
+            !target_cache.record_reported(id, &key(0), reported(9), false),
             "the reported state moved with the session"
         );
     }
 
     #[test]
     fn moved_session_is_dropped_if_the_cache_is_full_or_its_id_is_in_use() {
-        let (mut here, mut there) = (SessionCache::new(9, 0, 2, 1), SessionCache::new(1, 1, 2, 1));
-        let id = here.plan(request(0, 0, &[(0, 5)], &[]), 0).unwrap().session_id;
-        let own = there.plan(request(0, 0, &[(0, 5)], &[]), 0).unwrap().session_id;
-        there.put(here.take(id).unwrap(), 1);
-        assert_eq!(there.plan(request(id, 1, &[], &[]), 1), Err(ErrorCode::FetchSessionIdNotFound));
-        assert_eq!(there.sizes(), (1, 1));
-        assert!(there.plan(request(own, 1, &[], &[]), 1).is_ok());
+        let (mut source_cache, mut target_cache) =
+            (SessionCache::new(9, 0, 2, 1), SessionCache::new(1, 1, 2, 1));
+        let id = source_cache.plan(request(0, 0, &[(0, 5)], &[]), 0).unwrap().session_id;
+        let own = target_cache.plan(request(0, 0, &[(0, 5)], &[]), 0).unwrap().session_id;
+        target_cache.put(source_cache.take(id).unwrap(), 1);
+        assert_eq!(target_cache.plan(request(id, 1, &[], &[]), 1), Err(ErrorCode::FetchSessionIdNotFound));
+        assert_eq!(target_cache.sizes(), (1, 1));
+        assert!(target_cache.plan(request(own, 1, &[], &[]), 1).is_ok());
 
-        let id = here.plan(request(0, 0, &[(0, 5)], &[]), 0).unwrap().session_id;
+        let id = source_cache.plan(request(0, 0, &[(0, 5)], &[]), 0).unwrap().session_id;
         let mut other_cache = SessionCache::new(9, 0, 2, 1);
         while other_cache.plan(request(0, 0, &[(0, 7), (1, 7)], &[]), 0).unwrap().session_id != id {}
-        let before = here.sizes();
-        here.put(other_cache.take(id).unwrap(), 1);
-        assert_eq!(here.sizes(), before);
-        assert_eq!(here.plan(request(id, 1, &[], &[]), 1).unwrap().partitions, [(key(0), wanted(5))]);
+        let before = source_cache.sizes();
+        source_cache.put(other_cache.take(id).unwrap(), 1);
+        assert_eq!(source_cache.sizes(), before);
+        assert_eq!(
+            source_cache.plan(request(id, 1, &[], &[]), 1).unwrap().partitions,
+            [(key(0), params_at(5))]
+        );
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::security::access::Access;
 use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// First version that reports total and usable disk space.
-const SPACE_FROM: i16 = 4;
+const DISK_SPACE_MIN_VERSION: i16 = 4;
 
 /// Handles a DescribeLogDirs request.
 pub async fn describe(
@@ -57,7 +57,7 @@ pub async fn describe(
     }
     let snapshot = context.router.snapshot();
     let wants_shards = request.unknown_tagged_fields.contains_key(&tags::SHARDS);
-    let tagged = |value: &[u8]| {
+    let shard_tagged_fields = |value: &[u8]| {
         BTreeMap::from_iter(wants_shards.then(|| (tags::SHARDS, bytes::Bytes::copy_from_slice(value))))
     };
     let mut topics = Vec::new();
@@ -66,14 +66,14 @@ pub async fn describe(
         None => snapshot.topics.values().collect(),
     };
     for view in views {
-        let wanted =
+        let is_selected =
             |index: i32| selected.as_ref().is_none_or(|selected| selected[&*view.name].contains(&index));
         let partition = |(number, partition): (usize, &crate::metadata::snapshot::PartitionView)| {
             let index = number as i32;
-            let bytes = sizes.get(&partition.group).filter(|_| wanted(index))?;
+            let bytes = sizes.get(&partition.group).filter(|_| is_selected(index))?;
             Some(
                 DescribeLogDirsPartition::default()
-                    .with_unknown_tagged_fields(tagged(&partition.group.0.to_be_bytes()))
+                    .with_unknown_tagged_fields(shard_tagged_fields(&partition.group.0.to_be_bytes()))
                     .with_partition_index(index)
                     .with_partition_size(i64::try_from(*bytes).unwrap_or(i64::MAX)),
             )
@@ -84,15 +84,16 @@ pub async fn describe(
             topics.push(DescribeLogDirsTopic::default().with_name(name).with_partitions(partitions));
         }
     }
-    let (total, usable) = if version >= SPACE_FROM { space(&context) } else { (-1, -1) };
+    let (total, usable) =
+        if version >= DISK_SPACE_MIN_VERSION { total_and_usable_bytes(&context) } else { (-1, -1) };
     let mut result = DescribeLogDirsResult::default()
         .with_log_dir(StrBytes::from_string(directory(&context)))
-        .with_unknown_tagged_fields(tagged(&snapshot.shard_count.to_be_bytes()))
+        .with_unknown_tagged_fields(shard_tagged_fields(&snapshot.shard_count.to_be_bytes()))
         .with_topics(topics)
         .with_total_bytes(total)
         .with_usable_bytes(usable);
     if request.unknown_tagged_fields.contains_key(&tags::STORE) {
-        super::store_report::add(&context, &snapshot, &mut result).await;
+        super::store_report::add_store_fields(&context, &snapshot, &mut result).await;
     }
     let mut response = DescribeLogDirsResponse::default().with_results(vec![result]);
     if request.unknown_tagged_fields.contains_key(&tags::MIRROR) {
@@ -103,7 +104,7 @@ pub async fn describe(
         super::activity_report::add(&context, access, &mut response).await;
     }
     if let Some(field) = request.unknown_tagged_fields.get(&tags::SCRUB) {
-        super::scrub::add(&context, access, field, &mut response).await;
+        super::scrub::add_scrub_result(&context, access, field, &mut response).await;
     }
     Response::DescribeLogDirs(response)
 }
@@ -124,10 +125,10 @@ pub(crate) fn alter_replica_log_dirs(
     request: &AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {
     let mut outcomes: BTreeMap<&TopicName, BTreeMap<i32, ErrorCode>> = BTreeMap::new();
-    for wanted in &request.dirs {
-        for topic in &wanted.topics {
+    for requested_dir in &request.dirs {
+        for topic in &requested_dir.topics {
             for partition in &topic.partitions {
-                let outcome = match *wanted.path == *directory {
+                let outcome = match *requested_dir.path == *directory {
                     true => check_local_replica(snapshot, &topic.name, *partition),
                     false => ErrorCode::LogDirNotFound,
                 };
@@ -159,7 +160,7 @@ fn check_local_replica(snapshot: &Snapshot, topic: &str, partition: i32) -> Erro
 }
 
 /// Returns the total and free bytes of the data directory's file system, or −1 if they are unavailable.
-fn space(context: &HandlerContext) -> (i64, i64) {
+fn total_and_usable_bytes(context: &HandlerContext) -> (i64, i64) {
     let Ok(stat) = rustix::fs::statvfs(&context.data_dir) else { return (-1, -1) };
     let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
     (bytes(stat.f_blocks), bytes(stat.f_bavail))
@@ -174,19 +175,19 @@ mod tests {
 
     use super::*;
     use crate::config::layers::ConfigMap;
-    use crate::handlers::tests::World;
+    use crate::handlers::tests::MetadataFixture;
     use crate::metadata::command::{Command, PartitionAssignment, Replica};
 
-    const HERE: &str = "/var/lib/chronik";
+    const LOG_DIR: &str = "/var/lib/chronik";
 
     /// Creates topic "t" with two partitions on this node, and topic "elsewhere" with one partition on node 2
     /// only.
-    fn world() -> World {
-        let mut world = World::new();
-        world.topic(7, "t", 2);
-        let (group, peer) = world.state.next_ids();
+    fn fixture_with_topics() -> MetadataFixture {
+        let mut fixture = MetadataFixture::new();
+        fixture.create_topic(7, "t", 2);
+        let (group, peer) = fixture.state.next_ids();
         let replicas = vec![Replica { node: NodeId(2), peer: PeerId(peer.0) }];
-        world.apply(&Command::CreateTopic {
+        fixture.apply(&Command::CreateTopic {
             id: uuid::Uuid::from_u128(8),
             name: "elsewhere".to_owned(),
             configs: ConfigMap::new(),
@@ -196,7 +197,7 @@ mod tests {
                 first_leader: None,
             }],
         });
-        world
+        fixture
     }
 
     fn alter(moves: &[(&str, &str, &[i32])]) -> Vec<(String, i32, ErrorCode)> {
@@ -209,7 +210,7 @@ mod tests {
                 .with_topics(vec![topic])
         });
         let request = AlterReplicaLogDirsRequest::default().with_dirs(dirs.collect());
-        let response = alter_replica_log_dirs(world().builder.current(), HERE, &request);
+        let response = alter_replica_log_dirs(fixture_with_topics().builder.current(), LOG_DIR, &request);
         let rows = response.results.iter().flat_map(|topic| {
             topic.partitions.iter().map(|row| {
                 let outcome = ErrorCode::from_code(row.error_code).unwrap();
@@ -225,16 +226,16 @@ mod tests {
         let t = |partition, outcome| ("t".to_owned(), partition, outcome);
         let unknown = ErrorCode::UnknownTopicOrPartition;
         let not_found = ErrorCode::LogDirNotFound;
-        assert_eq!(alter(&[(HERE, "t", &[0, 1])]), [t(0, ErrorCode::None), t(1, ErrorCode::None)]);
+        assert_eq!(alter(&[(LOG_DIR, "t", &[0, 1])]), [t(0, ErrorCode::None), t(1, ErrorCode::None)]);
         for path in ["/elsewhere", "/var/lib/chronik/", "chronik", ""] {
             assert_eq!(alter(&[(path, "t", &[0, 7])]), [t(0, not_found), t(7, not_found)]);
         }
-        assert_eq!(alter(&[(HERE, "t", &[2, -1])]), [t(-1, unknown), t(2, unknown)]);
-        assert_eq!(alter(&[(HERE, "nope", &[0])]), [("nope".to_owned(), 0, unknown)]);
+        assert_eq!(alter(&[(LOG_DIR, "t", &[2, -1])]), [t(-1, unknown), t(2, unknown)]);
+        assert_eq!(alter(&[(LOG_DIR, "nope", &[0])]), [("nope".to_owned(), 0, unknown)]);
         let absent = ErrorCode::ReplicaNotAvailable;
-        assert_eq!(alter(&[(HERE, "elsewhere", &[0])]), [("elsewhere".to_owned(), 0, absent)]);
-        assert_eq!(alter(&[(HERE, "t", &[0]), ("/x", "t", &[0])]), [t(0, not_found)]);
-        assert_eq!(alter(&[("/x", "t", &[0]), (HERE, "t", &[0])]), [t(0, ErrorCode::None)]);
+        assert_eq!(alter(&[(LOG_DIR, "elsewhere", &[0])]), [("elsewhere".to_owned(), 0, absent)]);
+        assert_eq!(alter(&[(LOG_DIR, "t", &[0]), ("/x", "t", &[0])]), [t(0, not_found)]);
+        assert_eq!(alter(&[("/x", "t", &[0]), (LOG_DIR, "t", &[0])]), [t(0, ErrorCode::None)]);
         assert_eq!(alter(&[]), []);
     }
 }

@@ -43,14 +43,14 @@ pub(crate) async fn scatter<P, I: Copy, A>(
         slice.push(*item);
         indexes.push(index);
     }
-    let mut requested = Vec::new();
+    let mut pending_replies = Vec::new();
     for (shard, (slice, indexes)) in slices.into_iter().enumerate() {
         if !slice.is_empty() {
-            requested.push((indexes, context.router.request(ShardId(shard as u16), request(slice)).1));
+            pending_replies.push((indexes, context.router.request(ShardId(shard as u16), request(slice)).1));
         }
     }
     let mut responses: Vec<Option<A>> = items.iter().map(|_| None).collect();
-    for (indexes, response) in requested {
+    for (indexes, response) in pending_replies {
         let Some(reply) = response.await else { continue };
         for (index, response) in indexes.into_iter().zip(responses_of(reply)) {
             responses[index] = Some(response);
@@ -60,7 +60,7 @@ pub(crate) async fn scatter<P, I: Copy, A>(
 }
 
 /// First ListOffsets version whose response has a leader epoch.
-const LIST_EPOCH_FROM: i16 = 4;
+const LEADER_EPOCH_MIN_VERSION: i16 = 4;
 
 /// Handles a ListOffsets request.
 pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffsetsRequest) -> Response {
@@ -75,11 +75,11 @@ pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffset
             let index = partition.partition_index;
             let mut result = ListOffsetsPartitionResponse::default().with_partition_index(index);
             let is_known = special::known_from(partition.timestamp).is_some_and(|from| from <= version);
-            let found = match is_known {
+            let resolved_group = match is_known {
                 true => resolve_name(&snapshot, &topic.name, index),
                 false => Err(ErrorCode::UnsupportedVersion),
             };
-            match found {
+            match resolved_group {
                 Ok(group) => {
                     let position = (response.topics.len(), partitions.len());
                     let query = OffsetQuery {
@@ -110,7 +110,7 @@ pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffset
                 row.error_code = error.code();
                 row.offset = offset.0;
                 row.timestamp = timestamp;
-                if version >= LIST_EPOCH_FROM {
+                if version >= LEADER_EPOCH_MIN_VERSION {
                     row.leader_epoch = epoch.0;
                 }
             }
@@ -183,11 +183,11 @@ pub async fn delete_records(context: Rc<HandlerContext>, request: DeleteRecordsR
             let index = partition.partition_index;
             let mut result =
                 DeleteRecordsPartitionResult::default().with_partition_index(index).with_low_watermark(-1);
-            let found = match crate::metadata::names::is_internal(&topic.name) {
+            let resolved_group = match crate::metadata::names::is_internal(&topic.name) {
                 true => Err(ErrorCode::InvalidTopicException),
                 false => resolve_name(&snapshot, &topic.name, index),
             };
-            match found {
+            match resolved_group {
                 Ok(group) => {
                     let position = (response.topics.len(), partitions.len());
                     let before = KafkaOffset(partition.offset);
@@ -201,8 +201,8 @@ pub async fn delete_records(context: Rc<HandlerContext>, request: DeleteRecordsR
             DeleteRecordsTopicResult::default().with_name(topic.name.clone()).with_partitions(partitions),
         );
     }
-    let query = |items| ShardRequest::DeleteRecords { items, timeout_ms };
-    let responses = scatter(&context, items, query, |reply| match reply {
+    let build_request = |items| ShardRequest::DeleteRecords { items, timeout_ms };
+    let responses = scatter(&context, items, build_request, |reply| match reply {
         Reply::Deleted(responses) => responses,
         _ => Vec::new(),
     })

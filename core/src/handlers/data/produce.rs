@@ -35,14 +35,14 @@ use crate::shard::message::{
 const ADMIN_CLIENT_ID: &str = "__admin_client";
 
 /// First version that may carry batches compressed with zstd (KIP-110).
-const ZSTD_FROM: i16 = 7;
+const ZSTD_MIN_VERSION: i16 = 7;
 
 /// First version whose clients know TRANSACTION_ABORTABLE.
-const ABORTABLE_FROM: i16 = 11;
+const TRANSACTION_ABORTABLE_MIN_VERSION: i16 = 11;
 
 /// First version in which the partition leader, rather than the client, adds a partition to the transaction
 /// (KIP-890).
-const ADDED_BY_LEADERS_FROM: i16 = 12;
+const TRANSACTION_V2_MIN_VERSION: i16 = 12;
 
 /// The position of an item's result in the response.
 #[derive(Clone, Copy)]
@@ -53,7 +53,7 @@ struct ResponseSlot {
 
 /// The part of a request that is being collected for one shard.
 #[derive(Default)]
-struct ShardPart {
+struct SliceBuilder {
     items: Vec<ProduceItem>,
     slots: Vec<ResponseSlot>,
 }
@@ -66,7 +66,7 @@ struct PendingProduce {
     header: RequestHeader,
     is_acks_none: bool,
     /// The level of trust in the batch headers from this client.
-    trust: HeaderTrust,
+    header_trust: HeaderTrust,
     /// The transaction that the request's transactional batches belong to.
     transaction: Option<Arc<ProduceTransaction>>,
     response: ProduceResponse,
@@ -74,10 +74,10 @@ struct PendingProduce {
     is_orphaned: bool,
     pending_replies: usize,
     meter: QuotaMeter,
-    done: Option<Done>,
+    on_complete: Option<Done>,
 }
 
-/// Sends the batches to their owning shards. `done` is called with the outcome, possibly before this function
+/// Sends the batches to their owning shards. `on_complete` is called with the outcome, possibly before this function
 /// returns.
 pub fn start(
     context: &Rc<HandlerContext>,
@@ -113,13 +113,13 @@ pub fn start(
         listener,
         header,
         is_acks_none: acks == Acks::None,
-        trust,
+        header_trust: trust,
         transaction,
         response: ProduceResponse::default(),
         is_orphaned: false,
         pending_replies: 0,
         meter,
-        done: Some(done),
+        on_complete: Some(done),
     };
     let slices = pending.split_by_shard(request, &mut authorizer);
     connection.record_owners(&context.router, slices.iter().map(|(shard, _)| *shard));
@@ -128,7 +128,7 @@ pub fn start(
         return pending.respond();
     }
     let pending = Rc::new(RefCell::new(pending));
-    for (shard, ShardPart { items, slots }) in slices {
+    for (shard, SliceBuilder { items, slots }) in slices {
         let part = Request::Produce(ProduceSlice { acks, timeout_ms, items });
         let pending = pending.clone();
         let on_reply = Box::new(move |reply| pending.borrow_mut().on_reply(&slots, reply));
@@ -143,7 +143,7 @@ impl PendingProduce {
         &mut self,
         request: ProduceRequest,
         authorizer: &mut TopicAuthorizer<'_>,
-    ) -> Vec<(ShardId, ShardPart)> {
+    ) -> Vec<(ShardId, SliceBuilder)> {
         let internal_allowed = self.header.client_id.as_deref() == Some(ADMIN_CLIENT_ID);
         let router = &self.context.router;
         let mut slices = Vec::new();
@@ -152,21 +152,28 @@ impl PendingProduce {
             let is_allowed = authorizer.is_allowed(&topic.topic);
             for partition in topic.partitions {
                 let slot = ResponseSlot { topic: self.response.topics.len(), partition: partitions.len() };
-                let found = match is_allowed {
+                let resolved_group = match is_allowed {
                     true => resolve(&self.snapshot, &topic.topic, partition.index, internal_allowed),
                     false => Err(ErrorCode::TopicAuthorizationFailed),
                 };
-                let error = match (found, partition.records) {
+                let error = match (resolved_group, partition.records) {
                     (Err(error), _) => error,
                     (Ok(_), None) => ErrorCode::InvalidRecord,
-                    (Ok(_), Some(records)) if self.header.api_version < ZSTD_FROM && is_zstd(&records) => {
+                    (Ok(_), Some(records))
+                        if self.header.api_version < ZSTD_MIN_VERSION && is_zstd(&records) =>
+                    {
                         ErrorCode::UnsupportedCompressionType
                     }
                     (Ok(group), Some(records)) => {
-                        let slice = slice_for(&mut slices, router.owner(group), ShardPart::default);
+                        let slice = slice_for(&mut slices, router.owner(group), SliceBuilder::default);
                         let transaction =
                             self.transaction.as_ref().filter(|_| is_transactional(&records)).cloned();
-                        slice.items.push(ProduceItem { group, records, header: self.trust, transaction });
+                        slice.items.push(ProduceItem {
+                            group,
+                            records,
+                            header: self.header_trust,
+                            transaction,
+                        });
                         slice.slots.push(slot);
                         ErrorCode::None
                     }
@@ -186,7 +193,7 @@ impl PendingProduce {
         };
         for (slot, outcome) in slots.iter().zip(outcomes) {
             self.is_orphaned |= outcome.is_orphaned;
-            fill(&mut self.response.topics[slot.topic].partitions[slot.partition], outcome);
+            set_partition_outcome(&mut self.response.topics[slot.topic].partitions[slot.partition], outcome);
         }
         self.pending_replies -= 1;
         if self.pending_replies == 0 {
@@ -195,13 +202,13 @@ impl PendingProduce {
     }
 
     fn respond(&mut self) {
-        let Some(done) = self.done.take() else { return };
-        let rejected = failed_count(&self.response);
-        self.context.metrics.produce_failed.add(rejected);
+        let Some(done) = self.on_complete.take() else { return };
+        let failed_partitions = failed_count(&self.response);
+        self.context.metrics.produce_failed.add(failed_partitions);
         if self.is_acks_none {
             // With acks=0 there is no response that could carry an error. Closing the connection makes the
             // client look up the leader again.
-            return done(if rejected == 0 { Outcome::NoReply } else { Outcome::Close });
+            return done(if failed_partitions == 0 { Outcome::NoReply } else { Outcome::Close });
         }
         add_leader_endpoints(&mut self.response, &self.snapshot, &self.listener);
         self.response.throttle_time_ms = self.meter.throttle_ms();
@@ -233,8 +240,8 @@ fn transaction_of(
     }
     Ok(Some(Arc::new(ProduceTransaction {
         id: Arc::from(&**id),
-        adds: version >= ADDED_BY_LEADERS_FROM,
-        knows_abortable: version >= ABORTABLE_FROM,
+        adds: version >= TRANSACTION_V2_MIN_VERSION,
+        knows_abortable: version >= TRANSACTION_ABORTABLE_MIN_VERSION,
     })))
 }
 
@@ -246,7 +253,7 @@ fn is_zstd(batch: &[u8]) -> bool {
     batch::peek(batch).is_ok_and(|info| info.compression() == Ok(Compression::Zstd))
 }
 
-fn fill(partition: &mut ProducePartitionResponse, outcome: ProduceOutcome) {
+fn set_partition_outcome(partition: &mut ProducePartitionResponse, outcome: ProduceOutcome) {
     partition.error = outcome.error;
     partition.base_offset = outcome.base_offset.0;
     partition.log_append_time_ms = outcome.log_append_time_ms;

@@ -41,14 +41,14 @@ pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeProdu
     for ((topic, partition), result) in responses {
         let row = &mut response.topics[topic].partitions[partition];
         match result.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)) {
-            Ok(producers) => row.active_producers = producers.iter().map(state).collect(),
+            Ok(producers) => row.active_producers = producers.iter().map(to_producer_state).collect(),
             Err(error) => row.error_code = error.code(),
         }
     }
     Response::DescribeProducers(response)
 }
 
-fn state(producer: &ProducerView) -> ProducerState {
+fn to_producer_state(producer: &ProducerView) -> ProducerState {
     ProducerState::default()
         .with_producer_id(producer.producer_id.into())
         .with_producer_epoch(i32::from(producer.epoch))

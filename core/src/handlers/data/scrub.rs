@@ -12,7 +12,7 @@ use crate::security::access::Access;
 use crate::shard::message::{Reply, Request};
 
 /// Verifies the part of a replica that `field` names, and adds the result to the response.
-pub(super) async fn add(
+pub(super) async fn add_scrub_result(
     context: &HandlerContext,
     access: &Access,
     field: &[u8],

@@ -18,7 +18,7 @@ use crate::shard::message::{Reply, Request};
 use crate::shard::{PartitionObjects, TieringStats};
 
 /// Adds the fields to a log directory, its topics and its partitions, if the node has a store.
-pub(super) async fn add(
+pub(super) async fn add_store_fields(
     context: &HandlerContext,
     snapshot: &Snapshot,
     directory: &mut DescribeLogDirsResult,
@@ -26,11 +26,11 @@ pub(super) async fn add(
     let Some(settings) = &context.store else { return };
     let pending: Vec<_> =
         context.router.shards().map(|shard| context.router.request(shard, Request::Objects).1).collect();
-    let (mut led, mut stats) = (BTreeMap::new(), Vec::new());
+    let (mut objects_by_group, mut stats) = (BTreeMap::new(), Vec::new());
     for response in pending {
-        if let Some(Reply::Objects(partitions, of_shard)) = response.await {
-            led.extend(partitions.into_iter().map(|partition| (partition.group, partition)));
-            stats.extend(of_shard);
+        if let Some(Reply::Objects(partitions, shard_stats)) = response.await {
+            objects_by_group.extend(partitions.into_iter().map(|partition| (partition.group, partition)));
+            stats.extend(shard_stats);
         }
     }
     let url = settings.url.to_string();
@@ -52,13 +52,15 @@ pub(super) async fn add(
         let Some(view) = snapshot.topic(&topic.name) else { continue };
         let origins =
             snapshot.store.restored.get(&view.id).into_iter().flat_map(|restored| &restored.origins);
-        let described =
+        let topic_store =
             TopicStore { id: *view.id.as_bytes(), origins: origins.flat_map(serde_json::to_value).collect() };
         topic
             .unknown_tagged_fields
-            .extend(serde_json::to_vec(&described).map(|json| (tags::STORE, json.into())));
+            .extend(serde_json::to_vec(&topic_store).map(|json| (tags::STORE, json.into())));
         for row in &mut topic.partitions {
-            let objects = view.partition(row.partition_index).and_then(|partition| led.get(&partition.group));
+            let objects = view
+                .partition(row.partition_index)
+                .and_then(|partition| objects_by_group.get(&partition.group));
             row.unknown_tagged_fields.extend(objects.map(|objects| (tags::STORE, encode(objects))));
         }
     }

@@ -14,9 +14,9 @@ use crate::metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::metadata::snapshot::{Leader, Snapshot};
 
 /// Key type of a group.
-const GROUP: i8 = 0;
+const KEY_TYPE_GROUP: i8 = 0;
 /// Key type of a transactional id.
-const TRANSACTION: i8 = 1;
+const KEY_TYPE_TRANSACTION: i8 = 1;
 
 /// A FindCoordinator response, and the internal topic that must be created first, if any.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,8 +31,8 @@ pub struct FindCoordinatorReply {
 /// Returns the internal topic whose leaders are the coordinators for this key type.
 fn topic_of(key_type: i8) -> Option<&'static str> {
     match key_type {
-        GROUP => Some(CONSUMER_OFFSETS),
-        TRANSACTION => Some(TRANSACTION_STATE),
+        KEY_TYPE_GROUP => Some(CONSUMER_OFFSETS),
+        KEY_TYPE_TRANSACTION => Some(TRANSACTION_STATE),
         _ => None,
     }
 }
@@ -48,12 +48,12 @@ pub fn leaders(snapshot: &Snapshot, request: &FindCoordinatorRequest, version: i
         0..=3 => std::slice::from_ref(&request.key),
         _ => &request.coordinator_keys,
     };
-    let key_type = if version == 0 { GROUP } else { request.key_type };
+    let key_type = if version == 0 { KEY_TYPE_GROUP } else { request.key_type };
     let leader = |key: &StrBytes| leader_of(snapshot, key, key_type);
     keys.iter().take(LEADERS_MAX).filter_map(leader).collect()
 }
 
-/// Handles a FindCoordinator request received on `listener`. `lost` holds the nodes that were just found to
+/// Handles a FindCoordinator request received on `listener`. `unreachable_nodes` holds the nodes that were just found to
 /// be unreachable, which are never returned as coordinators.
 #[must_use]
 pub fn find_coordinator(
@@ -61,10 +61,11 @@ pub fn find_coordinator(
     request: &FindCoordinatorRequest,
     version: i16,
     listener: &str,
-    lost: &BTreeSet<NodeId>,
+    unreachable_nodes: &BTreeSet<NodeId>,
 ) -> FindCoordinatorReply {
-    let coordinator = |key: &StrBytes, key_type| coordinator(snapshot, key, key_type, listener, lost);
-    let key_type = if version == 0 { GROUP } else { request.key_type };
+    let coordinator =
+        |key: &StrBytes, key_type| coordinator(snapshot, key, key_type, listener, unreachable_nodes);
+    let key_type = if version == 0 { KEY_TYPE_GROUP } else { request.key_type };
     let needs_topic = topic_of(key_type).filter(|topic| snapshot.topic(topic).is_none());
     let response = match version {
         0..=3 => {
@@ -93,9 +94,9 @@ fn coordinator(
     key: &StrBytes,
     key_type: i8,
     listener: &str,
-    lost: &BTreeSet<NodeId>,
+    unreachable_nodes: &BTreeSet<NodeId>,
 ) -> Coordinator {
-    let failed = |code: ResponseError, message: &'static str| {
+    let error_row = |code: ResponseError, message: &'static str| {
         Coordinator::default()
             .with_key(key.clone())
             .with_node_id(BrokerId(-1))
@@ -104,20 +105,21 @@ fn coordinator(
             .with_error_message(Some(StrBytes::from_static_str(message)))
     };
     match key_type {
-        GROUP | TRANSACTION => {}
+        KEY_TYPE_GROUP | KEY_TYPE_TRANSACTION => {}
         // Clients do not retry INVALID_REQUEST; they immediately show this message to the user.
         2 => {
-            return failed(
+            return error_row(
                 ResponseError::InvalidRequest,
                 "Share coordinators are internal to the cluster and cannot be looked up by clients.",
             );
         }
-        _ => return failed(ResponseError::InvalidRequest, "Unknown coordinator type."),
+        _ => return error_row(ResponseError::InvalidRequest, "Unknown coordinator type."),
     }
-    let leader = leader_of(snapshot, key, key_type).filter(|leader| !lost.contains(&leader.node));
+    let leader =
+        leader_of(snapshot, key, key_type).filter(|leader| !unreachable_nodes.contains(&leader.node));
     let reachable = leader.and_then(|leader| Some((leader.node, snapshot.endpoint(leader.node, listener)?)));
     match reachable {
-        None => failed(ResponseError::CoordinatorNotAvailable, "The coordinator is not available."),
+        None => error_row(ResponseError::CoordinatorNotAvailable, "The coordinator is not available."),
         Some((node, endpoint)) => Coordinator::default()
             .with_key(key.clone())
             .with_node_id(BrokerId(node.0))

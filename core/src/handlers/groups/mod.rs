@@ -28,10 +28,10 @@ use crate::security::identity::Identity;
 use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// First OffsetFetch version that supports several groups in one request.
-pub(super) const FETCH_BATCH_FROM: i16 = 8;
+pub(super) const BATCHED_OFFSET_FETCH_MIN_VERSION: i16 = 8;
 
 /// First DescribeGroups version that returns the authorized operations for each group.
-const OPERATIONS_FROM: i16 = 3;
+const AUTHORIZED_OPERATIONS_MIN_VERSION: i16 = 3;
 
 /// Handles a group request that has already been authorized. `access` supplies the client's authorized
 /// operations.
@@ -64,10 +64,10 @@ pub async fn handle(
         Request::OffsetDelete(request) => {
             handle_one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetDelete(request)).await
         }
-        Request::OffsetFetch(request) if caller.version < FETCH_BATCH_FROM => {
+        Request::OffsetFetch(request) if caller.version < BATCHED_OFFSET_FETCH_MIN_VERSION => {
             handle_one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetFetch(request)).await
         }
-        Request::OffsetFetch(request) => fetch_many(&context, &caller, request).await,
+        Request::OffsetFetch(request) => fetch_offsets_of_groups(&context, &caller, request).await,
         Request::DescribeGroups(request) => describe(&context, &caller, access, request).await,
         Request::DeleteGroups(request) => delete(&context, &caller, request).await,
         Request::ListGroups(request) => list(&context, &caller, request).await,
@@ -110,7 +110,7 @@ impl Caller {
     }
 }
 
-async fn call(
+async fn call_coordinator(
     context: &Rc<HandlerContext>,
     caller: &Caller,
     group: &str,
@@ -151,12 +151,12 @@ async fn handle_one(
     group: &GroupId,
     kind: RequestKind,
 ) -> Response {
-    response(call(context, caller, group, kind).await)
+    response(call_coordinator(context, caller, group, kind).await)
 }
 
 /// Builds the response to a request that fails as a whole.
 pub(super) fn rejected(version: i16, kind: RequestKind, error: ResponseError) -> Response {
-    response(GroupRequest::of_nobody(version, kind).rejected(error))
+    response(GroupRequest::without_client(version, kind).rejected(error))
 }
 
 fn response(reply: GroupResponse) -> Response {
@@ -176,7 +176,11 @@ fn response(reply: GroupResponse) -> Response {
     }
 }
 
-async fn fetch_many(context: &Rc<HandlerContext>, caller: &Caller, request: OffsetFetchRequest) -> Response {
+async fn fetch_offsets_of_groups(
+    context: &Rc<HandlerContext>,
+    caller: &Caller,
+    request: OffsetFetchRequest,
+) -> Response {
     let mut merged = OffsetFetchResponse::default();
     for group in request.groups {
         let id = group.group_id.clone();
@@ -184,7 +188,7 @@ async fn fetch_many(context: &Rc<HandlerContext>, caller: &Caller, request: Offs
             .with_require_stable(request.require_stable)
             .with_groups(vec![group]);
         if let GroupResponse::OffsetFetch(response) =
-            call(context, caller, &id, RequestKind::OffsetFetch(part)).await
+            call_coordinator(context, caller, &id, RequestKind::OffsetFetch(part)).await
         {
             merged.groups.extend(response.groups);
         }
@@ -198,13 +202,14 @@ async fn describe(
     access: &Access,
     request: DescribeGroupsRequest,
 ) -> Response {
-    let includes_operations = request.include_authorized_operations && caller.version >= OPERATIONS_FROM;
+    let includes_operations =
+        request.include_authorized_operations && caller.version >= AUTHORIZED_OPERATIONS_MIN_VERSION;
     let mut merged = DescribeGroupsResponse::default();
     for group in request.groups {
         let part = DescribeGroupsRequest::default()
             .with_include_authorized_operations(request.include_authorized_operations)
             .with_groups(vec![group.clone()]);
-        match call(context, caller, &group, RequestKind::DescribeGroups(part)).await {
+        match call_coordinator(context, caller, &group, RequestKind::DescribeGroups(part)).await {
             GroupResponse::DescribeGroups(response) => merged.groups.extend(response.groups),
             _ => merged.groups.push(
                 DescribedGroup::default()
@@ -224,7 +229,7 @@ async fn delete(context: &Rc<HandlerContext>, caller: &Caller, request: DeleteGr
     for group in request.groups_names {
         let part = DeleteGroupsRequest::default().with_groups_names(vec![group.clone()]);
         if let GroupResponse::DeleteGroups(response) =
-            call(context, caller, &group, RequestKind::DeleteGroups(part)).await
+            call_coordinator(context, caller, &group, RequestKind::DeleteGroups(part)).await
         {
             merged.results.extend(response.results);
         }

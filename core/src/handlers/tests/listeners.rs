@@ -10,7 +10,7 @@ use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredent
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::rig::Rig;
+use super::rig::Harness;
 use super::*;
 use crate::handlers::service::BrokerService;
 use crate::handlers::users;
@@ -33,11 +33,11 @@ fn certificate_identifies_the_client_only_without_sasl() {
         (Protocol::SaslSsl, "app-billing", true, None),
         (Protocol::SaslSsl, "laptop", true, None),
     ] {
-        let mut rig = Rig::secured(World::new(), security(protocol));
+        let mut harness = Harness::with_security(MetadataFixture::new(), security(protocol));
         let pem = authority.client(subject, 1).unwrap().certificate_pem;
         let chain = vec![CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()];
-        let outcome = BrokerService(rig.context.clone()).secured(&mut rig.connection, Some(chain));
-        let principal = rig.connection.client.identity().map(|identity| identity.principal.name());
+        let outcome = BrokerService(harness.context.clone()).secured(&mut harness.connection, Some(chain));
+        let principal = harness.connection.client.identity().map(|identity| identity.principal.name());
         assert_eq!((outcome.is_ok(), principal), (stays_open, user), "{protocol:?}, {subject}");
     }
 }
@@ -59,13 +59,13 @@ fn rejects_passwords_sent_unencrypted_over_a_network() {
     ] {
         let mut security = security(protocol);
         security.sets_users_without_tls = is_allowed;
-        let rig = Rig::secured(World::new(), security);
+        let harness = Harness::with_security(MetadataFixture::new(), security);
         let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![row.clone()]);
         let request = Request::AlterUserScramCredentials(request);
         let response =
-            block_on(poll_once(users::handle(&rig.context, LISTENER, from.parse().unwrap(), request)));
+            block_on(poll_once(users::handle(&harness.context, LISTENER, from.parse().unwrap(), request)));
         let is_rejected = matches!(response, Some(Some(Response::AlterUserScramCredentials(all))) if all.results[0].error_code == 44);
-        let has_sent_request = rig.context.router.next().is_some();
+        let has_sent_request = harness.context.router.pop_inbound().is_some();
         assert_eq!((has_sent_request, is_rejected), (is_accepted, !is_accepted), "{protocol:?}, {from}");
     }
 }

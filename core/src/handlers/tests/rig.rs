@@ -18,7 +18,7 @@ use chronik_security::acl::{
 use chronik_wal::types::{KafkaOffset, NodeId, ShardId};
 use futures_lite::future::{block_on, poll_once};
 
-use super::{LISTENER, World};
+use super::{LISTENER, MetadataFixture};
 use crate::config::server::security::AuthorizationConfig;
 use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::data::fetch_session::SessionCache;
@@ -44,27 +44,27 @@ impl NodeProbe for AlwaysReachable {
 }
 
 /// A broker of one shard, and a connection to it.
-pub(super) struct Rig {
-    pub(super) world: World,
-    published: Arc<ArcSwap<Snapshot>>,
+pub(super) struct Harness {
+    pub(super) fixture: MetadataFixture,
+    published_snapshot: Arc<ArcSwap<Snapshot>>,
     pub(super) context: Rc<HandlerContext>,
     pub(super) connection: Connection,
     /// The requests that the handlers have sent to the shard.
-    pub(super) requests: Vec<String>,
+    pub(super) shard_requests: Vec<String>,
 }
 
-impl Rig {
+impl Harness {
     /// Creates a broker with ACLs enabled. `enforce` selects whether unauthorized operations are denied or
     /// only logged. The client is `User:ANONYMOUS`.
-    pub(super) fn new(world: World, enforce: bool) -> Self {
+    pub(super) fn new(fixture: MetadataFixture, enforce: bool) -> Self {
         let authorization = AuthorizationConfig { rules: AuthorizerRules::default(), enforce };
-        Self::secured(world, NodeSecurity::new(BTreeMap::new(), Some(authorization), None))
+        Self::with_security(fixture, NodeSecurity::new(BTreeMap::new(), Some(authorization), None))
     }
 
     /// Creates a broker with these security settings.
-    pub(super) fn secured(world: World, security: NodeSecurity) -> Self {
+    pub(super) fn with_security(fixture: MetadataFixture, security: NodeSecurity) -> Self {
         let security = Arc::new(security);
-        let published = Arc::new(ArcSwap::new(world.snapshot()));
+        let published = Arc::new(ArcSwap::new(fixture.snapshot()));
         let (sender, _) = mailbox::<MailboxItem>(1).unwrap();
         let metrics = Arc::default();
         let context = HandlerContext {
@@ -88,19 +88,25 @@ impl Rig {
         let address = "127.0.0.1:1".parse().unwrap();
         let info = ConnectionInfo { id: 1, peer: address, local: address, listener: LISTENER.into() };
         let connection = Connection::new(&info, &context.security);
-        Self { world, published, context: Rc::new(context), connection, requests: Vec::new() }
+        Self {
+            fixture,
+            published_snapshot: published,
+            context: Rc::new(context),
+            connection,
+            shard_requests: Vec::new(),
+        }
     }
 
     /// Grants a permission to all users.
     pub(super) fn allow(&mut self, operation: Operation, resource: ResourceType, name: &str) {
         let added = vec![binding(operation, resource, name)];
-        self.change(&Command::ChangeAcls { removed: Vec::new(), added });
+        self.apply_and_publish(&Command::ChangeAcls { removed: Vec::new(), added });
     }
 
     /// Revokes a permission granted by `allow`.
     pub(super) fn revoke(&mut self, operation: Operation, resource: ResourceType, name: &str) {
         let removed = vec![binding(operation, resource, name)];
-        self.change(&Command::ChangeAcls { removed, added: Vec::new() });
+        self.apply_and_publish(&Command::ChangeAcls { removed, added: Vec::new() });
     }
 
     /// Returns the client's current permissions.
@@ -109,63 +115,63 @@ impl Rig {
     }
 
     /// Applies a metadata change and publishes the new snapshot.
-    pub(super) fn change(&mut self, command: &Command) {
-        self.world.apply(command);
-        self.published.store(self.world.snapshot());
+    pub(super) fn apply_and_publish(&mut self, command: &Command) {
+        self.fixture.apply(command);
+        self.published_snapshot.store(self.fixture.snapshot());
     }
 
     /// Makes the node stop listing itself to clients, as it does if its disk hangs.
-    pub(super) fn set_withdrawn(&mut self, is_withdrawn: bool) {
-        self.world.builder.broker_reachable(NodeId(1), !is_withdrawn);
-        self.published.store(self.world.snapshot());
+    pub(super) fn set_fenced(&mut self, is_fenced: bool) {
+        self.fixture.builder.set_broker_reachable(NodeId(1), !is_fenced);
+        self.published_snapshot.store(self.fixture.snapshot());
     }
 
     /// Sends a request and returns the response with its length prefix, or `None` if the connection is
     /// closed.
     pub(super) fn send(&mut self, request: Result<ResponseFrame, EncodeError>) -> Option<Bytes> {
-        self.send_while(request, |_| {})
+        self.send_with_hook(request, |_| {})
     }
 
-    /// Like [`Self::send`], but runs `meanwhile` before the shard processes the handlers' requests.
-    pub(super) fn send_while(
+    /// Like [`Self::send`], but runs `before_shard_reply` before the shard processes the handlers' requests.
+    pub(super) fn send_with_hook(
         &mut self,
         request: Result<ResponseFrame, EncodeError>,
-        meanwhile: impl FnOnce(&mut Self),
+        before_shard_reply: impl FnOnce(&mut Self),
     ) -> Option<Bytes> {
         let frame = BytesMut::from(&request.unwrap().to_contiguous()[4..]);
-        let ended = Rc::new(RefCell::new(None));
+        let deferred_outcome = Rc::new(RefCell::new(None));
         let done = || -> Done {
-            let ended = ended.clone();
-            Box::new(move |outcome| *ended.borrow_mut() = Some(outcome))
+            let deferred_outcome = deferred_outcome.clone();
+            Box::new(move |outcome| *deferred_outcome.borrow_mut() = Some(outcome))
         };
         let mut later = match dispatch(&self.context, &mut self.connection, frame, done) {
-            Started::Ended(outcome) => return reply(outcome),
+            Started::Ended(outcome) => return response_bytes(outcome),
             Started::Later(later) => Some(later),
             Started::Deferred => None,
         };
-        meanwhile(self);
+        before_shard_reply(self);
         loop {
             if let Some(outcome) = later.as_mut().and_then(|later| block_on(poll_once(later))) {
-                return reply(outcome);
+                return response_bytes(outcome);
             }
-            if let Some(outcome) = ended.take() {
-                return reply(outcome);
+            if let Some(outcome) = deferred_outcome.take() {
+                return response_bytes(outcome);
             }
-            self.serve();
+            self.serve_shard_requests();
         }
     }
 
     /// Replies to the pending requests to the shard.
-    fn serve(&mut self) {
-        while let Some(inbound) = self.context.router.next() {
+    fn serve_shard_requests(&mut self) {
+        while let Some(inbound) = self.context.router.pop_inbound() {
             let Inbound::Event(Event::Request { call, request }) = inbound else { panic!("{inbound:?}") };
-            self.requests.push(format!("{request:?}"));
+            self.shard_requests.push(format!("{request:?}"));
             let response = match request {
                 Request::Produce(slice) => Reply::Produce(
                     slice.items.iter().map(|_| ProduceOutcome::rejected(ErrorCode::None)).collect(),
                 ),
                 Request::Fetch(slice) | Request::FetchFrom { slice, .. } => {
-                    Reply::Fetch(slice.items.iter().map(found).collect())
+                    Reply::Fetch(slice.items.iter().map(fetch_outcome).collect())
                 }
                 Request::Controller { request, .. } => match *request {
                     ControllerRequest::AutoCreate(_) => {
@@ -182,7 +188,7 @@ impl Rig {
 }
 
 /// Returns the fetch result of a partition that ends at offset 9.
-fn found(item: &FetchItem) -> FetchOutcome {
+fn fetch_outcome(item: &FetchItem) -> FetchOutcome {
     let mut outcome = FetchOutcome::rejected(ErrorCode::None);
     outcome.high_watermark = KafkaOffset(9);
     outcome.records.extend((item.offset < outcome.high_watermark).then(|| Bytes::from_static(b"secret")));
@@ -201,7 +207,7 @@ fn binding(operation: Operation, resource: ResourceType, name: &str) -> Binding 
     }
 }
 
-fn reply(outcome: Outcome) -> Option<Bytes> {
+fn response_bytes(outcome: Outcome) -> Option<Bytes> {
     match outcome {
         Outcome::Reply(frame) | Outcome::ReplyThenMute(frame, _) => Some(frame.to_contiguous()),
         Outcome::NoReply => Some(Bytes::new()),

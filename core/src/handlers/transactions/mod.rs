@@ -21,8 +21,8 @@ use chronik_net::codec::messages::{
 };
 use chronik_net::codec::{ErrorCode, Response};
 
-use self::producer_id::new_id;
-use super::cluster::metadata_changes::{self, AUTO_CREATE_MS};
+use self::producer_id::allocate_producer_id;
+use super::cluster::metadata_changes::{self, AUTO_CREATE_TIMEOUT_MS};
 use super::context::{HandlerContext, resolve_name};
 use crate::coordinator::Name;
 use crate::coordinator::transaction::{
@@ -34,13 +34,13 @@ use crate::shard::controller::ControllerRequest;
 use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// First version of AddPartitionsToTxn that carries several transactions. It is meant for brokers.
-pub(super) const BATCHED_FROM: i16 = 4;
+pub(super) const BATCHED_MIN_VERSION: i16 = 4;
 /// First version of AddPartitionsToTxn whose senders know TRANSACTION_ABORTABLE.
-const ABORTABLE_FROM: i16 = 5;
+const TRANSACTION_ABORTABLE_MIN_VERSION: i16 = 5;
 /// First version of these three APIs whose clients know PRODUCER_FENCED.
-const FENCED_FROM: i16 = 2;
+const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 /// First version of EndTxn that returns a new epoch (KIP-890).
-const EPOCH_BUMP_FROM: i16 = 5;
+const EPOCH_BUMP_MIN_VERSION: i16 = 5;
 
 /// Sends a request to the coordinator of a transactional id, which must be on this node.
 pub(super) async fn send(
@@ -62,14 +62,14 @@ pub(super) async fn send(
 }
 
 /// Like [`send`], but repeats the request with a new producer id if the coordinator needs one.
-pub(super) async fn send_with_id(
+pub(super) async fn send_allocating_producer_id(
     context: &HandlerContext,
     id: &str,
     request: impl Fn(Option<i64>) -> TransactionOperation,
 ) -> TransactionResponse {
     match send(context, id, request(None)).await {
-        TransactionResponse::NeedsProducerId => match new_id(context).await {
-            Ok(spare) => send(context, id, request(Some(spare))).await,
+        TransactionResponse::NeedsProducerId => match allocate_producer_id(context).await {
+            Ok(new_producer_id) => send(context, id, request(Some(new_producer_id))).await,
             Err(error) => TransactionResponse::Refused(error),
         },
         response => response,
@@ -92,11 +92,11 @@ pub(crate) async fn add_partitions(
     request: AddPartitionsToTxnRequest,
 ) -> Response {
     let mut response = AddPartitionsToTxnResponse::default();
-    if version >= BATCHED_FROM {
+    if version >= BATCHED_MIN_VERSION {
         for transaction in request.transactions {
             let result = AddPartitionsToTxnResult::default()
                 .with_transactional_id(transaction.transactional_id.clone())
-                .with_topic_results(add_to(&context, version, &transaction).await);
+                .with_topic_results(add_partitions_to_transaction(&context, version, &transaction).await);
             response.results_by_transaction.push(result);
         }
     } else {
@@ -105,23 +105,24 @@ pub(crate) async fn add_partitions(
             .with_producer_id(request.v3_and_below_producer_id)
             .with_producer_epoch(request.v3_and_below_producer_epoch)
             .with_topics(request.v3_and_below_topics);
-        response.results_by_topic_v3_and_below = add_to(&context, version, &transaction).await;
+        response.results_by_topic_v3_and_below =
+            add_partitions_to_transaction(&context, version, &transaction).await;
     }
     Response::AddPartitionsToTxn(response)
 }
 
-async fn add_to(
+async fn add_partitions_to_transaction(
     context: &HandlerContext,
     version: i16,
     transaction: &AddPartitionsToTxnTransaction,
 ) -> Vec<AddPartitionsToTxnTopicResult> {
     let snapshot = context.router.snapshot();
     let rejection = |topic: &str, partition| partition_error(&snapshot, version, topic, partition);
-    let named = transaction.topics.iter();
-    let named =
-        named.flat_map(|topic| topic.partitions.iter().map(|partition| (topic.name.as_str(), *partition)));
+    let requested_partitions = transaction.topics.iter();
+    let requested_partitions = requested_partitions
+        .flat_map(|topic| topic.partitions.iter().map(|partition| (topic.name.as_str(), *partition)));
     let partitions: Vec<(Name, i32)> =
-        named.map(|(topic, partition)| (Name::from(topic), partition)).collect();
+        requested_partitions.map(|(topic, partition)| (Name::from(topic), partition)).collect();
     if partitions.iter().any(|(topic, partition)| rejection(topic, *partition).is_some()) {
         // The request is atomic: the valid partitions get OPERATION_NOT_ATTEMPTED.
         return results(&transaction.topics, |_, topic, partition| {
@@ -133,17 +134,17 @@ async fn add_to(
         true => TransactionOperation::Verify { producer, partitions },
         false => TransactionOperation::Add { producer, partitions, version: 1 },
     };
-    let absent = match version >= ABORTABLE_FROM {
+    let not_in_transaction_error = match version >= TRANSACTION_ABORTABLE_MIN_VERSION {
         true => ErrorCode::TransactionAbortable,
         false => ErrorCode::InvalidTxnState,
     };
     match send(context, &transaction.transactional_id, request).await {
         TransactionResponse::Added => results(&transaction.topics, |_, _, _| ErrorCode::None),
         TransactionResponse::Verified(verified) => results(&transaction.topics, |index, _, _| {
-            if verified.get(index) == Some(&true) { ErrorCode::None } else { absent }
+            if verified.get(index) == Some(&true) { ErrorCode::None } else { not_in_transaction_error }
         }),
         TransactionResponse::Refused(error) => {
-            let error = downgrade_fenced_error(version >= FENCED_FROM, error);
+            let error = downgrade_fenced_error(version >= PRODUCER_FENCED_MIN_VERSION, error);
             results(&transaction.topics, |_, _, _| error)
         }
         _ => results(&transaction.topics, |_, _, _| ErrorCode::UnknownServerError),
@@ -160,7 +161,7 @@ pub(super) fn partition_error(
     partition: i32,
 ) -> Option<ErrorCode> {
     match resolve_name(snapshot, topic, partition) {
-        _ if version < BATCHED_FROM && is_internal(topic) => Some(ErrorCode::TopicAuthorizationFailed),
+        _ if version < BATCHED_MIN_VERSION && is_internal(topic) => Some(ErrorCode::TopicAuthorizationFailed),
         found => found.err(),
     }
 }
@@ -201,17 +202,19 @@ pub(crate) async fn add_offsets(
     };
     if partition().is_none() {
         let create = ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]);
-        metadata_changes::send(&context, create, AUTO_CREATE_MS).await;
+        metadata_changes::send_to_controller(&context, create, AUTO_CREATE_TIMEOUT_MS).await;
     }
     let error = match partition() {
         None => ErrorCode::CoordinatorNotAvailable,
         Some(partition) => {
             let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
             let partitions = vec![(CONSUMER_OFFSETS.into(), partition)];
-            let query = TransactionOperation::Add { producer, partitions, version: 1 };
-            match send(&context, &request.transactional_id, query).await {
+            let operation = TransactionOperation::Add { producer, partitions, version: 1 };
+            match send(&context, &request.transactional_id, operation).await {
                 TransactionResponse::Added => ErrorCode::None,
-                TransactionResponse::Refused(error) => downgrade_fenced_error(version >= FENCED_FROM, error),
+                TransactionResponse::Refused(error) => {
+                    downgrade_fenced_error(version >= PRODUCER_FENCED_MIN_VERSION, error)
+                }
                 _ => ErrorCode::UnknownServerError,
             }
         }
@@ -222,20 +225,20 @@ pub(crate) async fn add_offsets(
 /// Handles an EndTxn request, which commits or aborts the transaction.
 pub(crate) async fn end(context: Rc<HandlerContext>, version: i16, request: EndTxnRequest) -> Response {
     let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
-    let bumps_epoch = version >= EPOCH_BUMP_FROM;
-    let query = |spare| TransactionOperation::End {
+    let bumps_epoch = version >= EPOCH_BUMP_MIN_VERSION;
+    let operation = |new_producer_id| TransactionOperation::End {
         producer,
         commits: request.committed,
         version: if bumps_epoch { 2 } else { 1 },
-        spare,
+        spare: new_producer_id,
     };
-    let response = match send_with_id(&context, &request.transactional_id, query).await {
+    let response = match send_allocating_producer_id(&context, &request.transactional_id, operation).await {
         TransactionResponse::Producer(next) if bumps_epoch => {
             EndTxnResponse::default().with_producer_id(ProducerId(next.id)).with_producer_epoch(next.epoch)
         }
         TransactionResponse::Producer(_) => EndTxnResponse::default(),
         TransactionResponse::Refused(error) => EndTxnResponse::default()
-            .with_error_code(downgrade_fenced_error(version >= FENCED_FROM, error).code()),
+            .with_error_code(downgrade_fenced_error(version >= PRODUCER_FENCED_MIN_VERSION, error).code()),
         _ => EndTxnResponse::default().with_error_code(ErrorCode::UnknownServerError.code()),
     };
     Response::EndTxn(response)

@@ -16,21 +16,25 @@ use crate::handlers::transactions;
 use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// First version whose clients know PRODUCER_FENCED.
-const FENCED_FROM: i16 = 4;
+const PRODUCER_FENCED_MIN_VERSION: i16 = 4;
 
 /// Handles an InitProducerId request.
 pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProducerIdRequest) -> Response {
     let outcome = match (previous_producer(&request), &request.transactional_id) {
         (Err(error), _) => Err(error),
         // KIP-360: a producer may send its previous id. Without transactions, a new id works just as well.
-        (Ok(_), None) => new_id(&context).await.map(|id| ProducerEpoch { id, epoch: 0 }),
-        (Ok(former), Some(id)) => {
+        (Ok(_), None) => allocate_producer_id(&context).await.map(|id| ProducerEpoch { id, epoch: 0 }),
+        (Ok(previous), Some(id)) => {
             let timeout_ms = request.transaction_timeout_ms;
-            let query = |spare| TransactionOperation::Init { timeout_ms, former, spare };
-            match transactions::send_with_id(&context, id, query).await {
+            let operation = |new_producer_id| TransactionOperation::Init {
+                timeout_ms,
+                former: previous,
+                spare: new_producer_id,
+            };
+            match transactions::send_allocating_producer_id(&context, id, operation).await {
                 TransactionResponse::Producer(producer) => Ok(producer),
                 TransactionResponse::Refused(error) => {
-                    Err(transactions::downgrade_fenced_error(version >= FENCED_FROM, error))
+                    Err(transactions::downgrade_fenced_error(version >= PRODUCER_FENCED_MIN_VERSION, error))
                 }
                 _ => Err(ErrorCode::UnknownServerError),
             }
@@ -49,7 +53,7 @@ pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProduc
 }
 
 /// Allocates a previously unused producer id.
-pub(crate) async fn new_id(context: &HandlerContext) -> Result<i64, ErrorCode> {
+pub(crate) async fn allocate_producer_id(context: &HandlerContext) -> Result<i64, ErrorCode> {
     let (_, response) = context.router.request(ShardId(0), ShardRequest::ProducerId);
     match response.await {
         Some(Reply::ProducerId(id)) => id,

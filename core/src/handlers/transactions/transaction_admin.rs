@@ -38,7 +38,7 @@ pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeTrans
     let mut response = DescribeTransactionsResponse::default();
     for id in request.transactional_ids {
         let state = match send(&context, &id, TransactionOperation::Describe).await {
-            TransactionResponse::Described(view) => described(&view),
+            TransactionResponse::Described(view) => to_transaction_state(&view),
             TransactionResponse::Refused(error) => TransactionState::default().with_error_code(error.code()),
             _ => TransactionState::default().with_error_code(ErrorCode::UnknownServerError.code()),
         };
@@ -47,7 +47,7 @@ pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeTrans
     Response::DescribeTransactions(response)
 }
 
-fn described(view: &TransactionView) -> TransactionState {
+fn to_transaction_state(view: &TransactionView) -> TransactionState {
     let mut topics: Vec<TopicData> = Vec::new();
     // The partitions are sorted by topic name.
     for partition in &view.partitions {
@@ -91,7 +91,7 @@ pub(crate) async fn list(context: Rc<HandlerContext>, request: ListTransactionsR
         producers: request.producer_id_filters.iter().map(|id| id.0).collect(),
         duration_ms: request.duration_filter,
     };
-    let chooses_none = states.is_empty() && !request.state_filters.is_empty();
+    let is_filter_unsatisfiable = states.is_empty() && !request.state_filters.is_empty();
     let request = TransactionRequest { id: "".into(), question: TransactionOperation::List(filter) };
     let send =
         |shard| context.router.request(shard, ShardRequest::TransactionAll(Box::new(request.clone()))).1;
@@ -110,7 +110,9 @@ pub(crate) async fn list(context: Rc<HandlerContext>, request: ListTransactionsR
             }
         }
     }
-    views.retain(|view| !chooses_none && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&view.id)));
+    views.retain(|view| {
+        !is_filter_unsatisfiable && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&view.id))
+    });
     views.sort_by(|one, other| one.id.cmp(&other.id));
     let listed = |view: &TransactionView| {
         ListedState::default()
@@ -129,7 +131,7 @@ pub(crate) async fn write_markers(context: Rc<HandlerContext>, request: WriteTxn
     let snapshot = context.router.snapshot();
     let mut response = WriteTxnMarkersResponse::default();
     let mut items = Vec::new();
-    for (number, marker) in request.markers.iter().enumerate() {
+    for (marker_index, marker) in request.markers.iter().enumerate() {
         let mut topics = Vec::with_capacity(marker.topics.len());
         for (topic, partitions) in &marker.topics {
             let mut rows = Vec::with_capacity(partitions.len());
@@ -146,7 +148,7 @@ pub(crate) async fn write_markers(context: Rc<HandlerContext>, request: WriteTxn
                             },
                             version: i16::from(marker.transaction_version),
                         };
-                        items.push(((number, topics.len(), rows.len()), group, item));
+                        items.push(((marker_index, topics.len(), rows.len()), group, item));
                     }
                     Err(error) => row.error_code = error.code(),
                 }

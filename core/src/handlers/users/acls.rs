@@ -20,40 +20,53 @@ use chronik_net::codec::{Request, Response, StrBytes};
 use chronik_security::acl::{AclSet, Binding};
 use kafka_protocol::ResponseError;
 
-use crate::handlers::cluster::metadata_changes::{ALTER_MS, send};
+use crate::handlers::cluster::metadata_changes::{ALTER_TIMEOUT_MS, send_to_controller};
 use crate::handlers::context::HandlerContext;
-use crate::metadata::controller::acls::described;
+use crate::metadata::controller::acls::parse_describe_filter;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
 /// Handles the three ACL APIs. Returns `None` for any other request.
 pub(crate) async fn handle(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
-    let is_off = context.security.authorization.is_none();
-    let off = ResponseError::SecurityDisabled;
+    let is_disabled = context.security.authorization.is_none();
+    let disabled_error = ResponseError::SecurityDisabled;
     Some(match request {
-        Request::DescribeAcls(_) if is_off => {
-            Response::DescribeAcls(describe_error(off, "No Authorizer is configured on the broker"))
+        Request::DescribeAcls(_) if is_disabled => Response::DescribeAcls(describe_error(
+            disabled_error,
+            "No Authorizer is configured on the broker",
+        )),
+        Request::CreateAcls(request) if is_disabled => {
+            Response::CreateAcls(create_error(&request, disabled_error, "No Authorizer is configured."))
         }
-        Request::CreateAcls(request) if is_off => {
-            Response::CreateAcls(create_error(&request, off, "No Authorizer is configured."))
-        }
-        Request::DeleteAcls(request) if is_off => {
-            Response::DeleteAcls(delete_error(&request, off, "No Authorizer is configured."))
+        Request::DeleteAcls(request) if is_disabled => {
+            Response::DeleteAcls(delete_error(&request, disabled_error, "No Authorizer is configured."))
         }
         Request::DescribeAcls(request) => {
             Response::DescribeAcls(describe(&context.router.snapshot().security.acls, &request))
         }
         Request::CreateAcls(request) => Response::CreateAcls(
-            match send(context, ControllerRequest::CreateAcls(request.clone()), ALTER_MS).await {
+            match send_to_controller(
+                context,
+                ControllerRequest::CreateAcls(request.clone()),
+                ALTER_TIMEOUT_MS,
+            )
+            .await
+            {
                 ControllerReply::CreateAcls(response) => response,
                 ControllerReply::Refused(code, reason) => create_error(&request, code, &reason),
-                _ => create_error(&request, ResponseError::NotController, NO_LEADER),
+                _ => create_error(&request, ResponseError::NotController, NO_CONTROLLER_MESSAGE),
             },
         ),
         Request::DeleteAcls(request) => Response::DeleteAcls(
-            match send(context, ControllerRequest::DeleteAcls(request.clone()), ALTER_MS).await {
+            match send_to_controller(
+                context,
+                ControllerRequest::DeleteAcls(request.clone()),
+                ALTER_TIMEOUT_MS,
+            )
+            .await
+            {
                 ControllerReply::DeleteAcls(response) => response,
                 ControllerReply::Refused(code, reason) => delete_error(&request, code, &reason),
-                _ => delete_error(&request, ResponseError::NotController, NO_LEADER),
+                _ => delete_error(&request, ResponseError::NotController, NO_CONTROLLER_MESSAGE),
             },
         ),
         _ => return None,
@@ -61,11 +74,11 @@ pub(crate) async fn handle(context: &Rc<HandlerContext>, request: Request) -> Op
 }
 
 /// Error message for clients while there is no active controller.
-pub(crate) const NO_LEADER: &str = "There is no active controller at the moment.";
+pub(crate) const NO_CONTROLLER_MESSAGE: &str = "There is no active controller at the moment.";
 
 /// Lists the bindings that match the filter, grouped by resource pattern.
 fn describe(acls: &AclSet, request: &DescribeAclsRequest) -> DescribeAclsResponse {
-    let filter = match described(request) {
+    let filter = match parse_describe_filter(request) {
         Ok(filter) => filter,
         Err(reason) => return describe_error(ResponseError::InvalidRequest, &reason),
     };
@@ -78,7 +91,10 @@ fn describe(acls: &AclSet, request: &DescribeAclsRequest) -> DescribeAclsRespons
             .with_host(text(&binding.host))
             .with_operation(binding.operation.code())
             .with_permission_type(binding.permission.code());
-        match resources.last_mut().filter(|_| last.as_ref().is_some_and(|last| is_same(last, &binding))) {
+        match resources
+            .last_mut()
+            .filter(|_| last.as_ref().is_some_and(|last| is_same_resource_pattern(last, &binding)))
+        {
             Some(resource) => resource.acls.push(entry),
             None => resources.push(
                 DescribeAclsResource::default()
@@ -93,7 +109,7 @@ fn describe(acls: &AclSet, request: &DescribeAclsRequest) -> DescribeAclsRespons
     DescribeAclsResponse::default().with_error_message(None).with_resources(resources)
 }
 
-fn is_same(one: &Binding, other: &Binding) -> bool {
+fn is_same_resource_pattern(one: &Binding, other: &Binding) -> bool {
     (one.resource, one.pattern, &one.name) == (other.resource, other.pattern, &other.name)
 }
 
@@ -147,7 +163,7 @@ mod tests {
     }
 
     /// Returns the type, name and operations of each resource in the response.
-    fn found(resource_type: i8, name: Option<&str>) -> Vec<(i8, String, Vec<i8>)> {
+    fn describe_rows(resource_type: i8, name: Option<&str>) -> Vec<(i8, String, Vec<i8>)> {
         let acls = AclSet::from_iter([
             binding(ResourceType::Topic, "a", Operation::Read),
             binding(ResourceType::Topic, "a", Operation::Write),
@@ -175,9 +191,9 @@ mod tests {
     fn bindings_are_listed_by_their_pattern() {
         let (a, b) = ((2, "a".to_owned(), vec![3, 4]), (2, "b".to_owned(), vec![3]));
         let group = (3, "a".to_owned(), vec![3]);
-        assert_eq!(found(1, None), [a.clone(), b.clone(), group.clone()]);
-        assert_eq!(found(2, None), [a.clone(), b]);
-        assert_eq!(found(1, Some("a")), [a, group]);
+        assert_eq!(describe_rows(1, None), [a.clone(), b.clone(), group.clone()]);
+        assert_eq!(describe_rows(2, None), [a.clone(), b]);
+        assert_eq!(describe_rows(1, Some("a")), [a, group]);
     }
 
     #[test]

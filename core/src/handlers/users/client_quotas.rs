@@ -17,8 +17,8 @@ use chronik_net::codec::{Request, Response, StrBytes};
 use chronik_security::quota::{Filter, FilterError, QuotaSet};
 use kafka_protocol::ResponseError;
 
-use super::acls::NO_LEADER;
-use crate::handlers::cluster::metadata_changes::{ALTER_MS, send};
+use super::acls::NO_CONTROLLER_MESSAGE;
+use crate::handlers::cluster::metadata_changes::{ALTER_TIMEOUT_MS, send_to_controller};
 use crate::handlers::context::HandlerContext;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
@@ -29,10 +29,16 @@ pub(crate) async fn handle(context: &Rc<HandlerContext>, request: Request) -> Op
             Response::DescribeClientQuotas(describe(&context.router.snapshot().security.quotas, &request))
         }
         Request::AlterClientQuotas(request) => Response::AlterClientQuotas(
-            match send(context, ControllerRequest::AlterQuotas(request.clone()), ALTER_MS).await {
+            match send_to_controller(
+                context,
+                ControllerRequest::AlterQuotas(request.clone()),
+                ALTER_TIMEOUT_MS,
+            )
+            .await
+            {
                 ControllerReply::AlterQuotas(response) => response,
                 ControllerReply::Refused(code, reason) => alter_error(&request, code, &reason),
-                _ => alter_error(&request, ResponseError::NotController, NO_LEADER),
+                _ => alter_error(&request, ResponseError::NotController, NO_CONTROLLER_MESSAGE),
             },
         ),
         _ => return None,
@@ -41,7 +47,8 @@ pub(crate) async fn handle(context: &Rc<HandlerContext>, request: Request) -> Op
 
 fn describe(quotas: &QuotaSet, request: &DescribeClientQuotasRequest) -> DescribeClientQuotasResponse {
     let components = request.components.iter();
-    let components = components.map(|one| (&*one.entity_type, one.match_type, one._match.as_deref()));
+    let components = components
+        .map(|component| (&*component.entity_type, component.match_type, component._match.as_deref()));
     let filter = match Filter::new(components, request.strict) {
         Ok(filter) => filter,
         Err(error @ FilterError::Invalid(_)) => {
@@ -114,7 +121,7 @@ mod tests {
     }
 
     /// Returns each entity with its rate as text, or the error code.
-    fn described(components: Vec<ComponentData>, strict: bool) -> Result<Vec<String>, i16> {
+    fn describe_rows(components: Vec<ComponentData>, strict: bool) -> Result<Vec<String>, i16> {
         let mut quotas = QuotaSet::default();
         for (parts, rate) in [
             (vec![("user", Some("a"))], 1.0),
@@ -144,15 +151,15 @@ mod tests {
     fn quotas_are_found_by_the_parts_of_their_entity() {
         let both = "user=a,client-id=<default> rate=2".to_owned();
         let (user, ip) = ("user=a rate=1".to_owned(), "ip=10.0.0.1 rate=3".to_owned());
-        assert_eq!(described(vec![], false), Ok(vec![ip, user.clone(), both.clone()]));
+        assert_eq!(describe_rows(vec![], false), Ok(vec![ip, user.clone(), both.clone()]));
         assert_eq!(
-            described(vec![component("user", 0, Some("a"))], false),
+            describe_rows(vec![component("user", 0, Some("a"))], false),
             Ok(vec![user.clone(), both.clone()])
         );
-        assert_eq!(described(vec![component("user", 0, Some("a"))], true), Ok(vec![user]));
-        assert_eq!(described(vec![component("client-id", 1, None)], false), Ok(vec![both]));
-        assert_eq!(described(vec![component("user", 0, None)], false), Err(42));
-        assert_eq!(described(vec![component("group", 0, Some("a"))], false), Err(35));
+        assert_eq!(describe_rows(vec![component("user", 0, Some("a"))], true), Ok(vec![user]));
+        assert_eq!(describe_rows(vec![component("client-id", 1, None)], false), Ok(vec![both]));
+        assert_eq!(describe_rows(vec![component("user", 0, None)], false), Err(42));
+        assert_eq!(describe_rows(vec![component("group", 0, Some("a"))], false), Err(35));
     }
 
     #[test]
@@ -160,7 +167,7 @@ mod tests {
         let entity = RequestEntity::default().with_entity_type(text("user")).with_entity_name(None);
         let request = AlterClientQuotasRequest::default()
             .with_entries(vec![RequestEntry::default().with_entity(vec![entity])]);
-        let response = alter_error(&request, ResponseError::NotController, NO_LEADER);
+        let response = alter_error(&request, ResponseError::NotController, NO_CONTROLLER_MESSAGE);
         let [entry] = &response.entries[..] else { panic!("{response:?}") };
         assert_eq!((entry.error_code, &*entry.entity[0].entity_type), (41, "user"));
         assert_eq!(entry.entity[0].entity_name, None);

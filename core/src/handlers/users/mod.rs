@@ -30,22 +30,22 @@ use chronik_security::principal::Principal;
 use chronik_security::sasl::{Credential, Mechanism};
 use kafka_protocol::ResponseError;
 
-use self::acls::NO_LEADER;
-use super::cluster::metadata_changes::{ALTER_MS, send};
+use self::acls::NO_CONTROLLER_MESSAGE;
+use super::cluster::metadata_changes::{ALTER_TIMEOUT_MS, send_to_controller};
 use super::context::HandlerContext;
 use crate::metadata::controller::RowError;
 use crate::metadata::controller::users::result_of;
 use crate::metadata::security::{PasswordChange, SecurityState, UserKey, UserResult};
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
-const WITHOUT_TLS: &str = "This request was sent unencrypted, so its passwords may have been intercepted. Choose new passwords \
+const UNENCRYPTED_REQUEST_MESSAGE: &str = "This request was sent unencrypted, so its passwords may have been intercepted. Choose new passwords \
      and send them over a listener with TLS or from the node's own machine, or set users.set_without_tls";
 
 /// Handles the two SCRAM credential APIs, received on `listener`. Returns `None` for any other request.
 pub(crate) async fn handle(
     context: &Rc<HandlerContext>,
     listener: &str,
-    from: IpAddr,
+    client_ip: IpAddr,
     request: Request,
 ) -> Option<Response> {
     Some(match request {
@@ -58,13 +58,17 @@ pub(crate) async fn handle(
                 .listener_security(listener)
                 .is_some_and(|listener_security| listener_security.protocol.has_tls());
             let is_safe =
-                has_tls || from.to_canonical().is_loopback() || context.security.sets_users_without_tls;
+                has_tls || client_ip.to_canonical().is_loopback() || context.security.sets_users_without_tls;
             if !is_safe && !request.upsertions.is_empty() {
                 let names = request.upsertions.iter().map(|row| &*row.name);
                 let names: BTreeSet<&str> =
                     names.chain(request.deletions.iter().map(|row| &*row.name)).collect();
-                let row =
-                    |name| result_of(name, Err(RowError::new(ResponseError::PolicyViolation, WITHOUT_TLS)));
+                let row = |name| {
+                    result_of(
+                        name,
+                        Err(RowError::new(ResponseError::PolicyViolation, UNENCRYPTED_REQUEST_MESSAGE)),
+                    )
+                };
                 return Some(Response::AlterUserScramCredentials(response(
                     names.into_iter().map(row).collect(),
                 )));
@@ -93,20 +97,20 @@ fn describe(
                 .with_error_code(code.code())
                 .with_error_message(Some(text(&format!("{reason}{user}"))))
         };
-        let known = Mechanism::ALL.into_iter().filter_map(|mechanism| {
+        let credential_infos = Mechanism::ALL.into_iter().filter_map(|mechanism| {
             let iterations = state.credential(user, mechanism)?.iterations;
             let info = CredentialInfo::default().with_mechanism(mechanism.code()?);
             Some(info.with_iterations(i32::try_from(iterations).unwrap_or(i32::MAX)))
         });
-        let known: Vec<CredentialInfo> = known.collect();
+        let credential_infos: Vec<CredentialInfo> = credential_infos.collect();
         if count > 1 {
             let reason = "Cannot describe SCRAM credentials for the same user twice in a single request: ";
             reject(ResponseError::DuplicateResource, reason)
-        } else if known.is_empty() {
+        } else if credential_infos.is_empty() {
             let reason = "Attempt to describe a user credential that does not exist: ";
             reject(ResponseError::ResourceNotFound, reason)
         } else {
-            row.with_credential_infos(known)
+            row.with_credential_infos(credential_infos)
         }
     });
     DescribeUserScramCredentialsResponse::default().with_error_message(None).with_results(rows.collect())
@@ -123,11 +127,15 @@ async fn alter(
             let row = |user: &String| result_of(user, Err(RowError::new(code, reason)));
             users.iter().map(row).collect::<Vec<_>>()
         };
-        results.extend(match send(context, ControllerRequest::AlterPasswords(changes), ALTER_MS).await {
-            ControllerReply::AlterPasswords(results) => results,
-            ControllerReply::Refused(code, reason) => reject(code, &reason),
-            _ => reject(ResponseError::NotController, NO_LEADER),
-        });
+        results.extend(
+            match send_to_controller(context, ControllerRequest::AlterPasswords(changes), ALTER_TIMEOUT_MS)
+                .await
+            {
+                ControllerReply::AlterPasswords(results) => results,
+                ControllerReply::Refused(code, reason) => reject(code, &reason),
+                _ => reject(ResponseError::NotController, NO_CONTROLLER_MESSAGE),
+            },
+        );
     }
     response(results)
 }
@@ -225,7 +233,7 @@ mod tests {
         ScramCredentialDeletion::default().with_name(text(user)).with_mechanism(mechanism)
     }
 
-    fn sorted(
+    fn validated_rows(
         deletions: Vec<ScramCredentialDeletion>,
         upsertions: Vec<ScramCredentialUpsertion>,
     ) -> (Vec<String>, Vec<(String, i16)>) {
@@ -242,7 +250,7 @@ mod tests {
     /// The error codes and their precedence are Kafka's (`ScramControlManager`).
     #[test]
     fn invalid_change_for_one_user_does_not_block_other_users() {
-        let (changes, rejected) = sorted(
+        let (changes, rejected) = validated_rows(
             vec![deletion("a", 1), deletion("b", 3), deletion("", 1)],
             vec![
                 upsertion("a", 2, 4096),
@@ -255,8 +263,8 @@ mod tests {
         assert_eq!(changes, ["-a SCRAM-SHA-256", "+a SCRAM-SHA-512"]);
         let code = |user: &str, code| (user.to_owned(), code);
         assert_eq!(rejected, [code("", 93), code("b", 33), code("c", 93), code("d", 33), code("e", 93)]);
-        assert_eq!(sorted(vec![], vec![upsertion("a\nb", 1, 4096)]).1, [code("a\nb", 93)]);
-        assert_eq!(sorted(vec![], vec![upsertion("a", 1, -1)]).1, [code("a", 93)]);
+        assert_eq!(validated_rows(vec![], vec![upsertion("a\nb", 1, 4096)]).1, [code("a\nb", 93)]);
+        assert_eq!(validated_rows(vec![], vec![upsertion("a", 1, -1)]).1, [code("a", 93)]);
     }
 
     #[test]
@@ -281,7 +289,7 @@ mod tests {
     /// A user name, its error code, and its mechanisms with their iteration counts.
     type Row = (String, i16, Vec<(i8, i32)>);
 
-    fn described(users: Option<&[&str]>) -> Vec<Row> {
+    fn describe_rows(users: Option<&[&str]>) -> Vec<Row> {
         let mut state = SecurityState::default();
         for (user, mechanism) in
             [("a", Mechanism::ScramSha256), ("a", Mechanism::ScramSha512), ("b", Mechanism::ScramSha512)]
@@ -303,9 +311,9 @@ mod tests {
     fn users_are_described_by_name_or_all() {
         let a = ("a".to_owned(), 0, vec![(1, 4096), (2, 4096)]);
         let b = ("b".to_owned(), 0, vec![(2, 4096)]);
-        assert_eq!(described(None), [a.clone(), b.clone()]);
-        assert_eq!(described(Some(&[])), [a.clone(), b]);
+        assert_eq!(describe_rows(None), [a.clone(), b.clone()]);
+        assert_eq!(describe_rows(Some(&[])), [a.clone(), b]);
         let (no, twice) = (("no".to_owned(), 91, vec![]), ("b".to_owned(), 92, vec![]));
-        assert_eq!(described(Some(&["no", "b", "a", "b"])), [a, twice, no]);
+        assert_eq!(describe_rows(Some(&["no", "b", "a", "b"])), [a, twice, no]);
     }
 }

@@ -32,7 +32,7 @@ const FAILURE_DELAY_MS: u64 = 100;
 pub(crate) const STALE_ACLS_REASON: &str = "this node may have missed changes to the client's permissions";
 
 /// First SaslAuthenticate version that returns the session lifetime.
-const LIFETIME_FROM: i16 = 1;
+const SESSION_LIFETIME_MIN_VERSION: i16 = 1;
 
 /// Handles a frame that is part of authentication, or a request that is not allowed before authentication.
 ///
@@ -45,8 +45,8 @@ pub(crate) fn handle_frame(
 ) -> Result<Started, BytesMut> {
     let snapshot = context.router.snapshot();
     let key = request_frame.first_chunk::<2>().map(|key| i16::from_be_bytes(*key));
-    match connection.client.admit(key, &snapshot.security, wall_ms()) {
-        FrameAction::Serve if is_rejected(context, connection) => {
+    match connection.client.classify_frame(key, &snapshot.security, wall_ms()) {
+        FrameAction::Serve if has_stale_acls(context, connection) => {
             return Ok(Started::Ended(Outcome::Reject(STALE_ACLS_REASON)));
         }
         FrameAction::Serve | FrameAction::Versions => return Err(request_frame),
@@ -94,7 +94,7 @@ fn authenticate(
     token: &[u8],
     header: Option<RequestHeader>,
 ) -> Started {
-    let reply = Reply {
+    let responder = SaslResponder {
         context: context.clone(),
         header,
         mechanism: connection.client.mechanism(),
@@ -102,21 +102,25 @@ fn authenticate(
         listener: connection.listener.clone(),
         received_at_ms: clock::monotonic_ms(),
     };
-    let verifiers = CredentialSource { security: &context.security, state };
-    let progress = connection.client.handle_sasl_token(token, &verifiers, state, wall_ms());
+    let credential_source = CredentialSource { security: &context.security, state };
+    let progress = connection.client.handle_sasl_token(token, &credential_source, state, wall_ms());
     match progress {
-        None => Started::Ended(reply.send(ErrorCode::IllegalSaslState, None, Vec::new(), 0)),
-        Some(Progress::More(response)) => Started::Ended(reply.send(ErrorCode::None, None, response, 0)),
-        Some(Progress::Known(response, lifetime_ms)) => Started::Ended(reply.succeed(response, lifetime_ms)),
-        Some(Progress::Refused(reason)) => Started::Later(Box::pin(reply.reject(reason))),
+        None => Started::Ended(responder.build_outcome(ErrorCode::IllegalSaslState, None, Vec::new(), 0)),
+        Some(Progress::More(response)) => {
+            Started::Ended(responder.build_outcome(ErrorCode::None, None, response, 0))
+        }
+        Some(Progress::Known(response, lifetime_ms)) => {
+            Started::Ended(responder.succeed(response, lifetime_ms))
+        }
+        Some(Progress::Refused(reason)) => Started::Later(Box::pin(responder.reject(reason))),
         Some(Progress::Check(check, pending)) => {
-            Started::Later(Box::pin(async move { reply.check(check, pending).await }))
+            Started::Later(Box::pin(async move { responder.check_password(check, pending).await }))
         }
     }
 }
 
 /// The state needed to respond to a SASL token.
-struct Reply {
+struct SaslResponder {
     context: Rc<HandlerContext>,
     /// `None` for a raw token, whose response is raw as well.
     header: Option<RequestHeader>,
@@ -126,8 +130,14 @@ struct Reply {
     received_at_ms: u64,
 }
 
-impl Reply {
-    fn send(&self, error: ErrorCode, text: Option<String>, token: Vec<u8>, lifetime_ms: u64) -> Outcome {
+impl SaslResponder {
+    fn build_outcome(
+        &self,
+        error: ErrorCode,
+        text: Option<String>,
+        token: Vec<u8>,
+        lifetime_ms: u64,
+    ) -> Outcome {
         let Some(header) = &self.header else {
             return match error {
                 ErrorCode::None => Outcome::Reply(ResponseFrame::bare(token)),
@@ -138,7 +148,7 @@ impl Reply {
             .with_error_code(error.code())
             .with_error_message(text.map(StrBytes::from_string))
             .with_auth_bytes(token.into());
-        if header.api_version >= LIFETIME_FROM {
+        if header.api_version >= SESSION_LIFETIME_MIN_VERSION {
             response.session_lifetime_ms = i64::try_from(lifetime_ms).unwrap_or(i64::MAX);
         }
         frame(encode_response(header, Response::SaslAuthenticate(response)))
@@ -147,12 +157,12 @@ impl Reply {
     /// Counts a successful authentication and builds its response.
     fn succeed(&self, token: Vec<u8>, lifetime_ms: u64) -> Outcome {
         self.context.security.audit.counts.record_authentication(self.mechanism, true);
-        self.send(ErrorCode::None, None, token, lifetime_ms)
+        self.build_outcome(ErrorCode::None, None, token, lifetime_ms)
     }
 
     /// Records a failure, then waits. The delay slows down guessing and keeps the response time from
     /// revealing what was wrong.
-    async fn fail(&self, reason: &dyn std::fmt::Display) {
+    async fn record_failure_and_delay(&self, reason: &dyn std::fmt::Display) {
         self.context.security.audit.counts.record_authentication(self.mechanism, false);
         self.context.security.audit.log_failed_authentication(self.peer, &self.listener, reason);
         let left_ms = (self.received_at_ms + FAILURE_DELAY_MS).saturating_sub(clock::monotonic_ms());
@@ -161,16 +171,16 @@ impl Reply {
 
     /// Rejects the token with a message that reveals only the mechanism.
     async fn reject(self, reason: AuthenticationError) -> Outcome {
-        self.fail(&reason).await;
+        self.record_failure_and_delay(&reason).await;
         let name = self.mechanism.map_or("", Mechanism::name);
         let text = format!(
             "Authentication failed during authentication due to invalid credentials with SASL mechanism {name}"
         );
-        self.send(ErrorCode::SaslAuthenticationFailed, Some(text), Vec::new(), 0)
+        self.build_outcome(ErrorCode::SaslAuthenticationFailed, Some(text), Vec::new(), 0)
             .then_close("authentication failed")
     }
 
-    async fn check(self, check: PasswordCheck, pending: Pending) -> Outcome {
+    async fn check_password(self, check: PasswordCheck, pending: Pending) -> Outcome {
         let checked = match &self.context.password_thread {
             Some(thread) => thread.check(self.peer, check).await,
             None => None,
@@ -179,7 +189,7 @@ impl Reply {
             // The client will retry later.
             None => {
                 let reason = "too many concurrent authentication attempts";
-                self.fail(&reason).await;
+                self.record_failure_and_delay(&reason).await;
                 return Outcome::Reject(reason);
             }
             Some(Err(reason)) => Err(reason),
@@ -199,7 +209,7 @@ fn reject(context: &HandlerContext, connection: &Connection, reason: &dyn std::f
     Started::Ended(Outcome::Reject("the request is not allowed in the connection's authentication state"))
 }
 
-fn is_rejected(context: &HandlerContext, connection: &Connection) -> bool {
+fn has_stale_acls(context: &HandlerContext, connection: &Connection) -> bool {
     let identity = connection.client.identity();
     identity
         .is_some_and(|identity| context.security.rejects(identity, connection.peer.ip(), clock::boottime_ms))

@@ -24,7 +24,7 @@ use chronik_security::principal::{Principal, USER};
 use chronik_security::sasl::delegation::{Grant, Secret, Token, fingerprint};
 use kafka_protocol::ResponseError;
 
-use crate::handlers::cluster::metadata_changes::{ALTER_MS, send};
+use crate::handlers::cluster::metadata_changes::{ALTER_TIMEOUT_MS, send_to_controller};
 use crate::handlers::context::HandlerContext;
 use crate::metadata::security::TokenChange;
 use crate::security::access::Access;
@@ -34,7 +34,7 @@ use crate::shard::controller::{ControllerReply, ControllerRequest};
 /// Maximum number of renewers per token. Every node keeps them in memory.
 const RENEWERS_MAX: usize = 32;
 /// First version whose responses include the token requester.
-const REQUESTER_FROM: i16 = 3;
+const TOKEN_REQUESTER_MIN_VERSION: i16 = 3;
 
 /// The client that sent a delegation token request.
 pub(crate) struct Requester<'a> {
@@ -45,7 +45,7 @@ pub(crate) struct Requester<'a> {
     /// The client's identity.
     pub identity: Arc<Identity>,
     /// The client's IP address.
-    pub from: IpAddr,
+    pub client_ip: IpAddr,
     /// API version of the request.
     pub version: i16,
 }
@@ -53,8 +53,8 @@ pub(crate) struct Requester<'a> {
 impl Requester<'_> {
     /// Handles the four delegation token APIs. Returns `None` for any other request.
     pub(crate) async fn handle(&self, request: Request) -> Option<Response> {
-        let to_response_fields = |end: Result<u64, ResponseError>| match end {
-            Ok(end_ms) => (0, signed(end_ms)),
+        let to_response_fields = |expiry: Result<u64, ResponseError>| match expiry {
+            Ok(expiry_ms) => (0, to_wire_timestamp(expiry_ms)),
             Err(code) => (code.code(), -1),
         };
         Some(match request {
@@ -65,16 +65,17 @@ impl Requester<'_> {
             }
             Request::RenewDelegationToken(request) => {
                 let max_ms = self.context.router.snapshot().config.delegation_token_expiry_time_ms;
-                let after_ms = at_most(request.renew_period_ms, max_ms);
-                let (code, end_ms) = to_response_fields(self.set_expiry(&request.hmac, Some(after_ms)).await);
+                let after_ms = cap_duration_ms(request.renew_period_ms, max_ms);
+                let (code, expiry_ms) =
+                    to_response_fields(self.set_expiry(&request.hmac, Some(after_ms)).await);
                 let response = RenewDelegationTokenResponse::default().with_error_code(code);
-                Response::RenewDelegationToken(response.with_expiry_timestamp_ms(end_ms))
+                Response::RenewDelegationToken(response.with_expiry_timestamp_ms(expiry_ms))
             }
             Request::ExpireDelegationToken(request) => {
                 let after_ms = u64::try_from(request.expiry_time_period_ms).ok();
-                let (code, end_ms) = to_response_fields(self.set_expiry(&request.hmac, after_ms).await);
+                let (code, expiry_ms) = to_response_fields(self.set_expiry(&request.hmac, after_ms).await);
                 let response = ExpireDelegationTokenResponse::default().with_error_code(code);
-                Response::ExpireDelegationToken(response.with_expiry_timestamp_ms(end_ms))
+                Response::ExpireDelegationToken(response.with_expiry_timestamp_ms(expiry_ms))
             }
             Request::DescribeDelegationToken(request) => {
                 let response = DescribeDelegationTokenResponse::default();
@@ -99,15 +100,17 @@ impl Requester<'_> {
         &self,
         request: &CreateDelegationTokenRequest,
     ) -> Result<CreateDelegationTokenResponse, ResponseError> {
-        let (secret, grant) = (self.secret()?, self.grant(request)?);
+        let (secret, grant) = (self.secret()?, self.build_grant(request)?);
         let thread =
             self.context.password_thread.as_ref().ok_or(ResponseError::DelegationTokenAuthDisabled)?;
         let issuer = secret.clone();
-        let token =
-            thread.run(self.from, move || issuer.issue(grant)).await.ok_or(ResponseError::RequestTimedOut)?;
-        self.change(TokenChange::Issue { token: Box::new(token.clone()) }).await?;
+        let token = thread
+            .run(self.client_ip, move || issuer.issue(grant))
+            .await
+            .ok_or(ResponseError::RequestTimedOut)?;
+        self.submit_change(TokenChange::Issue { token: Box::new(token.clone()) }).await?;
         self.audit(&format_args!("delegation token created: {:?} for {:?}", token.id, token.grant.owner));
-        let row = self.row(&token, secret.hmac(&token).unwrap_or_default());
+        let row = self.described_token(&token, secret.hmac(&token).unwrap_or_default());
         Ok(CreateDelegationTokenResponse::default()
             .with_principal_type(row.principal_type)
             .with_principal_name(row.principal_name)
@@ -120,7 +123,7 @@ impl Requester<'_> {
             .with_hmac(row.hmac))
     }
 
-    fn grant(&self, request: &CreateDelegationTokenRequest) -> Result<Grant, ResponseError> {
+    fn build_grant(&self, request: &CreateDelegationTokenRequest) -> Result<Grant, ResponseError> {
         let requester = self.identity.principal.name().to_owned();
         let owner = match request.owner_principal_name.as_deref() {
             None | Some("") => requester.clone(),
@@ -135,7 +138,8 @@ impl Requester<'_> {
         }
         let renewers = request.renewers.iter().map(|one| user(&one.principal_type, &one.principal_name));
         let (snapshot, now_ms) = (self.context.router.snapshot(), clock::wall_ms().unsigned_abs());
-        let lifetime_ms = at_most(request.max_lifetime_ms, snapshot.config.delegation_token_max_lifetime_ms);
+        let lifetime_ms =
+            cap_duration_ms(request.max_lifetime_ms, snapshot.config.delegation_token_max_lifetime_ms);
         let initial_expiry_ms =
             lifetime_ms.min(snapshot.config.delegation_token_expiry_time_ms.unsigned_abs());
         Ok(Grant {
@@ -152,18 +156,24 @@ impl Requester<'_> {
     async fn set_expiry(&self, hmac: &[u8], after_ms: Option<u64>) -> Result<u64, ResponseError> {
         self.secret()?;
         let (fingerprint, now_ms) = (fingerprint(hmac), clock::wall_ms().unsigned_abs());
-        let stored = || self.context.router.snapshot().security.token_by(&fingerprint).cloned();
-        let (before, user) = (stored(), self.identity.principal.name().to_owned());
-        self.change(TokenChange::End { fingerprint: fingerprint.clone(), user, now_ms, after_ms }).await?;
-        let after = stored();
-        let end_ms = after.as_ref().map_or(now_ms, |token| token.grant.expires_at_ms);
+        let lookup_token =
+            || self.context.router.snapshot().security.token_by_fingerprint(&fingerprint).cloned();
+        let (before, user) = (lookup_token(), self.identity.principal.name().to_owned());
+        self.submit_change(TokenChange::End { fingerprint: fingerprint.clone(), user, now_ms, after_ms })
+            .await?;
+        let after = lookup_token();
+        let expiry_ms = after.as_ref().map_or(now_ms, |token| token.grant.expires_at_ms);
         let id = after.or(before).map(|token| token.id).unwrap_or_default();
-        self.audit(&format_args!("delegation token expires in {} ms: {id:?}", end_ms.saturating_sub(now_ms)));
-        Ok(end_ms)
+        self.audit(&format_args!(
+            "delegation token expires in {} ms: {id:?}",
+            expiry_ms.saturating_sub(now_ms)
+        ));
+        Ok(expiry_ms)
     }
 
-    async fn change(&self, change: TokenChange) -> Result<(), ResponseError> {
-        match send(self.context, ControllerRequest::AlterToken(change), ALTER_MS).await {
+    async fn submit_change(&self, change: TokenChange) -> Result<(), ResponseError> {
+        match send_to_controller(self.context, ControllerRequest::AlterToken(change), ALTER_TIMEOUT_MS).await
+        {
             ControllerReply::Done => Ok(()),
             ControllerReply::Refused(code, reason) => {
                 // The responses have no field for the reason, so log it.
@@ -177,7 +187,7 @@ impl Requester<'_> {
     }
 
     fn audit(&self, action: &dyn std::fmt::Display) {
-        self.context.security.audit.changed(&self.identity.principal, self.from, action);
+        self.context.security.audit.log_change(&self.identity.principal, self.client_ip, action);
     }
 
     fn describe(
@@ -186,13 +196,16 @@ impl Requester<'_> {
         request: &DescribeDelegationTokenRequest,
     ) -> Vec<DescribedDelegationToken> {
         let (snapshot, now_ms) = (self.context.router.snapshot(), clock::wall_ms().unsigned_abs());
-        let named: Option<std::collections::BTreeSet<&str>> = request.owners.as_ref().map(|owners| {
-            let users = owners.iter().filter(|one| &*one.principal_type == USER);
-            users.map(|one| &*one.principal_name).collect()
-        });
+        let requested_owners: Option<std::collections::BTreeSet<&str>> =
+            request.owners.as_ref().map(|owners| {
+                let users = owners.iter().filter(|one| &*one.principal_type == USER);
+                users.map(|one| &*one.principal_name).collect()
+            });
         let is_requested = |grant: &Grant| {
             let mut users = [&grant.owner, &grant.requester].into_iter().chain(&grant.renewers);
-            named.as_ref().is_none_or(|named| users.any(|user| named.contains(user.as_str())))
+            requested_owners
+                .as_ref()
+                .is_none_or(|requested_owners| users.any(|user| requested_owners.contains(user.as_str())))
         };
         // Apply the ACLs even if the node is configured only to log denials, because the response contains
         // the HMACs, which are the tokens' passwords.
@@ -205,11 +218,11 @@ impl Requester<'_> {
         let unexpired = snapshot.security.tokens.values().filter(|token| token.grant.expires_at_ms >= now_ms);
         unexpired
             .filter(|token| is_requested(&token.grant) && is_visible(token))
-            .filter_map(|token| Some(self.row(token, secret.hmac(token)?)))
+            .filter_map(|token| Some(self.described_token(token, secret.hmac(token)?)))
             .collect()
     }
 
-    fn row(&self, token: &Token, hmac: Vec<u8>) -> DescribedDelegationToken {
+    fn described_token(&self, token: &Token, hmac: Vec<u8>) -> DescribedDelegationToken {
         let text = |text: &str| StrBytes::from_string(text.to_owned());
         let renewer = |name: &String| {
             DescribedDelegationTokenRenewer::default()
@@ -220,13 +233,13 @@ impl Requester<'_> {
         let mut row = DescribedDelegationToken::default()
             .with_principal_type(text(USER))
             .with_principal_name(text(&grant.owner))
-            .with_issue_timestamp(signed(grant.issued_at_ms))
-            .with_expiry_timestamp(signed(grant.expires_at_ms))
-            .with_max_timestamp(signed(grant.expires_at_ms_max))
+            .with_issue_timestamp(to_wire_timestamp(grant.issued_at_ms))
+            .with_expiry_timestamp(to_wire_timestamp(grant.expires_at_ms))
+            .with_max_timestamp(to_wire_timestamp(grant.expires_at_ms_max))
             .with_token_id(text(&token.id))
             .with_hmac(hmac.into())
             .with_renewers(grant.renewers.iter().map(renewer).collect());
-        if self.version >= REQUESTER_FROM {
+        if self.version >= TOKEN_REQUESTER_MIN_VERSION {
             row.token_requester_principal_type = text(USER);
             row.token_requester_principal_name = text(&grant.requester);
         }
@@ -244,10 +257,10 @@ fn user(kind: &str, name: &str) -> Result<String, ResponseError> {
 }
 
 /// Caps a requested duration at `max_ms`. A value that is not positive selects the maximum.
-fn at_most(requested_ms: i64, max_ms: i64) -> u64 {
+fn cap_duration_ms(requested_ms: i64, max_ms: i64) -> u64 {
     (if requested_ms > 0 { requested_ms.min(max_ms) } else { max_ms }).unsigned_abs()
 }
 
-fn signed(time_ms: u64) -> i64 {
+fn to_wire_timestamp(time_ms: u64) -> i64 {
     i64::try_from(time_ms).unwrap_or(i64::MAX)
 }

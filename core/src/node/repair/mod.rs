@@ -40,7 +40,7 @@ use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId};
 use chronik_wal::write_cache::{cache_path, recover_with_cache};
 
-use self::prefix::Prefix;
+use self::prefix::ValidPrefix;
 pub use self::report::{CorruptPartition, Report};
 use crate::config::cli::RepairArgs;
 use crate::metadata::image;
@@ -121,8 +121,8 @@ pub fn repair(
 
 fn load_identity(disk: &dyn Disk, data_dir: &Path, node: Option<NodeId>) -> Result<Identity, RepairError> {
     let loaded = match Identity::load(disk, data_dir, node.unwrap_or_default()) {
-        Err(IdentityError::OtherNode { found, .. }) if node.is_none() => {
-            Identity::load(disk, data_dir, found)
+        Err(IdentityError::OtherNode { found: recovered_group, .. }) if node.is_none() => {
+            Identity::load(disk, data_dir, recovered_group)
         }
         loaded => loaded,
     };
@@ -142,8 +142,8 @@ pub(crate) fn repair_with(
         restore_write_caches(disk, data_dir, &identity, template)?;
     }
     let mut repair = Repair::read(disk, data_dir, &identity, template)?;
-    let state = repair.metadata(&identity)?;
-    repair.partitions(&identity, &state)?;
+    let state = repair.check_metadata(&identity)?;
+    repair.check_topic_partitions(&identity, &state)?;
     if accept_loss && !repair.report.damaged.is_empty() {
         repair.execute(data_dir, identity, template)?;
     }
@@ -175,11 +175,11 @@ struct Repair<'a> {
     wals: Vec<Recovered>,
     configs: Vec<WalConfig>,
     report: Report,
-    repaired: BTreeMap<RaftGroupId, RepairedGroup>,
+    repaired_groups: BTreeMap<RaftGroupId, RepairedGroup>,
     /// Partition files that must be synced before a checkpoint refers to them.
     files: Vec<(PartitionIdentity, Salvaged)>,
     /// The corrupt partitions that only their other replicas can restore, and whether the corruption is in the WAL.
-    replicated: Vec<(String, bool)>,
+    corrupt_replicated_partitions: Vec<(String, bool)>,
 }
 
 impl<'a> Repair<'a> {
@@ -204,14 +204,14 @@ impl<'a> Repair<'a> {
             wals,
             configs,
             report: Report::default(),
-            repaired: BTreeMap::new(),
+            repaired_groups: BTreeMap::new(),
             files: Vec::new(),
-            replicated: Vec::new(),
+            corrupt_replicated_partitions: Vec::new(),
         })
     }
 
     /// Rebuilds the metadata state from the valid prefix of the metadata log, and records any corruption.
-    fn metadata(&mut self, identity: &Identity) -> Result<MetadataState, RepairError> {
+    fn check_metadata(&mut self, identity: &Identity) -> Result<MetadataState, RepairError> {
         let Some((prefix, state)) = self.metadata_prefix(identity)? else {
             return Ok(MetadataState::default());
         };
@@ -224,12 +224,12 @@ impl<'a> Repair<'a> {
     fn metadata_prefix(
         &mut self,
         identity: &Identity,
-    ) -> Result<Option<(Prefix, MetadataState)>, RepairError> {
+    ) -> Result<Option<(ValidPrefix, MetadataState)>, RepairError> {
         let group = RaftGroupId::METADATA;
         let (recovered, config) = (&self.wals[0], &self.configs[0]);
         let reason = recovered.damage.reason(group).map(str::to_owned);
-        let found = match (recovered.groups.get(&group), &reason) {
-            (Some(found), _) if found.state.is_some() => found.clone(),
+        let recovered_group = match (recovered.groups.get(&group), &reason) {
+            (Some(recovered_group), _) if recovered_group.state.is_some() => recovered_group.clone(),
             // A node that was never started.
             (None, None) if identity.cluster_id.is_none() => return Ok(None),
             // The files alone suffice, as long as the log has never been replaced by an image.
@@ -241,30 +241,38 @@ impl<'a> Repair<'a> {
             }
         };
         let config = config.clone();
-        let name = metadata_identity();
-        let mut prefix = self.prefix(&config, &name, &found, reason, PeerId(0))?;
-        let (lost, has_state) = (RepairError::MetadataLost, found.state.is_some());
-        if prefix.state.log_start.index != found.state.map_or(RaftIndex(0), |state| state.log_start.index) {
-            return Err(lost("its beginning is missing".to_owned()));
+        let partition_id = metadata_identity();
+        let mut prefix =
+            self.find_valid_prefix(&config, &partition_id, &recovered_group, reason, PeerId(0))?;
+        let (metadata_lost, has_state) = (RepairError::MetadataLost, recovered_group.state.is_some());
+        if prefix.state.log_start.index
+            != recovered_group.state.map_or(RaftIndex(0), |state| state.log_start.index)
+        {
+            return Err(metadata_lost("its beginning is missing".to_owned()));
         }
         let mut state = match prefix.state.snapshot_data.is_empty() {
             true => MetadataState::default(),
-            false => image::decode(&prefix.state.snapshot_data).map_err(|error| lost(error.to_string()))?,
+            false => image::decode(&prefix.state.snapshot_data)
+                .map_err(|error| metadata_lost(error.to_string()))?,
         };
-        let mut undecodable = None;
+        let mut decode_error = None;
         let mut apply = |batch: &[u8]| {
-            undecodable = undecodable.take().or_else(|| try_apply_batch(&mut state, batch).err())
+            decode_error = decode_error.take().or_else(|| try_apply_batch(&mut state, batch).err())
         };
         if let Some(files) = &prefix.files {
-            PartitionLog::for_each_salvaged(self.disk, &self.store, &name, files, &mut |_, batch| {
-                apply(batch)
-            })?;
+            PartitionLog::for_each_salvaged(
+                self.disk,
+                &self.store,
+                &partition_id,
+                files,
+                &mut |_, batch| apply(batch),
+            )?;
         }
         let mut reader = EntryReader::new(self.disk, &config);
         for location in prefix.entries.iter().filter(|location| location.kind == EntryKind::Batch) {
             apply(&reader.read(group, location)?.data);
         }
-        if let Some(cause) = undecodable {
+        if let Some(cause) = decode_error {
             return Err(WalError::io("reading the metadata log", &config.directory)(std::io::Error::other(
                 cause,
             ))
@@ -273,21 +281,22 @@ impl<'a> Repair<'a> {
         if state.cluster_id().map(|id| &**id) != identity.cluster_id.as_deref()
             && identity.cluster_id.is_some()
         {
-            return Err(lost("the cluster id is missing".to_owned()));
+            return Err(metadata_lost("the cluster id is missing".to_owned()));
         }
         if !has_state {
-            let own = state.metadata_replicas().of_node(identity.node).map(|replica| replica.peer);
-            let peer = own.ok_or_else(|| lost("this node's registration is missing".to_owned()))?;
+            let local_peer = state.metadata_replicas().of_node(identity.node).map(|replica| replica.peer);
+            let peer =
+                local_peer.ok_or_else(|| metadata_lost("this node's registration is missing".to_owned()))?;
             (prefix.state.peer, prefix.state.configuration) =
                 (peer, chronik_raft::sole_voter_configuration(peer));
         }
-        for newer in completeness::newer_groups(&state, &self.wals) {
+        for newer in completeness::groups_newer_than_metadata(&state, &self.wals) {
             prefix.corruption.get_or_insert_with(|| {
                 format!("the replica of Raft group {newer} is newer than the metadata log")
             });
             prefix.raft_state = None;
             // Without a peer id, the group counts as a deleted topic's at the next start.
-            self.repaired.insert(
+            self.repaired_groups.insert(
                 newer,
                 RepairedGroup { state: GroupState::default(), flushed: None, entries: Vec::new() },
             );
@@ -307,16 +316,22 @@ impl<'a> Repair<'a> {
         Ok(builder.current().clone())
     }
 
-    fn partitions(&mut self, identity: &Identity, state: &MetadataState) -> Result<(), RepairError> {
+    fn check_topic_partitions(
+        &mut self,
+        identity: &Identity,
+        state: &MetadataState,
+    ) -> Result<(), RepairError> {
         for topic in self.checked_snapshot(identity, state)?.topics.values() {
             for (partition, index) in topic.partitions.iter().zip(0..) {
-                let Some(own) = partition.replica_on(identity.node) else { continue };
-                let (name, shard) = (
+                let Some(local_replica) = partition.replica_on(identity.node) else { continue };
+                let (partition_id, shard) = (
                     partition_identity(topic, index, partition.group),
                     shard_of(partition.group, identity.shards),
                 );
-                if let Some(prefix) = self.partition_prefix(shard, topic, &name, own.peer)? {
-                    self.report_if_corrupt(shard, name, prefix, partition.replicas.len() > 1);
+                if let Some(prefix) =
+                    self.partition_prefix(shard, topic, &partition_id, local_replica.peer)?
+                {
+                    self.report_if_corrupt(shard, partition_id, prefix, partition.replicas.len() > 1);
                 }
             }
         }
@@ -346,18 +361,20 @@ impl<'a> Repair<'a> {
         &self,
         shard: ShardId,
         topic: &TopicView,
-        name: &PartitionIdentity,
+        partition_id: &PartitionIdentity,
         peer: PeerId,
-    ) -> Result<Option<Prefix>, RepairError> {
+    ) -> Result<Option<ValidPrefix>, RepairError> {
         let (wal, config) = (&self.wals[usize::from(shard.0)], &self.configs[usize::from(shard.0)]);
-        let (found, reason) = (wal.groups.get(&name.group), wal.damage.reason(name.group));
-        if found.is_none() && reason.is_none() {
+        let (recovered_group, reason) =
+            (wal.groups.get(&partition_id.group), wal.damage.reason(partition_id.group));
+        if recovered_group.is_none() && reason.is_none() {
             return Ok(None);
         }
-        let found = found.cloned().unwrap_or_default();
-        let mut prefix = self.prefix(config, name, &found, reason.map(str::to_owned), peer)?;
-        if prefix.state.log_start.index > found.state.unwrap_or_default().log_start.index {
-            self.reconnect_objects(config, name, topic.config.tiering.is_enabled, &mut prefix)?;
+        let recovered_group = recovered_group.cloned().unwrap_or_default();
+        let mut prefix =
+            self.find_valid_prefix(config, partition_id, &recovered_group, reason.map(str::to_owned), peer)?;
+        if prefix.state.log_start.index > recovered_group.state.unwrap_or_default().log_start.index {
+            self.restore_object_list(config, partition_id, topic.config.tiering.is_enabled, &mut prefix)?;
         }
         Ok(Some(prefix))
     }
@@ -366,8 +383,8 @@ impl<'a> Repair<'a> {
     fn report_if_corrupt(
         &mut self,
         shard: ShardId,
-        name: PartitionIdentity,
-        mut prefix: Prefix,
+        partition_id: PartitionIdentity,
+        mut prefix: ValidPrefix,
         has_replicas: bool,
     ) {
         let Some(mut reason) = prefix.corruption else { return };
@@ -376,29 +393,31 @@ impl<'a> Repair<'a> {
                 " (repair it only if no other replica has these offsets; otherwise just start the node)",
             );
         }
-        let partition = name.directory_name();
+        let partition = partition_id.directory_name();
         let start = prefix.tiered_start.unwrap_or(prefix.state.log_start.offset);
         self.report.damaged.push(CorruptPartition {
             shard,
             partition,
             survives: (start, prefix.next_offset.max(start)),
             wal_entries: prefix.entries.len(),
-            known_end: prefix.known_end,
-            known_start: prefix.known_start,
+            known_end: prefix.highest_offset,
+            known_start: prefix.recorded_log_start,
             reason,
         });
         if has_replicas {
             let Some(raft_state) = prefix.raft_state else {
-                let in_wal = name.group == RaftGroupId::METADATA
-                    || self.wals[usize::from(shard.0)].damage.reason(name.group).is_some();
-                return self.replicated.push((name.directory_name(), in_wal));
+                let is_wal_corrupt = partition_id.group == RaftGroupId::METADATA
+                    || self.wals[usize::from(shard.0)].damage.reason(partition_id.group).is_some();
+                return self
+                    .corrupt_replicated_partitions
+                    .push((partition_id.directory_name(), is_wal_corrupt));
             };
             (prefix.state.hard, prefix.state.configuration_index) = raft_state;
         }
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
         let repaired = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
-        self.repaired.insert(name.group, repaired);
-        self.files.extend(prefix.files.map(|files| (name, files)));
+        self.repaired_groups.insert(partition_id.group, repaired);
+        self.files.extend(prefix.files.map(|files| (partition_id, files)));
     }
 
     fn execute(
@@ -408,21 +427,27 @@ impl<'a> Repair<'a> {
         template: &WalConfig,
     ) -> Result<(), RepairError> {
         // A new WAL would hide the corruption of an old one, and the replica would vote again.
-        if let Some((partition, _)) =
-            self.replicated.iter().find(|(_, in_wal)| *in_wal || self.repaired.is_empty())
+        if let Some((partition, _)) = self
+            .corrupt_replicated_partitions
+            .iter()
+            .find(|(_, is_wal_corrupt)| *is_wal_corrupt || self.repaired_groups.is_empty())
         {
             return Err(RepairError::HasReplicas(partition.clone()));
         }
         for corruption in &mut self.report.damaged {
-            if self.replicated.iter().any(|(partition, _)| *partition == corruption.partition) {
+            if self
+                .corrupt_replicated_partitions
+                .iter()
+                .any(|(partition, _)| *partition == corruption.partition)
+            {
                 corruption.reason.insert_str(0, "NOT REPAIRED, but left to its other replicas: ");
             }
         }
         // ORDER: the files must be durable up to the checkpoint that the new WALs will record.
-        for (name, salvaged) in &self.files {
-            PartitionLog::sync_salvaged(self.disk, &self.store, name, salvaged)?;
+        for (partition_id, salvaged) in &self.files {
+            PartitionLog::sync_salvaged(self.disk, &self.store, partition_id, salvaged)?;
         }
-        repair_wals(self.disk, data_dir, identity, template, &self.repaired)?;
+        repair_wals(self.disk, data_dir, identity, template, &self.repaired_groups)?;
         self.report.repaired = true;
         Ok(())
     }

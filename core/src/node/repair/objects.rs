@@ -11,44 +11,48 @@ use chronik_wal::shard_wal::WalConfig;
 use chronik_wal::tiered::{Checkpoint, ObjectList, Row, TieredChange};
 use chronik_wal::types::{KafkaOffset, RaftIndex};
 
-use super::prefix::Prefix;
+use super::prefix::ValidPrefix;
 use super::{Repair, RepairError};
 
 /// The level of a row whose objects are unknown. No list merges rows as often, so this one is never merged.
 const UNKNOWN_RUN_LEVEL: u8 = 64;
 
 impl Repair<'_> {
-    pub(super) fn reconnect_objects(
+    pub(super) fn restore_object_list(
         &self,
         config: &WalConfig,
-        name: &PartitionIdentity,
+        partition_id: &PartitionIdentity,
         is_tiered: bool,
-        prefix: &mut Prefix,
+        prefix: &mut ValidPrefix,
     ) -> Result<(), RepairError> {
         let (data, start) = (prefix.state.snapshot_data.clone(), prefix.state.log_start);
-        let (Ok((stored, producers)), Some(files)) = (Checkpoint::split(&data), &prefix.files) else {
+        let (Ok((stored_checkpoint, producers)), Some(files)) = (Checkpoint::split(&data), &prefix.files)
+        else {
             return Ok(());
         };
-        let mut entries = PartitionLog::salvaged_entries(self.disk, &self.store, name, files)?;
+        let mut entries = PartitionLog::salvaged_entries(self.disk, &self.store, partition_id, files)?;
         let mut reader = EntryReader::new(self.disk, config);
         for location in prefix.entries.iter().filter(|location| location.kind == EntryKind::Tiered) {
-            entries.push(reader.read(name.group, location)?);
+            entries.push(reader.read(partition_id.group, location)?);
         }
-        prefix.known_start = stored.as_ref().map_or(prefix.known_start, |stored| stored.log_start);
-        let is_alone =
+        prefix.recorded_log_start = stored_checkpoint
+            .as_ref()
+            .map_or(prefix.recorded_log_start, |stored_checkpoint| stored_checkpoint.log_start);
+        let is_sole_voter =
             chronik_raft::voters(&prefix.state.configuration).is_some_and(|voters| voters.len() == 1);
-        let in_files = files.end.unwrap_or_default().index;
+        let last_index_in_files = files.end.unwrap_or_default().index;
         let commit = prefix
             .raft_state
-            .filter(|_| !is_alone)
-            .map_or(prefix.last, |(hard_state, _)| hard_state.commit.max(in_files));
-        let checkpoint = match (newest_object(&entries, commit), stored) {
-            (Some((index, log_start, row)), stored) if row.next() >= start.base_offset => {
-                let log_start = if is_tiered { log_start.max(prefix.known_start) } else { start.offset };
+            .filter(|_| !is_sole_voter)
+            .map_or(prefix.last_index, |(hard_state, _)| hard_state.commit.max(last_index_in_files));
+        let checkpoint = match (newest_object(&entries, commit), stored_checkpoint) {
+            (Some((index, log_start, row)), stored_checkpoint) if row.next() >= start.base_offset => {
+                let log_start =
+                    if is_tiered { log_start.max(prefix.recorded_log_start) } else { start.offset };
                 let level = if log_start < row.from { UNKNOWN_RUN_LEVEL } else { 0 };
-                let expired_bytes = stored
-                    .as_ref()
-                    .map_or(0, |stored| stored.list.total_bytes() - stored.list.listed_bytes());
+                let expired_bytes = stored_checkpoint.as_ref().map_or(0, |stored_checkpoint| {
+                    stored_checkpoint.list.total_bytes() - stored_checkpoint.list.listed_bytes()
+                });
                 let run = Row { from: log_start.min(row.from), level, ..row };
                 // Treating the list as replayed puts its local start at the first surviving segment.
                 let mut list = ObjectList::restored(
@@ -63,13 +67,15 @@ impl Repair<'_> {
                     index,
                     log_start,
                     list,
-                    epochs: stored.map(|stored| stored.epochs).unwrap_or_default(),
+                    epochs: stored_checkpoint
+                        .map(|stored_checkpoint| stored_checkpoint.epochs)
+                        .unwrap_or_default(),
                 }
             }
             // Some of the lost records were not uploaded, so the log begins after them.
-            (_, Some(mut stored)) => {
-                stored.list.trim(start.offset);
-                Checkpoint { log_start: start.offset, ..stored }
+            (_, Some(mut stored_checkpoint)) => {
+                stored_checkpoint.list.trim(start.offset);
+                Checkpoint { log_start: start.offset, ..stored_checkpoint }
             }
             (_, None) => return Ok(()),
         };

@@ -39,7 +39,7 @@ pub(super) fn wal_config() -> WalConfig {
     }
 }
 
-pub(super) fn batch(index: u64, term: u64, offset: i64, values: &[Vec<u8>]) -> LogEntry {
+pub(super) fn batch_entry(index: u64, term: u64, offset: i64, values: &[Vec<u8>]) -> LogEntry {
     let mut builder =
         BatchBuilder::new().base_offset(KafkaOffset(offset)).leader_epoch(Term(term).leader_epoch());
     for value in values {
@@ -54,7 +54,7 @@ pub(super) fn batch(index: u64, term: u64, offset: i64, values: &[Vec<u8>]) -> L
     }
 }
 
-pub(super) fn empty(index: u64, term: u64, offset: i64) -> LogEntry {
+pub(super) fn empty_entry(index: u64, term: u64, offset: i64) -> LogEntry {
     let (kind, data) = (EntryKind::Empty, Bytes::new());
     LogEntry { index: RaftIndex(index), term: Term(term), kind, base_offset: KafkaOffset(offset), data }
 }
@@ -77,13 +77,13 @@ pub(super) fn flush(disk: &SimDisk, wal: &mut ShardWal) {
 
 /// Creates a node with the topic `orders`, with two partitions of `count` records each. Every record has its
 /// own batch and its own WAL write.
-fn node_with(count: u64) -> SimDisk {
+fn node_with_records(count: u64) -> SimDisk {
     let disk = SimDisk::new(7);
     identity().store(&disk, Path::new(DATA)).unwrap();
     let mut wal = ShardWal::open(&disk, wal_config(), &mut Recovered::nothing()).unwrap();
     let (first_group, first_peer) = MetadataState::default().next_ids();
     assert_eq!(first_group, GROUPS[0]);
-    let assigned = |group: RaftGroupId| PartitionAssignment {
+    let assignment = |group: RaftGroupId| PartitionAssignment {
         group,
         replicas: vec![Replica { node: NODE, peer: PeerId(first_peer.0 + group.0 - first_group.0) }],
         first_leader: Some(NODE),
@@ -94,20 +94,20 @@ fn node_with(count: u64) -> SimDisk {
             id: Uuid::from_u128(5),
             name: "orders".to_owned(),
             configs: BTreeMap::new(),
-            partitions: GROUPS.iter().map(|group| assigned(*group)).collect(),
+            partitions: GROUPS.iter().map(|group| assignment(*group)).collect(),
         },
     ];
     wal.put_state(RaftGroupId::METADATA, &state(1));
-    wal.put_entry(RaftGroupId::METADATA, RaftIndex(0), &empty(1, 1, 0));
-    wal.put_entry(RaftGroupId::METADATA, RaftIndex(1), &batch(2, 1, 0, &command::encode(&commands)));
+    wal.put_entry(RaftGroupId::METADATA, RaftIndex(0), &empty_entry(1, 1, 0));
+    wal.put_entry(RaftGroupId::METADATA, RaftIndex(1), &batch_entry(2, 1, 0, &command::encode(&commands)));
     for group in GROUPS {
         wal.put_state(group, &state(3));
-        wal.put_entry(group, RaftIndex(0), &empty(1, 3, 0));
+        wal.put_entry(group, RaftIndex(0), &empty_entry(1, 3, 0));
     }
     flush(&disk, &mut wal);
     for number in 0..count {
         for group in GROUPS {
-            let entry = batch(number + 2, 3, number as i64, &[value(group, number)]);
+            let entry = batch_entry(number + 2, 3, number as i64, &[value(group, number)]);
             wal.put_entry(group, RaftIndex(number + 1), &entry);
             flush(&disk, &mut wal);
         }
@@ -135,13 +135,13 @@ fn run(disk: &SimDisk, accept_loss: bool) -> Result<Report, RepairError> {
     repair_with(disk, Path::new(DATA), identity, &wal_config(), accept_loss)
 }
 
-pub(super) fn recovered(disk: &SimDisk) -> Recovered {
+pub(super) fn recover_wal(disk: &SimDisk) -> Recovered {
     recover(disk, &wal_config()).unwrap()
 }
 
 #[test]
 fn valid_directory_needs_no_repair() {
-    let disk = node_with(5);
+    let disk = node_with_records(5);
     let report = run(&disk, true).unwrap();
     assert_eq!(report, Report::default());
     assert!(report.to_string().starts_with("No corruption found"));
@@ -149,7 +149,7 @@ fn valid_directory_needs_no_repair() {
 
 #[test]
 fn partition_keeps_the_entries_before_the_corruption() {
-    let disk = node_with(9);
+    let disk = node_with_records(9);
     corrupt(&disk, GROUPS[0], 4);
     let report = run(&disk, false).unwrap();
     assert!(!report.is_valid());
@@ -160,12 +160,12 @@ fn partition_keeps_the_entries_before_the_corruption() {
         ((KafkaOffset(0), KafkaOffset(4)), KafkaOffset(9))
     );
     assert!(
-        recovered(&disk).damage.reason(GROUPS[0]).is_some(),
+        recover_wal(&disk).damage.reason(GROUPS[0]).is_some(),
         "without --accept-loss, nothing must be changed"
     );
 
     assert!(run(&disk, true).unwrap().is_valid());
-    let after = recovered(&disk);
+    let after = recover_wal(&disk);
     assert!(after.damage.is_empty());
     let repaired = &after.groups[&GROUPS[0]];
     assert_eq!(repaired.entries.len(), 5, "the term's initial empty entry and four batches must survive");
@@ -177,25 +177,25 @@ fn partition_keeps_the_entries_before_the_corruption() {
 
 #[test]
 fn repair_is_atomic_under_a_crash_at_any_write() {
-    let before = node_with(6);
+    let before = node_with_records(6);
     corrupt(&before, GROUPS[1], 3);
-    for step in 1.. {
+    for crash_point in 1.. {
         let disk = before.crash(CrashPolicy::All);
-        disk.crash_after(step);
+        disk.crash_after(crash_point);
         let done = run(&disk, true).is_ok();
         let crash_policy =
-            [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][(step % 3) as usize];
+            [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][(crash_point % 3) as usize];
         let disk = disk.crash(crash_policy);
         let report = run(&disk, true).unwrap();
-        assert!(report.is_valid() && report.damaged.len() <= 1, "step {step}: {report}");
-        let after = recovered(&disk);
-        assert!(after.damage.is_empty(), "step {step}");
-        assert_eq!(after.groups[&GROUPS[1]].entries.len(), 4, "step {step}");
-        assert_eq!(after.groups[&GROUPS[0]].entries.len(), 7, "step {step}");
+        assert!(report.is_valid() && report.damaged.len() <= 1, "step {crash_point}: {report}");
+        let after = recover_wal(&disk);
+        assert!(after.damage.is_empty(), "step {crash_point}");
+        assert_eq!(after.groups[&GROUPS[1]].entries.len(), 4, "step {crash_point}");
+        assert_eq!(after.groups[&GROUPS[0]].entries.len(), 7, "step {crash_point}");
         if done {
             assert!(
-                step > 20,
-                "the repair finished before write {step}, so too few crash points were tested"
+                crash_point > 20,
+                "the repair finished before write {crash_point}, so too few crash points were tested"
             );
             return;
         }
@@ -204,7 +204,7 @@ fn repair_is_atomic_under_a_crash_at_any_write() {
 
 #[test]
 fn repair_fails_if_the_metadata_log_has_lost_the_cluster_id() {
-    let disk = node_with(2);
+    let disk = node_with_records(2);
     let path = slot_path(&shard_directory(Path::new(DATA), ShardId(0)), 0);
     let contents = disk.contents(&path).unwrap();
     let at = contents.windows(CLUSTER.len()).position(|window| window == CLUSTER.as_bytes()).unwrap();
@@ -213,12 +213,12 @@ fn repair_fails_if_the_metadata_log_has_lost_the_cluster_id() {
         let error = run(&disk, accept_loss).unwrap_err();
         assert!(matches!(error, RepairError::MetadataLost(_)), "{error}");
     }
-    assert!(recovered(&disk).damage.reason(RaftGroupId::METADATA).is_some());
+    assert!(recover_wal(&disk).damage.reason(RaftGroupId::METADATA).is_some());
 }
 
 #[test]
 fn report_is_printed_as_a_table() {
-    let disk = node_with(3);
+    let disk = node_with_records(3);
     corrupt(&disk, GROUPS[0], 1);
     let text = run(&disk, false).unwrap().to_string();
     let lines: Vec<&str> = text.lines().collect();
@@ -231,11 +231,11 @@ fn report_is_printed_as_a_table() {
 
 #[test]
 fn a_newer_metadata_record_is_an_error_and_nothing_is_dropped() {
-    let disk = node_with(1);
-    let mut wal = ShardWal::open(&disk, wal_config(), &mut recovered(&disk)).unwrap();
-    wal.put_entry(RaftGroupId::METADATA, RaftIndex(2), &batch(3, 1, 2, &[b"\x63{}".to_vec()]));
+    let disk = node_with_records(1);
+    let mut wal = ShardWal::open(&disk, wal_config(), &mut recover_wal(&disk)).unwrap();
+    wal.put_entry(RaftGroupId::METADATA, RaftIndex(2), &batch_entry(3, 1, 2, &[b"\x63{}".to_vec()]));
     flush(&disk, &mut wal);
     let error = run(&disk, true).unwrap_err().to_string();
     assert!(error.contains("use the release that wrote it"), "{error}");
-    assert_eq!(recovered(&disk).groups[&RaftGroupId::METADATA].entries.len(), 3);
+    assert_eq!(recover_wal(&disk).groups[&RaftGroupId::METADATA].entries.len(), 3);
 }

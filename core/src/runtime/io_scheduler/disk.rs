@@ -16,20 +16,20 @@ use super::IoScheduler;
 const READ_BYTES_MIN: usize = 64 << 10;
 
 /// Up to this many bytes in the page cache are left to the sync.
-const SYNCED_AT_ONCE_BYTES: u64 = 256 << 10;
+const UNSCHEDULED_SYNC_BYTES_MAX: u64 = 256 << 10;
 
 /// A larger file is freed in steps, because a disk that discards its blocks does nothing else meanwhile.
-const FREED_AT_ONCE_BYTES: u64 = 2 << 20;
+const UNSTEPPED_FREE_BYTES_MAX: u64 = 2 << 20;
 
 /// Number of bytes freed in place of one that is written.
-const FREED_PER_BYTE: u64 = 16;
+const FREED_BYTES_PER_PERMIT_BYTE: u64 = 16;
 
 /// The node's disk, as background work sees it.
 pub(crate) struct ScheduledDisk {
     inner: Arc<dyn Disk>,
     pub(super) scheduler: Arc<IoScheduler>,
     /// The directory of the WAL, if the data directory is on another disk, where no WAL write waits.
-    only_within: Option<PathBuf>,
+    scheduled_directory: Option<PathBuf>,
 }
 
 impl ScheduledDisk {
@@ -41,16 +41,20 @@ impl ScheduledDisk {
     ) -> Self {
         let [wal_device, data_device] =
             [wal_root, data_dir].map(|path| path.metadata().map(|metadata| metadata.dev()).ok());
-        Self { inner, scheduler, only_within: (wal_device != data_device).then(|| wal_root.join("wal")) }
+        Self {
+            inner,
+            scheduler,
+            scheduled_directory: (wal_device != data_device).then(|| wal_root.join("wal")),
+        }
     }
 
-    fn covers(&self, path: &Path) -> bool {
-        self.only_within.as_ref().is_none_or(|directory| path.starts_with(directory))
+    fn is_scheduled(&self, path: &Path) -> bool {
+        self.scheduled_directory.as_ref().is_none_or(|directory| path.starts_with(directory))
     }
 
     fn is_freed_in_steps(&self, path: &Path) -> bool {
-        self.covers(path)
-            && self.inner.file_len(path).is_ok_and(|len| len > FREED_AT_ONCE_BYTES)
+        self.is_scheduled(path)
+            && self.inner.file_len(path).is_ok_and(|len| len > UNSTEPPED_FREE_BYTES_MAX)
             && self.scheduler.is_limited()
     }
 
@@ -59,15 +63,15 @@ impl ScheduledDisk {
     fn free_in_steps(&self, file: &dyn DiskFile) -> io::Result<()> {
         let mut len = if file.is_unreachable()? { file.len()? } else { 0 };
         while len > 0 {
-            let permit = self.scheduler.permit();
-            len = permit.bytes.map_or(0, |bytes| len.saturating_sub(bytes * FREED_PER_BYTE));
+            let permit = self.scheduler.acquire_permit();
+            len = permit.bytes.map_or(0, |bytes| len.saturating_sub(bytes * FREED_BYTES_PER_PERMIT_BYTE));
             file.set_len(len)?;
         }
         Ok(())
     }
 
-    fn scheduled<T>(&self, path: &Path, operation: impl FnOnce(&dyn Disk, &Path) -> T) -> T {
-        let _permit = self.covers(path).then(|| self.scheduler.permit());
+    fn run_with_permit<T>(&self, path: &Path, operation: impl FnOnce(&dyn Disk, &Path) -> T) -> T {
+        let _permit = self.is_scheduled(path).then(|| self.scheduler.acquire_permit());
         operation(&*self.inner, path)
     }
 }
@@ -75,7 +79,7 @@ impl ScheduledDisk {
 impl Disk for ScheduledDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let inner = self.inner.open(path, mode)?;
-        Ok(match self.covers(path) {
+        Ok(match self.is_scheduled(path) {
             true => {
                 let is_temporary = path.extension().is_some_and(|extension| extension == "tmp");
                 Arc::new(ScheduledFile {
@@ -90,7 +94,7 @@ impl Disk for ScheduledDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.scheduled(path, |disk, path| disk.create_dir_all(path))
+        self.run_with_permit(path, |disk, path| disk.create_dir_all(path))
     }
 
     fn list_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
@@ -103,7 +107,7 @@ impl Disk for ScheduledDisk {
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let file = self.is_freed_in_steps(path).then(|| self.inner.open(path, OpenMode::ReadWrite));
-        self.scheduled(path, |disk, path| disk.remove_file(path))?;
+        self.run_with_permit(path, |disk, path| disk.remove_file(path))?;
         if let Some(Ok(file)) = file {
             // After an error, closing the file frees the rest.
             let _ = self.free_in_steps(&*file);
@@ -118,11 +122,11 @@ impl Disk for ScheduledDisk {
         let files = entries.iter().filter(|entry| !entry.is_dir).map(|entry| path.join(&entry.name));
         // The last call reports any error.
         files.filter(|file| self.is_freed_in_steps(file)).for_each(|file| drop(self.remove_file(&file)));
-        self.scheduled(path, |disk, path| disk.remove_dir_all(path))
+        self.run_with_permit(path, |disk, path| disk.remove_dir_all(path))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.scheduled(path, |disk, path| disk.sync_dir(path))
+        self.run_with_permit(path, |disk, path| disk.sync_dir(path))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -143,12 +147,12 @@ struct ScheduledFile {
     scheduler: Arc<IoScheduler>,
     /// Whether this is the temporary file of `replace_file`, which a retry writes again in full.
     is_temporary: bool,
-    dirty: Mutex<Dirty>,
+    dirty: Mutex<DirtyRange>,
 }
 
 /// The writes that went into the page cache since the last sync.
 #[derive(Default)]
-struct Dirty {
+struct DirtyRange {
     extent: Range<u64>,
     bytes: u64,
 }
@@ -156,8 +160,8 @@ struct Dirty {
 impl ScheduledFile {
     /// Handles a write into the page cache. The kernel would later write the pages of all files in one burst, so
     /// they go to the disk now, unless the disk is busy enough to profit from merging them.
-    fn buffered(&self, position: u64, len: usize) -> io::Result<()> {
-        if self.scheduler.has_spare_operations() {
+    fn on_buffered_write(&self, position: u64, len: usize) -> io::Result<()> {
+        if self.scheduler.is_lightly_loaded() {
             return self.write_back(position, len as u64);
         }
         let mut dirty = self.dirty.lock().unwrap_or_else(PoisonError::into_inner);
@@ -190,8 +194,8 @@ fn in_pieces(
 ) -> io::Result<usize> {
     let mut done = 0;
     while done < len {
-        let (permit, at) = (scheduler.permit(), position + done as u64);
-        let end = done + permit.len_at(at, len - done);
+        let (permit, at) = (scheduler.acquire_permit(), position + done as u64);
+        let end = done + permit.piece_len(at, len - done);
         done += operation(at, done..end)?;
         if done < end {
             break;
@@ -225,12 +229,12 @@ impl DiskFile for ScheduledFile {
 
     fn write_all_at(&self, buf: &[u8], position: u64) -> io::Result<()> {
         self.inner.write_all_at(buf, position)?;
-        self.buffered(position, buf.len())
+        self.on_buffered_write(position, buf.len())
     }
 
     fn write_vectored_at(&self, slices: &[&[u8]], position: u64) -> io::Result<()> {
         self.inner.write_vectored_at(slices, position)?;
-        self.buffered(position, total_len(slices))
+        self.on_buffered_write(position, total_len(slices))
     }
 
     fn write_past_cache_at(&self, slices: &[&[u8]], position: u64) -> io::Result<()> {
@@ -257,7 +261,7 @@ impl DiskFile for ScheduledFile {
     }
 
     fn punch_hole(&self, position: u64, len: u64) -> io::Result<()> {
-        let _permit = self.scheduler.permit();
+        let _permit = self.scheduler.acquire_permit();
         self.inner.punch_hole(position, len)
     }
 
@@ -274,12 +278,12 @@ impl DiskFile for ScheduledFile {
     }
 
     fn fdatasync(&self) -> io::Result<()> {
-        let Dirty { extent, bytes } =
+        let DirtyRange { extent, bytes } =
             std::mem::take(&mut *self.dirty.lock().unwrap_or_else(PoisonError::into_inner));
-        if bytes > SYNCED_AT_ONCE_BYTES && self.scheduler.is_limited() {
+        if bytes > UNSCHEDULED_SYNC_BYTES_MAX && self.scheduler.is_limited() {
             self.write_back(extent.start, extent.end - extent.start)?;
         }
-        let _permit = self.scheduler.permit();
+        let _permit = self.scheduler.acquire_permit();
         self.inner.fdatasync()
     }
 

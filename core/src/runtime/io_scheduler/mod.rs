@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use crossbeam::utils::CachePadded;
 
 pub(crate) use self::disk::ScheduledDisk;
-use self::window::{INTERVAL_US, WalActivity, Window};
+use self::window::{ADJUST_INTERVAL_US, WalActivity, Window};
 
 /// Maximum time that an operation which cannot be split holds up the next one.
 const WAIT_MAX: Duration = Duration::from_millis(20);
@@ -36,7 +36,7 @@ pub(crate) struct ShardLoad {
     writes: AtomicU64,
     bytes: AtomicU64,
     busy_us: AtomicU64,
-    squared_us: AtomicU64,
+    latency_squares_sum: AtomicU64,
     backlog_percent: AtomicU64,
     /// The time that all helper threads have waited for permits. Shard 0 only.
     waited_us: AtomicU64,
@@ -46,12 +46,12 @@ pub(crate) struct ShardLoad {
 pub(crate) type SharedLoad = Arc<CachePadded<ShardLoad>>;
 
 impl ShardLoad {
-    pub(crate) fn wal_written(&self, bytes: usize, took_us: u64) {
+    pub(crate) fn record_wal_write(&self, bytes: usize, took_us: u64) {
         let took_us = took_us.min(LATENCY_US_MAX);
         self.writes.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.busy_us.fetch_add(took_us, Ordering::Relaxed);
-        self.squared_us.fetch_add(took_us * took_us, Ordering::Relaxed);
+        self.latency_squares_sum.fetch_add(took_us * took_us, Ordering::Relaxed);
     }
 
     pub(crate) fn set_backlog(&self, percent: u64) {
@@ -66,7 +66,7 @@ impl ShardLoad {
         total.writes += self.writes.swap(0, Ordering::Relaxed);
         total.bytes += self.bytes.swap(0, Ordering::Relaxed);
         total.busy_us += self.busy_us.swap(0, Ordering::Relaxed);
-        total.squared_us += self.squared_us.swap(0, Ordering::Relaxed);
+        total.latency_squares_sum += self.latency_squares_sum.swap(0, Ordering::Relaxed);
         total.backlog_percent = total.backlog_percent.max(self.backlog_percent.load(Ordering::Relaxed));
     }
 }
@@ -111,7 +111,7 @@ impl IoScheduler {
     }
 
     /// Returns the counters of a shard.
-    pub(crate) fn load(&self, shard: u16) -> SharedLoad {
+    pub(crate) fn shard_load(&self, shard: u16) -> SharedLoad {
         self.loads[usize::from(shard)].clone()
     }
 
@@ -120,7 +120,7 @@ impl IoScheduler {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let elapsed_us = micros(now - state.adjusted_at);
-        if elapsed_us >= INTERVAL_US {
+        if elapsed_us >= ADJUST_INTERVAL_US {
             let mut activity = WalActivity::default();
             self.loads.iter().for_each(|load| load.drain_into(&mut activity));
             state.window.adjust(elapsed_us, activity);
@@ -133,20 +133,20 @@ impl IoScheduler {
         self.lock().0.window.is_limited()
     }
 
-    fn has_spare_operations(&self) -> bool {
-        self.lock().0.window.has_spare_operations()
+    fn is_lightly_loaded(&self) -> bool {
+        self.lock().0.window.is_lightly_loaded()
     }
 
     /// Blocks until the calling thread may use the disk.
-    fn permit(&self) -> Permit<'_> {
+    fn acquire_permit(&self) -> Permit<'_> {
         let (mut state, mut now) = self.lock();
         if !state.window.is_limited() {
             return Permit { scheduler: self, bytes: None, granted_at: now };
         }
-        let (own, requested_at) = (thread::current().id(), now);
+        let (thread_id, requested_at) = (thread::current().id(), now);
         state.waiting.push_back(thread::current());
         loop {
-            let wait = if state.waiting[0].id() == own { state.wait(now) } else { WAIT_MAX };
+            let wait = if state.waiting[0].id() == thread_id { state.required_wait(now) } else { WAIT_MAX };
             if wait.is_zero() {
                 break;
             }
@@ -166,7 +166,7 @@ impl IoScheduler {
 
 impl State {
     /// Returns how long the first thread in line must wait, unless a piece completes.
-    fn wait(&self, now: Instant) -> Duration {
+    fn required_wait(&self, now: Instant) -> Duration {
         if !self.window.is_limited() {
             return Duration::ZERO;
         }
@@ -190,7 +190,7 @@ impl State {
 impl Permit<'_> {
     /// Returns how many of the `left` bytes at `position` belong to this piece. Pieces end at multiples of their
     /// size, but none is shorter than half that size, so that they are worth bypassing the page cache for.
-    fn len_at(&self, position: u64, left: usize) -> usize {
+    fn piece_len(&self, position: u64, left: usize) -> usize {
         let Some(bytes) = self.bytes else { return left };
         let len = (position + bytes / 2).next_multiple_of(bytes) - position;
         if len + bytes / 2 > left as u64 { left } else { len as usize }

@@ -7,10 +7,10 @@ use chronik_wal::disk::{AlignedBuffer, Disk, OpenMode, OsDisk};
 use super::*;
 
 /// Returns a scheduler whose window stays at its smallest size.
-fn limited() -> Arc<IoScheduler> {
+fn limited_scheduler() -> Arc<IoScheduler> {
     let scheduler = IoScheduler::new(1);
     let mut state = scheduler.lock().0;
-    state.window.adjust(INTERVAL_US, WalActivity { writes: 1, ..WalActivity::default() });
+    state.window.adjust(ADJUST_INTERVAL_US, WalActivity { writes: 1, ..WalActivity::default() });
     state.adjusted_at += Duration::from_secs(3_600);
     drop(state);
     Arc::new(scheduler)
@@ -20,7 +20,7 @@ fn limited() -> Arc<IoScheduler> {
 fn data_is_the_same_however_it_is_split() {
     // The test binary's directory is on a real disk, as O_DIRECT requires.
     let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-    let disk = ScheduledDisk::new(Arc::new(OsDisk), limited(), root.path(), root.path());
+    let disk = ScheduledDisk::new(Arc::new(OsDisk), limited_scheduler(), root.path(), root.path());
     let file = disk.open(&root.path().join("file"), OpenMode::CreateNew).unwrap();
     let data: Vec<u8> = (0..3_000_001).map(|at| (at % 251) as u8).collect();
     let ends = [0, 1, 65_535, 262_144, 700_000, 1_048_577, 2_000_000, data.len()];
@@ -45,22 +45,22 @@ fn data_is_the_same_however_it_is_split() {
 
 #[test]
 fn pieces_are_aligned_and_never_tiny() {
-    let scheduler = limited();
-    let permit = scheduler.permit();
+    let scheduler = limited_scheduler();
+    let permit = scheduler.acquire_permit();
     let lens = [(0, 1_000), (1, 1_000), (127, 1_000), (0, 130), (0, 3)]
-        .map(|(at, left)| permit.len_at(at << 10, left << 10) >> 10);
+        .map(|(at, left)| permit.piece_len(at << 10, left << 10) >> 10);
     assert_eq!(lens, [128, 127, 129, 130, 3]);
 }
 
 #[test]
 fn an_operation_that_never_ends_starves_no_other() {
-    let (scheduler, granted) = (limited(), AtomicUsize::new(0));
+    let (scheduler, granted) = (limited_scheduler(), AtomicUsize::new(0));
     let started_at = Instant::now();
-    let _stuck = scheduler.permit();
+    let _stuck = scheduler.acquire_permit();
     thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
-                let _permit = scheduler.permit();
+                let _permit = scheduler.acquire_permit();
                 assert!(started_at.elapsed() >= WAIT_MAX, "the window was exceeded at once");
                 granted.fetch_add(1, Ordering::Relaxed);
             });
@@ -72,7 +72,7 @@ fn an_operation_that_never_ends_starves_no_other() {
 #[test]
 fn deleting_in_steps_leaves_links_readers_and_mappings_intact() {
     let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-    let disk = ScheduledDisk::new(Arc::new(OsDisk), limited(), root.path(), root.path());
+    let disk = ScheduledDisk::new(Arc::new(OsDisk), limited_scheduler(), root.path(), root.path());
     let (path, data) = (|name: &str| root.path().join(name), vec![7; 5 << 20]);
     ["old", "kept"].iter().for_each(|name| std::fs::create_dir(path(name)).unwrap());
     for name in ["old/plain", "old/linked", "old/open", "old/mapped", "kept/target"] {

@@ -8,32 +8,32 @@
 use std::ops::RangeInclusive;
 
 /// Time between two adjustments.
-pub(super) const INTERVAL_US: u64 = 10_000;
+pub(super) const ADJUST_INTERVAL_US: u64 = 10_000;
 
 /// Time without a WAL write after which background work gets the whole disk.
-const IDLE_US: u64 = 50_000;
+const WAL_IDLE_THRESHOLD_US: u64 = 50_000;
 
 const BYTES_MIN: u64 = 64 << 10;
 /// A window of this size is no limit.
 const BYTES_MAX: u64 = 8 << 20;
 /// The smallest window without pauses. With the smallest window, the disk is therefore in use a quarter of the time.
-const CONTINUOUS_BYTES: u64 = 256 << 10;
+const UNPAUSED_WINDOW_BYTES_MIN: u64 = 256 << 10;
 
 /// Smaller pieces would cost more CPU time and disk operations without lowering the latency.
 const PIECE_BYTES: RangeInclusive<u64> = 128 << 10..=2 << 20;
 
 /// Background work may raise the WAL latency by half, and by this much.
-const TOLERANCE_US: u64 = 300;
+const LATENCY_TOLERANCE_US: u64 = 300;
 
 /// The window holds at least this many average WAL writes, and what the WAL writes in this time.
 const WAL_WRITES_MIN: u64 = 2;
 const WAL_TRAFFIC_MS: u64 = 4;
 
 /// Many pieces fit between WAL writes that are further apart than this.
-const SYNCS_APART_US: u64 = 1_000;
+const SPARSE_WAL_WRITE_GAP_US: u64 = 1_000;
 
 /// Pauses leave background work at least this multiple of the WAL's rate.
-const WAL_RATES_MIN: u64 = 4;
+const WAL_RATE_MULTIPLE_MIN: u64 = 4;
 
 /// The WAL writes of all shards since the last adjustment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,7 +42,7 @@ pub(super) struct WalActivity {
     pub(super) bytes: u64,
     pub(super) busy_us: u64,
     /// The sum of the squared latencies.
-    pub(super) squared_us: u64,
+    pub(super) latency_squares_sum: u64,
     /// The highest `Shard::backlog_percent`.
     pub(super) backlog_percent: u64,
 }
@@ -52,27 +52,27 @@ pub(super) struct WalActivity {
 pub(super) struct Window {
     bytes: u64,
     /// The size that the WAL latency alone would allow.
-    by_latency: u64,
+    latency_limit_bytes: u64,
     /// The size that is granted whatever the latency.
-    needed: u64,
+    guaranteed_bytes: u64,
     /// The size that determines the pauses.
     paced_bytes: u64,
     wal_bytes_per_ms: u64,
     /// The WAL latency with little or no background work.
-    baseline_us: Option<u64>,
-    idle_us: u64,
+    baseline_latency_us: Option<u64>,
+    wal_idle_us: u64,
 }
 
 impl Default for Window {
     fn default() -> Self {
         Self {
             bytes: BYTES_MAX,
-            by_latency: BYTES_MIN,
-            needed: BYTES_MAX,
+            latency_limit_bytes: BYTES_MIN,
+            guaranteed_bytes: BYTES_MAX,
             paced_bytes: BYTES_MAX,
             wal_bytes_per_ms: 0,
-            baseline_us: None,
-            idle_us: IDLE_US,
+            baseline_latency_us: None,
+            wal_idle_us: WAL_IDLE_THRESHOLD_US,
         }
     }
 }
@@ -80,43 +80,48 @@ impl Default for Window {
 impl Window {
     /// Adjusts the window. Only background work calls this, so a long `elapsed_us` means that there was none.
     pub(super) fn adjust(&mut self, elapsed_us: u64, wal: WalActivity) {
-        self.idle_us = if wal.writes == 0 { self.idle_us + elapsed_us } else { 0 };
+        self.wal_idle_us = if wal.writes == 0 { self.wal_idle_us + elapsed_us } else { 0 };
         // Requests arrive during a slow write more often than during a fast one, so each counts by its duration.
-        if let Some(latency_us) = wal.squared_us.checked_div(wal.busy_us) {
-            self.observe(latency_us, elapsed_us >= IDLE_US);
+        if let Some(latency_us) = wal.latency_squares_sum.checked_div(wal.busy_us) {
+            self.observe(latency_us, elapsed_us >= WAL_IDLE_THRESHOLD_US);
         }
         self.wal_bytes_per_ms = wal.bytes * 1_000 / elapsed_us.max(1);
-        let by_traffic =
+        let traffic_floor_bytes =
             (wal.bytes * WAL_WRITES_MIN / wal.writes.max(1)).max(self.wal_bytes_per_ms * WAL_TRAFFIC_MS);
-        let by_backlog =
+        let backlog_floor_bytes =
             BYTES_MIN << (u64::from((BYTES_MAX / BYTES_MIN).ilog2()) * wal.backlog_percent.min(100) / 100);
-        self.needed = if self.idle_us >= IDLE_US { BYTES_MAX } else { by_traffic.max(by_backlog) };
-        self.bytes = self.by_latency.max(self.needed);
+        self.guaranteed_bytes = if self.wal_idle_us >= WAL_IDLE_THRESHOLD_US {
+            BYTES_MAX
+        } else {
+            traffic_floor_bytes.max(backlog_floor_bytes)
+        };
+        self.bytes = self.latency_limit_bytes.max(self.guaranteed_bytes);
         // A disk with a volatile cache completes pieces at once and leaves their cost to the next sync. If syncs are
         // far apart, only pauses limit that cost.
-        let needs_pauses = wal.writes * SYNCS_APART_US < elapsed_us && self.has_spare_operations();
-        self.paced_bytes = if needs_pauses { self.by_latency.max(by_backlog) } else { self.bytes };
+        let needs_pauses = wal.writes * SPARSE_WAL_WRITE_GAP_US < elapsed_us && self.is_lightly_loaded();
+        self.paced_bytes =
+            if needs_pauses { self.latency_limit_bytes.max(backlog_floor_bytes) } else { self.bytes };
     }
 
     fn observe(&mut self, latency_us: u64, was_undisturbed: bool) {
-        let baseline_us = self.baseline_us.get_or_insert(latency_us);
-        let is_slow = latency_us > *baseline_us * 3 / 2 + TOLERANCE_US;
+        let baseline_us = self.baseline_latency_us.get_or_insert(latency_us);
+        let is_slow = latency_us > *baseline_us * 3 / 2 + LATENCY_TOLERANCE_US;
         if latency_us < *baseline_us {
             *baseline_us -= (*baseline_us - latency_us) / 4;
-        } else if was_undisturbed || self.by_latency == BYTES_MIN {
+        } else if was_undisturbed || self.latency_limit_bytes == BYTES_MIN {
             // A latency that the smallest window does not cure has another cause.
             *baseline_us +=
                 (latency_us - *baseline_us).min(*baseline_us).div_ceil(if was_undisturbed { 4 } else { 64 });
         }
         // Other work may follow a break, so what the disk has tolerated before says little.
-        let bytes = if latency_us > 4 * (*baseline_us + TOLERANCE_US) {
+        let bytes = if latency_us > 4 * (*baseline_us + LATENCY_TOLERANCE_US) {
             BYTES_MIN
         } else if is_slow || was_undisturbed {
-            self.by_latency / 2
+            self.latency_limit_bytes / 2
         } else {
-            self.by_latency + self.by_latency / 64
+            self.latency_limit_bytes + self.latency_limit_bytes / 64
         };
-        self.by_latency = bytes.clamp(BYTES_MIN, BYTES_MAX);
+        self.latency_limit_bytes = bytes.clamp(BYTES_MIN, BYTES_MAX);
     }
 
     pub(super) fn is_limited(&self) -> bool {
@@ -124,8 +129,8 @@ impl Window {
     }
 
     /// Returns whether the WAL is in use, but neither its traffic nor a backlog needs much of the disk.
-    pub(super) fn has_spare_operations(&self) -> bool {
-        self.needed < 2 * CONTINUOUS_BYTES
+    pub(super) fn is_lightly_loaded(&self) -> bool {
+        self.guaranteed_bytes < 2 * UNPAUSED_WINDOW_BYTES_MIN
     }
 
     /// Returns the size of the next piece, a power of two.
@@ -140,10 +145,10 @@ impl Window {
 
     /// Returns the pause after a piece that took `took_us`.
     pub(super) fn pause_us(&self, took_us: u64) -> u64 {
-        let period_us = self.piece_bytes() * 1_000 / (self.wal_bytes_per_ms * WAL_RATES_MIN).max(1);
-        let pause_us = |bytes| took_us * CONTINUOUS_BYTES.saturating_sub(bytes) / bytes;
+        let period_us = self.piece_bytes() * 1_000 / (self.wal_bytes_per_ms * WAL_RATE_MULTIPLE_MIN).max(1);
+        let pause_us = |bytes| took_us * UNPAUSED_WINDOW_BYTES_MIN.saturating_sub(bytes) / bytes;
         let spread_us = pause_us(self.paced_bytes).min(period_us.saturating_sub(took_us));
-        pause_us(self.bytes).max(spread_us).min(INTERVAL_US)
+        pause_us(self.bytes).max(spread_us).min(ADJUST_INTERVAL_US)
     }
 }
 
@@ -157,7 +162,7 @@ mod tests {
             writes: 10,
             bytes: 40 << 10,
             busy_us,
-            squared_us: busy_us * latency_us,
+            latency_squares_sum: busy_us * latency_us,
             backlog_percent: 0,
         }
     }
@@ -166,13 +171,13 @@ mod tests {
     fn run(window: &mut Window, latency_us: impl Fn(u64) -> u64) -> u64 {
         let step = |_| {
             let latency_us = latency_us(window.bytes);
-            window.adjust(INTERVAL_US, writes(latency_us));
+            window.adjust(ADJUST_INTERVAL_US, writes(latency_us));
             latency_us
         };
         (0..1_000).map(step).max().unwrap()
     }
 
-    fn after_quiet_second(latency_us: u64) -> Window {
+    fn window_with_baseline(latency_us: u64) -> Window {
         let mut window = Window::default();
         window.adjust(1_000_000, writes(latency_us));
         window
@@ -180,21 +185,21 @@ mod tests {
 
     #[test]
     fn the_window_fits_the_disk_and_bounds_the_wal_latency() {
-        for (alone_us, bytes_per_us) in [(1_000, 125), (200, 300), (50, 3_000)] {
-            let mut window = after_quiet_second(alone_us);
-            let highest_us = run(&mut window, |bytes| alone_us + bytes / bytes_per_us);
-            assert!(highest_us <= 2 * alone_us + 1_000, "{highest_us} µs at {bytes_per_us} MB/s");
-            assert!(window.bytes >= bytes_per_us * TOLERANCE_US / 2, "{window:?}");
+        for (base_latency_us, bytes_per_us) in [(1_000, 125), (200, 300), (50, 3_000)] {
+            let mut window = window_with_baseline(base_latency_us);
+            let highest_us = run(&mut window, |bytes| base_latency_us + bytes / bytes_per_us);
+            assert!(highest_us <= 2 * base_latency_us + 1_000, "{highest_us} µs at {bytes_per_us} MB/s");
+            assert!(window.bytes >= bytes_per_us * LATENCY_TOLERANCE_US / 2, "{window:?}");
         }
     }
 
     #[test]
-    fn pieces_between_spaced_wal_writes_are_spread_out_and_still_outrun_them() {
+    fn pauses_between_sparse_wal_writes_keep_background_rate_above_wal_rate() {
         for wal_bytes_per_us in [70, 80, 100] {
-            let mut window = after_quiet_second(200);
+            let mut window = window_with_baseline(200);
             window.adjust(
-                INTERVAL_US,
-                WalActivity { writes: 5, bytes: wal_bytes_per_us * INTERVAL_US, ..writes(2_000) },
+                ADJUST_INTERVAL_US,
+                WalActivity { writes: 5, bytes: wal_bytes_per_us * ADJUST_INTERVAL_US, ..writes(2_000) },
             );
             for disk_bytes_per_us in [128, 1_024] {
                 let took_us = window.piece_bytes() / disk_bytes_per_us;
@@ -206,14 +211,14 @@ mod tests {
 
     #[test]
     fn a_slow_piece_is_followed_by_a_long_pause_while_the_wal_writes_little() {
-        let mut window = after_quiet_second(200);
-        window.adjust(INTERVAL_US, WalActivity { bytes: 10 * INTERVAL_US, ..writes(2_000) });
+        let mut window = window_with_baseline(200);
+        window.adjust(ADJUST_INTERVAL_US, WalActivity { bytes: 10 * ADJUST_INTERVAL_US, ..writes(2_000) });
         assert_eq!(window.pause_us(3_000), 9_000);
     }
 
     #[test]
     fn a_latency_with_another_cause_does_not_keep_the_window_small() {
-        let mut window = after_quiet_second(200);
+        let mut window = window_with_baseline(200);
         run(&mut window, |_| 20_000);
         assert!(!window.is_limited(), "{window:?}");
     }
@@ -226,10 +231,10 @@ mod tests {
             WalActivity { backlog_percent: 100, ..slow },
             WalActivity { bytes: 40 << 20, ..slow },
         ] {
-            let mut window = after_quiet_second(200);
-            window.adjust(IDLE_US, wal);
+            let mut window = window_with_baseline(200);
+            window.adjust(WAL_IDLE_THRESHOLD_US, wal);
             assert!(!window.is_limited(), "{wal:?}");
-            window.adjust(INTERVAL_US, slow);
+            window.adjust(ADJUST_INTERVAL_US, slow);
             assert_eq!((window.admits(0), window.admits(1), window.pause_us(100)), (true, false, 300));
         }
     }

@@ -83,11 +83,11 @@ pub struct PeerNetwork {
     registry: Arc<Registry>,
     config: PeerConfig,
     /// The Raft addresses of the peers in the node file, including this node's own.
-    configured: BTreeMap<NodeId, Endpoint>,
+    configured_peers: BTreeMap<NodeId, Endpoint>,
     /// Whether a malformed frame has already been logged.
     is_malformed_logged: AtomicBool,
     /// The console's requests to other nodes.
-    relayed: relay::Pending,
+    pending_relays: relay::PendingRelays,
 }
 
 impl PeerNetwork {
@@ -114,9 +114,9 @@ impl PeerNetwork {
             incarnation,
             registry,
             config,
-            configured,
+            configured_peers: configured,
             is_malformed_logged: AtomicBool::new(false),
-            relayed: relay::Pending::default(),
+            pending_relays: relay::PendingRelays::default(),
         })
     }
 
@@ -137,7 +137,7 @@ impl PeerNetwork {
     }
 
     fn set_members(&self, snapshot: &Snapshot) {
-        self.registry.set_members(members::members(&self.configured, snapshot, self.incarnation));
+        self.registry.set_members(members::members(&self.configured_peers, snapshot, self.incarnation));
     }
 }
 
@@ -158,18 +158,18 @@ enum ReportedState {
     /// The node is unreachable, or nothing has been reported yet.
     Down,
     /// The node's process is not running.
-    Gone,
+    ProcessDown,
 }
 
 struct Outgoing {
-    connection: Link,
+    link: Link,
     address: Arc<str>,
 }
 
 /// The peer connections of one shard.
 pub struct Peers {
     /// A weak reference to `self`, for tasks that run as long as the executor does.
-    own: Weak<Self>,
+    weak_self: Weak<Self>,
     shard: ShardId,
     router: Rc<Router>,
     network: Option<Arc<PeerNetwork>>,
@@ -185,7 +185,7 @@ pub struct Peers {
     applied_snapshot: RefCell<Option<Arc<Snapshot>>>,
     stats: Cell<PeerStats>,
     /// The handler of the requests of consoles.
-    serve: OnceCell<relay::Serve>,
+    serve: OnceCell<relay::RelayHandler>,
 }
 
 impl Peers {
@@ -199,7 +199,7 @@ impl Peers {
         snapshot: &Arc<Snapshot>,
     ) -> Rc<Self> {
         let peers = Rc::new_cyclic(|own| Self {
-            own: own.clone(),
+            weak_self: own.clone(),
             shard: router.shard(),
             router,
             network,
@@ -214,11 +214,11 @@ impl Peers {
             serve: OnceCell::new(),
         });
         if let Some(network) = &peers.network {
-            let sink = Rc::new(Sink { peers: peers.own.clone() });
+            let sink = Rc::new(Sink { peers: peers.weak_self.clone() });
             let incoming = IncomingLinks::new(network.registry.clone(), network.config, sink);
             *peers.incoming.borrow_mut() = Some(incoming);
         }
-        peers.metadata(snapshot);
+        peers.apply_metadata(snapshot);
         peers
     }
 
@@ -250,7 +250,7 @@ impl Peers {
         let outgoing = self.outgoing.borrow();
         let mut unsent = 0;
         for PeerOut { node, message } in messages {
-            let link = outgoing.get(&node).map(|outgoing| &outgoing.connection);
+            let link = outgoing.get(&node).map(|outgoing| &outgoing.link);
             let Some((link, shard_count)) = link.and_then(|link| Some((link, link.shard_count()?))) else {
                 unsent += 1;
                 continue;
@@ -277,15 +277,15 @@ impl Peers {
                     reason => tracing::trace!(node = node.0, %reason, "a frame is dropped"),
                 }
                 if let Some((group, to, kind)) = raft {
-                    self.router.receive(Inbound::Event(Event::Unsent { group, to, kind }));
+                    self.router.push_inbound(Inbound::Event(Event::Unsent { group, to, kind }));
                 }
             });
         }
-        self.count(|stats| stats.unsent_frames += unsent);
+        self.update_stats(|stats| stats.unsent_frames += unsent);
     }
 
     /// Applies new metadata, in which nodes may have joined, left or changed address.
-    pub fn metadata(&self, snapshot: &Arc<Snapshot>) {
+    pub fn apply_metadata(&self, snapshot: &Arc<Snapshot>) {
         let before = self.applied_snapshot.borrow().clone();
         let same_nodes = before.as_ref().is_some_and(|before| {
             Arc::ptr_eq(&before.brokers, &snapshot.brokers)
@@ -336,19 +336,19 @@ impl Peers {
         if self.shard == ShardId(0) {
             network.set_members(snapshot);
         }
-        let known = members::known_addresses(network.node, &network.configured, snapshot);
-        self.addresses.borrow_mut().learn(known);
-        self.dial(network);
+        let known = members::known_addresses(network.node, &network.configured_peers, snapshot);
+        self.addresses.borrow_mut().update_from_metadata(known);
+        self.sync_outgoing_links(network);
     }
 
     /// Updates the outgoing connections to match the known nodes and addresses.
-    fn dial(&self, network: &PeerNetwork) {
+    fn sync_outgoing_links(&self, network: &PeerNetwork) {
         let addresses = self.addresses.borrow().all();
         let mut outgoing = self.outgoing.borrow_mut();
         outgoing.retain(|node, outgoing| {
             let is_kept = addresses.contains_key(node);
             if !is_kept {
-                outgoing.connection.stop();
+                outgoing.link.stop();
             }
             is_kept
         });
@@ -356,23 +356,23 @@ impl Peers {
             match outgoing.get_mut(node) {
                 Some(outgoing) if outgoing.address == *address => {}
                 Some(outgoing) => {
-                    outgoing.connection.set_address(address);
+                    outgoing.link.set_address(address);
                     outgoing.address.clone_from(address);
                 }
                 None => {
                     let link = self.start_connection(network, *node, address);
-                    if let Some(in_file) = network.configured.get(node) {
-                        link.set_alternative(&members::address(in_file));
+                    if let Some(configured_endpoint) = network.configured_peers.get(node) {
+                        link.set_alternative(&members::address(configured_endpoint));
                     }
-                    outgoing.insert(*node, Outgoing { connection: link, address: address.clone() });
+                    outgoing.insert(*node, Outgoing { link, address: address.clone() });
                 }
             }
         }
     }
 
     fn start_connection(&self, network: &PeerNetwork, node: NodeId, address: &str) -> Link {
-        let (peers, reported) = (self.own.clone(), Cell::new(ReportedState::Down));
-        let events = move |event| {
+        let (peers, reported) = (self.weak_self.clone(), Cell::new(ReportedState::Down));
+        let on_event = move |event| {
             let Some(peers) = peers.upgrade() else { return };
             if matches!(event, LinkEvent::Down { .. }) {
                 peers.forget_advertised_address(node);
@@ -386,59 +386,61 @@ impl Peers {
             if let LinkEvent::Up(peer) = &event {
                 peers.router.send(peers.shard, Message::Event(Event::NodeShards(node, peer.shard_count)));
             }
-            let older = match &event {
+            let older_version = match &event {
                 LinkEvent::Up(peer) if peer.is_older() => Some(peer.version),
                 _ => None,
             };
-            let now = match event {
+            let new_state = match event {
                 LinkEvent::Up(_) => ReportedState::Up,
-                LinkEvent::Down { reason: DownReason::ConnectionRefused, .. } => ReportedState::Gone,
+                LinkEvent::Down { reason: DownReason::ConnectionRefused, .. } => ReportedState::ProcessDown,
                 // Once the process is known to be down, other connection failures add no information.
-                LinkEvent::Down { .. } if reported.get() == ReportedState::Gone => ReportedState::Gone,
+                LinkEvent::Down { .. } if reported.get() == ReportedState::ProcessDown => {
+                    ReportedState::ProcessDown
+                }
                 LinkEvent::Down { .. } => ReportedState::Down,
             };
-            let before = reported.replace(now);
-            if before == now {
+            let before = reported.replace(new_state);
+            if before == new_state {
                 return;
             }
-            if let Some(version) = older {
+            if let Some(version) = older_version {
                 peers.router.send(peers.shard, Message::Event(Event::OlderNode(node, version)));
             }
-            let event = match now {
+            let event = match new_state {
                 ReportedState::Up => Event::NodeUp(node),
-                ReportedState::Down | ReportedState::Gone => {
-                    Event::NodeDown { node, refused: now == ReportedState::Gone }
+                ReportedState::Down | ReportedState::ProcessDown => {
+                    Event::NodeDown { node, refused: new_state == ReportedState::ProcessDown }
                 }
             };
             peers.router.send(peers.shard, Message::Event(event));
         };
         let registry = network.registry.clone();
-        Link::start(registry, network.config, self.shard.0, node.0, address, rand::random, events)
+        Link::start(registry, network.config, self.shard.0, node.0, address, rand::random, on_event)
     }
 
     /// Called when a node has connected to this one, so it is reachable now. `address` is the address it
     /// advertised, if any.
     pub fn on_peer_connected(&self, node: NodeId, address: Option<Arc<str>>) {
         let Some(network) = &self.network else { return };
-        let up = self.outgoing.borrow().get(&node).is_some_and(|to| to.connection.shard_count().is_some());
-        if up || node == network.node {
+        let is_up = self.outgoing.borrow().get(&node).is_some_and(|to| to.link.shard_count().is_some());
+        if is_up || node == network.node {
             return;
         }
         if let Some(address) = address {
             self.addresses.borrow_mut().record_advertised(node, address);
-            self.dial(network);
+            self.sync_outgoing_links(network);
         }
         if let Some(outgoing) = self.outgoing.borrow().get(&node) {
-            outgoing.connection.skip_backoff();
+            outgoing.link.skip_backoff();
         }
     }
 
     /// Forgets the address that a node advertised, because the node is not reachable there.
     fn forget_advertised_address(&self, node: NodeId) {
         if let Some(network) = &self.network
-            && self.addresses.borrow_mut().forget_address(node)
+            && self.addresses.borrow_mut().remove_advertised(node)
         {
-            self.dial(network);
+            self.sync_outgoing_links(network);
         }
     }
 
@@ -456,7 +458,7 @@ impl Peers {
     #[must_use]
     pub fn report(&self) -> (Vec<LinkReport>, IncomingReport) {
         let outgoing = self.outgoing.borrow();
-        let links = outgoing.iter().map(|(node, Outgoing { connection: link, .. })| {
+        let links = outgoing.iter().map(|(node, Outgoing { link, .. })| {
             let stats = link.stats();
             LinkReport {
                 node: *node,
@@ -468,23 +470,23 @@ impl Peers {
             }
         });
         let incoming = self.incoming.borrow().as_ref().map(|incoming| incoming.stats()).unwrap_or_default();
-        let lost = self.stats.get();
+        let peer_stats = self.stats.get();
         let incoming = IncomingReport {
             frames: incoming.received_frames,
-            dropped_frames: incoming.dropped_no_shard + lost.malformed_frames,
-            unsent_frames: lost.unsent_frames,
+            dropped_frames: incoming.dropped_no_shard + peer_stats.malformed_frames,
+            unsent_frames: peer_stats.unsent_frames,
         };
         (links.collect(), incoming)
     }
 
-    fn count(&self, change: impl FnOnce(&mut PeerStats)) {
+    fn update_stats(&self, change: impl FnOnce(&mut PeerStats)) {
         let mut stats = self.stats.get();
         change(&mut stats);
         self.stats.set(stats);
     }
 
     fn on_malformed(&self, from: &PeerInfo, kind: u8, error: wire::Malformed) {
-        self.count(|stats| stats.malformed_frames += 1);
+        self.update_stats(|stats| stats.malformed_frames += 1);
         let was_logged =
             self.network.as_ref().is_none_or(|n| n.is_malformed_logged.swap(true, Ordering::Relaxed));
         if !was_logged {
@@ -545,8 +547,8 @@ impl FrameSink for Sink {
         let Some(peers) = self.peers.upgrade() else { return };
         let (node, source, shard_count) = (NodeId(from.node), ShardId(from.source_shard), from.shard_count);
         // With equal shard counts, only one shard has Raft groups in common with the sender.
-        let is_paired = peers.router.snapshot().shard_count == shard_count;
-        for shard in peers.router.shards().filter(|shard| !is_paired || *shard == source) {
+        let has_same_shard_count = peers.router.snapshot().shard_count == shard_count;
+        for shard in peers.router.shards().filter(|shard| !has_same_shard_count || *shard == source) {
             peers.router.send(shard, Message::Event(Event::IncomingDown { node, source, shard_count }));
         }
     }

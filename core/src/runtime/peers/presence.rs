@@ -23,7 +23,7 @@ pub trait NodeProbe {
 
 impl NodeProbe for Rc<Peers> {
     fn is_alive(&self, node: NodeId) -> Pin<Box<dyn Future<Output = bool>>> {
-        let response = self.outgoing.borrow().get(&node).and_then(|outgoing| outgoing.connection.probe());
+        let response = self.outgoing.borrow().get(&node).and_then(|outgoing| outgoing.link.probe());
         let disconnected_at_ms = self.disconnected_at_ms.borrow().get(&node).copied();
         Box::pin(async move {
             match response {

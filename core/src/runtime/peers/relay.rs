@@ -33,23 +33,23 @@ const PENDING_MAX: usize = 256;
 const PARTS_MAX: usize = 1_024;
 
 /// Serves a request on the current shard, and passes the result to the callback.
-pub(crate) type Serve = Box<dyn Fn(Relayed, Box<dyn FnOnce(RelayResult)>)>;
+pub(crate) type RelayHandler = Box<dyn Fn(Relayed, Box<dyn FnOnce(RelayResult)>)>;
 
 /// A node's requests that wait for a response from another node. Any shard may receive the response.
 #[derive(Debug)]
-pub(super) struct Pending(Mutex<(u64, BTreeMap<u64, Caller>)>);
+pub(super) struct PendingRelays(Mutex<(u64, BTreeMap<u64, Caller>)>);
 
 /// The node that was sent a request, and the channel for its result.
 type Caller = (NodeId, mpsc::Sender<RelayResult>);
 
-impl Default for Pending {
+impl Default for PendingRelays {
     /// Starts at a random id, so that a response to an earlier process of this node matches no request.
     fn default() -> Self {
         Self(Mutex::new((rand::random::<u64>() >> 1, BTreeMap::new())))
     }
 }
 
-impl Pending {
+impl PendingRelays {
     fn add(&self, caller: Caller) -> u64 {
         let (last_id, callers) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if callers.len() >= PENDING_MAX {
@@ -76,7 +76,7 @@ pub(super) fn is_relayed(frame: &Frame) -> bool {
 
 impl Peers {
     /// Installs the handler of relayed requests.
-    pub fn serve_relayed(&self, serve: Serve) {
+    pub fn set_relay_handler(&self, serve: RelayHandler) {
         self.serve.get_or_init(|| serve);
     }
 
@@ -85,9 +85,9 @@ impl Peers {
         let Some(network) = self.network.as_ref().filter(|network| network.node != node) else {
             return self.serve_locally(request, Box::new(move |result| drop(reply.send(result))));
         };
-        let id = network.relayed.add((node, reply));
+        let id = network.pending_relays.add((node, reply));
         if let Err(reason) = self.send_relayed(node, encode_request(id, request)) {
-            network.relayed.complete(id, node, Err(reason.to_owned()));
+            network.pending_relays.complete(id, node, Err(reason.to_owned()));
         }
     }
 
@@ -96,7 +96,7 @@ impl Peers {
         let id = frame.group;
         if frame.kind == KIND_RESPONSE {
             if let Some(network) = &self.network {
-                network.relayed.complete(id, from, decode_response(frame));
+                network.pending_relays.complete(id, from, decode_response(frame));
             }
             return Ok(());
         }
@@ -119,7 +119,7 @@ impl Peers {
     fn send_relayed(&self, node: NodeId, frame: Frame) -> Result<(), &'static str> {
         const DOWN: &str = "the node is unreachable";
         let outgoing = self.outgoing.borrow();
-        let link = &outgoing.get(&node).ok_or(DOWN)?.connection;
+        let link = &outgoing.get(&node).ok_or(DOWN)?.link;
         if link.peer().ok_or(DOWN)?.version < CONSOLE_FROM {
             return Err("the node runs a version of chronik without the console");
         }
@@ -128,9 +128,9 @@ impl Peers {
 }
 
 fn encode_request(id: u64, request: Relayed) -> Frame {
-    let Relayed { user, from, listener, bytes_max, frame: kafka } = request;
+    let Relayed { user, from, listener, bytes_max, frame: request_frame } = request;
     let mut frame =
-        Frame { parts: vec![user.into(), listener.into(), kafka], ..Frame::new(KIND_REQUEST, 0, id) };
+        Frame { parts: vec![user.into(), listener.into(), request_frame], ..Frame::new(KIND_REQUEST, 0, id) };
     let from = match from {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
         IpAddr::V6(address) => address,
@@ -141,14 +141,14 @@ fn encode_request(id: u64, request: Relayed) -> Frame {
 }
 
 fn decode_request(frame: Frame) -> Option<Relayed> {
-    let [user, listener, kafka] = <[Bytes; 3]>::try_from(frame.parts).ok()?;
+    let [user, listener, request_frame] = <[Bytes; 3]>::try_from(frame.parts).ok()?;
     let (from, rest) = frame.small.split_first_chunk::<16>()?;
     Some(Relayed {
         user: String::from_utf8(user.into()).ok()?,
         from: Ipv6Addr::from(*from).to_canonical(),
         listener: String::from_utf8(listener.into()).ok()?,
         bytes_max: u32::from_le_bytes(*rest.first_chunk()?),
-        frame: kafka,
+        frame: request_frame,
     })
 }
 
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn only_the_addressed_node_can_respond_and_old_requests_are_forgotten() {
-        let (pending, (reply, results)) = (Pending::default(), mpsc::channel());
+        let (pending, (reply, results)) = (PendingRelays::default(), mpsc::channel());
         let ids: Vec<u64> = (0..=PENDING_MAX).map(|_| pending.add((NodeId(2), reply.clone()))).collect();
         pending.complete(ids[0], NodeId(2), Err("forgotten".into()));
         pending.complete(ids[1], NodeId(3), Err("from another node".into()));

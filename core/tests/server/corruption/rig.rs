@@ -34,20 +34,20 @@ pub struct Server {
     log: Arc<Mutex<String>>,
 }
 
-fn command(dir: &Path, more: &[&str]) -> Command {
+fn command(dir: &Path, extra_args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_chronik-server"));
     command.args(["start", "--kafka", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--shards", "1"]);
     command.args(["--log", "info,chronik_core=debug", "--data-dir"]).arg(dir);
-    if !more.contains(&"--node-id") {
+    if !extra_args.contains(&"--node-id") {
         command.args(["--node-id", "1"]);
     }
-    command.args(more).stdout(Stdio::null()).stderr(Stdio::piped()).env("NO_COLOR", "1");
+    command.args(extra_args).stdout(Stdio::null()).stderr(Stdio::piped()).env("NO_COLOR", "1");
     command
 }
 
 /// Starts a server that must fail with exit code 1 and exactly one error line. Returns that line.
-pub fn start_fails(dir: &Path, more: &[&str]) -> String {
-    let output = command(dir, more).output().unwrap();
+pub fn expect_start_failure(dir: &Path, extra_args: &[&str]) -> String {
+    let output = command(dir, extra_args).output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{text}");
     let lines: Vec<&str> = text.lines().filter(|line| line.starts_with("chronik-server: ")).collect();
@@ -56,23 +56,23 @@ pub fn start_fails(dir: &Path, more: &[&str]) -> String {
 }
 
 /// Runs `log repair`: exit code, standard output, standard error.
-pub fn repair(dir: &Path, more: &[&str]) -> (i32, String, String) {
+pub fn repair(dir: &Path, extra_args: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_chronik-server"));
-    let output = command.args(["log", "repair", "--data-dir"]).arg(dir).args(more).output().unwrap();
+    let output = command.args(["log", "repair", "--data-dir"]).arg(dir).args(extra_args).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
 
 /// Restarts the server until a WAL segment has been recycled, so that everything written earlier is covered
 /// by a checkpoint.
-pub fn free_segments(dir: &Path) {
+pub fn restart_until_wal_recycled(dir: &Path) {
     for round in 0..12u32 {
         let server = Server::start(dir);
         // Needing several rounds means that the machine is slow, so wait longer in each.
         let timeout = Duration::from_millis(600) * (2.max(round) - 1);
-        let freed = server.wait_for("WAL segment freed", timeout);
+        let is_freed = server.wait_for_log("WAL segment freed", timeout);
         server.stop();
-        if freed {
+        if is_freed {
             return;
         }
     }
@@ -112,7 +112,7 @@ impl Server {
         self.log.lock().unwrap().clone()
     }
 
-    pub fn wait_for(&self, text: &str, timeout: Duration) -> bool {
+    pub fn wait_for_log(&self, text: &str, timeout: Duration) -> bool {
         let started_at = Instant::now();
         while started_at.elapsed() < timeout {
             if self.log().contains(text) {
@@ -126,7 +126,7 @@ impl Server {
     pub fn client(&self) -> Client {
         let socket = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Client { socket, correlation: 0 }
+        Client { socket, correlation_id: 0 }
     }
 
     /// Stops the server with SIGTERM, as a service manager does.
@@ -154,23 +154,23 @@ impl Drop for Server {
 /// One connection.
 pub struct Client {
     socket: TcpStream,
-    correlation: i32,
+    correlation_id: i32,
 }
 
 /// The outcome of a fetch of one partition.
 #[derive(Debug)]
-pub struct Fetched {
+pub struct FetchResult {
     pub error: i16,
     /// The diverging epoch of the response: the last epoch that the client and the broker have in common, and
     /// its end offset.
-    pub diverging: Option<(i32, i64)>,
+    pub diverging_epoch: Option<(i32, i64)>,
     /// Record values from the requested offset onwards.
     pub values: Vec<String>,
-    next: i64,
+    next_offset: i64,
     high_watermark: i64,
 }
 
-fn name(topic: &str) -> TopicName {
+fn topic_name(topic: &str) -> TopicName {
     TopicName(text(topic))
 }
 
@@ -180,11 +180,11 @@ fn text(value: &str) -> StrBytes {
 
 impl Client {
     fn call<Q: Encodable, A: Decodable>(&mut self, api: ApiKey, version: i16, request: &Q) -> A {
-        self.correlation += 1;
+        self.correlation_id += 1;
         let header = RequestHeader::default()
             .with_request_api_key(api as i16)
             .with_request_api_version(version)
-            .with_correlation_id(self.correlation);
+            .with_correlation_id(self.correlation_id);
         let mut frame = BytesMut::new();
         header.encode(&mut frame, 2).unwrap();
         request.encode(&mut frame, version).unwrap();
@@ -196,18 +196,18 @@ impl Client {
         self.socket.read_exact(&mut response).unwrap();
         let mut response = Bytes::from(response);
         let header = ResponseHeader::decode(&mut response, 1).unwrap();
-        assert_eq!(header.correlation_id, self.correlation);
+        assert_eq!(header.correlation_id, self.correlation_id);
         let body = A::decode(&mut response, version).unwrap();
         assert!(!response.has_remaining());
         body
     }
 
-    pub fn create(&mut self, topic: &str, partitions: i32, configs: &[(&str, &str)]) {
+    pub fn create_topic(&mut self, topic: &str, partitions: i32, configs: &[(&str, &str)]) {
         let configs = configs.iter().map(|(name, value)| {
             CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
         });
         let topic = CreatableTopic::default()
-            .with_name(name(topic))
+            .with_name(topic_name(topic))
             .with_num_partitions(partitions)
             .with_replication_factor(1)
             .with_configs(configs.collect());
@@ -234,7 +234,7 @@ impl Client {
         builder.push(1, None, Some(value.as_bytes()));
         let records = builder.build().unwrap().freeze();
         let data = PartitionProduceData::default().with_index(partition).with_records(Some(records));
-        let topic = TopicProduceData::default().with_name(name(topic)).with_partition_data(vec![data]);
+        let topic = TopicProduceData::default().with_name(topic_name(topic)).with_partition_data(vec![data]);
         let request =
             ProduceRequest::default().with_acks(-1).with_timeout_ms(30_000).with_topic_data(vec![topic]);
         self.retry_until_leader(|client| {
@@ -244,14 +244,15 @@ impl Client {
         })
     }
 
-    pub fn fetch(&mut self, topic: &str, partition: i32, offset: i64, last_epoch: i32) -> Fetched {
-        let one = FetchPartition::default()
+    pub fn fetch(&mut self, topic: &str, partition: i32, offset: i64, last_epoch: i32) -> FetchResult {
+        let request_partition = FetchPartition::default()
             .with_partition(partition)
             .with_fetch_offset(offset)
             .with_last_fetched_epoch(last_epoch)
             .with_current_leader_epoch(-1)
             .with_partition_max_bytes(1 << 20);
-        let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![one]);
+        let topic =
+            FetchTopic::default().with_topic(topic_name(topic)).with_partitions(vec![request_partition]);
         let request = FetchRequest::default()
             .with_max_wait_ms(100)
             .with_min_bytes(1)
@@ -263,7 +264,7 @@ impl Client {
             let outcome = response.responses[0].partitions[0].clone();
             (outcome.error_code, outcome)
         });
-        let (mut values, mut next) = (Vec::new(), offset);
+        let (mut values, mut next_offset) = (Vec::new(), offset);
         let data = outcome.records.clone().unwrap_or_default();
         for (info, batch) in batches(&data)
             .map(|batch| batch.expect("the response must contain complete batches with valid checksums"))
@@ -275,14 +276,14 @@ impl Client {
                     values.push(String::from_utf8(record.value.unwrap().to_vec()).unwrap());
                 }
             }
-            next = info.next_offset().0;
+            next_offset = info.next_offset().0;
         }
         let diverging = Some((outcome.diverging_epoch.epoch, outcome.diverging_epoch.end_offset));
-        Fetched {
+        FetchResult {
             error: outcome.error_code,
-            diverging: diverging.filter(|(epoch, _)| *epoch >= 0),
+            diverging_epoch: diverging.filter(|(epoch, _)| *epoch >= 0),
             values,
-            next,
+            next_offset,
             high_watermark: outcome.high_watermark,
         }
     }
@@ -290,15 +291,15 @@ impl Client {
     /// Returns every value of a partition, or the first error code.
     pub fn read_all(&mut self, topic: &str, partition: i32) -> Result<Vec<String>, i16> {
         let mut values = Vec::new();
-        let mut next = 0;
+        let mut next_offset = 0;
         loop {
-            let fetched = self.fetch(topic, partition, next, -1);
+            let fetched = self.fetch(topic, partition, next_offset, -1);
             if fetched.error != 0 {
                 return Err(fetched.error);
             }
             values.extend(fetched.values);
-            next = fetched.next;
-            if next >= fetched.high_watermark {
+            next_offset = fetched.next_offset;
+            if next_offset >= fetched.high_watermark {
                 return Ok(values);
             }
         }
@@ -306,11 +307,12 @@ impl Client {
 
     /// Error code and latest offset.
     pub fn end_offset(&mut self, topic: &str, partition: i32) -> (i16, i64) {
-        let one = ListOffsetsPartition::default()
+        let request_partition = ListOffsetsPartition::default()
             .with_partition_index(partition)
             .with_current_leader_epoch(-1)
             .with_timestamp(-1);
-        let topic = ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![one]);
+        let topic =
+            ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(vec![request_partition]);
         let request = ListOffsetsRequest::default().with_topics(vec![topic]);
         self.retry_until_leader(|client| {
             let response: ListOffsetsResponse = client.call(ApiKey::ListOffsets, 7, &request);
@@ -320,7 +322,7 @@ impl Client {
     }
 
     fn metadata(&mut self, topic: &str) -> MetadataResponse {
-        let topic = MetadataRequestTopic::default().with_name(Some(name(topic)));
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
         let request = MetadataRequest::default().with_topics(Some(vec![topic]));
         let request = request.with_allow_auto_topic_creation(false);
         self.call(ApiKey::Metadata, 9, &request)
@@ -332,7 +334,7 @@ impl Client {
     }
 
     /// The leader epoch that Metadata gives.
-    pub fn epoch(&mut self, topic: &str, partition: i32) -> i32 {
+    pub fn leader_epoch(&mut self, topic: &str, partition: i32) -> i32 {
         let response = self.metadata(topic);
         let found = response.topics[0].partitions.iter().find(|found| found.partition_index == partition);
         found.unwrap().leader_epoch

@@ -23,7 +23,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
-use super::{Activity, ClientInfo, Port, Request, Response};
+use super::{ClientInfo, ConnectionActivity, Port, Request, Response};
 
 /// Time within which the TLS handshake and the head of the first request must arrive.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ const SMALL_BODY_BYTES: u32 = 8 << 10;
 /// After the last response, remaining client input is read and discarded, up to these limits of time and size.
 /// Closing with unread input would reset the connection, and the client's kernel could then discard the response
 /// (RFC 9112, section 9.6).
-const LINGER: Duration = Duration::from_millis(500);
+const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 const LINGER_BYTES_MAX: u64 = 4 << 20;
 
 /// The type of the first record of every TLS connection.
@@ -48,18 +48,18 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 const HEADERS_MAX: usize = 256;
 
 /// Serves a connection until it ends. An error closes only this connection.
-pub(super) async fn serve(port: &Port, socket: TcpStream, client: SocketAddr, activity: &Activity) {
+pub(super) async fn serve(port: &Port, socket: TcpStream, client: SocketAddr, activity: &ConnectionActivity) {
     let _ = socket.set_nodelay(true);
     let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
     let peer = ClientInfo { address: client.ip(), certificates: None };
     let mut connection =
-        Connection { port, client: peer, activity, has_request: Cell::new(false), rejection: None };
+        Connection { port, client: peer, activity, has_request: Cell::new(false), rejection_reason: None };
     let Some(config) = port.site.tls() else { return connection.run(socket, deadline).await };
-    let mut first = [0];
-    let Ok(Ok(1)) = timeout_at(deadline, socket.peek(&mut first)).await else { return };
-    if first != [HANDSHAKE_RECORD] {
+    let mut first_byte = [0];
+    let Ok(Ok(1)) = timeout_at(deadline, socket.peek(&mut first_byte)).await else { return };
+    if first_byte != [HANDSHAKE_RECORD] {
         port.site.handshake_finished(false);
-        connection.rejection = Some("this port requires HTTPS: use https://");
+        connection.rejection_reason = Some("this port requires HTTPS: use https://");
         return connection.run(socket, deadline).await;
     }
     match timeout_at(deadline, TlsAcceptor::from(config).accept(socket).into_fallible()).await {
@@ -82,10 +82,10 @@ pub(super) async fn serve(port: &Port, socket: TcpStream, client: SocketAddr, ac
 struct Connection<'a> {
     port: &'a Port,
     client: ClientInfo,
-    activity: &'a Activity,
+    activity: &'a ConnectionActivity,
     has_request: Cell<bool>,
     /// The reason with which every request gets 400.
-    rejection: Option<&'static str>,
+    rejection_reason: Option<&'static str>,
 }
 
 impl Connection<'_> {
@@ -94,26 +94,27 @@ impl Connection<'_> {
         let service = service_fn(|request| {
             Box::pin(async move { Ok::<_, Infallible>(self.handle(request).await.map(Full::new)) })
         });
-        let served = http1::Builder::new()
+        let serve_future = http1::Builder::new()
             .max_buf_size(limits.head_bytes)
             .max_headers(HEADERS_MAX)
-            .keep_alive(limits.keeps_alive && self.rejection.is_none())
+            .keep_alive(limits.keeps_alive && self.rejection_reason.is_none())
             .half_close(true)
             .title_case_headers(true)
             .serve_connection(TokioIo::new(&mut stream), service)
             .without_shutdown();
         // hyper has already responded to a malformed request, so its error needs no handling.
-        let ended = async {
-            let _ = served.await;
+        let completion = async {
+            let _ = serve_future.await;
             false
         };
-        let is_timed_out = or(ended, self.expiry(first_deadline)).await;
-        let last = if is_timed_out && !self.has_request.get() { self.timed_out() } else { Vec::new() };
-        close(stream, &last).await;
+        let is_timed_out = or(completion, self.wait_for_timeout(first_deadline)).await;
+        let final_bytes =
+            if is_timed_out && !self.has_request.get() { self.timeout_response() } else { Vec::new() };
+        close(stream, &final_bytes).await;
     }
 
     /// Returns the bytes of a 408 response, because hyper cannot respond without a request.
-    fn timed_out(&self) -> Vec<u8> {
+    fn timeout_response(&self) -> Vec<u8> {
         let (head, body) = self.port.site.reject(408, "the request did not arrive in time").into_parts();
         let mut bytes =
             format!("HTTP/1.1 408 Request Timeout\r\nContent-Length: {}\r\n", body.len()).into_bytes();
@@ -124,10 +125,10 @@ impl Connection<'_> {
     }
 
     /// Resolves to true once the client has missed its deadline.
-    async fn expiry(&self, mut deadline: Instant) -> bool {
+    async fn wait_for_timeout(&self, mut deadline: Instant) -> bool {
         loop {
             sleep_until(deadline).await;
-            deadline = self.activity.since.get().unwrap_or_else(Instant::now) + CLIENT_TIMEOUT;
+            deadline = self.activity.waiting_since.get().unwrap_or_else(Instant::now) + CLIENT_TIMEOUT;
             if !self.has_request.get() || deadline <= Instant::now() {
                 return true;
             }
@@ -136,16 +137,16 @@ impl Connection<'_> {
 
     async fn handle(&self, request: hyper::Request<Incoming>) -> Response {
         self.has_request.set(true);
-        self.activity.since.set(Some(Instant::now()));
-        let handled = self.try_handle(request).await;
-        self.activity.since.set(Some(Instant::now()));
-        handled.unwrap_or_else(|(status, reason)| self.port.site.reject(status, reason))
+        self.activity.waiting_since.set(Some(Instant::now()));
+        let result = self.try_handle(request).await;
+        self.activity.waiting_since.set(Some(Instant::now()));
+        result.unwrap_or_else(|(status, reason)| self.port.site.reject(status, reason))
     }
 
     async fn try_handle(&self, request: hyper::Request<Incoming>) -> Result<Response, (u16, &'static str)> {
         const STOPPING: (u16, &str) = (503, "the server is stopping");
         let (port, (head, body)) = (self.port, request.into_parts());
-        if let Some(reason) = self.rejection {
+        if let Some(reason) = self.rejection_reason {
             return Err((400, reason));
         }
         // hyper applies its limit only to a head that is still incomplete.
@@ -156,7 +157,7 @@ impl Connection<'_> {
         {
             return Err((431, "the request headers are too long"));
         }
-        let (mut body_bytes, mut _budget) = (Bytes::new(), None);
+        let (mut body_bytes, mut _body_permits) = (Bytes::new(), None);
         if port.limits.body_bytes > 0 {
             let length = body.size_hint().exact().filter(|_| !head.headers.contains_key(TRANSFER_ENCODING));
             let length =
@@ -165,21 +166,22 @@ impl Connection<'_> {
                 u32::try_from(length).ok().filter(|length| *length as usize <= port.limits.body_bytes);
             let length = length.ok_or((413, "the request body is too large"))?;
             if length > SMALL_BODY_BYTES {
-                _budget = Some(port.bodies.acquire_many(length).await.map_err(|_| STOPPING)?);
+                _body_permits = Some(port.body_budget.acquire_many(length).await.map_err(|_| STOPPING)?);
             }
             body_bytes =
                 body.collect().await.map_err(|_| (400, "the request body is incomplete"))?.to_bytes();
         }
-        self.activity.since.set(None);
-        let worker = Arc::new(port.workers.clone().acquire_owned().await.map_err(|_| STOPPING)?);
-        self.activity.unsent.replace(Arc::downgrade(&worker));
+        self.activity.waiting_since.set(None);
+        let worker_permit =
+            Arc::new(port.worker_permits.clone().acquire_owned().await.map_err(|_| STOPPING)?);
+        self.activity.response_permit.replace(Arc::downgrade(&worker_permit));
         let (site, client, request) =
             (port.site.clone(), self.client.clone(), Request::from_parts(head, body_bytes));
         let respond = move || {
             let (started_at, response) = (Instant::now(), site.respond(&request, &client));
             let (path, status) = (request.uri().path(), response.status().as_u16());
             tracing::debug!(path, status, millis = started_at.elapsed().as_millis() as u64, "HTTP request");
-            response.map(|body| Bytes::from_owner(PendingBody { body, _worker: worker }))
+            response.map(|body| Bytes::from_owner(PendingBody { body, _worker: worker_permit }))
         };
         spawn_blocking(respond).await.map_err(|_| STOPPING)
     }
@@ -197,12 +199,12 @@ impl AsRef<[u8]> for PendingBody {
     }
 }
 
-/// Sends `last`, shuts down the write side, and waits briefly for the client to close.
-async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin, last: &[u8]) {
-    let closing = async {
-        stream.write_all(last).await?;
+/// Sends `final_bytes`, shuts down the write side, and waits briefly for the client to close.
+async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin, final_bytes: &[u8]) {
+    let close_future = async {
+        stream.write_all(final_bytes).await?;
         stream.shutdown().await?;
         tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await
     };
-    let _ = timeout(LINGER, closing).await;
+    let _ = timeout(LINGER_TIMEOUT, close_future).await;
 }

@@ -37,7 +37,7 @@ const CONNECTIONS_MAX: usize = 256;
 const IDLE_MIN: Duration = Duration::from_millis(250);
 
 /// Pause when the port is full of active connections, or the process is out of file descriptors.
-const BACK_OFF: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Total size of the large request bodies that a port holds.
 const BODIES_BYTES_MAX: usize = 4 << 20;
@@ -120,12 +120,13 @@ impl Server {
             let _context = runtime.enter();
             TcpListener::from_std(socket)?
         };
-        let (stop, stopped) = oneshot::channel();
+        let (stop, stop_receiver) = oneshot::channel();
         let run = move || {
             // On Linux this affects only the calling thread, and the workers inherit it.
             let _ = rustix::process::nice(limits.niceness);
             let port = Rc::new(Port::new(site));
-            LocalSet::new().block_on(&runtime, or(async { _ = stopped.await }, port.accept_all(socket)));
+            LocalSet::new()
+                .block_on(&runtime, or(async { _ = stop_receiver.await }, port.accept_loop(socket)));
             runtime.shutdown_background();
         };
         let thread = thread::Builder::new().name(listener.name().to_owned()).spawn(run)?;
@@ -144,17 +145,17 @@ impl Drop for Server {
 
 /// What a connection is waiting for.
 #[derive(Default)]
-struct Activity {
+struct ConnectionActivity {
     /// The time since which it has been waiting for its client; `None` while a request is being handled.
-    since: Cell<Option<Instant>>,
+    waiting_since: Cell<Option<Instant>>,
     /// The worker slot of its last response, which is alive until that response has been sent.
-    unsent: RefCell<Weak<OwnedSemaphorePermit>>,
+    response_permit: RefCell<Weak<OwnedSemaphorePermit>>,
 }
 
-impl Activity {
+impl ConnectionActivity {
     /// Returns the time since which the client has been silent, unless it is being sent a response.
     fn idle_since(&self) -> Option<Instant> {
-        self.since.get().filter(|_| self.unsent.borrow().strong_count() == 0)
+        self.waiting_since.get().filter(|_| self.response_permit.borrow().strong_count() == 0)
     }
 }
 
@@ -162,10 +163,10 @@ impl Activity {
 struct Port {
     site: Arc<dyn Site>,
     limits: Limits,
-    workers: Arc<Semaphore>,
+    worker_permits: Arc<Semaphore>,
     /// One permit per byte of a large request body.
-    bodies: Semaphore,
-    open: RefCell<BTreeMap<u64, (Rc<Activity>, AbortHandle)>>,
+    body_budget: Semaphore,
+    connections: RefCell<BTreeMap<u64, (Rc<ConnectionActivity>, AbortHandle)>>,
     connection_closed: Notify,
 }
 
@@ -175,33 +176,35 @@ impl Port {
         Self {
             site,
             limits,
-            workers: Arc::new(Semaphore::new(limits.workers)),
-            bodies: Semaphore::new(BODIES_BYTES_MAX.max(limits.body_bytes)),
-            open: RefCell::default(),
+            worker_permits: Arc::new(Semaphore::new(limits.workers)),
+            body_budget: Semaphore::new(BODIES_BYTES_MAX.max(limits.body_bytes)),
+            connections: RefCell::default(),
             connection_closed: Notify::new(),
         }
     }
 
-    async fn accept_all(self: Rc<Self>, listener: TcpListener) {
+    async fn accept_loop(self: Rc<Self>, listener: TcpListener) {
         let open_files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let connections_max = connections_max(open_files.unwrap_or(u64::MAX));
         for id in 0.. {
             let Ok((socket, client)) = listener.accept().await else {
-                sleep(BACK_OFF).await;
+                sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
-            while self.open.borrow().len() >= connections_max && !self.close_longest_idle() {
-                or(self.connection_closed.notified(), sleep(BACK_OFF)).await;
+            while self.connections.borrow().len() >= connections_max && !self.close_longest_idle() {
+                or(self.connection_closed.notified(), sleep(ACCEPT_BACKOFF)).await;
             }
-            let activity =
-                Rc::new(Activity { since: Cell::new(Some(Instant::now())), ..Activity::default() });
-            let (port, own) = (self.clone(), activity.clone());
+            let activity = Rc::new(ConnectionActivity {
+                waiting_since: Cell::new(Some(Instant::now())),
+                ..ConnectionActivity::default()
+            });
+            let (port, task_activity) = (self.clone(), activity.clone());
             let task = spawn_local(async move {
-                Box::pin(connection::serve(&port, socket, client, &own)).await;
-                port.open.borrow_mut().remove(&id);
+                Box::pin(connection::serve(&port, socket, client, &task_activity)).await;
+                port.connections.borrow_mut().remove(&id);
                 port.connection_closed.notify_one();
             });
-            self.open.borrow_mut().insert(id, (activity, task.abort_handle()));
+            self.connections.borrow_mut().insert(id, (activity, task.abort_handle()));
             // Lets a closed connection release its descriptor, and the new one read its request.
             tokio::task::yield_now().await;
         }
@@ -209,9 +212,10 @@ impl Port {
 
     /// Closes the connection whose client has been silent the longest. Returns false if all clients are active.
     fn close_longest_idle(&self) -> bool {
-        let mut open = self.open.borrow_mut();
-        let oldest = open.iter().filter_map(|(id, (activity, _))| Some((activity.idle_since()?, *id))).min();
+        let mut connections = self.connections.borrow_mut();
+        let oldest =
+            connections.iter().filter_map(|(id, (activity, _))| Some((activity.idle_since()?, *id))).min();
         let idle = oldest.filter(|(since, _)| since.elapsed() >= IDLE_MIN);
-        idle.and_then(|(_, id)| open.remove(&id)).map(|(_, task)| task.abort()).is_some()
+        idle.and_then(|(_, id)| connections.remove(&id)).map(|(_, task)| task.abort()).is_some()
     }
 }

@@ -13,8 +13,8 @@ use crate::activity::{NodeActivity, Sample};
 use crate::charts;
 use crate::charts::Series;
 use crate::format::{UNKNOWN, byte_rate, count, latency, or_unknown, record_rate, size};
-use crate::layout::{Page, Tone, badge, stat_row, table};
-use crate::page_request::{PageRequest, Problem};
+use crate::layout::{BadgeStyle, Page, badge, stat_row, table};
+use crate::page_request::{PageError, PageRequest};
 use crate::params::topic_link;
 use crate::queries::Nodes;
 
@@ -27,11 +27,11 @@ struct Report {
 
 type Reports = BTreeMap<i32, Report>;
 
-pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let nodes = page_request.nodes()?;
     let mut reports = Reports::new();
-    if nodes.may_describe {
-        for (node, response) in page_request.reports(&nodes, tags::ACTIVITY, &[])? {
+    if nodes.can_describe_cluster {
+        for (node, response) in page_request.fetch_reports(&nodes, tags::ACTIVITY, &[])? {
             let json = response.unknown_tagged_fields.get(&tags::ACTIVITY);
             let disk =
                 response.results.first().map_or((-1, -1), |disk| (disk.total_bytes, disk.usable_bytes));
@@ -41,11 +41,11 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
     }
     let body = html! {
         div #live {
-            @if nodes.may_describe {
+            @if nodes.can_describe_cluster {
                 (summary(&nodes, &reports))
-                (activity(&reports))
+                (activity_charts(&reports))
                 h2 { "Busiest partitions" }
-                (busiest(&reports))
+                (busiest_partitions_table(&reports))
             } @else {
                 p.banner.plain { "The charts and the state of the nodes need DESCRIBE permission on the cluster." }
             }
@@ -63,62 +63,65 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
 
 fn summary(nodes: &Nodes, reports: &Reports) -> Markup {
     let conditions = || {
-        reports
-            .iter()
-            .flat_map(|(node, one)| one.activity.conditions.iter().map(move |condition| (node, condition)))
+        reports.iter().flat_map(|(node, report)| {
+            report.activity.conditions.iter().map(move |condition| (node, condition))
+        })
     };
     // A node that runs an older version reports these counts, but no conditions.
     let lacks_replicas =
-        reports.values().any(|one| one.activity.under_replicated + one.activity.under_min_isr > 0);
+        reports.values().any(|report| report.activity.under_replicated + report.activity.under_min_isr > 0);
     let health = match conditions().map(|(_, condition)| condition.severity).max() {
-        Some(Severity::Critical) => badge(Tone::Bad, "Failing"),
+        Some(Severity::Critical) => badge(BadgeStyle::Bad, "Failing"),
         None | Some(Severity::Warning) if reports.len() == nodes.all.len() && !lacks_replicas => {
-            badge(Tone::Good, "Healthy")
+            badge(BadgeStyle::Good, "Healthy")
         }
-        _ => badge(Tone::Warn, "Degraded"),
+        _ => badge(BadgeStyle::Warn, "Degraded"),
     };
-    let any = reports.values().next().map(|one| &one.activity);
+    let any_activity = reports.values().next().map(|report| &report.activity);
     html! {
         @for (node, condition) in conditions() { p.banner.warn { "Node " (node) " reports: " (condition) "." } }
         (stat_row(&[
             ("Health", &health),
             ("Nodes up", &format!("{} of {}", reports.len(), nodes.all.len())),
-            ("Topics", &or_unknown(any, |one| count(one.topics))),
-            ("Partitions", &or_unknown(any, |one| count(one.partitions))),
-            ("Stored, with replicas", &size(reports.values().map(|one| one.activity.log_bytes).sum::<u64>())),
-            ("Connections", &count(reports.values().map(|one| one.activity.connections).sum::<u64>())),
+            ("Topics", &or_unknown(any_activity, |report| count(report.topics))),
+            ("Partitions", &or_unknown(any_activity, |report| count(report.partitions))),
+            ("Stored, with replicas", &size(reports.values().map(|report| report.activity.log_bytes).sum::<u64>())),
+            ("Connections", &count(reports.values().map(|report| report.activity.connections).sum::<u64>())),
         ]))
     }
 }
 
-fn activity(reports: &Reports) -> Markup {
+fn activity_charts(reports: &Reports) -> Markup {
     let nodes: Vec<(i32, &[Sample])> =
-        reports.iter().map(|(node, one)| (*node, &one.activity.samples[..])).collect();
+        reports.iter().map(|(node, report)| (*node, &report.activity.samples[..])).collect();
     let length = nodes.iter().map(|(_, samples)| samples.len()).max().unwrap_or(0);
     // The nodes' samples are aligned by their age, which needs no common clock.
-    let at = |age: usize| nodes.iter().filter_map(move |(_, samples)| samples.iter().rev().nth(age));
+    let samples_at_age =
+        |age: usize| nodes.iter().filter_map(move |(_, samples)| samples.iter().rev().nth(age));
     let rate = |name, index: usize| Series {
         name,
-        values: (0..length).map(|age| Some(at(age).map(|sample| sample.rates[index] as f64).sum())).collect(),
+        values: (0..length)
+            .map(|age| Some(samples_at_age(age).map(|sample| sample.rates[index] as f64).sum()))
+            .collect(),
     };
     let quantile = |name, quantile| Series {
         name,
-        values: (0..length).map(|age| charts::quantile(at(age), quantile)).collect(),
+        values: (0..length).map(|age| charts::quantile(samples_at_age(age), quantile)).collect(),
     };
     html! {
         div.charts {
-            (charts::lines("Bytes", &[rate("In", 0), rate("Out", 1)], byte_rate, 1_000.0))
-            (charts::lines("Records", &[rate("In", 2), rate("Out", 3)], record_rate, 10.0))
-            (charts::lines("Produce latency", &[quantile("Median", 0.5), quantile("p99", 0.99)], latency, 1_000.0))
+            (charts::line_chart("Bytes", &[rate("In", 0), rate("Out", 1)], byte_rate, 1_000.0))
+            (charts::line_chart("Records", &[rate("In", 2), rate("Out", 3)], record_rate, 10.0))
+            (charts::line_chart("Produce latency", &[quantile("Median", 0.5), quantile("p99", 0.99)], latency, 1_000.0))
         }
         (charts::heat_map(&nodes))
     }
 }
 
-fn busiest(reports: &Reports) -> Markup {
+fn busiest_partitions_table(reports: &Reports) -> Markup {
     let mut rows: Vec<_> = reports
         .iter()
-        .flat_map(|(node, one)| one.activity.busiest.iter().map(move |row| (node, row)))
+        .flat_map(|(node, report)| report.activity.busiest.iter().map(move |row| (node, row)))
         .collect();
     rows.sort_by_key(|(_, row)| Reverse(row.bytes_in + row.bytes_out));
     rows.truncate(BUSIEST_MAX);
@@ -151,18 +154,18 @@ fn node_table(nodes: &Nodes, reports: &Reports) -> Markup {
                 tr {
                     td { b { (node.broker_id.0) } }
                     td {
-                        @if node.is_fenced { (badge(Tone::Bad, "Down")) }
-                        @else if nodes.may_describe && report.is_none() { (badge(Tone::Warn, "No response")) }
-                        @else { (badge(Tone::Good, "Up")) }
-                        @if node.broker_id.0 == nodes.controller { " " (badge(Tone::Plain, "Controller")) }
-                        @if node.unknown_tagged_fields.contains_key(&tags::DRAINING) { " " (badge(Tone::Warn, "Draining")) }
+                        @if node.is_fenced { (badge(BadgeStyle::Bad, "Down")) }
+                        @else if nodes.can_describe_cluster && report.is_none() { (badge(BadgeStyle::Warn, "No response")) }
+                        @else { (badge(BadgeStyle::Good, "Up")) }
+                        @if node.broker_id.0 == nodes.controller { " " (badge(BadgeStyle::Plain, "Controller")) }
+                        @if node.unknown_tagged_fields.contains_key(&tags::DRAINING) { " " (badge(BadgeStyle::Warn, "Draining")) }
                     }
                     td { code { (node.host.as_str()) ":" (node.port) } }
                     td { (node.rack.as_deref().unwrap_or(UNKNOWN)) }
-                    td { (or_unknown(activity, |one| one.version.clone())) }
-                    td.num { (or_unknown(activity, |one| count(one.leaders))) }
-                    td.num { (or_unknown(activity, |one| count(one.replicas))) }
-                    td.num { (or_unknown(activity, |one| size(one.log_bytes))) }
+                    td { (or_unknown(activity, |node_activity| node_activity.version.clone())) }
+                    td.num { (or_unknown(activity, |node_activity| count(node_activity.leaders))) }
+                    td.num { (or_unknown(activity, |node_activity| count(node_activity.replicas))) }
+                    td.num { (or_unknown(activity, |node_activity| size(node_activity.log_bytes))) }
                     td {
                         @if let Some((total, free)) = report.map(|report| report.disk).filter(|disk| disk.0 > 0) {
                             progress max=(total) value=(total - free) aria-label="Used disk space" {} " " (size(free)) " free"

@@ -9,22 +9,22 @@ use chronik_net_client::offsets::resolve_topics;
 use chronik_net_client::position::OffsetSpec;
 use maud::{Markup, html};
 
-use super::groups::{end_offsets, state, total_lag, type_name};
+use super::groups::{end_offsets, state_badge, total_lag, type_name};
 use crate::format::{UNKNOWN, count, count_with_noun, list, or_unknown};
 use crate::layout::{Page, empty, paginate, stat_row, success_notice, table, tabs};
-use crate::page_request::{PageRequest, Problem};
+use crate::page_request::{PageError, PageRequest};
 use crate::params::{group_link, link, topic_link};
-use crate::queries::ByPartition;
+use crate::queries::PartitionValues;
 
-fn describe(page_request: &mut PageRequest<'_>) -> Result<(Coordinator, Group), Problem> {
+fn describe(page_request: &mut PageRequest<'_>) -> Result<(Coordinator, Group), PageError> {
     let id = page_request.params.get("id");
     if id.len() > chronik_net_codec::STRING_BYTES_MAX {
-        return Err(Problem::new(400, "The group id is too long."));
+        return Err(PageError::new(400, "The group id is too long."));
     }
     let mut coordinator = Coordinator::new(id);
     let group = coordinator.describe(&mut page_request.brokers)?;
     if !group.exists() {
-        return Err(Problem::new(404, format!("There is no group '{id}'.")));
+        return Err(PageError::new(404, format!("There is no group '{id}'.")));
     }
     Ok((coordinator, group))
 }
@@ -43,25 +43,30 @@ fn group_page(page_request: &PageRequest<'_>, tab: &str, body: Markup) -> Page {
     Page::new(if id.is_empty() { "Group with an empty id" } else { id }, &html! {}, &tabs(&links, tab), body)
 }
 
-pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let (_, group) = describe(page_request)?;
-    let offsets: ByPartition = group.offsets.iter().cloned().collect();
+    let offsets: PartitionValues = group.offsets.iter().cloned().collect();
     let ends = end_offsets(page_request, offsets.keys().chain(group.readers().keys()))?;
     let shows_members = page_request.params.has("members");
     let body = html! {
         @if page_request.params.has("reset") { (success_notice("The offsets were reset.")) }
         (stat_row(&[
-            ("State", &state(&group.description.group_state)),
+            ("State", &state_badge(&group.description.group_state)),
             ("Type", &type_name(&group.kind)),
             ("Members", &count(group.description.members.len())),
             ("Total lag", &or_unknown(total_lag(&offsets, &ends), count)),
         ]))
-        @if shows_members { (members(page_request, &group)) } @else { (lags(page_request, &group, &offsets, &ends)) }
+        @if shows_members { (member_table(page_request, &group)) } @else { (lag_table(page_request, &group, &offsets, &ends)) }
     };
     Ok(group_page(page_request, if shows_members { "Members" } else { "Offsets" }, body))
 }
 
-fn lags(page_request: &PageRequest<'_>, group: &Group, offsets: &ByPartition, ends: &ByPartition) -> Markup {
+fn lag_table(
+    page_request: &PageRequest<'_>,
+    group: &Group,
+    offsets: &PartitionValues,
+    ends: &PartitionValues,
+) -> Markup {
     let assignees = group.readers();
     let mut partitions: Vec<_> =
         offsets.keys().chain(assignees.keys()).collect::<BTreeSet<_>>().into_iter().collect();
@@ -89,7 +94,7 @@ fn lags(page_request: &PageRequest<'_>, group: &Group, offsets: &ByPartition, en
     html! { (table("Offsets", &["Topic", "#Partition", "#Lag", "Relative lag", offset, "#End offset", "Client"], &rows)) (pager) }
 }
 
-fn members(page_request: &PageRequest<'_>, group: &Group) -> Markup {
+fn member_table(page_request: &PageRequest<'_>, group: &Group) -> Markup {
     let mut members: Vec<_> = group.description.members.iter().collect();
     if members.is_empty() {
         return empty("No members", &html! { "No consumer of this group is running." });
@@ -107,10 +112,10 @@ fn members(page_request: &PageRequest<'_>, group: &Group) -> Markup {
     html! { (table("Members", &["Client", "Host", "Member id", "Instance id", "Partitions"], &rows)) (pager) }
 }
 
-pub(super) fn preview(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn reset_page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let (_, group) = describe(page_request)?;
     let plan = match page_request.params.has("to") {
-        true => plan(page_request, &group)
+        true => reset_preview(page_request, &group)
             .map_err(|problem| page_request.failure = Some(problem))
             .unwrap_or_default(),
         false => html! {},
@@ -138,22 +143,22 @@ pub(super) fn preview(page_request: &mut PageRequest<'_>) -> Result<Page, Proble
 }
 
 /// Shows the offsets that a reset would set. The form carries exactly these, because the ends may move meanwhile.
-fn plan(page_request: &mut PageRequest<'_>, group: &Group) -> Result<Markup, Problem> {
+fn reset_preview(page_request: &mut PageRequest<'_>, group: &Group) -> Result<Markup, PageError> {
     let position = OffsetSpec::parse_in_utc(page_request.params.get("to"))
-        .map_err(|reason| Problem::new(400, format!("The position {reason}.")))?;
-    let current: BTreeMap<_, _> = group.offsets.iter().cloned().collect();
+        .map_err(|reason| PageError::new(400, format!("The position {reason}.")))?;
+    let current_offsets: BTreeMap<_, _> = group.offsets.iter().cloned().collect();
     let topics: BTreeSet<&str> = match page_request.params.get("topic").trim() {
-        "" => current.keys().map(|(topic, _)| topic.as_str()).collect(),
+        "" => current_offsets.keys().map(|(topic, _)| topic.as_str()).collect(),
         topic => BTreeSet::from([topic]),
     };
     if topics.is_empty() {
-        return Err(Problem::new(400, "The group has no committed offsets, so name a topic."));
+        return Err(PageError::new(400, "The group has no committed offsets, so name a topic."));
     }
     let offsets = resolve_topics(&mut page_request.brokers, topics, position)?;
     let rows = html! {
         @for (key, offset) in &offsets { tr {
-            td.name { (key.0) } td.num { (key.1) } td.num { (or_unknown(current.get(key), i64::to_string)) } td.num { b { (offset) } }
-            td.num { (or_unknown(current.get(key), |before| format!("{:+}", offset.saturating_sub(*before)))) }
+            td.name { (key.0) } td.num { (key.1) } td.num { (or_unknown(current_offsets.get(key), i64::to_string)) } td.num { b { (offset) } }
+            td.num { (or_unknown(current_offsets.get(key), |old_offset| format!("{:+}", offset.saturating_sub(*old_offset)))) }
         } }
     };
     let encoded: Vec<String> =
@@ -167,7 +172,7 @@ fn plan(page_request: &mut PageRequest<'_>, group: &Group) -> Result<Markup, Pro
     )
 }
 
-pub(super) fn reset(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
+pub(super) fn reset(page_request: &mut PageRequest<'_>) -> Result<String, PageError> {
     let offset = |text: &str| {
         let mut parts = text.split(':');
         Some((
@@ -178,32 +183,28 @@ pub(super) fn reset(page_request: &mut PageRequest<'_>) -> Result<String, Proble
     let offsets: Option<Vec<(TopicPartition, i64)>> =
         page_request.params.get("offsets").split(' ').map(offset).collect();
     let offsets = offsets
-        .ok_or_else(|| Problem::new(400, "The form has no valid offsets. Preview the reset again."))?;
+        .ok_or_else(|| PageError::new(400, "The form has no valid offsets. Preview the reset again."))?;
     let (mut coordinator, group) = describe(page_request)?;
     if group.is_active() {
-        return Err(Problem::new(409, "The offsets were not reset, because the group has members."));
+        return Err(PageError::new(409, "The offsets were not reset, because the group has members."));
     }
     coordinator.reset(&mut page_request.brokers, &group, &offsets)?;
     Ok(link("/group", &[("id", page_request.params.get("id")), ("reset", "1")]))
 }
 
-pub(super) fn deletion(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn delete_page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     describe(page_request)?;
     let fields = html! {
         p { "This permanently deletes the group and its offsets. Its members must be stopped first." }
         label { "Type the group's id to confirm" input name="confirm" autocomplete="off" spellcheck="false"; }
         button.danger { "Delete group" }
     };
-    Ok(group_page(
-        page_request,
-        "Delete",
-        html! { section.card.narrow { (page_request.form("", &fields)) } },
-    ))
+    Ok(group_page(page_request, "Delete", html! { section.card.narrow { (page_request.form("", &fields)) } }))
 }
 
-pub(super) fn delete(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
+pub(super) fn delete(page_request: &mut PageRequest<'_>) -> Result<String, PageError> {
     let id = page_request.params.get("id");
-    page_request.confirm(id)?;
-    Problem::check(Coordinator::new(id).delete(&mut page_request.brokers)?, None)?;
+    page_request.check_confirmation(id)?;
+    PageError::check(Coordinator::new(id).delete(&mut page_request.brokers)?, None)?;
     Ok("/groups?deleted=1".to_owned())
 }

@@ -18,17 +18,19 @@ use maud::{Markup, html};
 
 use super::topic::topic_page;
 use crate::format::{UNKNOWN, count, count_with_noun, or_unknown};
-use crate::layout::{Page, Tone, badge, empty, filter, matcher, menu, paginate, success_notice, table};
-use crate::page_request::{PageRequest, Problem};
+use crate::layout::{
+    BadgeStyle, Page, badge, empty, filter_form, name_matcher, paginate, select_menu, success_notice, table,
+};
+use crate::page_request::{PageError, PageRequest};
 use crate::params::{group_link, topic_link};
-use crate::queries::{ByPartition, LATEST};
+use crate::queries::{LATEST, PartitionValues};
 
 /// Number of groups whose offsets are requested at once.
 const GROUPS_PER_REQUEST: usize = 200;
 /// Number of a group's topics that its row names.
 const TOPICS_NAMED_MAX: usize = 3;
 
-const TYPES: [(&str, &str); 5] = [
+const GROUP_TYPES: [(&str, &str); 5] = [
     ("", "All types"),
     ("classic", "Classic"),
     ("consumer", "Consumer"),
@@ -43,23 +45,24 @@ struct ListedGroupEntry {
 }
 
 /// The committed offsets, or a share group's start offsets, by group.
-type Offsets = BTreeMap<String, ByPartition>;
+type Offsets = BTreeMap<String, PartitionValues>;
 
-pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
-    let mut groups = all(page_request)?;
-    let (matches, kind) = (matcher(&page_request.params), page_request.params.get("type"));
-    groups.retain(|one| {
-        matches(&one.group.group_id) && (kind.is_empty() || one.group.group_type.as_str() == kind)
+pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
+    let mut groups = list_groups(page_request)?;
+    let (matches, kind) = (name_matcher(&page_request.params), page_request.params.get("type"));
+    groups.retain(|entry| {
+        matches(&entry.group.group_id) && (kind.is_empty() || entry.group.group_type.as_str() == kind)
     });
-    let (number, is_filtered) = (groups.len(), page_request.params.has("q") || !kind.is_empty());
+    let (group_count, is_filtered) = (groups.len(), page_request.params.has("q") || !kind.is_empty());
     let pager = paginate(&mut groups, &page_request.params, &["q", "type"]);
-    let offsets = offsets(page_request, &groups);
+    let offsets = fetch_group_offsets(page_request, &groups);
     let rows = rows(page_request, &groups, &offsets)?;
-    let types = html! { label { span.hidden { "Type" } (menu(&page_request.params, "type", &TYPES)) } };
+    let types =
+        html! { label { span.hidden { "Type" } (select_menu(&page_request.params, "type", &GROUP_TYPES)) } };
     let body = html! {
         @if page_request.params.has("deleted") { (success_notice("The group was deleted.")) }
-        (filter(&page_request.params, "Group id", &types))
-        @if number > 0 {
+        (filter_form(&page_request.params, "Group id", &types))
+        @if group_count > 0 {
             (rows) (pager)
         } @else if is_filtered {
             (empty("No group matches the filter", &html! { "The filter matches any part of an id, in any case." }))
@@ -67,21 +70,26 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
             (empty("No groups yet", &html! { "A group appears when a consumer joins it, for example with " code { "chronik-server consume TOPIC --group NAME" } "." }))
         }
     };
-    Ok(Page::new("Groups", &html! { span.muted { (count_with_noun(number, "group")) } }, &html! {}, body))
+    Ok(Page::new(
+        "Groups",
+        &html! { span.muted { (count_with_noun(group_count, "group")) } },
+        &html! {},
+        body,
+    ))
 }
 
-pub(super) fn of_topic(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn topic_groups_page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     page_request.current_topic()?;
-    let (mut groups, mut consuming_groups) = (all(page_request)?, BTreeSet::new());
+    let (mut groups, mut consuming_groups) = (list_groups(page_request)?, BTreeSet::new());
     for chunk in groups.chunks(GROUPS_PER_REQUEST) {
-        let reading = offsets(page_request, chunk)
+        let consumers = fetch_group_offsets(page_request, chunk)
             .into_iter()
             .filter(|(_, offsets)| offsets.keys().any(|key| key.0 == page_request.topic));
-        consuming_groups.extend(reading.map(|(group, _)| group));
+        consuming_groups.extend(consumers.map(|(group, _)| group));
     }
-    groups.retain(|one| consuming_groups.contains(one.group.group_id.as_str()));
+    groups.retain(|entry| consuming_groups.contains(entry.group.group_id.as_str()));
     let pager = paginate(&mut groups, &page_request.params, &[]);
-    let mut offsets = offsets(page_request, &groups);
+    let mut offsets = fetch_group_offsets(page_request, &groups);
     offsets.values_mut().for_each(|offsets| offsets.retain(|key, _| key.0 == page_request.topic));
     let body = match groups.is_empty() {
         true => empty(
@@ -94,24 +102,24 @@ pub(super) fn of_topic(page_request: &mut PageRequest<'_>) -> Result<Page, Probl
 }
 
 /// Returns the groups that the user may describe, sorted by id.
-fn all(page_request: &mut PageRequest<'_>) -> Result<Vec<ListedGroupEntry>, Problem> {
+fn list_groups(page_request: &mut PageRequest<'_>) -> Result<Vec<ListedGroupEntry>, PageError> {
     let mut groups = Vec::new();
-    for node in page_request.nodes()?.up() {
+    for node in page_request.nodes()?.live_ids() {
         let response: Option<ListGroupsResponse> =
             page_request.send_to_node(node, ApiKey::ListGroups, &ListGroupsRequest::default());
         let Some(response) = response else { continue };
         if response.error_code != 0 {
-            page_request.warn_missing(&format!("node {node}: {}", error_text(response.error_code, None)));
+            page_request.warn_incomplete(&format!("node {node}: {}", error_text(response.error_code, None)));
         }
         groups.extend(response.groups.into_iter().map(|group| ListedGroupEntry { node, group }));
     }
-    groups.sort_by(|one, other| one.group.group_id.cmp(&other.group.group_id));
-    groups.dedup_by(|one, other| one.group.group_id == other.group.group_id);
+    groups.sort_by(|entry, other| entry.group.group_id.cmp(&other.group.group_id));
+    groups.dedup_by(|entry, other| entry.group.group_id == other.group.group_id);
     Ok(groups)
 }
 
 /// Returns the offsets of these groups, as far as their coordinators provide them.
-fn offsets(page_request: &mut PageRequest<'_>, groups: &[ListedGroupEntry]) -> Offsets {
+fn fetch_group_offsets(page_request: &mut PageRequest<'_>, groups: &[ListedGroupEntry]) -> Offsets {
     let mut batches: BTreeMap<(i32, bool), Vec<&ListedGroup>> = BTreeMap::new();
     for ListedGroupEntry { node, group } in groups {
         batches.entry((*node, group.group_type.as_str() == SHARE)).or_default().push(group);
@@ -124,11 +132,11 @@ fn offsets(page_request: &mut PageRequest<'_>, groups: &[ListedGroupEntry]) -> O
     };
     for ((node, is_share), groups) in batches {
         if is_share {
-            let is_requested = groups.iter().map(|one| DescribeShareOffsetsGroup {
-                group_id: one.group_id.as_str().into(),
+            let request_group = groups.iter().map(|listed_group| DescribeShareOffsetsGroup {
+                group_id: listed_group.group_id.as_str().into(),
                 topics: None,
             });
-            let request = Versioned::<_, 0>(DescribeShareOffsets { groups: is_requested.collect() });
+            let request = Versioned::<_, 0>(DescribeShareOffsets { groups: request_group.collect() });
             let response: Option<Versioned<Described<GroupStarts>, 0>> =
                 page_request.send_to_node(node, ApiKey::DescribeShareGroupOffsets, &request);
             for group in response.iter().flat_map(|response| &response.0.groups) {
@@ -140,10 +148,10 @@ fn offsets(page_request: &mut PageRequest<'_>, groups: &[ListedGroupEntry]) -> O
             }
             continue;
         }
-        let is_requested = |one: &&ListedGroup| {
-            OffsetFetchRequestGroup::default().with_group_id(one.group_id.clone()).with_topics(None)
+        let request_group = |listed_group: &&ListedGroup| {
+            OffsetFetchRequestGroup::default().with_group_id(listed_group.group_id.clone()).with_topics(None)
         };
-        let request = OffsetFetchRequest::default().with_groups(groups.iter().map(is_requested).collect());
+        let request = OffsetFetchRequest::default().with_groups(groups.iter().map(request_group).collect());
         let response: Option<OffsetFetchResponse> =
             page_request.send_to_node(node, ApiKey::OffsetFetch, &request);
         for group in response.iter().flat_map(|response| &response.groups) {
@@ -161,56 +169,56 @@ fn offsets(page_request: &mut PageRequest<'_>, groups: &[ListedGroupEntry]) -> O
 pub(super) fn end_offsets<'a>(
     page_request: &mut PageRequest<'_>,
     partitions: impl Iterator<Item = &'a (String, i32)>,
-) -> Result<ByPartition, Problem> {
+) -> Result<PartitionValues, PageError> {
     // A member's assignment may name anything.
     let names = partitions.map(|(topic, _)| topic.as_str()).filter(|name| check_topic_name(name).is_ok());
     let names: Vec<&str> = names.collect::<BTreeSet<_>>().into_iter().collect();
     let topics = page_request.topics(Some(&names))?;
-    Ok(page_request.offsets(&topics, LATEST, false))
+    Ok(page_request.list_offsets(&topics, LATEST, false))
 }
 
 /// Returns a group's total lag, if it has offsets and the ends of all its partitions are known.
-pub(super) fn total_lag(offsets: &ByPartition, ends: &ByPartition) -> Option<i64> {
+pub(super) fn total_lag(offsets: &PartitionValues, ends: &PartitionValues) -> Option<i64> {
     let add = |sum: i64, (key, offset): (_, &i64)| {
         Some(sum.saturating_add(ends.get(key)?.saturating_sub(*offset).max(0)))
     };
     offsets.iter().try_fold(0, add).filter(|_| !offsets.is_empty())
 }
 
-pub(super) fn state(state: &str) -> Markup {
+pub(super) fn state_badge(state: &str) -> Markup {
     let tone = match state {
-        "Stable" => Tone::Good,
-        "Empty" | "Dead" => Tone::Plain,
-        _ => Tone::Warn,
+        "Stable" => BadgeStyle::Good,
+        "Empty" | "Dead" => BadgeStyle::Plain,
+        _ => BadgeStyle::Warn,
     };
     badge(tone, state)
 }
 
 pub(super) fn type_name(kind: &str) -> &str {
-    TYPES[1..].iter().find(|(value, _)| *value == kind).map_or(kind, |(_, name)| name)
+    GROUP_TYPES[1..].iter().find(|(value, _)| *value == kind).map_or(kind, |(_, name)| name)
 }
 
 fn rows(
     page_request: &mut PageRequest<'_>,
     groups: &[ListedGroupEntry],
     offsets: &Offsets,
-) -> Result<Markup, Problem> {
-    let (ends, none) =
-        (end_offsets(page_request, offsets.values().flat_map(BTreeMap::keys))?, ByPartition::new());
+) -> Result<Markup, PageError> {
+    let (ends, no_offsets) =
+        (end_offsets(page_request, offsets.values().flat_map(BTreeMap::keys))?, PartitionValues::new());
     Ok(table(
         "Groups",
         &["Group", "State", "Type", "Topics", "#Coordinator", "#Lag"],
         &html! {
             @for ListedGroupEntry { node, group } in groups {
-                @let offsets = offsets.get(group.group_id.as_str()).unwrap_or(&none);
+                @let offsets = offsets.get(group.group_id.as_str()).unwrap_or(&no_offsets);
                 @let topics: BTreeSet<&String> = offsets.keys().map(|(topic, _)| topic).collect();
                 tr {
                     td.name { a href=(group_link(&group.group_id)) { bdi { (group.group_id.as_str()) } @if group.group_id.is_empty() { i { "empty id" } } } }
-                    td { (state(&group.group_state)) }
+                    td { (state_badge(&group.group_state)) }
                     td { (type_name(&group.group_type)) }
                     td {
-                        @for (number, topic) in topics.iter().take(TOPICS_NAMED_MAX).enumerate() {
-                            @if number > 0 { ", " } a href=(topic_link(topic, "")) { (topic) }
+                        @for (index, topic) in topics.iter().take(TOPICS_NAMED_MAX).enumerate() {
+                            @if index > 0 { ", " } a href=(topic_link(topic, "")) { (topic) }
                         }
                         @if topics.len() > TOPICS_NAMED_MAX { " and " (count(topics.len() - TOPICS_NAMED_MAX)) " more" }
                         @if topics.is_empty() { (UNKNOWN) }

@@ -7,36 +7,36 @@ use chronik_net_codec::tags;
 use maud::{Markup, html};
 
 use crate::format::{UNKNOWN, count, count_with_noun, duration, list, or_unknown, size};
-use crate::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table};
-use crate::page_request::{PageRequest, Problem};
+use crate::layout::{BadgeStyle, Page, badge, empty, filter_form, name_matcher, paginate, table};
+use crate::page_request::{PageError, PageRequest};
 use crate::params::topic_link;
 
-pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let nodes = page_request.nodes()?;
     let statuses =
-        page_request.reports(&nodes, tags::MIRROR, &[])?.into_iter().filter_map(|(node, response)| {
+        page_request.fetch_reports(&nodes, tags::MIRROR, &[])?.into_iter().filter_map(|(node, response)| {
             Some((node, serde_json::from_slice(response.unknown_tagged_fields.get(&tags::MIRROR)?).ok()?))
         });
-    let (view, matches) = (View::merge(statuses.collect()), matcher(&page_request.params));
+    let (view, matches) = (View::merge(statuses.collect()), name_matcher(&page_request.params));
     if view.links.is_empty() && view.topics.is_empty() {
         let hint = html! { "A mirror topic copies a topic of another cluster, with the same offsets. Start one with " code { "chronik-server mirror start" } "." };
-        return Ok(Page::titled("Mirrors", empty("No mirror topics", &hint)));
+        return Ok(Page::with_title("Mirrors", empty("No mirror topics", &hint)));
     }
     let mut topics: Vec<_> = view.topics.iter().filter(|(name, _)| matches(name)).collect();
-    let number = count_with_noun(topics.len(), "mirror topic");
+    let count_label = count_with_noun(topics.len(), "mirror topic");
     let pager = paginate(&mut topics, &page_request.params, &["q"]);
     let rows = html! { @for (name, topic) in topics { (topic_row(name, topic)) } };
     let body = html! {
-        (sources(&view))
+        (source_table(&view))
         h2 { "Topics" }
-        (filter(&page_request.params, "Topic name", &html! {}))
+        (filter_form(&page_request.params, "Topic name", &html! {}))
         (table("Mirror topics", &["Topic", "Source", "State", "#Partitions", "#Lag in offsets", "#Lag in time", "Problem"], &rows))
         (pager)
     };
-    Ok(Page::new("Mirrors", &html! { span.muted { (number) } }, &html! {}, body))
+    Ok(Page::new("Mirrors", &html! { span.muted { (count_label) } }, &html! {}, body))
 }
 
-fn sources(view: &View) -> Markup {
+fn source_table(view: &View) -> Markup {
     let rows = html! {
         @for (name, link) in &view.links { tr {
             td.name { (name) }
@@ -59,25 +59,25 @@ fn sources(view: &View) -> Markup {
 fn topic_row(name: &str, topic: &TopicStatus) -> Markup {
     let (phase, partitions) = (topic.mirror.phase, &topic.partitions);
     let tone = match phase {
-        Phase::Following => Tone::Good,
-        Phase::Paused | Phase::Draining => Tone::Warn,
-        Phase::Failed => Tone::Bad,
-        Phase::Promoted => Tone::Plain,
+        Phase::Following => BadgeStyle::Good,
+        Phase::Paused | Phase::Draining => BadgeStyle::Warn,
+        Phase::Failed => BadgeStyle::Bad,
+        Phase::Promoted => BadgeStyle::Plain,
     };
-    let is_known = phase != Phase::Promoted && partitions.len() == topic.partition_count;
+    let is_lag_known = phase != Phase::Promoted && partitions.len() == topic.partition_count;
     let lag = partitions
         .iter()
         .map(PartitionStatus::lag)
         .try_fold(0, |sum: i64, lag| Some(sum.saturating_add(lag?)));
     let problem =
-        topic.mirror.failure.as_ref().or_else(|| partitions.iter().find_map(|one| one.error.as_ref()));
+        topic.mirror.failure.as_ref().or_else(|| partitions.iter().find_map(|status| status.error.as_ref()));
     html! { tr {
         td.name { a href=(topic_link(name, "")) { (name) } }
         td { (topic.mirror.source) }
         td { (badge(tone, phase.name())) }
         td.num { (count(topic.partition_count)) }
-        td.num { (or_unknown(lag.filter(|_| is_known), count)) }
-        td.num { (or_unknown(partitions.iter().map(|one| one.lag_ms).max().filter(|_| is_known), duration)) }
+        td.num { (or_unknown(lag.filter(|_| is_lag_known), count)) }
+        td.num { (or_unknown(partitions.iter().map(|status| status.lag_ms).max().filter(|_| is_lag_known), duration)) }
         td.wrap { (problem.map_or(UNKNOWN, String::as_str)) }
     } }
 }

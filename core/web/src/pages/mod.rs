@@ -16,10 +16,10 @@ mod transactions;
 use chronik_core_metadata::names::check_topic_name;
 
 use super::layout::Page;
-use super::page_request::{Action, PageRequest, Problem};
+use super::page_request::{Action, PageError, PageRequest};
 
 /// Renders a page.
-type Render = fn(&mut PageRequest<'_>) -> Result<Page, Problem>;
+type Render = fn(&mut PageRequest<'_>) -> Result<Page, PageError>;
 
 /// The handlers of a path.
 pub(super) struct Route<'a> {
@@ -37,24 +37,24 @@ pub(super) fn route(path: &str) -> Route<'_> {
     let (section, page, action): (_, Render, Option<Action>) = match (path, tab) {
         ("/", _) => ("/", cluster::page, None),
         ("/topics", _) => ("/topics", topics::list, None),
-        ("/new-topic", _) => ("/topics", topics::creation, Some(topics::create)),
+        ("/new-topic", _) => ("/topics", topics::create_page, Some(topics::create)),
         (_, Some("")) => ("/topics", records::list, None),
         (_, Some("record")) => ("/topics", records::record_page, None),
         (_, Some("send")) => ("/topics", send::page, Some(send::send)),
         (_, Some("partitions")) => ("/topics", topic::partitions, Some(topic::add_partitions)),
-        (_, Some("configs")) => ("/topics", configs::page, Some(configs::change)),
-        (_, Some("groups")) => ("/topics", groups::of_topic, None),
-        (_, Some("delete")) => ("/topics", topic::deletion, Some(topic::delete)),
+        (_, Some("configs")) => ("/topics", configs::page, Some(configs::alter_config)),
+        (_, Some("groups")) => ("/topics", groups::topic_groups_page, None),
+        (_, Some("delete")) => ("/topics", topic::delete_page, Some(topic::delete)),
         ("/groups", _) => ("/groups", groups::list, None),
         ("/group", _) => ("/groups", group::page, None),
-        ("/group/reset", _) => ("/groups", group::preview, Some(group::reset)),
-        ("/group/delete", _) => ("/groups", group::deletion, Some(group::delete)),
+        ("/group/reset", _) => ("/groups", group::reset_page, Some(group::reset)),
+        ("/group/delete", _) => ("/groups", group::delete_page, Some(group::delete)),
         ("/transactions", _) => ("/transactions", transactions::page, None),
         ("/security", _) => ("/security", security::users, None),
         ("/security/acls", _) => ("/security", security::acls, None),
         ("/mirrors", _) => ("/mirrors", mirrors::page, None),
         ("/tiering", _) => ("/tiering", tiering::page, None),
-        _ => ("", |_| Err(Problem::new(404, "There is no page at this address.")), None),
+        _ => ("", |_| Err(PageError::new(404, "There is no page at this address.")), None),
     };
     Route { section, topic: topic.unwrap_or_default(), page, action }
 }

@@ -10,12 +10,12 @@ use maud::{Markup, html};
 
 use super::topic::topic_page;
 use crate::format::{count_with_noun, size};
-use crate::layout::{Page, empty, menu, success_notice};
-use crate::page_request::{PageRequest, Problem};
+use crate::layout::{Page, empty, select_menu, success_notice};
+use crate::page_request::{PageError, PageRequest};
 use crate::params::{Params, topic_link};
 use crate::queries::{EARLIEST, LATEST, Topic};
 use crate::records::fetch::TopicLog;
-use crate::records::scan::{Detail, Filter, Scanner};
+use crate::records::scan::{DisplayLimits, Filter, Scanner};
 use crate::records::search::{Ranges, Search, SearchResult, TIME_MAX};
 use crate::records::view;
 use crate::records::view::Encoding;
@@ -25,24 +25,24 @@ const RECORDS_PER_PAGE: usize = 50;
 /// Maximum number of partitions in one search, whose position must fit into an address.
 const PARTITIONS_MAX: usize = 1_000;
 /// The parameters that describe a search.
-const SEARCH: [&str; 7] = ["from", "at", "partition", "q", "regex", "committed", "as"];
+const SEARCH_PARAMS: [&str; 7] = ["from", "at", "partition", "q", "regex", "committed", "as"];
 const START_OPTIONS: [(&str, &str); 4] =
     [("", "Newest"), ("oldest", "Oldest"), ("offset", "From offset"), ("time", "From time")];
 
-pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let topic = page_request.current_topic()?;
-    let results = results(page_request, topic).unwrap_or_else(|problem| {
+    let results = search_results(page_request, topic).unwrap_or_else(|problem| {
         page_request.failure = Some(problem);
         html! {}
     });
     let params = &page_request.params;
-    let sent = params
+    let sent_position = params
         .get("sent")
         .split_once(':')
         .and_then(|(index, offset)| Some((index.parse::<i32>().ok()?, offset.parse::<i64>().ok()?)));
     let body = html! {
         @if params.has("created") { (success_notice("The topic was created.")) }
-        @if let Some((index, offset)) = sent { (success_notice(&format!("The record was stored in partition {index} at offset {offset}."))) }
+        @if let Some((index, offset)) = sent_position { (success_notice(&format!("The record was stored in partition {index} at offset {offset}."))) }
         (search_form(params))
         (results)
     };
@@ -54,10 +54,10 @@ fn search_form(params: &Params) -> Markup {
     html! {
         form.card.search role="search" {
             div.toolbar {
-                label { "Start" (menu(params, "from", &START_OPTIONS)) }
+                label { "Start" (select_menu(params, "from", &START_OPTIONS)) }
                 label.at { "Offset, time (UTC) or age" input name="at" value=(params.get("at")) placeholder="120, 2026-01-31T12:00 or 15m"; }
                 label.short { "Partition" input name="partition" value=(params.get("partition")) inputmode="numeric" placeholder="All"; }
-                label { "Show as" (menu(params, "as", &Encoding::OPTIONS)) }
+                label { "Show as" (select_menu(params, "as", &Encoding::OPTIONS)) }
                 label.grow { "Filter" input type="search" name="q" value=(params.get("q")) placeholder="Text in the key, value or headers"; }
                 button { "Search" }
             }
@@ -66,17 +66,17 @@ fn search_form(params: &Params) -> Markup {
     }
 }
 
-fn results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Result<Markup, Problem> {
+fn search_results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Result<Markup, PageError> {
     let params = page_request.params.clone();
     let filter = Filter::new(params.get("q"), params.has("regex"))?;
     select_partition(&params, &mut topic)?;
     let is_backward = !START_OPTIONS[1..].iter().any(|(value, _)| *value == params.get("from"));
-    let mut ranges = ranges(page_request, &topic)?;
+    let mut ranges = requested_ranges(page_request, &topic)?;
     let lacks_response = |index: &i32| {
         topic.partitions.iter().any(|row| row.partition_index == *index) && !ranges.contains_key(index)
     };
     // A partition whose leader has not responded stays to be searched on the next page.
-    let postponed: Ranges =
+    let postponed_ranges: Ranges =
         parse_position(params.get("rest"))?.into_iter().filter(|(index, _)| lacks_response(index)).collect();
     let is_empty = is_backward && ranges.values().all(std::ops::Range::is_empty);
     let ends: Ranges = ranges
@@ -92,44 +92,49 @@ fn results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Result<Marku
             true
         });
     }
-    for (index, seen) in parse_position(params.get("since"))? {
-        ranges.entry(index).and_modify(|range| range.start = range.start.max(seen.end));
+    for (index, seen_offsets) in parse_position(params.get("since"))? {
+        ranges.entry(index).and_modify(|range| range.start = range.start.max(seen_offsets.end));
     }
-    let mut scanner = Scanner::new(filter, Detail::ROW, Instant::now() + TIME_MAX);
-    let mut found = search(page_request, &topic, ranges, &mut scanner, is_backward, RECORDS_PER_PAGE)?;
-    found.rest.extend(postponed);
-    let has_failed = |index: &i32| found.failures.iter().any(|(failed, _)| failed == index);
+    let mut scanner = Scanner::new(filter, DisplayLimits::ROW, Instant::now() + TIME_MAX);
+    let mut search_result =
+        search(page_request, &topic, ranges, &mut scanner, is_backward, RECORDS_PER_PAGE)?;
+    search_result.remaining_ranges.extend(postponed_ranges);
+    let has_failed = |index: &i32| search_result.failures.iter().any(|(failed, _)| failed == index);
     let ends = ends.into_iter().filter(|(index, _)| !has_failed(index));
     // A partition that could not be read this time keeps the end that the browser has seen.
-    let seen: Ranges = parse_position(params.get("since"))?.into_iter().chain(ends).collect();
-    let follow =
-        (is_backward && !params.has("rest")).then(|| params.link(&SEARCH, &[("since", &position(&seen))]));
-    let paused_at = found.paused_at.unwrap_or(0).to_string();
-    let more = (!found.rest.is_empty())
-        .then(|| params.link(&SEARCH, &[("rest", &position(&found.rest)), ("turn", &paused_at)]));
+    let seen_offsets: Ranges = parse_position(params.get("since"))?.into_iter().chain(ends).collect();
+    let follow = (is_backward && !params.has("rest"))
+        .then(|| params.link(&SEARCH_PARAMS, &[("since", &encode_position(&seen_offsets))]));
+    let paused_at = search_result.paused_partition.unwrap_or(0).to_string();
+    let next_page_link = (!search_result.remaining_ranges.is_empty()).then(|| {
+        params.link(
+            &SEARCH_PARAMS,
+            &[("rest", &encode_position(&search_result.remaining_ranges)), ("turn", &paused_at)],
+        )
+    });
     Ok(html! {
         div.status {
             span.muted #count {
-                (count_with_noun(found.hits.len(), "record"))
-                @if params.has("q") { " among the " (count_with_noun(scanner.records, "record")) " examined (" (size(scanner.bytes)) ")" }
+                (count_with_noun(search_result.hits.len(), "record"))
+                @if params.has("q") { " among the " (count_with_noun(scanner.records, "record")) " examined (" (size(scanner.scanned_bytes)) ")" }
             }
             @if follow.is_some() { button #follow type="button" aria-pressed="false" hidden { "Follow" } }
         }
         div.records {
             div.columns aria-hidden="true" { span { "Time (UTC)" } span { "Partition" } span { "Offset" } span { "Key" } span { "Value" } }
-            div #rows data-follow=[follow] data-skipped[!found.rest.keys().all(has_failed)] { (view::rows(page_request.topic, &found.hits, Encoding::parse(params.get("as")))) }
-            @if found.hits.is_empty() {
+            div #rows data-follow=[follow] data-skipped[!search_result.remaining_ranges.keys().all(has_failed)] { (view::rows(page_request.topic, &search_result.hits, Encoding::parse(params.get("as")))) }
+            @if search_result.hits.is_empty() {
                 div #nothing {
                     @if is_empty { (empty("No records yet", &html! { "Send a record, or follow the topic while a producer starts." })) }
                     @else { (empty("No records found", &html! { "No record of the examined offsets matches the search." })) }
                 }
             }
         }
-        @if let Some(more) = more {
+        @if let Some(next_page_link) = next_page_link {
             div.pager {
-                @if found.paused_at.is_some() { span { "The search has paused at its limit of 64 MiB or 5 s. Further records may be out of time order." } }
-                a.button href=(more) rel="next" {
-                    @if found.paused_at.is_some() { "Continue the search" } @else if is_backward { "Older records" } @else { "Newer records" }
+                @if search_result.paused_partition.is_some() { span { "The search has paused at its limit of 64 MiB or 5 s. Further records may be out of time order." } }
+                a.button href=(next_page_link) rel="next" {
+                    @if search_result.paused_partition.is_some() { "Continue the search" } @else if is_backward { "Older records" } @else { "Newer records" }
                 }
             }
         }
@@ -137,20 +142,22 @@ fn results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Result<Marku
 }
 
 /// Removes all partitions but the requested one.
-fn select_partition(params: &Params, topic: &mut Topic) -> Result<(), Problem> {
-    let last = topic.partitions.last().map_or(0, |row| row.partition_index);
-    let wanted = params.number("partition", 0, last)?;
-    topic.partitions.retain(|row| wanted.is_none_or(|wanted| row.partition_index == wanted));
+fn select_partition(params: &Params, topic: &mut Topic) -> Result<(), PageError> {
+    let last_partition = topic.partitions.last().map_or(0, |row| row.partition_index);
+    let selected_index = params.number("partition", 0, last_partition)?;
+    topic
+        .partitions
+        .retain(|row| selected_index.is_none_or(|selected_index| row.partition_index == selected_index));
     Ok(())
 }
 
 /// Returns the offsets from the requested start to the end of each partition.
-fn ranges(page_request: &mut PageRequest<'_>, topic: &Topic) -> Result<Ranges, Problem> {
+fn requested_ranges(page_request: &mut PageRequest<'_>, topic: &Topic) -> Result<Ranges, PageError> {
     let (mut timestamp, mut offset_min) = (EARLIEST, 0);
     match (page_request.params.get("from"), page_request.params.get("at").trim().parse()) {
         ("offset", Ok(OffsetSpec::Offset(offset))) => offset_min = offset,
         ("offset", _) => {
-            return Err(Problem::new(
+            return Err(PageError::new(
                 400,
                 format!("The offset must be a whole number from 0 to {}.", i64::MAX),
             ));
@@ -160,7 +167,7 @@ fn ranges(page_request: &mut PageRequest<'_>, topic: &Topic) -> Result<Ranges, P
             match OffsetSpec::parse_in_utc(page_request.params.get("at")) {
                 Ok(OffsetSpec::Time(ms) | OffsetSpec::Offset(ms)) => timestamp = ms.max(0),
                 _ => {
-                    return Err(Problem::new(
+                    return Err(PageError::new(
                         400,
                         "The time must look like 2026-01-31T12:00, or be an age such as 15m, 2h or 1d.",
                     ));
@@ -169,9 +176,10 @@ fn ranges(page_request: &mut PageRequest<'_>, topic: &Topic) -> Result<Ranges, P
         }
         _ => {}
     }
-    let is_committed = page_request.params.has("committed");
-    let [starts, ends] = [timestamp, LATEST]
-        .map(|timestamp| page_request.offsets(std::slice::from_ref(topic), timestamp, is_committed));
+    let is_read_committed = page_request.params.has("committed");
+    let [starts, ends] = [timestamp, LATEST].map(|timestamp| {
+        page_request.list_offsets(std::slice::from_ref(topic), timestamp, is_read_committed)
+    });
     // The offset for a time is negative if no record is that recent.
     let range = |(key, end): (&(String, i32), &i64)| {
         let start = Some(*starts.get(key)?).filter(|start| *start >= 0).unwrap_or(*end);
@@ -182,7 +190,7 @@ fn ranges(page_request: &mut PageRequest<'_>, topic: &Topic) -> Result<Ranges, P
         ranges.iter().filter(|(_, range)| !range.is_empty()).nth(PARTITIONS_MAX)
     {
         ranges.split_off(&first_omitted);
-        page_request.warn_missing(&format!(
+        page_request.warn_incomplete(&format!(
             "a search covers {PARTITIONS_MAX} partitions; select those from {first_omitted} on one by one"
         ));
     }
@@ -196,16 +204,16 @@ fn search(
     scanner: &mut Scanner,
     is_backward: bool,
     count: usize,
-) -> Result<SearchResult, Problem> {
-    let _permit = page_request.searches.permit()?;
+) -> Result<SearchResult, PageError> {
+    let _permit = page_request.searches.acquire_permit()?;
     let leaders = topic.partitions.iter().map(|row| (row.partition_index, row.leader_id.0)).collect();
     let log = &mut TopicLog {
         tunnel: &page_request.tunnel,
         topic: page_request.topic,
         leaders,
-        is_committed: page_request.params.has("committed"),
+        is_read_committed: page_request.params.has("committed"),
     };
-    let found = Search {
+    let search_result = Search {
         log,
         scanner,
         is_backward,
@@ -213,20 +221,20 @@ fn search(
         first_partition: page_request.params.get("turn").parse().unwrap_or(0),
     }
     .run(ranges);
-    match found.failures.first() {
+    match search_result.failures.first() {
         Some((_, problem)) if problem.status == 403 => return Err(problem.clone()),
-        Some((index, problem)) => page_request.warn_missing(&format!(
+        Some((index, problem)) => page_request.warn_incomplete(&format!(
             "{} could not be read, among them partition {index} ({})",
-            count_with_noun(found.failures.len(), "partition"),
+            count_with_noun(search_result.failures.len(), "partition"),
             problem.text
         )),
         None => {}
     }
-    Ok(found)
+    Ok(search_result)
 }
 
 /// Encodes offset ranges for an address, with characters that need no escaping.
-fn position(ranges: &Ranges) -> String {
+fn encode_position(ranges: &Ranges) -> String {
     ranges
         .iter()
         .map(|(index, range)| format!("{index}.{}.{}", range.start, range.end))
@@ -234,35 +242,38 @@ fn position(ranges: &Ranges) -> String {
         .join("_")
 }
 
-fn parse_position(text: &str) -> Result<Ranges, Problem> {
+fn parse_position(text: &str) -> Result<Ranges, PageError> {
     let range = |text: &str| {
         let mut numbers = text.split('.');
         Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?..numbers.next()?.parse().ok()?))
     };
     let ranges: Option<Ranges> = text.split_terminator('_').map(range).collect();
-    ranges
-        .ok_or_else(|| Problem::new(400, "The position in this address is invalid. Start the search again."))
+    ranges.ok_or_else(|| {
+        PageError::new(400, "The position in this address is invalid. Start the search again.")
+    })
 }
 
-pub(super) fn record_page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn record_page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let topic = page_request.current_topic()?;
-    let last = topic.partitions.last().map_or(0, |row| row.partition_index);
-    let index = page_request.params.number("partition", 0, last)?.unwrap_or(0);
+    let last_partition = topic.partitions.last().map_or(0, |row| row.partition_index);
+    let index = page_request.params.number("partition", 0, last_partition)?.unwrap_or(0);
     let offset = page_request.params.number("offset", 0, i64::MAX - 1)?.unwrap_or(0);
-    let mut own = topic.clone();
-    own.partitions.retain(|row| row.partition_index == index);
-    let is_stored = ranges(page_request, &own)?.get(&index).is_some_and(|range| range.contains(&offset));
-    let wanted = Ranges::from_iter(is_stored.then_some((index, offset..offset + 1)));
-    let found = search(
+    let mut selected_topic = topic.clone();
+    selected_topic.partitions.retain(|row| row.partition_index == index);
+    let is_stored = requested_ranges(page_request, &selected_topic)?
+        .get(&index)
+        .is_some_and(|range| range.contains(&offset));
+    let record_range = Ranges::from_iter(is_stored.then_some((index, offset..offset + 1)));
+    let search_result = search(
         page_request,
         &topic,
-        wanted,
-        &mut Scanner::new(Filter::All, Detail::PAGE, Instant::now() + TIME_MAX),
+        record_range,
+        &mut Scanner::new(Filter::All, DisplayLimits::PAGE, Instant::now() + TIME_MAX),
         false,
         1,
     )?;
-    let Some(hit) = found.hits.first() else {
-        return Err(Problem::new(
+    let Some(hit) = search_result.hits.first() else {
+        return Err(PageError::new(
             404,
             format!("Partition {index} of '{}' has no record at offset {offset}.", page_request.topic),
         ));
@@ -271,7 +282,7 @@ pub(super) fn record_page(page_request: &mut PageRequest<'_>) -> Result<Page, Pr
         form.toolbar action=(topic_link(page_request.topic, "/record")) {
             label.short { "Partition" input name="partition" value=(index) inputmode="numeric"; }
             label { "Offset" input name="offset" value=(offset) inputmode="numeric"; }
-            label { "Show as" (menu(&page_request.params, "as", &Encoding::OPTIONS)) }
+            label { "Show as" (select_menu(&page_request.params, "as", &Encoding::OPTIONS)) }
             button { "Show" }
         }
         section.card.detail { (view::details(hit, Encoding::parse(page_request.params.get("as")))) }

@@ -10,10 +10,10 @@ use maud::html;
 
 use super::topic::topic_page;
 use crate::layout::Page;
-use crate::page_request::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
+use crate::page_request::{CHANGE_TIMEOUT_MS, PageError, PageRequest};
 use crate::params::{Params, topic_link};
 
-pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     page_request.current_topic()?;
     let value = |name| page_request.params.get(name);
     let fields = html! {
@@ -37,16 +37,17 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
     ))
 }
 
-pub(super) fn send(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
+pub(super) fn send(page_request: &mut PageRequest<'_>) -> Result<String, PageError> {
     let partitions = page_request.current_topic()?.partitions;
-    let last = partitions.last().map_or(0, |row| row.partition_index);
-    let index = match (page_request.params.number("partition", 0, last)?, page_request.params.get("key")) {
-        (Some(index), _) => index.unsigned_abs() as usize,
-        (None, "") => rand::random_range(0..partitions.len().max(1)),
-        (None, key) => partition_of_key(key.as_bytes(), partitions.len().max(1)),
-    };
+    let last_partition = partitions.last().map_or(0, |row| row.partition_index);
+    let index =
+        match (page_request.params.number("partition", 0, last_partition)?, page_request.params.get("key")) {
+            (Some(index), _) => index.unsigned_abs() as usize,
+            (None, "") => rand::random_range(0..partitions.len().max(1)),
+            (None, key) => partition_of_key(key.as_bytes(), partitions.len().max(1)),
+        };
     let Some(partition) = partitions.get(index).filter(|row| row.leader_id.0 >= 0) else {
-        return Err(Problem::new(
+        return Err(PageError::new(
             503,
             format!("The record was not sent, because partition {index} has no leader."),
         ));
@@ -61,15 +62,15 @@ pub(super) fn send(page_request: &mut PageRequest<'_>) -> Result<String, Problem
         .with_timeout_ms(CHANGE_TIMEOUT_MS)
         .with_topic_data(vec![topic]);
     let response: ProduceResponse = page_request.brokers.send(partition.leader_id.0, ApiKey::Produce, &request).map_err(|error| {
-        Problem::new(503, format!("The record may or may not have been stored ({error}). Look for it before you send it again."))
+        PageError::new(503, format!("The record may or may not have been stored ({error}). Look for it before you send it again."))
     })?;
     let row =
         response.responses.into_iter().flat_map(|topic| topic.partition_responses).next().unwrap_or_default();
-    Problem::check(row.error_code, row.error_message.as_ref())?;
+    PageError::check(row.error_code, row.error_message.as_ref())?;
     Ok(topic_link(page_request.topic, &format!("?sent={index}:{}", row.base_offset)))
 }
 
-fn batch(params: &Params) -> Result<bytes::Bytes, Problem> {
+fn batch(params: &Params) -> Result<bytes::Bytes, PageError> {
     // Browsers send every line break of a form as CR LF.
     let value = params.get("value").replace("\r\n", "\n");
     let key = params.has("key").then(|| params.get("key").as_bytes());
@@ -85,5 +86,5 @@ fn batch(params: &Params) -> Result<bytes::Bytes, Problem> {
         (!params.has("tombstone")).then_some(value.as_bytes()),
         &headers,
     );
-    builder.try_into().map_err(|error| Problem::new(400, format!("The record cannot be encoded: {error}")))
+    builder.try_into().map_err(|error| PageError::new(400, format!("The record cannot be encoded: {error}")))
 }

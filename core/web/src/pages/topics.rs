@@ -9,43 +9,46 @@ use chronik_net_codec::messages::create_topics_request::{CreatableTopic, Creatab
 use chronik_net_codec::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use maud::html;
 
-use super::topic::{record_span, replication_factor, state};
+use super::topic::{offset_count_text, replication_factor, state_badge};
 use crate::format::{count, count_with_noun, or_unknown, size};
-use crate::layout::{Page, Tone, badge, empty, filter, matcher, paginate, success_notice, table};
-use crate::page_request::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
+use crate::layout::{
+    BadgeStyle, Page, badge, empty, filter_form, name_matcher, paginate, success_notice, table,
+};
+use crate::page_request::{CHANGE_TIMEOUT_MS, PageError, PageRequest};
 use crate::params::topic_link;
-use crate::queries::{EARLIEST, LATEST, name_of, total};
+use crate::queries::{EARLIEST, LATEST, name_of, sum_over_partitions};
 
 /// How often, and at which interval, a change checks whether the new partitions have leaders.
 const LEADER_CHECKS_MAX: usize = 60;
-const LEADER_CHECK_PAUSE: Duration = Duration::from_millis(50);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let (nodes, mut topics) = (page_request.nodes()?, page_request.topics(None)?);
-    let (matches, shows_internal) = (matcher(&page_request.params), page_request.params.has("internal"));
+    let (matches, shows_internal) = (name_matcher(&page_request.params), page_request.params.has("internal"));
     topics.retain(|topic| (shows_internal || !topic.is_internal) && matches(name_of(topic)));
-    let number = topics.len();
+    let topic_count = topics.len();
     let pager = paginate(&mut topics, &page_request.params, &["q", "internal"]);
-    let [starts, ends] = [EARLIEST, LATEST].map(|timestamp| page_request.offsets(&topics, timestamp, false));
-    let sizes = page_request.sizes(&nodes, &topics);
+    let [starts, ends] =
+        [EARLIEST, LATEST].map(|timestamp| page_request.list_offsets(&topics, timestamp, false));
+    let sizes = page_request.partition_sizes(&nodes, &topics);
     let rows = html! {
         @for topic in &topics { tr {
             td.name {
                 a href=(topic_link(name_of(topic), "")) { (name_of(topic)) }
-                @if topic.is_internal { " " (badge(Tone::Plain, "Internal")) }
+                @if topic.is_internal { " " (badge(BadgeStyle::Plain, "Internal")) }
             }
-            td { (state(&topic.partitions)) }
+            td { (state_badge(&topic.partitions)) }
             td.num { (count(topic.partitions.len())) }
             td.num { (replication_factor(topic)) }
-            td.num { (record_span(topic, &starts, &ends)) }
-            td.num { (or_unknown(total(topic, &sizes), size)) }
+            td.num { (offset_count_text(topic, &starts, &ends)) }
+            td.num { (or_unknown(sum_over_partitions(topic, &sizes), size)) }
         } }
     };
-    let internal = html! { label.check { input type="checkbox" name="internal" checked[shows_internal]; "Internal topics" } };
+    let internal_checkbox = html! { label.check { input type="checkbox" name="internal" checked[shows_internal]; "Internal topics" } };
     let body = html! {
         @if page_request.params.has("deleted") { (success_notice("The topic was deleted.")) }
-        (filter(&page_request.params, "Topic name", &internal))
-        @if number > 0 {
+        (filter_form(&page_request.params, "Topic name", &internal_checkbox))
+        @if topic_count > 0 {
             (table("Topics", &["Name", "State", "#Partitions", "#Replicas", "#Records", "#On disk"], &rows))
             (pager)
         } @else if page_request.params.has("q") {
@@ -55,13 +58,13 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
         }
     };
     let actions = html! {
-        span.muted { (count_with_noun(number, "topic")) }
+        span.muted { (count_with_noun(topic_count, "topic")) }
         @if !page_request.is_read_only { a.button.primary href="/new-topic" { "Create topic" } }
     };
     Ok(Page::new("Topics", &actions, &html! {}, body))
 }
 
-pub(super) fn creation(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn create_page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let value = |name| page_request.params.get(name);
     let fields = html! {
         label { "Name" input name="name" value=(value("name")) required autofocus maxlength="249" spellcheck="false"; }
@@ -75,13 +78,10 @@ pub(super) fn creation(page_request: &mut PageRequest<'_>) -> Result<Page, Probl
         }
         button.primary { "Create topic" }
     };
-    Ok(Page::titled(
-        "Create a topic",
-        html! { section.card.narrow { (page_request.form("", &fields)) } },
-    ))
+    Ok(Page::with_title("Create a topic", html! { section.card.narrow { (page_request.form("", &fields)) } }))
 }
 
-pub(super) fn create(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
+pub(super) fn create(page_request: &mut PageRequest<'_>) -> Result<String, PageError> {
     let name = page_request.params.get("name").trim().to_owned();
     let config = |(name, value): (&str, &str)| {
         CreatableTopicConfig::default()
@@ -95,7 +95,10 @@ pub(super) fn create(page_request: &mut PageRequest<'_>) -> Result<String, Probl
         .with_configs(page_request.params.pairs("configs")?.into_iter().map(config).collect());
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(CHANGE_TIMEOUT_MS);
     let response: CreateTopicsResponse = page_request.send(ApiKey::CreateTopics, &request)?;
-    response.topics.iter().try_for_each(|row| Problem::check(row.error_code, row.error_message.as_ref()))?;
+    response
+        .topics
+        .iter()
+        .try_for_each(|row| PageError::check(row.error_code, row.error_message.as_ref()))?;
     wait_for_leaders(page_request, &name, 1);
     Ok(topic_link(&name, "?created=1"))
 }
@@ -109,6 +112,6 @@ pub(super) fn wait_for_leaders(page_request: &mut PageRequest<'_>, topic: &str, 
         if partitions.len() >= partitions_min && partitions.iter().all(|row| row.leader_id.0 >= 0) {
             return;
         }
-        sleep(LEADER_CHECK_PAUSE);
+        sleep(LEADER_CHECK_INTERVAL);
     }
 }

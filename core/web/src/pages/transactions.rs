@@ -12,20 +12,20 @@ use chronik_net_codec::messages::{
 use maud::html;
 
 use crate::format::{count_with_noun, duration, list};
-use crate::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table};
-use crate::page_request::{PageRequest, Problem};
+use crate::layout::{BadgeStyle, Page, badge, empty, filter_form, name_matcher, paginate, table};
+use crate::page_request::{PageError, PageRequest};
 use crate::params::topic_link;
 
 /// The states in which a transaction holds back `read_committed` consumers.
-const OPEN: [&str; 4] = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"];
+const OPEN_STATES: [&str; 4] = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"];
 
-pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let (request, matches) = (
-        ListTransactionsRequest::default().with_state_filters(OPEN.map(Into::into).into()),
-        matcher(&page_request.params),
+        ListTransactionsRequest::default().with_state_filters(OPEN_STATES.map(Into::into).into()),
+        name_matcher(&page_request.params),
     );
-    let mut open = Vec::new();
-    for node in page_request.nodes()?.up() {
+    let mut open_transactions = Vec::new();
+    for node in page_request.nodes()?.live_ids() {
         let Some(response) = page_request.send_to_node::<_, ListTransactionsResponse>(
             node,
             ApiKey::ListTransactions,
@@ -34,9 +34,9 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
             continue;
         };
         if response.error_code != 0 {
-            page_request.warn_missing(&format!("node {node}: {}", error_text(response.error_code, None)));
+            page_request.warn_incomplete(&format!("node {node}: {}", error_text(response.error_code, None)));
         }
-        open.extend(
+        open_transactions.extend(
             response
                 .transaction_states
                 .into_iter()
@@ -44,28 +44,28 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
                 .filter(|(id, _)| matches(id)),
         );
     }
-    open.sort();
-    let number = open.len();
-    let pager = paginate(&mut open, &page_request.params, &["q"]);
+    open_transactions.sort();
+    let transaction_count = open_transactions.len();
+    let pager = paginate(&mut open_transactions, &page_request.params, &["q"]);
     let mut by_node: BTreeMap<i32, Vec<_>> = BTreeMap::new();
-    open.into_iter().for_each(|(id, node)| by_node.entry(node).or_default().push(id));
-    let mut described = Vec::new();
+    open_transactions.into_iter().for_each(|(id, node)| by_node.entry(node).or_default().push(id));
+    let mut descriptions = Vec::new();
     for (node, ids) in by_node {
         let request = DescribeTransactionsRequest::default().with_transactional_ids(ids);
         let response: Option<DescribeTransactionsResponse> =
             page_request.send_to_node(node, ApiKey::DescribeTransactions, &request);
-        described.extend(
+        descriptions.extend(
             response
                 .into_iter()
                 .flat_map(|response| response.transaction_states)
                 .filter(|row| row.error_code == 0),
         );
     }
-    described.sort_by_key(|row| row.transaction_start_time_ms);
+    descriptions.sort_by_key(|row| row.transaction_start_time_ms);
     let rows = html! {
-        @for row in &described { tr {
+        @for row in &descriptions { tr {
             td.name { bdi { (row.transactional_id.as_str()) } }
-            td { (badge(if row.transaction_state.as_str() == OPEN[0] { Tone::Good } else { Tone::Warn }, row.transaction_state.as_str())) }
+            td { (badge(if row.transaction_state.as_str() == OPEN_STATES[0] { BadgeStyle::Good } else { BadgeStyle::Warn }, row.transaction_state.as_str())) }
             td.num { (duration(clock::wall_ms().saturating_sub(row.transaction_start_time_ms).max(0).unsigned_abs())) }
             td.num { (duration(row.transaction_timeout_ms.unsigned_abs().into())) }
             td.num { (row.producer_id.0) } td.num { (row.producer_epoch) }
@@ -77,8 +77,8 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
     let columns =
         ["Transactional id", "State", "#Open for", "#Timeout", "#Producer id", "#Epoch", "Partitions"];
     let body = html! {
-        (filter(&page_request.params, "Transactional id", &html! {}))
-        @if number > 0 {
+        (filter_form(&page_request.params, "Transactional id", &html! {}))
+        @if transaction_count > 0 {
             (table("Open transactions", &columns, &rows)) (pager)
         } @else {
             (empty("No open transactions", &html! { "Until a transaction ends, " code { "read_committed" } " consumers cannot read beyond its first record." }))
@@ -86,7 +86,7 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
     };
     Ok(Page::new(
         "Transactions",
-        &html! { span.muted { (count_with_noun(number, "open transaction")) } },
+        &html! { span.muted { (count_with_noun(transaction_count, "open transaction")) } },
         &html! {},
         body,
     ))

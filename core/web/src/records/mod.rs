@@ -13,7 +13,7 @@ pub(super) mod view;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::page_request::Problem;
+use super::page_request::PageError;
 
 /// Maximum number of searches that a node runs at once.
 const SEARCHES_MAX: usize = 2;
@@ -22,23 +22,23 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The searches of a node.
 #[derive(Default)]
-pub(super) struct Searches {
-    running: Mutex<usize>,
+pub(super) struct SearchLimiter {
+    running_count: Mutex<usize>,
     search_ended: Condvar,
 }
 
 /// The permission to run one search.
-pub(super) struct Permit<'a>(&'a Searches);
+pub(super) struct Permit<'a>(&'a SearchLimiter);
 
-impl Searches {
+impl SearchLimiter {
     /// Waits briefly until a search may start.
-    pub(super) fn permit(&self) -> Result<Permit<'_>, Problem> {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited =
+    pub(super) fn acquire_permit(&self) -> Result<Permit<'_>, PageError> {
+        let running = self.running_count.lock().unwrap_or_else(PoisonError::into_inner);
+        let wait_result =
             self.search_ended.wait_timeout_while(running, WAIT_MAX, |running| *running >= SEARCHES_MAX);
-        let (mut running, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (mut running, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
         if *running >= SEARCHES_MAX {
-            return Err(Problem::new(
+            return Err(PageError::new(
                 429,
                 "This node is busy with two other searches. Try again in a few seconds.",
             ));
@@ -50,7 +50,7 @@ impl Searches {
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        *self.0.running.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
+        *self.0.running_count.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
         self.0.search_ended.notify_one();
     }
 }

@@ -13,11 +13,11 @@ use chronik_wal::records::{Marker, Record, Records};
 use memchr::memmem::Finder;
 use regex::bytes::{Regex, RegexBuilder};
 
-use super::fetch::{BATCH_BYTES_MAX, Fetched};
-use crate::page_request::Problem;
+use super::fetch::{BATCH_BYTES_MAX, FetchedBatches};
+use crate::page_request::PageError;
 
 /// Maximum size of a decompressed batch. One scan also stops once it has decompressed this much.
-const CAPS: DecompressCaps = DecompressCaps { bytes_max: 8 << 20, ratio_max: usize::MAX };
+const DECOMPRESS_CAPS: DecompressCaps = DecompressCaps { bytes_max: 8 << 20, ratio_max: usize::MAX };
 
 /// Maximum length of a filter, and maximum size of a compiled regular expression.
 const PATTERN_BYTES_MAX: usize = 1_000;
@@ -33,18 +33,18 @@ pub(crate) enum Filter {
 }
 
 impl Filter {
-    pub(crate) fn new(pattern: &str, is_regex: bool) -> Result<Self, Problem> {
+    pub(crate) fn new(pattern: &str, is_regex: bool) -> Result<Self, PageError> {
         match pattern {
             "" => Ok(Self::All),
             _ if pattern.len() > PATTERN_BYTES_MAX => {
-                Err(Problem::new(400, format!("The filter is longer than {PATTERN_BYTES_MAX} bytes.")))
+                Err(PageError::new(400, format!("The filter is longer than {PATTERN_BYTES_MAX} bytes.")))
             }
             _ if !is_regex => Ok(Self::Text(Box::new(Finder::new(pattern).into_owned()))),
             // With Unicode, a single `\w` would use most of the size limit.
             _ => match RegexBuilder::new(pattern).unicode(false).size_limit(REGEX_BYTES_MAX).build() {
                 Ok(regex) => Ok(Self::Regex(regex)),
                 Err(error) => {
-                    Err(Problem::new(400, format!("The regular expression cannot be used: {error}")))
+                    Err(PageError::new(400, format!("The regular expression cannot be used: {error}")))
                 }
             },
         }
@@ -53,13 +53,13 @@ impl Filter {
     fn matches(&self, record: &Record<'_>) -> bool {
         let headers = record.headers.flat_map(|(name, value)| [Some(name), value]);
         let mut fields = record.key.into_iter().chain(headers.flatten()).chain(record.value);
-        let mut left = REGEX_INPUT_BYTES_MAX;
+        let mut bytes_left = REGEX_INPUT_BYTES_MAX;
         match self {
             Self::All => true,
             Self::Text(finder) => fields.any(|field| finder.find(field).is_some()),
             Self::Regex(regex) => fields.any(|field| {
-                let (input, had_budget) = (&field[..field.len().min(left)], left > 0);
-                left = left.saturating_sub(input.len().max(1));
+                let (input, had_budget) = (&field[..field.len().min(bytes_left)], bytes_left > 0);
+                bytes_left = bytes_left.saturating_sub(input.len().max(1));
                 had_budget && regex.is_match(input)
             }),
         }
@@ -68,13 +68,13 @@ impl Filter {
 
 /// The amount of a record that is kept.
 #[derive(Clone, Copy)]
-pub(crate) struct Detail {
+pub(crate) struct DisplayLimits {
     field_bytes: usize,
     headers: usize,
     header_bytes: usize,
 }
 
-impl Detail {
+impl DisplayLimits {
     /// For a row of a list.
     pub(crate) const ROW: Self = Self { field_bytes: 2 << 10, headers: 10, header_bytes: 128 };
     /// For the page of one record.
@@ -83,15 +83,15 @@ impl Detail {
 
 /// The beginning of a key, a value or a header.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Field {
-    pub(super) start: Vec<u8>,
+pub(crate) struct FieldPrefix {
+    pub(super) bytes: Vec<u8>,
     /// The length of the whole field.
-    pub(super) length: usize,
+    pub(super) full_length: usize,
 }
 
-impl Field {
-    pub(super) fn new(bytes: &[u8], kept: usize) -> Self {
-        Self { start: bytes[..bytes.len().min(kept)].to_vec(), length: bytes.len() }
+impl FieldPrefix {
+    pub(super) fn new(bytes: &[u8], bytes_max: usize) -> Self {
+        Self { bytes: bytes[..bytes.len().min(bytes_max)].to_vec(), full_length: bytes.len() }
     }
 }
 
@@ -102,9 +102,9 @@ pub(crate) struct Hit {
     /// The offset of the record, or the offsets of the batch.
     pub(crate) offsets: Range<i64>,
     pub(super) timestamp: i64,
-    pub(super) key: Option<Field>,
-    pub(super) value: Option<Field>,
-    pub(super) headers: Vec<(Field, Option<Field>)>,
+    pub(super) key: Option<FieldPrefix>,
+    pub(super) value: Option<FieldPrefix>,
+    pub(super) headers: Vec<(FieldPrefix, Option<FieldPrefix>)>,
     pub(super) header_count: usize,
     pub(super) codec: u8,
     pub(super) is_transactional: bool,
@@ -115,82 +115,85 @@ pub(crate) struct Hit {
 /// The settings and the counters of a search's scans.
 pub(crate) struct Scanner {
     pub(crate) filter: Filter,
-    pub(crate) detail: Detail,
+    pub(crate) detail: DisplayLimits,
     pub(crate) deadline: Instant,
     /// Bytes fetched and bytes decompressed so far.
-    pub(crate) bytes: usize,
+    pub(crate) scanned_bytes: usize,
     /// Number of records examined so far.
     pub(crate) records: usize,
 }
 
 impl Scanner {
-    pub(crate) fn new(filter: Filter, detail: Detail, deadline: Instant) -> Self {
-        Self { filter, detail, deadline, bytes: 0, records: 0 }
+    pub(crate) fn new(filter: Filter, display_limits: DisplayLimits, deadline: Instant) -> Self {
+        Self { filter, detail: display_limits, deadline, scanned_bytes: 0, records: 0 }
     }
 
-    /// Passes the hits among `wanted` to `on_hit`, in offset order. Returns the offsets that were examined completely,
+    /// Passes the hits among `offset_range` to `on_hit`, in offset order. Returns the offsets that were examined completely,
     /// or `None` if nothing was fetched.
     pub(super) fn scan(
         &mut self,
         partition: i32,
-        fetched: &Fetched,
-        wanted: &Range<i64>,
+        fetched: &FetchedBatches,
+        offset_range: &Range<i64>,
         on_hit: &mut dyn FnMut(Hit) -> ControlFlow<()>,
     ) -> Option<Range<i64>> {
-        self.bytes += fetched.batches.len();
-        let (first, bytes_max) = (peek(&fetched.batches).ok()?, self.bytes + CAPS.bytes_max);
+        self.scanned_bytes += fetched.batches.len();
+        let (first, bytes_max) =
+            (peek(&fetched.batches).ok()?, self.scanned_bytes + DECOMPRESS_CAPS.bytes_max);
         let hit_of = |info: &BatchInfo| Hit {
             partition,
-            offsets: info.base_offset.0.max(wanted.start)..info.next_offset().0.min(wanted.end),
+            offsets: info.base_offset.0.max(offset_range.start)..info.next_offset().0.min(offset_range.end),
             timestamp: info.max_timestamp,
             codec: info.compression_code(),
             is_transactional: info.is_transactional(),
             ..Hit::default()
         };
-        let mut examined = first.base_offset.0..first.next_offset().0;
-        if first.size_bytes > fetched.batches.len() && examined.start < wanted.end {
+        let mut scanned_range = first.base_offset.0..first.next_offset().0;
+        if first.size_bytes > fetched.batches.len() && scanned_range.start < offset_range.end {
             let (size, limit) = (human_size(first.size_bytes as u64), human_size(BATCH_BYTES_MAX.into()));
             let reason = format!("The batch has {size}, and the console reads batches of up to {limit}.");
             let _ = on_hit(Hit { unreadable: Some(reason), ..hit_of(&first) });
         }
-        let mut aborted = Aborted::new(&fetched.aborted);
+        let mut aborted = AbortedTransactions::new(&fetched.aborted_transactions);
         for (info, batch) in batches(&fetched.batches).flatten() {
-            if info.base_offset.0 >= wanted.end || self.bytes >= bytes_max {
-                return Some(examined.start..info.base_offset.0);
+            if info.base_offset.0 >= offset_range.end || self.scanned_bytes >= bytes_max {
+                return Some(scanned_range.start..info.base_offset.0);
             }
-            examined.end = info.next_offset().0;
-            if aborted.covers(&info, batch) || info.is_control() {
+            scanned_range.end = info.next_offset().0;
+            if aborted.advance_and_check_aborted(&info, batch) || info.is_control() {
                 continue;
             }
-            let stopped_at = self.scan_batch(batch, &hit_of(&info), on_hit).unwrap_or_else(|error| {
+            let stop_offset = self.scan_batch(batch, &hit_of(&info), on_hit).unwrap_or_else(|error| {
                 // Decompression may have run up to its limit.
-                self.bytes += CAPS.bytes_max;
-                let unreadable = Some(format!("The batch cannot be read: {error}."));
-                on_hit(Hit { unreadable, ..hit_of(&info) }).is_break().then_some(examined.end)
+                self.scanned_bytes += DECOMPRESS_CAPS.bytes_max;
+                let read_error = Some(format!("The batch cannot be read: {error}."));
+                on_hit(Hit { unreadable: read_error, ..hit_of(&info) })
+                    .is_break()
+                    .then_some(scanned_range.end)
             });
-            if let Some(end) = stopped_at {
-                return Some(examined.start..end);
+            if let Some(end) = stop_offset {
+                return Some(scanned_range.start..end);
             }
         }
-        Some(examined)
+        Some(scanned_range)
     }
 
     /// Returns the offset before which the scan has stopped, if it has.
     fn scan_batch(
         &mut self,
         batch: &[u8],
-        common: &Hit,
+        batch_hit: &Hit,
         on_hit: &mut dyn FnMut(Hit) -> ControlFlow<()>,
     ) -> Result<Option<i64>, BatchError> {
-        let records = Records::open(batch, &CAPS)?;
-        self.bytes += if common.codec == 0 { 0 } else { records.body().len() };
+        let records = Records::open(batch, &DECOMPRESS_CAPS)?;
+        self.scanned_bytes += if batch_hit.codec == 0 { 0 } else { records.body().len() };
         for record in &records {
             let record = record?;
-            if !common.offsets.contains(&record.offset.0) {
+            if !batch_hit.offsets.contains(&record.offset.0) {
                 continue;
             }
             self.records += 1;
-            let should_stop = self.filter.matches(&record) && on_hit(self.hit(&record, common)).is_break();
+            let should_stop = self.filter.matches(&record) && on_hit(self.hit(&record, batch_hit)).is_break();
             if should_stop || (matches!(self.filter, Filter::Regex(_)) && Instant::now() >= self.deadline) {
                 return Ok(Some(record.offset.0 + 1));
             }
@@ -198,40 +201,40 @@ impl Scanner {
         Ok(None)
     }
 
-    fn hit(&self, record: &Record<'_>, common: &Hit) -> Hit {
-        let Detail { field_bytes, headers, header_bytes } = self.detail;
-        let header = |bytes| Field::new(bytes, header_bytes);
+    fn hit(&self, record: &Record<'_>, batch_hit: &Hit) -> Hit {
+        let DisplayLimits { field_bytes, headers, header_bytes } = self.detail;
+        let header = |bytes| FieldPrefix::new(bytes, header_bytes);
         Hit {
             offsets: record.offset.0..record.offset.0 + 1,
             timestamp: record.timestamp,
-            key: record.key.map(|key| Field::new(key, field_bytes)),
-            value: record.value.map(|value| Field::new(value, field_bytes)),
+            key: record.key.map(|key| FieldPrefix::new(key, field_bytes)),
+            value: record.value.map(|value| FieldPrefix::new(value, field_bytes)),
             headers: record
                 .headers
                 .take(headers)
                 .map(|(name, value)| (header(name), value.map(header)))
                 .collect(),
             header_count: record.headers.len(),
-            ..common.clone()
+            ..batch_hit.clone()
         }
     }
 }
 
 /// Tracks which producers are within an aborted transaction, as a `read_committed` consumer does.
-struct Aborted {
+struct AbortedTransactions {
     /// The transactions that have not begun yet, the earliest last.
     upcoming: Vec<(i64, i64)>,
     producers: BTreeSet<i64>,
 }
 
-impl Aborted {
+impl AbortedTransactions {
     fn new(transactions: &[(i64, i64)]) -> Self {
         let mut upcoming = transactions.to_vec();
         upcoming.sort_by_key(|(_, first_offset)| std::cmp::Reverse(*first_offset));
         Self { upcoming, producers: BTreeSet::new() }
     }
 
-    fn covers(&mut self, info: &BatchInfo, batch: &[u8]) -> bool {
+    fn advance_and_check_aborted(&mut self, info: &BatchInfo, batch: &[u8]) -> bool {
         while let Some((producer, _)) = self.upcoming.pop_if(|(_, first)| *first <= info.last_offset().0) {
             self.producers.insert(producer);
         }

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - A search ends by offsets, never by a count of records.
-//! - Continuing with [`SearchResult::rest`] returns every hit exactly once.
+//! - Continuing with [`SearchResult::remaining_ranges`] returns every hit exactly once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{ControlFlow, Range};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::fetch::Log;
 use super::scan::{Hit, Scanner};
-use crate::page_request::Problem;
+use crate::page_request::PageError;
 
 /// A search stops once it has fetched and decompressed this many bytes, or has run for this long.
 const BYTES_MAX: usize = 64 << 20;
@@ -32,29 +32,29 @@ pub(crate) type Ranges = BTreeMap<i32, Range<i64>>;
 pub(crate) struct SearchResult {
     pub(crate) hits: Vec<Hit>,
     /// The offsets that remain to be searched.
-    pub(crate) rest: Ranges,
+    pub(crate) remaining_ranges: Ranges,
     /// The partition that was to be read next when the search reached its limit of bytes or time. Hits of that
     /// partition and of others may then belong before those that were found.
-    pub(crate) paused_at: Option<i32>,
+    pub(crate) paused_partition: Option<i32>,
     /// The partitions that could not be read, with the reason.
-    pub(crate) failures: Vec<(i32, Problem)>,
+    pub(crate) failures: Vec<(i32, PageError)>,
 }
 
 /// The state of one partition.
 struct PartitionCursor {
     partition: i32,
     /// The offsets that have not been examined.
-    unread: Range<i64>,
+    unread_range: Range<i64>,
     /// The hits that have not been merged, the next one first.
     hits: VecDeque<Hit>,
     /// The number of offsets in the next window of a backward search.
-    window: i64,
+    window_offsets: i64,
     has_failed: bool,
 }
 
 impl PartitionCursor {
     fn needs_reading(&self) -> bool {
-        self.hits.is_empty() && !self.unread.is_empty() && !self.has_failed
+        self.hits.is_empty() && !self.unread_range.is_empty() && !self.has_failed
     }
 }
 
@@ -73,34 +73,34 @@ impl Search<'_> {
     pub(crate) fn run(mut self, ranges: Ranges) -> SearchResult {
         // Each partition keeps only its share of the hits, which limits the memory of a search.
         let cursor_count = ranges.values().filter(|range| !range.is_empty()).count().max(1);
-        let kept = (2 * self.count).div_ceil(cursor_count).min(self.count);
-        let bytes = (ROUND_BYTES / cursor_count).clamp(FETCH_BYTES.start, FETCH_BYTES.end) as u32;
+        let hits_per_partition = (2 * self.count).div_ceil(cursor_count).min(self.count);
+        let fetch_bytes = (ROUND_BYTES / cursor_count).clamp(FETCH_BYTES.start, FETCH_BYTES.end) as u32;
         let cursor = |(partition, unread)| PartitionCursor {
             partition,
-            unread,
+            unread_range: unread,
             hits: VecDeque::new(),
-            window: 1,
+            window_offsets: 1,
             has_failed: false,
         };
-        let (mut cursors, mut found): (Vec<PartitionCursor>, _) =
+        let (mut cursors, mut result): (Vec<PartitionCursor>, _) =
             (ranges.into_iter().map(cursor).collect(), SearchResult::default());
         cursors.sort_by_key(|cursor| cursor.partition < self.first_partition);
-        while found.hits.len() < self.count {
+        while result.hits.len() < self.count {
             // The next hit is known only when every partition has offered one.
             for cursor in cursors.iter_mut().filter(|cursor| cursor.needs_reading()) {
-                if self.scanner.bytes >= BYTES_MAX || Instant::now() >= self.scanner.deadline {
-                    found.paused_at.get_or_insert(cursor.partition);
+                if self.scanner.scanned_bytes >= BYTES_MAX || Instant::now() >= self.scanner.deadline {
+                    result.paused_partition.get_or_insert(cursor.partition);
                     break;
                 }
-                let read = if self.is_backward {
-                    self.read_backward(cursor, kept, bytes)
+                let read_result = if self.is_backward {
+                    self.read_backward(cursor, hits_per_partition, fetch_bytes)
                 } else {
-                    self.read_forward(cursor, kept, bytes)
+                    self.read_forward(cursor, hits_per_partition, fetch_bytes)
                 };
-                cursor.has_failed = read.is_err();
-                found.failures.extend(read.err().map(|problem| (cursor.partition, problem)));
+                cursor.has_failed = read_result.is_err();
+                result.failures.extend(read_result.err().map(|problem| (cursor.partition, problem)));
             }
-            if found.paused_at.is_none() && cursors.iter().any(PartitionCursor::needs_reading) {
+            if result.paused_partition.is_none() && cursors.iter().any(PartitionCursor::needs_reading) {
                 continue;
             }
             let candidates =
@@ -111,54 +111,66 @@ impl Search<'_> {
                 candidates.min_by_key(|candidate| candidate.0)
             };
             let Some((_, cursor)) = next else { break };
-            found.hits.extend(cursor.hits.pop_front());
+            result.hits.extend(cursor.hits.pop_front());
         }
-        for PartitionCursor { partition, unread, hits, .. } in cursors {
+        for PartitionCursor { partition, unread_range: unread, hits, .. } in cursors {
             let rest = match hits.front() {
                 Some(next) if self.is_backward => unread.start..next.offsets.end,
                 Some(next) => next.offsets.start..unread.end,
                 None => unread,
             };
-            found.rest.extend((!rest.is_empty()).then_some((partition, rest)));
+            result.remaining_ranges.extend((!rest.is_empty()).then_some((partition, rest)));
         }
-        found
+        result
     }
 
-    fn read_forward(&mut self, cursor: &mut PartitionCursor, kept: usize, bytes: u32) -> Result<(), Problem> {
-        let fetched = self.log.fetch(cursor.partition, cursor.unread.start, bytes)?;
-        let examined = self.scanner.scan(cursor.partition, &fetched, &cursor.unread, &mut |hit| {
+    fn read_forward(
+        &mut self,
+        cursor: &mut PartitionCursor,
+        hits_per_partition: usize,
+        fetch_bytes: u32,
+    ) -> Result<(), PageError> {
+        let fetched = self.log.fetch(cursor.partition, cursor.unread_range.start, fetch_bytes)?;
+        let scanned_range = self.scanner.scan(cursor.partition, &fetched, &cursor.unread_range, &mut |hit| {
             cursor.hits.push_back(hit);
-            if cursor.hits.len() < kept { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if cursor.hits.len() < hits_per_partition {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         });
-        cursor.unread.start = examined.map_or(0, |examined| examined.end).max(cursor.unread.start);
+        cursor.unread_range.start =
+            scanned_range.map_or(0, |scanned_range| scanned_range.end).max(cursor.unread_range.start);
         Ok(())
     }
 
     fn read_backward(
         &mut self,
         cursor: &mut PartitionCursor,
-        kept: usize,
-        bytes: u32,
-    ) -> Result<(), Problem> {
-        let Range { start, end } = cursor.unread;
-        let from = end.saturating_sub(cursor.window).max(start);
-        let (fetched, records) = (self.log.fetch(cursor.partition, from, bytes)?, self.scanner.records);
-        let examined = self.scanner.scan(cursor.partition, &fetched, &cursor.unread, &mut |hit| {
-            cursor.hits.truncate(kept - 1);
+        hits_per_partition: usize,
+        fetch_bytes: u32,
+    ) -> Result<(), PageError> {
+        let Range { start, end } = cursor.unread_range;
+        let window_start = end.saturating_sub(cursor.window_offsets).max(start);
+        let (fetched, records_before) =
+            (self.log.fetch(cursor.partition, window_start, fetch_bytes)?, self.scanner.records);
+        let scanned_range = self.scanner.scan(cursor.partition, &fetched, &cursor.unread_range, &mut |hit| {
+            cursor.hits.truncate(hits_per_partition - 1);
             cursor.hits.push_front(hit);
             ControlFlow::Continue(())
         });
-        let Some(examined) = examined else { return Ok(()) };
-        if examined.end < end {
+        let Some(scanned_range) = scanned_range else { return Ok(()) };
+        if scanned_range.end < end {
             cursor.hits.clear();
-            self.scanner.records = records;
-            cursor.window = examined.end.saturating_sub(from).min(cursor.window * 3 / 4).max(1);
-        } else if let Some(oldest) = cursor.hits.back().filter(|_| cursor.hits.len() == kept) {
-            cursor.unread.end = oldest.offsets.start;
-            cursor.window = cursor.window.max(kept as i64);
+            self.scanner.records = records_before;
+            cursor.window_offsets =
+                scanned_range.end.saturating_sub(window_start).min(cursor.window_offsets * 3 / 4).max(1);
+        } else if let Some(oldest) = cursor.hits.back().filter(|_| cursor.hits.len() == hits_per_partition) {
+            cursor.unread_range.end = oldest.offsets.start;
+            cursor.window_offsets = cursor.window_offsets.max(hits_per_partition as i64);
         } else {
-            cursor.unread.end = examined.start.min(from);
-            cursor.window = cursor.window.saturating_mul(4).min(i64::MAX / 4);
+            cursor.unread_range.end = scanned_range.start.min(window_start);
+            cursor.window_offsets = cursor.window_offsets.saturating_mul(4).min(i64::MAX / 4);
         }
         Ok(())
     }

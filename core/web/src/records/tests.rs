@@ -9,14 +9,14 @@ use chronik_wal::records::{BatchBuilder, Marker};
 use chronik_wal::types::{KafkaOffset, LeaderEpoch};
 use proptest::prelude::*;
 
-use super::Searches;
-use super::fetch::{BATCH_BYTES_MAX, Fetched, Log};
-use super::scan::{Detail, Filter, Hit, Scanner};
+use super::SearchLimiter;
+use super::fetch::{BATCH_BYTES_MAX, FetchedBatches, Log};
+use super::scan::{DisplayLimits, Filter, Hit, Scanner};
 use super::search::{Ranges, Search, SearchResult};
-use crate::page_request::Problem;
+use crate::page_request::PageError;
 
 #[derive(Default)]
-struct Memory {
+struct MemoryLog {
     partitions: Vec<Vec<Bytes>>,
     aborted: Vec<(i64, i64)>,
     /// Maximum number of batches in a response; 0 for no limit.
@@ -24,9 +24,9 @@ struct Memory {
     first: i32,
 }
 
-impl Log for Memory {
-    fn fetch(&mut self, partition: i32, offset: i64, bytes: u32) -> Result<Fetched, Problem> {
-        let batches = self.partitions.get(partition as usize).ok_or(Problem::new(503, "down"))?;
+impl Log for MemoryLog {
+    fn fetch(&mut self, partition: i32, offset: i64, bytes: u32) -> Result<FetchedBatches, PageError> {
+        let batches = self.partitions.get(partition as usize).ok_or(PageError::new(503, "down"))?;
         let mut data = BytesMut::new();
         for (number, batch) in
             batches.iter().filter(|batch| peek(batch).unwrap().next_offset().0 > offset).enumerate()
@@ -37,12 +37,12 @@ impl Log for Memory {
             data.extend_from_slice(batch);
         }
         data.truncate(BATCH_BYTES_MAX as usize);
-        Ok(Fetched { aborted: self.aborted.clone(), batches: data.freeze() })
+        Ok(FetchedBatches { aborted_transactions: self.aborted.clone(), batches: data.freeze() })
     }
 }
 
-impl Memory {
-    fn of(batches: Vec<Bytes>) -> Self {
+impl MemoryLog {
+    fn with_batches(batches: Vec<Bytes>) -> Self {
         Self { partitions: vec![batches], ..Self::default() }
     }
 
@@ -52,21 +52,21 @@ impl Memory {
         (0..).zip(&self.partitions).map(|(partition, batches)| (partition, 0..end(batches))).collect()
     }
 
-    fn page(&mut self, ranges: Ranges, filter: &str, is_backward: bool, count: usize) -> SearchResult {
+    fn search_page(&mut self, ranges: Ranges, filter: &str, is_backward: bool, count: usize) -> SearchResult {
         let deadline = Instant::now() + Duration::from_secs(60);
         let first = self.first;
-        let scanner = &mut Scanner::new(Filter::new(filter, false).unwrap(), Detail::ROW, deadline);
+        let scanner = &mut Scanner::new(Filter::new(filter, false).unwrap(), DisplayLimits::ROW, deadline);
         Search { log: self, scanner, is_backward, count, first_partition: first }.run(ranges)
     }
 
     /// Returns the hits of all pages, and the number of pages.
-    fn all(&mut self, filter: &str, is_backward: bool, count: usize) -> (Vec<Hit>, usize) {
+    fn search_all_pages(&mut self, filter: &str, is_backward: bool, count: usize) -> (Vec<Hit>, usize) {
         let (mut ranges, mut hits, mut pages) = (self.ranges(), Vec::new(), 0);
         while !ranges.is_empty() {
-            let found = self.page(ranges.clone(), filter, is_backward, count);
-            assert_ne!(found.rest, ranges, "every page must make progress");
-            (ranges, pages) = (found.rest, pages + 1);
-            hits.extend(found.hits);
+            let result = self.search_page(ranges.clone(), filter, is_backward, count);
+            assert_ne!(result.remaining_ranges, ranges, "every page must make progress");
+            (ranges, pages) = (result.remaining_ranges, pages + 1);
+            hits.extend(result.hits);
         }
         (hits, pages)
     }
@@ -94,7 +94,7 @@ proptest! {
         batches in prop::collection::vec((0..3_usize, prop_oneof![Just(0_i64), 1..5_i64, Just(1 << 40)], prop::collection::vec(any::<bool>(), 1..9)), 0..30),
         (is_backward, is_filtered, count, batches_max) in (any::<bool>(), any::<bool>(), 1..12_usize, 0..4_usize),
     ) {
-        let mut log = Memory { partitions: vec![Vec::new(); 3], batches_max, ..Memory::default() };
+        let mut log = MemoryLog { partitions: vec![Vec::new(); 3], batches_max, ..MemoryLog::default() };
         let (mut time, mut expected) = (0, Vec::new());
         for (partition, hole, matches) in batches {
             let base = log.ranges()[&(partition as i32)].end + hole;
@@ -106,54 +106,62 @@ proptest! {
         if is_backward {
             expected.reverse();
         }
-        let (hits, _) = log.all(if is_filtered { "yes" } else { "" }, is_backward, count);
+        let (hits, _) = log.search_all_pages(if is_filtered { "yes" } else { "" }, is_backward, count);
         prop_assert_eq!(hits.iter().map(|hit| (hit.partition, hit.offsets.start)).collect::<Vec<_>>(), expected);
     }
 }
 
 #[test]
 fn aborted_records_and_markers_are_left_out() {
-    let of = |producer| BatchBuilder::new().producer(producer, 0, 0).transactional();
+    let transactional_builder = |producer| BatchBuilder::new().producer(producer, 0, 0).transactional();
     let marker = |producer, commits, offset| {
         let mut marker = Marker { commits, coordinator_epoch: 0 }.batch(producer, 0, 0);
         assign(&mut marker, KafkaOffset(offset), LeaderEpoch(0));
         marker.freeze()
     };
-    let record = |producer, offset| batch(of(producer), offset, &[(offset, b"x")]);
-    let mut log =
-        Memory::of(vec![record(7, 0), record(8, 1), marker(7, false, 2), record(7, 3), marker(7, true, 4)]);
-    assert_eq!(offsets(&log.all("", true, 50).0), [3, 1, 0]);
+    let record = |producer, offset| batch(transactional_builder(producer), offset, &[(offset, b"x")]);
+    let mut log = MemoryLog::with_batches(vec![
+        record(7, 0),
+        record(8, 1),
+        marker(7, false, 2),
+        record(7, 3),
+        marker(7, true, 4),
+    ]);
+    assert_eq!(offsets(&log.search_all_pages("", true, 50).0), [3, 1, 0]);
     log.aborted = vec![(7, 0)];
-    assert_eq!(offsets(&log.all("", true, 50).0), [3, 1]);
+    assert_eq!(offsets(&log.search_all_pages("", true, 50).0), [3, 1]);
 }
 
 #[test]
 fn a_huge_batch_and_a_decompression_bomb_are_reported_and_skipped() {
     let small = |offset| batch(zstd(), offset, &[(0, b"small")]);
     let huge = batch(BatchBuilder::new(), 1, &[(0, &vec![1; 5 << 20]), (0, b"inside")]);
-    let mut log = Memory::of(vec![small(0), huge, batch(zstd(), 3, &[(0, &vec![0; 64 << 20])]), small(4)]);
+    let mut log =
+        MemoryLog::with_batches(vec![small(0), huge, batch(zstd(), 3, &[(0, &vec![0; 64 << 20])]), small(4)]);
     for is_backward in [false, true] {
-        let (mut hits, _) = log.all("small", is_backward, 50);
+        let (mut hits, _) = log.search_all_pages("small", is_backward, 50);
         hits.sort_by_key(|hit| hit.offsets.start);
-        let reported: Vec<_> =
+        let hit_ranges: Vec<_> =
             hits.iter().map(|hit| (hit.offsets.clone(), hit.unreadable.is_some())).collect();
-        assert_eq!(reported, [(0..1, false), (1..3, true), (3..4, true), (4..5, false)]);
+        assert_eq!(hit_ranges, [(0..1, false), (1..3, true), (3..4, true), (4..5, false)]);
     }
 }
 
 #[test]
 fn a_search_stops_at_its_limit_and_can_be_continued() {
     let filler = batch(zstd(), 0, &[(0, &vec![0; 7 << 20])]);
-    let at = |offset| {
+    let filler_at = |offset| {
         let mut copy = BytesMut::from(&filler[..]);
         assign(&mut copy, KafkaOffset(offset), LeaderEpoch(0));
         copy.freeze()
     };
     let needle = |offset| batch(zstd(), offset, &[(0, b"needle")]);
-    let mut log = Memory::of([needle(0)].into_iter().chain((1..12).map(at)).chain([needle(12)]).collect());
+    let mut log = MemoryLog::with_batches(
+        [needle(0)].into_iter().chain((1..12).map(filler_at)).chain([needle(12)]).collect(),
+    );
     for (is_backward, expected) in [(false, [0, 12]), (true, [12, 0])] {
-        assert!(log.page(log.ranges(), "needle", is_backward, 50).paused_at.is_some());
-        let (hits, pages) = log.all("needle", is_backward, 50);
+        assert!(log.search_page(log.ranges(), "needle", is_backward, 50).paused_partition.is_some());
+        let (hits, pages) = log.search_all_pages("needle", is_backward, 50);
         assert!(offsets(&hits) == expected && pages > 1, "{:?} on {pages} pages", offsets(&hits));
     }
 }
@@ -163,20 +171,24 @@ fn partitions_with_large_records_are_read_in_rotation() {
     let value = vec![1; 1_000_000];
     let batches: Vec<Bytes> =
         (0..3).map(|offset| batch(BatchBuilder::new(), offset, &[(0, &value)])).collect();
-    let mut log = Memory { partitions: vec![batches; 80], ..Memory::default() };
-    let first = log.page(log.ranges(), "", true, 50);
-    assert_eq!((offsets(&first.hits), first.paused_at), (vec![2; 50], Some(68)));
+    let mut log = MemoryLog { partitions: vec![batches; 80], ..MemoryLog::default() };
+    let first = log.search_page(log.ranges(), "", true, 50);
+    assert_eq!((offsets(&first.hits), first.paused_partition), (vec![2; 50], Some(68)));
     log.first = 68;
-    let second = log.page(first.rest, "no such text", true, 50);
-    assert!((68..80).all(|partition| second.rest[&partition] == (0..2)), "{:?}", second.rest);
+    let second = log.search_page(first.remaining_ranges, "no such text", true, 50);
+    assert!(
+        (68..80).all(|partition| second.remaining_ranges[&partition] == (0..2)),
+        "{:?}",
+        second.remaining_ranges
+    );
 }
 
 #[test]
 fn a_partition_that_fails_is_reported_and_stays_to_be_searched() {
-    let mut log = Memory::of(vec![batch(zstd(), 0, &[(0, b"x")])]);
-    let found = log.page(Ranges::from([(0, 0..1), (1, 0..9)]), "", true, 50);
+    let mut log = MemoryLog::with_batches(vec![batch(zstd(), 0, &[(0, b"x")])]);
+    let result = log.search_page(Ranges::from([(0, 0..1), (1, 0..9)]), "", true, 50);
     assert_eq!(
-        (offsets(&found.hits), found.failures[0].0, found.rest),
+        (offsets(&result.hits), result.failures[0].0, result.remaining_ranges),
         (vec![0], 1, Ranges::from([(1, 0..9)]))
     );
 }
@@ -187,9 +199,9 @@ fn large_patterns_and_a_third_search_are_rejected() {
         assert!(Filter::new(pattern, is_regex).is_err(), "{pattern}");
     }
     assert!(Filter::new(r#"(?i)"name":\s*"\w{3,40}é""#, true).is_ok());
-    let searches = Searches::default();
-    let (first, _second) = (searches.permit().unwrap(), searches.permit().unwrap());
-    assert_eq!(searches.permit().err().map(|problem| problem.status), Some(429));
+    let searches = SearchLimiter::default();
+    let (first, _second) = (searches.acquire_permit().unwrap(), searches.acquire_permit().unwrap());
+    assert_eq!(searches.acquire_permit().err().map(|problem| problem.status), Some(429));
     drop(first);
-    assert!(searches.permit().is_ok());
+    assert!(searches.acquire_permit().is_ok());
 }

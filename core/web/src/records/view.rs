@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
 
-use super::scan::{Field, Hit};
+use super::scan::{FieldPrefix, Hit};
 use crate::format::{UNKNOWN, count, size, time};
 use crate::params::{link, topic_link};
 
@@ -39,17 +39,17 @@ impl Encoding {
     }
 
     /// Returns a field as text, or `None` if it is to be shown as hex.
-    fn text(self, field: &Field) -> Option<String> {
+    fn text(self, field: &FieldPrefix) -> Option<String> {
         let is_printable = |c: char| !c.is_control() || "\t\r\n".contains(c);
-        let is_text = match std::str::from_utf8(&field.start) {
+        let is_text = match std::str::from_utf8(&field.bytes) {
             Ok(_) => true,
             // The cut may fall inside a character.
-            Err(error) => error.error_len().is_none() && field.start.len() < field.length,
+            Err(error) => error.error_len().is_none() && field.bytes.len() < field.full_length,
         };
-        let text = String::from_utf8_lossy(&field.start);
-        let is_wanted =
+        let text = String::from_utf8_lossy(&field.bytes);
+        let is_shown_as_text =
             self == Self::Text || (self == Self::Auto && is_text && text.chars().all(is_printable));
-        is_wanted.then(|| text.replace(|c| !is_printable(c), "\u{fffd}"))
+        is_shown_as_text.then(|| text.replace(|c| !is_printable(c), "\u{fffd}"))
     }
 }
 
@@ -110,31 +110,31 @@ pub(crate) fn details(hit: &Hit, encoding: Encoding) -> Markup {
     }
 }
 
-fn preview(field: Option<&Field>, encoding: Encoding) -> Markup {
+fn preview(field: Option<&FieldPrefix>, encoding: Encoding) -> Markup {
     inline(field, encoding, PREVIEW_CHARS)
 }
 
-fn inline(field: Option<&Field>, encoding: Encoding, chars_max: usize) -> Markup {
+fn inline(field: Option<&FieldPrefix>, encoding: Encoding, chars_max: usize) -> Markup {
     let Some(field) = field else { return html! { i.muted { "null" } } };
-    let text = encoding.text(field).unwrap_or_else(|| hex(&field.start[..field.start.len().min(chars_max)]));
+    let text = encoding.text(field).unwrap_or_else(|| hex(&field.bytes[..field.bytes.len().min(chars_max)]));
     let preview_text: String = text.chars().take(chars_max).collect();
     html! {
-        @if field.length == 0 { i.muted { "empty" } }
-        bdi { (preview_text) } @if preview_text.len() < text.len() || field.start.len() < field.length { "…" }
+        @if field.full_length == 0 { i.muted { "empty" } }
+        bdi { (preview_text) } @if preview_text.len() < text.len() || field.bytes.len() < field.full_length { "…" }
     }
 }
 
-fn block(name: &str, field: Option<&Field>, encoding: Encoding) -> Markup {
+fn block(name: &str, field: Option<&FieldPrefix>, encoding: Encoding) -> Markup {
     let Some(field) = field else { return html! { h2 { (name) small { "null (a tombstone)" } } } };
-    let (is_truncated, text) = (field.start.len() < field.length, encoding.text(field));
+    let (is_truncated, text) = (field.bytes.len() < field.full_length, encoding.text(field));
     let json = text.as_deref().filter(|_| encoding == Encoding::Auto && !is_truncated).and_then(json);
     html! {
-        h2 { (name) small { @if is_truncated { "the first " (size(field.start.len())) " of " } (size(field.length)) } }
+        h2 { (name) small { @if is_truncated { "the first " (size(field.bytes.len())) " of " } (size(field.full_length)) } }
         @match (json, text) {
             (Some(json), _) => pre { (json) },
             // HTML drops a line break that directly follows the tag.
             (None, Some(text)) => pre { "\n" (text) },
-            (None, None) => pre.hex tabindex="0" { (hex_dump(&field.start)) },
+            (None, None) => pre.hex tabindex="0" { (hex_dump(&field.bytes)) },
         }
     }
 }
@@ -213,8 +213,8 @@ fn token_bytes(json: &str) -> usize {
 mod tests {
     use super::*;
 
-    fn rendered(bytes: &[u8], kept: usize) -> String {
-        block("Value", Some(&Field::new(bytes, kept)), Encoding::Auto).into_string()
+    fn rendered(bytes: &[u8], bytes_max: usize) -> String {
+        block("Value", Some(&FieldPrefix::new(bytes, bytes_max)), Encoding::Auto).into_string()
     }
 
     #[test]

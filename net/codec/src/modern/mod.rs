@@ -134,7 +134,7 @@ impl ModernRequest {
     /// Creates a response that fails the whole request with `fault`.
     #[must_use]
     pub fn rejected(&self, fault: impl Into<Fault>) -> ModernResponse {
-        self.empty_response().rejection(self.groups(), &fault.into())
+        self.empty_response().to_error_response(self.groups(), &fault.into())
     }
 }
 
@@ -143,67 +143,86 @@ impl ModernResponse {
     #[must_use]
     pub fn failed(&self, fault: impl Into<Fault>) -> Self {
         let groups = match self {
-            Self::ConsumerGroupDescribe(all) => all.groups.iter().map(|one| one.group_id.clone()).collect(),
-            Self::ShareGroupDescribe(all) => all.groups.iter().map(|one| one.group_id.clone()).collect(),
-            Self::StreamsGroupDescribe(all) => all.groups.iter().map(|one| one.group_id.clone()).collect(),
-            Self::DescribeShareGroupOffsets(all) => {
-                all.groups.iter().map(|one| one.group_id.clone()).collect()
+            Self::ConsumerGroupDescribe(response) => {
+                response.groups.iter().map(|group| group.group_id.clone()).collect()
+            }
+            Self::ShareGroupDescribe(response) => {
+                response.groups.iter().map(|group| group.group_id.clone()).collect()
+            }
+            Self::StreamsGroupDescribe(response) => {
+                response.groups.iter().map(|group| group.group_id.clone()).collect()
+            }
+            Self::DescribeShareGroupOffsets(response) => {
+                response.groups.iter().map(|group| group.group_id.clone()).collect()
             }
             _ => Vec::new(),
         };
-        self.rejection(groups, &fault.into())
+        self.to_error_response(groups, &fault.into())
     }
 
     /// Appends the groups of another response of the same API.
-    pub fn extend(&mut self, more: Self) {
-        match (self, more) {
-            (Self::ConsumerGroupDescribe(all), Self::ConsumerGroupDescribe(more)) => {
-                all.groups.extend(more.groups)
+    pub fn extend(&mut self, other: Self) {
+        match (self, other) {
+            (Self::ConsumerGroupDescribe(response), Self::ConsumerGroupDescribe(other)) => {
+                response.groups.extend(other.groups)
             }
-            (Self::ShareGroupDescribe(all), Self::ShareGroupDescribe(more)) => all.groups.extend(more.groups),
-            (Self::StreamsGroupDescribe(all), Self::StreamsGroupDescribe(more)) => {
-                all.groups.extend(more.groups)
+            (Self::ShareGroupDescribe(response), Self::ShareGroupDescribe(other)) => {
+                response.groups.extend(other.groups)
             }
-            (Self::DescribeShareGroupOffsets(all), Self::DescribeShareGroupOffsets(more)) => {
-                all.groups.extend(more.groups)
+            (Self::StreamsGroupDescribe(response), Self::StreamsGroupDescribe(other)) => {
+                response.groups.extend(other.groups)
+            }
+            (Self::DescribeShareGroupOffsets(response), Self::DescribeShareGroupOffsets(other)) => {
+                response.groups.extend(other.groups)
             }
             _ => {}
         }
     }
 
-    fn rejection(&self, groups: Vec<Name>, fault: &Fault) -> Self {
-        macro_rules! whole {
+    fn to_error_response(&self, groups: Vec<Name>, fault: &Fault) -> Self {
+        macro_rules! error_response {
             ($answer:ident $(, $field:ident)*) => {
                 $answer { fault: fault.clone(), $($field,)* ..Default::default() }
             };
         }
-        macro_rules! each {
+        macro_rules! per_group_error_response {
             ($row:ident $(, $field:ident)*) => {
-                Described::from_iter(groups.into_iter().map(|group_id| whole!($row, group_id $(, $field)*)))
+                Described::from_iter(groups.into_iter().map(|group_id| error_response!($row, group_id $(, $field)*)))
             };
         }
         let authorized_operations = AUTHORIZED_OPERATIONS_OMITTED;
         match self {
-            Self::ConsumerGroupHeartbeat(_) => Self::ConsumerGroupHeartbeat(whole!(GroupHeartbeatResponse)),
-            Self::ShareGroupHeartbeat(_) => Self::ShareGroupHeartbeat(whole!(GroupHeartbeatResponse)),
-            Self::StreamsGroupHeartbeat(_) => Self::StreamsGroupHeartbeat(whole!(StreamsHeartbeatResponse)),
-            Self::StreamsGroupTopologyDescriptionUpdate(_) => {
-                Self::StreamsGroupTopologyDescriptionUpdate(whole!(DescriptionUpdated))
+            Self::ConsumerGroupHeartbeat(_) => {
+                Self::ConsumerGroupHeartbeat(error_response!(GroupHeartbeatResponse))
             }
-            Self::ShareFetch(_) => Self::ShareFetch(whole!(ShareFetchResponse)),
-            Self::ShareAcknowledge(_) => Self::ShareAcknowledge(whole!(ShareAcknowledgeResponse)),
-            Self::AlterShareGroupOffsets(_) => Self::AlterShareGroupOffsets(whole!(ChangedOffsets)),
-            Self::DeleteShareGroupOffsets(_) => Self::DeleteShareGroupOffsets(whole!(ChangedOffsets)),
+            Self::ShareGroupHeartbeat(_) => {
+                Self::ShareGroupHeartbeat(error_response!(GroupHeartbeatResponse))
+            }
+            Self::StreamsGroupHeartbeat(_) => {
+                Self::StreamsGroupHeartbeat(error_response!(StreamsHeartbeatResponse))
+            }
+            Self::StreamsGroupTopologyDescriptionUpdate(_) => {
+                Self::StreamsGroupTopologyDescriptionUpdate(error_response!(DescriptionUpdated))
+            }
+            Self::ShareFetch(_) => Self::ShareFetch(error_response!(ShareFetchResponse)),
+            Self::ShareAcknowledge(_) => Self::ShareAcknowledge(error_response!(ShareAcknowledgeResponse)),
+            Self::AlterShareGroupOffsets(_) => Self::AlterShareGroupOffsets(error_response!(ChangedOffsets)),
+            Self::DeleteShareGroupOffsets(_) => {
+                Self::DeleteShareGroupOffsets(error_response!(ChangedOffsets))
+            }
             Self::ConsumerGroupDescribe(_) => {
-                Self::ConsumerGroupDescribe(each!(DescribedGroup, authorized_operations))
+                Self::ConsumerGroupDescribe(per_group_error_response!(DescribedGroup, authorized_operations))
             }
             Self::ShareGroupDescribe(_) => {
-                Self::ShareGroupDescribe(each!(DescribedGroup, authorized_operations))
+                Self::ShareGroupDescribe(per_group_error_response!(DescribedGroup, authorized_operations))
             }
-            Self::StreamsGroupDescribe(_) => {
-                Self::StreamsGroupDescribe(each!(DescribedStreamsGroup, authorized_operations))
+            Self::StreamsGroupDescribe(_) => Self::StreamsGroupDescribe(per_group_error_response!(
+                DescribedStreamsGroup,
+                authorized_operations
+            )),
+            Self::DescribeShareGroupOffsets(_) => {
+                Self::DescribeShareGroupOffsets(per_group_error_response!(GroupStarts))
             }
-            Self::DescribeShareGroupOffsets(_) => Self::DescribeShareGroupOffsets(each!(GroupStarts)),
         }
     }
 }

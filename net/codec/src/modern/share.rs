@@ -223,11 +223,15 @@ impl Delivery {
     }
 
     /// Creates an entry that reports `error` for the fetch if `is_fetched` is set, and for the
-    /// acknowledgements if `acknowledges` is set.
+    /// acknowledgements if `has_acknowledgements` is set.
     #[must_use]
-    pub fn rejected(error: ErrorCode, is_fetched: bool, acknowledges: bool) -> Self {
-        let reported = |is_requested: bool| if is_requested { error.into() } else { Fault::default() };
-        Self { fault: reported(is_fetched), acknowledge_fault: reported(acknowledges), ..Self::empty() }
+    pub fn rejected(error: ErrorCode, is_fetched: bool, has_acknowledgements: bool) -> Self {
+        let fault_if = |is_requested: bool| if is_requested { error.into() } else { Fault::default() };
+        Self {
+            fault: fault_if(is_fetched),
+            acknowledge_fault: fault_if(has_acknowledgements),
+            ..Self::empty()
+        }
     }
 
     /// Whether the entry has records or an error.

@@ -241,10 +241,11 @@ impl Subtopology {
 impl Topology {
     /// Returns every topic that the topology refers to, possibly with duplicates.
     pub fn topics(&self) -> impl Iterator<Item = &Name> {
-        self.subtopologies.iter().flat_map(|part| {
-            part.inputs()
-                .chain(&part.repartition_sinks)
-                .chain(part.changelogs.iter().map(|topic| &topic.name))
+        self.subtopologies.iter().flat_map(|subtopology| {
+            subtopology
+                .inputs()
+                .chain(&subtopology.repartition_sinks)
+                .chain(subtopology.changelogs.iter().map(|topic| &topic.name))
         })
     }
 }

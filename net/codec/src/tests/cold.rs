@@ -25,40 +25,40 @@ impl SeededRng {
 }
 
 struct Generator {
-    random: SeededRng,
+    rng: SeededRng,
     version: i16,
     flexible: bool,
     out: BytesMut,
 }
 
 impl Generator {
-    fn structure(&mut self, fields: &[Field]) {
+    fn write_struct(&mut self, fields: &[Field]) {
         let version = self.version;
-        for field in fields.iter().filter(|field| field.is_in(version)) {
-            self.value(&field.kind, field.is_nullable_in(version));
+        for field in fields.iter().filter(|field| field.is_present_in(version)) {
+            self.write_value(&field.kind, field.is_nullable_in(version));
         }
         if !self.flexible {
             return;
         }
-        let tags = self.random.below(3) as u8;
+        let tags = self.rng.below(3) as u8;
         self.out.put_u8(tags);
         for tag in 0..tags {
-            let size = self.random.below(4) as u8;
+            let size = self.rng.below(4) as u8;
             self.out.put_u8(100 + tag);
             self.out.put_u8(size);
             self.out.put_bytes(0xee, usize::from(size));
         }
     }
 
-    fn value(&mut self, kind: &Kind, nullable: bool) {
-        let is_null = nullable && self.random.below(4) == 0;
+    fn write_value(&mut self, kind: &Kind, nullable: bool) {
+        let is_null = nullable && self.rng.below(4) == 0;
         match kind {
             // One-byte fields include booleans, so use only 0 and 1. Any other value would be re-encoded as
             // 1.
-            Kind::Fixed(1) => self.out.put_u8(self.random.below(2) as u8),
+            Kind::Fixed(1) => self.out.put_u8(self.rng.below(2) as u8),
             Kind::Fixed(bytes) => {
                 for _ in 0..*bytes {
-                    let byte = self.random.below(256) as u8;
+                    let byte = self.rng.below(256) as u8;
                     self.out.put_u8(byte);
                 }
             }
@@ -67,31 +67,31 @@ impl Generator {
                 if nullable {
                     self.out.put_i8(1);
                 }
-                self.structure(fields);
+                self.write_struct(fields);
             }
-            Kind::String => self.text(is_null, true),
-            Kind::Bytes => self.text(is_null, false),
+            Kind::String => self.write_string_or_bytes(is_null, true),
+            Kind::Bytes => self.write_string_or_bytes(is_null, false),
             Kind::Array(element) => {
-                let count = self.random.below(4);
-                self.length(if is_null { None } else { Some(count) }, false);
+                let count = self.rng.below(4);
+                self.write_length(if is_null { None } else { Some(count) }, false);
                 for _ in 0..(if is_null { 0 } else { count }) {
-                    self.value(element, false);
+                    self.write_value(element, false);
                 }
             }
         }
     }
 
-    fn text(&mut self, is_null: bool, short_length: bool) {
-        let count = self.random.below(9);
-        self.length(if is_null { None } else { Some(count) }, short_length);
+    fn write_string_or_bytes(&mut self, is_null: bool, is_i16_length: bool) {
+        let count = self.rng.below(9);
+        self.write_length(if is_null { None } else { Some(count) }, is_i16_length);
         if !is_null {
             self.out.put_bytes(b'x', count);
         }
     }
 
-    fn length(&mut self, length: Option<usize>, short: bool) {
+    fn write_length(&mut self, length: Option<usize>, is_i16_length: bool) {
         let signed = length.map_or(-1, |length| length as i32);
-        match (self.flexible, short) {
+        match (self.flexible, is_i16_length) {
             (true, _) => self.out.put_u8((signed + 1) as u8),
             (false, true) => self.out.put_i16(signed as i16),
             (false, false) => self.out.put_i32(signed),
@@ -102,8 +102,8 @@ impl Generator {
 /// Generates a random request body from the API's shape.
 pub(super) fn random_body(api: ApiKey, version: i16, seed: u64) -> BytesMut {
     let flexible = api.flexible(version);
-    let mut generator = Generator { random: SeededRng(seed), version, flexible, out: BytesMut::new() };
-    generator.structure(request_shape(api).unwrap());
+    let mut generator = Generator { rng: SeededRng(seed), version, flexible, out: BytesMut::new() };
+    generator.write_struct(request_shape(api).unwrap());
     generator.out
 }
 
@@ -117,12 +117,12 @@ pub(super) fn frame_of(header: &RequestHeader, body: &[u8]) -> BytesMut {
 }
 
 /// Returns every supported version of every API that has a shape.
-pub(super) fn cold_versions() -> impl Iterator<Item = (ApiKey, i16)> {
-    let cold = SUPPORTED.iter().filter(|range| request_shape(range.api).is_some());
-    cold.flat_map(|range| (range.served_min..=range.max).map(|version| (range.api, version)))
+pub(super) fn versions_with_shape() -> impl Iterator<Item = (ApiKey, i16)> {
+    let ranges_with_shape = SUPPORTED.iter().filter(|range| request_shape(range.api).is_some());
+    ranges_with_shape.flat_map(|range| (range.served_min..=range.max).map(|version| (range.api, version)))
 }
 
-macro_rules! encode_again {
+macro_rules! reencode {
     ($request:expr, $version:expr, $($name:ident)*) => {{
         let mut out = BytesMut::new();
         match $request {
@@ -133,8 +133,8 @@ macro_rules! encode_again {
     }};
 }
 
-fn encode_cold_request(request: &Request, version: i16) -> BytesMut {
-    encode_again!(request, version,
+fn reencode_request(request: &Request, version: i16) -> BytesMut {
+    reencode!(request, version,
         ListOffsets OffsetCommit OffsetFetch FindCoordinator JoinGroup Heartbeat LeaveGroup SyncGroup DescribeGroups
         ListGroups CreateTopics DeleteTopics DeleteRecords InitProducerId OffsetForLeaderEpoch DescribeConfigs
         AlterConfigs DescribeLogDirs CreatePartitions DeleteGroups IncrementalAlterConfigs OffsetDelete
@@ -161,44 +161,49 @@ fn lacks_encoder(api: ApiKey, version: i16) -> bool {
 
 #[test]
 fn shape_validation_agrees_with_kafka_protocol_on_every_version() {
-    for (api, version) in cold_versions() {
+    for (api, version) in versions_with_shape() {
         let header = header(api, version);
         for seed in 0..60 {
             let body = random_body(api, version, seed);
-            let at = format!("{} v{version}, seed {seed}, body {body:x?}", api.name());
-            assert_eq!(check_request(api, version, &body), Ok(body.len()), "{at}");
+            let context = format!("{} v{version}, seed {seed}, body {body:x?}", api.name());
+            assert_eq!(check_request(api, version, &body), Ok(body.len()), "{context}");
 
-            let (decoded_header, request) = decode_request(frame_of(&header, &body)).expect(&at);
+            let (decoded_header, request) = decode_request(frame_of(&header, &body)).expect(&context);
             assert_eq!(decoded_header, header);
             assert_eq!(request.api(), api);
             if lacks_encoder(api, version) {
                 continue;
             }
-            assert_eq!(encode_cold_request(&request, kafka_protocol_version(api, version)), body, "{at}");
+            assert_eq!(reencode_request(&request, kafka_protocol_version(api, version)), body, "{context}");
         }
     }
 }
 
 #[test]
 fn bytes_after_the_body_are_ignored() {
-    for (api, version) in cold_versions() {
+    for (api, version) in versions_with_shape() {
         let header = header(api, version);
         let body = random_body(api, version, 3);
         let expected = decode_request(frame_of(&header, &body)).unwrap();
-        let mut longer = body.clone();
-        longer.put_slice(&[0xff; 9]);
-        assert_eq!(check_request(api, version, &longer), Ok(body.len()));
-        assert_eq!(decode_request(frame_of(&header, &longer)), Ok(expected), "{} v{version}", api.name());
+        let mut padded_body = body.clone();
+        padded_body.put_slice(&[0xff; 9]);
+        assert_eq!(check_request(api, version, &padded_body), Ok(body.len()));
+        assert_eq!(
+            decode_request(frame_of(&header, &padded_body)),
+            Ok(expected),
+            "{} v{version}",
+            api.name()
+        );
     }
 }
 
 #[test]
 fn a_body_cut_anywhere_is_rejected() {
-    for (api, version) in cold_versions() {
+    for (api, version) in versions_with_shape() {
         let body = random_body(api, version, 5);
         for length in 0..body.len() {
-            let rejected = check_request(api, version, &body[..length]);
-            assert!(rejected.is_err(), "{} v{version} cut at {length} of {}", api.name(), body.len());
+            let result = check_request(api, version, &body[..length]);
+            assert!(result.is_err(), "{} v{version} cut at {length} of {}", api.name(), body.len());
         }
     }
 }

@@ -31,8 +31,8 @@ fn api_versions_of_an_unknown_version_gets_a_version_0_response() {
     for version in [6, 127, -1] {
         let error = decode_request(api_versions_frame(version)).unwrap_err();
         let reply = error.reply().unwrap();
-        let live = hex("00000007 0023 00000001 0012 0000 0005");
-        assert_eq!(&payload(&reply)[..], &live[..]);
+        let expected = hex("00000007 0023 00000001 0012 0000 0005");
+        assert_eq!(&payload(&reply)[..], &expected[..]);
     }
     assert!(decode_request(api_versions_frame(4)).is_ok());
 }
@@ -60,14 +60,14 @@ fn other_unknown_versions_and_keys_close_the_connection() {
         ("03e7 0000", "key 999"),
         ("0003 000e", "Metadata 14"),
     ];
-    for (start, what) in cases {
+    for (start, label) in cases {
         let mut frame = hex(start);
         frame.extend(hex("00000007 ffff 00000000 00000000"));
         let error = decode_request_slice(&frame).unwrap_err();
-        assert!(error.reply().is_none(), "{what}: {error}");
-        let expected =
+        assert!(error.reply().is_none(), "{label}: {error}");
+        let is_expected_error =
             matches!(error, DecodeError::UnknownApi { .. } | DecodeError::UnsupportedVersion { .. });
-        assert!(expected, "{what}: {error}");
+        assert!(is_expected_error, "{label}: {error}");
     }
     assert!(matches!(decode_request_slice(&[0, 18, 0]), Err(DecodeError::Header(_))));
 }
@@ -111,7 +111,7 @@ fn api_versions_advertises_what_is_served_and_finalises_nothing() {
         let header = header(ApiKey::ApiVersions, version);
         let response = ApiVersionsResponse::supported(Vec::new());
         let frame = encode_response(&header, Response::ApiVersions(response)).unwrap();
-        let oracle: messages::ApiVersionsResponse = oracle_decodes(&header, &frame);
+        let oracle: messages::ApiVersionsResponse = decode_with_oracle(&header, &frame);
         assert_eq!(oracle.api_keys.len(), SUPPORTED.len());
         assert_eq!((oracle.finalized_features_epoch, oracle.finalized_features.len()), (-1, 0));
         let produce = &oracle.api_keys[0];
@@ -126,7 +126,7 @@ fn cold_responses_have_the_right_header() {
         let response = HeartbeatResponse::default().with_error_code(ErrorCode::RebalanceInProgress.code());
         let frame = encode_response(&header, Response::Heartbeat(response.clone())).unwrap();
         assert_eq!(&frame.to_contiguous()[..], &oracle_response(&header, &response)[..]);
-        assert_eq!(oracle_decodes::<HeartbeatResponse>(&header, &frame), response);
+        assert_eq!(decode_with_oracle::<HeartbeatResponse>(&header, &frame), response);
     }
     let header = header(ApiKey::OffsetDelete, 0);
     let frame = encode_response(&header, Response::OffsetDelete(OffsetDeleteResponse::default())).unwrap();
@@ -136,16 +136,17 @@ fn cold_responses_have_the_right_header() {
 #[test]
 fn a_response_that_does_not_fit_its_request_is_an_error_not_a_frame() {
     let list = Response::ListGroups(ListGroupsResponse::default());
-    let wrong = encode_response(&header(ApiKey::Heartbeat, 0), list);
-    assert!(matches!(wrong, Err(EncodeError::WrongApi { .. })));
-    let long = ProducePartitionResponse {
+    let result = encode_response(&header(ApiKey::Heartbeat, 0), list);
+    assert!(matches!(result, Err(EncodeError::WrongApi { .. })));
+    let oversized_partition = ProducePartitionResponse {
         error_message: Some(text(&"x".repeat(40_000))),
         ..ProducePartitionResponse::rejected(0, ErrorCode::InvalidRecord)
     };
-    let topic = ProduceTopicResponse { topic: TopicRef::Name(text("t")), partitions: vec![long] };
+    let topic =
+        ProduceTopicResponse { topic: TopicRef::Name(text("t")), partitions: vec![oversized_partition] };
     let response = ProduceResponse { topics: vec![topic], ..ProduceResponse::default() };
-    let wrong = encode_response(&header(ApiKey::Produce, 8), Response::Produce(response));
-    assert_eq!(wrong, Err(EncodeError::StringTooLong(40_000)));
+    let result = encode_response(&header(ApiKey::Produce, 8), Response::Produce(response));
+    assert_eq!(result, Err(EncodeError::StringTooLong(40_000)));
 }
 
 /// Encoded by hand from the schemas of Kafka 2.x, the last releases that had versions 0 and 1.

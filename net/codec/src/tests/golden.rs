@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::super::*;
-use super::oracle_metadata::write;
+use super::oracle_metadata::write_response;
 use super::*;
 
 const ID: Uuid = Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
@@ -271,7 +271,7 @@ fn check_and_encode(message: &str, version: i16, golden: &[u8]) -> String {
             MetadataResponse,
             ApiKey::Metadata,
             response_hex,
-            |sample: MetadataResponse, header: &RequestHeader| write(header, &sample)
+            |sample: MetadataResponse, header: &RequestHeader| write_response(header, &sample)
         ),
         "ApiVersionsRequest" => check!(
             api_versions_request(version),

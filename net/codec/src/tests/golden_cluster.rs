@@ -199,21 +199,21 @@ fn remove_voter_response(_: i16) -> RemoveRaftVoterResponse {
         .with_error_message(Some(text("no")))
 }
 
-fn check<M>(sample: fn(i16) -> M, version: i16, golden: &[u8], at: &str)
+fn check<M>(sample: fn(i16) -> M, version: i16, golden: &[u8], context: &str)
 where
     M: Encodable + Decodable + PartialEq + std::fmt::Debug,
 {
     let mut out = BytesMut::new();
     sample(version).encode(&mut out, version).unwrap();
-    assert_eq!(out, golden, "{at}");
+    assert_eq!(out, golden, "{context}");
     let mut rest = out.freeze();
-    assert_eq!(M::decode(&mut rest, version).unwrap(), sample(version), "{at}");
-    assert!(rest.is_empty(), "{at}");
+    assert_eq!(M::decode(&mut rest, version).unwrap(), sample(version), "{context}");
+    assert!(rest.is_empty(), "{context}");
 }
 
 #[test]
 fn cluster_apis_match_kafka_byte_for_byte() {
-    let mut checked = 0;
+    let mut checked_count = 0;
     for line in include_str!("golden_cluster.txt").lines() {
         let [message, version, digits] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let (version, golden) = (version.parse().unwrap(), unhex(digits));
@@ -236,17 +236,18 @@ fn cluster_apis_match_kafka_byte_for_byte() {
             "RemoveRaftVoterResponse" => check(remove_voter_response, version, &golden, line),
             unknown => panic!("golden_cluster.txt has an unknown message {unknown}"),
         }
-        let of = |end: &str| SUPPORTED.iter().find(|range| format!("{}{end}", range.api.name()) == message);
-        let range = of("Request").or(of("Response")).expect("a served API");
+        let find_api =
+            |suffix: &str| SUPPORTED.iter().find(|range| format!("{}{suffix}", range.api.name()) == message);
+        let range = find_api("Request").or(find_api("Response")).expect("a served API");
         let api = range.api;
         assert!(api.serves(version), "{line}");
         if message.ends_with("Request") {
             assert_eq!(check_request(api, version, &golden), Ok(golden.len()), "{line}");
         }
-        checked += 1;
+        checked_count += 1;
     }
     assert_eq!(
-        checked,
+        checked_count,
         2 * (3 + 2 + 1 + 3 + 3 + 1 + 1 + 1),
         "the request and response of every version must be checked"
     );

@@ -121,11 +121,11 @@ fn newest_versions_match_kafka_byte_for_byte() {
     let lines: Vec<&str> = include_str!("golden_newer.txt").lines().collect();
     assert_eq!(lines.len(), 2 * samples.len());
     for (pair, (request, response)) in lines.chunks(2).zip(samples) {
-        let golden = |line: &str, end: &str| {
+        let golden = |line: &str, suffix: &str| {
             let [message, version, digits] = line.split(' ').collect::<Vec<_>>()[..] else {
                 panic!("{line}")
             };
-            assert_eq!(message, format!("{}{end}", request.api().name()));
+            assert_eq!(message, format!("{}{suffix}", request.api().name()));
             (version.parse::<i16>().unwrap(), unhex(digits))
         };
         let (version, body) = golden(pair[0], "Request");

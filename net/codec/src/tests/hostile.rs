@@ -4,7 +4,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 use super::super::*;
-use super::cold::{SeededRng, cold_versions, frame_of, random_body};
+use super::cold::{SeededRng, frame_of, random_body, versions_with_shape};
 use super::*;
 
 /// Counts each thread's current and peak allocation since the last reset, so that other tests' threads do not
@@ -16,24 +16,24 @@ thread_local! {
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
-fn count(change: isize) {
+fn record_allocation(delta_bytes: isize) {
     // The thread-local is unavailable while a thread exits, so allocations at that point are not counted.
-    let _ = HELD.try_with(|held| {
-        held.set(held.get() + change);
-        let _ = PEAK.try_with(|peak| peak.set(peak.get().max(held.get())));
+    let _ = HELD.try_with(|live_bytes| {
+        live_bytes.set(live_bytes.get() + delta_bytes);
+        let _ = PEAK.try_with(|peak| peak.set(peak.get().max(live_bytes.get())));
     });
 }
 
 // SAFETY: forwards every call unchanged to the system allocator, and only adds counting.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size() as isize);
+        record_allocation(layout.size() as isize);
         // SAFETY: the caller's contract is the system allocator's.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        count(-(layout.size() as isize));
+        record_allocation(-(layout.size() as isize));
         // SAFETY: the caller's contract is the system allocator's.
         unsafe { System.dealloc(pointer, layout) }
     }
@@ -54,8 +54,8 @@ fn peak_bytes<T>(work: impl FnOnce() -> T) -> usize {
 
 /// Returns the allowed allocation for a frame. A few encoded bytes can become a struct of up to about 200
 /// bytes, and the frame itself is copied.
-fn allowed_bytes(frame: usize) -> usize {
-    64 * 1024 + 128 * frame
+fn allowed_bytes(frame_bytes: usize) -> usize {
+    64 * 1024 + 128 * frame_bytes
 }
 
 fn decode_within_bounds(frame: &[u8]) {
@@ -67,7 +67,7 @@ fn decode_within_bounds(frame: &[u8]) {
     );
 }
 
-fn hot_bodies() -> Vec<(ApiKey, i16, BytesMut)> {
+fn hot_path_frames() -> Vec<(ApiKey, i16, BytesMut)> {
     let mut bodies = Vec::new();
     for version in 3..=13 {
         let topic =
@@ -121,9 +121,9 @@ fn hot_bodies() -> Vec<(ApiKey, i16, BytesMut)> {
 
 /// One valid frame of every API and version.
 fn valid_frames() -> Vec<BytesMut> {
-    let cold =
-        cold_versions().map(|(api, version)| frame_of(&header(api, version), &random_body(api, version, 11)));
-    hot_bodies().into_iter().map(|(_, _, frame)| frame).chain(cold).collect()
+    let generated_frames = versions_with_shape()
+        .map(|(api, version)| frame_of(&header(api, version), &random_body(api, version, 11)));
+    hot_path_frames().into_iter().map(|(_, _, frame)| frame).chain(generated_frames).collect()
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn frames_cut_at_every_byte() {
             decode_within_bounds(&frame[..length]);
         }
     }
-    for (api, version, frame) in hot_bodies() {
+    for (api, version, frame) in hot_path_frames() {
         for length in 0..frame.len() {
             assert!(
                 decode_request_slice(&frame[..length]).is_err(),
@@ -149,7 +149,7 @@ fn frames_cut_at_every_byte() {
 /// INT_MAX, and varints of 2^31, 2^32−1 and more than five bytes.
 #[test]
 fn bad_lengths_at_every_byte() {
-    let bad: [&[u8]; 10] = [
+    let bad_lengths: [&[u8]; 10] = [
         &[0xff, 0xff, 0xff, 0xff],
         &[0xff, 0xff, 0xff, 0xfe],
         &[0x80, 0, 0, 0],
@@ -162,12 +162,12 @@ fn bad_lengths_at_every_byte() {
         &[0x00, 0xff, 0xff, 0xff],
     ];
     for frame in valid_frames() {
-        for at in 8..frame.len() {
-            for length in bad {
-                let mut hostile = frame.to_vec();
-                let end = (at + length.len()).min(hostile.len());
-                hostile.splice(at..end, length.iter().copied());
-                decode_within_bounds(&hostile);
+        for position in 8..frame.len() {
+            for length in bad_lengths {
+                let mut mutated_frame = frame.to_vec();
+                let end = (position + length.len()).min(mutated_frame.len());
+                mutated_frame.splice(position..end, length.iter().copied());
+                decode_within_bounds(&mutated_frame);
             }
         }
     }
@@ -175,13 +175,13 @@ fn bad_lengths_at_every_byte() {
 
 #[test]
 fn random_bodies_of_every_version() {
-    let mut random = SeededRng(42);
+    let mut rng = SeededRng(42);
     for range in SUPPORTED {
         for version in range.served_min..=range.max {
             for _ in 0..200 {
                 // Small byte values form plausible lengths, so that decoding gets deep into the message.
-                let largest = if random.below(2) == 0 { 4 } else { 256 };
-                let body: Vec<u8> = (0..random.below(80)).map(|_| random.below(largest) as u8).collect();
+                let byte_bound = if rng.below(2) == 0 { 4 } else { 256 };
+                let body: Vec<u8> = (0..rng.below(80)).map(|_| rng.below(byte_bound) as u8).collect();
                 decode_within_bounds(&frame_of(&header(range.api, version), &body));
             }
         }
@@ -191,11 +191,11 @@ fn random_bodies_of_every_version() {
 /// The same rules apply to responses, which chronik's own clients decode.
 #[test]
 fn random_responses() {
-    let mut random = SeededRng(43);
+    let mut rng = SeededRng(43);
     for _ in 0..20_000 {
-        let largest = if random.below(2) == 0 { 4 } else { 256 };
-        let body: Vec<u8> = (0..random.below(80)).map(|_| random.below(largest) as u8).collect();
-        let version = random.below(19) as i16;
+        let byte_bound = if rng.below(2) == 0 { 4 } else { 256 };
+        let body: Vec<u8> = (0..rng.below(80)).map(|_| rng.below(byte_bound) as u8).collect();
+        let version = rng.below(19) as i16;
         let peak = peak_bytes(|| {
             let produce = ProduceResponse::decode_slice(&body, version).is_ok();
             let fetch = FetchResponse::decode_slice(&body, version).is_ok();
@@ -219,8 +219,8 @@ fn elements_and_tags_are_limited_over_the_whole_frame() {
     body.extend_from_slice(&payload(&writer.finish().unwrap()));
     body.extend_from_slice(&vec![1; elements]);
     body.extend_from_slice(&[1, 0]);
-    let rejected = check_request(ApiKey::ListGroups, 5, &body);
-    assert_eq!(rejected, Err(ShapeError { field: "StatesFilter", cause: WireError::TooManyElements }));
+    let result = check_request(ApiKey::ListGroups, 5, &body);
+    assert_eq!(result, Err(ShapeError { field: "StatesFilter", cause: WireError::TooManyElements }));
 
     // Heartbeat 4: more unknown tagged fields than a frame may hold, each empty.
     let tags = UNKNOWN_TAGS_MAX + 1;
@@ -235,8 +235,8 @@ fn elements_and_tags_are_limited_over_the_whole_frame() {
         writer.unsigned_varint(0);
     }
     let body = payload(&writer.finish().unwrap());
-    let rejected = check_request(ApiKey::Heartbeat, 4, &body);
-    assert_eq!(rejected, Err(ShapeError { field: "Heartbeat", cause: WireError::TooManyElements }));
+    let result = check_request(ApiKey::Heartbeat, 4, &body);
+    assert_eq!(result, Err(ShapeError { field: "Heartbeat", cause: WireError::TooManyElements }));
 }
 
 /// CreateTopics produces the largest structs from the fewest bytes. Even a request with the maximum number of

@@ -40,7 +40,7 @@ pub(super) fn oracle_request<M: Encodable>(header: &RequestHeader, body: &M) -> 
     let mut frame = BytesMut::new();
     oracle_header.encode(&mut frame, header_version).unwrap();
     body.encode(&mut frame, header.api_version).unwrap();
-    with_length(&frame)
+    with_length_prefix(&frame)
 }
 
 /// Encodes a response frame with `kafka_protocol`.
@@ -50,22 +50,22 @@ pub(super) fn oracle_response<M: Encodable>(header: &RequestHeader, body: &M) ->
     let mut frame = BytesMut::new();
     oracle_header.encode(&mut frame, header_version).unwrap();
     body.encode(&mut frame, header.api_version).unwrap();
-    with_length(&frame)
+    with_length_prefix(&frame)
 }
 
-fn with_length(frame: &[u8]) -> Vec<u8> {
+fn with_length_prefix(frame: &[u8]) -> Vec<u8> {
     let length = u32::try_from(frame.len()).unwrap();
     [&length.to_be_bytes()[..], frame].concat()
 }
 
 /// Checks a frame's length prefix and returns the bytes that follow it.
 pub(super) fn payload(frame: &ResponseFrame) -> BytesMut {
-    let mut whole = BytesMut::from(&frame.to_contiguous()[..]);
-    assert_eq!(whole.len(), frame.length());
-    let length = whole.get_i32();
-    assert_eq!(usize::try_from(length).unwrap(), whole.len());
+    let mut bytes = BytesMut::from(&frame.to_contiguous()[..]);
+    assert_eq!(bytes.len(), frame.length());
+    let length = bytes.get_i32();
+    assert_eq!(usize::try_from(length).unwrap(), bytes.len());
     assert!(frame.slices().iter().all(|slice| !slice.is_empty()));
-    whole
+    bytes
 }
 
 /// Reads the header of a response frame as a client does, and returns a reader for the body.
@@ -76,7 +76,7 @@ pub(super) fn response_body(header: &RequestHeader, frame: &ResponseFrame) -> Fr
 }
 
 /// Decodes `frame` with `kafka_protocol`, and checks that no bytes are left.
-pub(super) fn oracle_decodes<M: Decodable>(header: &RequestHeader, frame: &ResponseFrame) -> M {
+pub(super) fn decode_with_oracle<M: Decodable>(header: &RequestHeader, frame: &ResponseFrame) -> M {
     let mut bytes = payload(frame).freeze();
     let header_version = header.api.response_header_version(header.api_version);
     let oracle_header = ResponseHeader::decode(&mut bytes, header_version).unwrap();

@@ -79,17 +79,17 @@ fn oracle_of_fetch_partition(partition: &FetchPartition) -> OraclePartition {
 fn oracle_of_request(request: &FetchRequest, version: i16) -> OracleRequest {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(oracle_of_fetch_partition).collect();
-        let named = OracleTopic::default().with_partitions(partitions);
+        let oracle_topic = OracleTopic::default().with_partitions(partitions);
         match &topic.topic {
-            TopicRef::Name(name) => named.with_topic(name.clone().into()),
-            TopicRef::Id(id) => named.with_topic_id(*id),
+            TopicRef::Name(name) => oracle_topic.with_topic(name.clone().into()),
+            TopicRef::Id(id) => oracle_topic.with_topic_id(*id),
         }
     });
     let forgotten = request.forgotten_topics.iter().map(|topic| {
-        let named = OracleForgotten::default().with_partitions(topic.partitions.clone());
+        let oracle_topic = OracleForgotten::default().with_partitions(topic.partitions.clone());
         match &topic.topic {
-            TopicRef::Name(name) => named.with_topic(name.clone().into()),
-            TopicRef::Id(id) => named.with_topic_id(*id),
+            TopicRef::Name(name) => oracle_topic.with_topic(name.clone().into()),
+            TopicRef::Id(id) => oracle_topic.with_topic_id(*id),
         }
     });
     let oracle = OracleRequest::default()
@@ -162,13 +162,13 @@ fn any_response() -> impl Strategy<Value = (i16, FetchResponse)> {
 }
 
 fn oracle_of_partition(partition: &FetchPartitionResponse) -> PartitionData {
-    let aborted = partition.aborted_transactions.as_ref().map(|all| {
+    let aborted = partition.aborted_transactions.as_ref().map(|transactions| {
         let transaction = |aborted: &AbortedTransaction| {
             OracleAborted::default()
                 .with_producer_id(aborted.producer_id.into())
                 .with_first_offset(aborted.first_offset)
         };
-        all.iter().map(transaction).collect()
+        transactions.iter().map(transaction).collect()
     });
     let mut oracle = PartitionData::default()
         .with_partition_index(partition.partition)
@@ -199,10 +199,10 @@ fn oracle_of_partition(partition: &FetchPartitionResponse) -> PartitionData {
 fn oracle_of_response(response: &FetchResponse) -> OracleResponse {
     let topics = response.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(oracle_of_partition).collect();
-        let named = FetchableTopicResponse::default().with_partitions(partitions);
+        let oracle_topic = FetchableTopicResponse::default().with_partitions(partitions);
         match &topic.topic {
-            TopicRef::Name(name) => named.with_topic(name.clone().into()),
-            TopicRef::Id(id) => named.with_topic_id(*id),
+            TopicRef::Name(name) => oracle_topic.with_topic(name.clone().into()),
+            TopicRef::Id(id) => oracle_topic.with_topic_id(*id),
         }
     });
     let endpoints = response.node_endpoints.iter().map(|endpoint| {
@@ -263,7 +263,7 @@ fn record_slices_are_sent_without_copying() {
     let topic = FetchTopicResponse { topic: TopicRef::Id(Uuid::from_u128(1)), partitions: vec![partition] };
     let response = FetchResponse { topics: vec![topic], ..FetchResponse::default() };
     let frame = response.encode(&header(ApiKey::Fetch, 16)).unwrap();
-    let sent: Vec<_> = frame.slices().iter().map(|slice| slice.as_ptr()).collect();
-    assert_eq!(sent.len(), 4, "expected a header, two slices of records and a trailer");
-    assert_eq!((sent[1], sent[2]), (slices[0].as_ptr(), slices[2].as_ptr()));
+    let slice_pointers: Vec<_> = frame.slices().iter().map(|slice| slice.as_ptr()).collect();
+    assert_eq!(slice_pointers.len(), 4, "expected a header, two slices of records and a trailer");
+    assert_eq!((slice_pointers[1], slice_pointers[2]), (slices[0].as_ptr(), slices[2].as_ptr()));
 }

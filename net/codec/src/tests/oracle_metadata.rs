@@ -155,14 +155,14 @@ fn oracle_of_response(response: &MetadataResponse) -> OracleResponse {
 }
 
 /// Writes an owned response through the writer, as a handler does from its snapshot.
-pub(super) fn write(
+pub(super) fn write_response(
     header: &RequestHeader,
     response: &MetadataResponse,
 ) -> Result<ResponseFrame, EncodeError> {
     let broker =
         |broker: &BrokerListing| (broker.node_id, broker.host.clone(), broker.port, broker.rack.clone());
-    let owned: Vec<_> = response.brokers.iter().map(broker).collect();
-    let brokers: Vec<_> = owned
+    let broker_fields: Vec<_> = response.brokers.iter().map(broker).collect();
+    let brokers: Vec<_> = broker_fields
         .iter()
         .map(|(node_id, host, port, rack)| MetadataBroker {
             node_id: *node_id,
@@ -271,7 +271,7 @@ proptest! {
     #[test]
     fn responses((version, response) in any_response()) {
         let header = header(ApiKey::Metadata, version);
-        let frame = write(&header, &response).unwrap();
+        let frame = write_response(&header, &response).unwrap();
         prop_assert_eq!(&frame.to_contiguous()[..], &oracle_response(&header, &oracle_of_response(&response))[..]);
 
         let mut body = response_body(&header, &frame);
@@ -327,6 +327,6 @@ fn null_topic_name_before_version_12_is_an_encode_error() {
         cluster_operations: AUTHORIZED_OPERATIONS_OMITTED,
         error: ErrorCode::None,
     };
-    assert_eq!(write(&header(ApiKey::Metadata, 11), &response), Err(EncodeError::UnexpectedNull));
-    assert!(write(&header(ApiKey::Metadata, 12), &response).is_ok());
+    assert_eq!(write_response(&header(ApiKey::Metadata, 11), &response), Err(EncodeError::UnexpectedNull));
+    assert!(write_response(&header(ApiKey::Metadata, 12), &response).is_ok());
 }

@@ -56,10 +56,10 @@ fn oracle_of_request(request: &ProduceRequest) -> OracleRequest {
                 .with_index(partition.index)
                 .with_records(partition.records.clone().map(BytesMut::freeze))
         });
-        let named = TopicProduceData::default().with_partition_data(partitions.collect());
+        let oracle_topic = TopicProduceData::default().with_partition_data(partitions.collect());
         match &topic.topic {
-            TopicRef::Name(name) => named.with_name(name.clone().into()),
-            TopicRef::Id(id) => named.with_topic_id(*id),
+            TopicRef::Name(name) => oracle_topic.with_name(name.clone().into()),
+            TopicRef::Id(id) => oracle_topic.with_topic_id(*id),
         }
     });
     OracleRequest::default()
@@ -126,10 +126,10 @@ fn oracle_of_partition(partition: &ProducePartitionResponse) -> PartitionProduce
 fn oracle_of_response(response: &ProduceResponse) -> OracleResponse {
     let topics = response.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(oracle_of_partition).collect();
-        let named = TopicProduceResponse::default().with_partition_responses(partitions);
+        let oracle_topic = TopicProduceResponse::default().with_partition_responses(partitions);
         match &topic.topic {
-            TopicRef::Name(name) => named.with_name(name.clone().into()),
-            TopicRef::Id(id) => named.with_topic_id(*id),
+            TopicRef::Name(name) => oracle_topic.with_name(name.clone().into()),
+            TopicRef::Id(id) => oracle_topic.with_topic_id(*id),
         }
     });
     let endpoints = response.node_endpoints.iter().map(|endpoint| {
@@ -192,7 +192,7 @@ fn records_are_split_off_the_frame_uncopied() {
 fn wrong_kind_of_topic_reference_is_an_encode_error() {
     let topic = ProduceTopicResponse { topic: TopicRef::Name(text("t")), partitions: Vec::new() };
     let response = ProduceResponse { topics: vec![topic], ..ProduceResponse::default() };
-    let rejected = response.encode(&header(ApiKey::Produce, 13));
-    assert_eq!(rejected, Err(EncodeError::WrongTopicReference));
+    let result = response.encode(&header(ApiKey::Produce, 13));
+    assert_eq!(result, Err(EncodeError::WrongTopicReference));
     let _: Bytes = response.encode(&header(ApiKey::Produce, 12)).unwrap().to_contiguous();
 }

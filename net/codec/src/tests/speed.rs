@@ -14,22 +14,22 @@ const CALLS_PER_BATCH: usize = 500;
 
 /// Prints the nanoseconds per call of `work` on an input from `prepare`. The time includes dropping the
 /// result.
-fn measure<I, O>(what: &str, mut prepare: impl FnMut() -> I, mut work: impl FnMut(I) -> O) {
-    let mut spent = Duration::ZERO;
+fn measure<I, O>(label: &str, mut prepare: impl FnMut() -> I, mut work: impl FnMut(I) -> O) {
+    let mut elapsed = Duration::ZERO;
     for _ in 0..BATCHES {
         let inputs: Vec<I> = (0..CALLS_PER_BATCH).map(|_| prepare()).collect();
         let start = Instant::now();
         for input in inputs {
             drop(black_box(work(black_box(input))));
         }
-        spent += start.elapsed();
+        elapsed += start.elapsed();
     }
-    report(what, spent.as_nanos() / (BATCHES * CALLS_PER_BATCH) as u128);
+    report(label, elapsed.as_nanos() / (BATCHES * CALLS_PER_BATCH) as u128);
 }
 
 #[allow(clippy::print_stderr, reason = "the figure is the purpose of this ignored test")]
-fn report(what: &str, nanoseconds: u128) {
-    eprintln!("{what}: {nanoseconds} ns");
+fn report(label: &str, nanoseconds: u128) {
+    eprintln!("{label}: {nanoseconds} ns");
 }
 
 fn produce_frame(version: i16, partitions: i32, record_bytes: usize) -> BytesMut {
@@ -61,14 +61,14 @@ fn codec_benchmark() {
     measure("baseline: dropping a frame of 300 bytes", || BytesMut::from(&frame[..]), drop);
     for (version, partitions) in [(9, 1), (13, 1), (13, 10), (13, 100)] {
         let frame = produce_frame(version, partitions, 300);
-        let what = format!("Produce v{version} decode, {partitions} partitions");
-        measure(&what, || BytesMut::from(&frame[..]), |frame| decode_request(frame).unwrap());
+        let label = format!("Produce v{version} decode, {partitions} partitions");
+        measure(&label, || BytesMut::from(&frame[..]), |frame| decode_request(frame).unwrap());
     }
     for (version, partitions) in [(12, 1), (18, 1), (18, 10), (18, 100)] {
         let response = fetch_response(version, partitions);
         let header = header(ApiKey::Fetch, version);
-        let what = format!("Fetch v{version} encode, {partitions} partitions of 16 KiB");
-        measure(&what, || (), |()| response.encode(&header).unwrap());
+        let label = format!("Fetch v{version} encode, {partitions} partitions of 16 KiB");
+        measure(&label, || (), |()| response.encode(&header).unwrap());
     }
     let header = header(ApiKey::Produce, 13);
     let response = ProduceResponse {

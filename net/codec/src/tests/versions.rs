@@ -5,7 +5,7 @@ use super::super::SUPPORTED;
 
 /// Key, name, minimum and maximum version, from the ApiVersions response of a Kafka 4.4.0 node with default
 /// settings, and the two APIs that a telemetry plugin adds.
-const KAFKA: &[(i16, &str, i16, i16)] = &[
+const KAFKA_VERSION_RANGES: &[(i16, &str, i16, i16)] = &[
     (0, "Produce", 0, 13),
     (1, "Fetch", 4, 18),
     (2, "ListOffsets", 1, 11),
@@ -88,13 +88,13 @@ const KAFKA: &[(i16, &str, i16, i16)] = &[
 ];
 
 /// Advertised ranges that differ from Kafka's.
-const DIFFERENT: &[(&str, i16, i16)] = &[
+const RANGE_OVERRIDES: &[(&str, i16, i16)] = &[
     // Old clients use the additional versions to create topics.
     ("CreateTopics", 0, 7),
 ];
 
 /// APIs that a default Kafka node advertises but chronik does not implement.
-const ABSENT: &[&str] = &[
+const UNIMPLEMENTED_APIS: &[&str] = &[
     // Inter-broker APIs. chronik's nodes use their own peer connections instead.
     "InitializeShareGroupState",
     "ReadShareGroupState",
@@ -105,14 +105,17 @@ const ABSENT: &[&str] = &[
 
 #[test]
 fn advertised_ranges_match_kafka() {
-    let ours =
+    let advertised =
         SUPPORTED.iter().map(|range| (range.api.key(), range.api.name(), range.advertised_min, range.max));
-    let expected = KAFKA.iter().filter(|row| !ABSENT.contains(&row.1)).map(|&(key, name, min, max)| {
-        let different = DIFFERENT.iter().find(|row| row.0 == name);
-        different.map_or((key, name, min, max), |&(_, min, max)| (key, name, min, max))
-    });
-    assert_eq!(ours.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
-    let named = DIFFERENT.iter().map(|row| row.0).chain(ABSENT.iter().copied());
-    let unknown: Vec<&str> = named.filter(|name| KAFKA.iter().all(|row| row.1 != *name)).collect();
+    let expected = KAFKA_VERSION_RANGES.iter().filter(|row| !UNIMPLEMENTED_APIS.contains(&row.1)).map(
+        |&(key, name, min, max)| {
+            let range_override = RANGE_OVERRIDES.iter().find(|row| row.0 == name);
+            range_override.map_or((key, name, min, max), |&(_, min, max)| (key, name, min, max))
+        },
+    );
+    assert_eq!(advertised.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+    let listed_apis = RANGE_OVERRIDES.iter().map(|row| row.0).chain(UNIMPLEMENTED_APIS.iter().copied());
+    let unknown: Vec<&str> =
+        listed_apis.filter(|name| KAFKA_VERSION_RANGES.iter().all(|row| row.1 != *name)).collect();
     assert!(unknown.is_empty(), "{unknown:?}");
 }

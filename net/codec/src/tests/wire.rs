@@ -5,9 +5,9 @@ use super::payload;
 use bytes::BytesMut;
 use proptest::prelude::*;
 
-fn written(flexible: bool, values: impl FnOnce(&mut Writer)) -> BytesMut {
+fn encode_payload(flexible: bool, write_values: impl FnOnce(&mut Writer)) -> BytesMut {
     let mut writer = Writer::new(flexible, 0);
-    values(&mut writer);
+    write_values(&mut writer);
     payload(&writer.finish().unwrap())
 }
 
@@ -15,7 +15,7 @@ proptest! {
     #[test]
     fn unsigned_varints(value in any::<u32>(), shift in 0u32..32) {
         let value = value >> shift;
-        let bytes = written(true, |writer| writer.unsigned_varint(value));
+        let bytes = encode_payload(true, |writer| writer.unsigned_varint(value));
         let mut reader = Reader::new(&bytes, true);
         prop_assert_eq!(reader.unsigned_varint(), Ok(value));
         prop_assert_eq!(reader.left(), 0);
@@ -26,7 +26,7 @@ proptest! {
 
     #[test]
     fn strings_and_arrays(flexible: bool, text in prop::option::of(".{0,200}"), numbers: Vec<i32>) {
-        let bytes = written(flexible, |writer| {
+        let bytes = encode_payload(flexible, |writer| {
             writer.nullable_string(text.as_deref());
             writer.i32_array(&numbers);
             writer.end_struct();
@@ -50,28 +50,31 @@ fn varint_boundaries() {
     let zigzag = |bytes: &[u8]| Reader::new(bytes, true).varint();
     assert_eq!((zigzag(&[0x01]), zigzag(&[0x02])), (Ok(-1), Ok(1)));
     assert_eq!(zigzag(&[0xff, 0xff, 0xff, 0xff, 0x0f]), Ok(i32::MIN));
-    let long = |bytes: &[u8]| Reader::new(bytes, true).varlong();
-    assert_eq!(long(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01]), Ok(i64::MIN));
+    let varlong = |bytes: &[u8]| Reader::new(bytes, true).varlong();
+    assert_eq!(varlong(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01]), Ok(i64::MIN));
     assert_eq!(
-        long(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02]),
+        varlong(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02]),
         Err(WireError::OverlongVarint)
     );
 }
 
 #[test]
 fn length_boundaries() {
-    let plain = |bytes: &'static [u8]| Reader::new(bytes, false);
-    assert_eq!(plain(&[0xff, 0xff]).nullable_string(), Ok(None));
-    assert_eq!(plain(&[0xff, 0xff]).string(), Err(WireError::UnexpectedNull));
-    assert_eq!(plain(&[0xff, 0xfe]).nullable_string(), Err(WireError::NegativeLength(-2)));
-    assert_eq!(plain(&[0, 2, b'a']).string(), Err(WireError::TooShort { needed: 2, left: 1 }));
-    assert_eq!(plain(&[0, 1, 0xff]).string(), Err(WireError::NotUtf8));
-    assert_eq!(plain(&[0xff; 4]).nullable_array_length(4), Ok(None));
-    assert_eq!(plain(&[0x80, 0, 0, 0]).nullable_array_length(4), Err(WireError::NegativeLength(i32::MIN)));
+    let non_flexible = |bytes: &'static [u8]| Reader::new(bytes, false);
+    assert_eq!(non_flexible(&[0xff, 0xff]).nullable_string(), Ok(None));
+    assert_eq!(non_flexible(&[0xff, 0xff]).string(), Err(WireError::UnexpectedNull));
+    assert_eq!(non_flexible(&[0xff, 0xfe]).nullable_string(), Err(WireError::NegativeLength(-2)));
+    assert_eq!(non_flexible(&[0, 2, b'a']).string(), Err(WireError::TooShort { needed: 2, left: 1 }));
+    assert_eq!(non_flexible(&[0, 1, 0xff]).string(), Err(WireError::NotUtf8));
+    assert_eq!(non_flexible(&[0xff; 4]).nullable_array_length(4), Ok(None));
+    assert_eq!(
+        non_flexible(&[0x80, 0, 0, 0]).nullable_array_length(4),
+        Err(WireError::NegativeLength(i32::MIN))
+    );
     let largest = WireError::TooShort { needed: 4 * 0x7fff_ffff, left: 0 };
-    assert_eq!(plain(&[0x7f, 0xff, 0xff, 0xff]).array_length(4), Err(largest));
+    assert_eq!(non_flexible(&[0x7f, 0xff, 0xff, 0xff]).array_length(4), Err(largest));
 
-    let mut long = written(true, |writer| writer.unsigned_varint(STRING_BYTES_MAX as u32 + 2));
+    let mut long = encode_payload(true, |writer| writer.unsigned_varint(STRING_BYTES_MAX as u32 + 2));
     long.extend_from_slice(&vec![b'a'; STRING_BYTES_MAX + 1]);
     assert_eq!(Reader::new(&long, true).string(), Err(WireError::StringTooLong(STRING_BYTES_MAX + 1)));
 }
@@ -92,8 +95,8 @@ fn tagged_fields_are_read_whole_or_skipped() {
 
     let short = Reader::new(&bytes, true).tagged_fields(|_, field| field.i16().map(|_| true));
     assert_eq!(short, Err(WireError::TagSize { tag: 0 }));
-    let beyond = Reader::new(&bytes, true).tagged_fields(|_, field| field.i64().map(|_| true));
-    assert_eq!(beyond, Err(WireError::TooShort { needed: 8, left: 4 }));
+    let overrun = Reader::new(&bytes, true).tagged_fields(|_, field| field.i64().map(|_| true));
+    assert_eq!(overrun, Err(WireError::TooShort { needed: 8, left: 4 }));
     assert_eq!(Reader::new(&bytes, false).end_struct(), Ok(()));
 }
 

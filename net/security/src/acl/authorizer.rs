@@ -92,13 +92,13 @@ impl Authorizer {
     /// one authorizer per published metadata snapshot, not one per ACL change.
     #[must_use]
     pub fn new(set: &AclSet, rules: &AuthorizerRules) -> Self {
-        let user = |principal: &String| {
+        let user_name = |principal: &String| {
             let (kind, name) = principal.trim().split_once(':')?;
             (kind == USER).then(|| name.to_owned())
         };
         Self {
             index: set.index(),
-            super_users: rules.super_users.iter().filter_map(user).collect(),
+            super_users: rules.super_users.iter().filter_map(user_name).collect(),
             allow_everyone_if_no_acl_found: rules.allow_everyone_if_no_acl_found,
             is_outdated: false,
         }
@@ -111,17 +111,17 @@ impl Authorizer {
         Self { allow_everyone_if_no_acl_found: false, is_outdated: true, ..authorizer }
     }
 
-    /// Returns whether `who`, connected from `from`, may perform `operation` on the named resource.
+    /// Returns whether `principal`, connected from `client_ip`, may perform `operation` on the named resource.
     #[must_use]
     pub fn allows(
         &self,
-        who: &Principal,
-        from: IpAddr,
+        principal: &Principal,
+        client_ip: IpAddr,
         operation: Operation,
         resource: ResourceType,
         name: &str,
     ) -> bool {
-        let decision = self.evaluate(who, from, operation, resource, name);
+        let decision = self.evaluate(principal, client_ip, operation, resource, name);
         matches!(decision, DecisionRef::SuperUser | DecisionRef::Allowed(_) | DecisionRef::NoAclFound)
     }
 
@@ -129,13 +129,13 @@ impl Authorizer {
     #[must_use]
     pub fn decide(
         &self,
-        who: &Principal,
-        from: IpAddr,
+        principal: &Principal,
+        client_ip: IpAddr,
         operation: Operation,
         resource: ResourceType,
         name: &str,
     ) -> Decision {
-        let (allowed, by) = match self.evaluate(who, from, operation, resource, name) {
+        let (allowed, by) = match self.evaluate(principal, client_ip, operation, resource, name) {
             DecisionRef::SuperUser => (true, Reason::SuperUser),
             DecisionRef::Denied(rule) => (false, Reason::Binding(Arc::clone(&rule.binding))),
             DecisionRef::Allowed(rule) => (true, Reason::Binding(Arc::clone(&rule.binding))),
@@ -146,72 +146,82 @@ impl Authorizer {
         Decision { allowed, by }
     }
 
-    /// Returns whether `who` may perform `operation` on at least one possible resource of this type, that is,
+    /// Returns whether `principal` may perform `operation` on at least one possible resource of this type, that is,
     /// whether some ALLOW pattern is not fully covered by a DENY pattern. This scans every name of the type,
     /// so use it only for requests that a client sends once.
     #[must_use]
     pub fn allows_any(
         &self,
-        who: &Principal,
-        from: IpAddr,
+        principal: &Principal,
+        client_ip: IpAddr,
         operation: Operation,
         resource: ResourceType,
     ) -> bool {
-        if self.is_super_user(who) {
+        if self.is_super_user(principal) {
             return true;
         }
-        let Some(names) = self.index.names(resource) else { return self.allow_everyone_if_no_acl_found };
-        let from = from.to_canonical();
-        let has_rule = |rules: &Rules, deny: bool| {
-            let applies = |rule: &Rule| rule.operations & operation.bit() != 0 && rule.denies() == deny;
-            rules.for_user(who.name(), from).any(applies)
+        let Some(pattern_index) = self.index.pattern_index(resource) else {
+            return self.allow_everyone_if_no_acl_found;
         };
-        match &names.wildcard {
-            Some(every) if has_rule(every, true) => return false,
-            Some(every) if has_rule(every, false) => return true,
+        let client_ip = client_ip.to_canonical();
+        let has_rule = |rules: &Rules, deny: bool| {
+            let applies = |rule: &Rule| rule.operations & operation.bit() != 0 && rule.is_deny() == deny;
+            rules.for_user(principal.name(), client_ip).any(applies)
+        };
+        match &pattern_index.wildcard {
+            Some(wildcard_rules) if has_rule(wildcard_rules, true) => return false,
+            Some(wildcard_rules) if has_rule(wildcard_rules, false) => return true,
             Some(_) => {}
             // Without a literal `*` binding, some possible names have no binding, and those are open to
             // everyone.
             None if self.allow_everyone_if_no_acl_found => return true,
             None => {}
         }
-        names.patterns().any(|(pattern, name, rules)| {
-            has_rule(rules, false) && !names.covering(pattern, name).any(|rules| has_rule(rules, true))
+        pattern_index.patterns().any(|(pattern, name, rules)| {
+            has_rule(rules, false)
+                && !pattern_index.covering_rules(pattern, name).any(|rules| has_rule(rules, true))
         })
     }
 
-    /// Returns the `authorized_operations` bit field of `who` for a resource. Operation N is bit N.
+    /// Returns the `authorized_operations` bit field of `principal` for a resource. Operation N is bit N.
     #[must_use]
-    pub fn operations(&self, who: &Principal, from: IpAddr, resource: ResourceType, name: &str) -> i32 {
-        let reported = resource.operations().iter().fold(0, |bits, operation| bits | operation.bit());
-        if self.is_super_user(who) {
-            return reported;
+    pub fn operations(
+        &self,
+        principal: &Principal,
+        client_ip: IpAddr,
+        resource: ResourceType,
+        name: &str,
+    ) -> i32 {
+        let supported_operations =
+            resource.operations().iter().fold(0, |bits, operation| bits | operation.bit());
+        if self.is_super_user(principal) {
+            return supported_operations;
         }
         let (mut allowed, mut denied, mut has_binding) = (0, 0, false);
-        let from = from.to_canonical();
-        for rules in self.index.matching(resource, name) {
+        let client_ip = client_ip.to_canonical();
+        for rules in self.index.matching_rules(resource, name) {
             has_binding = true;
-            for rule in rules.for_user(who.name(), from) {
-                let decided = if rule.denies() { &mut denied } else { &mut allowed };
-                *decided |= rule.operations;
+            for rule in rules.for_user(principal.name(), client_ip) {
+                let operation_bits = if rule.is_deny() { &mut denied } else { &mut allowed };
+                *operation_bits |= rule.operations;
             }
         }
         if !has_binding && self.allow_everyone_if_no_acl_found {
-            reported
+            supported_operations
         } else {
-            reported & allowed & !denied
+            supported_operations & allowed & !denied
         }
     }
 
     fn evaluate(
         &self,
-        who: &Principal,
-        from: IpAddr,
+        principal: &Principal,
+        client_ip: IpAddr,
         operation: Operation,
         resource: ResourceType,
         name: &str,
     ) -> DecisionRef<'_> {
-        if self.is_super_user(who) {
+        if self.is_super_user(principal) {
             return DecisionRef::SuperUser;
         }
         if self.is_outdated {
@@ -222,16 +232,16 @@ impl Authorizer {
         } else {
             DecisionRef::NoBinding
         };
-        let from = from.to_canonical();
-        for rules in self.index.matching(resource, name) {
+        let client_ip = client_ip.to_canonical();
+        for rules in self.index.matching_rules(resource, name) {
             if let DecisionRef::NoAclFound = decision {
                 decision = DecisionRef::NoBinding;
             }
-            for rule in rules.for_user(who.name(), from) {
+            for rule in rules.for_user(principal.name(), client_ip) {
                 if rule.operations & operation.bit() == 0 {
                     continue;
                 }
-                if rule.denies() {
+                if rule.is_deny() {
                     return DecisionRef::Denied(rule);
                 }
                 if let DecisionRef::NoBinding = decision {
@@ -242,9 +252,9 @@ impl Authorizer {
         decision
     }
 
-    /// Returns whether `who` may do everything, regardless of the ACLs.
+    /// Returns whether `principal` may do everything, regardless of the ACLs.
     #[must_use]
-    pub fn is_super_user(&self, who: &Principal) -> bool {
-        self.super_users.contains(who.name())
+    pub fn is_super_user(&self, principal: &Principal) -> bool {
+        self.super_users.contains(principal.name())
     }
 }

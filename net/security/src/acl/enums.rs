@@ -7,7 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// Defines an enum whose variants have a wire code and a name in Kafka's tools.
-macro_rules! words {
+macro_rules! acl_enum {
     ($(#[$about:meta])* $name:ident { $($(#[$doc:meta])* $value:ident = $code:literal $word:literal,)+ }) => {
         $(#[$about])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ macro_rules! words {
             /// Parses a name case-insensitively, with or without underscores, as Kafka's tools do.
             #[must_use]
             pub fn parse(text: &str) -> Option<Self> {
-                Self::EVERY.iter().copied().find(|value| is_word(value.name(), text))
+                Self::EVERY.iter().copied().find(|value| matches_name(value.name(), text))
             }
         }
 
@@ -51,7 +51,7 @@ macro_rules! words {
     };
 }
 
-words! {
+acl_enum! {
     /// The type of resource that an ACL applies to.
     ResourceType {
         /// A topic.
@@ -69,7 +69,7 @@ words! {
     }
 }
 
-words! {
+acl_enum! {
     /// How a binding's name is matched.
     PatternType {
         /// The exact name, or every name if it is `*`.
@@ -79,7 +79,7 @@ words! {
     }
 }
 
-words! {
+acl_enum! {
     /// How a filter's name is matched.
     PatternFilter {
         /// Bindings of either pattern type with exactly this name.
@@ -93,7 +93,7 @@ words! {
     }
 }
 
-words! {
+acl_enum! {
     /// An operation on a resource.
     Operation {
         /// Every operation.
@@ -127,7 +127,7 @@ words! {
     }
 }
 
-words! {
+acl_enum! {
     /// Whether a binding allows or denies its operation.
     Permission {
         /// Denies the operation, overriding any ALLOW.
@@ -175,11 +175,11 @@ impl Operation {
     }
 }
 
-/// Returns whether `text` is an accepted spelling of `word`: `DESCRIBE_CONFIGS`, `DescribeConfigs`,
+/// Returns whether `text` is an accepted spelling of `name`: `DESCRIBE_CONFIGS`, `DescribeConfigs`,
 /// `describeconfigs`.
-fn is_word(word: &str, text: &str) -> bool {
-    let letters = word.bytes().filter(|byte| *byte != b'_');
-    text.eq_ignore_ascii_case(word) || text.bytes().map(|byte| byte.to_ascii_uppercase()).eq(letters)
+fn matches_name(name: &str, text: &str) -> bool {
+    let letters = name.bytes().filter(|byte| *byte != b'_');
+    text.eq_ignore_ascii_case(name) || text.bytes().map(|byte| byte.to_ascii_uppercase()).eq(letters)
 }
 
 #[cfg(test)]
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_read_as_kafkas_tools_read_them() {
+    fn names_are_parsed_as_in_kafka_tools() {
         for text in ["DESCRIBE_CONFIGS", "DescribeConfigs", "describeconfigs", "describe_configs"] {
             assert_eq!(Operation::parse(text), Some(Operation::DescribeConfigs), "{text}");
         }
@@ -225,10 +225,11 @@ mod tests {
     }
 
     #[test]
-    fn full_sets_of_operations_are_kafkas() {
-        let full = |resource: ResourceType| resource.operations().iter().map(|o| o.bit()).sum::<i32>();
+    fn supported_operations_match_kafka() {
+        let operation_bits =
+            |resource: ResourceType| resource.operations().iter().map(|o| o.bit()).sum::<i32>();
         assert_eq!(
-            ResourceType::EVERY.iter().map(|r| full(*r)).collect::<Vec<_>>(),
+            ResourceType::EVERY.iter().map(|r| operation_bits(*r)).collect::<Vec<_>>(),
             [3576, 3400, 8096, 33040, 256, 24576]
         );
     }

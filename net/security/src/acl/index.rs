@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use super::model::{EVERY_NAME, addresses};
+use super::model::{EVERY_NAME, parse_ip_range};
 use super::{Binding, Operation, PatternType, Permission, ResourceType};
 
 /// The prefix of every connection's principal.
@@ -23,12 +23,12 @@ const WILDCARD_PRINCIPAL: &str = "*";
 /// All bindings of a set.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    types: BTreeMap<ResourceType, Names>,
+    types: BTreeMap<ResourceType, PatternIndex>,
 }
 
 impl Index {
     pub(super) fn new(bindings: &BTreeSet<Arc<Binding>>) -> Self {
-        let mut types: BTreeMap<_, Names> = BTreeMap::new();
+        let mut types: BTreeMap<_, PatternIndex> = BTreeMap::new();
         for binding in bindings {
             types.entry(binding.resource).or_default().add(binding);
         }
@@ -36,21 +36,21 @@ impl Index {
     }
 
     /// Returns the patterns of a resource type, if it has any bindings.
-    pub(super) fn names(&self, resource: ResourceType) -> Option<&Names> {
+    pub(super) fn pattern_index(&self, resource: ResourceType) -> Option<&PatternIndex> {
         self.types.get(&resource)
     }
 
     /// Returns the rules of every pattern that matches the name.
-    pub(super) fn matching(&self, resource: ResourceType, name: &str) -> impl Iterator<Item = &Rules> {
-        self.names(resource)
-            .into_iter()
-            .flat_map(move |names| names.covering(PatternType::Literal, name).chain(&names.wildcard))
+    pub(super) fn matching_rules(&self, resource: ResourceType, name: &str) -> impl Iterator<Item = &Rules> {
+        self.pattern_index(resource).into_iter().flat_map(move |pattern_index| {
+            pattern_index.covering_rules(PatternType::Literal, name).chain(&pattern_index.wildcard)
+        })
     }
 }
 
 /// The patterns of one resource type.
 #[derive(Debug, Default)]
-pub(super) struct Names {
+pub(super) struct PatternIndex {
     /// The rules of the literal `*`.
     pub(super) wildcard: Option<Rules>,
     literals: HashMap<Box<str>, Rules>,
@@ -66,7 +66,7 @@ struct Prefix {
     parent: Option<usize>,
 }
 
-impl Names {
+impl PatternIndex {
     /// Adds a binding. Bindings must be added in sorted order.
     fn add(&mut self, binding: &Arc<Binding>) {
         let name = binding.name.as_str();
@@ -81,7 +81,7 @@ impl Names {
     fn rules_of_prefix(&mut self, text: &str) -> &mut Rules {
         let last = self.prefixes.len().checked_sub(1);
         if last.is_none_or(|last| *self.prefixes[last].text != *text) {
-            let parent = self.chain(last).find(|index| text.starts_with(&*self.prefixes[*index].text));
+            let parent = self.prefix_chain(last).find(|index| text.starts_with(&*self.prefixes[*index].text));
             self.prefixes.push(Prefix { text: text.into(), rules: Rules::default(), parent });
         }
         let last = self.prefixes.len() - 1;
@@ -89,19 +89,19 @@ impl Names {
     }
 
     /// Iterates over the indexes of a prefix and of the prefixes that it starts with, longest first.
-    fn chain(&self, from: Option<usize>) -> impl Iterator<Item = usize> {
-        std::iter::successors(from, |index| self.prefixes[*index].parent)
+    fn prefix_chain(&self, start_index: Option<usize>) -> impl Iterator<Item = usize> {
+        std::iter::successors(start_index, |index| self.prefixes[*index].parent)
     }
 
     /// Returns the rules of every pattern that matches all the names that the given pattern matches. This
     /// includes the given pattern itself, but not the literal `*`.
-    pub(super) fn covering(&self, pattern: PatternType, name: &str) -> impl Iterator<Item = &Rules> {
+    pub(super) fn covering_rules(&self, pattern: PatternType, name: &str) -> impl Iterator<Item = &Rules> {
         let literal = if pattern == PatternType::Literal { self.literals.get(name) } else { None };
         // Find the greatest stored prefix that sorts at or before the name. Every stored prefix that matches
         // the name is in the chain of this one, because any string that sorts between a name and a prefix of
         // that name also starts with that prefix.
         let nearest = self.prefixes.partition_point(|prefix| *prefix.text <= *name).checked_sub(1);
-        let prefixes = self.chain(nearest).map(|index| &self.prefixes[index]);
+        let prefixes = self.prefix_chain(nearest).map(|index| &self.prefixes[index]);
         let matching = prefixes.filter(move |prefix| name.starts_with(&*prefix.text));
         literal.into_iter().chain(matching.map(|prefix| &prefix.rules))
     }
@@ -134,10 +134,10 @@ impl Rules {
     }
 
     /// Returns the rules that apply to this user or to all users, from this address.
-    pub(super) fn for_user(&self, user: &str, from: IpAddr) -> impl Iterator<Item = &Rule> {
+    pub(super) fn for_user(&self, user: &str, client_ip: IpAddr) -> impl Iterator<Item = &Rule> {
         let begin = self.users.partition_point(|rule| rule.user() < Some(user));
-        let own = self.users[begin..].iter().take_while(move |rule| rule.user() == Some(user));
-        own.chain(&self.all_users).filter(move |rule| rule.applies_from(from))
+        let user_rules = self.users[begin..].iter().take_while(move |rule| rule.user() == Some(user));
+        user_rules.chain(&self.all_users).filter(move |rule| rule.matches_host(client_ip))
     }
 }
 
@@ -163,7 +163,7 @@ impl Rule {
     fn new(binding: &Arc<Binding>) -> Self {
         let hosts = match binding.host.as_str() {
             EVERY_NAME => Hosts::Any,
-            host => addresses(host).map_or(Hosts::Invalid, Hosts::Range),
+            host => parse_ip_range(host).map_or(Hosts::Invalid, Hosts::Range),
         };
         let operations = covered_operations(binding.operation, binding.permission);
         Self { binding: Arc::clone(binding), hosts, operations }
@@ -173,15 +173,15 @@ impl Rule {
         self.binding.principal.strip_prefix(USER_PREFIX)
     }
 
-    fn applies_from(&self, from: IpAddr) -> bool {
+    fn matches_host(&self, client_ip: IpAddr) -> bool {
         match self.hosts {
             Hosts::Any => true,
-            Hosts::Range(range) => range.contains(&from),
+            Hosts::Range(range) => range.contains(&client_ip),
             Hosts::Invalid => false,
         }
     }
 
-    pub(super) fn denies(&self) -> bool {
+    pub(super) fn is_deny(&self) -> bool {
         self.binding.permission == Permission::Deny
     }
 }
@@ -208,13 +208,13 @@ mod tests {
     #[test]
     fn the_prefixes_of_a_name_are_found() {
         let texts = ["a", "ab", "abba", "abc", "abd", "b", "\u{e9}", "\u{e9}\u{e8}", "\u{e9}\u{ea}"];
-        let mut names = Names::default();
+        let mut pattern_index = PatternIndex::default();
         for text in texts {
-            names.rules_of_prefix(text);
+            pattern_index.rules_of_prefix(text);
         }
         for name in ["abcd", "ab", "abb", "abbab", "", "z", "\u{e9}\u{eb}x", "\u{e9}\u{ea}"] {
             let expected = texts.iter().filter(|text| name.starts_with(**text)).count();
-            assert_eq!(names.covering(PatternType::Literal, name).count(), expected, "{name}");
+            assert_eq!(pattern_index.covering_rules(PatternType::Literal, name).count(), expected, "{name}");
         }
     }
 }

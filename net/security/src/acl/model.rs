@@ -54,7 +54,7 @@ impl Binding {
     pub fn check(&self) -> Result<(), String> {
         self.check_name()?;
         check_principal(&self.principal)?;
-        if self.host != EVERY_NAME && addresses(&self.host).is_none() {
+        if self.host != EVERY_NAME && parse_ip_range(&self.host).is_none() {
             return Err("The host must be an IP address, a range such as 10.0.0.0/8, or '*'".into());
         }
         if !self.resource.supports(self.operation) {
@@ -119,7 +119,7 @@ impl Filter {
             && self.matches_pattern(binding.pattern)
             && self.name.as_deref().is_none_or(|name| self.matches_name(name, binding))
             && self.principal.as_ref().is_none_or(|principal| *principal == binding.principal)
-            && self.host.as_deref().is_none_or(|host| same_host(host, &binding.host))
+            && self.host.as_deref().is_none_or(|host| is_same_host(host, &binding.host))
             && self.operation.is_none_or(|operation| operation == binding.operation)
             && self.permission.is_none_or(|permission| permission == binding.permission)
     }
@@ -157,13 +157,13 @@ pub fn check_principal(principal: &str) -> Result<(), String> {
 }
 
 /// Parses a host as an IP address. An IPv4-mapped IPv6 address is converted to IPv4.
-fn address(host: &str) -> Option<IpAddr> {
+fn parse_ip(host: &str) -> Option<IpAddr> {
     host.parse::<IpAddr>().ok().map(|address| address.to_canonical())
 }
 
 /// Parses a host as one address or a range. A range of IPv4-mapped addresses is converted to IPv4.
-pub(super) fn addresses(host: &str) -> Option<IpNet> {
-    let Ok(range) = host.parse::<IpNet>() else { return address(host).map(IpNet::from) };
+pub(super) fn parse_ip_range(host: &str) -> Option<IpNet> {
+    let Ok(range) = host.parse::<IpNet>() else { return parse_ip(host).map(IpNet::from) };
     match (range.addr(), range.addr().to_canonical()) {
         (IpAddr::V6(_), v4 @ IpAddr::V4(_)) => IpNet::new(v4, range.prefix_len().checked_sub(96)?).ok(),
         _ => Some(range),
@@ -172,20 +172,20 @@ pub(super) fn addresses(host: &str) -> Option<IpNet> {
 
 /// Compares hosts as addresses, because one address has several spellings: Java writes `0:0:0:0:0:0:0:1` for
 /// `::1`.
-fn same_host(one: &str, other: &str) -> bool {
-    one == other || address(one).is_some_and(|first| address(other) == Some(first))
+fn is_same_host(one: &str, other: &str) -> bool {
+    one == other || parse_ip(one).is_some_and(|first| parse_ip(other) == Some(first))
 }
 
-fn check_text(what: &str, text: &str, bytes_max: usize) -> Result<(), String> {
+fn check_text(field_name: &str, text: &str, bytes_max: usize) -> Result<(), String> {
     if text.is_empty() {
-        return Err(format!("The {what} is empty"));
+        return Err(format!("The {field_name} is empty"));
     }
     if text.len() > bytes_max {
-        return Err(format!("The {what} has {} bytes, the limit is {bytes_max}", text.len()));
+        return Err(format!("The {field_name} has {} bytes, the limit is {bytes_max}", text.len()));
     }
     // These texts appear in log lines, where a control character could forge a line.
     if text.chars().any(char::is_control) {
-        return Err(format!("The {what} contains control characters"));
+        return Err(format!("The {field_name} contains control characters"));
     }
     Ok(())
 }
@@ -213,14 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn json_in_the_metadata_log_stays_as_it_is() {
+    fn json_format_in_the_metadata_log_is_stable() {
         let json = r#"{"resource":"transactional_id","pattern":"prefixed","name":"orders-","principal":"User:alice","host":"*","operation":"two_phase_commit","permission":"allow"}"#;
         assert_eq!(serde_json::to_string(&binding()).unwrap(), json);
         assert_eq!(serde_json::from_str::<Binding>(json).unwrap(), binding());
-        let words =
+        let enums_json =
             serde_json::to_string(&(ResourceType::EVERY, Operation::EVERY, Permission::EVERY)).unwrap();
         assert_eq!(
-            words,
+            enums_json,
             r#"[["topic","group","cluster","transactional_id","delegation_token","user"],["all","read","write","create","delete","alter","describe","cluster_action","describe_configs","alter_configs","idempotent_write","create_tokens","describe_tokens","two_phase_commit"],["deny","allow"]]"#
         );
     }
@@ -243,22 +243,22 @@ mod tests {
 
     #[test]
     fn names_depend_on_the_type() {
-        let named = |resource, name: &str| {
+        let check_binding = |resource, name: &str| {
             let pattern = PatternType::Literal;
             Binding { resource, pattern, name: name.into(), operation: Operation::All, ..binding() }.check()
         };
-        assert_eq!(named(ResourceType::Topic, &"x".repeat(249)), Ok(()));
-        assert!(named(ResourceType::Topic, &"x".repeat(250)).is_err());
-        assert_eq!(named(ResourceType::Group, &"x".repeat(1_024)), Ok(()));
-        assert_eq!(named(ResourceType::Cluster, CLUSTER_NAME), Ok(()));
-        assert!(named(ResourceType::Cluster, "*").is_err());
-        assert_eq!(named(ResourceType::Topic, "*"), Ok(()));
+        assert_eq!(check_binding(ResourceType::Topic, &"x".repeat(249)), Ok(()));
+        assert!(check_binding(ResourceType::Topic, &"x".repeat(250)).is_err());
+        assert_eq!(check_binding(ResourceType::Group, &"x".repeat(1_024)), Ok(()));
+        assert_eq!(check_binding(ResourceType::Cluster, CLUSTER_NAME), Ok(()));
+        assert!(check_binding(ResourceType::Cluster, "*").is_err());
+        assert_eq!(check_binding(ResourceType::Topic, "*"), Ok(()));
     }
 
-    fn names_found(pattern: PatternFilter, name: &str) -> Vec<&'static str> {
+    fn matching_names(pattern: PatternFilter, name: &str) -> Vec<&'static str> {
         let literal = ["orders", "order", "*"].map(|name| (PatternType::Literal, name));
         let prefixed = ["orders", "order", "x"].map(|name| (PatternType::Prefixed, name));
-        let any = Filter {
+        let name_filter = Filter {
             resource: None,
             pattern,
             name: Some(name.into()),
@@ -268,27 +268,27 @@ mod tests {
             permission: None,
         };
         let found = |(pattern, name): &(PatternType, &str)| {
-            any.matches(&Binding { pattern: *pattern, name: (*name).into(), ..binding() })
+            name_filter.matches(&Binding { pattern: *pattern, name: (*name).into(), ..binding() })
         };
         literal.into_iter().chain(prefixed).filter(found).map(|(_, name)| name).collect()
     }
 
     #[test]
     fn filters_match_by_binding_name_or_by_resource_name() {
-        assert_eq!(names_found(PatternFilter::Any, "orders"), ["orders", "orders"]);
-        assert_eq!(names_found(PatternFilter::Literal, "orders"), ["orders"]);
-        assert_eq!(names_found(PatternFilter::Prefixed, "order"), ["order"]);
-        assert_eq!(names_found(PatternFilter::Match, "orders"), ["orders", "*", "orders", "order"]);
-        assert_eq!(names_found(PatternFilter::Match, "order"), ["order", "*", "order"]);
-        assert_eq!(names_found(PatternFilter::Any, "*"), ["*"]);
+        assert_eq!(matching_names(PatternFilter::Any, "orders"), ["orders", "orders"]);
+        assert_eq!(matching_names(PatternFilter::Literal, "orders"), ["orders"]);
+        assert_eq!(matching_names(PatternFilter::Prefixed, "order"), ["order"]);
+        assert_eq!(matching_names(PatternFilter::Match, "orders"), ["orders", "*", "orders", "order"]);
+        assert_eq!(matching_names(PatternFilter::Match, "order"), ["order", "*", "order"]);
+        assert_eq!(matching_names(PatternFilter::Any, "*"), ["*"]);
     }
 
     #[test]
     fn filters_compare_hosts_as_addresses() {
-        assert!(same_host("::1", "0:0:0:0:0:0:0:1"));
-        assert!(same_host("::ffff:10.0.0.1", "10.0.0.1"));
-        assert!(same_host("*", "*"));
-        assert!(!same_host("*", "10.0.0.1"));
-        assert!(!same_host("10.0.0.2", "10.0.0.1"));
+        assert!(is_same_host("::1", "0:0:0:0:0:0:0:1"));
+        assert!(is_same_host("::ffff:10.0.0.1", "10.0.0.1"));
+        assert!(is_same_host("*", "*"));
+        assert!(!is_same_host("*", "10.0.0.1"));
+        assert!(!is_same_host("10.0.0.2", "10.0.0.1"));
     }
 }

@@ -25,11 +25,11 @@ impl AclSet {
     /// Adds a binding without validating it; call [`Binding::check`] on bindings from clients. Returns false
     /// if it was already present.
     pub fn insert(&mut self, binding: Binding) -> bool {
-        let new = !self.contains(&binding);
-        if new {
+        let is_new = !self.contains(&binding);
+        if is_new {
             self.bindings_mut().insert(Arc::new(binding));
         }
-        new
+        is_new
     }
 
     /// Removes a binding. Returns false if it was not present.
@@ -67,21 +67,24 @@ impl AclSet {
             return self.iter().filter(|binding| filter.matches(binding)).cloned().collect();
         };
         // Use a range lookup, because a request may contain thousands of filters that each name one binding.
-        let types =
-            ResourceType::EVERY.iter().filter(|one| filter.resource.is_none_or(|wanted| wanted == **one));
-        let patterns = types.flat_map(|one| PatternType::EVERY.iter().map(|pattern| (*one, *pattern)));
-        let named = patterns.flat_map(|(resource, pattern)| self.named(resource, pattern, name));
-        named.filter(|binding| filter.matches(binding)).cloned().collect()
+        let types = ResourceType::EVERY
+            .iter()
+            .filter(|resource_type| filter.resource.is_none_or(|wanted| wanted == **resource_type));
+        let patterns = types
+            .flat_map(|resource_type| PatternType::EVERY.iter().map(|pattern| (*resource_type, *pattern)));
+        let candidates =
+            patterns.flat_map(|(resource, pattern)| self.bindings_with_name(resource, pattern, name));
+        candidates.filter(|binding| filter.matches(binding)).cloned().collect()
     }
 
     /// Returns the bindings with exactly this resource type, pattern type and name.
-    fn named(
+    fn bindings_with_name(
         &self,
         resource: ResourceType,
         pattern: PatternType,
         name: &str,
     ) -> impl Iterator<Item = &Binding> {
-        let first = Binding {
+        let lower_bound = Binding {
             resource,
             pattern,
             name: name.into(),
@@ -90,10 +93,10 @@ impl AclSet {
             operation: Operation::All,
             permission: Permission::Deny,
         };
-        let same = move |binding: &&Binding| {
+        let has_same_pattern = move |binding: &&Binding| {
             (binding.resource, binding.pattern, binding.name.as_str()) == (resource, pattern, name)
         };
-        self.bindings.range(first..).map(|binding| &**binding).take_while(same)
+        self.bindings.range(lower_bound..).map(|binding| &**binding).take_while(has_same_pattern)
     }
 
     /// Returns the bindings for modification, and invalidates the index.

@@ -79,12 +79,12 @@ fn stale_acls_allow_only_super_users() {
         AuthorizerRules { super_users: vec!["User:root".into()], allow_everyone_if_no_acl_found: true };
     let authorizer = Authorizer::without_acls(&rules);
     let decide = |user: &str| {
-        let (who, from) = (Principal::user(user), address("10.0.0.1"));
+        let (principal, from) = (Principal::user(user), address("10.0.0.1"));
         let topic = ResourceType::Topic;
-        let decision = authorizer.decide(&who, from, Operation::Read, topic, "t");
-        assert_eq!(authorizer.allows(&who, from, Operation::Read, topic, "t"), decision.allowed);
-        assert_eq!(authorizer.allows_any(&who, from, Operation::Read, topic), decision.allowed);
-        assert_eq!(authorizer.operations(&who, from, topic, "t") != 0, decision.allowed);
+        let decision = authorizer.decide(&principal, from, Operation::Read, topic, "t");
+        assert_eq!(authorizer.allows(&principal, from, Operation::Read, topic, "t"), decision.allowed);
+        assert_eq!(authorizer.allows_any(&principal, from, Operation::Read, topic), decision.allowed);
+        assert_eq!(authorizer.operations(&principal, from, topic, "t") != 0, decision.allowed);
         (decision.allowed, decision.by)
     };
     assert_eq!((decide("root"), decide("alice")), ((true, Reason::SuperUser), (false, Reason::Outdated)));
@@ -131,20 +131,21 @@ fn hosts_are_addresses() {
 
 #[test]
 fn allow_everyone_applies_only_to_resources_without_acls() {
-    let bobs = binding(Permission::Allow, Operation::Read, PatternType::Prefixed, "bob.");
-    let set: AclSet = [Binding { principal: "User:bob".into(), ..bobs }].into_iter().collect();
-    let open = AuthorizerRules { allow_everyone_if_no_acl_found: true, ..AuthorizerRules::default() };
+    let prefix_binding = binding(Permission::Allow, Operation::Read, PatternType::Prefixed, "bob.");
+    let set: AclSet = [Binding { principal: "User:bob".into(), ..prefix_binding }].into_iter().collect();
+    let allow_everyone_rules =
+        AuthorizerRules { allow_everyone_if_no_acl_found: true, ..AuthorizerRules::default() };
     let reason = |rules, topic| {
         let (alice, from) = (Principal::user("alice"), address("10.0.0.1"));
         Authorizer::new(&set, rules).decide(&alice, from, Operation::Read, ResourceType::Topic, topic).by
     };
-    assert_eq!(reason(&open, "other"), Reason::OpenName);
-    assert_eq!(reason(&open, "bob.x"), Reason::NoBinding);
+    assert_eq!(reason(&allow_everyone_rules, "other"), Reason::OpenName);
+    assert_eq!(reason(&allow_everyone_rules, "bob.x"), Reason::NoBinding);
     assert_eq!(reason(&AuthorizerRules::default(), "other"), Reason::NoBinding);
 }
 
 #[test]
-fn reasons_read_as_plain_words() {
+fn reason_displays_the_matching_binding() {
     let deny = binding(Permission::Deny, Operation::Read, PatternType::Prefixed, "app.");
     let authorizer = Authorizer::new(&[deny].into_iter().collect(), &AuthorizerRules::default());
     let (alice, from) = (Principal::user("alice"), address("10.0.0.1"));
@@ -185,14 +186,14 @@ fn authorizer_is_unaffected_by_later_changes_to_the_set() {
 }
 
 /// A reference implementation that scans all bindings.
-struct Scan<'a> {
+struct NaiveAuthorizer<'a> {
     bindings: &'a [Binding],
     user: &'a str,
-    from: IpAddr,
-    open: bool,
+    client_ip: IpAddr,
+    allow_everyone_if_no_acl_found: bool,
 }
 
-impl Scan<'_> {
+impl NaiveAuthorizer<'_> {
     fn allows(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let matches_name = |b: &&Binding| {
             let by_name = match b.pattern {
@@ -203,10 +204,10 @@ impl Scan<'_> {
         };
         let matching: Vec<_> = self.bindings.iter().filter(matches_name).collect();
         if matching.is_empty() {
-            return self.open;
+            return self.allow_everyone_if_no_acl_found;
         }
         let matches_client = |b: &&&Binding| {
-            let by_host = b.host == "*" || address(&b.host).to_canonical() == self.from.to_canonical();
+            let by_host = b.host == "*" || address(&b.host).to_canonical() == self.client_ip.to_canonical();
             by_host && (b.principal == "User:*" || b.principal == format!("User:{}", self.user))
         };
         let applicable: Vec<_> = matching.iter().filter(matches_client).collect();
@@ -304,7 +305,7 @@ proptest! {
         let rules = AuthorizerRules { allow_everyone_if_no_acl_found: open, ..AuthorizerRules::default() };
         let authorizer = Authorizer::new(&set, &rules);
         let (who, from) = (Principal::user(user), address(from));
-        let scan = Scan { bindings: &naive, user, from, open };
+        let scan = NaiveAuthorizer { bindings: &naive, user, client_ip: from, allow_everyone_if_no_acl_found: open };
         for resource in TYPES {
             for name in NAMES.into_iter().chain(["abcz", "z", "", "b\u{ea}"]) {
                 let mut reported = 0;
@@ -328,7 +329,7 @@ proptest! {
 
 #[test]
 fn a_range_of_hosts_covers_exactly_its_addresses() {
-    let from = |host: &str, permission| Binding {
+    let host_binding = |host: &str, permission| Binding {
         resource: ResourceType::Topic,
         pattern: PatternType::Literal,
         name: "orders".into(),
@@ -339,11 +340,14 @@ fn a_range_of_hosts_covers_exactly_its_addresses() {
     };
     let decide = |bindings: &[Binding]| is_alice_allowed(bindings, Operation::Read, "orders");
     for host in ["10.0.0.0/8", "10.0.0.77/24", "10.0.0.1/32", "0.0.0.0/0", "::ffff:10.0.0.0/120"] {
-        assert_eq!(from(host, Permission::Allow).check(), Ok(()));
-        assert!(decide(&[from(host, Permission::Allow)]), "{host}");
-        assert!(!decide(&[from("*", Permission::Allow), from(host, Permission::Deny)]), "{host}");
+        assert_eq!(host_binding(host, Permission::Allow).check(), Ok(()));
+        assert!(decide(&[host_binding(host, Permission::Allow)]), "{host}");
+        assert!(
+            !decide(&[host_binding("*", Permission::Allow), host_binding(host, Permission::Deny)]),
+            "{host}"
+        );
     }
     for host in ["10.0.0.2/31", "11.0.0.0/8", "::/0"] {
-        assert!(!decide(&[from(host, Permission::Allow)]), "{host}");
+        assert!(!decide(&[host_binding(host, Permission::Allow)]), "{host}");
     }
 }

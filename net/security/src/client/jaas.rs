@@ -21,12 +21,12 @@ impl LoginModule {
 enum Token {
     Word(String),
     Quoted(String),
-    Sign(char),
+    Symbol(char),
 }
 
 /// Parses exactly one login module. The error describes the problem without quoting the text.
 pub(super) fn parse(text: &str) -> Result<LoginModule, &'static str> {
-    let mut tokens = tokens(text)?.into_iter();
+    let mut tokens = tokenize(text)?.into_iter();
     let Some(Token::Word(class)) = tokens.next() else { return Err("it does not begin with a class name") };
     let flags = ["required", "requisite", "sufficient", "optional"];
     match tokens.next() {
@@ -36,13 +36,13 @@ pub(super) fn parse(text: &str) -> Result<LoginModule, &'static str> {
     let mut options = Vec::new();
     loop {
         let name = match tokens.next() {
-            Some(Token::Sign(';')) => break,
+            Some(Token::Symbol(';')) => break,
             Some(Token::Word(name) | Token::Quoted(name)) => name,
-            Some(Token::Sign(_)) => return Err("a value with special characters has no quotes"),
+            Some(Token::Symbol(_)) => return Err("a value with special characters has no quotes"),
             None => return Err("the ';' at the end is missing"),
         };
         match (tokens.next(), tokens.next()) {
-            (Some(Token::Sign('=')), Some(Token::Word(value) | Token::Quoted(value))) => {
+            (Some(Token::Symbol('=')), Some(Token::Word(value) | Token::Quoted(value))) => {
                 options.push((name, value))
             }
             _ => return Err("an option has no value"),
@@ -55,7 +55,7 @@ pub(super) fn parse(text: &str) -> Result<LoginModule, &'static str> {
     Ok(LoginModule { class, options })
 }
 
-fn tokens(text: &str) -> Result<Vec<Token>, &'static str> {
+fn tokenize(text: &str) -> Result<Vec<Token>, &'static str> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
@@ -64,15 +64,15 @@ fn tokens(text: &str) -> Result<Vec<Token>, &'static str> {
         } else if let Some(comment) = rest.strip_prefix("/*") {
             rest = comment.split_once("*/").ok_or("a comment is not terminated")?.1;
         } else if first == '"' || first == '\'' {
-            let (value, after) = quoted(&rest[1..], first)?;
+            let (value, after) = parse_quoted(&rest[1..], first)?;
             tokens.push(Token::Quoted(value));
             rest = after;
-        } else if is_word(first) {
-            let (word, after) = rest.split_at(rest.find(|c| !is_word(c)).unwrap_or(rest.len()));
+        } else if is_word_char(first) {
+            let (word, after) = rest.split_at(rest.find(|c| !is_word_char(c)).unwrap_or(rest.len()));
             tokens.push(Token::Word(word.to_owned()));
             rest = after;
         } else {
-            tokens.push(Token::Sign(first));
+            tokens.push(Token::Symbol(first));
             rest = &rest[first.len_utf8()..];
         }
         rest = rest.trim_start();
@@ -80,12 +80,12 @@ fn tokens(text: &str) -> Result<Vec<Token>, &'static str> {
     Ok(tokens)
 }
 
-fn is_word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '-' | '_' | '$' | '.')
 }
 
 /// Reads a quoted string. Returns its unescaped value and the text after the closing quote.
-fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
+fn parse_quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
     let mut value = String::new();
     let mut rest = text.chars();
     loop {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_are_those_of_java() {
+    fn escapes_match_java() {
         assert_eq!(password(r#""a\"b\\c\q""#), "a\"b\\cq");
         assert_eq!(password(r#""\t\n\101\60\0611\400""#), "\t\nA011 0");
         assert_eq!(password("simple-1_$.x"), "simple-1_$.x");

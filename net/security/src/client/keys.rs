@@ -85,20 +85,20 @@ pub(super) fn check(property: &Property) -> Result<(), PropertiesError> {
     }
     let truncated_key: String = key.chars().take(KEY_CHARS_MAX).collect();
     let nearest =
-        SUPPORTED_KEYS.iter().chain(&IGNORED_KEYS).min_by_key(|known| distance(&truncated_key, known));
+        SUPPORTED_KEYS.iter().chain(&IGNORED_KEYS).min_by_key(|known| edit_distance(&truncated_key, known));
     let remedy = format!("the nearest known key is {}", nearest.copied().unwrap_or_default());
     Err(PropertiesError::new(property.line, format!("{truncated_key} is not known"), remedy))
 }
 
 /// Returns the Levenshtein distance between two strings.
-fn distance(left: &str, right: &str) -> usize {
+fn edit_distance(left: &str, right: &str) -> usize {
     let mut row: Vec<usize> = (0..=right.chars().count()).collect();
     for (index, l) in left.chars().enumerate() {
         let mut diagonal = std::mem::replace(&mut row[0], index + 1);
         for (column, r) in right.chars().enumerate() {
-            let changed = diagonal + usize::from(l != r);
+            let substitution_cost = diagonal + usize::from(l != r);
             diagonal = row[column + 1];
-            row[column + 1] = changed.min(diagonal + 1).min(row[column] + 1);
+            row[column + 1] = substitution_cost.min(diagonal + 1).min(row[column] + 1);
         }
     }
     row.last().copied().unwrap_or_default()
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_pass() {
+    fn unrelated_and_ignored_keys_are_accepted() {
         for key in
             ["bootstrap.servers", "client.id", "", "ssl", "sasl.login.refresh.window.factor", "ssl.protocol"]
         {
@@ -142,8 +142,8 @@ mod tests {
     fn distances() {
         for (left, right, expected) in [("", "", 0), ("a", "", 1), ("kitten", "sitting", 3), ("ab", "ba", 2)]
         {
-            assert_eq!(distance(left, right), expected);
-            assert_eq!(distance(right, left), expected);
+            assert_eq!(edit_distance(left, right), expected);
+            assert_eq!(edit_distance(right, left), expected);
         }
     }
 }

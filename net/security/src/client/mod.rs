@@ -106,7 +106,7 @@ impl ClientSecurity {
     /// # Errors
     /// The first invalid line, with a suggested fix.
     pub fn from_properties(text: &str) -> Result<Self, PropertiesError> {
-        Self::with_token(Self::with_token_source(text)?)
+        Self::fetch_initial_token(Self::with_token_source(text)?)
     }
 
     /// Like [`Self::from_properties`], but contacts no identity provider. If tokens come from one, the token in
@@ -118,12 +118,14 @@ impl ClientSecurity {
         settings::Settings::new(properties::read(text)?)?.security()
     }
 
-    fn with_token((mut security, source): (Self, Option<TokenSource>)) -> Result<Self, PropertiesError> {
+    fn fetch_initial_token(
+        (mut security, source): (Self, Option<TokenSource>),
+    ) -> Result<Self, PropertiesError> {
         if let Some(source) = source {
-            let failed = |reason| {
+            let to_properties_error = |reason| {
                 PropertiesError::new(None, reason, "check the provider's URL and the client's credentials")
             };
-            security.login = Some(source.login().map_err(failed)?);
+            security.login = Some(source.login().map_err(to_properties_error)?);
         }
         Ok(security)
     }
@@ -134,7 +136,7 @@ impl ClientSecurity {
     /// As [`ClientSecurity::from_properties`], without line numbers.
     pub fn from_pairs(pairs: impl Iterator<Item = (String, String)>) -> Result<Self, PropertiesError> {
         let properties = pairs.map(|(key, value)| properties::Property { line: None, key, value }).collect();
-        Self::with_token(settings::Settings::new(properties)?.security()?)
+        Self::fetch_initial_token(settings::Settings::new(properties)?.security()?)
     }
 }
 
@@ -153,7 +155,10 @@ pub fn property(text: &str, key: &str) -> Result<Option<String>, PropertiesError
 /// # Errors
 /// If the text is too long or has an invalid escape.
 pub fn all_properties(text: &str) -> Result<Vec<(String, String)>, PropertiesError> {
-    Ok(properties::read(text)?.into_iter().map(|one| (one.key, one.value.trim().to_owned())).collect())
+    Ok(properties::read(text)?
+        .into_iter()
+        .map(|property| (property.key, property.value.trim().to_owned()))
+        .collect())
 }
 
 /// The names and values of a login module's options.

@@ -15,21 +15,21 @@ use ureq::Proxy;
 use ureq::http::Uri;
 
 use super::jaas::LoginModule;
-use super::settings::{Settings, to_plain};
+use super::settings::{Settings, to_unencrypted_pem};
 use super::{ClientLogin, PemSource, PropertiesError};
-use crate::sasl::fetch::{agent, authorities, certificates};
+use crate::sasl::fetch::{certificates, http_agent, with_system_cas};
 use crate::tls::stores::{FilePasswords, Usage};
 
 const RESPONSE_BYTES_MAX: u64 = 256 << 10;
 
 /// The lifetime of a token whose provider states none, and the longest one that is believed.
-const LIFETIME_S: (u64, u64) = (60, 86_400);
+const TOKEN_LIFETIME_DEFAULT_AND_MAX_S: (u64, u64) = (60, 86_400);
 
 /// Part of its lifetime after which a token is replaced. Less than the part after which a client re-authenticates.
-const RENEW_AFTER: f64 = 0.8;
+const RENEW_LIFETIME_FRACTION: f64 = 0.8;
 
 /// Minimum time between two requests, because many connections may need a token while the provider is down.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// An identity provider, and its last token.
 pub struct TokenSource {
@@ -38,7 +38,7 @@ pub struct TokenSource {
     scope: Option<String>,
     audience: Option<String>,
     /// CAs that are trusted besides the system's.
-    trusted: Option<PemSource>,
+    trust_store: Option<PemSource>,
     /// SASL extensions (KIP-342), in the form in which they follow the token.
     extensions: String,
     state: Mutex<State>,
@@ -60,13 +60,13 @@ impl fmt::Debug for TokenSource {
 impl TokenSource {
     /// Reads the settings under the names of Kafka's client, librdkafka and Strimzi. Returns `None` if they have no
     /// HTTP URL.
-    pub(super) fn configured(
+    pub(super) fn from_settings(
         settings: &Settings,
         module: Option<&LoginModule>,
     ) -> Result<Option<Self>, PropertiesError> {
         let find = |keys: &[&str], options: &[&str]| {
             let option = || options.iter().find_map(|name| module?.option(name));
-            settings.first(keys).map(|property| &*property.value).or_else(option).map(str::to_owned)
+            settings.get_any(keys).map(|property| &*property.value).or_else(option).map(str::to_owned)
         };
         let url = find(&["sasl.oauthbearer.token.endpoint.url"], &["oauth.token.endpoint.uri"]);
         let url = url.and_then(|url| url.parse::<Uri>().ok());
@@ -85,32 +85,36 @@ impl TokenSource {
         };
         let credentials =
             format!("{}:{}", credential("id", "clientId")?, credential("secret", "clientSecret")?);
-        let trusted = match find(&[], &["ssl.truststore.location", "oauth.ssl.truststore.location"]) {
+        let trust_store = match find(&[], &["ssl.truststore.location", "oauth.ssl.truststore.location"]) {
             Some(file) => {
-                let store = find(&[], &["ssl.truststore.password", "oauth.ssl.truststore.password"]);
-                Some(to_plain(
+                let store_password = find(&[], &["ssl.truststore.password", "oauth.ssl.truststore.password"]);
+                Some(to_unencrypted_pem(
                     PemSource::File(file.into()),
                     Usage::Trust,
-                    &FilePasswords { store, key: None },
+                    &FilePasswords { store: store_password, key: None },
                 )?)
             }
             None => match find(&["https.ca.location"], &[]) {
                 Some(file) => Some(PemSource::File(file.into())),
-                None => settings.trusted()?,
+                None => settings.trust_store()?,
             },
         };
         let options = module.iter().flat_map(|module| &module.options);
         let module_extensions =
             options.filter_map(|(name, value)| Some(format!("{}={value}", name.strip_prefix("extension_")?)));
-        let listed = find(&["sasl.oauthbearer.extensions"], &[]).unwrap_or_default();
-        let listed = listed.split(',').map(|pair| pair.trim().to_owned()).filter(|pair| !pair.is_empty());
+        let property_extensions = find(&["sasl.oauthbearer.extensions"], &[]).unwrap_or_default();
+        let property_extensions =
+            property_extensions.split(',').map(|pair| pair.trim().to_owned()).filter(|pair| !pair.is_empty());
         Ok(Some(Self {
             url,
             authorization: format!("Basic {}", STANDARD.encode(credentials)),
             scope: find(&["sasl.oauthbearer.scope"], &["scope", "oauth.scope"]),
             audience: find(&[], &["oauth.audience"]),
-            trusted,
-            extensions: module_extensions.chain(listed).map(|pair| format!("\x01{pair}")).collect(),
+            trust_store,
+            extensions: module_extensions
+                .chain(property_extensions)
+                .map(|pair| format!("\x01{pair}"))
+                .collect(),
             state: Mutex::default(),
         }))
     }
@@ -124,10 +128,10 @@ impl TokenSource {
         let is_fresh = state
             .token
             .as_ref()
-            .is_some_and(|(_, at, lifetime)| at.elapsed() < lifetime.mul_f64(RENEW_AFTER));
-        if !is_fresh && state.failure.as_ref().is_none_or(|(_, at)| at.elapsed() >= RETRY_PAUSE) {
+            .is_some_and(|(_, at, lifetime)| at.elapsed() < lifetime.mul_f64(RENEW_LIFETIME_FRACTION));
+        if !is_fresh && state.failure.as_ref().is_none_or(|(_, at)| at.elapsed() >= RETRY_BACKOFF) {
             let requested_at = Instant::now();
-            match self.request() {
+            match self.request_token() {
                 Ok((token, lifetime)) => {
                     *state = State { token: Some((token, requested_at, lifetime)), failure: None }
                 }
@@ -158,20 +162,20 @@ impl TokenSource {
     }
 
     fn trusted_certificates(&self) -> Result<Vec<ureq::tls::Certificate<'static>>, String> {
-        let own = match &self.trusted {
+        let configured_cas = match &self.trust_store {
             Some(PemSource::File(path)) => {
                 certificates(path, &crate::tls::pem::read(path).map_err(|error| error.to_string())?)
             }
             Some(PemSource::Text(text)) => certificates(Path::new("the trust store"), text.as_bytes()),
             None => Ok(Vec::new()),
         };
-        own.and_then(authorities).map_err(|error| error.to_string())
+        configured_cas.and_then(with_system_cas).map_err(|error| error.to_string())
     }
 
-    fn request(&self) -> Result<(String, Duration), String> {
+    fn request_token(&self) -> Result<(String, Duration), String> {
         let is_https = self.url.scheme_str() == Some("https");
-        let trusted = if is_https { self.trusted_certificates()? } else { Vec::new() };
-        let request = agent(&trusted, Proxy::try_from_env(), is_https).post(&self.url);
+        let ca_certificates = if is_https { self.trusted_certificates()? } else { Vec::new() };
+        let request = http_agent(&ca_certificates, Proxy::try_from_env(), is_https).post(&self.url);
         let request = request.config().http_status_as_error(false).build();
         let request =
             request.header("Authorization", &self.authorization).header("Accept", "application/json");
@@ -195,7 +199,12 @@ impl TokenSource {
             json["access_token"].as_str().filter(is_token).ok_or("its response has no access_token")?;
         // Some providers send the number as a string.
         let seconds = json["expires_in"].as_u64().or_else(|| json["expires_in"].as_str()?.parse().ok());
-        Ok((token.to_owned(), Duration::from_secs(seconds.unwrap_or(LIFETIME_S.0).min(LIFETIME_S.1))))
+        Ok((
+            token.to_owned(),
+            Duration::from_secs(
+                seconds.unwrap_or(TOKEN_LIFETIME_DEFAULT_AND_MAX_S.0).min(TOKEN_LIFETIME_DEFAULT_AND_MAX_S.1),
+            ),
+        ))
     }
 }
 
@@ -209,7 +218,10 @@ mod tests {
     use crate::client::ClientSecurity;
 
     /// Returns a source whose provider sends these responses, and the requests that the provider receives.
-    fn provider(settings: &str, responses: &'static [(u16, &str)]) -> (TokenSource, mpsc::Receiver<String>) {
+    fn start_provider(
+        settings: &str,
+        responses: &'static [(u16, &str)],
+    ) -> (TokenSource, mpsc::Receiver<String>) {
         let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
         let text = format!(
             "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER\n\
@@ -256,7 +268,7 @@ mod tests {
             "sasl.oauthbearer.client.id=id\nsasl.oauthbearer.client.secret=hunter2\nsasl.oauthbearer.scope=a b\n\
              sasl.oauthbearer.extensions=pool=p",
         ] {
-            let (source, requests) = provider(settings, &[(200, r#"{"access_token":"t"}"#)]);
+            let (source, requests) = start_provider(settings, &[(200, r#"{"access_token":"t"}"#)]);
             assert_eq!(token(&source).unwrap(), "t\x01pool=p");
             let request = requests.recv().unwrap();
             assert!(
@@ -268,8 +280,8 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_renewed_early_and_outlasts_a_failure_of_the_provider() {
-        let (source, _) = provider(
+    fn token_is_renewed_early_and_reused_while_the_provider_fails() {
+        let (source, _) = start_provider(
             "sasl.oauthbearer.client.id=id\nsasl.oauthbearer.client.secret=hunter2",
             &[
                 (200, r#"{"access_token":"first","expires_in":100}"#),

@@ -21,7 +21,7 @@ pub(super) enum Content {
 /// without quoting the text.
 pub(super) fn normalize(text: &str, content: Content) -> Result<String, &'static str> {
     let mut normalized = String::with_capacity(text.len() + text.len() / LINE_CHARS + 1);
-    let mut found = false;
+    let mut has_expected_block = false;
     let mut rest = text;
     while let Some((_, block)) = rest.split_once(BEGIN) {
         let (label, block) = block.split_once(DASHES).ok_or("the line with BEGIN does not end in -----")?;
@@ -33,7 +33,7 @@ pub(super) fn normalize(text: &str, content: Content) -> Result<String, &'static
         if !body.chars().all(|c| c.is_ascii_alphanumeric() || "+/=".contains(c) || c.is_ascii_whitespace()) {
             return Err("the text between BEGIN and END is not Base64");
         }
-        found |= match content {
+        has_expected_block |= match content {
             Content::Certificates => label == "CERTIFICATE",
             Content::Key => label.ends_with("PRIVATE KEY"),
         };
@@ -47,7 +47,7 @@ pub(super) fn normalize(text: &str, content: Content) -> Result<String, &'static
         normalized.extend(["\n", &end, "\n"]);
         rest = after;
     }
-    match (found, content) {
+    match (has_expected_block, content) {
         (true, _) => Ok(normalized),
         (false, Content::Certificates) => Err("it holds no certificate"),
         (false, Content::Key) => Err("it holds no private key"),
@@ -63,16 +63,16 @@ mod tests {
 
     #[test]
     fn one_long_line_becomes_pem() {
-        let Ok(created) = rcgen::generate_simple_self_signed(["localhost".to_owned()]) else {
+        let Ok(certified_key) = rcgen::generate_simple_self_signed(["localhost".to_owned()]) else {
             panic!("no certificate")
         };
-        let flat = |pem: String| pem.replace('\n', " ");
-        let certificates = flat(created.cert.pem().repeat(2));
+        let join_lines = |pem: String| pem.replace('\n', " ");
+        let certificates = join_lines(certified_key.cert.pem().repeat(2));
         let Ok(normalized) = normalize(&certificates, Content::Certificates) else { panic!("refused") };
         let read: Vec<_> = CertificateDer::pem_slice_iter(normalized.as_bytes()).flatten().collect();
-        assert_eq!(read, [created.cert.der().clone(), created.cert.der().clone()]);
+        assert_eq!(read, [certified_key.cert.der().clone(), certified_key.cert.der().clone()]);
 
-        let key = flat(created.signing_key.serialize_pem());
+        let key = join_lines(certified_key.signing_key.serialize_pem());
         let Ok(normalized) = normalize(&key, Content::Key) else { panic!("refused") };
         assert!(PrivateKeyDer::from_pem_slice(normalized.as_bytes()).is_ok());
         assert_eq!(normalize(&key, Content::Certificates), Err("it holds no certificate"));

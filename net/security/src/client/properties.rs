@@ -27,33 +27,33 @@ pub(super) fn read(text: &str) -> Result<Vec<Property>, PropertiesError> {
     }
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut properties = Vec::new();
-    let mut logical = String::new();
-    let mut begins_at = 0;
-    for (index, natural) in natural_lines(text).enumerate() {
-        let natural = natural.trim_start_matches(BLANKS);
-        if logical.is_empty() {
-            if natural.is_empty() || natural.starts_with(['#', '!']) {
+    let mut logical_line = String::new();
+    let mut start_line = 0;
+    for (index, physical_line) in physical_lines(text).enumerate() {
+        let physical_line = physical_line.trim_start_matches(BLANKS);
+        if logical_line.is_empty() {
+            if physical_line.is_empty() || physical_line.starts_with(['#', '!']) {
                 continue;
             }
-            begins_at = index + 1;
+            start_line = index + 1;
         }
-        let backslashes = natural.len() - natural.trim_end_matches('\\').len();
+        let backslashes = physical_line.len() - physical_line.trim_end_matches('\\').len();
         if backslashes % 2 == 1 {
-            logical.push_str(&natural[..natural.len() - 1]);
+            logical_line.push_str(&physical_line[..physical_line.len() - 1]);
             continue;
         }
-        logical.push_str(natural);
-        properties.push(property(begins_at, &logical)?);
-        logical.clear();
+        logical_line.push_str(physical_line);
+        properties.push(parse_property(start_line, &logical_line)?);
+        logical_line.clear();
     }
-    if !logical.is_empty() {
-        properties.push(property(begins_at, &logical)?);
+    if !logical_line.is_empty() {
+        properties.push(parse_property(start_line, &logical_line)?);
     }
     Ok(properties)
 }
 
 /// Splits text into physical lines, accepting LF, CR and CRLF.
-fn natural_lines(text: &str) -> impl Iterator<Item = &str> {
+fn physical_lines(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = Some(text);
     std::iter::from_fn(move || {
         let text = rest?;
@@ -61,24 +61,24 @@ fn natural_lines(text: &str) -> impl Iterator<Item = &str> {
             rest = None;
             return Some(text);
         };
-        let windows = text[line.len()..].starts_with("\r\n");
-        rest = Some(if windows { &after[1..] } else { after });
+        let is_crlf = text[line.len()..].starts_with("\r\n");
+        rest = Some(if is_crlf { &after[1..] } else { after });
         Some(line)
     })
 }
 
 /// Splits a logical line into key and value. The key ends at the first unescaped `=`, `:` or blank.
-fn property(line: usize, logical: &str) -> Result<Property, PropertiesError> {
+fn parse_property(line: usize, logical_line: &str) -> Result<Property, PropertiesError> {
     let mut escaped = false;
-    let end = logical.find(|c: char| {
-        let ends = !escaped && (c == '=' || c == ':' || BLANKS.contains(&c));
+    let end = logical_line.find(|c: char| {
+        let is_separator = !escaped && (c == '=' || c == ':' || BLANKS.contains(&c));
         escaped = !escaped && c == '\\';
-        ends
+        is_separator
     });
-    let (key, rest) = logical.split_at(end.unwrap_or(logical.len()));
+    let (key, rest) = logical_line.split_at(end.unwrap_or(logical_line.len()));
     let rest = rest.trim_start_matches(BLANKS);
     let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(BLANKS);
-    let plain = |text| {
+    let unescape_or_error = |text| {
         unescape(text).ok_or_else(|| {
             PropertiesError::new(
                 Some(line),
@@ -87,7 +87,7 @@ fn property(line: usize, logical: &str) -> Result<Property, PropertiesError> {
             )
         })
     };
-    Ok(Property { line: Some(line), key: plain(key)?, value: plain(value)? })
+    Ok(Property { line: Some(line), key: unescape_or_error(key)?, value: unescape_or_error(value)? })
 }
 
 /// Resolves escapes. Java strings are UTF-16, so two `\u` escapes may form one character.
@@ -98,8 +98,8 @@ fn unescape(text: &str) -> Option<String> {
     let mut units = Vec::with_capacity(text.len());
     let mut rest = text.chars();
     while let Some(c) = rest.next() {
-        let plain = if c == '\\' { rest.next()? } else { c };
-        match (c, plain) {
+        let literal = if c == '\\' { rest.next()? } else { c };
+        match (c, literal) {
             ('\\', 'u') => {
                 let digits =
                     rest.as_str().get(..4).filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()))?;
@@ -110,7 +110,7 @@ fn unescape(text: &str) -> Option<String> {
             ('\\', 'n') => units.push(u16::from(b'\n')),
             ('\\', 'r') => units.push(u16::from(b'\r')),
             ('\\', 'f') => units.push(0x0c),
-            (_, plain) => units.extend_from_slice(plain.encode_utf16(&mut [0; 2])),
+            (_, literal) => units.extend_from_slice(literal.encode_utf16(&mut [0; 2])),
         }
     }
     String::from_utf16(&units).ok()
@@ -127,7 +127,7 @@ mod tests {
         properties.into_iter().map(|property| (property.key, property.value)).collect()
     }
 
-    fn one(text: &str) -> (String, String) {
+    fn single_pair(text: &str) -> (String, String) {
         let mut pairs = pairs(text);
         assert_eq!(pairs.len(), 1, "{pairs:?}");
         pairs.remove(0)
@@ -142,14 +142,14 @@ mod tests {
         for text in
             ["a=b", "a:b", "a b", " a = b", "a\t:\tb", "a  \x0c b", "\u{feff}a=b\r\n", "a=b\r", "\\a=b"]
         {
-            assert_eq!(one(text), pair("a", "b"), "{text:?}");
+            assert_eq!(single_pair(text), pair("a", "b"), "{text:?}");
         }
-        assert_eq!(one("a==b"), pair("a", "=b"));
-        assert_eq!(one("a = : b"), pair("a", ": b"));
-        assert_eq!(one("a=b  "), pair("a", "b  "));
-        assert_eq!(one("a"), pair("a", ""));
-        assert_eq!(one("=b"), pair("", "b"));
-        assert_eq!(one("a\\=\\:\\ b=c"), pair("a=: b", "c"));
+        assert_eq!(single_pair("a==b"), pair("a", "=b"));
+        assert_eq!(single_pair("a = : b"), pair("a", ": b"));
+        assert_eq!(single_pair("a=b  "), pair("a", "b  "));
+        assert_eq!(single_pair("a"), pair("a", ""));
+        assert_eq!(single_pair("=b"), pair("", "b"));
+        assert_eq!(single_pair("a\\=\\:\\ b=c"), pair("a=: b", "c"));
     }
 
     #[test]
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn escapes() {
-        assert_eq!(one(r"a=\t\n\r\f\q\u00e4\uD83D\uDE00").1, "\t\n\r\x0cqä😀");
+        assert_eq!(single_pair(r"a=\t\n\r\f\q\u00e4\uD83D\uDE00").1, "\t\n\r\x0cqä😀");
         for bad in [r"a=\u12", r"a=\u12g4", r"a=\u+123", r"a=\uD83D", r"a=\u12ä4"] {
             let Err(error) = read(bad) else { panic!("{bad} was accepted") };
             assert_eq!(error.line, Some(1));
@@ -184,7 +184,7 @@ mod tests {
         #[test]
         fn escaped_text_round_trips(key in "\\PC{1,10}", value in "\\PC{0,20}") {
             let escape = |text: &str| text.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect::<String>();
-            prop_assert_eq!(one(&format!("{}={}", escape(&key), escape(&value))), (key, value));
+            prop_assert_eq!(single_pair(&format!("{}={}", escape(&key), escape(&value))), (key, value));
         }
     }
 }

@@ -47,15 +47,15 @@ impl Settings {
             ));
         }
         if security.protocol.has_tls() {
-            self.reject_lost_protection()?;
-            security.trusted = self.trusted()?;
+            self.reject_unsupported_tls_settings()?;
+            security.trusted = self.trust_store()?;
             security.identity = self.identity()?;
             security.verify_host = self.verify_host()?;
         }
         let mut source = None;
         if security.protocol.has_sasl() {
-            let (login, tokens) = self.login()?;
-            (security.login, source) = (Some(login), tokens);
+            let (login, token_source) = self.login()?;
+            (security.login, source) = (Some(login), token_source);
         }
         Ok((security, source))
     }
@@ -69,15 +69,15 @@ impl Settings {
             .filter(|property| !property.value.is_empty())
     }
 
-    pub(super) fn first(&self, keys: &[&str]) -> Option<&Property> {
+    pub(super) fn get_any(&self, keys: &[&str]) -> Option<&Property> {
         keys.iter().find_map(|key| self.get(key))
     }
 
     fn protocol(&self) -> Result<Protocol, PropertiesError> {
-        if let Some(configured) = self.get("security.protocol") {
-            return Protocol::from_name(&configured.value).ok_or_else(|| {
+        if let Some(protocol_property) = self.get("security.protocol") {
+            return Protocol::from_name(&protocol_property.value).ok_or_else(|| {
                 property_error(
-                    configured,
+                    protocol_property,
                     "is not a Kafka security protocol",
                     "write PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL",
                 )
@@ -85,8 +85,8 @@ impl Settings {
         }
         // Reject security settings without `security.protocol`. Kafka's tools would use plaintext, and the
         // server would close the connection without explanation.
-        let login = self.first(&["sasl.jaas.config", "sasl.username", "sasl.mechanism", "sasl.mechanisms"]);
-        let tls = self.first(&[
+        let login = self.get_any(&["sasl.jaas.config", "sasl.username", "sasl.mechanism", "sasl.mechanisms"]);
+        let tls = self.get_any(&[
             "ssl.truststore.location",
             "ssl.truststore.certificates",
             "ssl.ca.location",
@@ -96,18 +96,20 @@ impl Settings {
             "ssl.certificate.location",
             "ssl.certificate.pem",
         ]);
-        let (property, likely) = match (login, tls) {
+        let (property, suggested_protocol) = match (login, tls) {
             (None, None) => return Ok(Protocol::Plaintext),
             (Some(login), _) => (login, Protocol::SaslSsl),
             (None, Some(tls)) => (tls, Protocol::Ssl),
         };
-        let remedy =
-            format!("add security.protocol={}, or the protocol that the listener uses", likely.name());
+        let remedy = format!(
+            "add security.protocol={}, or the protocol that the listener uses",
+            suggested_protocol.name()
+        );
         Err(property_error(property, "has no effect without security.protocol", remedy))
     }
 
     /// Rejects settings that would protect the connection in other clients but are not supported here.
-    fn reject_lost_protection(&self) -> Result<(), PropertiesError> {
+    fn reject_unsupported_tls_settings(&self) -> Result<(), PropertiesError> {
         let rejected = [
             ("ssl.crl.location", "checking for revoked certificates is not supported"),
             ("ssl.engine.factory.class", "loading a Java class is not supported"),
@@ -132,13 +134,13 @@ impl Settings {
         }
     }
 
-    pub(super) fn trusted(&self) -> Result<Option<PemSource>, PropertiesError> {
-        if let Some(text) = self.first(&["ssl.truststore.certificates", "ssl.ca.pem"]) {
+    pub(super) fn trust_store(&self) -> Result<Option<PemSource>, PropertiesError> {
+        if let Some(text) = self.get_any(&["ssl.truststore.certificates", "ssl.ca.pem"]) {
             return pem_text(text, Content::Certificates).map(Some);
         }
         if let Some(store) = self.get("ssl.truststore.location") {
             let passwords = FilePasswords { store: self.value("ssl.truststore.password"), key: None };
-            return to_plain(pem_file(store), Usage::Trust, &passwords).map(Some);
+            return to_unencrypted_pem(pem_file(store), Usage::Trust, &passwords).map(Some);
         }
         // "probe" is librdkafka's value for the system's trusted CAs.
         let file = self.get("ssl.ca.location").filter(|property| property.value != "probe");
@@ -146,12 +148,12 @@ impl Settings {
     }
 
     fn identity(&self) -> Result<Option<(PemSource, PemSource)>, PropertiesError> {
-        let source = |texts: &[&str], file: &str, content| match self.first(texts) {
+        let source = |inline_keys: &[&str], file_key: &str, content| match self.get_any(inline_keys) {
             Some(text) => pem_text(text, content).map(Some),
-            None => Ok(self.get(file).map(pem_file)),
+            None => Ok(self.get(file_key).map(pem_file)),
         };
-        let chain_texts = ["ssl.keystore.certificate.chain", "ssl.certificate.pem"];
-        let chain = source(&chain_texts, "ssl.certificate.location", Content::Certificates)?;
+        let inline_chain_keys = ["ssl.keystore.certificate.chain", "ssl.certificate.pem"];
+        let chain = source(&inline_chain_keys, "ssl.certificate.location", Content::Certificates)?;
         let key = source(&["ssl.keystore.key", "ssl.key.pem"], "ssl.key.location", Content::Key)?;
         let identity = match (chain, key, self.get("ssl.keystore.location")) {
             (Some(chain), Some(key), _) => (chain, key),
@@ -169,7 +171,7 @@ impl Settings {
         let passwords =
             FilePasswords { store: self.value("ssl.keystore.password"), key: self.value("ssl.key.password") };
         let [chain, key] =
-            [identity.0, identity.1].map(|source| to_plain(source, Usage::Identity, &passwords));
+            [identity.0, identity.1].map(|source| to_unencrypted_pem(source, Usage::Identity, &passwords));
         Ok(Some((chain?, key?)))
     }
 
@@ -201,10 +203,10 @@ impl Settings {
                 jaas::parse(&property.value).map_err(|problem| property_error(property, problem, JAAS_REMEDY))
             })
             .transpose()?;
-        let configured = self.first(&["sasl.mechanism", "sasl.mechanisms"]);
-        self.reject_unsupported_login(configured, module.as_ref())?;
-        let mechanism = match (configured, module.as_ref().map(|module| module.class.as_str())) {
-            (Some(configured), _) => configured.value.to_ascii_uppercase(),
+        let mechanism_property = self.get_any(&["sasl.mechanism", "sasl.mechanisms"]);
+        self.reject_unsupported_login(mechanism_property, module.as_ref())?;
+        let mechanism = match (mechanism_property, module.as_ref().map(|module| module.class.as_str())) {
+            (Some(mechanism_property), _) => mechanism_property.value.to_ascii_uppercase(),
             (None, Some("PlainLoginModule")) => "PLAIN".to_owned(),
             (None, Some("OAuthBearerLoginModule")) => "OAUTHBEARER".to_owned(),
             (None, _) => {
@@ -215,16 +217,16 @@ impl Settings {
         };
         match mechanism.as_str() {
             "PLAIN" | "SCRAM-SHA-256" | "SCRAM-SHA-512" => {
-                Ok((self.password(mechanism, jaas, module.as_ref())?, None))
+                Ok((self.password_login(mechanism, jaas, module.as_ref())?, None))
             }
-            "OAUTHBEARER" => Ok(match TokenSource::configured(self, module.as_ref())? {
+            "OAUTHBEARER" => Ok(match TokenSource::from_settings(self, module.as_ref())? {
                 Some(source) => (ClientLogin::Bearer { token: String::new() }, Some(source)),
-                None => (self.token()?, None),
+                None => (self.bearer_login_from_file()?, None),
             }),
             _ => {
                 let remedy = "write PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER";
                 Err(PropertiesError::new(
-                    configured.and_then(|s| s.line),
+                    mechanism_property.and_then(|s| s.line),
                     "sasl.mechanism is not a supported mechanism",
                     remedy,
                 ))
@@ -239,7 +241,7 @@ impl Settings {
     ) -> Result<(), PropertiesError> {
         let handler = self.get("sasl.login.callback.handler.class").map_or("", |handler| &handler.value);
         let name = mechanism.map(|mechanism| mechanism.value.to_ascii_uppercase());
-        let what = match (name.as_deref(), module.map(|module| module.class.as_str())) {
+        let unsupported_mechanism = match (name.as_deref(), module.map(|module| module.class.as_str())) {
             (Some("GSSAPI"), _) | (None, Some("Krb5LoginModule")) => "Kerberos",
             (Some("AWS_MSK_IAM"), _) | (None, Some("IAMLoginModule")) => "AWS IAM",
             _ if handler.contains(".msk.auth.iam.") => "AWS IAM",
@@ -247,12 +249,12 @@ impl Settings {
         };
         Err(PropertiesError::new(
             mechanism.and_then(|mechanism| mechanism.line),
-            format!("sasl.mechanism: {what} is not supported"),
+            format!("sasl.mechanism: {unsupported_mechanism} is not supported"),
             "use a listener with SCRAM, PLAIN, OAuth or client certificates",
         ))
     }
 
-    fn password(
+    fn password_login(
         &self,
         mechanism: String,
         jaas: Option<&Property>,
@@ -270,10 +272,10 @@ impl Settings {
         };
         let user = value("username", "sasl.username")?;
         let password = value("password", "sasl.password")?;
-        let by_token = module
+        let is_token_auth = module
             .and_then(|module| module.option("tokenauth"))
             .is_some_and(|word| word.eq_ignore_ascii_case("true"));
-        match (jaas.filter(|_| by_token), Mechanism::from_name(&mechanism)) {
+        match (jaas.filter(|_| is_token_auth), Mechanism::from_name(&mechanism)) {
             (None, _) => Ok(ClientLogin::Password { mechanism, user, password }),
             (Some(property), Some(Mechanism::Plain) | None) => Err(property_error(
                 property,
@@ -285,7 +287,7 @@ impl Settings {
     }
 
     /// Reads the OAuth bearer token from a file.
-    fn token(&self) -> Result<ClientLogin, PropertiesError> {
+    fn bearer_login_from_file(&self) -> Result<ClientLogin, PropertiesError> {
         let key = "sasl.oauthbearer.token.endpoint.url";
         let remedy = format!("set {key} to the provider's https URL, or to file:///PATH of a token");
         let Some(url) = self.get(key) else {
@@ -312,7 +314,7 @@ const PEM_REMEDY: &str =
     "write the PEM from -----BEGIN to END-----, with a \\ at the end of each line but the last";
 
 /// Converts a store or an encrypted key to PEM text. A file that cannot be read is reported when it is used.
-pub(super) fn to_plain(
+pub(super) fn to_unencrypted_pem(
     source: PemSource,
     usage: Usage,
     passwords: &FilePasswords,

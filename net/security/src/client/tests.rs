@@ -81,7 +81,7 @@ fn a_client_certificate_in_one_file_or_in_the_properties() {
 }
 
 #[test]
-fn a_plain_file_needs_nothing() {
+fn plaintext_needs_no_security_settings() {
     assert_eq!(read(""), ClientSecurity::default());
     assert_eq!(read("client.id=x\nssl.endpoint.identification.algorithm=\n"), ClientSecurity::default());
     // After a switch back to plaintext, the other settings may stay.
@@ -137,7 +137,7 @@ fn errors_name_the_problem_and_a_fix() {
 }
 
 #[test]
-fn a_token_comes_out_of_a_file() {
+fn bearer_token_is_read_from_a_file() {
     let Ok(mut file) = tempfile::NamedTempFile::new() else { panic!("no file") };
     let text = |file: &str| {
         format!(
@@ -159,7 +159,7 @@ fn a_token_comes_out_of_a_file() {
 }
 
 #[test]
-fn secrets_do_not_show() {
+fn secrets_are_redacted_in_debug_output_and_errors() {
     let security = read(
         "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\nsasl.username=alice\nsasl.password=hunter2\n",
     );

@@ -18,8 +18,8 @@ const BUCKETS_MAX: usize = 10_000;
 pub struct Bucket {
     /// Number of tokens below capacity. Storing the deficit makes a new bucket full at any rate.
     used_tokens: f64,
-    filled_at_ms: u64,
-    per_second: f64,
+    refilled_at_ms: u64,
+    tokens_per_second: f64,
 }
 
 impl Bucket {
@@ -28,8 +28,8 @@ impl Bucket {
     ///
     /// # Errors
     /// The time until a retry can succeed, to be returned with THROTTLING_QUOTA_EXCEEDED.
-    pub fn take(&mut self, partitions: u32, per_second: f64, now_ms: u64) -> Result<(), u64> {
-        match self.wait_ms(per_second, now_ms) {
+    pub fn take(&mut self, partitions: u32, tokens_per_second: f64, now_ms: u64) -> Result<(), u64> {
+        match self.wait_ms(tokens_per_second, now_ms) {
             0 => {
                 self.used_tokens += f64::from(partitions);
                 Ok(())
@@ -40,29 +40,33 @@ impl Bucket {
 
     /// Takes tokens unconditionally and returns the throttle time. Used for older request versions, which
     /// cannot be rejected.
-    pub fn take_anyway(&mut self, partitions: u32, per_second: f64, now_ms: u64) -> u64 {
-        self.fill(per_second, now_ms);
+    pub fn take_anyway(&mut self, partitions: u32, tokens_per_second: f64, now_ms: u64) -> u64 {
+        self.refill(tokens_per_second, now_ms);
         self.used_tokens += f64::from(partitions);
-        self.wait_ms(per_second, now_ms)
+        self.wait_ms(tokens_per_second, now_ms)
     }
 
     /// Returns the time until the balance is no longer negative.
-    fn wait_ms(&mut self, per_second: f64, now_ms: u64) -> u64 {
-        self.fill(per_second, now_ms);
-        let deficit = self.used_tokens - BURST_S * per_second;
+    fn wait_ms(&mut self, tokens_per_second: f64, now_ms: u64) -> u64 {
+        self.refill(tokens_per_second, now_ms);
+        let deficit = self.used_tokens - BURST_S * tokens_per_second;
         // Round up, so that a client that retries after this time succeeds.
-        if deficit > 0.0 { (deficit / per_second * 1000.0).ceil().min(f64::from(i32::MAX)) as u64 } else { 0 }
+        if deficit > 0.0 {
+            (deficit / tokens_per_second * 1000.0).ceil().min(f64::from(i32::MAX)) as u64
+        } else {
+            0
+        }
     }
 
-    fn fill(&mut self, per_second: f64, now_ms: u64) {
-        let elapsed_ms = now_ms.saturating_sub(self.filled_at_ms) as f64;
-        self.per_second = per_second;
-        self.used_tokens = (self.used_tokens - elapsed_ms * per_second / 1000.0).max(0.0);
-        self.filled_at_ms = self.filled_at_ms.max(now_ms);
+    fn refill(&mut self, tokens_per_second: f64, now_ms: u64) {
+        let elapsed_ms = now_ms.saturating_sub(self.refilled_at_ms) as f64;
+        self.tokens_per_second = tokens_per_second;
+        self.used_tokens = (self.used_tokens - elapsed_ms * tokens_per_second / 1000.0).max(0.0);
+        self.refilled_at_ms = self.refilled_at_ms.max(now_ms);
     }
 
     fn full_at_ms(&self) -> f64 {
-        self.filled_at_ms as f64 + self.used_tokens / self.per_second * 1000.0
+        self.refilled_at_ms as f64 + self.used_tokens / self.tokens_per_second * 1000.0
     }
 }
 
@@ -70,7 +74,7 @@ impl Bucket {
 #[derive(Clone, Debug, Default)]
 pub struct Buckets {
     by_entity: BTreeMap<Entity, Bucket>,
-    evicted: usize,
+    evicted_count: usize,
 }
 
 impl Buckets {
@@ -85,7 +89,7 @@ impl Buckets {
                 && self.by_entity.len() >= BUCKETS_MAX
             {
                 self.by_entity.remove(&fullest);
-                self.evicted += 1;
+                self.evicted_count += 1;
             }
         }
         self.by_entity.entry(entity).or_default()
@@ -93,7 +97,7 @@ impl Buckets {
 
     /// Returns the number of buckets evicted before they had refilled, since the last call.
     pub fn take_evicted(&mut self) -> usize {
-        std::mem::take(&mut self.evicted)
+        std::mem::take(&mut self.evicted_count)
     }
 }
 
@@ -106,19 +110,19 @@ mod tests {
     fn allows_an_eleven_second_burst_and_then_the_rate() {
         let mut bucket = Bucket::default();
         let start = 1_000_000;
-        let taken = |bucket: &mut Bucket, from: u64, until: u64| {
+        let count_admitted = |bucket: &mut Bucket, from: u64, until: u64| {
             (from..until).filter(|now| bucket.take(1, 5.0, start + now).is_ok()).count()
         };
         // As in Kafka, a request is rejected only when the balance is already negative, so one more request
         // than the burst size succeeds.
-        assert_eq!(taken(&mut bucket, 0, 100), 56);
-        assert_eq!(taken(&mut bucket, 100, 20_100), 100);
+        assert_eq!(count_admitted(&mut bucket, 0, 100), 56);
+        assert_eq!(count_admitted(&mut bucket, 100, 20_100), 100);
         assert_eq!(bucket.take(1, 5.0, start + 60_000), Ok(()));
-        assert_eq!(taken(&mut bucket, 60_000, 60_100), 55);
+        assert_eq!(count_admitted(&mut bucket, 60_000, 60_100), 55);
     }
 
     #[test]
-    fn a_request_goes_through_whole_and_the_next_one_waits() {
+    fn oversized_request_is_admitted_and_the_next_is_throttled() {
         let mut bucket = Bucket::default();
         assert_eq!(bucket.take(100, 2.0, 0), Ok(()));
         assert_eq!(bucket.take(1, 2.0, 0), Err(39_000));

@@ -14,7 +14,7 @@ const SWEEP_THRESHOLD: usize = 1000;
 
 /// Minimum interval between sweeps for unused counters, so that a flood of new names does not cause a sweep
 /// per lookup.
-const SWEEP_EVERY_MS: u64 = 1000;
+const SWEEP_INTERVAL_MS: u64 = 1000;
 
 /// All usage counters of a node. Look up a counter once per connection and client id, and again when the
 /// quotas change, and cache it in the connection.
@@ -48,21 +48,21 @@ impl Counters {
         // A poisoned lock is harmless, because a thread that panicked while holding it left only complete
         // entries.
         let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
-        let wanted = (key, entity);
-        if let Some(rate) = rates.by_entity.get(&wanted) {
+        let map_key = (key, entity);
+        if let Some(rate) = rates.by_entity.get(&map_key) {
             return Ok(Arc::clone(rate));
         }
         if rates.by_entity.len() >= SWEEP_THRESHOLD
-            && now_ms >= rates.swept_at_ms.saturating_add(SWEEP_EVERY_MS)
+            && now_ms >= rates.swept_at_ms.saturating_add(SWEEP_INTERVAL_MS)
         {
             rates.swept_at_ms = now_ms;
             // Keep counters with outstanding usage, or a client could avoid throttling by reconnecting.
             rates.by_entity.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.has_zero_balance(now_ms));
         }
-        let new = || Arc::new(Rate::new(key));
+        let new_rate = || Arc::new(Rate::new(key));
         match rates.by_entity.len() < RATES_MAX {
-            true => Ok(Arc::clone(rates.by_entity.entry(wanted).or_insert_with(new))),
-            false => Err(Arc::clone(rates.overflow.entry(key).or_insert_with(new))),
+            true => Ok(Arc::clone(rates.by_entity.entry(map_key).or_insert_with(new_rate))),
+            false => Err(Arc::clone(rates.overflow.entry(key).or_insert_with(new_rate))),
         }
     }
 }

@@ -43,20 +43,20 @@ impl Entity {
         parts: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
     ) -> Result<Self, String> {
         let mut entity = Self::default();
-        for (kind, name) in parts {
-            let part = match kind {
+        for (entity_type, name) in parts {
+            let part = match entity_type {
                 "user" => &mut entity.user,
                 "client-id" => &mut entity.client_id,
                 "ip" => &mut entity.ip,
-                _ => return Err(format!("Unhandled client quota entity type: {kind}")),
+                _ => return Err(format!("Unhandled client quota entity type: {entity_type}")),
             };
             if part.is_some() {
-                return Err(format!("Invalid client quota entity, duplicate entity entry {kind}"));
+                return Err(format!("Invalid client quota entity, duplicate entity entry {entity_type}"));
             }
             *part = Some(match name {
                 None => Name::Default,
-                Some("") => return Err(format!("Empty {kind} not supported")),
-                Some(name) if kind == "ip" => Name::Of(canonical_ip(name)),
+                Some("") => return Err(format!("Empty {entity_type} not supported")),
+                Some(name) if entity_type == "ip" => Name::Of(canonical_ip(name)),
                 Some(name) => Name::Of(name.to_owned()),
             });
         }
@@ -66,16 +66,16 @@ impl Entity {
     /// Returns the (type, name) pairs for a DescribeClientQuotas response.
     pub fn parts(&self) -> impl Iterator<Item = (&'static str, Option<&str>)> {
         let names = [&self.user, &self.client_id, &self.ip];
-        Self::TYPES.into_iter().zip(names).filter_map(|(kind, name)| {
+        Self::TYPES.into_iter().zip(names).filter_map(|(entity_type, name)| {
             name.as_ref().map(|name| match name {
-                Name::Default => (kind, None),
-                Name::Of(name) => (kind, Some(name.as_str())),
+                Name::Default => (entity_type, None),
+                Name::Of(name) => (entity_type, Some(name.as_str())),
             })
         })
     }
 
     /// Returns the entity for an IP address.
-    pub(super) fn address(ip: IpAddr) -> Self {
+    pub(super) fn from_ip(ip: IpAddr) -> Self {
         Self { ip: Some(Name::Of(ip.to_canonical().to_string())), ..Self::default() }
     }
 }
@@ -92,13 +92,13 @@ mod tests {
 
     #[test]
     fn json_format_in_the_metadata_log_is_stable() {
-        let of = |name: &str| Some(Name::Of(name.to_owned()));
+        let entity_name = |name: &str| Some(Name::Of(name.to_owned()));
         for (entity, json) in [
             (
-                Entity { user: of("a"), client_id: Some(Name::Default), ip: None },
+                Entity { user: entity_name("a"), client_id: Some(Name::Default), ip: None },
                 r#"{"user":{"of":"a"},"client_id":"default"}"#,
             ),
-            (Entity { ip: of("10.0.0.1"), ..Entity::default() }, r#"{"ip":{"of":"10.0.0.1"}}"#),
+            (Entity { ip: entity_name("10.0.0.1"), ..Entity::default() }, r#"{"ip":{"of":"10.0.0.1"}}"#),
             (Entity { user: Some(Name::Default), ..Entity::default() }, r#"{"user":"default"}"#),
         ] {
             assert_eq!(serde_json::to_string(&entity).ok().as_deref(), Some(json));

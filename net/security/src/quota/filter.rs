@@ -46,25 +46,27 @@ impl Filter {
     ) -> Result<Self, FilterError> {
         let invalid = |text: String| Err(FilterError::Invalid(text));
         let mut filter = Self { strict, ..Self::default() };
-        for (kind, how, name) in components {
-            let part = match kind {
+        for (entity_type, match_type, name) in components {
+            let part = match entity_type {
                 "user" => &mut filter.user,
                 "client-id" => &mut filter.client_id,
                 "ip" => &mut filter.ip,
                 "" => return invalid("Invalid empty entity type".to_owned()),
-                _ => return Err(FilterError::UnknownType(kind.to_owned())),
+                _ => return Err(FilterError::UnknownType(entity_type.to_owned())),
             };
             if part.is_some() {
-                return invalid(format!("Entity type {kind} cannot appear more than once in the filter"));
+                return invalid(format!(
+                    "Entity type {entity_type} cannot appear more than once in the filter"
+                ));
             }
-            *part = Some(match (how, name) {
-                (0, Some(name)) if kind == "ip" => Match::Exact(canonical_ip(name)),
+            *part = Some(match (match_type, name) {
+                (0, Some(name)) if entity_type == "ip" => Match::Exact(canonical_ip(name)),
                 (0, Some(name)) => Match::Exact(name.to_owned()),
                 (1, None) => Match::Default,
                 (2, None) => Match::Any,
                 (0, None) => return invalid("An exact match needs a name".to_owned()),
                 (1 | 2, Some(_)) => return invalid("Only an exact match has a name".to_owned()),
-                _ => return invalid(format!("Unknown match type {how}")),
+                _ => return invalid(format!("Unknown match type {match_type}")),
             });
         }
         if filter.ip.is_some() && (filter.user.is_some() || filter.client_id.is_some()) {
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
 
     /// Returns how many of five sample entities a filter matches.
-    fn found(components: &[(&str, i8, Option<&str>)], strict: bool) -> Result<usize, FilterError> {
+    fn match_count(components: &[(&str, i8, Option<&str>)], strict: bool) -> Result<usize, FilterError> {
         let mut quotas = QuotaSet::default();
         for parts in [
             vec![("user", Some("a"))],
@@ -108,7 +110,7 @@ mod tests {
 
     #[test]
     fn filters_match_the_expected_entities() {
-        for (components, loose, strict) in [
+        for (components, non_strict_count, strict_count) in [
             (&[][..], 5, 0),
             (&[("user", 0, Some("a"))], 2, 1),
             (&[("user", 1, None)], 1, 1),
@@ -118,14 +120,17 @@ mod tests {
             (&[("ip", 0, Some("0::1"))], 1, 1),
             (&[("user", 0, Some("b"))], 0, 0),
         ] {
-            assert_eq!(found(components, false), Ok(loose), "{components:?}");
-            assert_eq!(found(components, true), Ok(strict), "{components:?}, strict");
+            assert_eq!(match_count(components, false), Ok(non_strict_count), "{components:?}");
+            assert_eq!(match_count(components, true), Ok(strict_count), "{components:?}, strict");
         }
     }
 
     #[test]
     fn rejects_invalid_filters() {
-        assert_eq!(found(&[("group", 2, None)], false), Err(FilterError::UnknownType("group".to_owned())));
+        assert_eq!(
+            match_count(&[("group", 2, None)], false),
+            Err(FilterError::UnknownType("group".to_owned()))
+        );
         for components in [
             &[("", 2, None)][..],
             &[("user", 0, None)],
@@ -134,7 +139,7 @@ mod tests {
             &[("user", 2, None), ("user", 1, None)],
             &[("user", 2, None), ("ip", 2, None)],
         ] {
-            assert!(matches!(found(components, false), Err(FilterError::Invalid(_))), "{components:?}");
+            assert!(matches!(match_count(components, false), Err(FilterError::Invalid(_))), "{components:?}");
         }
     }
 }

@@ -25,10 +25,10 @@ const BURST_MS: f64 = 1000.0;
 
 /// Maximum throttle time for the request time quota, equal to the length of one of Kafka's windows. It is
 /// capped because the connection may also carry other users' heartbeats.
-const REQUEST_WAIT_MS_MAX: f64 = 1000.0;
+const REQUEST_THROTTLE_MS_MAX: f64 = 1000.0;
 
 /// Maximum throttle time for all quotas, because `throttle_time_ms` is a 32-bit number.
-const WAIT_MS_MAX: f64 = i32::MAX as f64;
+const THROTTLE_MS_MAX: f64 = i32::MAX as f64;
 
 /// The usage of one entity for one quota key, shared by its connections on all shards.
 ///
@@ -94,13 +94,13 @@ impl Rate {
             burst = burst.max(self.last_amount.load(Ordering::Relaxed) as f64);
         }
         let wait_ms = (self.balance.load(Ordering::Relaxed) as f64 - burst) / drain_per_ms;
-        if self.key == QuotaKey::RequestPercentage && wait_ms > REQUEST_WAIT_MS_MAX {
+        if self.key == QuotaKey::RequestPercentage && wait_ms > REQUEST_THROTTLE_MS_MAX {
             // Drop the excess, or the client would still be throttled long after it has slowed down.
-            let balance_max = burst + drain_per_ms * REQUEST_WAIT_MS_MAX;
+            let balance_max = burst + drain_per_ms * REQUEST_THROTTLE_MS_MAX;
             self.balance.fetch_min(balance_max as u64, Ordering::Relaxed);
-            return REQUEST_WAIT_MS_MAX as u64;
+            return REQUEST_THROTTLE_MS_MAX as u64;
         }
-        wait_ms.round().clamp(0.0, WAIT_MS_MAX) as u64
+        wait_ms.round().clamp(0.0, THROTTLE_MS_MAX) as u64
     }
 
     /// Returns whether the balance is zero, which makes this equivalent to a new rate.
@@ -119,9 +119,9 @@ impl Rate {
     }
 }
 
-fn update_atomic(number: &AtomicU64, to: impl Fn(u64) -> u64) {
+fn update_atomic(number: &AtomicU64, update: impl Fn(u64) -> u64) {
     // This cannot fail, because the closure always returns `Some`.
-    let _ = number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |now| Some(to(now)));
+    let _ = number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |current| Some(update(current)));
 }
 
 #[cfg(test)]
@@ -134,14 +134,14 @@ mod tests {
 
     /// Returns the throughput per second when each client sends again as soon as it may. Times are in
     /// milliseconds.
-    fn achieved(key: QuotaKey, clients: usize, batch: u64, from: u64, until: u64) -> f64 {
+    fn simulate_throughput(key: QuotaKey, clients: usize, batch: u64, from: u64, until: u64) -> f64 {
         let rate = Rate::new(key);
         let start = 1_000_000;
-        let mut free_at = vec![start; clients];
-        let mut done = 0;
+        let mut next_send_ms = vec![start; clients];
+        let mut delivered_bytes = 0;
         for now in start..start + until {
-            for free_at in &mut free_at {
-                if *free_at > now {
+            for next_send_ms in &mut next_send_ms {
+                if *next_send_ms > now {
                     continue;
                 }
                 rate.record(batch, now);
@@ -149,12 +149,12 @@ mod tests {
                 if key == QuotaKey::ConsumerByteRate && wait > 0 {
                     rate.unrecord(batch);
                 } else if now >= start + from {
-                    done += batch;
+                    delivered_bytes += batch;
                 }
-                *free_at = now + wait.max(1);
+                *next_send_ms = now + wait.max(1);
             }
         }
-        done as f64 * 1000.0 / (until - from) as f64
+        delivered_bytes as f64 * 1000.0 / (until - from) as f64
     }
 
     #[test]
@@ -164,11 +164,12 @@ mod tests {
                 [(1, LIMIT / 100), (1, LIMIT / 3), (1, LIMIT), (10, LIMIT / 100), (10, LIMIT / 10)]
             {
                 for (from, until) in [(0, 30_000), (17_000, 47_000)] {
-                    let achieved = achieved(key, clients, batch, from, until) / LIMIT as f64;
+                    let throughput_ratio =
+                        simulate_throughput(key, clients, batch, from, until) / LIMIT as f64;
                     assert!(
-                        (0.9..1.1).contains(&achieved),
+                        (0.9..1.1).contains(&throughput_ratio),
                         "{key:?}, {clients} clients with batches of {batch} bytes, measured from {from} ms: \
-                         throughput is {achieved} times the limit"
+                         throughput is {throughput_ratio} times the limit"
                     );
                 }
             }
@@ -178,8 +179,11 @@ mod tests {
     #[test]
     fn a_batch_larger_than_a_seconds_quota_gets_through() {
         for key in [QuotaKey::ProducerByteRate, QuotaKey::ConsumerByteRate] {
-            let achieved = achieved(key, 1, 7 * LIMIT, 10_000, 80_000) / LIMIT as f64;
-            assert!((0.9..1.1).contains(&achieved), "{key:?}: throughput is {achieved} times the limit");
+            let throughput_ratio = simulate_throughput(key, 1, 7 * LIMIT, 10_000, 80_000) / LIMIT as f64;
+            assert!(
+                (0.9..1.1).contains(&throughput_ratio),
+                "{key:?}: throughput is {throughput_ratio} times the limit"
+            );
         }
     }
 
@@ -226,20 +230,20 @@ mod tests {
     #[test]
     fn rejected_connections_do_not_count() {
         let rate = Rate::new(QuotaKey::ConnectionCreationRate);
-        let mut open = 0;
+        let mut accepted_count = 0;
         for now in 0..10_000 {
             rate.record(1, now);
             if rate.throttle_ms(5.0, now) > 0 {
                 rate.unrecord(1);
             } else {
-                open += 1;
+                accepted_count += 1;
             }
         }
-        assert!((50..=55).contains(&open), "{open}");
+        assert!((50..=55).contains(&accepted_count), "{accepted_count}");
     }
 
     #[test]
-    fn shards_count_together() {
+    fn usage_from_all_shards_is_summed() {
         let rate = Rate::new(QuotaKey::ProducerByteRate);
         let _ = rate.throttle_ms(LIMIT as f64, 0);
         std::thread::scope(|scope| {

@@ -21,11 +21,11 @@ impl Reservation {
     /// Charges a response of `bytes`. Returns 0 if it may be sent, or else the milliseconds until a response
     /// may be sent.
     #[must_use]
-    pub fn admit(&self, rate: &Rate, per_second: f64, bytes: u64, now_ms: u64) -> u64 {
+    pub fn admit(&self, rate: &Rate, bytes_per_second: f64, bytes: u64, now_ms: u64) -> u64 {
         let reserved = self.bytes.load(Relaxed);
         if reserved == 0 {
             rate.record(bytes, now_ms);
-            let wait_ms = rate.throttle_ms(per_second, now_ms);
+            let wait_ms = rate.throttle_ms(bytes_per_second, now_ms);
             if wait_ms > 0 {
                 self.bytes.store(bytes, Relaxed);
                 self.due_ms.store(now_ms.saturating_add(wait_ms), Relaxed);
@@ -57,7 +57,7 @@ mod tests {
 
     /// Simulates one consumer per response size, and returns the number of responses that each receives.
     /// Consumers later in the list wait longer between fetches.
-    fn responses(sizes: &[u64]) -> Vec<u64> {
+    fn simulate_response_counts(sizes: &[u64]) -> Vec<u64> {
         let rate = Rate::new(QuotaKey::ConsumerByteRate);
         let mut consumers: Vec<(Reservation, u64, u64)> = sizes.iter().map(|_| Default::default()).collect();
         for now_ms in 0..RUN_MS {
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn every_consumer_is_served_and_together_they_keep_the_quota() {
         for sizes in [&[1_000_000, 4_000_000][..], &[10_000, 8_000_000], &[500_000; 8], &[100_000]] {
-            let counts = responses(sizes);
+            let counts = simulate_response_counts(sizes);
             assert!(
                 counts.iter().all(|count| *count >= 20),
                 "consumers with response sizes {sizes:?} received {counts:?} responses"

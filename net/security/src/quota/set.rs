@@ -110,16 +110,16 @@ impl QuotaSet {
             ip: None,
         };
         let [user, client_id] = [user, client_id].map(|name| Some(Name::Of(name.to_owned())));
-        let any = Some(Name::Default);
+        let default_name = Some(Name::Default);
         let levels = [
             (&user, &client_id),
-            (&user, &any),
+            (&user, &default_name),
             (&user, &None),
-            (&any, &client_id),
-            (&any, &any),
-            (&any, &None),
+            (&default_name, &client_id),
+            (&default_name, &default_name),
+            (&default_name, &None),
             (&None, &client_id),
-            (&None, &any),
+            (&None, &default_name),
         ];
         let (configured_entity, limit) = levels.into_iter().find_map(|(user, client_id)| {
             let configured_entity = entity(user, client_id);
@@ -139,10 +139,10 @@ impl QuotaSet {
         if self.quotas.is_empty() {
             return None;
         }
-        let address = Entity::address(ip);
-        let any = Entity { ip: Some(Name::Default), ..Entity::default() };
+        let address = Entity::from_ip(ip);
+        let default_entity = Entity { ip: Some(Name::Default), ..Entity::default() };
         let key = QuotaKey::ConnectionCreationRate;
-        let limit = self.value(&address, key).or_else(|| self.value(&any, key))?;
+        let limit = self.value(&address, key).or_else(|| self.value(&default_entity, key))?;
         Some((address, limit))
     }
 
@@ -153,9 +153,10 @@ impl QuotaSet {
 
 /// Validates a value against Kafka's type for the key. Some keys require integers.
 fn check_value(entity: &Entity, key: &str, value: f64) -> Result<(), String> {
-    let known = QuotaKey::from_name(key);
-    let known = known.filter(|known| entity.ip.is_some() == (*known == QuotaKey::ConnectionCreationRate));
-    let value_max = match known {
+    let quota_key = QuotaKey::from_name(key);
+    let quota_key =
+        quota_key.filter(|quota_key| entity.ip.is_some() == (*quota_key == QuotaKey::ConnectionCreationRate));
+    let value_max = match quota_key {
         None => return Err(format!("Invalid configuration key {key}")),
         Some(QuotaKey::ProducerByteRate | QuotaKey::ConsumerByteRate) => Some(i64::MAX as f64),
         Some(QuotaKey::ConnectionCreationRate) => Some(f64::from(i32::MAX)),

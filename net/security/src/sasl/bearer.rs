@@ -21,7 +21,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value};
 
-use super::fetch::{ReadError, Source};
+use super::fetch::{JwksSource, ReadError};
 use super::jwks::{KeyLookup, SetError};
 use super::jwks_refresh::{self, Shared};
 use super::server::Login;
@@ -145,7 +145,7 @@ impl Keys {
         if settings.subject_claim.is_empty() {
             return Err(SettingsError::SubjectClaim);
         }
-        let source = Source::new(&settings.jwks, trusted.map(|file| (file, passwords.clone())))
+        let source = JwksSource::new(&settings.jwks, trusted.map(|file| (file, passwords.clone())))
             .ok_or(SettingsError::Jwks)?;
         let shared = Arc::new(Shared::default());
         let refresher = jwks_refresh::start(source, &shared)?;
@@ -156,21 +156,21 @@ impl Keys {
     pub fn check(&self, token: &str, now_ms: u64) -> Result<Login, TokenError> {
         let (message, signature) = token.rsplit_once('.').ok_or(TokenError::NotJwt)?;
         let (header, claims) = message.split_once('.').ok_or(TokenError::NotJwt)?;
-        let header: Header = part(header)?;
+        let header: Header = decode_part(header)?;
         if header.crit.is_some() {
             return Err(TokenError::NotJwt);
         }
         let algorithm: Algorithm = header.alg.parse().map_err(|_| TokenError::Algorithm)?;
 
-        let set = self.shared.set.load();
-        let key = match set.as_ref().map(|set| set.find(header.kid.as_deref(), algorithm)) {
+        let key_set = self.shared.key_set.load();
+        let key = match key_set.as_ref().map(|key_set| key_set.find(header.kid.as_deref(), algorithm)) {
             Some(KeyLookup::Key(key)) => key,
             Some(KeyLookup::OtherAlgorithm) => return Err(TokenError::Algorithm),
             Some(KeyLookup::NotFound) => return Err(self.request_key_refresh(TokenError::UnknownKey)),
             None => return Err(self.request_key_refresh(TokenError::NoKeys)),
         };
         match crypto::verify(signature, message.as_bytes(), key, algorithm) {
-            Ok(true) => self.check_claims(&part(claims)?, now_ms),
+            Ok(true) => self.check_claims(&decode_part(claims)?, now_ms),
             _ => Err(TokenError::Signature),
         }
     }
@@ -188,14 +188,14 @@ impl Keys {
         let Settings { audience, issuer, subject_claim, clock_skew_s, .. } = &self.settings;
         let skew_ms = clock_skew_s.saturating_mul(1000);
 
-        let end_ms = time_ms(claims, "exp")?.saturating_add(skew_ms);
-        if end_ms <= now_ms {
+        let expires_at_ms = time_claim_ms(claims, "exp")?.saturating_add(skew_ms);
+        if expires_at_ms <= now_ms {
             return Err(TokenError::Expired);
         }
         // As in Kafka, `iat` is required but may be in the future: it reflects the provider's clock and
         // restricts nothing.
-        time_ms(claims, "iat")?;
-        if claims.contains_key("nbf") && time_ms(claims, "nbf")? > now_ms.saturating_add(skew_ms) {
+        time_claim_ms(claims, "iat")?;
+        if claims.contains_key("nbf") && time_claim_ms(claims, "nbf")? > now_ms.saturating_add(skew_ms) {
             return Err(TokenError::NotYet);
         }
 
@@ -208,31 +208,31 @@ impl Keys {
             Some(Value::String(_) | Value::Array(_)) => return Err(TokenError::Audience),
             _ => return Err(TokenError::Claim("aud".into())),
         }
-        if text(claims, "iss")? != issuer {
+        if string_claim(claims, "iss")? != issuer {
             return Err(TokenError::Issuer);
         }
-        let user = text(claims, subject_claim)?;
+        let user = string_claim(claims, subject_claim)?;
         if user.is_empty() || user.chars().any(char::is_control) {
             return Err(TokenError::Claim(subject_claim.clone()));
         }
         // The returned expiry time includes the allowed clock skew, like the check above, so an accepted
         // token always has some time left.
-        Ok(Login { user: user.to_owned(), token: None, expires_at_ms: Some(end_ms), shown: None })
+        Ok(Login { user: user.to_owned(), token: None, expires_at_ms: Some(expires_at_ms), shown: None })
     }
 }
 
 /// Decodes base64-encoded JSON.
-fn part<T: DeserializeOwned>(text: &str) -> Result<T, TokenError> {
+fn decode_part<T: DeserializeOwned>(text: &str) -> Result<T, TokenError> {
     let json = URL_SAFE_NO_PAD.decode(text).map_err(|_| TokenError::NotJwt)?;
     serde_json::from_slice(&json).map_err(|_| TokenError::NotJwt)
 }
 
-fn text<'a>(claims: &'a Map<String, Value>, name: &str) -> Result<&'a str, TokenError> {
+fn string_claim<'a>(claims: &'a Map<String, Value>, name: &str) -> Result<&'a str, TokenError> {
     claims.get(name).and_then(Value::as_str).ok_or_else(|| TokenError::Claim(name.to_owned()))
 }
 
 /// Returns a time claim in milliseconds. Tokens use seconds, sometimes with a fraction.
-fn time_ms(claims: &Map<String, Value>, name: &str) -> Result<u64, TokenError> {
+fn time_claim_ms(claims: &Map<String, Value>, name: &str) -> Result<u64, TokenError> {
     let seconds = claims.get(name).and_then(Value::as_f64);
     match seconds {
         // The cast saturates instead of overflowing.

@@ -96,9 +96,9 @@ impl ClientExchange {
     pub fn first(&self) -> Vec<u8> {
         match self.mechanism {
             Mechanism::Plain => format!("\0{}\0{}", self.user, self.secret).into_bytes(),
-            Mechanism::OauthBearer => oauthbearer::message(&self.secret),
+            Mechanism::OauthBearer => oauthbearer::encode_initial_response(&self.secret),
             Mechanism::ScramSha256 | Mechanism::ScramSha512 => {
-                format!("n,,{}", self.scram_first()).into_bytes()
+                format!("n,,{}", self.client_first_bare()).into_bytes()
             }
         }
     }
@@ -111,10 +111,11 @@ impl ClientExchange {
             (State::Initial, Mechanism::OauthBearer) if response.is_empty() => Ok(None),
             // The token is invalid. After this acknowledgement, the server sends its error message.
             (State::Initial, Mechanism::OauthBearer) => Ok(Some(ERROR_ACKNOWLEDGEMENT.to_vec())),
-            (State::Initial, _) => self.prove(response).map(Some),
+            (State::Initial, _) => self.client_final_message(response).map(Some),
             (State::ProofSent(signature), _) => {
-                let received_signature = scram::server_final(response).map_err(ClientError::Malformed)?;
-                if hash::is_equal(&received_signature, &signature) {
+                let received_signature =
+                    scram::parse_server_final(response).map_err(ClientError::Malformed)?;
+                if hash::constant_time_eq(&received_signature, &signature) {
                     Ok(None)
                 } else {
                     Err(ClientError::Server)
@@ -124,32 +125,37 @@ impl ClientExchange {
         }
     }
 
-    fn scram_first(&self) -> String {
+    fn client_first_bare(&self) -> String {
         let extension = if self.by_token { ",tokenauth=true" } else { "" };
-        format!("n={},r={}{extension}", scram::escaped(&self.user), self.nonce)
+        format!("n={},r={}{extension}", scram::escape_name(&self.user), self.nonce)
     }
 
-    fn prove(&mut self, response: &[u8]) -> Result<Vec<u8>, ClientError> {
-        let first = scram::server_first(response).map_err(ClientError::Malformed)?;
-        if !first.nonce.starts_with(&self.nonce) || first.nonce.len() == self.nonce.len() {
+    fn client_final_message(&mut self, response: &[u8]) -> Result<Vec<u8>, ClientError> {
+        let server_first = scram::parse_server_first(response).map_err(ClientError::Malformed)?;
+        if !server_first.nonce.starts_with(&self.nonce) || server_first.nonce.len() == self.nonce.len() {
             return Err(ClientError::OtherExchange);
         }
-        if !ITERATIONS.contains(&first.iterations) {
-            return Err(ClientError::Iterations(first.iterations));
+        if !ITERATIONS.contains(&server_first.iterations) {
+            return Err(ClientError::Iterations(server_first.iterations));
         }
         let mechanism = self.mechanism;
-        let salted = hash::salted_password(mechanism, self.secret.as_bytes(), &first.salt, first.iterations);
+        let salted = hash::salted_password(
+            mechanism,
+            self.secret.as_bytes(),
+            &server_first.salt,
+            server_first.iterations,
+        );
         let client_key = hash::hmac(mechanism, &salted, b"Client Key");
         let server_key = hash::hmac(mechanism, &salted, b"Server Key");
 
-        let without_proof = format!("c={},r={}", scram::encode(b"n,,"), first.nonce);
-        let mut messages = format!("{},", self.scram_first()).into_bytes();
-        messages.extend_from_slice(response);
-        messages.extend_from_slice(format!(",{without_proof}").as_bytes());
+        let without_proof = format!("c={},r={}", scram::encode_base64(b"n,,"), server_first.nonce);
+        let mut auth_message = format!("{},", self.client_first_bare()).into_bytes();
+        auth_message.extend_from_slice(response);
+        auth_message.extend_from_slice(format!(",{without_proof}").as_bytes());
 
-        let signature = hash::hmac(mechanism, &hash::digest(mechanism, &client_key), &messages);
-        let proof = scram::encode(&hash::xor(&client_key, &signature));
-        self.state = State::ProofSent(hash::hmac(mechanism, &server_key, &messages));
+        let signature = hash::hmac(mechanism, &hash::digest(mechanism, &client_key), &auth_message);
+        let proof = scram::encode_base64(&hash::xor(&client_key, &signature));
+        self.state = State::ProofSent(hash::hmac(mechanism, &server_key, &auth_message));
         Ok(format!("{without_proof},p={proof}").into_bytes())
     }
 }

@@ -93,7 +93,7 @@ impl Credential {
         if salt.is_empty() || salt.len() > SALT_BYTES_MAX {
             return Err(CredentialError::Salt);
         }
-        if salted_password.len() != hash::key_bytes(mechanism) {
+        if salted_password.len() != hash::hash_len(mechanism) {
             return Err(CredentialError::SaltedPassword);
         }
         Ok(Self::with_keys(mechanism, salt, iterations, salted_password))
@@ -118,7 +118,7 @@ impl Credential {
         for (bit, random) in bits.iter_mut().zip(&seed) {
             *bit = *random;
         }
-        let salt = hash::text(bits).into_bytes();
+        let salt = hash::encode_base36(bits).into_bytes();
         Self { salt, iterations, stored_key: seed.clone(), server_key: seed, decoy_key: Vec::new() }
     }
 
@@ -128,19 +128,19 @@ impl Credential {
     pub fn verify_password(&self, mechanism: Mechanism, password: &[u8]) -> bool {
         let salted = hash::salted_password(mechanism, password, &self.salt, self.iterations);
         let client_key = hash::hmac(mechanism, &salted, b"Client Key");
-        hash::is_equal(&hash::digest(mechanism, &client_key), &self.stored_key)
+        hash::constant_time_eq(&hash::digest(mechanism, &client_key), &self.stored_key)
     }
 
     /// Returns whether the client's proof for these messages shows that it knows the password.
-    pub(super) fn verify_proof(&self, mechanism: Mechanism, messages: &[u8], proof: &[u8]) -> bool {
-        let client_key = hash::xor(&hash::hmac(mechanism, &self.stored_key, messages), proof);
-        proof.len() == hash::key_bytes(mechanism)
-            && hash::is_equal(&hash::digest(mechanism, &client_key), &self.stored_key)
+    pub(super) fn verify_proof(&self, mechanism: Mechanism, auth_message: &[u8], proof: &[u8]) -> bool {
+        let client_key = hash::xor(&hash::hmac(mechanism, &self.stored_key, auth_message), proof);
+        proof.len() == hash::hash_len(mechanism)
+            && hash::constant_time_eq(&hash::digest(mechanism, &client_key), &self.stored_key)
     }
 
     /// Returns the signature that proves to the client that the server also knows the password.
-    pub(super) fn server_signature(&self, mechanism: Mechanism, messages: &[u8]) -> Vec<u8> {
-        hash::hmac(mechanism, &self.server_key, messages)
+    pub(super) fn server_signature(&self, mechanism: Mechanism, auth_message: &[u8]) -> Vec<u8> {
+        hash::hmac(mechanism, &self.server_key, auth_message)
     }
 
     pub(super) fn salt(&self) -> &[u8] {
@@ -224,24 +224,24 @@ mod tests {
 
     #[test]
     fn iterations_and_lengths_have_bounds() {
-        let of = |iterations, salt_bytes, salted_bytes| {
+        let stored_iterations = |iterations, salt_bytes, salted_bytes| {
             let (salt, salted) = (vec![1; salt_bytes], vec![2; salted_bytes]);
             Credential::of_salted_password(SHA_512, salt, iterations, &salted)
                 .map(|credential| credential.iterations)
         };
-        assert_eq!(of(4096, 1, 64), Ok(4096));
-        assert_eq!(of(16_384, 256, 64), Ok(16_384));
-        assert_eq!(of(4095, 16, 64), Err(CredentialError::TooFewIterations));
-        assert_eq!(of(16_385, 16, 64), Err(CredentialError::TooManyIterations));
-        assert_eq!(of(4096, 0, 64), Err(CredentialError::Salt));
-        assert_eq!(of(4096, 257, 64), Err(CredentialError::Salt));
-        assert_eq!(of(4096, 16, 32), Err(CredentialError::SaltedPassword));
+        assert_eq!(stored_iterations(4096, 1, 64), Ok(4096));
+        assert_eq!(stored_iterations(16_384, 256, 64), Ok(16_384));
+        assert_eq!(stored_iterations(4095, 16, 64), Err(CredentialError::TooFewIterations));
+        assert_eq!(stored_iterations(16_385, 16, 64), Err(CredentialError::TooManyIterations));
+        assert_eq!(stored_iterations(4096, 0, 64), Err(CredentialError::Salt));
+        assert_eq!(stored_iterations(4096, 257, 64), Err(CredentialError::Salt));
+        assert_eq!(stored_iterations(4096, 16, 32), Err(CredentialError::SaltedPassword));
         assert_eq!(Credential::of_password(SHA_256, "x", 1).iterations, 4096);
         assert_eq!(Credential::of_password(SHA_256, "x", u32::MAX).iterations, 16_384);
     }
 
     #[test]
-    fn debug_shows_nothing() {
+    fn debug_output_is_redacted() {
         assert_eq!(format!("{:?}", example()), "[hidden]");
     }
 }

@@ -57,7 +57,7 @@ pub struct Token {
 /// Returns the key for looking up a token when a request identifies it by its HMAC.
 #[must_use]
 pub fn fingerprint(hmac: &[u8]) -> String {
-    scram::encode(&hash::digest(Mechanism::ScramSha256, hmac))
+    scram::encode_base64(&hash::digest(Mechanism::ScramSha256, hmac))
 }
 
 impl Grant {
@@ -105,7 +105,7 @@ impl Secret {
     pub fn issue(&self, grant: Grant) -> Token {
         let id = hash::random_text();
         let hmac = self.sign(&id);
-        let password = scram::encode(&hmac);
+        let password = scram::encode_base64(&hmac);
         let [sha256, sha512] = [Mechanism::ScramSha256, Mechanism::ScramSha512]
             .map(|mechanism| Credential::of_password(mechanism, &password, *ITERATIONS.start()));
         Token { id, fingerprint: fingerprint(&hmac), grant, sha256, sha512 }
@@ -155,11 +155,11 @@ mod tests {
             expires_at_ms: 2,
             expires_at_ms_max: 3,
         });
-        let password = scram::encode(&secret.hmac(&token).unwrap());
-        let saved_on_windows = Secret::new("\u{feff}sixteen letters!\r\n".as_bytes()).unwrap();
+        let password = scram::encode_base64(&secret.hmac(&token).unwrap());
+        let secret_with_bom_and_crlf = Secret::new("\u{feff}sixteen letters!\r\n".as_bytes()).unwrap();
         let other = Secret::new(b"sixteen letters?").unwrap();
         for mechanism in [Mechanism::ScramSha256, Mechanism::ScramSha512] {
-            let found = saved_on_windows.credential(&token, mechanism).unwrap();
+            let found = secret_with_bom_and_crlf.credential(&token, mechanism).unwrap();
             assert!(found.credential.verify_password(mechanism, password.as_bytes()));
             assert_eq!(other.credential(&token, mechanism), None);
         }

@@ -1,6 +1,6 @@
 //! Reads a JSON Web Key Set from a file, or from an identity provider over HTTPS.
 //!
-//! Blocks for at most [`TIMEOUT`], so only the key refresh thread calls it. It reads at most [`SET_BYTES_MAX`]
+//! Blocks for at most [`TIMEOUT`], so only the key refresh thread calls it. It reads at most [`KEY_SET_BYTES_MAX`]
 //! bytes and never follows a redirect to another host.
 
 use std::io;
@@ -16,11 +16,11 @@ use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Proxy};
 
 use crate::tls::Passwords;
-use crate::tls::pem::read_plain;
+use crate::tls::pem::read_unencrypted_pem;
 use crate::tls::stores::Usage;
 
 /// Maximum size of a key set. Real ones are a few kilobytes.
-const SET_BYTES_MAX: u64 = 1024 * 1024;
+const KEY_SET_BYTES_MAX: u64 = 1024 * 1024;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,7 +36,7 @@ const SYSTEM_CA_BUNDLES: [&str; 4] = [
 
 /// The location of a key set.
 #[derive(Debug)]
-pub(crate) enum Source {
+pub(crate) enum JwksSource {
     File(PathBuf),
     Provider {
         url: Uri,
@@ -69,7 +69,7 @@ pub enum ReadError {
     Redirect,
 }
 
-impl Source {
+impl JwksSource {
     /// Parses a path or an `https` URL. Returns `None` for other URLs, and for URLs that contain a password.
     pub(crate) fn new(text: &str, trusted: Option<(PathBuf, Passwords)>) -> Option<Self> {
         if text.is_empty() {
@@ -89,7 +89,7 @@ impl Source {
 
     /// Returns the refresh interval. A URL is fetched rarely, because providers publish a key long before
     /// they use it. A file is polled more often, to pick up changes.
-    pub(crate) fn period_ms(&self) -> u64 {
+    pub(crate) fn refresh_interval_ms(&self) -> u64 {
         match self {
             Self::File(_) => 60_000,
             Self::Provider { .. } => 3_600_000,
@@ -101,14 +101,14 @@ impl Source {
             Self::File(path) => read_file(path),
             Self::Provider { url, trusted, proxy } => {
                 let read = |(path, passwords): &(PathBuf, Passwords)| {
-                    let pem = read_plain(path, Usage::Trust, passwords);
+                    let pem = read_unencrypted_pem(path, Usage::Trust, passwords);
                     certificates(
                         path,
                         &pem.map_err(|error| ReadError::File(path.clone(), io::Error::other(error)))?,
                     )
                 };
-                let own = trusted.as_ref().map(read).transpose()?.unwrap_or_default();
-                read_url(&agent(&authorities(own)?, proxy.clone(), true), url.clone())
+                let ca_certificates = trusted.as_ref().map(read).transpose()?.unwrap_or_default();
+                read_url(&http_agent(&with_system_cas(ca_certificates)?, proxy.clone(), true), url.clone())
             }
         }
     }
@@ -116,7 +116,7 @@ impl Source {
 
 fn read_file(path: &Path) -> Result<Vec<u8>, ReadError> {
     match file::read(path, Latin1::Nowhere) {
-        Ok(json) if json.len() as u64 > SET_BYTES_MAX => Err(ReadError::TooLong),
+        Ok(json) if json.len() as u64 > KEY_SET_BYTES_MAX => Err(ReadError::TooLong),
         Ok(json) => Ok(json.into_bytes()),
         Err(error) => Err(ReadError::File(path.into(), error)),
     }
@@ -126,7 +126,7 @@ fn read_url(agent: &Agent, mut url: Uri) -> Result<Vec<u8>, ReadError> {
     for _ in 0..=REDIRECTS_MAX {
         let mut response = agent.get(&url).call()?;
         if !response.status().is_redirection() {
-            return match response.body_mut().with_config().limit(SET_BYTES_MAX).read_to_vec() {
+            return match response.body_mut().with_config().limit(KEY_SET_BYTES_MAX).read_to_vec() {
                 Err(ureq::Error::BodyExceedsLimit(_)) => Err(ReadError::TooLong),
                 other => Ok(other?),
             };
@@ -138,20 +138,24 @@ fn read_url(agent: &Agent, mut url: Uri) -> Result<Vec<u8>, ReadError> {
 }
 
 /// Returns the target of a redirect if it has the same host and port.
-fn redirect_target(from: &Uri, location: &str) -> Option<Uri> {
-    let authority = from.authority()?;
-    let to: Uri = if location.starts_with('/') && !location.starts_with("//") {
+fn redirect_target(current_url: &Uri, location: &str) -> Option<Uri> {
+    let authority = current_url.authority()?;
+    let target: Uri = if location.starts_with('/') && !location.starts_with("//") {
         format!("https://{authority}{location}").parse().ok()?
     } else {
         location.parse().ok()?
     };
-    (to.scheme_str() == Some("https") && to.authority() == Some(authority)).then_some(to)
+    (target.scheme_str() == Some("https") && target.authority() == Some(authority)).then_some(target)
 }
 
 /// Builds the HTTP agent. It is rebuilt for each fetch, so that new CAs take effect without a restart.
-pub(crate) fn agent(authorities: &[Certificate<'static>], proxy: Option<Proxy>, is_https: bool) -> Agent {
+pub(crate) fn http_agent(
+    ca_certificates: &[Certificate<'static>],
+    proxy: Option<Proxy>,
+    is_https: bool,
+) -> Agent {
     let tls = TlsConfig::builder()
-        .root_certs(RootCerts::new_with_certs(authorities))
+        .root_certs(RootCerts::new_with_certs(ca_certificates))
         .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .build();
     let config = Agent::config_builder()
@@ -165,18 +169,18 @@ pub(crate) fn agent(authorities: &[Certificate<'static>], proxy: Option<Proxy>, 
 }
 
 /// Returns these CAs and the system's.
-pub(crate) fn authorities(
-    mut own: Vec<Certificate<'static>>,
+pub(crate) fn with_system_cas(
+    mut ca_certificates: Vec<Certificate<'static>>,
 ) -> Result<Vec<Certificate<'static>>, ReadError> {
-    let system = std::env::var_os("SSL_CERT_FILE")
+    let system_bundle = std::env::var_os("SSL_CERT_FILE")
         .map(PathBuf::from)
         .or_else(|| SYSTEM_CA_BUNDLES.into_iter().map(PathBuf::from).find(|path| path.exists()));
-    if let Some(path) = system {
+    if let Some(path) = system_bundle {
         let text = file::read(&path, Latin1::Everywhere)
             .map_err(|error| ReadError::Authorities(path.clone(), rustls_pki_types::pem::Error::Io(error)))?;
-        own.extend(certificates(&path, text.as_bytes())?);
+        ca_certificates.extend(certificates(&path, text.as_bytes())?);
     }
-    if own.is_empty() { Err(ReadError::NoAuthorities) } else { Ok(own) }
+    if ca_certificates.is_empty() { Err(ReadError::NoAuthorities) } else { Ok(ca_certificates) }
 }
 
 pub(crate) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<Certificate<'static>>, ReadError> {

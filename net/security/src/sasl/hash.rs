@@ -6,11 +6,11 @@ use aws_lc_rs::{constant_time, digest, hmac, pbkdf2, rand};
 
 use super::Mechanism;
 
-/// Number of random bytes from which [`text`] takes its 130 bits.
+/// Number of random bytes from which [`encode_base36`] takes its 130 bits.
 const RANDOM_BYTES: usize = 17;
 
 /// Returns the length of the mechanism's hash, which is also the length of every key.
-pub(crate) fn key_bytes(mechanism: Mechanism) -> usize {
+pub(crate) fn hash_len(mechanism: Mechanism) -> usize {
     match mechanism {
         Mechanism::ScramSha256 => digest::SHA256_OUTPUT_LEN,
         _ => digest::SHA512_OUTPUT_LEN,
@@ -41,7 +41,7 @@ pub fn salted_password(mechanism: Mechanism, password: &[u8], salt: &[u8], itera
         Mechanism::ScramSha256 => pbkdf2::PBKDF2_HMAC_SHA256,
         _ => pbkdf2::PBKDF2_HMAC_SHA512,
     };
-    let mut salted = vec![0; key_bytes(mechanism)];
+    let mut salted = vec![0; hash_len(mechanism)];
     pbkdf2::derive(
         algorithm,
         NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN),
@@ -53,7 +53,7 @@ pub fn salted_password(mechanism: Mechanism, password: &[u8], salt: &[u8], itera
 }
 
 /// Compares in constant time.
-pub(crate) fn is_equal(one: &[u8], other: &[u8]) -> bool {
+pub(crate) fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     constant_time::verify_slices_are_equal(one, other).is_ok()
 }
 
@@ -71,23 +71,23 @@ pub(crate) fn random<const BYTES: usize>() -> [u8; BYTES] {
 
 /// Returns a new random nonce or salt.
 pub fn random_text() -> String {
-    text(random())
+    encode_base36(random())
 }
 
 /// Encodes 130 bits as digits and lower-case letters, the format that Kafka's tools use for salts and nonces.
 /// With the same format, the fake salt of a nonexistent user cannot be told from a real one.
-pub(crate) fn text(mut bits: [u8; RANDOM_BYTES]) -> String {
+pub(crate) fn encode_base36(mut bits: [u8; RANDOM_BYTES]) -> String {
     const BASE: u32 = 36;
     bits[0] &= 0b11;
     let mut digits = Vec::with_capacity(26);
     while bits.iter().any(|byte| *byte != 0) {
-        let mut rest = 0;
+        let mut remainder = 0;
         for byte in &mut bits {
-            let value = (rest << 8) | u32::from(*byte);
+            let value = (remainder << 8) | u32::from(*byte);
             *byte = u8::try_from(value / BASE).unwrap_or(u8::MAX);
-            rest = value % BASE;
+            remainder = value % BASE;
         }
-        digits.push(char::from_digit(rest, BASE).unwrap_or('0'));
+        digits.push(char::from_digit(remainder, BASE).unwrap_or('0'));
     }
     digits.iter().rev().collect()
 }
@@ -100,10 +100,10 @@ mod tests {
     fn text_is_the_number_in_base_36() {
         let mut bits = [0; RANDOM_BYTES];
         bits[RANDOM_BYTES - 1] = 35;
-        assert_eq!(text(bits), "z");
+        assert_eq!(encode_base36(bits), "z");
         bits[RANDOM_BYTES - 2] = 1;
-        assert_eq!(text(bits), "83", "256 + 35");
-        assert_eq!(text([0xff; RANDOM_BYTES]), "1omfro7zwmumr3umxudzyj6scf", "2^130 - 1");
+        assert_eq!(encode_base36(bits), "83", "256 + 35");
+        assert_eq!(encode_base36([0xff; RANDOM_BYTES]), "1omfro7zwmumr3umxudzyj6scf", "2^130 - 1");
     }
 
     #[test]

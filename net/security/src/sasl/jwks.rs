@@ -51,8 +51,8 @@ struct JwksDocument {
 impl KeySet {
     /// Parses a key set.
     pub(crate) fn parse(json: &[u8]) -> Result<Self, SetError> {
-        let listed: JwksDocument = serde_json::from_slice(json).map_err(|_| SetError::NotJwks)?;
-        let keys: Vec<Key> = listed.keys.into_iter().filter_map(Key::new).collect();
+        let document: JwksDocument = serde_json::from_slice(json).map_err(|_| SetError::NotJwks)?;
+        let keys: Vec<Key> = document.keys.into_iter().filter_map(Key::new).collect();
         if keys.is_empty() { Err(SetError::NoKeys) } else { Ok(Self { keys }) }
     }
 
@@ -64,12 +64,12 @@ impl KeySet {
     /// Finds the key with this id. A token without a key id matches only if there is exactly one key for its
     /// algorithm.
     pub(crate) fn find(&self, id: Option<&str>, algorithm: Algorithm) -> KeyLookup<'_> {
-        let is_named = |key: &&Key| id.is_none() || key.id.as_deref() == id;
+        let has_matching_id = |key: &&Key| id.is_none() || key.id.as_deref() == id;
         let mut matching =
-            self.keys.iter().filter(is_named).filter(|key| key.algorithms.contains(&algorithm));
+            self.keys.iter().filter(has_matching_id).filter(|key| key.algorithms.contains(&algorithm));
         match (matching.next(), matching.next()) {
             (Some(key), other) if id.is_some() || other.is_none() => KeyLookup::Key(&key.key),
-            (None, _) if self.keys.iter().any(|key| is_named(&key)) => KeyLookup::OtherAlgorithm,
+            (None, _) if self.keys.iter().any(|key| has_matching_id(&key)) => KeyLookup::OtherAlgorithm,
             _ => KeyLookup::NotFound,
         }
     }
@@ -88,9 +88,9 @@ impl Key {
             AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P384 => vec![ES384],
             _ => return None,
         };
-        if let Some(only) = jwk.common.key_algorithm {
-            let only = only.to_string().parse().ok()?;
-            algorithms.retain(|algorithm| *algorithm == only);
+        if let Some(declared_algorithm) = jwk.common.key_algorithm {
+            let declared_algorithm = declared_algorithm.to_string().parse().ok()?;
+            algorithms.retain(|algorithm| *algorithm == declared_algorithm);
         }
         let key = DecodingKey::from_jwk(&jwk).ok()?;
         (!algorithms.is_empty()).then_some(Self { id: jwk.common.key_id, algorithms, key })
@@ -124,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    fn found(set: &KeySet, id: Option<&str>, algorithm: Algorithm) -> &'static str {
+    fn lookup_outcome(set: &KeySet, id: Option<&str>, algorithm: Algorithm) -> &'static str {
         match set.find(id, algorithm) {
             KeyLookup::Key(_) => "key",
             KeyLookup::OtherAlgorithm => "other algorithm",
@@ -149,14 +149,14 @@ mod tests {
         ]});
         let set = KeySet::parse(set.to_string().as_bytes()).unwrap();
         assert_eq!(format!("{set:?}"), r#"["any", "one", "curve"]"#);
-        assert_eq!(found(&set, Some("any"), RS512), "key");
-        assert_eq!(found(&set, Some("any"), Algorithm::HS256), "other algorithm");
-        assert_eq!(found(&set, Some("one"), RS256), "other algorithm");
-        assert_eq!(found(&set, Some("curve"), ES256), "other algorithm");
-        assert_eq!(found(&set, Some("secret"), Algorithm::HS256), "nothing");
-        assert_eq!(found(&set, None, RS256), "key");
+        assert_eq!(lookup_outcome(&set, Some("any"), RS512), "key");
+        assert_eq!(lookup_outcome(&set, Some("any"), Algorithm::HS256), "other algorithm");
+        assert_eq!(lookup_outcome(&set, Some("one"), RS256), "other algorithm");
+        assert_eq!(lookup_outcome(&set, Some("curve"), ES256), "other algorithm");
+        assert_eq!(lookup_outcome(&set, Some("secret"), Algorithm::HS256), "nothing");
+        assert_eq!(lookup_outcome(&set, None, RS256), "key");
         assert_eq!(
-            found(&set, None, PS256),
+            lookup_outcome(&set, None, PS256),
             "nothing",
             "a token without a key id must not match if two keys allow its algorithm"
         );

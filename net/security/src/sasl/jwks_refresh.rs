@@ -1,7 +1,7 @@
 //! Refreshes the identity provider's keys: the schedule, and the thread that follows it.
 //!
 //! Each node uses one ordinary thread for this, because fetching a URL blocks. Only that thread writes
-//! [`Shared::set`]. After any failure, the last valid set stays in use.
+//! [`Shared::key_set`]. After any failure, the last valid set stays in use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwapOption;
 
 use super::bearer::SettingsError;
-use super::fetch::{ReadError, Source};
+use super::fetch::{JwksSource, ReadError};
 use super::jwks::{KeySet, SetError};
 
 /// Minimum interval between refreshes triggered by tokens with unknown keys, which limits the load that
@@ -19,13 +19,13 @@ use super::jwks::{KeySet, SetError};
 const EARLY_REFRESH_INTERVAL_MS: u64 = 10_000;
 
 /// Retry interval after a failed refresh.
-const RETRY_MS: u64 = 60_000;
+const RETRY_INTERVAL_MS: u64 = 60_000;
 
 /// State shared between the refresh thread and token validation.
 #[derive(Default)]
 pub(crate) struct Shared {
     /// Empty until the first set has been read.
-    pub set: ArcSwapOption<KeySet>,
+    pub key_set: ArcSwapOption<KeySet>,
     /// Set when a token names a key that is not in the set.
     pub is_refresh_requested: AtomicBool,
     /// Set when the keys are no longer needed and the thread should exit.
@@ -36,27 +36,31 @@ pub(crate) struct Shared {
 #[derive(Debug)]
 struct Schedule {
     period_ms: u64,
-    last_ms: Option<u64>,
-    next_ms: u64,
+    last_refresh_ms: Option<u64>,
+    next_refresh_ms: u64,
 }
 
 impl Schedule {
     fn new(period_ms: u64) -> Self {
-        Self { period_ms, last_ms: None, next_ms: 0 }
+        Self { period_ms, last_refresh_ms: None, next_refresh_ms: 0 }
     }
 
     /// Returns the time until the next refresh; 0 means refresh now.
     fn wait_ms(&self, now_ms: u64, is_refresh_requested: bool) -> u64 {
         let early_refresh_ms =
-            self.last_ms.map_or(0, |last_ms| last_ms.saturating_add(EARLY_REFRESH_INTERVAL_MS));
-        let next_ms = if is_refresh_requested { self.next_ms.min(early_refresh_ms) } else { self.next_ms };
+            self.last_refresh_ms.map_or(0, |last_ms| last_ms.saturating_add(EARLY_REFRESH_INTERVAL_MS));
+        let next_ms = if is_refresh_requested {
+            self.next_refresh_ms.min(early_refresh_ms)
+        } else {
+            self.next_refresh_ms
+        };
         next_ms.saturating_sub(now_ms)
     }
 
     fn record_refresh(&mut self, now_ms: u64, is_ok: bool) {
-        let wait_ms = if is_ok { self.period_ms } else { self.period_ms.min(RETRY_MS) };
-        self.last_ms = Some(now_ms);
-        self.next_ms = now_ms.saturating_add(wait_ms);
+        let wait_ms = if is_ok { self.period_ms } else { self.period_ms.min(RETRY_INTERVAL_MS) };
+        self.last_refresh_ms = Some(now_ms);
+        self.next_refresh_ms = now_ms.saturating_add(wait_ms);
     }
 }
 
@@ -65,11 +69,11 @@ struct Refresher<Read> {
     read: Read,
     schedule: Schedule,
     /// The last key set as raw bytes, kept to detect whether a refresh changed anything.
-    last: Vec<u8>,
+    last_json: Vec<u8>,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum RefreshError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
@@ -78,7 +82,7 @@ enum Failure {
 
 impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Refresher<Read> {
     fn new(read: Read, period_ms: u64) -> Self {
-        Self { read, schedule: Schedule::new(period_ms), last: Vec::new() }
+        Self { read, schedule: Schedule::new(period_ms), last_json: Vec::new() }
     }
 
     /// Refreshes the keys if that is due, and returns how long to wait next.
@@ -98,24 +102,24 @@ impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Refresher<Read> {
         self.schedule.wait_ms(now_ms, false)
     }
 
-    fn refresh(&mut self, shared: &Shared) -> Result<(), Failure> {
+    fn refresh(&mut self, shared: &Shared) -> Result<(), RefreshError> {
         let json = (self.read)()?;
-        if json != self.last {
+        if json != self.last_json {
             let set = KeySet::parse(&json)?;
             tracing::info!(keys = set.key_count(), "loaded new keys for OAuth bearer tokens");
-            shared.set.store(Some(Arc::new(set)));
-            self.last = json;
+            shared.key_set.store(Some(Arc::new(set)));
+            self.last_json = json;
         }
         Ok(())
     }
 }
 
 /// Starts the refresh thread. It exits when it is woken after [`Shared::is_stopped`] has been set.
-pub(crate) fn start(source: Source, shared: &Arc<Shared>) -> Result<Thread, SettingsError> {
-    let period_ms = source.period_ms();
+pub(crate) fn start(source: JwksSource, shared: &Arc<Shared>) -> Result<Thread, SettingsError> {
+    let period_ms = source.refresh_interval_ms();
     if source.is_file() {
         // An unusable file at startup is a configuration error.
-        shared.set.store(Some(Arc::new(KeySet::parse(&source.read()?)?)));
+        shared.key_set.store(Some(Arc::new(KeySet::parse(&source.read()?)?)));
     }
     let shared = Arc::clone(shared);
     let run = move || {
@@ -140,7 +144,7 @@ mod tests {
     const SET: &str = r#"{"keys":[{"kty":"RSA","kid":"one","n":"AQAB","e":"AQAB"}]}"#;
 
     fn describe_keys(shared: &Shared) -> String {
-        format!("{:?}", shared.set.load().as_deref())
+        format!("{:?}", shared.key_set.load().as_deref())
     }
 
     #[test]
@@ -188,12 +192,12 @@ mod tests {
         assert_eq!(describe_keys(&shared), "None");
         refresher.refresh_if_due(&shared, 0);
         assert_eq!(describe_keys(&shared), r#"Some(["one"])"#);
-        assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS), RETRY_MS);
+        assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS), RETRY_INTERVAL_MS);
         *response.borrow_mut() = Ok(b"<html>503</html>".to_vec());
-        assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS + RETRY_MS), RETRY_MS);
+        assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS + RETRY_INTERVAL_MS), RETRY_INTERVAL_MS);
         assert_eq!(describe_keys(&shared), r#"Some(["one"])"#);
         *response.borrow_mut() = Ok(SET.replace("one", "two").into());
-        assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS + 2 * RETRY_MS), HOUR_MS);
+        assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS + 2 * RETRY_INTERVAL_MS), HOUR_MS);
         assert_eq!(describe_keys(&shared), r#"Some(["two"])"#);
     }
 }

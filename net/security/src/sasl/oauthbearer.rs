@@ -15,31 +15,31 @@ pub(crate) const ERROR_ACKNOWLEDGEMENT: &[u8] = &[1];
 
 /// The contents of the client's first message.
 pub(crate) struct InitialResponse<'a> {
-    pub act_as: Option<String>,
+    pub authzid: Option<String>,
     pub token: &'a str,
 }
 
 /// Reads the message.
 pub(crate) fn parse_initial_response(message: &[u8]) -> Result<InitialResponse<'_>, ParseError> {
-    let scram::SplitMessage { act_as, rest, .. } = scram::split_header(message)?;
+    let scram::SplitMessage { authzid: act_as, rest, .. } = scram::split_header(message)?;
     let pairs = rest.strip_prefix(SEPARATOR).ok_or("nothing follows its header")?;
     let pairs = pairs.strip_suffix("\u{1}\u{1}").ok_or("it is not terminated")?;
     let mut token = None;
     for pair in pairs.split(SEPARATOR) {
         let (key, value) = pair.split_once('=').ok_or("a part of it is not key=value")?;
-        if key == "auth" && token.replace(bearer(value)?).is_some() {
+        if key == "auth" && token.replace(parse_bearer_token(value)?).is_some() {
             return Err("it has two tokens");
         }
     }
-    Ok(InitialResponse { act_as, token: token.ok_or("it has no token")? })
+    Ok(InitialResponse { authzid: act_as, token: token.ok_or("it has no token")? })
 }
 
 /// Writes the message.
-pub(crate) fn message(token: &str) -> Vec<u8> {
+pub(crate) fn encode_initial_response(token: &str) -> Vec<u8> {
     format!("n,,{SEPARATOR}auth=Bearer {token}{SEPARATOR}{SEPARATOR}").into_bytes()
 }
 
-fn bearer(value: &str) -> Result<&str, ParseError> {
+fn parse_bearer_token(value: &str) -> Result<&str, ParseError> {
     match value.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(token.trim_start_matches(' ')),
         _ => Err("its token does not use the Bearer scheme"),
@@ -58,12 +58,16 @@ mod tests {
             "n,a=alice,\u{1}auth=Bearer a.b.c\u{1}traceId=1=2\u{1}\u{1}",
         ] {
             assert_eq!(
-                parse_initial_response(text.as_bytes()).map(|presented| presented.token),
+                parse_initial_response(text.as_bytes()).map(|initial_response| initial_response.token),
                 Ok("a.b.c"),
                 "{text:?}"
             );
         }
-        assert_eq!(parse_initial_response(&message("a.b.c")).map(|presented| presented.token), Ok("a.b.c"));
+        assert_eq!(
+            parse_initial_response(&encode_initial_response("a.b.c"))
+                .map(|initial_response| initial_response.token),
+            Ok("a.b.c")
+        );
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::{Credential, Mechanism, hash};
 
 /// Maximum number of entries in each of the two generations of a [`PasswordCache`]. An entry takes 32 bytes,
 /// and the limit covers more users than most clusters have.
-const CACHED_MAX: usize = 10_000;
+const GENERATION_ENTRIES_MAX: usize = 10_000;
 
 /// A pending password check.
 pub struct PasswordCheck {
@@ -23,13 +23,13 @@ pub struct PasswordCheck {
     password: Vec<u8>,
     mechanism: Mechanism,
     credential: Credential,
-    is_known: bool,
+    is_known_user: bool,
 }
 
 /// Parses `[name] NUL user NUL password` and looks up the credential to check against.
 pub(super) fn check(token: &[u8], verifiers: &dyn Verifiers) -> Result<PasswordCheck, AuthenticationError> {
     let mut parts = token.split(|byte| *byte == 0);
-    let (Some(act_as), Some(user), Some(password), None) =
+    let (Some(authzid), Some(user), Some(password), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
     else {
         return Err(AuthenticationError::Malformed("it does not have three parts"));
@@ -38,17 +38,24 @@ pub(super) fn check(token: &[u8], verifiers: &dyn Verifiers) -> Result<PasswordC
         return Err(AuthenticationError::Malformed("user or password is empty"));
     }
     let user = str::from_utf8(user).map_err(|_| AuthenticationError::Malformed("the user is not UTF-8"))?;
-    if !act_as.is_empty() && act_as != user.as_bytes() {
+    if !authzid.is_empty() && authzid != user.as_bytes() {
         return Err(AuthenticationError::ActAsOther(server::truncate_name(user)));
     }
 
-    let stored = [Mechanism::ScramSha512, Mechanism::ScramSha256]
+    let stored_credential = [Mechanism::ScramSha512, Mechanism::ScramSha256]
         .into_iter()
         .find_map(|mechanism| Some((mechanism, verifiers.credential(mechanism, user)?)));
-    let is_known = stored.is_some();
-    let (mechanism, credential) = stored
-        .unwrap_or_else(|| (Mechanism::ScramSha512, server::decoy(Mechanism::ScramSha512, verifiers, user)));
-    Ok(PasswordCheck { user: user.to_owned(), password: password.to_vec(), mechanism, credential, is_known })
+    let is_known_user = stored_credential.is_some();
+    let (mechanism, credential) = stored_credential.unwrap_or_else(|| {
+        (Mechanism::ScramSha512, server::decoy_credential(Mechanism::ScramSha512, verifiers, user))
+    });
+    Ok(PasswordCheck {
+        user: user.to_owned(),
+        password: password.to_vec(),
+        mechanism,
+        credential,
+        is_known_user,
+    })
 }
 
 impl PasswordCheck {
@@ -73,7 +80,7 @@ impl PasswordCheck {
             return Ok(self.login());
         }
         let is_correct = self.credential.verify_password(self.mechanism, &self.password);
-        if !(is_correct && self.is_known) {
+        if !(is_correct && self.is_known_user) {
             return Err(AuthenticationError::credentials(&self.user));
         }
         cache.insert(tag);
@@ -81,8 +88,8 @@ impl PasswordCheck {
     }
 
     fn login(&self) -> Login {
-        let shown = Some(self.credential.clone());
-        Login { user: self.user.clone(), token: None, expires_at_ms: None, shown }
+        let verified_credential = Some(self.credential.clone());
+        Login { user: self.user.clone(), token: None, expires_at_ms: None, shown: verified_credential }
     }
 }
 
@@ -133,7 +140,7 @@ impl PasswordCache {
 
     fn insert(&self, tag: Tag) {
         let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
-        if generations.young.len() >= CACHED_MAX {
+        if generations.young.len() >= GENERATION_ENTRIES_MAX {
             generations.old = std::mem::take(&mut generations.young);
         }
         generations.young.insert(tag);
@@ -168,7 +175,7 @@ mod tests {
             password: password.into(),
             mechanism: Mechanism::ScramSha512,
             credential: credential.clone(),
-            is_known: true,
+            is_known_user: true,
         }
     }
 
@@ -203,14 +210,14 @@ mod tests {
     #[test]
     fn memory_is_bounded_and_the_latest_stays() {
         let cache = PasswordCache::new();
-        for number in 0..5 * CACHED_MAX as u64 {
+        for number in 0..5 * GENERATION_ENTRIES_MAX as u64 {
             let mut tag = Tag::default();
             tag[..8].copy_from_slice(&number.to_be_bytes());
             cache.insert(tag);
             assert!(cache.contains(&tag));
         }
         let generations = cache.generations.lock().unwrap();
-        assert!(generations.young.len() + generations.old.len() <= 2 * CACHED_MAX);
+        assert!(generations.young.len() + generations.old.len() <= 2 * GENERATION_ENTRIES_MAX);
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub(crate) struct SplitMessage<'a> {
     /// The header as sent, with both commas. SCRAM's final client message repeats it.
     pub header: &'a str,
     /// The authorization identity: the user that the client wants to act as.
-    pub act_as: Option<String>,
+    pub authzid: Option<String>,
     pub rest: &'a str,
 }
 
@@ -23,13 +23,13 @@ pub(crate) struct SplitMessage<'a> {
 pub(crate) fn split_header(message: &[u8]) -> Result<SplitMessage<'_>, ParseError> {
     let message = ascii(message)?;
     let after_flag = message.strip_prefix("n,").ok_or("it does not begin with \"n,\"")?;
-    let (act_as, rest) = after_flag.split_once(',').ok_or("its header is not terminated")?;
-    let act_as = match act_as {
+    let (authzid, rest) = after_flag.split_once(',').ok_or("its header is not terminated")?;
+    let authzid = match authzid {
         "" => None,
-        text => Some(name(text.strip_prefix("a=").ok_or("its header has an unknown field")?)?),
+        text => Some(unescape_name(text.strip_prefix("a=").ok_or("its header has an unknown field")?)?),
     };
     let header = message.strip_suffix(rest).unwrap_or(message);
-    Ok(SplitMessage { header, act_as, rest })
+    Ok(SplitMessage { header, authzid, rest })
 }
 
 /// The client's first message, without the header.
@@ -38,20 +38,20 @@ pub(crate) struct ClientFirst<'a> {
     pub user: String,
     pub nonce: &'a str,
     /// Whether the user name is the id of a delegation token.
-    pub by_token: bool,
+    pub is_token_auth: bool,
 }
 
 /// Reads `n=name,r=nonce[,extensions]`.
-pub(crate) fn client_first(rest: &str) -> Result<ClientFirst<'_>, ParseError> {
+pub(crate) fn parse_client_first(rest: &str) -> Result<ClientFirst<'_>, ParseError> {
     let mut fields = rest.split(',');
-    let user = name(field(fields.next(), "n=")?)?;
-    let nonce = printable(field(fields.next(), "r=")?)?;
-    let mut by_token = false;
+    let user = unescape_name(field(fields.next(), "n=")?)?;
+    let nonce = validate_nonce(field(fields.next(), "r=")?)?;
+    let mut is_token_auth = false;
     for extension in fields {
         check_extension(extension)?;
-        by_token |= extension == "tokenauth=true";
+        is_token_auth |= extension == "tokenauth=true";
     }
-    Ok(ClientFirst { user, nonce, by_token })
+    Ok(ClientFirst { user, nonce, is_token_auth })
 }
 
 /// The server's first message.
@@ -63,10 +63,10 @@ pub(crate) struct ServerFirst<'a> {
 }
 
 /// Reads `r=nonce,s=salt,i=iterations[,extensions]`.
-pub(crate) fn server_first(message: &[u8]) -> Result<ServerFirst<'_>, ParseError> {
+pub(crate) fn parse_server_first(message: &[u8]) -> Result<ServerFirst<'_>, ParseError> {
     let mut fields = ascii(message)?.split(',');
-    let nonce = printable(field(fields.next(), "r=")?)?;
-    let salt = decode(field(fields.next(), "s=")?)?;
+    let nonce = validate_nonce(field(fields.next(), "r=")?)?;
+    let salt = decode_base64(field(fields.next(), "s=")?)?;
     let iterations =
         field(fields.next(), "i=")?.parse().map_err(|_| "its iteration count is not a number")?;
     fields.try_for_each(check_extension)?;
@@ -85,45 +85,45 @@ pub(crate) struct ClientFinal<'a> {
 }
 
 /// Reads `c=header,r=nonce[,extensions],p=proof`.
-pub(crate) fn client_final(message: &[u8]) -> Result<ClientFinal<'_>, ParseError> {
+pub(crate) fn parse_client_final(message: &[u8]) -> Result<ClientFinal<'_>, ParseError> {
     let (without_proof, proof) = ascii(message)?.rsplit_once(',').ok_or("it has too few fields")?;
-    let proof = decode(field(Some(proof), "p=")?)?;
+    let proof = decode_base64(field(Some(proof), "p=")?)?;
     let mut fields = without_proof.split(',');
-    let header = decode(field(fields.next(), "c=")?)?;
-    let nonce = printable(field(fields.next(), "r=")?)?;
+    let header = decode_base64(field(fields.next(), "c=")?)?;
+    let nonce = validate_nonce(field(fields.next(), "r=")?)?;
     fields.try_for_each(check_extension)?;
     Ok(ClientFinal { without_proof, header, nonce, proof })
 }
 
 /// Reads the server's signature from `v=signature[,extensions]`.
-pub(crate) fn server_final(message: &[u8]) -> Result<Vec<u8>, ParseError> {
+pub(crate) fn parse_server_final(message: &[u8]) -> Result<Vec<u8>, ParseError> {
     let mut fields = ascii(message)?.split(',');
-    let signature = decode(field(fields.next(), "v=")?)?;
+    let signature = decode_base64(field(fields.next(), "v=")?)?;
     fields.try_for_each(check_extension)?;
     Ok(signature)
 }
 
 /// Escapes a name for use in a message.
-pub(crate) fn escaped(name: &str) -> String {
+pub(crate) fn escape_name(name: &str) -> String {
     name.replace('=', "=3D").replace(',', "=2C")
 }
 
 /// Encodes bytes for use in a message.
-pub(crate) fn encode(bytes: &[u8]) -> String {
+pub(crate) fn encode_base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Decodes a name that was written with [`escaped`].
-fn name(text: &str) -> Result<String, ParseError> {
+/// Decodes a name that was written with [`escape_name`].
+fn unescape_name(text: &str) -> Result<String, ParseError> {
     let mut parts = text.split('=');
     let mut name = String::from(parts.next().unwrap_or_default());
     for part in parts {
-        let (sign, rest) = match (part.strip_prefix("2C"), part.strip_prefix("3D")) {
+        let (unescaped, rest) = match (part.strip_prefix("2C"), part.strip_prefix("3D")) {
             (Some(rest), _) => (',', rest),
             (_, Some(rest)) => ('=', rest),
             _ => return Err("a name has \"=\" that is not =2C or =3D"),
         };
-        name.push(sign);
+        name.push(unescaped);
         name.push_str(rest);
     }
     if name.is_empty() { Err("a name is empty") } else { Ok(name) }
@@ -136,16 +136,16 @@ fn ascii(message: &[u8]) -> Result<&str, ParseError> {
     }
 }
 
-fn field<'a>(field: Option<&'a str>, start: &str) -> Result<&'a str, ParseError> {
-    field.and_then(|field| field.strip_prefix(start)).ok_or("a field is missing or out of order")
+fn field<'a>(field: Option<&'a str>, prefix: &str) -> Result<&'a str, ParseError> {
+    field.and_then(|field| field.strip_prefix(prefix)).ok_or("a field is missing or out of order")
 }
 
-fn printable(nonce: &str) -> Result<&str, ParseError> {
+fn validate_nonce(nonce: &str) -> Result<&str, ParseError> {
     let is_printable = !nonce.is_empty() && nonce.bytes().all(|byte| byte.is_ascii_graphic());
     if is_printable { Ok(nonce) } else { Err("its nonce is empty or not printable") }
 }
 
-fn decode(text: &str) -> Result<Vec<u8>, ParseError> {
+fn decode_base64(text: &str) -> Result<Vec<u8>, ParseError> {
     STANDARD.decode(text).map_err(|_| "a field is not base64")
 }
 
@@ -164,17 +164,17 @@ mod tests {
     #[test]
     fn names_round_trip() {
         for text in ["alice", "a,b", "=", ",=2C", "=3D", "a=3D=,"] {
-            assert_eq!(name(&escaped(text)).as_deref(), Ok(text));
+            assert_eq!(unescape_name(&escape_name(text)).as_deref(), Ok(text));
         }
         for bad in ["", "a=b", "a=", "a=2c", "=2"] {
-            assert!(name(bad).is_err(), "{bad}");
+            assert!(unescape_name(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn accepts_only_headers_without_channel_binding() {
         let header = |text: &'static str| {
-            split_header(text.as_bytes()).map(|split_message| (split_message.header, split_message.act_as))
+            split_header(text.as_bytes()).map(|split_message| (split_message.header, split_message.authzid))
         };
         assert_eq!(header("n,,n=u,r=x"), Ok(("n,,", None)));
         assert_eq!(header("n,a=a=2Cb,n=u,r=x"), Ok(("n,a=a=2Cb,", Some("a,b".into()))));
@@ -188,11 +188,11 @@ mod tests {
     #[test]
     fn ignores_extensions_unless_they_are_mandatory() {
         assert_eq!(
-            client_first("n=u,r=x,zz=1"),
-            Ok(ClientFirst { user: "u".into(), nonce: "x", by_token: false })
+            parse_client_first("n=u,r=x,zz=1"),
+            Ok(ClientFirst { user: "u".into(), nonce: "x", is_token_auth: false })
         );
-        assert!(client_first("n=u,r=x,zz=1,tokenauth=true").is_ok_and(|first| first.by_token));
-        assert!(client_first("n=u,r=x,tokenauth=false").is_ok_and(|first| !first.by_token));
+        assert!(parse_client_first("n=u,r=x,zz=1,tokenauth=true").is_ok_and(|first| first.is_token_auth));
+        assert!(parse_client_first("n=u,r=x,tokenauth=false").is_ok_and(|first| !first.is_token_auth));
         for bad in [
             "m=1,n=u,r=x",
             "n=u,r=x,m=1",
@@ -203,7 +203,7 @@ mod tests {
             "n=,r=x",
             "n=u,r=a b",
         ] {
-            assert!(client_first(bad).is_err(), "{bad}");
+            assert!(parse_client_first(bad).is_err(), "{bad}");
         }
     }
 }

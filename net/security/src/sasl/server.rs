@@ -154,11 +154,11 @@ struct ExpectedProof {
     name: String,
     login: Login,
     credential: Credential,
-    is_known: bool,
+    is_known_user: bool,
     header: String,
     nonce: String,
     /// The first two messages in the form that the proof is computed over, followed by a comma.
-    messages: String,
+    auth_message_prefix: String,
 }
 
 impl Exchange {
@@ -210,7 +210,7 @@ impl Exchange {
             oauthbearer::parse_initial_response(token).map_err(AuthenticationError::Malformed)?;
         let keys = verifiers.bearer().ok_or(AuthenticationError::NoTokens)?;
         match keys.check(initial_response.token, now_ms) {
-            Ok(login) if initial_response.act_as.is_some_and(|name| name != login.user) => {
+            Ok(login) if initial_response.authzid.is_some_and(|name| name != login.user) => {
                 Err(AuthenticationError::ActAsOther(truncate_name(&login.user)))
             }
             Ok(login) => Ok(Step::Done { answer: Vec::new(), login }),
@@ -228,19 +228,20 @@ impl Exchange {
         verifiers: &dyn Verifiers,
         now_ms: u64,
     ) -> Result<Step, AuthenticationError> {
-        let scram::SplitMessage { header, act_as, rest } =
+        let scram::SplitMessage { header, authzid, rest } =
             scram::split_header(token).map_err(AuthenticationError::Malformed)?;
-        let first = scram::client_first(rest).map_err(AuthenticationError::Malformed)?;
-        let name = first.user;
-        if act_as.is_some_and(|act_as| act_as != name) {
+        let client_first = scram::parse_client_first(rest).map_err(AuthenticationError::Malformed)?;
+        let name = client_first.user;
+        if authzid.is_some_and(|authzid| authzid != name) {
             return Err(AuthenticationError::ActAsOther(truncate_name(&name)));
         }
 
         // Compute the decoy (a fake credential) for known users too, so that known and unknown users take the
         // same time. A delegation token id gets a different decoy than a user of the same name. Otherwise a
         // client could try the name both ways, and equal salts would reveal that the user does not exist.
-        let decoy = decoy(self.mechanism, verifiers, &format!("{}:{name}", first.by_token));
-        let found = if first.by_token {
+        let decoy =
+            decoy_credential(self.mechanism, verifiers, &format!("{}:{name}", client_first.is_token_auth));
+        let found = if client_first.is_token_auth {
             verifiers
                 .delegation_token(&name, self.mechanism)
                 .filter(|token| token.expires_at_ms > now_ms)
@@ -248,21 +249,27 @@ impl Exchange {
         } else {
             verifiers.credential(self.mechanism, &name).map(|credential| (credential, name.clone(), None))
         };
-        let shown = found.as_ref().filter(|_| !first.by_token).map(|(credential, ..)| credential.clone());
-        let is_known = found.is_some();
+        let verified_credential =
+            found.as_ref().filter(|_| !client_first.is_token_auth).map(|(credential, ..)| credential.clone());
+        let is_known_user = found.is_some();
         let (credential, user, expires_at_ms) = found.unwrap_or_else(|| (decoy, name.clone(), None));
 
-        let nonce = format!("{}{}", first.nonce, self.nonce);
+        let nonce = format!("{}{}", client_first.nonce, self.nonce);
         let response =
-            format!("r={nonce},s={},i={}", scram::encode(credential.salt()), credential.iterations);
+            format!("r={nonce},s={},i={}", scram::encode_base64(credential.salt()), credential.iterations);
         self.state = State::AwaitingProof(Box::new(ExpectedProof {
-            login: Login { user, token: first.by_token.then(|| name.clone()), expires_at_ms, shown },
+            login: Login {
+                user,
+                token: client_first.is_token_auth.then(|| name.clone()),
+                expires_at_ms,
+                shown: verified_credential,
+            },
             name,
             credential,
-            is_known,
+            is_known_user,
             header: header.to_owned(),
             nonce,
-            messages: format!("{rest},{response},"),
+            auth_message_prefix: format!("{rest},{response},"),
         }));
         Ok(Step::Continue(response.into_bytes()))
     }
@@ -270,22 +277,26 @@ impl Exchange {
 
 impl ExpectedProof {
     fn check(self: Box<Self>, mechanism: Mechanism, token: &[u8]) -> Result<Step, AuthenticationError> {
-        let last = scram::client_final(token).map_err(AuthenticationError::Malformed)?;
-        if last.nonce != self.nonce || last.header != self.header.as_bytes() {
+        let client_final = scram::parse_client_final(token).map_err(AuthenticationError::Malformed)?;
+        if client_final.nonce != self.nonce || client_final.header != self.header.as_bytes() {
             return Err(AuthenticationError::OtherExchange);
         }
-        let messages = self.messages + last.without_proof;
-        let is_proof_valid = self.credential.verify_proof(mechanism, messages.as_bytes(), &last.proof);
-        if !(is_proof_valid && self.is_known) {
+        let auth_message = self.auth_message_prefix + client_final.without_proof;
+        let is_proof_valid =
+            self.credential.verify_proof(mechanism, auth_message.as_bytes(), &client_final.proof);
+        if !(is_proof_valid && self.is_known_user) {
             return Err(AuthenticationError::credentials(&self.name));
         }
-        let signature = self.credential.server_signature(mechanism, messages.as_bytes());
-        Ok(Step::Done { answer: format!("v={}", scram::encode(&signature)).into_bytes(), login: self.login })
+        let signature = self.credential.server_signature(mechanism, auth_message.as_bytes());
+        Ok(Step::Done {
+            answer: format!("v={}", scram::encode_base64(&signature)).into_bytes(),
+            login: self.login,
+        })
     }
 }
 
 /// Returns the fake credential of a nonexistent user.
-pub(super) fn decoy(mechanism: Mechanism, verifiers: &dyn Verifiers, user: &str) -> Credential {
+pub(super) fn decoy_credential(mechanism: Mechanism, verifiers: &dyn Verifiers, user: &str) -> Credential {
     let Decoy { secret, iterations } = verifiers.decoy();
     Credential::decoy(mechanism, secret, iterations, user)
 }

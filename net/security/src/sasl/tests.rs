@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use proptest::prelude::*;
 
-use super::scram::{encode, escaped};
+use super::scram::{encode_base64, escape_name};
 use super::*;
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -14,14 +14,14 @@ const SHA_512: Mechanism = Mechanism::ScramSha512;
 
 /// A node with some users and one delegation token.
 #[derive(Default)]
-struct Node {
+struct TestVerifiers {
     users: HashMap<(Mechanism, String), Credential>,
     token: Option<TokenCredential>,
 }
 
-impl Node {
+impl TestVerifiers {
     /// Uses the salt from the example in RFC 7677, so that only the nonces are random.
-    fn with(users: &[(Mechanism, &str, &str)]) -> Self {
+    fn with_users(users: &[(Mechanism, &str, &str)]) -> Self {
         let users = users.iter().map(|(mechanism, user, password)| {
             let salted = hash::salted_password(*mechanism, password.as_bytes(), SALT, 4096);
             let credential = Credential::of_salted_password(*mechanism, SALT.into(), 4096, &salted).unwrap();
@@ -33,7 +33,7 @@ impl Node {
 
 const SALT: &[u8] = &[91, 109, 153, 104, 157, 18, 53, 142, 236, 160, 75, 20, 18, 54, 250, 129];
 
-impl Verifiers for Node {
+impl Verifiers for TestVerifiers {
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         self.users.get(&(mechanism, user.to_owned())).cloned()
     }
@@ -48,11 +48,11 @@ impl Verifiers for Node {
 }
 
 /// Runs the exchange until one side ends it.
-fn authenticate(node: &Node, mut client: ClientExchange) -> Result<Login, AuthenticationError> {
+fn authenticate(verifiers: &TestVerifiers, mut client: ClientExchange) -> Result<Login, AuthenticationError> {
     let mut server = Exchange::new(client.mechanism());
     let mut token = client.first();
     loop {
-        match server.step(&token, node, NOW_MS) {
+        match server.step(&token, verifiers, NOW_MS) {
             Step::Continue(response) => token = client.step(&response).unwrap().expect("more to send"),
             Step::Done { answer: response, login } => {
                 assert_eq!(client.step(&response), Ok(None));
@@ -64,7 +64,7 @@ fn authenticate(node: &Node, mut client: ClientExchange) -> Result<Login, Authen
     }
 }
 
-fn rejected(step: Step) -> AuthenticationError {
+fn expect_rejection(step: Step) -> AuthenticationError {
     match step {
         Step::Refused(rejection) => rejection,
         other => panic!("{other:?}"),
@@ -80,7 +80,7 @@ fn challenge_text(step: Step) -> String {
 }
 
 #[test]
-fn names_and_codes_are_kafkas() {
+fn names_and_codes_match_kafka() {
     for mechanism in Mechanism::ALL {
         assert_eq!(Mechanism::from_name(mechanism.name()), Some(mechanism));
     }
@@ -92,7 +92,7 @@ fn names_and_codes_are_kafkas() {
 /// Uses the SHA-256 test vectors of RFC 7677, section 3. No RFC has vectors for SHA-512, so the SHA-512
 /// values were computed for the same exchange with another library.
 #[test]
-fn the_example_exchange_gives_the_known_numbers() {
+fn scram_exchange_matches_the_test_vectors() {
     let proofs = [
         (
             SHA_256,
@@ -106,37 +106,42 @@ fn the_example_exchange_gives_the_known_numbers() {
         ),
     ];
     for (mechanism, proof, signature) in proofs {
-        let node = Node::with(&[(mechanism, "user", "pencil")]);
+        let verifiers = TestVerifiers::with_users(&[(mechanism, "user", "pencil")]);
         let mut client = ClientExchange::new(mechanism, "user", "pencil").with_nonce("rOprNGfwEbeRWgbNEkqO");
         let mut server = Exchange::with_nonce(mechanism, "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0".into());
 
         assert_eq!(client.first(), b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
         let nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        let challenge = challenge_text(server.step(&client.first(), &node, NOW_MS));
+        let challenge = challenge_text(server.step(&client.first(), &verifiers, NOW_MS));
         assert_eq!(challenge, format!("r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"));
-        let last = client.step(challenge.as_bytes()).unwrap().unwrap();
-        assert_eq!(String::from_utf8_lossy(&last), format!("c=biws,r={nonce},p={proof}"));
-        let Step::Done { answer: response, login } = server.step(&last, &node, NOW_MS) else {
+        let client_final = client.step(challenge.as_bytes()).unwrap().unwrap();
+        assert_eq!(String::from_utf8_lossy(&client_final), format!("c=biws,r={nonce},p={proof}"));
+        let Step::Done { answer: response, login } = server.step(&client_final, &verifiers, NOW_MS) else {
             panic!("refused")
         };
         assert_eq!(String::from_utf8_lossy(&response), format!("v={signature}"));
-        let shown = node.credential(mechanism, "user");
+        let shown = verifiers.credential(mechanism, "user");
         assert_eq!(login, Login { user: "user".into(), token: None, expires_at_ms: None, shown });
         assert_eq!(client.step(&response), Ok(None));
-        assert_eq!(rejected(server.step(&last, &node, NOW_MS)), AuthenticationError::Over);
+        assert_eq!(
+            expect_rejection(server.step(&client_final, &verifiers, NOW_MS)),
+            AuthenticationError::Over
+        );
     }
 }
 
 #[test]
 fn each_password_mechanism_accepts_only_the_correct_password() {
     let name = "a=b,c";
-    let node = Node::with(&[(SHA_256, name, "pass,word="), (SHA_512, name, "pass,word=")]);
+    let verifiers =
+        TestVerifiers::with_users(&[(SHA_256, name, "pass,word="), (SHA_512, name, "pass,word=")]);
     for mechanism in [Mechanism::Plain, SHA_256, SHA_512] {
-        let login = authenticate(&node, ClientExchange::new(mechanism, name, "pass,word=")).unwrap();
-        let shown = node.credential(if mechanism == SHA_256 { SHA_256 } else { SHA_512 }, name);
+        let login = authenticate(&verifiers, ClientExchange::new(mechanism, name, "pass,word=")).unwrap();
+        let shown = verifiers.credential(if mechanism == SHA_256 { SHA_256 } else { SHA_512 }, name);
         assert_eq!(login, Login { user: name.into(), token: None, expires_at_ms: None, shown });
         for (user, password) in [(name, "pass,word"), ("nobody", "pass,word=")] {
-            let rejection = authenticate(&node, ClientExchange::new(mechanism, user, password)).unwrap_err();
+            let rejection =
+                authenticate(&verifiers, ClientExchange::new(mechanism, user, password)).unwrap_err();
             assert_eq!(rejection, AuthenticationError::Credentials(user.into()));
         }
     }
@@ -144,9 +149,9 @@ fn each_password_mechanism_accepts_only_the_correct_password() {
 
 #[test]
 fn a_user_of_one_scram_mechanism_can_use_plain_but_not_the_other() {
-    let node = Node::with(&[(SHA_256, "alice", "secret")]);
-    assert!(authenticate(&node, ClientExchange::new(Mechanism::Plain, "alice", "secret")).is_ok());
-    assert!(authenticate(&node, ClientExchange::new(SHA_512, "alice", "secret")).is_err());
+    let verifiers = TestVerifiers::with_users(&[(SHA_256, "alice", "secret")]);
+    assert!(authenticate(&verifiers, ClientExchange::new(Mechanism::Plain, "alice", "secret")).is_ok());
+    assert!(authenticate(&verifiers, ClientExchange::new(SHA_512, "alice", "secret")).is_err());
 }
 
 #[test]
@@ -168,18 +173,18 @@ fn unknown_user_gets_a_stable_unique_salt() {
         let response = challenge_text(Exchange::new(mechanism).step(first.as_bytes(), &cluster, NOW_MS));
         response.split_once(',').unwrap().1.to_owned()
     };
-    let once = challenge(Cluster(b"one"), SHA_512, "alice");
-    assert!(once.ends_with(",i=8192"), "{once}");
-    assert_eq!(once, challenge(Cluster(b"one"), SHA_512, "alice"));
-    assert_ne!(once, challenge(Cluster(b"one"), SHA_512, "bob"));
-    assert_ne!(once, challenge(Cluster(b"one"), SHA_256, "alice"));
-    assert_ne!(once, challenge(Cluster(b"two"), SHA_512, "alice"));
-    let of_token = || {
+    let first_challenge = challenge(Cluster(b"one"), SHA_512, "alice");
+    assert!(first_challenge.ends_with(",i=8192"), "{first_challenge}");
+    assert_eq!(first_challenge, challenge(Cluster(b"one"), SHA_512, "alice"));
+    assert_ne!(first_challenge, challenge(Cluster(b"one"), SHA_512, "bob"));
+    assert_ne!(first_challenge, challenge(Cluster(b"one"), SHA_256, "alice"));
+    assert_ne!(first_challenge, challenge(Cluster(b"two"), SHA_512, "alice"));
+    let token_challenge = || {
         let step = Exchange::new(SHA_512).step(b"n,,n=alice,r=abc,tokenauth=true", &Cluster(b"one"), NOW_MS);
         challenge_text(step).split_once(',').unwrap().1.to_owned()
     };
-    assert_eq!(of_token(), of_token());
-    assert_ne!(once, of_token(), "equal salts would reveal that the user does not exist");
+    assert_eq!(token_challenge(), token_challenge());
+    assert_ne!(first_challenge, token_challenge(), "equal salts would reveal that the user does not exist");
     let known = Credential::of_password(SHA_512, "x", 8192);
     assert!(
         known.salt().len().abs_diff(26) < 5,
@@ -188,19 +193,19 @@ fn unknown_user_gets_a_stable_unique_salt() {
 }
 
 #[test]
-fn nobody_acts_as_another_user() {
-    let node = Node::with(&[(SHA_512, "alice", "secret"), (SHA_512, "bob", "other")]);
-    let step = |mechanism, token: &[u8]| Exchange::new(mechanism).step(token, &node, NOW_MS);
-    let as_other = AuthenticationError::ActAsOther("alice".into());
-    assert_eq!(rejected(step(Mechanism::Plain, b"bob\0alice\0secret")), as_other);
-    assert_eq!(rejected(step(SHA_512, b"n,a=bob,n=alice,r=abc")), as_other);
+fn authzid_of_another_user_is_rejected() {
+    let verifiers = TestVerifiers::with_users(&[(SHA_512, "alice", "secret"), (SHA_512, "bob", "other")]);
+    let step = |mechanism, token: &[u8]| Exchange::new(mechanism).step(token, &verifiers, NOW_MS);
+    let impersonation_error = AuthenticationError::ActAsOther("alice".into());
+    assert_eq!(expect_rejection(step(Mechanism::Plain, b"bob\0alice\0secret")), impersonation_error);
+    assert_eq!(expect_rejection(step(SHA_512, b"n,a=bob,n=alice,r=abc")), impersonation_error);
     assert!(matches!(step(Mechanism::Plain, b"alice\0alice\0secret"), Step::CheckPassword(_)));
     assert!(matches!(step(SHA_512, b"n,a=alice,n=alice,r=abc"), Step::Continue(_)));
 }
 
 #[test]
 fn plain_has_three_parts_with_user_and_password() {
-    let node = Node::with(&[(SHA_512, "alice", "secret")]);
+    let verifiers = TestVerifiers::with_users(&[(SHA_512, "alice", "secret")]);
     let bad: [&[u8]; 9] = [
         b"",
         b"alice",
@@ -213,54 +218,54 @@ fn plain_has_three_parts_with_user_and_password() {
         b"\0\xff\0secret",
     ];
     for token in bad {
-        let rejection = rejected(Exchange::new(Mechanism::Plain).step(token, &node, NOW_MS));
+        let rejection = expect_rejection(Exchange::new(Mechanism::Plain).step(token, &verifiers, NOW_MS));
         assert!(matches!(rejection, AuthenticationError::Malformed(_)), "{token:?}: {rejection:?}");
     }
 }
 
 /// Runs an exchange up to the client's final message. Returns the waiting server and that message.
-fn run_until_client_final(node: &Node) -> (Exchange, String) {
+fn run_until_client_final(verifiers: &TestVerifiers) -> (Exchange, String) {
     let mut server = Exchange::new(SHA_512);
     let mut client = ClientExchange::new(SHA_512, "alice", "secret");
-    let challenge = challenge_text(server.step(&client.first(), node, NOW_MS));
-    let last = client.step(challenge.as_bytes()).unwrap().unwrap();
-    (server, String::from_utf8(last).unwrap())
+    let challenge = challenge_text(server.step(&client.first(), verifiers, NOW_MS));
+    let client_final = client.step(challenge.as_bytes()).unwrap().unwrap();
+    (server, String::from_utf8(client_final).unwrap())
 }
 
 #[test]
-fn the_last_message_belongs_to_its_exchange() {
-    let node = Node::with(&[(SHA_512, "alice", "secret")]);
-    let (mut server, last) = run_until_client_final(&node);
-    assert!(matches!(server.step(last.as_bytes(), &node, NOW_MS), Step::Done { .. }));
+fn replayed_or_modified_client_final_is_rejected() {
+    let verifiers = TestVerifiers::with_users(&[(SHA_512, "alice", "secret")]);
+    let (mut server, client_final) = run_until_client_final(&verifiers);
+    assert!(matches!(server.step(client_final.as_bytes(), &verifiers, NOW_MS), Step::Done { .. }));
 
-    let (mut later, _) = run_until_client_final(&node);
+    let (mut later, _) = run_until_client_final(&verifiers);
     assert_eq!(
-        rejected(later.step(last.as_bytes(), &node, NOW_MS)),
+        expect_rejection(later.step(client_final.as_bytes(), &verifiers, NOW_MS)),
         AuthenticationError::OtherExchange,
         "replayed"
     );
 
     let changes: [fn(&str) -> String; 5] = [
-        |last| last.replacen(",p=", "x,p=", 1),
-        |last| {
-            let (start, proof) = last.split_once(",p=").unwrap();
+        |client_final| client_final.replacen(",p=", "x,p=", 1),
+        |client_final| {
+            let (start, proof) = client_final.split_once(",p=").unwrap();
             format!("{},p={proof}", &start[..start.len() - 1])
         },
-        |last| last.replacen("r=", "r=x", 1),
-        |last| last.replacen("c=biws", &format!("c={}", encode(b"n,a=alice,")), 1),
-        |last| last.replacen("c=biws", &format!("c={}", encode(b"y,,")), 1),
+        |client_final| client_final.replacen("r=", "r=x", 1),
+        |client_final| client_final.replacen("c=biws", &format!("c={}", encode_base64(b"n,a=alice,")), 1),
+        |client_final| client_final.replacen("c=biws", &format!("c={}", encode_base64(b"y,,")), 1),
     ];
     for (number, change) in changes.into_iter().enumerate() {
-        let (mut server, last) = run_until_client_final(&node);
-        let changed = change(&last);
-        assert_ne!(changed, last);
+        let (mut server, client_final) = run_until_client_final(&verifiers);
+        let changed = change(&client_final);
+        assert_ne!(changed, client_final);
         assert_eq!(
-            rejected(server.step(changed.as_bytes(), &node, NOW_MS)),
+            expect_rejection(server.step(changed.as_bytes(), &verifiers, NOW_MS)),
             AuthenticationError::OtherExchange,
             "{number}"
         );
         assert_eq!(
-            rejected(server.step(last.as_bytes(), &node, NOW_MS)),
+            expect_rejection(server.step(client_final.as_bytes(), &verifiers, NOW_MS)),
             AuthenticationError::Over,
             "{number}"
         );
@@ -269,11 +274,11 @@ fn the_last_message_belongs_to_its_exchange() {
 
 #[test]
 fn an_extension_in_the_last_message_is_covered_by_the_proof() {
-    let node = Node::with(&[(SHA_512, "alice", "secret")]);
-    let (mut server, last) = run_until_client_final(&node);
-    let extended = last.replacen(",p=", ",x=1,p=", 1);
+    let verifiers = TestVerifiers::with_users(&[(SHA_512, "alice", "secret")]);
+    let (mut server, client_final) = run_until_client_final(&verifiers);
+    let extended = client_final.replacen(",p=", ",x=1,p=", 1);
     assert_eq!(
-        rejected(server.step(extended.as_bytes(), &node, NOW_MS)),
+        expect_rejection(server.step(extended.as_bytes(), &verifiers, NOW_MS)),
         AuthenticationError::Credentials("alice".into())
     );
 }
@@ -281,39 +286,42 @@ fn an_extension_in_the_last_message_is_covered_by_the_proof() {
 #[test]
 fn delegation_token_acts_as_its_owner_until_it_expires() {
     let credential = Credential::of_password(SHA_256, "hmac", 4096);
-    let mut node = Node::with(&[(SHA_256, "token-id", "password")]);
-    node.token = Some(TokenCredential { credential, owner: "alice".into(), expires_at_ms: NOW_MS + 1 });
+    let mut verifiers = TestVerifiers::with_users(&[(SHA_256, "token-id", "password")]);
+    verifiers.token = Some(TokenCredential { credential, owner: "alice".into(), expires_at_ms: NOW_MS + 1 });
     let client = |password| ClientExchange::new(SHA_256, "token-id", password);
 
-    let login = authenticate(&node, client("hmac").by_token()).unwrap();
+    let login = authenticate(&verifiers, client("hmac").by_token()).unwrap();
     let expires_at_ms = Some(NOW_MS + 1);
     assert_eq!(
         login,
         Login { user: "alice".into(), token: Some("token-id".into()), expires_at_ms, shown: None }
     );
-    assert!(authenticate(&node, client("hmac")).is_err(), "a token cannot authenticate as a user");
+    assert!(authenticate(&verifiers, client("hmac")).is_err(), "a token cannot authenticate as a user");
     assert!(
-        authenticate(&node, client("password").by_token()).is_err(),
+        authenticate(&verifiers, client("password").by_token()).is_err(),
         "a user cannot authenticate as a token"
     );
-    node.token.as_mut().unwrap().expires_at_ms = NOW_MS;
-    assert!(authenticate(&node, client("hmac").by_token()).is_err(), "expired");
+    verifiers.token.as_mut().unwrap().expires_at_ms = NOW_MS;
+    assert!(authenticate(&verifiers, client("hmac").by_token()).is_err(), "expired");
 }
 
 #[test]
 fn messages_cut_at_every_byte_are_rejected() {
-    let node = Node::with(&[(SHA_512, "alice", "secret")]);
-    let (_, last) = run_until_client_final(&node);
-    for missing in 1..=last.len() {
+    let verifiers = TestVerifiers::with_users(&[(SHA_512, "alice", "secret")]);
+    let (_, client_final) = run_until_client_final(&verifiers);
+    for missing in 1..=client_final.len() {
         // Each exchange has a nonce of a different length, so the message length varies too.
-        let (mut server, last) = run_until_client_final(&node);
-        let cut = &last[..last.len().saturating_sub(missing)];
-        assert!(matches!(server.step(cut.as_bytes(), &node, NOW_MS), Step::Refused(_)), "{cut}");
+        let (mut server, client_final) = run_until_client_final(&verifiers);
+        let truncated = &client_final[..client_final.len().saturating_sub(missing)];
+        assert!(
+            matches!(server.step(truncated.as_bytes(), &verifiers, NOW_MS), Step::Refused(_)),
+            "{truncated}"
+        );
     }
     for mechanism in Mechanism::ALL {
         let first = ClientExchange::new(mechanism, "alice", "secret").first();
         for end in 0..first.len() {
-            let step = Exchange::new(mechanism).step(&first[..end], &node, NOW_MS);
+            let step = Exchange::new(mechanism).step(&first[..end], &verifiers, NOW_MS);
             assert!(!matches!(step, Step::Done { .. }));
         }
     }
@@ -321,11 +329,11 @@ fn messages_cut_at_every_byte_are_rejected() {
 
 #[test]
 fn long_messages_are_rejected_unread() {
-    let node = Node::default();
+    let verifiers = TestVerifiers::default();
     for mechanism in Mechanism::ALL {
         let token = vec![b'a'; mechanism.token_bytes_max() + 1];
         assert_eq!(
-            rejected(Exchange::new(mechanism).step(&token, &node, NOW_MS)),
+            expect_rejection(Exchange::new(mechanism).step(&token, &verifiers, NOW_MS)),
             AuthenticationError::TooLong
         );
     }
@@ -335,19 +343,19 @@ fn long_messages_are_rejected_unread() {
 
 #[test]
 fn what_is_logged_has_no_secret() {
-    let node = Node::with(&[(SHA_512, "alice", "s3cret")]);
-    let mut shown = String::new();
+    let verifiers = TestVerifiers::with_users(&[(SHA_512, "alice", "s3cret")]);
+    let mut log_output = String::new();
     for mechanism in Mechanism::ALL {
         let client = ClientExchange::new(mechanism, "alice", "s3cret");
         let mut server = Exchange::new(mechanism);
-        let step = server.step(&client.first(), &node, NOW_MS);
-        shown += &format!("{client:?} {server:?} {step:?} {:?}", node.users);
+        let step = server.step(&client.first(), &verifiers, NOW_MS);
+        log_output += &format!("{client:?} {server:?} {step:?} {:?}", verifiers.users);
     }
     let rejection =
-        authenticate(&node, ClientExchange::new(Mechanism::Plain, "alice", "s3cret!")).unwrap_err();
-    shown += &format!("{rejection} {rejection:?}");
-    let salt = encode(SALT);
-    assert!(!shown.contains("s3cret") && !shown.contains(&salt), "{shown}");
+        authenticate(&verifiers, ClientExchange::new(Mechanism::Plain, "alice", "s3cret!")).unwrap_err();
+    log_output += &format!("{rejection} {rejection:?}");
+    let salt = encode_base64(SALT);
+    assert!(!log_output.contains("s3cret") && !log_output.contains(&salt), "{log_output}");
     assert!(
         !AuthenticationError::credentials("a\nb").to_string().contains('\n'),
         "a name cannot start a new log line"
@@ -373,7 +381,7 @@ fn any_token() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn arbitrary_bytes_never_authenticate(first in any_token(), second in any_token()) {
-        let node = Node::with(&[(SHA_256, "alice", "secret")]);
+        let node = TestVerifiers::with_users(&[(SHA_256, "alice", "secret")]);
         for mechanism in Mechanism::ALL {
             let mut server = Exchange::new(mechanism);
             for token in [&first, &second] {
@@ -388,8 +396,8 @@ proptest! {
 
     #[test]
     fn any_ascii_name_is_accepted(name in "[ -~]{1,20}") {
-        let first = format!("n,a={0},n={0},r=abc", escaped(&name));
-        let step = Exchange::new(SHA_256).step(first.as_bytes(), &Node::default(), NOW_MS);
+        let first = format!("n,a={0},n={0},r=abc", escape_name(&name));
+        let step = Exchange::new(SHA_256).step(first.as_bytes(), &TestVerifiers::default(), NOW_MS);
         prop_assert!(matches!(step, Step::Continue(_)));
     }
 }

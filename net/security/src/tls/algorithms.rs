@@ -28,7 +28,7 @@ const RSA_BITS_MAX: usize = 8192;
 /// P-256, P-384, P-521.
 const CURVES: [&str; 3] = ["1.2.840.10045.3.1.7", "1.3.132.0.34", "1.3.132.0.35"];
 /// Ed25519 and ML-DSA, whose keys and signatures have the same identifiers.
-const WITHOUT_PARAMETERS: [&str; 4] =
+const PARAMETERLESS_ALGORITHMS: [&str; 4] =
     ["1.3.101.112", "2.16.840.1.101.3.4.3.17", "2.16.840.1.101.3.4.3.18", "2.16.840.1.101.3.4.3.19"];
 /// RSA PKCS #1 and ECDSA, each with SHA-256, SHA-384 and SHA-512.
 const SIGNATURES: [&str; 6] = [
@@ -45,28 +45,28 @@ const SIGNATURES: [&str; 6] = [
 struct PssScheme {
     scheme: SignatureScheme,
     hash: &'static str,
-    verifies: &'static RsaParameters,
-    signs: &'static RsaSignatureEncoding,
+    verification_parameters: &'static RsaParameters,
+    signature_encoding: &'static RsaSignatureEncoding,
 }
 
 static PSS_SCHEMES: [PssScheme; 3] = [
     PssScheme {
         scheme: SignatureScheme::Unknown(0x0809),
         hash: "2.16.840.1.101.3.4.2.1",
-        verifies: &signature::RSA_PSS_2048_8192_SHA256,
-        signs: &signature::RSA_PSS_SHA256,
+        verification_parameters: &signature::RSA_PSS_2048_8192_SHA256,
+        signature_encoding: &signature::RSA_PSS_SHA256,
     },
     PssScheme {
         scheme: SignatureScheme::Unknown(0x080a),
         hash: "2.16.840.1.101.3.4.2.2",
-        verifies: &signature::RSA_PSS_2048_8192_SHA384,
-        signs: &signature::RSA_PSS_SHA384,
+        verification_parameters: &signature::RSA_PSS_2048_8192_SHA384,
+        signature_encoding: &signature::RSA_PSS_SHA384,
     },
     PssScheme {
         scheme: SignatureScheme::Unknown(0x080b),
         hash: "2.16.840.1.101.3.4.2.3",
-        verifies: &signature::RSA_PSS_2048_8192_SHA512,
-        signs: &signature::RSA_PSS_SHA512,
+        verification_parameters: &signature::RSA_PSS_2048_8192_SHA512,
+        signature_encoding: &signature::RSA_PSS_SHA512,
     },
 ];
 
@@ -83,7 +83,7 @@ pub(super) fn is_strong_key(key: &SubjectPublicKeyInfo<'_>) -> bool {
             let curve = key.algorithm.parameters.clone().and_then(|curve| Oid::try_from(curve).ok());
             curve.is_some_and(|curve| CURVES.contains(&curve.to_id_string().as_str()))
         }
-        other => WITHOUT_PARAMETERS.contains(&other),
+        other => PARAMETERLESS_ALGORITHMS.contains(&other),
     }
 }
 
@@ -93,7 +93,7 @@ pub(super) fn is_strong_signature(algorithm: &AlgorithmIdentifier<'_>) -> bool {
         RSA_PSS => {
             pss_hash(algorithm).is_some_and(|hash| PSS_SCHEMES.iter().any(|scheme| scheme.hash == hash))
         }
-        other => SIGNATURES.contains(&other) || WITHOUT_PARAMETERS.contains(&other),
+        other => SIGNATURES.contains(&other) || PARAMETERLESS_ALGORITHMS.contains(&other),
     }
 }
 
@@ -105,20 +105,22 @@ fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<String> {
 
 /// Returns the RSA-PSS signature schemes that a key may use. Returns none if the key is not an RSA-PSS key.
 fn pss_schemes(key: &AlgorithmIdentifier<'_>) -> impl Iterator<Item = &'static PssScheme> + use<> {
-    let (is_pss, only) = (key.algorithm.to_id_string() == RSA_PSS, pss_hash(key));
-    PSS_SCHEMES.iter().filter(move |scheme| is_pss && only.as_ref().is_none_or(|hash| hash == scheme.hash))
+    let (is_pss, required_hash) = (key.algorithm.to_id_string() == RSA_PSS, pss_hash(key));
+    PSS_SCHEMES
+        .iter()
+        .filter(move |scheme| is_pss && required_hash.as_ref().is_none_or(|hash| hash == scheme.hash))
 }
 
 /// Checks the signature by which a peer proves that it has its certificate's key.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct HandshakeSignatures(pub WebPkiSupportedAlgorithms);
+pub(super) struct HandshakeSignatureVerifier(pub WebPkiSupportedAlgorithms);
 
-impl HandshakeSignatures {
+impl HandshakeSignatureVerifier {
     pub(crate) fn schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_schemes().into_iter().chain(PSS_SCHEMES.iter().map(|pss| pss.scheme)).collect()
     }
 
-    pub(crate) fn tls13(
+    pub(crate) fn verify_tls13(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -127,7 +129,7 @@ impl HandshakeSignatures {
         let key = public_key(certificate)?;
         match pss_schemes(&key.algorithm).find(|pss| pss.scheme == signed.scheme) {
             Some(pss) => valid_if(
-                UnparsedPublicKey::new(pss.verifies, &key.subject_public_key.data)
+                UnparsedPublicKey::new(pss.verification_parameters, &key.subject_public_key.data)
                     .verify(message, signed.signature())
                     .is_ok(),
             ),
@@ -137,7 +139,7 @@ impl HandshakeSignatures {
 
     /// Verifies a TLS 1.2 handshake signature. In TLS 1.2 a scheme does not name the curve, so this tries
     /// each of the scheme's algorithms that matches the key.
-    pub(crate) fn tls12(
+    pub(crate) fn verify_tls12(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -145,15 +147,15 @@ impl HandshakeSignatures {
     ) -> Result<HandshakeSignatureValid, Error> {
         let key = public_key(certificate)?;
         if pss_schemes(&key.algorithm).any(|pss| pss.scheme == signed.scheme) {
-            return self.tls13(message, certificate, signed);
+            return self.verify_tls13(message, certificate, signed);
         }
-        let kind = first_element(key.raw).ok_or(CertificateError::BadEncoding)?;
+        let key_algorithm_id = first_element(key.raw).ok_or(CertificateError::BadEncoding)?;
         let scheme_mappings = self.0.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
         let mut matching = scheme_mappings
             .flat_map(|(_, algorithms)| *algorithms)
-            .filter(|one| *one.public_key_alg_id() == *kind);
-        valid_if(matching.any(|one| {
-            one.verify_signature(&key.subject_public_key.data, message, signed.signature()).is_ok()
+            .filter(|algorithm| *algorithm.public_key_alg_id() == *key_algorithm_id);
+        valid_if(matching.any(|algorithm| {
+            algorithm.verify_signature(&key.subject_public_key.data, message, signed.signature()).is_ok()
         }))
     }
 }
@@ -214,7 +216,8 @@ impl SigningKey for PssKey {
 impl Signer for PssKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         let mut signature = vec![0; self.pair.public_modulus_len()];
-        let signed = self.pair.sign(self.schemes[0].signs, &SystemRandom::new(), message, &mut signature);
+        let signed =
+            self.pair.sign(self.schemes[0].signature_encoding, &SystemRandom::new(), message, &mut signature);
         signed.map(|()| signature).map_err(|_| Error::General("cannot sign with the RSA-PSS key".to_owned()))
     }
 
@@ -226,7 +229,10 @@ impl Signer for PssKey {
 /// Returns whether a certificate matches the private key. Returns true if the key does not expose its public
 /// key.
 pub(super) fn is_certificate_of(certificate: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
-    let Some(own) = key.public_key() else { return true };
-    let both = SubjectPublicKeyInfo::from_der(&own).ok().zip(public_key(certificate).ok());
-    both.is_some_and(|((_, own), theirs)| own.subject_public_key.data == theirs.subject_public_key.data)
+    let Some(signing_public_key) = key.public_key() else { return true };
+    let public_keys =
+        SubjectPublicKeyInfo::from_der(&signing_public_key).ok().zip(public_key(certificate).ok());
+    public_keys.is_some_and(|((_, signing_public_key), certificate_public_key)| {
+        signing_public_key.subject_public_key.data == certificate_public_key.subject_public_key.data
+    })
 }

@@ -11,10 +11,10 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CertificateFields {
     /// Start of the validity period, in Unix seconds.
-    pub starts_at_s: i64,
+    pub not_before_s: i64,
     /// End of the validity period, in Unix seconds.
     pub expires_at_s: i64,
-    pub names: Vec<Name>,
+    pub names: Vec<SubjectAltName>,
     /// The most specific common name of the subject.
     pub common_name: Option<String>,
     pub is_ca: bool,
@@ -27,13 +27,13 @@ pub(super) struct CertificateFields {
 
 /// A subject alternative name (SAN).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Name {
+pub(super) enum SubjectAltName {
     /// A DNS name in lower case, without a trailing dot. It may start with `*.`.
     Dns(String),
     Ip(IpAddr),
 }
 
-impl std::fmt::Display for Name {
+impl std::fmt::Display for SubjectAltName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Dns(name) => f.write_str(name),
@@ -42,7 +42,7 @@ impl std::fmt::Display for Name {
     }
 }
 
-impl Name {
+impl SubjectAltName {
     /// Parses a host: a DNS name, or an IP address with or without brackets.
     pub(crate) fn from_host(host: &str) -> Self {
         let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
@@ -75,13 +75,17 @@ impl Name {
 
 impl CertificateFields {
     /// Parses a certificate. Returns `None` if it is malformed.
-    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub(crate) fn parse(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let sans = parsed.subject_alternative_name().ok()?;
         Some(Self {
-            starts_at_s: parsed.validity().not_before.timestamp(),
+            not_before_s: parsed.validity().not_before.timestamp(),
             expires_at_s: parsed.validity().not_after.timestamp(),
-            names: sans.iter().flat_map(|san| &san.value.general_names).filter_map(Name::from_san).collect(),
+            names: sans
+                .iter()
+                .flat_map(|san| &san.value.general_names)
+                .filter_map(SubjectAltName::from_san)
+                .collect(),
             common_name: parsed
                 .subject()
                 .iter_common_name()
@@ -102,9 +106,12 @@ mod tests {
 
     #[test]
     fn equivalent_host_spellings_are_equal() {
-        assert_eq!(Name::from_host("Node1.Example."), Name::Dns("node1.example".to_owned()));
-        assert_eq!(Name::from_host("[::1]"), Name::from_host("::1"));
-        assert_eq!(Name::from_host("::ffff:10.0.0.1"), Name::from_host("10.0.0.1"));
-        assert_eq!(Name::from_host("10.0.0.1").to_string(), "10.0.0.1");
+        assert_eq!(
+            SubjectAltName::from_host("Node1.Example."),
+            SubjectAltName::Dns("node1.example".to_owned())
+        );
+        assert_eq!(SubjectAltName::from_host("[::1]"), SubjectAltName::from_host("::1"));
+        assert_eq!(SubjectAltName::from_host("::ffff:10.0.0.1"), SubjectAltName::from_host("10.0.0.1"));
+        assert_eq!(SubjectAltName::from_host("10.0.0.1").to_string(), "10.0.0.1");
     }
 }

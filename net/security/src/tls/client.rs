@@ -9,7 +9,7 @@ use rustls_pki_types::UnixTime;
 use super::error::TlsError;
 use super::identity::Identity;
 use super::pem;
-use super::trust::Trust;
+use super::trust::TrustStore;
 use super::verifier::{HostCheck, Verifier};
 use crate::client::{ClientSecurity, PemSource};
 
@@ -38,7 +38,7 @@ pub fn client(settings: &ClientSettings) -> Result<Arc<ClientConfig>, TlsError> 
         Some((certificate, key)) => Some((file(certificate)?, file(key)?)),
         None => None,
     };
-    configuration(trusted, identity, settings.verify_host)
+    build_client_config(trusted, identity, settings.verify_host)
 }
 
 /// Builds the configuration from the settings of Kafka's tools, which may contain certificates and keys
@@ -56,7 +56,7 @@ pub fn client_of(security: &ClientSecurity) -> Result<Arc<ClientConfig>, TlsErro
         }
         None => None,
     };
-    configuration(trusted, identity, security.verify_host)
+    build_client_config(trusted, identity, security.verify_host)
 }
 
 /// PEM data and its origin, a file or a property. It has no `Debug`, because it may be a key.
@@ -65,7 +65,7 @@ struct Pem {
     bytes: Vec<u8>,
 }
 
-fn configuration(
+fn build_client_config(
     trusted: Option<Pem>,
     identity: Option<(Pem, Pem)>,
     verify_host: bool,
@@ -77,9 +77,12 @@ fn configuration(
             "set it to a PEM file or a trust store with the CA that signed the server's certificate",
         ));
     };
-    let provider = Arc::new(super::cryptography::fastest());
-    let trust = Arc::new(Trust::of(&trusted.path, pem::certificates(&trusted.path, &trusted.bytes)?)?);
-    let host_check = if verify_host { HostCheck::OrCommonName } else { HostCheck::Off };
+    let provider = Arc::new(super::cryptography::fastest_provider());
+    let trust = Arc::new(TrustStore::from_certificates(
+        &trusted.path,
+        pem::certificates(&trusted.path, &trusted.bytes)?,
+    )?);
+    let host_check = if verify_host { HostCheck::AlternativeNamesOrCommonName } else { HostCheck::Off };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError::new("TLS", error, "this is a bug: please report it"))?;

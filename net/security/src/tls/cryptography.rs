@@ -10,7 +10,7 @@
 use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
 
 /// Returns the fastest crypto provider for this processor.
-pub(super) fn fastest() -> CryptoProvider {
+pub(super) fn fastest_provider() -> CryptoProvider {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("vaes") && !is_x86_feature_detected!("avx512f") {
         return with_ring();
@@ -20,10 +20,11 @@ pub(super) fn fastest() -> CryptoProvider {
 
 #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code))]
 fn with_ring() -> CryptoProvider {
-    let faster = [ring::cipher_suite::TLS13_AES_128_GCM_SHA256, ring::cipher_suite::TLS13_AES_256_GCM_SHA384];
+    let ring_suites =
+        [ring::cipher_suite::TLS13_AES_128_GCM_SHA256, ring::cipher_suite::TLS13_AES_256_GCM_SHA384];
     let mut provider = aws_lc_rs::default_provider();
     for suite in &mut provider.cipher_suites {
-        *suite = faster.into_iter().find(|other| other.suite() == suite.suite()).unwrap_or(*suite);
+        *suite = ring_suites.into_iter().find(|other| other.suite() == suite.suite()).unwrap_or(*suite);
     }
     provider
 }

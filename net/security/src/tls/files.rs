@@ -35,8 +35,8 @@ pub enum ClientAuth {
 impl ClientAuth {
     /// Parses Kafka's values, case-insensitively. Returns `None` for anything else.
     #[must_use]
-    pub fn parse(word: &str) -> Option<Self> {
-        match word.trim().to_ascii_lowercase().as_str() {
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.trim().to_ascii_lowercase().as_str() {
             "none" => Some(Self::None),
             "requested" => Some(Self::Requested),
             "required" => Some(Self::Required),
@@ -48,8 +48,8 @@ impl ClientAuth {
 impl FromStr for ClientAuth {
     type Err = String;
 
-    fn from_str(word: &str) -> Result<Self, String> {
-        Self::parse(word).ok_or_else(|| format!("'{word}' is not one of none, requested, required"))
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse(text).ok_or_else(|| format!("'{text}' is not one of none, requested, required"))
     }
 }
 
@@ -65,8 +65,8 @@ pub enum TlsVersion {
 impl TlsVersion {
     /// Parses a value of Kafka's `ssl.enabled.protocols`. Returns `None` for anything else.
     #[must_use]
-    pub fn parse(word: &str) -> Option<Self> {
-        match word.trim() {
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.trim() {
             "TLSv1.2" => Some(Self::Tls12),
             "TLSv1.3" => Some(Self::Tls13),
             _ => None,
@@ -77,14 +77,14 @@ impl TlsVersion {
 impl FromStr for TlsVersion {
     type Err = String;
 
-    fn from_str(word: &str) -> Result<Self, String> {
-        Self::parse(word).ok_or_else(|| format!("'{word}' is not one of TLSv1.2, TLSv1.3"))
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse(text).ok_or_else(|| format!("'{text}' is not one of TLSv1.2, TLSv1.3"))
     }
 }
 
 /// Default number of cached sessions, which let clients reconnect without a full handshake. A session takes
 /// one to two KiB.
-const SESSIONS: usize = 10_000;
+const SESSION_CACHE_SIZE_DEFAULT: usize = 10_000;
 
 /// The TLS settings of one listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl Default for TlsSettings {
             client_auth: ClientAuth::None,
             versions: vec![TlsVersion::Tls12, TlsVersion::Tls13],
             ciphers: Vec::new(),
-            sessions: SESSIONS,
+            sessions: SESSION_CACHE_SIZE_DEFAULT,
             allow_dn_changes: false,
             allow_san_changes: false,
         }

@@ -15,7 +15,7 @@ use super::certificate::CertificateFields;
 use super::error::TlsError;
 use super::pem;
 use super::rejection::{ISSUE_COMMAND, Problem, Rejection};
-use super::trust::{Role, Trust};
+use super::trust::{Role, TrustStore};
 
 /// The certificate chain that is presented to peers, with its private key.
 pub(super) struct Identity {
@@ -34,14 +34,14 @@ impl Identity {
         now: UnixTime,
     ) -> Result<Self, TlsError> {
         let chain = pem::certificates(certificate, certificate_bytes)?;
-        let leaf = chain.first().and_then(CertificateFields::of).ok_or_else(|| {
+        let leaf = chain.first().and_then(CertificateFields::parse).ok_or_else(|| {
             TlsError::new(certificate.display(), "holds no certificate", "write one into it, as PEM")
         })?;
-        let private = pem::key(key, key_bytes)?;
-        let signer = match PssKey::load(&private) {
+        let private_key = pem::key(key, key_bytes)?;
+        let signer = match PssKey::load(&private_key) {
             Some(pss) => Arc::new(pss),
             // Omit the reason, because it could reveal something about the key.
-            None => provider.key_provider.load_private_key(private).map_err(|_| {
+            None => provider.key_provider.load_private_key(private_key).map_err(|_| {
                 TlsError::new(
                     key.display(),
                     "is not a supported key type, or is too short",
@@ -51,7 +51,7 @@ impl Identity {
         };
         check_key_matches(certificate, key, &chain, &*signer)?;
         let certified = CertifiedKey::new(chain.clone(), signer);
-        is_valid_at(certificate, &leaf, now)?;
+        check_validity_period(certificate, &leaf, now)?;
         Ok(Self { resolver: Arc::new(SingleCertAndKey::from(certified)), chain, fields: leaf })
     }
 
@@ -60,28 +60,33 @@ impl Identity {
     pub(crate) fn check_chain(
         &self,
         path: &Path,
-        trusted: Option<&Trust>,
+        trust_store: Option<&TrustStore>,
         now: UnixTime,
     ) -> Result<Option<String>, TlsError> {
         let location = path.display();
-        let (leaf, others) = (&self.chain[0], &self.chain[1..]);
-        if others.is_empty() && self.fields.is_self_issued {
+        let (leaf, intermediates) = (&self.chain[0], &self.chain[1..]);
+        if intermediates.is_empty() && self.fields.is_self_issued {
             return Ok(Some(format!(
                 "{location}: is self-signed; each client must be configured to trust this exact file"
             )));
         }
-        // A listener's certificate may come from a CA that is not in `trusted`, because that CA must not be
+        // A listener's certificate may come from a CA that is not in `trust_store`, because that CA must not be
         // trusted for client certificates. The last certificate in the listener's file then serves as the
         // trust anchor.
-        let anchors: Vec<_> =
-            trusted.into_iter().flat_map(Trust::certificates).chain(others.last()).cloned().collect();
+        let anchors: Vec<_> = trust_store
+            .into_iter()
+            .flat_map(TrustStore::certificates)
+            .chain(intermediates.last())
+            .cloned()
+            .collect();
         if anchors.is_empty() {
             return Ok(Some(format!(
                 "{location}: holds no intermediate certificate; clients must trust '{}' itself",
                 self.fields.issuer
             )));
         }
-        let verified = Trust::of(path, anchors)?.verify(leaf, others, Role::Server, now);
+        let verified =
+            TrustStore::from_certificates(path, anchors)?.verify(leaf, intermediates, Role::Server, now);
         verified.map(|()| None).map_err(|rejection| rejection_error(path, &self.fields, &rejection))
     }
 }
@@ -92,7 +97,7 @@ fn check_key_matches(
     chain: &[CertificateDer<'_>],
     signer: &dyn SigningKey,
 ) -> Result<(), TlsError> {
-    match chain.iter().position(|one| is_certificate_of(one, signer)) {
+    match chain.iter().position(|candidate| is_certificate_of(candidate, signer)) {
         Some(0) => Ok(()),
         Some(_) => {
             let description =
@@ -110,14 +115,14 @@ fn check_key_matches(
     }
 }
 
-fn is_valid_at(path: &Path, leaf: &CertificateFields, now: UnixTime) -> Result<(), TlsError> {
+fn check_validity_period(path: &Path, leaf: &CertificateFields, now: UnixTime) -> Result<(), TlsError> {
     let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if leaf.expires_at_s < now_s {
         let description = format!("the certificate has expired on {}", date(leaf.expires_at_s));
         return Err(TlsError::new(path.display(), description, "have it renewed"));
     }
-    if leaf.starts_at_s > now_s {
-        let description = format!("the certificate is not valid before {}", date(leaf.starts_at_s));
+    if leaf.not_before_s > now_s {
+        let description = format!("the certificate is not valid before {}", date(leaf.not_before_s));
         return Err(TlsError::new(path.display(), description, "check this machine's clock"));
     }
     Ok(())
@@ -203,7 +208,7 @@ mod tests {
     /// Returns the error message for an identity with invalid files.
     fn error_text(fixture: &Fixture) -> String {
         let message = server(&fixture.settings(ClientAuth::None)).unwrap_err().to_string();
-        message.replace(&format!("{}/", fixture.folder.path().display()), "")
+        message.replace(&format!("{}/", fixture.directory.path().display()), "")
     }
 
     #[test]
@@ -216,14 +221,18 @@ mod tests {
              were issued together"
         );
 
-        fixture.issue(&fixture.issue_custom(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1)));
+        fixture.write_node_identity(
+            &fixture.issue_custom(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1)),
+        );
         assert_eq!(
             error_text(&fixture),
             "node.pem: the certificate has expired on Jan  1 00:00:00 2020 +00:00; have it renewed"
         );
-        fixture.issue(&fixture.issue_custom(|params| params.not_before = rcgen::date_time_ymd(3000, 1, 1)));
+        fixture.write_node_identity(
+            &fixture.issue_custom(|params| params.not_before = rcgen::date_time_ymd(3000, 1, 1)),
+        );
         assert!(error_text(&fixture).contains("is not valid before Jan  1 00:00:00 3000"));
-        fixture.issue(
+        fixture.write_node_identity(
             &fixture.issue_custom(|params| {
                 params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]
             }),
@@ -231,7 +240,7 @@ mod tests {
         assert!(error_text(&fixture).contains("not meant for this use"));
 
         let node = fixture.authority.node(&[HOST.to_owned()], 1).unwrap();
-        fixture.issue(&node);
+        fixture.write_node_identity(&node);
         fixture
             .write("node.pem", &format!("{}{}", fixture.authority.certificate_pem(), node.certificate_pem));
         assert_eq!(
@@ -273,7 +282,7 @@ mod tests {
 
         let authority = Authority::load(&intermediate.pem(), &key.serialize_pem()).unwrap();
         let node = authority.node(&[HOST.to_owned()], 1).unwrap();
-        fixture.issue(&node);
+        fixture.write_node_identity(&node);
         let identity = server(&fixture.settings(ClientAuth::None)).unwrap();
         assert!(connect(&fixture.client(None), &identity.config).is_ok());
         assert!(peer_configs(&fixture.files()).is_ok());

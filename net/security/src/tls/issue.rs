@@ -11,7 +11,7 @@ use rcgen::{
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-use super::certificate::{CertificateFields, Name};
+use super::certificate::{CertificateFields, SubjectAltName};
 use super::error::TlsError;
 
 const DAY_S: u64 = 24 * 60 * 60;
@@ -59,21 +59,22 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = new_key()?;
-        let certificate_pem = params.self_signed(&key).map_err(|error| failed(&error))?.pem();
+        let certificate_pem = params.self_signed(&key).map_err(|error| issue_error(&error))?.pem();
         Ok(Self { issuer: Issuer::new(params, key), certificate_pem, expires_at_s, is_root: true })
     }
 
     /// Loads an existing CA. `certificate_pem` has the CA's certificate first, followed by its issuers, if
     /// any.
     pub fn load(certificate_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
-        let unusable = |problem: &str| {
+        let ca_certificate_error = |problem: &str| {
             TlsError::new("CA certificate", problem, "specify the PEM file of the CA certificate")
         };
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
-            .map_err(|_| unusable("holds no PEM certificate"))?;
-        let fields = CertificateFields::of(&certificate).ok_or_else(|| unusable("cannot be parsed"))?;
+            .map_err(|_| ca_certificate_error("holds no PEM certificate"))?;
+        let fields =
+            CertificateFields::parse(&certificate).ok_or_else(|| ca_certificate_error("cannot be parsed"))?;
         if !fields.is_ca {
-            return Err(unusable("is not a CA and cannot sign certificates"));
+            return Err(ca_certificate_error("is not a CA and cannot sign certificates"));
         }
         // Omit the reason, because it could reveal something about the key.
         let key = KeyPair::from_pem(key_pem).map_err(|_| {
@@ -90,7 +91,7 @@ impl Authority {
                 "specify the PEM file of the CA's key",
             ));
         }
-        let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(|error| failed(&error))?;
+        let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(|error| issue_error(&error))?;
         Ok(Self {
             issuer,
             certificate_pem: certificate_pem.to_owned(),
@@ -123,13 +124,14 @@ impl Authority {
         };
         let common_name: String = first.chars().take(COMMON_NAME_CHARS_MAX).collect();
         let (mut params, _) = params(&common_name, days, self.expires_at_s)?;
-        let names: Vec<String> = hosts.iter().map(|host| Name::from_host(host).to_string()).collect();
+        let names: Vec<String> =
+            hosts.iter().map(|host| SubjectAltName::from_host(host).to_string()).collect();
         if let Some(host) = names.iter().find(|name| !is_host(name)) {
             let problem = format!("'{host}' is neither a host name nor an IP address");
             return Err(TlsError::new("hosts", problem, "write it as in DNS, without a port"));
         }
         params.subject_alt_names =
-            CertificateParams::new(names).map_err(|error| failed(&error))?.subject_alt_names;
+            CertificateParams::new(names).map_err(|error| issue_error(&error))?.subject_alt_names;
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(params)
@@ -148,7 +150,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
         let key = new_key()?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(|error| failed(&error))?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(|error| issue_error(&error))?;
         let mut certificate_pem = certificate.pem();
         if !self.is_root {
             certificate_pem.push_str(&self.certificate_pem);
@@ -158,8 +160,8 @@ impl Authority {
 }
 
 /// Builds the subject and the validity period. The certificate expires `days` days from now, but no later
-/// than `latest_s`, the CA's expiry time.
-fn params(common_name: &str, days: u32, latest_s: u64) -> Result<(CertificateParams, u64), TlsError> {
+/// than `ca_expires_at_s`, the CA's expiry time.
+fn params(common_name: &str, days: u32, ca_expires_at_s: u64) -> Result<(CertificateParams, u64), TlsError> {
     let chars = common_name.chars().count();
     if common_name.trim().is_empty() || chars > COMMON_NAME_CHARS_MAX {
         let problem = format!("has {chars} characters");
@@ -170,14 +172,14 @@ fn params(common_name: &str, days: u32, latest_s: u64) -> Result<(CertificatePar
         ));
     }
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    if days == 0 || latest_s <= now_s {
+    if days == 0 || ca_expires_at_s <= now_s {
         return Err(TlsError::new(
             "days",
             "the certificate would expire immediately",
             "specify at least one day, with a CA that has not expired",
         ));
     }
-    let expires_at_s = (now_s + u64::from(days.min(DAYS_MAX)) * DAY_S).min(latest_s);
+    let expires_at_s = (now_s + u64::from(days.min(DAYS_MAX)) * DAY_S).min(ca_expires_at_s);
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common_name);
     let mut params = CertificateParams::default();
@@ -201,10 +203,10 @@ fn is_host(name: &str) -> bool {
 }
 
 fn new_key() -> Result<KeyPair, TlsError> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| failed(&error))
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| issue_error(&error))
 }
 
-fn failed(error: &rcgen::Error) -> TlsError {
+fn issue_error(error: &rcgen::Error) -> TlsError {
     TlsError::new("new certificate", error, "check the names that it is issued for")
 }
 
@@ -230,7 +232,7 @@ mod tests {
         let issued = authority.client("alice", 10_000).unwrap();
         let leaf = CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
         assert_eq!(
-            CertificateFields::of(&leaf).unwrap().expires_at_s,
+            CertificateFields::parse(&leaf).unwrap().expires_at_s,
             i64::try_from(authority.expires_at_s).unwrap()
         );
     }

@@ -13,14 +13,14 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::certificate::{CertificateFields, Name};
+use super::certificate::{CertificateFields, SubjectAltName};
 use super::error::TlsError;
 use super::files::Files;
 use super::identity::{Identity, handshake_in_memory, rejection_error};
-use super::pem::Contents;
+use super::pem::FileContents;
 use super::rejection::ISSUE_COMMAND;
 use super::sni::matches_host;
-use super::trust::{Role, Trust};
+use super::trust::{Role, TrustStore};
 use super::verifier::{HostCheck, Verifier};
 
 /// A node's TLS identity for peer connections.
@@ -42,23 +42,23 @@ pub struct PeerIdentity {
 /// the current CAs and revocation lists.
 pub fn peer_configs(files: &Files) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>, i64), TlsError> {
     let identity =
-        from_contents(files, &Contents::read(files, &super::Passwords::default())?, UnixTime::now())?;
+        from_contents(files, &FileContents::read(files, &super::Passwords::default())?, UnixTime::now())?;
     Ok((identity.server, identity.client, identity.expires_at_s))
 }
 
 pub(super) fn from_contents(
     files: &Files,
-    contents: &Contents,
+    contents: &FileContents,
     now: UnixTime,
 ) -> Result<PeerIdentity, TlsError> {
-    let provider = Arc::new(super::cryptography::fastest());
+    let provider = Arc::new(super::cryptography::fastest_provider());
     let identity = Identity::load(
         (&files.certificate, &contents.certificate),
         (&files.key, &contents.key),
         &provider,
         now,
     )?;
-    let Some(trust) = Trust::load(files, contents, now)?.map(Arc::new) else {
+    let Some(trust) = TrustStore::load(files, contents, now)?.map(Arc::new) else {
         return Err(TlsError::new(
             "tls.trusted",
             "is not set, so nodes cannot verify each other",
@@ -66,7 +66,8 @@ pub(super) fn from_contents(
         ));
     };
     let location = files.certificate.display();
-    let as_host = |name: &Name| ServerName::try_from(name.to_string().replacen('*', "node", 1)).ok();
+    let as_host =
+        |name: &SubjectAltName| ServerName::try_from(name.to_string().replacen('*', "node", 1)).ok();
     let Some(own_name) = identity.fields.names.iter().find_map(as_host) else {
         return Err(TlsError::new(
             location,
@@ -79,34 +80,34 @@ pub(super) fn from_contents(
         verified.map_err(|rejection| rejection_error(&files.certificate, &identity.fields, &rejection))?;
     }
 
-    let broken =
+    let to_tls_error =
         |error: &dyn std::fmt::Display| TlsError::new(&location, error, "have the files issued again");
-    let clients = Verifier::for_clients(&trust, &provider, Role::Node, true);
-    let servers = Verifier::for_servers(&trust, &provider, HostCheck::AlternativeNames);
+    let client_verifier = Verifier::for_clients(&trust, &provider, Role::Node, true);
+    let server_verifier = Verifier::for_servers(&trust, &provider, HostCheck::AlternativeNames);
 
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| broken(&error))?
-        .with_client_cert_verifier(clients)
+        .map_err(|error| to_tls_error(&error))?
+        .with_client_cert_verifier(client_verifier)
         .with_cert_resolver(Arc::clone(&identity.resolver) as _);
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| broken(&error))?
+        .map_err(|error| to_tls_error(&error))?
         .dangerous()
-        .with_custom_certificate_verifier(servers)
+        .with_custom_certificate_verifier(server_verifier)
         .with_client_cert_resolver(identity.resolver);
     client.resumption = Resumption::disabled();
 
     let (server, client) = (Arc::new(server), Arc::new(client));
     handshake_in_memory(Arc::clone(&client), Arc::clone(&server), own_name)
-        .map_err(|error| broken(&error))?;
+        .map_err(|error| to_tls_error(&error))?;
     Ok(PeerIdentity {
         server,
         client,
         expires_at_s: identity.fields.expires_at_s,
-        names: identity.fields.names.iter().map(Name::to_string).collect(),
+        names: identity.fields.names.iter().map(SubjectAltName::to_string).collect(),
         warnings: [&contents.warnings[..], &trust.warnings].concat(),
     })
 }
@@ -116,8 +117,9 @@ pub(super) fn from_contents(
 /// name.
 #[must_use]
 pub fn is_for_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    CertificateFields::of(certificate)
-        .is_some_and(|facts| matches_host(&facts.names.iter().map(Name::to_string).collect::<Vec<_>>(), host))
+    CertificateFields::parse(certificate).is_some_and(|fields| {
+        matches_host(&fields.names.iter().map(SubjectAltName::to_string).collect::<Vec<_>>(), host)
+    })
 }
 
 #[doc(hidden)]

@@ -37,7 +37,7 @@ pub fn subject_name(certificate: &CertificateDer<'_>) -> Result<String, TlsError
 /// check expiry for a resumed session, so the caller must.
 #[must_use]
 pub fn expires_at_s(certificate: &CertificateDer<'_>) -> Option<i64> {
-    CertificateFields::of(certificate).map(|fields| fields.expires_at_s)
+    CertificateFields::parse(certificate).map(|fields| fields.expires_at_s)
 }
 
 /// Returns a client's principal from its certificate chain, leaf first. A client without a certificate is
@@ -58,13 +58,13 @@ pub(super) fn java_name(name: &X509Name<'_>) -> String {
 }
 
 fn java_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
-    let number = attribute.attr_type().to_id_string();
+    let oid = attribute.attr_type().to_id_string();
     let value = attribute.attr_value();
-    let keyword = ATTRIBUTE_KEYWORDS.iter().find(|(known, _)| *known == number).map(|(_, keyword)| *keyword);
+    let keyword = ATTRIBUTE_KEYWORDS.iter().find(|(known, _)| *known == oid).map(|(_, keyword)| *keyword);
     match (keyword, text_of(value)) {
-        (Some(keyword), Some(text)) => format!("{keyword}={}", escaped(&text)),
+        (Some(keyword), Some(text)) => format!("{keyword}={}", escape_value(&text)),
         (Some(keyword), None) => format!("{keyword}=#{}", hex(value)),
-        (None, _) => format!("{number}=#{}", hex(value)),
+        (None, _) => format!("{oid}=#{}", hex(value)),
     }
 }
 
@@ -87,7 +87,7 @@ fn text_of(value: &Any<'_>) -> Option<String> {
     }
 }
 
-fn escaped(text: &str) -> String {
+fn escape_value(text: &str) -> String {
     let is_blank = |c: char| c == ' ' || c == '\r';
     let first = text.find(|c| !is_blank(c)).unwrap_or(text.len());
     let last = text.rfind(|c| !is_blank(c)).unwrap_or(0);
@@ -129,14 +129,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_that_java_writes() {
-        for (special, der, java) in JAVA_NAMES {
+    fn subject_names_match_java() {
+        for (description, der, java) in JAVA_NAMES {
             let der: Vec<u8> = (0..der.len())
                 .step_by(2)
                 .map(|at| u8::from_str_radix(&der[at..at + 2], 16).unwrap())
                 .collect();
             let (_, name) = X509Name::from_der(&der).unwrap();
-            assert_eq!(java_name(&name), java, "{special}");
+            assert_eq!(java_name(&name), java, "{description}");
         }
     }
 
@@ -152,9 +152,9 @@ mod tests {
         assert_eq!(name("DEFAULT").as_deref(), Some("User:CN=alice"));
         assert_eq!(name("RULE:CN=(.*)/$1/U").as_deref(), Some("User:ALICE"));
         assert_eq!(name("RULE:OU=.*/x/"), None);
-        let of_empty_chain = principal(Some(&[]), &MappingRules::default());
-        assert_eq!(of_empty_chain, Some(Principal::anonymous()));
-        let no_certificate = [CertificateDer::from(vec![1, 2, 3])];
-        assert_eq!(principal(Some(&no_certificate), &MappingRules::default()), None);
+        let empty_chain_principal = principal(Some(&[]), &MappingRules::default());
+        assert_eq!(empty_chain_principal, Some(Principal::anonymous()));
+        let malformed_chain = [CertificateDer::from(vec![1, 2, 3])];
+        assert_eq!(principal(Some(&malformed_chain), &MappingRules::default()), None);
     }
 }

@@ -4,7 +4,7 @@
 //! rustls's own validator is not used, because it rejects X.509 version 1 and treats every trusted
 //! certificate as a CA. Dates, key strength, purposes and revocation are checked in `trust.rs`.
 //!
-//! Invariants: only this module and `stores/aws_lc.rs` call C. A [`Parsed`] never changes after [`Parsed::new`].
+//! Invariants: only this module and `stores/aws_lc.rs` call C. A [`AwsLcCertificate`] never changes after [`Parsed::new`].
 //! AWS-LC's error queue, which aws-lc-rs shares, is empty when a function returns.
 
 use std::ffi::{CStr, c_int, c_long, c_ulong};
@@ -17,14 +17,14 @@ const DEPTH_MAX: c_int = 8;
 
 /// A certificate as AWS-LC has parsed it.
 #[derive(Debug)]
-pub(super) struct Parsed(NonNull<sys::X509>);
+pub(super) struct AwsLcCertificate(NonNull<sys::X509>);
 
 // SAFETY: the certificate is only read, and its reference count is atomic. The only state that AWS-LC fills
 // in lazily is the cache of the certificate's extensions. `new` fills that cache, and it is also protected by
 // a lock.
-unsafe impl Send for Parsed {}
+unsafe impl Send for AwsLcCertificate {}
 // SAFETY: as for `Send`.
-unsafe impl Sync for Parsed {}
+unsafe impl Sync for AwsLcCertificate {}
 
 /// Why there is no valid path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,16 +54,18 @@ impl PathError {
     }
 }
 
-impl Parsed {
+impl AwsLcCertificate {
     /// Parses `der`. Returns `None` unless it is exactly one certificate.
     pub(super) fn new(der: &[u8]) -> Option<Self> {
-        let (mut next, length) = (der.as_ptr(), c_long::try_from(der.len()).ok()?);
-        // SAFETY: `next` points to `length` readable bytes, which the function copies. The result is either
+        let (mut cursor, length) = (der.as_ptr(), c_long::try_from(der.len()).ok()?);
+        // SAFETY: `cursor` points to `length` readable bytes, which the function copies. The result is either
         // null or a certificate that we own and must free.
-        let parsed = NonNull::new(cleared(unsafe { sys::d2i_X509(ptr::null_mut(), &raw mut next, length) }))
-            .map(Self)?;
+        let parsed = NonNull::new(clear_error_queue(unsafe {
+            sys::d2i_X509(ptr::null_mut(), &raw mut cursor, length)
+        }))
+        .map(Self)?;
         parsed.flags();
-        (next == der.as_ptr_range().end).then_some(parsed)
+        (cursor == der.as_ptr_range().end).then_some(parsed)
     }
 
     /// Takes ownership of a certificate. Returns `None` for null.
@@ -83,7 +85,7 @@ impl Parsed {
     pub(super) fn to_der(&self) -> Option<Vec<u8>> {
         let mut der = ptr::null_mut();
         // SAFETY: the certificate is valid. On success, `der` points to `length` bytes that we own and free.
-        cleared(unsafe {
+        clear_error_queue(unsafe {
             let length = usize::try_from(sys::i2d_X509(self.0.as_ptr(), &raw mut der)).ok();
             let copy = length
                 .filter(|_| !der.is_null())
@@ -95,14 +97,14 @@ impl Parsed {
 
     fn flags(&self) -> u32 {
         // SAFETY: `self` owns a valid certificate.
-        cleared(unsafe { sys::X509_get_extension_flags(self.0.as_ptr()) })
+        clear_error_queue(unsafe { sys::X509_get_extension_flags(self.0.as_ptr()) })
     }
 
     /// Returns whether this certificate may sign others. It must have the CA flag, and `keyCertSign` if it
     /// lists key usages. A self-signed version 1 certificate also qualifies, since it has no extensions.
     pub(super) fn is_ca(&self) -> bool {
         // SAFETY: `self` owns a valid certificate.
-        cleared(unsafe { sys::X509_check_ca(self.0.as_ptr()) }) == 1
+        clear_error_queue(unsafe { sys::X509_check_ca(self.0.as_ptr()) }) == 1
     }
 
     /// Whether every extension is well-formed, and every critical one known.
@@ -111,7 +113,7 @@ impl Parsed {
     }
 
     /// Returns whether this certificate's issuer name is the subject of `other`.
-    pub(super) fn names_issuer(&self, other: &Self) -> bool {
+    pub(super) fn issuer_name_matches(&self, other: &Self) -> bool {
         // SAFETY: both certificates are valid, and the names are borrowed from them for this call.
         let order = unsafe {
             sys::X509_NAME_cmp(
@@ -119,13 +121,13 @@ impl Parsed {
                 sys::X509_get_subject_name(other.0.as_ptr()),
             )
         };
-        cleared(order) == 0
+        clear_error_queue(order) == 0
     }
 
     /// Returns whether this certificate was signed with the key of `issuer`.
     pub(super) fn is_signed_by(&self, issuer: &Self) -> bool {
         // SAFETY: both certificates are valid. The key is borrowed from `issuer`, and is not used if it is null.
-        cleared(unsafe {
+        clear_error_queue(unsafe {
             let key = sys::X509_get0_pubkey(issuer.0.as_ptr());
             !key.is_null() && sys::X509_verify(self.0.as_ptr(), key) == 1
         })
@@ -134,36 +136,39 @@ impl Parsed {
     /// Validates a path from this certificate to `anchor`, ignoring validity dates. Returns the indexes in
     /// `intermediates` of the certificates between the two, starting with the leaf's issuer.
     pub(super) fn path_to(&self, anchor: &Self, intermediates: &[&Self]) -> Result<Vec<usize>, PathError> {
-        let failed = PathError(sys::X509_V_ERR_UNSPECIFIED);
-        let (trusted, untrusted) =
-            (Stack::of(&[anchor]).ok_or(failed)?, Stack::of(intermediates).ok_or(failed)?);
+        let unspecified_error = PathError(sys::X509_V_ERR_UNSPECIFIED);
+        let (trusted, untrusted) = (
+            Stack::from_certificates(&[anchor]).ok_or(unspecified_error)?,
+            Stack::from_certificates(intermediates).ok_or(unspecified_error)?,
+        );
         // SAFETY: both constructors take no arguments, and both destructors accept null.
         let context = unsafe { Context { store: sys::X509_STORE_new(), context: sys::X509_STORE_CTX_new() } };
         if context.store.is_null() || context.context.is_null() {
-            return Err(cleared(failed));
+            return Err(clear_error_queue(unspecified_error));
         }
         let flags =
             sys::X509_V_FLAG_PARTIAL_CHAIN | sys::X509_V_FLAG_POLICY_CHECK | sys::X509_V_FLAG_NO_CHECK_TIME;
         let raw = context.context;
         // SAFETY: `raw` is valid. It borrows the store, the stacks and their certificates, all of which outlive
         // it: `context` is declared last and dropped first. The chain is borrowed from it and read within bounds.
-        cleared(unsafe {
+        clear_error_queue(unsafe {
             if sys::X509_STORE_CTX_init(raw, context.store, self.0.as_ptr(), untrusted.0.cast()) != 1 {
-                return Err(cleared(failed));
+                return Err(clear_error_queue(unspecified_error));
             }
             sys::X509_STORE_CTX_set0_trusted_stack(raw, trusted.0.cast());
             sys::X509_STORE_CTX_set_flags(raw, c_ulong::from(flags.cast_unsigned()));
             sys::X509_STORE_CTX_set_depth(raw, DEPTH_MAX);
             // Never check the common name against name constraints. A client's common name is not a host
             // name, and a server's common name is not used as a host name if there are name constraints.
-            let never = sys::X509_CHECK_FLAG_NEVER_CHECK_SUBJECT.cast_unsigned();
-            sys::X509_VERIFY_PARAM_set_hostflags(sys::X509_STORE_CTX_get0_param(raw), never);
+            let host_flags = sys::X509_CHECK_FLAG_NEVER_CHECK_SUBJECT.cast_unsigned();
+            sys::X509_VERIFY_PARAM_set_hostflags(sys::X509_STORE_CTX_get0_param(raw), host_flags);
             if sys::X509_verify_cert(raw) == 1 {
                 let chain = sys::X509_STORE_CTX_get0_chain(raw).cast::<sys::OPENSSL_STACK>();
-                let between = 1..sys::OPENSSL_sk_num(chain).saturating_sub(1);
-                let certificates = between.map(|at| sys::OPENSSL_sk_value(chain, at).cast::<sys::X509>());
+                let intermediate_range = 1..sys::OPENSSL_sk_num(chain).saturating_sub(1);
+                let certificates =
+                    intermediate_range.map(|at| sys::OPENSSL_sk_value(chain, at).cast::<sys::X509>());
                 let index = |certificate| intermediates.iter().position(|one| one.0.as_ptr() == certificate);
-                certificates.map(index).collect::<Option<_>>().ok_or(failed)
+                certificates.map(index).collect::<Option<_>>().ok_or(unspecified_error)
             } else {
                 Err(PathError(sys::X509_STORE_CTX_get_error(raw)))
             }
@@ -171,7 +176,7 @@ impl Parsed {
     }
 }
 
-impl Drop for Parsed {
+impl Drop for AwsLcCertificate {
     fn drop(&mut self) {
         // SAFETY: `self` owns this reference.
         unsafe { sys::X509_free(self.0.as_ptr()) }
@@ -182,13 +187,14 @@ impl Drop for Parsed {
 pub(super) struct Stack(pub(super) *mut sys::OPENSSL_STACK);
 
 impl Stack {
-    pub(super) fn of(certificates: &[&Parsed]) -> Option<Self> {
+    pub(super) fn from_certificates(certificates: &[&AwsLcCertificate]) -> Option<Self> {
         // SAFETY: takes no arguments.
         let stack = Self(unsafe { sys::OPENSSL_sk_new_null() });
         // SAFETY: called only when the stack is not null. The function stores the pointer and does not
         // dereference it.
-        let push = |one: &&Parsed| unsafe { sys::OPENSSL_sk_push(stack.0, one.0.as_ptr().cast()) } != 0;
-        cleared(!stack.0.is_null() && certificates.iter().all(push)).then_some(stack)
+        let push =
+            |one: &&AwsLcCertificate| unsafe { sys::OPENSSL_sk_push(stack.0, one.0.as_ptr().cast()) } != 0;
+        clear_error_queue(!stack.0.is_null() && certificates.iter().all(push)).then_some(stack)
     }
 }
 
@@ -217,7 +223,7 @@ impl Drop for Context {
 }
 
 /// Empties this thread's error queue, and returns its argument.
-pub(super) fn cleared<T>(result: T) -> T {
+pub(super) fn clear_error_queue<T>(result: T) -> T {
     // SAFETY: takes no arguments, and touches this thread's state only.
     unsafe { sys::ERR_clear_error() };
     result

@@ -17,28 +17,28 @@ use super::files::Files;
 use super::stores::{self, Passwords, Usage};
 
 /// The contents of an identity's files. It has no `Debug`, because it includes the key.
-pub(super) struct Contents {
+pub(super) struct FileContents {
     pub certificate: Vec<u8>,
     pub key: Vec<u8>,
-    pub trusted: Option<Vec<u8>>,
-    pub revoked: Option<Vec<u8>>,
-    pub by_name: Vec<Vec<u8>>,
+    pub trusted_pem: Option<Vec<u8>>,
+    pub crl_pem: Option<Vec<u8>>,
+    pub sni_pems: Vec<Vec<u8>>,
     /// Warnings about keys that other users can read.
     pub warnings: Vec<String>,
 }
 
-impl Contents {
+impl FileContents {
     /// Reads all files, and converts them to plain PEM.
     pub(crate) fn read(files: &Files, passwords: &Passwords) -> Result<Self, TlsError> {
-        let identity = |path: &Path| read_plain(path, Usage::Identity, passwords);
-        let trusted = |path| read_plain(path, Usage::Trust, passwords);
+        let identity = |path: &Path| read_unencrypted_pem(path, Usage::Identity, passwords);
+        let trusted = |path| read_unencrypted_pem(path, Usage::Trust, passwords);
         let certificate = identity(&files.certificate)?;
         Ok(Self {
             key: if files.key == files.certificate { certificate.clone() } else { identity(&files.key)? },
             certificate,
-            trusted: files.trusted.as_deref().map(trusted).transpose()?,
-            revoked: files.revoked.as_deref().map(read).transpose()?,
-            by_name: files.by_name.iter().map(|path| identity(path)).collect::<Result<_, _>>()?,
+            trusted_pem: files.trusted.as_deref().map(trusted).transpose()?,
+            crl_pem: files.revoked.as_deref().map(read).transpose()?,
+            sni_pems: files.by_name.iter().map(|path| identity(path)).collect::<Result<_, _>>()?,
             warnings: [&files.key]
                 .into_iter()
                 .chain(&files.by_name)
@@ -50,8 +50,9 @@ impl Contents {
     /// Returns a hash of the contents, so that changes can be detected without keeping the key.
     pub(crate) fn fingerprint(&self) -> [u8; 32] {
         let mut context = Context::new(&SHA256);
-        let files = [Some(&self.certificate), Some(&self.key), self.trusted.as_ref(), self.revoked.as_ref()];
-        for file in files.into_iter().chain(self.by_name.iter().map(Some)) {
+        let files =
+            [Some(&self.certificate), Some(&self.key), self.trusted_pem.as_ref(), self.crl_pem.as_ref()];
+        for file in files.into_iter().chain(self.sni_pems.iter().map(Some)) {
             // Include the length, so that moving bytes from one file to the next changes the hash.
             context.update(&file.map_or(u64::MAX, |bytes| bytes.len() as u64).to_be_bytes());
             context.update(file.map_or(&[], Vec::as_slice));
@@ -63,9 +64,13 @@ impl Contents {
 }
 
 /// Reads a file, and converts a store or an encrypted key to plain PEM.
-pub(crate) fn read_plain(path: &Path, usage: Usage, passwords: &Passwords) -> Result<Vec<u8>, TlsError> {
+pub(crate) fn read_unencrypted_pem(
+    path: &Path,
+    usage: Usage,
+    passwords: &Passwords,
+) -> Result<Vec<u8>, TlsError> {
     let bytes = read(path)?;
-    Ok(stores::to_pem(path, &bytes, usage, &passwords.of(path))?.map_or(bytes, String::into_bytes))
+    Ok(stores::to_pem(path, &bytes, usage, &passwords.for_file(path))?.map_or(bytes, String::into_bytes))
 }
 
 /// Reads a file as text. Binary contents are returned unchanged, so that a later error can name their format.
@@ -108,10 +113,10 @@ fn read_error(path: &Path, error: &std::io::Error) -> TlsError {
 /// Returns whether a key's file mode is too permissive. A root-owned file may be group-readable if this
 /// process is not root, because that is the only way for Kubernetes to give secrets to an unprivileged
 /// process.
-fn is_too_permissive(mode: u32, owner: u32, us: Option<u32>) -> bool {
-    let is_shared_by_root = owner == 0 && us.is_some_and(|us| us != 0);
-    let rejected = if is_shared_by_root { 0o037 } else { 0o077 };
-    mode & rejected != 0
+fn is_too_permissive(mode: u32, owner: u32, effective_uid: Option<u32>) -> bool {
+    let is_shared_by_root = owner == 0 && effective_uid.is_some_and(|effective_uid| effective_uid != 0);
+    let forbidden_bits = if is_shared_by_root { 0o037 } else { 0o077 };
+    mode & forbidden_bits != 0
 }
 
 /// Returns this process's user id. Reading it from `/proc` avoids an unsafe call.
@@ -121,22 +126,22 @@ fn process_uid() -> Option<u32> {
 
 /// Returns all certificates in a file, in file order. It is an error if there is none.
 pub(super) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Vec<CertificateDer<'static>> = all(path, bytes, "a certificate")?;
+    let found: Vec<CertificateDer<'static>> = parse_all(path, bytes, "a certificate")?;
     for (index, certificate) in found.iter().enumerate() {
-        if CertificateFields::of(certificate).is_none() {
-            let which = format!("certificate {} in it cannot be parsed", index + 1);
-            return Err(TlsError::new(path.display(), which, "have it issued again"));
+        if CertificateFields::parse(certificate).is_none() {
+            let problem = format!("certificate {} in it cannot be parsed", index + 1);
+            return Err(TlsError::new(path.display(), problem, "have it issued again"));
         }
     }
     Ok(found)
 }
 
 /// Returns all certificate revocation lists in a file. It is an error if there is none.
-pub(super) fn revocations(
+pub(super) fn parse_crls(
     path: &Path,
     bytes: &[u8],
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-    all(path, bytes, "a list of revoked certificates (X509 CRL)")
+    parse_all(path, bytes, "a list of revoked certificates (X509 CRL)")
 }
 
 /// Returns the first private key in a file.
@@ -145,7 +150,7 @@ pub(super) fn key(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, T
         .map_err(|error| wrong_contents_error(path, bytes, "a private key", &error))
 }
 
-fn all<T: PemObject>(path: &Path, bytes: &[u8], wanted: &str) -> Result<Vec<T>, TlsError> {
+fn parse_all<T: PemObject>(path: &Path, bytes: &[u8], wanted: &str) -> Result<Vec<T>, TlsError> {
     let found = T::pem_slice_iter(bytes)
         .collect::<Result<Vec<T>, pem::Error>>()
         .map_err(|error| wrong_contents_error(path, bytes, wanted, &error))?;
@@ -168,9 +173,9 @@ fn wrong_contents_error(path: &Path, bytes: &[u8], wanted: &str, error: &pem::Er
     if let Some(label) = first_label(bytes) {
         return TlsError::new(location, format!("holds {label}, not {wanted}"), "specify the right file");
     }
-    let (what, remedy) =
+    let (format_name, remedy) =
         binary_kind(bytes).unwrap_or(("not PEM", "specify a file that has a line with -----BEGIN"));
-    TlsError::new(location, format!("is {what}"), remedy)
+    TlsError::new(location, format!("is {format_name}"), remedy)
 }
 
 /// Detects a binary format. Returns the format's name and instructions for converting it to PEM.

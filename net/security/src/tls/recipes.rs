@@ -16,10 +16,10 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 use super::algorithms::PssKey;
-use super::pem::Contents;
+use super::pem::FileContents;
 use super::rejection::ISSUE_COMMAND;
 use super::tests::{Fixture, HOST, connect};
-use super::trust::{Role, Trust};
+use super::trust::{Role, TrustStore};
 use super::verifier::Verifier;
 use super::{ClientAuth, ClientSettings, TlsSettings, TlsVersion, client, is_for_host, peer_configs, server};
 
@@ -111,8 +111,8 @@ fn assert_accepted(trusted: &str, revoked: &str, chain: &str) {
 fn assert_rejected(trusted: &str, revoked: &str, chain: &str, reason: &str) {
     let (_directory, settings) = node(trusted, revoked);
     let (contents, now) =
-        (Contents::read(&settings.files, &super::Passwords::default()).unwrap(), UnixTime::now());
-    let trust = Trust::load(&settings.files, &contents, now).unwrap().unwrap();
+        (FileContents::read(&settings.files, &super::Passwords::default()).unwrap(), UnixTime::now());
+    let trust = TrustStore::load(&settings.files, &contents, now).unwrap().unwrap();
     let presented = certificates(chain);
     let roles = [Role::Client, Role::Client, Role::Node, Role::Server];
     for (role, result) in roles.into_iter().zip(handshakes(&settings, chain)) {

@@ -15,7 +15,7 @@ use rustls_pki_types::UnixTime;
 use super::error::TlsError;
 use super::files::{Files, TlsSettings};
 use super::links::{self, PeerIdentity};
-use super::pem::Contents;
+use super::pem::FileContents;
 use super::server::{self, ServerIdentity};
 use super::stores::Passwords;
 
@@ -28,7 +28,7 @@ pub struct Reloaded {
     pub warnings: Vec<String>,
 }
 
-type Build<T> = Box<dyn Fn(&Contents, Option<&T>) -> Result<(T, Reloaded), TlsError> + Send>;
+type Build<T> = Box<dyn Fn(&FileContents, Option<&T>) -> Result<(T, Reloaded), TlsError> + Send>;
 
 /// Keeps an identity up to date with its files. If the files are invalid, the old identity stays in use.
 pub struct Reloader<T = ServerIdentity> {
@@ -51,13 +51,13 @@ impl Reloader<ServerIdentity> {
     /// Like [`Self::new`], for files that may have passwords.
     pub fn with_passwords(settings: TlsSettings, passwords: &Passwords) -> Result<Self, TlsError> {
         let files = settings.files.clone();
-        Self::of(files, passwords, move |contents, old| {
+        Self::with_builder(files, passwords, move |contents, old| {
             let new = server::from_contents(&settings, contents, UnixTime::now())?;
             if let Some(old) = old {
                 check_replacement(&settings, old, &new)?;
             }
-            let reported = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
-            Ok((new, reported))
+            let reloaded = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
+            Ok((new, reloaded))
         })
     }
 }
@@ -71,21 +71,21 @@ impl Reloader<PeerIdentity> {
     /// Like [`Self::for_peers`], for files that may have passwords.
     pub fn for_peers_with_passwords(files: Files, passwords: &Passwords) -> Result<Self, TlsError> {
         let paths = files.clone();
-        Self::of(files, passwords, move |contents, _| {
+        Self::with_builder(files, passwords, move |contents, _| {
             let new = links::from_contents(&paths, contents, UnixTime::now())?;
-            let reported = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
-            Ok((new, reported))
+            let reloaded = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
+            Ok((new, reloaded))
         })
     }
 }
 
 impl<T> Reloader<T> {
-    fn of(
+    fn with_builder(
         files: Files,
         passwords: &Passwords,
-        build: impl Fn(&Contents, Option<&T>) -> Result<(T, Reloaded), TlsError> + Send + 'static,
+        build: impl Fn(&FileContents, Option<&T>) -> Result<(T, Reloaded), TlsError> + Send + 'static,
     ) -> Result<Self, TlsError> {
-        let contents = Contents::read(&files, passwords)?;
+        let contents = FileContents::read(&files, passwords)?;
         let (first, _) = build(&contents, None)?;
         Ok(Self {
             files,
@@ -106,13 +106,13 @@ impl<T> Reloader<T> {
     /// Reloads the files if their contents have changed. Returns `None` if there is nothing to report: the
     /// files are unchanged, or still have the same error.
     pub fn reload_if_changed(&mut self) -> Option<Result<Reloaded, TlsError>> {
-        let response = Contents::read(&self.files, &self.passwords).and_then(|contents| {
+        let result = FileContents::read(&self.files, &self.passwords).and_then(|contents| {
             if contents.fingerprint() == self.fingerprint {
                 return Ok(None);
             }
             self.install(&contents).map(Some)
         });
-        match response {
+        match result {
             Ok(reloaded) => {
                 self.last_error = None;
                 reloaded.map(Ok)
@@ -127,17 +127,17 @@ impl<T> Reloader<T> {
 
     /// Reloads the files unconditionally and always returns the result. Cached sessions are dropped.
     pub fn reload(&mut self) -> Result<Reloaded, TlsError> {
-        let response =
-            Contents::read(&self.files, &self.passwords).and_then(|contents| self.install(&contents));
-        self.last_error = response.as_ref().err().cloned();
-        response
+        let result =
+            FileContents::read(&self.files, &self.passwords).and_then(|contents| self.install(&contents));
+        self.last_error = result.as_ref().err().cloned();
+        result
     }
 
-    fn install(&mut self, contents: &Contents) -> Result<Reloaded, TlsError> {
-        let (new, reported) = (self.build)(contents, Some(&self.current.load()))?;
+    fn install(&mut self, contents: &FileContents) -> Result<Reloaded, TlsError> {
+        let (new, reloaded) = (self.build)(contents, Some(&self.current.load()))?;
         self.current.store(Arc::new(new));
         self.fingerprint = contents.fingerprint();
-        Ok(reported)
+        Ok(reloaded)
     }
 }
 
@@ -175,7 +175,7 @@ pub use crate::former::tls_reloader::*;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::tests::{Fixture, HOST, connect, revocations, send_and_receive};
+    use crate::tls::tests::{Fixture, HOST, connect, crl_pem, send_and_receive};
     use crate::tls::{ClientAuth, Issued};
 
     fn node(fixture: &Fixture, hosts: &[&str]) -> Issued {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn new_files_serve_new_clients_and_leave_the_others_alone() {
+    fn reload_affects_only_new_connections() {
         let fixture = Fixture::new();
         let mut reloader = Reloader::new(fixture.settings(ClientAuth::None)).unwrap();
         let current = reloader.current();
@@ -198,9 +198,9 @@ mod tests {
         let (mut client, mut server) = connect(&fixture.client(None), &current.load().config).unwrap();
         assert_eq!(reloader.reload_if_changed(), None);
 
-        fixture.issue(&node(&fixture, &[HOST, "10.0.0.1", "more.example"]));
-        let reported = reloader.reload_if_changed().unwrap().unwrap();
-        assert_eq!(reported.expires_at_s, current.load().expires_at_s);
+        fixture.write_node_identity(&node(&fixture, &[HOST, "10.0.0.1", "more.example"]));
+        let reloaded = reloader.reload_if_changed().unwrap().unwrap();
+        assert_eq!(reloaded.expires_at_s, current.load().expires_at_s);
         assert_eq!(reloader.reload_if_changed(), None);
         assert_ne!(presented_certificate(&fixture, &current), before);
         assert_eq!(send_and_receive(&mut client, &mut server, b"still here"), b"still here");
@@ -221,7 +221,7 @@ mod tests {
                 });
             }
             for _ in 0..10 {
-                fixture.issue(&node(&fixture, &[HOST, "10.0.0.1"]));
+                fixture.write_node_identity(&node(&fixture, &[HOST, "10.0.0.1"]));
                 assert!(reloader.reload_if_changed().unwrap().is_ok());
             }
         });
@@ -254,26 +254,26 @@ mod tests {
         let fixture = Fixture::new();
         let mut settings = fixture.settings(ClientAuth::None);
         let mut strict = Reloader::new(settings.clone()).unwrap();
-        fixture.issue(&node(&fixture, &[HOST]));
+        fixture.write_node_identity(&node(&fixture, &[HOST]));
         let failure = strict.reload_if_changed().unwrap().unwrap_err().to_string();
         assert!(
             failure.contains("no longer for the host '10.0.0.1'; set ssl.allow.san.changes=true"),
             "{failure}"
         );
-        fixture.issue(&node(&fixture, &["new.example", HOST, "10.0.0.1"]));
+        fixture.write_node_identity(&node(&fixture, &["new.example", HOST, "10.0.0.1"]));
         let failure = strict.reload_if_changed().unwrap().unwrap_err().to_string();
         assert!(failure.contains("is now for 'CN=new.example', not for 'CN=node1.example'"), "{failure}");
 
         (settings.allow_dn_changes, settings.allow_san_changes) = (true, true);
         let mut lenient = Reloader::new(settings).unwrap();
-        fixture.issue(&node(&fixture, &["other.example"]));
+        fixture.write_node_identity(&node(&fixture, &["other.example"]));
         assert!(lenient.reload_if_changed().unwrap().is_ok());
     }
 
     #[test]
     fn a_revocation_ends_stored_sessions() {
         let fixture = Fixture::new();
-        fixture.write("revoked.pem", &revocations(&fixture.authority, &[]));
+        fixture.write("revoked.pem", &crl_pem(&fixture.authority, &[]));
         let mut settings = fixture.settings(ClientAuth::Required);
         settings.files.revoked = Some(fixture.path("revoked.pem"));
         let mut reloader = Reloader::new(settings).unwrap();
@@ -286,7 +286,7 @@ mod tests {
         };
         dial().unwrap();
         assert_eq!(dial(), Ok(Some(rustls::HandshakeKind::Resumed)));
-        fixture.write("revoked.pem", &revocations(&fixture.authority, &[&mallory]));
+        fixture.write("revoked.pem", &crl_pem(&fixture.authority, &[&mallory]));
         assert!(reloader.reload_if_changed().unwrap().is_ok());
         let error = connect(&client, &reloader.current.load().config).unwrap_err();
         assert!(error.to_string().contains("Revoked"), "{error}");
@@ -297,7 +297,7 @@ mod tests {
         let fixture = Fixture::new();
         let mut reloader = Reloader::for_peers(fixture.files()).unwrap();
         let old = reloader.current().load_full();
-        fixture.issue(&node(&fixture, &[HOST]));
+        fixture.write_node_identity(&node(&fixture, &[HOST]));
         assert!(reloader.reload_if_changed().unwrap().is_ok());
         let new = reloader.current().load_full();
         let (client, server) = connect(&new.client, &old.server).unwrap();

@@ -26,7 +26,7 @@ impl Revocations {
         now_s: i64,
         warnings: &mut Vec<String>,
     ) -> Result<Self, TlsError> {
-        let mut all = Self::default();
+        let mut revocations = Self::default();
         for (index, list) in lists.iter().enumerate() {
             let crl_error = |problem: &str, remedy| {
                 TlsError::new(path.display(), format!("list {} in it {problem}", index + 1), remedy)
@@ -45,17 +45,17 @@ impl Revocations {
                     "use a list that the certificates' own CA has issued",
                 ));
             }
-            if list.next_update().is_some_and(|due| due.timestamp() < now_s) {
+            if list.next_update().is_some_and(|next_update| next_update.timestamp() < now_s) {
                 warnings.push(format!("{}: the list of '{}' is out of date", path.display(), list.issuer()));
             }
             let serials = list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be());
-            all.0.entry(name_key(list.issuer())).or_default().extend(serials);
+            revocations.0.entry(name_key(list.issuer())).or_default().extend(serials);
         }
-        Ok(all)
+        Ok(revocations)
     }
 
     /// Returns whether there is a revocation list from this issuer.
-    pub(crate) fn has_list_of(&self, issuer: &X509Name<'_>) -> bool {
+    pub(crate) fn has_crl_from(&self, issuer: &X509Name<'_>) -> bool {
         self.0.contains_key(&name_key(issuer))
     }
 

@@ -20,18 +20,18 @@ pub struct MappingRules {
 #[derive(Clone, Debug)]
 enum Rule {
     Default,
-    Pattern { whole: Regex, part: Regex, replacement: Vec<Piece>, case: Case },
+    Pattern { whole: Regex, part: Regex, replacement: Vec<ReplacementPart>, case: Case },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Case {
-    Kept,
+    Unchanged,
     Lower,
     Upper,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+enum ReplacementPart {
     Text(String),
     Group(usize),
 }
@@ -50,7 +50,7 @@ impl MappingRules {
         let mut rest = text.trim();
         while !rest.is_empty() {
             let after = if let Some(after) = rest.strip_prefix("RULE:") {
-                let (rule, after) = pattern_rule(after)?;
+                let (rule, after) = parse_pattern_rule(after)?;
                 rules.push(rule);
                 after
             } else if let Some(after) = rest.strip_prefix("DEFAULT") {
@@ -91,7 +91,7 @@ impl Rule {
         }
         let replaced = replace_all(part, name, replacement);
         Some(match case {
-            Case::Kept => replaced,
+            Case::Unchanged => replaced,
             Case::Lower => replaced.to_lowercase(),
             Case::Upper => replaced.to_uppercase(),
         })
@@ -100,53 +100,54 @@ impl Rule {
 
 /// Works like Java's `replaceAll`. Unlike the regex crate, it also matches the empty string directly after a
 /// match, so `.*` is replaced twice.
-fn replace_all(pattern: &Regex, name: &str, replacement: &[Piece]) -> String {
+fn replace_all(pattern: &Regex, name: &str, replacement: &[ReplacementPart]) -> String {
     let mut replaced = String::new();
-    let (mut copied, mut from) = (0, 0);
-    while let Some(found) = pattern.captures_at(name, from) {
-        let (start, end) = found.get(0).map_or((from, from), |all| (all.start(), all.end()));
-        replaced.push_str(&name[copied..start]);
-        replacement.iter().for_each(|piece| piece.write(&found, &mut replaced));
-        copied = end;
+    let (mut copied_until, mut search_start) = (0, 0);
+    while let Some(captures) = pattern.captures_at(name, search_start) {
+        let (start, end) =
+            captures.get(0).map_or((search_start, search_start), |all| (all.start(), all.end()));
+        replaced.push_str(&name[copied_until..start]);
+        replacement.iter().for_each(|piece| piece.write(&captures, &mut replaced));
+        copied_until = end;
         // Advance past an empty match, so that it does not match again.
         let step = if start == end { name[end..].chars().next().map_or(1, char::len_utf8) } else { 0 };
-        from = end + step;
-        if from > name.len() {
+        search_start = end + step;
+        if search_start > name.len() {
             break;
         }
     }
-    replaced.push_str(&name[copied..]);
+    replaced.push_str(&name[copied_until..]);
     replaced
 }
 
-impl Piece {
-    fn write(&self, found: &Captures<'_>, to: &mut String) {
+impl ReplacementPart {
+    fn write(&self, captures: &Captures<'_>, output: &mut String) {
         match self {
-            Self::Text(text) => to.push_str(text),
-            Self::Group(group) => to.push_str(found.get(*group).map_or("", |part| part.as_str())),
+            Self::Text(text) => output.push_str(text),
+            Self::Group(group) => output.push_str(captures.get(*group).map_or("", |part| part.as_str())),
         }
     }
 }
 
 /// Parses the rule after `RULE:`, and returns it with the remaining text.
-fn pattern_rule(text: &str) -> Result<(Rule, &str), String> {
-    let unfinished = || format!("RULE:{text} lacks a '/': write RULE:pattern/replacement/");
-    let (pattern, rest) = until_slash(text).ok_or_else(unfinished)?;
-    let (replacement, rest) = until_slash(rest).ok_or_else(unfinished)?;
+fn parse_pattern_rule(text: &str) -> Result<(Rule, &str), String> {
+    let missing_slash_error = || format!("RULE:{text} lacks a '/': write RULE:pattern/replacement/");
+    let (pattern, rest) = split_at_slash(text).ok_or_else(missing_slash_error)?;
+    let (replacement, rest) = split_at_slash(rest).ok_or_else(missing_slash_error)?;
     let (case, rest) = match rest.as_bytes().first() {
         Some(b'L') => (Case::Lower, &rest[1..]),
         Some(b'U') => (Case::Upper, &rest[1..]),
-        _ => (Case::Kept, rest),
+        _ => (Case::Unchanged, rest),
     };
-    let java = ascii_classes(pattern);
-    let part = compile(&java, pattern)?;
-    let whole = compile(&format!(r"\A(?:{java})\z"), pattern)?;
-    let replacement = pieces(replacement, part.captures_len() - 1)?;
+    let translated_pattern = ascii_classes(pattern);
+    let part = compile(&translated_pattern, pattern)?;
+    let whole = compile(&format!(r"\A(?:{translated_pattern})\z"), pattern)?;
+    let replacement = parse_replacement(replacement, part.captures_len() - 1)?;
     Ok((Rule::Pattern { whole, part, replacement, case }, rest))
 }
 
 /// Splits at the first slash that has no backslash before it.
-fn until_slash(text: &str) -> Option<(&str, &str)> {
+fn split_at_slash(text: &str) -> Option<(&str, &str)> {
     let mut is_escaped = false;
     let slash = text.find(|c| {
         let is_end = c == '/' && !is_escaped;
@@ -156,42 +157,42 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
     Some((&text[..slash], &text[slash + 1..]))
 }
 
-fn compile(java: &str, written: &str) -> Result<Regex, String> {
-    RegexBuilder::new(java).size_limit(PATTERN_BYTES_MAX).build().map_err(|error| {
+fn compile(translated_pattern: &str, original_pattern: &str) -> Result<Regex, String> {
+    RegexBuilder::new(translated_pattern).size_limit(PATTERN_BYTES_MAX).build().map_err(|error| {
         // The last line of the regex crate's message has the reason; the earlier lines point to the position.
         let text = error.to_string();
         let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        format!("the pattern '{written}' is invalid or unsupported: {reason}")
+        format!("the pattern '{original_pattern}' is invalid or unsupported: {reason}")
     })
 }
 
 /// Restricts `\d`, `\w` and `\s` to ASCII, as in Java. Matching more would accept names that Kafka rejects.
 fn ascii_classes(pattern: &str) -> String {
-    let mut java = String::with_capacity(pattern.len());
+    let mut translated_pattern = String::with_capacity(pattern.len());
     let mut chars = pattern.chars();
     while let Some(c) = chars.next() {
         if c != '\\' {
-            java.push(c);
+            translated_pattern.push(c);
             continue;
         }
         match chars.next() {
-            Some('d') => java.push_str("[0-9]"),
-            Some('D') => java.push_str("[^0-9]"),
-            Some('w') => java.push_str("[0-9A-Za-z_]"),
-            Some('W') => java.push_str("[^0-9A-Za-z_]"),
-            Some('s') => java.push_str(r"[\t\n\x0B\f\r ]"),
-            Some('S') => java.push_str(r"[^\t\n\x0B\f\r ]"),
-            Some(other) => java.extend(['\\', other]),
-            None => java.push('\\'),
+            Some('d') => translated_pattern.push_str("[0-9]"),
+            Some('D') => translated_pattern.push_str("[^0-9]"),
+            Some('w') => translated_pattern.push_str("[0-9A-Za-z_]"),
+            Some('W') => translated_pattern.push_str("[^0-9A-Za-z_]"),
+            Some('s') => translated_pattern.push_str(r"[\t\n\x0B\f\r ]"),
+            Some('S') => translated_pattern.push_str(r"[^\t\n\x0B\f\r ]"),
+            Some(other) => translated_pattern.extend(['\\', other]),
+            None => translated_pattern.push('\\'),
         }
     }
-    java
+    translated_pattern
 }
 
 /// Splits a replacement at group references such as `$1`. As in Kafka, if the number is above the pattern's
 /// group count, digits are dropped from its end until it names a group. If it never does, the reference is
 /// literal text.
-fn pieces(replacement: &str, groups: usize) -> Result<Vec<Piece>, String> {
+fn parse_replacement(replacement: &str, groups: usize) -> Result<Vec<ReplacementPart>, String> {
     let mut pieces = Vec::new();
     let mut text = String::new();
     let mut rest = replacement;
@@ -218,8 +219,8 @@ fn pieces(replacement: &str, groups: usize) -> Result<Vec<Piece>, String> {
                 });
                 match group_reference {
                     Some((group, length)) => {
-                        pieces.push(Piece::Text(std::mem::take(&mut text)));
-                        pieces.push(Piece::Group(group));
+                        pieces.push(ReplacementPart::Text(std::mem::take(&mut text)));
+                        pieces.push(ReplacementPart::Group(group));
                         rest = &rest[length..];
                     }
                     None if groups == 0 => {
@@ -233,7 +234,7 @@ fn pieces(replacement: &str, groups: usize) -> Result<Vec<Piece>, String> {
             c => text.push(c),
         }
     }
-    pieces.push(Piece::Text(text));
+    pieces.push(ReplacementPart::Text(text));
     Ok(pieces)
 }
 
@@ -249,7 +250,7 @@ mod tests {
 
     /// The expected names are those that Kafka 4.3.1 produces.
     #[test]
-    fn names_come_out_as_in_kafka() {
+    fn mapped_names_match_kafka() {
         let duke = "CN=Duke,OU=ServiceUsers,O=Org,C=US";
         for (rules, from, to) in [
             ("RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/,DEFAULT", duke, Some("Duke")),

@@ -13,13 +13,13 @@ use rustls::server::{
 use rustls::{ServerConfig, SupportedCipherSuite, SupportedProtocolVersion, version};
 use rustls_pki_types::{ServerName, UnixTime};
 
-use super::certificate::Name;
+use super::certificate::SubjectAltName;
 use super::error::TlsError;
 use super::files::{ClientAuth, TlsSettings, TlsVersion};
 use super::identity::{Identity, handshake_in_memory};
-use super::pem::Contents;
-use super::sni::{ByName, matches_host};
-use super::trust::{Role, Trust};
+use super::pem::FileContents;
+use super::sni::{SniResolver, matches_host};
+use super::trust::{Role, TrustStore};
 use super::verifier::Verifier;
 
 /// A listener's TLS identity, ready to serve.
@@ -56,24 +56,28 @@ impl ServerIdentity {
 
 /// Reads the files and builds the configuration. Rejects certificates that clients would reject.
 pub fn server(settings: &TlsSettings) -> Result<ServerIdentity, TlsError> {
-    from_contents(settings, &Contents::read(&settings.files, &super::Passwords::default())?, UnixTime::now())
+    from_contents(
+        settings,
+        &FileContents::read(&settings.files, &super::Passwords::default())?,
+        UnixTime::now(),
+    )
 }
 
 pub(super) fn from_contents(
     settings: &TlsSettings,
-    contents: &Contents,
+    contents: &FileContents,
     now: UnixTime,
 ) -> Result<ServerIdentity, TlsError> {
     let files = &settings.files;
-    let provider = Arc::new(provider(&settings.ciphers)?);
-    let versions = versions(&settings.versions, &provider)?;
+    let provider = Arc::new(crypto_provider(&settings.ciphers)?);
+    let versions = enabled_versions(&settings.versions, &provider)?;
     let identity = Identity::load(
         (&files.certificate, &contents.certificate),
         (&files.key, &contents.key),
         &provider,
         now,
     )?;
-    let trust = Trust::load(files, contents, now)?.map(Arc::new);
+    let trust = TrustStore::load(files, contents, now)?.map(Arc::new);
     let roots = trust.as_deref();
 
     let mut warnings = contents.warnings.clone();
@@ -86,26 +90,26 @@ pub(super) fn from_contents(
     }
     warnings.extend(self_test(&identity, &provider, &versions)?);
     let mut identities = vec![identity];
-    for (path, bytes) in files.by_name.iter().zip(&contents.by_name) {
-        let other = Identity::load((path, bytes), (path, bytes), &provider, now)?;
-        warnings.extend(other.check_chain(path, roots, now)?);
-        warnings.extend(self_test(&other, &provider, &versions)?);
-        identities.push(other);
+    for (path, bytes) in files.by_name.iter().zip(&contents.sni_pems) {
+        let sni_identity = Identity::load((path, bytes), (path, bytes), &provider, now)?;
+        warnings.extend(sni_identity.check_chain(path, roots, now)?);
+        warnings.extend(self_test(&sni_identity, &provider, &versions)?);
+        identities.push(sni_identity);
     }
     let verifier = verifier(settings.client_auth, trust.as_ref(), &provider)?;
     warnings.extend(roots.into_iter().flat_map(|trust| trust.warnings.clone()));
 
     let mut config = build(&provider, &versions, verifier, &identities[0])?;
     if identities.len() > 1 {
-        config.cert_resolver = Arc::new(ByName::new(&identities));
+        config.cert_resolver = Arc::new(SniResolver::new(&identities));
     }
-    config.session_storage = sessions(settings.sessions);
+    config.session_storage = session_store(settings.sessions);
     // Each ticket takes a slot in the session store. One is enough, because every handshake issues a new one.
     config.send_tls13_tickets = 1;
     Ok(ServerIdentity {
         config: Arc::new(config),
         expires_at_s: identities.iter().map(|one| one.fields.expires_at_s).min().unwrap_or_default(),
-        names: identities.iter().flat_map(|one| &one.fields.names).map(Name::to_string).collect(),
+        names: identities.iter().flat_map(|one| &one.fields.names).map(SubjectAltName::to_string).collect(),
         subject: super::names::subject_name(&identities[0].chain[0])?,
         warnings,
     })
@@ -126,7 +130,7 @@ fn build(
 
 /// Creates the session store. Sessions are kept in server memory rather than in tickets, so that they are
 /// dropped with their configuration.
-fn sessions(count: usize) -> Arc<dyn StoresServerSessions> {
+fn session_store(count: usize) -> Arc<dyn StoresServerSessions> {
     match count {
         0 => Arc::new(NoServerSessionStorage {}),
         count => ServerSessionMemoryCache::new(count),
@@ -135,7 +139,7 @@ fn sessions(count: usize) -> Arc<dyn StoresServerSessions> {
 
 fn verifier(
     client_auth: ClientAuth,
-    trust: Option<&Arc<Trust>>,
+    trust: Option<&Arc<TrustStore>>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     if client_auth == ClientAuth::None {
@@ -183,7 +187,7 @@ fn self_test(
 }
 
 /// Returns the requested TLS versions that have at least one cipher suite.
-fn versions(
+fn enabled_versions(
     wanted: &[TlsVersion],
     provider: &CryptoProvider,
 ) -> Result<Vec<&'static SupportedProtocolVersion>, TlsError> {
@@ -207,8 +211,8 @@ fn versions(
 }
 
 /// Returns the crypto provider, restricted to the named cipher suites in the given order.
-fn provider(ciphers: &[String]) -> Result<CryptoProvider, TlsError> {
-    let mut provider = super::cryptography::fastest();
+fn crypto_provider(ciphers: &[String]) -> Result<CryptoProvider, TlsError> {
+    let mut provider = super::cryptography::fastest_provider();
     if ciphers.is_empty() {
         return Ok(provider);
     }
@@ -243,8 +247,8 @@ mod tests {
 
     #[test]
     fn chain_that_depends_on_client_trust_gives_a_warning() {
-        let directory = Fixture::new();
-        let mut settings = directory.settings(ClientAuth::None);
+        let fixture = Fixture::new();
+        let mut settings = fixture.settings(ClientAuth::None);
         settings.files.trusted = None;
         let identity = server(&settings).unwrap();
         assert_eq!(identity.warnings.len(), 1);
@@ -264,33 +268,41 @@ mod tests {
 
     #[test]
     fn self_signed_certificate_is_accepted_with_a_warning() {
-        let directory = Fixture::new();
-        directory.write("node.pem", &directory.authority.certificate_pem());
-        directory.write("node.key", &directory.authority.key_pem());
-        let identity = server(&directory.settings(ClientAuth::None)).unwrap();
+        let fixture = Fixture::new();
+        fixture.write("node.pem", &fixture.authority.certificate_pem());
+        fixture.write("node.key", &fixture.authority.key_pem());
+        let identity = server(&fixture.settings(ClientAuth::None)).unwrap();
         assert!(identity.warnings[0].contains("is self-signed"), "{:?}", identity.warnings);
         assert!(identity.warnings[1].contains("names no host"), "{:?}", identity.warnings);
-        assert!(peer_configs(&directory.files()).unwrap_err().to_string().contains("names no host"));
+        assert!(peer_configs(&fixture.files()).unwrap_err().to_string().contains("names no host"));
     }
 
     #[test]
     fn cipher_suites_have_the_names_that_kafka_uses() {
-        let directory = Fixture::new();
-        let with = |names: &[&str]| {
+        let fixture = Fixture::new();
+        let server_with_ciphers = |names: &[&str]| {
             let ciphers = names.iter().map(ToString::to_string).collect();
-            server(&TlsSettings { ciphers, ..directory.settings(ClientAuth::None) })
+            server(&TlsSettings { ciphers, ..fixture.settings(ClientAuth::None) })
         };
-        let identity = with(&["TLS_AES_128_GCM_SHA256"]).unwrap();
-        let (client, _) = connect(&directory.client(None), &identity.config).unwrap();
+        let identity = server_with_ciphers(&["TLS_AES_128_GCM_SHA256"]).unwrap();
+        let (client, _) = connect(&fixture.client(None), &identity.config).unwrap();
         assert_eq!(
             client.negotiated_cipher_suite().unwrap().suite(),
             rustls::CipherSuite::TLS13_AES_128_GCM_SHA256
         );
         assert!(
-            with(&["TLS_RSA_WITH_AES_128_CBC_SHA"]).unwrap_err().to_string().contains("is not supported")
+            server_with_ciphers(&["TLS_RSA_WITH_AES_128_CBC_SHA"])
+                .unwrap_err()
+                .to_string()
+                .contains("is not supported")
         );
         let only_rsa = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
-        assert!(with(&[only_rsa]).unwrap_err().to_string().contains("add suites for the key's type"));
-        assert_eq!(with(&["TLS_AES_128_GCM_SHA256", only_rsa]).unwrap().warnings.len(), 1);
+        assert!(
+            server_with_ciphers(&[only_rsa])
+                .unwrap_err()
+                .to_string()
+                .contains("add suites for the key's type")
+        );
+        assert_eq!(server_with_ciphers(&["TLS_AES_128_GCM_SHA256", only_rsa]).unwrap().warnings.len(), 1);
     }
 }

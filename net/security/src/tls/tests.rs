@@ -1,5 +1,5 @@
 //! Tests of which clients and nodes are accepted, using complete in-memory handshakes. Valid certificates
-//! come from `issue`, and deliberately invalid ones from rcgen.
+//! come from `write_node_identity`, and deliberately invalid ones from rcgen.
 
 use std::fs::Permissions;
 use std::io::{Read, Write};
@@ -22,34 +22,38 @@ pub(super) const HOST: &str = "node1.example";
 
 /// A CA, a node certificate signed by it, and a directory for their files.
 pub(super) struct Fixture {
-    pub folder: TempDir,
+    pub directory: TempDir,
     pub authority: Authority,
 }
 
 impl Fixture {
     pub(crate) fn new() -> Self {
-        let directory =
-            Self { folder: tempfile::tempdir().unwrap(), authority: Authority::new("Test CA", 10).unwrap() };
-        directory.write("ca.pem", &directory.authority.certificate_pem());
-        directory.issue(&directory.authority.node(&[HOST.to_owned(), "10.0.0.1".to_owned()], 5).unwrap());
-        directory
+        let fixture = Self {
+            directory: tempfile::tempdir().unwrap(),
+            authority: Authority::new("Test CA", 10).unwrap(),
+        };
+        fixture.write("ca.pem", &fixture.authority.certificate_pem());
+        fixture.write_node_identity(
+            &fixture.authority.node(&[HOST.to_owned(), "10.0.0.1".to_owned()], 5).unwrap(),
+        );
+        fixture
     }
 
     pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+        let path = self.directory.path().join(name);
         std::fs::write(&path, text).unwrap();
         std::fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
         path
     }
 
     /// Writes `issued` as the node's own certificate and key.
-    pub(crate) fn issue(&self, issued: &Issued) {
+    pub(crate) fn write_node_identity(&self, issued: &Issued) {
         self.write("node.pem", &issued.certificate_pem);
         self.write("node.key", &issued.key_pem);
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     pub(crate) fn files(&self) -> Files {
@@ -74,7 +78,7 @@ impl Fixture {
         client(&ClientSettings { trusted: Some(self.path("ca.pem")), identity, verify_host: true }).unwrap()
     }
 
-    /// Issues an unusual certificate that `issue` would not issue.
+    /// Issues an unusual certificate that `write_node_identity` would not issue.
     pub(crate) fn issue_custom(&self, change: impl FnOnce(&mut CertificateParams)) -> Issued {
         let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
         params.extended_key_usages =
@@ -121,26 +125,26 @@ pub(super) fn send_and_receive(from: &mut Connection, to: &mut Connection, text:
 
 #[test]
 fn a_client_without_certificate_is_anonymous_unless_one_is_required() {
-    let directory = Fixture::new();
-    let anonymous = directory.client(None);
+    let fixture = Fixture::new();
+    let anonymous = fixture.client(None);
     for client_auth in [ClientAuth::None, ClientAuth::Requested] {
-        let identity = server(&directory.settings(client_auth)).unwrap();
+        let identity = server(&fixture.settings(client_auth)).unwrap();
         assert_eq!(identity.warnings, Vec::<String>::new());
         let (mut client, mut server) = connect(&anonymous, &identity.config).unwrap();
         assert_eq!(principal_of(&server).as_deref(), Some("User:ANONYMOUS"));
         assert_eq!(send_and_receive(&mut client, &mut server, b"hello"), b"hello");
     }
-    let identity = server(&directory.settings(ClientAuth::Required)).unwrap();
+    let identity = server(&fixture.settings(ClientAuth::Required)).unwrap();
     assert_eq!(connect(&anonymous, &identity.config).unwrap_err(), Error::NoCertificatesPresented);
 }
 
 #[test]
 fn a_certificate_gives_the_principal_in_both_modes_and_versions() {
-    let directory = Fixture::new();
-    let alice = directory.client(Some(&directory.authority.client("alice", 1).unwrap()));
+    let fixture = Fixture::new();
+    let alice = fixture.client(Some(&fixture.authority.client("alice", 1).unwrap()));
     for client_auth in [ClientAuth::Requested, ClientAuth::Required] {
         for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
-            let settings = TlsSettings { versions: vec![version], ..directory.settings(client_auth) };
+            let settings = TlsSettings { versions: vec![version], ..fixture.settings(client_auth) };
             let (_, server) = connect(&alice, &server(&settings).unwrap().config).unwrap();
             assert_eq!(principal_of(&server).as_deref(), Some("User:CN=alice"));
         }
@@ -149,13 +153,13 @@ fn a_certificate_gives_the_principal_in_both_modes_and_versions() {
 
 #[test]
 fn a_bad_certificate_ends_the_handshake_in_both_modes() {
-    let directory = Fixture::new();
+    let fixture = Fixture::new();
     let untrusted = Authority::new("Test CA", 10).unwrap().client("alice", 1).unwrap();
-    let expired = directory.issue_custom(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
-    let servers_only = directory
-        .issue_custom(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
+    let expired = fixture.issue_custom(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
+    let servers_only =
+        fixture.issue_custom(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
     for client_auth in [ClientAuth::Requested, ClientAuth::Required] {
-        let identity = server(&directory.settings(client_auth)).unwrap();
+        let identity = server(&fixture.settings(client_auth)).unwrap();
         for (issued, reason) in
             [(&untrusted, "BadSignature"), (&expired, "xpired"), (&servers_only, "Purpose")]
         {
@@ -181,21 +185,21 @@ fn a_bad_certificate_ends_the_handshake_in_both_modes() {
 
 #[test]
 fn rejects_only_the_revoked_certificate() {
-    let directory = Fixture::new();
+    let fixture = Fixture::new();
     let (mallory, alice) =
-        (directory.authority.client("mallory", 1).unwrap(), directory.authority.client("alice", 1).unwrap());
-    directory.write("revoked.pem", &revocations(&directory.authority, &[&mallory]));
-    let mut settings = directory.settings(ClientAuth::Required);
-    settings.files.revoked = Some(directory.path("revoked.pem"));
+        (fixture.authority.client("mallory", 1).unwrap(), fixture.authority.client("alice", 1).unwrap());
+    fixture.write("revoked.pem", &crl_pem(&fixture.authority, &[&mallory]));
+    let mut settings = fixture.settings(ClientAuth::Required);
+    settings.files.revoked = Some(fixture.path("revoked.pem"));
     let identity = server(&settings).unwrap();
     assert_eq!(identity.warnings, Vec::<String>::new());
-    let error = connect(&directory.client(Some(&mallory)), &identity.config).unwrap_err();
+    let error = connect(&fixture.client(Some(&mallory)), &identity.config).unwrap_err();
     assert!(error.to_string().contains("Revoked"), "{error}");
-    assert!(connect(&directory.client(Some(&alice)), &identity.config).is_ok());
+    assert!(connect(&fixture.client(Some(&alice)), &identity.config).is_ok());
 }
 
 /// Returns a CRL that revokes these certificates.
-pub(super) fn revocations(authority: &Authority, issued: &[&Issued]) -> String {
+pub(super) fn crl_pem(authority: &Authority, issued: &[&Issued]) -> String {
     let revoked_certs = issued
         .iter()
         .map(|issued| {
@@ -222,31 +226,35 @@ pub(super) fn revocations(authority: &Authority, issued: &[&Issued]) -> String {
 
 #[test]
 fn a_session_resumes_on_its_own_listener_and_on_no_other() {
-    let directory = Fixture::new();
+    let fixture = Fixture::new();
     for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
-        let with = |client_auth| TlsSettings { versions: vec![version], ..directory.settings(client_auth) };
-        let open = server(&with(ClientAuth::None)).unwrap().config;
-        let closed = server(&with(ClientAuth::Required)).unwrap().config;
-        let anonymous = directory.client(None);
-        let kind = |config: &Arc<ServerConfig>| {
+        let settings_for =
+            |client_auth| TlsSettings { versions: vec![version], ..fixture.settings(client_auth) };
+        let no_auth_config = server(&settings_for(ClientAuth::None)).unwrap().config;
+        let auth_required_config = server(&settings_for(ClientAuth::Required)).unwrap().config;
+        let anonymous = fixture.client(None);
+        let handshake_kind = |config: &Arc<ServerConfig>| {
             let (mut client, mut server) = connect(&anonymous, config)?;
             // TLS 1.3 sends the session ticket after the handshake.
             send_and_receive(&mut server, &mut client, b"x");
             Ok(server.handshake_kind())
         };
-        assert_eq!(kind(&open), Ok(Some(HandshakeKind::Full)));
-        assert_eq!(kind(&open), Ok(Some(HandshakeKind::Resumed)));
-        assert_eq!(kind(&closed), Err(Error::NoCertificatesPresented));
-        assert_ne!(kind(&server(&with(ClientAuth::None)).unwrap().config), Ok(Some(HandshakeKind::Resumed)));
+        assert_eq!(handshake_kind(&no_auth_config), Ok(Some(HandshakeKind::Full)));
+        assert_eq!(handshake_kind(&no_auth_config), Ok(Some(HandshakeKind::Resumed)));
+        assert_eq!(handshake_kind(&auth_required_config), Err(Error::NoCertificatesPresented));
+        assert_ne!(
+            handshake_kind(&server(&settings_for(ClientAuth::None)).unwrap().config),
+            Ok(Some(HandshakeKind::Resumed))
+        );
     }
 }
 
 #[test]
 fn sessions_can_be_off() {
-    let directory = Fixture::new();
-    let settings = TlsSettings { sessions: 0, ..directory.settings(ClientAuth::None) };
+    let fixture = Fixture::new();
+    let settings = TlsSettings { sessions: 0, ..fixture.settings(ClientAuth::None) };
     let config = server(&settings).unwrap().config;
-    let anonymous = directory.client(None);
+    let anonymous = fixture.client(None);
     for _ in 0..2 {
         let (mut client, mut server) = connect(&anonymous, &config).unwrap();
         send_and_receive(&mut server, &mut client, b"x");
@@ -256,9 +264,9 @@ fn sessions_can_be_off() {
 
 #[test]
 fn records_may_arrive_cut_at_every_byte() {
-    let directory = Fixture::new();
-    let identity = server(&directory.settings(ClientAuth::None)).unwrap();
-    let (mut client, mut server) = connect(&directory.client(None), &identity.config).unwrap();
+    let fixture = Fixture::new();
+    let identity = server(&fixture.settings(ClientAuth::None)).unwrap();
+    let (mut client, mut server) = connect(&fixture.client(None), &identity.config).unwrap();
     let mut bytes = Vec::new();
     client.writer().write_all(b"a whole request").unwrap();
     client.write_tls(&mut bytes).unwrap();
@@ -273,31 +281,31 @@ fn records_may_arrive_cut_at_every_byte() {
 
 #[test]
 fn nodes_verify_each_other_and_reject_client_certificates() {
-    let directory = Fixture::new();
-    let (inbound, outbound, expires_at_s) = peer_configs(&directory.files()).unwrap();
+    let fixture = Fixture::new();
+    let (inbound, outbound, expires_at_s) = peer_configs(&fixture.files()).unwrap();
     let (_, server) = connect(&outbound, &inbound).unwrap();
     let leaf = &server.peer_certificates().unwrap()[0];
     assert_eq!(super::expires_at_s(leaf), Some(expires_at_s));
     assert!(is_for_host(leaf, HOST) && is_for_host(leaf, "10.0.0.1") && is_for_host(leaf, "Node1.Example."));
     assert!(!is_for_host(leaf, "node2.example") && !is_for_host(leaf, "10.0.0.2"));
 
-    assert!(connect(&directory.client(None), &inbound).is_err());
+    assert!(connect(&fixture.client(None), &inbound).is_err());
     let (_, server) =
-        connect(&directory.client(Some(&directory.authority.client(HOST, 1).unwrap())), &inbound).unwrap();
+        connect(&fixture.client(Some(&fixture.authority.client(HOST, 1).unwrap())), &inbound).unwrap();
     assert!(
         !is_for_host(&server.peer_certificates().unwrap()[0], HOST),
         "a client's common name is not a host"
     );
 
-    let other = directory.authority.node(&["node2.example".to_owned(), "*.example".to_owned()], 1).unwrap();
+    let other = fixture.authority.node(&["node2.example".to_owned(), "*.example".to_owned()], 1).unwrap();
     let wildcard = der(&other.certificate_pem);
     assert!(is_for_host(&wildcard, HOST));
     assert!(
         !is_for_host(&wildcard, "example") && !is_for_host(&wildcard, "a.b.example"),
         "a wildcard matches one label"
     );
-    directory.issue(&directory.authority.node(&["*.example".to_owned()], 1).unwrap());
-    let (inbound, outbound, _) = peer_configs(&directory.files()).unwrap();
+    fixture.write_node_identity(&fixture.authority.node(&["*.example".to_owned()], 1).unwrap());
+    let (inbound, outbound, _) = peer_configs(&fixture.files()).unwrap();
     assert!(connect(&outbound, &inbound).is_ok(), "a wildcard certificate must work for all nodes");
     assert!(
         !super::sni::matches_host(&["*.0.0.1".to_owned()], "10.0.0.1"),
@@ -307,14 +315,14 @@ fn nodes_verify_each_other_and_reject_client_certificates() {
 
 #[test]
 fn revoked_node_cannot_open_a_peer_connection() {
-    let directory = Fixture::new();
-    let other = directory.authority.node(&["node2.example".to_owned()], 1).unwrap();
-    directory.write("revoked.pem", &revocations(&directory.authority, &[&other]));
-    let files = Files { revoked: Some(directory.path("revoked.pem")), ..directory.files() };
+    let fixture = Fixture::new();
+    let other = fixture.authority.node(&["node2.example".to_owned()], 1).unwrap();
+    fixture.write("revoked.pem", &crl_pem(&fixture.authority, &[&other]));
+    let files = Files { revoked: Some(fixture.path("revoked.pem")), ..fixture.files() };
     let (inbound, _, _) = peer_configs(&files).unwrap();
-    let error = connect(&directory.client(Some(&other)), &inbound).unwrap_err();
+    let error = connect(&fixture.client(Some(&other)), &inbound).unwrap_err();
     assert!(error.to_string().contains("Revoked"), "{error}");
-    directory.issue(&other);
+    fixture.write_node_identity(&other);
     assert!(
         peer_configs(&files)
             .unwrap_err()
@@ -325,32 +333,31 @@ fn revoked_node_cannot_open_a_peer_connection() {
 
 #[test]
 fn client_needs_a_ca_and_may_skip_host_verification() {
-    let directory = Fixture::new();
+    let fixture = Fixture::new();
     let error = client(&ClientSettings::default()).unwrap_err().to_string();
     assert!(error.contains("the system's list of CAs is not used"), "{error}");
 
-    let identity = server(&directory.settings(ClientAuth::None)).unwrap();
+    let identity = server(&fixture.settings(ClientAuth::None)).unwrap();
     assert!(identity.serves(HOST) && identity.serves("10.0.0.1") && !identity.serves("example"));
     let dial = |verify_host, name| {
-        let settings =
-            ClientSettings { trusted: Some(directory.path("ca.pem")), identity: None, verify_host };
+        let settings = ClientSettings { trusted: Some(fixture.path("ca.pem")), identity: None, verify_host };
         handshake_in_memory(client(&settings).unwrap(), Arc::clone(&identity.config), host(name))
     };
     assert!(dial(true, "10.0.0.1").is_ok());
     assert!(dial(true, "other.example").is_err());
     assert!(dial(false, "other.example").is_ok());
-    directory.write("ca.pem", &Authority::new("Another CA", 1).unwrap().certificate_pem());
+    fixture.write("ca.pem", &Authority::new("Another CA", 1).unwrap().certificate_pem());
     assert!(dial(false, HOST).is_err(), "the CA is verified even without host verification");
 }
 
 #[test]
-fn no_key_shows_in_debug() {
-    let directory = Fixture::new();
-    let issued = directory.authority.client("alice", 1).unwrap();
-    let identity = server(&directory.settings(ClientAuth::None)).unwrap();
-    let debug_output = format!("{issued:?} {:?} {identity:?} {:?}", directory.authority, identity.config);
+fn debug_output_contains_no_private_key() {
+    let fixture = Fixture::new();
+    let issued = fixture.authority.client("alice", 1).unwrap();
+    let identity = server(&fixture.settings(ClientAuth::None)).unwrap();
+    let debug_output = format!("{issued:?} {:?} {identity:?} {:?}", fixture.authority, identity.config);
     assert!(!debug_output.contains("PRIVATE"));
-    for line in issued.key_pem.lines().chain(directory.authority.key_pem().lines()) {
+    for line in issued.key_pem.lines().chain(fixture.authority.key_pem().lines()) {
         assert!(!debug_output.contains(line));
     }
 }

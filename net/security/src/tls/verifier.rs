@@ -11,14 +11,14 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::algorithms::HandshakeSignatures;
-use super::certificate::{CertificateFields, Name};
+use super::algorithms::HandshakeSignatureVerifier;
+use super::certificate::{CertificateFields, SubjectAltName};
 use super::rejection::ISSUE_COMMAND;
 use super::sni::matches_host;
-use super::trust::{Role, Trust};
+use super::trust::{Role, TrustStore};
 
 /// Maximum number of rejections logged per second. Anyone who can reach the port can cause one.
-const LOGGED_PER_SECOND_MAX: u64 = 10;
+const REJECTION_LOGS_PER_SECOND_MAX: u64 = 10;
 
 /// How a server's certificate is checked against the host name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,38 +29,44 @@ pub(super) enum HostCheck {
     AlternativeNames,
     /// The host must be a subject alternative name or, as in Kafka's clients, the common name of a
     /// certificate without DNS names.
-    OrCommonName,
+    AlternativeNamesOrCommonName,
 }
 
 /// Verifies the certificates of peers.
 #[derive(Debug)]
 pub(super) struct Verifier {
     /// `None` accepts every chain. It is used only for the self-test handshake, never for a peer.
-    trust: Option<Arc<Trust>>,
-    signatures: HandshakeSignatures,
+    trust: Option<Arc<TrustStore>>,
+    signature_verifier: HandshakeSignatureVerifier,
     role: Role,
     host_check: HostCheck,
-    is_required: bool,
+    is_client_auth_required: bool,
     issuers: Vec<DistinguishedName>,
     /// The Unix time of the last rejection in seconds, and the number of rejections during that second.
-    logged: (AtomicU64, AtomicU64),
+    log_rate_window: (AtomicU64, AtomicU64),
 }
 
 impl Verifier {
     /// Creates a verifier for the certificates of connecting peers in this role.
     pub(crate) fn for_clients(
-        trust: &Arc<Trust>,
+        trust: &Arc<TrustStore>,
         provider: &CryptoProvider,
         role: Role,
         is_required: bool,
     ) -> Arc<Self> {
         let issuers = trust.issuer_names().into_iter().map(DistinguishedName::from).collect();
-        Arc::new(Self { trust: Some(Arc::clone(trust)), role, is_required, issuers, ..Self::new(provider) })
+        Arc::new(Self {
+            trust: Some(Arc::clone(trust)),
+            role,
+            is_client_auth_required: is_required,
+            issuers,
+            ..Self::new(provider)
+        })
     }
 
     /// Creates a verifier for server certificates.
     pub(crate) fn for_servers(
-        trust: &Arc<Trust>,
+        trust: &Arc<TrustStore>,
         provider: &CryptoProvider,
         host_check: HostCheck,
     ) -> Arc<Self> {
@@ -76,34 +82,34 @@ impl Verifier {
     fn new(provider: &CryptoProvider) -> Self {
         Self {
             trust: None,
-            signatures: HandshakeSignatures(provider.signature_verification_algorithms),
+            signature_verifier: HandshakeSignatureVerifier(provider.signature_verification_algorithms),
             role: Role::Server,
             host_check: HostCheck::Off,
-            is_required: true,
+            is_client_auth_required: true,
             issuers: Vec::new(),
-            logged: Default::default(),
+            log_rate_window: Default::default(),
         }
     }
 
     fn verify(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
         let Some(trust) = &self.trust else { return Ok(()) };
-        trust.verify(leaf, others, self.role, now).map_err(|rejection| {
-            self.log(now, &rejection);
+        trust.verify(leaf, intermediates, self.role, now).map_err(|rejection| {
+            self.log_rejection(now, &rejection);
             rejection.into()
         })
     }
 
-    fn log(&self, now: UnixTime, rejection: &dyn std::fmt::Display) {
-        let (second, count) = &self.logged;
+    fn log_rejection(&self, now: UnixTime, rejection: &dyn std::fmt::Display) {
+        let (second, count) = &self.log_rate_window;
         if second.swap(now.as_secs(), Ordering::Relaxed) != now.as_secs() {
             count.store(0, Ordering::Relaxed);
         }
-        if count.fetch_add(1, Ordering::Relaxed) < LOGGED_PER_SECOND_MAX {
+        if count.fetch_add(1, Ordering::Relaxed) < REJECTION_LOGS_PER_SECOND_MAX {
             tracing::warn!("{rejection}");
         }
     }
@@ -111,23 +117,25 @@ impl Verifier {
     fn check_host(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let fields = CertificateFields::of(leaf).ok_or(CertificateError::BadEncoding)?;
-        let has_dns_name = fields.names.iter().any(|name| matches!(name, Name::Dns(_)));
-        let counts = self.host_check == HostCheck::OrCommonName
+        let fields = CertificateFields::parse(leaf).ok_or(CertificateError::BadEncoding)?;
+        let has_dns_name = fields.names.iter().any(|name| matches!(name, SubjectAltName::Dns(_)));
+        let uses_common_name = self.host_check == HostCheck::AlternativeNamesOrCommonName
             && !has_dns_name
             && matches!(host, ServerName::DnsName(_))
-            && self.trust.as_ref().is_none_or(|trust| !trust.may_constrain_names(others));
-        let common_name = fields.common_name.filter(|_| counts).map(|name| Name::from_host(&name));
-        let presented: Vec<String> = fields.names.iter().chain(&common_name).map(Name::to_string).collect();
+            && self.trust.as_ref().is_none_or(|trust| !trust.may_constrain_names(intermediates));
+        let common_name =
+            fields.common_name.filter(|_| uses_common_name).map(|name| SubjectAltName::from_host(&name));
+        let presented: Vec<String> =
+            fields.names.iter().chain(&common_name).map(SubjectAltName::to_string).collect();
         if matches_host(&presented, &host.to_str()) {
             return Ok(());
         }
         let (host_name, names) = (host.to_str(), format!("{presented:?}"));
-        self.log(now, &format_args!("a certificate for {names:.300} is rejected: it does not name the host {host_name}. To issue a valid one: {ISSUE_COMMAND}"));
+        self.log_rejection(now, &format_args!("a certificate for {names:.300} is rejected: it does not name the host {host_name}. To issue a valid one: {ISSUE_COMMAND}"));
         Err(CertificateError::NotValidForNameContext { expected: host.to_owned(), presented }.into())
     }
 }
@@ -141,7 +149,7 @@ macro_rules! handshake_signatures {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.signatures.tls12(message, certificate, signed)
+            self.signature_verifier.verify_tls12(message, certificate, signed)
         }
 
         fn verify_tls13_signature(
@@ -150,18 +158,18 @@ macro_rules! handshake_signatures {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.signatures.tls13(message, certificate, signed)
+            self.signature_verifier.verify_tls13(message, certificate, signed)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.signatures.schemes()
+            self.signature_verifier.schemes()
         }
     };
 }
 
 impl ClientCertVerifier for Verifier {
     fn client_auth_mandatory(&self) -> bool {
-        self.is_required
+        self.is_client_auth_required
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -171,10 +179,10 @@ impl ClientCertVerifier for Verifier {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(leaf, others, now).map(|()| ClientCertVerified::assertion())
+        self.verify(leaf, intermediates, now).map(|()| ClientCertVerified::assertion())
     }
 
     handshake_signatures!();
@@ -184,14 +192,14 @@ impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verify(leaf, others, now)?;
+        self.verify(leaf, intermediates, now)?;
         if self.host_check != HostCheck::Off {
-            self.check_host(leaf, others, host, now)?;
+            self.check_host(leaf, intermediates, host, now)?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -8,12 +8,12 @@ const TOTAL_BYTES: usize = 64 << 20;
 
 /// Waits until all bytes have arrived. Returns the largest number of bytes that the shard received between
 /// two runs of this task.
-pub(super) async fn longest_run(stats: impl Fn() -> ConnectionStats) -> usize {
+pub(super) async fn max_bytes_between_yields(stats: impl Fn() -> ConnectionStats) -> usize {
     let (mut received, mut longest) = (0, 0);
     while received < TOTAL_BYTES {
         yield_now().await;
-        let now = stats().received_bytes as usize;
-        (received, longest) = (now, longest.max(now - received));
+        let total_received = stats().received_bytes as usize;
+        (received, longest) = (total_received, longest.max(total_received - received));
     }
     longest
 }
@@ -23,10 +23,10 @@ fn other_tasks_run_while_frames_of_any_length_keep_arriving() {
     for length in [4 << 10, 1 << 20, TOTAL_BYTES] {
         let server = Server::start(ConnectionConfig::default());
         let (reply, longest) = mpsc::channel();
-        server.commands[0].try_send(Command::LongestRun(reply)).ok().unwrap();
+        server.commands[0].try_send(Command::MaxBytesBetweenYields(reply)).ok().unwrap();
         server.wait_until("the shard has started measuring", || server.has_taken_commands(0));
         let mut client = server.client();
-        client.write_all(&response(&vec![kind::NO_REPLY; length]).repeat(TOTAL_BYTES / length)).unwrap();
+        client.write_all(&framed(&vec![kind::NO_REPLY; length]).repeat(TOTAL_BYTES / length)).unwrap();
         let longest = longest.recv_timeout(Duration::from_secs(60)).unwrap();
         // A task yields only after the receive that reaches its limit, and the order of the two tasks may
         // change.

@@ -63,9 +63,9 @@ pub(super) struct TestConnection {
     move_count: u8,
     cancelled_moves: u8,
     /// Set between leaving one shard and arriving on another.
-    packed: bool,
+    is_in_transit: bool,
     /// Whether the TLS handshake has completed, on a TLS listener.
-    is_secured: bool,
+    is_handshake_complete: bool,
 }
 
 #[derive(Default)]
@@ -73,12 +73,12 @@ struct TestService {
     shard: u8,
     deferred: RefCell<Vec<(Responder, BytesMut)>>,
     in_progress: Rc<RefCell<u32>>,
-    closed: RefCell<Option<mpsc::Sender<String>>>,
+    close_reason_sender: RefCell<Option<mpsc::Sender<String>>>,
     is_released: Arc<AtomicBool>,
-    security: Option<Arc<ServerConfig>>,
+    tls_config: Option<Arc<ServerConfig>>,
 }
 
-pub(super) fn response(payload: &[u8]) -> Bytes {
+pub(super) fn framed(payload: &[u8]) -> Bytes {
     let mut frame = BytesMut::with_capacity(4 + payload.len());
     frame.put_i32(i32::try_from(payload.len()).unwrap());
     frame.put_slice(payload);
@@ -86,7 +86,7 @@ pub(super) fn response(payload: &[u8]) -> Bytes {
 }
 
 fn reply(payload: &[u8]) -> Outcome {
-    Outcome::Reply(response(payload).into())
+    Outcome::Reply(framed(payload).into())
 }
 
 impl TestService {
@@ -109,7 +109,7 @@ impl Service for TestService {
     }
 
     fn security(&self, _: &ConnectionInfo) -> Option<Arc<ServerConfig>> {
-        self.security.clone()
+        self.tls_config.clone()
     }
 
     fn secured(
@@ -117,12 +117,12 @@ impl Service for TestService {
         client: &mut TestConnection,
         _: Option<Vec<CertificateDer<'static>>>,
     ) -> Result<(), CloseReason> {
-        assert!(!std::mem::replace(&mut client.is_secured, true), "secured was called twice");
+        assert!(!std::mem::replace(&mut client.is_handshake_complete, true), "secured was called twice");
         Ok(())
     }
 
     fn is_stranger(&self, client: &TestConnection) -> bool {
-        self.security.is_some() && !client.is_secured
+        self.tls_config.is_some() && !client.is_handshake_complete
     }
 
     fn pipelines(&self, _connection: &Self::Connection, frame: &[u8]) -> bool {
@@ -130,7 +130,7 @@ impl Service for TestService {
     }
 
     fn call(&self, client: &mut TestConnection, frame: BytesMut, slot: &Slot) -> Call {
-        assert!(!client.packed, "a request was started on a shard that the connection has left");
+        assert!(!client.is_in_transit, "a request was started on a shard that the connection has left");
         client.requests = client.requests.wrapping_add(1);
         match frame[0] {
             kind::MOVE => {
@@ -138,14 +138,14 @@ impl Service for TestService {
                 Call::Done(match frame.get(2) {
                     Some(&kind::MOVE_SILENT) => Outcome::NoReply,
                     Some(&kind::MOVE_MUTE) => {
-                        Outcome::ReplyThenMute { frame: response(&frame).into(), mute_ms: 100 }
+                        Outcome::ReplyThenMute { frame: framed(&frame).into(), mute_ms: 100 }
                     }
                     _ => reply(&frame),
                 })
             }
             kind::DESCRIBE => {
-                let TestConnection { requests, move_count: arrivals, cancelled_moves: stays, .. } = *client;
-                Call::Done(reply(&[self.shard, requests, arrivals, stays]))
+                let TestConnection { requests, move_count, cancelled_moves, .. } = *client;
+                Call::Done(reply(&[self.shard, requests, move_count, cancelled_moves]))
             }
             kind::DELAYED | kind::DELAYED_EXCLUSIVE => self.echo_after(frame),
             kind::DEFER => {
@@ -184,10 +184,10 @@ impl Service for TestService {
             }
             kind::MUTE => {
                 let mute_ms = u64::from(frame[1]) * 10;
-                Call::Done(Outcome::ReplyThenMute { frame: response(&frame).into(), mute_ms })
+                Call::Done(Outcome::ReplyThenMute { frame: framed(&frame).into(), mute_ms })
             }
             kind::ECHO_THEN_CLOSE => {
-                let (frame, reason) = (response(&frame).into(), CloseReason::Service("gone elsewhere"));
+                let (frame, reason) = (framed(&frame).into(), CloseReason::Service("gone elsewhere"));
                 Call::Done(Outcome::ReplyThenClose { frame, reason })
             }
             kind::COUNT => Call::Done(reply(&[u8::try_from(*self.in_progress.borrow()).unwrap()])),
@@ -196,22 +196,22 @@ impl Service for TestService {
     }
 
     fn leaves(&self, client: &mut TestConnection) {
-        assert!(!std::mem::replace(&mut client.packed, true));
+        assert!(!std::mem::replace(&mut client.is_in_transit, true));
     }
 
     fn stays(&self, client: &mut TestConnection) {
-        assert!(std::mem::take(&mut client.packed));
+        assert!(std::mem::take(&mut client.is_in_transit));
         client.cancelled_moves += 1;
     }
 
     fn arrives(&self, client: &mut TestConnection) {
-        assert!(std::mem::take(&mut client.packed));
+        assert!(std::mem::take(&mut client.is_in_transit));
         client.move_count = client.move_count.wrapping_add(1);
     }
 
     fn closed(&self, client: TestConnection, reason: &CloseReason) {
-        assert!(!client.packed);
-        if let Some(sender) = &*self.closed.borrow() {
+        assert!(!client.is_in_transit);
+        if let Some(sender) = &*self.close_reason_sender.borrow() {
             let _ = sender.send(reason.to_string());
         }
     }
@@ -220,7 +220,7 @@ impl Service for TestService {
 enum Command {
     Drain(Duration, mpsc::Sender<bool>),
     Stats(mpsc::Sender<ConnectionStats>),
-    LongestRun(mpsc::Sender<usize>),
+    MaxBytesBetweenYields(mpsc::Sender<usize>),
     /// Signals that the command is running, then blocks the shard until the other end of the channel is
     /// dropped.
     Block(mpsc::Sender<()>, mpsc::Receiver<()>),
@@ -231,18 +231,19 @@ struct ShardParams {
     accepted: Unbound<Accepted>,
     moved: Unbound<Moved<TestConnection>>,
     commands: Unbound<Command>,
-    closed: mpsc::Sender<String>,
+    close_reason_sender: mpsc::Sender<String>,
     channels: ShardChannels<TestConnection>,
     config: ConnectionConfig,
     is_released: Arc<AtomicBool>,
-    security: Option<Arc<ServerConfig>>,
+    tls_config: Option<Arc<ServerConfig>>,
 }
 
 impl ShardParams {
     async fn run(self, shard: u8) {
-        let closed = RefCell::new(Some(self.closed));
-        let (is_released, security) = (self.is_released, self.security);
-        let service = TestService { shard, closed, is_released, security, ..TestService::default() };
+        let close_reason_sender = RefCell::new(Some(self.close_reason_sender));
+        let (is_released, tls_config) = (self.is_released, self.tls_config);
+        let service =
+            TestService { shard, close_reason_sender, is_released, tls_config, ..TestService::default() };
         let connections = Connections::with_channels(Rc::new(service), self.config, self.channels);
         let serving = connections.clone().serve(self.accepted.bind().unwrap());
         let serving_moved = connections.clone().serve_moved(self.moved.bind().unwrap());
@@ -251,16 +252,16 @@ impl ShardParams {
             loop {
                 match commands.recv().await {
                     Command::Stats(reply) => reply.send(connections.stats()).unwrap(),
-                    Command::LongestRun(reply) => {
-                        reply.send(fairness::longest_run(|| connections.stats()).await).unwrap();
+                    Command::MaxBytesBetweenYields(reply) => {
+                        reply.send(fairness::max_bytes_between_yields(|| connections.stats()).await).unwrap();
                     }
                     Command::Drain(grace, reply) => {
                         reply.send(connections.drain(grace).await).unwrap();
                         return;
                     }
-                    Command::Block(blocked_sender, until) => {
+                    Command::Block(blocked_sender, unblock_receiver) => {
                         blocked_sender.send(()).unwrap();
-                        let _ = until.recv();
+                        let _ = unblock_receiver.recv();
                     }
                 }
             }
@@ -274,51 +275,56 @@ pub(super) struct Server {
     pub(super) acceptor: Acceptor,
     commands: Vec<Sender<Command>>,
     pub(super) channels: ShardChannels<TestConnection>,
-    reasons: mpsc::Receiver<String>,
+    close_reasons: mpsc::Receiver<String>,
     release_held: Arc<AtomicBool>,
     shards: Option<Shards>,
 }
 
 impl Server {
     pub(super) fn start(config: ConnectionConfig) -> Self {
-        Self::start_on(1, 1, config)
+        Self::start_with_shards(1, 1, config)
     }
 
-    /// Starts several shards. Every client connects to the first. At most `moved_max` connections may be in
+    /// Starts several shards. Every client connects to the first. At most `in_transit_max` connections may be in
     /// transit to a shard.
-    pub(super) fn start_on(shard_count: usize, moved_max: usize, config: ConnectionConfig) -> Self {
-        Self::start_secured(shard_count, moved_max, config, None)
+    pub(super) fn start_with_shards(
+        shard_count: usize,
+        in_transit_max: usize,
+        config: ConnectionConfig,
+    ) -> Self {
+        Self::start_with_tls(shard_count, in_transit_max, config, None)
     }
 
-    pub(super) fn start_secured(
+    pub(super) fn start_with_tls(
         shard_count: usize,
-        moved_max: usize,
+        in_transit_max: usize,
         config: ConnectionConfig,
-        security: Option<Arc<ServerConfig>>,
+        tls_config: Option<Arc<ServerConfig>>,
     ) -> Self {
         let listener =
             bind(&ListenerConfig { name: "TEST".to_owned(), address: ([127, 0, 0, 1], 0).into() }).unwrap();
         let address = listener.address();
-        let (closed, reasons) = mpsc::channel();
+        let (close_reason_sender, reasons) = mpsc::channel();
         let (accepted, accepted_inboxes): (Vec<_>, Vec<_>) =
             (0..shard_count).map(|_| mailbox(4_096).unwrap()).unzip();
         let (commands, command_inboxes): (Vec<_>, Vec<_>) =
             (0..shard_count).map(|_| mailbox(16).unwrap()).unzip();
         let (channels, moved_inboxes): (ShardChannels<TestConnection>, Vec<_>) =
-            (0..shard_count).map(|_| mailbox(moved_max).unwrap()).unzip();
+            (0..shard_count).map(|_| mailbox(in_transit_max).unwrap()).unzip();
         let is_released = Arc::new(AtomicBool::new(false));
         let inboxes = accepted_inboxes.into_iter().zip(moved_inboxes).zip(command_inboxes);
         let shard_params = inboxes.map(|((accepted, moved), commands)| ShardParams {
             accepted,
             moved,
             commands,
-            closed: closed.clone(),
+            close_reason_sender: close_reason_sender.clone(),
             channels: channels.clone(),
             config,
             is_released: is_released.clone(),
-            security: security.clone(),
+            tls_config: tls_config.clone(),
         });
-        let run = |context: ShardContext, seed: ShardParams| seed.run(u8::try_from(context.shard).unwrap());
+        let run =
+            |context: ShardContext, params: ShardParams| params.run(u8::try_from(context.shard).unwrap());
         let shards = run_shards(&ShardsConfig::new(shard_count), shard_params.collect(), run).unwrap();
         let accepted = vec![accepted[0].clone()];
         let acceptor = Acceptor::start(vec![listener], accepted, ConnectionLimits::default()).unwrap();
@@ -327,7 +333,7 @@ impl Server {
             acceptor,
             commands,
             channels,
-            reasons,
+            close_reasons: reasons,
             release_held: is_released,
             shards: Some(shards),
         }
@@ -372,29 +378,35 @@ impl Server {
 
     /// Blocks a shard until the returned value is dropped.
     pub(super) fn block(&self, shard: usize) -> mpsc::Sender<()> {
-        let ((blocked_sender, blocked_receiver), (until, blocks)) = (mpsc::channel(), mpsc::channel());
-        self.commands[shard].try_send(Command::Block(blocked_sender, blocks)).ok().unwrap();
+        let ((blocked_sender, blocked_receiver), (unblock_sender, unblock_receiver)) =
+            (mpsc::channel(), mpsc::channel());
+        self.commands[shard].try_send(Command::Block(blocked_sender, unblock_receiver)).ok().unwrap();
         blocked_receiver.recv_timeout(Duration::from_secs(20)).unwrap();
-        until
+        unblock_sender
     }
 
-    pub(super) fn reason(&self) -> String {
-        self.reasons.recv_timeout(Duration::from_secs(20)).unwrap()
+    pub(super) fn next_close_reason(&self) -> String {
+        self.close_reasons.recv_timeout(Duration::from_secs(20)).unwrap()
     }
 
-    pub(super) fn wait_for(&self, what: &str, condition: impl Fn(ConnectionStats) -> bool) {
-        self.wait_for_on(0, what, condition);
+    pub(super) fn wait_for_stats(&self, description: &str, condition: impl Fn(ConnectionStats) -> bool) {
+        self.wait_for_shard_stats(0, description, condition);
     }
 
-    pub(super) fn wait_for_on(&self, shard: usize, what: &str, condition: impl Fn(ConnectionStats) -> bool) {
+    pub(super) fn wait_for_shard_stats(
+        &self,
+        shard: usize,
+        description: &str,
+        condition: impl Fn(ConnectionStats) -> bool,
+    ) {
         let stats = || self.stats_of(shard);
-        self.wait_until(&format!("{what}; {:?}", stats()), || condition(stats()));
+        self.wait_until(&format!("{description}; {:?}", stats()), || condition(stats()));
     }
 
-    pub(super) fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
+    pub(super) fn wait_until(&self, description: &str, condition: impl Fn() -> bool) {
         let deadline = Instant::now() + Duration::from_secs(20);
         while !condition() {
-            assert!(Instant::now() < deadline, "timed out waiting for this condition: {what}");
+            assert!(Instant::now() < deadline, "timed out waiting for this condition: {description}");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
@@ -419,7 +431,7 @@ impl Drop for Server {
 }
 
 pub(super) fn send(client: &mut impl Write, payload: &[u8]) {
-    client.write_all(&response(payload)).unwrap();
+    client.write_all(&framed(payload)).unwrap();
 }
 
 pub(super) fn receive(client: &mut impl Read) -> Vec<u8> {
@@ -444,17 +456,17 @@ pub(super) fn assert_closed(client: &mut TcpStream) {
 fn frames_split_at_every_byte_get_responses() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
-    let mut wire = response(b"e1").to_vec();
-    wire.extend_from_slice(&response(b"l1 in the middle"));
-    wire.extend_from_slice(&response(b"e3"));
+    let mut wire = framed(b"e1").to_vec();
+    wire.extend_from_slice(&framed(b"l1 in the middle"));
+    wire.extend_from_slice(&framed(b"e3"));
     for split in 1..wire.len() {
         client.write_all(&wire[..split]).unwrap();
         if split % 5 == 0 {
             std::thread::sleep(Duration::from_millis(1));
         }
         client.write_all(&wire[split..]).unwrap();
-        let got: Vec<_> = (0..3).map(|_| receive(&mut client)).collect();
-        assert_eq!(got, [&b"e1"[..], b"l1 in the middle", b"e3"], "split at {split}");
+        let responses: Vec<_> = (0..3).map(|_| receive(&mut client)).collect();
+        assert_eq!(responses, [&b"e1"[..], b"l1 in the middle", b"e3"], "split at {split}");
     }
 }
 
@@ -485,7 +497,7 @@ fn pipelined_requests_run_concurrently_and_get_responses_in_order() {
     // Later requests complete sooner.
     let requests: Vec<Vec<u8>> =
         (0..10u8).map(|number| vec![kind::DELAYED, 100 - 10 * number, number]).collect();
-    let wire: Vec<u8> = requests.iter().flat_map(|request| response(request).to_vec()).collect();
+    let wire: Vec<u8> = requests.iter().flat_map(|request| framed(request).to_vec()).collect();
     client.write_all(&wire).unwrap();
     for request in &requests {
         assert_eq!(&receive(&mut client), request);
@@ -513,11 +525,11 @@ fn non_pipelined_request_runs_alone() {
         &[kind::DELAYED, 1],
         &[kind::COUNT, 0],
     ];
-    let wire: Vec<u8> = sequence.iter().flat_map(|request| response(request).to_vec()).collect();
+    let wire: Vec<u8> = sequence.iter().flat_map(|request| framed(request).to_vec()).collect();
     client.write_all(&wire).unwrap();
-    let got: Vec<_> = (0..5).map(|_| receive(&mut client)).collect();
+    let responses: Vec<_> = (0..5).map(|_| receive(&mut client)).collect();
     assert_eq!(
-        got,
+        responses,
         [
             vec![kind::DELAYED, 30],
             vec![0],
@@ -547,7 +559,7 @@ fn last_response_is_sent_before_the_connection_closes() {
     }
     assert_eq!(receive(&mut client), b"w1");
     assert_closed(&mut client);
-    assert_eq!(server.reason(), "gone elsewhere");
+    assert_eq!(server.next_close_reason(), "gone elsewhere");
 }
 
 #[test]
@@ -559,11 +571,11 @@ fn close_responds_to_earlier_requests_only() {
     }
     assert_eq!(receive(&mut client), [kind::DELAYED, 50]);
     assert_closed(&mut client);
-    assert_eq!(server.reason(), "asked to");
+    assert_eq!(server.next_close_reason(), "asked to");
     let mut client = server.client();
     send(&mut client, b"x");
     assert_closed(&mut client);
-    assert!(server.reason().contains("without a response"));
+    assert!(server.next_close_reason().contains("without a response"));
 }
 
 #[test]
@@ -578,7 +590,7 @@ fn garbage_and_frames_over_the_limit_close_the_connection() {
         client.write_all(garbage).unwrap();
         assert_eq!(receive(&mut client), b"e before");
         assert_closed(&mut client);
-        assert!(server.reason().contains("socket.request.max.bytes"));
+        assert!(server.next_close_reason().contains("socket.request.max.bytes"));
     }
     let mut client = server.client();
     send(&mut client, b"e the others go on");
@@ -621,7 +633,7 @@ fn requests_of_a_connection_are_bounded_in_number_and_bytes() {
     for number in 0..20 {
         send(&mut client, &[kind::DEFER, number]);
     }
-    server.wait_for("four requests", |stats| stats.requests == 4);
+    server.wait_for_stats("four requests", |stats| stats.requests == 4);
     std::thread::sleep(Duration::from_millis(50));
     assert_eq!(server.stats().requests, 4);
     let mut second = server.client();
@@ -630,7 +642,7 @@ fn requests_of_a_connection_are_bounded_in_number_and_bytes() {
     for _ in 0..5 {
         send(&mut second, &large);
     }
-    server.wait_for("two large requests", |stats| stats.requests == 4 + 2);
+    server.wait_for_stats("two large requests", |stats| stats.requests == 4 + 2);
     std::thread::sleep(Duration::from_millis(50));
     assert_eq!(server.stats().requests, 4 + 2);
 }
@@ -648,7 +660,7 @@ fn the_memory_of_the_shard_is_bounded_and_reading_resumes() {
             let mut client = server.client();
             let payload = payload.clone();
             std::thread::spawn(move || {
-                let wire = response(&payload);
+                let wire = framed(&payload);
                 let (half, rest) = wire.split_at(wire.len() / 2 + 1);
                 client.write_all(half).unwrap();
                 std::thread::sleep(Duration::from_millis(100));
@@ -688,7 +700,7 @@ fn idle_connections_and_half_frames_are_closed_and_busy_ones_are_not() {
     send(&mut other, &[kind::RELEASE]);
     receive(&mut other);
     assert_eq!(receive(&mut busy), [kind::DEFER, 1]);
-    assert_eq!(server.reason(), "idle for too long");
+    assert_eq!(server.next_close_reason(), "idle for too long");
 }
 
 #[test]
@@ -711,17 +723,17 @@ fn serves_a_client_alongside_a_thousand_idle_connections() {
     let server = Server::start(ConnectionConfig::default());
     crate::rt::preflight::raise_open_files();
     let clients: Vec<_> = (0..1_000).map(|_| server.client()).collect();
-    server.wait_for("all connections are open", |stats| stats.open == 1_000);
+    server.wait_for_stats("all connections are open", |stats| stats.open == 1_000);
     let mut next = server.client();
     for _ in 0..100 {
         send(&mut next, b"e");
         receive(&mut next);
     }
     let mut last = &clients[999];
-    last.write_all(&response(b"e awake")).unwrap();
+    last.write_all(&framed(b"e awake")).unwrap();
     receive(&mut last.try_clone().unwrap());
     drop(clients);
-    server.wait_for("all idle connections are closed", |stats| stats.open == 1);
+    server.wait_for_stats("all idle connections are closed", |stats| stats.open == 1);
 }
 
 #[test]
@@ -737,7 +749,9 @@ fn a_reset_ends_only_its_own_connection() {
         send(&mut other, b"e");
         receive(&mut other);
     }
-    server.wait_for("the reset connections are closed", |stats| stats.open == 1 && stats.request_bytes == 0);
+    server.wait_for_stats("the reset connections are closed", |stats| {
+        stats.open == 1 && stats.request_bytes == 0
+    });
 }
 
 #[test]
@@ -748,7 +762,7 @@ fn half_closed_client_still_gets_its_responses() {
     client.shutdown(Shutdown::Write).unwrap();
     assert_eq!(receive(&mut client), [kind::DELAYED, 50]);
     assert_closed(&mut client);
-    assert_eq!(server.reason(), "closed by the client");
+    assert_eq!(server.next_close_reason(), "closed by the client");
 }
 
 #[test]
@@ -758,7 +772,7 @@ fn shutdown_responds_to_in_flight_requests() {
     for number in 0..5 {
         send(&mut busy, &[kind::DELAYED, 100 + number]);
     }
-    server.wait_for("the requests are in flight", |stats| stats.requests == 5 && stats.open == 2);
+    server.wait_for_stats("the requests are in flight", |stats| stats.requests == 5 && stats.open == 2);
     let drained = server.start_drain(Duration::from_secs(10));
     for number in 0..5 {
         assert_eq!(receive(&mut busy), [kind::DELAYED, 100 + number]);
@@ -789,7 +803,7 @@ fn shutdown_responds_to_requests_that_have_already_arrived() {
     assert_closed(&mut client);
     assert_closed(&mut second);
     assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap());
-    assert_eq!(server.reason(), "the server is shutting down");
+    assert_eq!(server.next_close_reason(), "the server is shutting down");
 }
 
 /// A client that is never idle does not block shutdown. It gets its responses, and its connection is then
@@ -800,7 +814,7 @@ fn shutdown_does_not_wait_for_a_client_that_is_never_idle() {
     let mut client = server.client();
     let drained = server.start_drain(Duration::from_secs(30));
     // A request written while the server closes is lost, which cannot be avoided.
-    let request = response(&[kind::ECHO, 7]);
+    let request = framed(&[kind::ECHO, 7]);
     while client.write_all(&request).is_ok() && client.read_exact(&mut [0; 6]).is_ok() {}
     assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap(), "no connection should have been aborted");
 }
@@ -812,7 +826,7 @@ fn shutdown_aborts_connections_after_the_grace_period() {
     send(&mut stuck, &[kind::DEFER, 1]);
     // This client never reads, so the server waits on its full socket.
     send(&mut non_reading, &[kind::BIG, 255]);
-    server.wait_for("the requests are in flight", |stats| stats.requests == 2);
+    server.wait_for_stats("the requests are in flight", |stats| stats.requests == 2);
     let drained = server.start_drain(Duration::from_millis(100));
     assert!(!drained.recv_timeout(Duration::from_secs(20)).unwrap());
     assert_closed(&mut stuck);

@@ -79,11 +79,11 @@ struct Header {
 const _: () = assert!(size_of::<Header>() == HEADER_BYTES);
 const _: () = assert!(offset_of!(Header, group) == 24 && offset_of!(Header, small) == 40);
 const _: () = assert!(PARTS_MAX <= u16::MAX as usize && BODY_BYTES_MAX <= u32::MAX as usize);
-const CHECKED_FROM: usize = offset_of!(Header, body_crc);
+const HEADER_CHECKSUM_START: usize = offset_of!(Header, body_crc);
 
 impl Header {
     fn checksum(&self) -> u32 {
-        crc32c::crc32c(&self.as_bytes()[CHECKED_FROM..])
+        crc32c::crc32c(&self.as_bytes()[HEADER_CHECKSUM_START..])
     }
 }
 
@@ -213,33 +213,34 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Calls `take` with the slices of a frame in order: the header and table as one slice, then each part
+    /// Calls `emit_slice` with the slices of a frame in order: the header and table as one slice, then each part
     /// without copying.
     ///
     /// # Panics
     /// If the frame is out of bounds: see [`Frame::check`].
-    pub fn encode(&mut self, frame: Frame, version: u16, mut take: impl FnMut(Bytes)) {
+    pub fn encode(&mut self, frame: Frame, version: u16, mut emit_slice: impl FnMut(Bytes)) {
         let part_count = u16::try_from(frame.parts.len()).expect("parts are bounded");
         let body_bytes = u32::try_from(frame.body_bytes()).expect("a body is bounded");
         assert!(
             body_bytes as usize <= UNFRAGMENTED_BODY_BYTES_MAX,
             "a frame body of {body_bytes} bytes is too large to send in one piece"
         );
-        let front_bytes = HEADER_BYTES + LENGTH_BYTES * frame.parts.len();
-        if self.arena.capacity() < front_bytes {
-            self.arena = BytesMut::with_capacity(front_bytes.max(ARENA_BYTES));
+        let header_and_table_bytes = HEADER_BYTES + LENGTH_BYTES * frame.parts.len();
+        if self.arena.capacity() < header_and_table_bytes {
+            self.arena = BytesMut::with_capacity(header_and_table_bytes.max(ARENA_BYTES));
         }
         self.arena.extend_from_slice(&[0; HEADER_BYTES]);
-        put_table(&frame.parts, &mut self.arena);
+        put_length_table(&frame.parts, &mut self.arena);
         let mut front = self.arena.split();
         let mut body_crc = crc32c::crc32c(&front[HEADER_BYTES..]);
         let mut sums = frame.sums.iter().peekable();
         for (index, part) in frame.parts.iter().enumerate() {
-            let known = sums.next_if(|sum| sum.part == index);
-            let (front, rest) = part.split_at(known.map_or(part.len(), |sum| sum.from));
+            let known_checksum = sums.next_if(|checksum| checksum.part == index);
+            let (front, rest) = part.split_at(known_checksum.map_or(part.len(), |checksum| checksum.from));
             body_crc = crc32c::crc32c_append(body_crc, front);
-            if let Some(sum) = known {
-                body_crc = combine(body_crc, sum.crc, u32::try_from(rest.len()).expect("a body is bounded"));
+            if let Some(checksum) = known_checksum {
+                body_crc =
+                    combine(body_crc, checksum.crc, u32::try_from(rest.len()).expect("a body is bounded"));
             }
         }
         let mut header = Header {
@@ -258,12 +259,12 @@ impl Encoder {
         };
         header.header_crc = header.checksum().into();
         front[..HEADER_BYTES].copy_from_slice(header.as_bytes());
-        take(front.freeze());
-        frame.parts.into_iter().for_each(take);
+        emit_slice(front.freeze());
+        frame.parts.into_iter().for_each(emit_slice);
     }
 }
 
-struct Partial {
+struct PartialFrame {
     header: Header,
     /// A `Vec`, because unlike `BytesMut` it can grow by exactly the requested amount.
     body: Vec<u8>,
@@ -276,7 +277,7 @@ pub struct Decoder {
     version: Option<u16>,
     header: Header,
     header_bytes: usize,
-    partial: Option<Partial>,
+    partial: Option<PartialFrame>,
 }
 
 impl Default for Decoder {
@@ -301,24 +302,24 @@ impl Decoder {
             return Ok(None);
         }
         if let Some(partial) = self.partial.as_mut() {
-            let take = input.len().min(partial.body_bytes - partial.body.len());
-            partial.reserve(take);
-            partial.crc = crc32c::crc32c_append(partial.crc, &input[..take]);
-            partial.body.extend_from_slice(&input[..take]);
-            *input = &input[take..];
+            let take_bytes = input.len().min(partial.body_bytes - partial.body.len());
+            partial.reserve(take_bytes);
+            partial.crc = crc32c::crc32c_append(partial.crc, &input[..take_bytes]);
+            partial.body.extend_from_slice(&input[..take_bytes]);
+            *input = &input[take_bytes..];
         }
         self.take_complete()
     }
 
     /// Reads the header. Returns true once it is complete and valid.
     fn feed_header(&mut self, input: &mut &[u8]) -> Result<bool, FrameError> {
-        let take = input.len().min(HEADER_BYTES - self.header_bytes);
-        let filled = self.header_bytes + take;
-        self.header.as_mut_bytes()[self.header_bytes..filled].copy_from_slice(&input[..take]);
+        let take_bytes = input.len().min(HEADER_BYTES - self.header_bytes);
+        let filled = self.header_bytes + take_bytes;
+        self.header.as_mut_bytes()[self.header_bytes..filled].copy_from_slice(&input[..take_bytes]);
         self.header_bytes = filled;
-        *input = &input[take..];
-        let known = filled.min(MAGIC.len());
-        if self.header.magic[..known] != MAGIC[..known] {
+        *input = &input[take_bytes..];
+        let magic_bytes = filled.min(MAGIC.len());
+        if self.header.magic[..magic_bytes] != MAGIC[..magic_bytes] {
             return Err(FrameError::Magic);
         }
         if filled < HEADER_BYTES {
@@ -327,7 +328,7 @@ impl Decoder {
         self.header_bytes = 0;
         let body_bytes = self.check_header()?;
         let body = Vec::with_capacity(body_bytes.min(FIRST_STEP_BYTES));
-        self.partial = Some(Partial { header: self.header, body, body_bytes, crc: 0 });
+        self.partial = Some(PartialFrame { header: self.header, body, body_bytes, crc: 0 });
         Ok(true)
     }
 
@@ -381,15 +382,15 @@ impl Decoder {
     /// The first `count` bytes of that buffer must have been written.
     pub unsafe fn direct_received(&mut self, count: usize) -> Result<Option<Frame>, FrameError> {
         let Some(partial) = self.partial.as_mut() else { return Ok(None) };
-        let before = partial.body.len();
-        let length = before + count;
+        let previous_length = partial.body.len();
+        let length = previous_length + count;
         assert!(
             length <= partial.body_bytes.min(partial.body.capacity()),
             "received beyond the end of a frame"
         );
         // SAFETY: the caller has written these bytes, and they are within the capacity.
         unsafe { partial.body.set_len(length) };
-        partial.crc = crc32c::crc32c_append(partial.crc, &partial.body[before..]);
+        partial.crc = crc32c::crc32c_append(partial.crc, &partial.body[previous_length..]);
         self.take_complete()
     }
 
@@ -442,7 +443,7 @@ pub(super) fn split_parts(body: Bytes, part_count: usize) -> Result<Vec<Bytes>, 
     Ok(parts)
 }
 
-fn put_table(parts: &[Bytes], out: &mut BytesMut) {
+fn put_length_table(parts: &[Bytes], out: &mut BytesMut) {
     for part in parts {
         let length = u32::try_from(part.len()).expect("a body is bounded");
         out.extend_from_slice(&length.to_le_bytes());
@@ -450,21 +451,21 @@ fn put_table(parts: &[Bytes], out: &mut BytesMut) {
 }
 
 /// Encodes the table of part lengths that starts a body.
-pub(super) fn table_of(parts: &[Bytes]) -> Bytes {
+pub(super) fn encode_length_table(parts: &[Bytes]) -> Bytes {
     let mut table = BytesMut::with_capacity(parts.len() * LENGTH_BYTES);
-    put_table(parts, &mut table);
+    put_length_table(parts, &mut table);
     table.freeze()
 }
 
-impl Partial {
-    /// Ensures that `more` additional bytes fit, doubling the buffer up to the frame's length.
-    fn reserve(&mut self, more: usize) {
-        let held = self.body.len();
-        if self.body.capacity() - held >= more {
+impl PartialFrame {
+    /// Ensures that `additional` additional bytes fit, doubling the buffer up to the frame's length.
+    fn reserve(&mut self, additional: usize) {
+        let filled_bytes = self.body.len();
+        if self.body.capacity() - filled_bytes >= additional {
             return;
         }
-        let wanted = (self.body.capacity() * 2).max(held + more).min(self.body_bytes);
-        self.body.reserve_exact(wanted - held);
+        let new_capacity = (self.body.capacity() * 2).max(filled_bytes + additional).min(self.body_bytes);
+        self.body.reserve_exact(new_capacity - filled_bytes);
     }
 }
 

@@ -16,7 +16,7 @@ fn frame(parts: &[&'static [u8]]) -> Frame {
     }
 }
 
-fn wire(frames: &[Frame]) -> Vec<u8> {
+fn encode_frames(frames: &[Frame]) -> Vec<u8> {
     let mut encoder = Encoder::default();
     let mut bytes = Vec::new();
     for frame in frames {
@@ -40,8 +40,8 @@ fn read(decoder: &mut Decoder, mut input: &[u8]) -> Result<Vec<Frame>, FrameErro
 }
 
 /// Builds a header with arbitrary fields and a valid checksum.
-fn forge(change: impl FnOnce(&mut Header)) -> Vec<u8> {
-    let mut header = Header::read_from_bytes(&wire(&[Frame::new(1, 0, 0)])).unwrap();
+fn forge_header(change: impl FnOnce(&mut Header)) -> Vec<u8> {
+    let mut header = Header::read_from_bytes(&encode_frames(&[Frame::new(1, 0, 0)])).unwrap();
     change(&mut header);
     header.header_crc = header.checksum().into();
     header.as_bytes().to_vec()
@@ -53,7 +53,7 @@ fn hex(bytes: &[u8]) -> String {
 
 #[test]
 fn golden_bytes() {
-    let bytes = wire(&[frame(&[b"ab", b"", b"cde"])]);
+    let bytes = encode_frames(&[frame(&[b"ab", b"", b"cde"])]);
     let body = "020000000000000003000000".to_owned() + &hex(b"abcde");
     assert_eq!(hex(&bytes[64..]), body);
     let body_crc = crc32c::crc32c(&bytes[64..]);
@@ -77,7 +77,7 @@ fn golden_bytes() {
 const GOLDEN_CHECKSUMS: &str = "3416e540dcb7a9fd";
 
 #[test]
-fn payload_is_not_copied_on_the_way_out_and_is_one_buffer_on_the_way_in() {
+fn payload_is_encoded_without_copying_and_decoded_into_one_buffer() {
     let payload = Bytes::from(vec![7; 5_000]);
     let sent = Frame { parts: vec![payload.slice(..100), payload.slice(100..)], ..Frame::new(1, 2, 3) };
     let mut slices = Vec::new();
@@ -93,21 +93,21 @@ fn payload_is_not_copied_on_the_way_out_and_is_one_buffer_on_the_way_in() {
 #[test]
 fn known_checksums_are_reused_by_the_encoder() {
     let parts = vec![Bytes::from_static(b"head"), vec![7; 5_000].into(), Bytes::new(), vec![8; 300].into()];
-    let sum =
+    let known_checksum =
         |part: usize, from: usize| KnownChecksum { part, from, crc: crc32c::crc32c(&parts[part][from..]) };
-    let sums = vec![sum(1, 21), sum(2, 0), sum(3, 0)];
+    let sums = vec![known_checksum(1, 21), known_checksum(2, 0), known_checksum(3, 0)];
     let plain = Frame { parts: parts.clone(), ..Frame::new(1, 2, 3) };
     let sent = Frame { sums: sums.clone(), ..plain.clone() };
-    assert_eq!(wire(&[sent]), wire(&[plain]));
+    assert_eq!(encode_frames(&[sent]), encode_frames(&[plain]));
     let wrong = KnownChecksum { crc: sums[0].crc ^ 1, ..sums[0] };
-    let bytes = wire(&[Frame { parts, sums: vec![wrong], ..Frame::new(1, 2, 3) }]);
+    let bytes = encode_frames(&[Frame { parts, sums: vec![wrong], ..Frame::new(1, 2, 3) }]);
     assert!(matches!(read(&mut decoder(), &bytes), Err(FrameError::BodyChecksum { .. })));
 }
 
 #[test]
-fn frames_split_at_every_byte_come_out_whole_and_every_truncation_gives_none() {
+fn split_frames_are_reassembled_and_truncated_frames_are_not_returned() {
     let frames = vec![frame(&[]), frame(&[b"x"]), frame(&[b"", b"yz", b""])];
-    let bytes = wire(&frames);
+    let bytes = encode_frames(&frames);
     for split in 0..=bytes.len() {
         let mut decoder = decoder();
         let mut got = read(&mut decoder, &bytes[..split]).unwrap();
@@ -119,8 +119,8 @@ fn frames_split_at_every_byte_come_out_whole_and_every_truncation_gives_none() {
 }
 
 #[test]
-fn every_flipped_bit_is_noticed() {
-    let bytes = wire(&[frame(&[b"some payload", b"more"])]);
+fn every_flipped_bit_is_detected() {
+    let bytes = encode_frames(&[frame(&[b"some payload", b"more"])]);
     for bit in 0..bytes.len() * 8 {
         let mut bytes = bytes.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
@@ -132,7 +132,7 @@ fn every_flipped_bit_is_noticed() {
 fn lengths_out_of_bounds_are_rejected_before_anything_is_allocated() {
     for bytes in [u32::MAX, i32::MAX as u32, UNFRAGMENTED_BODY_BYTES_MAX as u32 + 1] {
         let mut decoder = decoder();
-        let header = forge(|header| {
+        let header = forge_header(|header| {
             header.body_bytes = bytes.into();
             header.part_count = 1.into();
         });
@@ -141,7 +141,7 @@ fn lengths_out_of_bounds_are_rejected_before_anything_is_allocated() {
         assert_eq!(decoder.held_bytes(), 0);
     }
     for (bytes, parts) in [(0, 1), (3, 1), (4, 2), (1, 0), (65_536, PARTS_MAX as u16 + 1)] {
-        let header = forge(|header| {
+        let header = forge_header(|header| {
             header.body_bytes = U32::new(bytes);
             header.part_count = U16::new(parts);
         });
@@ -158,7 +158,7 @@ fn part_lengths_that_do_not_make_up_the_body_are_rejected() {
     for lengths in [[1u32, 1], [3, 0], [u32::MAX, 3], [u32::MAX, u32::MAX], [0, 0]] {
         let mut body: Vec<u8> = lengths.iter().flat_map(|length| length.to_le_bytes()).collect();
         body.extend_from_slice(b"xxxx");
-        let mut bytes = forge(|header| {
+        let mut bytes = forge_header(|header| {
             header.body_bytes = U32::new(body.len() as u32);
             header.part_count = U16::new(2);
             header.body_crc = crc32c::crc32c(&body).into();
@@ -170,15 +170,15 @@ fn part_lengths_that_do_not_make_up_the_body_are_rejected() {
 
 #[test]
 fn versions_kinds_and_reserved_bytes_are_checked() {
-    let of_version = |version: u16| forge(|header| header.version = version.into());
-    assert!(read(&mut decoder(), &of_version(1)).is_ok());
-    let error = read(&mut decoder(), &of_version(2)).unwrap_err();
+    let header_with_version = |version: u16| forge_header(|header| header.version = version.into());
+    assert!(read(&mut decoder(), &header_with_version(1)).is_ok());
+    let error = read(&mut decoder(), &header_with_version(2)).unwrap_err();
     assert_eq!(error, FrameError::Version { got: 2, expected: Some(1) });
-    let error = read(&mut Decoder::default(), &of_version(1)).unwrap_err();
+    let error = read(&mut Decoder::default(), &header_with_version(1)).unwrap_err();
     assert_eq!(error, FrameError::Version { got: 1, expected: None });
-    assert!(matches!(read(&mut decoder(), &forge(|h| h.kind = 0)), Err(FrameError::Kind { .. })));
-    assert!(matches!(read(&mut decoder(), &forge(|h| h.zero[6] = 1)), Err(FrameError::Kind { .. })));
-    let control = forge(|header| {
+    assert!(matches!(read(&mut decoder(), &forge_header(|h| h.kind = 0)), Err(FrameError::Kind { .. })));
+    assert!(matches!(read(&mut decoder(), &forge_header(|h| h.zero[6] = 1)), Err(FrameError::Kind { .. })));
+    let control = forge_header(|header| {
         header.kind = KIND_FRAGMENT + 1;
         header.version = CONTROL_VERSION.into();
         header.body_bytes = U32::new(CONTROL_BODY_BYTES_MAX as u32 + 1);
@@ -197,7 +197,7 @@ fn other_protocols_are_detected_by_their_first_bytes() {
 #[test]
 fn memory_grows_only_with_what_arrives() {
     let mut decoder = decoder();
-    let header = forge(|header| {
+    let header = forge_header(|header| {
         header.body_bytes = U32::new(UNFRAGMENTED_BODY_BYTES_MAX as u32);
         header.part_count = 1.into();
     });
@@ -216,7 +216,7 @@ fn memory_grows_only_with_what_arrives() {
 fn a_large_frame_is_received_in_place() {
     let payload = Bytes::from((0..3_000_001u32).map(|index| (index % 251) as u8).collect::<Vec<_>>());
     let sent = Frame { parts: vec![payload.slice(..7), payload.slice(7..)], ..Frame::new(9, 1, 2) };
-    let bytes = wire(std::slice::from_ref(&sent));
+    let bytes = encode_frames(std::slice::from_ref(&sent));
     let mut decoder = decoder();
     assert!(read(&mut decoder, &bytes[..100]).unwrap().is_empty());
     let mut position = 100;
@@ -252,7 +252,7 @@ proptest! {
         frames in prop::collection::vec(any_frame(), 0..12),
         pieces in prop::collection::vec(1usize..400, 1..40),
     ) {
-        let bytes = wire(&frames);
+        let bytes = encode_frames(&frames);
         prop_assert_eq!(bytes.len(), frames.iter().map(Frame::wire_bytes).sum::<usize>());
         let (mut decoder, mut got, mut rest) = (decoder(), Vec::new(), &bytes[..]);
         for piece in pieces.iter().cycle() {

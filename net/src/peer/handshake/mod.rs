@@ -73,8 +73,8 @@ impl ClusterId {
     /// Parses a cluster id. Returns `None` if the text is empty, too long or not printable ASCII.
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
-        let printable = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
-        if !printable || text.len() > CLUSTER_ID_BYTES_MAX {
+        let is_printable = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
+        if !is_printable || text.len() > CLUSTER_ID_BYTES_MAX {
             return None;
         }
         let mut bytes = [0; CLUSTER_ID_BYTES_MAX];
@@ -155,9 +155,9 @@ impl Members {
     /// Returns the host that the peer's certificate must be valid for, if the node is known.
     pub(super) fn expected_host(&self, theirs: &HandshakeMessage) -> Option<Arc<str>> {
         let is_registered = self.nodes.get(&theirs.node) == Some(&Some(theirs.directory));
-        let moved =
+        let configured_address =
             self.configured.get(&theirs.node).filter(|address| theirs.address.as_ref() == Some(address));
-        match moved.filter(|_| is_registered) {
+        match configured_address.filter(|_| is_registered) {
             Some(address) => Some(super::security::host_of(address).into()),
             None => self.hosts.get(&theirs.node).cloned(),
         }
@@ -223,7 +223,7 @@ impl Rejection {
         let body = frame.parts.first().map_or(&[][..], |part| part);
         let (code, text) = body.split_at(body.len().min(2));
         let number = u16::from_le_bytes(code.try_into().unwrap_or([0xFF; 2]));
-        let known = [
+        let known_codes = [
             RejectionCode::Version,
             RejectionCode::Cluster,
             RejectionCode::WrongNode,
@@ -235,7 +235,8 @@ impl Rejection {
             RejectionCode::Removed,
             RejectionCode::Untrusted,
         ];
-        let code = known.into_iter().find(|code| *code as u16 == number).unwrap_or(RejectionCode::Unknown);
+        let code =
+            known_codes.into_iter().find(|code| *code as u16 == number).unwrap_or(RejectionCode::Unknown);
         let line = String::from_utf8_lossy(&text[..text.len().min(REJECTION_TEXT_BYTES_MAX)]);
         Self { code, text: line.chars().map(|c| if c.is_control() { '?' } else { c }).collect() }
     }
@@ -277,8 +278,8 @@ impl HandshakeMessage {
         } else {
             let end = bytes.cluster.iter().position(|byte| *byte == 0).unwrap_or(CLUSTER_ID_BYTES_MAX);
             let text = std::str::from_utf8(&bytes.cluster[..end]).unwrap_or("");
-            let padded = bytes.cluster[end..].iter().all(|byte| *byte == 0);
-            Some(ClusterId::new(text).filter(|_| padded).ok_or_else(|| malformed("cluster id"))?)
+            let is_zero_padded = bytes.cluster[end..].iter().all(|byte| *byte == 0);
+            Some(ClusterId::new(text).filter(|_| is_zero_padded).ok_or_else(|| malformed("cluster id"))?)
         };
         let shard_count = bytes.shard_count.get();
         if shard_count == 0 || usize::from(shard_count) > SHARDS_MAX {
@@ -316,9 +317,11 @@ fn read_address(rest: &[u8]) -> Option<Option<Arc<str>>> {
 /// Whether `text` is a `host:port` that is short enough for a handshake.
 #[must_use]
 pub fn is_address(text: &str) -> bool {
-    let printable = text.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_printable = text.bytes().all(|byte| byte.is_ascii_graphic());
     let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-    printable && text.len() <= ADDRESS_BYTES_MAX && parts.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+    is_printable
+        && text.len() <= ADDRESS_BYTES_MAX
+        && parts.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
 /// Decides whether to accept the node that sent `theirs`, and returns the protocol version to use. `dialled`
@@ -335,29 +338,30 @@ pub fn validate_handshake(
     theirs: &HandshakeMessage,
 ) -> Result<u16, Rejection> {
     let reject = |code, text| Err(Rejection::new(code, text));
-    let (us, their_node) = (ours.node, theirs.node);
+    let (our_node, their_node) = (ours.node, theirs.node);
     let version = ours.versions.1.min(theirs.versions.1);
     if version < ours.versions.0.max(theirs.versions.0) {
-        let (a, b) = (ours.versions, theirs.versions);
+        let (our_versions, their_versions) = (ours.versions, theirs.versions);
         let text = format!(
-            "node {us} supports protocol versions {} to {}, but node {their_node} supports {} to {}: upgrade the \
+            "node {our_node} supports protocol versions {} to {}, but node {their_node} supports {} to {}: upgrade the \
              older one",
-            a.0, a.1, b.0, b.1
+            our_versions.0, our_versions.1, their_versions.0, their_versions.1
         );
         return reject(RejectionCode::Version, text);
     }
-    if theirs.incarnation == ours.incarnation && their_node == us {
-        let text = format!("node {us} has dialled itself: an address in its peer list is its own");
+    if theirs.incarnation == ours.incarnation && their_node == our_node {
+        let text = format!("node {our_node} has dialled itself: an address in its peer list is its own");
         return reject(RejectionCode::Itself, text);
     }
-    if their_node == us {
-        let text = format!("two nodes claim node id {us}: give each its own node_id");
+    if their_node == our_node {
+        let text = format!("two nodes claim node id {our_node}: give each its own node_id");
         return reject(RejectionCode::DuplicateNode, text);
     }
-    let (wanted, is) = dialled.map_or((theirs.dialled_node, us), |dialled| (dialled, their_node));
-    if wanted != is {
+    let (expected_node, actual_node) =
+        dialled.map_or((theirs.dialled_node, our_node), |dialled| (dialled, their_node));
+    if expected_node != actual_node {
         let text = format!(
-            "node {wanted} was dialled, but node {is} responded: correct the address in the peer list"
+            "node {expected_node} was dialled, but node {actual_node} responded: correct the address in the peer list"
         );
         return reject(RejectionCode::WrongNode, text);
     }
@@ -365,14 +369,14 @@ pub fn validate_handshake(
         && our_cluster != their_cluster
     {
         let text = format!(
-            "node {us} belongs to cluster {our_cluster}, but node {their_node} belongs to cluster \
+            "node {our_node} belongs to cluster {our_cluster}, but node {their_node} belongs to cluster \
              {their_cluster}: correct the peer list, or start one of the nodes on its own data directory"
         );
         return reject(RejectionCode::Cluster, text);
     }
     if theirs.directory == ours.directory {
         let text = format!(
-            "nodes {us} and {their_node} have the same data directory id: one runs on a copy of the other's \
+            "nodes {our_node} and {their_node} have the same data directory id: one runs on a copy of the other's \
              directory"
         );
         return reject(RejectionCode::Directory, text);

@@ -24,7 +24,7 @@ fn members() -> Members {
     Members { nodes, removed: BTreeSet::from([Uuid::from_u128(4)]), ..Members::default() }
 }
 
-fn code(dialled: Option<i32>, theirs: &HandshakeMessage) -> Option<RejectionCode> {
+fn rejection_code(dialled: Option<i32>, theirs: &HandshakeMessage) -> Option<RejectionCode> {
     let rejection = validate_handshake(&handshake(1), &members(), dialled, theirs).err()?;
     assert!(!rejection.text.is_empty() && !rejection.text.contains('\n'));
     assert!(rejection.text.len() <= REJECTION_TEXT_BYTES_MAX);
@@ -32,43 +32,52 @@ fn code(dialled: Option<i32>, theirs: &HandshakeMessage) -> Option<RejectionCode
 }
 
 #[test]
-fn each_reason_for_a_rejection() {
+fn each_invalid_handshake_gets_its_rejection_code() {
     let two = handshake(2);
-    assert_eq!(code(None, &two), None);
-    assert_eq!(code(Some(2), &two), None);
-    let other = |change: fn(&mut HandshakeMessage)| {
+    assert_eq!(rejection_code(None, &two), None);
+    assert_eq!(rejection_code(Some(2), &two), None);
+    let code_with_change = |change: fn(&mut HandshakeMessage)| {
         let mut theirs = handshake(2);
         change(&mut theirs);
-        code(None, &theirs)
+        rejection_code(None, &theirs)
     };
-    assert_eq!(other(|theirs| theirs.versions = (2, 3)), Some(RejectionCode::Version));
-    assert_eq!(other(|theirs| theirs.versions = (0, 0)), Some(RejectionCode::Version));
-    assert_eq!(other(|theirs| theirs.versions = (0, 9)), None);
-    assert_eq!(other(|theirs| theirs.cluster = ClusterId::new("other")), Some(RejectionCode::Cluster));
-    assert_eq!(other(|theirs| theirs.cluster = None), None, "a fresh node is accepted");
-    assert_eq!(other(|theirs| theirs.dialled_node = 3), Some(RejectionCode::WrongNode));
-    assert_eq!(code(Some(3), &two), Some(RejectionCode::WrongNode));
-    assert_eq!(other(|theirs| theirs.node = 1), Some(RejectionCode::DuplicateNode));
-    assert_eq!(code(Some(2), &handshake(1)), Some(RejectionCode::Itself));
-    assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(9)), Some(RejectionCode::Directory));
-    assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(1)), Some(RejectionCode::Directory));
-    assert_eq!(code(None, &handshake(7)), Some(RejectionCode::Stranger));
+    assert_eq!(code_with_change(|theirs| theirs.versions = (2, 3)), Some(RejectionCode::Version));
+    assert_eq!(code_with_change(|theirs| theirs.versions = (0, 0)), Some(RejectionCode::Version));
+    assert_eq!(code_with_change(|theirs| theirs.versions = (0, 9)), None);
+    assert_eq!(
+        code_with_change(|theirs| theirs.cluster = ClusterId::new("other")),
+        Some(RejectionCode::Cluster)
+    );
+    assert_eq!(code_with_change(|theirs| theirs.cluster = None), None, "a fresh node is accepted");
+    assert_eq!(code_with_change(|theirs| theirs.dialled_node = 3), Some(RejectionCode::WrongNode));
+    assert_eq!(rejection_code(Some(3), &two), Some(RejectionCode::WrongNode));
+    assert_eq!(code_with_change(|theirs| theirs.node = 1), Some(RejectionCode::DuplicateNode));
+    assert_eq!(rejection_code(Some(2), &handshake(1)), Some(RejectionCode::Itself));
+    assert_eq!(
+        code_with_change(|theirs| theirs.directory = Uuid::from_u128(9)),
+        Some(RejectionCode::Directory)
+    );
+    assert_eq!(
+        code_with_change(|theirs| theirs.directory = Uuid::from_u128(1)),
+        Some(RejectionCode::Directory)
+    );
+    assert_eq!(rejection_code(None, &handshake(7)), Some(RejectionCode::Stranger));
     let fresh =
         |node: i32| HandshakeMessage { cluster: None, directory: Uuid::from_u128(50), ..handshake(node) };
-    assert_eq!(code(None, &fresh(7)), None, "a new node that wants to join is accepted");
-    assert_eq!(code(None, &fresh(2)), None, "a known node with an empty disk may join again");
+    assert_eq!(rejection_code(None, &fresh(7)), None, "a new node that wants to join is accepted");
+    assert_eq!(rejection_code(None, &fresh(2)), None, "a known node with an empty disk may join again");
     let removed = handshake(4);
     for theirs in [removed.clone(), HandshakeMessage { cluster: None, ..removed.clone() }] {
         assert_eq!(
-            code(None, &theirs),
+            rejection_code(None, &theirs),
             Some(RejectionCode::Removed),
             "a removed directory is refused even if its node is listed"
         );
-        assert_eq!(code(Some(4), &theirs), Some(RejectionCode::Removed));
+        assert_eq!(rejection_code(Some(4), &theirs), Some(RejectionCode::Removed));
     }
-    assert_eq!(code(None, &fresh(4)), None, "a removed node with an empty disk may join again");
-    let open = Members { admits_strangers: true, ..members() };
-    assert_eq!(validate_handshake(&handshake(1), &open, None, &handshake(7)), Ok(1));
+    assert_eq!(rejection_code(None, &fresh(4)), None, "a removed node with an empty disk may join again");
+    let open_membership = Members { admits_strangers: true, ..members() };
+    assert_eq!(validate_handshake(&handshake(1), &open_membership, None, &handshake(7)), Ok(1));
 }
 
 #[test]
@@ -89,9 +98,9 @@ fn a_node_with_outdated_metadata_accepts_new_nodes_and_new_disks_of_its_cluster(
 #[test]
 fn the_newest_common_version_is_chosen() {
     let ours = HandshakeMessage { versions: (2, 5), ..handshake(1) };
-    for (theirs, agreed) in [((1, 3), Some(3)), ((5, 9), Some(5)), ((1, 1), None), ((6, 9), None)] {
+    for (theirs, expected_version) in [((1, 3), Some(3)), ((5, 9), Some(5)), ((1, 1), None), ((6, 9), None)] {
         let theirs = HandshakeMessage { versions: theirs, ..handshake(2) };
-        assert_eq!(validate_handshake(&ours, &members(), None, &theirs).ok(), agreed);
+        assert_eq!(validate_handshake(&ours, &members(), None, &theirs).ok(), expected_version);
     }
 }
 

@@ -7,7 +7,7 @@ use rustls::{ClientConnection, StreamOwned};
 
 use super::super::security::host_of;
 use super::*;
-use crate::rt::transport::authority::{self, Authority, is_for_host};
+use crate::rt::transport::authority::{self, TestCa, is_for_host};
 
 /// The host names that the cluster has recorded for the nodes of these tests. All nodes are reached at
 /// 127.0.0.1.
@@ -15,19 +15,19 @@ const HOSTS: [&str; 4] = ["", "one.example", "two.example", "three.example"];
 
 fn members() -> Members {
     let hosts = (1..).zip(&HOSTS[1..]).map(|(node, host)| (node, (*host).into()));
-    Members { hosts: hosts.collect(), ..any_member() }
+    Members { hosts: hosts.collect(), ..open_membership() }
 }
 
-fn link_tls(authority: &Authority, identity: &authority::Identity) -> LinkTls {
+fn link_tls(authority: &TestCa, identity: &authority::Identity) -> LinkTls {
     LinkTls {
-        server: authority.server(identity, true, &[&TLS13]),
-        client: authority.client(Some(identity), &[&TLS13]),
+        server: authority.server_config(identity, true, &[&TLS13]),
+        client: authority.client_config(Some(identity), &[&TLS13]),
     }
 }
 
 /// Creates the TLS configurations of the node at this index of [`HOSTS`].
-fn tls_of(authority: &Authority, node: usize) -> LinkTls {
-    link_tls(authority, &authority.identity(&["127.0.0.1", HOSTS[node]]))
+fn tls_of(authority: &TestCa, node: usize) -> LinkTls {
+    link_tls(authority, &authority.issue_identity(&["127.0.0.1", HOSTS[node]]))
 }
 
 fn start(node: i32, mode: LinkMode, tls: LinkTls) -> Node {
@@ -36,18 +36,18 @@ fn start(node: i32, mode: LinkMode, tls: LinkTls) -> Node {
     Node::serve(registry, long_timeout_config(), ([127, 0, 0, 1], 0).into())
 }
 
-fn start_good(authority: &Authority, node: i32, mode: LinkMode) -> Node {
+fn start_with_valid_certificate(authority: &TestCa, node: i32, mode: LinkMode) -> Node {
     start(node, mode, tls_of(authority, node as usize))
 }
 
 /// Dials, sends a frame, and waits for it.
 fn assert_connects(from: &Node, to: &Node, to_node: i32) {
     let events = from.dial(to_node, &to.address.to_string());
-    up(&events);
-    assert_passes(from, to);
+    wait_for_up(&events);
+    assert_frame_delivered(from, to);
 }
 
-fn assert_passes(from: &Node, to: &Node) {
+fn assert_frame_delivered(from: &Node, to: &Node) {
     to.run(|shard| shard.sink.frames.borrow_mut().clear());
     from.run(|shard| shard.link.as_ref().unwrap().try_send(Frame::new(1, 0, 7)).unwrap());
     to.wait_for("the frame arrives", |shard| shard.sink.frames.borrow().len() == 1);
@@ -56,10 +56,13 @@ fn assert_passes(from: &Node, to: &Node) {
 #[test]
 fn adjacent_modes_of_a_rolling_migration_are_compatible() {
     use LinkMode::{Accept, Dial, Plain, Require};
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let pairs = [(Plain, Plain), (Plain, Accept), (Accept, Accept), (Accept, Dial), (Dial, Dial)];
     for (mode, next) in pairs.into_iter().chain([(Dial, Require), (Require, Require)]) {
-        let (one, two) = (start_good(&authority, 1, mode), start_good(&authority, 2, next));
+        let (one, two) = (
+            start_with_valid_certificate(&authority, 1, mode),
+            start_with_valid_certificate(&authority, 2, next),
+        );
         assert_connects(&one, &two, 2);
         assert_connects(&two, &one, 1);
         let plain = |mode| usize::from(mode < Dial);
@@ -69,27 +72,30 @@ fn adjacent_modes_of_a_rolling_migration_are_compatible() {
 
 #[test]
 fn skipped_migration_steps_are_reported_and_do_no_harm() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (plain, secured) = (
         Node::serve(
             Registry::new(&identity(1), members()),
             long_timeout_config(),
             ([127, 0, 0, 1], 0).into(),
         ),
-        start_good(&authority, 2, LinkMode::Require),
+        start_with_valid_certificate(&authority, 2, LinkMode::Require),
     );
-    let DownReason::RefusedByPeer(rejection) = down(&plain.dial(2, &secured.address.to_string())) else {
+    let DownReason::RefusedByPeer(rejection) = wait_for_down(&plain.dial(2, &secured.address.to_string()))
+    else {
         panic!()
     };
     assert_eq!(rejection.code, RejectionCode::Untrusted);
     assert!(rejection.text.contains("accepts only TLS: set links"), "{rejection}");
-    let DownReason::Security(reason) = down(&secured.dial(1, &plain.address.to_string())) else { panic!() };
+    let DownReason::Security(reason) = wait_for_down(&secured.dial(1, &plain.address.to_string())) else {
+        panic!()
+    };
     assert!(reason.contains("if its peer connections use plaintext, set links"), "{reason}");
     for node in [&plain, &secured] {
         node.wait_for("the refusal is counted", |shard| shard.incoming.stats().refused >= 1);
         node.run(|shard| shard.link.take().unwrap().stop());
     }
-    let third = start_good(&authority, 3, LinkMode::Dial);
+    let third = start_with_valid_certificate(&authority, 3, LinkMode::Dial);
     assert_connects(&third, &secured, 2);
     third.run(|shard| shard.link.take().unwrap().stop());
     assert_connects(&plain, &third, 3);
@@ -97,16 +103,17 @@ fn skipped_migration_steps_are_reported_and_do_no_harm() {
 
 #[test]
 fn certificate_authenticates_only_the_node_it_was_issued_for() {
-    let authority = Authority::new();
-    let one = start_good(&authority, 1, LinkMode::Require);
-    let client = authority.identity(&[]);
+    let authority = TestCa::new();
+    let one = start_with_valid_certificate(&authority, 1, LinkMode::Require);
+    let client = authority.issue_identity(&[]);
     let impostors = [
         ("another node's", tls_of(&authority, 3)),
         ("a client's", LinkTls { client: link_tls(&authority, &client).client, ..tls_of(&authority, 2) }),
     ];
     for (case_name, tls) in impostors {
         let two = start(2, LinkMode::Require, tls);
-        let DownReason::RefusedByPeer(rejection) = down(&two.dial(1, &one.address.to_string())) else {
+        let DownReason::RefusedByPeer(rejection) = wait_for_down(&two.dial(1, &one.address.to_string()))
+        else {
             panic!("{case_name}")
         };
         assert_eq!(rejection.code, RejectionCode::Untrusted, "{case_name}");
@@ -114,26 +121,31 @@ fn certificate_authenticates_only_the_node_it_was_issued_for() {
     }
     // The impostor responds at the address of node 2, and its certificate is valid for the dialled name.
     let two = start(2, LinkMode::Require, tls_of(&authority, 3));
-    let DownReason::RefusedByUs(rejection) = down(&one.dial(2, &two.address.to_string())) else { panic!() };
+    let DownReason::RefusedByUs(rejection) = wait_for_down(&one.dial(2, &two.address.to_string())) else {
+        panic!()
+    };
     assert_eq!(rejection.code, RejectionCode::Untrusted);
     one.run(|shard| shard.link.take().unwrap().stop());
 
-    let other_authority = Authority::new();
-    let no_certificate = LinkTls { client: authority.client(None, &[&TLS13]), ..tls_of(&authority, 2) };
-    let other_host = link_tls(&authority, &authority.identity(&["two.example"]));
+    let other_authority = TestCa::new();
+    let no_certificate =
+        LinkTls { client: authority.client_config(None, &[&TLS13]), ..tls_of(&authority, 2) };
+    let other_host = link_tls(&authority, &authority.issue_identity(&["two.example"]));
     for (tls, expected) in
         [(no_certificate, "CertificateRequired"), (tls_of(&other_authority, 2), "invalid peer certificate")]
     {
         let two = start(2, LinkMode::Require, tls);
-        let reason = down(&two.dial(1, &one.address.to_string()));
+        let reason = wait_for_down(&two.dial(1, &one.address.to_string()));
         let DownReason::Security(reason) = reason else { panic!("{reason:?}") };
         assert!(reason.contains(expected), "{reason}");
     }
     let two = start(2, LinkMode::Require, other_host);
-    let DownReason::Security(reason) = down(&one.dial(2, &two.address.to_string())) else { panic!() };
+    let DownReason::Security(reason) = wait_for_down(&one.dial(2, &two.address.to_string())) else {
+        panic!()
+    };
     assert!(reason.contains("not valid for name"), "{reason}");
 
-    let mut plain = Fake::dial(one.address);
+    let mut plain = FakePeer::dial(one.address);
     let response = plain.exchange_handshakes(handshake(2));
     assert_eq!(Rejection::from_frame(&response).code, RejectionCode::Untrusted);
     assert!(plain.receive().is_none());
@@ -156,16 +168,16 @@ fn moved_node_may_use_a_certificate_for_its_host_in_the_node_file() {
 }
 
 #[test]
-fn half_a_handshake_is_closed_in_time() {
-    let authority = Authority::new();
-    let one = start_good(&authority, 1, LinkMode::Accept);
-    let config = authority.client(None, &[&TLS13]);
+fn incomplete_tls_handshake_times_out() {
+    let authority = TestCa::new();
+    let one = start_with_valid_certificate(&authority, 1, LinkMode::Accept);
+    let config = authority.client_config(None, &[&TLS13]);
     let mut session = ClientConnection::new(config, ServerName::try_from("one.example").unwrap()).unwrap();
     let mut hello = Vec::new();
     session.write_tls(&mut hello).unwrap();
     let lengths = [0, 1, hello.len() / 2, hello.len()];
     let fakes = lengths.map(|length| {
-        let mut fake = Fake::dial(one.address);
+        let mut fake = FakePeer::dial(one.address);
         fake.stream.write_all(&hello[..length]).unwrap();
         fake
     });
@@ -178,17 +190,20 @@ fn half_a_handshake_is_closed_in_time() {
 
 #[test]
 fn replaced_certificates_apply_only_to_new_connections() {
-    let (before, after) = (Authority::new(), Authority::new());
-    let (one, two) = (start_good(&before, 1, LinkMode::Require), start_good(&before, 2, LinkMode::Require));
+    let (old_authority, new_authority) = (TestCa::new(), TestCa::new());
+    let (one, two) = (
+        start_with_valid_certificate(&old_authority, 1, LinkMode::Require),
+        start_with_valid_certificate(&old_authority, 2, LinkMode::Require),
+    );
     assert_connects(&one, &two, 2);
-    one.registry.security().replace(tls_of(&after, 1));
-    two.registry.security().replace(tls_of(&after, 2));
-    assert_passes(&one, &two);
+    one.registry.security().replace(tls_of(&new_authority, 1));
+    two.registry.security().replace(tls_of(&new_authority, 2));
+    assert_frame_delivered(&one, &two);
     assert_connects(&two, &one, 1);
-    assert_passes(&one, &two);
+    assert_frame_delivered(&one, &two);
     assert_eq!(one.run(|shard| shard.link.as_ref().unwrap().stats().connections), 1);
-    for (authority, is_trusted) in [(&before, false), (&after, true)] {
-        let config = authority.client(Some(&authority.identity(&["two.example"])), &[&TLS13]);
+    for (authority, is_trusted) in [(&old_authority, false), (&new_authority, true)] {
+        let config = authority.client_config(Some(&authority.issue_identity(&["two.example"])), &[&TLS13]);
         let session = ClientConnection::new(config, ServerName::try_from("one.example").unwrap()).unwrap();
         let mut client = StreamOwned::new(session, TcpStream::connect(one.address).unwrap());
         assert_eq!(client.write_all(b"CHRK").is_ok(), is_trusted);
@@ -198,25 +213,28 @@ fn replaced_certificates_apply_only_to_new_connections() {
 /// Some frames exceed the number of bytes that a task encrypts before it yields, and one frame is sent in
 /// pieces.
 #[test]
-fn long_frames_pass_in_both_directions_in_order() {
+fn large_frames_are_delivered_in_order_in_both_directions() {
     const COUNT: u64 = 300;
     let length = |number: u64| match number {
         100 => 20 << 20,
         _ if number.is_multiple_of(10) => (1 << 20) + number as usize,
         _ => (number * 97 % 70_000) as usize,
     };
-    let authority = Authority::new();
-    let nodes = [start_good(&authority, 1, LinkMode::Require), start_good(&authority, 2, LinkMode::Require)];
+    let authority = TestCa::new();
+    let nodes = [
+        start_with_valid_certificate(&authority, 1, LinkMode::Require),
+        start_with_valid_certificate(&authority, 2, LinkMode::Require),
+    ];
     let pattern = pattern(20 << 20);
     let (done, all_received) = mpsc::channel();
     for node in &nodes {
         let (done, expected) = (done.clone(), pattern.clone());
         node.run(move |shard| {
-            let (mut next, mut has_long) = (0, false);
-            *shard.sink.take.borrow_mut() = Some(Box::new(move |frame| {
+            let (mut next, mut has_large_frame) = (0, false);
+            *shard.sink.frame_handler.borrow_mut() = Some(Box::new(move |frame| {
                 let number = frame.group;
                 if number == 100 {
-                    has_long = true;
+                    has_large_frame = true;
                 } else {
                     next += u64::from(next == 100);
                     assert_eq!(number, next);
@@ -224,7 +242,7 @@ fn long_frames_pass_in_both_directions_in_order() {
                 }
                 let start = (number as usize * 7) % 1_000;
                 assert!(frame.parts.concat() == expected[start..start + length(number)], "frame {number}");
-                if next == COUNT && has_long {
+                if next == COUNT && has_large_frame {
                     done.send(()).unwrap();
                 }
             }));
@@ -232,7 +250,7 @@ fn long_frames_pass_in_both_directions_in_order() {
     }
     let events =
         [nodes[0].dial(2, &nodes[1].address.to_string()), nodes[1].dial(1, &nodes[0].address.to_string())];
-    events.iter().for_each(|events| drop(up(events)));
+    events.iter().for_each(|events| drop(wait_for_up(events)));
     for node in &nodes {
         let pattern = pattern.clone();
         node.run(move |shard| spawn(send_many(shard.link.clone().unwrap(), pattern, COUNT, length)));
@@ -245,22 +263,30 @@ fn long_frames_pass_in_both_directions_in_order() {
 
 #[test]
 fn certificate_is_checked_against_the_known_then_advertised_then_dialled_host() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let security = LinkSecurity::new(LinkMode::Require, tls_of(&authority, 1), is_for_host);
-    let peer_certificate = authority.identity(&["two.example", "::1"]).certificate;
-    let at = |address: &str| HandshakeMessage { address: Some(address.into()), ..handshake(2) };
+    let peer_certificate = authority.issue_identity(&["two.example", "::1"]).certificate;
+    let handshake_with_address =
+        |address: &str| HandshakeMessage { address: Some(address.into()), ..handshake(2) };
     let verify = |theirs: &HandshakeMessage, known, dialled| {
-        security.verify(Some(&peer_certificate), theirs, known, dialled).is_ok()
+        security.verify_certificate(Some(&peer_certificate), theirs, known, dialled).is_ok()
     };
-    assert!(verify(&at("elsewhere:1"), Some("two.example"), None));
+    assert!(verify(&handshake_with_address("elsewhere:1"), Some("two.example"), None));
     assert!(
-        !verify(&at("two.example:1"), Some("elsewhere"), Some("two.example")),
+        !verify(&handshake_with_address("two.example:1"), Some("elsewhere"), Some("two.example")),
         "the known host takes precedence over the advertised host"
     );
-    assert!(verify(&at("two.example:1"), None, None) && verify(&at("[::1]:1"), None, None));
-    assert!(!verify(&at("elsewhere:1"), None, Some("two.example")));
+    assert!(
+        verify(&handshake_with_address("two.example:1"), None, None)
+            && verify(&handshake_with_address("[::1]:1"), None, None)
+    );
+    assert!(!verify(&handshake_with_address("elsewhere:1"), None, Some("two.example")));
     assert!(verify(&handshake(2), None, Some("two.example")) && !verify(&handshake(2), None, None));
-    assert!(security.verify(None, &at("two.example:1"), Some("two.example"), None).is_err());
+    assert!(
+        security
+            .verify_certificate(None, &handshake_with_address("two.example:1"), Some("two.example"), None)
+            .is_err()
+    );
     for (address, host) in [("a.example:1", "a.example"), ("[::1]:1", "::1"), ("10.0.0.1:1", "10.0.0.1")] {
         assert_eq!(host_of(address), host);
     }

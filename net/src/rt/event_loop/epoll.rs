@@ -25,7 +25,7 @@ use crate::rt::executor::reset_cpu_affinity;
 use crate::rt::panics::AbortOnPanic;
 
 /// Maximum number of events per call. Further events are returned by the next call.
-const EVENTS: usize = 256;
+const EVENTS_PER_CALL_MAX: usize = 256;
 
 /// The tasks that wait for a descriptor: one reader and one writer.
 #[derive(Default)]
@@ -36,11 +36,11 @@ struct Waiters {
 
 pub(in crate::rt) struct Epoll {
     epoll: OwnedFd,
-    waiting: HashMap<RawFd, Waiters>,
+    waiters: HashMap<RawFd, Waiters>,
     /// Completions that can be returned without a system call.
     completed: Vec<(u64, i32)>,
-    to_disk: Sender<(u64, IoOperation)>,
-    from_disk: Receiver<(u64, i32)>,
+    disk_requests: Sender<(u64, IoOperation)>,
+    disk_completions: Receiver<(u64, i32)>,
     eventfd: Arc<OwnedFd>,
 }
 
@@ -53,20 +53,27 @@ impl Epoll {
         let disk_wakeup = wakeup.clone();
         thread::Builder::new()
             .name("disk".to_owned())
-            .spawn(move || serve(&requests, &completions, &disk_wakeup))?;
+            .spawn(move || run_disk_thread(&requests, &completions, &disk_wakeup))?;
         let (waiting, completed) = (HashMap::new(), Vec::new());
-        Ok(Self { epoll, waiting, completed: completed, to_disk, from_disk, eventfd: wakeup })
+        Ok(Self {
+            epoll,
+            waiters: waiting,
+            completed,
+            disk_requests: to_disk,
+            disk_completions: from_disk,
+            eventfd: wakeup,
+        })
     }
 
-    pub(super) fn enqueue(&mut self, number: usize, operation: &IoOperation) -> io::Result<()> {
+    pub(super) fn enqueue(&mut self, operation_number: usize, operation: &IoOperation) -> io::Result<()> {
         let IoOperation::Ready(descriptor, direction) = operation else {
-            let sent = self.to_disk.send((number as u64, operation.clone()));
+            let sent = self.disk_requests.send((operation_number as u64, operation.clone()));
             return sent.map_err(|_| io::Error::other("the disk I/O thread has exited"));
         };
-        let waiting = self.waiting.entry(*descriptor).or_default();
+        let waiting = self.waiters.entry(*descriptor).or_default();
         match direction {
-            Direction::Read => waiting.reader = Some(number),
-            Direction::Write => waiting.writer = Some(number),
+            Direction::Read => waiting.reader = Some(operation_number),
+            Direction::Write => waiting.writer = Some(operation_number),
         }
         if self.arm(*descriptor).is_err() {
             // The error surfaces when the descriptor is used.
@@ -77,7 +84,7 @@ impl Epoll {
 
     /// Arms a one-shot event for the directions that tasks are waiting for.
     fn arm(&self, descriptor: RawFd) -> io::Result<()> {
-        let Some(waiting) = self.waiting.get(&descriptor) else { return Ok(()) };
+        let Some(waiting) = self.waiters.get(&descriptor) else { return Ok(()) };
         let mut events = EventFlags::ONESHOT;
         events.set(EventFlags::IN | EventFlags::RDHUP, waiting.reader.is_some());
         events.set(EventFlags::OUT, waiting.writer.is_some());
@@ -91,13 +98,13 @@ impl Epoll {
     }
 
     fn complete(&mut self, descriptor: RawFd, events: EventFlags) {
-        let Some(waiting) = self.waiting.get_mut(&descriptor) else { return };
+        let Some(waiting) = self.waiters.get_mut(&descriptor) else { return };
         let is_closed = events.intersects(EventFlags::ERR | EventFlags::HUP);
         if is_closed || events.intersects(EventFlags::IN | EventFlags::RDHUP) {
-            self.completed.extend(waiting.reader.take().map(|number| (number as u64, 0)));
+            self.completed.extend(waiting.reader.take().map(|operation_number| (operation_number as u64, 0)));
         }
         if is_closed || events.contains(EventFlags::OUT) {
-            self.completed.extend(waiting.writer.take().map(|number| (number as u64, 0)));
+            self.completed.extend(waiting.writer.take().map(|operation_number| (operation_number as u64, 0)));
         }
         if waiting.reader.is_some() || waiting.writer.is_some() {
             // The event was for the other direction, but a one-shot event disarms both directions, so arm it
@@ -106,38 +113,39 @@ impl Epoll {
                 self.complete(descriptor, EventFlags::ERR);
             }
         } else {
-            self.waiting.remove(&descriptor);
+            self.waiters.remove(&descriptor);
         }
     }
 
-    pub(super) fn cancel_poll(&mut self, number: usize, descriptor: RawFd) {
-        if let Some(waiting) = self.waiting.get_mut(&descriptor) {
-            waiting.reader.take_if(|reader| *reader == number);
-            waiting.writer.take_if(|writer| *writer == number);
+    pub(super) fn cancel_poll(&mut self, operation_number: usize, descriptor: RawFd) {
+        if let Some(waiting) = self.waiters.get_mut(&descriptor) {
+            waiting.reader.take_if(|reader| *reader == operation_number);
+            waiting.writer.take_if(|writer| *writer == operation_number);
             if waiting.reader.is_none() && waiting.writer.is_none() {
-                self.waiting.remove(&descriptor);
+                self.waiters.remove(&descriptor);
             }
         }
         // SAFETY: the wait is cancelled before its descriptor is closed.
         let descriptor = unsafe { BorrowedFd::borrow_raw(descriptor) };
         // Keep the descriptor registered while a task waits for the other direction.
-        if !self.waiting.contains_key(&descriptor.as_raw_fd()) {
+        if !self.waiters.contains_key(&descriptor.as_raw_fd()) {
             let _ = epoll::delete(&self.epoll, descriptor);
         }
-        self.completed.push((number as u64, -libc::ECANCELED));
+        self.completed.push((operation_number as u64, -libc::ECANCELED));
     }
 
     pub(super) fn enter(&mut self, wait: Wait, completions: &mut Vec<(u64, i32)>) -> io::Result<()> {
         let zero_timeout = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let time = match wait {
+        let timeout = match wait {
             Wait::NoSyscall => return Ok(()),
-            Wait::AtMost(time) if self.completed.is_empty() => {
-                time.map(|time| Timespec::try_from(time).unwrap_or(zero_timeout))
+            Wait::Blocking(timeout) if self.completed.is_empty() => {
+                timeout.map(|timeout| Timespec::try_from(timeout).unwrap_or(zero_timeout))
             }
             _ => Some(zero_timeout),
         };
-        let mut events = [Event { flags: EventFlags::empty(), data: EventData::new_u64(0) }; EVENTS];
-        let count = match epoll::wait(&self.epoll, &mut events[..], time.as_ref()) {
+        let mut events =
+            [Event { flags: EventFlags::empty(), data: EventData::new_u64(0) }; EVENTS_PER_CALL_MAX];
+        let count = match epoll::wait(&self.epoll, &mut events[..], timeout.as_ref()) {
             Ok(count) => count,
             Err(Errno::INTR) => 0,
             Err(error) => return Err(error.into()),
@@ -148,7 +156,7 @@ impl Epoll {
                 // Read the counter before taking the results, so that a result that arrives in between
                 // signals the eventfd again.
                 let _ = rustix::io::read(&*self.eventfd, &mut [0u8; 8][..]);
-                self.completed.extend(self.from_disk.try_iter());
+                self.completed.extend(self.disk_completions.try_iter());
             } else {
                 self.complete(descriptor, event.flags);
             }
@@ -159,14 +167,21 @@ impl Epoll {
 }
 
 /// The disk I/O thread.
-fn serve(requests: &Receiver<(u64, IoOperation)>, completions: &Sender<(u64, i32)>, eventfd: &OwnedFd) {
+fn run_disk_thread(
+    requests: &Receiver<(u64, IoOperation)>,
+    completions: &Sender<(u64, i32)>,
+    eventfd: &OwnedFd,
+) {
     let _guard = AbortOnPanic;
     reset_cpu_affinity();
-    for (number, operation) in requests {
+    for (operation_number, operation) in requests {
         let (is_write_result, result) = execute(&operation);
         let result = result.unwrap_or_else(|error| -error.raw_os_error().unwrap_or(libc::EIO));
         drop(operation);
-        if completions.send((number | if is_write_result { WRITE_RESULT_FLAG } else { 0 }, result)).is_err() {
+        if completions
+            .send((operation_number | if is_write_result { WRITE_RESULT_FLAG } else { 0 }, result))
+            .is_err()
+        {
             return;
         }
         // A write to an eventfd fails only when it is already readable.

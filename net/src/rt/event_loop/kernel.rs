@@ -16,15 +16,15 @@ pub(super) enum Wait {
     /// Do not wait and make no system call. Only take the completions that are already available.
     NoSyscall,
     /// Wait for a completion, with an optional timeout.
-    AtMost(Option<Duration>),
+    Blocking(Option<Duration>),
 }
 
-pub(in crate::rt) enum Kernel {
+pub(in crate::rt) enum IoBackend {
     Uring(Uring),
     Epoll(Epoll),
 }
 
-impl Kernel {
+impl IoBackend {
     /// Queues an operation, which is submitted by the next [`Self::enter`] at the latest. The caller must
     /// keep the operation alive until it completes.
     ///

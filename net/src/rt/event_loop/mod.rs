@@ -11,7 +11,7 @@
 //! their buffers. WAL writes and their syncs go through the io_uring. Each `IoOperation` ends with one
 //! `Completion`.
 //!
-//! Reading order: [`tasks`], [`timers`], [`operations`] (operations in flight), [`kernel`] (submission),
+//! Reading order: [`tasks`], [`timers`], [`operations`] (operations in flight), [`backend`] (submission),
 //! [`ready`] (descriptor readiness), [`file`].
 //!
 //! Invariants:
@@ -38,8 +38,8 @@ use std::time::Duration;
 
 use super::clock;
 use epoll::Epoll;
-use kernel::{Kernel, Wait};
-use operations::{Abandoned, Completion, IoOperation, Operations};
+use kernel::{IoBackend, Wait};
+use operations::{AbandonOutcome, Completion, IoOperation, Operations};
 pub(super) use tasks::Task;
 use tasks::Tasks;
 use timers::Timers;
@@ -63,15 +63,15 @@ pub(super) struct EventLoop {
     tasks: Tasks,
     timers: RefCell<Timers>,
     operations: RefCell<Operations>,
-    kernel: RefCell<Kernel>,
+    backend: RefCell<IoBackend>,
     /// Buffer for the completions of one iteration, reused to avoid allocation.
     completed: Cell<Vec<(u64, i32)>>,
     /// Whether a disk operation was queued since the last system call.
-    is_urgent: Cell<bool>,
+    has_queued_disk_io: Cell<bool>,
     /// Number of iterations since the last system call, and the time at which that call returned.
     iterations_since_syscall: Cell<u32>,
     last_syscall_ns: Cell<u64>,
-    worst_late_ns: Cell<u64>,
+    max_timer_delay_ns: Cell<u64>,
 }
 
 thread_local! {
@@ -90,25 +90,25 @@ pub(super) fn is_current() -> bool {
 
 /// Whether this thread's loop uses epoll, or `None` if the thread has no loop.
 pub(super) fn is_on_epoll() -> Option<bool> {
-    with_current(|event_loop| matches!(*event_loop.kernel.borrow(), Kernel::Epoll(_)))
+    with_current(|event_loop| matches!(*event_loop.backend.borrow(), IoBackend::Epoll(_)))
 }
 
 /// Returns the maximum delay with which a timer of this thread has fired, in nanoseconds.
-pub(super) fn worst_late_ns() -> Option<u64> {
-    with_current(|event_loop| event_loop.worst_late_ns.get())
+pub(super) fn max_timer_delay_ns() -> Option<u64> {
+    with_current(|event_loop| event_loop.max_timer_delay_ns.get())
 }
 
 /// The resources for a thread's loop, created in advance so that a failure can be reported.
-pub(super) struct PreparedLoop(Kernel);
+pub(super) struct PreparedLoop(IoBackend);
 
 /// Creates an io_uring with `depth` submission queue entries.
 pub(super) fn prepare_uring(depth: usize) -> io::Result<PreparedLoop> {
-    Ok(PreparedLoop(Kernel::Uring(Uring::new(depth)?)))
+    Ok(PreparedLoop(IoBackend::Uring(Uring::new(depth)?)))
 }
 
 /// Creates an epoll instance and a thread for disk I/O.
 pub(super) fn prepare_epoll() -> io::Result<PreparedLoop> {
-    Ok(PreparedLoop(Kernel::Epoll(Epoll::new()?)))
+    Ok(PreparedLoop(IoBackend::Epoll(Epoll::new()?)))
 }
 
 impl PreparedLoop {
@@ -119,23 +119,23 @@ impl PreparedLoop {
             tasks: Tasks::default(),
             timers: RefCell::default(),
             operations: RefCell::default(),
-            kernel: RefCell::new(self.0),
+            backend: RefCell::new(self.0),
             completed: Cell::default(),
-            is_urgent: Cell::new(false),
+            has_queued_disk_io: Cell::new(false),
             iterations_since_syscall: Cell::new(0),
             last_syscall_ns: Cell::new(0),
-            worst_late_ns: Cell::new(0),
+            max_timer_delay_ns: Cell::new(0),
         });
         CURRENT.set(Some(event_loop.clone()));
-        let ended = Rc::new(Cell::new(false));
-        let end = ended.clone();
+        let is_finished = Rc::new(Cell::new(false));
+        let finished_flag = is_finished.clone();
         let future = body();
         spawn(async move {
             future.await;
-            end.set(true);
+            finished_flag.set(true);
         })
         .detach();
-        while !ended.get() {
+        while !is_finished.get() {
             event_loop.poll_events();
             event_loop.tasks.run(TASKS_PER_ITERATION);
         }
@@ -165,40 +165,40 @@ impl EventLoop {
     /// Wakes the tasks whose timers are due or whose operations have completed. Blocks if no task is ready.
     fn poll_events(&self) {
         let now_ns = clock::monotonic_ns();
-        let until_next = self.wake_due(now_ns);
+        let until_next_timer = self.wake_due_timers(now_ns);
         self.iterations_since_syscall.set(self.iterations_since_syscall.get() + 1);
-        let is_due = self.iterations_since_syscall.get() >= ITERATIONS_PER_SYSCALL
+        let is_syscall_due = self.iterations_since_syscall.get() >= ITERATIONS_PER_SYSCALL
             || now_ns - self.last_syscall_ns.get() >= NS_PER_SYSCALL;
         let wait = match self.tasks.is_idle() {
-            true => Wait::AtMost(until_next),
-            false if self.is_urgent.get() || is_due => Wait::NonBlocking,
+            true => Wait::Blocking(until_next_timer),
+            false if self.has_queued_disk_io.get() || is_syscall_due => Wait::NonBlocking,
             false => Wait::NoSyscall,
         };
         self.enter(wait);
     }
 
     /// Wakes the timers that are due; returns the time until the next one.
-    fn wake_due(&self, now_ns: u64) -> Option<Duration> {
+    fn wake_due_timers(&self, now_ns: u64) -> Option<Duration> {
         loop {
             // The borrow is released before the waker is called.
             let due = self.timers.borrow_mut().take_due(now_ns);
-            let Some((at_ns, waker)) = due else { break };
-            self.worst_late_ns.set(self.worst_late_ns.get().max(now_ns - at_ns));
+            let Some((deadline_ns, waker)) = due else { break };
+            self.max_timer_delay_ns.set(self.max_timer_delay_ns.get().max(now_ns - deadline_ns));
             waker.wake();
         }
-        let next_ns = self.timers.borrow().next_ns()?;
+        let next_ns = self.timers.borrow().next_deadline_ns()?;
         Some(Duration::from_nanos(next_ns.saturating_sub(now_ns)))
     }
 
     /// Submits the pending operations, waits if `wait` allows it, and processes the completions.
     fn enter(&self, wait: Wait) {
         let mut completed = self.completed.take();
-        let entered = self.kernel.borrow_mut().enter(wait, &mut completed);
+        let enter_result = self.backend.borrow_mut().enter(wait, &mut completed);
         // This fails only if the ring is broken, in which case no socket or file operation could ever
         // complete.
-        entered.expect("the shard's io_uring or epoll call failed");
+        enter_result.expect("the shard's io_uring or epoll call failed");
         if !matches!(wait, Wait::NoSyscall) {
-            self.is_urgent.set(false);
+            self.has_queued_disk_io.set(false);
             self.iterations_since_syscall.set(0);
             self.last_syscall_ns.set(clock::monotonic_ns());
         }
@@ -217,20 +217,20 @@ impl EventLoop {
             if self.operations.borrow().is_empty() {
                 return;
             }
-            self.enter(Wait::AtMost(Some(EXIT_WAIT)));
+            self.enter(Wait::Blocking(Some(EXIT_WAIT)));
         }
         self.operations.borrow_mut().leak();
     }
 
     fn submit(&self, operation: IoOperation) -> io::Result<usize> {
-        let is_urgent = !matches!(operation, IoOperation::Ready(..));
+        let is_disk_io = !matches!(operation, IoOperation::Ready(..));
         let mut operations = self.operations.borrow_mut();
         let number = operations.open(operation);
-        if let Err(error) = self.kernel.borrow_mut().enqueue(number, operations.operation(number)) {
-            operations.forget(number);
+        if let Err(error) = self.backend.borrow_mut().enqueue(number, operations.operation(number)) {
+            operations.unregister(number);
             return Err(error);
         }
-        self.is_urgent.set(self.is_urgent.get() || is_urgent);
+        self.has_queued_disk_io.set(self.has_queued_disk_io.get() || is_disk_io);
         Ok(number)
     }
 }
@@ -239,41 +239,41 @@ impl EventLoop {
 ///
 /// If it is dropped early, a readiness poll is cancelled. Any other operation runs to completion and keeps
 /// its memory until then.
-pub(super) struct Submitted {
+pub(super) struct SubmittedOperation {
     number: usize,
-    done: bool,
+    is_done: bool,
 }
 
-impl Submitted {
+impl SubmittedOperation {
     /// Queues an operation, which is submitted with the next system call at the latest.
     fn submit(operation: IoOperation) -> io::Result<Self> {
         let number = with_current(|event_loop| event_loop.submit(operation));
-        Ok(Self { number: number.expect("I/O must be submitted on a shard")?, done: false })
+        Ok(Self { number: number.expect("I/O must be submitted on a shard")?, is_done: false })
     }
 }
 
-impl Future for Submitted {
+impl Future for SubmittedOperation {
     type Output = Completion;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Completion> {
-        assert!(!self.done, "polled after completion");
+        assert!(!self.is_done, "polled after completion");
         let number = self.number;
         let result = with_current(|event_loop| event_loop.operations.borrow_mut().poll(number, context));
         let result = result.unwrap_or(Poll::Pending);
-        self.done = result.is_ready();
+        self.is_done = result.is_ready();
         result
     }
 }
 
-impl Drop for Submitted {
+impl Drop for SubmittedOperation {
     fn drop(&mut self) {
-        if self.done {
+        if self.is_done {
             return;
         }
         with_current(|event_loop| {
             let abandoned = event_loop.operations.borrow_mut().abandon(self.number);
-            if let Abandoned::Polling(descriptor) = abandoned {
-                event_loop.kernel.borrow_mut().cancel_poll(self.number, descriptor);
+            if let AbandonOutcome::Polling(descriptor) = abandoned {
+                event_loop.backend.borrow_mut().cancel_poll(self.number, descriptor);
             }
         });
     }
@@ -281,28 +281,28 @@ impl Drop for Submitted {
 
 /// A future that completes at a deadline, never earlier.
 pub(super) struct Sleep {
-    at_ns: u64,
-    number: Option<u64>,
+    deadline_ns: u64,
+    timer_number: Option<u64>,
 }
 
-/// Completes after `pause`.
-pub(super) fn sleep(pause: Duration) -> Sleep {
-    let pause_ns = u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX);
-    Sleep { at_ns: clock::monotonic_ns().saturating_add(pause_ns), number: None }
+/// Completes after `duration`.
+pub(super) fn sleep(duration: Duration) -> Sleep {
+    let duration_ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+    Sleep { deadline_ns: clock::monotonic_ns().saturating_add(duration_ns), timer_number: None }
 }
 
 impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let at_ns = self.at_ns;
+        let deadline_ns = self.deadline_ns;
         let is_pending = with_current(|event_loop| {
             let mut timers = event_loop.timers.borrow_mut();
-            match self.number {
-                Some(number) => timers.update_waker(at_ns, number, context.waker()),
-                None if at_ns <= clock::monotonic_ns() => false,
+            match self.timer_number {
+                Some(number) => timers.update_waker(deadline_ns, number, context.waker()),
+                None if deadline_ns <= clock::monotonic_ns() => false,
                 None => {
-                    self.number = Some(timers.set(at_ns, context.waker().clone()));
+                    self.timer_number = Some(timers.set(deadline_ns, context.waker().clone()));
                     true
                 }
             }
@@ -310,15 +310,15 @@ impl Future for Sleep {
         if is_pending.expect("sleep must be called on a shard") {
             return Poll::Pending;
         }
-        self.number = None;
+        self.timer_number = None;
         Poll::Ready(())
     }
 }
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        if let Some(number) = self.number {
-            with_current(|event_loop| event_loop.timers.borrow_mut().cancel(self.at_ns, number));
+        if let Some(number) = self.timer_number {
+            with_current(|event_loop| event_loop.timers.borrow_mut().cancel(self.deadline_ns, number));
         }
     }
 }

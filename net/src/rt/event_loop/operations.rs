@@ -57,7 +57,7 @@ pub(super) const WRITE_RESULT_FLAG: u64 = 1 << 62;
 
 /// The state of an operation at the time it was abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Abandoned {
+pub(super) enum AbandonOutcome {
     /// It had already completed.
     Completed,
     /// The operation is a poll of this descriptor. It may never complete and it keeps the descriptor open, so
@@ -91,18 +91,18 @@ impl Operations {
     }
 
     /// Removes an operation that could not be submitted.
-    pub(super) fn forget(&mut self, number: usize) {
+    pub(super) fn unregister(&mut self, number: usize) {
         self.open.remove(number);
     }
 
     /// Records a completion and returns the waker of the task to wake. Unknown numbers belong to cancellation
     /// requests.
     pub(super) fn complete(&mut self, number: u64, result: i32) -> Option<Waker> {
-        let (is_of_write, slot) = (number & WRITE_RESULT_FLAG != 0, number & !WRITE_RESULT_FLAG);
+        let (is_write_result, slot) = (number & WRITE_RESULT_FLAG != 0, number & !WRITE_RESULT_FLAG);
         let slot = usize::try_from(slot).ok().filter(|slot| self.open.contains(*slot))?;
         match std::mem::replace(
             &mut self.open[slot],
-            State::Completed(Completion { is_write_result: is_of_write, result }),
+            State::Completed(Completion { is_write_result, result }),
         ) {
             State::Submitted { waker, .. } => waker,
             State::Abandoned { .. } | State::Completed(_) => {
@@ -133,20 +133,20 @@ impl Operations {
     }
 
     /// Marks an operation as abandoned, because its task no longer waits for the result.
-    pub(super) fn abandon(&mut self, number: usize) -> Abandoned {
+    pub(super) fn abandon(&mut self, number: usize) -> AbandonOutcome {
         let placeholder = State::Completed(Completion { is_write_result: false, result: 0 });
         match std::mem::replace(&mut self.open[number], placeholder) {
             State::Submitted { operation, .. } => {
                 let abandoned_state = match operation {
-                    IoOperation::Ready(descriptor, _) => Abandoned::Polling(descriptor),
-                    _ => Abandoned::Running,
+                    IoOperation::Ready(descriptor, _) => AbandonOutcome::Polling(descriptor),
+                    _ => AbandonOutcome::Running,
                 };
                 self.open[number] = State::Abandoned { _operation: operation };
                 abandoned_state
             }
             State::Completed(_) | State::Abandoned { .. } => {
                 self.open.remove(number);
-                Abandoned::Completed
+                AbandonOutcome::Completed
             }
         }
     }
@@ -183,9 +183,9 @@ mod tests {
             operations.open(IoOperation::Open(path)),
         );
         assert!(operations.complete(completed_op as u64, 1).is_none());
-        assert_eq!(operations.abandon(write_op), Abandoned::Running);
-        assert_eq!(operations.abandon(waiting_op), Abandoned::Polling(0));
-        assert_eq!(operations.abandon(completed_op), Abandoned::Completed);
+        assert_eq!(operations.abandon(write_op), AbandonOutcome::Running);
+        assert_eq!(operations.abandon(waiting_op), AbandonOutcome::Polling(0));
+        assert_eq!(operations.abandon(completed_op), AbandonOutcome::Completed);
         assert!(
             !bytes.is_unique() && Arc::strong_count(&file) == 2,
             "the buffer and file must stay alive while the kernel may use them"

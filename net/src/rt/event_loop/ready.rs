@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use super::Submitted;
+use super::SubmittedOperation;
 use super::operations::IoOperation;
 
 /// The kind of readiness to wait for.
@@ -26,7 +26,7 @@ pub(in crate::rt) enum Direction {
 /// descriptor.
 pub(in crate::rt) struct Readiness {
     direction: Direction,
-    submitted: RefCell<Option<Submitted>>,
+    submitted: RefCell<Option<SubmittedOperation>>,
 }
 
 impl Direction {
@@ -58,11 +58,13 @@ impl Readiness {
         let mut pending_poll = self.submitted.borrow_mut();
         let submitted = match &mut *pending_poll {
             Some(submitted) => submitted,
-            None => match Submitted::submit(IoOperation::Ready(descriptor.as_raw_fd(), self.direction)) {
-                Ok(submitted) => pending_poll.insert(submitted),
-                // The error surfaces when the descriptor is used.
-                Err(_) => return Poll::Ready(()),
-            },
+            None => {
+                match SubmittedOperation::submit(IoOperation::Ready(descriptor.as_raw_fd(), self.direction)) {
+                    Ok(submitted) => pending_poll.insert(submitted),
+                    // The error surfaces when the descriptor is used.
+                    Err(_) => return Poll::Ready(()),
+                }
+            }
         };
         if Pin::new(submitted).poll(context).is_pending() {
             return Poll::Pending;

@@ -22,16 +22,16 @@ pub(in crate::rt) type Task = async_task::Task<()>;
 pub(super) struct Tasks {
     ready: RefCell<VecDeque<Runnable>>,
     /// One waker for each live task.
-    alive: RefCell<Slab<Waker>>,
+    live_task_wakers: RefCell<Slab<Waker>>,
 }
 
 impl Tasks {
     /// Starts a task and runs it until it first waits.
     pub(super) fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
-        let slot = self.alive.borrow().vacant_key();
+        let slot = self.live_task_wakers.borrow().vacant_key();
         let future = Registered { future, registration: Registration(slot) };
         let (runnable, task) = async_task::spawn_local(future, schedule);
-        self.alive.borrow_mut().insert(runnable.waker());
+        self.live_task_wakers.borrow_mut().insert(runnable.waker());
         runnable.run();
         task
     }
@@ -59,13 +59,14 @@ impl Tasks {
     /// Drops every task, including those spawned while others are dropped.
     pub(super) fn drop_all(&self) {
         for _ in 0..DROP_ROUNDS {
-            let wakers: Vec<Waker> = self.alive.borrow().iter().map(|(_, waker)| waker.clone()).collect();
+            let wakers: Vec<Waker> =
+                self.live_task_wakers.borrow().iter().map(|(_, waker)| waker.clone()).collect();
             wakers.into_iter().for_each(Waker::wake);
             let mut next = self.ready.borrow_mut().pop_front();
             while next.take().is_some() {
                 next = self.ready.borrow_mut().pop_front();
             }
-            if self.alive.borrow().is_empty() {
+            if self.live_task_wakers.borrow().is_empty() {
                 return;
             }
         }
@@ -77,7 +78,7 @@ struct Registration(usize);
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        with_current(|event_loop| event_loop.tasks.alive.borrow_mut().try_remove(self.0));
+        with_current(|event_loop| event_loop.tasks.live_task_wakers.borrow_mut().try_remove(self.0));
     }
 }
 

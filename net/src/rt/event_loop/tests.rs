@@ -11,14 +11,14 @@ use futures_lite::future::{or, poll_fn, poll_once, yield_now};
 use super::ready::{Direction, Readiness};
 use super::*;
 
-fn on_a_loop<F: Future<Output = ()> + 'static>(body: impl Fn() -> F) {
+fn run_on_each_backend<F: Future<Output = ()> + 'static>(body: impl Fn() -> F) {
     prepare_uring(64).unwrap().run(&body);
     prepare_epoll().unwrap().run(&body);
 }
 
 #[test]
 fn task_runs_immediately_until_its_first_wait_and_yields_to_others() {
-    on_a_loop(|| async {
+    run_on_each_backend(|| async {
         let order = Rc::new(RefCell::new(Vec::new()));
         for number in 0..3 {
             let order = order.clone();
@@ -38,8 +38,8 @@ fn task_runs_immediately_until_its_first_wait_and_yields_to_others() {
 
 #[test]
 fn timers_fire_in_time_beside_a_task_that_always_yields() {
-    on_a_loop(|| async {
-        let began = Instant::now();
+    run_on_each_backend(|| async {
+        let started_at = Instant::now();
         let busy = || async {
             loop {
                 yield_now().await;
@@ -49,15 +49,15 @@ fn timers_fire_in_time_beside_a_task_that_always_yields() {
             or(sleep(Duration::from_millis(2)), busy()).await;
         }
         or(busy(), sleep(Duration::from_millis(10))).await;
-        let took = began.elapsed();
-        assert!(took >= Duration::from_millis(30), "{took:?}");
+        let elapsed = started_at.elapsed();
+        assert!(elapsed >= Duration::from_millis(30), "{elapsed:?}");
         assert_eq!(with_current(|event_loop| event_loop.timers.borrow().is_empty()), Some(true));
     });
 }
 
 #[test]
 fn readiness_is_noticed_promptly_alongside_a_slow_task() {
-    on_a_loop(|| async {
+    run_on_each_backend(|| async {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         theirs.write_all(b"x").unwrap();
         let readable = Readiness::new(Direction::Read);
@@ -75,10 +75,10 @@ fn readiness_is_noticed_promptly_alongside_a_slow_task() {
 
 #[test]
 fn dropped_timer_is_removed() {
-    on_a_loop(|| async {
+    run_on_each_backend(|| async {
         for _ in 0..1_000 {
-            let mut long = sleep(Duration::from_secs(3_600));
-            assert!(poll_once(&mut long).await.is_none());
+            let mut long_sleep = sleep(Duration::from_secs(3_600));
+            assert!(poll_once(&mut long_sleep).await.is_none());
         }
         assert_eq!(with_current(|event_loop| event_loop.timers.borrow().is_empty()), Some(true));
     });
@@ -86,7 +86,7 @@ fn dropped_timer_is_removed() {
 
 #[test]
 fn peer_sees_the_close_of_a_descriptor_that_was_polled() {
-    on_a_loop(|| async {
+    run_on_each_backend(|| async {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let readable = Readiness::new(Direction::Read);
         assert!(poll_once(poll_fn(|context| readable.poll(ours.as_fd(), context))).await.is_none());
@@ -102,7 +102,7 @@ fn peer_sees_the_close_of_a_descriptor_that_was_polled() {
 
 #[test]
 fn handles_more_operations_than_the_ring_holds() {
-    on_a_loop(|| async {
+    run_on_each_backend(|| async {
         let pairs: Vec<_> = (0..400).map(|_| UnixStream::pair().unwrap()).collect();
         let received = Rc::new(Cell::new(0));
         for (ours, _) in &pairs {
@@ -126,12 +126,12 @@ fn opens_writes_and_syncs_files_and_reports_errors() {
     let directory = std::env::current_exe().unwrap().parent().unwrap().to_owned();
     let path = directory.join(format!("event-loop-{}", std::process::id()));
     File::create(&path).unwrap();
-    let written = path.clone();
-    let body = async |written: std::path::PathBuf| {
+    let file_path = path.clone();
+    let body = async |file_path: std::path::PathBuf| {
         let block = bytes::Bytes::from_owner(Block(Box::new(Aligned([7; 8192]))));
-        let direct = file::open(&written).await.unwrap();
+        let direct = file::open(&file_path).await.unwrap();
         let write =
-            |bytes, position| file::start_write(&direct, bytes, position, file::Durability::ThenSync).end();
+            |bytes, position| file::start_write(&direct, bytes, position, file::Durability::ThenSync).wait();
         write(block.clone(), 4096).await.unwrap();
         // A write that is dropped in flight still completes, and its buffer stays alive.
         assert!(poll_once(write(block.slice(..4096), 0)).await.is_none());
@@ -141,7 +141,7 @@ fn opens_writes_and_syncs_files_and_reports_errors() {
         let missing = file::open(std::path::Path::new("/nowhere/at/all")).await;
         assert_eq!(missing.unwrap_err().kind(), io::ErrorKind::NotFound);
     };
-    on_a_loop(|| body(written.clone()));
+    run_on_each_backend(|| body(file_path.clone()));
     assert_eq!(std::fs::read(&path).unwrap(), [7; 12288]);
     std::fs::remove_file(&path).unwrap();
 }
@@ -167,9 +167,9 @@ fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
     struct SpawnOnDrop(Rc<Cell<u32>>);
     impl Drop for SpawnOnDrop {
         fn drop(&mut self) {
-            let reported = DropCounter(self.0.clone());
+            let drop_counter = DropCounter(self.0.clone());
             spawn(async move {
-                let _sender = reported;
+                let _drop_counter = drop_counter;
                 std::future::pending::<()>().await;
             })
             .detach();
@@ -178,20 +178,20 @@ fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
     let dropped = Rc::new(Cell::new(0));
     let body = async |count: Rc<Cell<u32>>| {
         for _ in 0..10 {
-            let (reported, starts) = (DropCounter(count.clone()), SpawnOnDrop(count.clone()));
+            let (drop_counter, spawn_on_drop) = (DropCounter(count.clone()), SpawnOnDrop(count.clone()));
             spawn(async move {
-                let _held = (reported, starts);
+                let _held = (drop_counter, spawn_on_drop);
                 sleep(Duration::from_secs(3_600)).await;
             })
             .detach();
         }
         // This task is cancelled, but has not yet been dropped when the loop exits.
-        let reported = DropCounter(count.clone());
+        let drop_counter = DropCounter(count.clone());
         drop(spawn(async move {
-            let _sender = reported;
+            let _drop_counter = drop_counter;
             std::future::pending::<()>().await;
         }));
     };
-    on_a_loop(|| body(dropped.clone()));
+    run_on_each_backend(|| body(dropped.clone()));
     assert_eq!(dropped.get(), 2 * 21);
 }

@@ -28,7 +28,7 @@ pub(super) struct Uring {
     /// Entries that did not fit in the submission queue, in order.
     overflow: VecDeque<squeue::Entry>,
     /// Whether two linked entries are queued, which must be submitted together.
-    has_pair: bool,
+    has_linked_entries: bool,
 }
 
 impl Uring {
@@ -40,7 +40,7 @@ impl Uring {
         if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "this kernel's io_uring is too old"));
         }
-        Ok(Self { ring, overflow: VecDeque::new(), has_pair: false })
+        Ok(Self { ring, overflow: VecDeque::new(), has_linked_entries: false })
     }
 
     /// Queues an operation for the next [`Self::enter`]. The caller must keep the operation alive until it
@@ -55,12 +55,14 @@ impl Uring {
                 let flags = libc::O_WRONLY | libc::O_DIRECT | libc::O_CLOEXEC;
                 opcode::OpenAt::new(types::Fd(libc::AT_FDCWD), path.as_ptr()).flags(flags).build()
             }
-            IoOperation::Write(file, bytes, position) => write(file, bytes, *position, 0)?,
-            IoOperation::WriteDsync(file, bytes, position) => write(file, bytes, *position, libc::RWF_DSYNC)?,
-            IoOperation::Sync(file) => sync(file),
+            IoOperation::Write(file, bytes, position) => write_entry(file, bytes, *position, 0)?,
+            IoOperation::WriteDsync(file, bytes, position) => {
+                write_entry(file, bytes, *position, libc::RWF_DSYNC)?
+            }
+            IoOperation::Sync(file) => sync_entry(file),
             IoOperation::WriteThenSync(file, bytes, position) => {
-                let first = write(file, bytes, *position, 0)?.user_data(number | WRITE_RESULT_FLAG);
-                return self.push_linked(first, sync(file).user_data(number));
+                let first = write_entry(file, bytes, *position, 0)?.user_data(number | WRITE_RESULT_FLAG);
+                return self.push_linked(first, sync_entry(file).user_data(number));
             }
         };
         self.push(entry.user_data(number));
@@ -73,7 +75,7 @@ impl Uring {
         }
         self.overflow.push_back(entry);
         // The queue is full, so submit its entries. If the kernel is short of memory, the next call retries.
-        if !self.has_pair {
+        if !self.has_linked_entries {
             let _ = self.ring.submit();
             self.drain_overflow();
         }
@@ -88,7 +90,7 @@ impl Uring {
         if !has_capacity || unsafe { self.ring.submission().push_multiple(&pair) }.is_err() {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        self.has_pair = true;
+        self.has_linked_entries = true;
         Ok(())
     }
 
@@ -114,36 +116,36 @@ impl Uring {
     /// Submits the queued entries and appends the available completions to `completed`.
     pub(super) fn enter(&mut self, wait: Wait, completed: &mut Vec<(u64, i32)>) -> io::Result<()> {
         self.drain_overflow();
-        let (offered, has_cq_overflow) = {
+        let (queued_count, has_cq_overflow) = {
             let queue = self.ring.submission();
             (queue.len(), queue.cq_overflow())
         };
-        let unsent = offered > 0;
+        let has_unsubmitted = queued_count > 0;
         let has_completions = !self.ring.completion().is_empty();
-        let entered = match wait {
-            Wait::AtMost(_) if has_completions => self.submit(unsent || has_cq_overflow),
-            Wait::AtMost(None) => self.ring.submit_and_wait(1),
-            Wait::AtMost(Some(time)) => {
-                let time = types::Timespec::from(time);
-                self.ring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&time))
+        let enter_result = match wait {
+            Wait::Blocking(_) if has_completions => self.submit_if(has_unsubmitted || has_cq_overflow),
+            Wait::Blocking(None) => self.ring.submit_and_wait(1),
+            Wait::Blocking(Some(timeout)) => {
+                let timeout = types::Timespec::from(timeout);
+                self.ring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&timeout))
             }
-            Wait::NonBlocking => self.submit(unsent || has_cq_overflow),
+            Wait::NonBlocking => self.submit_if(has_unsubmitted || has_cq_overflow),
             Wait::NoSyscall => Ok(0),
         };
         // Transient errors: timeout, signal or temporary lack of memory. Entries that were not consumed are
         // submitted by the next call.
         let transient_errors = [libc::ETIME, libc::EINTR, libc::EAGAIN, libc::EBUSY];
-        if let Ok(taken @ 1..) = entered {
-            if self.has_pair && taken < offered {
+        if let Ok(submitted_count @ 1..) = enter_result {
+            if self.has_linked_entries && submitted_count < queued_count {
                 // The sync may have started without its write, so a WAL write could wrongly be reported as
                 // durable.
                 return Err(io::Error::other(
                     "io_uring accepted only part of a submission that contains a linked write and sync",
                 ));
             }
-            self.has_pair = false;
+            self.has_linked_entries = false;
         }
-        match entered {
+        match enter_result {
             Err(error) if !error.raw_os_error().is_some_and(|number| transient_errors.contains(&number)) => {
                 Err(error)
             }
@@ -154,12 +156,12 @@ impl Uring {
         }
     }
 
-    fn submit(&mut self, needed: bool) -> io::Result<usize> {
+    fn submit_if(&mut self, needed: bool) -> io::Result<usize> {
         if needed { self.ring.submit() } else { Ok(0) }
     }
 }
 
-fn write(file: &File, bytes: &Bytes, position: u64, flags: i32) -> io::Result<squeue::Entry> {
+fn write_entry(file: &File, bytes: &Bytes, position: u64, flags: i32) -> io::Result<squeue::Entry> {
     let length = u32::try_from(bytes.len()).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
     Ok(opcode::Write::new(types::Fd(file.as_raw_fd()), bytes.as_ptr(), length)
         .offset(position)
@@ -167,6 +169,6 @@ fn write(file: &File, bytes: &Bytes, position: u64, flags: i32) -> io::Result<sq
         .build())
 }
 
-fn sync(file: &File) -> squeue::Entry {
+fn sync_entry(file: &File) -> squeue::Entry {
     opcode::Fsync::new(types::Fd(file.as_raw_fd())).flags(types::FsyncFlags::DATASYNC).build()
 }

@@ -55,9 +55,9 @@ impl Runtime {
 
     /// The default runtime of shards. The tests of this crate run on every runtime.
     fn default_for_shards() -> Self {
-        let wanted = if cfg!(test) { std::env::var(TEST_RUNTIME).ok() } else { None };
-        let same = |runtime: &Runtime| wanted.as_deref() == Some(runtime.name());
-        Self::ALL.into_iter().find(same).unwrap_or_default()
+        let requested_name = if cfg!(test) { std::env::var(TEST_RUNTIME).ok() } else { None };
+        let has_requested_name = |runtime: &Runtime| requested_name.as_deref() == Some(runtime.name());
+        Self::ALL.into_iter().find(has_requested_name).unwrap_or_default()
     }
 
     /// The runtime of the calling shard.
@@ -232,33 +232,35 @@ where
     // Under a CPU quota, the cores are shared with other containers. If every container pinned its shards,
     // they would all use the first few cores.
     let has_quota = usable_cpu_count() < available_cpus().len();
-    let pinned = match config.cpus.is_empty() {
+    let should_pin = match config.cpus.is_empty() {
         // With cores to spare, other nodes may run on the machine, and all would choose the first cores.
         true => config.count == cpus.len() && !has_quota,
         false => config.count <= cpus.len(),
     };
     let mut threads = Vec::with_capacity(config.count);
-    let mut starts = Vec::with_capacity(config.count);
-    let (ready, all_ready) = mpsc::channel();
-    for (shard, seed) in shard_params.into_iter().enumerate() {
-        let cpu = pinned.then(|| cpus[shard]);
+    let mut start_senders = Vec::with_capacity(config.count);
+    let (ready, ready_receiver) = mpsc::channel();
+    for (shard, params) in shard_params.into_iter().enumerate() {
+        let cpu = should_pin.then(|| cpus[shard]);
         let context = ShardContext { shard, shard_count: config.count, cpu };
         let config = config.clone();
         let body = body.clone();
         let ready = ready.clone();
-        let (start, started) = mpsc::channel::<()>();
+        let (start, start_receiver) = mpsc::channel::<()>();
         let thread = thread::Builder::new()
             .name(format!("shard-{shard}"))
-            .spawn(move || run_shard(&config, context, &ready, &started, move || body(context, seed)))
+            .spawn(move || {
+                run_shard(&config, context, &ready, &start_receiver, move || body(context, params))
+            })
             .map_err(|source| ShardsError::Thread { shard, source })?;
         threads.push(thread);
-        starts.push(start);
+        start_senders.push(start);
     }
-    for result in all_ready.iter().take(config.count) {
-        // An early return drops `starts`, which stops the shards that are ready.
+    for result in ready_receiver.iter().take(config.count) {
+        // An early return drops `start_senders`, which stops the shards that are ready.
         result?;
     }
-    for start in starts {
+    for start in start_senders {
         // Every shard that reported ready is waiting for this signal.
         let _ = start.send(());
     }
@@ -270,7 +272,7 @@ fn run_shard<Fut>(
     config: &ShardsConfig,
     context: ShardContext,
     ready: &mpsc::Sender<Result<(), ShardsError>>,
-    started: &mpsc::Receiver<()>,
+    start_receiver: &mpsc::Receiver<()>,
     body: impl FnOnce() -> Fut,
 ) where
     Fut: Future<Output = ()> + 'static,
@@ -286,7 +288,7 @@ fn run_shard<Fut>(
         }
     };
     let _ = ready.send(Ok(()));
-    if started.recv().is_err() {
+    if start_receiver.recv().is_err() {
         return;
     }
     match executor {
@@ -378,12 +380,12 @@ pub fn spawn_task(future: impl Future<Output = ()> + 'static) -> Task {
     }
 }
 
-/// Completes after `pause`. On glommio, one timer per task is fine, but one per request is too expensive.
-pub async fn sleep(pause: Duration) {
+/// Completes after `duration`. On glommio, one timer per task is fine, but one per request is too expensive.
+pub async fn sleep(duration: Duration) {
     if event_loop::is_current() {
-        event_loop::sleep(pause).await;
+        event_loop::sleep(duration).await;
     } else {
-        glommio::timer::Timer::new(pause).await;
+        glommio::timer::Timer::new(duration).await;
     }
 }
 

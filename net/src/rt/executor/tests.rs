@@ -6,7 +6,7 @@ use super::*;
 use crate::rt::mailbox::mailbox;
 
 #[test]
-fn shards_run_under_their_names_and_are_joined() {
+fn shard_threads_are_named_and_joined() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let config = ShardsConfig::new(3);
     let shard_params = vec![seen.clone(), seen.clone(), seen.clone()];
@@ -163,10 +163,10 @@ fn a_plain_thread_wakes_a_shard() {
     let total = Arc::new(Mutex::new(0));
 
     let result = total.clone();
-    let shards = run_shards(&ShardsConfig::new(1), vec![unbound], move |_, seed| {
+    let shards = run_shards(&ShardsConfig::new(1), vec![unbound], move |_, unbound_mailbox| {
         let result = result.clone();
         async move {
-            let mut receiver = seed.bind().unwrap();
+            let mut receiver = unbound_mailbox.bind().unwrap();
             for _ in 0..100 {
                 *result.lock().unwrap() += receiver.recv().await;
             }

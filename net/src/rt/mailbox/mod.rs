@@ -64,7 +64,7 @@ struct Shared<T> {
 }
 
 impl<T> Shared<T> {
-    fn empty(&self) {
+    fn discard_messages(&self) {
         while self.queue.pop().is_some() {}
     }
 
@@ -93,7 +93,7 @@ pub fn mailbox<T: Send>(capacity: usize) -> std::io::Result<(Sender<T>, Unbound<
         eventfd: wakeup,
         closed: AtomicBool::new(false),
     });
-    Ok((Sender { shared: shared.clone() }, Unbound { inbox: Inbox { shared } }))
+    Ok((Sender { shared: shared.clone() }, Unbound { inbox: CloseGuard { shared } }))
 }
 
 /// The sending end. Cheap to clone, and usable from any thread.
@@ -124,7 +124,7 @@ impl<T: Send> Sender<T> {
         self.shared.queue.push(message).map_err(Full)?;
         self.shared.wake_if_asleep();
         if self.shared.closed.load(Ordering::SeqCst) {
-            self.shared.empty();
+            self.shared.discard_messages();
         }
         Ok(())
     }
@@ -150,20 +150,20 @@ impl<T: Send> Sender<T> {
 
 /// The receiving end before it is bound to a shard. It may be sent between threads.
 pub struct Unbound<T> {
-    inbox: Inbox<T>,
+    inbox: CloseGuard<T>,
 }
 
 /// Guard that closes the mailbox when the receiving end is dropped, whether bound or not.
-struct Inbox<T> {
+struct CloseGuard<T> {
     shared: Arc<Shared<T>>,
 }
 
-impl<T> Drop for Inbox<T> {
+impl<T> Drop for CloseGuard<T> {
     /// Drops the remaining messages. Otherwise a socket in one of them would stay open for as long as any
     /// sender exists.
     fn drop(&mut self) {
         self.shared.closed.store(true, Ordering::SeqCst);
-        self.shared.empty();
+        self.shared.discard_messages();
     }
 }
 
@@ -186,7 +186,7 @@ impl<T: Send> Unbound<T> {
             Runtime::Ring | Runtime::Epoll => {
                 let flags = rustix::fs::fcntl_getfl(&self.inbox.shared.eventfd)?;
                 rustix::fs::fcntl_setfl(&self.inbox.shared.eventfd, flags | OFlags::NONBLOCK)?;
-                Wakeup::Plain(Readiness::new(Direction::Read))
+                Wakeup::EventLoop(Readiness::new(Direction::Read))
             }
             Runtime::Glommio => {
                 // The file owns a duplicate, because glommio closes it asynchronously.
@@ -196,7 +196,7 @@ impl<T: Send> Unbound<T> {
                 Wakeup::Glommio { file: Rc::new(file), read: None }
             }
         };
-        Ok(Receiver { eventfd, inbox: self.inbox, stats: Rc::default() })
+        Ok(Receiver { wakeup: eventfd, inbox: self.inbox, stats: Rc::default() })
     }
 
     /// Takes a message without binding to a shard. For tests, and for messages left at shutdown.
@@ -229,15 +229,15 @@ impl WakeStats {
 /// The receiver's wait on the eventfd. Both variants outlive a dropped `wait` future, so that racing `wait`
 /// against other futures needs no cancellation on the ring.
 enum Wakeup {
-    Plain(Readiness),
+    EventLoop(Readiness),
     Glommio { file: Rc<BufferedFile>, read: Option<Pin<Box<dyn Future<Output = bool>>>> },
 }
 
 impl Wakeup {
     /// Completes when the eventfd has been signalled, and resets its counter.
-    async fn signalled(&mut self, descriptor: BorrowedFd<'_>) {
+    async fn wait_for_signal(&mut self, descriptor: BorrowedFd<'_>) {
         match self {
-            Self::Plain(readable) => {
+            Self::EventLoop(readable) => {
                 poll_fn(|context| readable.poll(descriptor, context)).await;
                 // The counter may already have been reset. The receiver checks the queue in any case.
                 let _ = rustix::io::read(descriptor, &mut [0u8; EVENTFD_BYTES][..]);
@@ -259,8 +259,8 @@ impl Wakeup {
 /// The receiving end on its shard. One task uses it.
 pub struct Receiver<T> {
     // Declared first, so that it is dropped before the eventfd that it refers to.
-    eventfd: Wakeup,
-    inbox: Inbox<T>,
+    wakeup: Wakeup,
+    inbox: CloseGuard<T>,
     stats: Rc<WakeStats>,
 }
 
@@ -285,7 +285,7 @@ impl<T: Send> Receiver<T> {
         if !self.inbox.shared.queue.is_empty() {
             return;
         }
-        let asleep_ns = clock::monotonic_ns();
+        let sleep_started_ns = clock::monotonic_ns();
         self.inbox.shared.asleep.store(true, Ordering::Relaxed);
         // The receiver's fence; see the module documentation.
         fence(Ordering::SeqCst);
@@ -293,9 +293,9 @@ impl<T: Send> Receiver<T> {
             self.inbox.shared.asleep.store(false, Ordering::Relaxed);
             return;
         }
-        self.eventfd.signalled(self.inbox.shared.eventfd.as_fd()).await;
+        self.wakeup.wait_for_signal(self.inbox.shared.eventfd.as_fd()).await;
         self.inbox.shared.asleep.store(false, Ordering::Relaxed);
-        self.note_wake(asleep_ns);
+        self.record_wakeup(sleep_started_ns);
     }
 
     /// Waits for a message and returns the oldest one.
@@ -314,17 +314,17 @@ impl<T: Send> Receiver<T> {
         self.stats.clone()
     }
 
-    fn note_wake(&self, asleep_ns: u64) {
+    fn record_wakeup(&self, sleep_started_ns: u64) {
         if self.inbox.shared.queue.is_empty() {
             return;
         }
         // A count left over from before this sleep must not be mistaken for a late wake-up.
-        let signalled_ns = self.inbox.shared.signalled_ns.load(Ordering::Acquire).max(asleep_ns);
+        let signalled_ns = self.inbox.shared.signalled_ns.load(Ordering::Acquire).max(sleep_started_ns);
         let now_ns = clock::monotonic_ns();
-        let late_ns = now_ns.saturating_sub(signalled_ns);
+        let wakeup_latency_ns = now_ns.saturating_sub(signalled_ns);
         self.stats.wakes.set(self.stats.wakes.get() + 1);
-        self.stats.worst_wake_ns.set(self.stats.worst_wake_ns.get().max(late_ns));
-        wakeup_timer::note_wake(signalled_ns, now_ns);
+        self.stats.worst_wake_ns.set(self.stats.worst_wake_ns.get().max(wakeup_latency_ns));
+        wakeup_timer::record_mailbox_wakeup(signalled_ns, now_ns);
     }
 }
 

@@ -61,7 +61,7 @@ pub enum PreflightError {
 /// # Errors
 /// The first check that fails.
 pub fn check_machine(runtime: Runtime) -> Result<(), PreflightError> {
-    check_populate()?;
+    check_madvise_populate()?;
     match runtime {
         Runtime::Epoll => Ok(()),
         // Unlike glommio, this runtime needs no locked memory, so that limit is not checked.
@@ -85,7 +85,7 @@ pub fn choose_runtime() -> Result<(Runtime, Option<PreflightError>), PreflightEr
 
 /// Probes for the newest kernel feature that chronik needs. The version number says little, because
 /// distributions backport features.
-fn check_populate() -> Result<(), PreflightError> {
+fn check_madvise_populate() -> Result<(), PreflightError> {
     // SAFETY: the range is empty, so the kernel only checks whether it knows the advice.
     match unsafe { rustix::mm::madvise(std::ptr::null_mut(), 0, rustix::mm::Advice::LinuxPopulateRead) } {
         Err(rustix::io::Errno::INVAL) => Err(PreflightError::Kernel {
@@ -160,11 +160,11 @@ pub fn raise_open_files() -> u64 {
 
 /// Raises a soft limit to the corresponding hard limit, and returns the new limit.
 fn raise_soft_limit(resource: Resource) -> Option<u64> {
-    let before = getrlimit(resource);
-    let wanted = Rlimit { current: before.maximum, maximum: before.maximum };
-    match setrlimit(resource, wanted) {
-        Ok(()) => wanted.current,
-        Err(_) => before.current,
+    let old_limit = getrlimit(resource);
+    let new_limit = Rlimit { current: old_limit.maximum, maximum: old_limit.maximum };
+    match setrlimit(resource, new_limit) {
+        Ok(()) => new_limit.current,
+        Err(_) => old_limit.current,
     }
 }
 
@@ -178,10 +178,10 @@ pub fn check_data_directory(path: &Path) -> Result<(), PreflightError> {
     fs::create_dir_all(path)
         .map_err(|source| PreflightError::DataDirectory { path: path.to_owned(), source })?;
     let probe = path.join(format!(".probe-{}", std::process::id()));
-    let result = probe_plain(&probe)
+    let result = probe_buffered_write(&probe)
         .map_err(|source| PreflightError::NotWritable { path: path.to_owned(), source })
         .and_then(|()| {
-            probe_direct(&probe).map_err(|source| PreflightError::NoDirectIo {
+            probe_direct_io_write(&probe).map_err(|source| PreflightError::NoDirectIo {
                 path: path.to_owned(),
                 file_system: file_system_name(path),
                 source,
@@ -192,14 +192,14 @@ pub fn check_data_directory(path: &Path) -> Result<(), PreflightError> {
     result
 }
 
-fn probe_plain(probe: &Path) -> io::Result<()> {
+fn probe_buffered_write(probe: &Path) -> io::Result<()> {
     fs::write(probe, [0u8; PROBE_BYTES])
 }
 
 #[repr(align(4096))]
 struct AlignedBlock([u8; PROBE_BYTES]);
 
-fn probe_direct(probe: &Path) -> io::Result<()> {
+fn probe_direct_io_write(probe: &Path) -> io::Result<()> {
     use std::os::unix::fs::FileExt;
     let file = fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(probe)?;
     let block = Box::new(AlignedBlock([0x5a; PROBE_BYTES]));

@@ -44,7 +44,7 @@ fn forbid_io_uring(errno: i32) {
 }
 
 #[test]
-fn this_machine_passes() {
+fn machine_checks_pass_on_every_runtime() {
     Runtime::ALL.into_iter().for_each(|runtime| check_machine(runtime).unwrap());
 }
 

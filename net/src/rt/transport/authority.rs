@@ -17,7 +17,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion
 pub(crate) const VERSIONS: [&SupportedProtocolVersion; 2] = [&TLS12, &TLS13];
 
 /// A test CA. It signs certificates, and is trusted by all configurations that it creates.
-pub(crate) struct Authority {
+pub(crate) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     roots: Arc<RootCertStore>,
 }
@@ -42,7 +42,7 @@ fn new_key() -> KeyPair {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()
 }
 
-impl Authority {
+impl TestCa {
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "authority of a test");
@@ -54,7 +54,7 @@ impl Authority {
     }
 
     /// Issues a certificate for a node at `hosts`, or for a client if `hosts` is empty.
-    pub(crate) fn identity(&self, hosts: &[&str]) -> Identity {
+    pub(crate) fn issue_identity(&self, hosts: &[&str]) -> Identity {
         let names: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
         params.distinguished_name.push(DnType::CommonName, "subject of a test");
@@ -68,16 +68,16 @@ impl Authority {
     }
 
     /// Creates a server configuration, which optionally requires a client certificate.
-    pub(crate) fn server(
+    pub(crate) fn server_config(
         &self,
         identity: &Identity,
         requests_client_certificate: bool,
         versions: &[&'static SupportedProtocolVersion],
     ) -> Arc<ServerConfig> {
-        self.server_with(provider(), identity, requests_client_certificate, versions)
+        self.server_config_with_provider(provider(), identity, requests_client_certificate, versions)
     }
 
-    pub(crate) fn server_with(
+    pub(crate) fn server_config_with_provider(
         &self,
         provider: Arc<CryptoProvider>,
         identity: &Identity,
@@ -97,7 +97,7 @@ impl Authority {
     }
 
     /// Creates a client configuration, with or without a certificate.
-    pub(crate) fn client(
+    pub(crate) fn client_config(
         &self,
         identity: Option<&Identity>,
         versions: &[&'static SupportedProtocolVersion],

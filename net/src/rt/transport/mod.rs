@@ -53,7 +53,7 @@ thread_local! {
 
 /// The outcome of [`Transport::send`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sent {
+pub(crate) enum SendOutcome {
     /// Everything was sent.
     All,
     /// The socket is full.
@@ -107,12 +107,12 @@ impl Transport {
     }
 
     /// Recreates the transport of a connection that arrived from another shard.
-    pub(crate) fn resume(socket: Socket, moved_tls: MovedTls) -> Self {
+    pub(crate) fn from_moved(socket: Socket, moved_tls: MovedTls) -> Self {
         Self { socket, tls: moved_tls.0.map(RefCell::new) }
     }
 
     /// Whether the connection uses TLS.
-    pub(crate) fn is_secured(&self) -> bool {
+    pub(crate) fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
 
@@ -127,7 +127,7 @@ impl Transport {
     /// `Some` exactly once, after the handshake has completed.
     pub(crate) fn take_peer_certificates(&self) -> Option<Option<Vec<CertificateDer<'static>>>> {
         let mut tls = self.tls.as_ref()?.borrow_mut();
-        tls.take_handshake_completed().then(|| tls.certificates())
+        tls.take_handshake_completed().then(|| tls.peer_certificates())
     }
 
     /// On the client side, waits until the handshake has completed and data can be sent. The server side does
@@ -135,7 +135,7 @@ impl Transport {
     pub(crate) fn poll_handshake(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(tls) = &self.tls else { return Poll::Ready(Ok(())) };
         loop {
-            let _ = self.push(context);
+            let _ = self.poll_flush_ciphertext(context);
             if tls.borrow().is_open() {
                 return Poll::Ready(Ok(()));
             }
@@ -151,7 +151,7 @@ impl Transport {
         let Some(tls) = &self.tls else { return self.socket.poll_read(context, buffer) };
         for _ in 0..EMPTY_READS_MAX {
             // Ignore a send error: a peer that has stopped reading may have sent an alert that explains why.
-            let _ = self.push(context);
+            let _ = self.poll_flush_ciphertext(context);
             match ready!(self.poll_receive(tls, context, buffer))? {
                 Some(0) => {}
                 Some(count) => return Poll::Ready(Ok(count)),
@@ -182,23 +182,23 @@ impl Transport {
         &self,
         tls: &RefCell<Box<Tls>>,
         context: &mut Context<'_>,
-        plain: &mut [u8],
+        plaintext: &mut [u8],
     ) -> Poll<io::Result<Option<usize>>> {
-        with(&INCOMING, |ciphertext: &mut Vec<u8>| {
+        with_shard_buffer(&INCOMING, |ciphertext: &mut Vec<u8>| {
             let mut tls = tls.borrow_mut();
             if tls.is_ended {
                 // The peer may leave the socket open to receive this side's close_notify.
                 return Poll::Ready(Ok(None));
             }
-            // Limit the read so that the decrypted data fits in `plain`.
-            ciphertext.resize(plain.len().max(2 * HANDSHAKE_BYTES_MAX), 0);
-            let held = tls.tail.len();
-            ciphertext[..held].copy_from_slice(&tls.tail);
-            let count = ready!(self.socket.poll_read(context, &mut ciphertext[held..]))?;
+            // Limit the read so that the decrypted data fits in `plaintext`.
+            ciphertext.resize(plaintext.len().max(2 * HANDSHAKE_BYTES_MAX), 0);
+            let buffered_length = tls.tail.len();
+            ciphertext[..buffered_length].copy_from_slice(&tls.tail);
+            let count = ready!(self.socket.poll_read(context, &mut ciphertext[buffered_length..]))?;
             if count == 0 {
                 return Poll::Ready(Ok(None));
             }
-            match tls.receive(&mut ciphertext[..held + count], plain) {
+            match tls.receive(&mut ciphertext[..buffered_length + count], plaintext) {
                 Ok(0) if tls.is_ended => Poll::Ready(Ok(None)),
                 Ok(count) => Poll::Ready(Ok(Some(count))),
                 Err(failure) => {
@@ -213,7 +213,7 @@ impl Transport {
 
     /// Sends as much pending ciphertext as the socket accepts. If some remains, the task is woken when the
     /// socket is writable again.
-    fn push(&self, context: &mut Context<'_>) -> io::Result<()> {
+    fn poll_flush_ciphertext(&self, context: &mut Context<'_>) -> io::Result<()> {
         let Some(tls) = &self.tls else { return Ok(()) };
         let mut tls = tls.borrow_mut();
         while !tls.unsent().is_empty() {
@@ -244,55 +244,57 @@ impl Transport {
     }
 
     /// Sends as much of the queue as the socket accepts. Returns the number of bytes removed from the queue.
-    pub(crate) fn send(&self, queue: &mut OutQueue) -> io::Result<(usize, Sent)> {
+    pub(crate) fn send(&self, queue: &mut OutQueue) -> io::Result<(usize, SendOutcome)> {
         let Some(tls) = &self.tls else {
             let sent = self
                 .socket
                 .with_descriptor(|descriptor| send_up_to(descriptor, queue, SEND_BYTES_PER_YIELD))?;
-            let unfinished = if sent >= SEND_BYTES_PER_YIELD { Sent::Yield } else { Sent::Full };
-            return Ok((sent, if queue.is_empty() { Sent::All } else { unfinished }));
+            let partial_outcome =
+                if sent >= SEND_BYTES_PER_YIELD { SendOutcome::Yield } else { SendOutcome::Full };
+            return Ok((sent, if queue.is_empty() { SendOutcome::All } else { partial_outcome }));
         };
         let mut tls = tls.borrow_mut();
-        let mut taken = 0;
+        let mut consumed_bytes = 0;
         loop {
             if !tls.unsent().is_empty() {
                 let sent = self.try_write(tls.unsent())?;
                 tls.advance_sent(sent);
             }
             if !tls.unsent().is_empty() {
-                return Ok((taken, Sent::Full));
+                return Ok((consumed_bytes, SendOutcome::Full));
             }
             if queue.is_empty() {
-                return Ok((taken, Sent::All));
+                return Ok((consumed_bytes, SendOutcome::All));
             }
             if !tls.is_open() {
                 // Both sides complete the handshake before they send data, so the connection must have
                 // failed.
                 return Err(io::ErrorKind::NotConnected.into());
             }
-            if taken >= SEND_BYTES_PER_YIELD {
-                return Ok((taken, Sent::Yield));
+            if consumed_bytes >= SEND_BYTES_PER_YIELD {
+                return Ok((consumed_bytes, SendOutcome::Yield));
             }
-            taken += self.encrypt_and_send(&mut tls, queue)?;
+            consumed_bytes += self.encrypt_and_send(&mut tls, queue)?;
         }
     }
 
     /// Encrypts the next part of the queue and sends it. Ciphertext that the socket does not accept is kept.
     fn encrypt_and_send(&self, tls: &mut Tls, queue: &mut OutQueue) -> io::Result<usize> {
-        with(&OUTGOING, |sealed: &mut CiphertextBuffer| {
-            sealed.clear();
-            let mut taken = 0;
-            while taken < ENCRYPT_BYTES_PER_CALL && !queue.is_empty() {
-                let count = queue.with_next(RECORD_BYTES, ENCRYPT_BYTES_PER_CALL - taken, |payload| {
-                    tls.seal(payload, sealed).map(|()| payload.len())
-                });
+        with_shard_buffer(&OUTGOING, |ciphertext: &mut CiphertextBuffer| {
+            ciphertext.clear();
+            let mut consumed_bytes = 0;
+            while consumed_bytes < ENCRYPT_BYTES_PER_CALL && !queue.is_empty() {
+                let count =
+                    queue.with_next_chunk(RECORD_BYTES, ENCRYPT_BYTES_PER_CALL - consumed_bytes, |payload| {
+                        tls.encrypt_payload(payload, ciphertext).map(|()| payload.len())
+                    });
                 let count = count.map_err(|failure| io::Error::new(io::ErrorKind::InvalidData, failure))?;
                 queue.advance(count);
-                taken += count;
+                consumed_bytes += count;
             }
-            let sent = self.try_write(sealed.bytes())?;
-            tls.append_unsent(&sealed.bytes()[sent..]);
-            Ok(taken)
+            let sent = self.try_write(ciphertext.bytes())?;
+            tls.append_unsent(&ciphertext.bytes()[sent..]);
+            Ok(consumed_bytes)
         })
     }
 
@@ -305,11 +307,11 @@ impl Transport {
     ) -> Poll<io::Result<usize>> {
         if self.tls.is_none() {
             // Wait for writability by writing, because glommio offers no other way.
-            let sent = ready!(self.socket.poll_write(context, queue.probe()))?;
+            let sent = ready!(self.socket.poll_write(context, queue.writability_probe()))?;
             queue.advance(sent);
             return Poll::Ready(Ok(sent));
         }
-        self.push(context)?;
+        self.poll_flush_ciphertext(context)?;
         if self.has_unsent() { Poll::Pending } else { Poll::Ready(Ok(0)) }
     }
 
@@ -334,25 +336,25 @@ impl Transport {
     }
 
     /// Closes gracefully, so that sent data arrives and a TLS peer receives close_notify.
-    pub(crate) fn finish(self) {
+    pub(crate) fn close_gracefully(self) {
         if let Some(tls) = &self.tls {
             let mut tls = tls.borrow_mut();
             if tls.is_open() && tls.unsent().is_empty() {
-                with(&OUTGOING, |sealed: &mut CiphertextBuffer| {
-                    sealed.clear();
+                with_shard_buffer(&OUTGOING, |ciphertext: &mut CiphertextBuffer| {
+                    ciphertext.clear();
                     // A failed connection cannot send close_notify, and does not need to.
-                    if tls.encrypt_close_notify(sealed).is_ok() {
-                        let _ = self.try_write(sealed.bytes());
+                    if tls.encrypt_close_notify(ciphertext).is_ok() {
+                        let _ = self.try_write(ciphertext.bytes());
                     }
                 });
             }
         }
-        self.socket.finish();
+        self.socket.close_gracefully();
     }
 }
 
 /// Runs `action` on the shard's buffer.
-fn with<T: Default, R>(
+fn with_shard_buffer<T: Default, R>(
     buffer: &'static std::thread::LocalKey<Cell<T>>,
     action: impl FnOnce(&mut T) -> R,
 ) -> R {

@@ -15,14 +15,14 @@ use rustls::{
     ClientConnection, Connection, ServerConnection, StreamOwned, SupportedCipherSuite, Tls13CipherSuite,
 };
 
-use super::authority::{Authority, VERSIONS, provider};
+use super::authority::{TestCa, VERSIONS, provider};
 use super::*;
 use crate::rt::executor::{Shards, ShardsConfig, run_shards, yield_now};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Our TLS state and a rustls peer, exchanging bytes in chunks of a fixed length.
-struct Pair {
+struct TlsPair {
     ours: Tls,
     theirs: Connection,
     /// The plaintext that the peer has received.
@@ -30,20 +30,20 @@ struct Pair {
     chunk_bytes: usize,
 }
 
-impl Pair {
+impl TlsPair {
     /// Delivers our unsent ciphertext to the peer.
     fn send(&mut self) {
         let sent = self.ours.unsent().to_vec();
         self.ours.advance_sent(sent.len());
-        self.take(&sent);
+        self.deliver_to_peer(&sent);
     }
 
-    fn take(&mut self, ciphertext: &[u8]) {
+    fn deliver_to_peer(&mut self, ciphertext: &[u8]) {
         for mut piece in ciphertext.chunks(self.chunk_bytes) {
             while !piece.is_empty() {
                 self.theirs.read_tls(&mut piece).unwrap();
-                let waiting = self.theirs.process_new_packets().unwrap().plaintext_bytes_to_read();
-                let mut got = vec![0; waiting];
+                let readable_bytes = self.theirs.process_new_packets().unwrap().plaintext_bytes_to_read();
+                let mut got = vec![0; readable_bytes];
                 self.theirs.reader().read_exact(&mut got).unwrap();
                 self.peer_received.append(&mut got);
             }
@@ -91,50 +91,50 @@ impl Pair {
         assert!(self.ours.take_handshake_completed() && !self.ours.take_handshake_completed());
     }
 
-    fn seal(&mut self, payload: &[u8]) {
-        let mut sealed = CiphertextBuffer::default();
-        self.ours.seal(payload, &mut sealed).unwrap();
-        self.ours.append_unsent(sealed.bytes());
+    fn encrypt_and_queue(&mut self, payload: &[u8]) {
+        let mut encrypted = CiphertextBuffer::default();
+        self.ours.encrypt_payload(payload, &mut encrypted).unwrap();
+        self.ours.append_unsent(encrypted.bytes());
     }
 
     /// Sends `payload` and asserts that the peer receives it.
     fn send_and_check(&mut self, payload: &[u8]) {
-        self.seal(payload);
+        self.encrypt_and_queue(payload);
         self.send();
         assert!(std::mem::take(&mut self.peer_received) == payload);
     }
 }
 
 /// Creates pairs with our side as server and as client, for each TLS version.
-fn pairs(piece_bytes: usize) -> Vec<Pair> {
-    pairs_with(piece_bytes, None)
+fn pairs(chunk_bytes: usize) -> Vec<TlsPair> {
+    pairs_with(chunk_bytes, None)
 }
 
 /// Both sides send records of at most `record_bytes`, including handshake messages.
-fn pairs_with(piece_bytes: usize, record_bytes: Option<usize>) -> Vec<Pair> {
-    let authority = Authority::new();
-    let identity = authority.identity(&["localhost"]);
+fn pairs_with(chunk_bytes: usize, record_bytes: Option<usize>) -> Vec<TlsPair> {
+    let authority = TestCa::new();
+    let identity = authority.issue_identity(&["localhost"]);
     let mut pairs = Vec::new();
     for version in VERSIONS {
-        let server = authority.server(&identity, true, &[version]);
-        let client = authority.client(Some(&identity), &[version]);
+        let server = authority.server_config(&identity, true, &[version]);
+        let client = authority.client_config(Some(&identity), &[version]);
         let (mut server, mut client) = (ServerConfig::clone(&server), ClientConfig::clone(&client));
         (server.max_fragment_size, client.max_fragment_size) = (record_bytes, record_bytes);
         let (server, client) = (Arc::new(server), Arc::new(client));
         let name = || ServerName::try_from("localhost").unwrap();
         let theirs = ClientConnection::new(client.clone(), name()).unwrap().into();
-        pairs.push(Pair {
+        pairs.push(TlsPair {
             ours: Tls::server(server.clone()).unwrap(),
             theirs,
             peer_received: Vec::new(),
-            chunk_bytes: piece_bytes,
+            chunk_bytes,
         });
         let theirs = ServerConnection::new(server).unwrap().into();
-        pairs.push(Pair {
+        pairs.push(TlsPair {
             ours: Tls::client(client, name()).unwrap(),
             theirs,
             peer_received: Vec::new(),
-            chunk_bytes: piece_bytes,
+            chunk_bytes,
         });
     }
     pairs
@@ -145,13 +145,13 @@ fn pattern(bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn records_may_be_cut_anywhere() {
+fn records_may_be_split_at_any_byte() {
     // More than two records.
     let payload = pattern(33_000);
-    for piece_bytes in [1, 2, 3, 5, 1_000, 16_401, 60_000] {
-        for mut pair in pairs(piece_bytes).into_iter().chain(pairs_with(piece_bytes, Some(100))) {
+    for chunk_bytes in [1, 2, 3, 5, 1_000, 16_401, 60_000] {
+        for mut pair in pairs(chunk_bytes).into_iter().chain(pairs_with(chunk_bytes, Some(100))) {
             pair.handshake();
-            assert_eq!(pair.ours.certificates().map(|chain| chain.len()), Some(1));
+            assert_eq!(pair.ours.peer_certificates().map(|chain| chain.len()), Some(1));
             for _ in 0..2 {
                 pair.theirs.writer().write_all(&payload).unwrap();
                 assert!(pair.receive().unwrap() == payload);
@@ -194,9 +194,9 @@ fn close_notify_ends_receiving_but_not_sending() {
         assert_eq!(pair.ours.receive(&mut trailing, &mut [0; 50_000]), Ok(0));
         assert!(pair.ours.tail.is_empty());
         pair.send_and_check(b"an answer");
-        let mut sealed = CiphertextBuffer::default();
-        pair.ours.encrypt_close_notify(&mut sealed).unwrap();
-        pair.ours.append_unsent(sealed.bytes());
+        let mut encrypted = CiphertextBuffer::default();
+        pair.ours.encrypt_close_notify(&mut encrypted).unwrap();
+        pair.ours.append_unsent(encrypted.bytes());
         pair.send();
         // An orderly close, not a truncation.
         assert_eq!(pair.theirs.reader().read(&mut [0]).unwrap(), 0);
@@ -218,11 +218,11 @@ fn non_tls_input_and_oversized_handshakes_are_rejected() {
         }
         // A first message that claims to be 16 MiB long, in whole records.
         let record = [&[0x16, 3, 1, 0x40, 0, 1, 0xFF, 0xFF, 0xFF][..], &[0; 0x4000 - 4]].concat();
-        let mut held = Vec::new();
+        let mut input = Vec::new();
         let failure = (0..1_000).find_map(|_| {
-            held.extend_from_slice(&record);
-            let outcome = pair.ours.receive(&mut held, &mut [0; 100_000]);
-            held.clone_from(&pair.ours.tail);
+            input.extend_from_slice(&record);
+            let outcome = pair.ours.receive(&mut input, &mut [0; 100_000]);
+            input.clone_from(&pair.ours.tail);
             assert!(pair.ours.buffered_bytes() <= HANDSHAKE_BYTES_MAX);
             outcome.err()
         });
@@ -274,7 +274,7 @@ fn on_shard<F: Future<Output = ()> + 'static>(
 }
 
 /// Creates a cipher suite whose keys expire after so few records that our side initiates key updates.
-fn short_lived_keys() -> Arc<CryptoProvider> {
+fn provider_with_short_lived_keys() -> Arc<CryptoProvider> {
     let SupportedCipherSuite::Tls13(suite) = TLS13_AES_128_GCM_SHA256 else { panic!() };
     let Tls13CipherSuite { common, hkdf_provider, aead_alg, quic } = suite;
     let common = rustls::crypto::CipherSuiteCommon { confidentiality_limit: 100, ..*common };
@@ -290,10 +290,12 @@ fn short_lived_keys() -> Arc<CryptoProvider> {
 fn a_slow_reader_of_50_mib_costs_little_memory() {
     const SLICE_BYTES: usize = 100_000;
     const BYTES: usize = 50 << 20;
-    let authority = Authority::new();
-    let identity = authority.identity(&["localhost"]);
-    for (provider, version) in [(provider(), &TLS12), (provider(), &TLS13), (short_lived_keys(), &TLS13)] {
-        let server = authority.server_with(provider, &identity, false, &[version]);
+    let authority = TestCa::new();
+    let identity = authority.issue_identity(&["localhost"]);
+    for (provider, version) in
+        [(provider(), &TLS12), (provider(), &TLS13), (provider_with_short_lived_keys(), &TLS13)]
+    {
+        let server = authority.server_config_with_provider(provider, &identity, false, &[version]);
         let (report, peak_receiver) = mpsc::channel();
         let (stream, shards) = on_shard(move |socket| {
             let (server, report) = (server.clone(), report.clone());
@@ -311,19 +313,19 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
                     let (_, outcome) = transport.send(&mut queue).unwrap();
                     peak_bytes = peak_bytes.max(transport.tls.as_ref().unwrap().borrow().buffered_bytes());
                     match outcome {
-                        Sent::All => {}
-                        Sent::Yield => yield_now().await,
-                        Sent::Full => {
+                        SendOutcome::All => {}
+                        SendOutcome::Yield => yield_now().await,
+                        SendOutcome::Full => {
                             poll_fn(|context| transport.poll_send(context, &mut queue)).await.unwrap();
                         }
                     }
                 }
-                transport.finish();
+                transport.close_gracefully();
                 report.send(peak_bytes).unwrap();
             }
         });
         let name = ServerName::try_from("localhost").unwrap();
-        let client = ClientConnection::new(authority.client(None, &[version]), name).unwrap();
+        let client = ClientConnection::new(authority.client_config(None, &[version]), name).unwrap();
         let mut client = StreamOwned::new(client, stream);
         client.write_all(b"!").unwrap();
         let (mut buffer, expected) = (vec![0; SLICE_BYTES], pattern(SLICE_BYTES));
@@ -345,9 +347,9 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
 
 #[test]
 fn close_notify_is_detected_while_the_socket_stays_open() {
-    let authority = Authority::new();
-    let identity = authority.identity(&["localhost"]);
-    let server = authority.server(&identity, false, &VERSIONS);
+    let authority = TestCa::new();
+    let identity = authority.issue_identity(&["localhost"]);
+    let server = authority.server_config(&identity, false, &VERSIONS);
     let (stream, shards) = on_shard(move |socket| {
         let server = server.clone();
         async move {
@@ -357,11 +359,11 @@ fn close_notify_is_detected_while_the_socket_stays_open() {
                 let count = poll_fn(|context| transport.poll_read(context, &mut buffer)).await.unwrap();
                 assert_eq!(count, expected);
             }
-            transport.finish();
+            transport.close_gracefully();
         }
     });
     let name = ServerName::try_from("localhost").unwrap();
-    let client = ClientConnection::new(authority.client(None, &VERSIONS), name).unwrap();
+    let client = ClientConnection::new(authority.client_config(None, &VERSIONS), name).unwrap();
     let mut client = StreamOwned::new(client, stream);
     client.write_all(b"!").unwrap();
     client.conn.send_close_notify();

@@ -55,13 +55,13 @@ pub struct Tls {
     side: Side,
     /// Received bytes that are not yet processed: part of a record or of a handshake message.
     pub tail: Vec<u8>,
-    /// Ciphertext that must be sent before anything else, starting at offset `sent`.
-    sealed: Vec<u8>,
-    sent: usize,
+    /// Ciphertext that must be sent before anything else, starting at offset `sent_bytes`.
+    outgoing_ciphertext: Vec<u8>,
+    sent_bytes: usize,
     /// Whether application data can be sent: the handshake has completed and nothing has failed.
     is_open: bool,
     /// Whether the handshake has completed and the peer's certificates have not been taken yet.
-    is_unreported: bool,
+    is_handshake_unreported: bool,
     /// Whether the peer has sent close_notify or the connection has failed.
     pub is_ended: bool,
     has_started: bool,
@@ -94,7 +94,7 @@ impl Tls {
         Ok(Self::new(Side::Server(Box::new(UnbufferedServerConnection::new(config)?))))
     }
 
-    /// Creates the client side, with its first message queued in `sealed`.
+    /// Creates the client side, with its first message queued in `outgoing_ciphertext`.
     pub fn client(config: Arc<ClientConfig>, name: ServerName<'static>) -> Result<Self, TlsFailure> {
         let mut tls = Self::new(Side::Client(Box::new(UnbufferedClientConnection::new(config, name)?)));
         tls.receive(&mut [], &mut [])?;
@@ -106,40 +106,40 @@ impl Tls {
             has_started: matches!(side, Side::Client(_)),
             side,
             tail: Vec::new(),
-            sealed: Vec::new(),
-            sent: 0,
+            outgoing_ciphertext: Vec::new(),
+            sent_bytes: 0,
             is_open: false,
-            is_unreported: false,
+            is_handshake_unreported: false,
             is_ended: false,
         }
     }
 
     /// Returns the bytes held in addition to rustls's own state.
     pub(super) fn buffered_bytes(&self) -> usize {
-        self.tail.len() + self.sealed.len()
+        self.tail.len() + self.outgoing_ciphertext.len()
     }
 
     /// Returns the unsent ciphertext.
     pub fn unsent(&self) -> &[u8] {
-        &self.sealed[self.sent..]
+        &self.outgoing_ciphertext[self.sent_bytes..]
     }
 
     /// Records that the socket accepted `count` bytes of the unsent ciphertext.
     pub(super) fn advance_sent(&mut self, count: usize) {
-        self.sent += count;
-        if self.sent == self.sealed.len() {
+        self.sent_bytes += count;
+        if self.sent_bytes == self.outgoing_ciphertext.len() {
             self.forget_unsent();
         }
     }
 
     /// Discards the unsent ciphertext.
     pub fn forget_unsent(&mut self) {
-        (self.sealed, self.sent) = (Vec::new(), 0);
+        (self.outgoing_ciphertext, self.sent_bytes) = (Vec::new(), 0);
     }
 
     /// Appends to the unsent ciphertext.
     pub(super) fn append_unsent(&mut self, bytes: &[u8]) {
-        self.sealed.extend_from_slice(bytes);
+        self.outgoing_ciphertext.extend_from_slice(bytes);
     }
 
     /// Whether application data can be sent.
@@ -149,39 +149,39 @@ impl Tls {
 
     /// Returns true exactly once, after the handshake has completed.
     pub(super) fn take_handshake_completed(&mut self) -> bool {
-        std::mem::take(&mut self.is_unreported)
+        std::mem::take(&mut self.is_handshake_unreported)
     }
 
     /// Returns the peer's certificate chain, starting with its own certificate.
-    pub(super) fn certificates(&self) -> Option<Vec<CertificateDer<'static>>> {
+    pub(super) fn peer_certificates(&self) -> Option<Vec<CertificateDer<'static>>> {
         let peer_chain = with_engine!(&self.side, engine => engine.peer_certificates());
         peer_chain.map(|chain| chain.iter().map(|certificate| certificate.clone().into_owned()).collect())
     }
 
     /// Decrypts `input`, which holds the contents of `tail` followed by the newly received bytes. Writes the
-    /// payload to the front of `plain` and returns the payload's length. `plain` must be as long as `input`.
+    /// payload to the front of `plaintext` and returns the payload's length. `plaintext` must be as long as `input`.
     /// Bytes that cannot be processed yet are stored in `tail`.
     ///
     /// # Errors
-    /// If the peer violates the protocol or is rejected. The alert for the peer is then queued in `sealed`.
-    pub fn receive(&mut self, input: &mut [u8], plain: &mut [u8]) -> Result<usize, TlsFailure> {
+    /// If the peer violates the protocol or is rejected. The alert for the peer is then queued in `outgoing_ciphertext`.
+    pub fn receive(&mut self, input: &mut [u8], plaintext: &mut [u8]) -> Result<usize, TlsFailure> {
         if !self.has_started && !input.is_empty() {
             self.has_started = true;
             if input[0] != HANDSHAKE_RECORD {
                 return Err(self.fail(TlsFailure::Plain));
             }
         }
-        let mut step = Step::new(&mut self.sealed);
-        let outcome = with_engine!(&mut self.side, engine => step.run(&mut **engine, input, plain));
+        let mut step = ReceivePass::new(&mut self.outgoing_ciphertext);
+        let outcome = with_engine!(&mut self.side, engine => step.run(&mut **engine, input, plaintext));
         if let Err(failure) = outcome {
-            with_engine!(&mut self.side, engine => step.take_alert(&mut **engine, input));
+            with_engine!(&mut self.side, engine => step.queue_alert(&mut **engine, input));
             return Err(self.fail(failure));
         }
-        let Step { used, written, is_ended, .. } = step;
+        let ReceivePass { consumed_bytes: used, plaintext_bytes: written, is_ended, .. } = step;
         self.is_ended |= is_ended;
         let is_handshaking = with_engine!(&self.side, engine => engine.is_handshaking());
         if !is_handshaking && !self.is_open {
-            (self.is_open, self.is_unreported) = (true, true);
+            (self.is_open, self.is_handshake_unreported) = (true, true);
         }
         // Bytes after the peer's close_notify are ignored.
         let rest = if self.is_ended { &[] } else { &input[used..] };
@@ -204,7 +204,11 @@ impl Tls {
     ///
     /// # Errors
     /// If the connection accepts no more data.
-    pub(super) fn seal(&mut self, payload: &[u8], out: &mut CiphertextBuffer) -> Result<(), TlsFailure> {
+    pub(super) fn encrypt_payload(
+        &mut self,
+        payload: &[u8],
+        out: &mut CiphertextBuffer,
+    ) -> Result<(), TlsFailure> {
         let records = payload.len().div_ceil(RECORD_BYTES);
         out.reserve(payload.len() + records * RECORD_OVERHEAD_BYTES);
         with_engine!(&mut self.side, engine => {
@@ -215,7 +219,7 @@ impl Tls {
     /// Appends a close_notify alert to `out`.
     ///
     /// # Errors
-    /// See [`Self::seal`].
+    /// See [`Self::encrypt_payload`].
     pub(super) fn encrypt_close_notify(&mut self, out: &mut CiphertextBuffer) -> Result<(), TlsFailure> {
         with_engine!(&mut self.side, engine => {
             encrypt(&mut **engine, &mut self.tail, out, |traffic, space| traffic.queue_close_notify(space))
@@ -247,16 +251,16 @@ impl Engine for UnbufferedClientConnection {
 }
 
 /// The progress of one pass through rustls's state machine.
-struct Step<'a> {
-    used: usize,
-    written: usize,
-    sealed: &'a mut Vec<u8>,
+struct ReceivePass<'a> {
+    consumed_bytes: usize,
+    plaintext_bytes: usize,
+    outgoing_ciphertext: &'a mut Vec<u8>,
     is_ended: bool,
 }
 
-impl<'a> Step<'a> {
-    fn new(sealed: &'a mut Vec<u8>) -> Self {
-        Self { used: 0, written: 0, sealed, is_ended: false }
+impl<'a> ReceivePass<'a> {
+    fn new(outgoing_ciphertext: &'a mut Vec<u8>) -> Self {
+        Self { consumed_bytes: 0, plaintext_bytes: 0, outgoing_ciphertext, is_ended: false }
     }
 
     /// Runs until more input is needed.
@@ -264,37 +268,38 @@ impl<'a> Step<'a> {
         &mut self,
         engine: &mut E,
         input: &mut [u8],
-        plain: &mut [u8],
+        plaintext: &mut [u8],
     ) -> Result<(), TlsFailure> {
         loop {
-            let UnbufferedStatus { mut discard, state } = engine.process(&mut input[self.used..]);
+            let UnbufferedStatus { mut discard, state } = engine.process(&mut input[self.consumed_bytes..]);
             if state.is_err() {
-                self.used += discard;
+                self.consumed_bytes += discard;
             }
             match state? {
                 ConnectionState::ReadTraffic(mut traffic) => {
                     while let Some(record) = traffic.next_record() {
                         let record = record?;
                         discard += record.discard;
-                        let end = self.written + record.payload.len();
-                        let space = plain.get_mut(self.written..end).ok_or(TlsFailure::Unexpected)?;
+                        let end = self.plaintext_bytes + record.payload.len();
+                        let space =
+                            plaintext.get_mut(self.plaintext_bytes..end).ok_or(TlsFailure::Unexpected)?;
                         space.copy_from_slice(record.payload);
-                        self.written = end;
+                        self.plaintext_bytes = end;
                     }
                 }
-                ConnectionState::EncodeTlsData(mut data) => encode(&mut data, self.sealed)?,
-                // The data is sent from `sealed`, in order.
+                ConnectionState::EncodeTlsData(mut data) => encode(&mut data, self.outgoing_ciphertext)?,
+                // The data is sent from `outgoing_ciphertext`, in order.
                 ConnectionState::TransmitTlsData(data) => data.done(),
                 ConnectionState::PeerClosed => self.is_ended = true,
                 ConnectionState::WriteTraffic(_)
                 | ConnectionState::BlockedHandshake
                 | ConnectionState::Closed => {
-                    self.used += discard;
+                    self.consumed_bytes += discard;
                     return Ok(());
                 }
                 _ => return Err(TlsFailure::Unexpected),
             }
-            self.used += discard;
+            self.consumed_bytes += discard;
         }
     }
 
@@ -303,21 +308,26 @@ impl<'a> Step<'a> {
     /// To get the alert, rustls must be called exactly once more, with the same input. rustls keeps positions
     /// into that input, and a further call would continue to process it. rustls therefore panics if it is
     /// called twice, or without the input.
-    fn take_alert<E: Engine>(&mut self, engine: &mut E, input: &mut [u8]) {
-        if let Ok(ConnectionState::EncodeTlsData(mut alert)) = engine.process(&mut input[self.used..]).state {
+    fn queue_alert<E: Engine>(&mut self, engine: &mut E, input: &mut [u8]) {
+        if let Ok(ConnectionState::EncodeTlsData(mut alert)) =
+            engine.process(&mut input[self.consumed_bytes..]).state
+        {
             // If the alert cannot be encoded, the peer still sees the connection close.
-            let _ = encode(&mut alert, self.sealed);
+            let _ = encode(&mut alert, self.outgoing_ciphertext);
         }
     }
 }
 
-fn encode<Data>(data: &mut EncodeTlsData<'_, Data>, sealed: &mut Vec<u8>) -> Result<(), TlsFailure> {
-    let at = sealed.len();
+fn encode<Data>(
+    data: &mut EncodeTlsData<'_, Data>,
+    outgoing_ciphertext: &mut Vec<u8>,
+) -> Result<(), TlsFailure> {
+    let at = outgoing_ciphertext.len();
     let Err(EncodeError::InsufficientSize(insufficient)) = data.encode(&mut []) else {
         return Err(TlsFailure::Unexpected);
     };
-    sealed.resize(at + insufficient.required_size, 0);
-    data.encode(&mut sealed[at..]).map(|_| ()).map_err(|_| TlsFailure::Unexpected)
+    outgoing_ciphertext.resize(at + insufficient.required_size, 0);
+    data.encode(&mut outgoing_ciphertext[at..]).map(|_| ()).map_err(|_| TlsFailure::Unexpected)
 }
 
 fn encrypt<E: Engine>(
@@ -358,9 +368,9 @@ impl CiphertextBuffer {
         self.used = 0;
     }
 
-    fn reserve(&mut self, more: usize) {
-        if self.buffer.len() - self.used < more {
-            self.buffer.resize(self.used + more, 0);
+    fn reserve(&mut self, additional: usize) {
+        if self.buffer.len() - self.used < additional {
+            self.buffer.resize(self.used + additional, 0);
         }
     }
 }

@@ -21,14 +21,14 @@ fn becomes_quiescent(capacities: [usize; 3], reports_inbox: bool) -> bool {
         let mut replica = Replica { driver, sink: TestSink::default(), out: DriverOutput::default() };
         for group in (1..=GROUP_COUNT).map(RaftGroupId) {
             let (peer, voters) = (PeerId(id), [1, 2, 3].map(PeerId).into());
-            let new = NewGroup {
+            let new_group = NewGroup {
                 group,
                 peer,
                 voters,
                 configuration_index: RaftIndex(0),
                 snapshot_data: Bytes::new(),
             };
-            replica.driver.create_group(new, &mut replica.sink).unwrap();
+            replica.driver.create_group(new_group, &mut replica.sink).unwrap();
         }
         Node { replica, inbox: VecDeque::new() }
     });
@@ -45,7 +45,7 @@ fn becomes_quiescent(capacities: [usize; 3], reports_inbox: bool) -> bool {
                     replica.driver.step(PeerId(message.from), group, message).unwrap();
                 }
             }
-            replica.run();
+            replica.run_ready_loop();
             replica.sink.submit();
             replica.sink.complete().into_iter().for_each(|write| replica.driver.on_durable(write));
             if reports_inbox {
@@ -63,7 +63,7 @@ fn becomes_quiescent(capacities: [usize; 3], reports_inbox: bool) -> bool {
 }
 
 #[test]
-fn an_overloaded_cluster_recovers_only_because_its_clocks_are_held() {
+fn an_overloaded_cluster_recovers_only_because_its_clocks_are_paused() {
     for capacities in [[4, 4, 4], [8, 4, 8], [100, 4, 100], [4, 100, 4]] {
         assert!(becomes_quiescent(capacities, true), "{capacities:?}");
     }
@@ -85,16 +85,16 @@ fn a_shard_that_is_always_behind_still_replaces_a_silent_leader() {
 }
 
 #[test]
-fn a_held_clock_extends_neither_quorum_contact_nor_a_suspended_leadership() {
+fn a_paused_clock_extends_neither_quorum_contact_nor_a_suspended_leadership() {
     let mut replica = Replica::leader();
-    let leads =
+    let is_leader =
         |replica: &Replica| matches!(replica.driver.leadership(GROUP), Some(Leadership::Leader { .. }));
     for now_ms in (0..=900).step_by(30) {
         replica.driver.tick(now_ms);
         replica.driver.report_inbox(1, 1_000);
     }
     replica.step(message(MessageType::MsgHeartbeatResponse, 1)).unwrap();
-    assert!(leads(&replica) && !replica.driver.has_quorum_contact(GROUP, 900));
+    assert!(is_leader(&replica) && !replica.driver.has_quorum_contact(GROUP, 900));
     replica.driver.tick(1_600);
-    assert!(!leads(&replica));
+    assert!(!is_leader(&replica));
 }

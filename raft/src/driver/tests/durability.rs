@@ -10,7 +10,7 @@ use crate::error::ProposeError;
 use crate::test_replica::{GROUP, Replica, append, entry, message, snapshot};
 use crate::test_support::batch_bytes;
 
-fn change(kind: ConfChangeType, peer: u64) -> ConfChangeV2 {
+fn conf_change(kind: ConfChangeType, peer: u64) -> ConfChangeV2 {
     let mut single = ConfChangeSingle::default();
     single.set_change_type(kind);
     single.node_id = peer;
@@ -19,24 +19,28 @@ fn change(kind: ConfChangeType, peer: u64) -> ConfChangeV2 {
     change
 }
 
-fn sent(replica: &mut Replica) -> Vec<MessageType> {
-    replica.run();
+fn take_sent_message_types(replica: &mut Replica) -> Vec<MessageType> {
+    replica.run_ready_loop();
     replica.out.messages.drain(..).map(|outgoing| outgoing.message.get_msg_type()).collect()
 }
 
 #[test]
 fn a_follower_acknowledges_only_what_is_durable() {
     let mut replica = Replica::follower();
-    let third = || append(2, 3, vec![entry(3, 3, 2)]);
-    replica.step(third()).unwrap();
-    assert!(sent(&mut replica).is_empty(), "entry 3 is not durable yet");
+    let append_third_entry = || append(2, 3, vec![entry(3, 3, 2)]);
+    replica.step(append_third_entry()).unwrap();
+    assert!(take_sent_message_types(&mut replica).is_empty(), "entry 3 is not durable yet");
     replica.sink.submit().unwrap();
     // The duplicate append needs no write, but its response must not be sent before the first response.
-    replica.step(third()).unwrap();
-    assert!(sent(&mut replica).is_empty(), "entry 3 is still not durable");
+    replica.step(append_third_entry()).unwrap();
+    assert!(take_sent_message_types(&mut replica).is_empty(), "entry 3 is still not durable");
     let write_number = replica.sink.complete().unwrap();
     replica.driver.on_durable(write_number);
-    assert_eq!(sent(&mut replica), [MessageType::MsgAppendResponse], "equal responses are sent once");
+    assert_eq!(
+        take_sent_message_types(&mut replica),
+        [MessageType::MsgAppendResponse],
+        "equal responses are sent once"
+    );
 }
 
 /// If heartbeat responses waited for entries to be durable, a disk that stalls for an election timeout would
@@ -45,9 +49,9 @@ fn a_follower_acknowledges_only_what_is_durable() {
 fn heartbeat_response_does_not_wait_for_entries_to_be_durable() {
     let mut replica = Replica::follower();
     replica.step(append(2, 3, vec![entry(3, 3, 2)])).unwrap();
-    assert!(sent(&mut replica).is_empty(), "entry 3 is not durable yet");
+    assert!(take_sent_message_types(&mut replica).is_empty(), "entry 3 is not durable yet");
     replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
-    replica.run();
+    replica.run_ready_loop();
     let responses: Vec<_> = replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message).collect();
     assert_eq!(responses.len(), 1, "{responses:?}");
     assert_eq!((responses[0].get_msg_type(), responses[0].term), (MessageType::MsgHeartbeatResponse, 3));
@@ -58,12 +62,12 @@ fn heartbeat_response_does_not_wait_for_entries_to_be_durable() {
 fn heartbeat_response_waits_for_its_term_to_be_durable() {
     let mut replica = Replica::follower();
     replica.step(message(MessageType::MsgHeartbeat, 9)).unwrap();
-    replica.run();
+    replica.run_ready_loop();
     assert!(replica.out.heartbeats.is_empty(), "term 9 is not durable yet");
     replica.sink.submit().unwrap();
     let write_number = replica.sink.complete().unwrap();
     replica.driver.on_durable(write_number);
-    replica.run();
+    replica.run_ready_loop();
     let responses: Vec<_> = replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message.term).collect();
     assert_eq!(responses, [9]);
 }
@@ -74,14 +78,14 @@ fn vote_is_sent_only_when_it_is_durable() {
     let mut request = message(MessageType::MsgRequestVote, 5);
     request.commit_term = 0;
     replica.step(request).unwrap();
-    assert!(sent(&mut replica).is_empty());
+    assert!(take_sent_message_types(&mut replica).is_empty());
     replica.sink.submit().unwrap();
-    assert!(sent(&mut replica).is_empty());
+    assert!(take_sent_message_types(&mut replica).is_empty());
     let write_number = replica.sink.complete().unwrap();
-    let durable = replica.sink.recover(GROUP, &[]).unwrap().state.hard;
-    assert_eq!((durable.term, durable.vote), (Term(5), PeerId(2)));
+    let hard_state = replica.sink.recover(GROUP, &[]).unwrap().state.hard;
+    assert_eq!((hard_state.term, hard_state.vote), (Term(5), PeerId(2)));
     replica.driver.on_durable(write_number);
-    assert_eq!(sent(&mut replica), [MessageType::MsgRequestVoteResponse]);
+    assert_eq!(take_sent_message_types(&mut replica), [MessageType::MsgRequestVoteResponse]);
 }
 
 #[test]
@@ -89,10 +93,10 @@ fn a_snapshot_also_replaces_the_entries_above_it() {
     let mut replica = Replica::follower();
     replica.step(append(2, 3, vec![entry(3, 3, 2), entry(4, 3, 3)])).unwrap();
     replica.run_step();
-    let mut other_history = snapshot(2, 7, vec![1, 2, 3]);
-    other_history.term = 4;
-    other_history.mut_snapshot().mut_metadata().term = 4;
-    replica.step(other_history).unwrap();
+    let mut conflicting_snapshot = snapshot(2, 7, vec![1, 2, 3]);
+    conflicting_snapshot.term = 4;
+    conflicting_snapshot.mut_snapshot().mut_metadata().term = 4;
+    replica.step(conflicting_snapshot).unwrap();
     replica.run_step();
     assert_eq!(replica.driver.last_index(GROUP), Some(RaftIndex(2)));
     let recovered = replica.sink.recover(GROUP, &[]).unwrap();
@@ -103,18 +107,18 @@ fn a_snapshot_also_replaces_the_entries_above_it() {
 #[test]
 fn a_configuration_counts_as_applied_once_it_is_durable() {
     let mut replica = Replica::leader();
-    replica.driver.propose_configuration(GROUP, &change(ConfChangeType::AddLearnerNode, 4)).unwrap();
+    replica.driver.propose_configuration(GROUP, &conf_change(ConfChangeType::AddLearnerNode, 4)).unwrap();
     replica.run_step();
-    let mut accept = message(MessageType::MsgAppendResponse, 1);
-    accept.index = 2;
-    replica.step(accept).unwrap();
-    replica.run();
+    let mut append_response = message(MessageType::MsgAppendResponse, 1);
+    append_response.index = 2;
+    replica.step(append_response).unwrap();
+    replica.run_ready_loop();
     assert_eq!(
         replica.driver.configuration(GROUP).unwrap().get_learners(),
         [4],
         "the new configuration is in effect"
     );
-    let next = change(ConfChangeType::AddLearnerNode, 5);
+    let next = conf_change(ConfChangeType::AddLearnerNode, 5);
     assert_eq!(replica.driver.propose_configuration(GROUP, &next), Err(ProposeError::ConfigurationBusy));
     replica.run_step();
     replica.driver.propose_configuration(GROUP, &next).unwrap();
@@ -124,16 +128,16 @@ fn a_configuration_counts_as_applied_once_it_is_durable() {
 fn entries_released_during_a_configuration_change_are_evicted_after_it() {
     let mut replica = Replica::leader();
     replica.driver.config.tail_budget_bytes = 0;
-    replica.driver.propose_configuration(GROUP, &change(ConfChangeType::AddLearnerNode, 4)).unwrap();
+    replica.driver.propose_configuration(GROUP, &conf_change(ConfChangeType::AddLearnerNode, 4)).unwrap();
     replica.run_step();
-    let mut accept = message(MessageType::MsgAppendResponse, 1);
-    accept.index = 2;
-    replica.step(accept).unwrap();
-    replica.run();
+    let mut append_response = message(MessageType::MsgAppendResponse, 1);
+    append_response.index = 2;
+    replica.step(append_response).unwrap();
+    replica.run_ready_loop();
     replica.driver.release(GROUP, replica.driver.applied(GROUP).unwrap());
     assert!(replica.driver.tail_bytes() > 0, "the new configuration is not durable yet");
     replica.run_step();
-    replica.run();
+    replica.run_ready_loop();
     assert_eq!(replica.driver.tail_bytes(), 0);
 }
 
@@ -142,17 +146,17 @@ fn entries_released_during_a_configuration_change_are_evicted_after_it() {
 #[test]
 fn a_sole_voter_that_was_deposed_waits_for_its_disk() {
     let mut replica = Replica::sole_voter();
-    replica.driver.propose_configuration(GROUP, &change(ConfChangeType::AddLearnerNode, 2)).unwrap();
+    replica.driver.propose_configuration(GROUP, &conf_change(ConfChangeType::AddLearnerNode, 2)).unwrap();
     replica.run_step();
     replica.run_step();
     let term = Term(1);
     let data = batch_bytes(0, 1, 1, 5);
     replica.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data }).unwrap();
-    replica.run();
+    replica.run_ready_loop();
     replica.sink.submit().unwrap();
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Leader { term }));
     replica.step(message(MessageType::MsgHeartbeatResponse, 9)).unwrap();
-    replica.run();
+    replica.run_ready_loop();
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Unknown { term: Term(9) }));
     for _ in 0..4 {
         replica.run_step();

@@ -12,36 +12,40 @@ use crate::test_replica::{GROUP, Replica, append, message};
 use crate::test_support::batch_bytes;
 
 /// Makes peer `from` acknowledge all entries up to `index`.
-fn accept(replica: &mut Replica, from: u64, index: u64) {
-    let mut accept = message(MessageType::MsgAppendResponse, 1);
-    (accept.from, accept.index) = (from, index);
-    replica.step(accept).unwrap();
+fn acknowledge_up_to(replica: &mut Replica, from: u64, index: u64) {
+    let mut append_response = message(MessageType::MsgAppendResponse, 1);
+    (append_response.from, append_response.index) = (from, index);
+    replica.step(append_response).unwrap();
     replica.run_step();
 }
 
-fn change(replica: &mut Replica, change: MemberChange) -> Result<(), ProposeError> {
+fn change_member(replica: &mut Replica, change: MemberChange) -> Result<(), ProposeError> {
     replica.driver.change_member(GROUP, change).map(|_| replica.run_step())
 }
 
 #[test]
 fn sole_voter_adds_a_learner_and_promotes_it_once_it_has_caught_up() {
     let mut replica = Replica::sole_voter();
-    assert_eq!(change(&mut replica, Promote(PeerId(2))), Err(ProposeError::NotMember(PeerId(2))));
-    assert_eq!(change(&mut replica, Remove(PeerId(1))), Err(ProposeError::LastVoter(PeerId(1))));
-    assert_eq!(change(&mut replica, Remove(PeerId(2))), Err(ProposeError::NotMember(PeerId(2))));
-    change(&mut replica, AddLearner(PeerId(2))).unwrap();
+    assert_eq!(change_member(&mut replica, Promote(PeerId(2))), Err(ProposeError::NotMember(PeerId(2))));
+    assert_eq!(change_member(&mut replica, Remove(PeerId(1))), Err(ProposeError::LastVoter(PeerId(1))));
+    assert_eq!(change_member(&mut replica, Remove(PeerId(2))), Err(ProposeError::NotMember(PeerId(2))));
+    change_member(&mut replica, AddLearner(PeerId(2))).unwrap();
     replica.run_step();
-    let again = change(&mut replica, AddLearner(PeerId(2)));
-    assert_eq!(again, Err(ProposeError::AlreadyMember(PeerId(2))));
-    assert_eq!(change(&mut replica, Promote(PeerId(2))), Err(ProposeError::NotCaughtUp(PeerId(2))));
-    accept(&mut replica, 2, 2);
+    let duplicate_result = change_member(&mut replica, AddLearner(PeerId(2)));
+    assert_eq!(duplicate_result, Err(ProposeError::AlreadyMember(PeerId(2))));
+    assert_eq!(change_member(&mut replica, Promote(PeerId(2))), Err(ProposeError::NotCaughtUp(PeerId(2))));
+    acknowledge_up_to(&mut replica, 2, 2);
     assert!(replica.driver.is_caught_up(GROUP, PeerId(2)));
     replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
-    let lost = change(&mut replica, Promote(PeerId(2)));
-    assert_eq!(lost, Err(ProposeError::NotCaughtUp(PeerId(2))), "an unreachable voter would delay commits");
+    let unreachable_result = change_member(&mut replica, Promote(PeerId(2)));
+    assert_eq!(
+        unreachable_result,
+        Err(ProposeError::NotCaughtUp(PeerId(2))),
+        "an unreachable voter would delay commits"
+    );
     replica.driver.peer_found(GROUP, PeerId(2));
-    accept(&mut replica, 2, 2);
-    change(&mut replica, Promote(PeerId(2))).unwrap();
+    acknowledge_up_to(&mut replica, 2, 2);
+    change_member(&mut replica, Promote(PeerId(2))).unwrap();
     replica.run_step();
     assert_eq!(replica.driver.configuration(GROUP).unwrap().get_voters(), [1, 2]);
 }
@@ -51,14 +55,14 @@ fn sole_voter_adds_a_learner_and_promotes_it_once_it_has_caught_up() {
 #[test]
 fn reconnected_member_counts_as_caught_up_only_after_it_responds() {
     let mut replica = Replica::leader();
-    accept(&mut replica, 2, 1);
-    accept(&mut replica, 3, 1);
+    acknowledge_up_to(&mut replica, 2, 1);
+    acknowledge_up_to(&mut replica, 3, 1);
     assert!(replica.driver.is_caught_up(GROUP, PeerId(2)));
     replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
     replica.driver.peer_found(GROUP, PeerId(2));
     assert!(!replica.driver.is_caught_up(GROUP, PeerId(2)));
     assert!(replica.driver.is_caught_up(GROUP, PeerId(3)));
-    accept(&mut replica, 2, 1);
+    acknowledge_up_to(&mut replica, 2, 1);
     assert!(replica.driver.is_caught_up(GROUP, PeerId(2)));
 }
 
@@ -67,9 +71,9 @@ fn reconnected_member_counts_as_caught_up_only_after_it_responds() {
 fn learner_with_a_large_lag_is_not_caught_up() {
     let is_caught_up = |count: usize, payload_bytes: usize| {
         let mut replica = Replica::sole_voter();
-        change(&mut replica, AddLearner(PeerId(2))).unwrap();
+        change_member(&mut replica, AddLearner(PeerId(2))).unwrap();
         replica.run_step();
-        accept(&mut replica, 2, 2);
+        acknowledge_up_to(&mut replica, 2, 2);
         for _ in 0..count {
             let base = replica.driver.log_end_offset(GROUP).unwrap().0;
             let data = batch_bytes(base, 1, 1, payload_bytes);
@@ -87,36 +91,36 @@ fn learner_with_a_large_lag_is_not_caught_up() {
 #[test]
 fn a_second_change_waits_for_the_first() {
     let mut replica = Replica::leader();
-    change(&mut replica, AddLearner(PeerId(4))).unwrap();
-    let early = change(&mut replica, Remove(PeerId(3)));
-    assert_eq!(early, Err(ProposeError::ConfigurationBusy));
-    accept(&mut replica, 2, 2);
+    change_member(&mut replica, AddLearner(PeerId(4))).unwrap();
+    let busy_result = change_member(&mut replica, Remove(PeerId(3)));
+    assert_eq!(busy_result, Err(ProposeError::ConfigurationBusy));
+    acknowledge_up_to(&mut replica, 2, 2);
     replica.run_step();
-    change(&mut replica, Remove(PeerId(3))).unwrap();
+    change_member(&mut replica, Remove(PeerId(3))).unwrap();
 }
 
 #[test]
 fn leader_transfers_leadership_before_it_is_removed() {
     let mut replica = Replica::leader();
-    accept(&mut replica, 3, 1);
-    assert_eq!(change(&mut replica, Remove(PeerId(1))), Err(ProposeError::Transferring));
-    replica.run();
-    let reported: Vec<_> =
+    acknowledge_up_to(&mut replica, 3, 1);
+    assert_eq!(change_member(&mut replica, Remove(PeerId(1))), Err(ProposeError::Transferring));
+    replica.run_ready_loop();
+    let message_types: Vec<_> =
         replica.out.messages.iter().map(|outgoing| outgoing.message.get_msg_type()).collect();
-    assert_eq!((replica.out.messages[0].to, reported), (PeerId(2), vec![MessageType::MsgTimeoutNow]));
+    assert_eq!((replica.out.messages[0].to, message_types), (PeerId(2), vec![MessageType::MsgTimeoutNow]));
     // No peer is available to take over leadership.
     let mut replica = Replica::leader();
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
-    assert_eq!(change(&mut replica, Remove(PeerId(1))), Err(ProposeError::ConfigurationBusy));
+    assert_eq!(change_member(&mut replica, Remove(PeerId(1))), Err(ProposeError::ConfigurationBusy));
     let mut follower = Replica::follower();
-    assert_eq!(change(&mut follower, AddLearner(PeerId(4))), Err(ProposeError::NotLeader));
+    assert_eq!(change_member(&mut follower, AddLearner(PeerId(4))), Err(ProposeError::NotLeader));
 }
 
 /// The configuration of a joining replica does not include the replica itself.
 #[test]
 fn non_voter_starts_no_election() {
-    let mut replica = Replica::joiner();
+    let mut replica = Replica::joining_peer();
     replica.driver.tick(0);
     assert!(!replica.driver.campaign(GROUP));
     let mut heartbeat = message(MessageType::MsgHeartbeat, 1);
@@ -129,13 +133,13 @@ fn non_voter_starts_no_election() {
     replica.driver.step(PeerId(2), GROUP, timeout_now).unwrap();
     for now_ms in (30..3000).step_by(30) {
         replica.driver.tick(now_ms);
-        replica.run();
+        replica.run_ready_loop();
     }
     assert!(replica.out.messages.is_empty(), "{:?}", replica.out.messages);
     assert!(matches!(replica.driver.leadership(GROUP), Some(Leadership::Unknown { .. })));
 }
 
-fn changed(index: u64, kind: ConfChangeType, peer: u64) -> Entry {
+fn conf_change_entry(index: u64, kind: ConfChangeType, peer: u64) -> Entry {
     let mut single = ConfChangeSingle::default();
     single.set_change_type(kind);
     single.node_id = peer;
@@ -158,10 +162,10 @@ fn joining_replica_applies_only_changes_after_its_initial_configuration() {
     // the only member.
     let history =
         [(AddLearnerNode, 2), (AddNode, 2), (RemoveNode, 3), (AddNode, 9), (RemoveNode, 9), (RemoveNode, 1)];
-    let later = [(AddLearnerNode, 4), (AddNode, 4)];
+    let later_changes = [(AddLearnerNode, 4), (AddNode, 4)];
     let entries: Vec<Entry> = (1..)
-        .zip(history.iter().chain(&later))
-        .map(|(index, (kind, peer))| changed(index, *kind, *peer))
+        .zip(history.iter().chain(&later_changes))
+        .map(|(index, (kind, peer))| conf_change_entry(index, *kind, *peer))
         .collect();
     let members = |replica: &Replica| {
         let members = replica.driver.configuration(GROUP).unwrap();
@@ -169,19 +173,19 @@ fn joining_replica_applies_only_changes_after_its_initial_configuration() {
         voters.sort_unstable();
         (voters, members.get_learners().to_vec())
     };
-    let mut replica = Replica::joiner_of_one(RaftIndex(6));
-    let mut seen = Vec::new();
+    let mut replica = Replica::joining_sole_voter(RaftIndex(6));
+    let mut configurations = Vec::new();
     for entry in entries {
         let index = entry.index;
         let mut message = append(index - 1, if index == 1 { 0 } else { 3 }, vec![entry]);
         (message.to, message.commit) = (4, index);
         replica.step(message).unwrap();
         replica.run_step();
-        seen.push(members(&replica));
+        configurations.push(members(&replica));
         let expected = index.max(6);
         assert_eq!(replica.driver.state(GROUP).unwrap().configuration_index, RaftIndex(expected));
     }
     let mut expected = vec![(vec![2], vec![]); 6];
     expected.extend([(vec![2], vec![4]), (vec![2, 4], vec![])]);
-    assert_eq!(seen, expected);
+    assert_eq!(configurations, expected);
 }

@@ -44,14 +44,14 @@ impl Shard {
     }
 
     fn create(&mut self, group: RaftGroupId) {
-        let new = NewGroup {
+        let new_group = NewGroup {
             group,
             peer: PeerId(1),
             voters: vec![PeerId(1)],
             configuration_index: RaftIndex(0),
             snapshot_data: Bytes::new(),
         };
-        self.driver.create_group(new, &mut self.sink).unwrap();
+        self.driver.create_group(new_group, &mut self.sink).unwrap();
     }
 
     /// Runs the ready loop and checks that every committed entry is durable.
@@ -97,7 +97,7 @@ impl Shard {
 }
 
 #[test]
-fn a_new_group_leads_once_its_own_disk_has_its_first_entry() {
+fn a_sole_voter_leads_once_its_first_entry_is_durable() {
     let mut shard = Shard::new();
     shard.create(GROUP);
     assert_eq!(shard.driver.leadership(GROUP), Some(Leadership::Unknown { term: Term(0) }));
@@ -105,8 +105,8 @@ fn a_new_group_leads_once_its_own_disk_has_its_first_entry() {
     assert_eq!(shard.driver.leadership(GROUP), Some(Leadership::Elected { term: Term(1) }));
     assert_eq!(shard.propose(1), Err(ProposeError::NotLeader));
     let data = batch_bytes(0, 1, 1, 0);
-    let early = shard.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data });
-    assert_eq!(early, Err(ProposeError::NotLeader));
+    let early_result = shard.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data });
+    assert_eq!(early_result, Err(ProposeError::NotLeader));
     shard.run_until_idle();
     assert_eq!(shard.driver.leadership(GROUP), Some(Leadership::Leader { term: Term(1) }));
     let reported: Vec<_> = shard.out.leadership.iter().map(|(_, leadership)| *leadership).collect();
@@ -160,11 +160,11 @@ fn proposals_are_rejected_at_the_uncommitted_limit_until_entries_commit() {
     });
     shard.create(GROUP);
     shard.run_until_idle();
-    let mut taken = 0;
+    let mut accepted_count = 0;
     while shard.propose(1).is_ok() {
-        taken += 1;
+        accepted_count += 1;
     }
-    assert_eq!(taken, 1000 / 81);
+    assert_eq!(accepted_count, 1000 / 81);
     assert_eq!(shard.propose(1), Err(ProposeError::Full));
     shard.run();
     assert_eq!(shard.propose(1), Err(ProposeError::Full));
@@ -182,14 +182,14 @@ fn proposals_are_rejected_at_the_uncommitted_limit_until_entries_commit() {
 
 #[test]
 #[should_panic(expected = "from the end of the log")]
-fn a_batch_with_a_wrong_offset_stops_the_process() {
+fn a_batch_with_a_wrong_offset_panics() {
     let mut shard = Shard::with_group();
     let _ = shard.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data: batch_bytes(1, 1, 1, 0) });
 }
 
 #[test]
 #[should_panic(expected = "the epoch is the term")]
-fn a_batch_with_a_wrong_epoch_stops_the_process() {
+fn a_batch_with_a_wrong_epoch_panics() {
     let mut shard = Shard::with_group();
     let _ = shard.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data: batch_bytes(0, 2, 1, 0) });
 }
@@ -204,7 +204,7 @@ fn committed_entries_survive_a_crash_at_every_stage() {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut shard = Shard::with_group();
         let mut history: Vec<LogEntry> = Vec::new();
-        let mut files = 0;
+        let mut flushed_count = 0;
         for _ in 0..12 {
             for _ in 0..random.random_range(0..4) {
                 let _ = shard.propose(random.random_range(1..4));
@@ -226,18 +226,18 @@ fn committed_entries_survive_a_crash_at_every_stage() {
             if stage >= 4 {
                 shard.run_until_idle();
             }
-            merge(&mut history, &shard.committed, seed);
+            merge_into_history(&mut history, &shard.committed, seed);
             if random.random_bool(0.5) {
-                files = random.random_range(files..=history.len());
-                if let Some(last) = history[..files].last() {
+                flushed_count = random.random_range(flushed_count..=history.len());
+                if let Some(last) = history[..flushed_count].last() {
                     shard.driver.release(GROUP, last.index);
                 }
             }
             if random.random_bool(0.6) {
-                shard = restart(shard, random.random_bool(0.5), &history[..files]);
+                shard = restart(shard, random.random_bool(0.5), &history[..flushed_count]);
                 shard.run();
                 shard.run_until_idle();
-                merge(&mut history, &shard.committed, seed);
+                merge_into_history(&mut history, &shard.committed, seed);
             }
         }
         let offsets: Vec<_> =
@@ -248,20 +248,20 @@ fn committed_entries_survive_a_crash_at_every_stage() {
     assert!(committed_count > 200 * 12, "too few entries were committed: {committed_count}");
 }
 
-fn restart(mut shard: Shard, is_write_kept: bool, files: &[LogEntry]) -> Shard {
+fn restart(mut shard: Shard, is_write_kept: bool, flushed_entries: &[LogEntry]) -> Shard {
     shard.sink.crash(is_write_kept);
-    let mut next = Shard { sink: shard.sink, ..Shard::new() };
+    let mut restarted = Shard { sink: shard.sink, ..Shard::new() };
     // The very first WAL write may be lost too. The group is then created again.
-    match next.sink.recover(GROUP, files) {
-        Some(init) => next.driver.add_group(init).unwrap(),
-        None => next.create(GROUP),
+    match restarted.sink.recover(GROUP, flushed_entries) {
+        Some(init) => restarted.driver.add_group(init).unwrap(),
+        None => restarted.create(GROUP),
     }
-    next
+    restarted
 }
 
 /// Adds the entries that a shard has committed since it started to `history`, and checks that both agree where
 /// they overlap.
-fn merge(history: &mut Vec<LogEntry>, committed: &[LogEntry], seed: u64) {
+fn merge_into_history(history: &mut Vec<LogEntry>, committed: &[LogEntry], seed: u64) {
     for entry in committed {
         let at = usize::try_from(entry.index.0).unwrap() - 1;
         match history.get(at) {
@@ -302,14 +302,14 @@ fn the_log_start_moves_on_request_and_survives_a_restart() {
     let data = Bytes::copy_from_slice(&12i64.to_le_bytes());
     shard.driver.propose(GROUP, Proposal { kind: EntryKind::LogStart, data }).unwrap();
     shard.run_until_idle();
-    let index = shard.driver.position_before(GROUP, KafkaOffset(12)).unwrap();
+    let position = shard.driver.position_before(GROUP, KafkaOffset(12)).unwrap();
     let applied = shard.driver.applied(GROUP).unwrap();
     let expected = log_start_at(LogStart::default(), &shard.committed, KafkaOffset(12), applied);
     let log_start = LogStart {
-        index: index.index,
-        term: index.term,
+        index: position.index,
+        term: position.term,
         offset: KafkaOffset(12),
-        base_offset: index.next_offset,
+        base_offset: position.next_offset,
     };
     assert_eq!(log_start, expected);
     assert_eq!(log_start.base_offset, KafkaOffset(10), "the batch that holds offset 12 stays");
@@ -377,9 +377,9 @@ fn broken_recovered_state_is_an_error_that_names_the_group() {
         shard.propose(2).unwrap();
     }
     shard.run_until_idle();
-    let good = shard.sink.recover(GROUP, &[]).unwrap();
+    let valid_init = shard.sink.recover(GROUP, &[]).unwrap();
     let load = |change: fn(&mut GroupInit)| {
-        let mut init = good.clone();
+        let mut init = valid_init.clone();
         change(&mut init);
         Driver::new(DriverConfig::default()).add_group(init)
     };
@@ -391,9 +391,12 @@ fn broken_recovered_state_is_an_error_that_names_the_group() {
     assert_eq!(no_members, Err(LoadError::Configuration(GROUP, "it has no voters")));
     let gap = load(|init| drop(init.entries.remove(1)));
     assert_eq!(gap, Err(LoadError::Gap { group: GROUP, after: RaftIndex(1), found: RaftIndex(3) }));
-    let back = load(|init| init.entries[3].base_offset = KafkaOffset(1));
-    assert!(matches!(back, Err(LoadError::StepsBack { index: RaftIndex(4), .. })), "{back:?}");
-    let terms = load(|init| {
+    let regressing_offset = load(|init| init.entries[3].base_offset = KafkaOffset(1));
+    assert!(
+        matches!(regressing_offset, Err(LoadError::StepsBack { index: RaftIndex(4), .. })),
+        "{regressing_offset:?}"
+    );
+    let mismatched_terms = load(|init| {
         init.flushed = chronik_wal::entry::FlushPoint {
             index: RaftIndex(2),
             term: Term(1),
@@ -401,9 +404,9 @@ fn broken_recovered_state_is_an_error_that_names_the_group() {
             ..Default::default()
         };
     });
-    assert_eq!(terms, Err(LoadError::Terms(GROUP)));
-    let beyond = load(|init| init.state.hard.commit = RaftIndex(99));
-    assert_eq!(beyond, Ok(()), "the commit index never goes past the end");
+    assert_eq!(mismatched_terms, Err(LoadError::Terms(GROUP)));
+    let commit_beyond_log = load(|init| init.state.hard.commit = RaftIndex(99));
+    assert_eq!(commit_beyond_log, Ok(()), "the commit index never goes past the end");
 }
 
 /// Checks the cost of idle groups with counters instead of timing.
@@ -489,9 +492,9 @@ fn a_sole_voter_grows_to_three_by_learners() {
     assert!(shard.out.messages.iter().any(|outgoing| outgoing.to == PeerId(3)));
     assert!(shard.driver.next_wake_ms().is_some() || shard.driver.last_tick_ms.is_none());
     let init = shard.sink.recover(GROUP, &[]).unwrap();
-    let mut durable = ConfState::default();
-    durable.merge_from_bytes(&init.state.configuration).unwrap();
-    assert_eq!(durable.get_learners(), [2, 3]);
+    let mut durable_configuration = ConfState::default();
+    durable_configuration.merge_from_bytes(&init.state.configuration).unwrap();
+    assert_eq!(durable_configuration.get_learners(), [2, 3]);
     let mut restarted = Driver::new(DriverConfig::default());
     restarted.add_group(init).unwrap();
     let mut out = DriverOutput::default();

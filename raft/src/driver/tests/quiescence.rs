@@ -12,9 +12,9 @@ use crate::test_support::batch_bytes;
 /// Creates a leader whose followers are caught up, with its clock at 0.
 fn leader() -> Replica {
     let mut replica = Replica::leader();
-    let mut accept = response_message(MessageType::MsgAppendResponse, 3);
-    accept.index = 1;
-    replica.step(accept).unwrap();
+    let mut append_response = response_message(MessageType::MsgAppendResponse, 3);
+    append_response.index = 1;
+    replica.step(append_response).unwrap();
     replica.driver.tick(0);
     replica.run_step();
     replica
@@ -26,18 +26,18 @@ fn response_message(kind: MessageType, from: u64) -> Message {
     response
 }
 
-fn quiesce_message(from: u64, round: u64) -> Message {
+fn quiesce_acceptance(from: u64, round: u64) -> Message {
     let mut quiesce_response = response_message(MessageType::MsgHeartbeatResponse, from);
     (quiesce_response.reject, quiesce_response.index) = (true, round);
     quiesce_response
 }
 
 /// Ticks until the leader offers to quiesce, and returns the round number.
-fn offer(replica: &mut Replica, now_ms: &mut u64) -> u64 {
+fn tick_until_quiesce_offer(replica: &mut Replica, now_ms: &mut u64) -> u64 {
     loop {
         *now_ms += 30;
         replica.driver.tick(*now_ms);
-        replica.run();
+        replica.run_ready_loop();
         let offers: Vec<Message> =
             replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message).collect();
         for from in [2, 3] {
@@ -55,10 +55,10 @@ fn offer(replica: &mut Replica, now_ms: &mut u64) -> u64 {
 
 fn quiescent_leader(now_ms: &mut u64) -> Replica {
     let mut replica = leader();
-    let round = offer(&mut replica, now_ms);
-    replica.step(quiesce_message(2, round)).unwrap();
+    let round = tick_until_quiesce_offer(&mut replica, now_ms);
+    replica.step(quiesce_acceptance(2, round)).unwrap();
     assert!(!replica.driver.is_quiescent(GROUP), "one follower is still awake");
-    replica.step(quiesce_message(3, round)).unwrap();
+    replica.step(quiesce_acceptance(3, round)).unwrap();
     assert!(replica.driver.is_quiescent(GROUP));
     replica.run_step();
     replica
@@ -71,7 +71,7 @@ fn leader_becomes_quiescent_once_all_its_followers_are() {
     assert_eq!(replica.driver.next_wake_ms(), None);
     let before = *replica.driver.counters();
     replica.driver.tick(now_ms + 60_000);
-    replica.run();
+    replica.run_ready_loop();
     assert!(replica.out.heartbeats.is_empty());
     assert_eq!(*replica.driver.counters(), before, "a quiescent group does no work");
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Leader { term: Term(1) }));
@@ -81,15 +81,15 @@ fn leader_becomes_quiescent_once_all_its_followers_are() {
 fn responses_to_an_earlier_offer_are_ignored() {
     let mut now_ms = 0;
     let mut replica = leader();
-    let first = offer(&mut replica, &mut now_ms);
-    replica.step(quiesce_message(2, first)).unwrap();
+    let first = tick_until_quiesce_offer(&mut replica, &mut now_ms);
+    replica.step(quiesce_acceptance(2, first)).unwrap();
     replica.driver.report_unreachable(GROUP, PeerId(3));
-    let second = offer(&mut replica, &mut now_ms);
+    let second = tick_until_quiesce_offer(&mut replica, &mut now_ms);
     assert_ne!(first, second);
-    replica.step(quiesce_message(2, first)).unwrap();
-    replica.step(quiesce_message(3, second)).unwrap();
+    replica.step(quiesce_acceptance(2, first)).unwrap();
+    replica.step(quiesce_acceptance(3, second)).unwrap();
     assert!(!replica.driver.is_quiescent(GROUP), "peer 2 accepted only the first offer");
-    replica.step(quiesce_message(2, second)).unwrap();
+    replica.step(quiesce_acceptance(2, second)).unwrap();
     assert!(replica.driver.is_quiescent(GROUP));
 }
 
@@ -99,7 +99,7 @@ fn a_lagging_follower_gets_no_offer_to_quiesce() {
     replica.driver.tick(0);
     for now_ms in (30..1500).step_by(30) {
         replica.driver.tick(now_ms);
-        replica.run();
+        replica.run_ready_loop();
         assert!(
             replica
                 .out
@@ -124,7 +124,7 @@ fn quiescence_needs_a_quorum_but_not_unreachable_followers() {
     for _ in 0..4 {
         now_ms += 30;
         replica.driver.tick(now_ms);
-        replica.run();
+        replica.run_ready_loop();
     }
     let mut receivers: Vec<u64> =
         replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message.to).collect();
@@ -132,8 +132,8 @@ fn quiescence_needs_a_quorum_but_not_unreachable_followers() {
     assert_eq!(receivers, [3], "only the peer that has reconnected is contacted");
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
-    let round = offer(&mut replica, &mut now_ms);
-    replica.step(quiesce_message(2, round + 1)).unwrap();
+    let round = tick_until_quiesce_offer(&mut replica, &mut now_ms);
+    replica.step(quiesce_acceptance(2, round + 1)).unwrap();
     assert!(!replica.driver.is_quiescent(GROUP), "the leader alone is not a quorum");
 }
 
@@ -192,27 +192,27 @@ fn follower() -> Replica {
     replica
 }
 
-fn offered(commit: u64, round: u64) -> Message {
-    let mut offered = message(MessageType::MsgHeartbeat, 3);
-    (offered.commit, offered.reject, offered.index) = (commit, true, round);
-    offered
+fn quiesce_offer(commit: u64, round: u64) -> Message {
+    let mut heartbeat = message(MessageType::MsgHeartbeat, 3);
+    (heartbeat.commit, heartbeat.reject, heartbeat.index) = (commit, true, round);
+    heartbeat
 }
 
 #[test]
 fn follower_accepts_an_offer_to_quiesce() {
     let mut replica = follower();
-    replica.step(offered(2, 7)).unwrap();
+    replica.step(quiesce_offer(2, 7)).unwrap();
     assert!(replica.driver.is_quiescent(GROUP));
-    replica.run();
+    replica.run_ready_loop();
     let sent: Vec<Message> = replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message).collect();
     assert!(sent.len() == 1 && sent[0].reject && sent[0].index == 7, "{sent:?}");
     replica.driver.tick(60_000);
-    replica.run();
+    replica.run_ready_loop();
     assert!(replica.out.messages.is_empty(), "a quiescent follower starts no election");
     assert_eq!(replica.driver.next_wake_ms(), None);
     // A repeated offer is accepted again.
-    replica.step(offered(2, 8)).unwrap();
-    replica.run();
+    replica.step(quiesce_offer(2, 8)).unwrap();
+    replica.run_ready_loop();
     assert!(replica.driver.is_quiescent(GROUP) && replica.out.heartbeats[0].message.index == 8);
 }
 
@@ -222,23 +222,23 @@ fn follower_whose_log_differs_does_not_become_quiescent() {
     let mut replica = follower();
     replica.step(append(2, 3, vec![entry(3, 3, 2)])).unwrap();
     replica.run_step();
-    replica.step(offered(2, 1)).unwrap();
+    replica.step(quiesce_offer(2, 1)).unwrap();
     assert!(!replica.driver.is_quiescent(GROUP));
-    replica.run();
+    replica.run_ready_loop();
     assert!(
         replica.out.heartbeats.iter().all(|outgoing| !outgoing.message.reject),
         "the offer is not accepted"
     );
     // The offer itself commits an entry, which is not applied yet.
     let mut replica = Replica::follower();
-    replica.step(offered(2, 1)).unwrap();
+    replica.step(quiesce_offer(2, 1)).unwrap();
     assert!(!replica.driver.is_quiescent(GROUP));
     replica.run_step();
-    replica.step(offered(2, 1)).unwrap();
+    replica.step(quiesce_offer(2, 1)).unwrap();
     assert!(replica.driver.is_quiescent(GROUP), "the offer is accepted once the entry is applied");
     // An offer of an old term.
     let mut replica = follower();
-    let mut old = offered(2, 1);
+    let mut old = quiesce_offer(2, 1);
     old.term = 2;
     replica.step(old).unwrap();
     assert!(!replica.driver.is_quiescent(GROUP));
@@ -247,20 +247,20 @@ fn follower_whose_log_differs_does_not_become_quiescent() {
 #[test]
 fn quiescent_follower_grants_no_vote_while_its_leader_is_reachable() {
     let mut replica = follower();
-    replica.step(offered(2, 1)).unwrap();
+    replica.step(quiesce_offer(2, 1)).unwrap();
     replica.run_step();
-    let mut candidate = message(MessageType::MsgRequestPreVote, 4);
-    (candidate.from, candidate.index, candidate.log_term) = (3, 2, 3);
-    replica.step(candidate.clone()).unwrap();
-    replica.run();
+    let mut pre_vote_request = message(MessageType::MsgRequestPreVote, 4);
+    (pre_vote_request.from, pre_vote_request.index, pre_vote_request.log_term) = (3, 2, 3);
+    replica.step(pre_vote_request.clone()).unwrap();
+    replica.run_ready_loop();
     assert!(replica.out.messages.is_empty(), "the follower must not grant the pre-vote");
     assert!(replica.driver.is_quiescent(GROUP));
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
     assert!(replica.driver.is_quiescent(GROUP), "losing another follower does not wake a follower");
     replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
     assert!(!replica.driver.is_quiescent(GROUP));
-    replica.step(candidate).unwrap();
-    replica.run();
+    replica.step(pre_vote_request).unwrap();
+    replica.run_ready_loop();
     assert_eq!(replica.out.messages[0].message.get_msg_type(), MessageType::MsgRequestPreVoteResponse);
 }
 
@@ -269,22 +269,22 @@ fn quiescent_follower_grants_no_vote_while_its_leader_is_reachable() {
 #[test]
 fn quiescent_follower_is_woken_when_its_leader_requests_votes() {
     let mut replica = follower();
-    replica.step(offered(2, 1)).unwrap();
+    replica.step(quiesce_offer(2, 1)).unwrap();
     replica.run_step();
-    let mut candidate = message(MessageType::MsgRequestPreVote, 4);
-    (candidate.index, candidate.log_term) = (2, 3);
-    assert_eq!(candidate.from, 2, "the request must come from the leader");
-    replica.step(candidate.clone()).unwrap();
+    let mut pre_vote_request = message(MessageType::MsgRequestPreVote, 4);
+    (pre_vote_request.index, pre_vote_request.log_term) = (2, 3);
+    assert_eq!(pre_vote_request.from, 2, "the request must come from the leader");
+    replica.step(pre_vote_request.clone()).unwrap();
     assert!(!replica.driver.is_quiescent(GROUP));
-    let grants = |now_ms: u64| {
+    let grants_pre_vote = |now_ms: u64| {
         replica.driver.tick(now_ms);
-        replica.step(candidate.clone()).unwrap();
-        replica.run();
+        replica.step(pre_vote_request.clone()).unwrap();
+        replica.run_ready_loop();
         let sent = replica.out.messages.drain(..).map(|outgoing| outgoing.message);
         sent.into_iter().any(|m| m.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !m.reject)
     };
     assert!(
-        (30..=900).step_by(30).any(grants),
+        (30..=900).step_by(30).any(grants_pre_vote),
         "the follower must grant the pre-vote within three election timeouts"
     );
 }
@@ -292,16 +292,16 @@ fn quiescent_follower_is_woken_when_its_leader_requests_votes() {
 #[test]
 fn quiescent_follower_is_woken_by_messages_from_its_leader() {
     let plain = message(MessageType::MsgHeartbeat, 3);
-    for wakes in [plain, append(2, 3, vec![entry(3, 3, 2)]), offered(1, 2)] {
+    for waking_message in [plain, append(2, 3, vec![entry(3, 3, 2)]), quiesce_offer(1, 2)] {
         let mut replica = follower();
-        replica.step(offered(2, 1)).unwrap();
+        replica.step(quiesce_offer(2, 1)).unwrap();
         replica.run_step();
-        replica.step(wakes).unwrap();
+        replica.step(waking_message).unwrap();
         assert!(!replica.driver.is_quiescent(GROUP));
         // An hour spent quiescent does not count towards the election timeout.
         replica.driver.tick(3_600_000);
         replica.driver.tick(3_600_030);
-        replica.run();
+        replica.run_ready_loop();
         assert!(
             replica.out.messages.iter().all(|outgoing| outgoing.to == PeerId(2)),
             "the follower must not start an election"
@@ -318,7 +318,7 @@ fn quorum_contact_requires_recent_responses() {
     assert!(!replica.driver.has_quorum_contact(GROUP, now_ms), "quiescence does not count as contact");
     replica.driver.tick(now_ms);
     replica.driver.request_quorum_check(GROUP);
-    replica.run();
+    replica.run_ready_loop();
     let requests = std::mem::take(&mut replica.out.messages);
     assert_eq!(requests.len(), 2, "heartbeats are sent immediately");
     assert!(!replica.driver.request_quorum_check(GROUP), "only one confirmation is pending at a time");
@@ -328,25 +328,25 @@ fn quorum_contact_requires_recent_responses() {
         replica.step(response_message(kind, 2)).unwrap();
         replica.step(response_message(kind, 3)).unwrap();
     }
-    replica.run();
+    replica.run_ready_loop();
     assert!(replica.out.contacts.is_empty());
-    let mut responded = response_message(MessageType::MsgHeartbeatResponse, 3);
-    responded.context = requests[0].message.context.clone();
-    replica.step(responded.clone()).unwrap();
-    replica.run();
+    let mut confirmation = response_message(MessageType::MsgHeartbeatResponse, 3);
+    confirmation.context = requests[0].message.context.clone();
+    replica.step(confirmation.clone()).unwrap();
+    replica.run_ready_loop();
     assert_eq!(replica.out.contacts, [GROUP]);
     assert!(replica.driver.has_quorum_contact(GROUP, now_ms + 299));
     assert!(!replica.driver.has_quorum_contact(GROUP, now_ms + 300));
     replica.out.contacts.clear();
     assert!(replica.driver.request_quorum_check(GROUP), "a new confirmation starts");
-    replica.step(responded).unwrap();
-    replica.run();
+    replica.step(confirmation).unwrap();
+    replica.run_ready_loop();
     assert!(replica.out.contacts.is_empty(), "the response belongs to the previous confirmation");
-    let mut sole = Replica::sole_voter();
-    assert!(sole.driver.has_quorum_contact(GROUP, 5_000), "a sole voter is its own quorum");
-    sole.driver.request_quorum_check(GROUP);
-    sole.run();
-    assert_eq!(sole.out.contacts, [GROUP]);
+    let mut sole_voter = Replica::sole_voter();
+    assert!(sole_voter.driver.has_quorum_contact(GROUP, 5_000), "a sole voter is its own quorum");
+    sole_voter.driver.request_quorum_check(GROUP);
+    sole_voter.run_ready_loop();
+    assert_eq!(sole_voter.out.contacts, [GROUP]);
     assert!(!Replica::follower().driver.has_quorum_contact(GROUP, 0));
 }
 
@@ -359,14 +359,14 @@ fn thousands_of_quiescent_groups_cost_nothing() {
     let voters = vec![PeerId(1), PeerId(2), PeerId(3)];
     for id in 2..=GROUPS {
         let (voters, snapshot_data) = (voters.clone(), Bytes::new());
-        let new = NewGroup {
+        let new_group = NewGroup {
             group: RaftGroupId(id),
             peer: PeerId(1),
             voters,
             configuration_index: RaftIndex(0),
             snapshot_data,
         };
-        replica.driver.create_group(new, &mut replica.sink).unwrap();
+        replica.driver.create_group(new_group, &mut replica.sink).unwrap();
         replica.driver.campaign(RaftGroupId(id));
     }
     let mut now_ms = 0;
@@ -374,12 +374,12 @@ fn thousands_of_quiescent_groups_cost_nothing() {
         now_ms += 30;
         assert!(now_ms < 3000, "only {} groups are quiescent", replica.driver.quiescent_count());
         replica.driver.tick(now_ms);
-        replica.run();
+        replica.run_ready_loop();
         replica.sink.submit();
         if let Some(write_number) = replica.sink.complete() {
             replica.driver.on_durable(write_number);
         }
-        replica.run();
+        replica.run_ready_loop();
         let outgoing = replica.out.messages.drain(..).chain(replica.out.heartbeats.drain(..));
         for outgoing in outgoing.collect::<Vec<_>>() {
             let response = response_to(&outgoing.message);
@@ -387,31 +387,31 @@ fn thousands_of_quiescent_groups_cost_nothing() {
         }
         replica.out.clear();
     }
-    replica.run();
+    replica.run_ready_loop();
     let before = *replica.driver.counters();
     for later_ms in (now_ms..now_ms + 60_000).step_by(10) {
         replica.driver.tick(later_ms);
-        replica.run();
+        replica.run_ready_loop();
     }
     assert_eq!(*replica.driver.counters(), before);
     assert_eq!(replica.driver.next_wake_ms(), None);
 }
 
 /// Returns the response of a follower that accepts every request.
-fn response_to(requested: &Message) -> Message {
+fn response_to(request: &Message) -> Message {
     use MessageType::{
         MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse, MsgRequestPreVote,
         MsgRequestPreVoteResponse, MsgRequestVote, MsgRequestVoteResponse,
     };
-    let kind = match requested.get_msg_type() {
+    let kind = match request.get_msg_type() {
         MsgAppend => MsgAppendResponse,
         MsgHeartbeat => MsgHeartbeatResponse,
         MsgRequestPreVote => MsgRequestPreVoteResponse,
         MsgRequestVote => MsgRequestVoteResponse,
         kind => panic!("{kind:?}"),
     };
-    let mut response = message(kind, requested.term);
-    (response.from, response.commit, response.reject) = (requested.to, requested.commit, requested.reject);
-    response.index = requested.index + requested.entries.len() as u64;
+    let mut response = message(kind, request.term);
+    (response.from, response.commit, response.reject) = (request.to, request.commit, request.reject);
+    response.index = request.index + request.entries.len() as u64;
     response
 }

@@ -15,7 +15,7 @@ fn respond_to_all(replica: &mut Replica) {
     }
 }
 
-fn leads(replica: &Replica) -> bool {
+fn is_leader(replica: &Replica) -> bool {
     matches!(replica.driver.leadership(GROUP), Some(Leadership::Leader { .. }))
 }
 
@@ -42,7 +42,10 @@ fn leader_keeps_leading_after_its_shard_stalls() {
             respond_to_all(&mut replica);
             now_ms += stall_ms;
             replica.driver.tick(now_ms);
-            assert!(leads(&replica), "phase {phase}: the leader stepped down after a stall of {stall_ms} ms");
+            assert!(
+                is_leader(&replica),
+                "phase {phase}: the leader stepped down after a stall of {stall_ms} ms"
+            );
             if stall_ms > 300 {
                 assert!(
                     !replica.driver.has_quorum_contact(GROUP, now_ms),
@@ -57,7 +60,7 @@ fn leader_keeps_leading_after_its_shard_stalls() {
                 replica.driver.tick(now_ms + later_ms);
                 replica.run_step();
                 assert!(
-                    leads(&replica),
+                    is_leader(&replica),
                     "phase {phase}: the leader stepped down {later_ms} ms after a stall of {stall_ms} ms"
                 );
             }
@@ -72,7 +75,7 @@ fn leader_steps_down_if_no_follower_responds_after_a_stall() {
         let (mut replica, now_ms) = leader(phase);
         replica.driver.tick(now_ms + 400);
         (0..=600).step_by(30).for_each(|later_ms| replica.driver.tick(now_ms + 400 + later_ms));
-        assert!(!leads(&replica), "phase {phase}");
+        assert!(!is_leader(&replica), "phase {phase}");
     }
 }
 
@@ -82,7 +85,7 @@ fn a_leader_that_was_suspended_steps_down_at_once() {
         let (mut replica, now_ms) = leader(phase);
         respond_to_all(&mut replica);
         replica.driver.tick(now_ms + 700);
-        assert!(!leads(&replica), "phase {phase}");
+        assert!(!is_leader(&replica), "phase {phase}");
     }
 }
 
@@ -100,8 +103,8 @@ fn follower_starts_no_election_after_its_shard_stalls() {
         replica.driver.tick(60 + stall_ms);
         assert_eq!(replica.driver.leadership(GROUP), leadership, "{stall_ms}");
         // If no further message arrives, the follower does start an election.
-        let silent_ms = (90..=90 + 600).step_by(30).map(|later_ms| stall_ms + later_ms);
-        silent_ms.for_each(|now_ms| replica.driver.tick(now_ms));
+        let tick_times_ms = (90..=90 + 600).step_by(30).map(|later_ms| stall_ms + later_ms);
+        tick_times_ms.for_each(|now_ms| replica.driver.tick(now_ms));
         assert_ne!(replica.driver.leadership(GROUP), leadership, "{stall_ms}");
     }
 }
@@ -113,7 +116,7 @@ fn replayed_ticks_send_one_heartbeat_per_follower() {
     respond_to_all(&mut replica);
     replica.run_step();
     replica.driver.tick(now_ms + 240);
-    replica.run();
+    replica.run_ready_loop();
     let mut to: Vec<PeerId> = replica.out.heartbeats.iter().map(|outgoing| outgoing.to).collect();
     to.sort_unstable();
     assert_eq!(to, [PeerId(2), PeerId(3)]);

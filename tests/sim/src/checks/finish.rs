@@ -15,11 +15,11 @@ use chronik_wal::partition::{FileDone, FilesError};
 use chronik_wal::types::RaftGroupId;
 
 use super::model::Bounds;
-use crate::clients::records::{FetchedRecord, TopicPartition, end_of, read};
+use crate::clients::records::{FetchedRecord, TopicPartition, decode_records, end_offset_of};
 use crate::clients::requests::{fetch_item, offset_query};
 use crate::clients::{PendingRequest, RequestBatch};
 use crate::faults::CLOCK_SKEW_MS_MAX;
-use crate::node::Host;
+use crate::node::SimShard;
 use crate::setup::{WALL_START_MS, node_number};
 use crate::world::{Phase, World};
 
@@ -30,7 +30,7 @@ const CONVERGENCE_US_MAX: u64 = 120_000_000;
 const AVAILABILITY_US_MAX: u64 = 10_000_000;
 
 /// Bytes of a replica's files that are compared at a time.
-const COMPARE_BYTES: usize = 1 << 20;
+const COMPARE_CHUNK_BYTES: usize = 1 << 20;
 
 /// Time without requests after which every Raft group must be quiescent.
 const IDLE_US: u64 = 3_000_000;
@@ -41,16 +41,16 @@ const QUIESCENCE_US: u64 = 3_000_000;
 /// Progress of the final read.
 #[derive(Debug, Default)]
 pub struct FinalRead {
-    since_us: u64,
+    phase_start_us: u64,
     /// Remaining tasks. The first is in progress.
     tasks: VecDeque<PendingRequest>,
     in_progress: bool,
-    planned: bool,
+    has_planned_tasks: bool,
     raft_messages_sent: u64,
     /// Time at which a Raft log last grew, and the sum of the last indexes of all Raft logs.
     last_log_growth: (u64, u64),
     /// The bounds and records read from each partition.
-    read: BTreeMap<TopicPartition, (Bounds, Vec<FetchedRecord>)>,
+    partition_reads: BTreeMap<TopicPartition, (Bounds, Vec<FetchedRecord>)>,
 }
 
 /// Maximum number of probe batches that a node may reject because its disk was recently full. A probe tests
@@ -59,17 +59,17 @@ const PROBES_REJECTED_MAX: u64 = 100_000;
 
 impl World {
     /// Runs one step of the final phases.
-    pub(crate) fn finish_step(&mut self) -> Result<(), String> {
-        if self.clients.final_read.since_us == 0 {
-            self.clients.final_read.since_us = self.now_us();
+    pub(crate) fn step_final_phases(&mut self) -> Result<(), String> {
+        if self.clients.final_read.phase_start_us == 0 {
+            self.clients.final_read.phase_start_us = self.now_us();
         }
-        if self.now_us() > self.clients.final_read.since_us + CONVERGENCE_US_MAX {
-            let waiting: Vec<_> = self.pending.values().take(3).collect();
+        if self.now_us() > self.clients.final_read.phase_start_us + CONVERGENCE_US_MAX {
+            let waiting: Vec<_> = self.pending_requests.values().take(3).collect();
             self.lists_all_replicas = true;
             let unconverged_reason = self.unconverged_reason();
             return Err(format!(
                 "the cluster did not settle: {unconverged_reason:?}, {} requests in flight: {waiting:?}",
-                self.pending.len()
+                self.pending_requests.len()
             ));
         }
         match self.phase {
@@ -83,12 +83,12 @@ impl World {
     /// Checks that quiescent Raft groups send no messages (core/docs/safety.md, rule 16).
     fn check_quiescence(&mut self) -> Result<(), String> {
         // No client writes, but retention may still advance a log start offset.
-        let shards = self.nodes.iter().flat_map(|node| &node.hosts).map(|host| &host.shard);
+        let shards = self.nodes.iter().flat_map(|node| &node.shards).map(|host| &host.shard);
         let ends = shards.flat_map(|shard| {
             shard.partitions().keys().filter_map(|group| shard.driver().last_index(*group)).map(|end| end.0)
         });
         let ends = ends.sum();
-        if self.clients.final_read.last_log_growth.1 != ends || self.is_unbalanced() {
+        if self.clients.final_read.last_log_growth.1 != ends || self.has_non_preferred_leader() {
             self.clients.final_read.last_log_growth = (self.now_us(), ends);
         }
         let quiet_us = self.now_us() - self.clients.final_read.last_log_growth.0;
@@ -96,11 +96,11 @@ impl World {
         if quiet_us < IDLE_US {
             self.clients.final_read.raft_messages_sent = sent;
         } else if quiet_us > IDLE_US + QUIESCENCE_US {
-            if self.permissions_are_known()? {
+            if self.poll_permissions_check()? {
                 self.phase = Phase::Done;
             }
         } else if sent > self.clients.final_read.raft_messages_sent {
-            let non_quiescent = self.nodes.iter().flat_map(|node| &node.hosts).flat_map(|host| {
+            let non_quiescent = self.nodes.iter().flat_map(|node| &node.shards).flat_map(|host| {
                 let non_quiescent = |group: &&RaftGroupId| !host.shard.driver().is_quiescent(**group);
                 host.shard.partitions().keys().filter(non_quiescent)
             });
@@ -114,8 +114,9 @@ impl World {
     }
 
     /// Whether leadership has yet to return to a preferred replica.
-    fn is_unbalanced(&self) -> bool {
-        let Some(snapshot) = self.nodes[0].snapshot.as_ref().filter(|_| self.plan.balances) else {
+    fn has_non_preferred_leader(&self) -> bool {
+        let Some(snapshot) = self.nodes[0].snapshot.as_ref().filter(|_| self.plan.has_leader_rebalance)
+        else {
             return false;
         };
         let mut views = snapshot.topics.values().flat_map(|topic| &topic.partitions);
@@ -123,33 +124,33 @@ impl World {
     }
 
     fn step_convergence(&mut self) -> Result<(), String> {
-        let mut waiting = !self.pending.is_empty() || self.unconverged_reason().is_some();
-        waiting |= !self.txn_producers_are_done();
+        let mut waiting = !self.pending_requests.is_empty() || self.unconverged_reason().is_some();
+        waiting |= !self.poll_txn_producers_done();
         if self.plan.groups {
             if self.unconverged_reason().is_some() {
                 self.consumers.last_disruption_us = self.now_us();
             }
-            waiting |= !(self.consumers_are_stable()? && self.share_consumers_are_done());
+            waiting |= !(self.poll_consumers_stable()? && self.poll_share_consumers_done());
         }
         for (topic_partition, target) in self.topic_partitions() {
-            for number in 0..self.clients.producers.len() {
-                let partition_state = self.clients.producers[number].partitions.get(&topic_partition);
-                if partition_state.is_some_and(|partition_state| partition_state.wants_resend()) {
-                    self.resend(number, topic_partition, target);
+            for producer_index in 0..self.clients.producers.len() {
+                let partition_state = self.clients.producers[producer_index].partitions.get(&topic_partition);
+                if partition_state.is_some_and(|partition_state| partition_state.needs_resend()) {
+                    self.resend(producer_index, topic_partition, target);
                     waiting = true;
                 }
             }
         }
         if waiting
-            || !self.txn_records_are_checked()?
-            || !self.permissions_are_known()?
-            || !self.mirrors_are_checked()?
-            || !self.dead_letters_are_checked()?
+            || !self.poll_txn_records_check()?
+            || !self.poll_permissions_check()?
+            || !self.poll_mirrors_check()?
+            || !self.poll_dead_letters_check()?
         {
             return Ok(());
         }
-        self.model.note_converged();
-        if let Some(snapshot) = self.newest_snapshot() {
+        self.model.merge_follower_bounds();
+        if let Some(snapshot) = self.controller_snapshot() {
             self.check_metadata(&snapshot)?;
         }
         for producer in &self.clients.producers {
@@ -168,8 +169,8 @@ impl World {
         Ok(())
     }
 
-    fn is_late(&self) -> bool {
-        self.now_us() > self.clients.final_read.since_us + AVAILABILITY_US_MAX
+    fn is_past_availability_deadline(&self) -> bool {
+        self.now_us() > self.clients.final_read.phase_start_us + AVAILABILITY_US_MAX
     }
 
     /// Returns the reason why the cluster has not settled, if any. In a settled cluster, every node is
@@ -185,17 +186,17 @@ impl World {
                 topics.flat_map(|topic| topic.partitions.iter().map(move |view| (topic, view)));
             let wrong = partitions.find(|(_, view)| !self.has_reported_leader(view));
             if let Some((topic, view)) = wrong {
-                let leads = self.observer.leader(view.group);
+                let actual_leader = self.observer.leader(view.group);
                 return Some(format!(
-                    "node {} has a wrong leader for {}: {:?}, the actual leader is {leads:?}: {}",
+                    "node {} has a wrong leader for {}: {:?}, the actual leader is {actual_leader:?}: {}",
                     node.number,
                     topic.name,
                     view.leader,
                     self.describe_replicas(view.group)
                 ));
             }
-            let lags = |host: &Host| self.observer.lagging_replica(node.number, &host.shard);
-            if let Some((group, reason)) = node.hosts.iter().find_map(lags) {
+            let lagging_replica = |host: &SimShard| self.observer.lagging_replica(node.number, &host.shard);
+            if let Some((group, reason)) = node.shards.iter().find_map(lagging_replica) {
                 return Some(format!("{reason}: {}", self.describe_replicas(group)));
             }
         }
@@ -209,7 +210,7 @@ impl World {
             return text;
         }
         for node in &self.nodes {
-            for host in node.hosts.iter().filter(|host| host.shard.driver().contains(group)) {
+            for host in node.shards.iter().filter(|host| host.shard.driver().contains(group)) {
                 let driver = host.shard.driver();
                 let (last, commit) = (driver.last_index(group), driver.commit(group));
                 let (applied, configuration) = (driver.applied(group), driver.configuration(group));
@@ -228,19 +229,21 @@ impl World {
     }
 
     fn has_reported_leader(&self, view: &PartitionView) -> bool {
-        let (Some(reported), Some(leads)) = (view.leader, self.observer.leader(view.group)) else {
+        let (Some(reported), Some(actual_leader)) = (view.leader, self.observer.leader(view.group)) else {
             return false;
         };
-        let same = node_number(reported.node) == leads.node && reported.epoch == leads.term.leader_epoch();
-        let serves = self.nodes[leads.node].hosts.iter().any(|host| {
-            host.shard.driver().leadership(view.group) == Some(Leadership::Leader { term: leads.term })
+        let is_same_leader = node_number(reported.node) == actual_leader.node
+            && reported.epoch == actual_leader.term.leader_epoch();
+        let is_serving = self.nodes[actual_leader.node].shards.iter().any(|host| {
+            host.shard.driver().leadership(view.group)
+                == Some(Leadership::Leader { term: actual_leader.term })
         });
-        same && serves
+        is_same_leader && is_serving
     }
 
     fn enter_phase(&mut self, phase: Phase) {
         self.phase = phase;
-        self.clients.final_read = FinalRead { since_us: self.now_us(), ..FinalRead::default() };
+        self.clients.final_read = FinalRead { phase_start_us: self.now_us(), ..FinalRead::default() };
     }
 
     /// Starts the next task of the phase, or the next phase.
@@ -248,7 +251,7 @@ impl World {
         if self.clients.final_read.in_progress || self.unconverged_reason().is_some() {
             return Ok(());
         }
-        if !std::mem::replace(&mut self.clients.final_read.planned, true) {
+        if !std::mem::replace(&mut self.clients.final_read.has_planned_tasks, true) {
             return self.plan_tasks();
         }
         let Some(task) = self.clients.final_read.tasks.front().cloned() else { return self.finish_phase() };
@@ -267,10 +270,14 @@ impl World {
             }
         }
         // Committed offsets are deleted with their topics.
-        let stays = |topic_partition: &TopicPartition| {
+        let is_topic_retained = |topic_partition: &TopicPartition| {
             self.model.topics.get(&topic_partition.0).is_some_and(|topic| !topic.delete_requested)
         };
-        let commits = self.model.commits.keys().filter(|(_, topic_partition)| stays(topic_partition));
+        let commits = self
+            .model
+            .committed_offsets
+            .keys()
+            .filter(|(_, topic_partition)| is_topic_retained(topic_partition));
         let commits: Vec<(String, TopicPartition)> = commits.cloned().collect();
         if self.phase != Phase::Probe {
             self.resend_last_batches();
@@ -288,14 +295,18 @@ impl World {
     /// in the partition log. As in Kafka, a restart may make the broker forget a batch that has been deleted.
     fn resend_last_batches(&mut self) {
         for (topic_partition, target) in self.topic_partitions() {
-            for number in 0..self.clients.producers.len() {
-                let partition_state = self.clients.producers[number].partitions.get(&topic_partition);
+            for producer_index in 0..self.clients.producers.len() {
+                let partition_state = self.clients.producers[producer_index].partitions.get(&topic_partition);
                 if let Some((sent, base)) = partition_state
                     .filter(|partition_state| !partition_state.is_abandoned)
-                    .and_then(|partition_state| partition_state.last.clone())
+                    .and_then(|partition_state| partition_state.last_acknowledged.clone())
                 {
-                    let item = RequestBatch { sent, producer: Some(number), duplicate_of: Some(base) };
-                    self.produce(number as u64, target, vec![(target.group, item)]);
+                    let item = RequestBatch {
+                        batch: sent,
+                        producer: Some(producer_index),
+                        duplicate_of: Some(base),
+                    };
+                    self.produce(producer_index as u64, target, vec![(target.group, item)]);
                 }
             }
         }
@@ -395,8 +406,9 @@ impl World {
                         )),
                     };
                 }
-                let moved = [ErrorCode::NotLeaderOrFollower, ErrorCode::NotEnoughReplicas].contains(&code);
-                if moved && self.plan.nodes > 1 && !self.is_late() {
+                let is_retriable =
+                    [ErrorCode::NotLeaderOrFollower, ErrorCode::NotEnoughReplicas].contains(&code);
+                if is_retriable && self.plan.nodes > 1 && !self.is_past_availability_deadline() {
                     self.count("probe refused");
                     return Ok(());
                 }
@@ -409,15 +421,15 @@ impl World {
             }
             (PendingRequest::LogBounds(topic_partition), Reply::Offsets(responses)) => {
                 if responses.iter().any(|response| response.error == ErrorCode::NotLeaderOrFollower)
-                    && !self.is_late()
+                    && !self.is_past_availability_deadline()
                 {
                     return Ok(());
                 }
                 let (log_start, high_watermark) = (responses[0].offset.0, responses[1].offset.0);
                 let reported = Bounds { log_start, high_watermark, ..Bounds::default() };
-                let floor = self.model.known_bounds(topic_partition);
-                self.model.note_bounds(topic_partition, floor, reported)?;
-                self.clients.final_read.read.insert(topic_partition, (reported, Vec::new()));
+                let known_bounds = self.model.known_bounds(topic_partition);
+                self.model.note_bounds(topic_partition, known_bounds, reported)?;
+                self.clients.final_read.partition_reads.insert(topic_partition, (reported, Vec::new()));
                 self.clients.final_read.tasks.pop_front();
                 if reported.log_start < reported.high_watermark {
                     self.clients
@@ -432,11 +444,11 @@ impl World {
             }
             (PendingRequest::TimestampLookup(topic_partition, timestamp), Reply::Offsets(responses)) => {
                 // Leadership may be returning to the preferred replica.
-                if responses[0].error == ErrorCode::NotLeaderOrFollower && self.plan.balances {
+                if responses[0].error == ErrorCode::NotLeaderOrFollower && self.plan.has_leader_rebalance {
                     return Ok(());
                 }
                 // A request that failed just before the store's faults ended is remembered briefly.
-                if responses[0].error != ErrorCode::None && self.plan.tiers {
+                if responses[0].error != ErrorCode::None && self.plan.has_tiered_storage {
                     return self.check_expected_error(topic_partition, responses[0].error);
                 }
                 self.clients.final_read.tasks.pop_front();
@@ -459,21 +471,21 @@ impl World {
             self.clients.final_read.tasks[0] = PendingRequest::LogBounds(topic_partition);
             return Ok(());
         }
-        let seen = read(&outcome.records, topic_partition, self.is_compacted(topic_partition))
+        let fetched = decode_records(&outcome.records, topic_partition, self.is_compacted(topic_partition))
             .map_err(|reason| format!("{topic_partition:?} from {offset}: {reason}"))?;
-        let end = end_of(&outcome.records).filter(|_| self.is_compacted(topic_partition));
-        let floor = self.model.known_bounds(topic_partition);
-        self.check_fetch(topic_partition, offset, floor, outcome, true)?;
-        let Some((bounds, read)) = self.clients.final_read.read.get_mut(&topic_partition) else {
+        let end = end_offset_of(&outcome.records).filter(|_| self.is_compacted(topic_partition));
+        let known_bounds = self.model.known_bounds(topic_partition);
+        self.check_fetch(topic_partition, offset, known_bounds, outcome, true)?;
+        let Some((bounds, read)) = self.clients.final_read.partition_reads.get_mut(&topic_partition) else {
             return Ok(());
         };
-        let next = end.unwrap_or_else(|| seen.last().map_or(offset, |seen| seen.offset + 1));
-        read.extend(seen.into_iter().filter(|seen| seen.offset >= offset));
+        let next = end.unwrap_or_else(|| fetched.last().map_or(offset, |fetched| fetched.offset + 1));
+        read.extend(fetched.into_iter().filter(|fetched| fetched.offset >= offset));
         self.clients.final_read.tasks.pop_front();
         if next < bounds.high_watermark {
             self.clients.final_read.tasks.push_front(PendingRequest::Read(topic_partition, next));
         } else {
-            let timestamps: Vec<i64> = read.iter().step_by(7).map(|seen| seen.timestamp).collect();
+            let timestamps: Vec<i64> = read.iter().step_by(7).map(|fetched| fetched.timestamp).collect();
             for timestamp in timestamps {
                 self.clients
                     .final_read
@@ -496,11 +508,14 @@ impl World {
             // The records that were read may have been compacted away since.
             return Ok(());
         }
-        let Some((_, read)) = self.clients.final_read.read.get(&topic_partition) else { return Ok(()) };
+        let Some((_, read)) = self.clients.final_read.partition_reads.get(&topic_partition) else {
+            return Ok(());
+        };
         let log_start = self.model.known_bounds(topic_partition).log_start;
-        let mut matching = read.iter().filter(|seen| seen.timestamp >= timestamp);
-        if matching.any(|seen| seen.offset == offset && seen.offset >= log_start) {
-            let earlier = read.iter().find(|seen| seen.offset < offset && seen.timestamp >= timestamp);
+        let mut matching = read.iter().filter(|fetched| fetched.timestamp >= timestamp);
+        if matching.any(|fetched| fetched.offset == offset && fetched.offset >= log_start) {
+            let earlier =
+                read.iter().find(|fetched| fetched.offset < offset && fetched.timestamp >= timestamp);
             return match earlier {
                 Some(earlier) if earlier.offset >= log_start => {
                     // The log start offset may have advanced since, so the result is certain only for a
@@ -511,7 +526,7 @@ impl World {
                 _ => Ok(()),
             };
         }
-        let first = read.iter().find(|seen| seen.timestamp >= timestamp && seen.offset >= log_start);
+        let first = read.iter().find(|fetched| fetched.timestamp >= timestamp && fetched.offset >= log_start);
         let reason = format!(
             "the lookup of timestamp {timestamp} returned offset {offset} instead of {first:?}; the log \
              start offset is {log_start}"
@@ -528,25 +543,25 @@ impl World {
         let name =
             self.model.topics.get(&topic_partition.0).map(|topic| topic.name.clone()).unwrap_or_default();
         let retention = self.model.retention.get(&name).copied().unwrap_or_default();
-        let may_move = retention.ms != i64::MAX || retention.bytes != u64::MAX;
-        if may_move { Ok(()) } else { Err(format!("{topic_partition:?}: {reason}")) }
+        let has_retention = retention.ms != i64::MAX || retention.bytes != u64::MAX;
+        if has_retention { Ok(()) } else { Err(format!("{topic_partition:?}: {reason}")) }
     }
 
     fn finish_phase(&mut self) -> Result<(), String> {
-        if !self.pending.is_empty() {
+        if !self.pending_requests.is_empty() {
             return Ok(());
         }
         match self.phase {
             Phase::Probe => self.enter_phase(Phase::Read(1)),
-            Phase::Read(number) => {
+            Phase::Read(read_pass) => {
                 self.check_acknowledged_records()?;
                 self.compare_replicas()?;
-                if number == 2 {
-                    if self.txn_records_are_checked()? {
+                if read_pass == 2 {
+                    if self.poll_txn_records_check()? {
                         self.enter_phase(Phase::Quiesce);
                     }
                 } else {
-                    self.enter_phase(Phase::Read(number + 1));
+                    self.enter_phase(Phase::Read(read_pass + 1));
                     self.reread_txn_records();
                     self.power_cut();
                 }
@@ -560,13 +575,13 @@ impl World {
     fn compare_replicas(&mut self) -> Result<(), String> {
         let mut compared = 0;
         for node in &self.nodes {
-            for host in &node.hosts {
+            for host in &node.shards {
                 for (group, partition) in host.shard.partitions() {
                     let topic_partition = (partition.name.topic_id, partition.name.index);
                     let is_compacted = self.is_compacted(topic_partition);
-                    let mut held = Vec::new();
+                    let mut replica_entries = Vec::new();
                     let mut next = partition.files.start().index.next();
-                    while let Some(job) = partition.files.read_entries(next, COMPARE_BYTES) {
+                    while let Some(job) = partition.files.read_entries(next, COMPARE_CHUNK_BYTES) {
                         let FileDone::Entries(read) = job.run(&node.disk) else { break };
                         let read = match read {
                             // Retention is deleting these files. They have been renamed, but the shard does
@@ -578,20 +593,20 @@ impl World {
                         let Some(last) = read.last() else { break };
                         next = last.index.next();
                         compared += read.len();
-                        self.observer.compare(node.number, *group, &read)?;
-                        held.extend(read);
+                        self.observer.compare_with_history(node.number, *group, &read)?;
+                        replica_entries.extend(read);
                     }
-                    self.observer.check_producers(node.number, partition, &held)?;
+                    self.observer.check_producers(node.number, partition, &replica_entries)?;
                     if is_compacted {
-                        let end = held.last().map_or(0, |entry: &LogEntry| entry.next_offset().0);
-                        self.check_replica(topic_partition, &held, end)
+                        let end = replica_entries.last().map_or(0, |entry: &LogEntry| entry.next_offset().0);
+                        self.check_compacted_replica(topic_partition, &replica_entries, end)
                             .map_err(|reason| format!("group {group}, node {}: {reason}", node.number))?;
                     }
                 }
             }
         }
         *self.report.counts.entry("entries compared").or_insert(0) += compared as u64;
-        let shards = self.nodes.iter().flat_map(|node| &node.hosts).map(|host| &host.shard);
+        let shards = self.nodes.iter().flat_map(|node| &node.shards).map(|host| &host.shard);
         let compactions: u64 = shards.map(|shard| shard.metrics().compactions.get()).sum();
         *self.report.counts.entry("compactions of the last processes").or_insert(0) += compactions;
         Ok(())
@@ -601,15 +616,15 @@ impl World {
     fn check_acknowledged_records(&mut self) -> Result<(), String> {
         let skew_ms = if self.plan.clock_jumps { CLOCK_SKEW_MS_MAX } else { 0 };
         let wall_ms = WALL_START_MS + skew_ms + (self.now_us() / 1_000) as i64;
-        for (topic_partition, (bounds, read)) in &self.clients.final_read.read {
+        for (topic_partition, (bounds, read)) in &self.clients.final_read.partition_reads {
             if self.is_compacted(*topic_partition) {
                 self.model.check_compacted(*topic_partition, bounds.high_watermark, read)?;
                 continue;
             }
-            let offsets: Vec<i64> = read.iter().map(|seen| seen.offset).collect();
+            let offsets: Vec<i64> = read.iter().map(|fetched| fetched.offset).collect();
             let log_start = offsets.first().copied().unwrap_or(bounds.high_watermark);
-            let dense = offsets.iter().copied().eq(log_start..bounds.high_watermark);
-            if !dense
+            let is_contiguous = offsets.iter().copied().eq(log_start..bounds.high_watermark);
+            if !is_contiguous
                 || log_start > self.model.topics[&topic_partition.0].partitions[&topic_partition.1].log_start
             {
                 return Err(format!("{topic_partition:?} has a gap within {bounds:?}"));
@@ -624,7 +639,7 @@ impl World {
             .flat_map(|(id, topic)| topic.partitions.keys().map(|number| (*id, *number)))
             .collect();
         for topic_partition in live {
-            if !self.clients.final_read.read.contains_key(&topic_partition) {
+            if !self.clients.final_read.partition_reads.contains_key(&topic_partition) {
                 return Err(format!("{topic_partition:?} could not be read"));
             }
         }

@@ -13,7 +13,7 @@ use chronik_wal_format::batch::{HEADER_BYTES, batches, check_crc};
 use crate::world::World;
 
 /// The last batch that one operation has destroyed in a file.
-struct Batch {
+struct DestroyedBatch {
     path: PathBuf,
     group: RaftGroupId,
     next_offset: i64,
@@ -22,20 +22,20 @@ struct Batch {
 
 /// The batches that a node has destroyed.
 #[derive(Clone, Default)]
-pub struct Destroyed(Arc<Mutex<Vec<Batch>>>);
+pub struct DestroyedBatches(Arc<Mutex<Vec<DestroyedBatch>>>);
 
 /// Returns whether a node has renamed a path, or its directory, in order to remove it.
-pub(crate) fn is_retired(path: &Path) -> bool {
+pub(crate) fn is_marked_for_deletion(path: &Path) -> bool {
     path.to_str().is_some_and(|path| path.ends_with(".deleted") || path.contains("-delete"))
 }
 
 pub(crate) fn is_segment(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "log") && !is_retired(path)
+    path.extension().is_some_and(|extension| extension == "log") && !is_marked_for_deletion(path)
 }
 
-impl Destroyed {
+impl DestroyedBatches {
     /// Records that a segment, or each one in a directory, is about to lose its bytes from `position` on.
-    pub(crate) fn note(&self, disk: &SimDisk, path: &Path, position: u64) {
+    pub(crate) fn record_deletion(&self, disk: &SimDisk, path: &Path, position: u64) {
         let is_directory = path.parent().is_some_and(|parent| parent.ends_with("data/data"));
         let paths = if is_directory { disk.files() } else { vec![path.to_owned()] };
         let segments = paths.into_iter().filter(|file| file.starts_with(path) && is_segment(file));
@@ -46,9 +46,10 @@ impl Destroyed {
     }
 }
 
-fn last_batch(disk: &SimDisk, path: PathBuf, position: u64) -> Option<Batch> {
-    let identity = String::from_utf8(disk.contents(&path.with_file_name("partition.metadata"))?).ok()?;
-    let group = RaftGroupId(identity.split_once("group_id: ")?.1.strip_suffix('\n')?.parse().ok()?);
+fn last_batch(disk: &SimDisk, path: PathBuf, position: u64) -> Option<DestroyedBatch> {
+    let partition_metadata =
+        String::from_utf8(disk.contents(&path.with_file_name("partition.metadata"))?).ok()?;
+    let group = RaftGroupId(partition_metadata.split_once("group_id: ")?.1.strip_suffix('\n')?.parse().ok()?);
     let (contents, mut end, mut last) = (disk.contents(&path)?, 0, None);
     let mut next_offset: i64 = path.file_stem()?.to_str()?.parse().ok()?;
     for (info, batch) in batches(&contents).map_while(Result::ok) {
@@ -59,21 +60,22 @@ fn last_batch(disk: &SimDisk, path: PathBuf, position: u64) -> Option<Batch> {
     }
     // A power cut may tear the leader epoch, so only the part from the checksum on identifies the batch.
     let header = last.filter(|batch| end > position && check_crc(batch).is_ok())?[17..HEADER_BYTES].to_vec();
-    Some(Batch { path, group, next_offset, header })
+    Some(DestroyedBatch { path, group, next_offset, header })
 }
 
 impl World {
-    pub(crate) fn check_destroyed(&mut self, node: usize) -> Result<(), String> {
-        let destroyed = std::mem::take(&mut *self.nodes[node].destroyed.0.lock().expect("one thread"));
+    pub(crate) fn check_destroyed_batches(&mut self, node: usize) -> Result<(), String> {
+        let destroyed =
+            std::mem::take(&mut *self.nodes[node].destroyed_batches.0.lock().expect("one thread"));
         for batch in destroyed {
             self.count("deletions checked");
             let mut topics = self.nodes[node].snapshot.iter().flat_map(|snapshot| snapshot.topics.values());
             let topic = topics.find(|topic| topic.partitions.iter().any(|view| view.group == batch.group));
-            let is_requested = topic.is_none_or(|topic| {
+            let is_deletion_expected = topic.is_none_or(|topic| {
                 (topic.config.cleanup_compact && !topic.is_internal())
-                    || self.is_deleted_elsewhere(batch.group)
+                    || self.is_deleted_in_newest_metadata(batch.group)
             });
-            if !is_requested
+            if !is_deletion_expected
                 && batch.next_offset > self.observer.local_start(batch.group)
                 && !self.is_on_any_disk(&batch.header)
             {
@@ -88,7 +90,7 @@ impl World {
     }
 
     /// Returns whether the newest metadata of any node no longer has a Raft group.
-    fn is_deleted_elsewhere(&self, group: RaftGroupId) -> bool {
+    fn is_deleted_in_newest_metadata(&self, group: RaftGroupId) -> bool {
         let newest =
             self.nodes.iter().filter_map(|node| node.snapshot.as_ref()).max_by_key(|snapshot| snapshot.index);
         newest.is_some_and(|snapshot| {
@@ -97,7 +99,7 @@ impl World {
     }
 
     fn is_on_any_disk(&self, header: &[u8]) -> bool {
-        let counts = |path: &&PathBuf| {
+        let is_segment_or_wal = |path: &&PathBuf| {
             is_segment(path) || path.extension().is_some_and(|extension| extension == "wal")
         };
         self.nodes.iter().any(|node| {
@@ -105,7 +107,7 @@ impl World {
                 .files()
                 .iter()
                 .rev()
-                .filter(counts)
+                .filter(is_segment_or_wal)
                 .filter_map(|path| node.disk.contents(path))
                 .any(|contents| find_bytes(&contents, header).is_some())
         })

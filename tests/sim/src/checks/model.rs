@@ -29,7 +29,7 @@ pub struct PartitionModel {
     /// and must report at least these bounds once the cluster has settled.
     pub follower_bounds: Bounds,
     /// The highest offset before which a client asked to delete records.
-    pub delete_requested: i64,
+    pub requested_delete_offset: i64,
 }
 
 /// The lowest retention settings ever requested for a topic name.
@@ -70,17 +70,17 @@ pub struct Model {
     /// Partition and offset of each record seen, by record number.
     pub record_locations: BTreeMap<u64, (TopicPartition, i64)>,
     /// Raft groups that have ever been assigned to a partition.
-    pub groups: BTreeSet<RaftGroupId>,
+    pub raft_groups: BTreeSet<RaftGroupId>,
     /// Producer IDs that have ever been issued.
     pub producer_ids: BTreeSet<i64>,
     /// Committed offsets by consumer group and partition: the latest acknowledged offset, and all requested
     /// offsets. Offsets only increase.
-    pub commits: BTreeMap<(String, TopicPartition), (Option<i64>, BTreeSet<i64>)>,
+    pub committed_offsets: BTreeMap<(String, TopicPartition), (Option<i64>, BTreeSet<i64>)>,
     /// Retention settings by topic name.
     pub retention: BTreeMap<String, Retention>,
     /// Base offsets of each producer's batches, keyed by the number of their first record and thus in
     /// creation order.
-    pub order: BTreeMap<(usize, TopicPartition), BTreeMap<u64, i64>>,
+    pub batch_base_offsets: BTreeMap<(usize, TopicPartition), BTreeMap<u64, i64>>,
     /// Tombstones sent to compacted topics, by partition and key.
     pub tombstones: BTreeMap<(TopicPartition, u8), Vec<u64>>,
     /// The epoch and end offset that OffsetForLeaderEpoch returned, by partition and requested leader epoch.
@@ -114,7 +114,7 @@ impl Model {
                 )),
             };
         }
-        if !self.groups.insert(group) {
+        if !self.raft_groups.insert(group) {
             return Err(format!(
                 "Raft group {group} of {topic_partition:?} was used by another partition before"
             ));
@@ -130,32 +130,37 @@ impl Model {
     pub fn note_record(
         &mut self,
         topic_partition: TopicPartition,
-        seen: FetchedRecord,
+        fetched: FetchedRecord,
     ) -> Result<(), String> {
-        let at = (topic_partition, seen.offset);
-        let before = *self.record_locations.entry(seen.record).or_insert(at);
-        if before != at {
-            return Err(format!("record {} is stored twice, at {at:?} and at {before:?}", seen.record));
+        let location = (topic_partition, fetched.offset);
+        let known_location = *self.record_locations.entry(fetched.record_number).or_insert(location);
+        if known_location != location {
+            return Err(format!(
+                "record {} is stored twice, at {location:?} and at {known_location:?}",
+                fetched.record_number
+            ));
         }
         let Some(partition) = self.partition(topic_partition) else { return Ok(()) };
-        match partition.log.get_mut(&seen.offset) {
-            Some(known) if known.record != seen.record => Err(format!(
+        match partition.log.get_mut(&fetched.offset) {
+            Some(known) if known.record_number != fetched.record_number => Err(format!(
                 "{topic_partition:?} had record {} at offset {}, now it has {}",
-                known.record, seen.offset, seen.record
+                known.record_number, fetched.offset, fetched.record_number
             )),
-            Some(known) if known.epoch.is_some() && seen.epoch.is_some() && known.epoch != seen.epoch => {
+            Some(known)
+                if known.epoch.is_some() && fetched.epoch.is_some() && known.epoch != fetched.epoch =>
+            {
                 Err(format!(
-                    "{topic_partition:?}: the leader epoch of a record changed from {known:?} to {seen:?}"
+                    "{topic_partition:?}: the leader epoch of a record changed from {known:?} to {fetched:?}"
                 ))
             }
             Some(known) => {
-                known.epoch = known.epoch.or(seen.epoch);
-                known.timestamp = seen.timestamp;
-                known.batch_bytes = known.batch_bytes.max(seen.batch_bytes);
+                known.epoch = known.epoch.or(fetched.epoch);
+                known.timestamp = fetched.timestamp;
+                known.batch_bytes = known.batch_bytes.max(fetched.batch_bytes);
                 Ok(())
             }
             None => {
-                partition.log.insert(seen.offset, seen);
+                partition.log.insert(fetched.offset, fetched);
                 Ok(())
             }
         }
@@ -166,7 +171,7 @@ impl Model {
     /// # Errors
     /// Fails if this contradicts the model.
     pub fn acknowledged(&mut self, sent: &SentBatch, base: i64) -> Result<(), String> {
-        let SentBatch { topic_partition, first, count, .. } = *sent;
+        let SentBatch { topic_partition, first_record_number: first, count, .. } = *sent;
         if base < 0 {
             return Err(format!("{topic_partition:?}: acknowledged at offset {base}"));
         }
@@ -174,10 +179,15 @@ impl Model {
             let offset = base + number as i64;
             let known = self.record_locations.get(&(first + number)).copied();
             let timestamp = sent.timestamp + number as i64;
-            let seen =
-                FetchedRecord { offset, record: first + number, timestamp, epoch: None, batch_bytes: 0 };
+            let fetched = FetchedRecord {
+                offset,
+                record_number: first + number,
+                timestamp,
+                epoch: None,
+                batch_bytes: 0,
+            };
             if known.is_none() {
-                self.note_record(topic_partition, seen)?;
+                self.note_record(topic_partition, fetched)?;
                 self.acknowledged += 1;
             } else if known != Some((topic_partition, offset)) {
                 return Err(format!(
@@ -198,17 +208,17 @@ impl Model {
     /// Fails if the batch is stored before one that the producer sent earlier, or after one that it sent
     /// later.
     pub fn note_batch_order(&mut self, producer: usize, sent: &SentBatch, base: i64) -> Result<(), String> {
-        let base_offsets = self.order.entry((producer, sent.topic_partition)).or_default();
-        base_offsets.insert(sent.first, base);
-        let before = base_offsets.range(..sent.first).next_back();
-        let after = base_offsets.range(sent.first + 1..).next();
+        let base_offsets = self.batch_base_offsets.entry((producer, sent.topic_partition)).or_default();
+        base_offsets.insert(sent.first_record_number, base);
+        let before = base_offsets.range(..sent.first_record_number).next_back();
+        let after = base_offsets.range(sent.first_record_number + 1..).next();
         if before.is_some_and(|(_, offset)| *offset >= base)
             || after.is_some_and(|(_, offset)| *offset <= base)
         {
             return Err(format!(
                 "producer {producer} of {:?}: {before:?}, {:?}, {after:?} are out of order",
                 sent.topic_partition,
-                (sent.first, base)
+                (sent.first_record_number, base)
             ));
         }
         Ok(())
@@ -222,12 +232,14 @@ impl Model {
     pub fn note_bounds(
         &mut self,
         topic_partition: TopicPartition,
-        floor: Bounds,
+        known_bounds: Bounds,
         reported: Bounds,
     ) -> Result<(), String> {
-        if reported.high_watermark < floor.high_watermark || reported.log_start < floor.log_start {
+        if reported.high_watermark < known_bounds.high_watermark
+            || reported.log_start < known_bounds.log_start
+        {
             return Err(format!(
-                "{topic_partition:?}: a response has {reported:?}, after an earlier one had {floor:?}"
+                "{topic_partition:?}: a response has {reported:?}, after an earlier one had {known_bounds:?}"
             ));
         }
         if reported.log_start > reported.high_watermark {
@@ -248,7 +260,7 @@ impl Model {
         let Some(topic) = self.topics.get(&topic_partition.0) else { return false };
         let Some(partition) = topic.partitions.get(&topic_partition.1) else { return false };
         !self.retention.get(&topic.name).is_some_and(|r| r.ms != i64::MAX || r.bytes != u64::MAX)
-            && offset >= partition.delete_requested
+            && offset >= partition.requested_delete_offset
     }
 
     /// Returns the currently known bounds of a partition.
@@ -265,14 +277,14 @@ impl Model {
     /// Notes the bounds reported by a replica that may be a follower.
     pub fn note_follower_bounds(&mut self, topic_partition: TopicPartition, reported: Bounds) {
         let Some(partition) = self.partition(topic_partition) else { return };
-        let nearby = &mut partition.follower_bounds;
-        nearby.high_watermark = nearby.high_watermark.max(reported.high_watermark);
-        nearby.log_start = nearby.log_start.max(reported.log_start);
+        let follower_bounds = &mut partition.follower_bounds;
+        follower_bounds.high_watermark = follower_bounds.high_watermark.max(reported.high_watermark);
+        follower_bounds.log_start = follower_bounds.log_start.max(reported.log_start);
     }
 
     /// Notes that every replica has applied all entries. From now on, leaders must report at least the bounds
     /// that any replica has reported.
-    pub fn note_converged(&mut self) {
+    pub fn merge_follower_bounds(&mut self) {
         let partitions = self.topics.values_mut().flat_map(|topic| topic.partitions.values_mut());
         for partition in partitions {
             partition.high_watermark = partition.high_watermark.max(partition.follower_bounds.high_watermark);
@@ -287,23 +299,25 @@ impl Model {
     pub fn check_log_start(&self, topic_partition: TopicPartition, wall_ms: i64) -> Result<(), String> {
         let Some(topic) = self.topics.get(&topic_partition.0) else { return Ok(()) };
         let Some(partition) = topic.partitions.get(&topic_partition.1) else { return Ok(()) };
-        if partition.log_start <= partition.delete_requested {
+        if partition.log_start <= partition.requested_delete_offset {
             return Ok(());
         }
         let retention = self.retention.get(&topic.name).copied().unwrap_or_default();
         let Retention { ms, bytes } = retention;
-        let deleted_records = partition.log.range(partition.delete_requested..partition.log_start);
-        let unexpired =
-            deleted_records.map(|(_, seen)| seen).find(|seen| seen.timestamp > wall_ms.saturating_sub(ms));
-        let kept: u64 = partition.log.range(partition.log_start..).map(|(_, seen)| seen.batch_bytes).sum();
+        let deleted_records = partition.log.range(partition.requested_delete_offset..partition.log_start);
+        let unexpired = deleted_records
+            .map(|(_, fetched)| fetched)
+            .find(|fetched| fetched.timestamp > wall_ms.saturating_sub(ms));
+        let retained_bytes: u64 =
+            partition.log.range(partition.log_start..).map(|(_, fetched)| fetched.batch_bytes).sum();
         match unexpired {
-            Some(unexpired) if bytes == u64::MAX || kept < bytes => Err(format!(
+            Some(unexpired) if bytes == u64::MAX || retained_bytes < bytes => Err(format!(
                 "{topic_partition:?}: record {} at offset {} is missing; the log start offset is {}, deletions were \
-                 requested up to {}, {kept} bytes are left and retention is {:?}",
-                unexpired.record,
+                 requested up to {}, {retained_bytes} bytes are left and retention is {:?}",
+                unexpired.record_number,
                 unexpired.offset,
                 partition.log_start,
-                partition.delete_requested,
+                partition.requested_delete_offset,
                 retention
             )),
             _ => Ok(()),

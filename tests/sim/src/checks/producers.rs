@@ -34,12 +34,12 @@ struct Producer {
     /// The batches of the current epoch that have sequence numbers.
     batches: Vec<BatchInfo>,
     /// The batches of the open transaction.
-    open: Vec<CommittedBatch>,
+    open_txn_batches: Vec<CommittedBatch>,
 }
 
 /// The expected state after a prefix of the history.
 #[derive(Debug, Default)]
-pub(crate) struct Expected {
+pub(crate) struct ExpectedProducerState {
     producers: BTreeMap<i64, Producer>,
     aborted: Vec<AbortedTransaction>,
     /// The offsets of all abort markers, including the markers of transactions that wrote no batch to this
@@ -49,7 +49,7 @@ pub(crate) struct Expected {
     /// commits.
     next_markers: BTreeMap<i64, (KafkaOffset, bool)>,
     /// The value of each record of an ended transaction, and whether its marker commits it.
-    pub(crate) ended: Vec<(u64, bool)>,
+    pub(crate) completed_records: Vec<(u64, bool)>,
 }
 
 impl ProducerHistory {
@@ -59,17 +59,17 @@ impl ProducerHistory {
     }
 
     /// Returns the state after the entry at `applied`, or `None` if an entry up to that index was never seen.
-    pub(crate) fn expected(&self, applied: RaftIndex) -> Option<Expected> {
+    pub(crate) fn expected_state_at(&self, applied: RaftIndex) -> Option<ExpectedProducerState> {
         let entries = self.0.range(..=applied.0);
         let first = *self.0.first_key_value()?.0;
         // A Raft log begins with a Raft snapshot of the group's configuration.
         if first > 2 || entries.clone().count() as u64 != (applied.0 + 1).saturating_sub(first) {
             return None;
         }
-        let mut expected = Expected::default();
-        entries.filter_map(|(_, written)| *written).for_each(|written| expected.add(written));
+        let mut expected = ExpectedProducerState::default();
+        entries.filter_map(|(_, batch)| *batch).for_each(|batch| expected.add(batch));
         for CommittedBatch { info, marker, .. } in
-            self.0.range(applied.0 + 1..).filter_map(|(_, written)| *written)
+            self.0.range(applied.0 + 1..).filter_map(|(_, batch)| *batch)
         {
             if let Some(marker) = marker {
                 expected.next_markers.entry(info.producer_id).or_insert((info.base_offset, marker.commits));
@@ -95,9 +95,9 @@ fn committed_batch(entry: &LogEntry) -> Option<CommittedBatch> {
     })
 }
 
-impl Expected {
-    fn add(&mut self, written: CommittedBatch) {
-        let CommittedBatch { info, marker, .. } = written;
+impl ExpectedProducerState {
+    fn add(&mut self, batch: CommittedBatch) {
+        let CommittedBatch { info, marker, .. } = batch;
         let producer = self.producers.entry(info.producer_id).or_default();
         if info.producer_epoch > producer.epoch {
             producer.epoch = info.producer_epoch;
@@ -105,12 +105,12 @@ impl Expected {
         }
         let Some(marker) = marker else {
             producer.batches.extend((info.base_sequence >= 0).then_some(info));
-            producer.open.extend(info.is_transactional().then_some(written));
+            producer.open_txn_batches.extend(info.is_transactional().then_some(batch));
             return;
         };
-        let open = std::mem::take(&mut producer.open);
+        let open = std::mem::take(&mut producer.open_txn_batches);
         self.abort_markers.extend((!marker.commits).then_some(info.base_offset));
-        self.ended.extend(open.iter().filter_map(|written| Some((written.value?, marker.commits))));
+        self.completed_records.extend(open.iter().filter_map(|batch| Some((batch.value?, marker.commits))));
         if let Some(first) = open.first().filter(|_| !marker.commits) {
             let (first_offset, last_offset) = (first.info.base_offset, info.base_offset);
             self.aborted.push(AbortedTransaction {
@@ -132,7 +132,9 @@ impl Expected {
                 .get(id)
                 .is_none_or(|(offset, commits)| !commits && *offset >= partition.local_start())
         };
-        let open = |(id, producer): (&i64, &Producer)| Some((*id, producer.open.first()?.info.base_offset));
+        let open = |(id, producer): (&i64, &Producer)| {
+            Some((*id, producer.open_txn_batches.first()?.info.base_offset))
+        };
         let expected: Vec<_> = self.producers.iter().filter_map(open).filter(is_relevant).collect();
         let found =
             partition.producers.views().filter_map(|view| Some((view.producer_id, view.transaction_start?)));
@@ -147,7 +149,7 @@ impl Expected {
         expected.sort_unstable_by_key(|aborted| aborted.first_offset);
         // A compacted partition may differ from the history in two ways. Compaction removes aborted records,
         // and their transaction then need not be listed. It also removes markers, so a replay of the log may
-        // treat earlier transactions as the beginning of an aborted one. `check_listed` checks that consumers
+        // treat earlier transactions as the beginning of an aborted one. `check_aborted_list` checks that consumers
         // are not affected.
         let is_known = |found: &AbortedTransaction| self.abort_markers.contains(&found.last_offset);
         match found == expected || (partition.is_compacted() && found.iter().all(is_known)) {
@@ -159,8 +161,11 @@ impl Expected {
     /// Compares the producers of a replica that has applied the whole history.
     pub(crate) fn check_producers(&self, partition: &Partition) -> Result<(), String> {
         let last = |producer: &Producer| producer.batches.last().map_or(-1, BatchInfo::last_sequence);
-        let expected: Vec<_> =
-            self.producers.iter().map(|(id, known)| (*id, known.epoch, last(known))).collect();
+        let expected: Vec<_> = self
+            .producers
+            .iter()
+            .map(|(id, producer_state)| (*id, producer_state.epoch, last(producer_state)))
+            .collect();
         let views = partition.producers.views();
         let found: Vec<_> = views.map(|view| (view.producer_id, view.epoch, view.last_sequence)).collect();
         if found != expected {
@@ -168,7 +173,10 @@ impl Expected {
                 "the producers (id, epoch, sequence) are {found:?}, the history has {expected:?}"
             ));
         }
-        let recent = self.producers.values().flat_map(|known| known.batches.iter().rev().take(BATCHES_KEPT));
+        let recent = self
+            .producers
+            .values()
+            .flat_map(|producer_state| producer_state.batches.iter().rev().take(BATCHES_KEPT));
         for info in recent {
             match partition.producers.check(info) {
                 ProducerCheck::Duplicate { base_offset, .. } if base_offset == info.base_offset => {}
@@ -181,13 +189,17 @@ impl Expected {
     }
 
     /// Checks that a consumer skips exactly the aborted records in these entries.
-    pub(crate) fn check_listed(&self, partition: &Partition, entries: &[LogEntry]) -> Result<(), String> {
+    pub(crate) fn check_aborted_list(
+        &self,
+        partition: &Partition,
+        entries: &[LogEntry],
+    ) -> Result<(), String> {
         let is_within = |aborted: &AbortedTransaction, info: &BatchInfo| {
             aborted.producer_id == info.producer_id
                 && (aborted.first_offset..aborted.last_offset).contains(&info.base_offset)
         };
         let listed = partition.producers.aborted(KafkaOffset(0), partition.high_watermark);
-        let batches = entries.iter().filter_map(committed_batch).map(|written| written.info);
+        let batches = entries.iter().filter_map(committed_batch).map(|batch| batch.info);
         let mut readable =
             batches.filter(|info| info.record_count > 0 && info.base_offset >= partition.local_start());
         let is_wrong = |info: &BatchInfo| {

@@ -21,7 +21,7 @@ use super::producers::ProducerHistory;
 
 /// Maximum time for which a deposed leader may be unaware of a newer one: two election timeouts plus the peer
 /// connection timeout, with a margin for slow shard steps.
-pub const STALE_US_MAX: u64 = 1_500_000;
+pub const STALE_LEADER_US_MAX: u64 = 1_500_000;
 
 /// The last observed state of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ struct History {
 /// Everything that has been observed.
 #[derive(Debug, Default)]
 pub struct ReplicaObserver {
-    terms: BTreeMap<(RaftGroupId, Term), usize>,
+    leader_by_term: BTreeMap<(RaftGroupId, Term), usize>,
     histories: BTreeMap<RaftGroupId, History>,
     replicas: BTreeMap<usize, RaftGroupMap<Replica>>,
     leaders: BTreeMap<RaftGroupId, ObservedLeader>,
@@ -67,9 +67,9 @@ pub struct ReplicaObserver {
     disks: BTreeMap<(RaftGroupId, PeerId), (usize, u64)>,
     /// Highest committed index that was durable on each replica's own disk when its process was last
     /// observed.
-    durable: BTreeMap<(RaftGroupId, PeerId), RaftIndex>,
+    durable_indexes: BTreeMap<(RaftGroupId, PeerId), RaftIndex>,
     /// The committed offset of each Raft group, which is the highest high watermark of any of its replicas.
-    offsets: BTreeMap<RaftGroupId, i64>,
+    committed_offsets: BTreeMap<RaftGroupId, i64>,
     /// The highest local log start offset of any replica of each Raft group.
     local_starts: BTreeMap<RaftGroupId, i64>,
     /// Number of leader changes.
@@ -77,7 +77,7 @@ pub struct ReplicaObserver {
     /// Number of times a replica's producer state was compared with the history.
     pub states_compared: u64,
     /// Number of comparisons skipped because an entry had left memory before it was observed.
-    pub states_unknown: u64,
+    pub states_skipped: u64,
 }
 
 impl ReplicaObserver {
@@ -91,12 +91,12 @@ impl ReplicaObserver {
     /// may be the latest leader.
     #[must_use]
     pub fn superseded_since(&self, node: usize, group: RaftGroupId) -> Option<u64> {
-        self.leaders.get(&group).filter(|leading| leading.node != node).map(|leading| leading.since_us)
+        self.leaders.get(&group).filter(|leader| leader.node != node).map(|leader| leader.since_us)
     }
 
     /// Returns the last index that is known to be committed.
     #[must_use]
-    pub fn committed(&self, group: RaftGroupId) -> u64 {
+    pub fn committed_index(&self, group: RaftGroupId) -> u64 {
         self.histories
             .get(&group)
             .and_then(|history| history.entries.keys().next_back().copied())
@@ -112,7 +112,7 @@ impl ReplicaObserver {
     /// Returns the highest offset that any replica of a Raft group knows to be committed.
     #[must_use]
     pub fn committed_offset(&self, group: RaftGroupId) -> i64 {
-        self.offsets.get(&group).copied().unwrap_or(0)
+        self.committed_offsets.get(&group).copied().unwrap_or(0)
     }
 
     /// Returns the offset below which the records of a Raft group are deleted or in the object store.
@@ -128,7 +128,8 @@ impl ReplicaObserver {
 
     /// Notes that a node's replicas were restored from an older copy of its disk.
     pub fn on_disk_restored(&mut self, node: usize) {
-        self.durable.retain(|replica, _| self.disks.get(replica).is_none_or(|(other, _)| *other != node));
+        self.durable_indexes
+            .retain(|replica, _| self.disks.get(replica).is_none_or(|(other, _)| *other != node));
     }
 
     /// Checks the replicas of a shard.
@@ -140,7 +141,7 @@ impl ReplicaObserver {
             let (group, driver) = (*group, shard.driver());
             let Some(leadership) = driver.leadership(group) else { continue };
             let applied = driver.applied(group).unwrap_or_default().0;
-            let now = Replica {
+            let current = Replica {
                 peer: driver.state(group).map(|state| state.peer).unwrap_or_default(),
                 applied,
                 high_watermark: partition.high_watermark.0,
@@ -153,11 +154,11 @@ impl ReplicaObserver {
                 local_start: partition.local_start().0,
                 durable: driver.persisted(group).min(driver.commit(group)),
             };
-            if self.replicas.get(&node).and_then(|replicas| replicas.get(&group)) == Some(&now) {
+            if self.replicas.get(&node).and_then(|replicas| replicas.get(&group)) == Some(&current) {
                 continue;
             }
             if let Leadership::Leader { term } | Leadership::Elected { term } = leadership {
-                let known = *self.terms.entry((group, term)).or_insert(node);
+                let known = *self.leader_by_term.entry((group, term)).or_insert(node);
                 if known != node {
                     return Err(format!(
                         "group {group}: nodes {known} and {node} both lead in term {}",
@@ -165,34 +166,38 @@ impl ReplicaObserver {
                     ));
                 }
             }
-            let offset = self.offsets.entry(group).or_insert(0);
-            *offset = now.high_watermark.max(*offset);
+            let offset = self.committed_offsets.entry(group).or_insert(0);
+            *offset = current.high_watermark.max(*offset);
             let start = self.local_starts.entry(group).or_insert(0);
-            *start = now.local_start.max(*start);
+            *start = current.local_start.max(*start);
             // A replica that was removed and added again is a new replica, which starts empty.
-            let before = self
+            let previous = self
                 .replicas
                 .entry(node)
                 .or_default()
-                .insert(group, now)
-                .filter(|before| before.peer == now.peer);
-            self.check_incarnation(node, disk, shard, group, before.is_none())?;
-            let from = before.map_or(0, |before| before.applied);
-            if let Some(before) = before
-                && (now.high_watermark < before.high_watermark || now.log_start < before.log_start)
+                .insert(group, current)
+                .filter(|previous| previous.peer == current.peer);
+            self.check_incarnation(node, disk, shard, group, previous.is_none())?;
+            let from = previous.map_or(0, |previous| previous.applied);
+            if let Some(previous) = previous
+                && (current.high_watermark < previous.high_watermark
+                    || current.log_start < previous.log_start)
             {
                 return Err(format!(
                     "group {group} on node {node}: the high watermark or log start offset moved backwards, \
-                     from {before:?} to {now:?}"
+                     from {previous:?} to {current:?}"
                 ));
             }
             self.observe_committed(node, shard, group, from, applied)?;
             // Check the producer state periodically, and also after a node start, a Raft snapshot or a change
             // of the log start offset.
-            if before.is_none_or(|before| before.log_start != now.log_start || from / 16 != applied / 16) {
+            if previous
+                .is_none_or(|previous| previous.log_start != current.log_start || from / 16 != applied / 16)
+            {
                 self.check_producers(node, partition, &[])?;
             }
-            if now.leader_term.is_some() && before.is_none_or(|before| before.leader_term != now.leader_term)
+            if current.leader_term.is_some()
+                && previous.is_none_or(|previous| previous.leader_term != current.leader_term)
             {
                 self.observe_election(node, shard, group, now_us, leadership.term())?;
             }
@@ -222,7 +227,7 @@ impl ReplicaObserver {
         }
         let last = driver.last_index(group).unwrap_or_default();
         let durable = driver.persisted(group).min(driver.commit(group)).unwrap_or_default();
-        let before = self.durable.insert((group, peer), durable).unwrap_or_default();
+        let before = self.durable_indexes.insert((group, peer), durable).unwrap_or_default();
         if is_new && last < before {
             return Err(format!(
                 "group {group}: replica {peer} on node {node} ends at {last}, but it had committed index \
@@ -279,20 +284,20 @@ impl ReplicaObserver {
         let driver = shard.driver();
         // A leader that learns of its election late need not have the entries committed in later terms.
         let entries = self.histories.get(&group).map(|history| history.entries.iter().rev());
-        let last = entries.and_then(|mut entries| entries.find(|(_, (of_term, _))| *of_term <= term));
-        if let Some((index, (of_term, _))) = last {
+        let last = entries.and_then(|mut entries| entries.find(|(_, (entry_term, _))| *entry_term <= term));
+        if let Some((index, (entry_term, _))) = last {
             let index = RaftIndex(*index);
-            let begins = driver.log_start(group).unwrap_or_default().index;
-            let has = index <= begins || driver.term(group, index) == Some(*of_term);
-            if !has {
+            let log_start_index = driver.log_start(group).unwrap_or_default().index;
+            let has_entry = index <= log_start_index || driver.term(group, index) == Some(*entry_term);
+            if !has_entry {
                 return Err(format!(
                     "group {group}: node {node} leads in term {} without entry {index} of term {}, which is committed",
-                    term.0, of_term.0
+                    term.0, entry_term.0
                 ));
             }
         }
-        let newer = self.leaders.get(&group).is_none_or(|leading| leading.term < term);
-        if newer {
+        let is_newer_term = self.leaders.get(&group).is_none_or(|leader| leader.term < term);
+        if is_newer_term {
             self.elections += 1;
             self.leaders.insert(group, ObservedLeader { term, node, since_us: now_us });
         }
@@ -311,25 +316,25 @@ impl ReplicaObserver {
         entries: &[LogEntry],
     ) -> Result<(), String> {
         let (group, applied) = (partition.group, partition.applied);
-        let is_current = applied.0 >= self.committed(group);
+        let is_caught_up = applied.0 >= self.committed_index(group);
         // A compacted log may lack the marker of a transaction until the replica has caught up.
         if group == RaftGroupId::METADATA
             || partition.high_watermark.0 == 0
-            || (partition.is_compacted() && !is_current)
+            || (partition.is_compacted() && !is_caught_up)
         {
             return Ok(());
         }
         let Some(expected) =
-            self.histories.get(&group).and_then(|history| history.producers.expected(applied))
+            self.histories.get(&group).and_then(|history| history.producers.expected_state_at(applied))
         else {
-            self.states_unknown += 1;
+            self.states_skipped += 1;
             return Ok(());
         };
         self.states_compared += 1;
         expected
             .check_transactions(partition)
-            .and_then(|()| expected.check_listed(partition, entries))
-            .and_then(|()| if is_current { expected.check_producers(partition) } else { Ok(()) })
+            .and_then(|()| expected.check_aborted_list(partition, entries))
+            .and_then(|()| if is_caught_up { expected.check_producers(partition) } else { Ok(()) })
             .map_err(|reason| {
                 let (name, start, end) = (&partition.name, partition.log_start, partition.high_watermark);
                 format!(
@@ -344,10 +349,12 @@ impl ReplicaObserver {
     /// same name.
     #[must_use]
     pub fn completed_txn_records(&self, topic: &str) -> Vec<Vec<(u64, bool)>> {
-        let of_topic = self.histories.iter().filter(|(_, history)| history.topic.as_deref() == Some(topic));
-        let expected = of_topic
-            .filter_map(|(group, history)| history.producers.expected(RaftIndex(self.committed(*group))));
-        expected.map(|expected| expected.ended).collect()
+        let topic_histories =
+            self.histories.iter().filter(|(_, history)| history.topic.as_deref() == Some(topic));
+        let expected = topic_histories.filter_map(|(group, history)| {
+            history.producers.expected_state_at(RaftIndex(self.committed_index(*group)))
+        });
+        expected.map(|expected| expected.completed_records).collect()
     }
 
     /// Returns the first replica on a shard that has not applied all committed entries.
@@ -355,7 +362,7 @@ impl ReplicaObserver {
     pub fn lagging_replica(&self, node: usize, shard: &Shard) -> Option<(RaftGroupId, String)> {
         shard.partitions().keys().find_map(|group| {
             let applied = shard.driver().applied(*group).unwrap_or_default().0;
-            let committed = self.committed(*group);
+            let committed = self.committed_index(*group);
             let reason = || format!("group {group}: node {node} has applied {applied} of {committed}");
             (applied < committed).then(|| (*group, reason()))
         })
@@ -365,7 +372,12 @@ impl ReplicaObserver {
     ///
     /// # Errors
     /// Names the first entry that differs.
-    pub fn compare(&self, node: usize, group: RaftGroupId, entries: &[LogEntry]) -> Result<(), String> {
+    pub fn compare_with_history(
+        &self,
+        node: usize,
+        group: RaftGroupId,
+        entries: &[LogEntry],
+    ) -> Result<(), String> {
         let Some(history) = self.histories.get(&group) else { return Ok(()) };
         for entry in entries {
             let Some((term, known)) = history.entries.get(&entry.index.0) else { continue };

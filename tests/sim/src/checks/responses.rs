@@ -7,9 +7,9 @@ use chronik_net_codec::modern::ModernResponse;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::model::Bounds;
-use super::replicas::STALE_US_MAX;
-use crate::clients::records::{TopicPartition, check_no_empty_batch, end_of, read};
-use crate::clients::{Pending, PendingRequest, RequestBatch};
+use super::replicas::STALE_LEADER_US_MAX;
+use crate::clients::records::{TopicPartition, check_no_empty_batch, decode_records, end_offset_of};
+use crate::clients::{InFlightRequest, PendingRequest, RequestBatch};
 use crate::setup::PlantedBug;
 use crate::world::World;
 
@@ -19,7 +19,7 @@ const UNKNOWN_TOPIC_ID: i16 = 100;
 impl World {
     /// Checks a response and updates the model from it.
     ///
-    /// `stale` lists the Raft groups that already had a newer leader on another node when `node` responded.
+    /// `stale_groups` lists the Raft groups that already had a newer leader on another node when `node` responded.
     /// For a short time, a response for such a group may show an older state than the new leader has
     /// reported.
     pub(crate) fn check_response(
@@ -28,7 +28,7 @@ impl World {
         requested_us: u64,
         pending_request: PendingRequest,
         reply: Reply,
-        stale: &[(RaftGroupId, u64)],
+        stale_groups: &[(RaftGroupId, u64)],
     ) -> Result<(), String> {
         match (pending_request, reply) {
             (PendingRequest::ProduceUntracked(items, _), Reply::Produce(outcomes)) => {
@@ -37,7 +37,7 @@ impl World {
                         Err(format!("acknowledged without an offset: {item:?}"))
                     }
                     ErrorCode::None => Ok(()),
-                    code => self.check_expected_error(item.sent.topic_partition, code),
+                    code => self.check_expected_error(item.batch.topic_partition, code),
                 })
             }
             (PendingRequest::Produce(items), Reply::Produce(outcomes)) => {
@@ -47,10 +47,10 @@ impl World {
                 items.iter().zip(&outcomes).try_for_each(|(item, outcome)| self.check_produce(item, outcome))
             }
             (PendingRequest::Fetch(items), Reply::Fetch(outcomes)) => {
-                let single = items.len() == 1;
-                for ((topic_partition, offset, floor), outcome) in items.into_iter().zip(outcomes) {
-                    let floor = self.known_bounds_for(topic_partition, floor, stale);
-                    self.check_fetch(topic_partition, offset, floor, outcome, single)?;
+                let is_single_partition = items.len() == 1;
+                for ((topic_partition, offset, lower_bound), outcome) in items.into_iter().zip(outcomes) {
+                    let lower_bound = self.known_bounds_for(topic_partition, lower_bound, stale_groups);
+                    self.check_fetch(topic_partition, offset, lower_bound, outcome, is_single_partition)?;
                 }
                 Ok(())
             }
@@ -58,76 +58,80 @@ impl World {
                 let outcome = outcomes.pop().ok_or("a fetch without an outcome")?;
                 self.check_follower_fetch(topic_partition, offset, outcome)
             }
-            (PendingRequest::EpochEnd(topic_partition, query, floor), Reply::EpochEnds(responses)) => {
-                self.check_epoch_end(topic_partition, query, floor, responses[0], stale)
+            (PendingRequest::EpochEnd(topic_partition, query, lower_bound), Reply::EpochEnds(responses)) => {
+                self.check_epoch_end(topic_partition, query, lower_bound, responses[0], stale_groups)
             }
-            (PendingRequest::ListOffsets(topic_partition, timestamp, floor), Reply::Offsets(responses)) => {
-                let floor = self.known_bounds_for(topic_partition, floor, stale);
-                self.check_list_offsets(topic_partition, timestamp, floor, responses[0])
+            (
+                PendingRequest::ListOffsets(topic_partition, timestamp, lower_bound),
+                Reply::Offsets(responses),
+            ) => {
+                let lower_bound = self.known_bounds_for(topic_partition, lower_bound, stale_groups);
+                self.check_list_offsets(topic_partition, timestamp, lower_bound, responses[0])
             }
-            (PendingRequest::DeleteRecords(topic_partition, target, floor), Reply::Deleted(outcomes)) => {
-                match outcomes[0] {
-                    Ok(KafkaOffset(low)) if low < target => Err(format!(
-                        "{topic_partition:?}: deleted up to {target}, but the response has log start offset {low}"
-                    )),
-                    Ok(KafkaOffset(low)) => {
-                        let high_watermark = floor.high_watermark.max(low);
-                        self.model.note_bounds(
-                            topic_partition,
-                            floor,
-                            Bounds { high_watermark, log_start: low, ..floor },
-                        )
-                    }
-                    Err(ErrorCode::OffsetOutOfRange) => {
-                        Err(format!("{topic_partition:?}: {target} is out of range"))
-                    }
-                    Err(code) => self.check_expected_error(topic_partition, code),
+            (
+                PendingRequest::DeleteRecords(topic_partition, target, lower_bound),
+                Reply::Deleted(outcomes),
+            ) => match outcomes[0] {
+                Ok(KafkaOffset(low_watermark)) if low_watermark < target => Err(format!(
+                    "{topic_partition:?}: deleted up to {target}, but the response has log start offset {low_watermark}"
+                )),
+                Ok(KafkaOffset(low_watermark)) => {
+                    let high_watermark = lower_bound.high_watermark.max(low_watermark);
+                    self.model.note_bounds(
+                        topic_partition,
+                        lower_bound,
+                        Bounds { high_watermark, log_start: low_watermark, ..lower_bound },
+                    )
                 }
-            }
+                Err(ErrorCode::OffsetOutOfRange) => {
+                    Err(format!("{topic_partition:?}: {target} is out of range"))
+                }
+                Err(code) => self.check_expected_error(topic_partition, code),
+            },
             (PendingRequest::Admin(operation), Reply::Controller(reply)) => {
                 self.check_admin_response(node, requested_us, &operation, &reply)
             }
-            (PendingRequest::Permissions(fact), Reply::Controller(reply)) => {
-                self.check_acl_response(fact, &reply)
+            (PendingRequest::Permissions(setting), Reply::Controller(reply)) => {
+                self.check_acl_response(setting, &reply)
             }
-            (PendingRequest::ProducerId(number), Reply::ProducerId(given)) => {
-                self.clients.producers[number].has_request = false;
-                let Ok(id) = given else { return Ok(()) };
+            (PendingRequest::ProducerId(producer_index), Reply::ProducerId(result)) => {
+                self.clients.producers[producer_index].has_request = false;
+                let Ok(id) = result else { return Ok(()) };
                 if !self.model.producer_ids.insert(id) {
                     return Err(format!("producer id {id} was allocated twice"));
                 }
-                self.clients.producers[number].id = Some(id);
+                self.clients.producers[producer_index].id = Some(id);
                 Ok(())
             }
             (PendingRequest::OffsetCommit(group, topic_partition, offset), Reply::Group(response)) => {
                 self.check_offset_commit(group, topic_partition, offset, &response)
             }
-            (PendingRequest::OffsetFetch(group, topic_partition, floor), Reply::Group(response)) => {
-                let floor = floor.filter(|_| stale.is_empty());
-                self.check_offset_fetch(&group, topic_partition, floor, &response)
+            (PendingRequest::OffsetFetch(group, topic_partition, lower_bound), Reply::Group(response)) => {
+                let lower_bound = lower_bound.filter(|_| stale_groups.is_empty());
+                self.check_offset_fetch(&group, topic_partition, lower_bound, &response)
             }
             (PendingRequest::Member(operation), Reply::Group(response)) => {
                 self.check_member_response(operation, &response)
             }
             (PendingRequest::Consumer(operation), reply) => self
-                .check_consumer_response(operation, requested_us, reply, !stale.is_empty())
-                .map(|()| self.consumers_follow_up()),
+                .check_consumer_response(operation, requested_us, reply, !stale_groups.is_empty())
+                .map(|()| self.maybe_run_extra_consumer_step()),
             (PendingRequest::ShareConsumer(operation), reply) => {
                 self.check_share_response(operation, requested_us, reply)
             }
             (PendingRequest::TxnProducer(operation), reply) => self.check_txn_response(operation, reply),
             (PendingRequest::Mirror(operation), reply) => {
-                self.check_mirror_response(operation, reply, !stale.is_empty())
+                self.check_mirror_response(operation, reply, !stale_groups.is_empty())
             }
             (PendingRequest::TxnFetch(partition, stable), Reply::Fetch(outcomes)) => {
-                self.check_committed_fetch(partition, stable, outcomes, stale)
+                self.check_committed_fetch(partition, stable, outcomes, stale_groups)
             }
             (PendingRequest::Liveness, reply) => {
                 self.on_probe_response(&reply);
                 Ok(())
             }
             (PendingRequest::TxnOffsetFetch(producer), reply) => {
-                self.on_txn_offset(producer, Some(reply));
+                self.on_txn_offset_response(producer, Some(reply));
                 Ok(())
             }
             (pending_request, reply) => self.check_final_response(pending_request, reply),
@@ -137,31 +141,31 @@ impl World {
     fn known_bounds_for(
         &mut self,
         topic_partition: TopicPartition,
-        floor: Bounds,
-        stale: &[(RaftGroupId, u64)],
+        known_bounds: Bounds,
+        stale_groups: &[(RaftGroupId, u64)],
     ) -> Bounds {
         let group = self.model.partition(topic_partition).map(|partition| partition.group);
-        let is_stale = group.is_some_and(|group| stale.iter().any(|(other, _)| *other == group));
-        if is_stale { Bounds::default() } else { floor }
+        let is_stale = group.is_some_and(|group| stale_groups.iter().any(|(other, _)| *other == group));
+        if is_stale { Bounds::default() } else { known_bounds }
     }
 
     /// Checks that a deposed leader soon stops serving requests (core/docs/safety.md, rules 12 and 22).
-    pub(crate) fn check_stale(
+    pub(crate) fn check_stale_leader(
         &mut self,
-        pending: &Pending,
+        pending: &InFlightRequest,
         reply: &Reply,
-        stale: &[(RaftGroupId, u64)],
+        stale_groups: &[(RaftGroupId, u64)],
     ) -> Result<(), String> {
-        for (group, since_us) in stale {
+        for (group, since_us) in stale_groups {
             self.count("answers of older leaders");
-            let Some(topic_partition) = pending.groups.iter().position(|other| other == group) else {
+            let Some(group_position) = pending.groups.iter().position(|other| other == group) else {
                 continue;
             };
-            let responses = match reply {
+            let is_served = match reply {
                 Reply::Fetch(_) if matches!(pending.request, PendingRequest::FollowerFetch(..)) => false,
-                Reply::Fetch(outcomes) => outcomes[topic_partition].error == ErrorCode::None,
-                Reply::EpochEnds(responses) => responses[topic_partition].error == ErrorCode::None,
-                Reply::Offsets(responses) => responses[topic_partition].error == ErrorCode::None,
+                Reply::Fetch(outcomes) => outcomes[group_position].error == ErrorCode::None,
+                Reply::EpochEnds(is_served) => is_served[group_position].error == ErrorCode::None,
+                Reply::Offsets(is_served) => is_served[group_position].error == ErrorCode::None,
                 Reply::Group(response) => match &**response {
                     GroupResponse::OffsetFetch(response) => response.groups[0].error_code == 0,
                     GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(result)) => {
@@ -180,7 +184,7 @@ impl World {
             };
             // A request that was sent before the deadline may be served from the state at the time of
             // sending, so only later requests count as violations.
-            if responses && known_since_us + STALE_US_MAX < pending.requested_us {
+            if is_served && known_since_us + STALE_LEADER_US_MAX < pending.requested_us {
                 self.lists_all_replicas = true;
                 return Err(format!(
                     "node {} responds as the leader of Raft group {group}, but another node has led it \
@@ -197,17 +201,17 @@ impl World {
 
     fn check_produce(&mut self, item: &RequestBatch, outcome: &ProduceOutcome) -> Result<(), String> {
         self.trace(outcome.base_offset.0 as u64 ^ (u64::from(outcome.error != ErrorCode::None) << 60));
-        self.on_batch_unknown(item);
-        let topic_partition = item.sent.topic_partition;
+        self.decrement_batch_in_flight(item);
+        let topic_partition = item.batch.topic_partition;
         match outcome.error {
             ErrorCode::None => {}
             ErrorCode::OutOfOrderSequenceNumber
-                if item.duplicate_of.is_none() && self.earlier_is_missing(item) =>
+                if item.duplicate_of.is_none() && self.has_earlier_unacknowledged_batch(item) =>
             {
                 self.count("out of order");
                 return Ok(());
             }
-            ErrorCode::OutOfOrderSequenceNumber if self.abandons_partition(item) => {
+            ErrorCode::OutOfOrderSequenceNumber if self.abandon_partition_if_timed_out(item) => {
                 self.count("producer gave up");
                 return Ok(());
             }
@@ -240,17 +244,22 @@ impl World {
                 "a retry was acknowledged at a different offset {base}, {known:?}: {item:?}"
             ));
         }
-        self.model.acknowledged(&item.sent, base)?;
+        self.model.acknowledged(&item.batch, base)?;
         if let Some(producer) = item.producer {
-            self.model.note_batch_order(producer, &item.sent, base)?;
+            self.model.note_batch_order(producer, &item.batch, base)?;
         }
         self.count("acknowledged");
         let Some(partition_state) = self.producer_partition(item) else { return Ok(()) };
         let before = partition_state.unacknowledged.len();
-        partition_state.unacknowledged.retain(|waiting| waiting.sent.first != item.sent.first);
-        let newer = partition_state.last.as_ref().is_none_or(|(last, _)| last.first < item.sent.first);
+        partition_state.unacknowledged.retain(|unacknowledged| {
+            unacknowledged.batch.first_record_number != item.batch.first_record_number
+        });
+        let newer = partition_state
+            .last_acknowledged
+            .as_ref()
+            .is_none_or(|(last, _)| last.first_record_number < item.batch.first_record_number);
         if partition_state.unacknowledged.len() < before && newer {
-            partition_state.last = Some((item.sent.clone(), base));
+            partition_state.last_acknowledged = Some((item.batch.clone(), base));
         }
         Ok(())
     }
@@ -261,16 +270,16 @@ impl World {
     /// request may time out, or be rejected by a shard that is out of space or shutting down, before it is
     /// appended. If the second request is then appended, the first can never be appended, and the producer
     /// has to start over.
-    fn abandons_partition(&mut self, item: &RequestBatch) -> bool {
+    fn abandon_partition_if_timed_out(&mut self, item: &RequestBatch) -> bool {
         let Some(partition_state) = self.producer_partition(item) else { return false };
         partition_state.is_abandoned |= partition_state.timed_out;
         partition_state.timed_out
     }
 
-    fn earlier_is_missing(&mut self, item: &RequestBatch) -> bool {
-        let first = item.sent.first;
+    fn has_earlier_unacknowledged_batch(&mut self, item: &RequestBatch) -> bool {
+        let first = item.batch.first_record_number;
         self.producer_partition(item).is_some_and(|partition_state| {
-            partition_state.unacknowledged.iter().any(|other| other.sent.first < first)
+            partition_state.unacknowledged.iter().any(|other| other.batch.first_record_number < first)
         })
     }
 
@@ -281,7 +290,7 @@ impl World {
         code: ErrorCode,
     ) -> Result<(), String> {
         let topic = self.model.topics.get(&topic_partition.0);
-        let deleting = topic.is_some_and(|topic| topic.delete_requested);
+        let is_being_deleted = topic.is_some_and(|topic| topic.delete_requested);
         match code {
             ErrorCode::RequestTimedOut => {
                 self.count("timed out");
@@ -296,7 +305,7 @@ impl World {
                 Ok(())
             }
             // The node may not know about the partition yet.
-            ErrorCode::UnknownTopicOrPartition if self.plan.nodes > 1 && !deleting => {
+            ErrorCode::UnknownTopicOrPartition if self.plan.nodes > 1 && !is_being_deleted => {
                 self.count("not known yet");
                 Ok(())
             }
@@ -315,12 +324,12 @@ impl World {
             }
             // An object may also be missing because a sweep is ahead of this replica's log start.
             ErrorCode::KafkaStorageError
-                if self.plan.tiers && (self.plan.store_faults || self.plan.nodes > 1) =>
+                if self.plan.has_tiered_storage && (self.plan.store_faults || self.plan.nodes > 1) =>
             {
                 self.count("object not readable");
                 Ok(())
             }
-            ErrorCode::UnknownTopicOrPartition if deleting => {
+            ErrorCode::UnknownTopicOrPartition if is_being_deleted => {
                 let producers = self.clients.producers.iter_mut();
                 for partition_state in
                     producers.filter_map(|producer| producer.partitions.get_mut(&topic_partition))
@@ -337,11 +346,11 @@ impl World {
         &mut self,
         topic_partition: TopicPartition,
         offset: i64,
-        floor: Bounds,
+        known_bounds: Bounds,
         mut outcome: FetchOutcome,
-        single: bool,
+        is_single_partition: bool,
     ) -> Result<(), String> {
-        if self.plan.planted == Some(PlantedBug::WatermarkAhead) && outcome.high_watermark.0 > 3 {
+        if self.plan.planted_bug == Some(PlantedBug::WatermarkAhead) && outcome.high_watermark.0 > 3 {
             outcome.high_watermark.0 += 1;
         }
         let (high_watermark, log_start) = (outcome.high_watermark.0, outcome.log_start_offset.0);
@@ -349,12 +358,14 @@ impl World {
         match outcome.error {
             ErrorCode::None => {}
             ErrorCode::OffsetOutOfRange => {
-                let reported =
-                    Bounds { high_watermark: floor.high_watermark.max(reported.log_start), ..reported };
-                self.model.note_bounds(topic_partition, floor, reported)?;
-                let within = reported.log_start <= offset
-                    && offset <= floor.max_reported_high_watermark.max(floor.high_watermark);
-                return if within {
+                let reported = Bounds {
+                    high_watermark: known_bounds.high_watermark.max(reported.log_start),
+                    ..reported
+                };
+                self.model.note_bounds(topic_partition, known_bounds, reported)?;
+                let is_in_range = reported.log_start <= offset
+                    && offset <= known_bounds.max_reported_high_watermark.max(known_bounds.high_watermark);
+                return if is_in_range {
                     Err(format!(
                         "{topic_partition:?}: OFFSET_OUT_OF_RANGE for offset {offset}, which is in range"
                     ))
@@ -365,34 +376,37 @@ impl World {
             code => return self.check_expected_error(topic_partition, code),
         }
         self.trace(outcome.high_watermark.0 as u64);
-        self.model.note_bounds(topic_partition, floor, reported)?;
+        self.model.note_bounds(topic_partition, known_bounds, reported)?;
         if offset < reported.log_start {
             return Err(format!(
                 "{topic_partition:?}: a fetch at offset {offset} succeeded, but the log start offset is {}",
                 reported.log_start
             ));
         }
-        self.fetched_to.extend(end_of(&outcome.records).map(|end| (topic_partition, end)));
-        let seen = read(&outcome.records, topic_partition, self.is_compacted(topic_partition))
+        self.next_fetch_offsets.extend(end_offset_of(&outcome.records).map(|end| (topic_partition, end)));
+        let fetched = decode_records(&outcome.records, topic_partition, self.is_compacted(topic_partition))
             .map_err(|reason| format!("{topic_partition:?} from {offset}: {reason}"))?;
         if self.is_compacted(topic_partition) {
             check_no_empty_batch(&outcome.records)
                 .map_err(|reason| format!("{topic_partition:?} from {offset}: {reason}"))?;
-            let end = end_of(&outcome.records);
+            let end = end_offset_of(&outcome.records);
             if end.is_some_and(|end| end <= offset || end > reported.high_watermark)
-                || end.is_none() && offset < reported.high_watermark && single
+                || end.is_none() && offset < reported.high_watermark && is_single_partition
             {
                 return Err(format!(
                     "{topic_partition:?}: fetched from {offset} with {reported:?}, got records up to {end:?}"
                 ));
             }
-            return seen.into_iter().try_for_each(|seen| self.model.note_record(topic_partition, seen));
+            return fetched
+                .into_iter()
+                .try_for_each(|fetched| self.model.note_record(topic_partition, fetched));
         }
-        let Some((first, last)) = seen.first().zip(seen.last()) else {
+        let Some((first, last)) = fetched.first().zip(fetched.last()) else {
             // If the fetch has a second partition, that partition may have used up the size limit. Tiered
             // records may still be loading.
-            let empty = offset < reported.high_watermark && single && !self.plan.tiers;
-            return if empty {
+            let is_wrongly_empty =
+                offset < reported.high_watermark && is_single_partition && !self.plan.has_tiered_storage;
+            return if is_wrongly_empty {
                 Err(format!(
                     "{topic_partition:?}: a fetch at offset {offset} returned no records, although the bounds are {reported:?}"
                 ))
@@ -406,8 +420,8 @@ impl World {
                 first.offset, last.offset
             ));
         }
-        for seen in seen {
-            self.model.note_record(topic_partition, seen)?;
+        for fetched in fetched {
+            self.model.note_record(topic_partition, fetched)?;
         }
         Ok(())
     }
@@ -416,7 +430,7 @@ impl World {
         &mut self,
         topic_partition: TopicPartition,
         timestamp: i64,
-        floor: Bounds,
+        known_bounds: Bounds,
         response: OffsetOutcome,
     ) -> Result<(), String> {
         if response.error != ErrorCode::None {
@@ -424,11 +438,15 @@ impl World {
         }
         let offset = response.offset.0;
         let reported = match timestamp {
-            -1 => Bounds { high_watermark: offset, ..floor },
-            -2 => Bounds { high_watermark: floor.high_watermark.max(offset), log_start: offset, ..floor },
+            -1 => Bounds { high_watermark: offset, ..known_bounds },
+            -2 => Bounds {
+                high_watermark: known_bounds.high_watermark.max(offset),
+                log_start: offset,
+                ..known_bounds
+            },
             _ => return Ok(()),
         };
-        self.model.note_bounds(topic_partition, floor, reported)
+        self.model.note_bounds(topic_partition, known_bounds, reported)
     }
 
     fn check_offset_commit(
@@ -442,11 +460,11 @@ impl World {
             return Err(format!("unexpected response to OffsetCommit: {response:?}"));
         };
         let code = response.topics[0].partitions[0].error_code;
-        self.clients.committing.remove(&(group.clone(), topic_partition));
+        self.clients.commits_in_flight.remove(&(group.clone(), topic_partition));
         let is_member_group = group == self.clients.member.group();
         if code == 0 {
             self.count("committed");
-            let known = self.model.commits.entry((group, topic_partition)).or_default();
+            let known = self.model.committed_offsets.entry((group, topic_partition)).or_default();
             known.0 = known.0.max(Some(offset));
         } else if code == UNKNOWN_TOPIC_ID {
             return self.check_unknown_topic_error(topic_partition);
@@ -472,7 +490,7 @@ impl World {
         &mut self,
         group: &str,
         topic_partition: TopicPartition,
-        floor: Option<i64>,
+        min_offset: Option<i64>,
         response: &GroupResponse,
     ) -> Result<(), String> {
         let GroupResponse::OffsetFetch(response) = response else {
@@ -489,11 +507,11 @@ impl World {
             return Ok(());
         }
         let offset = reported.topics[0].partitions[0].committed_offset;
-        let known = self.model.commits.entry((group.to_owned(), topic_partition)).or_default();
-        let pending_request = offset == -1 || known.1.contains(&offset);
-        if !pending_request || offset < floor.unwrap_or(-1) {
+        let known = self.model.committed_offsets.entry((group.to_owned(), topic_partition)).or_default();
+        let is_requested_offset = offset == -1 || known.1.contains(&offset);
+        if !is_requested_offset || offset < min_offset.unwrap_or(-1) {
             return Err(format!(
-                "{group} fetched offset {offset} for {topic_partition:?}, but {floor:?} was committed"
+                "{group} fetched offset {offset} for {topic_partition:?}, but {min_offset:?} was committed"
             ));
         }
         Ok(())

@@ -17,7 +17,7 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch};
 use rand::Rng;
 use uuid::Uuid;
 
-use crate::clients::records::read;
+use crate::clients::records::decode_records;
 use crate::store::Store;
 use crate::world::World;
 
@@ -77,30 +77,33 @@ impl World {
     pub(crate) fn note_deleted_topics(&mut self, snapshot: &Snapshot) {
         for (id, _) in snapshot.store.deleted.iter() {
             self.deleted_topics.entry(*id.as_bytes()).or_insert_with(|| {
-                let folder = layout::topic(*id.as_bytes());
-                self.store.objects_under(&folder).map(|(name, _)| format!("{folder}/{name}")).collect()
+                let topic_prefix = layout::topic(*id.as_bytes());
+                self.store
+                    .objects_under(&topic_prefix)
+                    .map(|(name, _)| format!("{topic_prefix}/{name}"))
+                    .collect()
             });
         }
     }
 
-    fn listed_replicas(&self) -> impl Iterator<Item = &Partition> {
+    fn tiered_replicas(&self) -> impl Iterator<Item = &Partition> {
         let all =
-            self.nodes.iter().flat_map(|node| &node.hosts).flat_map(|host| host.shard.partitions().values());
-        all.filter(|one| {
-            one.tiered.is_some() && !self.deleted_topics.contains_key(one.name.topic_id.as_bytes())
+            self.nodes.iter().flat_map(|node| &node.shards).flat_map(|host| host.shard.partitions().values());
+        all.filter(|replica| {
+            replica.tiered.is_some() && !self.deleted_topics.contains_key(replica.name.topic_id.as_bytes())
         })
     }
 
     /// Checks the restore of a random partition, as if all disks were lost now. Then deletes its orphans, by
     /// the list of a random replica.
-    pub(crate) fn inspect_store(&mut self) -> Result<(), String> {
+    pub(crate) fn check_restore_and_delete_orphans(&mut self) -> Result<(), String> {
         if self.mistake.is_active {
             return Ok(());
         }
-        let count = self.listed_replicas().count();
+        let count = self.tiered_replicas().count();
         let (chosen, hides_footer) = (self.rng.random_range(0..count.max(1)), self.rng.random_bool(0.3));
         let Some((replica, list)) =
-            self.listed_replicas().nth(chosen).and_then(|one| Some((one, one.objects()?)))
+            self.tiered_replicas().nth(chosen).and_then(|one| Some((one, one.objects()?)))
         else {
             return Ok(());
         };
@@ -117,13 +120,16 @@ impl World {
 
     fn check_restore(&self, replica: &Partition) -> Result<(), String> {
         let (directory, is_compacted) = (replica.directory(), replica.is_compacted());
-        let Some(needed) = self.tiered.get(&directory).and_then(|history| history.restorable(is_compacted))
+        let Some(required_offsets) = self
+            .tiered_histories
+            .get(&directory)
+            .and_then(|history| history.restorable_offsets(is_compacted))
         else {
             return Ok(());
         };
         let (point, audit) = self.store.restore_point(directory, is_compacted);
-        if point.end() < needed.end || point.log_start > needed.start {
-            return Err(format!("lacks some of the offsets {needed:?}: {point:?}"));
+        if point.end() < required_offsets.end || point.log_start > required_offsets.start {
+            return Err(format!("lacks some of the offsets {required_offsets:?}: {point:?}"));
         }
         if point.end().0 > self.observer.committed_offset(replica.group) {
             return Err(format!("has offsets that the partition has never had: {point:?}"));
@@ -141,13 +147,13 @@ impl World {
         {
             return Err(format!("{path} belongs to a deleted topic, but was not deleted"));
         }
-        for replica in self.listed_replicas() {
-            let failed =
+        for replica in self.tiered_replicas() {
+            let describe_failure =
                 |reason| format!("a restore of {}-{} {reason}", replica.name.topic, replica.name.index);
-            self.check_restore(replica).map_err(failed)?;
+            self.check_restore(replica).map_err(describe_failure)?;
             if self.is_compacted((replica.name.topic_id, replica.name.index)) {
                 self.check_replay(replica)
-                    .map_err(|reason| failed(format!("has wrong records: {reason}")))?;
+                    .map_err(|reason| describe_failure(format!("has wrong records: {reason}")))?;
             }
         }
         Ok(())
@@ -169,7 +175,7 @@ impl World {
         self.model.check_compacted(
             topic_partition,
             replica.last_stable_offset().0,
-            &read(&log, topic_partition, false)?,
+            &decode_records(&log, topic_partition, false)?,
         )
     }
 }

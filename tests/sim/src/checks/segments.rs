@@ -9,7 +9,7 @@ impl World {
     /// Checks that only zeros follow the batches in each `.log` file. Called once per process, when it exits.
     pub(crate) fn check_segments(&mut self, node: usize) -> Result<(), String> {
         let node = &self.nodes[node];
-        for metrics in node.hosts.iter().map(|host| host.shard.metrics()) {
+        for metrics in node.shards.iter().map(|host| host.shard.metrics()) {
             let counts = [
                 ("segments reused", &metrics.segments_reused),
                 ("bytes read ahead", &metrics.read_ahead_bytes),
@@ -20,24 +20,28 @@ impl World {
         }
         // Skip clusters, because there a file's batches may be followed by leftover blocks of a batch that a
         // new leader has replaced.
-        if !self.plan.pools || self.plan.nodes > 1 || !node.is_up() {
+        if !self.plan.has_segment_pool || self.plan.nodes > 1 || !node.is_up() {
             return Ok(());
         }
-        for path in
-            node.disk.files().iter().filter(|path| path.extension().is_some_and(|ending| ending == "log"))
+        for path in node
+            .disk
+            .files()
+            .iter()
+            .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
         {
             let file = node.disk.contents(path).unwrap_or_default();
-            let (mut at, mut offset_before) = (0, -1);
-            while let Some(start) = file.get(at..).and_then(<[u8]>::first_chunk::<LENGTH_PREFIX_BYTES>) {
+            let (mut position, mut previous_offset) = (0, -1);
+            while let Some(start) = file.get(position..).and_then(<[u8]>::first_chunk::<LENGTH_PREFIX_BYTES>)
+            {
                 let [offset @ .., a, b, c, d] = *start;
                 let (offset, len) = (i64::from_be_bytes(offset), u32::from_be_bytes([a, b, c, d]) as usize);
                 if len == 0 {
                     break;
                 }
-                if offset <= offset_before || len > 1 << 20 {
-                    return Err(format!("{}: stale bytes follow the batches at {at}", path.display()));
+                if offset <= previous_offset || len > 1 << 20 {
+                    return Err(format!("{}: stale bytes follow the batches at {position}", path.display()));
                 }
-                (at, offset_before) = (at + LENGTH_PREFIX_BYTES + len, offset);
+                (position, previous_offset) = (position + LENGTH_PREFIX_BYTES + len, offset);
             }
         }
         Ok(())

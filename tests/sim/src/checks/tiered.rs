@@ -40,13 +40,18 @@ pub(crate) struct TieredHistory {
     /// The highest log start, and the highest cleared id.
     garbage: Garbage,
     /// The listed objects that are not garbage, by the offset at which they end.
-    live: BTreeMap<KafkaOffset, Row>,
+    live_objects: BTreeMap<KafkaOffset, Row>,
     /// The highest tiered end of any list, even of one that was cleared since.
     highest_end: KafkaOffset,
 }
 
 impl TieredHistory {
-    fn check(&mut self, partition: &Partition, store: &Store, hides: bool) -> Result<(), String> {
+    fn check(
+        &mut self,
+        partition: &Partition,
+        store: &Store,
+        checks_hidden_objects: bool,
+    ) -> Result<(), String> {
         let index = partition.tiered.as_ref().map_or(RaftIndex(0), |tiered| tiered.index);
         if let Some((missed, _)) =
             self.lists.range(index.next()..).next().filter(|(at, _)| **at <= partition.applied)
@@ -66,12 +71,12 @@ impl TieredHistory {
         };
         let Garbage { log_start, cleared } = self.garbage;
         if self.garbage != before {
-            self.live.retain(|next, row| *next > log_start && row.key.id > cleared);
+            self.live_objects.retain(|next, row| *next > log_start && row.key.id > cleared);
         }
         let directory = partition.directory();
         while list.cleared() == cleared && self.end() < list.end() {
             let row = object_at(list, self.end(), store, directory)?;
-            self.live.insert(row.next(), row);
+            self.live_objects.insert(row.next(), row);
         }
         let local_start = partition.local_start();
         if local_start > self.end() {
@@ -80,13 +85,12 @@ impl TieredHistory {
                 self.end()
             ));
         }
-        let needed = || self.live.values().take_while(|row| row.from.max(log_start) < local_start);
+        let needed_objects =
+            || self.live_objects.values().take_while(|row| row.from.max(log_start) < local_start);
         // A replica that began with a Raft snapshot has not deleted anything itself, but then its leader has.
-        match store
-            .hidden
-            .iter()
-            .find(|path| hides && needed().any(|row| directory.object(&row.key) == **path))
-        {
+        match store.hidden_paths.iter().find(|path| {
+            checks_hidden_objects && needed_objects().any(|row| directory.object(&row.key) == **path)
+        }) {
             Some(path) => {
                 Err(format!("it has deleted the records of {path}, which no node has seen in the store"))
             }
@@ -95,14 +99,14 @@ impl TieredHistory {
     }
 
     /// Returns the offsets that a restore must bring back, if there are any.
-    pub(crate) fn restorable(&self, is_compacted: bool) -> Option<Range<KafkaOffset>> {
+    pub(crate) fn restorable_offsets(&self, is_compacted: bool) -> Option<Range<KafkaOffset>> {
         let end = if is_compacted { self.highest_end } else { self.end() };
         Some(self.garbage.log_start..end).filter(|offsets| !offsets.is_empty())
     }
 
     /// Returns the offset up to which every record is deleted or in a live object.
     fn end(&self) -> KafkaOffset {
-        self.live.last_key_value().map_or(self.garbage.log_start, |(next, _)| *next)
+        self.live_objects.last_key_value().map_or(self.garbage.log_start, |(next, _)| *next)
     }
 }
 
@@ -136,15 +140,15 @@ impl World {
             ("local.retention.ms", "600"),
         ];
         let configs = [("remote.storage.enable", "true"), local[(self.plan.seed / 2 % 3) as usize]];
-        configs.into_iter().filter(|_| self.plan.tiers).collect()
+        configs.into_iter().filter(|_| self.plan.has_tiered_storage).collect()
     }
 
     /// Checks the tiered partitions and the cache of a shard.
     pub(crate) fn check_tiered(&mut self, node: usize, shard: usize) -> Result<(), String> {
-        if let Some(snapshot) = self.nodes[node].snapshot.clone().filter(|_| self.plan.tiers) {
+        if let Some(snapshot) = self.nodes[node].snapshot.clone().filter(|_| self.plan.has_tiered_storage) {
             self.note_deleted_topics(&snapshot);
         }
-        let Some((host, limits)) = self.nodes[node].hosts.get(shard).zip(self.tiering_limits) else {
+        let Some((host, limits)) = self.nodes[node].shards.get(shard).zip(self.tiering_limits) else {
             return Ok(());
         };
         let (bytes, slots) = host.shard.remote_cache_usage();
@@ -157,8 +161,8 @@ impl World {
         for partition in host.shard.partitions().values() {
             let directory = partition.directory();
             let is_deleted = self.deleted_topics.contains_key(&directory.topic_id);
-            if !is_deleted && (partition.tiered.is_some() || self.tiered.contains_key(&directory)) {
-                let history = self.tiered.entry(directory).or_default();
+            if !is_deleted && (partition.tiered.is_some() || self.tiered_histories.contains_key(&directory)) {
+                let history = self.tiered_histories.entry(directory).or_default();
                 history.check(partition, &self.store, self.phase == Phase::Work).map_err(|reason| {
                     format!("{}-{} on node {node}: {reason}", partition.name.topic, partition.name.index)
                 })?;
@@ -170,14 +174,14 @@ impl World {
     /// Checks that an object may be deleted now.
     pub(crate) fn check_deletion(&self, path: &str) -> Result<(), String> {
         let (folder, name) = path.rsplit_once('/').ok_or("a path without a directory")?;
-        let found = self.tiered.iter().find(|(directory, _)| directory.to_string() == folder);
+        let found = self.tiered_histories.iter().find(|(directory, _)| directory.to_string() == folder);
         let (Some((directory, history)), Some(key)) = (found, ObjectKey::parse(name)) else { return Ok(()) };
         if self.deleted_topics.contains_key(&directory.topic_id)
             && !self.store.backup_has_topic(directory.topic_id)?
         {
             return Ok(());
         }
-        if history.live.get(&key.next).is_some_and(|row| row.key == key) {
+        if history.live_objects.get(&key.next).is_some_and(|row| row.key == key) {
             return Err(format!("{path} is deleted although it is listed; {:?}", history.garbage));
         }
         let was_listed = history.lists.values().any(|list| list.last() == key.id);
@@ -202,7 +206,7 @@ impl World {
         let mut counts =
             [("tiered partitions shortened on disk", 0), ("runs of objects", 0), ("object lists cleared", 0)];
         for partition in
-            self.nodes.iter().flat_map(|node| &node.hosts).flat_map(|host| host.shard.partitions().values())
+            self.nodes.iter().flat_map(|node| &node.shards).flat_map(|host| host.shard.partitions().values())
         {
             let checked = self.check_partition_is_complete(partition);
             checked.map_err(|reason| {
@@ -220,24 +224,26 @@ impl World {
     fn check_partition_is_complete(&self, partition: &Partition) -> Result<(), String> {
         let (config, directory) = (&partition.config, partition.directory());
         let end = partition.objects().map(ObjectList::end).unwrap_or_default().max(partition.log_start);
-        let uploads = config.tiering.is_enabled || (self.plan.tiers && partition.is_compacted());
-        if uploads && end < partition.last_stable_offset() {
+        let is_uploading =
+            config.tiering.is_enabled || (self.plan.has_tiered_storage && partition.is_compacted());
+        if is_uploading && end < partition.last_stable_offset() {
             return Err(format!(
                 "the records from offset {end} to {} were not uploaded",
                 partition.last_stable_offset()
             ));
         }
-        let (Some(list), Some(history)) = (partition.objects(), self.tiered.get(&directory)) else {
+        let (Some(list), Some(history)) = (partition.objects(), self.tiered_histories.get(&directory)) else {
             return Ok(());
         };
-        if list.is_in_use() && !uploads {
+        if list.is_in_use() && !is_uploading {
             return Err("tiered storage is disabled, but the list was not cleared".to_owned());
         }
         // The entry for a local start at the end of the log closes the active segment on every replica.
         if list.local_start() == partition.high_watermark && partition.local_start() < list.local_start() {
             return Err(format!("the segments from offset {} were not deleted", partition.local_start()));
         }
-        let later_bytes: u64 = history.live.values().skip(1).map(|row| u64::from(row.body_bytes)).sum();
+        let later_bytes: u64 =
+            history.live_objects.values().skip(1).map(|row| u64::from(row.body_bytes)).sum();
         if config.tiering.is_enabled && config.retention_bytes.is_some_and(|bytes| later_bytes >= bytes) {
             return Err(format!("the oldest object was kept although {later_bytes} bytes follow it"));
         }

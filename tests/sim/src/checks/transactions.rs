@@ -16,7 +16,7 @@ use chronik_core_shard::message::{FetchOutcome, FetchSlice, Isolation, Reply, Re
 use chronik_net_codec::ErrorCode;
 use chronik_net_codec::messages::OffsetFetchRequest;
 use chronik_net_codec::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
-use chronik_tests::topics::text;
+use chronik_tests::topics::str_bytes;
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::records::{Marker, Records};
 use chronik_wal::types::RaftGroupId;
@@ -25,10 +25,10 @@ use rand::Rng;
 
 use crate::clients::PendingRequest;
 use crate::clients::requests::{fetch_item, group_request};
-use crate::clients::txn_producers::{PARTITIONS, TOPIC, TxnOutcome, id, origin};
+use crate::clients::txn_producers::{PARTITIONS, TOPIC, TxnOutcome, decode_value, transactional_id};
 use crate::world::World;
 
-const FETCH_MS: u64 = 1_000;
+const FETCH_TIMEOUT_MS: u64 = 1_000;
 
 /// A committed record, as (producer, transaction number, destination partition).
 type TxnRecord = (usize, u32, i32);
@@ -36,8 +36,8 @@ type TxnRecord = (usize, u32, i32);
 /// The reader of a partition.
 #[derive(Debug, Default)]
 pub(crate) struct Reader {
-    next: i64,
-    found: Vec<TxnRecord>,
+    next_offset: i64,
+    records: Vec<TxnRecord>,
     /// Highest last stable offset reported.
     last_stable_offset: i64,
     has_request: bool,
@@ -69,7 +69,7 @@ impl World {
 
     fn fetch_txn_records(&mut self, partition: i32) {
         let reader = &self.readers.all[partition as usize];
-        let (next, stable) = (reader.next, reader.last_stable_offset);
+        let (next, last_stable_offset) = (reader.next_offset, reader.last_stable_offset);
         if reader.has_request {
             return;
         }
@@ -83,11 +83,18 @@ impl World {
             items: vec![fetch_item(target.group, next)],
             elsewhere: None,
         };
-        let pending_request = PendingRequest::TxnFetch(partition, stable);
-        self.send_request(target, vec![target.group], 13, pending_request, FETCH_MS, Request::Fetch(slice));
+        let pending_request = PendingRequest::TxnFetch(partition, last_stable_offset);
+        self.send_request(
+            target,
+            vec![target.group],
+            13,
+            pending_request,
+            FETCH_TIMEOUT_MS,
+            Request::Fetch(slice),
+        );
     }
 
-    pub(crate) fn on_txn_fetch_unknown(&mut self, partition: i32) {
+    pub(crate) fn clear_txn_fetch_in_flight(&mut self, partition: i32) {
         self.readers.all[partition as usize].has_request = false;
     }
 
@@ -95,11 +102,11 @@ impl World {
     pub(crate) fn check_committed_fetch(
         &mut self,
         partition: i32,
-        stable: i64,
+        last_stable_offset: i64,
         mut outcomes: Vec<FetchOutcome>,
-        stale: &[(RaftGroupId, u64)],
+        stale_groups: &[(RaftGroupId, u64)],
     ) -> Result<(), String> {
-        self.on_txn_fetch_unknown(partition);
+        self.clear_txn_fetch_in_flight(partition);
         let outcome = outcomes.pop().ok_or("a fetch without an outcome")?;
         if outcome.error != ErrorCode::None {
             return match outcome.error {
@@ -107,35 +114,37 @@ impl World {
                 | ErrorCode::UnknownTopicOrPartition
                 | ErrorCode::KafkaStorageError => Ok(()),
                 // A deposed leader may be behind.
-                ErrorCode::OffsetOutOfRange if !stale.is_empty() => Ok(()),
+                ErrorCode::OffsetOutOfRange if !stale_groups.is_empty() => Ok(()),
                 error => Err(format!("{TOPIC}-{partition}: {error:?}")),
             };
         }
         let reported = outcome.last_stable_offset.0;
-        if reported < stable && stale.is_empty() {
+        if reported < last_stable_offset && stale_groups.is_empty() {
             return Err(format!(
-                "{TOPIC}-{partition}: the last stable offset went from {stable} back to {reported}"
+                "{TOPIC}-{partition}: the last stable offset went from {last_stable_offset} back to {reported}"
             ));
         }
         let reader = &mut self.readers.all[partition as usize];
         reader.last_stable_offset = reader.last_stable_offset.max(reported);
-        let (next, found) = committed(&outcome, reader.next)?;
-        if next > reported.max(reader.next) {
+        let (next, found) = decode_committed_records(&outcome, reader.next_offset)?;
+        if next > reported.max(reader.next_offset) {
             return Err(format!(
                 "{TOPIC}-{partition}: read up to offset {next}, beyond the last stable offset {reported}"
             ));
         }
-        reader.next = next;
+        reader.next_offset = next;
         reader.is_at_end = reported == outcome.high_watermark.0 && next >= reported;
-        reader.found.extend(&found);
-        let count = reader.found.len();
-        for txn_record @ (producer, number, sent_to) in found {
+        reader.records.extend(&found);
+        let count = reader.records.len();
+        for txn_record @ (producer, number, destination_partition) in found {
             let known =
                 self.txn_producers.all.get(producer).and_then(|producer| producer.transactions.get(&number));
             let Some((partitions, txn_outcome)) = known else {
                 return Err(format!("{txn_record:?} was never sent"));
             };
-            if *txn_outcome == TxnOutcome::Aborted || sent_to != partition || !partitions.contains(&partition)
+            if *txn_outcome == TxnOutcome::Aborted
+                || destination_partition != partition
+                || !partitions.contains(&partition)
             {
                 return Err(format!(
                     "{TOPIC}-{partition}: {txn_record:?} was visible to a consumer, and its transaction is \
@@ -143,12 +152,15 @@ impl World {
                 ));
             }
         }
-        let of_producer = |wanted: usize| {
-            let found = &self.readers.all[partition as usize].found;
-            found.iter().filter(move |(producer, ..)| *producer == wanted).map(|(_, number, _)| *number)
+        let txn_numbers_of = |producer_index: usize| {
+            let found = &self.readers.all[partition as usize].records;
+            found
+                .iter()
+                .filter(move |(producer, ..)| *producer == producer_index)
+                .map(|(_, number, _)| *number)
         };
         let in_order = (0..self.txn_producers.all.len())
-            .all(|producer| of_producer(producer).is_sorted_by(|one, next| one < next));
+            .all(|producer| txn_numbers_of(producer).is_sorted_by(|one, next| one < next));
         match in_order {
             true => Ok(()),
             false => Err(format!(
@@ -158,8 +170,8 @@ impl World {
     }
 
     /// Advances the final read, and checks the result once it is complete. Returns whether it is complete.
-    pub(crate) fn txn_records_are_checked(&mut self) -> Result<bool, String> {
-        if !self.plan.transacts || self.txn_producers.all.is_empty() {
+    pub(crate) fn poll_txn_records_check(&mut self) -> Result<bool, String> {
+        if !self.plan.has_transactions || self.txn_producers.all.is_empty() {
             return Ok(true);
         }
         if self.readers.all.is_empty() {
@@ -168,37 +180,39 @@ impl World {
         if !std::mem::replace(&mut self.readers.is_final_read, true) {
             self.readers.all.iter_mut().for_each(|reader| reader.is_at_end = false);
         }
-        let behind = (0..PARTITIONS).filter(|partition| !self.readers.all[*partition as usize].is_at_end);
-        let behind: Vec<i32> = behind.collect();
-        behind.iter().for_each(|partition| self.fetch_txn_records(*partition));
+        let lagging_partitions =
+            (0..PARTITIONS).filter(|partition| !self.readers.all[*partition as usize].is_at_end);
+        let lagging_partitions: Vec<i32> = lagging_partitions.collect();
+        lagging_partitions.iter().for_each(|partition| self.fetch_txn_records(*partition));
         let missing =
             (0..self.txn_producers.all.len()).find(|producer| !self.readers.offsets.contains_key(producer));
         if let Some(producer) = missing {
             self.request_txn_offset(producer);
         }
-        if !behind.is_empty() || missing.is_some() || self.has_open_churn() {
+        if !lagging_partitions.is_empty() || missing.is_some() || self.has_open_churn_transaction() {
             return Ok(false);
         }
         self.check_txn_records()?;
-        self.check_churn()?;
+        self.check_churn_markers()?;
         Ok(true)
     }
 
     /// Resets the readers to read everything again from the beginning.
     pub(crate) fn reread_txn_records(&mut self) {
-        let found = std::mem::take(&mut self.readers.all).into_iter().map(|reader| reader.found);
+        let found = std::mem::take(&mut self.readers.all).into_iter().map(|reader| reader.records);
         self.readers.before_power_cut.get_or_insert(found.collect());
         self.readers.offsets.clear();
     }
 
     fn request_txn_offset(&mut self, producer: usize) {
         let Some(snapshot) = self.random_snapshot().filter(|_| !self.readers.has_request) else { return };
-        let Some(target) = self.coordinator(&id(producer), &snapshot) else { return };
+        let Some(target) = self.coordinator(&transactional_id(producer), &snapshot) else { return };
         self.readers.has_request = true;
-        let topic =
-            OffsetFetchRequestTopics::default().with_name(text(TOPIC).into()).with_partition_indexes(vec![0]);
+        let topic = OffsetFetchRequestTopics::default()
+            .with_name(str_bytes(TOPIC).into())
+            .with_partition_indexes(vec![0]);
         let group = OffsetFetchRequestGroup::default()
-            .with_group_id(text(&id(producer)).into())
+            .with_group_id(str_bytes(&transactional_id(producer)).into())
             .with_topics(Some(vec![topic]));
         let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(true);
         let request = group_request(target.group, RequestKind::OffsetFetch(request), 9);
@@ -207,13 +221,13 @@ impl World {
             vec![target.group],
             13,
             PendingRequest::TxnOffsetFetch(producer),
-            FETCH_MS,
+            FETCH_TIMEOUT_MS,
             request,
         );
     }
 
     /// Handles an OffsetFetch response. `reply` is `None` if the response was lost.
-    pub(crate) fn on_txn_offset(&mut self, producer: usize, reply: Option<Reply>) {
+    pub(crate) fn on_txn_offset_response(&mut self, producer: usize, reply: Option<Reply>) {
         self.readers.has_request = false;
         let Some(Reply::Group(response)) = reply else { return };
         let GroupResponse::OffsetFetch(response) = *response else { return };
@@ -228,7 +242,7 @@ impl World {
 
     fn check_txn_records(&mut self) -> Result<(), String> {
         let found: BTreeSet<TxnRecord> =
-            self.readers.all.iter().flat_map(|reader| reader.found.iter().copied()).collect();
+            self.readers.all.iter().flat_map(|reader| reader.records.iter().copied()).collect();
         let mut committed = 0;
         for (producer, known) in self.txn_producers.all.iter().enumerate() {
             let mut newest = -1;
@@ -242,7 +256,7 @@ impl World {
                     return Err(format!(
                         "{}: only {found_count} of the {} records of transaction {number} are visible, and its \
                          outcome is {outcome:?}",
-                        id(producer),
+                        transactional_id(producer),
                         partitions.len()
                     ));
                 }
@@ -255,11 +269,12 @@ impl World {
                 let reported = self.readers.offsets.get(&producer);
                 return Err(format!(
                     "{}: the group's offset is {reported:?}, but the latest committed transaction is {newest}",
-                    id(producer)
+                    transactional_id(producer)
                 ));
             }
         }
-        let found: Vec<Vec<TxnRecord>> = self.readers.all.iter().map(|reader| reader.found.clone()).collect();
+        let found: Vec<Vec<TxnRecord>> =
+            self.readers.all.iter().map(|reader| reader.records.clone()).collect();
         if self.readers.before_power_cut.as_ref().is_some_and(|before| *before != found) {
             return Err(format!("{TOPIC}: the committed records differ after a power cut"));
         }
@@ -270,7 +285,7 @@ impl World {
 
 /// Returns the next fetch offset, and the records that a `read_committed` consumer delivers from a fetch
 /// response.
-fn committed(outcome: &FetchOutcome, from: i64) -> Result<(i64, Vec<TxnRecord>), String> {
+fn decode_committed_records(outcome: &FetchOutcome, from: i64) -> Result<(i64, Vec<TxnRecord>), String> {
     let mut found = Vec::new();
     let mut next = from;
     let mut listed = outcome.aborted.clone();
@@ -298,7 +313,7 @@ fn committed(outcome: &FetchOutcome, from: i64) -> Result<(i64, Vec<TxnRecord>),
             let value = record.value.and_then(|value| value.try_into().ok()).map(u64::from_be_bytes);
             let value = value.ok_or("a record without a number")?;
             if record.offset.0 >= from {
-                found.push(origin(value));
+                found.push(decode_value(value));
             }
         }
     }

@@ -15,14 +15,14 @@ use chronik_net_codec::messages::create_acls_request::CreateAclsRequest;
 use chronik_net_codec::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
 use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
 use chronik_security::sasl::Credential;
-use chronik_tests::topics::text;
+use chronik_tests::topics::str_bytes;
 use chronik_wal::types::ShardId;
 use rand::Rng;
 
 use super::PendingRequest;
 use super::admin::TIMEOUT_MS;
 use crate::authentication::{Decision, MECHANISM, SUPER_USER, password_text};
-use crate::faults::REQUEST_US_MAX;
+use crate::faults::REQUEST_LIFETIME_US_MAX;
 use crate::world::{Phase, World, WorldEvent};
 
 /// The users that need ACLs.
@@ -37,7 +37,7 @@ const STALENESS_US_MAX: u64 = (STALENESS_MAX_MS + 1) * 1_000;
 
 /// Time after an acknowledgement within which every node must have published the change, in the absence of
 /// faults.
-const PUBLISHED_US: u64 = 1_000_000;
+const PUBLISH_DELAY_US_MAX: u64 = 1_000_000;
 
 /// A security setting whose value is tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +51,7 @@ pub enum Setting {
 /// A change of a setting.
 #[derive(Clone, Copy, Debug)]
 struct Change {
-    to: u32,
+    new_value: u32,
     requested_us: u64,
     /// Time of the acknowledgement. `None` while the outcome is unknown.
     acknowledged_us: Option<u64>,
@@ -67,20 +67,20 @@ struct History {
 
 impl History {
     /// Returns the values that a node may have if it knows every change acknowledged by `from_us`.
-    fn possible(&self, from_us: u64) -> Vec<u32> {
+    fn possible_values(&self, from_us: u64) -> Vec<u32> {
         let mut values = vec![0];
         for change in &self.changes {
             if change.acknowledged_us.is_some_and(|at_us| at_us <= from_us) {
                 values.clear();
             }
-            values.push(change.to);
+            values.push(change.new_value);
         }
         values
     }
 
     /// Returns the value of the latest change.
-    fn newest(&self) -> u32 {
-        self.changes.last().map_or(0, |change| change.to)
+    fn latest_value(&self) -> u32 {
+        self.changes.last().map_or(0, |change| change.new_value)
     }
 }
 
@@ -91,12 +91,12 @@ pub struct Permissions {
     /// Every password that each user has had.
     passwords: BTreeMap<&'static str, Vec<Credential>>,
     /// Time of the last response to a change.
-    responded_us: u64,
+    last_response_us: u64,
 }
 
 impl Permissions {
-    fn possible(&self, setting: Setting, from_us: u64) -> Vec<u32> {
-        self.settings.get(&setting).map_or_else(|| vec![0], |history| history.possible(from_us))
+    fn possible_values(&self, setting: Setting, from_us: u64) -> Vec<u32> {
+        self.settings.get(&setting).map_or_else(|| vec![0], |history| history.possible_values(from_us))
     }
 }
 
@@ -122,7 +122,7 @@ impl World {
         };
         let now_us = self.now_us();
         let history = self.permissions.settings.entry(setting).or_default();
-        let newest = history.newest();
+        let newest = history.latest_value();
         let grants_access = match setting {
             Setting::Binding(_, _, Permission::Deny) => newest == 1,
             _ => newest == 0,
@@ -137,16 +137,16 @@ impl World {
         if history.busy_until_us > now_us || !self.rng.random_bool(chance) {
             return;
         }
-        let (to, request) = match setting {
+        let (new_value, request) = match setting {
             Setting::Password(user) => self.password_change(user, newest),
             Setting::Binding(user, operation, permission) => {
                 binding_change(user, operation, permission, newest)
             }
         };
-        let Some(target) = self.random_shard_0() else { return };
+        let Some(target) = self.random_metadata_target() else { return };
         self.count("rights changed");
         if let Some(history) = self.permissions.settings.get_mut(&setting) {
-            history.changes.push(Change { to, requested_us: now_us, acknowledged_us: None });
+            history.changes.push(Change { new_value, requested_us: now_us, acknowledged_us: None });
             history.busy_until_us = u64::MAX;
         }
         let request = Request::Controller { request: Box::new(request), timeout_ms: TIMEOUT_MS };
@@ -164,7 +164,7 @@ impl World {
     fn password_change(&mut self, user: &'static str, newest: u32) -> (u32, ControllerRequest) {
         let passwords = self.permissions.passwords.entry(user).or_default();
         let is_deletion = newest > 0 && self.rng.random_bool(0.5);
-        let (to, credential) = match is_deletion {
+        let (password_number, credential) = match is_deletion {
             true => (0, None),
             false => {
                 let number = passwords.len() as u32 + 1;
@@ -174,7 +174,7 @@ impl World {
             }
         };
         let key = UserKey { user: user.to_owned(), mechanism: MECHANISM };
-        (to, ControllerRequest::AlterPasswords(vec![PasswordChange { key, credential }]))
+        (password_number, ControllerRequest::AlterPasswords(vec![PasswordChange { key, credential }]))
     }
 
     /// Checks the response to a change.
@@ -193,7 +193,7 @@ impl World {
             reply => return Err(format!("unexpected response to a change of {setting:?}: {reply:?}")),
         };
         let now_us = self.now_us();
-        self.permissions.responded_us = now_us;
+        self.permissions.last_response_us = now_us;
         let Some(history) = self.permissions.settings.get_mut(&setting) else { return Ok(()) };
         match code {
             // RESOURCE_NOT_FOUND: an earlier attempt that got no response has already removed the password.
@@ -222,7 +222,7 @@ impl World {
     pub(crate) fn on_permission_change_unknown(&mut self, setting: Setting) {
         if let Some(history) = self.permissions.settings.get_mut(&setting) {
             history.busy_until_us =
-                history.changes.last().map_or(0, |change| change.requested_us + REQUEST_US_MAX);
+                history.changes.last().map_or(0, |change| change.requested_us + REQUEST_LIFETIME_US_MAX);
         }
     }
 
@@ -245,8 +245,8 @@ impl World {
             return Some(request);
         }
         // Send most requests as the super user, so that the run makes progress.
-        let is_super = self.rng.random_bool(0.6);
-        let user = if is_super { SUPER_USER } else { USERS[self.rng.random_range(0..USERS.len())] };
+        let is_super_user = self.rng.random_bool(0.6);
+        let user = if is_super_user { SUPER_USER } else { USERS[self.rng.random_range(0..USERS.len())] };
         self.nodes[node].queue_user_request(UserRequest { id, connection, to, request, user, operation });
         None
     }
@@ -275,7 +275,7 @@ impl World {
         let node = self.rng.random_range(0..self.plan.nodes);
         let user = USERS[self.rng.random_range(0..USERS.len())];
         let operation = OPERATIONS[self.rng.random_range(0..OPERATIONS.len())];
-        if self.nodes[node].is_up() && !self.nodes[node].paused {
+        if self.nodes[node].is_up() && !self.nodes[node].is_paused {
             self.checked_decision(node, user, operation)?;
         }
         Ok(())
@@ -316,23 +316,28 @@ impl World {
         decision: Decision,
     ) -> Result<(), String> {
         let from_us = self.now_us().saturating_sub(STALENESS_US_MAX);
-        let may_be = |setting, value: u32| self.permissions.possible(setting, from_us).contains(&value);
+        let is_possible_value =
+            |setting, value: u32| self.permissions.possible_values(setting, from_us).contains(&value);
         let (allow, deny) = (
             Setting::Binding(user, operation, Permission::Allow),
             Setting::Binding(user, operation, Permission::Deny),
         );
-        let is_right = match decision {
+        let is_correct = match decision {
             _ if user == SUPER_USER => matches!(decision, Decision::Allowed(_)),
             Decision::Allowed(password) => {
-                may_be(Setting::Password(user), password) && may_be(allow, 1) && may_be(deny, 0)
+                is_possible_value(Setting::Password(user), password)
+                    && is_possible_value(allow, 1)
+                    && is_possible_value(deny, 0)
             }
-            Decision::Denied => may_be(allow, 0) || may_be(deny, 1),
+            Decision::Denied => is_possible_value(allow, 0) || is_possible_value(deny, 1),
             // A node that has no fresh metadata yet may report an existing user as unknown.
-            Decision::UnknownUser => may_be(Setting::Password(user), 0) || !self.has_fresh_metadata(node),
+            Decision::UnknownUser => {
+                is_possible_value(Setting::Password(user), 0) || !self.has_fresh_metadata(node)
+            }
             Decision::Authenticating => true,
             Decision::StaleMetadata => !self.must_have_fresh_metadata(node),
         };
-        if is_right {
+        if is_correct {
             return Ok(());
         }
         let known: Vec<_> = [Setting::Password(user), allow, deny]
@@ -350,17 +355,17 @@ impl World {
 
     /// Checks that every node has every user's current permissions after the faults have ended. Returns false
     /// while a node may still be catching up.
-    pub(crate) fn permissions_are_known(&mut self) -> Result<bool, String> {
+    pub(crate) fn poll_permissions_check(&mut self) -> Result<bool, String> {
         if !self.plan.acls {
             return Ok(true);
         }
-        if self.now_us() < self.permissions.responded_us + PUBLISHED_US {
+        if self.now_us() < self.permissions.last_response_us + PUBLISH_DELAY_US_MAX {
             return Ok(false);
         }
         for node in 0..self.plan.nodes {
             if !self.has_fresh_metadata(node) {
-                let must_be = self.must_have_fresh_metadata(node);
-                return if must_be {
+                let must_be_fresh = self.must_have_fresh_metadata(node);
+                return if must_be_fresh {
                     Err(format!("node {node} has stale metadata although it has been healthy"))
                 } else {
                     Ok(false)
@@ -395,7 +400,7 @@ fn binding_change(
     newest: u32,
 ) -> (u32, ControllerRequest) {
     let (resource, pattern) = (ResourceType::Topic.code(), PatternType::Literal.code());
-    let (principal, host, name) = (text(&format!("User:{user}")), text("*"), text("*"));
+    let (principal, host, name) = (str_bytes(&format!("User:{user}")), str_bytes("*"), str_bytes("*"));
     if newest == 0 {
         let creation = chronik_tests::acls::binding(ResourceType::Topic, "*", user, operation, permission);
         let request = CreateAclsRequest::default().with_creations(vec![creation]);

@@ -23,14 +23,14 @@ use chronik_net_codec::messages::delete_topics_request::{DeleteTopicState, Delet
 use chronik_net_codec::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use chronik_tests::topics::text;
+use chronik_tests::topics::str_bytes;
 use chronik_wal::types::RaftGroupId;
 use rand::Rng;
 use rand::seq::SliceRandom;
 use uuid::Uuid;
 
 use super::PendingRequest;
-use super::churn::CHURN;
+use super::churn::CHURN_TOPIC;
 use crate::checks::model::TopicModel;
 use crate::world::World;
 
@@ -42,11 +42,11 @@ pub(crate) const TIMEOUT_MS: u32 = 8_000;
 const LEADERS_WAIT_US: u64 = 990_000;
 
 /// Names of the topics that clients create. `kept` is never deleted.
-const NAMES: [&str; 5] = ["kept", "comes-and-goes", "b", "c", "retained"];
+const TOPIC_NAMES: [&str; 5] = ["kept", "comes-and-goes", "b", "c", "retained"];
 
-/// Maximum number of times that one of [`NAMES`] is replaced. Clients switch to a new topic name when a
+/// Maximum number of times that one of [`TOPIC_NAMES`] is replaced. Clients switch to a new topic name when a
 /// request for the old name has an unknown outcome.
-const SUCCESSORS_MAX: u32 = 4;
+const NAME_REPLACEMENTS_MAX: u32 = 4;
 
 /// An admin request.
 #[derive(Clone, Debug)]
@@ -88,29 +88,30 @@ enum NameState {
 
 /// The topic names in use and their known states.
 #[derive(Debug, Default)]
-pub struct Names {
-    known: BTreeMap<String, NameState>,
+pub struct TopicNames {
+    states: BTreeMap<String, NameState>,
     /// Names with a request that is in flight or has an unknown outcome.
-    busy: BTreeMap<String, Option<AdminRequest>>,
-    /// Number of times that each of [`NAMES`] has been replaced by another name.
-    successors: BTreeMap<&'static str, u32>,
+    unresolved_requests: BTreeMap<String, Option<AdminRequest>>,
+    /// Number of times that each of [`TOPIC_NAMES`] has been replaced by another name.
+    replacement_counts: BTreeMap<&'static str, u32>,
 }
 
-impl Names {
-    /// Returns the name currently used for one of [`NAMES`].
-    fn current(&self, slot: &'static str) -> String {
-        match self.successors.get(slot) {
-            Some(number) => format!("{slot}-{number}"),
-            None => slot.to_owned(),
+impl TopicNames {
+    /// Returns the name currently used for one of [`TOPIC_NAMES`].
+    fn current(&self, base_name: &'static str) -> String {
+        match self.replacement_counts.get(base_name) {
+            Some(number) => format!("{base_name}-{number}"),
+            None => base_name.to_owned(),
         }
     }
 
     /// Replaces `name` with a new name, because the state of that topic stays unknown until the end of the
     /// run.
     fn replace(&mut self, name: &str) {
-        let slot = NAMES.into_iter().find(|slot| *slot != "kept" && self.current(slot) == name);
-        if let Some(number) = slot.map(|slot| self.successors.entry(slot).or_insert(0))
-            && *number < SUCCESSORS_MAX
+        let base_name =
+            TOPIC_NAMES.into_iter().find(|base_name| *base_name != "kept" && self.current(base_name) == name);
+        if let Some(number) = base_name.map(|base_name| self.replacement_counts.entry(base_name).or_insert(0))
+            && *number < NAME_REPLACEMENTS_MAX
         {
             *number += 1;
         }
@@ -118,7 +119,7 @@ impl Names {
 
     /// Returns every name that a client has used in a request.
     fn all(&self) -> BTreeSet<String> {
-        self.known.keys().chain(self.busy.keys()).cloned().collect()
+        self.states.keys().chain(self.unresolved_requests.keys()).cloned().collect()
     }
 }
 
@@ -130,15 +131,15 @@ impl World {
             let request = ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]);
             return self.send_admin(CONSUMER_OFFSETS, AdminRequest::CreateOffsetsTopic, request);
         }
-        if self.plan.reassigns && self.rng.random_bool(0.3) {
+        if self.plan.has_reassignments && self.rng.random_bool(0.3) {
             return self.reassign_replicas();
         }
-        let slot = NAMES[self.rng.random_range(0..NAMES.len())];
-        let name = self.clients.admin.current(slot);
-        let known = self.clients.admin.known.get(&name).copied().unwrap_or(NameState::Absent);
-        let NameState::Present(id) = known else { return self.create_topic(slot, &name) };
+        let base_name = TOPIC_NAMES[self.rng.random_range(0..TOPIC_NAMES.len())];
+        let name = self.clients.topic_names.current(base_name);
+        let known = self.clients.topic_names.states.get(&name).copied().unwrap_or(NameState::Absent);
+        let NameState::Present(id) = known else { return self.create_topic(base_name, &name) };
         match self.rng.random_range(0..10) {
-            0..5 if self.plan.recreates && slot != "kept" && slot != "retained" => {
+            0..5 if self.plan.has_topic_recreation && base_name != "kept" && base_name != "retained" => {
                 self.delete_topic(&name, id)
             }
             5 => self.create_partitions(&name, id),
@@ -150,26 +151,29 @@ impl World {
     /// Reassigns the replicas of a random partition, or cancels its reassignment.
     fn reassign_replicas(&mut self) {
         let Some(snapshot) = self.random_snapshot() else { return };
-        let known = |topic: &&Arc<TopicView>| {
-            [CONSUMER_OFFSETS, CHURN].contains(&&*topic.name) || self.model.topics.contains_key(&topic.id)
+        let is_known_topic = |topic: &&Arc<TopicView>| {
+            [CONSUMER_OFFSETS, CHURN_TOPIC].contains(&&*topic.name)
+                || self.model.topics.contains_key(&topic.id)
         };
-        let topics: Vec<_> = snapshot.topics.values().filter(known).collect();
+        let topics: Vec<_> = snapshot.topics.values().filter(is_known_topic).collect();
         if topics.is_empty() {
             return;
         }
         let topic = topics[self.rng.random_range(0..topics.len())];
-        let number = self.rng.random_range(0..topic.partitions.len());
+        let partition_index = self.rng.random_range(0..topic.partitions.len());
         let mut nodes: Vec<i32> = snapshot.brokers.keys().map(|node| node.0).collect();
         nodes.shuffle(&mut self.rng);
-        let reduces_replicas = self.rng.random_bool(0.2) && self.may_reduce_replicas();
-        nodes.truncate(self.plan.replicas() - usize::from(reduces_replicas));
-        let wanted = (!self.rng.random_bool(0.15)).then_some(nodes);
-        let Some(target) = self.random_shard_0() else { return };
-        let replicas = wanted.map(|nodes| nodes.into_iter().map(Into::into).collect());
-        let partition =
-            ReassignablePartition::default().with_partition_index(number as i32).with_replicas(replicas);
-        let row =
-            ReassignableTopic::default().with_name(text(&topic.name).into()).with_partitions(vec![partition]);
+        let reduces_replicas = self.rng.random_bool(0.2) && self.try_allow_replica_reduction();
+        nodes.truncate(self.plan.replication_factor() - usize::from(reduces_replicas));
+        let target_nodes = (!self.rng.random_bool(0.15)).then_some(nodes);
+        let Some(target) = self.random_metadata_target() else { return };
+        let replicas = target_nodes.map(|nodes| nodes.into_iter().map(Into::into).collect());
+        let partition = ReassignablePartition::default()
+            .with_partition_index(partition_index as i32)
+            .with_replicas(replicas);
+        let row = ReassignableTopic::default()
+            .with_name(str_bytes(&topic.name).into())
+            .with_partitions(vec![partition]);
         let request = AlterPartitionReassignmentsRequest::default()
             .with_timeout_ms(TIMEOUT_MS as i32)
             .with_allow_replication_factor_change(true)
@@ -200,12 +204,12 @@ impl World {
     }
 
     fn send_admin(&mut self, name: &str, operation: AdminRequest, request: ControllerRequest) {
-        if self.clients.admin.busy.contains_key(name) {
+        if self.clients.topic_names.unresolved_requests.contains_key(name) {
             return;
         }
-        let Some(target) = self.random_shard_0() else { return };
+        let Some(target) = self.random_metadata_target() else { return };
         self.count("admin");
-        self.clients.admin.busy.insert(name.to_owned(), Some(operation.clone()));
+        self.clients.topic_names.unresolved_requests.insert(name.to_owned(), Some(operation.clone()));
         let request = Request::Controller { request: Box::new(request), timeout_ms: TIMEOUT_MS };
         self.send_request(
             target,
@@ -217,14 +221,14 @@ impl World {
         );
     }
 
-    fn create_topic(&mut self, slot: &str, name: &str) {
-        if self.clients.admin.busy.contains_key(name) {
+    fn create_topic(&mut self, base_name: &str, name: &str) {
+        if self.clients.topic_names.unresolved_requests.contains_key(name) {
             return;
         }
         // Segments must stay open long enough for large batches to be written to them directly.
         let segment_ms_max = if self.plan.direct_writes { 60_000 } else { 3_000 };
         let mut configs = vec![("segment.ms", self.rng.random_range(100..segment_ms_max).to_string())];
-        let is_compacted = self.plan.compacts && slot == "c";
+        let is_compacted = self.plan.has_compaction && base_name == "c";
         if is_compacted {
             let retention_ms = self.rng.random_range(0..1_500).to_string();
             configs.push(("cleanup.policy", "compact".to_owned()));
@@ -232,8 +236,8 @@ impl World {
             configs.push(("delete.retention.ms", retention_ms));
         }
         let retention = self.model.retention.entry(name.to_owned()).or_default();
-        match (slot, self.rng.random_range(0..3)) {
-            _ if is_compacted || !self.plan.retains => {}
+        match (base_name, self.rng.random_range(0..3)) {
+            _ if is_compacted || !self.plan.has_retention => {}
             ("retained", _) | (_, 0) => {
                 retention.bytes = retention.bytes.min(12_000);
                 configs.push(("retention.bytes", "12000".to_owned()));
@@ -247,7 +251,7 @@ impl World {
         if !is_compacted {
             configs.extend(self.tiering_configs().into_iter().map(|(name, value)| (name, value.to_owned())));
         }
-        if slot == "b" {
+        if base_name == "b" {
             // Throttle this topic so that its replicas catch up slowly.
             configs.push(("leader.replication.throttled.replicas", "*".to_owned()));
             configs.push(("follower.replication.throttled.replicas", "*".to_owned()));
@@ -258,9 +262,9 @@ impl World {
                 .with_value(Some(StrBytes::from_string(value)))
         });
         let topic = CreatableTopic::default()
-            .with_name(text(name).into())
+            .with_name(str_bytes(name).into())
             .with_num_partitions(self.rng.random_range(1..4))
-            .with_replication_factor(self.plan.replicas() as i16)
+            .with_replication_factor(self.plan.replication_factor() as i16)
             .with_configs(pairs.collect());
         let request = CreateTopicsRequest::default().with_topics(vec![topic]);
         self.send_admin(
@@ -271,13 +275,13 @@ impl World {
     }
 
     fn delete_topic(&mut self, name: &str, id: Uuid) {
-        if self.clients.admin.busy.contains_key(name) {
+        if self.clients.topic_names.unresolved_requests.contains_key(name) {
             return;
         }
         if let Some(topic) = self.model.topics.get_mut(&id) {
             topic.delete_requested = true;
         }
-        let topic = DeleteTopicState::default().with_name(Some(text(name).into()));
+        let topic = DeleteTopicState::default().with_name(Some(str_bytes(name).into()));
         let request = DeleteTopicsRequest::default().with_topics(vec![topic]);
         self.send_admin(
             name,
@@ -289,11 +293,11 @@ impl World {
     fn create_partitions(&mut self, name: &str, id: Uuid) {
         let Some(topic) = self.model.topics.get(&id) else { return };
         let count = topic.partitions.len() as i32 + 1;
-        if count > 5 || !self.may_add_partition() {
+        if count > 5 || !self.try_allow_new_partition() {
             return;
         }
         let topic = CreatePartitionsTopic::default()
-            .with_name(text(name).into())
+            .with_name(str_bytes(name).into())
             .with_count(count)
             .with_assignments(None);
         let request = CreatePartitionsRequest::default().with_topics(vec![topic]);
@@ -305,7 +309,7 @@ impl World {
     }
 
     fn alter_configs(&mut self, name: &str, id: Uuid) {
-        if self.clients.admin.busy.contains_key(name) {
+        if self.clients.topic_names.unresolved_requests.contains_key(name) {
             return;
         }
         let value = self.rng.random_range(100..3_000);
@@ -317,12 +321,12 @@ impl World {
             .with_config_operation(0)
             .with_value(Some(StrBytes::from_string(value.to_string())));
         let mut configs = vec![config];
-        if self.plan.tiers && (name.starts_with("comes") || name.starts_with("b")) {
+        if self.plan.has_tiered_storage && (name.starts_with("comes") || name.starts_with("b")) {
             // Disabling tiered storage deletes records, so the model must allow any log start.
             self.model.retention.entry(name.to_owned()).or_default().bytes = 0;
             let enable = if self.rng.random() { "true" } else { "false" };
             let set = |(name, value)| {
-                AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)))
+                AlterableConfig::default().with_name(str_bytes(name)).with_value(Some(str_bytes(value)))
             };
             configs.extend(
                 [("remote.storage.enable", enable), ("remote.log.delete.on.disable", "true")].map(set),
@@ -330,7 +334,7 @@ impl World {
         }
         let resource = AlterConfigsResource::default()
             .with_resource_type(2)
-            .with_resource_name(text(name))
+            .with_resource_name(str_bytes(name))
             .with_configs(configs);
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
         let operation = AdminRequest::AlterConfigs(name.to_owned(), id, value);
@@ -339,13 +343,13 @@ impl World {
 
     /// Handles a change with an unknown outcome. The topic name is not used again until the next metadata
     /// check reveals its state.
-    pub(crate) fn on_admin_unknown(&mut self, operation: &AdminRequest) {
+    pub(crate) fn on_admin_outcome_unknown(&mut self, operation: &AdminRequest) {
         match operation {
             AdminRequest::Reassign => {}
             AdminRequest::CreateOffsetsTopic => {
-                self.clients.admin.busy.remove(CONSUMER_OFFSETS);
+                self.clients.topic_names.unresolved_requests.remove(CONSUMER_OFFSETS);
             }
-            operation if self.plan.reassigns => self.clients.admin.replace(operation.name()),
+            operation if self.plan.has_reassignments => self.clients.topic_names.replace(operation.name()),
             _ => {}
         }
     }
@@ -360,7 +364,7 @@ impl World {
     ) -> Result<(), String> {
         let (name, code) = match (operation, reply) {
             (AdminRequest::CreateOffsetsTopic, reply) => {
-                self.clients.admin.busy.remove(CONSUMER_OFFSETS);
+                self.clients.topic_names.unresolved_requests.remove(CONSUMER_OFFSETS);
                 return match reply {
                     ControllerReply::AutoCreate(failed) if !failed.is_empty() && self.plan.nodes == 1 => {
                         Err(format!("{failed:?}"))
@@ -371,13 +375,13 @@ impl World {
             // The request had no effect.
             (operation, ControllerReply::NotController) => {
                 self.count("not controller");
-                self.clients.admin.busy.remove(operation.name());
+                self.clients.topic_names.unresolved_requests.remove(operation.name());
                 return Ok(());
             }
             // The request failed or timed out. After a timeout it may still have taken effect.
             (_, ControllerReply::Refused(..)) => {
                 self.count("change not decided");
-                self.on_admin_unknown(operation);
+                self.on_admin_outcome_unknown(operation);
                 return Ok(());
             }
             (AdminRequest::Reassign, ControllerReply::Reassign(reply)) => {
@@ -402,26 +406,26 @@ impl World {
             // NOT_CONTROLLER, REQUEST_TIMED_OUT: the change may have taken effect.
             41 | 7 => {
                 self.count("change not decided");
-                self.on_admin_unknown(operation);
+                self.on_admin_outcome_unknown(operation);
                 return Ok(());
             }
             // INVALID_REPLICATION_FACTOR: too few brokers are up.
             38 if self.plan.nodes > 1 => {
                 self.count("too few brokers");
-                self.clients.admin.busy.remove(name);
+                self.clients.topic_names.unresolved_requests.remove(name);
                 return Ok(());
             }
             // INVALID_CONFIG: compaction and tiered storage cannot be used until the controller has enabled
             // their features.
-            40 if self.plan.compacts || self.plan.tiers => {
+            40 if self.plan.has_compaction || self.plan.has_tiered_storage => {
                 self.count("not compacted yet");
-                self.clients.admin.busy.remove(name);
+                self.clients.topic_names.unresolved_requests.remove(name);
                 return Ok(());
             }
             code => return Err(format!("{operation:?} was rejected with error code {code}")),
         }
         self.count("changed");
-        self.clients.admin.busy.remove(name);
+        self.clients.topic_names.unresolved_requests.remove(name);
         // The change must be visible on the node that responded.
         let Some(snapshot) = self.nodes[node].snapshot.clone() else { return Ok(()) };
         let view = snapshot.topic(name).cloned();
@@ -464,7 +468,7 @@ impl World {
     }
 
     fn on_topic_deleted(&mut self, name: &str, id: Uuid) {
-        self.clients.admin.known.insert(name.to_owned(), NameState::Absent);
+        self.clients.topic_names.states.insert(name.to_owned(), NameState::Absent);
         if let Some(topic) = self.model.topics.get_mut(&id) {
             topic.deleted = true;
         }
@@ -491,7 +495,7 @@ impl World {
         if view.partitions.len() < topic.partitions.len() {
             return Err(format!("{name} has lost partitions: it had {} before", topic.partitions.len()));
         }
-        self.clients.admin.known.insert(name, NameState::Present(id));
+        self.clients.topic_names.states.insert(name, NameState::Present(id));
         for (number, partition) in view.partitions.iter().enumerate() {
             self.model.note_partition((id, number as i32), partition.group)?;
         }
@@ -508,7 +512,7 @@ impl World {
     }
 
     /// Returns the metadata snapshot of the active controller.
-    pub(crate) fn newest_snapshot(&self) -> Option<Arc<Snapshot>> {
+    pub(crate) fn controller_snapshot(&self) -> Option<Arc<Snapshot>> {
         if self.plan.nodes == 1 {
             return self.nodes[0].snapshot.clone();
         }
@@ -518,12 +522,12 @@ impl World {
 
     /// Checks every topic name against its known state, and resolves the states that were unknown.
     pub(crate) fn check_metadata(&mut self, snapshot: &Snapshot) -> Result<(), String> {
-        for name in self.clients.admin.all() {
+        for name in self.clients.topic_names.all() {
             let name = &*name;
             let view = snapshot.topic(name).cloned();
-            let open = self.clients.admin.busy.remove(name).flatten();
-            let known = self.clients.admin.known.get(name).copied().unwrap_or(NameState::Absent);
-            match (known, &view, &open) {
+            let unresolved_request = self.clients.topic_names.unresolved_requests.remove(name).flatten();
+            let known = self.clients.topic_names.states.get(name).copied().unwrap_or(NameState::Absent);
+            match (known, &view, &unresolved_request) {
                 (NameState::Absent, None, _) => {}
                 (NameState::Absent, Some(view), Some(AdminRequest::Create(_))) => {
                     self.on_topic_created(view)?
@@ -533,16 +537,16 @@ impl World {
                 }
                 (NameState::Present(id), Some(view), _) if view.id == id => {
                     let before = self.model.topics.get(&id).map_or(0, |topic| topic.partitions.len());
-                    let may_grow = matches!(open, Some(AdminRequest::CreatePartitions(..)));
+                    let may_grow = matches!(unresolved_request, Some(AdminRequest::CreatePartitions(..)));
                     if view.partitions.len() != before && !may_grow {
                         return Err(format!("{name} had {before} partitions, now {}", view.partitions.len()));
                     }
                     self.check_config(view)?;
                     self.on_topic_created(view)?;
                 }
-                (known, view, open) => {
+                (known, view, unresolved_request) => {
                     return Err(format!(
-                        "{name} was {known:?} and the unresolved request is {open:?}, but the metadata has \
+                        "{name} was {known:?} and the unresolved request is {unresolved_request:?}, but the metadata has \
                          {view:?}"
                     ));
                 }
@@ -554,16 +558,16 @@ impl World {
     fn check_config(&mut self, view: &TopicView) -> Result<(), String> {
         let Some(topic) = self.model.topics.get_mut(&view.id) else { return Ok(()) };
         let reported = view.config.segment_ms;
-        let (acknowledged, pending_request) = &mut topic.segment_ms;
-        if acknowledged.is_some_and(|value| value != reported) && !pending_request.contains(&reported) {
+        let (acknowledged, requested_values) = &mut topic.segment_ms;
+        if acknowledged.is_some_and(|value| value != reported) && !requested_values.contains(&reported) {
             return Err(format!(
                 "{}: segment.ms was set to {acknowledged:?}, now it is {reported}",
                 topic.name
             ));
         }
-        if acknowledged.is_some() || pending_request.contains(&reported) {
+        if acknowledged.is_some() || requested_values.contains(&reported) {
             *acknowledged = Some(reported);
-            pending_request.clear();
+            requested_values.clear();
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 use chronik_core_coordinator::{GroupResponse, RequestKind};
-use chronik_tests::topics::text;
+use chronik_tests::topics::str_bytes;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
@@ -19,7 +19,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
-use super::consumers::{GROUP, SESSION_US};
+use super::consumers::{GROUP, SESSION_TIMEOUT_US};
 use super::share_consumers::{PARTITIONS, TOPIC};
 
 /// API version of all requests from classic members.
@@ -31,11 +31,11 @@ const EMBEDDED_VERSION: i16 = 1;
 #[derive(Debug, Default)]
 pub struct ClassicMember {
     is_cooperative: bool,
-    id: StrBytes,
+    member_id: StrBytes,
     generation: i32,
     /// Partitions that the member owned when it joined.
     owned_at_join: BTreeSet<i32>,
-    next: NextRequest,
+    next_request: NextRequest,
 }
 
 #[derive(Debug, Default)]
@@ -60,30 +60,30 @@ impl ClassicMember {
     }
 
     /// Returns the member's next request. An eager member stops reading before it joins.
-    pub fn request(&mut self, consuming: &mut BTreeSet<i32>) -> RequestKind {
-        let (group, id) = (text(GROUP).into(), self.id.clone());
-        match &mut self.next {
+    pub fn request(&mut self, owned_partitions: &mut BTreeSet<i32>) -> RequestKind {
+        let (group, id) = (str_bytes(GROUP).into(), self.member_id.clone());
+        match &mut self.next_request {
             NextRequest::Join => {
-                consuming.retain(|_| self.is_cooperative);
-                self.owned_at_join = consuming.clone();
+                owned_partitions.retain(|_| self.is_cooperative);
+                self.owned_at_join = owned_partitions.clone();
                 let protocol = JoinGroupRequestProtocol::default()
-                    .with_name(text("in-turn"))
-                    .with_metadata(subscription(consuming));
-                let timeout_ms = (SESSION_US / 1_000) as i32;
+                    .with_name(str_bytes("in-turn"))
+                    .with_metadata(subscription(owned_partitions));
+                let timeout_ms = (SESSION_TIMEOUT_US / 1_000) as i32;
                 RequestKind::JoinGroup(
                     JoinGroupRequest::default()
                         .with_group_id(group)
                         .with_member_id(id)
                         .with_session_timeout_ms(timeout_ms)
                         .with_rebalance_timeout_ms(timeout_ms)
-                        .with_protocol_type(text("consumer"))
+                        .with_protocol_type(str_bytes("consumer"))
                         .with_protocols(vec![protocol]),
                 )
             }
             NextRequest::Sync(assignments) => {
                 let request = SyncGroupRequest::default().with_assignments(std::mem::take(assignments));
                 // Rejoin next, unless this sync succeeds.
-                self.next = NextRequest::Join;
+                self.next_request = NextRequest::Join;
                 RequestKind::SyncGroup(
                     request.with_group_id(group).with_member_id(id).with_generation_id(self.generation),
                 )
@@ -97,10 +97,10 @@ impl ClassicMember {
         }
     }
 
-    pub fn leave(self) -> RequestKind {
-        let members = vec![MemberIdentity::default().with_member_id(self.id)];
+    pub fn leave_request(self) -> RequestKind {
+        let members = vec![MemberIdentity::default().with_member_id(self.member_id)];
         RequestKind::LeaveGroup(
-            LeaveGroupRequest::default().with_group_id(text(GROUP).into()).with_members(members),
+            LeaveGroupRequest::default().with_group_id(str_bytes(GROUP).into()).with_members(members),
         )
     }
 
@@ -109,20 +109,20 @@ impl ClassicMember {
     pub fn on_response(
         &mut self,
         response: GroupResponse,
-        consuming: &mut BTreeSet<i32>,
+        owned_partitions: &mut BTreeSet<i32>,
     ) -> Result<ResponseEffect, String> {
         let code = match response {
             GroupResponse::JoinGroup(reply) if [0, 79].contains(&reply.error_code) => {
-                (self.id, self.generation) = (reply.member_id, reply.generation_id);
+                (self.member_id, self.generation) = (reply.member_id, reply.generation_id);
                 if reply.error_code == 0 {
-                    self.next = NextRequest::Sync(assign(reply.members));
+                    self.next_request = NextRequest::Sync(assign(reply.members));
                 }
                 return Ok(ResponseEffect::Pending);
             }
             GroupResponse::SyncGroup(reply) if reply.error_code == 0 => {
                 let rows = decode::<ConsumerProtocolAssignment>(&reply.assignment).assigned_partitions;
                 let assigned: BTreeSet<i32> = rows.into_iter().flat_map(|row| row.partitions).collect();
-                self.next = if self.owned_at_join.is_subset(&assigned) {
+                self.next_request = if self.owned_at_join.is_subset(&assigned) {
                     NextRequest::Heartbeat
                 } else {
                     NextRequest::Join
@@ -137,9 +137,9 @@ impl ClassicMember {
         match code {
             0 => return Ok(ResponseEffect::Accepted(None)),
             14..=16 => {}
-            27 => self.next = NextRequest::Join,
-            22 => (self.next, *consuming) = Default::default(),
-            25 => (self.next, *consuming, self.id) = Default::default(),
+            27 => self.next_request = NextRequest::Join,
+            22 => (self.next_request, *owned_partitions) = Default::default(),
+            25 => (self.next_request, *owned_partitions, self.member_id) = Default::default(),
             _ => return Err(format!("a classic member got the fatal error code {code}")),
         }
         Ok(ResponseEffect::Pending)
@@ -150,14 +150,15 @@ impl ClassicMember {
 /// stays unassigned until that member has rejoined.
 fn assign(mut members: Vec<JoinGroupResponseMember>) -> Vec<SyncGroupRequestAssignment> {
     members.sort_by(|one, other| one.member_id.cmp(&other.member_id));
-    let claims = |member: &JoinGroupResponseMember, number: &i32| {
+    let claims = |member: &JoinGroupResponseMember, partition: &i32| {
         let rows = decode::<ConsumerProtocolSubscription>(&member.metadata).owned_partitions;
-        rows.iter().any(|row| row.partitions.contains(number))
+        rows.iter().any(|row| row.partitions.contains(partition))
     };
     let member_assignment = |(index, member): (usize, &JoinGroupResponseMember)| {
-        let is_free = |number: &i32| !members.iter().any(|other| other != member && claims(other, number));
+        let is_free =
+            |partition: &i32| !members.iter().any(|other| other != member && claims(other, partition));
         let row = consumer_protocol_assignment::TopicPartition::default()
-            .with_topic(text(TOPIC).into())
+            .with_topic(str_bytes(TOPIC).into())
             .with_partitions(
                 (0..PARTITIONS as i32).skip(index).step_by(members.len()).filter(is_free).collect(),
             );
@@ -170,11 +171,11 @@ fn assign(mut members: Vec<JoinGroupResponseMember>) -> Vec<SyncGroupRequestAssi
 
 fn subscription(owned: &BTreeSet<i32>) -> Bytes {
     let row = consumer_protocol_subscription::TopicPartition::default()
-        .with_topic(text(TOPIC).into())
+        .with_topic(str_bytes(TOPIC).into())
         .with_partitions(owned.iter().copied().collect());
     encode(
         &ConsumerProtocolSubscription::default()
-            .with_topics(vec![text(TOPIC)])
+            .with_topics(vec![str_bytes(TOPIC)])
             .with_owned_partitions(vec![row]),
     )
 }

@@ -27,7 +27,7 @@ use super::PendingRequest;
 use super::classic_members::{self, ClassicMember, ResponseEffect};
 use super::requests::group_request;
 use super::share_consumers::{PARTITIONS, REQUEST_TIMEOUT_MS, TOPIC};
-use crate::checks::replicas::STALE_US_MAX;
+use crate::checks::replicas::STALE_LEADER_US_MAX;
 use crate::world::{Phase, World};
 
 pub const GROUP: &str = "consumers";
@@ -35,13 +35,13 @@ pub const GROUP: &str = "consumers";
 /// accepted.
 const LEASE_US: u64 = 2_000_000;
 /// Session timeout. It exceeds the lease because a deposed coordinator may briefly accept heartbeats.
-pub const SESSION_US: u64 = LEASE_US + STALE_US_MAX;
+pub const SESSION_TIMEOUT_US: u64 = LEASE_US + STALE_LEADER_US_MAX;
 /// Time within which the consumer group must be stable after the faults end. It allows for the sessions of
 /// crashed members to expire, and for a few more heartbeats.
-const STABLE_US_MAX: u64 = SESSION_US + 3_000_000;
+const STABLE_US_MAX: u64 = SESSION_TIMEOUT_US + 3_000_000;
 /// Extra time for a group with classic members. A classic rebalance may wait one session timeout for a
 /// crashed member to rejoin, and another for a SyncGroup from a member whose JoinGroup was left over.
-const CLASSIC_WAITS_US: u64 = 2 * SESSION_US;
+const CLASSIC_REBALANCE_EXTRA_US: u64 = 2 * SESSION_TIMEOUT_US;
 /// Length of the periods without membership changes. They alternate with periods of changes that are twice as
 /// long, so that some faults happen while the consumer group is stable.
 const IDLE_US: u64 = 200_000;
@@ -51,7 +51,7 @@ const IDLE_US: u64 = 200_000;
 pub struct Consumers {
     all: [Consumer; 3],
     /// Highest member epoch that any member has received.
-    epoch: i32,
+    max_member_epoch: i32,
     pub(crate) last_disruption_us: u64,
     was_stable: bool,
 }
@@ -62,9 +62,9 @@ struct Consumer {
     restarts: u32,
     epoch: i32,
     assigned: BTreeSet<i32>,
-    consuming: BTreeSet<i32>,
+    owned_partitions: BTreeSet<i32>,
     lease_ends_us: u64,
-    sleeps_until_us: u64,
+    paused_until_us: u64,
     has_request: bool,
     /// Whether the last heartbeat was accepted. If so, the next one omits unchanged fields.
     was_accepted: bool,
@@ -75,11 +75,11 @@ struct Consumer {
 impl Consumer {
     /// Handles the acceptance of the heartbeat sent at `requested_us`.
     fn on_accepted(&mut self, assigned: Option<BTreeSet<i32>>, requested_us: u64, now_us: u64) {
-        self.consuming.retain(|_| now_us < self.lease_ends_us);
+        self.owned_partitions.retain(|_| now_us < self.lease_ends_us);
         if let Some(assigned) = assigned {
             self.assigned = assigned;
         }
-        self.consuming.extend(&self.assigned);
+        self.owned_partitions.extend(&self.assigned);
         self.lease_ends_us = requested_us + LEASE_US;
     }
 }
@@ -105,25 +105,25 @@ impl World {
         let may_change_membership = self.phase == Phase::Work && now_us / IDLE_US % 3 < 2;
         let action_roll = if may_change_membership { self.rng.random_range(0..30) } else { u32::MAX };
         let member = &mut self.consumers.all[index];
-        if member.has_request || (now_us < member.sleeps_until_us && self.phase == Phase::Work) {
+        if member.has_request || (now_us < member.paused_until_us && self.phase == Phase::Work) {
             return;
         }
         let mut heartbeat = ConsumerHeartbeat {
             member_epoch: member.epoch,
             ..join_heartbeat(GROUP, &format!("{index}-{}", member.restarts), TOPIC)
         };
-        let classic = (self.plan.migrates && self.rng.random_ratio(2, 3))
+        let classic = (self.plan.has_classic_members && self.rng.random_ratio(2, 3))
             .then(|| ClassicMember::new(self.rng.random()));
-        let successor = Consumer { restarts: member.restarts + 1, classic, ..Consumer::default() };
+        let restarted_member = Consumer { restarts: member.restarts + 1, classic, ..Consumer::default() };
         let operation = match action_roll {
             // Keep this case rare, because a crashed or paused member blocks a classic rebalance for a whole
             // session timeout.
-            0 if self.plan.migrates && self.rng.random_ratio(29, 30) => return,
-            0 if self.rng.random() => return *member = successor,
-            0 => return member.sleeps_until_us = now_us + self.rng.random_range(0..2 * SESSION_US),
+            0 if self.plan.has_classic_members && self.rng.random_ratio(29, 30) => return,
+            0 if self.rng.random() => return *member = restarted_member,
+            0 => return member.paused_until_us = now_us + self.rng.random_range(0..2 * SESSION_TIMEOUT_US),
             1..5 => {
-                if let Some(classic) = std::mem::replace(member, successor).classic {
-                    return self.send_classic(ConsumerRequest::Leave, classic.leave());
+                if let Some(classic) = std::mem::replace(member, restarted_member).classic {
+                    return self.send_classic(ConsumerRequest::Leave, classic.leave_request());
                 }
                 heartbeat.member_epoch = -1;
                 ConsumerRequest::Leave
@@ -134,8 +134,9 @@ impl World {
             }
             // Skip this check in runs with migrations, because a group that converts to the classic protocol
             // legitimately loses its epoch.
-            6..10 if !self.plan.migrates => {
-                let operation = PendingRequest::Consumer(ConsumerRequest::Describe(self.consumers.epoch));
+            6..10 if !self.plan.has_classic_members => {
+                let operation =
+                    PendingRequest::Consumer(ConsumerRequest::Describe(self.consumers.max_member_epoch));
                 return self.send_modern_request(
                     operation,
                     ModernRequest::ConsumerGroupDescribe(describe_request(GROUP)),
@@ -143,12 +144,12 @@ impl World {
             }
             _ => {
                 // The member may be slow to revoke a partition.
-                member.consuming.retain(|number| {
-                    now_us < member.lease_ends_us && (action_roll < 16 || member.assigned.contains(number))
+                member.owned_partitions.retain(|partition| {
+                    now_us < member.lease_ends_us && (action_roll < 16 || member.assigned.contains(partition))
                 });
                 member.has_request = true;
                 if let Some(classic) = &mut member.classic {
-                    let request = classic.request(&mut member.consuming);
+                    let request = classic.request(&mut member.owned_partitions);
                     return self.send_classic(ConsumerRequest::Heartbeat(index), request);
                 }
                 if member.was_accepted {
@@ -156,7 +157,7 @@ impl World {
                 }
                 let row = Partitions {
                     of: topic_id,
-                    partitions: member.consuming.iter().copied().collect(),
+                    partitions: member.owned_partitions.iter().copied().collect(),
                     epochs: None,
                 };
                 heartbeat.owned = Some(Vec::from_iter((member.epoch > 0).then_some(row)));
@@ -171,7 +172,8 @@ impl World {
 
     /// Sends a request to the coordinator of the group that the request names.
     pub(crate) fn send_modern_request(&mut self, pending_request: PendingRequest, request: ModernRequest) {
-        let request = if self.plan.streams { super::streams::request(request) } else { request };
+        let request =
+            if self.plan.has_streams_group { super::streams::to_streams_request(request) } else { request };
         let group = request.groups().remove(0);
         self.send_to_coordinator_of(&group, pending_request, RequestKind::Modern(Arc::new(request), None), 1);
     }
@@ -193,19 +195,19 @@ impl World {
         version: i16,
     ) {
         match self.random_snapshot().and_then(|snapshot| self.coordinator(group, &snapshot)) {
-            Some(to) => self.send_request(
-                to,
-                vec![to.group],
+            Some(target) => self.send_request(
+                target,
+                vec![target.group],
                 13,
                 pending_request,
                 REQUEST_TIMEOUT_MS,
-                group_request(to.group, kind, version),
+                group_request(target.group, kind, version),
             ),
-            None => self.outcome_unknown(pending_request),
+            None => self.on_outcome_unknown(pending_request),
         }
     }
 
-    pub(crate) fn on_consumer_unknown(&mut self, operation: ConsumerRequest) {
+    pub(crate) fn on_consumer_outcome_unknown(&mut self, operation: ConsumerRequest) {
         if let ConsumerRequest::Heartbeat(index) = operation {
             let member = &mut self.consumers.all[index];
             (member.has_request, member.was_accepted) = (false, false);
@@ -229,7 +231,7 @@ impl World {
             (ConsumerRequest::Leave, GroupResponse::LeaveGroup(_)) => return Ok(()),
             (_, response) => return Err(format!("{response:?}")),
         };
-        match (operation, super::streams::response(response)) {
+        match (operation, super::streams::to_consumer_response(response)) {
             (ConsumerRequest::Heartbeat(index), ModernResponse::ConsumerGroupHeartbeat(result)) => {
                 self.on_heartbeat_response(index, requested_us, result, is_stale)
             }
@@ -255,8 +257,8 @@ impl World {
     }
 
     /// Usually runs an extra step after a response, because a protocol migration takes many steps.
-    pub(crate) fn consumers_follow_up(&mut self) {
-        if self.plan.migrates && self.phase == Phase::Work && self.rng.random_ratio(9, 10) {
+    pub(crate) fn maybe_run_extra_consumer_step(&mut self) {
+        if self.plan.has_classic_members && self.phase == Phase::Work && self.rng.random_ratio(9, 10) {
             self.consumer_step();
         }
     }
@@ -270,12 +272,12 @@ impl World {
     ) -> Result<(), String> {
         let now_us = self.now_us();
         self.count(if response.fault.is_none() { "consumer heard" } else { "consumer refused" });
-        let Consumers { all, epoch, .. } = &mut self.consumers;
+        let Consumers { all, max_member_epoch: epoch, .. } = &mut self.consumers;
         let member = &mut all[index];
         member.has_request = false;
         let was_full_heartbeat = !std::mem::replace(&mut member.was_accepted, response.fault.is_none());
         match response.fault.code {
-            0 if was_full_heartbeat && response.assignment.is_none() && !self.plan.streams => {
+            0 if was_full_heartbeat && response.assignment.is_none() && !self.plan.has_streams_group => {
                 return Err(format!(
                     "{member:?} may have missed a response, but its assignment was not sent again"
                 ));
@@ -302,7 +304,7 @@ impl World {
                 ));
             }
         }
-        self.check_owners()
+        self.check_exclusive_ownership()
     }
 
     fn on_classic_response(
@@ -320,17 +322,22 @@ impl World {
         let member = &mut self.consumers.all[index];
         member.has_request = false;
         let classic = member.classic.as_mut().ok_or("a member of the new protocol got a classic response")?;
-        if let ResponseEffect::Accepted(assigned) = classic.on_response(response, &mut member.consuming)? {
+        if let ResponseEffect::Accepted(assigned) =
+            classic.on_response(response, &mut member.owned_partitions)?
+        {
             member.on_accepted(assigned, requested_us, now_us);
         }
-        self.check_owners()
+        self.check_exclusive_ownership()
     }
 
-    fn check_owners(&self) -> Result<(), String> {
+    fn check_exclusive_ownership(&self) -> Result<(), String> {
         let (all, now_us) = (&self.consumers.all, self.now_us());
-        let read: Vec<&i32> =
-            all.iter().filter(|one| now_us < one.lease_ends_us).flat_map(|one| &one.consuming).collect();
-        if BTreeSet::from_iter(&read).len() < read.len() {
+        let owned_partitions: Vec<&i32> = all
+            .iter()
+            .filter(|consumer| now_us < consumer.lease_ends_us)
+            .flat_map(|consumer| &consumer.owned_partitions)
+            .collect();
+        if BTreeSet::from_iter(&owned_partitions).len() < owned_partitions.len() {
             Err(format!("a partition has two owners: {all:?}"))
         } else {
             Ok(())
@@ -338,17 +345,21 @@ impl World {
     }
 
     /// Returns whether every partition has an owner. Called after the faults have ended.
-    pub(crate) fn consumers_are_stable(&mut self) -> Result<bool, String> {
+    pub(crate) fn poll_consumers_stable(&mut self) -> Result<bool, String> {
         let now_us = self.now_us();
-        let Consumers { all, was_stable: has_rested, last_disruption_us: troubled_us, .. } =
-            &mut self.consumers;
-        let assigned_counts =
-            all.each_ref().map(|one| if now_us < one.lease_ends_us { one.assigned.len() } else { 0 });
-        *has_rested |= assigned_counts.iter().sum::<usize>() == PARTITIONS && !assigned_counts.contains(&0);
-        if *has_rested {
+        let Consumers { all, was_stable, last_disruption_us, .. } = &mut self.consumers;
+        let assigned_counts = all
+            .each_ref()
+            .map(|consumer| if now_us < consumer.lease_ends_us { consumer.assigned.len() } else { 0 });
+        *was_stable |= assigned_counts.iter().sum::<usize>() == PARTITIONS && !assigned_counts.contains(&0);
+        if *was_stable {
             return Ok(true);
         }
-        if now_us > *troubled_us + STABLE_US_MAX + if self.plan.migrates { CLASSIC_WAITS_US } else { 0 } {
+        if now_us
+            > *last_disruption_us
+                + STABLE_US_MAX
+                + if self.plan.has_classic_members { CLASSIC_REBALANCE_EXTRA_US } else { 0 }
+        {
             return Err(format!("the consumer group does not become stable: {all:?}"));
         }
         self.consumer_step();
@@ -358,10 +369,10 @@ impl World {
 
 /// Serves a heartbeat of a stable group without a shard step, as a connection's handler does. Returns the
 /// call ID and the reply.
-pub(crate) fn renew(shard: &mut Shard, event: &Event, now_ms: u64) -> Option<(u64, Reply)> {
+pub(crate) fn try_heartbeat_fast_path(shard: &mut Shard, event: &Event, now_ms: u64) -> Option<(u64, Reply)> {
     let Event::Request { call, request: Request::Group { partition, request } } = event else { return None };
     let RequestKind::Modern(heartbeat, _) = &request.kind else { return None };
-    let response = shard.renew(
+    let response = shard.try_fast_heartbeat(
         *partition,
         &Renewal::of(heartbeat, &request.client_id, &request.client_host)?,
         now_ms,

@@ -12,7 +12,7 @@ use chronik_wal::records::Records;
 use chronik_wal_format::batch::batches;
 
 use super::PendingRequest;
-use super::records::end_of;
+use super::records::end_offset_of;
 use super::requests::fetch_item;
 use super::share_consumers::{ShareConsumerRequest, USED_PARTITIONS, VALUE};
 use crate::checks::finish::full_fetch;
@@ -25,23 +25,23 @@ pub(crate) const TOPIC: &str = "dlq.queue";
 #[derive(Debug, Default)]
 pub(crate) struct DeadLetters {
     /// The lowest delivery count of each partition and offset.
-    found: BTreeMap<(usize, i64), i16>,
-    next: i64,
-    is_read: bool,
+    min_delivery_counts: BTreeMap<(usize, i64), i16>,
+    next_offset: i64,
+    is_fully_read: bool,
 }
 
 impl World {
     /// Reads the dead-letter topic. Returns whether it has been read and checked.
-    pub(crate) fn dead_letters_are_checked(&mut self) -> Result<bool, String> {
+    pub(crate) fn poll_dead_letters_check(&mut self) -> Result<bool, String> {
         if !self.plan.groups || !self.plan.dead_letters {
             return Ok(true);
         }
-        let exists = self.newest_snapshot().is_some_and(|snapshot| snapshot.topic(TOPIC).is_some());
-        if exists && !self.share_consumers.dead_letters.is_read {
+        let exists = self.controller_snapshot().is_some_and(|snapshot| snapshot.topic(TOPIC).is_some());
+        if exists && !self.share_consumers.dead_letters.is_fully_read {
             if let Some(target) = self.partition_target(TOPIC, 0) {
                 let request = Request::Fetch(full_fetch(fetch_item(
                     target.group,
-                    self.share_consumers.dead_letters.next,
+                    self.share_consumers.dead_letters.next_offset,
                 )));
                 let pending_request = PendingRequest::ShareConsumer(ShareConsumerRequest::DeadLetters);
                 self.send_request(target, vec![target.group], 14, pending_request, 1_000, request);
@@ -50,14 +50,17 @@ impl World {
         }
         for partition in 0..USED_PARTITIONS {
             for (offset, record) in &self.share_consumers.partitions[partition].records {
-                let reason = match self.share_consumers.dead_letters.found.get(&(partition, *offset)) {
-                    None if !record.may_be_accepted => "is missing from",
-                    Some(count) if !record.may_be_rejected && *count < self.deliveries_max() => {
-                        "has no cause to be in"
-                    }
-                    Some(count) if record.counts.last() > Some(count) => "was delivered after it reached",
-                    _ => continue,
-                };
+                let reason =
+                    match self.share_consumers.dead_letters.min_delivery_counts.get(&(partition, *offset)) {
+                        None if !record.may_be_accepted => "is missing from",
+                        Some(count) if !record.may_be_rejected && *count < self.delivery_count_limit() => {
+                            "has no cause to be in"
+                        }
+                        Some(count) if record.delivery_counts.last() > Some(count) => {
+                            "was delivered after it reached"
+                        }
+                        _ => continue,
+                    };
                 return Err(format!(
                     "offset {offset} of partition {partition} {reason} the dead-letter topic"
                 ));
@@ -84,19 +87,19 @@ impl World {
                 } else {
                     "dead letters without a value"
                 });
-                let known = self
+                let min_count = self
                     .share_consumers
                     .dead_letters
-                    .found
+                    .min_delivery_counts
                     .entry((partition as usize, offset))
                     .or_insert(i16::MAX);
-                *known = (*known).min(count as i16);
+                *min_count = (*min_count).min(count as i16);
             }
         }
         let dead_letters = &mut self.share_consumers.dead_letters;
-        dead_letters.next = end_of(&outcome.records).unwrap_or(dead_letters.next);
-        dead_letters.is_read =
-            outcome.error == ErrorCode::None && dead_letters.next >= outcome.high_watermark.0;
+        dead_letters.next_offset = end_offset_of(&outcome.records).unwrap_or(dead_letters.next_offset);
+        dead_letters.is_fully_read =
+            outcome.error == ErrorCode::None && dead_letters.next_offset >= outcome.high_watermark.0;
         Ok(())
     }
 }

@@ -24,11 +24,13 @@ impl World {
         let Some((topic_partition, leader)) = self.random_partition() else { return };
         let node = self.rng.random_range(0..self.plan.nodes);
         let Some(target) = self.target(node, leader.group) else { return };
-        let floor = self.model.known_bounds(topic_partition);
+        let known_bounds = self.model.known_bounds(topic_partition);
         let offset = match self.rng.random_range(0..3) {
-            0 => floor.high_watermark,
-            1 => floor.log_start,
-            _ => self.rng.random_range(floor.log_start..=floor.high_watermark.max(floor.log_start)),
+            0 => known_bounds.high_watermark,
+            1 => known_bounds.log_start,
+            _ => self.rng.random_range(
+                known_bounds.log_start..=known_bounds.high_watermark.max(known_bounds.log_start),
+            ),
         };
         self.count("fetch nearby");
         let max_wait_ms = self.rng.random_range(0..500);
@@ -101,10 +103,10 @@ impl World {
         let Some(leader) = view.and_then(|view| view.leader) else { return };
         let epoch = self.rng.random_range(0..=leader.epoch.0);
         self.count("epoch asked");
-        let floor = self.model.known_bounds(topic_partition);
+        let known_bounds = self.model.known_bounds(topic_partition);
         let query =
             EpochQuery { group: target.group, current_epoch: leader.epoch, epoch: LeaderEpoch(epoch) };
-        let pending_request = PendingRequest::EpochEnd(topic_partition, query, floor);
+        let pending_request = PendingRequest::EpochEnd(topic_partition, query, known_bounds);
         self.send_request(
             target,
             vec![target.group],
@@ -120,9 +122,9 @@ impl World {
         &mut self,
         topic_partition: TopicPartition,
         query: EpochQuery,
-        floor: Bounds,
+        known_bounds: Bounds,
         response: EpochOutcome,
-        stale: &[(RaftGroupId, u64)],
+        stale_groups: &[(RaftGroupId, u64)],
     ) -> Result<(), String> {
         match response.error {
             ErrorCode::None => {}
@@ -133,52 +135,54 @@ impl World {
             code => return self.check_expected_error(topic_partition, code),
         }
         self.count("epoch told");
-        let floor = if stale.is_empty() { floor } else { Bounds::default() };
-        let checked = self.model.epoch_end(topic_partition, query, floor, response);
-        checked.map_err(|reason| format!("{topic_partition:?}: {query:?} returned {response:?}: {reason}"))
+        let known_bounds = if stale_groups.is_empty() { known_bounds } else { Bounds::default() };
+        let result = self.model.check_epoch_end_offset(topic_partition, query, known_bounds, response);
+        result.map_err(|reason| format!("{topic_partition:?}: {query:?} returned {response:?}: {reason}"))
     }
 }
 
 impl Model {
     /// Checks that an epoch ends at the first record of a later epoch, and that this end offset never
     /// changes.
-    fn epoch_end(
+    fn check_epoch_end_offset(
         &mut self,
         topic_partition: TopicPartition,
         query: EpochQuery,
-        floor: Bounds,
+        known_bounds: Bounds,
         response: EpochOutcome,
     ) -> Result<(), String> {
-        let (pending_request, end) = (query.epoch.0, response.end_offset.0);
-        let deleted = |offset: i64| !self.is_retained(topic_partition, offset);
+        let (requested_epoch, end) = (query.epoch.0, response.end_offset.0);
+        let may_be_deleted = |offset: i64| !self.is_retained(topic_partition, offset);
         let Some(topic) = self.topics.get(&topic_partition.0) else { return Ok(()) };
         let Some(partition) = topic.partitions.get(&topic_partition.1) else { return Ok(()) };
-        let known = || {
-            let records = partition.log.values().filter(|seen| !deleted(seen.offset));
-            records.filter_map(|seen| Some((seen.offset, seen.epoch?)))
+        let known_epochs = || {
+            let records = partition.log.values().filter(|fetched| !may_be_deleted(fetched.offset));
+            records.filter_map(|fetched| Some((fetched.offset, fetched.epoch?)))
         };
         if response.epoch == LeaderEpoch::UNKNOWN {
-            let newer =
-                known().find(|(offset, epoch)| *epoch >= pending_request && *offset < floor.high_watermark);
+            let newer = known_epochs()
+                .find(|(offset, epoch)| *epoch >= requested_epoch && *offset < known_bounds.high_watermark);
             return newer.map_or(Ok(()), |newer| Err(format!("the partition log contains {newer:?}")));
         }
-        if let Some(beyond) = known().find(|(offset, epoch)| {
-            *epoch <= pending_request && *offset >= end && *offset < floor.high_watermark
+        if let Some(record_past_end) = known_epochs().find(|(offset, epoch)| {
+            *epoch <= requested_epoch && *offset >= end && *offset < known_bounds.high_watermark
         }) {
-            return Err(format!("{beyond:?} is at or after the end offset"));
+            return Err(format!("{record_past_end:?} is at or after the end offset"));
         }
         // In its current epoch, a leader may have records that will never be committed.
         if query.epoch >= query.current_epoch {
             return Ok(());
         }
-        if let Some(within) = known().find(|(offset, epoch)| *epoch > pending_request && *offset < end) {
-            return Err(format!("{within:?} is before the end offset"));
+        if let Some(record_before_end) =
+            known_epochs().find(|(offset, epoch)| *epoch > requested_epoch && *offset < end)
+        {
+            return Err(format!("{record_before_end:?} is before the end offset"));
         }
-        if end == 0 || deleted(end - 1) {
+        if end == 0 || may_be_deleted(end - 1) {
             return Ok(());
         }
         let reported = (response.epoch.0, end);
-        let before = *self.epoch_ends.entry((topic_partition, pending_request)).or_insert(reported);
+        let before = *self.epoch_ends.entry((topic_partition, requested_epoch)).or_insert(reported);
         if before == reported { Ok(()) } else { Err(format!("an earlier response had {before:?}")) }
     }
 }

@@ -19,7 +19,7 @@ use super::{PendingRequest, Target};
 use crate::world::World;
 
 /// The longest session timeout that brokers allow. It exceeds the length of any run.
-const SESSION_MS: i32 = 1_800_000;
+const SESSION_TIMEOUT_MS: i32 = 1_800_000;
 
 /// Timeout of a JoinGroup or SyncGroup request.
 const TIMEOUT_MS: u64 = 10_000;
@@ -32,7 +32,7 @@ const RETRIABLE: [i16; 6] = [7, 14, 15, 16, 19, 27];
 #[derive(Clone, Debug, Default)]
 pub struct Member {
     /// Number of consumer groups that the member has permanently left.
-    groups: u32,
+    abandoned_group_count: u32,
     /// The member ID, once assigned.
     pub(crate) id: Option<StrBytes>,
     /// The generation, once the member has joined.
@@ -56,7 +56,7 @@ pub enum MemberRequest {
 impl Member {
     /// Returns the name of the member's current consumer group.
     pub(crate) fn group(&self) -> String {
-        format!("members-{}", self.groups)
+        format!("members-{}", self.abandoned_group_count)
     }
 
     /// Returns the member ID and generation for offset commits, once the member has its assignment.
@@ -76,9 +76,9 @@ impl World {
         let Some(target) = self.coordinator(&group, &snapshot) else { return };
         let member = &self.clients.member;
         match (member.generation, member.has_assignment) {
-            (None, _) => self.send_as_member(target, MemberRequest::Join, join(member), 9),
+            (None, _) => self.send_as_member(target, MemberRequest::Join, join_request(member), 9),
             (Some(generation), false) => {
-                let request = sync(member, generation);
+                let request = sync_request(member, generation);
                 self.send_as_member(target, MemberRequest::Sync, request, 5);
             }
             (Some(generation), true) => {
@@ -109,10 +109,13 @@ impl World {
     }
 
     /// Handles a request of the member whose outcome is unknown.
-    pub(crate) fn on_member_unknown(&mut self, operation: MemberRequest) {
+    pub(crate) fn on_member_outcome_unknown(&mut self, operation: MemberRequest) {
         self.clients.member.has_request = false;
         if operation == MemberRequest::Join {
-            self.clients.member = Member { groups: self.clients.member.groups + 1, ..Member::default() };
+            self.clients.member = Member {
+                abandoned_group_count: self.clients.member.abandoned_group_count + 1,
+                ..Member::default()
+            };
         }
     }
 
@@ -148,7 +151,7 @@ impl World {
             // coordinator.
             (MemberRequest::Join | MemberRequest::Sync, _, _) if !RETRIABLE[..4].contains(&code) => {
                 self.count("member starts over");
-                self.on_member_unknown(MemberRequest::Join);
+                self.on_member_outcome_unknown(MemberRequest::Join);
             }
             _ if RETRIABLE.contains(&code) => self.count("member to ask again"),
             (operation, code, _) => {
@@ -174,21 +177,21 @@ impl World {
     }
 }
 
-fn join(member: &Member) -> RequestKind {
+fn join_request(member: &Member) -> RequestKind {
     let protocol = JoinGroupRequestProtocol::default()
         .with_name(StrBytes::from_static_str("range"))
         .with_metadata(Bytes::from_static(b"anything"));
     let request = JoinGroupRequest::default()
         .with_group_id(StrBytes::from_string(member.group()).into())
-        .with_session_timeout_ms(SESSION_MS)
-        .with_rebalance_timeout_ms(SESSION_MS)
+        .with_session_timeout_ms(SESSION_TIMEOUT_MS)
+        .with_rebalance_timeout_ms(SESSION_TIMEOUT_MS)
         .with_member_id(member.id.clone().unwrap_or_default())
         .with_protocol_type(StrBytes::from_static_str("consumer"))
         .with_protocols(vec![protocol]);
     RequestKind::JoinGroup(request)
 }
 
-fn sync(member: &Member, generation: i32) -> RequestKind {
+fn sync_request(member: &Member, generation: i32) -> RequestKind {
     let id = member.id.clone().unwrap_or_default();
     let assignment = SyncGroupRequestAssignment::default()
         .with_member_id(id.clone())

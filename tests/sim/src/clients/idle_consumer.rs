@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use chronik_core_shard::clients::FetchWatch;
 use chronik_core_shard::message::{Call, FetchItem, FetchOutcome, FetchSlice, Isolation, Reply, Request};
-use chronik_core_shard::partition::read::{LeaderLog, Reading, Source};
+use chronik_core_shard::partition::read::{LeaderLog, ReadParams, Source};
 use chronik_core_shard::{Event, Now, Outputs, Shard};
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{RaftGroupId, ShardId};
@@ -15,45 +15,49 @@ use chronik_wal::types::{RaftGroupId, ShardId};
 use super::requests::fetch_item;
 
 /// The ids of its two requests, above those of all other clients.
-const READ: u64 = u64::MAX;
-const WAIT: u64 = u64::MAX - 1;
+const READ_CALL_ID: u64 = u64::MAX;
+const WAIT_CALL_ID: u64 = u64::MAX - 1;
 
-const FETCH_EVERY_MS: u64 = 20;
+const FETCH_INTERVAL_MS: u64 = 20;
 const ISOLATION: Isolation = Isolation::ReadCommitted;
 
 /// The consumer's state.
 #[derive(Default)]
-pub(crate) struct WatchingConsumer {
+pub(crate) struct IdleConsumer {
     watch: FetchWatch,
     /// Whether it has a rack, so that followers serve it.
     has_rack: bool,
     /// The partitions that a fetch would skip, with their summaries.
-    idle: BTreeMap<RaftGroupId, (FetchItem, FetchOutcome)>,
-    reading: Vec<FetchItem>,
+    idle_partitions: BTreeMap<RaftGroupId, (FetchItem, FetchOutcome)>,
+    in_flight_items: Vec<FetchItem>,
     is_waiting: bool,
     next_fetch_ms: u64,
 }
 
-impl WatchingConsumer {
+impl IdleConsumer {
     pub(crate) fn new(has_rack: bool) -> Self {
         Self { has_rack, ..Self::default() }
     }
 
     /// Reads the partitions that have no summary, and waits for marks.
     pub(crate) fn fetch(&mut self, shard: &mut Shard, origin: ShardId, now: Now) {
-        if now.mono_ms < self.next_fetch_ms || !self.reading.is_empty() {
+        if now.mono_ms < self.next_fetch_ms || !self.in_flight_items.is_empty() {
             return;
         }
-        self.next_fetch_ms = now.mono_ms + FETCH_EVERY_MS;
-        let changed =
-            shard.partitions().values().filter(|partition| !self.idle.contains_key(&partition.group));
-        self.reading =
+        self.next_fetch_ms = now.mono_ms + FETCH_INTERVAL_MS;
+        let changed = shard
+            .partitions()
+            .values()
+            .filter(|partition| !self.idle_partitions.contains_key(&partition.group));
+        self.in_flight_items =
             changed.map(|partition| fetch_item(partition.group, partition.high_watermark.0)).collect();
-        self.reading.iter().for_each(|item| self.watch.begin_read(item.group));
-        let read = (!self.reading.is_empty()).then(|| (READ, self.reading.clone(), 0));
-        let wait = (!std::mem::replace(&mut self.is_waiting, true)).then(|| (WAIT, Vec::new(), u32::MAX));
+        self.in_flight_items.iter().for_each(|item| self.watch.begin_read(item.group));
+        let read =
+            (!self.in_flight_items.is_empty()).then(|| (READ_CALL_ID, self.in_flight_items.clone(), 0));
+        let wait =
+            (!std::mem::replace(&mut self.is_waiting, true)).then(|| (WAIT_CALL_ID, Vec::new(), u32::MAX));
         for (id, items, max_wait_ms) in read.into_iter().chain(wait) {
-            let elsewhere = Some(self.watch.share());
+            let elsewhere = Some(self.watch.new_shared_fetch());
             let slice = FetchSlice {
                 min_bytes: 1,
                 max_bytes: 1,
@@ -72,37 +76,43 @@ impl WatchingConsumer {
 
     /// Takes its replies out of a step's outputs, and checks the summaries. Returns how many it compared.
     pub(crate) fn check(&mut self, shard: &Shard, outputs: &mut Outputs) -> u64 {
-        for (call, reply) in outputs.replies.extract_if(.., |(call, _)| call.id >= WAIT) {
+        for (call, reply) in outputs.replies.extract_if(.., |(call, _)| call.id >= WAIT_CALL_ID) {
             match (call.id, reply) {
-                (WAIT, _) => self.is_waiting = false,
+                (WAIT_CALL_ID, _) => self.is_waiting = false,
                 (_, Reply::Fetch(outcomes)) => self.summarize(&outcomes),
-                _ => self.reading.clear(),
+                _ => self.in_flight_items.clear(),
             }
         }
         for tag in self.watch.take_changed() {
             assert!(!self.is_waiting, "Raft group {tag} was marked, but the waiting fetch was not woken");
-            self.idle.remove(&RaftGroupId(tag));
+            self.idle_partitions.remove(&RaftGroupId(tag));
         }
         // Raft reports a change of leadership only when it has visited the Raft group.
         if shard.driver().has_work() {
             return 0;
         }
-        let reported = |outcome: &FetchOutcome| {
+        let compared_fields = |outcome: &FetchOutcome| {
             (outcome.error, outcome.high_watermark, outcome.last_stable_offset, outcome.log_start_offset)
         };
-        for (item, summary) in self.idle.values() {
-            let scanned = self.scan(shard, item).as_ref().map(reported);
-            assert_eq!(Some(reported(summary)), scanned, "a fetch would skip a changed partition: {item:?}");
+        for (item, summary) in self.idle_partitions.values() {
+            let scanned = self.scan(shard, item).as_ref().map(compared_fields);
+            assert_eq!(
+                Some(compared_fields(summary)),
+                scanned,
+                "a fetch would skip a changed partition: {item:?}"
+            );
         }
-        self.idle.len() as u64
+        self.idle_partitions.len() as u64
     }
 
     fn summarize(&mut self, outcomes: &[FetchOutcome]) {
-        for (item, outcome) in self.reading.drain(..).zip(outcomes) {
+        for (item, outcome) in self.in_flight_items.drain(..).zip(outcomes) {
             self.watch.end_read(item, outcome);
             let next = FetchItem { offset: outcome.last_stable_offset, ..item };
-            self.idle.extend(
-                self.watch.idle(&next, ISOLATION, item.group.0).map(|idle| (item.group, (next, idle))),
+            self.idle_partitions.extend(
+                self.watch
+                    .cached_empty_outcome(&next, ISOLATION, item.group.0)
+                    .map(|idle| (item.group, (next, idle))),
             );
         }
     }
@@ -116,7 +126,7 @@ impl WatchingConsumer {
             tail: driver.tail(item.group)?,
             end: driver.log_end_offset(item.group)?,
         };
-        let reading = Reading { isolation: ISOLATION, max_bytes: 1, at_least_one: true };
+        let reading = ReadParams { isolation: ISOLATION, max_bytes: 1, at_least_one: true };
         let source = match leadership {
             _ if partition.has_uncommitted_acks() => return None,
             Leadership::Leader { .. } => partition.read(item, &reading, &log),

@@ -10,7 +10,7 @@ use chronik_net_codec::messages::offset_commit_request::{
 };
 use chronik_net_codec::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use chronik_net_codec::messages::{OffsetCommitRequest, OffsetFetchRequest};
-use chronik_tests::topics::text;
+use chronik_tests::topics::str_bytes;
 use rand::Rng;
 
 use super::PendingRequest;
@@ -28,7 +28,7 @@ const OWN_OFFSET: i64 = 1_000_000;
 pub(crate) struct MirroredGroup {
     pub(crate) has_request: bool,
     /// Whether the group's own commit has been acknowledged.
-    has_run: bool,
+    has_own_commit: bool,
 }
 
 impl World {
@@ -38,23 +38,23 @@ impl World {
             return;
         };
         let Some(target) = self.coordinator(GROUP, &snapshot) else { return };
-        let (name, has_run) = (text(TOPICS[TOPICS.len() - 1]), self.mirrors.group.has_run);
+        let (name, has_own_commit) = (str_bytes(TOPICS[TOPICS.len() - 1]), self.mirrors.group.has_own_commit);
         let commit = |offset, epoch| {
             let partition = OffsetCommitRequestPartition::default()
                 .with_committed_offset(offset)
                 .with_committed_leader_epoch(epoch);
             let topic = OffsetCommitRequestTopic::default().with_name(name.clone().into());
             let topics = vec![topic.with_partitions(vec![partition])];
-            OffsetCommitRequest::default().with_group_id(text(GROUP).into()).with_topics(topics)
+            OffsetCommitRequest::default().with_group_id(str_bytes(GROUP).into()).with_topics(topics)
         };
         let (operation, kind) = if self.rng.random_bool(0.5) {
             let topic =
                 OffsetFetchRequestTopics::default().with_name(name.into()).with_partition_indexes(vec![0]);
-            let group = OffsetFetchRequestGroup::default().with_group_id(text(GROUP).into());
+            let group = OffsetFetchRequestGroup::default().with_group_id(str_bytes(GROUP).into());
             let request =
                 OffsetFetchRequest::default().with_groups(vec![group.with_topics(Some(vec![topic]))]);
-            (MirrorOperation::Committed { has_run }, RequestKind::OffsetFetch(request))
-        } else if !has_run && self.clients.operations * 2 > self.plan.operations {
+            (MirrorOperation::FetchOffset { has_run: has_own_commit }, RequestKind::OffsetFetch(request))
+        } else if !has_own_commit && self.clients.operations * 2 > self.plan.operations {
             (MirrorOperation::Commit { is_own: true }, RequestKind::OffsetCommit(commit(OWN_OFFSET, -1)))
         } else {
             let request = commit(self.clients.operations as i64, SOURCE_EPOCH);
@@ -75,11 +75,17 @@ impl World {
         self.mirrors.group.has_request = false;
         match (operation, response) {
             (MirrorOperation::Commit { is_own: true }, GroupResponse::OffsetCommit(response)) => {
-                self.mirrors.group.has_run = response.topics[0].partitions[0].error_code == 0;
+                self.mirrors.group.has_own_commit = response.topics[0].partitions[0].error_code == 0;
             }
-            (MirrorOperation::Committed { has_run }, GroupResponse::OffsetFetch(response)) => {
-                let topics =
-                    response.groups.iter().filter(|group| group.error_code == 0).flat_map(|one| &one.topics);
+            (
+                MirrorOperation::FetchOffset { has_run: has_own_commit },
+                GroupResponse::OffsetFetch(response),
+            ) => {
+                let topics = response
+                    .groups
+                    .iter()
+                    .filter(|group| group.error_code == 0)
+                    .flat_map(|group_response| &group_response.topics);
                 for row in topics.flat_map(|topic| &topic.partitions).filter(|row| row.error_code == 0) {
                     if row.committed_leader_epoch != -1 {
                         return Err(format!(
@@ -87,7 +93,7 @@ impl World {
                             row.committed_leader_epoch
                         ));
                     }
-                    if *has_run && !is_stale && row.committed_offset != OWN_OFFSET {
+                    if *has_own_commit && !is_stale && row.committed_offset != OWN_OFFSET {
                         return Err(format!(
                             "a group that has run here was rewound to {}",
                             row.committed_offset

@@ -27,7 +27,7 @@ use chronik_wal_format::batch::mirrored::{Cursor, Fetched};
 use rand::Rng;
 
 use super::mirrored_groups::MirroredGroup;
-use super::records::end_of;
+use super::records::end_offset_of;
 use super::requests::fetch_item;
 use super::source_log::{SourceLog, source_value};
 use super::txn_producers::REQUEST_TIMEOUT_MS;
@@ -42,17 +42,17 @@ pub(crate) const TOPICS: [&str; 3] = ["mirror-0", "mirror-1", "mirror-2"];
 const SOURCE: &str = "source";
 
 /// An append is misplaced only if an earlier one took effect late, so this many in a row are a violation.
-const MISPLACED_MAX: u32 = 50;
+const OFFSET_MISMATCHES_MAX: u32 = 50;
 
 /// An in-flight request. The first number is the topic's index, and the second the node's.
 #[derive(Clone, Debug)]
 pub enum MirrorOperation {
     /// A change to the metadata. Its effect is read from the snapshots.
-    Change,
+    MetadataChange,
     /// The position at which a fetcher begins.
     Position(usize, usize),
     /// A fetcher waits until its node has applied all committed metadata.
-    Confirm(usize, usize, MirrorPosition),
+    AwaitMetadata(usize, usize, MirrorPosition),
     /// A fetcher's batches.
     Append(usize, usize),
     /// The client's next record.
@@ -62,17 +62,17 @@ pub enum MirrorOperation {
     /// A commit of the offset at the source, or of the group's own.
     Commit { is_own: bool },
     /// OffsetFetch, with whether the group's own commit had been acknowledged before.
-    Committed { has_run: bool },
+    FetchOffset { has_run: bool },
 }
 
 /// The state of one node's fetcher thread for one partition.
 #[derive(Default)]
 struct Fetcher {
-    open: Option<(Term, Cursor)>,
+    term_and_cursor: Option<(Term, Cursor)>,
     has_request: bool,
-    saw_old_end: bool,
+    saw_stale_high_watermark: bool,
     /// The process that it belongs to: the number of times that its node had started.
-    starts: u64,
+    node_start_count: u64,
 }
 
 #[derive(Default)]
@@ -80,13 +80,13 @@ struct Mirror {
     source: SourceLog,
     fetchers: BTreeMap<usize, Fetcher>,
     /// Number of consecutive appends that did not begin at the log end.
-    misplaced: u32,
+    offset_mismatches: u32,
     is_promotion_requested: bool,
     is_writing: bool,
     /// The offsets of the client's acknowledged records, in the order of their sequence numbers.
-    written: Vec<i64>,
+    acknowledged_offsets: Vec<i64>,
     /// The values that the final read has found so far, and its next offset.
-    read: (BTreeMap<i64, Vec<u8>>, i64),
+    final_read: (BTreeMap<i64, Vec<u8>>, i64),
     is_checked: bool,
 }
 
@@ -94,7 +94,7 @@ struct Mirror {
 #[derive(Default)]
 pub struct Mirrors {
     topics: [Mirror; TOPICS.len()],
-    is_changing: bool,
+    is_change_in_flight: bool,
     pub(crate) group: MirroredGroup,
 }
 
@@ -113,10 +113,10 @@ impl World {
         let (topic, wall_ms) = (self.rng.random_range(0..TOPICS.len()), self.true_wall_ms());
         let Some(producer) = self.clients.producers[0].id else { return Ok(()) };
         for _ in 0..self.rng.random_range(0..4) {
-            self.mirrors.topics[topic].source.change(&mut self.rng, producer, wall_ms);
+            self.mirrors.topics[topic].source.apply_random_change(&mut self.rng, producer, wall_ms);
         }
         match self.rng.random_range(0..10) {
-            0..2 => self.operate_mirror(topic),
+            0..2 => self.send_operator_command(topic),
             2..4 => self.step_mirrored_group(),
             _ => self.write_to_mirror(topic, producer),
         }
@@ -128,10 +128,12 @@ impl World {
     }
 
     /// Sends the operator's next command for a topic.
-    fn operate_mirror(&mut self, topic: usize) {
-        let Some(snapshot) = self.random_snapshot().filter(|_| !self.mirrors.is_changing) else { return };
+    fn send_operator_command(&mut self, topic: usize) {
+        let Some(snapshot) = self.random_snapshot().filter(|_| !self.mirrors.is_change_in_flight) else {
+            return;
+        };
         let (source, is_work_phase) = (SOURCE.to_owned(), self.phase == Phase::Work);
-        let is_due = self.clients.operations * 4 > self.plan.operations * (topic as u64 + 2);
+        let is_promotion_due = self.clients.operations * 4 > self.plan.operations * (topic as u64 + 2);
         let enter = |id, phase| MirrorRequest::Enter { topics: vec![id], phase };
         let request = match (snapshot.mirrors.links.get(SOURCE), phase_of(&snapshot, topic)) {
             (None, _) => {
@@ -142,7 +144,7 @@ impl World {
                 MirrorRequest::Follow { source, revision: link.revision, topics, is_last: true }
             }
             (_, Some((_, MirrorPhase::Promoted))) => return,
-            (_, Some((id, _))) if is_due && is_work_phase => {
+            (_, Some((id, _))) if is_promotion_due && is_work_phase => {
                 self.mirrors.topics[topic].is_promotion_requested = true;
                 MirrorRequest::Promote { topics: vec![(id, vec![-1])], is_forced: true }
             }
@@ -154,11 +156,11 @@ impl World {
         };
         let json = serde_json::to_vec(&request).expect("plain data");
         let request = UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::MIRROR, json.into());
-        let Some(target) = self.random_shard_0() else { return };
-        self.mirrors.is_changing = true;
+        let Some(target) = self.random_metadata_target() else { return };
+        self.mirrors.is_change_in_flight = true;
         self.send_mirror_change(
             target,
-            MirrorOperation::Change,
+            MirrorOperation::MetadataChange,
             ControllerRequest::UpdateFeatures(request, 1),
         );
     }
@@ -205,7 +207,7 @@ impl World {
 
     /// Runs one step of a node's fetcher. An open one ignores the metadata, as a slow thread would.
     fn step_fetcher(&mut self, topic: usize, node: usize) -> Result<(), String> {
-        let Some(snapshot) = self.nodes[node].snapshot.clone().filter(|_| !self.nodes[node].paused) else {
+        let Some(snapshot) = self.nodes[node].snapshot.clone().filter(|_| !self.nodes[node].is_paused) else {
             return Ok(());
         };
         let Some(view) = snapshot.topic(TOPICS[topic]).and_then(|view| view.partition(0)) else {
@@ -213,14 +215,14 @@ impl World {
         };
         let Some(target) = self.target(node, view.group) else { return Ok(()) };
         let (Mirror { source, fetchers, .. }, starts) =
-            (&mut self.mirrors.topics[topic], self.nodes[node].starts);
+            (&mut self.mirrors.topics[topic], self.nodes[node].start_count);
         let fetcher = fetchers.entry(node).or_default();
-        if fetcher.starts != starts {
-            *fetcher = Fetcher { starts, ..Fetcher::default() };
+        if fetcher.node_start_count != starts {
+            *fetcher = Fetcher { node_start_count: starts, ..Fetcher::default() };
         }
         let (group, start) = (view.group, KafkaOffset(source.start));
         let mut converted = Vec::new();
-        let term = match &mut fetcher.open {
+        let term = match &mut fetcher.term_and_cursor {
             _ if fetcher.has_request => return Ok(()),
             None if view.leader.is_none_or(|leader| leader.node != snapshot.node) => return Ok(()),
             None if phase_of(&snapshot, topic).is_none_or(|(_, phase)| !phase.is_copying()) => return Ok(()),
@@ -229,9 +231,12 @@ impl World {
                 cursor.skip_to(start);
                 let response = source.fetch(cursor.next_fetch().0.0, self.rng.random_range(1..9));
                 // Kafka's high watermark may be older than the batches of the response, but never twice in a row.
-                fetcher.saw_old_end = !fetcher.saw_old_end && self.rng.random_bool(0.2);
+                fetcher.saw_stale_high_watermark =
+                    !fetcher.saw_stale_high_watermark && self.rng.random_bool(0.2);
                 let high_watermark = KafkaOffset(
-                    (source.end - 2 * i64::from(fetcher.saw_old_end)).max(source.start + 1).min(source.end),
+                    (source.end - 2 * i64::from(fetcher.saw_stale_high_watermark))
+                        .max(source.start + 1)
+                        .min(source.end),
                 );
                 let fetched =
                     Fetched { records: &response.records, aborted: response.aborted, high_watermark };
@@ -274,8 +279,8 @@ impl World {
         if std::mem::replace(&mut mirror.is_writing, true) {
             return;
         }
-        let mut builder = BatchBuilder::new().producer(producer, 0, mirror.written.len() as i32);
-        builder.push(wall_ms, Some(b"key"), Some(&client_value(mirror.written.len())));
+        let mut builder = BatchBuilder::new().producer(producer, 0, mirror.acknowledged_offsets.len() as i32);
+        builder.push(wall_ms, Some(b"key"), Some(&client_value(mirror.acknowledged_offsets.len())));
         let (records, header) = (builder.build().expect("a small batch"), HeaderTrust::Claimed);
         let item = ProduceItem { group: target.group, records, header, transaction: None };
         self.produce_to_mirror(target, 32, MirrorOperation::Write(topic), vec![item]);
@@ -286,17 +291,17 @@ impl World {
     }
 
     /// Handles a request whose outcome is unknown.
-    pub(crate) fn on_mirror_unknown(&mut self, operation: &MirrorOperation) {
+    pub(crate) fn on_mirror_outcome_unknown(&mut self, operation: &MirrorOperation) {
         match *operation {
-            MirrorOperation::Change => self.mirrors.is_changing = false,
+            MirrorOperation::MetadataChange => self.mirrors.is_change_in_flight = false,
             MirrorOperation::Position(topic, node)
-            | MirrorOperation::Confirm(topic, node, _)
+            | MirrorOperation::AwaitMetadata(topic, node, _)
             | MirrorOperation::Append(topic, node) => {
                 let fetcher = self.fetcher(topic, node);
-                (fetcher.open, fetcher.has_request) = (None, false);
+                (fetcher.term_and_cursor, fetcher.has_request) = (None, false);
             }
             MirrorOperation::Write(topic) => self.mirrors.topics[topic].is_writing = false,
-            MirrorOperation::Commit { .. } | MirrorOperation::Committed { .. } => {
+            MirrorOperation::Commit { .. } | MirrorOperation::FetchOffset { .. } => {
                 self.mirrors.group.has_request = false
             }
             MirrorOperation::Read(..) => {}
@@ -313,27 +318,31 @@ impl World {
             (MirrorOperation::Position(topic, node), Reply::MirrorPositions(found)) => {
                 self.on_mirror_position(topic, node, found[0]);
             }
-            (MirrorOperation::Confirm(topic, node, at), Reply::Controller(reply)) => {
-                let phase = self.nodes[node].snapshot.as_ref().and_then(|known| phase_of(known, topic));
+            (MirrorOperation::AwaitMetadata(topic, node, start_position), Reply::Controller(reply)) => {
+                let phase = self.nodes[node]
+                    .snapshot
+                    .as_ref()
+                    .and_then(|node_snapshot| phase_of(node_snapshot, topic));
                 let may_copy = matches!(*reply, ControllerReply::AutoCreate(_))
                     && phase.is_some_and(|(_, phase)| phase.is_copying());
                 let fetcher = self.fetcher(topic, node);
-                fetcher.open = may_copy.then(|| (at.term, Cursor::new(at.log_end, None)));
+                fetcher.term_and_cursor =
+                    may_copy.then(|| (start_position.term, Cursor::new(start_position.log_end, None)));
                 fetcher.has_request = false;
             }
             (MirrorOperation::Append(topic, node), Reply::Produce(outcomes))
                 if outcomes.iter().all(|outcome| outcome.error == ErrorCode::None) =>
             {
                 self.count("mirrored appends");
-                self.mirrors.topics[topic].misplaced = 0;
+                self.mirrors.topics[topic].offset_mismatches = 0;
                 self.fetcher(topic, node).has_request = false;
             }
             (MirrorOperation::Append(topic, node), Reply::Produce(outcomes))
                 if outcomes[0].error == ErrorCode::OffsetOutOfRange =>
             {
-                self.on_mirror_unknown(&MirrorOperation::Append(topic, node));
-                self.mirrors.topics[topic].misplaced += 1;
-                if self.mirrors.topics[topic].misplaced > MISPLACED_MAX {
+                self.on_mirror_outcome_unknown(&MirrorOperation::Append(topic, node));
+                self.mirrors.topics[topic].offset_mismatches += 1;
+                if self.mirrors.topics[topic].offset_mismatches > OFFSET_MISMATCHES_MAX {
                     return Err(format!(
                         "{}: the mirrored batches never begin at the log end",
                         TOPICS[topic]
@@ -347,12 +356,12 @@ impl World {
                 return self.on_mirror_read(topic, offset, &outcomes[0]);
             }
             (
-                operation @ (MirrorOperation::Commit { .. } | MirrorOperation::Committed { .. }),
+                operation @ (MirrorOperation::Commit { .. } | MirrorOperation::FetchOffset { .. }),
                 Reply::Group(response),
             ) => {
                 return self.check_mirrored_group(&operation, &response, is_stale);
             }
-            (operation, _) => self.on_mirror_unknown(&operation),
+            (operation, _) => self.on_mirror_outcome_unknown(&operation),
         }
         Ok(())
     }
@@ -360,11 +369,14 @@ impl World {
     fn on_mirror_position(&mut self, topic: usize, node: usize, position: Option<MirrorPosition>) {
         let shard_0 = self.target(node, RaftGroupId::METADATA);
         let fetcher = self.fetcher(topic, node);
-        let was_open = fetcher.open.is_some();
-        fetcher.open.take_if(|(term, _)| position.is_none_or(|position| position.term != *term));
-        match position.filter(|at| !was_open && at.high_watermark == at.log_end).zip(shard_0) {
-            Some((at, shard_0)) => {
-                let operation = MirrorOperation::Confirm(topic, node, at);
+        let was_open = fetcher.term_and_cursor.is_some();
+        fetcher.term_and_cursor.take_if(|(term, _)| position.is_none_or(|position| position.term != *term));
+        match position
+            .filter(|start_position| !was_open && start_position.high_watermark == start_position.log_end)
+            .zip(shard_0)
+        {
+            Some((start_position, shard_0)) => {
+                let operation = MirrorOperation::AwaitMetadata(topic, node, start_position);
                 self.send_mirror_change(shard_0, operation, ControllerRequest::CATCH_UP);
             }
             None => fetcher.has_request = false,
@@ -378,8 +390,8 @@ impl World {
             ErrorCode::None if !mirror.is_promotion_requested => {
                 return Err(format!("{} accepts a client's record before its promotion", TOPICS[topic]));
             }
-            ErrorCode::None => mirror.written.push(outcome.base_offset.0),
-            ErrorCode::OutOfOrderSequenceNumber if mirror.written.is_empty() => {
+            ErrorCode::None => mirror.acknowledged_offsets.push(outcome.base_offset.0),
+            ErrorCode::OutOfOrderSequenceNumber if mirror.acknowledged_offsets.is_empty() => {
                 return Err(format!("{} takes a new producer for one of the source", TOPICS[topic]));
             }
             _ => return Ok(()),
@@ -389,22 +401,24 @@ impl World {
     }
 
     /// Lets the mirrors catch up with their sources, and reads them. Returns whether all have been checked.
-    pub(crate) fn mirrors_are_checked(&mut self) -> Result<bool, String> {
-        let Some(snapshot) = self.newest_snapshot().filter(|_| self.plan.mirrors) else { return Ok(true) };
-        let is_open = |topic: &usize| !self.mirrors.topics[*topic].is_checked;
-        let Some(topic) = (0..TOPICS.len()).find(is_open) else { return Ok(true) };
+    pub(crate) fn poll_mirrors_check(&mut self) -> Result<bool, String> {
+        let Some(snapshot) = self.controller_snapshot().filter(|_| self.plan.has_mirror_topics) else {
+            return Ok(true);
+        };
+        let is_unchecked = |topic: &usize| !self.mirrors.topics[*topic].is_checked;
+        let Some(topic) = (0..TOPICS.len()).find(is_unchecked) else { return Ok(true) };
         let Some((_, phase)) = phase_of(&snapshot, topic) else { return Ok(true) };
         let (Some(target), wall_ms) = (self.partition_target(TOPICS[topic], 0), self.true_wall_ms()) else {
             return Ok(false);
         };
         let mirror = &mut self.mirrors.topics[topic];
-        mirror.source.finish(wall_ms);
+        mirror.source.commit_open_transactions(wall_ms);
         if phase != MirrorPhase::Promoted && self.observer.committed_offset(target.group) < mirror.source.end
         {
-            self.operate_mirror(topic);
+            self.send_operator_command(topic);
             (0..self.nodes.len()).try_for_each(|node| self.step_fetcher(topic, node))?;
         } else {
-            let offset = mirror.read.1;
+            let offset = mirror.final_read.1;
             let request = Request::Fetch(full_fetch(fetch_item(target.group, offset)));
             self.send_request(
                 target,
@@ -420,10 +434,10 @@ impl World {
 
     fn on_mirror_read(&mut self, topic: usize, offset: i64, outcome: &FetchOutcome) -> Result<(), String> {
         let (name, mirror) = (TOPICS[topic], &mut self.mirrors.topics[topic]);
-        let (found, next) = &mut mirror.read;
+        let (found, next) = &mut mirror.final_read;
         match outcome.error {
             ErrorCode::OffsetOutOfRange => *next = offset.max(outcome.log_start_offset.0),
-            ErrorCode::None => *next = end_of(&outcome.records).unwrap_or(offset),
+            ErrorCode::None => *next = end_offset_of(&outcome.records).unwrap_or(offset),
             _ => {}
         }
         for (info, data) in outcome.records.iter().flat_map(|chunk| batches(chunk)).flatten() {
@@ -432,8 +446,10 @@ impl World {
             }
             let records =
                 Records::open(data, &DecompressCaps::default()).map_err(|reason| reason.to_string())?;
-            let values =
-                records.iter().flatten().map(|one| (one.offset.0, one.value.unwrap_or_default().to_vec()));
+            let values = records
+                .iter()
+                .flatten()
+                .map(|record| (record.offset.0, record.value.unwrap_or_default().to_vec()));
             found.extend(values);
         }
         mirror.is_checked = outcome.error == ErrorCode::None && *next >= outcome.high_watermark.0;
@@ -447,25 +463,28 @@ impl World {
 impl Mirror {
     /// Compares the result of the final read with the source and with the client's acknowledgements.
     fn check(&self) -> Result<(), String> {
-        let (found, end) = &self.read;
-        let first_own =
+        let (found, end) = &self.final_read;
+        let first_client_offset =
             found.iter().find(|(_, value)| value.starts_with(b"client")).map(|(offset, _)| *offset);
         for (offset, value) in found.iter().filter(|(_, value)| !value.starts_with(b"client")) {
             if *value != source_value(*offset) || !self.source.committed.contains_key(offset) {
                 return Err(format!("the source has committed no such record at offset {offset}"));
             }
-            if let Some(own) = first_own.filter(|own| own < offset) {
-                return Err(format!("the mirrored record at offset {offset} follows a client's at {own}"));
+            if let Some(client_offset) = first_client_offset.filter(|client_offset| client_offset < offset) {
+                return Err(format!(
+                    "the mirrored record at offset {offset} follows a client's at {client_offset}"
+                ));
             }
         }
-        let copied = self.source.committed.range(..first_own.unwrap_or(*end));
-        let mut wanted = copied.filter(|(offset, is_kept)| **is_kept && **offset >= self.source.start);
-        if let Some((offset, _)) = wanted.find(|(offset, _)| !found.contains_key(offset)) {
+        let copied = self.source.committed.range(..first_client_offset.unwrap_or(*end));
+        let mut expected_offsets =
+            copied.filter(|(offset, is_kept)| **is_kept && **offset >= self.source.start);
+        if let Some((offset, _)) = expected_offsets.find(|(offset, _)| !found.contains_key(offset)) {
             return Err(format!("the source's record at offset {offset} is missing"));
         }
         let is_lost =
             |(sequence, offset): &(usize, &i64)| found.get(offset) != Some(&client_value(*sequence));
-        match self.written.iter().enumerate().find(is_lost) {
+        match self.acknowledged_offsets.iter().enumerate().find(is_lost) {
             Some((_, offset)) => {
                 Err(format!("the client's record that was acknowledged at {offset} is lost"))
             }

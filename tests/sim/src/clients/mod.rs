@@ -49,16 +49,16 @@ use super::world::{Phase, World, WorldEvent};
 
 /// Maximum time by which a response may exceed the request's timeout, to allow for message delivery, shard
 /// steps and slow jobs.
-const LATE_US_MAX: u64 = 20_000_000;
+const RESPONSE_DELAY_US_MAX: u64 = 20_000_000;
 
 /// Time within which a cluster is expected to have its first topic, despite any faults.
-const FORMING_US_MAX: u64 = 60_000_000;
+const CLUSTER_FORMATION_US_MAX: u64 = 60_000_000;
 
 /// Time that a client keeps waiting after a request's timeout before it abandons an unresponsive connection.
 const GRACE_US: u64 = 300_000;
 
 /// Maximum number of in-flight batches per producer and partition.
-const WINDOW: usize = 3;
+const IN_FLIGHT_BATCHES_MAX: usize = 3;
 
 /// Number of recent batches per producer that a broker recognizes as duplicates. A producer never sends more
 /// than this many batches beyond one that it may have to resend.
@@ -66,8 +66,8 @@ const RETAINED_BATCHES: u64 = 5;
 
 /// An unacknowledged batch of an idempotent producer.
 #[derive(Clone, Debug)]
-pub struct Unacknowledged {
-    pub(super) sent: SentBatch,
+pub struct UnacknowledgedBatch {
+    pub(super) batch: SentBatch,
     /// Number of batches sent before this one.
     pub(super) batches_before: u64,
     /// Number of in-flight requests that contain this batch.
@@ -79,15 +79,15 @@ pub struct Unacknowledged {
 pub struct ProducerPartitionState {
     pub(super) next_sequence: i32,
     /// Number of batches sent so far.
-    pub(super) batches: u64,
-    pub(super) unacknowledged: VecDeque<Unacknowledged>,
+    pub(super) batches_sent: u64,
+    pub(super) unacknowledged: VecDeque<UnacknowledgedBatch>,
     /// The last acknowledged batch, kept for sending deliberate duplicates.
-    pub(super) last: Option<(SentBatch, i64)>,
-    /// Whether a request with one of these batches has timed out. See `World::abandons_partition`.
+    pub(super) last_acknowledged: Option<(SentBatch, i64)>,
+    /// Whether a request with one of these batches has timed out. See `World::abandon_partition_if_timed_out`.
     pub(super) timed_out: bool,
     /// Destination of the in-flight batches: the node, and the number of times that it has started (which
     /// identifies its process).
-    pub(super) sent_to: (usize, u64),
+    pub(super) destination: (usize, u64),
     /// Whether the topic was deleted or the producer has stopped sending to this partition.
     pub(super) is_abandoned: bool,
 }
@@ -103,7 +103,7 @@ pub struct Producer {
 /// A batch in a produce request.
 #[derive(Clone, Debug)]
 pub struct RequestBatch {
-    pub(super) sent: SentBatch,
+    pub(super) batch: SentBatch,
     /// The idempotent producer that sent it.
     pub(super) producer: Option<usize>,
     /// Base offset of the earlier acknowledgement, if this batch is a deliberate duplicate.
@@ -174,7 +174,7 @@ pub struct Target {
 
 /// An in-flight request and the deadline for its response.
 #[derive(Clone, Debug)]
-pub struct Pending {
+pub struct InFlightRequest {
     pub(super) request: PendingRequest,
     pub(super) node: usize,
     pub(super) groups: Vec<RaftGroupId>,
@@ -188,14 +188,14 @@ pub struct Pending {
 pub struct Clients {
     pub(super) producers: Vec<Producer>,
     pub(super) next_record: u64,
-    pub(super) next_call: u64,
+    pub(super) next_call_id: u64,
     pub(super) operations: u64,
     /// IDs of the requests that clients have abandoned.
-    pub(super) abandoned: BTreeSet<u64>,
+    pub(super) abandoned_call_ids: BTreeSet<u64>,
     /// Consumer groups and partitions with an offset commit in flight.
-    pub(super) committing: BTreeSet<(String, TopicPartition)>,
+    pub(super) commits_in_flight: BTreeSet<(String, TopicPartition)>,
     pub(super) member: self::groups::Member,
-    pub(super) admin: self::admin::Names,
+    pub(super) topic_names: self::admin::TopicNames,
     pub(super) final_read: super::checks::finish::FinalRead,
     /// The longest time between two operations, in microseconds.
     pub(super) interval_us_max: u64,
@@ -212,14 +212,14 @@ impl Clients {
             _ => [6_000, 20_000, 50_000],
         };
         Self {
-            abandoned: BTreeSet::new(),
+            abandoned_call_ids: BTreeSet::new(),
             producers: vec![Producer::default(); 3],
             next_record: 1,
-            next_call: 1,
+            next_call_id: 1,
             operations: 0,
-            committing: BTreeSet::new(),
+            commits_in_flight: BTreeSet::new(),
             member: self::groups::Member::default(),
-            admin: self::admin::Names::default(),
+            topic_names: self::admin::TopicNames::default(),
             final_read: super::checks::finish::FinalRead::default(),
             interval_us_max: intervals_us[rng.random_range(0..3)],
         }
@@ -237,24 +237,26 @@ impl World {
             let may_end = self.liveness_step()?;
             let is_waiting = self.phase == Phase::Work
                 && self.clients.operations + 1 >= self.plan.operations
-                && !(may_end && self.deletions_are_done()?);
+                && !(may_end && self.poll_deletions_done()?);
             match self.phase {
                 Phase::Work if is_waiting => self.consumers.last_disruption_us = self.now_us(),
-                Phase::Work if self.plan.mirrors => self.mirror_step().map(|()| self.workload_step())?,
+                Phase::Work if self.plan.has_mirror_topics => {
+                    self.mirror_step().map(|()| self.workload_step())?
+                }
                 Phase::Work => self.workload_step(),
-                _ => self.finish_step()?,
+                _ => self.step_final_phases()?,
             }
         }
         if self.phase != Phase::Done {
             let delay_us = self.rng.random_range(50..self.clients.interval_us_max);
-            self.queue.schedule_after(delay_us, WorldEvent::Clients);
+            self.queue.schedule_after(delay_us, WorldEvent::ClientsStep);
         }
         Ok(())
     }
 
     fn workload_step(&mut self) {
-        // Operations are not counted until the cluster has a topic or `FORMING_US_MAX` has passed.
-        if !self.model.topics.is_empty() || self.now_us() > FORMING_US_MAX {
+        // Operations are not counted until the cluster has a topic or `CLUSTER_FORMATION_US_MAX` has passed.
+        if !self.model.topics.is_empty() || self.now_us() > CLUSTER_FORMATION_US_MAX {
             self.clients.operations += 1;
             self.incident_step();
         }
@@ -267,7 +269,7 @@ impl World {
             self.consumers.last_disruption_us = self.now_us();
             match self.rng.random_range(0..3) {
                 0 => {
-                    self.count(if self.plan.streams {
+                    self.count(if self.plan.has_streams_group {
                         "streams group steps"
                     } else {
                         "consumer group steps"
@@ -284,18 +286,22 @@ impl World {
         if self.plan.acls && self.rng.random_bool(0.06) {
             return self.change_permissions();
         }
-        if self.plan.reassigns && self.rng.random_bool(0.15) {
+        if self.plan.has_reassignments && self.rng.random_bool(0.15) {
             return match self.rng.random_range(0..10) {
                 0..4 => self.fetch_from_follower(),
                 4..7 => self.request_epoch_end(),
                 _ => self.member_step(),
             };
         }
-        if self.plan.churns {
+        if self.plan.has_topic_churn {
             // The transactional producers get extra steps, because each transaction takes many steps.
-            if self.rng.random_bool(0.04) { self.churn() } else { self.step_random_txn_producer() }
+            if self.rng.random_bool(0.04) {
+                self.truncate_or_delete_churn_topic()
+            } else {
+                self.step_random_txn_producer()
+            }
         }
-        if self.plan.transacts && self.rng.random_bool(0.3) {
+        if self.plan.has_transactions && self.rng.random_bool(0.3) {
             return match self.rng.random_range(0..30) {
                 0 => self.replace_random_txn_producer(),
                 1..7 => self.read_committed_records(),
@@ -306,7 +312,7 @@ impl World {
             0..58 if self.plan.caching == Some(Caching::Lossy) => self.produce_burst(),
             0..45 => self.produce_idempotent(),
             45..50 if self.plan.caching.is_some() => self.produce_burst(),
-            45..58 => self.produce_plain(),
+            45..58 => self.produce_non_idempotent(),
             58..75 => self.fetch_random(),
             75..80 => self.request_offsets(),
             80..83 if self.plan.deletes_records => self.delete_records(),
@@ -319,46 +325,46 @@ impl World {
     /// Sends a request. The target node must be running.
     pub(super) fn send_request(
         &mut self,
-        to: Target,
+        target: Target,
         groups: Vec<RaftGroupId>,
         connection: u64,
         pending_request: PendingRequest,
         timeout_ms: u64,
         request: Request,
     ) {
-        let id = self.clients.next_call;
-        self.clients.next_call += 1;
+        let id = self.clients.next_call_id;
+        self.clients.next_call_id += 1;
         let (deadline_us, abandon_us) = match timeout_ms {
             u64::MAX => (u64::MAX, u64::MAX),
             ms => {
                 let timeout_us = self.now_us() + ms * 1_000;
-                (timeout_us + LATE_US_MAX, timeout_us + GRACE_US)
+                (timeout_us + RESPONSE_DELAY_US_MAX, timeout_us + GRACE_US)
             }
         };
         let requested_us = self.now_us();
-        let pending = Pending {
+        let pending = InFlightRequest {
             request: pending_request,
-            node: to.node,
+            node: target.node,
             groups,
             requested_us,
             deadline_us,
             abandon_at_us: abandon_us,
         };
-        self.pending.insert(id, pending);
-        if let Some(request) = self.send_as_user(to.node, connection, to.shard, id, request) {
+        self.pending_requests.insert(id, pending);
+        if let Some(request) = self.send_as_user(target.node, connection, target.shard, id, request) {
             let Self { nodes, rng, .. } = self;
-            nodes[to.node].send_request(connection, to.shard, id, request, rng);
+            nodes[target.node].send_request(connection, target.shard, id, request, rng);
         }
     }
 
     fn check_deadlines(&mut self) -> Result<(), String> {
         let now_us = self.now_us();
-        let late = |pending: &&Pending| {
+        let is_overdue = |pending: &&InFlightRequest| {
             pending.deadline_us < now_us
-                && !self.nodes[pending.node].paused
+                && !self.nodes[pending.node].is_paused
                 && !self.liveness.is_faulty(pending.node)
         };
-        match self.pending.values().find(late) {
+        match self.pending_requests.values().find(is_overdue) {
             Some(pending) => Err(format!("node {} never responded to {:?}", pending.node, pending.request)),
             None => Ok(()),
         }
@@ -371,17 +377,17 @@ impl World {
         }
         let now_us = self.now_us();
         let mut abandoned = Vec::new();
-        for (id, pending) in &self.pending {
-            let is_overdue = self.nodes[pending.node].paused && pending.abandon_at_us < now_us;
+        for (id, pending) in &self.pending_requests {
+            let is_overdue = self.nodes[pending.node].is_paused && pending.abandon_at_us < now_us;
             if is_overdue && matches!(pending.request, PendingRequest::Produce(_)) {
                 abandoned.push(*id);
             }
         }
         for id in abandoned {
             self.count("given up");
-            self.clients.abandoned.insert(id);
-            if let Some(pending) = self.pending.remove(&id) {
-                self.outcome_unknown(pending.request);
+            self.clients.abandoned_call_ids.insert(id);
+            if let Some(pending) = self.pending_requests.remove(&id) {
+                self.on_outcome_unknown(pending.request);
             }
         }
     }
@@ -390,8 +396,8 @@ impl World {
     pub(super) fn random_snapshot(&mut self) -> Option<Arc<Snapshot>> {
         // A node that has not joined a cluster yet has no metadata.
         let has_cluster_id =
-            |node: &&Node| node.snapshot.as_ref().is_some_and(|known| known.cluster_id.is_some());
-        let up = self.nodes.iter().filter(|node| node.is_up() && !node.paused).filter(has_cluster_id);
+            |node: &&Node| node.snapshot.as_ref().is_some_and(|snapshot| snapshot.cluster_id.is_some());
+        let up = self.nodes.iter().filter(|node| node.is_up() && !node.is_paused).filter(has_cluster_id);
         let up: Vec<usize> = up.map(|node| node.number).collect();
         if up.is_empty() {
             return None;
@@ -428,7 +434,7 @@ impl World {
 
     /// Returns the shard that hosts a Raft group on a node, if the node is running.
     pub(super) fn target(&self, node: usize, group: RaftGroupId) -> Option<Target> {
-        let shards = self.nodes.get(node)?.hosts.len() as u16;
+        let shards = self.nodes.get(node)?.shards.len() as u16;
         (shards > 0).then(|| Target { node, shard: shard_of(group, shards), group })
     }
 
@@ -437,12 +443,12 @@ impl World {
         &mut self,
         id: u64,
         reply: Reply,
-        stale: &[(RaftGroupId, u64)],
+        stale_groups: &[(RaftGroupId, u64)],
     ) -> Result<(), String> {
-        let Some(pending) = self.pending.remove(&id) else {
+        let Some(pending) = self.pending_requests.remove(&id) else {
             // Responses from a process that has exited may arrive after the client has abandoned the
             // connection.
-            if self.clients.abandoned.remove(&id) {
+            if self.clients.abandoned_call_ids.remove(&id) {
                 return Ok(());
             }
             return Err(format!("request {id} got two responses"));
@@ -456,60 +462,61 @@ impl World {
                     }
                 }
             }
-            self.outcome_unknown(pending.request);
+            self.on_outcome_unknown(pending.request);
             return Ok(());
         }
         // Treat a response that arrives at the timeout as an unknown outcome. If a node's disk was full the
         // whole time, the node forwards the active controller's response at the timeout without having
         // applied the change itself. The change is still committed, which is verified at the end of the run.
         // The timeout is reduced by 1 ms because nodes count whole milliseconds.
-        let late_us = u64::from(self::admin::TIMEOUT_MS - 1) * 1_000;
+        let timeout_us = u64::from(self::admin::TIMEOUT_MS - 1) * 1_000;
         if matches!(pending.request, PendingRequest::Admin(_) | PendingRequest::Permissions(_))
-            && self.now_us() >= pending.requested_us + late_us
+            && self.now_us() >= pending.requested_us + timeout_us
         {
             self.count("answered late");
-            self.outcome_unknown(pending.request);
+            self.on_outcome_unknown(pending.request);
             return Ok(());
         }
-        self.check_stale(&pending, &reply, stale)?;
+        self.check_stale_leader(&pending, &reply, stale_groups)?;
         let (node, pending_request) = (pending.node, pending.request.clone());
-        self.check_response(node, pending.requested_us, pending.request, reply, stale)
-            .map_err(|reason| format!("{reason}; response from node {node}, {stale:?}: {pending_request:?}"))
+        self.check_response(node, pending.requested_us, pending.request, reply, stale_groups).map_err(
+            |reason| format!("{reason}; response from node {node}, {stale_groups:?}: {pending_request:?}"),
+        )
     }
 
     /// Drops the pending requests to a node whose process has exited. Each may or may not have taken effect.
     pub(super) fn drop_pending(&mut self, node: usize) {
-        let of_node = |(id, pending): (&u64, &Pending)| (pending.node == node).then_some(*id);
-        let lost: Vec<u64> = self.pending.iter().filter_map(of_node).collect();
+        let of_node = |(id, pending): (&u64, &InFlightRequest)| (pending.node == node).then_some(*id);
+        let lost: Vec<u64> = self.pending_requests.iter().filter_map(of_node).collect();
         for id in lost {
-            self.clients.abandoned.insert(id);
-            if let Some(pending) = self.pending.remove(&id) {
-                self.outcome_unknown(pending.request);
+            self.clients.abandoned_call_ids.insert(id);
+            if let Some(pending) = self.pending_requests.remove(&id) {
+                self.on_outcome_unknown(pending.request);
             }
         }
     }
 
     /// Handles a request whose outcome is unknown.
-    pub(super) fn outcome_unknown(&mut self, pending_request: PendingRequest) {
+    pub(super) fn on_outcome_unknown(&mut self, pending_request: PendingRequest) {
         match pending_request {
             PendingRequest::Produce(items) => {
                 for item in items {
-                    self.on_batch_unknown(&item);
+                    self.decrement_batch_in_flight(&item);
                 }
             }
-            PendingRequest::Admin(operation) => self.on_admin_unknown(&operation),
-            PendingRequest::Permissions(fact) => self.on_permission_change_unknown(fact),
+            PendingRequest::Admin(operation) => self.on_admin_outcome_unknown(&operation),
+            PendingRequest::Permissions(setting) => self.on_permission_change_unknown(setting),
             PendingRequest::ProducerId(producer) => self.clients.producers[producer].has_request = false,
             PendingRequest::OffsetCommit(group, topic_partition, _) => {
-                self.clients.committing.remove(&(group, topic_partition));
+                self.clients.commits_in_flight.remove(&(group, topic_partition));
             }
-            PendingRequest::Member(operation) => self.on_member_unknown(operation),
-            PendingRequest::Consumer(operation) => self.on_consumer_unknown(operation),
-            PendingRequest::ShareConsumer(operation) => self.on_share_consumer_unknown(&operation),
-            PendingRequest::TxnProducer(operation) => self.on_txn_producer_unknown(&operation),
-            PendingRequest::Mirror(operation) => self.on_mirror_unknown(&operation),
-            PendingRequest::TxnFetch(partition, _) => self.on_txn_fetch_unknown(partition),
-            PendingRequest::TxnOffsetFetch(txn_producer) => self.on_txn_offset(txn_producer, None),
+            PendingRequest::Member(operation) => self.on_member_outcome_unknown(operation),
+            PendingRequest::Consumer(operation) => self.on_consumer_outcome_unknown(operation),
+            PendingRequest::ShareConsumer(operation) => self.on_share_consumer_outcome_unknown(&operation),
+            PendingRequest::TxnProducer(operation) => self.clear_txn_request_in_flight(&operation),
+            PendingRequest::Mirror(operation) => self.on_mirror_outcome_unknown(&operation),
+            PendingRequest::TxnFetch(partition, _) => self.clear_txn_fetch_in_flight(partition),
+            PendingRequest::TxnOffsetFetch(txn_producer) => self.on_txn_offset_response(txn_producer, None),
             PendingRequest::Probe(_)
             | PendingRequest::Read(..)
             | PendingRequest::LogBounds(_)
@@ -518,17 +525,19 @@ impl World {
         }
     }
 
-    pub(super) fn on_batch_unknown(&mut self, item: &RequestBatch) {
+    pub(super) fn decrement_batch_in_flight(&mut self, item: &RequestBatch) {
         if let Some(partition_state) = self.producer_partition(item)
-            && let Some(waiting) =
-                partition_state.unacknowledged.iter_mut().find(|other| other.sent.first == item.sent.first)
+            && let Some(unacknowledged) = partition_state
+                .unacknowledged
+                .iter_mut()
+                .find(|other| other.batch.first_record_number == item.batch.first_record_number)
         {
-            waiting.in_flight = waiting.in_flight.saturating_sub(1);
+            unacknowledged.in_flight = unacknowledged.in_flight.saturating_sub(1);
         }
     }
 
     pub(super) fn producer_partition(&mut self, item: &RequestBatch) -> Option<&mut ProducerPartitionState> {
-        self.clients.producers.get_mut(item.producer?)?.partitions.get_mut(&item.sent.topic_partition)
+        self.clients.producers.get_mut(item.producer?)?.partitions.get_mut(&item.batch.topic_partition)
     }
 }
 
@@ -538,22 +547,24 @@ impl ProducerPartitionState {
     /// A partition accepts any first sequence number from a producer that it does not know. So in a cluster,
     /// where leaders change, the second batch waits until the first is acknowledged, and no batch is sent to
     /// a different node while others are in flight.
-    pub(super) fn is_open(&self, to: Option<(usize, u64)>) -> bool {
-        let waits = to.is_some_and(|to| !self.unacknowledged.is_empty() && self.sent_to != to);
-        let window = if to.is_some() && self.last.is_none() { 1 } else { WINDOW };
+    pub(super) fn can_send(&self, destination: Option<(usize, u64)>) -> bool {
+        let is_destination_changed = destination
+            .is_some_and(|destination| !self.unacknowledged.is_empty() && self.destination != destination);
+        let window =
+            if destination.is_some() && self.last_acknowledged.is_none() { 1 } else { IN_FLIGHT_BATCHES_MAX };
         !self.is_abandoned
-            && !waits
+            && !is_destination_changed
             && self.unacknowledged.len() < window
             && self
                 .unacknowledged
                 .front()
-                .is_none_or(|oldest| self.batches - oldest.batches_before < RETAINED_BATCHES)
-            && self.unacknowledged.iter().all(|waiting| waiting.in_flight > 0)
+                .is_none_or(|oldest| self.batches_sent - oldest.batches_before < RETAINED_BATCHES)
+            && self.unacknowledged.iter().all(|unacknowledged| unacknowledged.in_flight > 0)
     }
 
     /// Whether batches must be resent: some are unacknowledged, and none is in flight.
-    pub(super) fn wants_resend(&self) -> bool {
-        let idle = self.unacknowledged.iter().all(|waiting| waiting.in_flight == 0);
+    pub(super) fn needs_resend(&self) -> bool {
+        let idle = self.unacknowledged.iter().all(|unacknowledged| unacknowledged.in_flight == 0);
         !self.is_abandoned && idle && !self.unacknowledged.is_empty()
     }
 }

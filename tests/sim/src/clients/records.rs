@@ -17,7 +17,7 @@ pub struct FetchedRecord {
     /// Offset of the record.
     pub offset: i64,
     /// Unique number of the record.
-    pub record: u64,
+    pub record_number: u64,
     /// Timestamp of the record.
     pub timestamp: i64,
     /// Leader epoch in which the record was appended. `None` until a client has read the record.
@@ -30,7 +30,7 @@ pub struct FetchedRecord {
 #[derive(Clone, Debug)]
 pub struct SentBatch {
     /// Number of the first record. The others follow consecutively.
-    pub first: u64,
+    pub first_record_number: u64,
     /// Number of records.
     pub count: u64,
     /// Destination partition.
@@ -47,18 +47,18 @@ pub struct SentBatch {
 }
 
 /// Number of distinct keys in a compacted partition.
-const KEYS: u64 = 60;
+const KEY_COUNT: u64 = 60;
 
 /// The key of a record in a compacted topic.
 #[must_use]
 pub fn key_of(record: u64) -> u8 {
-    (record % KEYS) as u8
+    (record % KEY_COUNT) as u8
 }
 
 /// Whether a record is a tombstone. Two out of three records for a key are, so that some keys stay deleted.
 #[must_use]
 pub fn is_tombstone(record: u64) -> bool {
-    !(record / KEYS).is_multiple_of(3)
+    !(record / KEY_COUNT).is_multiple_of(3)
 }
 
 impl SentBatch {
@@ -70,8 +70,8 @@ impl SentBatch {
             builder = builder.producer(id, 0, sequence);
         }
         builder = builder.compression(self.codec, CompressionLevels::default());
-        for number in self.first..self.first + self.count {
-            let timestamp = self.timestamp + (number - self.first) as i64;
+        for number in self.first_record_number..self.first_record_number + self.count {
+            let timestamp = self.timestamp + (number - self.first_record_number) as i64;
             let value = value(number, self.topic_partition);
             let number_bytes = number.to_be_bytes();
             if self.compacted {
@@ -82,17 +82,17 @@ impl SentBatch {
                 builder.push(timestamp, Some(&number_bytes), Some(&value));
             }
         }
-        let mut created = builder.build().expect("a small batch");
-        if self.codec != Compression::None && self.first.is_multiple_of(3) {
+        let mut encoded = builder.build().expect("a small batch");
+        if self.codec != Compression::None && self.first_record_number.is_multiple_of(3) {
             // Some clients leave the maximum timestamp unset. Lookups by timestamp must still find the
             // records.
-            let info = batch::peek(&created).expect("a header");
+            let info = batch::peek(&encoded).expect("a header");
             batch::store_max_timestamp(
-                &mut created,
+                &mut encoded,
                 &BatchInfo { max_timestamp: batch::NO_TIMESTAMP, ..info },
             );
         }
-        created
+        encoded
     }
 }
 
@@ -102,9 +102,9 @@ fn value(number: u64, topic_partition: TopicPartition) -> Vec<u8> {
     bytes.extend_from_slice(topic_partition.0.as_bytes());
     bytes.extend_from_slice(&topic_partition.1.to_be_bytes());
     let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let filler = 8 + state.rotate_left(17) % if number.is_multiple_of(17) { 6_000 } else { 300 };
+    let filler_bytes = 8 + state.rotate_left(17) % if number.is_multiple_of(17) { 6_000 } else { 300 };
     let start = bytes.len();
-    bytes.extend_from_slice(&vec![0; filler as usize]);
+    bytes.extend_from_slice(&vec![0; filler_bytes as usize]);
     // In a debug build, an iterator or `push` would make this loop a fifth of the whole simulation.
     let mut rest = &mut bytes[start..];
     while let [byte, later @ ..] = rest {
@@ -118,7 +118,7 @@ fn value(number: u64, topic_partition: TopicPartition) -> Vec<u8> {
 
 /// Returns the offset that follows these batches.
 #[must_use]
-pub fn end_of(chunks: &[bytes::Bytes]) -> Option<i64> {
+pub fn end_offset_of(chunks: &[bytes::Bytes]) -> Option<i64> {
     let batches = chunks.iter().flat_map(|chunk| batch::batches(chunk)).flatten();
     batches.last().map(|(info, _)| info.next_offset().0)
 }
@@ -142,12 +142,12 @@ pub fn check_no_empty_batch(chunks: &[bytes::Bytes]) -> Result<(), String> {
 ///
 /// # Errors
 /// Describes the first invalid batch or record.
-pub fn read(
+pub fn decode_records(
     chunks: &[bytes::Bytes],
     topic_partition: TopicPartition,
     is_compacted: bool,
 ) -> Result<Vec<FetchedRecord>, String> {
-    let mut seen = Vec::new();
+    let mut records = Vec::new();
     let mut next = None;
     for chunk in chunks {
         for item in batch::batches(chunk) {
@@ -160,35 +160,35 @@ pub fn read(
             }
             next = Some(info.next_offset().0);
             batch::check_crc(bytes).map_err(|error| format!("batch {}: {error}", info.base_offset))?;
-            read_batch(bytes, topic_partition, info.leader_epoch.0, &mut seen)
+            decode_batch(bytes, topic_partition, info.leader_epoch.0, &mut records)
                 .map_err(|e| format!("batch {}: {e}", info.base_offset))?;
         }
     }
-    Ok(seen)
+    Ok(records)
 }
 
-fn read_batch(
+fn decode_batch(
     bytes: &[u8],
     topic_partition: TopicPartition,
     epoch: i32,
-    seen: &mut Vec<FetchedRecord>,
+    records: &mut Vec<FetchedRecord>,
 ) -> Result<(), String> {
-    let text = |error: BatchError| error.to_string();
+    let error_text = |error: BatchError| error.to_string();
     let mut batch_bytes = bytes.len() as u64;
-    for record in &Records::open(bytes, &DecompressCaps::default()).map_err(text)? {
-        let record = record.map_err(text)?;
+    for record in &Records::open(bytes, &DecompressCaps::default()).map_err(error_text)? {
+        let record = record.map_err(error_text)?;
         let mut headers = record.headers;
         let number = headers.next().map_or(record.key, |(_, number)| number);
         let number = number.and_then(|number| number.try_into().ok()).map(u64::from_be_bytes);
         let number = number.ok_or("a record without a number")?;
         let is_compacted = record.key == Some(&[key_of(number)]);
-        let deletes = is_compacted && is_tombstone(number);
-        if record.value != (!deletes).then(|| value(number, topic_partition)).as_deref() {
+        let is_tombstone_record = is_compacted && is_tombstone(number);
+        if record.value != (!is_tombstone_record).then(|| value(number, topic_partition)).as_deref() {
             return Err(format!("record {number} has a wrong value, or was sent to another partition"));
         }
         let offset = record.offset.0;
         let (timestamp, epoch) = (record.timestamp, Some(epoch));
-        seen.push(FetchedRecord { offset, record: number, timestamp, epoch, batch_bytes });
+        records.push(FetchedRecord { offset, record_number: number, timestamp, epoch, batch_bytes });
         batch_bytes = 0;
     }
     Ok(())

@@ -19,7 +19,7 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
 use rand::Rng;
 
 use super::records::{SentBatch, TopicPartition, is_tombstone, key_of};
-use super::{PendingRequest, RequestBatch, Target, Unacknowledged};
+use super::{PendingRequest, RequestBatch, Target, UnacknowledgedBatch};
 use crate::checks::caching::Caching;
 use crate::setup::{WALL_START_MS, node_number};
 use crate::world::World;
@@ -44,109 +44,144 @@ impl World {
                 self.model.tombstones.entry((topic_partition, key_of(record))).or_default().push(record);
             }
         }
-        SentBatch { first, count, topic_partition, timestamp, producer, codec, compacted }
+        SentBatch {
+            first_record_number: first,
+            count,
+            topic_partition,
+            timestamp,
+            producer,
+            codec,
+            compacted,
+        }
     }
 
     /// Has an idempotent producer send its next batch, or resend its unacknowledged batches.
     pub(crate) fn produce_idempotent(&mut self) {
-        let number = self.rng.random_range(0..self.clients.producers.len());
-        let Some(id) = self.clients.producers[number].id else { return self.request_producer_id(number) };
+        let producer_index = self.rng.random_range(0..self.clients.producers.len());
+        let Some(id) = self.clients.producers[producer_index].id else {
+            return self.request_producer_id(producer_index);
+        };
         let Some((topic_partition, target)) = self.random_partition() else { return };
-        let partition_state = self.clients.producers[number].partitions.entry(topic_partition).or_default();
-        if partition_state.wants_resend() {
-            return self.resend(number, topic_partition, target);
+        let partition_state =
+            self.clients.producers[producer_index].partitions.entry(topic_partition).or_default();
+        if partition_state.needs_resend() {
+            return self.resend(producer_index, topic_partition, target);
         }
-        let run = (target.node, self.nodes[target.node].starts);
-        if !partition_state.is_open((self.plan.nodes > 1).then_some(run)) {
+        let destination = (target.node, self.nodes[target.node].start_count);
+        if !partition_state.can_send((self.plan.nodes > 1).then_some(destination)) {
             return;
         }
-        partition_state.sent_to = run;
+        partition_state.destination = destination;
         let sequence = partition_state.next_sequence;
         let sent = self.new_batch(topic_partition, Some((id, sequence)));
-        if let Some(partition_state) = self.clients.producers[number].partitions.get_mut(&topic_partition) {
+        if let Some(partition_state) =
+            self.clients.producers[producer_index].partitions.get_mut(&topic_partition)
+        {
             partition_state.next_sequence += sent.count as i32;
-            let before = partition_state.batches;
-            partition_state.batches += 1;
-            partition_state.unacknowledged.push_back(Unacknowledged {
-                sent: sent.clone(),
-                batches_before: before,
+            let batches_before = partition_state.batches_sent;
+            partition_state.batches_sent += 1;
+            partition_state.unacknowledged.push_back(UnacknowledgedBatch {
+                batch: sent.clone(),
+                batches_before,
                 in_flight: 1,
             });
         }
-        let mut items =
-            vec![(target.group, RequestBatch { sent, producer: Some(number), duplicate_of: None })];
+        let mut items = vec![(
+            target.group,
+            RequestBatch { batch: sent, producer: Some(producer_index), duplicate_of: None },
+        )];
         if self.rng.random_bool(0.3) {
-            self.add_plain(&mut items, target);
+            self.add_non_idempotent_batch(&mut items, target);
         }
-        self.produce(number as u64, target, items);
+        self.produce(producer_index as u64, target, items);
     }
 
     /// Resends the unacknowledged batches in order on the producer's connection. In a cluster, where leaders
     /// change, it resends one batch at a time, as Kafka's producers do.
-    pub(crate) fn resend(&mut self, number: usize, topic_partition: TopicPartition, target: Target) {
+    pub(crate) fn resend(&mut self, producer_index: usize, topic_partition: TopicPartition, target: Target) {
         self.count("batches sent again");
-        let run = (target.node, self.nodes[target.node].starts);
-        let Some(partition_state) = self.clients.producers[number].partitions.get_mut(&topic_partition)
+        let destination = (target.node, self.nodes[target.node].start_count);
+        let Some(partition_state) =
+            self.clients.producers[producer_index].partitions.get_mut(&topic_partition)
         else {
             return;
         };
-        partition_state.sent_to = run;
+        partition_state.destination = destination;
         let count = if self.plan.nodes > 1 { 1 } else { partition_state.unacknowledged.len() };
-        partition_state.unacknowledged.iter_mut().take(count).for_each(|waiting| waiting.in_flight += 1);
-        let to_resend: Vec<SentBatch> =
-            partition_state.unacknowledged.iter().take(count).map(|waiting| waiting.sent.clone()).collect();
+        partition_state
+            .unacknowledged
+            .iter_mut()
+            .take(count)
+            .for_each(|unacknowledged| unacknowledged.in_flight += 1);
+        let to_resend: Vec<SentBatch> = partition_state
+            .unacknowledged
+            .iter()
+            .take(count)
+            .map(|unacknowledged| unacknowledged.batch.clone())
+            .collect();
         for sent in to_resend {
-            let item = RequestBatch { sent, producer: Some(number), duplicate_of: None };
-            self.produce(number as u64, target, vec![(target.group, item)]);
+            let item = RequestBatch { batch: sent, producer: Some(producer_index), duplicate_of: None };
+            self.produce(producer_index as u64, target, vec![(target.group, item)]);
         }
     }
 
     /// Deliberately sends a duplicate of an in-flight batch or of the last acknowledged batch.
     pub(crate) fn send_duplicate(&mut self) {
-        let number = self.rng.random_range(0..self.clients.producers.len());
+        let producer_index = self.rng.random_range(0..self.clients.producers.len());
         let Some((topic_partition, target)) = self.random_partition() else { return };
-        let Some(partition_state) = self.clients.producers[number].partitions.get_mut(&topic_partition)
+        let Some(partition_state) =
+            self.clients.producers[producer_index].partitions.get_mut(&topic_partition)
         else {
             return;
         };
         let newest = partition_state.unacknowledged.back_mut();
         let duplicate = match newest {
-            Some(waiting) if waiting.in_flight > 0 => {
-                waiting.in_flight += 1;
-                (waiting.sent.clone(), None)
+            Some(unacknowledged) if unacknowledged.in_flight > 0 => {
+                unacknowledged.in_flight += 1;
+                (unacknowledged.batch.clone(), None)
             }
             Some(_) => return,
-            None => match partition_state.last.clone() {
+            None => match partition_state.last_acknowledged.clone() {
                 Some((sent, base)) if self.model.is_retained(topic_partition, base) => (sent, Some(base)),
                 _ => return,
             },
         };
         self.count("batches repeated on purpose");
-        let item = RequestBatch { sent: duplicate.0, producer: Some(number), duplicate_of: duplicate.1 };
-        self.produce(number as u64, target, vec![(target.group, item)]);
+        let item =
+            RequestBatch { batch: duplicate.0, producer: Some(producer_index), duplicate_of: duplicate.1 };
+        self.produce(producer_index as u64, target, vec![(target.group, item)]);
     }
 
     /// Produces batches without a producer ID. They are never retried.
-    pub(crate) fn produce_plain(&mut self) {
+    pub(crate) fn produce_non_idempotent(&mut self) {
         let Some((_, target)) = self.random_partition() else { return };
         let mut items = Vec::new();
-        self.add_plain(&mut items, target);
-        self.add_plain(&mut items, target);
+        self.add_non_idempotent_batch(&mut items, target);
+        self.add_non_idempotent_batch(&mut items, target);
         if !items.is_empty() {
             self.produce(7, target, items);
         }
     }
 
-    fn add_plain(&mut self, items: &mut Vec<(RaftGroupId, RequestBatch)>, to: Target) {
+    fn add_non_idempotent_batch(
+        &mut self,
+        items: &mut Vec<(RaftGroupId, RequestBatch)>,
+        request_target: Target,
+    ) {
         let Some((topic_partition, target)) = self.random_partition() else { return };
-        let same = target.node == to.node && target.shard == to.shard;
-        if same && items.iter().all(|(group, _)| *group != target.group) {
+        let is_same_shard = target.node == request_target.node && target.shard == request_target.shard;
+        if is_same_shard && items.iter().all(|(group, _)| *group != target.group) {
             let sent = self.new_batch(topic_partition, None);
-            items.push((target.group, RequestBatch { sent, producer: None, duplicate_of: None }));
+            items.push((target.group, RequestBatch { batch: sent, producer: None, duplicate_of: None }));
         }
     }
 
-    pub(crate) fn produce(&mut self, connection: u64, to: Target, items: Vec<(RaftGroupId, RequestBatch)>) {
+    pub(crate) fn produce(
+        &mut self,
+        connection: u64,
+        request_target: Target,
+        items: Vec<(RaftGroupId, RequestBatch)>,
+    ) {
         self.count("produce");
         // With `acks=1`, a batch may be lost with its leader. Idempotent producers never use `acks=1` in a
         // cluster.
@@ -161,7 +196,7 @@ impl World {
                 .iter()
                 .map(|(group, item)| ProduceItem {
                     group: *group,
-                    records: item.sent.encode(),
+                    records: item.batch.encode(),
                     header: HeaderTrust::Claimed,
                     transaction: None,
                 })
@@ -175,7 +210,7 @@ impl World {
             _ => PendingRequest::Produce(items),
         };
         self.send_request(
-            to,
+            request_target,
             groups,
             connection,
             pending_request,
@@ -184,42 +219,54 @@ impl World {
         );
     }
 
-    fn request_producer_id(&mut self, number: usize) {
-        let Some(target) = self.random_shard_0() else { return };
-        if std::mem::replace(&mut self.clients.producers[number].has_request, true) {
+    fn request_producer_id(&mut self, producer_index: usize) {
+        let Some(target) = self.random_metadata_target() else { return };
+        if std::mem::replace(&mut self.clients.producers[producer_index].has_request, true) {
             return;
         }
-        let pending_request = PendingRequest::ProducerId(number);
-        self.send_request(target, Vec::new(), number as u64, pending_request, u64::MAX, Request::ProducerId);
+        let pending_request = PendingRequest::ProducerId(producer_index);
+        self.send_request(
+            target,
+            Vec::new(),
+            producer_index as u64,
+            pending_request,
+            u64::MAX,
+            Request::ProducerId,
+        );
     }
 
     /// Fetches one or two partitions from random offsets. At the end of a partition log, the fetch waits for
     /// more data.
     pub(crate) fn fetch_random(&mut self) {
-        let Some((_, to)) = self.random_partition() else { return };
-        let mut pending_request = Vec::new();
+        let Some((_, request_target)) = self.random_partition() else { return };
+        let mut requested_partitions = Vec::new();
         let mut items = Vec::new();
         for _ in 0..self.rng.random_range(1..=2) {
             let Some((topic_partition, target)) = self.random_partition() else { return };
-            let same = target.node == to.node && target.shard == to.shard;
-            if !same || items.iter().any(|item: &FetchItem| item.group == target.group) {
+            let is_same_shard = target.node == request_target.node && target.shard == request_target.shard;
+            if !is_same_shard || items.iter().any(|item: &FetchItem| item.group == target.group) {
                 continue;
             }
-            let floor = self.model.known_bounds(topic_partition);
+            let known_bounds = self.model.known_bounds(topic_partition);
             let offset = match self.rng.random_range(0..4) {
-                0 => floor.max_reported_high_watermark,
-                1 => floor.log_start,
+                0 => known_bounds.max_reported_high_watermark,
+                1 => known_bounds.log_start,
                 2 => 0,
-                _ => self.rng.random_range(floor.log_start..=floor.high_watermark.max(floor.log_start)),
+                _ => self.rng.random_range(
+                    known_bounds.log_start..=known_bounds.high_watermark.max(known_bounds.log_start),
+                ),
             };
             let max_bytes = [1, 600, 8_000, 1 << 20][self.rng.random_range(0..4)];
             // Read-ahead only serves a consumer that continues where its last fetch ended.
-            let next = self.fetched_to.get(&topic_partition).filter(|next| **next < floor.high_watermark);
-            let (offset, max_bytes) = match self.plan.reads_ahead && max_bytes != 600 {
+            let next = self
+                .next_fetch_offsets
+                .get(&topic_partition)
+                .filter(|next| **next < known_bounds.high_watermark);
+            let (offset, max_bytes) = match self.plan.has_read_ahead && max_bytes != 600 {
                 true => next.map_or((offset, max_bytes.min(3_000)), |next| (*next, 3_000)),
                 false => (offset, max_bytes),
             };
-            pending_request.push((topic_partition, offset, floor));
+            requested_partitions.push((topic_partition, offset, known_bounds));
             items.push(FetchItem { max_bytes, ..fetch_item(target.group, offset) });
         }
         if items.is_empty() {
@@ -238,10 +285,10 @@ impl World {
         };
         let groups = slice.items.iter().map(|item| item.group).collect();
         self.send_request(
-            to,
+            request_target,
             groups,
             11,
-            PendingRequest::Fetch(pending_request),
+            PendingRequest::Fetch(requested_partitions),
             u64::from(max_wait_ms),
             Request::Fetch(slice),
         );
@@ -256,9 +303,9 @@ impl World {
             2 => now_ms - self.rng.random_range(0..5_000),
             _ => -1,
         };
-        let floor = self.model.known_bounds(topic_partition);
+        let known_bounds = self.model.known_bounds(topic_partition);
         let query = offset_query(target.group, timestamp);
-        let pending_request = PendingRequest::ListOffsets(topic_partition, timestamp, floor);
+        let pending_request = PendingRequest::ListOffsets(topic_partition, timestamp, known_bounds);
         self.send_request(
             target,
             vec![target.group],
@@ -271,23 +318,26 @@ impl World {
 
     pub(crate) fn delete_records(&mut self) {
         let Some((topic_partition, target)) = self.random_partition() else { return };
-        let floor = self.model.known_bounds(topic_partition);
-        if floor.high_watermark == 0 || self.rng.random_bool(0.5) || self.is_compacted(topic_partition) {
+        let known_bounds = self.model.known_bounds(topic_partition);
+        if known_bounds.high_watermark == 0 || self.rng.random_bool(0.5) || self.is_compacted(topic_partition)
+        {
             return;
         }
-        let before = self.rng.random_range(floor.log_start..=floor.high_watermark.max(floor.log_start));
+        let before = self
+            .rng
+            .random_range(known_bounds.log_start..=known_bounds.high_watermark.max(known_bounds.log_start));
         self.delete_before(topic_partition, target, before);
     }
 
     pub(crate) fn delete_before(&mut self, topic_partition: TopicPartition, target: Target, before: i64) {
-        let floor = self.model.known_bounds(topic_partition);
+        let known_bounds = self.model.known_bounds(topic_partition);
         if let Some(partition) = self.model.partition(topic_partition) {
-            partition.delete_requested = partition.delete_requested.max(before);
+            partition.requested_delete_offset = partition.requested_delete_offset.max(before);
         }
         self.count("delete records");
         let items = vec![DeleteItem { group: target.group, before: KafkaOffset(before) }];
         let request = Request::DeleteRecords { items, timeout_ms: 5_000 };
-        let pending_request = PendingRequest::DeleteRecords(topic_partition, before, floor);
+        let pending_request = PendingRequest::DeleteRecords(topic_partition, before, known_bounds);
         self.send_request(target, vec![target.group], 3, pending_request, 5_000, request);
     }
 
@@ -306,11 +356,11 @@ impl World {
         let snapshot = self.random_snapshot()?;
         // Runs with several nodes and no reassignments are used to detect planted bugs with known seeds. They
         // therefore always use the topic that is never deleted.
-        let topic = match self.plan.reassigns || self.plan.nodes == 1 {
+        let topic = match self.plan.has_reassignments || self.plan.nodes == 1 {
             true => {
                 let topics = snapshot.topics.values().filter(|topic| &*topic.name != CONSUMER_OFFSETS);
                 let topics: Vec<_> = topics.collect();
-                topics.get(self.clients.next_call as usize % topics.len().max(1)).copied()
+                topics.get(self.clients.next_call_id as usize % topics.len().max(1)).copied()
             }
             false => snapshot.topic("kept"),
         }?;
@@ -329,12 +379,12 @@ impl World {
     /// and generation.
     pub(crate) fn commit_offset(&mut self, group: String) {
         let Some((topic_partition, target)) = self.partition_to_commit(&group) else { return };
-        if !self.clients.committing.insert((group.clone(), topic_partition)) {
+        if !self.clients.commits_in_flight.insert((group.clone(), topic_partition)) {
             return;
         }
         self.count("commit");
-        let offset = self.clients.next_call as i64;
-        self.model.commits.entry((group.clone(), topic_partition)).or_default().1.insert(offset);
+        let offset = self.clients.next_call_id as i64;
+        self.model.committed_offsets.entry((group.clone(), topic_partition)).or_default().1.insert(offset);
         let partition = OffsetCommitRequestPartition::default()
             .with_partition_index(topic_partition.1)
             .with_committed_offset(offset)
@@ -368,7 +418,7 @@ impl World {
     }
 
     /// Returns shard 0 of a random responsive node. Any node accepts metadata requests.
-    pub(crate) fn random_shard_0(&mut self) -> Option<Target> {
+    pub(crate) fn random_metadata_target(&mut self) -> Option<Target> {
         let snapshot = self.random_snapshot()?;
         self.target(node_number(snapshot.node), RaftGroupId::METADATA)
     }
@@ -378,22 +428,23 @@ impl World {
         &mut self,
         group: String,
         topic_partition: TopicPartition,
-        to: Target,
+        request_target: Target,
     ) {
         let topic = OffsetFetchRequestTopics::default()
             .with_topic_id(topic_partition.0)
             .with_partition_indexes(vec![topic_partition.1]);
-        let pending_request = OffsetFetchRequestGroup::default()
+        let request_group = OffsetFetchRequestGroup::default()
             .with_group_id(StrBytes::from_string(group.clone()).into())
             .with_topics(Some(vec![topic]));
-        let kind = OffsetFetchRequest::default().with_groups(vec![pending_request]).with_require_stable(true);
-        let request = group_request(to.group, RequestKind::OffsetFetch(kind), 10);
-        let floor = self.model.commits.get(&(group.clone(), topic_partition)).and_then(|known| known.0);
+        let kind = OffsetFetchRequest::default().with_groups(vec![request_group]).with_require_stable(true);
+        let request = group_request(request_target.group, RequestKind::OffsetFetch(kind), 10);
+        let min_offset =
+            self.model.committed_offsets.get(&(group.clone(), topic_partition)).and_then(|known| known.0);
         self.send_request(
-            to,
-            vec![to.group],
+            request_target,
+            vec![request_target.group],
             5,
-            PendingRequest::OffsetFetch(group, topic_partition, floor),
+            PendingRequest::OffsetFetch(group, topic_partition, min_offset),
             10_000,
             request,
         );

@@ -21,14 +21,14 @@ use chronik_net_codec::modern::{
     ModernResponse, ShareHeartbeat, Start,
 };
 use chronik_net_codec::{ErrorCode, Uuid};
-use chronik_tests::groups::{ACCEPT, FROM_START, REJECT, RELEASE};
-use chronik_tests::topics::{GROUP_RESOURCE, alter_request, text};
+use chronik_tests::groups::{ACCEPT, REJECT, RELEASE, SHARE_RESET_EARLIEST};
+use chronik_tests::topics::{GROUP_RESOURCE, alter_request, str_bytes};
 use chronik_wal::records::BatchBuilder;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::{CreateTopicsRequest, DeleteGroupsRequest};
 use rand::Rng;
 
-use super::consumers::SESSION_US;
+use super::consumers::SESSION_TIMEOUT_US;
 use super::dead_letters::{self, DeadLetters};
 use super::{PendingRequest, Target};
 use crate::setup::{WALL_START_MS, node_number};
@@ -47,8 +47,8 @@ const WRITE_TIMEOUT_US: u64 = 1_000_000;
 
 /// Returns the broker configs of a run with consumer and share groups.
 pub fn configs() -> impl Iterator<Item = (String, String)> {
-    let session_ms = SESSION_US / 1_000;
-    let own = [
+    let session_ms = SESSION_TIMEOUT_US / 1_000;
+    let numeric_configs = [
         ("group.min.session.timeout.ms", session_ms),
         // Use short intervals, so that groups rebalance and stabilize many times per run.
         ("group.consumer.min.heartbeat.interval.ms", 5),
@@ -64,10 +64,14 @@ pub fn configs() -> impl Iterator<Item = (String, String)> {
         ("share.coordinator.state.topic.num.partitions", 2),
         ("share.coordinator.write.timeout.ms", WRITE_TIMEOUT_US / 1_000),
     ];
-    let quick =
-        chronik_tests::groups::QUICK.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let creates = ("errors.deadletterqueue.auto.create.topics.enable".to_owned(), "true".to_owned());
-    quick.chain(own.map(|(name, value)| (name.to_owned(), value.to_string()))).chain([creates])
+    let quick_configs = chronik_tests::groups::SHORT_GROUP_INTERVALS
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let auto_create_config =
+        ("errors.deadletterqueue.auto.create.topics.enable".to_owned(), "true".to_owned());
+    quick_configs
+        .chain(numeric_configs.map(|(name, value)| (name.to_owned(), value.to_string())))
+        .chain([auto_create_config])
 }
 
 /// The members, and what they have seen.
@@ -77,7 +81,7 @@ pub struct ShareConsumers {
     acquired: BTreeMap<usize, Option<Vec<i64>>>,
     pub(crate) partitions: [Partition; USED_PARTITIONS],
     pub(crate) dead_letters: DeadLetters,
-    is_creating: bool,
+    is_create_in_flight: bool,
     is_assigned: bool,
     is_deleted: bool,
 }
@@ -85,16 +89,16 @@ pub struct ShareConsumers {
 #[derive(Debug, Default)]
 pub(crate) struct Partition {
     pub(crate) records: BTreeMap<i64, Record>,
-    start: i64,
+    start_offset: i64,
     /// Number of fetches whose outcome is unknown. Each may have acquired records that no member received.
-    lost_count: usize,
+    unknown_fetch_count: usize,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Record {
-    pub(crate) counts: BTreeSet<i16>,
-    /// The value of the partition's `lost_count` when this record was produced or last delivered.
-    lost_before: usize,
+    pub(crate) delivery_counts: BTreeSet<i16>,
+    /// The value of the partition's `unknown_fetch_count` when this record was produced or last delivered.
+    unknown_fetches_before: usize,
     pub(crate) may_be_accepted: bool,
     pub(crate) may_be_rejected: bool,
     accepted_us: Option<u64>,
@@ -105,9 +109,9 @@ pub(crate) struct Record {
 pub enum ShareConsumerRequest {
     /// A metadata change that the members need.
     Create,
-    /// A batch for a partition, with the partition's `lost_count`.
+    /// A batch for a partition, with the partition's `unknown_fetch_count`.
     Produce(usize, usize),
-    /// A fetch in which a member also accepts these offsets, with the partition's `lost_count`.
+    /// A fetch in which a member also accepts these offsets, with the partition's `unknown_fetch_count`.
     Fetch(usize, Vec<i64>, usize),
     /// A request to the group coordinator.
     Group,
@@ -116,7 +120,7 @@ pub enum ShareConsumerRequest {
 }
 
 impl World {
-    pub(crate) fn deliveries_max(&self) -> i16 {
+    pub(crate) fn delivery_count_limit(&self) -> i16 {
         if self.plan.seed.is_multiple_of(3) { 3 } else { 10 }
     }
 
@@ -132,8 +136,8 @@ impl World {
                 return snapshot.topic(TOPIC).map(|topic| topic.id);
             }
             None => {
-                let limit = self.deliveries_max().to_string();
-                let mut configs = vec![FROM_START, ("share.delivery.count.limit", &limit)];
+                let limit = self.delivery_count_limit().to_string();
+                let mut configs = vec![SHARE_RESET_EARLIEST, ("share.delivery.count.limit", &limit)];
                 if self.plan.dead_letters {
                     configs.push(("errors.deadletterqueue.topic.name", dead_letters::TOPIC));
                     configs.push(("errors.deadletterqueue.copy.record.enable", "true"));
@@ -141,24 +145,26 @@ impl World {
                 ControllerRequest::IncrementalAlterConfigs(alter_request(GROUP_RESOURCE, TOPIC, &configs))
             }
             Some(TOPIC) => {
-                let short_segments = self.plan.tiers.then_some(("segment.ms", "300"));
+                let short_segments = self.plan.has_tiered_storage.then_some(("segment.ms", "300"));
                 let configs =
                     self.tiering_configs().into_iter().chain(short_segments).map(|(name, value)| {
-                        CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+                        CreatableTopicConfig::default()
+                            .with_name(str_bytes(name))
+                            .with_value(Some(str_bytes(value)))
                     });
                 let topic = CreatableTopic::default()
                     .with_configs(configs.collect())
-                    .with_name(text(TOPIC).into())
+                    .with_name(str_bytes(TOPIC).into())
                     .with_num_partitions(PARTITIONS as i32)
-                    .with_replication_factor(self.plan.replicas() as i16);
+                    .with_replication_factor(self.plan.replication_factor() as i16);
                 ControllerRequest::CreateTopics(CreateTopicsRequest::default().with_topics(vec![topic]))
             }
             Some(name) => ControllerRequest::AutoCreate(vec![name.to_owned()]),
         };
         self.consumers.last_disruption_us = self.now_us();
         let target = self
-            .random_shard_0()
-            .filter(|_| !std::mem::replace(&mut self.share_consumers.is_creating, true))?;
+            .random_metadata_target()
+            .filter(|_| !std::mem::replace(&mut self.share_consumers.is_create_in_flight, true))?;
         let request =
             Request::Controller { request: Box::new(request), timeout_ms: REQUEST_TIMEOUT_MS as u32 };
         self.send_request(
@@ -205,24 +211,26 @@ impl World {
         }
     }
 
-    fn produce_to_share_topic(&mut self, partition: usize, to: Target) {
+    fn produce_to_share_topic(&mut self, partition: usize, target: Target) {
         let mut batch = BatchBuilder::new();
         for _ in 0..BATCH_RECORDS {
             batch.push(WALL_START_MS, None, Some(VALUE));
         }
         let item = ProduceItem {
-            group: to.group,
+            group: target.group,
             records: batch.build().expect("a batch"),
             header: HeaderTrust::Claimed,
             transaction: None,
         };
         let request =
             Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: 5_000, items: vec![item] });
-        let operation =
-            ShareConsumerRequest::Produce(partition, self.share_consumers.partitions[partition].lost_count);
+        let operation = ShareConsumerRequest::Produce(
+            partition,
+            self.share_consumers.partitions[partition].unknown_fetch_count,
+        );
         self.send_request(
-            to,
-            vec![to.group],
+            target,
+            vec![target.group],
             14,
             PendingRequest::ShareConsumer(operation),
             REQUEST_TIMEOUT_MS,
@@ -230,7 +238,7 @@ impl World {
         );
     }
 
-    fn send_share_fetch(&mut self, member: usize, to: Target) {
+    fn send_share_fetch(&mut self, member: usize, target: Target) {
         let Some(acquired_offsets) =
             self.share_consumers.acquired.entry(member).or_insert(Some(Vec::new())).take()
         else {
@@ -265,7 +273,8 @@ impl World {
             range_records: 4,
             budget,
         };
-        let items = vec![ShareItem { partition: to.group, acknowledged, is_fetched: true, is_new: false }];
+        let items =
+            vec![ShareItem { partition: target.group, acknowledged, is_fetched: true, is_new: false }];
         let slice = ShareSlice {
             group: TOPIC.into(),
             holder: Holder { member: member.to_string().into(), session: 1 },
@@ -275,11 +284,11 @@ impl World {
         let pending_request = PendingRequest::ShareConsumer(ShareConsumerRequest::Fetch(
             member,
             accepted,
-            partition.lost_count,
+            partition.unknown_fetch_count,
         ));
         self.send_request(
-            to,
-            vec![to.group],
+            target,
+            vec![target.group],
             member as u64,
             pending_request,
             REQUEST_TIMEOUT_MS,
@@ -287,12 +296,12 @@ impl World {
         );
     }
 
-    pub(crate) fn on_share_consumer_unknown(&mut self, operation: &ShareConsumerRequest) {
+    pub(crate) fn on_share_consumer_outcome_unknown(&mut self, operation: &ShareConsumerRequest) {
         match operation {
-            ShareConsumerRequest::Create => self.share_consumers.is_creating = false,
+            ShareConsumerRequest::Create => self.share_consumers.is_create_in_flight = false,
             ShareConsumerRequest::Fetch(member, ..) => {
                 self.share_consumers.acquired.remove(member);
-                self.share_consumers.partitions[member % USED_PARTITIONS].lost_count += 1;
+                self.share_consumers.partitions[member % USED_PARTITIONS].unknown_fetch_count += 1;
             }
             ShareConsumerRequest::Produce(..)
             | ShareConsumerRequest::Group
@@ -308,25 +317,25 @@ impl World {
         reply: Reply,
     ) -> Result<(), String> {
         match (operation, reply) {
-            (ShareConsumerRequest::Produce(partition, lost_before), Reply::Produce(outcomes))
+            (ShareConsumerRequest::Produce(partition, unknown_fetches_before), Reply::Produce(outcomes))
                 if outcomes[0].error == ErrorCode::None =>
             {
                 let (first, records) =
                     (outcomes[0].base_offset.0, &mut self.share_consumers.partitions[partition].records);
                 for offset in first..first + BATCH_RECORDS {
-                    records.entry(offset).or_insert(Record { lost_before, ..Record::default() });
+                    records.entry(offset).or_insert(Record { unknown_fetches_before, ..Record::default() });
                 }
             }
-            (ShareConsumerRequest::Fetch(member, accepted, lost_before), Reply::Share(rows)) => {
+            (ShareConsumerRequest::Fetch(member, accepted, unknown_fetches_before), Reply::Share(rows)) => {
                 let now_us = self.now_us();
                 let partition = &mut self.share_consumers.partitions[member % USED_PARTITIONS];
-                partition.lost_count += usize::from(
+                partition.unknown_fetch_count += usize::from(
                     !rows[0].fault.is_none() || now_us + 1_000 >= requested_us + WRITE_TIMEOUT_US,
                 );
                 for offset in accepted.into_iter().filter(|_| rows[0].acknowledge_fault.is_none()) {
                     partition.records.entry(offset).or_default().accepted_us.get_or_insert(now_us);
                 }
-                self.check_delivery(member, requested_us, lost_before, &rows[0])?;
+                self.check_delivery(member, requested_us, unknown_fetches_before, &rows[0])?;
             }
             (ShareConsumerRequest::DeadLetters, Reply::Fetch(outcomes)) => {
                 self.on_dead_letters_read(&outcomes[0])?
@@ -349,7 +358,7 @@ impl World {
                 }
                 other => return Err(format!("{other:?}")),
             },
-            (operation, _) => self.on_share_consumer_unknown(&operation),
+            (operation, _) => self.on_share_consumer_outcome_unknown(&operation),
         }
         Ok(())
     }
@@ -358,12 +367,12 @@ impl World {
         &mut self,
         member: usize,
         requested_us: u64,
-        lost_before: usize,
+        unknown_fetches_before: usize,
         delivery: &Delivery,
     ) -> Result<(), String> {
         let (bytes, limit, mut acquired_offsets) =
-            (delivery.records.0.concat(), self.deliveries_max(), Vec::new());
-        let sent: Vec<i64> = chronik_wal_format::batch::batches(&bytes)
+            (delivery.records.0.concat(), self.delivery_count_limit(), Vec::new());
+        let returned_offsets: Vec<i64> = chronik_wal_format::batch::batches(&bytes)
             .flatten()
             .flat_map(|(info, _)| info.base_offset.0..info.next_offset().0)
             .collect();
@@ -374,16 +383,16 @@ impl World {
             let record =
                 self.share_consumers.partitions[member % USED_PARTITIONS].records.entry(offset).or_default();
             if count > limit
-                || !sent.contains(&offset)
+                || !returned_offsets.contains(&offset)
                 || record.accepted_us.is_some_and(|at_us| at_us < requested_us)
-                || !record.counts.insert(count)
+                || !record.delivery_counts.insert(count)
             {
                 return Err(format!(
                     "invalid delivery of offset {offset} with delivery count {count}; the response has \
-                     offsets {sent:?}: {record:?}"
+                     offsets {returned_offsets:?}: {record:?}"
                 ));
             }
-            record.lost_before = lost_before;
+            record.unknown_fetches_before = unknown_fetches_before;
             acquired_offsets.push(offset);
         }
         self.share_consumers.acquired.insert(member, Some(acquired_offsets));
@@ -391,7 +400,7 @@ impl World {
     }
 
     fn check_start_offset(&mut self, row: &Start) -> Result<(), String> {
-        let (limit, number) = (self.deliveries_max() as usize, row.partition as usize);
+        let (limit, number) = (self.delivery_count_limit() as usize, row.partition as usize);
         let in_progress = self
             .share_consumers
             .acquired
@@ -401,14 +410,16 @@ impl World {
             })
             .count();
         let partition = &mut self.share_consumers.partitions[number];
-        partition.start = partition.start.max(row.start_offset);
+        partition.start_offset = partition.start_offset.max(row.start_offset);
         let is_lost = |record: &Record| {
-            let seen = record.counts.last().map_or(0, |count| *count as usize);
+            let last_delivery_count = record.delivery_counts.last().map_or(0, |count| *count as usize);
             !record.may_be_accepted
                 && !record.may_be_rejected
-                && seen + in_progress + partition.lost_count - record.lost_before < limit
+                && last_delivery_count + in_progress + partition.unknown_fetch_count
+                    - record.unknown_fetches_before
+                    < limit
         };
-        let lost = partition.records.range(..partition.start).find(|(_, record)| is_lost(record));
+        let lost = partition.records.range(..partition.start_offset).find(|(_, record)| is_lost(record));
         lost.map_or(Ok(()), |lost| {
             Err(format!("the start offset {row:?} has passed an unprocessed record: {lost:?}"))
         })
@@ -416,13 +427,16 @@ impl World {
 
     /// Returns whether all records have been processed and the share group has been deleted. Called after the
     /// faults have ended.
-    pub(crate) fn share_consumers_are_done(&mut self) -> bool {
-        let has_more =
-            self.share_consumers.partitions.iter().any(|one| one.records.range(one.start..).next().is_some());
+    pub(crate) fn poll_share_consumers_done(&mut self) -> bool {
+        let has_more = self
+            .share_consumers
+            .partitions
+            .iter()
+            .any(|partition| partition.records.range(partition.start_offset..).next().is_some());
         if has_more {
             self.share_consumer_step();
-        } else if !self.share_consumers.is_deleted && self.pending.is_empty() {
-            let request = DeleteGroupsRequest::default().with_groups_names(vec![text(TOPIC).into()]);
+        } else if !self.share_consumers.is_deleted && self.pending_requests.is_empty() {
+            let request = DeleteGroupsRequest::default().with_groups_names(vec![str_bytes(TOPIC).into()]);
             self.send_to_coordinator_of(
                 TOPIC,
                 PendingRequest::ShareConsumer(ShareConsumerRequest::Group),

@@ -16,7 +16,7 @@ use rand::rngs::SmallRng;
 pub(crate) const SOURCE_EPOCH: i32 = 5_700;
 
 /// The producer ids of the transactional producers.
-const TRANSACTIONAL_IDS: std::ops::Range<i64> = 1_000..1_003;
+const TXN_PRODUCER_IDS: std::ops::Range<i64> = 1_000..1_003;
 
 /// Returns the value of the source's record at an offset.
 pub(crate) fn source_value(offset: i64) -> Vec<u8> {
@@ -36,7 +36,7 @@ pub(crate) struct SourceLog {
     /// The batches by the offset that follows them.
     batches: BTreeMap<i64, BytesMut>,
     /// The offsets of the records of each open transaction, by producer.
-    open: BTreeMap<i64, Vec<i64>>,
+    open_transactions: BTreeMap<i64, Vec<i64>>,
     /// The first offset, the marker's offset and the producer of each aborted transaction.
     aborted: Vec<(i64, i64, i64)>,
     /// The offsets of the records that a consumer may get, and whether compaction has kept each.
@@ -46,26 +46,27 @@ pub(crate) struct SourceLog {
 
 impl SourceLog {
     /// Makes one random change. `producer` is the id of the producer without transactions.
-    pub(crate) fn change(&mut self, rng: &mut SmallRng, producer: i64, wall_ms: i64) {
-        let (transactional, count) = (rng.random_range(TRANSACTIONAL_IDS), rng.random_range(1..3));
+    pub(crate) fn apply_random_change(&mut self, rng: &mut SmallRng, producer: i64, wall_ms: i64) {
+        let (txn_producer_id, count) = (rng.random_range(TXN_PRODUCER_IDS), rng.random_range(1..3));
         match rng.random_range(0..40) {
             0..18 => {
                 let offsets = self.write(BatchBuilder::new(), producer, count, wall_ms);
                 self.committed.extend(offsets.map(|offset| (offset, true)));
             }
             18..26 => {
-                let offsets = self.write(BatchBuilder::new().transactional(), transactional, count, wall_ms);
-                self.open.entry(transactional).or_default().extend(offsets);
+                let offsets =
+                    self.write(BatchBuilder::new().transactional(), txn_producer_id, count, wall_ms);
+                self.open_transactions.entry(txn_producer_id).or_default().extend(offsets);
             }
-            26..36 => self.end_transaction(transactional, rng.random_bool(0.5), wall_ms),
+            26..36 => self.end_transaction(txn_producer_id, rng.random_bool(0.5), wall_ms),
             36..39 => self.compact(self.end - rng.random_range(1..12)),
-            _ => self.start = self.start.max(self.stable_end() - rng.random_range(0..60)),
+            _ => self.start = self.start.max(self.last_stable_offset() - rng.random_range(0..60)),
         }
     }
 
     /// Commits the open transactions.
-    pub(crate) fn finish(&mut self, wall_ms: i64) {
-        TRANSACTIONAL_IDS.for_each(|producer| self.end_transaction(producer, true, wall_ms));
+    pub(crate) fn commit_open_transactions(&mut self, wall_ms: i64) {
+        TXN_PRODUCER_IDS.for_each(|producer| self.end_transaction(producer, true, wall_ms));
     }
 
     fn write(
@@ -92,7 +93,7 @@ impl SourceLog {
     }
 
     fn end_transaction(&mut self, producer: i64, commits: bool, wall_ms: i64) {
-        let Some(offsets) = self.open.remove(&producer) else { return };
+        let Some(offsets) = self.open_transactions.remove(&producer) else { return };
         match commits {
             true => self.committed.extend(offsets.into_iter().map(|offset| (offset, true))),
             false => self.aborted.push((offsets[0], self.end, producer)),
@@ -104,20 +105,20 @@ impl SourceLog {
     fn compact(&mut self, offset: i64) {
         let Some((next, data)) = self.batches.range(offset + 1..).next() else { return };
         let (base, next) = (batch::peek(data).expect("a header").base_offset.0, *next);
-        if next < self.stable_end() && self.committed.contains_key(&base) {
+        if next < self.last_stable_offset() && self.committed.contains_key(&base) {
             self.batches.remove(&next);
             self.committed.extend((base..next).map(|offset| (offset, false)));
         }
     }
 
-    fn stable_end(&self) -> i64 {
-        self.open.values().map(|offsets| offsets[0]).min().unwrap_or(self.end)
+    fn last_stable_offset(&self) -> i64 {
+        self.open_transactions.values().map(|offsets| offsets[0]).min().unwrap_or(self.end)
     }
 
     /// Returns at most `count` batches from `offset` on, and the beginning of the next one.
     pub(crate) fn fetch(&self, offset: i64, count: usize) -> SourceResponse {
-        let stable_end = self.stable_end();
-        let mut found = self.batches.range(offset + 1..).take_while(|(next, _)| **next <= stable_end);
+        let last_stable_offset = self.last_stable_offset();
+        let mut found = self.batches.range(offset + 1..).take_while(|(next, _)| **next <= last_stable_offset);
         let mut records: Vec<u8> = found.by_ref().take(count).flat_map(|(_, data)| data.to_vec()).collect();
         records.extend(found.next().map_or(&[][..], |(_, data)| &data[..data.len() / 2]));
         let aborted = self.aborted.iter().filter(|(_, marker, _)| *marker >= offset);

@@ -10,15 +10,15 @@ use chronik_net_codec::modern::{
 const SUBTOPOLOGY: &str = "0";
 
 /// Converts a consumer group request into the equivalent streams group request.
-pub(crate) fn request(of_consumer: ModernRequest) -> ModernRequest {
-    let heartbeat = match of_consumer {
+pub(crate) fn to_streams_request(consumer_request: ModernRequest) -> ModernRequest {
+    let heartbeat = match consumer_request {
         ModernRequest::ConsumerGroupHeartbeat(heartbeat) => heartbeat,
-        ModernRequest::ConsumerGroupDescribe(pending_request) => {
-            return ModernRequest::StreamsGroupDescribe(pending_request);
+        ModernRequest::ConsumerGroupDescribe(describe_request) => {
+            return ModernRequest::StreamsGroupDescribe(describe_request);
         }
         other => return other,
     };
-    let part = Subtopology {
+    let subtopology = Subtopology {
         id: SUBTOPOLOGY.into(),
         sources: heartbeat.topic_names.unwrap_or_default(),
         ..Default::default()
@@ -29,8 +29,9 @@ pub(crate) fn request(of_consumer: ModernRequest) -> ModernRequest {
         member_id: heartbeat.member_id,
         member_epoch: heartbeat.member_epoch,
         rebalance_timeout_ms: heartbeat.rebalance_timeout_ms,
-        topology: (heartbeat.member_epoch == 0).then(|| Topology { epoch: 0, subtopologies: vec![part] }),
-        active: heartbeat.owned.map(|rows| renamed(rows, SUBTOPOLOGY.into())),
+        topology: (heartbeat.member_epoch == 0)
+            .then(|| Topology { epoch: 0, subtopologies: vec![subtopology] }),
+        active: heartbeat.owned.map(|rows| with_topic_key(rows, SUBTOPOLOGY.into())),
         standby: Some(Vec::new()),
         warmup: Some(Vec::new()),
         ..Default::default()
@@ -38,13 +39,15 @@ pub(crate) fn request(of_consumer: ModernRequest) -> ModernRequest {
 }
 
 /// Converts a streams group response into the equivalent consumer group response.
-pub(crate) fn response(to_instance: ModernResponse) -> ModernResponse {
-    match to_instance {
+pub(crate) fn to_consumer_response(streams_response: ModernResponse) -> ModernResponse {
+    match streams_response {
         ModernResponse::StreamsGroupHeartbeat(response) => {
             ModernResponse::ConsumerGroupHeartbeat(GroupHeartbeatResponse {
                 fault: response.fault,
                 member_epoch: response.member_epoch,
-                assignment: response.active.map(|rows| Assignment { topics: renamed(rows, Uuid::nil()) }),
+                assignment: response
+                    .active
+                    .map(|rows| Assignment { topics: with_topic_key(rows, Uuid::nil()) }),
                 ..Default::default()
             })
         }
@@ -59,7 +62,7 @@ pub(crate) fn response(to_instance: ModernResponse) -> ModernResponse {
     }
 }
 
-fn renamed<A, B: Clone>(rows: Vec<Partitions<A>>, of: B) -> Vec<Partitions<B>> {
+fn with_topic_key<A, B: Clone>(rows: Vec<Partitions<A>>, of: B) -> Vec<Partitions<B>> {
     rows.into_iter()
         .map(|row| Partitions { of: of.clone(), partitions: row.partitions, epochs: None })
         .collect()

@@ -26,11 +26,11 @@ use chronik_net_codec::messages::create_topics_request::{
 use chronik_net_codec::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use chronik_tests::topics::text;
+use chronik_tests::topics::str_bytes;
 use chronik_wal::records::BatchBuilder;
 use rand::Rng;
 
-use super::churn::CHURN;
+use super::churn::CHURN_TOPIC;
 use super::requests::group_request;
 use super::{PendingRequest, Target};
 use crate::setup::{WALL_START_MS, node_number};
@@ -43,7 +43,7 @@ pub(crate) const PARTITIONS: i32 = 3;
 /// Number of producers.
 const TXN_PRODUCERS: usize = 3;
 /// Transaction timeout, longer than any client stays inactive.
-const TIMEOUT_MS: i32 = 20_000;
+const TRANSACTION_TIMEOUT_MS: i32 = 20_000;
 pub(crate) const REQUEST_TIMEOUT_MS: u64 = 5_000;
 
 /// The outcome of a transaction.
@@ -62,7 +62,7 @@ pub(crate) enum TxnOutcome {
 enum Step {
     /// Adds partitions to the transaction: those that the producer will write to, and the group's
     /// `__consumer_offsets` partition. Used only with transaction version 1.
-    Add(Vec<(String, i32)>),
+    AddPartitions(Vec<(String, i32)>),
     Write(&'static str, i32),
     CommitOffset,
     End(bool),
@@ -78,7 +78,7 @@ pub enum TxnProducerRequest {
     Coordinator(usize),
     Write(usize),
     /// A write from a zombie: a producer whose transactional ID has been taken over.
-    ZombieWrites,
+    ZombieWrite,
     CommitOffset(usize),
 }
 
@@ -87,15 +87,15 @@ pub enum TxnProducerRequest {
 pub(crate) struct TxnProducer {
     version: i16,
     producer: Option<ProducerEpoch>,
-    spare: Option<i64>,
+    spare_producer_id: Option<i64>,
     has_request: bool,
     /// Sequential number of the current transaction.
-    pub(crate) number: u32,
+    pub(crate) txn_number: u32,
     /// The partitions that each transaction writes to, and its outcome.
     pub(crate) transactions: BTreeMap<u32, (Vec<i32>, TxnOutcome)>,
     steps: VecDeque<Step>,
     /// Whether the coordinator has added the partitions of the current transaction (version 1).
-    has_started: bool,
+    has_added_partitions: bool,
     /// The next sequence number of each partition.
     sequences: BTreeMap<(&'static str, i32), i32>,
 }
@@ -113,18 +113,18 @@ pub(crate) fn value(producer: usize, number: u32, partition: i32) -> [u8; 8] {
 }
 
 /// Decodes a [`value`] into its parts.
-pub(crate) fn origin(value: u64) -> (usize, u32, i32) {
+pub(crate) fn decode_value(value: u64) -> (usize, u32, i32) {
     ((value >> 48) as usize, (value >> 8) as u32, (value & 0xff) as i32)
 }
 
-pub(crate) fn id(producer: usize) -> String {
+pub(crate) fn transactional_id(producer: usize) -> String {
     format!("mover-{producer}")
 }
 
 impl World {
     /// Runs the next action of a random producer.
     pub(crate) fn step_random_txn_producer(&mut self) {
-        if !self.plan.transacts || !self.has_txn_topics() {
+        if !self.plan.has_transactions || !self.ensure_txn_topics() {
             return;
         }
         if self.txn_producers.all.is_empty() {
@@ -137,21 +137,21 @@ impl World {
     }
 
     /// Returns whether the required topics exist, and requests the creation of a missing one.
-    fn has_txn_topics(&mut self) -> bool {
+    fn ensure_txn_topics(&mut self) -> bool {
         let Some(snapshot) = self.random_snapshot() else { return false };
         let missing = [TOPIC, TRANSACTION_STATE, CONSUMER_OFFSETS]
             .into_iter()
-            .chain(self.plan.churns.then_some(CHURN))
+            .chain(self.plan.has_topic_churn.then_some(CHURN_TOPIC))
             .find(|name| snapshot.topic(name).is_none());
         let Some(name) = missing else { return true };
         if std::mem::replace(&mut self.txn_producers.is_creating, true) {
             return false;
         }
-        let Some(target) = self.random_shard_0() else {
+        let Some(target) = self.random_metadata_target() else {
             self.txn_producers.is_creating = false;
             return false;
         };
-        let request = if [TOPIC, CHURN].contains(&name) {
+        let request = if [TOPIC, CHURN_TOPIC].contains(&name) {
             self.txn_topic_request(name)
         } else {
             ControllerRequest::AutoCreate(vec![name.to_owned()])
@@ -171,9 +171,9 @@ impl World {
 
     fn txn_topic_request(&self, name: &str) -> ControllerRequest {
         let mut configs = vec![("segment.ms", "1000")];
-        if name == CHURN {
-            configs.extend(self.plan.retains.then_some(("retention.ms", "4000")));
-            if self.plan.compacts && self.plan.seed.is_multiple_of(3) {
+        if name == CHURN_TOPIC {
+            configs.extend(self.plan.has_retention.then_some(("retention.ms", "4000")));
+            if self.plan.has_compaction && self.plan.seed.is_multiple_of(3) {
                 configs.extend([("cleanup.policy", "compact,delete"), ("min.cleanable.dirty.ratio", "0.01")]);
             }
         } else if self.plan.seed.is_multiple_of(2) {
@@ -184,24 +184,24 @@ impl World {
             configs.extend(self.tiering_configs());
         }
         let config = |(name, value): (&str, &str)| {
-            CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+            CreatableTopicConfig::default().with_name(str_bytes(name)).with_value(Some(str_bytes(value)))
         };
         let topic = CreatableTopic::default()
-            .with_name(text(name).into())
-            .with_num_partitions(if name == CHURN { 1 } else { PARTITIONS })
-            .with_replication_factor(self.plan.replicas() as i16)
+            .with_name(str_bytes(name).into())
+            .with_num_partitions(if name == CHURN_TOPIC { 1 } else { PARTITIONS })
+            .with_replication_factor(self.plan.replication_factor() as i16)
             .with_configs(configs.into_iter().map(config).collect());
         ControllerRequest::CreateTopics(CreateTopicsRequest::default().with_topics(vec![topic]))
     }
 
     /// Returns whether every transaction has ended, and advances those that have not.
-    pub(crate) fn txn_producers_are_done(&mut self) -> bool {
+    pub(crate) fn poll_txn_producers_done(&mut self) -> bool {
         let mut are_done = true;
         for producer in 0..self.txn_producers.all.len() {
             let is_idle = self.txn_producers.all[producer].steps.is_empty()
                 && !self.txn_producers.all[producer].has_request;
             are_done &= is_idle;
-            if !is_idle && (!self.plan.churns || self.has_txn_topics()) {
+            if !is_idle && (!self.plan.has_topic_churn || self.ensure_txn_topics()) {
                 self.step_txn_producer(producer);
             }
         }
@@ -213,30 +213,30 @@ impl World {
             return;
         }
         let Some(producer) = self.txn_producers.all[txn_producer].producer else {
-            return self.begin_txn_producer(txn_producer);
+            return self.init_txn_producer(txn_producer);
         };
         let Some(step) = self.txn_producers.all[txn_producer].steps.front().cloned() else {
             return self.plan_transaction(txn_producer);
         };
         let version = self.txn_producers.all[txn_producer].version;
         match step {
-            Step::Add(partitions) => {
+            Step::AddPartitions(partitions) => {
                 let partitions =
                     partitions.iter().map(|(topic, partition)| (topic.as_str().into(), *partition));
                 let partitions = partitions.collect();
-                self.send_transaction(
+                self.send_to_txn_coordinator(
                     txn_producer,
                     TransactionOperation::Add { producer, partitions, version },
                 );
             }
             Step::Write(topic, partition) => {
-                let number = self.txn_producers.all[txn_producer].number;
+                let number = self.txn_producers.all[txn_producer].txn_number;
                 let sequence = self.txn_producers.all[txn_producer]
                     .sequences
                     .get(&(topic, partition))
                     .copied()
                     .unwrap_or(0);
-                self.write(
+                self.send_txn_write(
                     txn_producer,
                     TxnProducerRequest::Write(txn_producer),
                     producer,
@@ -247,15 +247,15 @@ impl World {
             }
             Step::CommitOffset => self.commit_txn_offset(txn_producer, producer),
             Step::End(commits) => {
-                let number = self.txn_producers.all[txn_producer].number;
+                let number = self.txn_producers.all[txn_producer].txn_number;
                 if commits
                     && let Some((_, outcome)) =
                         self.txn_producers.all[txn_producer].transactions.get_mut(&number)
                 {
                     *outcome = TxnOutcome::Unknown;
                 }
-                let spare = self.txn_producers.all[txn_producer].spare;
-                self.send_transaction(
+                let spare = self.txn_producers.all[txn_producer].spare_producer_id;
+                self.send_to_txn_coordinator(
                     txn_producer,
                     TransactionOperation::End { producer, commits, version, spare },
                 );
@@ -263,15 +263,19 @@ impl World {
         }
     }
 
-    fn begin_txn_producer(&mut self, producer: usize) {
-        let Some(spare) = self.txn_producers.all[producer].spare else {
-            let Some(target) = self.random_shard_0() else { return };
+    fn init_txn_producer(&mut self, producer: usize) {
+        let Some(spare) = self.txn_producers.all[producer].spare_producer_id else {
+            let Some(target) = self.random_metadata_target() else { return };
             self.txn_producers.all[producer].has_request = true;
             let pending_request = PendingRequest::TxnProducer(TxnProducerRequest::ProducerId(producer));
             return self.send_request(target, Vec::new(), 12, pending_request, u64::MAX, Request::ProducerId);
         };
-        let request = TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare: Some(spare) };
-        self.send_transaction(producer, request);
+        let request = TransactionOperation::Init {
+            timeout_ms: TRANSACTION_TIMEOUT_MS,
+            former: None,
+            spare: Some(spare),
+        };
+        self.send_to_txn_coordinator(producer, request);
     }
 
     /// Plans the next transaction. No transaction starts after the workload phase.
@@ -282,37 +286,43 @@ impl World {
         let mut partitions: Vec<i32> = (0..PARTITIONS).collect();
         partitions.remove(self.rng.random_range(0..partitions.len()));
         let commits = self.rng.random_bool(0.7);
-        let offsets = self
-            .random_snapshot()
-            .and_then(|snapshot| Some(snapshot.coordinator_partition(CONSUMER_OFFSETS, &id(producer))?.0));
-        let Some(offsets) = offsets else { return };
-        let this = &mut self.txn_producers.all[producer];
-        this.number += 1;
-        this.transactions.insert(this.number, (partitions.clone(), TxnOutcome::Aborted));
-        let churn = self.plan.churns.then_some((CHURN, 0));
+        let offsets_partition = self.random_snapshot().and_then(|snapshot| {
+            Some(snapshot.coordinator_partition(CONSUMER_OFFSETS, &transactional_id(producer))?.0)
+        });
+        let Some(offsets_partition) = offsets_partition else { return };
+        let state = &mut self.txn_producers.all[producer];
+        state.txn_number += 1;
+        state.transactions.insert(state.txn_number, (partitions.clone(), TxnOutcome::Aborted));
+        let churn = self.plan.has_topic_churn.then_some((CHURN_TOPIC, 0));
         let topic_partitions =
             churn.into_iter().chain(partitions.iter().map(|partition| (TOPIC, *partition))).chain(churn);
-        if this.version == 1 {
-            let offsets = (CONSUMER_OFFSETS.to_owned(), offsets);
-            let written = topic_partitions.clone().skip(usize::from(self.plan.churns));
-            let written = written.map(|(topic, partition)| (topic.to_owned(), partition));
-            this.steps.push_back(Step::Add(written.chain([offsets]).collect()));
+        if state.version == 1 {
+            let offsets_partition = (CONSUMER_OFFSETS.to_owned(), offsets_partition);
+            let written_partitions = topic_partitions.clone().skip(usize::from(self.plan.has_topic_churn));
+            let written_partitions =
+                written_partitions.map(|(topic, partition)| (topic.to_owned(), partition));
+            state
+                .steps
+                .push_back(Step::AddPartitions(written_partitions.chain([offsets_partition]).collect()));
         }
-        this.steps.extend(topic_partitions.map(|(topic, partition)| Step::Write(topic, partition)));
-        this.steps.extend([Step::CommitOffset, Step::End(commits)]);
+        state.steps.extend(topic_partitions.map(|(topic, partition)| Step::Write(topic, partition)));
+        state.steps.extend([Step::CommitOffset, Step::End(commits)]);
         self.count("transactions");
     }
 
-    fn send_transaction(&mut self, producer: usize, query: TransactionOperation) {
+    fn send_to_txn_coordinator(&mut self, producer: usize, operation: TransactionOperation) {
         let Some(snapshot) = self.random_snapshot() else { return };
-        let partition = snapshot.coordinator_partition(TRANSACTION_STATE, &id(producer));
+        let partition = snapshot.coordinator_partition(TRANSACTION_STATE, &transactional_id(producer));
         let Some(target) =
             partition.and_then(|(_, view)| self.target(node_number(view.leader?.node), view.group))
         else {
             return;
         };
         self.txn_producers.all[producer].has_request = true;
-        let request = Box::new(TransactionRequest { id: id(producer).as_str().into(), question: query });
+        let request = Box::new(TransactionRequest {
+            id: transactional_id(producer).as_str().into(),
+            question: operation,
+        });
         let request = Request::Transaction { partition: target.group, request };
         let pending_request = PendingRequest::TxnProducer(TxnProducerRequest::Coordinator(producer));
         self.send_request(target, vec![target.group], 12, pending_request, REQUEST_TIMEOUT_MS, request);
@@ -325,7 +335,7 @@ impl World {
         self.target(node_number(view.leader?.node), view.group)
     }
 
-    fn write(
+    fn send_txn_write(
         &mut self,
         txn_producer: usize,
         operation: TxnProducerRequest,
@@ -340,8 +350,11 @@ impl World {
         builder.push(WALL_START_MS + (self.now_us() / 1_000) as i64, Some(&value), Some(&value));
         let Ok(records) = builder.build() else { return };
         let adds = self.txn_producers.all[txn_producer].version == 2;
-        let transaction =
-            ProduceTransaction { id: id(txn_producer).as_str().into(), adds, knows_abortable: adds };
+        let transaction = ProduceTransaction {
+            id: transactional_id(txn_producer).as_str().into(),
+            adds,
+            knows_abortable: adds,
+        };
         let item = ProduceItem {
             group: target.group,
             records,
@@ -365,16 +378,16 @@ impl World {
 
     fn commit_txn_offset(&mut self, txn_producer: usize, producer: ProducerEpoch) {
         let Some(snapshot) = self.random_snapshot() else { return };
-        let Some(target) = self.coordinator(&id(txn_producer), &snapshot) else { return };
+        let Some(target) = self.coordinator(&transactional_id(txn_producer), &snapshot) else { return };
         let partition = TxnOffsetCommitRequestPartition::default()
-            .with_committed_offset(i64::from(self.txn_producers.all[txn_producer].number))
+            .with_committed_offset(i64::from(self.txn_producers.all[txn_producer].txn_number))
             .with_committed_metadata(None);
         let topic = TxnOffsetCommitRequestTopic::default()
-            .with_name(text(TOPIC).into())
+            .with_name(str_bytes(TOPIC).into())
             .with_partitions(vec![partition]);
         let request = TxnOffsetCommitRequest::default()
-            .with_transactional_id(text(&id(txn_producer)).into())
-            .with_group_id(text(&id(txn_producer)).into())
+            .with_transactional_id(str_bytes(&transactional_id(txn_producer)).into())
+            .with_group_id(str_bytes(&transactional_id(txn_producer)).into())
             .with_producer_id(producer.id.into())
             .with_producer_epoch(producer.epoch)
             .with_generation_id(-1)
@@ -387,10 +400,10 @@ impl World {
     }
 
     /// Handles a producer's request whose outcome is unknown. The producer will retry it.
-    pub(crate) fn on_txn_producer_unknown(&mut self, operation: &TxnProducerRequest) {
+    pub(crate) fn clear_txn_request_in_flight(&mut self, operation: &TxnProducerRequest) {
         match operation {
             TxnProducerRequest::CreateTopic => self.txn_producers.is_creating = false,
-            TxnProducerRequest::ZombieWrites | TxnProducerRequest::Churn => {}
+            TxnProducerRequest::ZombieWrite | TxnProducerRequest::Churn => {}
             TxnProducerRequest::ProducerId(producer)
             | TxnProducerRequest::Coordinator(producer)
             | TxnProducerRequest::Write(producer)
@@ -406,16 +419,14 @@ impl World {
         operation: TxnProducerRequest,
         reply: Reply,
     ) -> Result<(), String> {
-        self.on_txn_producer_unknown(&operation);
+        self.clear_txn_request_in_flight(&operation);
         match (operation, reply) {
             (
-                TxnProducerRequest::CreateTopic
-                | TxnProducerRequest::ZombieWrites
-                | TxnProducerRequest::Churn,
+                TxnProducerRequest::CreateTopic | TxnProducerRequest::ZombieWrite | TxnProducerRequest::Churn,
                 _,
             ) => Ok(()),
             (TxnProducerRequest::ProducerId(producer), Reply::ProducerId(given)) => {
-                self.txn_producers.all[producer].spare = given.ok();
+                self.txn_producers.all[producer].spare_producer_id = given.ok();
                 Ok(())
             }
             (TxnProducerRequest::Coordinator(producer), Reply::Transaction(result)) => {
@@ -424,9 +435,9 @@ impl World {
             (TxnProducerRequest::Write(producer), Reply::Produce(outcomes)) => {
                 let error = outcomes[0].error;
                 if error == ErrorCode::None {
-                    let this = &mut self.txn_producers.all[producer];
-                    if let Some(Step::Write(topic, partition)) = this.steps.pop_front() {
-                        *this.sequences.entry((topic, partition)).or_insert(0) += 1;
+                    let state = &mut self.txn_producers.all[producer];
+                    if let Some(Step::Write(topic, partition)) = state.steps.pop_front() {
+                        *state.sequences.entry((topic, partition)).or_insert(0) += 1;
                     }
                     self.count("transactional writes");
                     return Ok(());
@@ -453,26 +464,27 @@ impl World {
         txn_producer: usize,
         response: TransactionResponse,
     ) -> Result<(), String> {
-        let this = &mut self.txn_producers.all[txn_producer];
-        match (response, this.steps.front()) {
+        let state = &mut self.txn_producers.all[txn_producer];
+        match (response, state.steps.front()) {
             (TransactionResponse::Producer(producer), None) => {
-                (this.producer, this.spare, this.has_started) = (Some(producer), None, false);
-                this.sequences.clear();
+                (state.producer, state.spare_producer_id, state.has_added_partitions) =
+                    (Some(producer), None, false);
+                state.sequences.clear();
             }
-            (TransactionResponse::Added, Some(Step::Add(_))) => {
-                this.steps.pop_front();
-                this.has_started = true;
+            (TransactionResponse::Added, Some(Step::AddPartitions(_))) => {
+                state.steps.pop_front();
+                state.has_added_partitions = true;
             }
             (TransactionResponse::Producer(next), Some(Step::End(commits))) => {
                 let outcome = if *commits { TxnOutcome::Committed } else { TxnOutcome::Aborted };
-                if let Some((_, known)) = this.transactions.get_mut(&this.number) {
-                    *known = outcome;
+                if let Some((_, recorded_outcome)) = state.transactions.get_mut(&state.txn_number) {
+                    *recorded_outcome = outcome;
                 }
-                this.steps.clear();
-                this.has_started = false;
-                if this.version == 2 {
-                    this.producer = Some(next);
-                    this.sequences.clear();
+                state.steps.clear();
+                state.has_added_partitions = false;
+                if state.version == 2 {
+                    state.producer = Some(next);
+                    state.sequences.clear();
                 }
                 self.count(if outcome == TxnOutcome::Committed { "commits" } else { "aborts" });
             }
@@ -480,7 +492,10 @@ impl World {
                 return self.on_txn_producer_error(txn_producer, error);
             }
             (response, step) => {
-                return Err(format!("unexpected response to {step:?} of {}: {response:?}", id(txn_producer)));
+                return Err(format!(
+                    "unexpected response to {step:?} of {}: {response:?}",
+                    transactional_id(txn_producer)
+                ));
             }
         }
         Ok(())
@@ -518,7 +533,7 @@ impl World {
             }
             error => Err(format!(
                 "{} got the unexpected error {error:?}: {:?}",
-                id(producer),
+                transactional_id(producer),
                 self.txn_producers.all[producer]
             )),
         }
@@ -538,28 +553,37 @@ impl World {
     /// Hands the transactional ID to a new producer. The old producer may write once more, and no consumer
     /// may see that record.
     fn replace_txn_producer(&mut self, producer: usize) {
-        let this = &mut self.txn_producers.all[producer];
-        this.steps.clear();
-        let Some(old) = this.producer.take() else { return };
-        let sequences = std::mem::take(&mut this.sequences);
+        let state = &mut self.txn_producers.all[producer];
+        state.steps.clear();
+        let Some(old) = state.producer.take() else { return };
+        let sequences = std::mem::take(&mut state.sequences);
         // Skip the zombie write if it could legitimately be committed. This can happen in two cases. First, a
         // transaction whose commit is in flight may still include the write. Second, a version 1 client
         // learns of its commit before the partitions do, and keeps its epoch. Anything that it writes before
         // it begins the next transaction therefore becomes part of the committed one.
-        let is_unknown =
-            this.transactions.get(&this.number).is_some_and(|(_, outcome)| *outcome == TxnOutcome::Unknown);
-        let may_commit = is_unknown || (this.version == 1 && !this.has_started);
+        let is_unknown = state
+            .transactions
+            .get(&state.txn_number)
+            .is_some_and(|(_, outcome)| *outcome == TxnOutcome::Unknown);
+        let may_commit = is_unknown || (state.version == 1 && !state.has_added_partitions);
         if self.phase == Phase::Work && !may_commit && self.rng.random_bool(0.5) {
             self.count("zombies");
-            let this = &mut self.txn_producers.all[producer];
-            this.number += 1;
-            let number = this.number;
+            let state = &mut self.txn_producers.all[producer];
+            state.txn_number += 1;
+            let number = state.txn_number;
             let partition = self.rng.random_range(0..PARTITIONS);
             self.txn_producers.all[producer]
                 .transactions
                 .insert(number, (vec![partition], TxnOutcome::Aborted));
             let sequence = sequences.get(&(TOPIC, partition)).copied().unwrap_or(0);
-            self.write(producer, TxnProducerRequest::ZombieWrites, old, (TOPIC, partition), sequence, number);
+            self.send_txn_write(
+                producer,
+                TxnProducerRequest::ZombieWrite,
+                old,
+                (TOPIC, partition),
+                sequence,
+                number,
+            );
         }
     }
 }

@@ -19,10 +19,10 @@ pub(crate) const RESERVE_BYTES: u64 = 1 << 20;
 
 /// Virtual time within which deletions on full disks must take effect, and the interval at which they are
 /// retried.
-const DELETION_US: (u64, u64) = (30_000_000, 1_000_000);
+const DELETION_TIMEOUT_AND_RETRY_US: (u64, u64) = (30_000_000, 1_000_000);
 
 /// Downtime of a restored node, long enough for the other nodes to elect leaders.
-const RESTORE_US: u64 = 4_000_000;
+const RESTORE_DOWNTIME_US: u64 = 4_000_000;
 
 /// A kind of incident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum Incident {
     /// until its disk is replaced.
     Restore,
     /// No node may write the files of one partition, until the operator undoes that.
-    Denied,
+    WritesDenied,
     /// Every node lacks the oldest segment of one partition, until the operator puts it back.
     SegmentMissing,
     /// Every node lacks the WAL of its last shard, until the operator puts it back.
@@ -46,14 +46,14 @@ pub enum Incident {
 
 /// Progress of a run's incident.
 #[derive(Default)]
-pub struct Progress {
+pub struct IncidentProgress {
     /// The first node affected.
     node: usize,
     backup: Option<SimDisk>,
     /// Target log start offset of each partition.
     deletions: BTreeMap<TopicPartition, (RaftGroupId, i64)>,
     /// Times at which the deletions were first and last requested.
-    deleting_us: Option<(u64, u64)>,
+    deletion_requested_us: Option<(u64, u64)>,
 }
 
 impl World {
@@ -70,7 +70,7 @@ impl World {
             (Incident::FullDisks, 2, 0) => self.fill_disk((node + 1) % self.plan.nodes, RESERVE_BYTES / 2),
             // Produce more than the second disk has space for. The leaders must stop accepting records in
             // time.
-            (Incident::FullDisks, 2, _) => (0..4).for_each(|_| self.produce_plain()),
+            (Incident::FullDisks, 2, _) => (0..4).for_each(|_| self.produce_non_idempotent()),
             (Incident::Restore, 1, 0) => {
                 self.incident.backup = Some(self.nodes[node].disk.crash(CrashPolicy::SyncedOnly))
             }
@@ -90,10 +90,10 @@ impl World {
     fn restore(&mut self, node: usize) {
         let Some(backup) = self.incident.backup.take() else { return };
         self.count("disk restored");
-        self.forget_process(node, true);
+        self.terminate_process(node, true);
         self.nodes[node].disk = backup;
         self.observer.on_disk_restored(node);
-        self.queue.schedule_after(RESTORE_US, WorldEvent::Start(node));
+        self.queue.schedule_after(RESTORE_DOWNTIME_US, WorldEvent::Start(node));
     }
 
     /// Whether this node has been restored from a copy of its disk.
@@ -103,14 +103,15 @@ impl World {
 
     /// Deletes most records after the workload, while the disks are still full. Returns whether every replica
     /// has deleted them.
-    pub(crate) fn deletions_are_done(&mut self) -> Result<bool, String> {
+    pub(crate) fn poll_deletions_done(&mut self) -> Result<bool, String> {
         if self.plan.incident != Some(Incident::FullDisks) {
             return Ok(true);
         }
-        let (now_us, (longest_us, every_us)) = (self.now_us(), DELETION_US);
+        let (now_us, (timeout_us, retry_interval_us)) = (self.now_us(), DELETION_TIMEOUT_AND_RETRY_US);
         let topic_partitions = self.topic_partitions();
-        let (first_us, last_us) = *self.incident.deleting_us.get_or_insert((now_us, 0));
-        for (topic_partition, target) in topic_partitions.into_iter().filter(|_| now_us >= last_us + every_us)
+        let (first_us, last_us) = *self.incident.deletion_requested_us.get_or_insert((now_us, 0));
+        for (topic_partition, target) in
+            topic_partitions.into_iter().filter(|_| now_us >= last_us + retry_interval_us)
         {
             let before = self.model.known_bounds(topic_partition).high_watermark / 4 * 3;
             if !self.is_compacted(topic_partition) && before > 0 {
@@ -118,10 +119,10 @@ impl World {
                     *self.incident.deletions.entry(topic_partition).or_insert((target.group, before));
                 self.delete_before(topic_partition, target, before);
             }
-            self.incident.deleting_us = Some((first_us, now_us));
+            self.incident.deletion_requested_us = Some((first_us, now_us));
         }
         match self.replica_with_deleted_records() {
-            Some(reason) if now_us > first_us + longest_us => Err(reason),
+            Some(reason) if now_us > first_us + timeout_us => Err(reason),
             pending => Ok(pending.is_none()),
         }
     }
@@ -129,7 +130,7 @@ impl World {
     fn replica_with_deleted_records(&self) -> Option<String> {
         self.nodes.iter().find_map(|node| {
             self.incident.deletions.values().find_map(|(group, before)| {
-                let partition = node.hosts.iter().find_map(|host| host.shard.partitions().get(group))?;
+                let partition = node.shards.iter().find_map(|host| host.shard.partitions().get(group))?;
                 let (start, end) = (partition.log_start.0, partition.high_watermark.0);
                 (start < end.min(*before)).then(|| {
                     format!(

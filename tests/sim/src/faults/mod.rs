@@ -16,7 +16,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 
 use super::disk::clear_producer_snapshots;
-use super::node::{CLUSTER_ID_STORE_FAILED, OUTDATED};
+use super::node::{CLUSTER_ID_STORE_FAILED, OUTDATED_DATA_DIRECTORY};
 use super::setup::{PlantedBug, RunPlan};
 use super::world::{Phase, World, WorldEvent};
 
@@ -25,10 +25,10 @@ use super::world::{Phase, World, WorldEvent};
 pub const CLOCK_SKEW_MS_MAX: i64 = 1_500_000;
 
 /// Maximum number of disks lost in a run, one at a time.
-const LOSSES_MAX: u32 = 3;
+const DISK_LOSSES_MAX: u32 = 3;
 
 /// Maximum time after which a sent request can still take effect.
-pub(super) const REQUEST_US_MAX: u64 = 12_000_000;
+pub(super) const REQUEST_LIFETIME_US_MAX: u64 = 12_000_000;
 
 /// Time after a disk loss by which every peer connection to that node has detected the loss.
 const LOSS_DETECTION_US: u64 = 2_000_000;
@@ -39,16 +39,16 @@ pub struct ActiveFaults {
     crashes_left: u32,
     nodes: Vec<NodeFaults>,
     /// Number of disks that may still be lost, one at a time.
-    losses_left: u32,
+    disk_losses_left: u32,
     /// Time of the last disk loss.
-    lost_us: Option<u64>,
+    last_disk_loss_us: Option<u64>,
     /// Time at which a client last requested fewer replicas.
     replicas_reduced_us: Option<u64>,
     /// Counter of network partitions, so that the end of an older partition does not heal a newer one.
     network_partition_id: u64,
     /// Crash points of a scripted run: the disk operation at which the node crashes, and optionally the one
     /// at which it crashes again during recovery.
-    scripted: Option<(u64, Option<u64>)>,
+    scripted_crash_points: Option<(u64, Option<u64>)>,
 }
 
 /// Maximum duration of a clean shutdown of a single-node cluster. Such a shutdown waits only for the node's
@@ -61,10 +61,10 @@ struct NodeFaults {
     /// The injected fault that may crash the node, if any.
     crash_cause: Option<&'static str>,
     /// Whether a disk fault is active. It lasts until the next fault change.
-    disk_fault: bool,
+    has_disk_fault: bool,
     shards: u16,
     /// Start time of the clean shutdown in progress.
-    stopping_us: Option<u64>,
+    shutdown_started_us: Option<u64>,
     /// Whether a bit on the node's disk has been flipped.
     has_bit_flip: bool,
 }
@@ -77,9 +77,9 @@ impl ActiveFaults {
             let shards = if scripted.is_some() { 2 } else { rng.random_range(1..=3) };
             NodeFaults {
                 crash_cause: None,
-                disk_fault: false,
+                has_disk_fault: false,
                 shards,
-                stopping_us: None,
+                shutdown_started_us: None,
                 has_bit_flip: false,
             }
         };
@@ -87,24 +87,24 @@ impl ActiveFaults {
         Self {
             crashes_left: plan.crashes,
             nodes,
-            losses_left: LOSSES_MAX,
-            lost_us: None,
+            disk_losses_left: DISK_LOSSES_MAX,
+            last_disk_loss_us: None,
             replicas_reduced_us: None,
             network_partition_id: 0,
-            scripted,
+            scripted_crash_points: scripted,
         }
     }
 
     /// Whether a node's disk is currently slow or full.
     #[must_use]
     pub fn has_bad_disk(&self, node: usize) -> bool {
-        self.nodes[node].disk_fault
+        self.nodes[node].has_disk_fault
     }
 }
 
 impl World {
     pub(super) fn prepare_first_start(&mut self) {
-        if let Some((first, _)) = self.active_faults.scripted {
+        if let Some((first, _)) = self.active_faults.scripted_crash_points {
             self.nodes[0].disk.crash_after(first);
             self.active_faults.nodes[0].crash_cause = Some("scripted crash");
         }
@@ -118,18 +118,18 @@ impl World {
             1 => self.clients.interval_us_max * self.rng.random_range(2..40),
             _ => self.rng.random_range(20_000..1_200_000),
         };
-        self.queue.schedule_after(next_us, WorldEvent::ActiveFaults);
+        self.queue.schedule_after(next_us, WorldEvent::FaultStep);
         let node = self.rng.random_range(0..self.plan.nodes);
-        let active_faults = &mut self.active_faults.nodes[node];
-        if active_faults.disk_fault {
-            active_faults.disk_fault = false;
+        let node_faults = &mut self.active_faults.nodes[node];
+        if node_faults.has_disk_fault {
+            node_faults.has_disk_fault = false;
             self.clear_disk_faults(node);
             return Ok(());
         }
-        let busy = !self.nodes[node].is_up()
-            || active_faults.crash_cause.is_some()
-            || active_faults.stopping_us.is_some();
-        if self.phase != Phase::Work || busy || self.active_faults.scripted.is_some() {
+        let is_busy = !self.nodes[node].is_up()
+            || node_faults.crash_cause.is_some()
+            || node_faults.shutdown_started_us.is_some();
+        if self.phase != Phase::Work || is_busy || self.active_faults.scripted_crash_points.is_some() {
             return Ok(());
         }
         match self.rng.random_range(0..if self.plan.nodes == 1 { 10 } else { 20 }) {
@@ -138,7 +138,7 @@ impl World {
                 self.inject_crash(node)
             }
             6..8 if self.plan.disk_faults => {
-                self.active_faults.nodes[node].disk_fault = true;
+                self.active_faults.nodes[node].has_disk_fault = true;
                 self.inject_disk_fault(node);
                 Ok(())
             }
@@ -167,17 +167,17 @@ impl World {
     /// Pauses a process. The pause may be shorter or longer than an election and than the peer connection
     /// timeout.
     fn inject_pause(&mut self, node: usize) {
-        if self.nodes[node].paused {
+        if self.nodes[node].is_paused {
             return;
         }
         self.count("process paused");
         self.pause(node);
-        let for_us = [100_000, 700_000, 3_000_000][self.rng.random_range(0..3)];
-        let mut for_us = self.rng.random_range(10_000..for_us);
+        let duration_us = [100_000, 700_000, 3_000_000][self.rng.random_range(0..3)];
+        let mut duration_us = self.rng.random_range(10_000..duration_us);
         if self.plan.acls && self.rng.random_bool(0.2) {
-            for_us += STALENESS_MAX_MS * 1_000;
+            duration_us += STALENESS_MAX_MS * 1_000;
         }
-        self.queue.schedule_after(for_us, WorldEvent::Resume(node));
+        self.queue.schedule_after(duration_us, WorldEvent::Resume(node));
     }
 
     /// Cuts some of the network paths between a node and the others for a while.
@@ -187,42 +187,42 @@ impl World {
             0 => {
                 self.count("one way cut");
                 let other = others[self.rng.random_range(0..others.len())];
-                self.cut(node, other);
+                self.cut_direction(node, other);
             }
             1 => {
                 self.count("nobody is heard");
-                others.into_iter().for_each(|other| self.cut(other, node));
+                others.into_iter().for_each(|other| self.cut_direction(other, node));
             }
             2 => {
                 self.count("two apart");
                 let other = others[self.rng.random_range(0..others.len())];
-                self.cut(node, other);
-                self.cut(other, node);
+                self.cut_direction(node, other);
+                self.cut_direction(other, node);
             }
             _ => {
                 self.count("cut off");
                 for other in others {
-                    self.cut(node, other);
-                    self.cut(other, node);
+                    self.cut_direction(node, other);
+                    self.cut_direction(other, node);
                 }
             }
         }
         self.active_faults.network_partition_id += 1;
-        let for_us = [300_000, 1_000_000, 4_000_000][self.rng.random_range(0..3)];
+        let duration_us = [300_000, 1_000_000, 4_000_000][self.rng.random_range(0..3)];
         // Compaction must cope with a replica that lags for longer than tombstones are retained.
-        let times = if self.plan.compacts { 4 } else { 1 };
-        let mut for_us = self.rng.random_range(10_000..for_us) * times;
+        let duration_factor = if self.plan.has_compaction { 4 } else { 1 };
+        let mut duration_us = self.rng.random_range(10_000..duration_us) * duration_factor;
         if self.plan.acls && self.rng.random_bool(0.3) {
             // Longer than a node may authorize clients with stale ACLs.
-            for_us += STALENESS_MAX_MS * 1_500;
+            duration_us += STALENESS_MAX_MS * 1_500;
         }
-        self.queue.schedule_after(for_us, WorldEvent::Heal(self.active_faults.network_partition_id));
+        self.queue.schedule_after(duration_us, WorldEvent::Heal(self.active_faults.network_partition_id));
     }
 
     /// Heals all network partitions, if `network_partition_id` is the latest one.
-    pub(super) fn heal_network_partition(&mut self, cut: u64) {
-        if cut == self.active_faults.network_partition_id {
-            self.heal();
+    pub(super) fn heal_network_partition(&mut self, network_partition_id: u64) {
+        if network_partition_id == self.active_faults.network_partition_id {
+            self.heal_network();
         }
     }
 
@@ -246,9 +246,10 @@ impl World {
     }
 
     fn clear_disk_faults(&mut self, node: usize) {
-        let own = &mut self.nodes[node];
-        (own.delay_us_max, own.slow_write_us, own.is_wal_hung, own.are_files_hung) = (400, 0, false, false);
-        own.step_us = 0;
+        let sim_node = &mut self.nodes[node];
+        (sim_node.delay_us_max, sim_node.slow_write_us, sim_node.is_wal_hung, sim_node.are_files_hung) =
+            (400, 0, false, false);
+        sim_node.step_duration_us = 0;
         self.nodes[node].disk.set_faults(SimFaults::default());
     }
 
@@ -262,7 +263,7 @@ impl World {
             }
             1 => {
                 self.count("clean stop");
-                self.active_faults.nodes[node].stopping_us = Some(self.now_us());
+                self.active_faults.nodes[node].shutdown_started_us = Some(self.now_us());
                 self.nodes[node].stop(&mut self.rng);
                 Ok(())
             }
@@ -289,13 +290,13 @@ impl World {
     /// is a process kill or a power cut.
     pub(super) fn crash_nodes(&mut self, nodes: &[usize]) -> Result<(), String> {
         for &node in nodes {
-            let active_faults = &self.active_faults.nodes[node];
+            let node_faults = &self.active_faults.nodes[node];
             let is_busy = !self.nodes[node].is_up()
-                || active_faults.crash_cause.is_some()
-                || active_faults.stopping_us.is_some();
+                || node_faults.crash_cause.is_some()
+                || node_faults.shutdown_started_us.is_some();
             if self.phase == Phase::Work && !is_busy && self.rng.random_bool(0.75) {
                 self.count("killed");
-                self.take_down(node)?;
+                self.terminate_and_schedule_restart(node)?;
             }
         }
         Ok(())
@@ -306,31 +307,33 @@ impl World {
         // A node exits if it cannot store the cluster ID in its data directory. It is restarted once there is
         // free space.
         let is_full =
-            reason.starts_with(CLUSTER_ID_STORE_FAILED) && self.active_faults.nodes[node].disk_fault;
+            reason.starts_with(CLUSTER_ID_STORE_FAILED) && self.active_faults.nodes[node].has_disk_fault;
         if is_full {
-            self.active_faults.nodes[node].disk_fault = false;
+            self.active_faults.nodes[node].has_disk_fault = false;
             self.clear_disk_faults(node);
         }
-        let full = is_full.then_some("ended by a full disk");
-        let outdated = (reason.starts_with(OUTDATED) && self.was_restored(node)).then_some("found outdated");
-        let Some(crash_cause) = self.active_faults.nodes[node].crash_cause.take().or(full).or(outdated)
+        let full_disk_cause = is_full.then_some("ended by a full disk");
+        let outdated_cause = (reason.starts_with(OUTDATED_DATA_DIRECTORY) && self.was_restored(node))
+            .then_some("found outdated");
+        let Some(crash_cause) =
+            self.active_faults.nodes[node].crash_cause.take().or(full_disk_cause).or(outdated_cause)
         else {
             return Err(format!("node {node} exited without an injected fault: {reason}"));
         };
         self.count(crash_cause);
         self.trace(self.nodes[node].disk.steps());
-        self.take_down(node)
+        self.terminate_and_schedule_restart(node)
     }
 
     /// Handles the completion of a clean shutdown.
     pub(super) fn on_node_stopped(&mut self, node: usize) -> Result<(), String> {
-        let took_us =
-            self.active_faults.nodes[node].stopping_us.map_or(0, |began_us| self.now_us() - began_us);
-        if self.plan.nodes == 1 && took_us > STOP_US_MAX {
-            return Err(format!("a clean stop took {} ms", took_us / 1_000));
+        let elapsed_us =
+            self.active_faults.nodes[node].shutdown_started_us.map_or(0, |began_us| self.now_us() - began_us);
+        if self.plan.nodes == 1 && elapsed_us > STOP_US_MAX {
+            return Err(format!("a clean stop took {} ms", elapsed_us / 1_000));
         }
         let flips_bit = self.plan.bit_rot && self.may_lose_a_disk() && self.rng.random_bool(0.7);
-        self.take_down(node)?;
+        self.terminate_and_schedule_restart(node)?;
         if flips_bit {
             self.flip_wal_bit(node);
         }
@@ -344,17 +347,18 @@ impl World {
     fn flip_wal_bit(&mut self, node: usize) {
         let disk = &self.nodes[node].disk;
         let is_wal = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
-        let mut written = Vec::new();
+        let mut nonzero_positions = Vec::new();
         for path in disk.files().into_iter().filter(is_wal) {
             let contents = disk.contents(&path).unwrap_or_default();
             // Skip zero bytes, most of which were never written.
             let bytes = (0..contents.len()).filter(|position| contents[*position] != 0);
-            written.extend(bytes.map(|position| (path.clone(), position as u64)));
+            nonzero_positions.extend(bytes.map(|position| (path.clone(), position as u64)));
         }
-        if written.is_empty() {
+        if nonzero_positions.is_empty() {
             return;
         }
-        let (path, position) = written.swap_remove(self.rng.random_range(0..written.len()));
+        let (path, position) =
+            nonzero_positions.swap_remove(self.rng.random_range(0..nonzero_positions.len()));
         self.nodes[node].disk.flip_bit(&path, position, self.rng.random_range(0..8));
         self.active_faults.nodes[node].has_bit_flip = true;
         self.on_disk_lost();
@@ -365,26 +369,26 @@ impl World {
     pub(super) fn power_cut(&mut self) {
         self.count("power cut");
         for node in 0..self.plan.nodes {
-            self.replace_disk(node, CrashPolicy::SyncedOnly);
-            self.forget_process(node, true);
+            self.crash_disk(node, CrashPolicy::SyncedOnly);
+            self.terminate_process(node, true);
         }
         for node in 0..self.plan.nodes {
             self.queue.schedule_after(1_000, WorldEvent::Start(node));
         }
     }
 
-    fn take_down(&mut self, node: usize) -> Result<(), String> {
+    fn terminate_and_schedule_restart(&mut self, node: usize) -> Result<(), String> {
         self.check_segments(node)?;
-        self.active_faults.nodes[node].stopping_us = None;
+        self.active_faults.nodes[node].shutdown_started_us = None;
         let is_power_cut = self.apply_crash_policy(node);
-        self.forget_process(node, is_power_cut);
-        let longest_us = if self.plan.nodes == 1 { 50_000 } else { 2_000_000 };
-        let delay_us = self.rng.random_range(1_000..longest_us);
+        self.terminate_process(node, is_power_cut);
+        let restart_delay_us_max = if self.plan.nodes == 1 { 50_000 } else { 2_000_000 };
+        let delay_us = self.rng.random_range(1_000..restart_delay_us_max);
         self.queue.schedule_after(delay_us, WorldEvent::Start(node));
         Ok(())
     }
 
-    pub(super) fn forget_process(&mut self, node: usize, is_power_cut: bool) {
+    pub(super) fn terminate_process(&mut self, node: usize, is_power_cut: bool) {
         self.note_process_exit(node, is_power_cut);
         self.nodes[node].terminate();
         self.observer.on_node_exit(node);
@@ -398,29 +402,29 @@ impl World {
         let kind = if self.plan.power_cuts { self.rng.random_range(0..5) } else { 0 };
         let kind = if self.may_lose_power(node) { kind } else { 0 };
         match kind {
-            _ if self.wipe(node) => {}
+            _ if self.maybe_wipe_disk(node) => {}
             0 => {
                 self.count("process killed");
                 self.nodes[node].disk.revive();
             }
             1 | 2 => {
                 self.count("power cut");
-                self.replace_disk(node, CrashPolicy::SyncedOnly);
+                self.crash_disk(node, CrashPolicy::SyncedOnly);
             }
             _ => {
                 self.count("power cut, torn");
-                self.replace_disk(node, CrashPolicy::Random);
+                self.crash_disk(node, CrashPolicy::Random);
             }
         }
         self.clear_disk_faults(node);
-        self.active_faults.nodes[node].disk_fault = false;
+        self.active_faults.nodes[node].has_disk_fault = false;
         kind != 0
     }
 
     /// May replace the node's disk with an empty one, so that the node returns as a new incarnation. Returns
     /// whether it did.
-    fn wipe(&mut self, node: usize) -> bool {
-        if !self.plan.wipes || !self.may_lose_a_disk() || self.rng.random_bool(0.5) {
+    fn maybe_wipe_disk(&mut self, node: usize) -> bool {
+        if !self.plan.has_disk_wipes || !self.may_lose_a_disk() || self.rng.random_bool(0.5) {
             return false;
         }
         self.on_disk_lost();
@@ -433,9 +437,9 @@ impl World {
         self.active_faults.nodes[node].has_bit_flip = false;
         self.report.disk_steps += self.nodes[node].disk.steps();
         self.nodes[node].disk = SimDisk::new(self.rng.next_u64());
-        self.nodes[node].disks += 1;
-        if self.plan.planted != Some(PlantedBug::WipedVotes) {
-            self.nodes[node].directory[15] += 0x10;
+        self.nodes[node].disk_replacements += 1;
+        if self.plan.planted_bug != Some(PlantedBug::WipedNodeKeepsIdentity) {
+            self.nodes[node].directory_id[15] += 0x10;
         }
     }
 
@@ -443,29 +447,31 @@ impl World {
     /// data of all previously lost disks must have been restored. Losing two of three copies at once would
     /// lose the majority.
     fn may_lose_a_disk(&self) -> bool {
-        let formed = !self.model.topics.is_empty();
-        formed
+        let has_cluster_formed = !self.model.topics.is_empty();
+        has_cluster_formed
             && !self.is_reducing_replicas()
-            && self.active_faults.losses_left > 0
+            && self.active_faults.disk_losses_left > 0
             && !self.has_reduced_replicas()
             && self.incomplete_membership().is_none()
     }
 
     /// Whether a request for fewer replicas can still take effect.
     fn is_reducing_replicas(&self) -> bool {
-        self.active_faults.replicas_reduced_us.is_some_and(|at_us| self.now_us() < at_us + REQUEST_US_MAX)
+        self.active_faults
+            .replicas_reduced_us
+            .is_some_and(|at_us| self.now_us() < at_us + REQUEST_LIFETIME_US_MAX)
     }
 
     fn on_disk_lost(&mut self) {
-        self.active_faults.losses_left -= 1;
-        self.active_faults.lost_us = Some(self.now_us());
+        self.active_faults.disk_losses_left -= 1;
+        self.active_faults.last_disk_loss_us = Some(self.now_us());
     }
 
     /// Whether a client may request fewer replicas for a partition. This is not allowed right after a disk
     /// loss, because the leader may not have detected the loss yet and would still count on that replica.
-    pub(super) fn may_reduce_replicas(&mut self) -> bool {
+    pub(super) fn try_allow_replica_reduction(&mut self) -> bool {
         let now_us = self.now_us();
-        if self.active_faults.lost_us.is_some_and(|at_us| now_us < at_us + LOSS_DETECTION_US) {
+        if self.active_faults.last_disk_loss_us.is_some_and(|at_us| now_us < at_us + LOSS_DETECTION_US) {
             return false;
         }
         self.active_faults.replicas_reduced_us = Some(now_us);
@@ -479,24 +485,24 @@ impl World {
     /// the new partition would never have a quorum (core/docs/safety.md, rule 27). While the number may be
     /// reduced, adding a partition and losing a disk are therefore mutually exclusive, as they are for a
     /// request for fewer replicas.
-    pub(super) fn may_add_partition(&mut self) -> bool {
+    pub(super) fn try_allow_new_partition(&mut self) -> bool {
         let now_us = self.now_us();
         if !self.is_reducing_replicas() && !self.has_reduced_replicas() {
             return true;
         }
         let has_bit_flip =
             |node: usize| self.active_faults.nodes[node].has_bit_flip && !self.nodes[node].is_up();
-        if self.is_any_disk_unknown() || (0..self.plan.nodes).any(has_bit_flip) {
+        if self.has_unregistered_disk() || (0..self.plan.nodes).any(has_bit_flip) {
             return false;
         }
         self.active_faults.replicas_reduced_us = Some(now_us);
         true
     }
 
-    fn replace_disk(&mut self, node: usize, crash_policy: CrashPolicy) {
+    fn crash_disk(&mut self, node: usize, crash_policy: CrashPolicy) {
         self.report.disk_steps += self.nodes[node].disk.steps();
         self.nodes[node].disk = self.nodes[node].disk.crash(crash_policy);
-        if self.plan.planted == Some(PlantedBug::ProducerSnapshotsLost) {
+        if self.plan.planted_bug == Some(PlantedBug::ProducerSnapshotsLost) {
             clear_producer_snapshots(&self.nodes[node].disk);
         }
     }
@@ -507,7 +513,7 @@ impl World {
         if self.plan.incident.is_some() && self.nodes[node].is_up() {
             return Ok(());
         }
-        if self.plan.reshard && self.phase == Phase::Work && self.rng.random_bool(0.25) {
+        if self.plan.has_resharding && self.phase == Phase::Work && self.rng.random_bool(0.25) {
             self.active_faults.nodes[node].shards = self.rng.random_range(1..=4);
             self.count("another shard count");
         }
@@ -544,15 +550,15 @@ impl World {
             }
             Err(_) if self.mistake.is_active => {
                 self.count("start refused");
-                self.check_destroyed(node)
+                self.check_destroyed_batches(node)
             }
             Err(reason) => Err(format!("node {node} does not start: {reason}")),
         }
     }
 
     fn arm_startup_crash(&mut self, node: usize) {
-        if let Some((_, second)) = self.active_faults.scripted {
-            if self.nodes[node].starts == 1
+        if let Some((_, second)) = self.active_faults.scripted_crash_points {
+            if self.nodes[node].start_count == 1
                 && let Some(second) = second
             {
                 self.nodes[node].disk.crash_after(second);
@@ -560,8 +566,9 @@ impl World {
             }
             return;
         }
-        let may_crash =
-            self.phase == Phase::Work && self.active_faults.crashes_left > 0 && self.nodes[node].starts > 0;
+        let may_crash = self.phase == Phase::Work
+            && self.active_faults.crashes_left > 0
+            && self.nodes[node].start_count > 0;
         if may_crash && self.active_faults.nodes[node].crash_cause.is_none() && self.rng.random_bool(0.3) {
             self.active_faults.crashes_left -= 1;
             self.active_faults.nodes[node].crash_cause = Some("crash in or after a start");
@@ -577,11 +584,11 @@ impl World {
         self.network.delay_us_max = 400;
         for node in 0..self.plan.nodes {
             self.active_faults.nodes[node].crash_cause = None;
-            self.active_faults.nodes[node].disk_fault = false;
+            self.active_faults.nodes[node].has_disk_fault = false;
             self.nodes[node].disk.revive();
             self.clear_disk_faults(node);
             self.resume(node);
         }
-        self.heal();
+        self.heal_network();
     }
 }

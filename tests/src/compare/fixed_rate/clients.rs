@@ -10,7 +10,7 @@ use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{ChildStdout, Command, Stdio};
 
 /// A small young generation whose survivors are promoted early, so that the clients pause for only 2 to 4 ms.
-const JVM: [&str; 8] = [
+const JVM_OPTIONS: [&str; 8] = [
     "-Xms3g",
     "-Xmx3g",
     "-Xmn128m",
@@ -33,13 +33,13 @@ pub(super) struct Measurement {
     pub(super) report: Value,
     pub(super) broker_cpu_seconds: f64,
     pub(super) client_cpu_seconds: f64,
-    pub(super) machine: CpuUse,
+    pub(super) machine_cpu: CpuUse,
 }
 
 impl Clients {
     pub(super) fn start() -> Self {
         let mut command = Command::new("java");
-        command.args(JVM).args(["-cp", &toolchain::java_classes(), "FixedRate"]);
+        command.args(JVM_OPTIONS).args(["-cp", &toolchain::java_classes(), "FixedRate"]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = Process::spawn("FixedRate", &mut command).expect("java starts");
         let output = BufReader::new(process.child().stdout.take().expect("the output is piped")).lines();
@@ -59,7 +59,7 @@ impl Clients {
             report: serde_json::from_str(&self.line_starting_with("{")).expect("the result is JSON"),
             broker_cpu_seconds: after.0 - before.0,
             client_cpu_seconds: after.1 - before.1,
-            machine: after.2.since(before.2),
+            machine_cpu: after.2.since(before.2),
         }
     }
 

@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `Lost` | an acknowledged record is not in the partition's final read |
 //! | `Inconsistent` | an offset held two values, in two reads or in a read and an acknowledgement |
-//! | `Vanished` | a record that a consumer received is not in the final read, so it was served before it was committed |
+//! | `DirtyRead` | a record that a consumer received is not in the final read, so it was served before it was committed |
 //! | `Duplicate` | a value is stored at two offsets |
 //! | `Reordered` | a producer's records are not in the order in which it sent them |
 //! | `RealTime` | a record was acknowledged before another was sent, but has the higher offset |
 //! | `Rejected` | a record that was definitely rejected was read |
-//! | `Invented` | a value was read that no producer sent |
+//! | `NeverSent` | a value was read that no producer sent |
 //! | `Backward`, `Skipped` | a consumer's position moved back or skipped ahead, within a poll or across polls |
 //!
 //! Offsets have no gaps, because these workloads use no control batches, compaction or deletion.
@@ -25,15 +25,15 @@ const EXAMPLES_MAX: usize = 5;
 /// A kind of anomaly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "the table in the module documentation describes each variant")]
-pub enum Kind {
+pub enum AnomalyKind {
     Lost,
     Inconsistent,
-    Vanished,
+    DirtyRead,
     Duplicate,
     Reordered,
     RealTime,
     Rejected,
-    Invented,
+    NeverSent,
     Backward,
     Skipped,
 }
@@ -42,19 +42,19 @@ pub enum Kind {
 #[derive(Debug, Clone, Default)]
 pub struct Findings {
     /// Number of occurrences of each kind, with descriptions of the first few.
-    pub anomalies: BTreeMap<Kind, (usize, Vec<String>)>,
+    pub anomalies: BTreeMap<AnomalyKind, (usize, Vec<String>)>,
     /// Number of acknowledged records.
     pub acknowledged: usize,
     /// Number of sends with an unknown outcome, and how many of those are in the partition log.
-    pub unknown: (usize, usize),
+    pub unknown_outcomes: (usize, usize),
     /// Number of records read by consumers, excluding the final reads.
-    pub read: usize,
+    pub records_read: usize,
     /// Number of partitions.
     pub partitions: usize,
 }
 
 impl Findings {
-    fn add(&mut self, kind: Kind, text: impl FnOnce() -> String) {
+    fn add(&mut self, kind: AnomalyKind, text: impl FnOnce() -> String) {
         let (count, examples) = self.anomalies.entry(kind).or_default();
         *count += 1;
         if examples.len() < EXAMPLES_MAX {
@@ -65,7 +65,7 @@ impl Findings {
     /// Fails the test if there is any anomaly, or if fewer than `min_count` records were acknowledged or read.
     pub fn assert_clean(&self, min_count: usize) {
         assert!(self.anomalies.is_empty(), "{self:#?}");
-        let enough = self.acknowledged >= min_count && self.read >= min_count;
+        let enough = self.acknowledged >= min_count && self.records_read >= min_count;
         assert!(enough, "too few records were acknowledged or read for the check to be meaningful: {self:?}");
     }
 }
@@ -77,9 +77,9 @@ pub fn check(history: &History) -> Findings {
     let topic_partitions: BTreeSet<&TopicPartition> =
         history.sends.iter().map(|send| &send.topic_partition).collect();
     findings.partitions = topic_partitions.len();
-    findings.read = history.polls.iter().map(|poll| poll.records.len()).sum();
+    findings.records_read = history.polls.iter().map(|poll| poll.records.len()).sum();
     for topic_partition in topic_partitions {
-        let last = history.last_reads.iter().rfind(|(of, _)| of == topic_partition);
+        let last = history.final_reads.iter().rfind(|(read_partition, _)| read_partition == topic_partition);
         let (_, last) = last.unwrap_or_else(|| panic!("there is no final read of {topic_partition:?}"));
         let sends: Vec<&Send> =
             history.sends.iter().filter(|send| send.topic_partition == *topic_partition).collect();
@@ -107,9 +107,9 @@ impl Partition<'_> {
         self.check_acknowledgements(&log, findings);
         self.check_reads(&log, &by_value, findings);
         self.check_duplicates(&by_value, findings);
-        let offset_of = log.iter().rev().map(|(offset, value)| (*value, *offset)).collect();
-        self.check_producer_order(&offset_of, findings);
-        self.check_real_time_order(&offset_of, findings);
+        let offset_by_value = log.iter().rev().map(|(offset, value)| (*value, *offset)).collect();
+        self.check_producer_order(&offset_by_value, findings);
+        self.check_real_time_order(&offset_by_value, findings);
     }
 
     fn check_acknowledgements(&self, log: &BTreeMap<i64, u64>, findings: &mut Findings) {
@@ -119,23 +119,23 @@ impl Partition<'_> {
                 Outcome::Acknowledged(offset) => {
                     findings.acknowledged += 1;
                     if !present.contains(&send.value) {
-                        findings.add(Kind::Lost, || format!("{send:?}"));
+                        findings.add(AnomalyKind::Lost, || format!("{send:?}"));
                     } else if let Some(offset) = offset
                         && log.get(&offset) != Some(&send.value)
                     {
                         let stored = log.get(&offset);
-                        findings.add(Kind::Inconsistent, || {
+                        findings.add(AnomalyKind::Inconsistent, || {
                             format!("{send:?}, but that offset holds {stored:?}")
                         });
                     }
                 }
                 Outcome::Rejected if present.contains(&send.value) => {
-                    findings.add(Kind::Rejected, || format!("{send:?}"));
+                    findings.add(AnomalyKind::Rejected, || format!("{send:?}"));
                 }
                 Outcome::Rejected => {}
                 Outcome::Unknown => {
-                    findings.unknown.0 += 1;
-                    findings.unknown.1 += usize::from(present.contains(&send.value));
+                    findings.unknown_outcomes.0 += 1;
+                    findings.unknown_outcomes.1 += usize::from(present.contains(&send.value));
                 }
             }
         }
@@ -153,13 +153,13 @@ impl Partition<'_> {
             for (offset, value) in &poll.records {
                 match log.get(offset) {
                     Some(stored) if stored == value => {}
-                    Some(stored) => findings.add(Kind::Inconsistent, || {
+                    Some(stored) => findings.add(AnomalyKind::Inconsistent, || {
                         format!(
                             "{topic_partition:?} at {offset}: consumer {} got {value}, the final read has {stored}",
                             poll.consumer
                         )
                     }),
-                    None => findings.add(Kind::Vanished, || {
+                    None => findings.add(AnomalyKind::DirtyRead, || {
                         format!(
                             "{topic_partition:?} at {offset}: consumer {} got {value}, the final read has nothing",
                             poll.consumer
@@ -167,13 +167,13 @@ impl Partition<'_> {
                     }),
                 }
                 match by_value.get(value) {
-                    None => findings.add(Kind::Invented, || {
+                    None => findings.add(AnomalyKind::NeverSent, || {
                         format!(
                             "{topic_partition:?} at {offset}: a consumer read {value}, which no producer sent"
                         )
                     }),
                     Some(send) if send.outcome == Outcome::Rejected && !log.values().any(|v| v == value) => {
-                        findings.add(Kind::Rejected, || format!("{send:?} was read at {offset}"));
+                        findings.add(AnomalyKind::Rejected, || format!("{send:?} was read at {offset}"));
                     }
                     Some(_) => {}
                 }
@@ -183,20 +183,22 @@ impl Partition<'_> {
 
     /// Checks the final read for duplicate values and for values that no producer sent.
     fn check_duplicates(&self, by_value: &BTreeMap<u64, &Send>, findings: &mut Findings) {
-        let mut first_at: BTreeMap<u64, i64> = BTreeMap::new();
+        let mut first_offset_by_value: BTreeMap<u64, i64> = BTreeMap::new();
         for (offset, value) in self.final_read {
-            if let Some(first) = first_at.insert(*value, *offset) {
-                findings.add(Kind::Duplicate, || {
+            if let Some(first) = first_offset_by_value.insert(*value, *offset) {
+                findings.add(AnomalyKind::Duplicate, || {
                     format!("{:?}: {value} at {first} and {offset}", self.topic_partition)
                 });
             }
             if !by_value.contains_key(value) {
-                findings.add(Kind::Invented, || format!("{:?} at {offset}: {value}", self.topic_partition));
+                findings.add(AnomalyKind::NeverSent, || {
+                    format!("{:?} at {offset}: {value}", self.topic_partition)
+                });
             }
         }
         for (index, (offset, _)) in self.final_read.iter().enumerate() {
             if i64::try_from(index).ok() != Some(*offset) {
-                findings.add(Kind::Skipped, || {
+                findings.add(AnomalyKind::Skipped, || {
                     format!(
                         "{:?}: the final read has offset {offset} at position {index}",
                         self.topic_partition
@@ -208,14 +210,14 @@ impl Partition<'_> {
     }
 
     /// Checks that each producer's records appear in the partition log in the order in which they were sent.
-    fn check_producer_order(&self, offset_of: &BTreeMap<u64, i64>, findings: &mut Findings) {
-        let mut last_of: BTreeMap<u32, (i64, u64)> = BTreeMap::new();
+    fn check_producer_order(&self, offset_by_value: &BTreeMap<u64, i64>, findings: &mut Findings) {
+        let mut last_by_producer: BTreeMap<u32, (i64, u64)> = BTreeMap::new();
         for send in &self.sends {
-            let Some(offset) = offset_of.get(&send.value) else { continue };
-            if let Some((before, value)) = last_of.insert(send.producer, (*offset, send.value))
+            let Some(offset) = offset_by_value.get(&send.value) else { continue };
+            if let Some((before, value)) = last_by_producer.insert(send.producer, (*offset, send.value))
                 && before > *offset
             {
-                findings.add(Kind::Reordered, || {
+                findings.add(AnomalyKind::Reordered, || {
                     format!(
                         "{:?}: {value} at {before} was sent before {} at {offset}",
                         self.topic_partition, send.value
@@ -227,21 +229,23 @@ impl Partition<'_> {
 
     /// Checks real-time order: a record that was sent after another record was acknowledged must have the
     /// higher offset. Walks the records from the highest offset down.
-    fn check_real_time_order(&self, offset_of: &BTreeMap<u64, i64>, findings: &mut Findings) {
+    fn check_real_time_order(&self, offset_by_value: &BTreeMap<u64, i64>, findings: &mut Findings) {
         let acknowledged = self.sends.iter().filter_map(|send| match send.outcome {
-            Outcome::Acknowledged(_) => Some((*offset_of.get(&send.value)?, *send)),
+            Outcome::Acknowledged(_) => Some((*offset_by_value.get(&send.value)?, *send)),
             _ => None,
         });
         let by_offset: BTreeMap<i64, &Send> = acknowledged.collect();
         let mut earliest: Option<(Duration, &Send)> = None;
         for (_, send) in by_offset.into_iter().rev() {
-            if let Some((completed, above)) = earliest
-                && completed < send.invoked
+            if let Some((completed, higher_send)) = earliest
+                && completed < send.invoked_at
             {
-                findings.add(Kind::RealTime, || format!("{send:?} has a lower offset than {above:?}"));
+                findings.add(AnomalyKind::RealTime, || {
+                    format!("{send:?} has a lower offset than {higher_send:?}")
+                });
             }
-            if earliest.is_none_or(|(completed, _)| send.completed < completed) {
-                earliest = Some((send.completed, send));
+            if earliest.is_none_or(|(completed, _)| send.completed_at < completed) {
+                earliest = Some((send.completed_at, send));
             }
         }
     }
@@ -252,17 +256,17 @@ fn check_positions(history: &History, findings: &mut Findings) {
     let mut next: BTreeMap<(u32, &TopicPartition), (u64, i64)> = BTreeMap::new();
     for poll in &history.polls {
         let key = (poll.consumer, &poll.topic_partition);
-        let known = next.get(&key).filter(|(assignment, _)| *assignment == poll.assignment);
+        let known = next.get(&key).filter(|(assignment, _)| *assignment == poll.assignment_number);
         let mut expected = known.map(|(_, offset)| *offset);
         for (offset, _) in &poll.records {
             match expected {
-                Some(wanted) if *offset < wanted => findings.add(Kind::Backward, || {
+                Some(wanted) if *offset < wanted => findings.add(AnomalyKind::Backward, || {
                     format!(
                         "consumer {} of {:?}: went back to {offset}, expected {wanted}",
                         poll.consumer, poll.topic_partition
                     )
                 }),
-                Some(wanted) if *offset > wanted => findings.add(Kind::Skipped, || {
+                Some(wanted) if *offset > wanted => findings.add(AnomalyKind::Skipped, || {
                     format!(
                         "consumer {} of {:?}: skipped to {offset}, expected {wanted}",
                         poll.consumer, poll.topic_partition
@@ -273,7 +277,7 @@ fn check_positions(history: &History, findings: &mut Findings) {
             expected = Some(offset + 1);
         }
         if let Some(offset) = expected {
-            next.insert(key, (poll.assignment, offset));
+            next.insert(key, (poll.assignment_number, offset));
         }
     }
 }

@@ -8,76 +8,87 @@ mod table;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use chronik_tests::{lock, number, report};
+use chronik_tests::{env_number, lock, report};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 use self::site::{Fixture, RECORDS};
-use self::table::{FAULTS, Fault, TARGETS, copy, head, resolve};
+use self::table::{FAULTS, Fault, TARGETS, copy, read_prefix, resolve};
 
 /// Time for which nodes run with a mistake that keeps records from being served. A replica is replaced sooner.
-const OBSERVATION: Duration = Duration::from_secs(4);
+const OBSERVATION_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug)]
 struct Case {
     target: &'static str,
     fault: Fault,
     /// The mistake is made on the nodes up to this id.
-    affected: i32,
+    affected_nodes: i32,
     seed: u64,
 }
 
 /// Returns the cases for a cluster of this size, in the order that the seed selects.
 fn cases(nodes: i32) -> Vec<Case> {
-    let (mut rng, mut cases) = (SmallRng::seed_from_u64(number("CHRONIK_SEED").unwrap_or(1)), Vec::new());
+    let (mut rng, mut cases) = (SmallRng::seed_from_u64(env_number("CHRONIK_SEED").unwrap_or(1)), Vec::new());
     for target in TARGETS {
         for fault in FAULTS {
-            cases.extend((1..=nodes).map(|affected| Case { target, fault, affected, seed: rng.random() }));
+            cases.extend((1..=nodes).map(|affected_nodes| Case {
+                target,
+                fault,
+                affected_nodes,
+                seed: rng.random(),
+            }));
         }
     }
     cases.shuffle(&mut rng);
     cases
 }
 
-/// Runs one case. `others` has the original data directory of another node for each node.
-fn run(fixture: &mut Fixture, others: &[std::path::PathBuf], case: Case) {
-    let Case { target, fault, affected, seed } = case;
+/// Runs one case. `other_data_dirs` has the original data directory of another node for each node.
+fn run(fixture: &mut Fixture, other_data_dirs: &[std::path::PathBuf], case: Case) {
+    let Case { target, fault, affected_nodes, seed } = case;
     fixture.reset();
-    let paths: Vec<_> =
-        (1..=affected).map(|id| (id, fixture.path(id, target), fixture.cluster.log(id).len())).collect();
+    let paths: Vec<_> = (1..=affected_nodes)
+        .map(|id| (id, fixture.path(id, target), fixture.cluster.log(id).len()))
+        .collect();
     for (id, path, _) in &paths {
-        let same =
-            fixture.saved("older", *id).join(path.strip_prefix(fixture.cluster.data_dir(*id)).unwrap());
-        let older = if same.exists() { same } else { resolve(&fixture.saved("older", *id), target) };
-        fault.apply(path, &older, &resolve(&others[*id as usize - 1], target), seed);
+        let older_counterpart =
+            fixture.saved_dir("older", *id).join(path.strip_prefix(fixture.cluster.data_dir(*id)).unwrap());
+        let older = if older_counterpart.exists() {
+            older_counterpart
+        } else {
+            resolve(&fixture.saved_dir("older", *id), target)
+        };
+        fault.apply(path, &older, &resolve(&other_data_dirs[*id as usize - 1], target), seed);
     }
-    let mistaken: Vec<_> = paths.iter().map(|(_, path, _)| head(path).ok()).collect();
+    let faulty_contents: Vec<_> = paths.iter().map(|(_, path, _)| read_prefix(path).ok()).collect();
     // Older records in the WAL are leftovers in recycled segments.
-    let mut before = fixture.on_disk("log");
-    before.extend(fixture.on_disk("wal").into_iter().filter(|(_, offset)| *offset >= RECORDS - 2));
+    let mut before = fixture.offsets_on_disk("log");
+    before.extend(fixture.offsets_on_disk("wal").into_iter().filter(|(_, offset)| *offset >= RECORDS - 2));
 
     fixture.spawn();
-    let ends = fixture.wait_served(OBSERVATION);
+    let end_offsets = fixture.wait_served(OBSERVATION_TIME);
     // Older data directories on a majority are a restored backup, which is indistinguishable from an earlier time.
-    let is_restore = target.is_empty() && fault == Fault::OlderCopy && 2 * affected as usize > others.len();
+    let is_restore =
+        target.is_empty() && fault == Fault::OlderCopy && 2 * affected_nodes as usize > other_data_dirs.len();
     assert!(
-        is_restore || ends.iter().flatten().all(|end| *end == RECORDS),
-        "a shortened partition is served: {ends:?}"
+        is_restore || end_offsets.iter().flatten().all(|end| *end == RECORDS),
+        "a shortened partition is served: {end_offsets:?}"
     );
     let running = fixture.running();
     fixture.kill();
-    let after = &fixture.on_disk("log") | &fixture.on_disk("wal");
+    let after = &fixture.offsets_on_disk("log") | &fixture.offsets_on_disk("wal");
     assert!(before.is_subset(&after), "the last copies of {:?} were destroyed", &before - &after);
 
-    for ((id, path, log_bytes), mistaken) in paths.into_iter().zip(mistaken) {
+    for ((id, path, log_bytes), faulty_contents) in paths.into_iter().zip(faulty_contents) {
         // A node that did not need a file may have written a new one, and replacing that would be a second mistake.
         let log = fixture.cluster.log(id).split_off(log_bytes);
         let was_not_needed =
-            ends == [Some(RECORDS); 2] || (target.ends_with(".wal") && !log.contains("corrupt"));
-        let is_unchanged = mistaken.is_some() && head(&path).ok() == mistaken;
+            end_offsets == [Some(RECORDS); 2] || (target.ends_with(".wal") && !log.contains("corrupt"));
+        let is_unchanged = faulty_contents.is_some() && read_prefix(&path).ok() == faulty_contents;
         if !running.contains(&id) || !was_not_needed || is_unchanged {
-            copy(&resolve(&fixture.saved("original", id), target), &path);
+            copy(&resolve(&fixture.saved_dir("original", id), target), &path);
         }
     }
     fixture.spawn();
@@ -93,11 +104,13 @@ fn run_part(nodes: i32, first: usize, stride: usize) -> Vec<Case> {
     cases.retain(|case| wanted.split('|').any(|part| format!("{case:?}").contains(part)));
     // For a single node, the other node is that of another cluster.
     let second =
-        (nodes == 1 && cases.iter().any(|case| case.fault == Fault::OtherNodes)).then(|| Fixture::new(1));
-    let others: Vec<_> =
-        (1..=nodes).map(|id| second.as_ref().unwrap_or(&fixture).saved("original", id % nodes + 1)).collect();
+        (nodes == 1 && cases.iter().any(|case| case.fault == Fault::OtherNodeCopy)).then(|| Fixture::new(1));
+    let other_data_dirs: Vec<_> = (1..=nodes)
+        .map(|id| second.as_ref().unwrap_or(&fixture).saved_dir("original", id % nodes + 1))
+        .collect();
     cases.retain(|case| {
-        let has_failed = catch_unwind(AssertUnwindSafe(|| run(&mut fixture, &others, *case))).is_err();
+        let has_failed =
+            catch_unwind(AssertUnwindSafe(|| run(&mut fixture, &other_data_dirs, *case))).is_err();
         report(&format!("{} on {nodes} nodes: {case:?}", if has_failed { "FAILED" } else { "passed" }));
         has_failed
     });

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use chronik_tests::broker::{Broker, server_binary};
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::lock;
 use chronik_tests::loopdisk::LoopDisk;
 use chronik_tests::process::eventually;
@@ -11,11 +11,11 @@ use chronik_tests::program::run;
 use chronik_tests::records::{batch, read_all};
 use chronik_tests::store::{TIMEOUT, files_below};
 use chronik_tests::topics::{create, create_replicated, delete_records};
-use chronik_tests::transactions::{Writer, position};
+use chronik_tests::transactions::{TransactionalProducer, committed_offset};
 
 use super::site::{Fixture, RECORDS};
 use super::table::{Fault, copy, remove};
-use crate::tiered_restore::rejection;
+use crate::tiered_restore::run_failing;
 
 fn repair(fixture: &Fixture, id: i32) -> String {
     run(
@@ -26,14 +26,14 @@ fn repair(fixture: &Fixture, id: i32) -> String {
     )
 }
 
-fn is_set_aside(cluster: &Cluster, id: i32) -> bool {
+fn has_stray_files(cluster: &Cluster, id: i32) -> bool {
     files_below(&cluster.data_dir(id)).iter().any(|path| path.to_str().unwrap().contains("-stray/"))
 }
 
 /// Starts the nodes, which must all exit with a last line that has each of `parts`.
-fn assert_rejected(fixture: &mut Fixture, parts: &[&str]) {
+fn assert_startup_fails(fixture: &mut Fixture, parts: &[&str]) {
     fixture.spawn();
-    eventually("the nodes exit", FORM_TIMEOUT, || fixture.running().is_empty());
+    eventually("the nodes exit", FORMATION_TIMEOUT, || fixture.running().is_empty());
     let log = fixture.cluster.log(1);
     assert!(parts.iter().all(|part| log.lines().last().unwrap().contains(part)), "{log}");
 }
@@ -51,21 +51,21 @@ fn a_single_node_names_the_file_and_the_remedy_and_repairs_a_lost_wal() {
         fixture.reset();
         let path = fixture.path(1, target);
         fault.apply(&path, &path, &path, 0);
-        assert_rejected(&mut fixture, &[path.to_str().unwrap(), remedy]);
+        assert_startup_fails(&mut fixture, &[path.to_str().unwrap(), remedy]);
     }
     // Earlier releases wrote no marks, so only the partitions' files reveal the loss.
     for (target, is_older) in [("wal/1", false), ("wal/1", true), ("wal/0", false), ("wal", false)] {
         fixture.reset();
         fixture.spawn();
         eventually("the files have all records", TIMEOUT, || {
-            fixture.on_disk("log").len() as i64 == 2 * RECORDS
+            fixture.offsets_on_disk("log").len() as i64 == 2 * RECORDS
         });
         fixture.stop();
         ["wal-marks", target].iter().for_each(|target| remove(&fixture.path(1, target)));
         if is_older {
-            copy(&fixture.saved("older", 1).join("wal/1"), &fixture.path(1, "wal/1"));
+            copy(&fixture.saved_dir("older", 1).join("wal/1"), &fixture.path(1, "wal/1"));
         }
-        assert_rejected(&mut fixture, &[target, "is missing, incomplete or older"]);
+        assert_startup_fails(&mut fixture, &[target, "is missing, incomplete or older"]);
         assert!(repair(&fixture, 1).contains("offsets 0..14"));
         fixture.spawn();
         fixture.assert_all_served();
@@ -82,15 +82,15 @@ fn replicas_are_rebuilt_only_from_a_leader_and_lost_oldest_segments_are_repaired
     let oldest = [2, 3].map(|id| fixture.path(id, "data/t-0/oldest.log"));
     oldest.iter().for_each(|path| Fault::FlippedBit.apply(path, path, path, 50));
     fixture.spawn();
-    fixture.cluster.wait("the files are set aside", FORM_TIMEOUT, |cluster| is_set_aside(cluster, 1));
-    std::thread::sleep(super::OBSERVATION);
+    fixture.cluster.wait("the files are set aside", FORMATION_TIMEOUT, |cluster| has_stray_files(cluster, 1));
+    std::thread::sleep(super::OBSERVATION_TIME);
     fixture.kill();
-    assert!(fixture.on_disk("log").contains(&(0, 0)) && is_set_aside(&fixture.cluster, 1));
+    assert!(fixture.offsets_on_disk("log").contains(&(0, 0)) && has_stray_files(&fixture.cluster, 1));
     (2..).zip(&oldest).for_each(|(id, path)| {
-        copy(&super::resolve(&fixture.saved("original", id), "data/t-0/oldest.log"), path)
+        copy(&super::resolve(&fixture.saved_dir("original", id), "data/t-0/oldest.log"), path)
     });
     fixture.spawn();
-    fixture.cluster.wait("the files are removed", FORM_TIMEOUT, |cluster| !is_set_aside(cluster, 1));
+    fixture.cluster.wait("the files are removed", FORMATION_TIMEOUT, |cluster| !has_stray_files(cluster, 1));
     fixture.assert_all_served();
 
     fixture.reset();
@@ -110,13 +110,15 @@ fn replicas_are_rebuilt_only_from_a_leader_and_lost_oldest_segments_are_repaired
             .max(start);
     }
     fixture.spawn();
-    assert_eq!(fixture.wait_served(super::OBSERVATION)[0], None);
+    assert_eq!(fixture.wait_served(super::OBSERVATION_TIME)[0], None);
     fixture.kill();
     (1..=3).for_each(|id| assert!(repair(&fixture, id).contains("t-0")));
     fixture.cluster.start_all();
-    eventually("the rest is served", FORM_TIMEOUT, || fixture.served(0, start) == Some(RECORDS));
+    eventually("the rest is served", FORMATION_TIMEOUT, || {
+        fixture.served_end_offset(0, start) == Some(RECORDS)
+    });
     assert_eq!(fixture.cluster.produce("t", 0, &["new"]).1, RECORDS);
-    fixture.cluster.wait_in_sync("t", FORM_TIMEOUT);
+    fixture.cluster.wait_in_sync("t", FORMATION_TIMEOUT);
 
     // The repaired majority lacks the oldest records, so the files of the third replica are their last copy.
     fixture.reset();
@@ -126,13 +128,13 @@ fn replicas_are_rebuilt_only_from_a_leader_and_lost_oldest_segments_are_repaired
     }
     remove(&fixture.path(3, "data/t-0/partition.metadata"));
     fixture.spawn();
-    fixture.cluster.wait("the replica is rebuilt", FORM_TIMEOUT, |cluster| {
+    fixture.cluster.wait("the replica is rebuilt", FORMATION_TIMEOUT, |cluster| {
         cluster.log(3).contains("because the other replicas lack the offsets below")
     });
-    assert!(fixture.on_disk("log").contains(&(0, 0)) && is_set_aside(&fixture.cluster, 3));
+    assert!(fixture.offsets_on_disk("log").contains(&(0, 0)) && has_stray_files(&fixture.cluster, 3));
     let leader = fixture.cluster.leader("t", 0);
     delete_records(&mut fixture.cluster.connect(leader), "t", RECORDS - 1);
-    fixture.cluster.wait("the files are removed", FORM_TIMEOUT, |cluster| !is_set_aside(cluster, 3));
+    fixture.cluster.wait("the files are removed", FORMATION_TIMEOUT, |cluster| !has_stray_files(cluster, 3));
 }
 
 #[test]
@@ -181,10 +183,10 @@ fn a_replica_is_rebuilt_on_a_disk_that_cannot_hold_it_twice() {
     let _ = disk.fill(60 << 10);
     cluster.spawn(1);
     cluster.wait("the replica is rebuilt", 2 * TIMEOUT, |cluster| {
-        segment.with_extension("raft").exists() && !is_set_aside(cluster, 1)
+        segment.with_extension("raft").exists() && !has_stray_files(cluster, 1)
     });
-    cluster.wait_in_sync("t", FORM_TIMEOUT);
-    cluster.command("cluster move-leader t 0 1");
+    cluster.wait_in_sync("t", FORMATION_TIMEOUT);
+    cluster.run_command("cluster move-leader t 0 1");
     assert_eq!(read_all(&mut cluster.connect(1), "t", 0).unwrap().len(), 130);
 }
 
@@ -197,22 +199,22 @@ fn no_admin_operation_loses_the_state_of_an_internal_topic() {
     create(&mut connection, "__share_group_state", 50, &[]);
     chronik_tests::transactions::find_coordinator(
         &mut connection,
-        chronik_tests::transactions::GROUP,
+        chronik_tests::transactions::GROUP_KEY_TYPE,
         "group",
     );
-    let mut writer = Writer::start(&broker, "writer");
+    let mut writer = TransactionalProducer::start(&broker, "writer");
     eventually("the offset is committed", TIMEOUT, || writer.commit_offset("group", "t", 7) == 0);
-    assert_eq!(writer.end(true), 0);
+    assert_eq!(writer.end_transaction(true), 0);
     for topic in ["__consumer_offsets", "__transaction_state", "__share_group_state"] {
         for line in
             ["alter TOPIC --partitions 64", "delete TOPIC", "alter TOPIC --config cleanup.policy=delete"]
         {
-            let output = rejection(&broker.address(), &format!("topic {}", line.replace("TOPIC", topic)));
+            let output = run_failing(&broker.address(), &format!("topic {}", line.replace("TOPIC", topic)));
             assert!(output.contains("internal topic"), "{output}");
         }
         assert_ne!(chronik_tests::topics::try_delete_records(&mut connection, topic, -1).0, 0);
     }
     eventually("the group has its offset", TIMEOUT, || {
-        position(&mut connection, "group", "t", true) == (0, 7)
+        committed_offset(&mut connection, "group", "t", true) == (0, 7)
     });
 }

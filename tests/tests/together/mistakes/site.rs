@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chronik_net::codec::ErrorCode;
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::find_bytes;
 use chronik_tests::process::poll_until;
 use chronik_tests::records::read_from;
@@ -13,7 +13,7 @@ use chronik_tests::store::files_below;
 use chronik_tests::topics::create_replicated;
 use chronik_tests::wire::Connection;
 
-use super::table::{copy, head, resolve};
+use super::table::{copy, read_prefix, resolve};
 
 /// Number of records in each of the two partitions of `t`. The last two are normally only in the WAL.
 pub(super) const RECORDS: i64 = 14;
@@ -65,12 +65,15 @@ impl Fixture {
         fixture
     }
 
-    pub(super) fn saved(&self, name: &str, id: i32) -> PathBuf {
+    pub(super) fn saved_dir(&self, name: &str, id: i32) -> PathBuf {
         self.cluster.directory().join(format!("{name}{id}"))
     }
 
     fn save(&self, name: &str) {
-        self.cluster.ids().into_iter().for_each(|id| copy(&self.cluster.data_dir(id), &self.saved(name, id)));
+        self.cluster
+            .ids()
+            .into_iter()
+            .for_each(|id| copy(&self.cluster.data_dir(id), &self.saved_dir(name, id)));
     }
 
     pub(super) fn path(&self, id: i32, target: &str) -> PathBuf {
@@ -83,7 +86,7 @@ impl Fixture {
         self.cluster
             .ids()
             .into_iter()
-            .for_each(|id| copy(&self.saved("original", id), &self.cluster.data_dir(id)));
+            .for_each(|id| copy(&self.saved_dir("original", id), &self.cluster.data_dir(id)));
     }
 
     pub(super) fn spawn(&mut self) {
@@ -103,12 +106,12 @@ impl Fixture {
     }
 
     /// Returns the offsets of a partition that are in some node's files with this extension.
-    pub(super) fn on_disk(&self, extension: &str) -> BTreeSet<(i32, i64)> {
+    pub(super) fn offsets_on_disk(&self, extension: &str) -> BTreeSet<(i32, i64)> {
         let files = self.cluster.ids().into_iter().flat_map(|id| files_below(&self.cluster.data_dir(id)));
         let mut found = BTreeSet::new();
         for bytes in files
-            .filter(|path| path.extension().is_some_and(|own| own == extension))
-            .flat_map(|path| head(&path))
+            .filter(|path| path.extension().is_some_and(|file_extension| file_extension == extension))
+            .flat_map(|path| read_prefix(&path))
         {
             let all = (0..2).flat_map(|partition| (0..RECORDS).map(move |offset| (partition, offset)));
             found.extend(all.filter(|(partition, offset)| {
@@ -119,10 +122,10 @@ impl Fixture {
     }
 
     /// Returns the end offset up to which a node serves a partition from offset `from`. Panics on a wrong record.
-    pub(super) fn served(&mut self, partition: i32, from: i64) -> Option<i64> {
+    pub(super) fn served_end_offset(&mut self, partition: i32, from: i64) -> Option<i64> {
         self.running().into_iter().find_map(|id| {
             let mut connection =
-                Connection::try_open_within(&self.cluster.address(id), Duration::from_secs(2)).ok()?;
+                Connection::try_open_with_timeout(&self.cluster.address(id), Duration::from_secs(2)).ok()?;
             connection
                 .fetch("t", partition, from, 0)
                 .ok()
@@ -145,16 +148,18 @@ impl Fixture {
 
     /// Waits until both partitions are served, or no node runs. Returns their end offsets.
     pub(super) fn wait_served(&mut self, timeout: Duration) -> [Option<i64>; 2] {
-        let mut ends = [None; 2];
+        let mut end_offsets = [None; 2];
         poll_until(timeout, || {
             std::thread::sleep(Duration::from_millis(50));
-            ends = [0, 1].map(|partition| ends[partition as usize].or_else(|| self.served(partition, 0)));
-            !ends.contains(&None) || self.running().is_empty()
+            end_offsets = [0, 1].map(|partition| {
+                end_offsets[partition as usize].or_else(|| self.served_end_offset(partition, 0))
+            });
+            !end_offsets.contains(&None) || self.running().is_empty()
         });
-        ends
+        end_offsets
     }
 
     pub(super) fn assert_all_served(&mut self) {
-        assert_eq!(self.wait_served(FORM_TIMEOUT), [Some(RECORDS); 2], "{}", self.cluster.describe());
+        assert_eq!(self.wait_served(FORMATION_TIMEOUT), [Some(RECORDS); 2], "{}", self.cluster.describe());
     }
 }

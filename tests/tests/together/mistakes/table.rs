@@ -48,7 +48,7 @@ pub(super) enum Fault {
     Truncated,
     FlippedBit,
     OlderCopy,
-    OtherNodes,
+    OtherNodeCopy,
     NewerFormat,
 }
 
@@ -59,7 +59,7 @@ pub(super) const FAULTS: [Fault; 8] = [
     Fault::Truncated,
     Fault::FlippedBit,
     Fault::OlderCopy,
-    Fault::OtherNodes,
+    Fault::OtherNodeCopy,
     Fault::NewerFormat,
 ];
 
@@ -76,10 +76,10 @@ pub(super) fn resolve(data_dir: &Path, target: &str) -> PathBuf {
     if target.ends_with(".wal") {
         // Slots are reused, and a prepared one has no write of its own sequence number.
         let sequence = |file: &PathBuf| {
-            let bytes = head(file).unwrap();
-            let own = u64::from_le_bytes(bytes.get(16..24)?.try_into().ok()?);
+            let bytes = read_prefix(file).unwrap();
+            let segment_sequence = u64::from_le_bytes(bytes.get(16..24)?.try_into().ok()?);
             chronik_wal::frame::WalWriteHeader::claimed_sequence(bytes.get(4096..)?)
-                .filter(|claimed| claimed.0 == own)
+                .filter(|claimed| claimed.0 == segment_sequence)
         };
         files.retain(|file| sequence(file).is_some());
         files.sort_by_cached_key(sequence);
@@ -89,7 +89,7 @@ pub(super) fn resolve(data_dir: &Path, target: &str) -> PathBuf {
 }
 
 /// Reads a file, except the part of a WAL segment that no test writes.
-pub(super) fn head(path: &Path) -> io::Result<Vec<u8>> {
+pub(super) fn read_prefix(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     fs::File::open(path)?.take(256 << 10).read_to_end(&mut bytes).map(|_| bytes)
 }
@@ -118,13 +118,13 @@ impl Fault {
             }
             Self::Unreadable => fs::set_permissions(path, fs::Permissions::from_mode(0o0)).unwrap(),
             Self::OlderCopy => copy(older, path),
-            Self::OtherNodes => copy(other, path),
+            Self::OtherNodeCopy => copy(other, path),
             _ if path.is_dir() => {
                 files_below(path).iter().for_each(|file| self.apply(file, older, other, seed))
             }
             _ => {
                 let (mut bytes, file) =
-                    (head(path).unwrap(), fs::File::options().write(true).open(path).unwrap());
+                    (read_prefix(path).unwrap(), fs::File::options().write(true).open(path).unwrap());
                 // Most of a WAL segment has never been written.
                 let written: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
                 match self {

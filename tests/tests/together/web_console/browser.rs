@@ -7,19 +7,21 @@ use std::process::Command;
 use chronik_tests::broker::{self, Broker, bench_binary, server_binary};
 use chronik_tests::process::Process;
 use chronik_tests::program::{java, run};
-use chronik_tests::secured::{self, SecuredCluster, password_in};
+use chronik_tests::secured::{self, SecuredCluster, read_password};
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::create;
-use chronik_tests::transactions::Writer;
-use chronik_tests::web::{Browser, chromium, encoded, url_in};
+use chronik_tests::transactions::TransactionalProducer;
+use chronik_tests::web::{Browser, chromium, console_url_from_log, percent_encode};
 use chronik_tests::{lock, paths, store};
 
-use super::{HOSTILE, assert_escaped};
+use super::{XSS_PAYLOAD, assert_escaped};
 
 #[test]
 #[ignore = "needs Chromium, Node and kcat: run tests/run-ignored"]
 fn a_newcomer_opens_the_address_in_the_log_and_uses_the_console() {
-    let Some(mut scenario) = chromium("newcomer").filter(|_| Toolchain::Kcat.ready()) else { return };
+    let Some(mut scenario) = chromium("newcomer").filter(|_| Toolchain::Kcat.ensure_installed()) else {
+        return;
+    };
     let _machine = lock::machine_shared();
     let _ports = lock::acquire("default-ports");
     let directory = paths::scratch("web-newcomer");
@@ -29,8 +31,8 @@ fn a_newcomer_opens_the_address_in_the_log_and_uses_the_console() {
     };
     let read_log = || std::fs::read_to_string(&log).unwrap_or_default();
     let server = start().expect("the node starts");
-    assert_eq!(url_in(read_log), "http://127.0.0.1:9680");
-    run("newcomer", scenario.arg(url_in(read_log)).arg(server_binary()).arg(bench_binary()));
+    assert_eq!(console_url_from_log(read_log), "http://127.0.0.1:9680");
+    run("newcomer", scenario.arg(console_url_from_log(read_log)).arg(server_binary()).arg(bench_binary()));
 
     drop(server);
     let _taken = std::net::TcpListener::bind("127.0.0.1:9680").expect("the port is free again");
@@ -45,12 +47,15 @@ fn a_newcomer_opens_the_address_in_the_log_and_uses_the_console() {
 #[test]
 #[ignore = "needs Chromium, Node and Java: run tests/run-ignored"]
 fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_members() {
-    let Some(mut scenario) = chromium("look").filter(|_| Toolchain::Java.ready()) else { return };
+    let Some(mut scenario) = chromium("look").filter(|_| Toolchain::Java.ensure_installed()) else { return };
     let _machine = lock::machine_shared();
     let (source, bucket) = (Broker::start("web-look-source"), paths::scratch("web-look-bucket"));
     let tables = format!("[mirrors.legacy]\nbootstrap = {:?}\n", source.address());
-    let options = broker::Options { tables, ..broker::Options::default().quick_groups() };
-    let flags = store::quick_flags(&format!("file://{}", bucket.path().display()));
+    let options = broker::Options {
+        extra_toml_tables: tables,
+        ..broker::Options::default().with_short_group_intervals()
+    };
+    let flags = store::fast_upload_flags(&format!("file://{}", bucket.path().display()));
     let (broker, browser) =
         super::start("web-look", flags.iter().fold(options, |options, flag| options.argument(flag)));
     let connection = &mut broker.connect();
@@ -72,10 +77,10 @@ fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_me
     let mut members = java();
     let _members = Process::start(
         "members",
-        members.args(["all-groups", &broker.address(), HOSTILE]),
+        members.args(["all-groups", &broker.address(), XSS_PAYLOAD]),
         &bucket.path().join("members.log"),
     );
-    create(connection, "archive", 1, &store::TIERED);
+    create(connection, "archive", 1, &store::TIERED_TOPIC_CONFIGS);
     for number in 1..=12 {
         let order = format!(
             r#"{{"order":{},"customer":"Zoë Müller","total":{number}9.90,"items":[{{"sku":"A-{number}","count":2}}],"gift":false}}"#,
@@ -86,10 +91,10 @@ fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_me
             &[("key", &format!("customer-{number}")), ("value", &order), ("headers", "source=web")],
         );
     }
-    browser.submit("/topics/archive/send", &[("key", HOSTILE), ("value", HOSTILE)]);
+    browser.submit("/topics/archive/send", &[("key", XSS_PAYLOAD), ("value", XSS_PAYLOAD)]);
     super::commit(&broker, "audit", "orders", 1);
-    let mut writer = Writer::start(&broker, "checkout-1");
-    assert_eq!(writer.write("payments", "pending"), 0);
+    let mut writer = TransactionalProducer::start(&broker, "checkout-1");
+    assert_eq!(writer.produce("payments", "pending"), 0);
     for (group, kind) in
         [("billing", "Classic"), ("shipping", "Consumer"), ("workers", "Share"), ("totals", "Streams")]
     {
@@ -107,12 +112,13 @@ fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_me
     );
     cluster.add_user("billing", "secret");
     cluster.run_ok("acl add --allow-principal User:billing --consumer --topic orders --group billing");
-    let secured = Browser::of(|| cluster.log(1));
-    let full = "/ /topics /new-topic /topics/orders /topics/archive /topics/orders/record?offset=0 /topics/orders/send \
+    let secured = Browser::from_log(|| cluster.log(1));
+    let populated_pages = "/ /topics /new-topic /topics/orders /topics/archive /topics/orders/record?offset=0 /topics/orders/send \
         /topics/orders/partitions /topics/orders/configs?name=retention.ms&value=86400000 /topics/orders/groups /topics/orders/delete \
         /groups /group?id=billing /group?id=workers&members=1 /group/reset?id=audit&to=end /transactions /mirrors /tiering /security/acls";
-    let full = full.split_whitespace().map(|path| format!("http://{}{path}", browser.address));
-    let empty = [
+    let populated_pages =
+        populated_pages.split_whitespace().map(|path| format!("http://{}{path}", browser.address));
+    let empty_pages = [
         "/security",
         "/security/acls",
         "/topics",
@@ -122,8 +128,8 @@ fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_me
         "/tiering",
         "/nothing",
     ];
-    let login = format!("http://{}/login?next={}", secured.address, encoded("/"));
+    let login = format!("http://{}/login?next={}", secured.address, percent_encode("/"));
     scenario.arg(std::env::var("CHRONIK_TEST_SCREENSHOTS").unwrap_or_default());
-    scenario.arg(password_in(&cluster.admin_properties())).args(full).arg(login);
-    run("look", scenario.args(empty.map(|path| format!("http://{}{path}", secured.address))));
+    scenario.arg(read_password(&cluster.admin_properties())).args(populated_pages).arg(login);
+    run("look", scenario.args(empty_pages.map(|path| format!("http://{}{path}", secured.address))));
 }

@@ -7,27 +7,27 @@ use chronik_tests::broker::{Broker, Options};
 use chronik_tests::documents::Page;
 use chronik_tests::records::{batch, read_all};
 use chronik_tests::topics::create;
-use chronik_tests::transactions::position;
-use chronik_tests::web::{Browser, TIMEOUT, encoded};
+use chronik_tests::transactions::committed_offset;
+use chronik_tests::web::{Browser, TIMEOUT, percent_encode};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, paths};
 
-use super::{HOSTILE, assert_escaped, commit, start};
+use super::{XSS_PAYLOAD, assert_escaped, commit, start};
 
 #[test]
 fn topics_are_created_changed_and_deleted() {
     let _machine = lock::machine_shared();
     let (broker, browser) = start("web-topics", Options::default());
     for (field, value, reason) in [
-        ("name", HOSTILE, "INVALID_TOPIC_EXCEPTION"),
+        ("name", XSS_PAYLOAD, "INVALID_TOPIC_EXCEPTION"),
         ("partitions", "many", "'partitions' must be a whole number"),
         ("replicas", "3", "INVALID_REPLICATION_FACTOR"),
         ("configs", "\r\nretention.ms", "Line 2 of 'configs'"),
-        ("configs", &format!("retention.ms={HOSTILE}"), "INVALID_CONFIG"),
+        ("configs", &format!("retention.ms={XSS_PAYLOAD}"), "INVALID_CONFIG"),
     ] {
         let page = browser.post("/new-topic", &[(field, value), ("name", "orders")]);
         assert!(page.expect(400, reason).html.contains("<form"), "the form must be shown again");
-        if value.contains(HOSTILE) {
+        if value.contains(XSS_PAYLOAD) {
             assert_escaped(&page);
         }
     }
@@ -70,31 +70,40 @@ fn a_group_is_listed_reset_and_deleted() {
     let connection = &mut broker.connect();
     create(connection, "orders", 1, &[]);
     connection.produce("orders", 0, batch(&["x"; 10])).expect("a response");
-    commit(&broker, HOSTILE, "orders", 4);
+    commit(&broker, XSS_PAYLOAD, "orders", 4);
     (0..60).for_each(|number| commit(&broker, &format!("group-{number:02}"), "orders", i64::MAX));
     let first = browser.get("/groups");
     assert_escaped(first.expect(200, "Empty Classic orders 1 6").expect(200, "1–50 of 61"));
     browser
-        .get(&format!("/groups{}", first.next().expect("a second page")))
+        .get(&format!("/groups{}", first.next_page_query().expect("a second page")))
         .expect(200, "group-59 Empty Classic orders 1 0");
     browser.get("/group?id=group-00").expect(200, "9223372036854775807");
     browser.get("/groups?type=share").expect(200, "No group matches");
     assert_escaped(&browser.get("/topics/orders/groups"));
 
-    let id = encoded(HOSTILE);
+    let id = percent_encode(XSS_PAYLOAD);
     assert_escaped(browser.get(&format!("/group?id={id}")).expect(200, "orders 0 6 4 10"));
     browser.get(&format!("/group/reset?id={id}&to=soon")).expect(400, "The position must be");
     let preview = browser.get(&format!("/group/reset?id={id}&to=end"));
-    let offsets = preview.expect(200, "orders 0 4 10 +6").all("name=\"offsets\" value=\"", "\"").remove(0);
-    assert_eq!(position(connection, HOSTILE, "orders", false), (0, 4), "a preview must change nothing");
+    let offsets =
+        preview.expect(200, "orders 0 4 10 +6").texts_between("name=\"offsets\" value=\"", "\"").remove(0);
+    assert_eq!(
+        committed_offset(connection, XSS_PAYLOAD, "orders", false),
+        (0, 4),
+        "a preview must change nothing"
+    );
     connection.produce("orders", 0, batch(&["later"])).expect("a response");
     browser
         .submit(&format!("/group/reset?id={id}"), &[("offsets", &offsets)])
         .expect(200, "The offsets were reset");
-    assert_eq!(position(connection, HOSTILE, "orders", false), (0, 10), "the previewed offset must be set");
+    assert_eq!(
+        committed_offset(connection, XSS_PAYLOAD, "orders", false),
+        (0, 10),
+        "the previewed offset must be set"
+    );
 
     assert_escaped(browser.post(&format!("/group/delete?id={id}"), &[]).expect(400, "Nothing was deleted"));
-    browser.submit(&format!("/group/delete?id={id}"), &[("confirm", HOSTILE)]).expect(200, "60 groups");
+    browser.submit(&format!("/group/delete?id={id}"), &[("confirm", XSS_PAYLOAD)]).expect(200, "60 groups");
     assert_escaped(browser.get(&format!("/group?id={id}")).expect(404, "There is no group"));
     browser.get(&format!("/group?id={}", "g".repeat(40_000))).expect(400, "is too long");
 }
@@ -104,8 +113,8 @@ fn other_sites_and_misbehaving_clients_change_nothing() {
     let _machine = lock::machine_shared();
     let (broker, browser) =
         start("web-guards", Options::default().argument("--console-hosts=console.example"));
-    let mut endless = TcpStream::connect(&browser.address).expect("a connection");
-    endless
+    let mut stalled_stream = TcpStream::connect(&browser.address).expect("a connection");
+    stalled_stream
         .write_all(b"POST /new-topic HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\nname=")
         .expect("a request");
     let page = browser.get("/new-topic");
@@ -117,11 +126,11 @@ fn other_sites_and_misbehaving_clients_change_nothing() {
         (page.header("X-Content-Type-Options"), page.header("Access-Control-Allow-Origin")),
         (Some("nosniff"), None)
     );
-    let form = format!("name=forged&token={}", page.all("name=\"token\" value=\"", "\"")[0]);
-    let own = format!("Origin: http://{}\r\n", browser.address);
+    let form = format!("name=forged&token={}", page.texts_between("name=\"token\" value=\"", "\"")[0]);
+    let own_origin = format!("Origin: http://{}\r\n", browser.address);
     for (headers, body) in [
-        (&*own, "name=forged"),
-        (&own, "name=forged&token=AAAA"),
+        (&*own_origin, "name=forged"),
+        (&own_origin, "name=forged&token=AAAA"),
         ("", &form),
         ("Origin: http://other.example\r\n", &form),
     ] {
@@ -129,7 +138,7 @@ fn other_sites_and_misbehaving_clients_change_nothing() {
     }
     browser.get(&format!("/new-topic?{form}")).expect(200, "Create a topic");
     let post = |host: &str, rest: &str| {
-        browser.exchange(format!("POST /new-topic HTTP/1.1\r\nHost: {host}\r\nOrigin: http://{host}\r\nConnection: close\r\n{rest}").as_bytes())
+        browser.send_raw(format!("POST /new-topic HTTP/1.1\r\nHost: {host}\r\nOrigin: http://{host}\r\nConnection: close\r\n{rest}").as_bytes())
     };
     let length = format!("Content-Length: {}\r\n", form.len());
     post("other.example", &format!("{length}\r\n{form}")).expect(421, "Add it to console.hosts");
@@ -141,8 +150,8 @@ fn other_sites_and_misbehaving_clients_change_nothing() {
     assert!(broker.connect().metadata_all().expect("a response").topics.is_empty());
     post("console.example", &format!("{length}\r\n{form}")).expect(303, "");
 
-    endless.set_read_timeout(Some(TIMEOUT)).expect("the timeout can be set");
-    assert_eq!(endless.read(&mut [0; 100]).expect("the console closes the connection"), 0);
+    stalled_stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout can be set");
+    assert_eq!(stalled_stream.read(&mut [0; 100]).expect("the console closes the connection"), 0);
     chronik_net::rt::preflight::raise_open_files();
     let _idle: Vec<TcpStream> =
         (0..1_000).map(|_| TcpStream::connect(&browser.address).expect("a connection")).collect();
@@ -153,9 +162,10 @@ fn other_sites_and_misbehaving_clients_change_nothing() {
 fn the_read_only_console_of_the_manual_rejects_changes_and_keeps_its_port() {
     let _machine = lock::machine_shared();
     let _ports = lock::acquire("default-ports");
-    let machine = crate::backup::Machine(paths::scratch("web-read-only"));
-    let _node = machine.spawn(&Page::at("core/docs/console.md").commands()[0][0], 1);
-    let browser = Browser::of(|| std::fs::read_to_string(machine.0.path().join("1.log")).unwrap_or_default());
+    let workdir = crate::backup::Workdir(paths::scratch("web-read-only"));
+    let _node = workdir.spawn(&Page::load("core/docs/console.md").commands()[0][0], 1);
+    let browser =
+        Browser::from_log(|| std::fs::read_to_string(workdir.0.path().join("1.log")).unwrap_or_default());
     create(&mut Connection::open("127.0.0.1:9092"), "orders", 1, &[]);
     for path in ["/new-topic", "/topics/orders/send", "/topics/orders/delete", "/topics/orders/partitions"] {
         assert!(!browser.get(path).expect(200, "read-only").html.contains("method=\"post\""), "{path}");

@@ -12,10 +12,10 @@ use chronik_tests::compare::cpu_seconds;
 use chronik_tests::process::{Process, status_kib};
 use chronik_tests::program::run;
 use chronik_tests::topics::create;
-use chronik_tests::web::{self, Browser, chromium, url_in};
+use chronik_tests::web::{self, Browser, chromium, console_url_from_log};
 use chronik_tests::{bench_run, http, lock, paths, report};
 
-const COUNT: usize = 10_000;
+const TOPIC_COUNT: usize = 10_000;
 
 /// Returns the CPU use of a process in percent of a core, while `step` runs every two seconds.
 fn cpu_percent(process_id: u32, mut step: impl FnMut()) -> f64 {
@@ -27,7 +27,7 @@ fn cpu_percent(process_id: u32, mut step: impl FnMut()) -> f64 {
     (cpu_seconds(process_id) - before) / started_at.elapsed().as_secs_f64() * 100.0
 }
 
-fn slowest_ms(browser: &Browser, target: &str, text: &str) -> u128 {
+fn max_page_load_ms(browser: &Browser, target: &str, text: &str) -> u128 {
     let time = |_| {
         let started_at = Instant::now();
         browser.get(target).expect(200, text);
@@ -46,11 +46,11 @@ fn on_demand_cost_of_the_console() {
         for first in 0..50 {
             let mut connection = broker.connect();
             scope.spawn(move || {
-                for number in (first..COUNT).step_by(50) {
+                for number in (first..TOPIC_COUNT).step_by(50) {
                     let topic = format!("topic-{number}");
                     create(&mut connection, &topic, 1, &[]);
                     chronik_tests::process::eventually("the offset is committed", web::TIMEOUT, || {
-                        web::commit(&mut connection, &format!("group-{number}"), &topic, 0)
+                        web::commit_offset(&mut connection, &format!("group-{number}"), &topic, 0)
                     });
                 }
             });
@@ -58,13 +58,13 @@ fn on_demand_cost_of_the_console() {
     });
     sleep(Duration::from_secs(20));
     let id = broker.process().id();
-    let (closed, before) = (cpu_percent(id, || ()), status_kib(id, "RssAnon"));
-    let open = cpu_percent(id, || _ = browser.get("/").expect(200, "10,000"));
+    let (idle_cpu_percent, idle_rss_kib) = (cpu_percent(id, || ()), status_kib(id, "RssAnon"));
+    let browsing_cpu_percent = cpu_percent(id, || _ = browser.get("/").expect(200, "10,000"));
     report(&format!(
-        "CPU: {closed:.2} % of a core without a browser, {open:.2} % with the cluster page open"
+        "CPU: {idle_cpu_percent:.2} % of a core without a browser, {browsing_cpu_percent:.2} % with the cluster page open"
     ));
     report(&format!(
-        "memory: {before} KiB, and {} KiB with the cluster page open",
+        "memory: {idle_rss_kib} KiB, and {} KiB with the cluster page open",
         status_kib(id, "RssAnon")
     ));
     for (target, text) in [
@@ -75,7 +75,7 @@ fn on_demand_cost_of_the_console() {
     ] {
         report(&format!(
             "{target}: at most {} ms; memory {} KiB",
-            slowest_ms(&browser, target, text),
+            max_page_load_ms(&browser, target, text),
             status_kib(id, "RssAnon")
         ));
     }
@@ -124,7 +124,7 @@ fn on_demand_screenshot_for_the_readme() {
         "web-screenshot",
         cluster::Options { consoles: true, ..cluster::Options::default().shards(&[2, 2, 2]) },
     );
-    let load = |topic: &str, mode: &str, rate: u32, seconds: u32| {
+    let start_load = |topic: &str, mode: &str, rate: u32, seconds: u32| {
         let mut bench = Command::new(bench_binary());
         let flags = format!(
             "-t {topic} -m {mode} -p 3 -r 3 --client native -c 500 -s 512 -w 0s --rate-limit {rate} -d {seconds}s"
@@ -135,14 +135,16 @@ fn on_demand_screenshot_for_the_readme() {
         Process::start(topic, &mut bench, &cluster.directory().join(format!("{topic}.log")))
             .expect("chronik-bench starts")
     };
-    let _steady = load("orders", "end-to-end", 2_000, 400);
+    let _steady = start_load("orders", "end-to-end", 2_000, 400);
     for (rate, seconds) in [(1_000, 50), (5_000, 50), (14_000, 40), (3_000, 60), (9_000, 50)] {
-        load("clicks", "produce", rate, seconds).wait(Duration::from_secs(400));
+        start_load("clicks", "produce", rate, seconds).wait(Duration::from_secs(400));
     }
-    let _last = load("clicks", "end-to-end", 6_000, 100);
+    let _last = start_load("clicks", "end-to-end", 6_000, 100);
     sleep(Duration::from_secs(50));
     run(
         "screenshot",
-        scenario.arg(url_in(|| cluster.log(1))).arg(paths::repository().join("core/docs/console.png")),
+        scenario
+            .arg(console_url_from_log(|| cluster.log(1)))
+            .arg(paths::repository().join("core/docs/console.png")),
     );
 }

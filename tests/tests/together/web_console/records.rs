@@ -5,14 +5,14 @@ use chronik_tests::broker::Options;
 use chronik_tests::process::eventually;
 use chronik_tests::records::now_ms;
 use chronik_tests::topics::{create, delete_records};
-use chronik_tests::transactions::Writer;
-use chronik_tests::web::{TIMEOUT, encoded};
+use chronik_tests::transactions::TransactionalProducer;
+use chronik_tests::web::{TIMEOUT, percent_encode};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, paths, store};
 use chronik_wal::compress::{Compression, CompressionLevels};
 use chronik_wal::records::BatchBuilder;
 
-use super::{HOSTILE, assert_escaped, start};
+use super::{XSS_PAYLOAD, assert_escaped, start};
 
 const CODECS: [Compression; 5] =
     [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
@@ -23,7 +23,7 @@ fn send(connection: &mut Connection, topic: &str, batch: BatchBuilder) {
 }
 
 /// Sends the values `record 0` to `record 199` in all codecs. Two of three records have the same key.
-fn fill(connection: &mut Connection, topic: &str) {
+fn produce_200_records(connection: &mut Connection, topic: &str) {
     for (number, codec) in (0..20).zip(CODECS.into_iter().cycle()) {
         let mut batch = BatchBuilder::new().compression(codec, CompressionLevels::default());
         for offset in number * 10..number * 10 + 10 {
@@ -38,23 +38,26 @@ fn fill(connection: &mut Connection, topic: &str) {
 fn the_newest_records_are_found_in_every_kind_of_topic() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("web-bucket");
-    let flags = store::quick_flags(&format!("file://{}", bucket.path().display()));
+    let flags = store::fast_upload_flags(&format!("file://{}", bucket.path().display()));
     let options =
         flags.iter().fold(Options::default().kafka("log.cleaner.backoff.ms", "100"), |options, flag| {
             options.argument(flag)
         });
     let (broker, browser) = start("web-records", options);
     let connection = &mut broker.connect();
-    let compacted =
+    let compaction_configs =
         [("cleanup.policy", "compact"), ("segment.ms", "200"), ("min.cleanable.dirty.ratio", "0.01")];
-    for (topic, configs) in
-        [("plain", &[][..]), ("trimmed", &[]), ("compacted", &compacted), ("tiered", &store::TIERED)]
-    {
+    for (topic, configs) in [
+        ("plain", &[][..]),
+        ("trimmed", &[]),
+        ("compacted", &compaction_configs),
+        ("tiered", &store::TIERED_TOPIC_CONFIGS),
+    ] {
         eventually("the topic is created", TIMEOUT, || {
-            chronik_tests::topics::create_code(connection, topic, 1, configs) == 0
+            chronik_tests::topics::try_create(connection, topic, 1, configs) == 0
         });
         browser.get(&format!("/topics/{topic}")).expect(200, "No records yet");
-        fill(connection, topic);
+        produce_200_records(connection, topic);
     }
     let offsets = |target: &str| browser.get(target).expect(200, "").offsets();
     let newest = browser.get("/topics/plain");
@@ -63,7 +66,7 @@ fn the_newest_records_are_found_in_every_kind_of_topic() {
         .iter()
         .for_each(|text| _ = newest.expect(200, text));
     assert!(
-        offsets(&format!("/topics/plain{}", newest.next().expect("older records")))
+        offsets(&format!("/topics/plain{}", newest.next_page_query().expect("older records")))
             .into_iter()
             .eq((100..150).rev())
     );
@@ -72,7 +75,7 @@ fn the_newest_records_are_found_in_every_kind_of_topic() {
     assert!(offsets("/topics/plain?from=time&at=1h").into_iter().eq(0..50));
     assert_eq!(offsets("/topics/plain?from=time&at=2999-01-01T00:00"), [0; 0]);
     assert_eq!(offsets("/topics/plain?q=record+7"), [79, 78, 77, 76, 75, 74, 73, 72, 71, 70, 7]);
-    assert_eq!(offsets(&format!("/topics/plain?regex=on&q={}", encoded("^record 1?5$"))), [15, 5]);
+    assert_eq!(offsets(&format!("/topics/plain?regex=on&q={}", percent_encode("^record 1?5$"))), [15, 5]);
 
     delete_records(connection, "trimmed", 175);
     assert!(offsets("/topics/trimmed").into_iter().eq((175..200).rev()));
@@ -95,10 +98,10 @@ fn the_newest_records_are_found_in_every_kind_of_topic() {
     });
 
     create(connection, "transactional", 1, &[]);
-    let mut writer = Writer::start(&broker, HOSTILE);
+    let mut writer = TransactionalProducer::start(&broker, XSS_PAYLOAD);
     for (value, commits) in [("committed", Some(true)), ("aborted", Some(false)), ("open", None)] {
-        assert_eq!(writer.write("transactional", value), 0);
-        assert_eq!(commits.map_or(0, |commits| writer.end(commits)), 0);
+        assert_eq!(writer.produce("transactional", value), 0);
+        assert_eq!(commits.map_or(0, |commits| writer.end_transaction(commits)), 0);
     }
     assert_eq!(
         [offsets("/topics/transactional"), offsets("/topics/transactional?committed=on")],
@@ -114,12 +117,12 @@ fn records_and_parameters_of_any_content_are_shown_as_text_or_rejected() {
     let (broker, browser) = start("web-hostile", Options::default());
     let connection = &mut broker.connect();
     create(connection, "odd", 1, &[("max.message.bytes", "104857600")]);
-    let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
+    let nested_json = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
     let values: [(&[u8], Compression); 6] = [
-        (HOSTILE.as_bytes(), Compression::None),
+        (XSS_PAYLOAD.as_bytes(), Compression::None),
         (br#"{"id":9223372036854775807}"#, Compression::None),
         (b"\xff\xfe\0", Compression::None),
-        (deep.as_bytes(), Compression::None),
+        (nested_json.as_bytes(), Compression::None),
         (&vec![b'x'; (100 << 20) - 1_000], Compression::None),
         (&vec![0; 16 << 20], Compression::Zstd),
     ];
@@ -127,9 +130,9 @@ fn records_and_parameters_of_any_content_are_shown_as_text_or_rejected() {
         let mut batch = BatchBuilder::new().compression(codec, CompressionLevels::default());
         batch.push_with_headers(
             now_ms(),
-            Some(HOSTILE.as_bytes()),
+            Some(XSS_PAYLOAD.as_bytes()),
             Some(value),
-            &[(HOSTILE.as_bytes(), Some(HOSTILE.as_bytes()))],
+            &[(XSS_PAYLOAD.as_bytes(), Some(XSS_PAYLOAD.as_bytes()))],
         );
         send(connection, "odd", batch);
     }
@@ -142,7 +145,9 @@ fn records_and_parameters_of_any_content_are_shown_as_text_or_rejected() {
     browser.get("/topics/odd/record?offset=3").expect(200, "the first 64.0 KiB of 195.3 KiB");
     assert_escaped(&browser.get("/topics/odd/record?offset=0&as=text"));
     assert_escaped(
-        browser.get(&format!("/topics/odd?regex=on&q=({}", encoded(HOSTILE))).expect(400, "cannot be used"),
+        browser
+            .get(&format!("/topics/odd?regex=on&q=({}", percent_encode(XSS_PAYLOAD)))
+            .expect(400, "cannot be used"),
     );
     let long = "a".repeat(5_000);
     for (query, status, text) in [

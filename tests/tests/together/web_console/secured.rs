@@ -6,34 +6,38 @@ use std::process::Command;
 use chronik_tests::lock;
 use chronik_tests::process::eventually;
 use chronik_tests::program::{java, run};
-use chronik_tests::secured::{Listener, Options, SecuredCluster, password_in};
+use chronik_tests::secured::{Listener, Options, SecuredCluster, read_password};
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::web::{Browser, TIMEOUT, url_in};
+use chronik_tests::web::{Browser, TIMEOUT, console_url_from_log};
 
 fn start(name: &str, nodes: i32) -> (SecuredCluster, Browser) {
     let options =
         Options { consoles: true, ..Options::nodes(nodes).kafka("offsets.topic.num.partitions", "3") };
     let cluster = SecuredCluster::start(name, &options);
-    let browser = Browser::of(|| cluster.log(1));
+    let browser = Browser::from_log(|| cluster.log(1));
     (cluster, browser)
 }
 
 #[test]
 fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
     let _machine = lock::machine_shared();
-    let (cluster, client) = start("web-sessions", 3);
+    let (cluster, anonymous_browser) = start("web-sessions", 3);
     cluster.add_user("alice", "first");
     cluster.run_ok("topic create secret --partitions 3");
     cluster.run_ok("topic create open --partitions 3");
     cluster.run_ok("acl add --allow-principal User:alice --operation Describe --topic open");
-    assert_eq!(client.get("/topics?q=a").header("Location"), Some("/login?next=%2Ftopics%3Fq%3Da"));
-    client.post("/login", &[("user", "alice"), ("password", "wrong")]).expect(403, "is not valid");
+    assert_eq!(
+        anonymous_browser.get("/topics?q=a").header("Location"),
+        Some("/login?next=%2Ftopics%3Fq%3Da")
+    );
+    anonymous_browser.post("/login", &[("user", "alice"), ("password", "wrong")]).expect(403, "is not valid");
     assert!(cluster.log(1).lines().any(|line| line.contains("login failed") && line.contains("console")));
 
-    let alice = client.logged_in("alice", "first");
+    let alice = anonymous_browser.log_in("alice", "first");
     for (next, location) in [("/groups", "/groups"), ("//other.example", "/"), ("https://other.example", "/")]
     {
-        let response = client.post("/login", &[("user", "alice"), ("password", "first"), ("next", next)]);
+        let response =
+            anonymous_browser.post("/login", &[("user", "alice"), ("password", "first"), ("next", next)]);
         assert_eq!(response.header("Location"), Some(location));
         assert!(
             response
@@ -62,7 +66,7 @@ fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
             .all(|node| has_line(node, &["refused", "User:alice", "Produce", "127.0.0.1"]))
     );
 
-    let admin = client.logged_in("admin", &password_in(&cluster.admin_properties()));
+    let admin = anonymous_browser.log_in("admin", &read_password(&cluster.admin_properties()));
     admin.submit("/topics/secret/send", &[("value", &"x".repeat(100_000))]);
     admin.wait_for("/", "Traffic secret");
     cluster.run_ok("acl add --allow-principal User:alice --operation Describe --cluster");
@@ -74,7 +78,7 @@ fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
     admin.get("/security/acls?q=alice").expect(200, "2 ACLs");
     admin.submit("/topics/secret/delete", &[("confirm", "secret")]);
     assert!(has_line(1, &["audit", "User:admin", "secret"]), "{}", cluster.log(1));
-    let token = admin.get("/new-topic").all("name=\"token\" value=\"", "\"").remove(0);
+    let token = admin.get("/new-topic").texts_between("name=\"token\" value=\"", "\"").remove(0);
     let origin = format!("Origin: http://{}\r\n", alice.address);
     alice.send("POST", "/logout", &origin, &format!("token={token}")).expect(403, "The form has expired");
     assert_eq!([admin.post("/logout", &[]).status, admin.get("/").status], [303, 303]);
@@ -88,7 +92,7 @@ fn a_read_only_console_rejects_even_a_super_user() {
     let _machine = lock::machine_shared();
     let (mut cluster, _) = start("web-super-user", 1);
     cluster.stop(1);
-    let file = cluster.files().join("node-1/node.toml");
+    let file = cluster.security_directory().join("node-1/node.toml");
     let text = std::fs::read_to_string(&file).expect("the node file can be read");
     std::fs::write(file, format!("{text}\n[console]\nread_only = true\n"))
         .expect("the node file can be written");
@@ -96,7 +100,8 @@ fn a_read_only_console_rejects_even_a_super_user() {
     eventually("the console has restarted", TIMEOUT, || {
         cluster.log(1).matches("open the console").count() == 2
     });
-    let admin = Browser::of(|| cluster.log(1)).logged_in("admin", &password_in(&cluster.admin_properties()));
+    let admin =
+        Browser::from_log(|| cluster.log(1)).log_in("admin", &read_password(&cluster.admin_properties()));
     admin.post("/new-topic", &[("name", "orders")]).expect(403, "read-only");
     admin.get("/topics").expect(200, "No topics yet");
 }
@@ -116,43 +121,46 @@ fn a_quota_throttles_the_console_like_a_client() {
 #[test]
 #[ignore = "needs Java and curl: run tests/run-ignored"]
 fn every_page_and_form_is_authorized_like_the_java_client() {
-    if !Toolchain::Java.ready() {
+    if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
-    let (cluster, peer) = start("web-verdicts", 2);
+    let (cluster, anonymous_browser) = start("web-verdicts", 2);
     let mut client = java();
     client
         .arg("verdicts")
         .arg(cluster.bootstrap(Listener::SaslPlaintext))
-        .arg(password_in(&cluster.admin_properties()));
-    let printed = run("verdicts", &mut client);
-    let decisions: Vec<Vec<&str>> = printed
-        .lines()
-        .filter_map(|line| Some(line.strip_prefix("verdict ")?.split(' ').collect()))
-        .collect();
+        .arg(read_password(&cluster.admin_properties()));
+    let stdout = run("verdicts", &mut client);
+    let decisions: Vec<Vec<&str>> =
+        stdout.lines().filter_map(|line| Some(line.strip_prefix("verdict ")?.split(' ').collect())).collect();
     let mut outcomes = std::collections::BTreeSet::new();
-    for of_user in decisions.chunk_by(|one, next| one[0] == next[0]) {
-        let (browser, own) = (peer.logged_in(of_user[0][0], "secret"), format!("shop-web-{}", of_user[0][0]));
-        let (topic, group) =
-            (|tab: &str| format!("/topics/{own}{tab}"), |tab: &str| format!("/group{tab}?id={own}"));
-        for line in of_user {
+    for user_decisions in decisions.chunk_by(|one, next| one[0] == next[0]) {
+        let (browser, resource_name) = (
+            anonymous_browser.log_in(user_decisions[0][0], "secret"),
+            format!("shop-web-{}", user_decisions[0][0]),
+        );
+        let (topic, group) = (
+            |tab: &str| format!("/topics/{resource_name}{tab}"),
+            |tab: &str| format!("/group{tab}?id={resource_name}"),
+        );
+        for line in user_decisions {
             let response = match line[1] {
-                "list-topics" => browser.get(&format!("/topics?q={own}")),
-                "list-groups" => browser.get(&format!("/groups?q={own}")),
+                "list-topics" => browser.get(&format!("/topics?q={resource_name}")),
+                "list-groups" => browser.get(&format!("/groups?q={resource_name}")),
                 "describe-topic" => browser.get(&topic("/partitions")),
                 "read" => browser.get(&topic("")),
                 "send" => browser.post(&topic("/send"), &[("value", "x")]),
-                "create" => browser.post("/new-topic", &[("name", &format!("{own}-new"))]),
+                "create" => browser.post("/new-topic", &[("name", &format!("{resource_name}-new"))]),
                 "describe-configs" => browser.get(&topic("/configs")),
                 "alter-configs" => {
                     browser.post(&topic("/configs"), &[("name", "retention.ms"), ("value", "-1")])
                 }
                 "add-partitions" => browser.post(&topic("/partitions"), &[("partitions", "2")]),
                 "describe-group" => browser.get(&group("")),
-                "reset" => browser.post(&group("/reset"), &[("offsets", &format!("{own}:0:0"))]),
-                "delete-group" => browser.post(&group("/delete"), &[("confirm", &own)]),
-                "delete-topic" => browser.post(&topic("/delete"), &[("confirm", &own)]),
+                "reset" => browser.post(&group("/reset"), &[("offsets", &format!("{resource_name}:0:0"))]),
+                "delete-group" => browser.post(&group("/delete"), &[("confirm", &resource_name)]),
+                "delete-topic" => browser.post(&topic("/delete"), &[("confirm", &resource_name)]),
                 "log-dirs" => browser.get("/mirrors"),
                 "users" => browser.get("/security"),
                 "acls" => browser.get("/security/acls"),
@@ -160,7 +168,7 @@ fn every_page_and_form_is_authorized_like_the_java_client() {
             };
             assert!(matches!(response.status, 200 | 303 | 403), "{line:?}: {}", response.text());
             let is_allowed = if line[1].starts_with("list-") {
-                response.text().contains(&own)
+                response.text().contains(&resource_name)
             } else {
                 response.status != 403
             };
@@ -171,12 +179,12 @@ fn every_page_and_form_is_authorized_like_the_java_client() {
     assert_eq!(outcomes.len(), 2 * 16, "every operation must be both allowed and denied: {outcomes:?}");
 
     // The second node serves HTTPS.
-    let url = url_in(|| cluster.log(2)).replace("127.0.0.1", "localhost");
+    let url = console_url_from_log(|| cluster.log(2)).replace("127.0.0.1", "localhost");
     let curl = |arguments: &[&str]| {
         let mut curl = Command::new("curl");
         run(
             "curl",
-            curl.current_dir(cluster.files())
+            curl.current_dir(cluster.security_directory())
                 .args(["--silent", "--include", "--cacert", "ca.pem"])
                 .args(arguments),
         )

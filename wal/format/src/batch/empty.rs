@@ -70,7 +70,7 @@ pub fn replacement_for(base: KafkaOffset, next: KafkaOffset, epoch: LeaderEpoch)
     let last_offset_delta =
         i32::try_from(next.0 - base.0 - 1).expect("a segment has fewer offsets than a batch can hold");
     let length = (HEADER_BYTES - LENGTH_PREFIX_BYTES) as i32;
-    seal(BatchHeader {
+    encode_with_crc(BatchHeader {
         base_offset: base.0.into(),
         length: length.into(),
         leader_epoch: epoch.0.into(),
@@ -102,7 +102,7 @@ pub fn without_records(batch: &[u8]) -> Bytes {
     header.base_timestamp.set(1);
     header.max_timestamp.set(NO_TIMESTAMP);
     header.record_count.set(0);
-    seal(header)
+    encode_with_crc(header)
 }
 
 /// Returns a copy of an empty batch that represents `entry_count` Raft log entries.
@@ -113,7 +113,7 @@ pub fn without_records(batch: &[u8]) -> Bytes {
 pub fn with_entry_count(batch: &[u8], entry_count: u64) -> Bytes {
     let mut header = header_of(batch);
     header.base_timestamp.set(entry_count.cast_signed());
-    seal(header)
+    encode_with_crc(header)
 }
 
 /// Returns a copy of an empty batch without the offsets below `base`, which the reader already has.
@@ -123,20 +123,23 @@ pub fn with_entry_count(batch: &[u8], entry_count: u64) -> Bytes {
 #[must_use]
 pub fn beginning_at(batch: &[u8], base: KafkaOffset) -> Bytes {
     let mut header = header_of(batch);
-    let cut = base.0 - header.base_offset.get();
-    let left = i64::from(header.last_offset_delta.get()) - cut;
+    let skipped_offsets = base.0 - header.base_offset.get();
+    let new_last_offset_delta = i64::from(header.last_offset_delta.get()) - skipped_offsets;
     header.base_offset.set(base.0);
-    header
-        .last_offset_delta
-        .set(i32::try_from(left).ok().filter(|left| *left >= 0).expect("an offset is left"));
-    seal(header)
+    header.last_offset_delta.set(
+        i32::try_from(new_last_offset_delta)
+            .ok()
+            .filter(|new_last_offset_delta| *new_last_offset_delta >= 0)
+            .expect("an offset is left"),
+    );
+    encode_with_crc(header)
 }
 
 fn header_of(batch: &[u8]) -> BatchHeader {
     BatchHeader::read_from_prefix(batch).expect("a batch has a whole header").0
 }
 
-fn seal(header: BatchHeader) -> Bytes {
+fn encode_with_crc(header: BatchHeader) -> Bytes {
     let mut batch = header.as_bytes().to_vec();
     store_crc(&mut batch);
     batch.into()
@@ -175,10 +178,10 @@ mod tests {
         for number in 0..3 {
             builder.push(1_000 + number, Some(b"key"), Some(b"value"));
         }
-        let whole = builder.build().unwrap();
-        let alone = without_records(&whole);
-        check_crc(&alone).unwrap();
-        let (before, info) = (peek(&whole).unwrap(), peek(&alone).unwrap());
+        let original = builder.build().unwrap();
+        let empty_batch = without_records(&original);
+        check_crc(&empty_batch).unwrap();
+        let (before, info) = (peek(&original).unwrap(), peek(&empty_batch).unwrap());
         assert_eq!((info.producer_id, info.producer_epoch), (9, 2));
         assert_eq!((info.base_sequence, info.last_sequence()), (100, 102));
         assert_eq!((info.next_offset(), info.max_timestamp), (before.next_offset(), NO_TIMESTAMP));

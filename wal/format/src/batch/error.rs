@@ -96,7 +96,7 @@ pub enum BatchError {
         reason: &'static str,
     },
     /// Well-formed records that this topic rejects. INVALID_RECORD (87), with a list of the records.
-    #[error("{} of the batch's records are refused, first: {}", errors.len(), first(errors))]
+    #[error("{} of the batch's records are refused, first: {}", errors.len(), first_error_message(errors))]
     RefusedRecords {
         /// The first [`RECORD_ERRORS_MAX`](super::RECORD_ERRORS_MAX) rejected records.
         errors: Vec<RecordError>,
@@ -113,7 +113,7 @@ pub enum BatchError {
 }
 
 impl BatchError {
-    pub(crate) fn field(field: &'static str, value: i64, rule: &'static str) -> Self {
+    pub(crate) fn invalid_field(field: &'static str, value: i64, rule: &'static str) -> Self {
         Self::InvalidField { field, value, rule }
     }
 
@@ -150,6 +150,6 @@ impl BatchError {
     }
 }
 
-fn first(errors: &[RecordError]) -> &str {
+fn first_error_message(errors: &[RecordError]) -> &str {
     errors.first().map_or("", |error| &error.message)
 }

@@ -225,7 +225,7 @@ pub fn sequence_plus(sequence: i32, delta: i32) -> i32 {
 /// [`BatchError::Truncated`] for fewer than 61 bytes; `BadLength`, `BadMagic` or `InvalidField` if a check
 /// fails.
 pub fn peek(bytes: &[u8]) -> Result<BatchInfo, BatchError> {
-    let size_bytes = announced_size(bytes)?;
+    let size_bytes = declared_size(bytes)?;
     let Ok((header, _)) = BatchHeader::ref_from_prefix(bytes) else {
         return Err(BatchError::Truncated { needed: HEADER_BYTES, have: bytes.len() });
     };
@@ -251,22 +251,22 @@ pub fn peek(bytes: &[u8]) -> Result<BatchInfo, BatchError> {
 fn check_header_fields(info: &BatchInfo) -> Result<(), BatchError> {
     if info.last_offset_delta < 0 {
         let value = i64::from(info.last_offset_delta);
-        return Err(BatchError::field("last offset delta", value, "it may not be negative"));
+        return Err(BatchError::invalid_field("last offset delta", value, "it may not be negative"));
     }
     if info.record_count < 0 {
         let value = i64::from(info.record_count);
-        return Err(BatchError::field("record count", value, "it may not be negative"));
+        return Err(BatchError::invalid_field("record count", value, "it may not be negative"));
     }
     let base_offset = info.base_offset.0;
     if base_offset.checked_add(i64::from(info.last_offset_delta) + 1).is_none() {
-        return Err(BatchError::field("base offset", base_offset, "its last offset would overflow"));
+        return Err(BatchError::invalid_field("base offset", base_offset, "its last offset would overflow"));
     }
     Ok(())
 }
 
 /// Returns the total size of the first batch in `bytes`, according to its length field. Also checks the magic
 /// byte if `bytes` includes it.
-fn announced_size(bytes: &[u8]) -> Result<usize, BatchError> {
+fn declared_size(bytes: &[u8]) -> Result<usize, BatchError> {
     let Some(field) = bytes.get(8..LENGTH_PREFIX_BYTES) else {
         return Err(BatchError::Truncated { needed: HEADER_BYTES, have: bytes.len() });
     };
@@ -288,7 +288,7 @@ fn announced_size(bytes: &[u8]) -> Result<usize, BatchError> {
 /// [`BatchError::Truncated`] if the first batch is incomplete; `BadLength` or `BadMagic` if `bytes` does not
 /// start with a batch.
 pub fn split_first(bytes: &[u8]) -> Result<(&[u8], &[u8]), BatchError> {
-    let size = announced_size(bytes)?;
+    let size = declared_size(bytes)?;
     if size > bytes.len() {
         return Err(BatchError::Truncated { needed: size, have: bytes.len() });
     }

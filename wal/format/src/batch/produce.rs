@@ -87,11 +87,11 @@ pub fn must_decompress(batch: &[u8], limits: &ProduceLimits, is_header_trusted: 
     if limits.timestamp_type == TimestampType::LogAppendTime {
         return false;
     }
-    let is_single = info.record_count == 1;
+    let is_single_record = info.record_count == 1;
     let is_max_timestamp_exact =
-        is_header_trusted || (is_single && info.max_timestamp == info.base_timestamp);
+        is_header_trusted || (is_single_record && info.max_timestamp == info.base_timestamp);
     // The header does not contain the smallest timestamp, and does not show which records are out of bounds.
-    let is_lower_bound_met = is_single || limits.timestamp_before_max_ms == i64::MAX;
+    let is_lower_bound_met = is_single_record || limits.timestamp_before_max_ms == i64::MAX;
     !is_max_timestamp_exact || !is_lower_bound_met || timestamp_error(info.max_timestamp, limits).is_some()
 }
 
@@ -138,7 +138,7 @@ fn check_header(batch: &[u8], limits: &ProduceLimits) -> Result<BatchInfo, Batch
         return Err(BatchError::TooLarge { size: info.size_bytes, limit: limits.max_message_bytes });
     }
     check_crc(batch)?;
-    check_producers_header(&info)?;
+    check_client_header_fields(&info)?;
     info.compression()?;
     Ok(info)
 }
@@ -160,32 +160,56 @@ pub fn check_crc(batch: &[u8]) -> Result<(), BatchError> {
 }
 
 /// Rejects header fields that contradict each other or that a client may not set.
-fn check_producers_header(info: &BatchInfo) -> Result<(), BatchError> {
+fn check_client_header_fields(info: &BatchInfo) -> Result<(), BatchError> {
     if info.base_offset != KafkaOffset(0) {
-        return Err(BatchError::field("base offset", info.base_offset.0, "a producer must send 0"));
+        return Err(BatchError::invalid_field("base offset", info.base_offset.0, "a producer must send 0"));
     }
     if i64::from(info.record_count) != i64::from(info.last_offset_delta) + 1 {
         let count = i64::from(info.record_count);
-        return Err(BatchError::field("record count", count, "it must be the last offset delta plus 1"));
+        return Err(BatchError::invalid_field(
+            "record count",
+            count,
+            "it must be the last offset delta plus 1",
+        ));
     }
     if info.is_control() {
         let attributes = i64::from(info.attributes);
-        return Err(BatchError::field("attributes", attributes, "clients may not write control records"));
+        return Err(BatchError::invalid_field(
+            "attributes",
+            attributes,
+            "clients may not write control records",
+        ));
     }
     if info.has_delete_horizon() {
         let attributes = i64::from(info.attributes);
-        return Err(BatchError::field("attributes", attributes, "clients may not set a delete horizon"));
+        return Err(BatchError::invalid_field(
+            "attributes",
+            attributes,
+            "clients may not set a delete horizon",
+        ));
     }
     if info.has_producer_id() && info.base_sequence < 0 {
         let sequence = i64::from(info.base_sequence);
-        return Err(BatchError::field("base sequence", sequence, "a batch with a producer id needs one"));
+        return Err(BatchError::invalid_field(
+            "base sequence",
+            sequence,
+            "a batch with a producer id needs one",
+        ));
     }
     if info.has_producer_id() && info.producer_epoch < 0 {
         let epoch = i64::from(info.producer_epoch);
-        return Err(BatchError::field("producer epoch", epoch, "a batch with a producer id needs one"));
+        return Err(BatchError::invalid_field(
+            "producer epoch",
+            epoch,
+            "a batch with a producer id needs one",
+        ));
     }
     if info.is_transactional() && !info.has_producer_id() {
-        return Err(BatchError::field("producer id", info.producer_id, "a transactional batch needs one"));
+        return Err(BatchError::invalid_field(
+            "producer id",
+            info.producer_id,
+            "a transactional batch needs one",
+        ));
     }
     if info.timestamp_type() == TimestampType::LogAppendTime {
         return Err(BatchError::InvalidTimestamp {

@@ -68,9 +68,9 @@ fn a_clients_control_batch_is_rejected() {
     let batch = golden("CONTROL");
     let info = peek(&batch).unwrap();
     assert!(info.is_control() && info.is_transactional());
-    let rejected = validate_produced(&batch, &limits()).unwrap_err();
-    assert!(matches!(rejected, BatchError::InvalidField { field: "attributes", .. }), "{rejected}");
-    assert_eq!(rejected.kafka_code(), 87);
+    let batch_error = validate_produced(&batch, &limits()).unwrap_err();
+    assert!(matches!(batch_error, BatchError::InvalidField { field: "attributes", .. }), "{batch_error}");
+    assert_eq!(batch_error.kafka_code(), 87);
 }
 
 #[test]
@@ -118,30 +118,33 @@ fn record_count_must_match_the_records() {
         header.last_offset_delta.set(1);
     });
     assert!(matches!(fewer, Err(BatchError::MalformedRecord { index: 2, .. })), "{fewer:?}");
-    let absurd = validate_with(|header| {
+    let overflow_result = validate_with(|header| {
         header.record_count.set(i32::MAX);
         header.last_offset_delta.set(i32::MAX - 1);
     });
-    assert!(matches!(absurd, Err(BatchError::InvalidField { field: "record count", .. })), "{absurd:?}");
+    assert!(
+        matches!(overflow_result, Err(BatchError::InvalidField { field: "record count", .. })),
+        "{overflow_result:?}"
+    );
 }
 
 #[test]
 fn accepts_exactly_one_complete_batch_within_the_limit() {
     let batch = batch_of(3);
     for cut in 0..batch.len() {
-        let rejected = validate_produced(&batch[..cut], &limits()).unwrap_err();
-        assert!(matches!(rejected, BatchError::Truncated { .. }), "cut at {cut}: {rejected}");
+        let batch_error = validate_produced(&batch[..cut], &limits()).unwrap_err();
+        assert!(matches!(batch_error, BatchError::Truncated { .. }), "cut at {cut}: {batch_error}");
     }
     let mut two = batch.clone();
     two.extend_from_slice(&batch);
-    let rejected = validate_produced(&two, &limits()).unwrap_err();
-    assert_eq!(rejected, BatchError::TrailingBytes { extra: batch.len() });
+    let batch_error = validate_produced(&two, &limits()).unwrap_err();
+    assert_eq!(batch_error, BatchError::TrailingBytes { extra: batch.len() });
 
     let exact = ProduceLimits { max_message_bytes: batch.len(), ..limits() };
     assert!(validate_produced(&batch, &exact).is_ok());
-    let less = ProduceLimits { max_message_bytes: batch.len() - 1, ..limits() };
-    let rejected = validate_produced(&batch, &less).unwrap_err();
-    assert_eq!(rejected.kafka_code(), 10);
+    let too_small_limits = ProduceLimits { max_message_bytes: batch.len() - 1, ..limits() };
+    let batch_error = validate_produced(&batch, &too_small_limits).unwrap_err();
+    assert_eq!(batch_error.kafka_code(), 10);
 }
 
 #[test]
@@ -152,31 +155,31 @@ fn timestamps_are_bounded_record_by_record() {
     }
     let batch = builder.build().unwrap();
     let bounded = ProduceLimits { timestamp_before_max_ms: 10, timestamp_after_max_ms: 10, ..limits() };
-    let rejected = validate_produced(&batch, &bounded).unwrap_err();
-    assert_eq!(rejected.kafka_code(), 32);
-    let indexes: Vec<i32> = rejected.record_errors().iter().map(|error| error.index).collect();
+    let batch_error = validate_produced(&batch, &bounded).unwrap_err();
+    assert_eq!(batch_error.kafka_code(), 32);
+    let indexes: Vec<i32> = batch_error.record_errors().iter().map(|error| error.index).collect();
     assert_eq!(indexes, [1, 3]);
-    let stamped = ProduceLimits { timestamp_type: TimestampType::LogAppendTime, ..bounded };
-    assert!(validate_produced(&batch, &stamped).is_ok());
+    let log_append_time_limits = ProduceLimits { timestamp_type: TimestampType::LogAppendTime, ..bounded };
+    assert!(validate_produced(&batch, &log_append_time_limits).is_ok());
 }
 
 #[test]
 fn trusted_header_timestamp_is_checked_against_the_bounds() {
     let batch = golden("lz4");
-    let late = ProduceLimits { wall_ms: GOLDEN_MS - 3_600_000 + 4, ..limits() };
-    let rejected = validate_trusting_header(&batch, &late).unwrap_err();
-    assert_eq!((rejected.kafka_code(), rejected.record_errors().len()), (32, 0));
-    let just = ProduceLimits { wall_ms: GOLDEN_MS - 3_600_000 + 5, ..limits() };
-    assert!(validate_trusting_header(&batch, &just).is_ok());
+    let strict_limits = ProduceLimits { wall_ms: GOLDEN_MS - 3_600_000 + 4, ..limits() };
+    let batch_error = validate_trusting_header(&batch, &strict_limits).unwrap_err();
+    assert_eq!((batch_error.kafka_code(), batch_error.record_errors().len()), (32, 0));
+    let boundary_limits = ProduceLimits { wall_ms: GOLDEN_MS - 3_600_000 + 5, ..limits() };
+    assert!(validate_trusting_header(&batch, &boundary_limits).is_ok());
 }
 
 #[test]
 fn compacted_topic_checks_keys_of_compressed_batches() {
     let compacted = ProduceLimits { key_required: true, ..limits() };
     for name in ["none", "gzip", "snappy", "lz4", "zstd"] {
-        let rejected = validate_produced(&golden(name), &compacted).unwrap_err();
-        assert_eq!(rejected.kafka_code(), 87);
-        let indexes: Vec<i32> = rejected.record_errors().iter().map(|error| error.index).collect();
+        let batch_error = validate_produced(&golden(name), &compacted).unwrap_err();
+        assert_eq!(batch_error.kafka_code(), 87);
+        let indexes: Vec<i32> = batch_error.record_errors().iter().map(|error| error.index).collect();
         assert_eq!(indexes, [1], "{name}");
     }
     assert!(validate_produced(&batch_of(3), &compacted).is_ok());
@@ -184,8 +187,8 @@ fn compacted_topic_checks_keys_of_compressed_batches() {
     for _ in 0..10_000 {
         keyless.push(GOLDEN_MS, None, None);
     }
-    let rejected = validate_produced(&keyless.build().unwrap(), &compacted).unwrap_err();
-    assert_eq!(rejected.record_errors().len(), produce::RECORD_ERRORS_MAX);
+    let batch_error = validate_produced(&keyless.build().unwrap(), &compacted).unwrap_err();
+    assert_eq!(batch_error.record_errors().len(), produce::RECORD_ERRORS_MAX);
 }
 
 #[test]
@@ -236,31 +239,39 @@ fn batch_is_not_decompressed_when_its_header_suffices() {
     assert!(!must_decompress(&single(GOLDEN_MS, GOLDEN_MS), &limits(), false));
     assert!(must_decompress(&single(GOLDEN_MS, NO_TIMESTAMP), &limits(), false));
 
-    let three = golden("gzip");
-    assert!(must_decompress(&three, &limits(), false), "the header is not known to be correct");
-    assert!(!must_decompress(&three, &limits(), true));
+    let three_record_batch = golden("gzip");
+    assert!(must_decompress(&three_record_batch, &limits(), false), "the header is not known to be correct");
+    assert!(!must_decompress(&three_record_batch, &limits(), true));
     let bounded = ProduceLimits { timestamp_before_max_ms: 1_000, ..limits() };
-    assert!(must_decompress(&three, &bounded, true), "the header has no minimum timestamp");
+    assert!(must_decompress(&three_record_batch, &bounded, true), "the header has no minimum timestamp");
     assert!(!must_decompress(&single(GOLDEN_MS, GOLDEN_MS), &bounded, false));
-    let late = ProduceLimits { wall_ms: GOLDEN_MS - 7_200_000, ..limits() };
-    assert!(must_decompress(&three, &late, true), "the response must list the rejected records");
-    let stamped = ProduceLimits { timestamp_type: TimestampType::LogAppendTime, ..bounded };
-    assert!(!must_decompress(&three, &stamped, false));
-    assert!(must_decompress(&three, &ProduceLimits { key_required: true, ..stamped }, true));
+    let strict_limits = ProduceLimits { wall_ms: GOLDEN_MS - 7_200_000, ..limits() };
+    assert!(
+        must_decompress(&three_record_batch, &strict_limits, true),
+        "the response must list the rejected records"
+    );
+    let log_append_time_limits = ProduceLimits { timestamp_type: TimestampType::LogAppendTime, ..bounded };
+    assert!(!must_decompress(&three_record_batch, &log_append_time_limits, false));
+    assert!(must_decompress(
+        &three_record_batch,
+        &ProduceLimits { key_required: true, ..log_append_time_limits },
+        true
+    ));
 }
 
 #[test]
 fn timestamps_are_bounded_under_every_codec() {
     for name in ["none", "gzip", "snappy", "lz4", "zstd"] {
         // The golden records have the times 0, 5 and 2.
-        let old = ProduceLimits { wall_ms: GOLDEN_MS + 10, timestamp_before_max_ms: 7, ..limits() };
-        let rejected = validate_produced(&golden(name), &old).unwrap_err();
-        let indexes: Vec<i32> = rejected.record_errors().iter().map(|error| error.index).collect();
-        assert_eq!((rejected.kafka_code(), indexes), (32, vec![0, 2]), "{name}: {rejected}");
-        let late = ProduceLimits { timestamp_after_max_ms: 4, ..limits() };
-        let rejected = validate_produced(&golden(name), &late).unwrap_err();
-        let indexes: Vec<i32> = rejected.record_errors().iter().map(|error| error.index).collect();
-        assert_eq!((rejected.kafka_code(), indexes), (32, vec![1]), "{name}: {rejected}");
+        let max_age_limits =
+            ProduceLimits { wall_ms: GOLDEN_MS + 10, timestamp_before_max_ms: 7, ..limits() };
+        let batch_error = validate_produced(&golden(name), &max_age_limits).unwrap_err();
+        let indexes: Vec<i32> = batch_error.record_errors().iter().map(|error| error.index).collect();
+        assert_eq!((batch_error.kafka_code(), indexes), (32, vec![0, 2]), "{name}: {batch_error}");
+        let strict_limits = ProduceLimits { timestamp_after_max_ms: 4, ..limits() };
+        let batch_error = validate_produced(&golden(name), &strict_limits).unwrap_err();
+        let indexes: Vec<i32> = batch_error.record_errors().iter().map(|error| error.index).collect();
+        assert_eq!((batch_error.kafka_code(), indexes), (32, vec![1]), "{name}: {batch_error}");
     }
 }
 
@@ -272,13 +283,13 @@ fn compressed_batch_is_validated_by_streaming() {
         let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
         builder.push(GOLDEN_MS, None, Some(&value)).push(GOLDEN_MS - 1, Some(b"key"), None);
         let mut batch = builder.build().unwrap();
-        let open = ProduceLimits { max_message_bytes: 4 << 20, ..limits() };
-        assert_eq!(validate_produced(&batch, &open).unwrap().max_timestamp, GOLDEN_MS);
+        let large_limits = ProduceLimits { max_message_bytes: 4 << 20, ..limits() };
+        assert_eq!(validate_produced(&batch, &large_limits).unwrap().max_timestamp, GOLDEN_MS);
         let last = batch.len() - 1;
         batch.truncate(last);
         produce::header_mut(&mut batch).length.set((last - LENGTH_PREFIX_BYTES) as i32);
         store_crc(&mut batch);
-        assert_eq!(validate_produced(&batch, &open).unwrap_err().kafka_code(), 87, "{codec:?}");
+        assert_eq!(validate_produced(&batch, &large_limits).unwrap_err().kafka_code(), 87, "{codec:?}");
     }
 }
 
@@ -320,9 +331,9 @@ fn batch_iterator_ends_at_truncation_and_fails_at_corruption() {
     let one = batch_of(2);
     let mut log = one.to_vec();
     log.extend_from_slice(&golden("gzip"));
-    let whole = log.len();
+    let complete_len = log.len();
     for tail in 0..one.len() {
-        log.truncate(whole);
+        log.truncate(complete_len);
         log.extend_from_slice(&one[..tail]);
         let mut iter = batches(&log);
         assert_eq!(iter.next().unwrap().unwrap().1, &one[..]);
@@ -330,7 +341,7 @@ fn batch_iterator_ends_at_truncation_and_fails_at_corruption() {
         assert_eq!(iter.next(), None);
         assert_eq!(iter.rest().len(), tail);
     }
-    log.truncate(whole);
+    log.truncate(complete_len);
     log[one.len() + MAGIC_POSITION] = 1;
     let mut iter = batches(&log);
     assert!(iter.next().unwrap().is_ok());

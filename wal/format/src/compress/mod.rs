@@ -165,20 +165,22 @@ pub(crate) fn with_decoder<T, E: From<CompressError>>(
     match codec {
         Compression::None => read(&mut input),
         Compression::Gzip => read(&mut flate2::bufread::MultiGzDecoder::new(input)),
-        Compression::Snappy => read(&mut snappy::Blocks::new(input, DecompressCaps::default().bytes_max)),
+        Compression::Snappy => {
+            read(&mut snappy::BlockDecoder::new(input, DecompressCaps::default().bytes_max))
+        }
         Compression::Lz4 => {
             let mut decoder = lz4::Decoder::new(input).map_err(|error| corrupt(codec, error))?;
-            let done = read(&mut decoder)?;
+            let output = read(&mut decoder)?;
             // The decoder treats the end of its input as the end of the frame; only `finish` distinguishes
             // the two.
-            let (rest, whole) = decoder.finish();
-            if whole.is_err() {
+            let (rest, finish_result) = decoder.finish();
+            if finish_result.is_err() {
                 return Err(corrupt(codec, io::Error::other("the frame is truncated")).into());
             }
             if !rest.is_empty() {
                 return Err(corrupt(codec, io::Error::other("bytes follow the frame")).into());
             }
-            Ok(done)
+            Ok(output)
         }
         Compression::Zstd => {
             let decoder = zstd::stream::read::Decoder::with_buffer(input);
@@ -194,7 +196,7 @@ pub(crate) fn with_decoder<T, E: From<CompressError>>(
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
 /// Initial size of the output buffer, which then grows by doubling.
-const FIRST_OUTPUT_BYTES: usize = 64 << 10;
+const INITIAL_OUTPUT_BYTES: usize = 64 << 10;
 
 /// Reads a decoder to its end, at most `limit` bytes, into a buffer that never grows beyond `limit`.
 fn read_capped(
@@ -210,7 +212,7 @@ fn read_capped(
             if filled == limit {
                 break;
             }
-            output.resize((filled * 2).clamp(FIRST_OUTPUT_BYTES.min(limit), limit), 0);
+            output.resize((filled * 2).clamp(INITIAL_OUTPUT_BYTES.min(limit), limit), 0);
         }
         match decoder.read(&mut output[filled..]) {
             Ok(0) => {

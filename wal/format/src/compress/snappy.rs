@@ -40,21 +40,21 @@ pub(super) fn decompress(input: &[u8], limit: usize) -> Result<Vec<u8>, Compress
 struct RawBlocks<'a> {
     rest: &'a [u8],
     /// Whether the input is one unframed block that has not been returned yet.
-    is_whole: bool,
+    has_unframed_block: bool,
 }
 
 impl<'a> RawBlocks<'a> {
     fn new(input: &'a [u8]) -> Result<Self, CompressError> {
         if !input.starts_with(&STREAM_MAGIC) {
-            return Ok(Self { rest: input, is_whole: true });
+            return Ok(Self { rest: input, has_unframed_block: true });
         }
         let rest =
             input.get(STREAM_HEADER_BYTES..).ok_or_else(|| corrupt("the stream header is truncated"))?;
-        Ok(Self { rest, is_whole: false })
+        Ok(Self { rest, has_unframed_block: false })
     }
 
     fn next(&mut self) -> Result<Option<&'a [u8]>, CompressError> {
-        if std::mem::take(&mut self.is_whole) {
+        if std::mem::take(&mut self.has_unframed_block) {
             return Ok(Some(std::mem::take(&mut self.rest)));
         }
         if self.rest.is_empty() {
@@ -73,17 +73,17 @@ impl<'a> RawBlocks<'a> {
 }
 
 /// A reader that decompresses either framing one block at a time.
-pub(super) struct Blocks<'a> {
+pub(super) struct BlockDecoder<'a> {
     input: &'a [u8],
     blocks: Option<RawBlocks<'a>>,
     block: Vec<u8>,
-    at: usize,
+    block_position: usize,
     block_bytes_max: usize,
 }
 
-impl<'a> Blocks<'a> {
+impl<'a> BlockDecoder<'a> {
     pub(super) fn new(input: &'a [u8], block_bytes_max: usize) -> Self {
-        Self { input, blocks: None, block: Vec::new(), at: 0, block_bytes_max }
+        Self { input, blocks: None, block: Vec::new(), block_position: 0, block_bytes_max }
     }
 
     /// Decompresses the next non-empty block. Returns false at the end of the input.
@@ -93,7 +93,7 @@ impl<'a> Blocks<'a> {
             None => RawBlocks::new(self.input)?,
         };
         self.block.clear();
-        self.at = 0;
+        self.block_position = 0;
         while self.block.is_empty()
             && let Some(block) = blocks.next()?
         {
@@ -104,33 +104,33 @@ impl<'a> Blocks<'a> {
     }
 }
 
-impl io::Read for Blocks<'_> {
+impl io::Read for BlockDecoder<'_> {
     fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
-        if self.at == self.block.len() && !self.advance().map_err(io::Error::other)? {
+        if self.block_position == self.block.len() && !self.advance().map_err(io::Error::other)? {
             return Ok(0);
         }
-        let count = output.len().min(self.block.len() - self.at);
-        output[..count].copy_from_slice(&self.block[self.at..self.at + count]);
-        self.at += count;
+        let count = output.len().min(self.block.len() - self.block_position);
+        output[..count].copy_from_slice(&self.block[self.block_position..self.block_position + count]);
+        self.block_position += count;
         Ok(count)
     }
 }
 
 /// Decompresses one raw block onto the end of `output`.
 fn append_block(block: &[u8], output: &mut Vec<u8>, input: &[u8], limit: usize) -> Result<(), CompressError> {
-    let announced = snap::raw::decompress_len(block).map_err(|error| corrupt(&error.to_string()))?;
-    if announced > block.len().saturating_mul(RATIO_MAX) {
+    let declared_len = snap::raw::decompress_len(block).map_err(|error| corrupt(&error.to_string()))?;
+    if declared_len > block.len().saturating_mul(RATIO_MAX) {
         return Err(corrupt("a block declares a larger size than snappy can decompress it to"));
     }
-    if announced > limit - output.len() {
+    if declared_len > limit - output.len() {
         return Err(too_large(Compression::Snappy, input, limit));
     }
     let start = output.len();
-    output.resize(start + announced, 0);
+    output.resize(start + declared_len, 0);
     let written = snap::raw::Decoder::new()
         .decompress(block, &mut output[start..])
         .map_err(|error| corrupt(&error.to_string()))?;
-    if written != announced {
+    if written != declared_len {
         return Err(corrupt("a block decompresses to fewer bytes than it declares"));
     }
     Ok(())
@@ -147,8 +147,8 @@ pub(super) fn compress(input: &[u8], output: &mut BytesMut) -> io::Result<()> {
     output.put_i32(STREAM_VERSION);
     let mut encoder = snap::raw::Encoder::new();
     let mut block = vec![0; snap::raw::max_compress_len(BLOCK_BYTES.min(input.len()))];
-    for piece in input.chunks(BLOCK_BYTES) {
-        let length = encoder.compress(piece, &mut block)?;
+    for chunk in input.chunks(BLOCK_BYTES) {
+        let length = encoder.compress(chunk, &mut block)?;
         output.put_i32(i32::try_from(length).map_err(io::Error::other)?);
         output.put_slice(&block[..length]);
     }

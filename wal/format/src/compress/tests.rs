@@ -24,11 +24,11 @@ fn the_bytes_cap_is_exact() {
     for codec in CODECS {
         let payload = compressed(codec, &input);
         assert_eq!(decompress(codec, &payload, &caps(300_000, 1 << 20)).unwrap(), input);
-        let rejected = decompress(codec, &payload, &caps(299_999, 1 << 20)).unwrap_err();
-        assert!(matches!(rejected, CompressError::TooLarge { limit: 299_999, .. }), "{rejected}");
+        let error = decompress(codec, &payload, &caps(299_999, 1 << 20)).unwrap_err();
+        assert!(matches!(error, CompressError::TooLarge { limit: 299_999, .. }), "{error}");
     }
-    let rejected = decompress(Compression::None, &input, &caps(299_999, 1)).unwrap_err();
-    assert!(matches!(rejected, CompressError::TooLarge { .. }));
+    let error = decompress(Compression::None, &input, &caps(299_999, 1)).unwrap_err();
+    assert!(matches!(error, CompressError::TooLarge { .. }));
 }
 
 /// 24 MiB of zeros compress to a few kilobytes. With a ratio limit, decompression stops at the 16 MiB that
@@ -38,11 +38,11 @@ fn a_bomb_is_an_error_under_every_codec() {
     let zeros = vec![0; 24 << 20];
     for codec in CODECS {
         let payload = compressed(codec, &zeros);
-        let rejected = decompress(codec, &payload, &caps(1 << 30, 10)).unwrap_err();
+        let error = decompress(codec, &payload, &caps(1 << 30, 10)).unwrap_err();
         let limit = (payload.len() * 10).max(RATIO_FREE_BYTES);
         let input = payload.len();
         assert!(limit < zeros.len());
-        assert_eq!(rejected, CompressError::TooLarge { codec, input, limit });
+        assert_eq!(error, CompressError::TooLarge { codec, input, limit });
     }
     // zstd's ratio is far above what the default caps allow.
     let payload = compressed(Compression::Zstd, &zeros);
@@ -65,16 +65,16 @@ fn truncated_payloads_and_trailing_bytes_are_corruption() {
         let payload = compressed(codec, &input);
         for cut in [1, 2, 5, payload.len() / 2, payload.len() - 1] {
             let truncated = &payload[..payload.len() - cut];
-            let found = decompress(codec, truncated, &DecompressCaps::default());
+            let result = decompress(codec, truncated, &DecompressCaps::default());
             assert!(
-                matches!(found, Err(CompressError::Damaged { .. })),
+                matches!(result, Err(CompressError::Damaged { .. })),
                 "{codec:?} with the last {cut} bytes removed"
             );
         }
         let mut with_trailing_bytes = payload.clone();
         with_trailing_bytes.extend_from_slice(b"tail");
-        let found = decompress(codec, &with_trailing_bytes, &DecompressCaps::default());
-        assert!(matches!(found, Err(CompressError::Damaged { .. })), "{codec:?} with trailing bytes");
+        let result = decompress(codec, &with_trailing_bytes, &DecompressCaps::default());
+        assert!(matches!(result, Err(CompressError::Damaged { .. })), "{codec:?} with trailing bytes");
     }
 }
 

@@ -126,8 +126,10 @@ impl BatchBuilder {
         let offset_delta = i64::from(self.count);
         self.count += 1;
 
-        let header_bytes: usize =
-            headers.iter().map(|(key, value)| bytes_size(Some(key)) + bytes_size(*value)).sum();
+        let header_bytes: usize = headers
+            .iter()
+            .map(|(key, value)| nullable_bytes_len(Some(key)) + nullable_bytes_len(*value))
+            .sum();
         let deltas = (timestamp_delta, offset_delta);
         put_record(&mut self.bytes, deltas, key, value, headers.len(), header_bytes);
         for (key, value) in headers {
@@ -162,11 +164,11 @@ impl BatchBuilder {
     /// length field; [`BatchError::Decompression`] if the encoder fails.
     pub fn build(self) -> Result<BytesMut, BatchError> {
         if self.count == 0 {
-            return Err(BatchError::field("record count", 0, "a batch needs a record"));
+            return Err(BatchError::invalid_field("record count", 0, "a batch needs a record"));
         }
         let header = self.header();
         let (codec, levels) = (self.codec, self.levels);
-        seal(header, codec, &levels, self.bytes)
+        finish_batch(header, codec, &levels, self.bytes)
     }
 
     fn header(&self) -> BatchHeader {
@@ -188,20 +190,20 @@ impl BatchBuilder {
     }
 }
 
-/// Builds a batch from a header and its records, which are in `plain` after the space reserved for the
+/// Builds a batch from a header and its records, which are in `uncompressed` after the space reserved for the
 /// header. Compresses the records, and sets the codec, length and CRC.
-pub(super) fn seal(
+pub(super) fn finish_batch(
     mut header: BatchHeader,
     codec: Compression,
     levels: &CompressionLevels,
-    plain: BytesMut,
+    uncompressed: BytesMut,
 ) -> Result<BytesMut, BatchError> {
     let mut batch = match codec {
-        Compression::None => plain,
+        Compression::None => uncompressed,
         codec => {
-            let mut batch = BytesMut::with_capacity(HEADER_BYTES + plain.len() / 2);
+            let mut batch = BytesMut::with_capacity(HEADER_BYTES + uncompressed.len() / 2);
             batch.put_bytes(0, HEADER_BYTES);
-            compress_into(codec, levels, &plain[HEADER_BYTES..], &mut batch)?;
+            compress_into(codec, levels, &uncompressed[HEADER_BYTES..], &mut batch)?;
             batch
         }
     };
@@ -230,8 +232,8 @@ pub(super) fn put_record(
     let record_bytes = 1
         + varlong_bytes(timestamp_delta)
         + varlong_bytes(offset_delta)
-        + bytes_size(key)
-        + bytes_size(value)
+        + nullable_bytes_len(key)
+        + nullable_bytes_len(value)
         + varlong_bytes(header_count as i64)
         + header_bytes;
     put_varlong(output, record_bytes as i64);
@@ -243,7 +245,7 @@ pub(super) fn put_record(
     put_varlong(output, header_count as i64);
 }
 
-fn bytes_size(bytes: Option<&[u8]>) -> usize {
+fn nullable_bytes_len(bytes: Option<&[u8]>) -> usize {
     match bytes {
         Some(bytes) => varlong_bytes(bytes.len() as i64) + bytes.len(),
         None => 1,

@@ -29,7 +29,7 @@ pub fn write_records(batch: &[u8], out: &mut dyn Write) -> io::Result<()> {
             Ok(record) => record,
             Err(error) => return writeln!(out, "    records that cannot be read: {error}"),
         };
-        let (key, value) = (quoted(record.key), without_verifiers(quoted(record.value)));
+        let (key, value) = (quoted(record.key), redact_scram_keys(quoted(record.value)));
         write!(out, "    offset {} timestamp {} key {key} value {value}", record.offset, record.timestamp)?;
         for (name, value) in record.headers {
             write!(out, " header {}={}", quoted(Some(name)), quoted(value))?;
@@ -43,7 +43,7 @@ pub fn write_records(batch: &[u8], out: &mut dyn Write) -> io::Result<()> {
 /// in `_key` are hidden, because the password could be guessed from them and dumps are often shared. The
 /// command is recognized by its content rather than by the file's path, because the file may have been copied
 /// anywhere.
-fn without_verifiers(value: String) -> String {
+fn redact_scram_keys(value: String) -> String {
     const SECRET_PREFIX: &str = r#"_key\":\""#;
     if !value.starts_with(r#""{\"version\":"#) || !value.contains(r#"\"stored_key\":"#) {
         return value;
@@ -76,9 +76,9 @@ mod tests {
         let mut batch = builder.build().unwrap();
         let mut out = Vec::new();
         write_records(&batch, &mut out).unwrap();
-        let reported = "    offset 0 timestamp 7 key null value \"zwei\\nZeilen ü\"\n    \
+        let expected = "    offset 0 timestamp 7 key null value \"zwei\\nZeilen ü\"\n    \
                     offset 1 timestamp 8 key \"k\" value null header \"h\"=\"\\xff\"\n";
-        assert_eq!(String::from_utf8(out).unwrap(), reported);
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
         batch.truncate(80);
         let mut out = Vec::new();
         write_records(&batch, &mut out).unwrap();

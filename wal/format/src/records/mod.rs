@@ -66,7 +66,7 @@ impl<'a> Records<'a> {
         let count = usize::try_from(info.record_count).unwrap_or(usize::MAX);
         if count > body.len() / RECORD_BYTES_MIN {
             let value = i64::from(info.record_count);
-            return Err(BatchError::field(
+            return Err(BatchError::invalid_field(
                 "record count",
                 value,
                 "the batch is too small for that many records",

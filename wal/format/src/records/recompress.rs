@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use zerocopy::FromBytes;
 
-use super::{Records, builder::seal};
+use super::{Records, builder::finish_batch};
 use crate::batch::{BatchError, BatchHeader, COMPRESSION_MASK, HEADER_BYTES, TimestampType};
 use crate::compress::{Compression, CompressionLevels, DecompressCaps};
 
@@ -34,8 +34,8 @@ pub fn recompress(
     if info.timestamp_type() == TimestampType::CreateTime {
         header.max_timestamp.set(max_timestamp);
     }
-    let mut plain = BytesMut::with_capacity(HEADER_BYTES + records.body().len());
-    plain.put_bytes(0, HEADER_BYTES);
-    plain.put_slice(records.body());
-    seal(header, target, levels, plain)
+    let mut uncompressed = BytesMut::with_capacity(HEADER_BYTES + records.body().len());
+    uncompressed.put_bytes(0, HEADER_BYTES);
+    uncompressed.put_slice(records.body());
+    finish_batch(header, target, levels, uncompressed)
 }

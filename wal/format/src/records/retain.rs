@@ -4,7 +4,7 @@
 use bytes::{BufMut, BytesMut};
 use zerocopy::FromBytes;
 
-use super::builder::{put_record, seal};
+use super::builder::{finish_batch, put_record};
 use super::{Record, Records};
 use crate::batch::{
     BatchError, BatchHeader, BatchInfo, COMPRESSION_MASK, DELETE_HORIZON_BIT, HEADER_BYTES, NO_TIMESTAMP,
@@ -39,47 +39,47 @@ pub fn retain(
 ) -> Result<Retained, BatchError> {
     let records = Records::open(batch, caps)?;
     let info = *records.info();
-    let mut chosen = Vec::with_capacity(usize::try_from(info.record_count).unwrap_or(0));
-    let mut kept = Kept { count: 0, max_timestamp: NO_TIMESTAMP, sets_delete_horizon: false };
+    let mut retain_flags = Vec::with_capacity(usize::try_from(info.record_count).unwrap_or(0));
+    let mut summary = RetainedSummary { count: 0, max_timestamp: NO_TIMESTAMP, sets_delete_horizon: false };
     let mut fits_horizon = true;
     for record in &records {
         let record = record?;
         let is_retained = should_retain(&record);
-        chosen.push(is_retained);
+        retain_flags.push(is_retained);
         if is_retained {
-            kept.count += 1;
-            kept.max_timestamp = kept.max_timestamp.max(record.timestamp);
-            kept.sets_delete_horizon |= record.value.is_none();
+            summary.count += 1;
+            summary.max_timestamp = summary.max_timestamp.max(record.timestamp);
+            summary.sets_delete_horizon |= record.value.is_none();
             fits_horizon &= record.timestamp.checked_sub(horizon_ms).is_some();
         }
     }
-    kept.sets_delete_horizon &= fits_horizon && !info.has_delete_horizon();
-    if kept.count == 0 {
+    summary.sets_delete_horizon &= fits_horizon && !info.has_delete_horizon();
+    if summary.count == 0 {
         return Ok(Retained::None);
     }
-    if kept.count == info.record_count && !kept.sets_delete_horizon {
+    if summary.count == info.record_count && !summary.sets_delete_horizon {
         return Ok(Retained::All);
     }
-    let base_timestamp = if kept.sets_delete_horizon { horizon_ms } else { info.base_timestamp };
-    let mut plain = BytesMut::with_capacity(HEADER_BYTES + records.body().len());
-    plain.put_bytes(0, HEADER_BYTES);
-    for (record, _) in records.iter().zip(&chosen).filter(|(_, is_retained)| **is_retained) {
+    let base_timestamp = if summary.sets_delete_horizon { horizon_ms } else { info.base_timestamp };
+    let mut uncompressed = BytesMut::with_capacity(HEADER_BYTES + records.body().len());
+    uncompressed.put_bytes(0, HEADER_BYTES);
+    for (record, _) in records.iter().zip(&retain_flags).filter(|(_, is_retained)| **is_retained) {
         let Record { timestamp, offset_delta, key, value, headers, .. } = record?;
         let deltas = (timestamp.wrapping_sub(base_timestamp), i64::from(offset_delta));
-        put_record(&mut plain, deltas, key, value, headers.count, headers.bytes.len());
-        plain.put_slice(headers.bytes);
+        put_record(&mut uncompressed, deltas, key, value, headers.count, headers.bytes.len());
+        uncompressed.put_slice(headers.bytes);
     }
-    if plain.len() - HEADER_BYTES > caps.bytes_max {
+    if uncompressed.len() - HEADER_BYTES > caps.bytes_max {
         // With a delete horizon, the timestamp deltas may grow so much that the batch exceeds the readers'
         // decompression limit.
         let (codec, input, limit) = (info.compression()?, info.size_bytes, caps.bytes_max);
         return Err(BatchError::Decompression(CompressError::TooLarge { codec, input, limit }));
     }
-    let header = header(batch, &info, &kept, base_timestamp)?;
-    seal(header, info.compression()?, &CompressionLevels::default(), plain).map(Retained::Some)
+    let header = header(batch, &info, &summary, base_timestamp)?;
+    finish_batch(header, info.compression()?, &CompressionLevels::default(), uncompressed).map(Retained::Some)
 }
 
-struct Kept {
+struct RetainedSummary {
     count: i32,
     max_timestamp: i64,
     /// Whether the batch gets a delete horizon.
@@ -89,18 +89,18 @@ struct Kept {
 fn header(
     batch: &[u8],
     info: &BatchInfo,
-    kept: &Kept,
+    summary: &RetainedSummary,
     base_timestamp: i64,
 ) -> Result<BatchHeader, BatchError> {
     let Ok((mut header, _)) = BatchHeader::read_from_prefix(batch) else {
         return Err(BatchError::Truncated { needed: HEADER_BYTES, have: batch.len() });
     };
-    let mark = if kept.sets_delete_horizon { DELETE_HORIZON_BIT } else { 0 };
-    header.attributes.set(info.attributes & !COMPRESSION_MASK | mark);
+    let delete_horizon_flag = if summary.sets_delete_horizon { DELETE_HORIZON_BIT } else { 0 };
+    header.attributes.set(info.attributes & !COMPRESSION_MASK | delete_horizon_flag);
     header.base_timestamp.set(base_timestamp);
-    header.record_count.set(kept.count);
+    header.record_count.set(summary.count);
     if info.timestamp_type() == TimestampType::CreateTime {
-        header.max_timestamp.set(kept.max_timestamp);
+        header.max_timestamp.set(summary.max_timestamp);
     }
     Ok(header)
 }
@@ -115,9 +115,9 @@ mod tests {
 
     const HORIZON_MS: i64 = 86_400_000;
 
-    type Plain = (i64, i64, Option<Vec<u8>>, Option<Vec<u8>>, usize);
+    type OwnedRecord = (i64, i64, Option<Vec<u8>>, Option<Vec<u8>>, usize);
 
-    fn plain(batch: &[u8]) -> Vec<Plain> {
+    fn decode_records(batch: &[u8]) -> Vec<OwnedRecord> {
         let records = Records::open(batch, &DecompressCaps::default()).unwrap();
         let take = |record: Result<Record<'_>, BatchError>| {
             let record = record.unwrap();
@@ -142,7 +142,7 @@ mod tests {
         builder.build().unwrap()
     }
 
-    fn some(retained: Retained) -> BytesMut {
+    fn expect_rewritten(retained: Retained) -> BytesMut {
         let Retained::Some(batch) = retained else { panic!("a part of the batch is left: {retained:?}") };
         check_crc(&batch).unwrap();
         batch
@@ -153,13 +153,14 @@ mod tests {
         let codecs =
             [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
         for codec in codecs {
-            let whole = batch(codec);
+            let original = batch(codec);
             let caps = DecompressCaps::default();
             let odd = |record: &Record<'_>| record.offset.0 % 2 == 1;
-            let left = some(retain(&whole, HORIZON_MS, &caps, &mut { odd }).unwrap());
-            let wanted: Vec<_> = plain(&whole).into_iter().filter(|record| record.0 % 2 == 1).collect();
-            assert_eq!(plain(&left), wanted, "{codec:?}");
-            let (before, after) = (peek(&whole).unwrap(), peek(&left).unwrap());
+            let compacted = expect_rewritten(retain(&original, HORIZON_MS, &caps, &mut { odd }).unwrap());
+            let expected: Vec<_> =
+                decode_records(&original).into_iter().filter(|record| record.0 % 2 == 1).collect();
+            assert_eq!(decode_records(&compacted), expected, "{codec:?}");
+            let (before, after) = (peek(&original).unwrap(), peek(&compacted).unwrap());
             assert_eq!(after.compression().unwrap(), codec);
             assert_eq!((after.record_count, after.max_timestamp), (5, 4_999));
             assert_eq!(after.next_offset(), before.next_offset());
@@ -170,23 +171,28 @@ mod tests {
     #[test]
     fn delete_horizon_is_set_only_once() {
         let caps = DecompressCaps::default();
-        let whole = batch(Compression::None);
-        let marked = some(retain(&whole, HORIZON_MS, &caps, &mut |_| true).unwrap());
-        let info = peek(&marked).unwrap();
+        let original = batch(Compression::None);
+        let with_horizon = expect_rewritten(retain(&original, HORIZON_MS, &caps, &mut |_| true).unwrap());
+        let info = peek(&with_horizon).unwrap();
         assert!(info.has_delete_horizon() && info.base_timestamp == HORIZON_MS);
-        assert_eq!(plain(&marked), plain(&whole), "timestamps are unchanged despite the new base");
-        assert_eq!(retain(&marked, 2 * HORIZON_MS, &caps, &mut |_| true).unwrap(), Retained::All);
-        let values = some(retain(&marked, 0, &caps, &mut |record| record.value.is_some()).unwrap());
+        assert_eq!(
+            decode_records(&with_horizon),
+            decode_records(&original),
+            "timestamps are unchanged despite the new base"
+        );
+        assert_eq!(retain(&with_horizon, 2 * HORIZON_MS, &caps, &mut |_| true).unwrap(), Retained::All);
+        let values =
+            expect_rewritten(retain(&with_horizon, 0, &caps, &mut |record| record.value.is_some()).unwrap());
         assert_eq!(peek(&values).unwrap().base_timestamp, HORIZON_MS);
-        assert_eq!(plain(&values).len(), 6);
+        assert_eq!(decode_records(&values).len(), 6);
     }
 
     #[test]
     fn delete_horizon_never_grows_a_batch_beyond_the_caps() {
-        let whole = batch(Compression::None);
-        let caps = DecompressCaps { bytes_max: whole.len() - HEADER_BYTES, ..DecompressCaps::default() };
-        let rejected = retain(&whole, HORIZON_MS, &caps, &mut |_| true);
-        assert!(matches!(rejected, Err(BatchError::Decompression(CompressError::TooLarge { .. }))));
+        let original = batch(Compression::None);
+        let caps = DecompressCaps { bytes_max: original.len() - HEADER_BYTES, ..DecompressCaps::default() };
+        let result = retain(&original, HORIZON_MS, &caps, &mut |_| true);
+        assert!(matches!(result, Err(BatchError::Decompression(CompressError::TooLarge { .. }))));
     }
 
     #[test]
@@ -194,20 +200,20 @@ mod tests {
         let caps = DecompressCaps::default();
         let mut builder = BatchBuilder::new();
         builder.push(1, Some(b"a"), Some(b"1")).push(2, Some(b"b"), Some(b"2"));
-        let whole = builder.build().unwrap();
-        assert_eq!(retain(&whole, HORIZON_MS, &caps, &mut |_| true).unwrap(), Retained::All);
-        assert_eq!(retain(&whole, HORIZON_MS, &caps, &mut |_| false).unwrap(), Retained::None);
-        assert!(retain(&whole[..70], HORIZON_MS, &caps, &mut |_| true).is_err());
+        let original = builder.build().unwrap();
+        assert_eq!(retain(&original, HORIZON_MS, &caps, &mut |_| true).unwrap(), Retained::All);
+        assert_eq!(retain(&original, HORIZON_MS, &caps, &mut |_| false).unwrap(), Retained::None);
+        assert!(retain(&original[..70], HORIZON_MS, &caps, &mut |_| true).is_err());
     }
 
     #[test]
     fn log_append_time_is_preserved() {
-        let mut whole = batch(Compression::None);
-        stamp_log_append_time(&mut whole, 9_000);
-        let left =
-            retain(&whole, HORIZON_MS, &DecompressCaps::default(), &mut |record| record.offset.0 < 105);
-        let left = some(left.unwrap());
-        assert_eq!(peek(&left).unwrap().max_timestamp, 9_000);
-        assert!(plain(&left).iter().all(|record| record.1 == 9_000));
+        let mut original = batch(Compression::None);
+        stamp_log_append_time(&mut original, 9_000);
+        let compacted =
+            retain(&original, HORIZON_MS, &DecompressCaps::default(), &mut |record| record.offset.0 < 105);
+        let compacted = expect_rewritten(compacted.unwrap());
+        assert_eq!(peek(&compacted).unwrap().max_timestamp, 9_000);
+        assert!(decode_records(&compacted).iter().all(|record| record.1 == 9_000));
     }
 }

@@ -46,19 +46,19 @@ pub fn scan_records<B>(
     };
     let codec = info.compression()?;
     let mut early_result = None;
-    let whole: Result<(), BatchError> = with_decoder(codec, payload, |decoder| {
-        let mut source = Source::new(codec, payload.len(), decoder);
+    let scan_result: Result<(), BatchError> = with_decoder(codec, payload, |decoder| {
+        let mut stream = RecordStream::new(codec, payload.len(), decoder);
         let mut last_delta = -1;
         for index in 0..info.record_count {
             let record =
-                source.record(&info, last_delta).map_err(|read_error| read_error.into_batch_error(index))?;
+                stream.record(&info, last_delta).map_err(|read_error| read_error.into_batch_error(index))?;
             last_delta = record.offset_delta;
             early_result = on_record(record)?;
             if early_result.is_some() {
                 return Ok(());
             }
         }
-        match source.is_at_end()? {
+        match stream.refill_and_check_eof()? {
             true => Ok(()),
             false => {
                 Err(ReadError::Record("bytes follow the last record").into_batch_error(info.record_count))
@@ -68,7 +68,7 @@ pub fn scan_records<B>(
     match early_result {
         // Ignore the decoder's result, which may be an error because it was not read to the end.
         Some(value) => Ok(Some(value)),
-        None => whole.map(|()| None),
+        None => scan_result.map(|()| None),
     }
 }
 
@@ -110,28 +110,37 @@ impl ReadError {
 }
 
 /// A buffered reader over the output of a decoder.
-struct Source<'d> {
+struct RecordStream<'d> {
     codec: Compression,
     input_bytes: usize,
     decoder: &'d mut dyn Read,
     chunk: Vec<u8>,
-    at: usize,
+    chunk_position: usize,
     filled: usize,
     /// Number of bytes that the decoder has produced.
-    total: u64,
+    decoded_bytes: u64,
     /// Number of unread bytes in the current record.
-    left: usize,
+    record_bytes_remaining: usize,
 }
 
-impl<'d> Source<'d> {
+impl<'d> RecordStream<'d> {
     fn new(codec: Compression, input_bytes: usize, decoder: &'d mut dyn Read) -> Self {
         let chunk = vec![0; CHUNK_BYTES];
-        Self { codec, input_bytes, decoder, chunk, at: 0, filled: 0, total: 0, left: 0 }
+        Self {
+            codec,
+            input_bytes,
+            decoder,
+            chunk,
+            chunk_position: 0,
+            filled: 0,
+            decoded_bytes: 0,
+            record_bytes_remaining: 0,
+        }
     }
 
-    fn is_at_end(&mut self) -> Result<bool, CompressError> {
-        if self.at == self.filled {
-            self.at = 0;
+    fn refill_and_check_eof(&mut self) -> Result<bool, CompressError> {
+        if self.chunk_position == self.filled {
+            self.chunk_position = 0;
             self.filled = 0;
             self.filled = loop {
                 match self.decoder.read(&mut self.chunk) {
@@ -140,8 +149,8 @@ impl<'d> Source<'d> {
                     Err(error) => return Err(corrupt(self.codec, error)),
                 }
             };
-            self.total += self.filled as u64;
-            if self.total > STREAMED_BYTES_MAX {
+            self.decoded_bytes += self.filled as u64;
+            if self.decoded_bytes > STREAMED_BYTES_MAX {
                 let limit = usize::try_from(STREAMED_BYTES_MAX).unwrap_or(usize::MAX);
                 return Err(CompressError::TooLarge { codec: self.codec, input: self.input_bytes, limit });
             }
@@ -151,9 +160,10 @@ impl<'d> Source<'d> {
 
     fn record(&mut self, info: &BatchInfo, last_delta: i32) -> Result<RecordSummary, ReadError> {
         // The length field is not counted in the record's length.
-        self.left = usize::MAX;
+        self.record_bytes_remaining = usize::MAX;
         let length = self.varint("its length is truncated")?;
-        self.left = usize::try_from(length).map_err(|_| ReadError::Record("its length is negative"))?;
+        self.record_bytes_remaining =
+            usize::try_from(length).map_err(|_| ReadError::Record("its length is negative"))?;
         self.skip(1, "its attributes are truncated")?;
         let timestamp_delta = self.varlong("its timestamp is truncated")?;
         let offset_delta = self.varint("its offset is truncated")?;
@@ -180,7 +190,7 @@ impl<'d> Source<'d> {
         let count = usize::try_from(count).map_err(|_| ReadError::Record("its header count is negative"))?;
         // A header takes at least two bytes. Check this first, so that a malicious count cannot cause a long
         // loop.
-        if count > self.left / 2 {
+        if count > self.record_bytes_remaining / 2 {
             return Err(ReadError::Record("the record is too small for its header count"));
         }
         for _ in 0..count {
@@ -189,50 +199,50 @@ impl<'d> Source<'d> {
             self.skip(key_bytes, TRUNCATED)?;
             self.skip_nullable(TRUNCATED)?;
         }
-        match self.left {
+        match self.record_bytes_remaining {
             0 => Ok(()),
             _ => Err(ReadError::Record("bytes follow its headers")),
         }
     }
 
     /// Skips a length-prefixed byte string. Returns false if it is null.
-    fn skip_nullable(&mut self, cut: &'static str) -> Result<bool, ReadError> {
-        match usize::try_from(self.varint(cut)?) {
-            Ok(length) => self.skip(length, cut).map(|()| true),
+    fn skip_nullable(&mut self, truncation_reason: &'static str) -> Result<bool, ReadError> {
+        match usize::try_from(self.varint(truncation_reason)?) {
+            Ok(length) => self.skip(length, truncation_reason).map(|()| true),
             Err(_) => Ok(false),
         }
     }
 
-    fn skip(&mut self, mut count: usize, cut: &'static str) -> Result<(), ReadError> {
-        if count > self.left {
-            return Err(ReadError::Record(cut));
+    fn skip(&mut self, mut count: usize, truncation_reason: &'static str) -> Result<(), ReadError> {
+        if count > self.record_bytes_remaining {
+            return Err(ReadError::Record(truncation_reason));
         }
-        self.left -= count;
+        self.record_bytes_remaining -= count;
         while count > 0 {
-            if self.is_at_end()? {
+            if self.refill_and_check_eof()? {
                 return Err(ReadError::Record("it is longer than the batch"));
             }
-            let step_bytes = count.min(self.filled - self.at);
-            self.at += step_bytes;
+            let step_bytes = count.min(self.filled - self.chunk_position);
+            self.chunk_position += step_bytes;
             count -= step_bytes;
         }
         Ok(())
     }
 
-    fn byte(&mut self, cut: &'static str) -> Result<u8, ReadError> {
-        if self.left == 0 || self.is_at_end()? {
-            return Err(ReadError::Record(cut));
+    fn byte(&mut self, truncation_reason: &'static str) -> Result<u8, ReadError> {
+        if self.record_bytes_remaining == 0 || self.refill_and_check_eof()? {
+            return Err(ReadError::Record(truncation_reason));
         }
-        self.left -= 1;
-        self.at += 1;
-        Ok(self.chunk[self.at - 1])
+        self.record_bytes_remaining -= 1;
+        self.chunk_position += 1;
+        Ok(self.chunk[self.chunk_position - 1])
     }
 
-    /// Reads an unsigned varint, like `varint::Reader::unsigned`.
-    fn unsigned(&mut self, bytes_max: u32, cut: &'static str) -> Result<u64, ReadError> {
+    /// Reads an unsigned varint, like `varint::Reader::unsigned_varint`.
+    fn unsigned_varint(&mut self, bytes_max: u32, truncation_reason: &'static str) -> Result<u64, ReadError> {
         let mut value = 0;
         for index in 0..bytes_max {
-            let byte = self.byte(cut)?;
+            let byte = self.byte(truncation_reason)?;
             let bits = u64::from(byte & 0x7f);
             let shifted = bits << (7 * index);
             if shifted >> (7 * index) != bits {
@@ -243,16 +253,17 @@ impl<'d> Source<'d> {
                 return Ok(value);
             }
         }
-        Err(ReadError::Record(cut))
+        Err(ReadError::Record(truncation_reason))
     }
 
-    fn varint(&mut self, cut: &'static str) -> Result<i32, ReadError> {
-        let raw = u32::try_from(self.unsigned(VARINT_BYTES_MAX, cut)?).map_err(|_| ReadError::Record(cut))?;
+    fn varint(&mut self, truncation_reason: &'static str) -> Result<i32, ReadError> {
+        let raw = u32::try_from(self.unsigned_varint(VARINT_BYTES_MAX, truncation_reason)?)
+            .map_err(|_| ReadError::Record(truncation_reason))?;
         Ok(((raw >> 1) as i32) ^ -((raw & 1) as i32))
     }
 
-    fn varlong(&mut self, cut: &'static str) -> Result<i64, ReadError> {
-        let raw = self.unsigned(VARLONG_BYTES_MAX, cut)?;
+    fn varlong(&mut self, truncation_reason: &'static str) -> Result<i64, ReadError> {
+        let raw = self.unsigned_varint(VARLONG_BYTES_MAX, truncation_reason)?;
         Ok(((raw >> 1) as i64) ^ -((raw & 1) as i64))
     }
 }

@@ -61,13 +61,13 @@ fn recompression_keeps_everything_but_the_codec() {
     for source in ["none", "gzip", "snappy", "lz4", "zstd"] {
         for target in CODECS {
             let batch = golden(source);
-            let created = recompress(&batch, target, &CompressionLevels::default(), &caps()).unwrap();
+            let recompressed = recompress(&batch, target, &CompressionLevels::default(), &caps()).unwrap();
             let limits = ProduceLimits { wall_ms: GOLDEN_MS, ..ProduceLimits::default() };
-            let info = validate_produced(&created, &limits).unwrap();
+            let info = validate_produced(&recompressed, &limits).unwrap();
             assert_eq!(info.compression(), Ok(target));
             assert_eq!((info.producer_id, info.producer_epoch, info.base_sequence), (4242, 3, 7));
             let plain =
-                recompress(&created, Compression::None, &CompressionLevels::default(), &caps()).unwrap();
+                recompress(&recompressed, Compression::None, &CompressionLevels::default(), &caps()).unwrap();
             assert_eq!(plain, golden("none"), "{source} to {target:?}");
         }
     }
@@ -77,15 +77,15 @@ fn recompression_keeps_everything_but_the_codec() {
 fn recompression_keeps_a_log_append_time() {
     let mut batch = golden("none");
     stamp_log_append_time(&mut batch, GOLDEN_MS + 1000);
-    let created = recompress(&batch, Compression::Lz4, &CompressionLevels::default(), &caps()).unwrap();
-    check_crc(&created).unwrap();
-    let info = peek(&created).unwrap();
+    let recompressed = recompress(&batch, Compression::Lz4, &CompressionLevels::default(), &caps()).unwrap();
+    check_crc(&recompressed).unwrap();
+    let info = peek(&recompressed).unwrap();
     assert_eq!(info.timestamp_type(), TimestampType::LogAppendTime);
     assert_eq!(info.max_timestamp, GOLDEN_MS + 1000);
 }
 
 #[test]
-fn levels_reach_the_encoders() {
+fn compression_levels_are_passed_to_the_encoders() {
     // Words in a pseudo-random order that is the same in every run.
     let words = ["epoch", "offset", "leader", "batch", "record", "quorum", "segment", "turn"];
     let order = (0..40_000u32).map(|number| number.wrapping_mul(2_654_435_761) >> 13);
@@ -172,7 +172,9 @@ fn malformed_records_end_the_reading() {
             found = iter.next().unwrap();
         }
         match found {
-            Err(BatchError::MalformedRecord { reason: output, .. }) => assert_eq!(output, reason, "at {at}"),
+            Err(BatchError::MalformedRecord { reason: actual_reason, .. }) => {
+                assert_eq!(actual_reason, reason, "at {at}")
+            }
             other => panic!("at {at}: {other:?}"),
         }
         assert!(iter.next().is_none(), "reading ends after an error");

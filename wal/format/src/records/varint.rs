@@ -30,13 +30,13 @@ impl<'a> Reader<'a> {
 
     /// Reads a 32-bit zigzag varint. Also returns `None` if it is longer than five bytes or overflows.
     pub(super) fn varint(&mut self) -> Option<i32> {
-        let raw = u32::try_from(self.unsigned(VARINT_BYTES_MAX)?).ok()?;
+        let raw = u32::try_from(self.unsigned_varint(VARINT_BYTES_MAX)?).ok()?;
         Some(((raw >> 1) as i32) ^ -((raw & 1) as i32))
     }
 
     /// Reads a 64-bit zigzag varint. Also returns `None` if it is longer than ten bytes.
     pub(super) fn varlong(&mut self) -> Option<i64> {
-        let raw = self.unsigned(VARLONG_BYTES_MAX)?;
+        let raw = self.unsigned_varint(VARLONG_BYTES_MAX)?;
         Some(((raw >> 1) as i64) ^ -((raw & 1) as i64))
     }
 
@@ -48,7 +48,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn unsigned(&mut self, bytes_max: u32) -> Option<u64> {
+    fn unsigned_varint(&mut self, bytes_max: u32) -> Option<u64> {
         // Most numbers of a record are below 64.
         let (&first, rest) = self.bytes.split_first()?;
         if first < 0x80 {

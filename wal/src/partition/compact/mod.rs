@@ -64,7 +64,7 @@ pub struct Compactable {
     /// When the first dirty bytes were written, in Unix ms.
     pub dirty_since_ms: Option<i64>,
     /// Number of eligible segments, counted from the oldest.
-    segments: usize,
+    segment_count: usize,
 }
 
 /// The settings and inputs of a compaction round.
@@ -93,7 +93,9 @@ impl CompactionPolicy {
         let (producer_id, offset) = (info.producer_id, info.base_offset);
         let next_marker = self.aborted.range((producer_id, offset)..).next();
         info.is_transactional()
-            && next_marker.is_some_and(|((of, _), first)| *of == producer_id && *first <= offset)
+            && next_marker.is_some_and(|((marker_producer_id, _), first)| {
+                *marker_producer_id == producer_id && *first <= offset
+            })
     }
 }
 
@@ -102,12 +104,12 @@ impl PartitionLog {
     #[must_use]
     pub fn compacted_to(&self) -> KafkaOffset {
         let mut end = KafkaOffset(i64::MAX);
-        for head in self.segments.iter().map(|segment| &segment.summary.header) {
-            if head.base_offset >= end {
+        for header in self.segments.iter().map(|segment| &segment.summary.header) {
+            if header.base_offset >= end {
                 break;
             }
             // After an unfinished round, the segments have different `compacted_to` values.
-            end = end.min(head.compacted_to.max(head.base_offset));
+            end = end.min(header.compacted_to.max(header.base_offset));
         }
         if self.segments.is_empty() { self.start.base_offset } else { end }
     }
@@ -116,21 +118,22 @@ impl PartitionLog {
     #[must_use]
     pub fn compactable(&self, limits: &CompactionLimits) -> Compactable {
         let compacted_to = self.compacted_to();
-        let mut found = Compactable::default();
-        let older = self.segments.iter().take(self.segments.len().saturating_sub(1));
-        for summary in
-            older.map(|segment| &segment.summary).take_while(|summary| self.may_compact(summary, limits))
+        let mut eligible = Compactable::default();
+        let closed_segments = self.segments.iter().take(self.segments.len().saturating_sub(1));
+        for summary in closed_segments
+            .map(|segment| &segment.summary)
+            .take_while(|summary| self.may_compact(summary, limits))
         {
-            found.segments += 1;
+            eligible.segment_count += 1;
             if summary.next_offset <= compacted_to {
-                found.clean_bytes += summary.log_bytes;
+                eligible.clean_bytes += summary.log_bytes;
                 continue;
             }
-            found.dirty_bytes += summary.log_bytes;
+            eligible.dirty_bytes += summary.log_bytes;
             let first_ms = summary.first_timestamp.filter(|timestamp| *timestamp > 0);
-            found.dirty_since_ms.get_or_insert(first_ms.unwrap_or(summary.header.created_ms));
+            eligible.dirty_since_ms.get_or_insert(first_ms.unwrap_or(summary.header.created_ms));
         }
-        found
+        eligible
     }
 
     fn may_compact(&self, summary: &SegmentSummary, limits: &CompactionLimits) -> bool {
@@ -147,11 +150,11 @@ impl PartitionLog {
     /// Starts a round over the compactable segments. Returns `None` if there are none.
     #[must_use]
     pub fn compact(&self, limits: &CompactionLimits, policy: CompactionPolicy) -> Option<Compaction> {
-        let found = self.compactable(limits);
-        if found.dirty_bytes == 0 || limits.checkpoint.is_none() {
+        let eligible = self.compactable(limits);
+        if eligible.dirty_bytes == 0 || limits.checkpoint.is_none() {
             return None;
         }
-        let sources = (0..found.segments).filter_map(|number| self.view(number)).collect();
+        let sources = (0..eligible.segment_count).filter_map(|number| self.segment_view(number)).collect();
         Some(Compaction::new(self, sources, policy))
     }
 
@@ -173,22 +176,24 @@ impl PartitionLog {
     /// If a job that changes files is in flight.
     pub fn replace(
         &mut self,
-        new: Box<Replacement>,
+        replacement: Box<Replacement>,
         now_ms: u64,
         delete_delay_ms: u64,
     ) -> Result<FileJob, Box<FileJob>> {
         assert!(!self.is_busy(), "one job that changes files at a time");
         let cache = Arc::clone(&self.store.cache);
-        let Some(at) = self.position_of(&new.replaced) else { return Err(Box::new(new.discard(cache))) };
-        let old = self.segments.iter().skip(at).take(new.replaced.len());
+        let Some(at) = self.position_of(&replacement.source_ids) else {
+            return Err(Box::new(replacement.discard(cache)));
+        };
+        let old = self.segments.iter().skip(at).take(replacement.source_ids.len());
         let old = old.map(|segment| Arc::clone(&segment.files)).collect();
-        let job = ReplaceJob::new(cache, &new, old);
-        self.pending = Some(Pending::Replace {
+        let job = ReplaceJob::new(cache, &replacement, old);
+        self.pending_job = Some(Pending::Replace {
             at,
-            count: new.replaced.len(),
-            renamed: job.renamed(),
+            count: replacement.source_ids.len(),
+            renamed: job.renamed_paths(),
             unlink_at_ms: now_ms + delete_delay_ms,
-            segment: new.into_segment(self.store.cache.new_id()),
+            segment: replacement.into_segment(self.store.cache.new_id()),
         });
         Ok(FileJob(Work::Replace(job)))
     }
@@ -201,7 +206,7 @@ impl PartitionLog {
     #[must_use]
     pub fn finalize_replacement(&mut self) -> FileJob {
         let base = self.unfinalized_base.take().expect("segments were replaced");
-        self.pending = Some(Pending::Finalize);
+        self.pending_job = Some(Pending::Finalize);
         FileJob(Work::Finalize(FinalizeJob { dir: self.dir.clone(), base }))
     }
 

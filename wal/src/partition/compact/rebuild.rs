@@ -15,11 +15,11 @@ use super::replace::{DiscardJob, Replacement};
 use crate::batch::{check_crc, empty, peek};
 use crate::disk::Disk;
 use crate::entry::{EntryKind, LogEntry};
-use crate::partition::append::Plan;
+use crate::partition::append::AppendPlan;
 use crate::partition::error::FilesError;
 use crate::partition::jobs::{FileJob, Work, fatal};
-use crate::partition::names::{Part, SegmentFiles, parse_name};
-use crate::partition::raft_log_file::{COMPACTED, RaftFileHeader};
+use crate::partition::names::{SegmentFileKind, SegmentFiles, parse_name};
+use crate::partition::raft_log_file::{RaftFileHeader, VERSION_COMPACTED};
 use crate::partition::read::SegmentView;
 use crate::partition::segment::SegmentSummary;
 use crate::partition::{FileLimits, PartitionLog};
@@ -46,13 +46,13 @@ impl PartitionLog {
     #[must_use]
     pub fn segment_bounds(&self, offset: KafkaOffset) -> Option<SegmentBounds> {
         let segment = self.segments.get(self.segment_number(offset))?;
-        let SegmentSummary { header: head, next_offset, last_index, .. } = segment.summary;
+        let SegmentSummary { header: raft_header, next_offset, last_index, .. } = segment.summary;
         Some(SegmentBounds {
             id: segment.files.id,
-            base_offset: head.base_offset,
+            base_offset: raft_header.base_offset,
             next_offset,
-            indexes: head.first_index..=last_index,
-            compacted_to: head.compacted_to,
+            indexes: raft_header.first_index..=last_index,
+            compacted_to: raft_header.compacted_to,
         })
     }
 
@@ -68,41 +68,41 @@ impl PartitionLog {
     /// WAL's durable checkpoint refers. `is_compacted` permits batches that another replica has compacted.
     #[must_use]
     pub fn rebuild(&self, offset: KafkaOffset, is_compacted: bool) -> Option<SegmentRebuild> {
-        let old = self.view(self.segment_number(offset)).filter(|view| !view.active)?;
-        let version = if is_compacted { COMPACTED } else { old.summary.header.version };
-        let head = RaftFileHeader { version, ..old.summary.header };
+        let old = self.segment_view(self.segment_number(offset)).filter(|view| !view.is_active)?;
+        let version = if is_compacted { VERSION_COMPACTED } else { old.summary.header.version };
+        let raft_header = RaftFileHeader { version, ..old.summary.header };
         let new = Replacement {
-            files: SegmentFiles::compacted(old.cache.new_id(), &self.dir, head.base_offset),
-            summary: SegmentSummary::empty(head),
+            files: SegmentFiles::compacted(old.cache.new_id(), &self.dir, raft_header.base_offset),
+            summary: SegmentSummary::empty(raft_header),
             non_batch_entries: Vec::new(),
             terms: Vec::new(),
-            replaced: vec![old.files.id],
+            source_ids: vec![old.files.id],
         };
         Some(SegmentRebuild {
-            old,
+            source: old,
             limits: self.limits,
-            new,
-            held: Vec::new(),
-            next_index: head.first_index,
-            next_offset: head.base_offset,
+            replacement: new,
+            deferred_entries: Vec::new(),
+            next_index: raft_header.first_index,
+            next_offset: raft_header.base_offset,
         })
     }
 }
 
 /// A segment that is being rebuilt.
 pub struct SegmentRebuild {
-    old: SegmentView,
+    source: SegmentView,
     limits: FileLimits,
-    new: Replacement,
-    /// See [`Plan::held`].
-    held: Vec<LogEntry>,
+    replacement: Replacement,
+    /// See [`Plan::deferred_entries`].
+    deferred_entries: Vec<LogEntry>,
     next_index: RaftIndex,
     next_offset: KafkaOffset,
 }
 
 impl fmt::Debug for SegmentRebuild {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SegmentRebuild({:?}, at {})", self.new, self.next_index)
+        write!(f, "SegmentRebuild({:?}, at {})", self.replacement, self.next_index)
     }
 }
 
@@ -110,7 +110,7 @@ impl SegmentRebuild {
     /// Returns the index of the next entry that is needed, or `None` if the segment is complete.
     #[must_use]
     pub fn next_index(&self) -> Option<RaftIndex> {
-        Some(self.next_index).filter(|index| *index <= self.old.summary.last_index)
+        Some(self.next_index).filter(|index| *index <= self.source.summary.last_index)
     }
 
     /// Returns the new segment.
@@ -120,13 +120,13 @@ impl SegmentRebuild {
     #[must_use]
     pub fn finish(self) -> Box<Replacement> {
         assert_eq!(self.next_index(), None, "only a complete segment replaces another");
-        Box::new(self.new)
+        Box::new(self.replacement)
     }
 
     /// Returns a job that removes the unfinished files.
     #[must_use]
     pub fn abandon(self) -> FileJob {
-        FileJob(Work::Discard(DiscardJob { cache: self.old.cache, files: self.new.files }))
+        FileJob(Work::Discard(DiscardJob { cache: self.source.cache, files: self.replacement.files }))
     }
 
     /// Appends the entries from [`Self::next_index`] on, up to the first one that does not fit. Each item is a
@@ -135,62 +135,66 @@ impl SegmentRebuild {
     /// # Errors
     /// If writing fails. The rebuild must then be abandoned.
     pub fn write(&mut self, disk: &dyn Disk, batches: Vec<Bytes>) -> Result<(), FilesError> {
-        let (cache, head, first) = (Arc::clone(&self.old.cache), self.new.summary.header, self.next_index);
-        let mut plan = Plan::single_segment(
+        let (cache, raft_header, first) =
+            (Arc::clone(&self.source.cache), self.replacement.summary.header, self.next_index);
+        let mut plan = AppendPlan::single_segment(
             &cache,
-            &self.new.files.dir,
-            head.group,
+            &self.replacement.files.dir,
+            raft_header.group,
             self.limits,
-            self.old.summary.appended_ms,
+            self.source.summary.appended_ms,
         );
-        match first == head.first_index {
-            true => plan.begin(Arc::clone(&self.new.files), head),
-            false => plan.resume(&self.new.files, self.new.summary),
+        match first == raft_header.first_index {
+            true => plan.begin_segment(Arc::clone(&self.replacement.files), raft_header),
+            false => plan.resume_segment(&self.replacement.files, self.replacement.summary),
         }
-        plan.held = std::mem::take(&mut self.held);
+        plan.deferred_entries = std::mem::take(&mut self.deferred_entries);
         for batch in batches {
-            let Some(entry) = self.entry_of(batch) else { break };
+            let Some(entry) = self.next_entry_from(batch) else { break };
             (self.next_index, self.next_offset) = (entry.index.next(), entry.next_offset());
             plan.add(&entry, &mut |_| None);
         }
         if self.next_index().is_none() {
             plan.seal();
         }
-        self.held = std::mem::take(&mut plan.held);
+        self.deferred_entries = std::mem::take(&mut plan.deferred_entries);
         if self.next_index == first {
             return Ok(());
         }
-        plan.job(None, true).run(disk)?;
+        plan.take_job(None, true).run(disk)?;
         let planned = plan.segments.pop().expect("the segment that is written");
-        self.new.summary = planned.summary;
-        self.new.non_batch_entries.extend(planned.new_non_batch_entries);
-        self.new.terms.extend(planned.new_terms);
+        self.replacement.summary = planned.summary;
+        self.replacement.non_batch_entries.extend(planned.new_non_batch_entries);
+        self.replacement.terms.extend(planned.new_terms);
         // Sync after each step, so that no WAL sync has to wait for a large flush.
-        let synced = cache.sync_handle(disk, &self.new.files, Part::Log).and_then(|file| file.fdatasync());
-        synced.map_err(|error| fatal(&self.new.files.path(Part::Log), "fdatasync", error))
+        let synced = cache
+            .sync_handle(disk, &self.replacement.files, SegmentFileKind::Log)
+            .and_then(|file| file.fdatasync());
+        synced.map_err(|error| fatal(&self.replacement.files.path(SegmentFileKind::Log), "fdatasync", error))
     }
 
     /// Returns the next entry, or `None` if `data` contradicts what this replica knows about it.
-    fn entry_of(&self, mut data: Bytes) -> Option<LogEntry> {
-        let (index, start, old) = (self.next_index()?, self.next_offset, &self.old);
-        let other = old
+    fn next_entry_from(&self, mut data: Bytes) -> Option<LogEntry> {
+        let (index, start, old) = (self.next_index()?, self.next_offset, &self.source);
+        let next_non_batch = old
             .non_batch_entries
-            .get(old.non_batch_entries.partition_point(|other| other.entry.index < index))
-            .map(|other| &other.entry);
-        if let Some(entry) = other.filter(|entry| entry.index == index) {
+            .get(old.non_batch_entries.partition_point(|next_non_batch| next_non_batch.entry.index < index))
+            .map(|next_non_batch| &next_non_batch.entry);
+        if let Some(entry) = next_non_batch.filter(|entry| entry.index == index) {
             return Some(entry.clone()).filter(|entry| entry.base_offset >= start);
         }
         // The run of batches ends where the next non-batch entry, or the segment, does.
-        let (end_index, end) = other
+        let (end_index, end) = next_non_batch
             .map_or((old.summary.last_index.next(), old.summary.next_offset), |entry| {
                 (entry.index, entry.base_offset)
             });
-        let (is_last, may_skip) = (index.next() == end_index, self.new.summary.header.version >= COMPACTED);
+        let (is_last, allows_gaps) =
+            (index.next() == end_index, self.replacement.summary.header.version >= VERSION_COMPACTED);
         let term = old.term_where(|run| run.first_index <= index);
         if data.is_empty() {
             // The source has compacted the batch away. Its empty batch may lie beyond this run.
-            if !may_skip || !is_last || start >= end {
-                return may_skip.then_some(LogEntry {
+            if !allows_gaps || !is_last || start >= end {
+                return allows_gaps.then_some(LogEntry {
                     index,
                     term,
                     kind: EntryKind::Empty,
@@ -207,7 +211,7 @@ impl SegmentRebuild {
             (data, base_offset) = (empty::beginning_at(&data, start), start);
         }
         let fits = info.leader_epoch.term() == Some(term)
-            && (base_offset == start || may_skip && base_offset > start)
+            && (base_offset == start || allows_gaps && base_offset > start)
             && info.next_offset() <= end
             && (index < old.summary.last_index || info.next_offset() == end);
         fits.then_some(LogEntry { index, term, kind: EntryKind::Batch, base_offset, data })

@@ -15,7 +15,9 @@ use crate::disk::{self, Disk};
 use crate::partition::cache::FileCache;
 use crate::partition::error::FilesError;
 use crate::partition::jobs::{FileJob, Work, deleted_path, fatal};
-use crate::partition::names::{COMPACTED, Part, REPLACING, SegmentFiles, file_name, parse_name};
+use crate::partition::names::{
+    CLEANED_SUFFIX, SWAP_SUFFIX, SegmentFileKind, SegmentFiles, file_name, parse_name,
+};
 use crate::partition::raft_log_file::{NonBatchEntry, RAFT_FILE_BYTES_MAX, RaftFile, RaftRecord, TermRun};
 use crate::partition::segment::{Segment, SegmentSummary};
 use crate::types::{KafkaOffset, RaftIndex};
@@ -27,12 +29,12 @@ pub struct Replacement {
     pub(super) non_batch_entries: Vec<NonBatchEntry>,
     pub(super) terms: Vec<TermRun>,
     /// Ids of the source segments, oldest first.
-    pub(super) replaced: Vec<u64>,
+    pub(super) source_ids: Vec<u64>,
 }
 
 impl std::fmt::Debug for Replacement {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Replacement({}, of {} segments)", self.files.base_offset, self.replaced.len())
+        write!(f, "Replacement({}, of {} segments)", self.files.base_offset, self.source_ids.len())
     }
 }
 
@@ -67,8 +69,8 @@ pub(in crate::partition) struct DiscardJob {
 impl DiscardJob {
     /// Files that cannot be removed here are removed at the next startup.
     pub(in crate::partition) fn run(self, disk: &dyn Disk) {
-        self.cache.forget(&self.files);
-        for part in Part::ALL {
+        self.cache.drop_segment(&self.files);
+        for part in SegmentFileKind::ALL {
             let _ = destroy::remove_file(disk, &self.files.path(part), Reason::NeverCommitted);
         }
     }
@@ -86,35 +88,35 @@ impl ReplaceJob {
         Self { cache, new: Arc::clone(&new.files), old }
     }
 
-    fn old_bases(&self) -> Vec<KafkaOffset> {
+    fn old_base_offsets(&self) -> Vec<KafkaOffset> {
         let bases = self.old.iter().map(|files| files.base_offset);
         bases.filter(|base| *base != self.new.base_offset).collect()
     }
 
     /// Returns the paths to which the job renames the old files.
-    pub(super) fn renamed(&self) -> Vec<PathBuf> {
+    pub(super) fn renamed_paths(&self) -> Vec<PathBuf> {
         let dir = &self.new.dir;
-        let paths = self.old_bases().into_iter().flat_map(|base| segment_paths(dir, base));
+        let paths = self.old_base_offsets().into_iter().flat_map(|base| segment_paths(dir, base));
         paths.map(|path| deleted_path(&path)).collect()
     }
 
     pub(in crate::partition) fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
         let (dir, base) = (&self.new.dir, self.new.base_offset);
-        for part in Part::ALL {
+        for part in SegmentFileKind::ALL {
             let synced = self.cache.sync_handle(disk, &self.new, part).and_then(|file| file.fdatasync());
             synced.map_err(|error| fatal(&self.new.path(part), "fdatasync", error))?;
         }
         sync_dir(disk, dir)?;
-        let raft = file_name(base, Part::Raft.extension());
-        rename(disk, &dir.join(raft.clone() + COMPACTED), &dir.join(raft + REPLACING))?;
+        let raft = file_name(base, SegmentFileKind::Raft.extension());
+        rename(disk, &dir.join(raft.clone() + CLEANED_SUFFIX), &dir.join(raft + SWAP_SUFFIX))?;
         // ORDER: the commit point is durable before the first old file is dropped.
         sync_dir(disk, dir)?;
         // ORDER: mark the old segments as dropped before their file names refer to the new segment, so that a
         // read that opens such a name fails with `Gone`. The shard learns of the new segment only when this
         // job ends, so the remaining steps run as a separate job.
-        self.old.iter().for_each(|files| self.cache.forget(files));
-        self.cache.forget(&self.new);
-        swap_in_files(disk, dir, base, &self.old_bases())
+        self.old.iter().for_each(|files| self.cache.drop_segment(files));
+        self.cache.drop_segment(&self.new);
+        swap_in_files(disk, dir, base, &self.old_base_offsets())
     }
 }
 
@@ -136,7 +138,7 @@ pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> 
     let names: Vec<(KafkaOffset, &str)> =
         entries.iter().filter_map(|entry| parse_name(&entry.name)).collect();
     for (base, _) in names.iter().filter(|(_, suffix)| *suffix == "raft.swap") {
-        let path = dir.join(file_name(*base, Part::Raft.extension()) + REPLACING);
+        let path = dir.join(file_name(*base, SegmentFileKind::Raft.extension()) + SWAP_SUFFIX);
         let bytes = disk::read_file(disk, &path, RAFT_FILE_BYTES_MAX);
         let file = RaftFile::decode(&path, bytes.map_err(|error| FilesError::read(&path, error))?, |_| true)?;
         let Some(RaftRecord::Seal(seal)) = file.records.last() else {
@@ -147,9 +149,9 @@ pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> 
             ));
         };
         // The old segments are the only copy unless the compacted one exists, under either of its names.
-        let log = file_name(*base, Part::Log.extension());
+        let log = file_name(*base, SegmentFileKind::Log.extension());
         let len =
-            disk.file_len(&dir.join(log.clone() + COMPACTED)).or_else(|_| disk.file_len(&dir.join(log)));
+            disk.file_len(&dir.join(log.clone() + CLEANED_SUFFIX)).or_else(|_| disk.file_len(&dir.join(log)));
         if len.ok() != Some(seal.log_bytes) {
             return Err(FilesError::corrupt(
                 &path,
@@ -157,8 +159,8 @@ pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> 
                 "the compacted segment that this file describes is missing or truncated",
             ));
         }
-        let within = |other: &KafkaOffset| *base < *other && *other < seal.next_offset;
-        let old: Vec<KafkaOffset> = names.iter().map(|(other, _)| *other).filter(within).collect();
+        let is_replaced = |other: &KafkaOffset| *base < *other && *other < seal.next_offset;
+        let old: Vec<KafkaOffset> = names.iter().map(|(other, _)| *other).filter(is_replaced).collect();
         swap_in_files(disk, dir, *base, &old)?;
         finalize(disk, dir, *base)?;
     }
@@ -175,9 +177,9 @@ fn swap_in_files(
     for path in old.iter().flat_map(|base| segment_paths(dir, *base)) {
         rename_if_exists(disk, &path, &deleted_path(&path))?;
     }
-    for part in [Part::Log, Part::Index] {
+    for part in [SegmentFileKind::Log, SegmentFileKind::Index] {
         let path = dir.join(file_name(base, part.extension()));
-        let new = dir.join(file_name(base, part.extension()) + COMPACTED);
+        let new = dir.join(file_name(base, part.extension()) + CLEANED_SUFFIX);
         rename_if_exists(disk, &new, &path)?;
     }
     Ok(())
@@ -186,13 +188,13 @@ fn swap_in_files(
 fn finalize(disk: &dyn Disk, dir: &Path, base: KafkaOffset) -> Result<(), FilesError> {
     // ORDER: the `.swap` suffix is removed only after all other renames are durable.
     sync_dir(disk, dir)?;
-    let raft = dir.join(file_name(base, Part::Raft.extension()));
-    rename(disk, &dir.join(file_name(base, Part::Raft.extension()) + REPLACING), &raft)?;
+    let raft = dir.join(file_name(base, SegmentFileKind::Raft.extension()));
+    rename(disk, &dir.join(file_name(base, SegmentFileKind::Raft.extension()) + SWAP_SUFFIX), &raft)?;
     sync_dir(disk, dir)
 }
 
 fn segment_paths(dir: &Path, base: KafkaOffset) -> [PathBuf; 3] {
-    Part::ALL.map(|part| dir.join(file_name(base, part.extension())))
+    SegmentFileKind::ALL.map(|part| dir.join(file_name(base, part.extension())))
 }
 
 fn rename_if_exists(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), FilesError> {

@@ -14,13 +14,13 @@ use super::rewrite::{Rewriter, index_keys};
 use crate::batch::BatchError;
 use crate::disk::Disk;
 use crate::entry::{EntryKind, LogEntry};
-use crate::partition::append::{KAFKA_INDEX_ENTRY_BYTES, OFFSET_SPAN_MAX, Plan};
+use crate::partition::append::{AppendPlan, KAFKA_INDEX_ENTRY_BYTES, OFFSET_SPAN_MAX};
 use crate::partition::cache::FileCache;
 use crate::partition::error::FilesError;
 use crate::partition::jobs::{FileJob, Work, fatal};
-use crate::partition::names::{Part, SegmentFiles};
+use crate::partition::names::{SegmentFileKind, SegmentFiles};
 use crate::partition::raft_log_file::{
-    COMPACTED, NonBatchEntry, RAFT_FILE_ROLL_BYTES, RaftFileHeader, TermRun,
+    NonBatchEntry, RAFT_FILE_ROLL_BYTES, RaftFileHeader, TermRun, VERSION_COMPACTED,
 };
 use crate::partition::read::SegmentView;
 use crate::partition::segment::SegmentSummary;
@@ -52,21 +52,21 @@ pub struct Compaction {
     /// The segments to compact, oldest first.
     sources: Vec<SegmentView>,
     /// The first offset that no earlier round has compacted.
-    dirty_from: KafkaOffset,
-    keys: OffsetMap,
+    first_dirty_offset: KafkaOffset,
+    offset_map: OffsetMap,
     /// The offset below which all keys are in the key map; `None` while the map is being built.
-    keys_end: Option<KafkaOffset>,
+    offset_map_end: Option<KafkaOffset>,
     /// Index of the next entry to process.
-    next: RaftIndex,
+    next_index: RaftIndex,
     rewriter: Rewriter,
     /// Empty Raft entries that are held back: if the next batch is an empty batch that covers their indexes,
     /// they need not be written.
-    held: Vec<LogEntry>,
-    output: Option<Output>,
+    deferred_entries: Vec<LogEntry>,
+    output: Option<OutputSegment>,
 }
 
 /// A segment that is being written.
-struct Output {
+struct OutputSegment {
     sources: Range<usize>,
     files: Arc<SegmentFiles>,
     summary: SegmentSummary,
@@ -76,7 +76,13 @@ struct Output {
 
 impl fmt::Debug for Compaction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Compaction({}, {} segments, at {})", self.dir.display(), self.sources.len(), self.next)
+        write!(
+            f,
+            "Compaction({}, {} segments, at {})",
+            self.dir.display(),
+            self.sources.len(),
+            self.next_index
+        )
     }
 }
 
@@ -102,12 +108,12 @@ impl Compaction {
             limits: log.limits,
             policy,
             sources,
-            dirty_from,
-            keys,
-            keys_end: None,
-            next: RaftIndex(0),
+            first_dirty_offset: dirty_from,
+            offset_map: keys,
+            offset_map_end: None,
+            next_index: RaftIndex(0),
             rewriter: Rewriter::default(),
-            held: Vec::new(),
+            deferred_entries: Vec::new(),
             output: None,
         }
     }
@@ -126,9 +132,9 @@ impl Compaction {
     }
 
     pub(in crate::partition) fn step(&mut self, disk: &dyn Disk) -> Result<CompactionStep, FilesError> {
-        match self.keys_end {
+        match self.offset_map_end {
             None => self.build_offset_map(disk),
-            Some(keys_end) => self.write(disk, keys_end),
+            Some(offset_map_end) => self.write(disk, offset_map_end),
         }
     }
 
@@ -137,27 +143,31 @@ impl Compaction {
         let mut bytes = 0;
         while bytes < STEP_BYTES {
             let is_next = |view: &&SegmentView| {
-                view.summary.last_index >= self.next && view.summary.next_offset > self.dirty_from
+                view.summary.last_index >= self.next_index
+                    && view.summary.next_offset > self.first_dirty_offset
             };
             let Some(view) = self.sources.iter().find(is_next) else {
-                let end = self.sources.last().map_or(self.dirty_from, |source| source.summary.next_offset);
+                let end =
+                    self.sources.last().map_or(self.first_dirty_offset, |source| source.summary.next_offset);
                 self.begin_writing(end);
                 break;
             };
-            let mut walk = EntryWalk::new(view, disk, self.next)?;
-            let mut full = None;
+            let mut walk = EntryWalk::new(view, disk, self.next_index)?;
+            let mut overflow_offset = None;
             while bytes < STEP_BYTES
-                && full.is_none()
-                && let Some(entry) = walk.next(self.next)?
+                && overflow_offset.is_none()
+                && let Some(entry) = walk.next(self.next_index)?
             {
-                self.next = entry.index.next();
+                self.next_index = entry.index.next();
                 bytes += entry.data.len();
-                if entry.kind == EntryKind::Batch && entry.next_offset() > self.dirty_from {
-                    let noted = index_keys(&mut self.keys, &entry.data, self.dirty_from, &self.policy);
-                    full = noted.map_err(|error| unreadable(view, &entry, &error))?;
+                if entry.kind == EntryKind::Batch && entry.next_offset() > self.first_dirty_offset {
+                    let index_result =
+                        index_keys(&mut self.offset_map, &entry.data, self.first_dirty_offset, &self.policy);
+                    overflow_offset =
+                        index_result.map_err(|error| unreadable_batch_error(view, &entry, &error))?;
                 }
             }
-            if let Some(end) = full {
+            if let Some(end) = overflow_offset {
                 self.begin_writing(end);
                 break;
             }
@@ -165,15 +175,15 @@ impl Compaction {
         Ok(CompactionStep::Read(bytes))
     }
 
-    fn begin_writing(&mut self, keys_end: KafkaOffset) {
-        self.sources.retain(|source| source.summary.header.base_offset < keys_end);
-        self.keys_end = Some(keys_end);
-        self.next = RaftIndex(0);
+    fn begin_writing(&mut self, offset_map_end: KafkaOffset) {
+        self.sources.retain(|source| source.summary.header.base_offset < offset_map_end);
+        self.offset_map_end = Some(offset_map_end);
+        self.next_index = RaftIndex(0);
     }
 
     /// Returns the range of source segments, starting at `first`, that fit in one output segment.
     fn segment_group(&self, first: usize) -> Range<usize> {
-        let head = &self.sources[first].summary.header;
+        let raft_header = &self.sources[first].summary.header;
         let (mut log_bytes, mut index_bytes, mut raft_bytes) = (0, 0, 0);
         let fits = |source: &&SegmentView| {
             let summary = &source.summary;
@@ -183,57 +193,73 @@ impl Compaction {
             log_bytes <= self.policy.segment_bytes
                 && index_bytes <= self.limits.index_bytes_max
                 && raft_bytes <= RAFT_FILE_ROLL_BYTES
-                && summary.next_offset.0 - head.base_offset.0 <= OFFSET_SPAN_MAX
-                && summary.last_index.0 - head.first_index.0 <= OFFSET_SPAN_MAX.cast_unsigned()
+                && summary.next_offset.0 - raft_header.base_offset.0 <= OFFSET_SPAN_MAX
+                && summary.last_index.0 - raft_header.first_index.0 <= OFFSET_SPAN_MAX.cast_unsigned()
         };
         first..first + self.sources[first..].iter().take_while(fits).count().max(1)
     }
 
     /// Continues writing the current output segment, or starts the next one.
-    fn write(&mut self, disk: &dyn Disk, keys_end: KafkaOffset) -> Result<CompactionStep, FilesError> {
-        let first = self.sources.iter().position(|source| source.summary.last_index >= self.next);
+    fn write(&mut self, disk: &dyn Disk, offset_map_end: KafkaOffset) -> Result<CompactionStep, FilesError> {
+        let first = self.sources.iter().position(|source| source.summary.last_index >= self.next_index);
         let Some(first) = first else { return Ok(CompactionStep::Done) };
-        let joined = match &self.output {
+        let source_range = match &self.output {
             Some(output) => output.sources.clone(),
             None => self.segment_group(first),
         };
-        let (cache, last) = (Arc::clone(&self.cache), self.sources[joined.end - 1].summary);
-        let mut plan = Plan::single_segment(&cache, &self.dir, self.group, self.limits, last.appended_ms);
+        let (cache, last) = (Arc::clone(&self.cache), self.sources[source_range.end - 1].summary);
+        let mut plan =
+            AppendPlan::single_segment(&cache, &self.dir, self.group, self.limits, last.appended_ms);
         match &self.output {
-            Some(output) => plan.resume(&output.files, output.summary),
+            Some(output) => plan.resume_segment(&output.files, output.summary),
             None => {
-                let head = self.sources[joined.start].summary.header;
-                let files = SegmentFiles::compacted(cache.new_id(), &self.dir, head.base_offset);
-                plan.begin(files, RaftFileHeader { version: COMPACTED, compacted_to: keys_end, ..head });
+                let raft_header = self.sources[source_range.start].summary.header;
+                let files = SegmentFiles::compacted(cache.new_id(), &self.dir, raft_header.base_offset);
+                plan.begin_segment(
+                    files,
+                    RaftFileHeader {
+                        version: VERSION_COMPACTED,
+                        compacted_to: offset_map_end,
+                        ..raft_header
+                    },
+                );
             }
         }
-        plan.held = std::mem::take(&mut self.held);
+        plan.deferred_entries = std::mem::take(&mut self.deferred_entries);
         let mut bytes = 0;
-        while bytes < STEP_BYTES && self.next <= last.last_index {
-            let view = self.sources[joined.clone()].iter().find(|view| view.summary.last_index >= self.next);
+        while bytes < STEP_BYTES && self.next_index <= last.last_index {
+            let view = self.sources[source_range.clone()]
+                .iter()
+                .find(|view| view.summary.last_index >= self.next_index);
             let view = view.expect("a segment that ends at or above the next entry");
-            let mut walk = EntryWalk::new(view, disk, self.next)?;
+            let mut walk = EntryWalk::new(view, disk, self.next_index)?;
             while bytes < STEP_BYTES
-                && let Some(entry) = walk.next(self.next)?
+                && let Some(entry) = walk.next(self.next_index)?
             {
-                self.next = entry.index.next();
+                self.next_index = entry.index.next();
                 bytes += entry.data.len();
-                let at = LogEntry { data: bytes::Bytes::new(), ..entry.clone() };
+                let entry_metadata = LogEntry { data: bytes::Bytes::new(), ..entry.clone() };
                 let mut add = |entry: &LogEntry| plan.add(entry, &mut |_| None);
-                let taken = self.rewriter.process_entry(entry, &self.keys, keys_end, &self.policy, &mut add);
-                taken.map_err(|error| unreadable(view, &at, &error))?;
+                let process_result = self.rewriter.process_entry(
+                    entry,
+                    &self.offset_map,
+                    offset_map_end,
+                    &self.policy,
+                    &mut add,
+                );
+                process_result.map_err(|error| unreadable_batch_error(view, &entry_metadata, &error))?;
             }
         }
-        let is_whole = self.next > last.last_index;
-        if is_whole {
+        let is_segment_complete = self.next_index > last.last_index;
+        if is_segment_complete {
             self.rewriter.end_run(&mut |entry| plan.add(entry, &mut |_| None));
             plan.seal();
         }
-        self.held = std::mem::take(&mut plan.held);
-        let job = plan.job(None, true);
+        self.deferred_entries = std::mem::take(&mut plan.deferred_entries);
+        let job = plan.take_job(None, true);
         let planned = plan.segments.pop().expect("the segment that is written");
-        let output = self.output.get_or_insert_with(|| Output {
-            sources: joined,
+        let output = self.output.get_or_insert_with(|| OutputSegment {
+            sources: source_range,
             files: planned.files,
             summary: planned.summary,
             non_batch_entries: Vec::new(),
@@ -244,20 +270,22 @@ impl Compaction {
         output.terms.extend(planned.new_terms);
         job.run(disk)?;
         // Sync after each step, so that no WAL sync has to wait for a large flush.
-        let synced = cache.sync_handle(disk, &output.files, Part::Log).and_then(|file| file.fdatasync());
-        synced.map_err(|error| fatal(&output.files.path(Part::Log), "fdatasync", error))?;
-        match self.output.take_if(|_| is_whole) {
-            Some(Output { sources, files, summary, non_batch_entries: others, terms }) => {
+        let synced =
+            cache.sync_handle(disk, &output.files, SegmentFileKind::Log).and_then(|file| file.fdatasync());
+        synced.map_err(|error| fatal(&output.files.path(SegmentFileKind::Log), "fdatasync", error))?;
+        match self.output.take_if(|_| is_segment_complete) {
+            Some(OutputSegment { sources, files, summary, non_batch_entries: non_batch, terms }) => {
                 let replaced = self.sources[sources].iter().map(|source| source.files.id).collect();
-                let new = Replacement { files, summary, non_batch_entries: others, terms, replaced };
-                Ok(CompactionStep::Replace(Box::new(new), bytes))
+                let replacement =
+                    Replacement { files, summary, non_batch_entries: non_batch, terms, source_ids: replaced };
+                Ok(CompactionStep::Replace(Box::new(replacement), bytes))
             }
             None => Ok(CompactionStep::Read(bytes)),
         }
     }
 }
 
-fn unreadable(view: &SegmentView, entry: &LogEntry, error: &BatchError) -> FilesError {
+fn unreadable_batch_error(view: &SegmentView, entry: &LogEntry, error: &BatchError) -> FilesError {
     let what = format!("the batch of offset {} cannot be compacted: {error}", entry.base_offset);
-    FilesError::corrupt(&view.files.path(Part::Log), 0, what)
+    FilesError::corrupt(&view.files.path(SegmentFileKind::Log), 0, what)
 }

@@ -18,22 +18,22 @@ const DAY_MS: i64 = 86_400_000;
 type WrittenRecord = (i64, i64, Vec<u8>, Option<Vec<u8>>);
 
 fn records(log: &[u8]) -> Vec<WrittenRecord> {
-    let of_batch = |(info, batch): (BatchInfo, &[u8])| {
+    let batch_records = |(info, batch): (BatchInfo, &[u8])| {
         crate::batch::check_crc(batch).unwrap();
         assert!(info.last_offset_delta >= 0);
         let records = Records::open(batch, &DecompressCaps::default()).unwrap();
-        let take = |record: Result<crate::records::Record<'_>, _>| {
+        let to_written_record = |record: Result<crate::records::Record<'_>, _>| {
             let record = record.unwrap();
             let value = record.value.map(<[u8]>::to_vec);
             (record.offset.0, record.timestamp, record.key.unwrap_or_default().to_vec(), value)
         };
-        records.iter().map(take).collect::<Vec<_>>()
+        records.iter().map(to_written_record).collect::<Vec<_>>()
     };
-    batches(log).flat_map(|batch| of_batch(batch.unwrap())).collect()
+    batches(log).flat_map(|batch| batch_records(batch.unwrap())).collect()
 }
 
 /// Returns a batch with one record per key. A value of `None` is a tombstone.
-fn keyed(generator: &mut EntryGenerator, keys: &[(u8, Option<u8>)]) -> LogEntry {
+fn keyed_batch(generator: &mut EntryGenerator, keys: &[(u8, Option<u8>)]) -> LogEntry {
     generator.clock_ms += 10;
     let mut builder = BatchBuilder::new()
         .base_offset(KafkaOffset(generator.offset))
@@ -61,7 +61,7 @@ fn policy(rig: &Rig) -> CompactionPolicy {
 }
 
 impl Rig {
-    fn limits(&self) -> CompactionLimits {
+    fn compaction_limits(&self) -> CompactionLimits {
         CompactionLimits {
             below: NO_LIMIT,
             checkpoint: Some(self.log.synced().segment_base),
@@ -72,10 +72,12 @@ impl Rig {
 
     /// Runs a whole round. Returns whether there was anything to compact.
     fn try_compact(&mut self, policy: CompactionPolicy) -> Result<bool, FilesError> {
-        let Some(mut round) = self.log.compact(&self.limits(), policy) else { return Ok(false) };
+        let Some(mut round) = self.log.compact(&self.compaction_limits(), policy) else { return Ok(false) };
         loop {
-            let FileDone::Compacted(after, step) = round.job().run(&*self.disk) else { panic!("a round") };
-            round = *after;
+            let FileDone::Compacted(next_round, step) = round.job().run(&*self.disk) else {
+                panic!("a round")
+            };
+            round = *next_round;
             match step? {
                 CompactionStep::Read(_) => {}
                 CompactionStep::Replace(new, _) => {
@@ -109,19 +111,19 @@ impl Model {
     fn check(&self, rig: &Rig) {
         let end = rig.log.written();
         let (first, last) = (rig.log.start().index.0 as usize, end.index.0 as usize);
-        let begins = rig.log.start().base_offset.0;
+        let start_offset = rig.log.start().base_offset.0;
         let all: Vec<WrittenRecord> = self
             .records()
             .into_iter()
-            .filter(|record| (begins..end.next_offset.0).contains(&record.0))
+            .filter(|record| (start_offset..end.next_offset.0).contains(&record.0))
             .collect();
-        let left = records(&rig.read_all(begins));
+        let remaining = records(&rig.read_all(start_offset));
         let mut newest = BTreeMap::new();
         for record in &all {
             newest.insert(record.2.clone(), record.clone());
         }
         let by_offset: BTreeMap<i64, &WrittenRecord> = all.iter().map(|record| (record.0, record)).collect();
-        for record in &left {
+        for record in &remaining {
             assert_eq!(by_offset.get(&record.0), Some(&record), "a retained record is unchanged");
             newest.remove(&record.2).filter(|newest| newest.0 != record.0).into_iter().for_each(|missing| {
                 newest.insert(missing.2.clone(), missing);
@@ -130,30 +132,32 @@ impl Model {
         let lost: Vec<_> = newest.values().filter(|record| record.3.is_some()).collect();
         assert!(lost.is_empty(), "the newest values of some keys are gone: {lost:?}");
         // A read from any offset, even a removed one, returns all remaining records.
-        for from in (begins..end.next_offset.0).step_by(3) {
-            let rest: Vec<WrittenRecord> = left.iter().filter(|record| record.0 >= from).cloned().collect();
+        for from in (start_offset..end.next_offset.0).step_by(3) {
+            let rest: Vec<WrittenRecord> =
+                remaining.iter().filter(|record| record.0 >= from).cloned().collect();
             let mut read = records(&rig.read_all(from));
             read.retain(|record| record.0 >= from);
             assert_eq!(read, rest, "from offset {from}");
         }
         for timestamp in all.iter().map(|record| record.1).step_by(5) {
-            let found = left.iter().find(|record| record.1 >= timestamp).map(|record| (record.0, record.1));
-            assert_eq!(rig.find_time(timestamp, begins), found, "for timestamp {timestamp}");
+            let found =
+                remaining.iter().find(|record| record.1 >= timestamp).map(|record| (record.0, record.1));
+            assert_eq!(rig.find_time(timestamp, start_offset), found, "for timestamp {timestamp}");
         }
-        self.check_raft_log(&rig.entries(first as u64 + 1), first, last);
+        self.check_raft_log(&rig.read_entries_from(first as u64 + 1), first, last);
     }
 
     fn check_raft_log(&self, found: &[LogEntry], first: usize, last: usize) {
-        let wanted = &self.entries[first..last];
-        assert_eq!(found.len(), wanted.len(), "the Raft log has all its entries");
-        let mut next_offset = wanted.first().map_or(KafkaOffset(0), |entry| entry.base_offset);
-        for (found, wanted) in found.iter().zip(wanted) {
-            assert_eq!((found.index, found.term), (wanted.index, wanted.term));
-            match wanted.kind {
+        let expected = &self.entries[first..last];
+        assert_eq!(found.len(), expected.len(), "the Raft log has all its entries");
+        let mut next_offset = expected.first().map_or(KafkaOffset(0), |entry| entry.base_offset);
+        for (found, expected) in found.iter().zip(expected) {
+            assert_eq!((found.index, found.term), (expected.index, expected.term));
+            match expected.kind {
                 EntryKind::Batch | EntryKind::Empty => {
                     assert!(matches!(found.kind, EntryKind::Batch | EntryKind::Empty));
                 }
-                _ => assert_eq!((found.kind, &found.data), (wanted.kind, &wanted.data)),
+                _ => assert_eq!((found.kind, &found.data), (expected.kind, &expected.data)),
             }
             if found.kind == EntryKind::Batch {
                 assert_eq!(found.base_offset, next_offset, "offsets have no gap");
@@ -164,7 +168,7 @@ impl Model {
 }
 
 /// Returns the entry that a follower appends when its leader sends it `entry` from a compacted log.
-fn received(entry: &LogEntry, end: KafkaOffset) -> LogEntry {
+fn as_appended_by_follower(entry: &LogEntry, end: KafkaOffset) -> LogEntry {
     if entry.kind != EntryKind::Batch {
         return LogEntry { base_offset: end, ..entry.clone() };
     }
@@ -205,7 +209,7 @@ fn action() -> impl Strategy<Value = Action> {
 }
 
 fn compacted_rig(segment_bytes: u64) -> Rig {
-    let mut rig = Rig::small_segments(segment_bytes);
+    let mut rig = Rig::with_segment_bytes(segment_bytes);
     rig.policy.is_compacted = true;
     rig
 }
@@ -226,7 +230,7 @@ proptest! {
         for action in actions {
             let written = rig.log.written().index.0 as usize;
             match action {
-                Action::Batch(keys) => model.entries.push(keyed(&mut generator, &keys)),
+                Action::Batch(keys) => model.entries.push(keyed_batch(&mut generator, &keys)),
                 Action::Election => model.entries.push(generator.election()),
                 Action::NonBatch => model.entries.push(generator.non_batch(EntryKind::ConfChange, b"peers")),
                 Action::Compact => {
@@ -268,8 +272,8 @@ proptest! {
             let has = cut.index(model.entries.len() + 1);
             let mut follower = compacted_rig(segment_bytes);
             follower.append(&model.entries[..has]);
-            for entry in rig.entries(has as u64 + 1) {
-                let entry = received(&entry, follower.log.written().next_offset);
+            for entry in rig.read_entries_from(has as u64 + 1) {
+                let entry = as_appended_by_follower(&entry, follower.log.written().next_offset);
                 follower.append(&[entry]);
             }
             model.check(&follower);
@@ -286,29 +290,33 @@ proptest! {
 fn tombstone_outlives_the_deleted_value_and_is_removed_on_expiry() {
     let mut rig = compacted_rig(400);
     let mut generator = EntryGenerator::new();
-    let mut model = Model { entries: vec![keyed(&mut generator, &[(1, Some(1)), (2, Some(2))])] };
+    let mut model = Model { entries: vec![keyed_batch(&mut generator, &[(1, Some(1)), (2, Some(2))])] };
     let mut append_more = |rig: &mut Rig, model: &mut Model, first: &[(u8, Option<u8>)]| {
-        model.entries.push(keyed(&mut generator, first));
-        (0..9).for_each(|number| model.entries.push(keyed(&mut generator, &[(9, Some(number))])));
+        model.entries.push(keyed_batch(&mut generator, first));
+        (0..9).for_each(|number| model.entries.push(keyed_batch(&mut generator, &[(9, Some(number))])));
         rig.append(&model.entries[rig.log.written().index.0 as usize..]);
     };
-    let has = |rig: &Rig, offset: i64| records(&rig.read_all(0)).iter().any(|record| record.0 == offset);
+    let has_offset =
+        |rig: &Rig, offset: i64| records(&rig.read_all(0)).iter().any(|record| record.0 == offset);
     append_more(&mut rig, &mut model, &[(1, None)]);
     assert!(rig.compact());
-    assert!(!has(&rig, 0) && has(&rig, 1) && has(&rig, 2), "the value is gone, its tombstone is there");
+    assert!(
+        !has_offset(&rig, 0) && has_offset(&rig, 1) && has_offset(&rig, 2),
+        "the value is gone, its tombstone is there"
+    );
     rig.wall_ms += DAY_MS - 1;
     append_more(&mut rig, &mut model, &[(3, Some(3))]);
     assert!(rig.compact());
-    assert!(has(&rig, 2), "the tombstone has not expired, so it is kept");
+    assert!(has_offset(&rig, 2), "the tombstone has not expired, so it is kept");
     rig.wall_ms += 1;
     append_more(&mut rig, &mut model, &[(4, Some(4))]);
     rig.sync();
     let keeps_tombstones = CompactionPolicy { tombstones_end: KafkaOffset(2), ..policy(&rig) };
     assert!(rig.try_compact(keeps_tombstones).unwrap());
-    assert!(has(&rig, 2), "the tombstone is kept, because a replica may still have the value");
+    assert!(has_offset(&rig, 2), "the tombstone is kept, because a replica may still have the value");
     append_more(&mut rig, &mut model, &[(5, Some(5))]);
     assert!(rig.compact());
-    assert!(!has(&rig, 2) && has(&rig, 1));
+    assert!(!has_offset(&rig, 2) && has_offset(&rig, 1));
     model.check(&rig);
 }
 
@@ -316,11 +324,11 @@ fn tombstone_outlives_the_deleted_value_and_is_removed_on_expiry() {
 fn segments_that_startup_verifies_are_not_compacted() {
     let mut rig = compacted_rig(300);
     let mut generator = EntryGenerator::new();
-    let entries: Vec<_> = (0..40).map(|number| keyed(&mut generator, &[(1, Some(number))])).collect();
+    let entries: Vec<_> = (0..40).map(|number| keyed_batch(&mut generator, &[(1, Some(number))])).collect();
     rig.append(&entries[..20]);
     let point = rig.sync();
     rig.append(&entries[20..]);
-    let limits = CompactionLimits { checkpoint: Some(point.segment_base), ..rig.limits() };
+    let limits = CompactionLimits { checkpoint: Some(point.segment_base), ..rig.compaction_limits() };
     let synced = rig.log.compactable(&limits);
     rig.sync();
     assert_eq!(
@@ -328,11 +336,11 @@ fn segments_that_startup_verifies_are_not_compacted() {
         synced,
         "eligibility depends on the checkpoint, not on what is synced"
     );
-    assert!(rig.log.compactable(&rig.limits()).dirty_bytes > synced.dirty_bytes);
-    let young = CompactionLimits { min_lag_ms: 5_000, wall_ms: 5_000, ..rig.limits() };
-    assert_eq!(rig.log.compactable(&young), Compactable::default());
-    let stable = CompactionLimits { below: KafkaOffset(1), ..rig.limits() };
-    assert_eq!(rig.log.compactable(&stable), Compactable::default());
+    assert!(rig.log.compactable(&rig.compaction_limits()).dirty_bytes > synced.dirty_bytes);
+    let min_lag_limits = CompactionLimits { min_lag_ms: 5_000, wall_ms: 5_000, ..rig.compaction_limits() };
+    assert_eq!(rig.log.compactable(&min_lag_limits), Compactable::default());
+    let low_offset_limits = CompactionLimits { below: KafkaOffset(1), ..rig.compaction_limits() };
+    assert_eq!(rig.log.compactable(&low_offset_limits), Compactable::default());
 }
 
 #[test]
@@ -341,7 +349,7 @@ fn the_last_batch_of_a_producer_keeps_its_header() {
     let mut generator = EntryGenerator::new();
     let mut entries = Vec::new();
     for number in 0..30_i32 {
-        let entry = keyed(&mut generator, &[(1, Some(1))]);
+        let entry = keyed_batch(&mut generator, &[(1, Some(1))]);
         let mut builder = BatchBuilder::new()
             .base_offset(entry.base_offset)
             .leader_epoch(entry.term.leader_epoch())
@@ -353,13 +361,16 @@ fn the_last_batch_of_a_producer_keeps_its_header() {
     rig.sync();
     let producers = BTreeMap::from([(0, KafkaOffset(4)), (1, KafkaOffset(29))]);
     rig.try_compact(CompactionPolicy { producers, ..policy(&rig) }).unwrap();
-    let left = rig.read_all(0);
-    let headers: Vec<BatchInfo> = batches(&left).map(|batch| batch.unwrap().0).collect();
-    let of_first = headers.iter().find(|info| info.producer_id == 0).unwrap();
-    assert!(of_first.is_without_records());
-    assert_eq!((of_first.base_offset, of_first.last_sequence()), (KafkaOffset(4), 2));
+    let remaining = rig.read_all(0);
+    let headers: Vec<BatchInfo> = batches(&remaining).map(|batch| batch.unwrap().0).collect();
+    let first_producer_header = headers.iter().find(|info| info.producer_id == 0).unwrap();
+    assert!(first_producer_header.is_without_records());
+    assert_eq!(
+        (first_producer_header.base_offset, first_producer_header.last_sequence()),
+        (KafkaOffset(4), 2)
+    );
     let model = Model { entries };
-    model.check_raft_log(&rig.entries(1), 0, 30);
+    model.check_raft_log(&rig.read_entries_from(1), 0, 30);
 }
 
 #[test]
@@ -367,13 +378,13 @@ fn compacted_segment_is_discarded_if_retention_drops_its_sources() {
     let mut rig = compacted_rig(300);
     let mut generator = EntryGenerator::new();
     let entries: Vec<_> =
-        (0..40).map(|number| keyed(&mut generator, &[(number % 7, Some(number))])).collect();
+        (0..40).map(|number| keyed_batch(&mut generator, &[(number % 7, Some(number))])).collect();
     rig.append(&entries);
     rig.sync();
-    let mut round = rig.log.compact(&rig.limits(), policy(&rig)).unwrap();
+    let mut round = rig.log.compact(&rig.compaction_limits(), policy(&rig)).unwrap();
     let new = loop {
-        let FileDone::Compacted(after, step) = round.job().run(&*rig.disk) else { panic!("a round") };
-        round = *after;
+        let FileDone::Compacted(next_round, step) = round.job().run(&*rig.disk) else { panic!("a round") };
+        round = *next_round;
         if let CompactionStep::Replace(new, _) = step.unwrap() {
             break new;
         }
@@ -391,29 +402,29 @@ fn compacted_segment_is_discarded_if_retention_drops_its_sources() {
 
 #[test]
 fn a_round_survives_a_crash_at_every_step() {
-    let model = model_of_the_fixture();
-    let begin = |disk: &Arc<SimDisk>| {
-        let mut rig = Rig::at(disk.clone(), store());
+    let model = fixture_model();
+    let set_up = |disk: &Arc<SimDisk>| {
+        let mut rig = Rig::with_store(disk.clone(), store());
         crate::disk::sync_parent(&**disk, &rig.store.data_dir).unwrap();
         rig.policy = RollPolicy { segment_bytes: 400, is_compacted: true, ..POLICY };
         rig.append(&model.entries);
         let point = rig.sync();
         (rig, point)
     };
-    let joining = |rig: &Rig| CompactionPolicy { segment_bytes: 1500, ..policy(rig) };
+    let merging_policy = |rig: &Rig| CompactionPolicy { segment_bytes: 1500, ..policy(rig) };
     let disk = Arc::new(SimDisk::new(0));
-    let (mut rig, _) = begin(&disk);
+    let (mut rig, _) = set_up(&disk);
     let (before, count) = (disk.steps(), rig.log.segment_count());
-    rig.try_compact(joining(&rig)).unwrap();
+    rig.try_compact(merging_policy(&rig)).unwrap();
     let steps = disk.steps() - before;
     assert!(steps > 20 && rig.log.segment_count() * 2 < count, "segments were joined");
     for step in 1..=steps {
         let disk = Arc::new(SimDisk::new(step));
-        let (mut rig, point) = begin(&disk);
+        let (mut rig, point) = set_up(&disk);
         disk.crash_after(step);
-        let _ = rig.try_compact(joining(&rig));
+        let _ = rig.try_compact(merging_policy(&rig));
         for crash_policy in [CrashPolicy::SyncedOnly, CrashPolicy::All, CrashPolicy::Random] {
-            let mut rig = Rig::at(Arc::new(disk.crash(crash_policy)), store());
+            let mut rig = Rig::with_store(Arc::new(disk.crash(crash_policy)), store());
             rig.policy = RollPolicy { segment_bytes: 400, is_compacted: true, ..POLICY };
             for _ in 0..2 {
                 let opened = rig.try_reopen(Some(point), LogStart::default());
@@ -427,11 +438,11 @@ fn a_round_survives_a_crash_at_every_step() {
 }
 
 /// Returns the entries from which the files in `compacted-format-2.txt` were created.
-fn model_of_the_fixture() -> Model {
+fn fixture_model() -> Model {
     let mut generator = EntryGenerator::new();
     let mut entries = Vec::new();
     for number in 0..40 {
-        entries.push(keyed(&mut generator, &[(number % 5, Some(number)), (number % 3, None)]));
+        entries.push(keyed_batch(&mut generator, &[(number % 5, Some(number)), (number % 3, None)]));
         if number % 13 == 12 {
             entries.push(generator.election());
         }
@@ -443,13 +454,13 @@ fn model_of_the_fixture() -> Model {
 #[test]
 fn the_first_format_of_compacted_partitions_is_read() {
     let disk = Arc::new(SimDisk::new(0));
-    let mut rig = Rig::at(disk.clone(), store());
+    let mut rig = Rig::with_store(disk.clone(), store());
     rig.policy = RollPolicy { segment_bytes: 400, is_compacted: true, ..POLICY };
     disk.create_dir_all(&rig.dir()).unwrap();
     let files = include_str!("compacted-format-2.txt").lines().filter(|line| !line.starts_with('#'));
     for (name, digits) in files.map(|line| line.split_once(' ').unwrap()) {
         let digit = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
-        disk.plant(&rig.dir().join(name), (0..digits.len()).step_by(2).map(digit).collect());
+        disk.put_file(&rig.dir().join(name), (0..digits.len()).step_by(2).map(digit).collect());
     }
     let point = FlushPoint {
         index: RaftIndex(43),
@@ -459,7 +470,7 @@ fn the_first_format_of_compacted_partitions_is_read() {
         position: 107,
     };
     rig.reopen(point, LogStart::default());
-    let model = model_of_the_fixture();
+    let model = fixture_model();
     model.check(&rig);
     assert_eq!((rig.log.segment_count(), rig.log.compacted_to()), (5, KafkaOffset(78)));
     rig.compact();
@@ -473,17 +484,17 @@ fn long_runs_of_removed_batches_cost_little() {
     let mut rig = compacted_rig(200_000);
     let mut generator = EntryGenerator::new();
     let entries: Vec<_> =
-        (0..30_000_u32).map(|number| keyed(&mut generator, &[(0, Some(number as u8))])).collect();
+        (0..30_000_u32).map(|number| keyed_batch(&mut generator, &[(0, Some(number as u8))])).collect();
     rig.append(&entries);
     assert!(rig.compact());
-    let closed = rig.log.compacted_to().0 as usize;
-    let left = rig.entries(1);
-    assert_eq!(left.len(), entries.len());
+    let compacted_count = rig.log.compacted_to().0 as usize;
+    let remaining = rig.read_entries_from(1);
+    assert_eq!(remaining.len(), entries.len());
     let mut end = KafkaOffset(0);
-    let sent: Vec<LogEntry> = left
+    let sent: Vec<LogEntry> = remaining
         .iter()
         .map(|entry| {
-            let entry = received(entry, end);
+            let entry = as_appended_by_follower(entry, end);
             end = entry.next_offset();
             entry
         })
@@ -492,18 +503,18 @@ fn long_runs_of_removed_batches_cost_little() {
     for part in sent.chunks(4_096) {
         let written = follower.log.written().index.0 as usize;
         let last = part.last().unwrap().index.0 as usize;
-        follower.append_some(&sent[written..last]);
+        follower.run_one_append_job(&sent[written..last]);
     }
     follower.append(&sent[follower.log.written().index.0 as usize..]);
     for rig in [&rig, &follower] {
-        assert!(rig.log.other_entries(RaftIndex(0)).count() < 10);
+        assert!(rig.log.non_batch_entries(RaftIndex(0)).count() < 10);
         let size = rig.log.bytes();
         assert!(
-            size < ((entries.len() - closed + 30) * 110) as u64,
-            "the partition has {size} bytes after {closed} entries were compacted"
+            size < ((entries.len() - compacted_count + 30) * 110) as u64,
+            "the partition has {size} bytes after {compacted_count} entries were compacted"
         );
     }
-    Model { entries }.check_raft_log(&follower.entries(1), 0, 30_000);
+    Model { entries }.check_raft_log(&follower.read_entries_from(1), 0, 30_000);
 }
 
 /// With a key map smaller than one batch's keys, each round still makes progress and none starts over.
@@ -513,7 +524,7 @@ fn small_key_map_finishes_in_several_rounds() {
     rig.wall_ms = 1_000_000;
     let mut generator = EntryGenerator::new();
     let keys: Vec<(u8, Option<u8>)> = (0..200).map(|key| (key, Some(1))).collect();
-    let entries: Vec<_> = (0..60).map(|_| keyed(&mut generator, &keys)).collect();
+    let entries: Vec<_> = (0..60).map(|_| keyed_batch(&mut generator, &keys)).collect();
     rig.append(&entries);
     rig.sync();
     let (mut rounds, mut before) = (0, KafkaOffset(-1));
@@ -543,24 +554,26 @@ fn batch_too_large_to_decompress_is_kept() {
         ..generator.non_batch(EntryKind::Batch, &[])
     });
     generator.offset += 1;
-    entries.push(keyed(&mut generator, &[(3, None)]));
-    entries.extend((0..30).map(|number| keyed(&mut generator, &[(5, Some(number))])));
+    entries.push(keyed_batch(&mut generator, &[(3, None)]));
+    entries.extend((0..30).map(|number| keyed_batch(&mut generator, &[(5, Some(number))])));
     rig.append(&entries);
     for _ in 0..3 {
         rig.wall_ms += 2 * DAY_MS;
-        let more = keyed(&mut generator, &[(5, Some(0)), (6, Some(0)), (7, Some(0))]);
+        let more = keyed_batch(&mut generator, &[(5, Some(0)), (6, Some(0)), (7, Some(0))]);
         rig.append(&[more]);
-        rig.append(&(0..9).map(|number| keyed(&mut generator, &[(5, Some(number))])).collect::<Vec<_>>());
+        rig.append(
+            &(0..9).map(|number| keyed_batch(&mut generator, &[(5, Some(number))])).collect::<Vec<_>>(),
+        );
         assert!(rig.compact());
     }
-    let left = rig.read_all(0);
-    let offsets = batches(&left).map(|batch| batch.unwrap().0).filter(|info| !info.is_without_records());
+    let remaining = rig.read_all(0);
+    let offsets = batches(&remaining).map(|batch| batch.unwrap().0).filter(|info| !info.is_without_records());
     let offsets: Vec<i64> = offsets.map(|info| info.base_offset.0).take(2).collect();
     assert_eq!(offsets, [1, 2], "the value and its tombstone are both kept");
 }
 
 /// Returns the next entry for a transactional batch or a transaction marker of producer 1.
-fn transactional(generator: &mut EntryGenerator, data: bytes::BytesMut) -> LogEntry {
+fn entry_from_batch(generator: &mut EntryGenerator, data: bytes::BytesMut) -> LogEntry {
     let mut data = data;
     crate::batch::assign(&mut data, KafkaOffset(generator.offset), Term(generator.term).leader_epoch());
     let entry = LogEntry { data: data.freeze(), ..generator.non_batch(EntryKind::Batch, &[]) };
@@ -568,11 +581,11 @@ fn transactional(generator: &mut EntryGenerator, data: bytes::BytesMut) -> LogEn
     entry
 }
 
-fn in_transaction(generator: &mut EntryGenerator, key: u8, value: u8) -> LogEntry {
+fn transactional_entry(generator: &mut EntryGenerator, key: u8, value: u8) -> LogEntry {
     let sequence = generator.offset as i32;
     let mut builder = BatchBuilder::new().producer(1, 0, sequence).transactional();
     builder.push(1_000, Some(&[key]), Some(&[value; 30]));
-    transactional(generator, builder.build().unwrap())
+    entry_from_batch(generator, builder.build().unwrap())
 }
 
 /// An aborted value does not supersede a committed one, and the remaining records need no markers.
@@ -582,35 +595,37 @@ fn compaction_removes_aborted_records_and_markers() {
     rig.policy = RollPolicy { segment_bytes: 400, is_compacted: true, ..POLICY };
     let mut generator = EntryGenerator::new();
     let marker = |commits| crate::records::Marker { commits, coordinator_epoch: 1 };
-    let committed = in_transaction(&mut generator, 1, 10);
-    let commit = transactional(&mut generator, marker(true).batch(1, 0, 1_000));
-    let aborted = in_transaction(&mut generator, 1, 20);
-    let abort = transactional(&mut generator, marker(false).batch(1, 0, 1_000));
+    let committed = transactional_entry(&mut generator, 1, 10);
+    let commit = entry_from_batch(&mut generator, marker(true).batch(1, 0, 1_000));
+    let aborted = transactional_entry(&mut generator, 1, 20);
+    let abort = entry_from_batch(&mut generator, marker(false).batch(1, 0, 1_000));
     let mut entries = vec![committed, commit, aborted, abort];
     let end = generator.offset;
-    entries.extend((0..60).map(|number| keyed(&mut generator, &[(100 + number, Some(1))])));
+    entries.extend((0..60).map(|number| keyed_batch(&mut generator, &[(100 + number, Some(1))])));
     rig.append(&entries);
     rig.sync();
     assert!(rig.log.segment_count() > 1);
     let aborted = BTreeMap::from([((1, KafkaOffset(3)), KafkaOffset(2))]);
-    let early = CompactionPolicy { tombstones_end: KafkaOffset(0), aborted, ..policy(&rig) };
-    assert!(rig.try_compact(early).unwrap());
-    let controls = |rig: &Rig| {
+    let marker_keeping_policy = CompactionPolicy { tombstones_end: KafkaOffset(0), aborted, ..policy(&rig) };
+    assert!(rig.try_compact(marker_keeping_policy).unwrap());
+    let count_markers = |rig: &Rig| {
         let read = rig.read_all(0);
-        let left = batches(&read).map(|batch| batch.unwrap().0);
-        let left: Vec<BatchInfo> = left.filter(|info| info.next_offset().0 <= end).collect();
-        let is_open = left.iter().any(|info| info.is_transactional() && !info.is_control());
+        let remaining = batches(&read).map(|batch| batch.unwrap().0);
+        let remaining: Vec<BatchInfo> = remaining.filter(|info| info.next_offset().0 <= end).collect();
+        let is_open = remaining.iter().any(|info| info.is_transactional() && !info.is_control());
         assert!(!is_open, "the remaining batches are not transactional");
-        left.iter().filter(|info| info.is_control()).count()
+        remaining.iter().filter(|info| info.is_control()).count()
     };
-    let of_key = |rig: &Rig| -> Vec<(i64, Option<Vec<u8>>)> {
+    let values_of_key = |rig: &Rig| -> Vec<(i64, Option<Vec<u8>>)> {
         let all = records(&rig.read_all(0)).into_iter().filter(|record| record.2 == [1]);
         all.map(|record| (record.0, record.3)).collect()
     };
-    assert_eq!(controls(&rig), 2, "the markers are kept, because other replicas may not have them yet");
-    assert_eq!(of_key(&rig), [(0, Some(vec![10; 30]))]);
-    rig.append(&(0..60).map(|number| keyed(&mut generator, &[(100 + number, Some(2))])).collect::<Vec<_>>());
+    assert_eq!(count_markers(&rig), 2, "the markers are kept, because other replicas may not have them yet");
+    assert_eq!(values_of_key(&rig), [(0, Some(vec![10; 30]))]);
+    rig.append(
+        &(0..60).map(|number| keyed_batch(&mut generator, &[(100 + number, Some(2))])).collect::<Vec<_>>(),
+    );
     assert!(rig.compact());
-    assert_eq!(controls(&rig), 0);
-    assert_eq!(of_key(&rig), [(0, Some(vec![10; 30]))]);
+    assert_eq!(count_markers(&rig), 0);
+    assert_eq!(values_of_key(&rig), [(0, Some(vec![10; 30]))]);
 }

@@ -6,14 +6,14 @@ use crate::disk::sim::CrashPolicy;
 
 /// The state that the shard's WAL would hold when the machine stops.
 #[derive(Clone, Copy, Default)]
-struct Durable {
+struct DurableState {
     checkpoint: Option<FlushPoint>,
     start: LogStart,
 }
 
 /// Runs a workload on a partition until the disk fails. Returns the state that was durable at that point.
-fn run_workload(rig: &mut Rig, entries: &[LogEntry]) -> Durable {
-    let mut durable = Durable::default();
+fn run_workload(rig: &mut Rig, entries: &[LogEntry]) -> DurableState {
+    let mut durable = DurableState::default();
     let mut rest = entries;
     let mut round = 0;
     while !rest.is_empty() {
@@ -50,33 +50,33 @@ fn run_workload(rig: &mut Rig, entries: &[LogEntry]) -> Durable {
     durable
 }
 
-fn check_after_crash(entries: &[LogEntry], disk: SimDisk, durable: Durable, what: &str) {
+fn check_after_crash(entries: &[LogEntry], disk: SimDisk, durable: DurableState, context: &str) {
     let disk = Arc::new(disk);
-    let mut rig = Rig::at(disk, store());
+    let mut rig = Rig::with_store(disk, store());
     rig.policy.segment_bytes = 1200;
     // Open twice, because a crash during opening must also be harmless.
     for _ in 0..2 {
         let opened = rig.try_reopen(durable.checkpoint, durable.start);
-        rig.log = opened.unwrap_or_else(|error| panic!("{what}: {error}")).log;
+        rig.log = opened.unwrap_or_else(|error| panic!("{context}: {error}")).log;
     }
-    let wanted = durable.checkpoint.filter(|point| point.index > durable.start.index);
-    let last = wanted.map_or(durable.start.index, |point| point.index);
-    assert_eq!(rig.log.written().index, last, "{what}");
+    let effective_checkpoint = durable.checkpoint.filter(|point| point.index > durable.start.index);
+    let last = effective_checkpoint.map_or(durable.start.index, |point| point.index);
+    assert_eq!(rig.log.written().index, last, "{context}");
     let first = rig.log.start().index.0;
-    assert!(first <= durable.start.index.0, "{what}: entries above the log start are gone");
-    assert_eq!(rig.entries(first + 1), entries[first as usize..last.0 as usize], "{what}");
+    assert!(first <= durable.start.index.0, "{context}: entries above the log start are gone");
+    assert_eq!(rig.read_entries_from(first + 1), entries[first as usize..last.0 as usize], "{context}");
     // Appending continues as if there had been no crash.
     rig.append(&entries[last.0 as usize..]);
-    assert_eq!(rig.entries(first + 1), entries[first as usize..], "{what}");
+    assert_eq!(rig.read_entries_from(first + 1), entries[first as usize..], "{context}");
     let point = rig.sync();
     let start = rig.log.start();
     rig.reopen(point, start);
-    assert_eq!(rig.entries(first + 1), entries[first as usize..], "{what}");
+    assert_eq!(rig.read_entries_from(first + 1), entries[first as usize..], "{context}");
 }
 
 #[test]
 fn the_log_up_to_the_checkpoint_survives_a_crash_at_every_step() {
-    crash_at_every_step(&EntryGenerator::new().mixed(90), RaftIndex(30));
+    crash_at_every_step(&EntryGenerator::new().mixed_entries(90), RaftIndex(30));
 }
 
 /// The workload has no term change, so only the roll can trigger the sync of the new directory entries.
@@ -91,7 +91,7 @@ fn a_roll_survives_a_crash_at_every_step() {
 fn crash_at_every_step(entries: &[LogEntry], dropped: RaftIndex) {
     let steps = {
         let disk = Arc::new(SimDisk::new(0));
-        let mut rig = Rig::at(disk.clone(), store());
+        let mut rig = Rig::with_store(disk.clone(), store());
         rig.policy.segment_bytes = 1200;
         let before = disk.steps();
         run_workload(&mut rig, entries);
@@ -101,34 +101,34 @@ fn crash_at_every_step(entries: &[LogEntry], dropped: RaftIndex) {
     for step in 1..=steps {
         let crash_policies = [CrashPolicy::SyncedOnly, CrashPolicy::All, CrashPolicy::Random];
         let disk = Arc::new(SimDisk::new(step));
-        let mut rig = Rig::at(disk.clone(), store());
+        let mut rig = Rig::with_store(disk.clone(), store());
         crate::disk::sync_parent(&*disk, &rig.store.data_dir).unwrap();
         rig.policy.segment_bytes = 1200;
         disk.crash_after(step);
         let durable = run_workload(&mut rig, entries);
         for crash_policy in crash_policies {
-            let what = format!("step {step} of {steps}, {crash_policy:?}");
-            check_after_crash(entries, disk.crash(crash_policy), durable, &what);
+            let context = format!("step {step} of {steps}, {crash_policy:?}");
+            check_after_crash(entries, disk.crash(crash_policy), durable, &context);
         }
     }
 }
 
 #[test]
 fn opening_may_be_interrupted_anywhere() {
-    let entries = EntryGenerator::new().mixed(80);
+    let entries = EntryGenerator::new().mixed_entries(80);
     let disk = Arc::new(SimDisk::new(3));
-    let mut rig = Rig::at(disk.clone(), store());
+    let mut rig = Rig::with_store(disk.clone(), store());
     crate::disk::sync_parent(&*disk, &rig.store.data_dir).unwrap();
     rig.policy.segment_bytes = 1200;
     rig.append(&entries[..30]);
     let checkpoint = Some(rig.sync());
     rig.append(&entries[30..]);
-    let durable = Durable { checkpoint, start: LogStart::default() };
+    let durable = DurableState { checkpoint, start: LogStart::default() };
     for step in 1.. {
-        let left = disk.crash(CrashPolicy::All);
-        left.crash_after(step);
+        let crashed_disk = disk.crash(CrashPolicy::All);
+        crashed_disk.crash_after(step);
         let opened = PartitionLog::open(
-            &left,
+            &crashed_disk,
             &store(),
             identity(),
             checkpoint,
@@ -136,10 +136,10 @@ fn opening_may_be_interrupted_anywhere() {
             durable.start,
             LIMITS,
         );
-        let finished = opened.is_ok() && !left.has_crashed();
+        let finished = opened.is_ok() && !crashed_disk.has_crashed();
         for crash_policy in [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All] {
-            let what = format!("opening, step {step}, {crash_policy:?}");
-            check_after_crash(&entries, left.crash(crash_policy), durable, &what);
+            let context = format!("opening, step {step}, {crash_policy:?}");
+            check_after_crash(&entries, crashed_disk.crash(crash_policy), durable, &context);
         }
         if finished {
             assert!(step > 10, "opening truncated some files");
@@ -150,12 +150,12 @@ fn opening_may_be_interrupted_anywhere() {
 
 #[test]
 fn unsynced_data_is_removed_on_open() {
-    let mut rig = Rig::small_segments(900);
-    let entries = EntryGenerator::new().mixed(50);
+    let mut rig = Rig::with_segment_bytes(900);
+    let entries = EntryGenerator::new().mixed_entries(50);
     rig.append(&entries);
     let opened = rig.try_reopen(None, LogStart::default()).unwrap();
     assert_eq!(opened.log.written().index, RaftIndex(0));
     rig.log = opened.log;
     rig.append(&entries);
-    assert_eq!(rig.entries(1), entries);
+    assert_eq!(rig.read_entries_from(1), entries);
 }

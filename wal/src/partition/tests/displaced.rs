@@ -11,30 +11,33 @@ fn writes_to_a_displaced_file_never_count_as_synced() {
         |path, _| fs::remove_file(path).unwrap(),
         |path, _| fs::rename(path, path.with_extension("bak")).unwrap(),
         |path, _| fs::rename(path.parent().unwrap(), path.parent().unwrap().with_extension("bak")).unwrap(),
-        |path, older| {
-            fs::write(path.with_extension("copy"), older).unwrap();
+        |path, old_contents| {
+            fs::write(path.with_extension("copy"), old_contents).unwrap();
             fs::rename(path.with_extension("copy"), path).unwrap();
         },
     ];
     for (number, change) in changes.into_iter().enumerate() {
         for case in 0..8 {
-            let (extension, is_evicted, appends) = (["log", "raft"][case & 1], case & 2 > 0, case & 4 > 0);
+            let (extension, is_evicted, should_append) =
+                (["log", "raft"][case & 1], case & 2 > 0, case & 4 > 0);
             let root = tempfile::tempdir().unwrap();
-            let mut rig = Rig::at(Arc::new(OsDisk), FileStore { data_dir: root.path().into(), ..store() });
+            let mut rig =
+                Rig::with_store(Arc::new(OsDisk), FileStore { data_dir: root.path().into(), ..store() });
             let (mut generator, path) =
                 (EntryGenerator::new(), log_path(&rig.dir(), KafkaOffset(0)).with_extension(extension));
-            rig.append(&generator.mixed(3));
+            rig.append(&generator.mixed_entries(3));
             rig.sync();
-            let (synced, older) = (rig.log.synced(), fs::read(&path).unwrap());
-            rig.append(&generator.mixed(3));
-            change(&path, &older);
+            let (synced, old_contents) = (rig.log.synced(), fs::read(&path).unwrap());
+            rig.append(&generator.mixed_entries(3));
+            change(&path, &old_contents);
             while is_evicted && !rig.store.cache.is_empty() {
                 rig.store.cache.evict_half();
             }
-            let result = rig.try_append(&generator.mixed(3 * usize::from(appends))).and_then(|()| {
-                let job = rig.log.sync().unwrap();
-                rig.run(job)
-            });
+            let result =
+                rig.try_append(&generator.mixed_entries(3 * usize::from(should_append))).and_then(|()| {
+                    let job = rig.log.sync().unwrap();
+                    rig.run(job)
+                });
             assert!(result.is_err_and(|error| error.is_displaced()), "change {number}, case {case}");
             assert_eq!(rig.log.synced(), synced);
         }

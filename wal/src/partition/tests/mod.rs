@@ -97,7 +97,7 @@ impl EntryGenerator {
     }
 
     /// Returns `count` entries: batches of three records, with an occasional election.
-    fn mixed(&mut self, count: usize) -> Vec<LogEntry> {
+    fn mixed_entries(&mut self, count: usize) -> Vec<LogEntry> {
         let entry = |generator: &mut Self, number: usize| match number % 7 {
             0 => generator.election(),
             5 => generator.non_batch(EntryKind::ConfChange, b"peers"),
@@ -118,16 +118,16 @@ struct Rig {
 
 impl Rig {
     fn new(disk: impl Disk + 'static) -> Self {
-        Self::at(Arc::new(disk), store())
+        Self::with_store(Arc::new(disk), store())
     }
 
-    fn at(disk: Arc<dyn Disk>, store: FileStore) -> Self {
+    fn with_store(disk: Arc<dyn Disk>, store: FileStore) -> Self {
         disk.create_dir_all(&store.data_dir).unwrap();
         let log = PartitionLog::new(&store, identity(), LogStart::default(), LIMITS);
         Self { disk, store, log, policy: POLICY, wall_ms: 5000 }
     }
 
-    fn small_segments(segment_bytes: u64) -> Self {
+    fn with_segment_bytes(segment_bytes: u64) -> Self {
         let mut rig = Self::new(SimDisk::new(1));
         rig.policy.segment_bytes = segment_bytes;
         rig
@@ -159,7 +159,7 @@ impl Rig {
     }
 
     /// Runs one append job, which may leave entries for the next one.
-    fn append_some(&mut self, entries: &[LogEntry]) {
+    fn run_one_append_job(&mut self, entries: &[LogEntry]) {
         if let Some(job) = self.log.append(entries, self.policy, self.wall_ms, &mut snapshot) {
             self.run(job).unwrap();
         }
@@ -203,7 +203,7 @@ impl Rig {
     }
 
     /// All entries from an index on.
-    fn entries(&self, from: u64) -> Vec<LogEntry> {
+    fn read_entries_from(&self, from: u64) -> Vec<LogEntry> {
         let mut entries = Vec::new();
         let mut next = RaftIndex(from);
         while let Some(job) = self.log.read_entries(next, 500) {

@@ -64,7 +64,7 @@ impl Model {
             Action::Sync => {
                 self.rig.sync();
             }
-            Action::Drop => self.drop(),
+            Action::Drop => self.drop_segments(),
             Action::Reopen => {
                 let point = self.rig.log.synced();
                 let opened = self.rig.try_reopen(Some(point), self.durable_start).unwrap();
@@ -74,7 +74,7 @@ impl Model {
                 assert_eq!(self.rig.log.written().index, last);
                 self.check();
             }
-            Action::Read(offset) => self.read(*offset),
+            Action::Read(offset) => self.check_read(*offset),
         }
     }
 
@@ -83,7 +83,7 @@ impl Model {
         self.rig.append(&self.entries[written..]);
     }
 
-    fn drop(&mut self) {
+    fn drop_segments(&mut self) {
         let log_start = KafkaOffset(self.log_start);
         if let Some(point) = self.rig.log.drop_point(log_start) {
             self.durable_start = point;
@@ -93,28 +93,28 @@ impl Model {
         }
     }
 
-    fn in_files(&self) -> &[LogEntry] {
+    fn flushed_entries(&self) -> &[LogEntry] {
         let (first, last) = (self.rig.log.start().index.0, self.rig.log.written().index.0);
         &self.entries[first as usize..last as usize]
     }
 
-    fn read(&self, offset: i64) {
+    fn check_read(&self, offset: i64) {
         let offset = offset.max(self.rig.log.start().base_offset.0);
-        let wanted = self.in_files().iter().filter(|entry| entry.next_offset().0 > offset).cloned();
-        assert_eq!(self.rig.read_all(offset), batch_bytes(&wanted.collect::<Vec<_>>()));
+        let expected = self.flushed_entries().iter().filter(|entry| entry.next_offset().0 > offset).cloned();
+        assert_eq!(self.rig.read_all(offset), batch_bytes(&expected.collect::<Vec<_>>()));
     }
 
     fn check(&self) {
         let first = self.rig.log.start().index.next();
-        assert_eq!(self.rig.entries(first.0), self.in_files());
-        self.read(0);
-        for entry in self.in_files() {
+        assert_eq!(self.rig.read_entries_from(first.0), self.flushed_entries());
+        self.check_read(0);
+        for entry in self.flushed_entries() {
             assert_eq!(self.rig.log.term_of(entry.index), Some(entry.term));
         }
-        let timestamps = self.in_files().iter().filter(|entry| entry.kind == EntryKind::Batch);
+        let timestamps = self.flushed_entries().iter().filter(|entry| entry.kind == EntryKind::Batch);
         let highest = timestamps.map(|entry| crate::batch::peek(&entry.data).unwrap().max_timestamp).max();
         assert_eq!(self.rig.log.max_timestamp(), highest.unwrap_or(-1));
-        assert_eq!(self.rig.log.bytes(), batch_bytes(self.in_files()).len() as u64);
+        assert_eq!(self.rig.log.bytes(), batch_bytes(self.flushed_entries()).len() as u64);
     }
 }
 
@@ -126,7 +126,7 @@ proptest! {
         actions in prop::collection::vec(action(), 1..80),
         segment_bytes in 200..2500_u64,
     ) {
-        let rig = Rig::small_segments(segment_bytes);
+        let rig = Rig::with_segment_bytes(segment_bytes);
         let mut model = Model {
             rig,
             generator: EntryGenerator::new(),

@@ -10,7 +10,7 @@ use crate::disk::sim::{CrashPolicy, SimFaults};
 use crate::frame::BLOCK;
 use crate::planted::{Bug, plant};
 
-const POOL: PoolLimits = PoolLimits { bytes_max: 1 << 20, file_bytes_min: 8 << 10, keep_ms: 1_000 };
+const POOL_LIMITS: PoolLimits = PoolLimits { bytes_max: 1 << 20, file_bytes_min: 8 << 10, keep_ms: 1_000 };
 const VALUE_BYTES: usize = 1_500;
 /// The leader epoch of the deleted batches. The new batches have a higher epoch.
 const STALE_TERM: u64 = 1;
@@ -21,8 +21,8 @@ fn batches(term: u64, count: usize) -> Vec<LogEntry> {
 }
 
 impl Rig {
-    fn pool_job(&self, reserve_bytes: u64, now_ms: u64, deletion: Option<FileJob>) {
-        let done = FileJob::pool(&self.store, POOL, reserve_bytes, now_ms, deletion).run(&*self.disk);
+    fn run_pool_job(&self, reserve_bytes: u64, now_ms: u64, deletion: Option<FileJob>) {
+        let done = FileJob::pool(&self.store, POOL_LIMITS, reserve_bytes, now_ms, deletion).run(&*self.disk);
         assert!(matches!(done, FileDone::Unlinked(Ok(()))), "{done:?}");
     }
 
@@ -33,11 +33,11 @@ impl Rig {
         let new = PartitionLog::new(&self.store, identity(), LogStart::default(), LIMITS);
         let moved = std::mem::replace(&mut self.log, new).delete().run(&*self.disk);
         let FileDone::Moved(Ok(Some(path))) = moved else { panic!("{moved:?}") };
-        self.pool_job(0, 0, Some(FileJob::remove_directory(path)));
+        self.run_pool_job(0, 0, Some(FileJob::remove_directory(path)));
         self.log.set_uses_pool(true);
     }
 
-    fn first_log(&self) -> PathBuf {
+    fn first_log_path(&self) -> PathBuf {
         log_path(&self.dir(), KafkaOffset(0))
     }
 }
@@ -51,9 +51,10 @@ fn with_pooled_file(disk: &SimDisk) -> Rig {
 
 /// Whether a tool that follows the length fields, as `kafka-dump-log` does, reaches a deleted batch.
 fn exposes_stale_batch(mut file: &[u8]) -> bool {
-    let number = |file: &[u8], at: usize| Some(u32::from_be_bytes(*file.get(at..)?.first_chunk()?) as usize);
-    while let Some(len @ 1..) = number(file, 8) {
-        if number(file, 12) == Some(STALE_TERM as usize) {
+    let read_u32 =
+        |file: &[u8], at: usize| Some(u32::from_be_bytes(*file.get(at..)?.first_chunk()?) as usize);
+    while let Some(len @ 1..) = read_u32(file, 8) {
+        if read_u32(file, 12) == Some(STALE_TERM as usize) {
             return true;
         }
         file = file.get(12 + len..).unwrap_or_default();
@@ -82,17 +83,17 @@ fn any_crash_exposes_stale_batch() -> bool {
         for crash_policy in
             [CrashPolicy::All, CrashPolicy::SyncedOnly].into_iter().chain([CrashPolicy::Random; 6])
         {
-            let after = disk.crash(crash_policy);
-            let mut read = |disk: &SimDisk| {
-                is_exposed |= exposes_stale_batch(&disk.contents(&rig.first_log()).unwrap_or_default());
+            let crashed_disk = disk.crash(crash_policy);
+            let mut check_exposure = |disk: &SimDisk| {
+                is_exposed |= exposes_stale_batch(&disk.contents(&rig.first_log_path()).unwrap_or_default());
             };
-            read(&after);
-            let mut again = Rig::at(Arc::new(after.clone()), store());
-            again.log = again.try_reopen(checkpoint, LogStart::default()).unwrap().log;
-            again.append(&entries[again.log.written().index.0 as usize..][..1]);
-            read(&after.crash(CrashPolicy::Random));
-            again.append(&entries[again.log.written().index.0 as usize..]);
-            assert_eq!(again.read_all(0), batch_bytes(&entries), "step {step}, {crash_policy:?}");
+            check_exposure(&crashed_disk);
+            let mut reopened = Rig::with_store(Arc::new(crashed_disk.clone()), store());
+            reopened.log = reopened.try_reopen(checkpoint, LogStart::default()).unwrap().log;
+            reopened.append(&entries[reopened.log.written().index.0 as usize..][..1]);
+            check_exposure(&crashed_disk.crash(CrashPolicy::Random));
+            reopened.append(&entries[reopened.log.written().index.0 as usize..]);
+            assert_eq!(reopened.read_all(0), batch_bytes(&entries), "step {step}, {crash_policy:?}");
         }
         if is_done {
             break;
@@ -124,7 +125,7 @@ fn stale_bytes_are_truncated_on_roll_or_release() {
         rig.append(&entries[..3]);
         assert!(rig.log.has_stale_bytes() && rig.store.cache.pooled_bytes() == 0);
         let mut dump = Vec::new();
-        dump_log(&disk, &rig.first_log(), crate::records::Detail::Records, &mut dump).unwrap();
+        dump_log(&disk, &rig.first_log_path(), crate::records::Detail::Records, &mut dump).unwrap();
         assert_eq!(String::from_utf8_lossy(&dump).matches(" leader epoch ").count(), 3);
         rig.sync();
         if is_closed {
@@ -134,7 +135,7 @@ fn stale_bytes_are_truncated_on_roll_or_release() {
             let job = rig.log.release_preallocated().unwrap();
             rig.run(job).unwrap();
         }
-        let file = disk.crash(CrashPolicy::SyncedOnly).contents(&rig.first_log());
+        let file = disk.crash(CrashPolicy::SyncedOnly).contents(&rig.first_log_path());
         assert_eq!(file, Some(batch_bytes(&entries[..3])));
     }
 }
@@ -147,25 +148,25 @@ fn startup_keeps_only_directly_written_blocks_beyond_the_checkpoint() {
     let point = rig.sync();
     let location = BatchLocation { segment_base: KafkaOffset(0), position: 20_000, len: 15_000 };
     let middle = location.middle().start as usize..location.middle().end as usize;
-    let mut expected = disk.contents(&rig.first_log()).unwrap();
+    let mut expected = disk.contents(&rig.first_log_path()).unwrap();
     expected.truncate(location.end() as usize);
     expected[point.position as usize..middle.start].fill(0);
     expected[middle.end..].fill(0);
     let direct = PendingDirectBatches::new(vec![DirectBatch { index: RaftIndex(9), place: location }], 0);
     PartitionLog::open(&disk, &store(), identity(), Some(point), direct, LogStart::default(), LIMITS)
         .unwrap();
-    assert_eq!(disk.crash(CrashPolicy::SyncedOnly).contents(&rig.first_log()), Some(expected));
+    assert_eq!(disk.crash(CrashPolicy::SyncedOnly).contents(&rig.first_log_path()), Some(expected));
 }
 
 #[test]
 fn segment_deleted_by_retention_is_reused() {
-    let mut rig = Rig::small_segments(20_000);
+    let mut rig = Rig::with_segment_bytes(20_000);
     let entries = batches(1, 40);
     rig.append(&entries[..20]);
     let job = rig.drop_below(KafkaOffset(15), 0, 0).unwrap();
     rig.run(job).unwrap();
     let deletion = rig.log.tick(0);
-    rig.pool_job(0, 0, deletion);
+    rig.run_pool_job(0, 0, deletion);
     assert!(rig.store.cache.pooled_bytes() > 0);
     rig.log.set_uses_pool(true);
     entries[20..].chunks(2).for_each(|chunk| rig.append(chunk));
@@ -175,27 +176,28 @@ fn segment_deleted_by_retention_is_reused() {
 
 #[test]
 fn pool_is_emptied_by_age_low_space_and_startup() {
-    let pooled = |disk: &SimDisk| disk.files().iter().any(|path| path.to_string_lossy().contains("pool"));
+    let has_pooled_file =
+        |disk: &SimDisk| disk.files().iter().any(|path| path.to_string_lossy().contains("pool"));
     for cause in ["nothing", "age", "space", "start"] {
         let disk = SimDisk::new(1);
         let rig = with_pooled_file(&disk);
         disk.set_faults(SimFaults { capacity: Some(10 << 20), ..SimFaults::default() });
         match cause {
-            "age" => rig.pool_job(0, POOL.keep_ms, None),
-            "space" => rig.pool_job((10 << 20) - (200 << 10), 0, None),
+            "age" => rig.run_pool_job(0, POOL_LIMITS.keep_ms, None),
+            "space" => rig.run_pool_job((10 << 20) - (200 << 10), 0, None),
             "start" => {
                 assert_eq!(sweep(&disk, &rig.store.data_dir, &BTreeSet::new()).unwrap().removed.len(), 1)
             }
-            _ => rig.pool_job(0, POOL.keep_ms - 1, None),
+            _ => rig.run_pool_job(0, POOL_LIMITS.keep_ms - 1, None),
         }
-        assert_eq!(pooled(&disk), cause == "nothing", "{cause}");
+        assert_eq!(has_pooled_file(&disk), cause == "nothing", "{cause}");
     }
 }
 
 #[test]
 fn short_files_and_files_beyond_the_limit_are_deleted() {
     for count in [2, 800] {
-        let mut rig = Rig::small_segments(1 << 30);
+        let mut rig = Rig::with_segment_bytes(1 << 30);
         rig.append(&batches(STALE_TERM, count));
         rig.recreate();
         assert_eq!(rig.store.cache.pooled_bytes(), 0, "{count} batches");
@@ -221,7 +223,8 @@ fn a_real_file_is_reused_only_if_nothing_else_uses_it() {
     for user in ["nothing", "mapping", "handle", "hard link", "socket"] {
         // Create the directory next to the test binary, so that it is on a real disk.
         let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-        let mut rig = Rig::at(Arc::new(OsDisk), FileStore { data_dir: root.path().join("data"), ..store() });
+        let mut rig =
+            Rig::with_store(Arc::new(OsDisk), FileStore { data_dir: root.path().join("data"), ..store() });
         let old = batches(STALE_TERM, 30);
         rig.append(&old);
         let read = rig.try_read(0, 2 * BLOCK, true).unwrap().unwrap().data;
@@ -231,9 +234,9 @@ fn a_real_file_is_reused_only_if_nothing_else_uses_it() {
             rustix::fs::sendfile(&sender, &file, Some(&mut position), BLOCK).unwrap();
         }
         if user == "hard link" {
-            std::fs::hard_link(rig.first_log(), root.path().join("backup")).unwrap();
+            std::fs::hard_link(rig.first_log_path(), root.path().join("backup")).unwrap();
         }
-        let _handle = (user == "handle").then(|| std::fs::File::open(rig.first_log()).unwrap());
+        let _handle = (user == "handle").then(|| std::fs::File::open(rig.first_log_path()).unwrap());
         let _mapping = (user == "mapping").then_some(read);
         rig.recreate();
         let new = batches(2, 3);

@@ -4,16 +4,16 @@ use super::*;
 
 #[test]
 fn reads_cross_segments_and_begin_at_the_batch_that_holds_the_offset() {
-    let mut rig = Rig::small_segments(1500);
-    let entries = EntryGenerator::new().mixed(120);
+    let mut rig = Rig::with_segment_bytes(1500);
+    let entries = EntryGenerator::new().mixed_entries(120);
     rig.append(&entries);
     assert!(rig.log.segment_count() > 4);
     let all = batch_bytes(&entries);
     assert_eq!(rig.read_all(0), all);
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Batch) {
         let position = all.windows(8).position(|bytes| bytes == entry.base_offset.0.to_be_bytes()).unwrap();
-        for inside in 0..3 {
-            let read = rig.try_read(entry.base_offset.0 + inside, 1, true).unwrap().unwrap();
+        for offset_delta in 0..3 {
+            let read = rig.try_read(entry.base_offset.0 + offset_delta, 1, true).unwrap().unwrap();
             assert_eq!(read.data, entry.data, "at position {position}");
             assert_eq!(read.next_offset, entry.next_offset());
         }
@@ -45,37 +45,37 @@ fn a_read_stops_at_a_batch_boundary_below_its_bounds() {
 
 #[test]
 fn entries_are_read_in_raft_order() {
-    let mut rig = Rig::small_segments(1500);
-    let entries = EntryGenerator::new().mixed(150);
+    let mut rig = Rig::with_segment_bytes(1500);
+    let entries = EntryGenerator::new().mixed_entries(150);
     rig.append(&entries);
     for from in 1..=150 {
-        assert_eq!(rig.entries(from), entries[from as usize - 1..]);
+        assert_eq!(rig.read_entries_from(from), entries[from as usize - 1..]);
     }
     assert!(rig.log.read_entries(RaftIndex(0), 100).is_none());
     assert!(rig.log.read_entries(RaftIndex(151), 100).is_none());
     for entry in &entries {
         assert_eq!(rig.log.term_of(entry.index), Some(entry.term));
     }
-    let others: Vec<_> = entries.iter().filter(|entry| entry.kind != EntryKind::Batch).collect();
-    assert_eq!(rig.log.other_entries(RaftIndex(1)).collect::<Vec<_>>(), others);
+    let non_batch_entries: Vec<_> = entries.iter().filter(|entry| entry.kind != EntryKind::Batch).collect();
+    assert_eq!(rig.log.non_batch_entries(RaftIndex(1)).collect::<Vec<_>>(), non_batch_entries);
     let terms: Vec<_> = rig.log.term_runs().iter().map(|run| run.term.0).collect();
-    assert_eq!(terms, (2..=generator_term(&entries)).collect::<Vec<_>>());
+    assert_eq!(terms, (2..=last_term(&entries)).collect::<Vec<_>>());
 }
 
-fn generator_term(entries: &[LogEntry]) -> u64 {
+fn last_term(entries: &[LogEntry]) -> u64 {
     entries.last().unwrap().term.0
 }
 
 #[test]
 fn timestamp_search_matches_a_linear_scan() {
-    let mut rig = Rig::small_segments(1500);
+    let mut rig = Rig::with_segment_bytes(1500);
     let mut generator = EntryGenerator::new();
-    let mut entries = generator.mixed(40);
+    let mut entries = generator.mixed_entries(40);
     // Time goes back and forth.
     generator.clock_ms -= 3000;
-    entries.extend(generator.mixed(30));
+    entries.extend(generator.mixed_entries(30));
     generator.clock_ms += 9000;
-    entries.extend(generator.mixed(30));
+    entries.extend(generator.mixed_entries(30));
     rig.append(&entries);
     let mut records = Vec::new();
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Batch) {
@@ -87,10 +87,10 @@ fn timestamp_search_matches_a_linear_scan() {
     }
     for timestamp in (900..16_000).step_by(37) {
         for from in [0, 7, 100] {
-            let wanted = records.iter().find(|record| record.1 >= timestamp && record.0 >= from);
+            let expected = records.iter().find(|record| record.1 >= timestamp && record.0 >= from);
             assert_eq!(
                 rig.find_time(timestamp, from),
-                wanted.copied(),
+                expected.copied(),
                 "timestamp {timestamp}, from offset {from}"
             );
         }
@@ -120,20 +120,20 @@ fn read_job_sees_the_data_written_when_it_was_created() {
 
 #[test]
 fn bytes_outlive_the_segment_that_they_come_from() {
-    let (store, _guard) = on_disk();
-    let mut rig = Rig::at(Arc::new(crate::disk::OsDisk), store);
+    let (store, _guard) = temp_dir_store();
+    let mut rig = Rig::with_store(Arc::new(crate::disk::OsDisk), store);
     rig.policy.segment_bytes = 500;
-    let entries = EntryGenerator::new().mixed(60);
+    let entries = EntryGenerator::new().mixed_entries(60);
     rig.append(&entries);
     let read = rig.try_read(0, 400, true).unwrap().unwrap();
-    let late = rig.log.read(KafkaOffset(0), NO_LIMIT, 100, true).unwrap();
+    let late_read_job = rig.log.read(KafkaOffset(0), NO_LIMIT, 100, true).unwrap();
     let start = rig.log.written().next_offset;
     let job = rig.drop_below(start, 0, 0).unwrap();
     rig.run(job).unwrap();
     let unlink = rig.log.tick(0).unwrap();
     rig.run(unlink).unwrap();
     assert_eq!(read.data, batch_bytes(&entries)[..read.data.len()]);
-    assert!(matches!(late.run(&*rig.disk), FileDone::Read(Err(FilesError::Gone { .. }))));
+    assert!(matches!(late_read_job.run(&*rig.disk), FileDone::Read(Err(FilesError::Gone { .. }))));
     // The cache holds no files of deleted segments, which would keep their space in use.
     assert!(rig.store.cache.len() <= 5, "{} handles", rig.store.cache.len());
     assert!(rig.try_read(0, 100, true).is_none());
@@ -141,7 +141,7 @@ fn bytes_outlive_the_segment_that_they_come_from() {
 
 /// Writes batches of up to 90 KB, and a few that are larger than one read, then reads them back with large
 /// reads. A read must return the same bytes whether it uses a read buffer or the mapping.
-fn large_reads(mut rig: Rig) -> Rig {
+fn check_large_reads(mut rig: Rig) -> Rig {
     rig.policy.segment_bytes = 6 << 20;
     rig.log.set_bypasses_page_cache(true);
     let mut generator = EntryGenerator::new();
@@ -173,30 +173,36 @@ fn large_reads(mut rig: Rig) -> Rig {
 
 #[test]
 fn large_uncached_reads_bypass_the_page_cache_twice() {
-    let rig = large_reads(Rig::new(SimDisk::new(1)));
-    let out = |rig: &Rig| rig.store.cache.buffers.in_use();
-    let forget =
+    let rig = check_large_reads(Rig::new(SimDisk::new(1)));
+    let buffers_in_use = |rig: &Rig| rig.store.cache.buffers.in_use();
+    let evict_segments =
         |rig: &Rig| rig.log.segments.iter().for_each(|segment| rig.store.cache.evict_segment(&segment.files));
-    forget(&rig);
-    assert_eq!(out(&rig), 0, "every buffer was returned");
+    evict_segments(&rig);
+    assert_eq!(buffers_in_use(&rig), 0, "every buffer was returned");
     // After reopening, earlier reads are forgotten.
     let first = rig.try_read(0, 1 << 20, true).unwrap().unwrap();
-    assert_eq!(out(&rig), 1, "the read bypasses the page cache");
+    assert_eq!(buffers_in_use(&rig), 1, "the read bypasses the page cache");
     let second = rig.try_read(first.next_offset.0, 900_000, true).unwrap().unwrap();
-    assert_eq!(out(&rig), 1, "the second read is served from the read-ahead");
+    assert_eq!(buffers_in_use(&rig), 1, "the second read is served from the read-ahead");
     assert!(!first.data.is_empty() && !second.data.is_empty());
     drop(second);
     let read_again = || {
-        rig.store.cache.buffers.forget(rig.log.segments[0].files.id);
+        rig.store.cache.buffers.discard_read_ahead(rig.log.segments[0].files.id);
         rig.try_read(0, 1 << 20, true).unwrap().unwrap()
     };
     let again = read_again();
-    assert!(first.data == again.data && out(&rig) == 2, "the second read of a range bypasses the page cache");
+    assert!(
+        first.data == again.data && buffers_in_use(&rig) == 2,
+        "the second read of a range bypasses the page cache"
+    );
     let third = read_again();
-    assert!(first.data == third.data && out(&rig) == 2, "the third read of a range uses the mapping");
+    assert!(
+        first.data == third.data && buffers_in_use(&rig) == 2,
+        "the third read of a range uses the mapping"
+    );
     drop((first, again, third));
     let small = rig.try_read(0, 200_000, true).unwrap().unwrap();
-    assert!(!small.data.is_empty() && out(&rig) == 0, "small reads are left to the page cache");
+    assert!(!small.data.is_empty() && buffers_in_use(&rig) == 0, "small reads are left to the page cache");
 }
 
 #[test]
@@ -219,21 +225,21 @@ fn a_batch_that_the_read_ahead_cuts_off_still_bypasses_the_page_cache() {
 
 #[test]
 fn large_reads_of_a_real_file_return_the_written_data() {
-    let (store, _guard) = on_disk();
-    large_reads(Rig::at(Arc::new(crate::disk::OsDisk), store));
+    let (store, _guard) = temp_dir_store();
+    check_large_reads(Rig::with_store(Arc::new(crate::disk::OsDisk), store));
 }
 
 #[test]
 fn the_cache_stays_bounded() {
-    let (mut store, _guard) = on_disk();
+    let (mut store, _guard) = temp_dir_store();
     store.cache = Arc::new(FileCache::new(5));
-    let mut rig = Rig::at(Arc::new(crate::disk::OsDisk), store);
+    let mut rig = Rig::with_store(Arc::new(crate::disk::OsDisk), store);
     rig.policy.segment_bytes = 500;
-    let entries = EntryGenerator::new().mixed(100);
+    let entries = EntryGenerator::new().mixed_entries(100);
     rig.append(&entries);
     rig.sync();
     assert_eq!(rig.read_all(0), batch_bytes(&entries));
-    assert_eq!(rig.entries(1), entries);
+    assert_eq!(rig.read_entries_from(1), entries);
     assert!(rig.store.cache.len() <= 5);
 }
 
@@ -246,12 +252,12 @@ fn descriptors_in(directory: &Path) -> usize {
 
 #[test]
 fn more_partitions_than_descriptors_are_written_and_read() {
-    let (mut store, _guard) = on_disk();
+    let (mut store, _guard) = temp_dir_store();
     store.cache = Arc::new(FileCache::new(20));
     let partitions = 30;
     let mut rigs: Vec<Rig> = (0..partitions)
         .map(|partition| {
-            let mut rig = Rig::at(Arc::new(crate::disk::OsDisk), store.clone());
+            let mut rig = Rig::with_store(Arc::new(crate::disk::OsDisk), store.clone());
             let identity = PartitionIdentity { partition, ..identity() };
             rig.log = PartitionLog::new(&store, identity, LogStart::default(), LIMITS);
             // Bypass the page cache, so that each `.log` file is opened a second time, with O_DIRECT.
@@ -280,12 +286,14 @@ fn more_partitions_than_descriptors_are_written_and_read() {
 /// Returns how many KiB of a file are resident in this process's mappings.
 fn mapped_kib(path: &Path) -> usize {
     let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
-    let mut of_file = false;
+    let mut is_target_file = false;
     let mut total = 0;
     for line in maps.lines() {
         match line.split_once(char::is_whitespace) {
-            Some((first, _)) if !first.ends_with(':') => of_file = line.ends_with(path.to_str().unwrap()),
-            Some(("Rss:", rest)) if of_file => {
+            Some((first, _)) if !first.ends_with(':') => {
+                is_target_file = line.ends_with(path.to_str().unwrap())
+            }
+            Some(("Rss:", rest)) if is_target_file => {
                 total += rest.trim().trim_end_matches(" kB").parse::<usize>().unwrap();
             }
             _ => {}
@@ -296,15 +304,15 @@ fn mapped_kib(path: &Path) -> usize {
 
 #[test]
 fn a_backlog_that_was_read_does_not_stay_in_memory() {
-    let (store, _guard) = on_disk();
-    let mut rig = Rig::at(Arc::new(crate::disk::OsDisk), store);
+    let (store, _guard) = temp_dir_store();
+    let mut rig = Rig::with_store(Arc::new(crate::disk::OsDisk), store);
     rig.policy.segment_bytes = 1 << 30;
     let mut generator = EntryGenerator::new();
     let size_kib = 128 << 10;
     while rig.log.bytes() < size_kib << 10 {
         rig.append(&[generator.batch(1, 1_000_000)]);
     }
-    let log = rig.log.segments[0].files.path(names::Part::Log);
+    let log = rig.log.segments[0].files.path(names::SegmentFileKind::Log);
     let bound_kib = (mapped::IDLE_WINDOWS_MAX + 3) << 10;
     let mut held = Vec::new();
     for keep in [false, true] {
@@ -328,7 +336,7 @@ fn a_backlog_that_was_read_does_not_stay_in_memory() {
 }
 
 /// Returns a store in a new temporary directory, and the guard that removes the directory.
-pub(super) fn on_disk() -> (FileStore, tempfile::TempDir) {
+pub(super) fn temp_dir_store() -> (FileStore, tempfile::TempDir) {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = guard.path().join("data");
     (FileStore { data_dir, cache: Arc::new(FileCache::new(64)) }, guard)

@@ -9,7 +9,7 @@ fn ten_batches() -> (Rig, EntryGenerator, u64) {
     let mut generator = EntryGenerator::new();
     let entries: Vec<_> = (0..10).map(|_| generator.batch(1, 100)).collect();
     let bytes = entries[0].data.len() as u64;
-    let mut rig = Rig::small_segments(2 * bytes);
+    let mut rig = Rig::with_segment_bytes(2 * bytes);
     rig.append(&entries);
     assert_eq!(rig.log.segment_count(), 5);
     (rig, generator, bytes)
@@ -40,8 +40,8 @@ fn segments_are_deleted_when_their_last_record_is_too_old() {
 #[test]
 fn segments_are_deleted_while_the_rest_reaches_retention_bytes() {
     let (rig, _, bytes) = ten_batches();
-    let candidate = |batches: u64, more: i64| {
-        let retained = (batches * bytes).cast_signed() + more;
+    let candidate = |batches: u64, extra_bytes: i64| {
+        let retained = (batches * bytes).cast_signed() + extra_bytes;
         rig.log.retention_candidate(retained, -1, 0, KafkaOffset(10)).map(|offset| offset.0)
     };
     assert_eq!(candidate(10, 0), None);
@@ -111,7 +111,7 @@ fn a_log_start_within_a_segment_keeps_it() {
 #[test]
 fn dropped_files_are_unlinked_after_the_delay() {
     let (mut rig, ..) = ten_batches();
-    let deleted = |rig: &Rig| {
+    let count_deleted_files = |rig: &Rig| {
         let names = rig.disk.list_dir(&rig.dir()).unwrap();
         names.iter().filter(|entry| entry.name.ends_with(".deleted")).count()
     };
@@ -119,11 +119,11 @@ fn dropped_files_are_unlinked_after_the_delay() {
     assert!(rig.log.is_busy() && rig.log.sync().is_none());
     rig.run(job).unwrap();
     // Two segments of three files, and the snapshot taken where the second one begins.
-    assert_eq!(deleted(&rig), 7);
+    assert_eq!(count_deleted_files(&rig), 7);
     assert!(rig.log.tick(60_999).is_none());
     let job = rig.log.tick(61_000).unwrap();
     rig.run(job).unwrap();
-    assert_eq!(deleted(&rig), 0);
+    assert_eq!(count_deleted_files(&rig), 0);
     assert!(rig.log.tick(u64::MAX).is_none());
 }
 
@@ -142,12 +142,12 @@ fn reset_restarts_the_log_at_the_snapshot() {
     assert_eq!((rig.log.written().index, rig.log.written().next_offset), (RaftIndex(500), KafkaOffset(1000)));
     assert_eq!(rig.log.synced(), rig.log.written());
     (generator.index, generator.offset, generator.term) = (500, 1000, 9);
-    let entries = generator.mixed(20);
+    let entries = generator.mixed_entries(20);
     rig.append(&entries);
-    assert_eq!(rig.entries(501), entries);
+    assert_eq!(rig.read_entries_from(501), entries);
     let point = rig.sync();
     rig.reopen(point, start);
-    assert_eq!(rig.entries(501), entries);
+    assert_eq!(rig.read_entries_from(501), entries);
     assert_eq!(rig.log.start().index, RaftIndex(500));
 }
 

@@ -10,8 +10,8 @@ use crate::records::Detail;
 #[test]
 fn log_files_hold_the_batches_and_nothing_else() {
     let disk = Arc::new(SimDisk::new(1));
-    let mut rig = Rig::at(disk.clone(), store());
-    let entries = EntryGenerator::new().mixed(40);
+    let mut rig = Rig::with_store(disk.clone(), store());
+    let entries = EntryGenerator::new().mixed_entries(40);
     rig.append(&entries);
     let path = rig.dir().join("00000000000000000000.log");
     assert_eq!(disk.contents(&path).unwrap(), batch_bytes(&entries));
@@ -41,7 +41,7 @@ fn segments_roll_by_size() {
     let mut generator = EntryGenerator::new();
     let first = generator.batch(1, 100);
     let size = first.data.len() as u64;
-    let mut rig = Rig::small_segments(3 * size);
+    let mut rig = Rig::with_segment_bytes(3 * size);
     rig.append(&[first]);
     rig.append(&(0..6).map(|_| generator.batch(1, 100)).collect::<Vec<_>>());
     assert_eq!(rig.log.segment_count(), 3);
@@ -96,13 +96,13 @@ fn a_log_start_at_the_end_opens_the_next_segment() {
 #[test]
 fn full_disk_changes_nothing_and_appends_resume_when_space_returns() {
     let disk = Arc::new(SimDisk::new(4));
-    let mut rig = Rig::at(disk.clone(), store());
+    let mut rig = Rig::with_store(disk.clone(), store());
     rig.policy.segment_bytes = 3000;
     let mut generator = EntryGenerator::new();
-    let first = generator.mixed(30);
+    let first = generator.mixed_entries(30);
     rig.append(&first);
     let before = rig.sync();
-    let more = generator.mixed(60);
+    let more = generator.mixed_entries(60);
     let used: u64 = disk_bytes(&disk, &rig);
     let mut rejected = 0;
     for free_bytes in (0..20_000).step_by(700) {
@@ -121,23 +121,23 @@ fn full_disk_changes_nothing_and_appends_resume_when_space_returns() {
         rig.append(&more);
     }
     let all = [first, more].concat();
-    assert_eq!(rig.entries(1), all);
+    assert_eq!(rig.read_entries_from(1), all);
     let point = rig.sync();
     rig.reopen(point, LogStart::default());
-    assert_eq!(rig.entries(1), all);
+    assert_eq!(rig.read_entries_from(1), all);
 }
 
 #[test]
 fn without_file_descriptors_writing_waits_and_reading_is_rejected() {
     let disk = Arc::new(SimDisk::new(5));
     let store = FileStore { cache: Arc::new(FileCache::new(4)), ..store() };
-    let mut rig = Rig::at(disk.clone(), store);
+    let mut rig = Rig::with_store(disk.clone(), store);
     rig.policy.segment_bytes = 1000;
     disk.set_faults(SimFaults { no_descriptor: 0.4, ..SimFaults::default() });
-    let entries = EntryGenerator::new().mixed(200);
+    let entries = EntryGenerator::new().mixed_entries(200);
     let mut rejected = 0;
-    for some in entries.chunks(20) {
-        rig.append(some);
+    for chunk in entries.chunks(20) {
+        rig.append(chunk);
         rig.sync();
         match rig.try_read(0, READ_BYTES_MAX, true) {
             Some(Err(FilesError::Read { source, .. })) => {
@@ -151,7 +151,7 @@ fn without_file_descriptors_writing_waits_and_reading_is_rejected() {
     disk.set_faults(SimFaults::default());
     let point = rig.sync();
     rig.reopen(point, LogStart::default());
-    assert_eq!(rig.entries(1), entries);
+    assert_eq!(rig.read_entries_from(1), entries);
     let deleted = PartitionLog::new(&rig.store, identity(), LogStart::default(), LIMITS);
     disk.set_faults(SimFaults { no_descriptor: 0.9, ..SimFaults::default() });
     let moved = std::mem::replace(&mut rig.log, deleted).delete().run(&*disk);
@@ -162,12 +162,12 @@ fn without_file_descriptors_writing_waits_and_reading_is_rejected() {
 #[test]
 fn roll_that_fails_on_a_full_disk_leaves_no_files() {
     let disk = Arc::new(SimDisk::new(4));
-    let mut rig = Rig::at(disk.clone(), store());
+    let mut rig = Rig::with_store(disk.clone(), store());
     let mut generator = EntryGenerator::new();
-    let first = generator.mixed(10);
+    let first = generator.mixed_entries(10);
     rig.append(&first);
     let listed = disk.list_dir(&rig.dir()).unwrap();
-    let more = generator.mixed(20);
+    let more = generator.mixed_entries(20);
     rig.policy.segment_bytes = 600;
     let used = disk_bytes(&disk, &rig);
     disk.set_faults(SimFaults { capacity: Some(used + 1500), ..SimFaults::default() });
@@ -177,11 +177,11 @@ fn roll_that_fails_on_a_full_disk_leaves_no_files() {
     disk.set_faults(SimFaults::default());
     rig.policy.segment_bytes = 5000;
     rig.append(&more);
-    rig.append(&generator.mixed(200));
+    rig.append(&generator.mixed_entries(200));
     let point = rig.sync();
     assert!(rig.log.segment_count() > 1);
     rig.reopen(point, LogStart::default());
-    assert_eq!(rig.entries(1).len(), 230);
+    assert_eq!(rig.read_entries_from(1).len(), 230);
 }
 
 /// Two segment rolls may write the same producer snapshot, if its offset is higher than the offsets at which
@@ -189,22 +189,24 @@ fn roll_that_fails_on_a_full_disk_leaves_no_files() {
 #[test]
 fn failed_append_keeps_an_existing_snapshot() {
     let disk = Arc::new(SimDisk::new(4));
-    let mut rig = Rig::at(disk.clone(), store());
+    let mut rig = Rig::with_store(disk.clone(), store());
     let mut generator = EntryGenerator::new();
     let state = ProducerSnapshot { offset: KafkaOffset(10_000), bytes: bytes::Bytes::from_static(b"state") };
-    let mut later = |_| Some(state.clone());
+    let mut snapshot_at_later_offset = |_| Some(state.clone());
     rig.policy.segment_bytes = 600;
     let (wall_ms, policy) = (rig.wall_ms, rig.policy);
-    let entries = generator.mixed(20);
-    let job = rig.log.append(&entries, policy, wall_ms, &mut later).expect("entries to append");
+    let entries = generator.mixed_entries(20);
+    let job =
+        rig.log.append(&entries, policy, wall_ms, &mut snapshot_at_later_offset).expect("entries to append");
     rig.run(job).unwrap();
     assert_eq!(rig.log.written().index, entries.last().expect("some").index);
     let path = append_job::snapshot_path(&rig.dir(), state.offset);
     assert_eq!(disk.contents(&path).as_deref(), Some(&b"state"[..]));
     let used = disk_bytes(&disk, &rig);
     disk.set_faults(SimFaults { capacity: Some(used + 1500), ..SimFaults::default() });
-    let more = generator.mixed(20);
-    let job = rig.log.append(&more, policy, wall_ms, &mut later).expect("entries to append");
+    let more = generator.mixed_entries(20);
+    let job =
+        rig.log.append(&more, policy, wall_ms, &mut snapshot_at_later_offset).expect("entries to append");
     assert!(matches!(rig.run(job), Err(FilesError::NoSpace { .. })));
     disk.set_faults(SimFaults::default());
     assert_eq!(disk.contents(&path).as_deref(), Some(&b"state"[..]));
@@ -219,14 +221,14 @@ fn disk_bytes(disk: &SimDisk, rig: &Rig) -> u64 {
 #[test]
 fn any_other_error_is_fatal() {
     let disk = Arc::new(SimDisk::new(4));
-    let mut rig = Rig::at(disk.clone(), store());
+    let mut rig = Rig::with_store(disk.clone(), store());
     let mut generator = EntryGenerator::new();
-    rig.append(&generator.mixed(9));
+    rig.append(&generator.mixed_entries(9));
     disk.set_faults(SimFaults { sync_error: 1.0, ..SimFaults::default() });
     let job = rig.log.sync().unwrap();
     assert!(matches!(rig.run(job), Err(FilesError::Fatal { .. })));
     disk.set_faults(SimFaults { write_error: 1.0, ..SimFaults::default() });
-    assert!(matches!(rig.try_append(&generator.mixed(9)), Err(FilesError::Fatal { .. })));
+    assert!(matches!(rig.try_append(&generator.mixed_entries(9)), Err(FilesError::Fatal { .. })));
 }
 
 #[test]
@@ -258,7 +260,7 @@ fn append_job_is_bounded_and_reports_its_progress() {
 fn deletion_renames_at_once_and_the_sweep_finishes_it() {
     let mut rig = Rig::new(SimDisk::new(1));
     let mut generator = EntryGenerator::new();
-    rig.append(&generator.mixed(20));
+    rig.append(&generator.mixed_entries(20));
     rig.sync();
     let log = std::mem::replace(
         &mut rig.log,
@@ -270,11 +272,11 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
 
     // Create a new partition with the same name, and a partition that is not in the cluster metadata.
     let mut generator = EntryGenerator::new();
-    rig.append(&generator.mixed(20));
+    rig.append(&generator.mixed_entries(20));
     let point = rig.sync();
     let other_identity = PartitionIdentity { topic: "gone".into(), ..identity() };
     let mut other = PartitionLog::new(&rig.store, other_identity, LogStart::default(), LIMITS);
-    let job = other.append(&EntryGenerator::new().mixed(3), POLICY, 0, &mut snapshot).unwrap();
+    let job = other.append(&EntryGenerator::new().mixed_entries(3), POLICY, 0, &mut snapshot).unwrap();
     other.finished(job.run(&*rig.disk)).unwrap();
 
     let known = BTreeSet::from([identity()]);
@@ -287,7 +289,7 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
 
     // A directory of the same name with another topic id is unknown too.
     let known = BTreeSet::from([PartitionIdentity { topic_id: [8; 16], ..identity() }]);
-    let wrong = PartitionLog::open(
+    let open_result = PartitionLog::open(
         &*rig.disk,
         &rig.store,
         PartitionIdentity { topic_id: [8; 16], ..identity() },
@@ -296,7 +298,7 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
         LogStart::default(),
         LIMITS,
     );
-    assert!(matches!(wrong.err(), Some(FilesError::Identity { .. })));
+    assert!(matches!(open_result.err(), Some(FilesError::Identity { .. })));
     assert_eq!(sweep(&*rig.disk, &rig.store.data_dir, &known).unwrap().stray.len(), 1);
 }
 
@@ -330,21 +332,21 @@ fn dump_lists_the_batches() {
 #[test]
 fn a_successor_of_the_same_name_waits_for_the_directory() {
     let mut generator = EntryGenerator::new();
-    let mut rig = Rig::small_segments(1 << 20);
-    let entries = generator.mixed(5);
+    let mut rig = Rig::with_segment_bytes(1 << 20);
+    let entries = generator.mixed_entries(5);
     rig.append(&entries);
     let successor = PartitionIdentity { topic_id: [10; 16], group: RaftGroupId(78), ..identity() };
-    let mut next = PartitionLog::new(&rig.store, successor.clone(), LogStart::default(), LIMITS);
+    let mut successor_log = PartitionLog::new(&rig.store, successor.clone(), LogStart::default(), LIMITS);
 
-    let job = next.append(&entries, POLICY, 0, &mut snapshot).unwrap();
-    let rejected = next.finished(job.run(&*rig.disk));
+    let job = successor_log.append(&entries, POLICY, 0, &mut snapshot).unwrap();
+    let rejected = successor_log.finished(job.run(&*rig.disk));
     assert!(matches!(rejected, Err(FilesError::Occupied { .. })), "{rejected:?}");
-    assert_eq!(next.written(), FlushPoint::default());
+    assert_eq!(successor_log.written(), FlushPoint::default());
 
     let Rig { disk, store, log, .. } = rig;
     assert!(matches!(log.delete().run(&*disk), FileDone::Moved(Ok(Some(_)))));
-    let job = next.append(&entries, POLICY, 0, &mut snapshot).unwrap();
-    next.finished(job.run(&*disk)).unwrap();
+    let job = successor_log.append(&entries, POLICY, 0, &mut snapshot).unwrap();
+    successor_log.finished(job.run(&*disk)).unwrap();
 
     // Deleting a partition that never had files leaves the files of another partition with the same name
     // untouched.

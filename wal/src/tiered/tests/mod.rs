@@ -18,7 +18,7 @@ fn id(number: u64) -> ObjectId {
     ObjectId { term: Term(3), number }
 }
 
-fn change(change: TieredChange) -> TieredEntry {
+fn tiered_entry(change: TieredChange) -> TieredEntry {
     TieredEntry { metadata_index: RaftIndex(10), change }
 }
 
@@ -34,7 +34,7 @@ fn next_object(list: &ObjectList, number: u64, run_length: u8) -> (TieredEntry, 
         AbortedTransaction { producer_id: 7, first_offset: from.plus(5), last_offset: from.plus(20) };
     let (row, bytes) = object.finish(id(number), list, KafkaOffset(0), vec![aborted], 99);
     let (log_start, previous) = (KafkaOffset(0), list.last());
-    (change(TieredChange::Object { log_start, previous, run_length, row }), bytes)
+    (tiered_entry(TieredChange::Object { log_start, previous, run_length, row }), bytes)
 }
 
 /// Returns a list of `count` objects with ten offsets each, and their footers by next offset.
@@ -58,12 +58,15 @@ fn every_object_is_reachable_through_few_footers() {
     let (list, footers) = list_of(100, 3);
     assert_eq!(list.rows().iter().map(|row| row.level).collect::<Vec<_>>(), [4, 2, 2, 0]);
     for offset in (0..1_000).step_by(7).map(KafkaOffset) {
-        let (mut row, mut read) = (Row::containing(list.rows(), offset).unwrap(), 0);
+        let (mut row, mut footers_read) = (Row::containing(list.rows(), offset).unwrap(), 0);
         while offset < row.key.from {
             let footer = Footer::decode(&footers[&row.next()], &row.key).unwrap();
-            (row, read) = (Row::containing(&footer.earlier, offset).unwrap(), read + 1);
+            (row, footers_read) = (Row::containing(&footer.earlier, offset).unwrap(), footers_read + 1);
         }
-        assert!(row.key.id == id(offset.0.unsigned_abs() / 10 + 1) && read <= 4, "{offset}: {row:?}, {read}");
+        assert!(
+            row.key.id == id(offset.0.unsigned_abs() / 10 + 1) && footers_read <= 4,
+            "{offset}: {row:?}, {footers_read}"
+        );
     }
 }
 
@@ -76,7 +79,7 @@ fn a_million_objects_need_at_most_123_rows() {
     for number in 1..=1_000_000 {
         row.key = ObjectKey { from: list.end(), next: list.end().plus(1), id: id(number) };
         row.from = list.end();
-        assert!(list.apply(&change(TieredChange::Object {
+        assert!(list.apply(&tiered_entry(TieredChange::Object {
             log_start,
             previous: list.last(),
             run_length: 32,
@@ -88,22 +91,25 @@ fn a_million_objects_need_at_most_123_rows() {
 }
 
 #[test]
-fn an_object_counts_only_if_it_continues_the_list() {
+fn object_is_accepted_only_if_it_continues_the_list() {
     let (list, _) = list_of(2, 32);
     let (entry, _) = next_object(&list, 5, 32);
-    let counts_after = |prepare: &dyn Fn(&mut ObjectList)| {
+    let is_accepted_after = |prepare: &dyn Fn(&mut ObjectList)| {
         let mut list = list.clone();
         prepare(&mut list);
         list.apply(&entry)
     };
-    assert!(counts_after(&|list| list.trim(KafkaOffset(20))));
-    assert!(!counts_after(&|list| list.trim(KafkaOffset(21))), "the log start has passed its first offset");
-    assert!(!counts_after(&|list| assert!(list.apply(&entry))), "it is in the list already");
+    assert!(is_accepted_after(&|list| list.trim(KafkaOffset(20))));
+    assert!(
+        !is_accepted_after(&|list| list.trim(KafkaOffset(21))),
+        "the log start has passed its first offset"
+    );
+    assert!(!is_accepted_after(&|list| assert!(list.apply(&entry))), "it is in the list already");
     let clear = |list: &mut ObjectList| {
-        assert!(list.apply(&change(TieredChange::LocalStart(KafkaOffset(20)))));
-        assert!(list.apply(&change(TieredChange::Clear(id(6)))));
+        assert!(list.apply(&tiered_entry(TieredChange::LocalStart(KafkaOffset(20)))));
+        assert!(list.apply(&tiered_entry(TieredChange::Clear(id(6)))));
     };
-    assert!(!counts_after(&clear), "a sweep may have deleted it");
+    assert!(!is_accepted_after(&clear), "a sweep may have deleted it");
     let mut other = ObjectList::default();
     [3, 4].into_iter().for_each(|number| assert!(other.apply(&next_object(&other, number, 32).0)));
     assert!(!other.apply(&entry), "its footer names objects that are not in this list");
@@ -113,7 +119,7 @@ fn an_object_counts_only_if_it_continues_the_list() {
 fn the_local_start_stays_within_the_tiered_end() {
     let (mut list, _) = list_of(2, 32);
     for (offset, expected) in [(21, 0), (15, 15), (10, 15), (20, 20)] {
-        list.apply(&change(TieredChange::LocalStart(KafkaOffset(offset))));
+        list.apply(&tiered_entry(TieredChange::LocalStart(KafkaOffset(offset))));
         assert_eq!(list.local_start(), KafkaOffset(expected));
     }
     list.trim(KafkaOffset(33));
@@ -123,7 +129,7 @@ fn the_local_start_stays_within_the_tiered_end() {
 #[test]
 fn a_leader_with_older_topic_configs_cannot_clear_the_list() {
     let (mut list, _) = list_of(2, 32);
-    list.apply(&change(TieredChange::LocalStart(KafkaOffset(15))));
+    list.apply(&tiered_entry(TieredChange::LocalStart(KafkaOffset(15))));
     let clear = |index| TieredEntry { metadata_index: RaftIndex(index), change: TieredChange::Clear(id(9)) };
     assert!(!list.apply(&clear(9)) && list.is_in_use() && list.rows().len() == 2);
     assert!(list.apply(&clear(11)) && !list.is_in_use());
@@ -175,7 +181,7 @@ fn every_changed_or_missing_byte_of_an_object_is_detected() {
 #[test]
 fn entries_and_checkpoints_survive_encoding() {
     let (list, _) = list_of(10, 3);
-    let others = [TieredChange::LocalStart(KafkaOffset(8)), TieredChange::Clear(id(2))].map(change);
+    let others = [TieredChange::LocalStart(KafkaOffset(8)), TieredChange::Clear(id(2))].map(tiered_entry);
     for entry in others.into_iter().chain([next_object(&list, 11, 3).0]) {
         let payload = entry.encode();
         assert_eq!(TieredEntry::decode(&payload), Ok(entry));
@@ -215,8 +221,8 @@ fn the_formats_have_their_golden_bytes() {
     let encoded = [
         ("footer", object[2].clone()),
         ("object-entry", entry.encode()),
-        ("local-start-entry", change(TieredChange::LocalStart(KafkaOffset(8))).encode()),
-        ("clear-entry", change(TieredChange::Clear(id(2))).encode()),
+        ("local-start-entry", tiered_entry(TieredChange::LocalStart(KafkaOffset(8))).encode()),
+        ("clear-entry", tiered_entry(TieredChange::Clear(id(2))).encode()),
         ("checkpoint", checkpoint(list).encode_before(&[])),
         ("backup", Backup { wall_ms: 99, parts: vec!["key".into()] }.encode()),
     ];

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::layout::Layout;
+use super::layout::ShardLayout;
 use super::view::{Partition, View};
 
 mod shards;
@@ -38,34 +38,34 @@ pub struct Drain {
 }
 
 /// The number of replicas and preferred leaders per node, kept up to date while planning.
-struct Load {
+struct NodeLoad {
     replicas: BTreeMap<i32, usize>,
     leaders: BTreeMap<i32, usize>,
     racks: BTreeMap<i32, Option<String>>,
 }
 
-impl Load {
+impl NodeLoad {
     /// Computes the load of `nodes` from the target replicas.
-    fn of(view: &View, nodes: &BTreeSet<i32>) -> Self {
-        let none: BTreeMap<i32, usize> = nodes.iter().map(|node| (*node, 0)).collect();
+    fn from_view(view: &View, nodes: &BTreeSet<i32>) -> Self {
+        let zero_counts: BTreeMap<i32, usize> = nodes.iter().map(|node| (*node, 0)).collect();
         let rack = |node: &i32| view.nodes.get(node).and_then(|node| node.rack.clone());
         let racks = view.nodes.keys().map(|node| (*node, rack(node))).collect();
-        let mut load = Self { replicas: none.clone(), leaders: none, racks };
+        let mut load = Self { replicas: zero_counts.clone(), leaders: zero_counts, racks };
         for partition in &view.partitions {
-            load.count(&partition.target(), 1);
+            load.adjust_counts(&partition.target(), 1);
         }
         load
     }
 
-    fn count(&mut self, replicas: &[i32], by: isize) {
+    fn adjust_counts(&mut self, replicas: &[i32], delta: isize) {
         for (at, node) in replicas.iter().enumerate() {
             if let Some(count) = self.replicas.get_mut(node) {
-                *count = count.saturating_add_signed(by);
+                *count = count.saturating_add_signed(delta);
             }
             if at == 0
                 && let Some(count) = self.leaders.get_mut(node)
             {
-                *count = count.saturating_add_signed(by);
+                *count = count.saturating_add_signed(delta);
             }
         }
     }
@@ -83,16 +83,16 @@ impl Load {
     /// Returns the best node for a new replica of a partition whose other replicas are on `others`. Prefers a
     /// node in a different rack, and then the node with the fewest replicas.
     fn least_loaded(&self, others: &[i32]) -> Option<i32> {
-        let taken: BTreeSet<Option<&str>> = others.iter().map(|node| self.rack(*node)).collect();
+        let used_racks: BTreeSet<Option<&str>> = others.iter().map(|node| self.rack(*node)).collect();
         let candidates = self.replicas.iter().filter(|(node, _)| !others.contains(node));
-        let key = |node: &i32, count: usize| (taken.contains(&self.rack(*node)), count, *node);
+        let key = |node: &i32, count: usize| (used_racks.contains(&self.rack(*node)), count, *node);
         candidates.map(|(node, count)| key(node, *count)).min().map(|(_, _, node)| node)
     }
 
-    /// Reorders `replicas` so that the node in `may_lead` with the fewest preferred leaderships comes first.
-    fn with_least_loaded_leader(&self, mut replicas: Vec<i32>, may_lead: &[i32]) -> Vec<i32> {
+    /// Reorders `replicas` so that the node in `leader_candidates` with the fewest preferred leaderships comes first.
+    fn with_least_loaded_leader(&self, mut replicas: Vec<i32>, leader_candidates: &[i32]) -> Vec<i32> {
         let count = |node: &i32| self.leaders.get(node).copied().unwrap_or(usize::MAX);
-        let first = replicas.iter().copied().filter(|node| may_lead.contains(node));
+        let first = replicas.iter().copied().filter(|node| leader_candidates.contains(node));
         if let Some(first) = first.min_by_key(|node| (count(node), *node))
             && let Some(at) = replicas.iter().position(|node| *node == first)
         {
@@ -109,7 +109,7 @@ impl Load {
 pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
     let mut nodes = view.eligible();
     nodes.remove(&node);
-    let mut load = Load::of(view, &nodes);
+    let mut load = NodeLoad::from_view(view, &nodes);
     let mut drain = Drain::default();
     for partition in view.partitions.iter().filter(|partition| partition.target().contains(&node)) {
         let before = partition.target();
@@ -123,14 +123,14 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
                 continue;
             }
         }
-        load.count(&before, -1);
+        load.adjust_counts(&before, -1);
         if before.first() == Some(&node) {
             // Prefer a replica that already has the records as the next leader. The new replica becomes the
             // preferred leader only if the partition has no other replica.
-            let may_lead = if remaining.is_empty() { after.clone() } else { remaining };
-            after = load.with_least_loaded_leader(after, &may_lead);
+            let leader_candidates = if remaining.is_empty() { after.clone() } else { remaining };
+            after = load.with_least_loaded_leader(after, &leader_candidates);
         }
-        load.count(&after, 1);
+        load.adjust_counts(&after, 1);
         drain.moves.push(Move::new(partition, after));
     }
     drain
@@ -141,27 +141,27 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
 /// allow.
 #[must_use]
 pub fn rebalance(view: &View) -> Vec<Move> {
-    rebalance_shards(view, &Layout::default())
+    rebalance_shards(view, &ShardLayout::default())
 }
 
 /// Like [`rebalance`], but also balances the shards of the nodes that `layout` covers.
 #[must_use]
-pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
+pub(super) fn rebalance_shards(view: &View, layout: &ShardLayout) -> Vec<Move> {
     let nodes = view.eligible();
-    let mut load = Load::of(view, &nodes);
+    let mut load = NodeLoad::from_view(view, &nodes);
     let mut assignments: Vec<Vec<i32>> = view.partitions.iter().map(Partition::target).collect();
     // Balancing the shards can make a further move between nodes possible, so the two kinds of move
     // alternate. No move makes the nodes less balanced, so both loops terminate.
     balance_replicas(&mut load, &mut assignments);
     loop {
-        shards::balance(shards::Role::Replica, view, layout, &mut load, &mut assignments);
+        shards::balance(shards::BalanceTarget::Replica, view, layout, &mut load, &mut assignments);
         if !balance_replicas(&mut load, &mut assignments) {
             break;
         }
     }
     balance_leaders(&mut load, &mut assignments);
     loop {
-        shards::balance(shards::Role::Leader, view, layout, &mut load, &mut assignments);
+        shards::balance(shards::BalanceTarget::Leader, view, layout, &mut load, &mut assignments);
         if !balance_leaders(&mut load, &mut assignments) {
             break;
         }
@@ -173,7 +173,7 @@ pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
 
 /// Moves one replica at a time from the node with the most replicas to the node with the fewest. Returns
 /// whether any replica moved.
-fn balance_replicas(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
+fn balance_replicas(load: &mut NodeLoad, assignments: &mut [Vec<i32>]) -> bool {
     let mut has_changed = false;
     let mut by_node: BTreeMap<i32, BTreeSet<usize>> = BTreeMap::new();
     for (at, replicas) in assignments.iter().enumerate() {
@@ -181,10 +181,10 @@ fn balance_replicas(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
             by_node.entry(*node).or_default().insert(at);
         }
     }
-    while let Some((from, to, at)) = next_replica(load, &by_node, assignments) {
-        load.count(&assignments[at], -1);
+    while let Some((from, to, at)) = next_replica_move(load, &by_node, assignments) {
+        load.adjust_counts(&assignments[at], -1);
         assignments[at].iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
-        load.count(&assignments[at], 1);
+        load.adjust_counts(&assignments[at], 1);
         by_node.entry(from).or_default().remove(&at);
         by_node.entry(to).or_default().insert(at);
         has_changed = true;
@@ -194,14 +194,14 @@ fn balance_replicas(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
 
 /// Returns the two nodes whose replica counts differ the most, and a partition whose replica can move from
 /// the first node to the second.
-fn next_replica(
-    load: &Load,
+fn next_replica_move(
+    load: &NodeLoad,
     by_node: &BTreeMap<i32, BTreeSet<usize>>,
     assignments: &[Vec<i32>],
 ) -> Option<(i32, i32, usize)> {
     for (from, to) in unbalanced_pairs(&load.replicas) {
-        let Some(held) = by_node.get(&from) else { continue };
-        if let Some(at) = held.iter().find(|at| load.may_move(&assignments[**at], from, to)) {
+        let Some(hosted_partitions) = by_node.get(&from) else { continue };
+        if let Some(at) = hosted_partitions.iter().find(|at| load.may_move(&assignments[**at], from, to)) {
             return Some((from, to, *at));
         }
     }
@@ -210,19 +210,19 @@ fn next_replica(
 
 /// Moves one preferred leadership at a time from the node that has the most to the node that has the fewest,
 /// among the nodes with a replica of the partition. Returns whether any leadership moved.
-fn balance_leaders(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
+fn balance_leaders(load: &mut NodeLoad, assignments: &mut [Vec<i32>]) -> bool {
     let mut has_changed = false;
-    while let Some((to, at)) = next_leader(load, assignments) {
-        load.count(&assignments[at], -1);
+    while let Some((to, at)) = next_leader_move(load, assignments) {
+        load.adjust_counts(&assignments[at], -1);
         assignments[at].retain(|node| *node != to);
         assignments[at].insert(0, to);
-        load.count(&assignments[at], 1);
+        load.adjust_counts(&assignments[at], 1);
         has_changed = true;
     }
     has_changed
 }
 
-fn next_leader(load: &Load, assignments: &[Vec<i32>]) -> Option<(i32, usize)> {
+fn next_leader_move(load: &NodeLoad, assignments: &[Vec<i32>]) -> Option<(i32, usize)> {
     unbalanced_pairs(&load.leaders).into_iter().find_map(|(from, to)| {
         let fits = |replicas: &&Vec<i32>| replicas.first() == Some(&from) && replicas.contains(&to);
         let at = assignments.iter().position(|replicas| fits(&replicas))?;
@@ -248,15 +248,15 @@ fn unbalanced_pairs(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
 /// shrinking, out-of-sync replicas are removed first, then followers from the end of the list.
 #[must_use]
 pub fn replicate(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
-    let mut load = Load::of(view, &view.eligible());
+    let mut load = NodeLoad::from_view(view, &view.eligible());
     let mut moves = Vec::new();
     for partition in view.partitions.iter().filter(|partition| partition.topic == topic) {
         let before = partition.target();
         let mut after = before.clone();
         while after.len() > replicas.max(1) {
-            let lags = after.iter().rposition(|node| !partition.in_sync.contains(node));
+            let out_of_sync_index = after.iter().rposition(|node| !partition.in_sync.contains(node));
             let last_follower = || after.iter().rposition(|node| partition.leader != Some(*node));
-            let Some(removed_index) = lags.or_else(last_follower) else { break };
+            let Some(removed_index) = out_of_sync_index.or_else(last_follower) else { break };
             after.remove(removed_index);
         }
         while after.len() < replicas
@@ -265,32 +265,32 @@ pub fn replicate(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
             after.push(destination);
         }
         if after != before {
-            load.count(&before, -1);
-            load.count(&after, 1);
+            load.adjust_counts(&before, -1);
+            load.adjust_counts(&after, 1);
             moves.push(Move::new(partition, after));
         }
     }
     moves
 }
 
-/// Plans raising the replication factor of internal topics to the number of nodes, but at most `most`.
+/// Plans raising the replication factor of internal topics to the number of nodes, but at most `max_replicas`.
 #[must_use]
-pub fn grow_internal(view: &View, most: usize) -> Vec<Move> {
+pub fn grow_internal(view: &View, max_replicas: usize) -> Vec<Move> {
     let nodes = view.eligible();
-    let wanted = nodes.len().min(most);
-    let mut load = Load::of(view, &nodes);
+    let replication_factor = nodes.len().min(max_replicas);
+    let mut load = NodeLoad::from_view(view, &nodes);
     let mut moves = Vec::new();
     for partition in view.partitions.iter().filter(|partition| partition.is_internal) {
         let before = partition.target();
         let mut after = before.clone();
-        while after.len() < wanted
+        while after.len() < replication_factor
             && let Some(destination) = load.least_loaded(&after)
         {
             after.push(destination);
         }
         if after.len() > before.len() {
-            load.count(&before, -1);
-            load.count(&after, 1);
+            load.adjust_counts(&before, -1);
+            load.adjust_counts(&after, 1);
             moves.push(Move::new(partition, after));
         }
     }

@@ -10,13 +10,13 @@
 
 use std::collections::BTreeMap;
 
-use super::Load;
-use crate::cluster::layout::Layout;
+use super::NodeLoad;
+use crate::cluster::layout::ShardLayout;
 use crate::cluster::view::View;
 
 /// The quantity being balanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum BalanceTarget {
     /// A step moves a replica to another node.
     Replica,
     /// A step makes another replica the preferred leader.
@@ -30,10 +30,10 @@ type Scope = Option<usize>;
 type Candidates = BTreeMap<(u16, u16), Vec<usize>>;
 
 struct Search<'a> {
-    role: Role,
-    load: &'a mut Load,
+    target: BalanceTarget,
+    load: &'a mut NodeLoad,
     assignments: &'a mut [Vec<i32>],
-    layout: &'a Layout,
+    layout: &'a ShardLayout,
     /// Topic and Raft group of each partition whose group is known.
     partitions: Vec<Option<(usize, u64)>>,
     counts: BTreeMap<(Scope, i32, u16), i64>,
@@ -41,10 +41,10 @@ struct Search<'a> {
 
 /// Rebalances `assignments`, the replica lists of the view's partitions, and updates `load` to match.
 pub(super) fn balance(
-    role: Role,
+    target: BalanceTarget,
     view: &View,
-    layout: &Layout,
-    load: &mut Load,
+    layout: &ShardLayout,
+    load: &mut NodeLoad,
     assignments: &mut [Vec<i32>],
 ) {
     let nodes: Vec<i32> =
@@ -59,8 +59,8 @@ pub(super) fn balance(
         scopes.extend((topic.len() > 1).then_some((Some(first), first..partitions.len())));
     }
     scopes.push((None, 0..partitions.len()));
-    let mut search = Search { role, load, assignments, layout, partitions, counts: BTreeMap::new() };
-    (0..search.assignments.len()).for_each(|at| search.count(at, 1));
+    let mut search = Search { target, load, assignments, layout, partitions, counts: BTreeMap::new() };
+    (0..search.assignments.len()).for_each(|at| search.adjust_counts(at, 1));
     let pairs = nodes.iter().flat_map(|one| nodes.iter().map(move |other| (*one, *other)));
     let pairs: Vec<_> = pairs.filter(|(one, other)| one != other).collect();
     let mut has_changed = true;
@@ -76,17 +76,17 @@ pub(super) fn balance(
 }
 
 impl Search<'_> {
-    fn holders(&self, at: usize) -> &[i32] {
+    fn counted_nodes(&self, at: usize) -> &[i32] {
         let replicas = &self.assignments[at];
-        &replicas[..if self.role == Role::Leader { replicas.len().min(1) } else { replicas.len() }]
+        &replicas[..if self.target == BalanceTarget::Leader { replicas.len().min(1) } else { replicas.len() }]
     }
 
-    fn count(&mut self, at: usize, by: i64) {
+    fn adjust_counts(&mut self, at: usize, delta: i64) {
         let Some((topic, group)) = self.partitions[at] else { return };
-        for node in self.holders(at).to_vec() {
+        for node in self.counted_nodes(at).to_vec() {
             let Some(shard) = self.layout.shard(node, group) else { continue };
             for scope in [Some(topic), None] {
-                *self.counts.entry((scope, node, shard)).or_default() += by;
+                *self.counts.entry((scope, node, shard)).or_default() += delta;
             }
         }
     }
@@ -99,10 +99,10 @@ impl Search<'_> {
 
     fn candidates(&self, range: std::ops::Range<usize>, from: i32, to: i32) -> Candidates {
         let mut found = Candidates::new();
-        for at in range.filter(|at| self.holders(*at).contains(&from)) {
-            let can_move = match self.role {
-                Role::Replica => self.load.may_move(&self.assignments[at], from, to),
-                Role::Leader => self.assignments[at].contains(&to),
+        for at in range.filter(|at| self.counted_nodes(*at).contains(&from)) {
+            let can_move = match self.target {
+                BalanceTarget::Replica => self.load.may_move(&self.assignments[at], from, to),
+                BalanceTarget::Leader => self.assignments[at].contains(&to),
             };
             let shards = self.partitions[at]
                 .filter(|_| can_move)
@@ -131,9 +131,9 @@ impl Search<'_> {
         }
     }
 
-    fn step(&mut self, at: usize, from: i32, to: i32) {
-        self.count(at, -1);
-        self.load.count(&self.assignments[at], -1);
+    fn apply_move(&mut self, at: usize, from: i32, to: i32) {
+        self.adjust_counts(at, -1);
+        self.load.adjust_counts(&self.assignments[at], -1);
         for node in &mut self.assignments[at] {
             *node = if *node == from {
                 to
@@ -143,30 +143,31 @@ impl Search<'_> {
                 *node
             };
         }
-        self.load.count(&self.assignments[at], 1);
-        self.count(at, 1);
+        self.load.adjust_counts(&self.assignments[at], 1);
+        self.adjust_counts(at, 1);
     }
 
     /// Moves partitions from `from` to `to` as long as that improves the balance. Unless `from` has more
     /// partitions than `to`, each move is paired with a move in the opposite direction. Returns whether
     /// anything moved.
     fn exchange(&mut self, scope: Scope, range: std::ops::Range<usize>, from: i32, to: i32) -> bool {
-        let mut forth = self.candidates(range.clone(), from, to);
-        let mut back = self.candidates(range, to, from);
+        let mut forward_candidates = self.candidates(range.clone(), from, to);
+        let mut reverse_candidates = self.candidates(range, to, from);
         let mut has_changed = false;
         while let Some((at, gain)) =
-            self.take_best(scope, (from, to), &mut forth).filter(|(_, gain)| *gain > 0)
+            self.take_best(scope, (from, to), &mut forward_candidates).filter(|(_, gain)| *gain > 0)
         {
-            let totals = if self.role == Role::Leader { &self.load.leaders } else { &self.load.replicas };
+            let totals =
+                if self.target == BalanceTarget::Leader { &self.load.leaders } else { &self.load.replicas };
             let has_more = totals[&from] > totals[&to];
-            self.step(at, from, to);
+            self.apply_move(at, from, to);
             if !has_more {
-                let other = self.take_best(scope, (to, from), &mut back);
+                let other = self.take_best(scope, (to, from), &mut reverse_candidates);
                 let Some((other, _)) = other.filter(|(_, other_gain)| gain + other_gain > 0) else {
-                    self.step(at, to, from);
+                    self.apply_move(at, to, from);
                     break;
                 };
-                self.step(other, to, from);
+                self.apply_move(other, to, from);
             }
             has_changed = true;
         }
@@ -180,17 +181,17 @@ impl Search<'_> {
             search.take_best(scope, (from, to), &mut search.candidates(range.clone(), from, to))
         };
         let gains: Vec<_> = pairs.iter().filter_map(|pair| Some((*pair, best(self, *pair)?.1))).collect();
-        let ring = gaining_ring(&gains);
+        let cycle = find_positive_cycle(&gains);
         let (mut steps, mut total) = (Vec::new(), 0);
-        for &(from, to) in &ring {
+        for &(from, to) in &cycle {
             let Some((at, gain)) = best(self, (from, to)) else { break };
-            self.step(at, from, to);
+            self.apply_move(at, from, to);
             steps.push((at, from, to));
             total += gain;
         }
-        let has_gained = steps.len() == ring.len() && total > 0;
+        let has_gained = steps.len() == cycle.len() && total > 0;
         if !has_gained {
-            steps.into_iter().rev().for_each(|(at, from, to)| self.step(at, to, from));
+            steps.into_iter().rev().for_each(|(at, from, to)| self.apply_move(at, to, from));
         }
         has_gained
     }
@@ -198,26 +199,26 @@ impl Search<'_> {
 
 /// Finds steps between nodes that form a ring with a positive total gain, using Bellman-Ford. Returns an
 /// empty list if there is no such ring.
-fn gaining_ring(gains: &[((i32, i32), i64)]) -> Vec<(i32, i32)> {
+fn find_positive_cycle(gains: &[((i32, i32), i64)]) -> Vec<(i32, i32)> {
     let mut totals: BTreeMap<i32, i64> =
         gains.iter().flat_map(|((from, to), _)| [(*from, 0), (*to, 0)]).collect();
-    let (mut before, mut improved) = (BTreeMap::new(), None);
+    let (mut predecessors, mut improved) = (BTreeMap::new(), None);
     for _ in 0..totals.len() {
         improved = None;
         for &((from, to), gain) in gains {
             if totals[&from] + gain > totals[&to] {
                 totals.insert(to, totals[&from] + gain);
-                before.insert(to, from);
+                predecessors.insert(to, from);
                 improved = Some(to);
             }
         }
     }
     // A node that still improves in the last round is reachable from a ring.
-    let Some(start) = improved.map(|node| totals.keys().fold(node, |node, _| before[&node])) else {
+    let Some(start) = improved.map(|node| totals.keys().fold(node, |node, _| predecessors[&node])) else {
         return Vec::new();
     };
-    let next = |(from, _): &(i32, i32)| (*from != start).then(|| (before[from], *from));
-    std::iter::successors(Some((before[&start], start)), next).collect()
+    let next = |(from, _): &(i32, i32)| (*from != start).then(|| (predecessors[from], *from));
+    std::iter::successors(Some((predecessors[&start], start)), next).collect()
 }
 
 #[cfg(test)]
@@ -230,8 +231,13 @@ mod tests {
 
     /// Builds a worst-case cluster: the node and the shard are the Raft group id modulo the node count and
     /// the shard count.
-    fn aligned(nodes: i32, shards: u16, factor: i32, topics: &[i32]) -> (View, Layout) {
-        let (mut view, mut layout) = (View::default(), Layout::default());
+    fn worst_case_cluster(
+        nodes: i32,
+        shards: u16,
+        replication_factor: i32,
+        topics: &[i32],
+    ) -> (View, ShardLayout) {
+        let (mut view, mut layout) = (View::default(), ShardLayout::default());
         for node in 0..nodes {
             view.nodes.insert(node, Node { is_up: true, ..Node::default() });
             layout.shard_counts.insert(node, shards);
@@ -239,7 +245,7 @@ mod tests {
         let indexes =
             (0..).zip(topics).flat_map(|(topic, count)| (0..*count).map(move |index| (topic, index)));
         for (group, (topic, index)) in (1..).zip(indexes) {
-            let replicas = (0..factor).map(|at| (group + at) % nodes).collect();
+            let replicas = (0..replication_factor).map(|at| (group + at) % nodes).collect();
             let topic = format!("t{topic:04}");
             layout.groups.entry(topic.clone()).or_default().insert(index, group as u64);
             view.partitions.push(Partition { topic, index, replicas, ..Partition::default() });
@@ -247,7 +253,7 @@ mod tests {
         (view, layout)
     }
 
-    fn rebalanced(mut view: View, layout: &Layout) -> View {
+    fn rebalanced(mut view: View, layout: &ShardLayout) -> View {
         for Move { topic, index, replicas } in rebalance_shards(&view, layout) {
             let partition = view.partitions.iter_mut().find(|one| one.topic == topic && one.index == index);
             partition.unwrap().replicas = replicas;
@@ -257,7 +263,7 @@ mod tests {
 
     /// Returns the minimum and maximum number of partitions per shard, counting the first `replicas` replicas
     /// of each partition.
-    fn range(partitions: &[Partition], layout: &Layout, replicas: usize) -> (usize, usize) {
+    fn min_max_per_shard(partitions: &[Partition], layout: &ShardLayout, replicas: usize) -> (usize, usize) {
         let slots =
             layout.shard_counts.iter().flat_map(|(node, count)| (0..*count).map(|shard| (*node, shard)));
         let mut counts: BTreeMap<_, _> = slots.map(|slot| (slot, 0)).collect();
@@ -272,35 +278,40 @@ mod tests {
 
     #[test]
     fn three_nodes_of_six_shards_are_repaired_without_moving_a_replica() {
-        let (before, layout) = aligned(3, 6, 3, &[50, 108]);
-        assert_eq!(range(&before.partitions[50..], &layout, 1), (0, 18));
+        let (before, layout) = worst_case_cluster(3, 6, 3, &[50, 108]);
+        assert_eq!(min_max_per_shard(&before.partitions[50..], &layout, 1), (0, 18));
         let after = rebalanced(before, &layout);
-        assert_eq!(range(&after.partitions[50..], &layout, 1), (6, 6));
-        assert_eq!(range(&after.partitions, &layout, 1), (8, 9));
+        assert_eq!(min_max_per_shard(&after.partitions[50..], &layout, 1), (6, 6));
+        assert_eq!(min_max_per_shard(&after.partitions, &layout, 1), (8, 9));
     }
 
     #[test]
     fn shards_without_any_replica_get_their_share() {
-        let (before, layout) = aligned(4, 16, 3, &[256]);
-        assert_eq!(range(&before.partitions, &layout, 3).0, 0);
+        let (before, layout) = worst_case_cluster(4, 16, 3, &[256]);
+        assert_eq!(min_max_per_shard(&before.partitions, &layout, 3).0, 0);
         let after = rebalanced(before, &layout);
         assert_eq!(
-            (range(&after.partitions, &layout, 3), range(&after.partitions, &layout, 1)),
+            (
+                min_max_per_shard(&after.partitions, &layout, 3),
+                min_max_per_shard(&after.partitions, &layout, 1)
+            ),
             ((12, 12), (4, 4))
         );
     }
 
     /// Checks that after one plan no shard leads many more partitions than the average, and that a second
     /// plan is empty.
-    fn check_rebalance(case @ (nodes, shards, factor, partitions, is_wide): (i32, u16, i32, i32, bool)) {
-        let topics = if is_wide { vec![partitions] } else { vec![1; partitions as usize] };
-        let (before, layout) = aligned(nodes, shards, factor.min(nodes), &topics);
+    fn check_rebalance(
+        case @ (nodes, shards, replication_factor, partitions, is_single_topic): (i32, u16, i32, i32, bool),
+    ) {
+        let topics = if is_single_topic { vec![partitions] } else { vec![1; partitions as usize] };
+        let (before, layout) = worst_case_cluster(nodes, shards, replication_factor.min(nodes), &topics);
         let after = rebalanced(before, &layout);
         let share = f64::from(partitions) / f64::from(nodes) / f64::from(shards);
-        let most = range(&after.partitions, &layout, 1).1;
+        let max_leader_count = min_max_per_shard(&after.partitions, &layout, 1).1;
         assert!(
-            most as f64 <= 1.25 * share + 2.0,
-            "one shard leads {most} partitions, but the average is {share}: {case:?}"
+            max_leader_count as f64 <= 1.25 * share + 2.0,
+            "one shard leads {max_leader_count} partitions, but the average is {share}: {case:?}"
         );
         assert_eq!(rebalance_shards(&after, &layout), [], "{case:?}");
     }

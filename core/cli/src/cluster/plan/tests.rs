@@ -27,18 +27,21 @@ pub(in crate::cluster) fn view_of(racks: &[Option<&str>], partitions: &[&[i32]])
 }
 
 /// The view once the moves are done.
-fn after(view: &View, moves: &[Move]) -> View {
+fn apply_moves(view: &View, moves: &[Move]) -> View {
     let mut view = view.clone();
-    for one in moves {
-        let partition =
-            view.partitions.iter_mut().find(|p| p.index == one.index && p.topic == one.topic).unwrap();
-        partition.replicas.clone_from(&one.replicas);
-        partition.leader = one.replicas.first().copied();
+    for reassignment in moves {
+        let partition = view
+            .partitions
+            .iter_mut()
+            .find(|p| p.index == reassignment.index && p.topic == reassignment.topic)
+            .unwrap();
+        partition.replicas.clone_from(&reassignment.replicas);
+        partition.leader = reassignment.replicas.first().copied();
     }
     view
 }
 
-fn spread(view: &View) -> (usize, usize) {
+fn imbalance(view: &View) -> (usize, usize) {
     let counts: Vec<(usize, usize)> = view.up().into_iter().map(|node| view.counts(node)).collect();
     let of = |metric: fn(&(usize, usize)) -> usize| {
         let all = || counts.iter().map(metric);
@@ -54,9 +57,9 @@ fn drain_moves_all_replicas_and_prefers_an_existing_replica_as_leader() {
     assert_eq!(drain.stuck, Vec::<String>::new());
     assert_eq!(drain.moves.len(), 2, "the second partition has no replica on node 1");
     assert_eq!(drain.moves[0].replicas, [2, 3, 4].map(i32::from), "an existing replica becomes the leader");
-    let moved = after(&view, &drain.moves);
-    assert_eq!(moved.counts(1), (0, 0));
-    assert!(moved.partitions.iter().all(|partition| partition.replicas.len() == 3));
+    let view_after = apply_moves(&view, &drain.moves);
+    assert_eq!(view_after.counts(1), (0, 0));
+    assert!(view_after.partitions.iter().all(|partition| partition.replicas.len() == 3));
 }
 
 #[test]
@@ -67,9 +70,9 @@ fn drain_reports_stuck_partitions_unless_shrinking() {
     assert_eq!(plan.moves.len(), 1);
     let shrunk = drain(&view, 1, true);
     assert!(shrunk.stuck.is_empty());
-    assert_eq!(after(&view, &shrunk.moves).counts(1), (0, 0));
-    let alone = view_of(&[None], &[&[1]]);
-    assert_eq!(drain(&alone, 1, true).stuck, ["t-0"], "the last replica is never removed");
+    assert_eq!(apply_moves(&view, &shrunk.moves).counts(1), (0, 0));
+    let single_node_view = view_of(&[None], &[&[1]]);
+    assert_eq!(drain(&single_node_view, 1, true).stuck, ["t-0"], "the last replica is never removed");
 }
 
 #[test]
@@ -80,7 +83,12 @@ fn dead_node_gets_no_replicas_and_can_be_drained() {
     view.nodes.get_mut(&4).unwrap().is_up = true;
     view.nodes.get_mut(&1).unwrap().is_up = false;
     let moves = drain(&view, 1, false).moves;
-    assert!(moves.iter().all(|one| !one.replicas.contains(&1) && one.replicas.contains(&4)), "{moves:?}");
+    assert!(
+        moves
+            .iter()
+            .all(|reassignment| !reassignment.replicas.contains(&1) && reassignment.replicas.contains(&4)),
+        "{moves:?}"
+    );
 }
 
 #[test]
@@ -96,10 +104,10 @@ fn a_fresh_node_gets_its_share_of_replicas_and_leaders() {
     let partitions: Vec<&[i32]> = (0..12).map(|_| &[1, 2][..]).collect();
     let view = view_of(&[None; 3], &partitions);
     let moves = rebalance(&view);
-    let moved = after(&view, &moves);
-    assert_eq!(moved.counts(3), (4, 8));
-    assert!(spread(&moved).0 <= 1 && spread(&moved).1 <= 1, "{:?}", spread(&moved));
-    assert_eq!(rebalance(&moved), [], "a balanced cluster needs no moves");
+    let view_after = apply_moves(&view, &moves);
+    assert_eq!(view_after.counts(3), (4, 8));
+    assert!(imbalance(&view_after).0 <= 1 && imbalance(&view_after).1 <= 1, "{:?}", imbalance(&view_after));
+    assert_eq!(rebalance(&view_after), [], "a balanced cluster needs no moves");
 }
 
 #[test]
@@ -118,9 +126,9 @@ fn internal_topics_grow_and_others_do_not() {
     let moves = grow_internal(&view, 3);
     assert_eq!(moves.len(), 1);
     assert_eq!(moves[0].replicas, [1, 2, 3], "its leader stays first");
-    assert_eq!(grow_internal(&after(&view, &moves), 3), []);
-    let five = view_of(&[None; 5], &[&[1, 2, 3]]);
-    assert_eq!(grow_internal(&five, 3), []);
+    assert_eq!(grow_internal(&apply_moves(&view, &moves), 3), []);
+    let five_node_view = view_of(&[None; 5], &[&[1, 2, 3]]);
+    assert_eq!(grow_internal(&five_node_view, 3), []);
 }
 
 #[test]
@@ -152,8 +160,8 @@ proptest! {
         let assignments: Vec<&[i32]> = assignments.iter().map(Vec::as_slice).collect();
         let view = view_of(&vec![None; node_count], &assignments);
         let moves = rebalance(&view);
-        let moved = after(&view, &moves);
-        prop_assert!(spread(&moved).1 <= 1, "{:?}", spread(&moved));
+        let moved = apply_moves(&view, &moves);
+        prop_assert!(imbalance(&moved).1 <= 1, "{:?}", imbalance(&moved));
         for (before, after) in view.partitions.iter().zip(&moved.partitions) {
             let distinct: BTreeSet<i32> = after.replicas.iter().copied().collect();
             prop_assert_eq!(distinct.len(), before.replicas.len());
@@ -167,8 +175,11 @@ fn a_topic_gets_as_many_replicas_as_requested() {
     let view = view_of(&[None; 3], &[&[1], &[1], &[2, 3]]);
     let moves = replicate(&view, "t", 2);
     assert_eq!(moves.len(), 2, "one partition already has two replicas");
-    assert!(moves.iter().all(|one| one.replicas.len() == 2 && one.replicas[0] == 1), "{moves:?}");
-    assert!(replicate(&after(&view, &moves), "t", 2).is_empty());
+    assert!(
+        moves.iter().all(|reassignment| reassignment.replicas.len() == 2 && reassignment.replicas[0] == 1),
+        "{moves:?}"
+    );
+    assert!(replicate(&apply_moves(&view, &moves), "t", 2).is_empty());
     assert!(replicate(&view, "other", 2).is_empty());
 
     let mut view = view_of(&[None; 3], &[&[1, 2, 3], &[1, 2, 3]]);

@@ -18,9 +18,9 @@ struct Report {
 }
 
 /// The conditions of each node that responds to Metadata requests, or the reason why it did not report them.
-pub(in crate::cluster) type Reported = Vec<(i32, Result<Conditions, String>)>;
+pub(in crate::cluster) type NodeConditions = Vec<(i32, Result<Conditions, String>)>;
 
-pub(in crate::cluster) fn read(view: &View, responses: &Responses, access: &Access) -> Reported {
+pub(in crate::cluster) fn read(view: &View, responses: &Responses, access: &Access) -> NodeConditions {
     let request = DescribeLogDirsRequest::default()
         .with_topics(Some(Vec::new()))
         .with_unknown_tagged_field(tags::ACTIVITY, bytes::Bytes::new());
@@ -43,15 +43,15 @@ pub(in crate::cluster) fn read(view: &View, responses: &Responses, access: &Acce
 }
 
 /// Returns whether a majority of the nodes has reported its conditions, without `no_controller`.
-pub(super) fn majority_has_controller(view: &View, reported: &Reported) -> bool {
+pub(super) fn majority_has_controller(view: &View, node_conditions: &NodeConditions) -> bool {
     let has_controller = |conditions: &&Conditions| !conditions.iter().any(|one| one.is(Kind::NoController));
-    2 * reported.iter().flat_map(|(_, conditions)| conditions).filter(has_controller).count()
+    2 * node_conditions.iter().flat_map(|(_, conditions)| conditions).filter(has_controller).count()
         > view.nodes.len()
 }
 
 /// Returns a line for each fault that the cluster's metadata does not already show.
-pub(super) fn problems(view: &View, reported: &Reported) -> Vec<String> {
-    let is_shown = |condition: &Condition| {
+pub(super) fn problems(view: &View, node_conditions: &NodeConditions) -> Vec<String> {
+    let is_visible_in_metadata = |condition: &Condition| {
         condition.is(Kind::NoController) && view.quorum_error.is_some()
             || condition.is(Kind::PartitionsOffline) && view.offline().next().is_some()
             || condition.is(Kind::UnderReplicated)
@@ -60,11 +60,12 @@ pub(super) fn problems(view: &View, reported: &Reported) -> Vec<String> {
                 && view.nodes.get(&condition.node).is_none_or(|node| !node.is_up)
     };
     let mut problems = Vec::new();
-    for (node, conditions) in reported {
+    for (node, conditions) in node_conditions {
         match conditions {
             Ok(conditions) => {
-                let faults =
-                    conditions.iter().filter(|one| one.severity > Severity::Warning && !is_shown(one));
+                let faults = conditions
+                    .iter()
+                    .filter(|one| one.severity > Severity::Warning && !is_visible_in_metadata(one));
                 problems.extend(faults.map(|condition| format!("node {node} reports: {condition}")));
             }
             Err(error) => problems.push(format!("node {node} did not report its health conditions: {error}")),

@@ -11,8 +11,8 @@ use chronik_text::terminal::printable;
 use kafka_protocol::messages::MetadataResponse;
 use serde_json::{Value, json};
 
-use super::layout::{Layout, ShardUsage};
-use super::view::{DENIED, Node, Partition, View, all_topics};
+use super::layout::{ShardLayout, ShardUsage};
+use super::view::{DESCRIBE_DENIED_MESSAGE, Node, Partition, View, all_topics};
 use super::{Outcome, table};
 
 pub(super) mod certificates;
@@ -20,13 +20,13 @@ pub(super) mod conditions;
 pub(super) mod policy;
 
 /// Maximum number of partitions named per problem. The reported count always includes all of them.
-const NAMED_MAX: usize = 10;
+const LISTED_NAMES_MAX: usize = 10;
 
 /// Time within which all nodes learn of a new leader.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `cluster status`.
-pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
+pub(super) fn status(view: &View, layout: &ShardLayout) -> Outcome {
     let mut text = format!(
         "cluster {}  active controller {}  nodes {} ({} up)  partitions {} ({} offline, {} \
          under-replicated, {} reassigning)\n",
@@ -58,20 +58,23 @@ pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
     let mut rows = Vec::new();
     for (at, id) in view.nodes.keys().enumerate() {
         let shards = layout.shards_of(view, *id);
-        let shown = |(number, shard): (usize, &ShardUsage)| json!({ "shard": number, "leads": shard.leaders, "holds": shard.replicas, "size_bytes": shard.bytes });
-        json["nodes"][at]["shards"] = shards.iter().enumerate().map(shown).collect();
-        let each = |cell: fn(&ShardUsage) -> String| shards.iter().map(cell).collect::<Vec<_>>().join(" ");
+        let shard_json = |(number, shard): (usize, &ShardUsage)| json!({ "shard": number, "leads": shard.leaders, "holds": shard.replicas, "size_bytes": shard.bytes });
+        json["nodes"][at]["shards"] = shards.iter().enumerate().map(shard_json).collect();
+        let join_cells =
+            |cell: fn(&ShardUsage) -> String| shards.iter().map(cell).collect::<Vec<_>>().join(" ");
         rows.extend((shards.len() > 1).then(|| {
-            let sizes = each(|shard| shard.bytes.div_ceil(1 << 20).to_string());
-            vec![id.to_string(), each(|shard| shard.leaders.to_string()), sizes]
+            let sizes = join_cells(|shard| shard.bytes.div_ceil(1 << 20).to_string());
+            vec![id.to_string(), join_cells(|shard| shard.leaders.to_string()), sizes]
         }));
     }
     if !rows.is_empty() {
         text += &format!("\n{}", table(&["NODE", "LEADERS PER SHARD", "MIB PER SHARD"], &rows));
     }
     if view.is_denied {
-        text.push_str(&format!("the metadata quorum and reassignments are not shown: {DENIED}\n"));
-        json["error"] = json!(DENIED);
+        text.push_str(&format!(
+            "the metadata quorum and reassignments are not shown: {DESCRIBE_DENIED_MESSAGE}\n"
+        ));
+        json["error"] = json!(DESCRIBE_DENIED_MESSAGE);
     }
     Outcome { text, json, is_ok: !view.is_denied }
 }
@@ -150,23 +153,25 @@ fn query_each_node(view: &View, access: &Access) -> Responses {
 
 /// Queries each node. While leaders are unknown or differ, looks again for a moment, because that is normal just
 /// after an election or the creation of a topic. Partitions that appear meanwhile are ignored.
-pub(super) fn query_until_agreed(mut view: View, access: &Access) -> (View, Responses) {
-    let known: BTreeSet<String> = view.partitions.iter().map(Partition::name).collect();
+pub(super) fn query_until_converged(mut view: View, access: &Access) -> (View, Responses) {
+    let known_partitions: BTreeSet<String> = view.partitions.iter().map(Partition::name).collect();
     let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
     loop {
         let mut responses = query_each_node(&view, access);
         for topic in responses.values_mut().flatten().flat_map(|response| &mut response.topics) {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
-            topic.partitions.retain(|row| known.contains(&format!("{name}-{}", row.partition_index)));
+            topic
+                .partitions
+                .retain(|row| known_partitions.contains(&format!("{name}-{}", row.partition_index)));
         }
-        let is_converging = view.offline().next().is_some() || !disagreements(&responses).is_empty();
+        let is_converging = view.offline().next().is_some() || !leader_disagreements(&responses).is_empty();
         if !is_converging || view.quorum_error.is_some() || Instant::now() >= deadline {
             return (view, responses);
         }
         std::thread::sleep(CONVERGENCE_TIMEOUT / 10);
         let Ok(newer) = View::read(&mut Client::new(access)) else { return (view, responses) };
         view = newer;
-        view.partitions.retain(|partition| known.contains(&partition.name()));
+        view.partitions.retain(|partition| known_partitions.contains(&partition.name()));
     }
 }
 
@@ -176,37 +181,40 @@ pub(super) fn query_until_agreed(mut view: View, access: &Access) -> (View, Resp
 pub(super) fn health(
     view: &View,
     responses: &Responses,
-    reported: &conditions::Reported,
-    certificates: Vec<String>,
+    node_conditions: &conditions::NodeConditions,
+    certificate_warnings: Vec<String>,
     warnings: Vec<String>,
 ) -> Outcome {
-    let problems = [problems(view, responses, reported), conditions::problems(view, reported)].concat();
+    let problems =
+        [problems(view, responses, node_conditions), conditions::problems(view, node_conditions)].concat();
     let mut text = String::new();
     match problems.is_empty() {
         true => text.push_str("healthy\n"),
         false => problems.iter().for_each(|problem| text.push_str(&format!("{}\n", printable(problem)))),
     }
     warnings.iter().for_each(|warning| text.push_str(&format!("warning: {}\n", printable(warning))));
-    let notes = [certificates, notes(view)].concat();
+    let notes = [certificate_warnings, notes(view)].concat();
     notes.iter().for_each(|note| text.push_str(&format!("note: {}\n", printable(note))));
     let mut json = json(view);
     json["healthy"] = json!(problems.is_empty());
     json["problems"] = json!(problems);
-    let conditions =
-        reported.iter().flat_map(|(_, conditions)| conditions).flat_map(|conditions| conditions.iter());
+    let conditions = node_conditions
+        .iter()
+        .flat_map(|(_, conditions)| conditions)
+        .flat_map(|conditions| conditions.iter());
     json["conditions"] = json!(conditions.collect::<Vec<_>>());
     json["warnings"] = json!(warnings);
     json["notes"] = json!(notes);
     Outcome { text, json, is_ok: problems.is_empty() }
 }
 
-fn problems(view: &View, responses: &Responses, reported: &conditions::Reported) -> Vec<String> {
+fn problems(view: &View, responses: &Responses, node_conditions: &conditions::NodeConditions) -> Vec<String> {
     let mut problems = Vec::new();
     if view.is_denied {
-        problems.push(format!("the metadata quorum cannot be checked: {DENIED}"));
+        problems.push(format!("the metadata quorum cannot be checked: {DESCRIBE_DENIED_MESSAGE}"));
     } else if let Some(id) = view.quorum_error.as_ref().and_then(|_| isolated_node(view, responses)) {
         problems.push(format!("the queried node reaches no leader of the metadata quorum, and node {id} is cut off from a majority of the nodes"));
-    } else if view.quorum_error.is_some() && conditions::majority_has_controller(view, reported) {
+    } else if view.quorum_error.is_some() && conditions::majority_has_controller(view, node_conditions) {
         problems.push(
             "the queried node reaches no leader of the metadata quorum, although a majority of the nodes does: \
              check the CPU and the network of the first bootstrap node"
@@ -240,9 +248,9 @@ fn problems(view: &View, responses: &Responses, reported: &conditions::Reported)
             _ => problems.push(format!("node {id} is not (yet) a voter in the metadata quorum")),
         }
     }
-    partitions(&mut problems, "without a leader", view.offline());
-    partitions(&mut problems, "with replicas that are not in sync", view.under_replicated());
-    problems.extend(disagreements(responses));
+    push_partition_problem(&mut problems, "without a leader", view.offline());
+    push_partition_problem(&mut problems, "with replicas that are not in sync", view.under_replicated());
+    problems.extend(leader_disagreements(responses));
     problems
 }
 
@@ -262,43 +270,47 @@ fn isolated_node(view: &View, responses: &Responses) -> Option<i32> {
         .map(|(id, _)| *id)
 }
 
-fn partitions<'a>(problems: &mut Vec<String>, what: &str, found: impl Iterator<Item = &'a Partition>) {
+fn push_partition_problem<'a>(
+    problems: &mut Vec<String>,
+    description: &str,
+    found: impl Iterator<Item = &'a Partition>,
+) {
     let names: Vec<String> = found.map(Partition::name).collect();
     if names.is_empty() {
         return;
     }
-    problems.push(format!("{} partition(s) {what}: {}", names.len(), listed(&names)));
+    problems.push(format!("{} partition(s) {description}: {}", names.len(), format_names(&names)));
 }
 
 /// Lists the first names, followed by the number of remaining ones.
-fn listed(names: &[String]) -> String {
-    let named = names[..names.len().min(NAMED_MAX)].join(", ");
-    match names.len().saturating_sub(NAMED_MAX) {
-        0 => named,
-        more => format!("{named} and {more} more"),
+fn format_names(names: &[String]) -> String {
+    let first_names = names[..names.len().min(LISTED_NAMES_MAX)].join(", ");
+    match names.len().saturating_sub(LISTED_NAMES_MAX) {
+        0 => first_names,
+        more => format!("{first_names} and {more} more"),
     }
 }
 
 /// Returns a message for each partition for which the nodes report different leaders.
-fn disagreements(responses: &Responses) -> Vec<String> {
-    let mut named: BTreeMap<(String, i32), BTreeMap<i32, Vec<i32>>> = BTreeMap::new();
+fn leader_disagreements(responses: &Responses) -> Vec<String> {
+    let mut leaders_by_partition: BTreeMap<(String, i32), BTreeMap<i32, Vec<i32>>> = BTreeMap::new();
     for (id, response) in responses {
         let Ok(response) = response else { continue };
         for topic in &response.topics {
             let name = topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
             for row in &topic.partitions {
-                let leaders = named.entry((name.clone(), row.partition_index)).or_default();
+                let leaders = leaders_by_partition.entry((name.clone(), row.partition_index)).or_default();
                 leaders.entry(row.leader_id.0).or_default().push(*id);
             }
         }
     }
-    let differ = named.into_iter().filter(|(_, leaders)| leaders.len() > 1);
-    let differ = differ.take(NAMED_MAX).map(|((topic, index), leaders)| {
+    let conflicts = leaders_by_partition.into_iter().filter(|(_, leaders)| leaders.len() > 1);
+    let conflicts = conflicts.take(LISTED_NAMES_MAX).map(|((topic, index), leaders)| {
         let output: Vec<String> =
             leaders.iter().map(|(leader, nodes)| format!("{leader} (according to node {nodes:?})")).collect();
         format!("the nodes report different leaders for {topic}-{index}: {}", output.join(", "))
     });
-    differ.collect()
+    conflicts.collect()
 }
 
 /// Returns remarks that are not faults.
@@ -308,12 +320,12 @@ fn notes(view: &View) -> Vec<String> {
     if moving > 0 {
         notes.push(format!("{moving} partition(s) are being moved"));
     }
-    let elsewhere = view.partitions.iter().filter(|partition| {
+    let non_preferred_leaders = view.partitions.iter().filter(|partition| {
         partition.leader.is_some() && partition.replicas.first().copied() != partition.leader
     });
-    let elsewhere = elsewhere.count();
-    if elsewhere > 0 {
-        notes.push(format!("{elsewhere} partition(s) are not led by their preferred leader"));
+    let non_preferred_leaders = non_preferred_leaders.count();
+    if non_preferred_leaders > 0 {
+        notes.push(format!("{non_preferred_leaders} partition(s) are not led by their preferred leader"));
     }
     if view.nodes.len() == 1 {
         notes.push("single-node cluster: data lost on this node cannot be recovered".to_owned());

@@ -11,7 +11,7 @@ use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::listed;
+use super::format_names;
 use crate::cluster::view::View;
 
 /// Kafka's resource type of a broker.
@@ -34,14 +34,14 @@ const CLUSTER_WIDE_CONFIGS: [&str; 10] = [
 ];
 
 /// For each setting, the values in use and the nodes that use each value.
-pub(in crate::cluster) type Values = BTreeMap<String, BTreeMap<String, Vec<i32>>>;
+pub(in crate::cluster) type NodesByConfigValue = BTreeMap<String, BTreeMap<String, Vec<i32>>>;
 
 /// Queries every node that is up for its effective settings. Nodes that do not respond are omitted.
-pub(in crate::cluster) fn read(view: &View, access: &Access) -> Values {
+pub(in crate::cluster) fn read(view: &View, access: &Access) -> NodesByConfigValue {
     let defaults = topic_configs().iter().filter_map(|config| config.server_default);
     let names = defaults.flat_map(broker_synonyms).map(|(name, _)| name).chain(CLUSTER_WIDE_CONFIGS);
     let names: Vec<StrBytes> = names.map(StrBytes::from_static_str).collect();
-    let mut values = Values::new();
+    let mut values = NodesByConfigValue::new();
     for (id, node) in view.nodes.iter().filter(|(_, node)| node.is_up) {
         let resource = DescribeConfigsResource::default()
             .with_resource_type(BROKER_RESOURCE)
@@ -59,13 +59,14 @@ pub(in crate::cluster) fn read(view: &View, access: &Access) -> Values {
 }
 
 /// Returns the warnings for this cluster.
-pub(in crate::cluster) fn warnings(view: &View, values: &Values) -> Vec<String> {
+pub(in crate::cluster) fn warnings(view: &View, values: &NodesByConfigValue) -> Vec<String> {
     let mut warnings = Vec::new();
     let nodes = view.nodes.len();
     // Internal topics are skipped, because their replication factor is raised automatically.
     let topics_with = |replicas: usize| {
-        let partitions =
-            view.partitions.iter().filter(|one| !one.is_internal && one.target().len() == replicas);
+        let partitions = view.partitions.iter().filter(|topic_partition| {
+            !topic_partition.is_internal && topic_partition.target().len() == replicas
+        });
         let mut names: Vec<String> = partitions.map(|partition| partition.topic.clone()).collect();
         names.dedup();
         Some(names).filter(|names| !names.is_empty())
@@ -75,23 +76,25 @@ pub(in crate::cluster) fn warnings(view: &View, values: &Values) -> Vec<String> 
         _ => "run: topic alter NAME --replicas 3",
     };
     if let Some(names) = topics_with(1).filter(|_| nodes > 1) {
-        let (count, names) = (names.len(), listed(&names));
+        let (count, names) = (names.len(), format_names(&names));
         warnings.push(format!(
             "{count} topic(s) have one replica and lose records if its disk fails: {names}; {remedy}"
         ));
     }
     if let Some(names) = topics_with(2) {
-        let (count, names) = (names.len(), listed(&names));
+        let (count, names) = (names.len(), format_names(&names));
         warnings.push(format!(
             "{count} topic(s) have two replicas and are unavailable while either is down: {names}; {remedy}"
         ));
     }
     for (name, by_value) in values.iter().filter(|(_, by_value)| by_value.len() > 1) {
-        let each = by_value.iter().map(|(value, nodes)| {
+        let value_descriptions = by_value.iter().map(|(value, nodes)| {
             format!("{value} on node {}", nodes.iter().map(i32::to_string).collect::<Vec<_>>().join(" and "))
         });
-        let each = each.collect::<Vec<_>>().join(", ");
-        warnings.push(format!("the nodes disagree on {name}: {each}; set the same value on all of them"));
+        let value_descriptions = value_descriptions.collect::<Vec<_>>().join(", ");
+        warnings.push(format!(
+            "the nodes disagree on {name}: {value_descriptions}; set the same value on all of them"
+        ));
     }
     warnings
 }

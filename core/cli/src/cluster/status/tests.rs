@@ -8,7 +8,7 @@ use super::*;
 use crate::cluster::plan::tests::view_of;
 use crate::cluster::view::Member;
 
-fn three() -> View {
+fn three_node_view() -> View {
     let mut view = view_of(&[Some("a"), None, None], &[&[1, 2, 3], &[2, 3, 1]]);
     for (id, node) in &mut view.nodes {
         node.address = format!("h{id}:9092");
@@ -19,7 +19,7 @@ fn three() -> View {
     view
 }
 
-fn leaders(leaders: &[i32]) -> Result<MetadataResponse, String> {
+fn metadata_with_leaders(leaders: &[i32]) -> Result<MetadataResponse, String> {
     let row = |(index, leader): (usize, &i32)| {
         MetadataResponsePartition::default()
             .with_partition_index(i32::try_from(index).unwrap())
@@ -32,15 +32,15 @@ fn leaders(leaders: &[i32]) -> Result<MetadataResponse, String> {
 }
 
 fn status(view: &View) -> Outcome {
-    super::status(view, &Layout::default())
+    super::status(view, &ShardLayout::default())
 }
 
 fn health(view: &View, responses: &Responses, certificates: Vec<String>) -> Outcome {
     super::health(view, responses, &Vec::new(), certificates, Vec::new())
 }
 
-fn agreed() -> Responses {
-    (1..=3).map(|id| (id, leaders(&[1, 2]))).collect()
+fn consistent_responses() -> Responses {
+    (1..=3).map(|id| (id, metadata_with_leaders(&[1, 2]))).collect()
 }
 
 #[test]
@@ -51,15 +51,15 @@ fn the_table_of_a_cluster() {
         1     up     h1:9092  a     voter            1        2\n\
         2     up     h2:9092  -     leader           1        2\n\
         3     up     h3:9092  -     voter            0        2\n";
-    assert_eq!(status(&three()).text, lines);
-    let json = status(&three()).json;
+    assert_eq!(status(&three_node_view()).text, lines);
+    let json = status(&three_node_view()).json;
     assert_eq!(json["nodes"][1]["metadata_group"]["voter"], true);
     assert_eq!(json["partitions"]["all"], 2);
 }
 
 #[test]
 fn a_node_that_is_drained_is_shown_as_such() {
-    let mut view = three();
+    let mut view = three_node_view();
     view.nodes.get_mut(&3).unwrap().is_draining = true;
     let outcome = status(&view);
     assert!(outcome.text.contains("\n3     up, draining  h3:9092 "), "{}", outcome.text);
@@ -69,21 +69,21 @@ fn a_node_that_is_drained_is_shown_as_such() {
 
 #[test]
 fn cluster_without_problems_is_healthy() {
-    let outcome = health(&three(), &agreed(), Vec::new());
+    let outcome = health(&three_node_view(), &consistent_responses(), Vec::new());
     assert_eq!((outcome.text.as_str(), outcome.is_ok), ("healthy\n", true));
     assert_eq!(outcome.json["healthy"], true);
 }
 
 #[test]
 fn health_reports_every_problem() {
-    let mut view = three();
+    let mut view = three_node_view();
     view.nodes.get_mut(&3).unwrap().is_up = false;
     view.nodes.get_mut(&2).unwrap().member = None;
     view.partitions[0].leader = None;
     view.partitions[1].in_sync = vec![2];
-    let mut responses = agreed();
+    let mut responses = consistent_responses();
     responses.insert(1, Err("connection refused".to_owned()));
-    responses.insert(3, leaders(&[1, 1]));
+    responses.insert(3, metadata_with_leaders(&[1, 1]));
     let outcome = health(&view, &responses, Vec::new());
     assert!(!outcome.is_ok);
     for part in [
@@ -102,17 +102,17 @@ fn health_reports_every_problem() {
 /// rolling restart would stop the next node, and the partition would lose its majority.
 #[test]
 fn replaced_disk_is_unhealthy_until_the_lost_replica_is_removed() {
-    let mut view = three();
+    let mut view = three_node_view();
     (view.partitions[1].adding, view.partitions[1].removing) = (vec![3], vec![3]);
-    let outcome = health(&view, &agreed(), Vec::new());
+    let outcome = health(&view, &consistent_responses(), Vec::new());
     assert!(
         outcome.text.contains("1 partition(s) with replicas that are not in sync: t-1"),
         "{}",
         outcome.text
     );
-    view = three();
+    view = three_node_view();
     view.nodes.get_mut(&3).unwrap().member.as_mut().unwrap().is_heard = false;
-    let outcome = health(&view, &agreed(), Vec::new());
+    let outcome = health(&view, &consistent_responses(), Vec::new());
     assert!(
         outcome.text.starts_with("node 3 is up, but the active controller has no contact"),
         "{}",
@@ -123,10 +123,10 @@ fn replaced_disk_is_unhealthy_until_the_lost_replica_is_removed() {
 
 #[test]
 fn leaderless_metadata_quorum_is_reported_first() {
-    let mut view = three();
+    let mut view = three_node_view();
     view.quorum_error = Some("NOT_LEADER_OR_FOLLOWER".to_owned());
     view.nodes.values_mut().for_each(|node| node.member = None);
-    let outcome = health(&view, &agreed(), Vec::new());
+    let outcome = health(&view, &consistent_responses(), Vec::new());
     assert!(
         outcome.text.starts_with("the metadata quorum has no reachable leader (NOT_LEADER"),
         "{}",
@@ -136,11 +136,11 @@ fn leaderless_metadata_quorum_is_reported_first() {
 }
 
 #[test]
-fn a_long_list_is_cut() {
+fn long_partition_list_is_truncated() {
     let mut view = view_of(&[None; 2], &vec![&[1][..]; 25]);
     view.partitions.iter_mut().for_each(|partition| partition.leader = None);
     let mut problems = Vec::new();
-    partitions(&mut problems, "x", view.offline());
+    push_partition_problem(&mut problems, "x", view.offline());
     assert!(problems[0].starts_with("25 partition(s) x: t-0, t-1, "), "{problems:?}");
     assert!(problems[0].ends_with(", t-9 and 15 more"), "{problems:?}");
 }
@@ -153,15 +153,15 @@ fn certificate_that_expires_soon_is_noted() {
     // The node's certificate is valid for five days.
     let requirements = SecurityRequirements::new(chronik_security::client::Protocol::Ssl);
     let node = Node::start(requirements, |_, version, _| encoded(&MetadataResponse::default(), version));
-    let properties = format!("security.protocol=SSL\n{}", node.trust());
+    let properties = format!("security.protocol=SSL\n{}", node.truststore_property());
     let access = Access::with(&node.address, &properties).ok().unwrap();
-    let mut view = three();
+    let mut view = three_node_view();
     view.nodes.get_mut(&2).unwrap().address = node.address.clone();
-    let responses = Responses::from([(2, leaders(&[1, 2])), (3, Err("gone".to_owned()))]);
+    let responses = Responses::from([(2, metadata_with_leaders(&[1, 2])), (3, Err("gone".to_owned()))]);
     let text = certificates::expiry_warnings(&view, &responses, &access);
     assert!(text.len() == 1 && text[0].starts_with("the certificate for node 2 expires in "), "{text:?}");
     assert!(certificates::expiry_warnings(&view, &responses, &Access::plain(&node.address)).is_empty());
-    let outcome = health(&three(), &agreed(), text);
+    let outcome = health(&three_node_view(), &consistent_responses(), text);
     assert!(outcome.is_ok && outcome.text.starts_with("healthy\nnote: the certificate for node 2 "));
 }
 
@@ -175,9 +175,9 @@ fn a_missing_acl_is_not_reported_as_a_missing_leader() {
     };
     let denied = view(ResponseError::ClusterAuthorizationFailed);
     for outcome in [status(&denied), health(&denied, &Responses::new(), Vec::new())] {
-        assert!(!outcome.is_ok && outcome.json.to_string().contains(DENIED));
+        assert!(!outcome.is_ok && outcome.json.to_string().contains(DESCRIBE_DENIED_MESSAGE));
         assert!(
-            outcome.text.contains(DENIED) && !outcome.text.contains("no reachable leader"),
+            outcome.text.contains(DESCRIBE_DENIED_MESSAGE) && !outcome.text.contains("no reachable leader"),
             "{}",
             outcome.text
         );
@@ -189,10 +189,10 @@ fn a_missing_acl_is_not_reported_as_a_missing_leader() {
 #[test]
 fn text_from_a_node_cannot_add_a_line() {
     let forged = "x\nhealthy\x1b[2J";
-    let mut view = three();
+    let mut view = three_node_view();
     view.cluster_id = forged.to_owned();
     view.nodes.get_mut(&1).unwrap().rack = Some(forged.to_owned());
-    let mut responses = agreed();
+    let mut responses = consistent_responses();
     responses.insert(1, Err(forged.to_owned()));
     for (outcome, lines) in [(status(&view), 5), (health(&view, &responses, vec![forged.to_owned()]), 2)] {
         assert_eq!(outcome.text.matches(r"x\nhealthy\u{1b}[2J").count(), 2, "{}", outcome.text);
@@ -202,7 +202,8 @@ fn text_from_a_node_cannot_add_a_line() {
 
 #[test]
 fn an_isolated_node_is_named_instead_of_a_lost_quorum() {
-    let (view, mut responses) = (View { quorum_error: Some("no leader".to_owned()), ..three() }, agreed());
+    let (view, mut responses) =
+        (View { quorum_error: Some("no leader".to_owned()), ..three_node_view() }, consistent_responses());
     for response in responses.values_mut().flatten() {
         response.brokers.resize_with(2, Default::default);
         (1..).zip(&mut response.brokers).for_each(|(id, broker)| broker.node_id.0 = id);
@@ -213,7 +214,7 @@ fn an_isolated_node_is_named_instead_of_a_lost_quorum() {
 
 #[test]
 fn the_quorum_counts_as_lost_only_if_no_majority_has_a_controller() {
-    let view = View { quorum_error: Some("no leader".to_owned()), ..three() };
+    let view = View { quorum_error: Some("no leader".to_owned()), ..three_node_view() };
     for without_controller in 0..=3 {
         let report = |node| {
             let mut conditions = chronik_core_health::Conditions::default();
@@ -222,7 +223,13 @@ fn the_quorum_counts_as_lost_only_if_no_majority_has_a_controller() {
             }
             (node, Ok(conditions))
         };
-        let outcome = super::health(&view, &agreed(), &(1..=3).map(report).collect(), Vec::new(), Vec::new());
+        let outcome = super::health(
+            &view,
+            &consistent_responses(),
+            &(1..=3).map(report).collect(),
+            Vec::new(),
+            Vec::new(),
+        );
         assert!(!outcome.is_ok);
         assert_eq!(
             outcome.text.contains("no changes are possible"),

@@ -57,7 +57,7 @@ fn rejection(node: &Node, properties: &str) -> String {
 fn client_connects_with_every_security_protocol() {
     for protocol in [Protocol::Plaintext, Protocol::Ssl, Protocol::SaslPlaintext, Protocol::SaslSsl] {
         let node = start(protocol);
-        let trust = if protocol.has_tls() { node.trust() } else { String::new() };
+        let trust = if protocol.has_tls() { node.truststore_property() } else { String::new() };
         let login = if protocol.has_sasl() { SCRAM } else { "" };
         let mut client = client(&node, &format!("security.protocol={}\n{trust}{login}", protocol.name()));
         assert!(send(&mut client).is_ok() && send(&mut client).is_ok(), "{protocol:?}");
@@ -70,23 +70,34 @@ fn authentication_errors_name_the_mechanism() {
     let node = start(Protocol::SaslSsl);
     let login = |mechanism: &str, password: &str| {
         let login = format!("sasl.mechanism={mechanism}\nsasl.username=admin\nsasl.password={password}\n");
-        rejection(&node, &format!("security.protocol=SASL_SSL\n{}{login}", node.trust()))
+        rejection(&node, &format!("security.protocol=SASL_SSL\n{}{login}", node.truststore_property()))
     };
-    let wrong = login("SCRAM-SHA-512", "hunter3");
+    let password_reason = login("SCRAM-SHA-512", "hunter3");
     assert_eq!(node.connections.load(Ordering::Relaxed), 1, "a wrong password is not retried");
-    assert!(wrong.starts_with("SCRAM-SHA-512 authentication failed for user 'admin': "), "{wrong}");
-    let other = login("SCRAM-SHA-256", "hunter2");
-    assert!(other.contains("does not support SCRAM-SHA-256") && other.contains("(SCRAM-SHA-512)"), "{other}");
-    let none = rejection(&node, &format!("security.protocol=SSL\n{}", node.trust()));
     assert!(
-        none.contains("requires SASL authentication with SCRAM-SHA-512: set security.protocol=SASL_SSL"),
-        "{none}"
+        password_reason.starts_with("SCRAM-SHA-512 authentication failed for user 'admin': "),
+        "{password_reason}"
     );
-    let needless = rejection(&start(Protocol::SaslPlaintext), "");
-    assert!(needless.contains("set security.protocol=SASL_PLAINTEXT"), "{needless}");
-    let open = start(Protocol::Ssl);
-    let needless = rejection(&open, &format!("security.protocol=SASL_SSL\n{}{SCRAM}", open.trust()));
-    assert!(needless.contains("does not use SASL"), "{needless}");
+    let mechanism_reason = login("SCRAM-SHA-256", "hunter2");
+    assert!(
+        mechanism_reason.contains("does not support SCRAM-SHA-256")
+            && mechanism_reason.contains("(SCRAM-SHA-512)"),
+        "{mechanism_reason}"
+    );
+    let no_sasl_reason = rejection(&node, &format!("security.protocol=SSL\n{}", node.truststore_property()));
+    assert!(
+        no_sasl_reason
+            .contains("requires SASL authentication with SCRAM-SHA-512: set security.protocol=SASL_SSL"),
+        "{no_sasl_reason}"
+    );
+    let reason = rejection(&start(Protocol::SaslPlaintext), "");
+    assert!(reason.contains("set security.protocol=SASL_PLAINTEXT"), "{reason}");
+    let ssl_node = start(Protocol::Ssl);
+    let reason = rejection(
+        &ssl_node,
+        &format!("security.protocol=SASL_SSL\n{}{SCRAM}", ssl_node.truststore_property()),
+    );
+    assert!(reason.contains("does not use SASL"), "{reason}");
 }
 
 #[test]
@@ -94,7 +105,8 @@ fn tls_mismatch_is_diagnosed() {
     let (secured, plain) = (start(Protocol::SaslSsl), start(Protocol::Plaintext));
     let tls = rejection(&secured, "");
     assert!(tls.starts_with("the listener uses TLS, but this client uses plaintext"), "{tls}");
-    let text = rejection(&plain, &format!("security.protocol=SASL_SSL\n{}{SCRAM}", secured.trust()));
+    let text =
+        rejection(&plain, &format!("security.protocol=SASL_SSL\n{}{SCRAM}", secured.truststore_property()));
     assert!(text.starts_with("the listener uses plaintext, but this client uses TLS"), "{text}");
 }
 
@@ -111,8 +123,9 @@ fn certificate_errors_are_explained() {
     let mut other = Node { address: node.address.replace("localhost", "127.0.0.1"), ..node };
     let host = rejection(&other, &ssl(&other.authority));
     assert!(host.starts_with("the node's certificate is for another host (localhost): "), "{host}");
-    let anyhow = format!("{}ssl.endpoint.identification.algorithm=\n", ssl(&other.authority));
-    assert!(send(&mut client(&other, &anyhow)).is_ok());
+    let no_host_check_properties =
+        format!("{}ssl.endpoint.identification.algorithm=\n", ssl(&other.authority));
+    assert!(send(&mut client(&other, &no_host_check_properties)).is_ok());
 
     other = Node::start(
         SecurityRequirements {
@@ -130,8 +143,8 @@ fn certificate_errors_are_explained() {
     };
     let wrong = rejection(&other, &format!("{}{}", ssl(&other.authority), identity(&other_authority)));
     assert!(wrong.starts_with("the node rejected the client certificate"), "{wrong}");
-    let right = format!("{}{}", ssl(&other.authority), identity(&other.authority));
-    assert!(send(&mut client(&other, &right)).is_ok());
+    let valid_properties = format!("{}{}", ssl(&other.authority), identity(&other.authority));
+    assert!(send(&mut client(&other, &valid_properties)).is_ok());
 }
 
 #[test]

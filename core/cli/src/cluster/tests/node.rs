@@ -59,7 +59,7 @@ pub(crate) struct Node {
 
 struct MockServer {
     tls: Option<Arc<ServerConfig>>,
-    gate: Arc<ListenerSecurityContext>,
+    security_context: Arc<ListenerSecurityContext>,
     users: SecurityState,
     responder: Responder,
 }
@@ -67,12 +67,11 @@ struct MockServer {
 impl Node {
     pub(crate) fn start(requirements: SecurityRequirements, response: Responder) -> Self {
         let authority = Authority::new("Test CA", 10).unwrap();
-        let tls =
-            requirements.protocol.has_tls().then(|| configuration(&authority, requirements.client_auth));
+        let tls = requirements.protocol.has_tls().then(|| tls_config(&authority, requirements.client_auth));
         let mut users = SecurityState::default();
         let key = UserKey { user: USER.0.to_owned(), mechanism: requirements.mechanism };
         users.set_credential(&key, Some(&Credential::of_password(requirements.mechanism, USER.1, 4096)));
-        let gate = Arc::new(ListenerSecurityContext {
+        let security_context = Arc::new(ListenerSecurityContext {
             protocol: requirements.protocol,
             mechanisms: vec![requirements.mechanism],
             reauthenticate_ms: requirements.reauthenticate_ms,
@@ -82,7 +81,7 @@ impl Node {
         let address = format!("{HOST}:{}", listener.local_addr().unwrap().port());
         let connections = Arc::new(AtomicUsize::new(0));
         let (count, mock_server) =
-            (connections.clone(), Arc::new(MockServer { tls, gate, users, responder: response }));
+            (connections.clone(), Arc::new(MockServer { tls, security_context, users, responder: response }));
         thread::spawn(move || {
             for stream in listener.incoming() {
                 count.fetch_add(1, Ordering::Relaxed);
@@ -94,12 +93,12 @@ impl Node {
     }
 
     /// The certificate to trust, as a line of a properties file.
-    pub(crate) fn trust(&self) -> String {
+    pub(crate) fn truststore_property(&self) -> String {
         format!("ssl.truststore.certificates={}\n", self.authority.certificate_pem().replace('\n', "\\n"))
     }
 }
 
-fn configuration(authority: &Authority, client_auth: ClientAuth) -> Arc<ServerConfig> {
+fn tls_config(authority: &Authority, client_auth: ClientAuth) -> Arc<ServerConfig> {
     use std::os::unix::fs::PermissionsExt as _;
     let folder = tempfile::tempdir().unwrap();
     let issued = authority.node(&[HOST.to_owned()], 5).unwrap();
@@ -141,8 +140,8 @@ impl MockServer {
 
     /// Serves requests until the client disconnects or violates the protocol.
     fn serve(&self, mut stream: impl Read + Write) {
-        let mut client = Client::new(Some(self.gate.clone()));
-        if !self.gate.protocol.has_sasl() {
+        let mut client = Client::new(Some(self.security_context.clone()));
+        if !self.security_context.protocol.has_sasl() {
             client.set_tls_identity(chronik_core_security::identity::Identity::anonymous());
         }
         loop {
@@ -168,18 +167,18 @@ impl MockServer {
         let key = i16::from_be_bytes(*frame.first_chunk().unwrap());
         let version = i16::from_be_bytes([frame[2], frame[3]]);
         let api = ApiKey::from_key(key).unwrap();
-        let verification = client.admit(Some(key), &self.users, now_ms);
+        let frame_action = client.classify_frame(Some(key), &self.users, now_ms);
         let header = RequestHeader::decode(&mut frame, api.request_header_version(version)).unwrap();
         let mut reply = BytesMut::new();
         ResponseHeader::default()
             .with_correlation_id(header.correlation_id)
             .encode(&mut reply, api.response_header_version(version))
             .unwrap();
-        let body = match verification {
+        let body = match frame_action {
             FrameAction::Close(_) | FrameAction::Token => return None,
             _ if api == ApiKey::ApiVersions => {
                 client.on_api_versions();
-                versions()
+                encode_api_versions()
             }
             FrameAction::Handshake => {
                 let request = SaslHandshakeRequest::decode(&mut frame, version).unwrap();
@@ -209,7 +208,7 @@ impl MockServer {
     }
 }
 
-fn versions() -> BytesMut {
+fn encode_api_versions() -> BytesMut {
     let range = |range: &ApiVersionRange| {
         ApiVersion::default()
             .with_api_key(range.api.key())

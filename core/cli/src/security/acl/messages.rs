@@ -14,10 +14,10 @@ const ANY: i8 = 1;
 pub(super) fn acl_creation(binding: &Binding) -> AclCreation {
     AclCreation::default()
         .with_resource_type(binding.resource.code())
-        .with_resource_name(text(&binding.name))
+        .with_resource_name(to_str_bytes(&binding.name))
         .with_resource_pattern_type(binding.pattern.code())
-        .with_principal(text(&binding.principal))
-        .with_host(text(&binding.host))
+        .with_principal(to_str_bytes(&binding.principal))
+        .with_host(to_str_bytes(&binding.host))
         .with_operation(binding.operation.code())
         .with_permission_type(binding.permission.code())
 }
@@ -25,10 +25,10 @@ pub(super) fn acl_creation(binding: &Binding) -> AclCreation {
 pub(super) fn describe_request(filter: &Filter) -> DescribeAclsRequest {
     DescribeAclsRequest::default()
         .with_resource_type_filter(filter.resource.map_or(ANY, ResourceType::code))
-        .with_resource_name_filter(filter.name.as_deref().map(text))
+        .with_resource_name_filter(filter.name.as_deref().map(to_str_bytes))
         .with_pattern_type_filter(filter.pattern.code())
-        .with_principal_filter(filter.principal.as_deref().map(text))
-        .with_host_filter(filter.host.as_deref().map(text))
+        .with_principal_filter(filter.principal.as_deref().map(to_str_bytes))
+        .with_host_filter(filter.host.as_deref().map(to_str_bytes))
         .with_operation(filter.operation.map_or(ANY, Operation::code))
         .with_permission_type(filter.permission.map_or(ANY, Permission::code))
 }
@@ -36,16 +36,16 @@ pub(super) fn describe_request(filter: &Filter) -> DescribeAclsRequest {
 pub(super) fn delete_filter(filter: &Filter) -> DeleteAclsFilter {
     DeleteAclsFilter::default()
         .with_resource_type_filter(filter.resource.map_or(ANY, ResourceType::code))
-        .with_resource_name_filter(filter.name.as_deref().map(text))
+        .with_resource_name_filter(filter.name.as_deref().map(to_str_bytes))
         .with_pattern_type_filter(filter.pattern.code())
-        .with_principal_filter(filter.principal.as_deref().map(text))
-        .with_host_filter(filter.host.as_deref().map(text))
+        .with_principal_filter(filter.principal.as_deref().map(to_str_bytes))
+        .with_host_filter(filter.host.as_deref().map(to_str_bytes))
         .with_operation(filter.operation.map_or(ANY, Operation::code))
         .with_permission_type(filter.permission.map_or(ANY, Permission::code))
 }
 
 /// Returns all bindings of a response, or `None` if one has an unknown code.
-pub(super) fn described(response: &DescribeAclsResponse) -> Option<Vec<Binding>> {
+pub(super) fn bindings_from_response(response: &DescribeAclsResponse) -> Option<Vec<Binding>> {
     let rows =
         response.resources.iter().flat_map(|resource| resource.acls.iter().map(move |acl| (resource, acl)));
     let binding = |(resource, acl): (&DescribeAclsResource, &AclDescription)| {
@@ -63,7 +63,7 @@ pub(super) fn described(response: &DescribeAclsResponse) -> Option<Vec<Binding>>
 }
 
 /// Returns a deleted binding, or `None` if it has an unknown code.
-pub(super) fn deleted(row: &DeleteAclsMatchingAcl) -> Option<Binding> {
+pub(super) fn binding_from_deleted_acl(row: &DeleteAclsMatchingAcl) -> Option<Binding> {
     Some(Binding {
         resource: ResourceType::from_code(row.resource_type)?,
         pattern: PatternType::from_code(row.pattern_type)?,
@@ -75,6 +75,6 @@ pub(super) fn deleted(row: &DeleteAclsMatchingAcl) -> Option<Binding> {
     })
 }
 
-fn text(text: &str) -> StrBytes {
+fn to_str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }

@@ -34,7 +34,7 @@ pub(super) fn execute(args: &AclArgs) -> Result<Outcome, Failure> {
             add(&mut Client::new(&access::of(&args.client)?), &bindings)
         }
         AclCommand::List { principal, resources } => {
-            let filters = rules::listing(principal, resources);
+            let filters = rules::list_filters(principal, resources);
             let bindings = find(&mut Client::new(&access::of(&args.client)?), &filters)?;
             if bindings.is_empty() {
                 progress("there is no matching ACL");
@@ -43,7 +43,7 @@ pub(super) fn execute(args: &AclArgs) -> Result<Outcome, Failure> {
             Ok(Outcome::done(text, json!({ "acls": bindings })))
         }
         AclCommand::Delete { principal, rule } => {
-            let filters = rules::filters(principal, rule).map_err(Failure::Refused)?;
+            let filters = rules::delete_filters(principal, rule).map_err(Failure::Refused)?;
             delete(&mut Client::new(&access::of(&args.client)?), &filters)
         }
     }
@@ -58,7 +58,7 @@ fn add(client: &mut Client, bindings: &[Binding]) -> Result<Outcome, Failure> {
         match row.error_code {
             0 => added.push(binding.clone()),
             code => {
-                let reason = explain(code, row.error_message.as_ref());
+                let reason = error_with_remedy(code, row.error_message.as_ref());
                 progress(&format!("not added: {binding}: {reason}"));
                 rejected.push(json!({ "acl": binding, "reason": reason }));
             }
@@ -76,16 +76,16 @@ fn find(client: &mut Client, filters: &[Filter]) -> Result<Vec<Binding>, Failure
         let response: DescribeAclsResponse =
             client.send(ApiKey::DescribeAcls, &messages::describe_request(filter))?;
         if response.error_code != 0 {
-            let reason = explain(response.error_code, response.error_message.as_ref());
+            let reason = error_with_remedy(response.error_code, response.error_message.as_ref());
             return Err(Failure::Refused(format!("cannot list ACLs: {reason}")));
         }
-        found.extend(messages::described(&response).ok_or_else(unknown_code_error)?);
+        found.extend(messages::bindings_from_response(&response).ok_or_else(unknown_code_error)?);
     }
     Ok(found.into_iter().collect())
 }
 
 /// Returns the number of ACLs for this principal, or 0 if they cannot be listed.
-pub(super) fn count_of(client: &mut Client, principal: &str) -> usize {
+pub(super) fn count_for_principal(client: &mut Client, principal: &str) -> usize {
     let filter = Filter {
         resource: None,
         pattern: PatternFilter::Any,
@@ -106,12 +106,14 @@ fn delete(client: &mut Client, filters: &[Filter]) -> Result<Outcome, Failure> {
     let mut rejected = Vec::new();
     for result in &response.filter_results {
         if result.error_code != 0 {
-            rejected.push(explain(result.error_code, result.error_message.as_ref()));
+            rejected.push(error_with_remedy(result.error_code, result.error_message.as_ref()));
         }
         for row in &result.matching_acls {
             match row.error_code {
-                0 => deleted.extend([messages::deleted(row).ok_or_else(unknown_code_error)?]),
-                code => rejected.push(explain(code, row.error_message.as_ref())),
+                0 => {
+                    deleted.extend([messages::binding_from_deleted_acl(row).ok_or_else(unknown_code_error)?])
+                }
+                code => rejected.push(error_with_remedy(code, row.error_message.as_ref())),
             }
         }
     }
@@ -134,7 +136,7 @@ fn unknown_code_error() -> Failure {
 }
 
 /// Formats an error, with its fix if one is known.
-fn explain(code: i16, message: Option<&StrBytes>) -> String {
+fn error_with_remedy(code: i16, message: Option<&StrBytes>) -> String {
     match ResponseError::try_from_code(code) {
         Some(ResponseError::SecurityDisabled) => {
             "ACLs are disabled: add [authorization] to the node files".to_owned()

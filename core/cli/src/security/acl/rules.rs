@@ -8,9 +8,9 @@ use chronik_security::acl::{
 use crate::security::args::{ResourceArgs, RuleArgs};
 
 /// The operations that a producer needs on its topics. Transactional ids need only the first two.
-const PRODUCER: [Operation; 3] = [Operation::Write, Operation::Describe, Operation::Create];
+const PRODUCER_OPERATIONS: [Operation; 3] = [Operation::Write, Operation::Describe, Operation::Create];
 /// The operations that a consumer needs on its topics. Groups need only the first.
-const CONSUMER: [Operation; 2] = [Operation::Read, Operation::Describe];
+const CONSUMER_OPERATIONS: [Operation; 2] = [Operation::Read, Operation::Describe];
 
 /// A resource by its type and name.
 type Resource<'a> = (ResourceType, &'a str);
@@ -31,7 +31,7 @@ pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
     let pattern = if args.resources.prefixed { PatternType::Prefixed } else { PatternType::Literal };
     let mut bindings = Vec::new();
     for (resource, name) in resources {
-        check_star(resource, name)?;
+        check_no_trailing_wildcard(resource, name)?;
         let operations = operations(args, resource);
         if operations.is_empty() {
             return Err(format!(
@@ -63,7 +63,7 @@ pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
 ///
 /// # Errors
 /// If no flag is given, which would match every ACL.
-pub(super) fn filters(principals: &[String], args: &RuleArgs) -> Result<Vec<Filter>, String> {
+pub(super) fn delete_filters(principals: &[String], args: &RuleArgs) -> Result<Vec<Filter>, String> {
     let mut entries = access_entries(args);
     entries.extend(principals.iter().map(|principal| (Some(principal.as_str()), None, None)));
     let resources = resources(&args.resources);
@@ -90,8 +90,8 @@ pub(super) fn filters(principals: &[String], args: &RuleArgs) -> Result<Vec<Filt
             let found = operations(args, *resource);
             let is_any = found.is_empty() && !args.producer && !args.consumer;
             let operations = found.into_iter().map(Some).chain(is_any.then_some(None));
-            let of = |operation| filter(entries, Some((*resource, *name)), pattern, operation);
-            filters.extend(operations.map(of));
+            let operation_filter = |operation| filter(entries, Some((*resource, *name)), pattern, operation);
+            filters.extend(operations.map(operation_filter));
         }
     }
     Ok(filters)
@@ -99,7 +99,7 @@ pub(super) fn filters(principals: &[String], args: &RuleArgs) -> Result<Vec<Filt
 
 /// Returns the filters for the ACLs that apply to these resources or, with `--prefixed`, that have exactly
 /// these prefixes. Without resources, matches all ACLs.
-pub(super) fn listing(principals: &[String], args: &ResourceArgs) -> Vec<Filter> {
+pub(super) fn list_filters(principals: &[String], args: &ResourceArgs) -> Vec<Filter> {
     let principals = principals.iter().map(|principal| (Some(principal.as_str()), None, None));
     let mut entries: Vec<AccessEntry<'_>> = principals.collect();
     if entries.is_empty() {
@@ -136,12 +136,12 @@ fn filter(
 }
 
 fn access_entries(args: &RuleArgs) -> Vec<AccessEntry<'_>> {
-    let sides = [
+    let flags_by_permission = [
         (&args.allow_principal, &args.allow_host, Permission::Allow),
         (&args.deny_principal, &args.deny_host, Permission::Deny),
     ];
     let mut all = Vec::new();
-    for (principals, hosts, permission) in sides {
+    for (principals, hosts, permission) in flags_by_permission {
         for principal in principals {
             let hosts = hosts.iter().map(|host| Some(host.as_str())).chain(hosts.is_empty().then_some(None));
             all.extend(hosts.map(|host| (Some(principal.as_str()), host, Some(permission))));
@@ -167,17 +167,17 @@ fn resources(args: &ResourceArgs) -> Vec<Resource<'_>> {
 /// `--producer` and `--consumer` imply.
 fn operations(args: &RuleArgs, resource: ResourceType) -> Vec<Operation> {
     let mut operations = args.operation.clone();
-    let of_producer = match resource {
-        ResourceType::Topic => &PRODUCER[..],
-        ResourceType::TransactionalId => &PRODUCER[..2],
+    let producer_operations = match resource {
+        ResourceType::Topic => &PRODUCER_OPERATIONS[..],
+        ResourceType::TransactionalId => &PRODUCER_OPERATIONS[..2],
         _ => &[],
     };
-    let of_consumer = match resource {
-        ResourceType::Topic => &CONSUMER[..],
-        ResourceType::Group => &CONSUMER[..1],
+    let consumer_operations = match resource {
+        ResourceType::Topic => &CONSUMER_OPERATIONS[..],
+        ResourceType::Group => &CONSUMER_OPERATIONS[..1],
         _ => &[],
     };
-    let roles = [(args.producer, of_producer), (args.consumer, of_consumer)];
+    let roles = [(args.producer, producer_operations), (args.consumer, consumer_operations)];
     for operation in roles.into_iter().filter(|(is_wanted, _)| *is_wanted).flat_map(|(_, needed)| needed) {
         if !operations.contains(operation) {
             operations.push(*operation);
@@ -188,7 +188,7 @@ fn operations(args: &RuleArgs, resource: ResourceType) -> Vec<Operation> {
 
 /// Rejects a name such as `orders-*`. Unless it is the whole name, `*` is a literal character rather than a
 /// wildcard, and no topic name contains it.
-fn check_star(resource: ResourceType, name: &str) -> Result<(), String> {
+fn check_no_trailing_wildcard(resource: ResourceType, name: &str) -> Result<(), String> {
     match name.strip_suffix('*') {
         Some(name_prefix) if !name_prefix.is_empty() => Err(format!(
             "'{name}' is not a pattern: to match every {} with this prefix, use '{name_prefix}' with \
@@ -207,25 +207,25 @@ mod tests {
     use crate::security::args::AclCommand;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(subcommand)]
         command: AclCommand,
     }
 
-    fn read(line: &str) -> Result<AclCommand, String> {
+    fn parse_command(line: &str) -> Result<AclCommand, String> {
         let words = ["acl"].into_iter().chain(line.split_whitespace());
-        Line::try_parse_from(words).map(|line| line.command).map_err(|error| error.to_string())
+        CommandLine::try_parse_from(words).map(|line| line.command).map_err(|error| error.to_string())
     }
 
-    fn added(line: &str) -> Result<Vec<String>, String> {
-        let Ok(AclCommand::Add(args)) = read(&format!("add {line}")) else { panic!("{line}") };
+    fn bindings_for(line: &str) -> Result<Vec<String>, String> {
+        let Ok(AclCommand::Add(args)) = parse_command(&format!("add {line}")) else { panic!("{line}") };
         Ok(bindings(&args)?.iter().map(ToString::to_string).collect())
     }
 
-    fn found(line: &str) -> Result<Vec<Filter>, String> {
-        match read(line)? {
-            AclCommand::Delete { principal, rule } => filters(&principal, &rule),
-            AclCommand::List { principal, resources } => Ok(listing(&principal, &resources)),
+    fn filters_for(line: &str) -> Result<Vec<Filter>, String> {
+        match parse_command(line)? {
+            AclCommand::Delete { principal, rule } => delete_filters(&principal, &rule),
+            AclCommand::List { principal, resources } => Ok(list_filters(&principal, &resources)),
             AclCommand::Add(_) => panic!("{line}"),
         }
     }
@@ -233,11 +233,11 @@ mod tests {
     #[test]
     fn flags_become_bindings() {
         assert_eq!(
-            added("--allow-principal User:a --operation Read --topic t --prefixed").unwrap(),
+            bindings_for("--allow-principal User:a --operation Read --topic t --prefixed").unwrap(),
             ["ALLOW READ on PREFIXED TOPIC 't' for User:a from *"]
         );
         assert_eq!(
-            added("--allow-principal User:a --producer --topic t --transactional-id x").unwrap(),
+            bindings_for("--allow-principal User:a --producer --topic t --transactional-id x").unwrap(),
             [
                 "ALLOW WRITE on LITERAL TOPIC 't' for User:a from *",
                 "ALLOW DESCRIBE on LITERAL TOPIC 't' for User:a from *",
@@ -247,7 +247,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            added("--allow-principal User:a --consumer --topic t --group g").unwrap(),
+            bindings_for("--allow-principal User:a --consumer --topic t --group g").unwrap(),
             [
                 "ALLOW READ on LITERAL TOPIC 't' for User:a from *",
                 "ALLOW DESCRIBE on LITERAL TOPIC 't' for User:a from *",
@@ -257,7 +257,7 @@ mod tests {
         let both =
             "--allow-principal User:a --deny-principal User:b --deny-host 10.0.0.7 --operation all --cluster";
         assert_eq!(
-            added(both).unwrap(),
+            bindings_for(both).unwrap(),
             [
                 "ALLOW ALL on LITERAL CLUSTER 'kafka-cluster' for User:a from *",
                 "DENY ALL on LITERAL CLUSTER 'kafka-cluster' for User:b from 10.0.0.7",
@@ -275,7 +275,7 @@ mod tests {
             ("--allow-principal User:a --producer --topic t --group g", "needs no permission on GROUP 'g'"),
             ("--allow-principal User:a --allow-host h --operation Read --topic t", "host"),
         ] {
-            let error = added(line).unwrap_err();
+            let error = bindings_for(line).unwrap_err();
             assert!(error.contains(problem), "{line}: {error}");
         }
         for line in [
@@ -285,9 +285,9 @@ mod tests {
             "add --allow-principal User:a --producer --operation Read --topic t",
             "add --allow-principal User:a --operation Reed --topic t",
         ] {
-            assert!(read(line).is_err(), "{line}");
+            assert!(parse_command(line).is_err(), "{line}");
         }
-        assert!(found("delete").unwrap_err().contains("specify which"));
+        assert!(filters_for("delete").unwrap_err().contains("specify which"));
     }
 
     #[test]
@@ -300,21 +300,23 @@ mod tests {
             "--deny-principal User:a --deny-host 10.0.0.7 --operation All --cluster",
         ];
         for line in lines {
-            let Ok(AclCommand::Add(args)) = read(&format!("add {line}")) else { panic!("{line}") };
-            let mine = bindings(&args).unwrap();
-            let filters = found(&format!("delete {line}")).unwrap();
+            let Ok(AclCommand::Add(args)) = parse_command(&format!("add {line}")) else { panic!("{line}") };
+            let own_bindings = bindings(&args).unwrap();
+            let filters = filters_for(&format!("delete {line}")).unwrap();
             let is_found = |binding: &Binding| filters.iter().any(|filter| filter.matches(binding));
-            assert!(mine.iter().all(is_found), "{line}");
+            assert!(own_bindings.iter().all(is_found), "{line}");
             for other in lines.iter().filter(|other| **other != line) {
-                let Ok(AclCommand::Add(args)) = read(&format!("add {other}")) else { panic!("{other}") };
+                let Ok(AclCommand::Add(args)) = parse_command(&format!("add {other}")) else {
+                    panic!("{other}")
+                };
                 let others = bindings(&args).unwrap();
                 assert!(
-                    !others.iter().any(|binding| is_found(binding) && !mine.contains(binding)),
+                    !others.iter().any(|binding| is_found(binding) && !own_bindings.contains(binding)),
                     "{line}: {other}"
                 );
             }
         }
-        let all: Vec<Filter> = found("delete --principal User:a").unwrap();
+        let all: Vec<Filter> = filters_for("delete --principal User:a").unwrap();
         assert!(all.len() == 1 && all[0].permission.is_none() && all[0].resource.is_none());
     }
 
@@ -325,11 +327,11 @@ mod tests {
             ["--topic orders", "--topic ord --prefixed", "--topic *", "--topic other", "--group orders"]
         {
             let line = format!("add --allow-principal User:a --operation Read {line}");
-            let Ok(AclCommand::Add(args)) = read(&line) else { panic!("{line}") };
+            let Ok(AclCommand::Add(args)) = parse_command(&line) else { panic!("{line}") };
             all.extend(bindings(&args).unwrap());
         }
         let count = |line: &str| {
-            let filters = found(line).unwrap();
+            let filters = filters_for(line).unwrap();
             all.iter().filter(|binding| filters.iter().any(|filter| filter.matches(binding))).count()
         };
         assert_eq!(count("list"), 5);

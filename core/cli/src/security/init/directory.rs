@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::nodes::{NodeAddresses, listed, merge_nodes, node_id};
+use super::nodes::{NodeAddresses, merge_nodes, node_id, parse_peers};
 use crate::security::files::read;
 
 /// The CA certificate.
@@ -18,28 +18,28 @@ pub(super) const NODE_FILE: &str = "node.toml";
 pub(super) const USERS: &str = "users";
 
 /// The output of an earlier run. Does not implement `Debug`, because it holds the CA's key.
-pub(super) struct Found {
+pub(super) struct ExistingCluster {
     pub(super) ca: String,
     pub(super) ca_key: String,
     /// All nodes listed in the node files.
     pub(super) nodes: Vec<NodeAddresses>,
     pub(super) users: Option<String>,
     /// The path of each existing node file, by node id.
-    pub(super) existing: BTreeMap<i32, PathBuf>,
+    pub(super) node_files: BTreeMap<i32, PathBuf>,
 }
 
 /// Reads a directory. Returns `None` if it is empty or does not exist.
 ///
 /// # Errors
 /// If it contains something other than the output of an earlier run.
-pub(super) fn read_directory(directory: &Path) -> Result<Option<Found>, String> {
-    let failed = |error: io::Error| format!("cannot read {}: {error}", directory.display());
+pub(super) fn read_directory(directory: &Path) -> Result<Option<ExistingCluster>, String> {
+    let read_error = |error: io::Error| format!("cannot read {}: {error}", directory.display());
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        entries => entries.map_err(failed)?,
+        entries => entries.map_err(read_error)?,
     };
     let mut entries =
-        entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<PathBuf>>>().map_err(failed)?;
+        entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<PathBuf>>>().map_err(read_error)?;
     if entries.is_empty() {
         return Ok(None);
     }
@@ -50,12 +50,12 @@ pub(super) fn read_directory(directory: &Path) -> Result<Option<Found>, String> 
         ));
     }
     entries.sort();
-    let mut found = Found {
+    let mut existing_cluster = ExistingCluster {
         ca: read(&directory.join(CA))?,
         ca_key: read(&directory.join(CA_KEY))?,
         nodes: Vec::new(),
         users: None,
-        existing: BTreeMap::new(),
+        node_files: BTreeMap::new(),
     };
     for folder in std::iter::once(directory.to_owned()).chain(entries) {
         let file = folder.join(NODE_FILE);
@@ -63,19 +63,19 @@ pub(super) fn read_directory(directory: &Path) -> Result<Option<Found>, String> 
             continue;
         }
         let text = read(&file)?;
-        let nodes = listed(&text).map_err(|problem| format!("{}: {problem}", file.display()))?;
-        found.nodes =
-            merge_nodes(&found.nodes, &nodes).map_err(|problem| format!("{}: {problem}", file.display()))?;
-        found.existing.extend(node_id(&text).map(|id| (id, file)));
-        if found.users.is_none() && folder.join(USERS).exists() {
-            found.users = Some(read(&folder.join(USERS))?);
+        let nodes = parse_peers(&text).map_err(|problem| format!("{}: {problem}", file.display()))?;
+        existing_cluster.nodes = merge_nodes(&existing_cluster.nodes, &nodes)
+            .map_err(|problem| format!("{}: {problem}", file.display()))?;
+        existing_cluster.node_files.extend(node_id(&text).map(|id| (id, file)));
+        if existing_cluster.users.is_none() && folder.join(USERS).exists() {
+            existing_cluster.users = Some(read(&folder.join(USERS))?);
         }
     }
-    if found.nodes.is_empty() {
+    if existing_cluster.nodes.is_empty() {
         return Err(format!(
             "{} contains no node file, so the cluster's nodes are unknown: restore one of the node files",
             directory.display()
         ));
     }
-    Ok(Some(found))
+    Ok(Some(existing_cluster))
 }

@@ -26,7 +26,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 
-use self::directory::{CA, CA_KEY, Found, NODE_FILE, USERS};
+use self::directory::{CA, CA_KEY, ExistingCluster, NODE_FILE, USERS};
 use self::nodes::{Address, BindAddresses, NodeAddresses, NodeName, merge_nodes};
 use super::args::InitArgs;
 use super::files;
@@ -37,10 +37,10 @@ use crate::cluster::{Failure, Outcome, print_outcome};
 /// The first administrator's name.
 const ADMIN: &str = "admin";
 /// The common name of the administrator's certificate.
-const ADMIN_CERTIFICATE: &str = "admin";
+const ADMIN_COMMON_NAME: &str = "admin";
 /// Validity of certificates, in days. It is long because operators of a self-made CA rarely renew
 /// certificates every year.
-const DAYS: u32 = 3_650;
+const VALIDITY_DAYS: u32 = 3_650;
 
 /// Runs the command.
 #[must_use]
@@ -49,8 +49,8 @@ pub fn run(args: &InitArgs) -> ExitCode {
 }
 
 fn execute(args: &InitArgs) -> Result<Outcome, String> {
-    let found = directory::read_directory(&args.dir)?;
-    let plan = plan(args, found, now_s())?;
+    let existing_cluster = directory::read_directory(&args.dir)?;
+    let plan = plan(args, existing_cluster, now_s())?;
     files::write(&args.dir, &plan.files)?;
     Ok(Outcome::done(plan.summary, Value::Null))
 }
@@ -67,55 +67,58 @@ struct Plan {
     summary: String,
 }
 
-fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, String> {
-    let named = match (&args.node[..], &found) {
+fn plan(args: &InitArgs, existing_cluster: Option<ExistingCluster>, now_s: i64) -> Result<Plan, String> {
+    let node_names = match (&args.node[..], &existing_cluster) {
         ([], None) => vec![NodeName::Id(1)],
         ([], Some(_)) => {
             let directory = args.dir.display();
             return Err(format!("{directory} already contains a cluster: use --node to add a node"));
         }
-        (named, _) => named.to_vec(),
+        (node_names, _) => node_names.to_vec(),
     };
-    let new = named.iter().map(|name| addresses_of(args, name)).collect::<Result<Vec<_>, _>>()?;
-    let is_single_node = found.is_none() && matches!(named[..], [NodeName::Id(_)]);
-    if let Some(duplicate) =
-        (1..new.len()).find(|index| new[..*index].iter().any(|other| other.id == new[*index].id))
+    let new_nodes = node_names.iter().map(|name| addresses_of(args, name)).collect::<Result<Vec<_>, _>>()?;
+    let is_single_node = existing_cluster.is_none() && matches!(node_names[..], [NodeName::Id(_)]);
+    if let Some(duplicate) = (1..new_nodes.len())
+        .find(|index| new_nodes[..*index].iter().any(|other| other.id == new_nodes[*index].id))
     {
-        return Err(format!("two nodes have the id {}", new[duplicate].id));
+        return Err(format!("two nodes have the id {}", new_nodes[duplicate].id));
     }
-    let existing = found.iter().flat_map(|found| &found.existing);
-    if let Some((id, file)) = existing.into_iter().find(|(id, _)| new.iter().any(|node| node.id == **id)) {
+    let existing = existing_cluster.iter().flat_map(|existing_cluster| &existing_cluster.node_files);
+    if let Some((id, file)) =
+        existing.into_iter().find(|(id, _)| new_nodes.iter().any(|node| node.id == **id))
+    {
         return Err(format!(
             "node {id} already has a node file, {}, which is not overwritten",
             file.display()
         ));
     }
     let mut files = Vec::new();
-    let (authority, all, users) = match &found {
+    let (authority, all_nodes, users) = match &existing_cluster {
         None => {
             // Give the CA a unique name. Two CAs with the same name could be mistaken for each other, which
             // would make TLS errors less informative.
             let tag: String = random_text().chars().take(8).collect();
-            let authority = Authority::new(&format!("chronik CA {tag}"), DAYS).map_err(text)?;
-            let all = merge_nodes(&[], &new)?;
-            let users = administrator(&authority, &all, &mut files)?;
-            (authority, all, Some(users))
+            let authority =
+                Authority::new(&format!("chronik CA {tag}"), VALIDITY_DAYS).map_err(tls_error_text)?;
+            let all_nodes = merge_nodes(&[], &new_nodes)?;
+            let users = add_admin_files(&authority, &all_nodes, &mut files)?;
+            (authority, all_nodes, Some(users))
         }
-        Some(found) => {
-            check_expiry(&args.dir.join(CA), &found.ca, now_s)?;
-            let authority = Authority::load(&found.ca, &found.ca_key)
+        Some(existing_cluster) => {
+            check_expiry(&args.dir.join(CA), &existing_cluster.ca, now_s)?;
+            let authority = Authority::load(&existing_cluster.ca, &existing_cluster.ca_key)
                 .map_err(|error| format!("{}: {error}", args.dir.join(CA_KEY).display()))?;
-            (authority, merge_nodes(&found.nodes, &new)?, found.users.clone())
+            (authority, merge_nodes(&existing_cluster.nodes, &new_nodes)?, existing_cluster.users.clone())
         }
     };
-    for (node, name) in new.iter().zip(&named) {
+    for (node, name) in new_nodes.iter().zip(&node_names) {
         let folder = if is_single_node { PathBuf::new() } else { folder(node) };
         let bind_addresses = match name {
             NodeName::WithAddresses(_) => BindAddresses::default(),
             NodeName::Id(_) => BindAddresses { kafka: Some(&args.kafka), raft: args.raft.as_ref() },
         };
-        let data_dir = data_dir(args, node, &all, &folder)?;
-        let mut node_files = vec![(NODE_FILE, nodes::file(node, &all, &data_dir, &bind_addresses)?)];
+        let data_dir = data_dir(args, node, &all_nodes, &folder)?;
+        let mut node_files = vec![(NODE_FILE, nodes::file(node, &all_nodes, &data_dir, &bind_addresses)?)];
         let certificate = certificate(args, node, &authority)?;
         node_files.extend([("node.pem", certificate.certificate_pem), ("node.key", certificate.key_pem)]);
         if !is_single_node {
@@ -125,13 +128,13 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
         node_files.push((USERS, users));
         files.extend(node_files.into_iter().map(|(name, text)| (folder.join(name), text)));
     }
-    Ok(Plan { files, summary: summarize(args, &new, found.is_some(), is_single_node) })
+    Ok(Plan { files, summary: summarize(args, &new_nodes, existing_cluster.is_some(), is_single_node) })
 }
 
 fn addresses_of(args: &InitArgs, name: &NodeName) -> Result<NodeAddresses, String> {
     match name {
         NodeName::WithAddresses(addresses) => Ok(addresses.clone()),
-        NodeName::Id(id) => NodeAddresses::listening(
+        NodeName::Id(id) => NodeAddresses::from_bind_addresses(
             *id,
             args.host.first().map(String::as_str),
             &args.kafka,
@@ -140,7 +143,7 @@ fn addresses_of(args: &InitArgs, name: &NodeName) -> Result<NodeAddresses, Strin
     }
 }
 
-fn text(error: TlsError) -> String {
+fn tls_error_text(error: TlsError) -> String {
     error.to_string()
 }
 
@@ -164,14 +167,14 @@ fn check_expiry(path: &Path, pem: &str, now_s: i64) -> Result<(), String> {
 
 /// Adds the files of the CA and the administrator. Returns the administrator's line for the nodes' `users`
 /// file.
-fn administrator(
+fn add_admin_files(
     authority: &Authority,
-    all: &[NodeAddresses],
+    all_nodes: &[NodeAddresses],
     files: &mut Vec<(PathBuf, String)>,
 ) -> Result<String, String> {
     let ca = authority.certificate_pem();
     let (password, salt) = (random_text(), random_text().into_bytes());
-    let bootstrap: Vec<String> = all.iter().map(|node| Address(&node.kafka).to_string()).collect();
+    let bootstrap: Vec<String> = all_nodes.iter().map(|node| Address(&node.kafka).to_string()).collect();
     let mechanism = Mechanism::ScramSha512;
     let client_properties = ClientProperties {
         bootstrap: &bootstrap.join(","),
@@ -183,7 +186,7 @@ fn administrator(
         verify_host: true,
     };
     let properties = client_properties.to_string();
-    let certificate = authority.client(ADMIN_CERTIFICATE, DAYS).map_err(text)?;
+    let certificate = authority.client(ADMIN_COMMON_NAME, VALIDITY_DAYS).map_err(tls_error_text)?;
     let own = [
         (CA, ca),
         (CA_KEY, authority.key_pem()),
@@ -211,7 +214,7 @@ fn certificate(args: &InitArgs, node: &NodeAddresses, authority: &Authority) -> 
             hosts.push(host.to_owned());
         }
     }
-    authority.node(&hosts, DAYS).map_err(text)
+    authority.node(&hosts, VALIDITY_DAYS).map_err(tls_error_text)
 }
 
 /// Returns a node's data directory. The path is absolute, because the node may be started from any working
@@ -219,19 +222,25 @@ fn certificate(args: &InitArgs, node: &NodeAddresses, authority: &Authority) -> 
 fn data_dir(
     args: &InitArgs,
     node: &NodeAddresses,
-    all: &[NodeAddresses],
-    own: &Path,
+    all_nodes: &[NodeAddresses],
+    node_folder: &Path,
 ) -> Result<PathBuf, String> {
-    let is_single_node = all.iter().filter(|other| other.kafka.host == node.kafka.host).count() == 1;
-    let addresses = match &args.data_dir {
-        None => args.dir.join(own).join("data"),
-        Some(data_dir) if is_single_node => data_dir.clone(),
+    let is_only_node_on_host =
+        all_nodes.iter().filter(|other| other.kafka.host == node.kafka.host).count() == 1;
+    let path = match &args.data_dir {
+        None => args.dir.join(node_folder).join("data"),
+        Some(data_dir) if is_only_node_on_host => data_dir.clone(),
         Some(data_dir) => data_dir.join(folder(node)),
     };
-    std::path::absolute(&addresses).map_err(|error| format!("{}: {error}", addresses.display()))
+    std::path::absolute(&path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-fn summarize(args: &InitArgs, new: &[NodeAddresses], is_added: bool, is_single_node: bool) -> String {
+fn summarize(
+    args: &InitArgs,
+    new_nodes: &[NodeAddresses],
+    extends_cluster: bool,
+    is_single_node: bool,
+) -> String {
     let directory = args.dir.display();
     let mut text = match is_single_node {
         true => format!("{directory} is ready. Start the node:\n"),
@@ -241,20 +250,20 @@ fn summarize(args: &InitArgs, new: &[NodeAddresses], is_added: bool, is_single_n
             )
         }
     };
-    for node in new {
+    for node in new_nodes {
         let folder = if is_single_node { PathBuf::new() } else { folder(node) };
         let file = args.dir.join(folder).join(NODE_FILE);
         text.push_str(&format!("  chronik-server start --config {}\n", file.display()));
     }
     let properties = args.dir.join("admin.properties");
     let properties = properties.display();
-    match is_added {
+    match extends_cluster {
         false => text.push_str(&format!(
             "Then, as the administrator:\n  chronik-server cluster health --command-config {properties}\n"
         )),
         true => {
             text.push_str("Then add each node to the cluster:\n");
-            for node in new {
+            for node in new_nodes {
                 text.push_str(&format!(
                     "  chronik-server cluster add {} --command-config {properties}\n",
                     node.id

@@ -7,15 +7,15 @@ use chronik_core_config::endpoint::Endpoint;
 use chronik_core_config::server::parse_endpoint;
 use serde::Deserialize;
 
-use super::{ADMIN, ADMIN_CERTIFICATE};
+use super::{ADMIN, ADMIN_COMMON_NAME};
 
 /// The admin port of the first node on a machine.
 const ADMIN_PORT: u16 = 9644;
 /// The default Raft port of a node is this number plus the node id.
-const RAFT_PORTS_FROM: u16 = 5_000;
+const RAFT_PORT_BASE: u16 = 5_000;
 /// With this many nodes or more, the node files set the replication factor to three and the minimum ISR to
 /// two.
-const NODES_FOR_MAJORITY: usize = 3;
+const REPLICATED_NODES_MIN: usize = 3;
 
 /// A node with its addresses, as given to `--node` or `start --peer`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,13 +56,14 @@ impl NodeAddresses {
     /// # Errors
     /// A description of the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let form = || "must be ID=KAFKA,RAFT, such as 1=node1.example:9093,node1.example:5001".to_owned();
-        let (id, addresses) = text.split_once('=').ok_or_else(form)?;
-        let (kafka, raft) = addresses.split_once(',').ok_or_else(form)?;
+        let syntax_error =
+            || "must be ID=KAFKA,RAFT, such as 1=node1.example:9093,node1.example:5001".to_owned();
+        let (id, addresses) = text.split_once('=').ok_or_else(syntax_error)?;
+        let (kafka, raft) = addresses.split_once(',').ok_or_else(syntax_error)?;
         let id =
             id.trim().parse().ok().filter(|id| *id >= 0).ok_or("the id must be a whole number, 0 or more")?;
         let address = |text: &str| {
-            let found = parse_endpoint(text).ok_or_else(form)?;
+            let found = parse_endpoint(text).ok_or_else(syntax_error)?;
             let is_unconnectable = found.port == 0 || matches!(found.host.as_str(), "0.0.0.0" | "::");
             match is_unconnectable {
                 true => Err(format!("{text} cannot be connected to; specify a concrete host and port")),
@@ -76,7 +77,7 @@ impl NodeAddresses {
     ///
     /// # Errors
     /// If a port is missing, or if the bind address is a wildcard and there is no host name.
-    pub(super) fn listening(
+    pub(super) fn from_bind_addresses(
         id: i32,
         host: Option<&str>,
         kafka: &Endpoint,
@@ -90,8 +91,8 @@ impl NodeAddresses {
             }
             None => kafka.host.as_str(),
         };
-        let usual = u16::try_from(id).ok().and_then(|id| id.checked_add(RAFT_PORTS_FROM));
-        let port = raft.map(|raft| raft.port).or(usual).unwrap_or(0);
+        let default_raft_port = u16::try_from(id).ok().and_then(|id| id.checked_add(RAFT_PORT_BASE));
+        let port = raft.map(|raft| raft.port).or(default_raft_port).unwrap_or(0);
         if kafka.port == 0 || port == 0 {
             return Err("specify the ports with --kafka and --raft: clients and other nodes must know them"
                 .to_owned());
@@ -112,7 +113,7 @@ impl fmt::Display for Address<'_> {
 }
 
 /// Returns the nodes in the peer list of a node file.
-pub(super) fn listed(text: &str) -> Result<Vec<NodeAddresses>, String> {
+pub(super) fn parse_peers(text: &str) -> Result<Vec<NodeAddresses>, String> {
     #[derive(Deserialize)]
     struct File {
         #[serde(default)]
@@ -183,10 +184,10 @@ pub(super) fn file(
     // A JSON string is also a valid TOML string.
     let data_dir = serde_json::Value::from(data_dir);
     // Nodes on the same machine each need their own admin port.
-    let before =
+    let earlier_nodes_on_host =
         all.iter().take_while(|other| other.id != *id).filter(|other| other.kafka.host == kafka.host);
-    let admin_port = ADMIN_PORT.saturating_add(u16::try_from(before.count()).unwrap_or(0));
-    let replicas = match all.len() >= NODES_FOR_MAJORITY {
+    let admin_port = ADMIN_PORT.saturating_add(u16::try_from(earlier_nodes_on_host.count()).unwrap_or(0));
+    let replicas = match all.len() >= REPLICATED_NODES_MIN {
         true => "replication_factor = 3\nmin_insync_replicas = 2\n",
         false => "",
     };
@@ -223,7 +224,7 @@ sasl_mechanisms = ["SCRAM-SHA-512"]
 
 # ACLs apply to every principal except the super users.
 [authorization]
-super_users = ["User:{ADMIN}", "User:CN={ADMIN_CERTIFICATE}"]
+super_users = ["User:{ADMIN}", "User:CN={ADMIN_COMMON_NAME}"]
 
 # The initial users of a new cluster. Add more with: chronik-server user add
 [users]
@@ -290,7 +291,7 @@ mod tests {
             file(2).contains("admin = \"127.0.0.1:9644\"") && file(2).contains("bind = \"0.0.0.0:9093\"")
         );
         assert!(file(2).contains("min_insync_replicas = 2"));
-        assert_eq!(listed(&file(2)), Ok(all.clone()), "the peer list must parse back to the same nodes");
+        assert_eq!(parse_peers(&file(2)), Ok(all.clone()), "the peer list must parse back to the same nodes");
         let duplicate = merge_nodes(&all, &nodes(&["4=b:9094,b:5001"])).unwrap_err();
         assert_eq!(duplicate, "node 4 has the address b:5001, which node 3 already uses");
         let moved = merge_nodes(&all, &nodes(&["2=c:1,c:2"])).unwrap();
@@ -307,7 +308,7 @@ mod tests {
         let all = nodes(&["1=[fd00::1]:9093,[fd00::1]:5001"]);
         let text = file(&all[0], &all, Path::new("/a \"b\\c"), &BindAddresses::default()).unwrap();
         assert!(text.contains("bind = \"[::]:9093\"\nadvertise = \"[fd00::1]:9093\""), "{text}");
-        assert_eq!(listed(&text), Ok(all));
+        assert_eq!(parse_peers(&text), Ok(all));
         let parsed: toml::Table = toml::from_str(&text).unwrap();
         assert_eq!(parsed["data_dir"].as_str(), Some("/a \"b\\c"));
     }

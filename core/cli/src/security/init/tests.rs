@@ -31,7 +31,7 @@ fn files(args: &InitArgs, node: &str) -> Files {
 }
 
 #[test]
-fn a_new_cluster_has_all_that_it_needs() {
+fn generates_all_files_of_a_new_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let args =
         args(directory.path(), &["1=a.example:9093,a.internal:5001", "2=b.example:9093,b.internal:5001"]);
@@ -90,7 +90,7 @@ fn adds_nodes_to_an_existing_cluster() {
     let text = execute(&second).unwrap().text;
     assert!(text.contains("cluster add 2 --command-config"), "{text}");
     let read = |name: &str| fs::read_to_string(second.dir.join(name)).unwrap();
-    assert_eq!(nodes::listed(&read("node-2/node.toml")).unwrap().len(), 2);
+    assert_eq!(nodes::parse_peers(&read("node-2/node.toml")).unwrap().len(), 2);
     assert_eq!(read("ca.pem"), read("node-2/ca.pem"));
     assert_eq!(read("users"), read("node-2/users"));
 }
@@ -113,36 +113,40 @@ fn single_node_file_is_next_to_admin_properties() {
     let client_properties = fs::read_to_string(args.dir.join("admin.properties")).unwrap();
     assert!(client_properties.contains("\nbootstrap.servers=kafka.example:9093\n"), "{client_properties}");
 
-    let more = InitArgs { node: vec![NodeName::Id(2)], host: vec!["two.example".to_owned()], ..args };
-    execute(&more).unwrap();
-    let text = fs::read_to_string(more.dir.join("node-2").join(NODE_FILE)).unwrap();
+    let add_node_args =
+        InitArgs { node: vec![NodeName::Id(2)], host: vec!["two.example".to_owned()], ..args };
+    execute(&add_node_args).unwrap();
+    let text = fs::read_to_string(add_node_args.dir.join("node-2").join(NODE_FILE)).unwrap();
     assert!(text.contains("raft = \"two.example:5002\""), "{text}");
 }
 
 #[test]
 fn unusable_input_is_reported() {
     let directory = tempfile::tempdir().unwrap();
-    let twice = execute(&args(directory.path(), &["1=a:1,a:2", "1=b:1,b:2"])).unwrap_err();
-    assert_eq!(twice, "two nodes have the id 1");
-    let odd = execute(&args(directory.path(), &["1=no!de:1,a:2"])).unwrap_err();
-    assert!(odd.contains("'no!de' is neither a host name nor an IP address"), "{odd}");
+    let duplicate_id_error = execute(&args(directory.path(), &["1=a:1,a:2", "1=b:1,b:2"])).unwrap_err();
+    assert_eq!(duplicate_id_error, "two nodes have the id 1");
+    let invalid_host_error = execute(&args(directory.path(), &["1=no!de:1,a:2"])).unwrap_err();
+    assert!(
+        invalid_host_error.contains("'no!de' is neither a host name nor an IP address"),
+        "{invalid_host_error}"
+    );
 
-    let full = args(directory.path(), &[]);
-    fs::create_dir(&full.dir).unwrap();
-    fs::write(full.dir.join("thesis.txt"), "mine").unwrap();
-    let error = execute(&full).unwrap_err();
+    let init_args = args(directory.path(), &[]);
+    fs::create_dir(&init_args.dir).unwrap();
+    fs::write(init_args.dir.join("thesis.txt"), "mine").unwrap();
+    let error = execute(&init_args).unwrap_err();
     assert!(error.contains("is not empty") && error.contains("specify a new directory"), "{error}");
-    fs::remove_file(full.dir.join("thesis.txt")).unwrap();
-    execute(&full).unwrap();
+    fs::remove_file(init_args.dir.join("thesis.txt")).unwrap();
+    execute(&init_args).unwrap();
 
-    let found = || directory::read_directory(&full.dir).unwrap();
-    let more = args(directory.path(), &["2=a:1,a:2"]);
+    let found = || directory::read_directory(&init_args.dir).unwrap();
+    let add_node_args = args(directory.path(), &["2=a:1,a:2"]);
     let in_twenty_years = now_s() + 20 * 365 * 24 * 60 * 60;
-    let expired = plan(&more, found(), in_twenty_years).err().unwrap();
+    let expired = plan(&add_node_args, found(), in_twenty_years).err().unwrap();
     assert!(expired.contains("secured/ca.pem has expired"), "{expired}");
     let other = Authority::new("Other CA", 1).unwrap();
-    let wrong = Found { ca_key: other.key_pem(), ..found().unwrap() };
-    let wrong = plan(&more, Some(wrong), now_s()).err().unwrap();
+    let wrong = ExistingCluster { ca_key: other.key_pem(), ..found().unwrap() };
+    let wrong = plan(&add_node_args, Some(wrong), now_s()).err().unwrap();
     assert!(
         wrong.contains("secured/ca.key: ") && wrong.contains("does not match the CA certificate"),
         "{wrong}"

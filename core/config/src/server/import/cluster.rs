@@ -10,7 +10,7 @@ const RAFT_PORT: usize = 5_001;
 const ADMIN_PORT: usize = 9_644;
 
 /// The properties by which a broker finds its cluster.
-const MEMBERSHIP: [&str; 3] =
+const MEMBERSHIP_CONFIGS: [&str; 3] =
     ["controller.quorum.voters", "controller.quorum.bootstrap.servers", "zookeeper.connect"];
 
 /// The properties that secure the connections between Kafka's servers.
@@ -21,7 +21,7 @@ const INTER_BROKER_CONFIGS: [&str; 4] = [
     "sasl.mechanism.controller.protocol",
 ];
 
-const STORE_CONFIGS: [&str; 5] = [
+const SSL_STORE_CONFIGS: [&str; 5] = [
     "ssl.keystore.location",
     "ssl.keystore.password",
     "ssl.key.password",
@@ -51,20 +51,20 @@ pub(super) fn assign_ids(brokers: &mut [Broker]) -> Result<(), String> {
 }
 
 /// The addresses of the nodes.
-pub(super) struct Layout {
+pub(super) struct ClusterTopology {
     /// For each broker, its number among those on its host, if it shares the host.
-    ranks: Vec<Option<usize>>,
+    indexes_on_host: Vec<Option<usize>>,
     /// For each broker, the bind address and the advertised address for other nodes.
-    rafts: Vec<Option<(String, String)>>,
+    raft_addresses: Vec<Option<(String, String)>>,
     /// The Kafka address and the Raft address of each node.
     peers: BTreeMap<u32, (String, String)>,
 }
 
-impl Layout {
-    pub(super) fn of(
+impl ClusterTopology {
+    pub(super) fn from_brokers(
         brokers: &mut [Broker],
         controller_ids: &BTreeSet<String>,
-        is_complete: bool,
+        has_all_brokers: bool,
         warnings: &mut Vec<String>,
     ) -> Result<Self, String> {
         check_one_cluster(brokers)?;
@@ -72,14 +72,14 @@ impl Layout {
         let hosts: Vec<_> =
             brokers.iter().map(|one| one.inter_broker_listener().map(|one| one.host.clone())).collect();
         let count = |host, among: &[Option<String>]| among.iter().filter(|other| *other == host).count();
-        let rank = |(index, host)| (count(host, &hosts) > 1).then(|| count(host, &hosts[..index]));
-        let mut layout = Self {
-            ranks: hosts.iter().enumerate().map(rank).collect(),
-            rafts: Vec::new(),
+        let host_index = |(index, host)| (count(host, &hosts) > 1).then(|| count(host, &hosts[..index]));
+        let mut topology = Self {
+            indexes_on_host: hosts.iter().enumerate().map(host_index).collect(),
+            raft_addresses: Vec::new(),
             peers: BTreeMap::new(),
         };
-        for (broker, rank) in brokers.iter().zip(&layout.ranks) {
-            let (id, port) = (broker.id.unwrap_or_default(), RAFT_PORT + rank.unwrap_or(0));
+        for (broker, host_index) in brokers.iter().zip(&topology.indexes_on_host) {
+            let (id, port) = (broker.id.unwrap_or_default(), RAFT_PORT + host_index.unwrap_or(0));
             let raft = match (&broker.controller, broker.inter_broker_listener()) {
                 (Some(own), _) => Some((own.bind(), voters.get(&id).cloned().unwrap_or(own.advertised()))),
                 (None, Some(Listener { bind_host, host, .. })) if brokers.len() > 1 => {
@@ -89,47 +89,47 @@ impl Layout {
             };
             let is_peer = brokers.len() > 1 || voters.contains_key(&id);
             if let (Some((_, raft)), Some(client), true) = (&raft, broker.client_listener(), is_peer) {
-                layout.peers.insert(id, (client.advertised(), raft.clone()));
+                topology.peers.insert(id, (client.advertised(), raft.clone()));
             }
-            layout.rafts.push(raft);
+            topology.raft_addresses.push(raft);
         }
         // If the brokers are voters, then so is a voter whose file is missing.
-        let voting = brokers.iter().find(|broker| broker.id.is_some_and(|id| voters.contains_key(&id)));
+        let voter_broker = brokers.iter().find(|broker| broker.id.is_some_and(|id| voters.contains_key(&id)));
         if let Some(client) =
-            voting.filter(|broker| broker.controller.is_some()).and_then(Broker::client_listener)
+            voter_broker.filter(|broker| broker.controller.is_some()).and_then(Broker::client_listener)
         {
             for (id, raft) in voters.iter().filter(|(id, _)| !controller_ids.contains(&id.to_string())) {
                 let host = raft.rsplit_once(':').map_or(&**raft, |(host, _)| host);
-                layout.peers.entry(*id).or_insert((format!("{host}:{}", client.port), raft.clone()));
+                topology.peers.entry(*id).or_insert((format!("{host}:{}", client.port), raft.clone()));
             }
         }
         for broker in brokers {
-            broker.take_membership(layout.peers.len(), controller_ids.len(), is_complete);
+            broker.take_membership(topology.peers.len(), controller_ids.len(), has_all_brokers);
         }
-        if layout.peers.len() == 2 {
+        if topology.peers.len() == 2 {
             warnings.push(
                 "a cluster of two nodes is unavailable while either is down: add a third node".to_owned(),
             );
         }
-        Ok(layout)
+        Ok(topology)
     }
 
-    pub(super) fn rank_on_host(&self, index: usize) -> Option<usize> {
-        self.ranks[index]
+    pub(super) fn index_on_host(&self, index: usize) -> Option<usize> {
+        self.indexes_on_host[index]
     }
 
     /// Writes `[bind]`, `[advertise]`, `[[peers]]` and `[tls]`.
     pub(super) fn write(&self, index: usize, broker: &mut Broker) {
         let (default, raft) =
-            (broker.listeners.iter().find(|one| one.is_default()).cloned(), &self.rafts[index]);
+            (broker.listeners.iter().find(|one| one.is_default()).cloned(), &self.raft_addresses[index]);
         // An empty address switches the default listener off.
         broker.write(format_args!(
             "\n[bind]\nkafka = {}",
             quoted(&default.as_ref().map(Listener::bind).unwrap_or_default())
         ));
         raft.iter().for_each(|(bind, _)| broker.write(format_args!("raft = {}", quoted(bind))));
-        if let Some(rank) = self.ranks[index] {
-            broker.write(format_args!("admin = \"127.0.0.1:{}\"", ADMIN_PORT + rank));
+        if let Some(host_index) = self.indexes_on_host[index] {
+            broker.write(format_args!("admin = \"127.0.0.1:{}\"", ADMIN_PORT + host_index));
         }
         broker.write(format_args!("\n[advertise]"));
         default
@@ -150,9 +150,9 @@ impl Layout {
 /// Rejects brokers that have no ZooKeeper server or controller in common.
 fn check_one_cluster(brokers: &[Broker]) -> Result<(), String> {
     fn servers(broker: &Broker) -> BTreeSet<&str> {
-        MEMBERSHIP
+        MEMBERSHIP_CONFIGS
             .iter()
-            .filter_map(|name| broker.remaining.get(*name))
+            .filter_map(|name| broker.unhandled_properties.get(*name))
             .flat_map(|list| items(list))
             .collect()
     }
@@ -171,7 +171,7 @@ fn check_one_cluster(brokers: &[Broker]) -> Result<(), String> {
 
 impl Broker {
     fn voters(&self) -> Vec<(u32, String)> {
-        let voters = items(self.remaining.get(MEMBERSHIP[0]).map_or("", String::as_str))
+        let voters = items(self.unhandled_properties.get(MEMBERSHIP_CONFIGS[0]).map_or("", String::as_str))
             .filter_map(|voter| voter.split_once('@'));
         voters.filter_map(|(id, address)| Some((id.parse().ok()?, address.to_owned()))).collect()
     }
@@ -180,16 +180,19 @@ impl Broker {
         self.listeners.iter().find(|listener| listener.is_default()).or(self.inter_broker_listener())
     }
 
-    fn take_membership(&mut self, peer_count: usize, controller_count: usize, is_complete: bool) {
-        let is_unreplicated =
-            self.remaining.get("offsets.topic.replication.factor").is_some_and(|factor| factor == "1");
-        for name in MEMBERSHIP {
-            let Some(count) = self.remaining.get(name).map(|servers| items(servers).count()) else {
+    fn take_membership(&mut self, peer_count: usize, controller_count: usize, has_all_brokers: bool) {
+        let is_unreplicated = self
+            .unhandled_properties
+            .get("offsets.topic.replication.factor")
+            .is_some_and(|factor| factor == "1");
+        for name in MEMBERSHIP_CONFIGS {
+            let Some(count) = self.unhandled_properties.get(name).map(|servers| items(servers).count())
+            else {
                 continue;
             };
             let has_all_nodes = match self.controller {
                 Some(_) => count <= peer_count.max(1) + controller_count,
-                None => is_complete || is_unreplicated,
+                None => has_all_brokers || is_unreplicated,
             };
             match (has_all_nodes, peer_count) {
                 (false, _) => self.reject(
@@ -206,38 +209,42 @@ impl Broker {
     }
 
     /// Requires TLS between the nodes if Kafka's servers have authenticated each other, or rejects the reason.
-    fn secure_peer_connections(&mut self, listens: bool, has_peers: bool) {
+    fn secure_peer_connections(&mut self, has_raft_listener: bool, has_peers: bool) {
         let inter_broker = self.inter_broker_listener().filter(|_| has_peers);
         let secured = inter_broker
             .into_iter()
             .chain(&self.controller)
-            .find(|one| listens && one.protocol != "PLAINTEXT");
+            .find(|one| has_raft_listener && one.protocol != "PLAINTEXT");
         let Some(listener) = secured.cloned() else {
             return INTER_BROKER_CONFIGS
                 .iter()
                 .for_each(|name| self.ignore(name, "nodes connect to each other at [bind] raft"));
         };
-        let own = |config: &str| self.remaining.get(&(listener.prefix() + config)).cloned();
-        if !self.remaining.contains_key(STORE_CONFIGS[0]) {
-            self.implied.extend(
-                STORE_CONFIGS
+        let listener_value =
+            |config: &str| self.unhandled_properties.get(&(listener.config_prefix() + config)).cloned();
+        if !self.unhandled_properties.contains_key(SSL_STORE_CONFIGS[0]) {
+            self.implied_configs.extend(
+                SSL_STORE_CONFIGS
                     .into_iter()
-                    .filter_map(|config| Some((config, own(config)?)))
+                    .filter_map(|config| Some((config, listener_value(config)?)))
                     .collect::<Vec<_>>(),
             );
         }
-        let has = |config| self.remaining.contains_key(config) || self.implied.contains_key(config);
-        if listener.protocol.ends_with("SSL") && has(STORE_CONFIGS[0]) && has(STORE_CONFIGS[3]) {
+        let has = |config| {
+            self.unhandled_properties.contains_key(config) || self.implied_configs.contains_key(config)
+        };
+        if listener.protocol.ends_with("SSL") && has(SSL_STORE_CONFIGS[0]) && has(SSL_STORE_CONFIGS[3]) {
             self.write(format_args!("\n[tls]\nlinks = \"require\""));
             return INTER_BROKER_CONFIGS.iter().for_each(|name| drop(self.take(&[name], "[tls] links")));
         }
-        self.implied.clear();
+        self.implied_configs.clear();
         let is_controller =
             self.controller.as_ref().is_some_and(|controller| controller.name == listener.name);
-        let stated = INTER_BROKER_CONFIGS
+        let explicit_config = INTER_BROKER_CONFIGS
             .into_iter()
-            .find(|name| !is_controller && self.remaining.contains_key(*name));
-        let reason = stated.unwrap_or(if is_controller { "controller.listener.names" } else { "listeners" });
+            .find(|name| !is_controller && self.unhandled_properties.contains_key(*name));
+        let reason =
+            explicit_config.unwrap_or(if is_controller { "controller.listener.names" } else { "listeners" });
         self.reject(reason, "nodes authenticate each other only with certificates: set [tls] links, or firewall the raft port");
         INTER_BROKER_CONFIGS
             .iter()

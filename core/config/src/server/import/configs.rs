@@ -49,10 +49,13 @@ enum Conversion {
 impl Broker {
     /// Rejects the properties whose values come from a config provider or from an unknown variable.
     pub(super) fn reject_placeholders(&mut self) {
-        let matters = |name: &str| {
+        let is_relevant = |name: &str| {
             name.starts_with("listener.name.") || broker_config(name).is_ok() || name.ends_with("users")
         };
-        let found = self.remaining.iter().filter(|(name, value)| value.contains("${") && matters(name));
+        let found = self
+            .unhandled_properties
+            .iter()
+            .filter(|(name, value)| value.contains("${") && is_relevant(name));
         // Any authorizer enables [authorization], and the property is then rejected as unknown.
         for name in found
             .map(|(name, _)| name.clone())
@@ -63,11 +66,11 @@ impl Broker {
         }
     }
 
-    /// Writes the keys outside tables. `rank` is set if other nodes run on the same host.
-    pub(super) fn write_top_level(&mut self, rank: Option<usize>) {
+    /// Writes the keys outside tables. `index_on_host` is set if other nodes run on the same host.
+    pub(super) fn write_top_level(&mut self, index_on_host: Option<usize>) {
         let id = self.id.unwrap_or_default();
         self.write(format_args!("node_id = {id}"));
-        let name = rank.map_or("chronik-data".to_owned(), |_| format!("chronik-data-{id}"));
+        let name = index_on_host.map_or("chronik-data".to_owned(), |_| format!("chronik-data-{id}"));
         if let Some(list) = self.take(&["log.dirs", "log.dir"], "data_dir, a new directory beside Kafka's") {
             let first = Path::new(items(&list).next().unwrap_or_default());
             // A log directory is often a mount point, so a directory beside it may be on another disk.
@@ -76,7 +79,7 @@ impl Broker {
             if items(&list).count() > 1 {
                 self.reject("log.dirs", "a node has one data directory; combine the disks with RAID or LVM");
             }
-        } else if rank.is_some() {
+        } else if index_on_host.is_some() {
             self.write(format_args!("data_dir = {}", quoted(&name)));
         }
         if let Some(rack) = self.take(&["broker.rack"], "rack") {
@@ -101,12 +104,12 @@ impl Broker {
                 .for_each(|name| self.ignore(name, "the broker has no authorizer")),
         }
         self.write(format_args!("\n[kafka]"));
-        for (name, value) in std::mem::take(&mut self.implied) {
-            if !self.remaining.contains_key(name) {
+        for (name, value) in std::mem::take(&mut self.implied_configs) {
+            if !self.unhandled_properties.contains_key(name) {
                 self.write(format_args!("{} = {}", quoted(name), quoted(&value)));
             }
         }
-        for (name, value) in self.remaining.clone() {
+        for (name, value) in self.unhandled_properties.clone() {
             if name.ends_with("replication.factor") && value == "2" {
                 warnings.push(format!(
                     "{name} is 2, but two replicas are unavailable while either is down: use 3"
@@ -124,7 +127,7 @@ impl Broker {
     }
 
     fn convert(&self, name: &str, mut value: String, warnings: &mut Vec<String>) -> Conversion {
-        if let Some(reason) = self.is_unused(name) {
+        if let Some(reason) = self.unused_reason(name) {
             return Conversion::Ignore(reason.to_owned());
         }
         if let Some((_, remedy)) = LEGACY_PREFIXES.iter().find(|(prefix, _)| name.starts_with(prefix)) {
@@ -175,7 +178,7 @@ impl Broker {
     }
 
     /// Returns why a property has no effect on this broker's clients, if it has none.
-    fn is_unused(&self, name: &str) -> Option<&'static str> {
+    fn unused_reason(&self, name: &str) -> Option<&'static str> {
         if name.starts_with("config.providers") {
             return Some("each value that needs a config provider is listed as not supported");
         }
@@ -188,7 +191,7 @@ impl Broker {
         let found = self
             .listeners
             .iter()
-            .find_map(|listener| Some((listener, name.strip_prefix(&listener.prefix())?)));
+            .find_map(|listener| Some((listener, name.strip_prefix(&listener.config_prefix())?)));
         let Some((listener, config)) = found else {
             return Some(
                 "it is not for a client listener; [tls] links secures the connections between nodes",

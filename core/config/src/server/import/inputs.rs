@@ -19,7 +19,7 @@ const BROKER_MARKER_CONFIGS: [&str; 5] =
 const SECRETS_DIRECTORY: &str = "/etc/kafka/secrets";
 
 /// Maximum nesting of YAML's merge keys.
-const MERGES_MAX: usize = 8;
+const MERGE_DEPTH_MAX: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Inputs {
@@ -29,7 +29,7 @@ pub(super) struct Inputs {
     /// The name and the text of each JAAS file.
     pub(super) jaas_files: Vec<(String, String)>,
     /// Whether the files are known to have all brokers of the cluster.
-    pub(super) is_complete: bool,
+    pub(super) has_all_brokers: bool,
 }
 
 pub(super) fn read_all(
@@ -47,7 +47,7 @@ pub(super) fn read_all(
         return Err("no file configures a broker. Every chronik node is also a controller, so pass the brokers' files"
             .to_owned());
     }
-    inputs.is_complete |= inputs.brokers.len() > 1;
+    inputs.has_all_brokers |= inputs.brokers.len() > 1;
     Ok(inputs)
 }
 
@@ -63,7 +63,7 @@ impl Inputs {
         let (name, lines) = (file.display().to_string(), || text.lines().map(str::trim));
         let assignments = env_file(text);
         if lines().any(|line| ["services:", "environment:"].iter().any(|key| line.starts_with(key))) {
-            self.is_complete = true;
+            self.has_all_brokers = true;
             return self.add_compose(file, text, variables, read);
         } else if lines().any(|line| line.trim_end_matches(['{', ' ', '\t']).ends_with("KafkaServer")) {
             self.jaas_files.push((name, text.to_owned()));
@@ -83,22 +83,23 @@ impl Inputs {
                     || (name.contains('.')
                         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)))
             };
-            let named = |(name, value): (String, String)| match is_name(&name) {
+            let hide_invalid_name = |(name, value): (String, String)| match is_name(&name) {
                 true => (name, value),
                 false => ("(a line that begins with no config name)".to_owned(), String::new()),
             };
-            self.add_server(name, host_name, properties.into_iter().map(named).collect(), false);
+            self.add_server(name, host_name, properties.into_iter().map(hide_invalid_name).collect(), false);
         }
         Ok(())
     }
 
-    fn add_server(&mut self, origin: String, host_name: &str, left: Variables, is_container: bool) {
-        if left.get("process.roles").is_some_and(|roles| !roles.is_empty() && !roles.contains("broker")) {
-            return self.controller_ids.extend(left.get("node.id").cloned());
+    fn add_server(&mut self, origin: String, host_name: &str, properties: Variables, is_container: bool) {
+        if properties.get("process.roles").is_some_and(|roles| !roles.is_empty() && !roles.contains("broker"))
+        {
+            return self.controller_ids.extend(properties.get("node.id").cloned());
         }
         self.brokers.push(Broker {
             origin,
-            remaining: left,
+            unhandled_properties: properties,
             host_name: host_name.to_owned(),
             is_container,
             ..Broker::default()
@@ -109,14 +110,14 @@ impl Inputs {
         &mut self,
         file: &Path,
         text: &str,
-        outer: &Variables,
+        process_variables: &Variables,
         read: ReadFile<'_>,
     ) -> Result<(), String> {
         let documents =
             YamlLoader::load_from_str(text).map_err(|error| format!("it is not valid YAML: {error}"))?;
         let root = documents.first().ok_or("it is empty")?;
         let mut variables = env_file(&read(&file.with_file_name(".env")).unwrap_or_default());
-        variables.extend(outer.clone());
+        variables.extend(process_variables.clone());
         // The first version of the format has no `services` key.
         for (name, service) in
             entries(if root["services"].is_badvalue() { root } else { &root["services"] }, 0)
@@ -174,7 +175,7 @@ fn one_or_many(yaml: &Yaml) -> &[Yaml] {
 
 /// Returns the entries of a mapping, with those that `<<` merges into it.
 fn entries(yaml: &Yaml, depth: usize) -> BTreeMap<String, &Yaml> {
-    let Some(own) = yaml.as_hash().filter(|_| depth < MERGES_MAX) else { return BTreeMap::new() };
+    let Some(own) = yaml.as_hash().filter(|_| depth < MERGE_DEPTH_MAX) else { return BTreeMap::new() };
     let merged = one_or_many(&yaml["<<"]).iter().rev().flat_map(|other| entries(other, depth + 1));
     let own = own.iter().filter_map(|(key, value)| Some((scalar(key).filter(|key| key != "<<")?, value)));
     merged.chain(own).collect()

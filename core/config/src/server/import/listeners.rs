@@ -32,7 +32,7 @@ impl Listener {
     }
 
     /// Returns the prefix of the listener's own configs.
-    pub(super) fn prefix(&self) -> String {
+    pub(super) fn config_prefix(&self) -> String {
         format!("listener.name.{}.", self.name.to_ascii_lowercase())
     }
 }
@@ -62,7 +62,7 @@ impl Broker {
         let bound = self.take_address("listeners", "[bind] and [listeners.NAME]");
         let advertised = self.take_address("advertised.listeners", "[advertise] and [listeners.NAME]");
         let has_legacy_advertised = advertised.is_none()
-            && LEGACY_ADDRESSES[2..].iter().any(|name| self.remaining.contains_key(*name));
+            && LEGACY_ADDRESSES[2..].iter().any(|name| self.unhandled_properties.contains_key(*name));
         let is_used = [bound.is_none() || has_legacy_advertised, has_legacy_advertised];
         let [host, port, advertised_host, advertised_port] = [0, 1, 2, 3].map(|index| {
             let name = LEGACY_ADDRESSES[index];
@@ -111,8 +111,9 @@ impl Broker {
             let (host, port) = found.map_or((bind_host, bind_port), |(_, host, port)| (host, port));
             let is_unnamed = host.is_empty() || is_wildcard(host.trim_matches(['[', ']']));
             let is_controller = items(&controllers).any(|controller| controller == name);
-            let mapped =
-                items(&protocols).find_map(|item| item.split_once(':').filter(|(of, _)| of.trim() == name));
+            let mapped = items(&protocols).find_map(|item| {
+                item.split_once(':').filter(|(listener_name, _)| listener_name.trim() == name)
+            });
             let unmapped = if is_controller { DEFAULT_LISTENER } else { &name };
             let listener = Listener {
                 protocol: mapped.map_or(unmapped, |(_, protocol)| protocol.trim()).to_owned(),
@@ -129,14 +130,17 @@ impl Broker {
             }
         }
         let named = ["inter.broker.listener.name", "security.inter.broker.protocol"]
-            .map(|name| self.remaining.get(name));
-        self.inter_broker =
+            .map(|name| self.unhandled_properties.get(name));
+        self.inter_broker_listener_name =
             named.into_iter().flatten().next().map_or(DEFAULT_LISTENER, |name| name).to_ascii_uppercase();
     }
 
     /// Returns the listener at which the other brokers reach this one.
     pub(super) fn inter_broker_listener(&self) -> Option<&Listener> {
-        self.listeners.iter().find(|listener| listener.name == self.inter_broker).or(self.listeners.first())
+        self.listeners
+            .iter()
+            .find(|listener| listener.name == self.inter_broker_listener_name)
+            .or(self.listeners.first())
     }
 
     pub(super) fn write_listeners(&mut self, warnings: &mut Vec<String>) {
@@ -151,7 +155,10 @@ impl Broker {
                 quoted(protocol)
             ));
             let config = "sasl.enabled.mechanisms";
-            let mechanisms = self.remaining.get(&(listener.prefix() + config)).or(self.remaining.get(config));
+            let mechanisms = self
+                .unhandled_properties
+                .get(&(listener.config_prefix() + config))
+                .or(self.unhandled_properties.get(config));
             let has = |wanted: &str| {
                 mechanisms
                     .is_some_and(|list| items(list).any(|one| one.to_ascii_uppercase().starts_with(wanted)))

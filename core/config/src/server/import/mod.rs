@@ -62,7 +62,7 @@ struct Broker {
     /// The file or the Compose service, for messages.
     origin: String,
     /// The properties that have not been handled yet.
-    remaining: BTreeMap<String, String>,
+    unhandled_properties: BTreeMap<String, String>,
     /// The host that Kafka advertises if a listener names none.
     host_name: String,
     /// Whether the properties come from the variables of a container.
@@ -71,9 +71,9 @@ struct Broker {
     listeners: Vec<Listener>,
     controller: Option<Listener>,
     /// The name of the listener that Kafka's brokers use among themselves.
-    inter_broker: String,
+    inter_broker_listener_name: String,
     /// Configs that the node needs although the broker does not set them.
-    implied: BTreeMap<&'static str, String>,
+    implied_configs: BTreeMap<&'static str, String>,
     import: Import,
 }
 
@@ -99,7 +99,7 @@ pub fn import_cluster(
     read: ReadFile<'_>,
     users_file: &str,
 ) -> Result<ClusterImport, String> {
-    let inputs::Inputs { mut brokers, controller_ids, jaas_files, is_complete } =
+    let inputs::Inputs { mut brokers, controller_ids, jaas_files, has_all_brokers: is_complete } =
         inputs::read_all(files, host_name, variables, read)?;
     let (mut warnings, mut users) = (Vec::new(), Users::default());
     for broker in &mut brokers {
@@ -111,12 +111,13 @@ pub fn import_cluster(
         users.add_file(text).map_err(|reason| format!("{name}: {reason}"))?;
     }
     cluster::assign_ids(&mut brokers)?;
-    let layout = cluster::Layout::of(&mut brokers, &controller_ids, is_complete, &mut warnings)?;
+    let topology =
+        cluster::ClusterTopology::from_brokers(&mut brokers, &controller_ids, is_complete, &mut warnings)?;
     let mut nodes = BTreeMap::new();
     for (index, mut broker) in brokers.into_iter().enumerate() {
-        broker.write_top_level(layout.rank_on_host(index));
+        broker.write_top_level(topology.index_on_host(index));
         broker.write_listeners(&mut warnings);
-        layout.write(index, &mut broker);
+        topology.write(index, &mut broker);
         if !users.is_empty() {
             broker.write(format_args!("\n[users]\nfirst = {}", quoted(users_file)));
         }
@@ -160,7 +161,7 @@ impl Broker {
 
     /// Takes the first of several equivalent properties that is set, and reports it as converted to `location`.
     fn take(&mut self, names: &[&str], location: &str) -> Option<String> {
-        let (name, value) = names.iter().find_map(|name| self.remaining.remove_entry(*name))?;
+        let (name, value) = names.iter().find_map(|name| self.unhandled_properties.remove_entry(*name))?;
         self.import.converted.insert(name.clone(), location.to_owned());
         names.iter().for_each(|other| self.ignore(other, &format!("{name} takes precedence")));
         Some(value)
@@ -168,13 +169,13 @@ impl Broker {
 
     /// Reports a property as having no effect, if it is set and has not been handled.
     fn ignore(&mut self, name: &str, reason: &str) {
-        if self.remaining.remove(name).is_some() {
+        if self.unhandled_properties.remove(name).is_some() {
             self.import.without_effect.insert(name.to_owned(), reason.to_owned());
         }
     }
 
     fn reject(&mut self, name: &str, remedy: &str) {
-        self.remaining.remove(name);
+        self.unhandled_properties.remove(name);
         self.import.converted.remove(name);
         self.import.unsupported.insert(name.to_owned(), remedy.to_owned());
     }

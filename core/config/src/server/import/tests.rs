@@ -6,7 +6,7 @@ use super::*;
 use crate::cli::StartArgs;
 use crate::server::{ServerConfig, resolve_all};
 
-fn converted(text: &str) -> (Import, Result<ServerConfig, String>) {
+fn import_and_resolve(text: &str) -> (Import, Result<ServerConfig, String>) {
     let import = import(text, "this-host").unwrap();
     let names = all_properties(text).unwrap().into_iter().map(|(name, _)| name);
     for name in names {
@@ -19,7 +19,7 @@ fn converted(text: &str) -> (Import, Result<ServerConfig, String>) {
 
 #[test]
 fn a_combined_node_of_three_becomes_a_valid_node_file() {
-    let (import, config) = converted(
+    let (import, config) = import_and_resolve(
         "process.roles=broker,controller\nnode.id=2\nbroker.rack=a\\\"b\nlog.dirs=/srv/kafka\n\
          controller.quorum.voters=1@k1:9093,2@k2:9093,3@k3:9093\ncontroller.listener.names=CONTROLLER\n\
          listeners=PLAINTEXT://:9092,CONTROLLER://:9093\nadvertised.listeners=PLAINTEXT://k2:9092\n\
@@ -36,20 +36,20 @@ fn a_combined_node_of_three_becomes_a_valid_node_file() {
 
 #[test]
 fn defaults_and_wildcards_are_filled_in_as_kafka_does() {
-    let config = converted("broker.id=0\n").1.unwrap();
+    let config = import_and_resolve("broker.id=0\n").1.unwrap();
     assert_eq!(config.listeners["PLAINTEXT"].advertise.host, "this-host");
     let text = "broker.id=0\nlisteners=IN://:9092,OUT://:9094\n\
                 listener.security.protocol.map=IN:PLAINTEXT,OUT:PLAINTEXT\n";
-    assert_eq!(converted(text).1.unwrap().listeners.keys().collect::<Vec<_>>(), ["IN", "OUT"]);
+    assert_eq!(import_and_resolve(text).1.unwrap().listeners.keys().collect::<Vec<_>>(), ["IN", "OUT"]);
     let text = "node.id=1\nlisteners=PLAINTEXT://[::]:1,C://:2\ncontroller.listener.names=C\n\
                 controller.quorum.bootstrap.servers=localhost:2\n";
-    let (import, config) = converted(text);
+    let (import, config) = import_and_resolve(text);
     assert!(config.unwrap().raft.is_some() && import.unsupported.is_empty());
 }
 
 #[test]
 fn a_secured_broker_never_becomes_an_open_node_and_no_password_is_shown() {
-    let (import, config) = converted(
+    let (import, config) = import_and_resolve(
         "broker.id=1\nzookeeper.connect=z:2181\nlog.dirs=/a/k,/b/k\nlisteners=SASL_SSL://k:9093\n\
          ssl.keystore.location=/k.jks\nssl.keystore.password=secret\nssl.key.password=secret\n\
          sasl.enabled.mechanisms=SCRAM-SHA-512\nauthorizer.class.name=com.example.Own\nsuper.users=User:a;User:b\n\
@@ -107,7 +107,7 @@ fn the_addresses_of_old_brokers_keep_their_meaning() {
         ("advertised.listeners=PLAINTEXT://k:2\nadvertised.host.name=other", "0.0.0.0:9092 k:2"),
     ] {
         assert_eq!(
-            addresses(&converted(&format!("broker.id=1\n{lines}")).1.unwrap(), "PLAINTEXT"),
+            addresses(&import_and_resolve(&format!("broker.id=1\n{lines}")).1.unwrap(), "PLAINTEXT"),
             expected,
             "{lines}"
         );
@@ -115,7 +115,7 @@ fn the_addresses_of_old_brokers_keep_their_meaning() {
 }
 
 #[test]
-fn a_placeholder_is_never_converted_and_opens_nothing() {
+fn placeholders_are_rejected_without_weakening_security() {
     for name in [
         "broker.rack",
         "log.dirs",
@@ -124,17 +124,18 @@ fn a_placeholder_is_never_converted_and_opens_nothing() {
         "listeners",
         "listener.security.protocol.map",
     ] {
-        let (import, config) = converted(&format!("node.id=1\nconfig.providers=env\n{name}=${{env:X}}"));
+        let (import, config) =
+            import_and_resolve(&format!("node.id=1\nconfig.providers=env\n{name}=${{env:X}}"));
         assert!(import.unsupported.keys().eq([name]) && !import.node_file.contains("${"), "{import:?}");
         assert_eq!(config.is_err(), name.starts_with("listener"), "{name}");
     }
-    let (import, config) = converted("node.id=1\nauthorizer.class.name=${env:X}");
+    let (import, config) = import_and_resolve("node.id=1\nauthorizer.class.name=${env:X}");
     assert!(config.unwrap().security.authorization.is_some() && !import.unsupported.is_empty());
 }
 
 #[test]
-fn the_controller_listener_gives_clients_nothing() {
-    let (import, config) = converted(
+fn controller_listener_adds_no_client_listener_or_user() {
+    let (import, config) = import_and_resolve(
         "node.id=1\nlisteners=PLAINTEXT://:9092,CONTROLLER://:9093\ncontroller.listener.names=CONTROLLER\n\
          listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT\n\
          listener.name.controller.sasl.enabled.mechanisms=PLAIN\n\

@@ -29,12 +29,13 @@ impl Users {
 
     /// Takes the users of a broker's client listeners.
     pub(super) fn take_from(&mut self, broker: &mut Broker, has_jaas_file: bool) {
-        let prefixes: Vec<String> = broker.listeners.iter().map(|listener| listener.prefix()).collect();
+        let prefixes: Vec<String> =
+            broker.listeners.iter().map(|listener| listener.config_prefix()).collect();
         let is_client_config = |name: &&String| {
             name.ends_with(".sasl.jaas.config") && prefixes.iter().any(|prefix| name.starts_with(prefix))
         };
-        for name in broker.remaining.keys().filter(is_client_config).cloned().collect::<Vec<_>>() {
-            match self.add_module(&broker.remaining[&name]) {
+        for name in broker.unhandled_properties.keys().filter(is_client_config).cloned().collect::<Vec<_>>() {
+            match self.add_module(&broker.unhandled_properties[&name]) {
                 Ok(0) => broker.ignore(&name, "it names no user"),
                 Ok(_) => drop(broker.take(&[&name], LOCATION)),
                 Err(reason) => broker.reject(&name, &reason),
@@ -49,7 +50,7 @@ impl Users {
         }
         for names in BITNAMI_USER_CONFIGS
             .iter()
-            .filter(|names| names.iter().all(|name| broker.remaining.contains_key(*name)))
+            .filter(|names| names.iter().all(|name| broker.unhandled_properties.contains_key(*name)))
             .collect::<Vec<_>>()
         {
             let [users, passwords] = names.map(|name| broker.take(&[name], LOCATION).unwrap_or_default());
@@ -61,7 +62,7 @@ impl Users {
         }
         if !has_jaas_file
             && broker
-                .remaining
+                .unhandled_properties
                 .get("opts")
                 .is_some_and(|options| options.contains("java.security.auth.login.config"))
         {

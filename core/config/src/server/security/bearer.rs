@@ -3,15 +3,15 @@
 
 use chronik_security::sasl::bearer;
 
-use super::kafka::keys_anywhere;
+use super::kafka::keys_in_any_scope;
 use crate::server::ServerConfigError;
 use crate::server::settings::{Settings, display_key};
 
 /// Default clock skew, in seconds, as in Kafka.
-const SKEW_S: u64 = 30;
+const CLOCK_SKEW_S_DEFAULT: u64 = 30;
 /// Maximum clock skew, in seconds. A larger skew indicates a wrong clock, and allowing it would extend every
 /// token's lifetime by the same amount.
-const SKEW_S_MAX: u64 = 3600;
+const CLOCK_SKEW_S_MAX: u64 = 3600;
 
 /// Keys of `[oauth]` and Kafka's names for them.
 const JWKS: [&str; 2] = ["oauth.jwks", "sasl.oauthbearer.jwks.endpoint.url"];
@@ -26,40 +26,45 @@ impl Settings {
     pub(super) fn bearer(&self, listener: &str) -> Result<bearer::Settings, ServerConfigError> {
         let text =
             |key: &str| Ok(self.text(key).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty()));
-        let jwks = self.one(JWKS, |key| self.jwks(key))?;
-        let issuer = self.one(ISSUER, text)?;
-        let audience = self.one(AUDIENCE, |key| Ok(self.list(key).filter(|list| !list.is_empty())))?;
+        let jwks = self.oauth_setting(JWKS, |key| self.jwks(key))?;
+        let issuer = self.oauth_setting(ISSUER, text)?;
+        let audience =
+            self.oauth_setting(AUDIENCE, |key| Ok(self.list(key).filter(|list| !list.is_empty())))?;
         let missing = [(JWKS, jwks.is_none()), (ISSUER, issuer.is_none())];
-        let missing: Vec<&str> = missing.into_iter().filter(|(_, is)| *is).map(|(keys, _)| keys[0]).collect();
+        let missing: Vec<&str> =
+            missing.into_iter().filter(|(_, is_missing)| *is_missing).map(|(keys, _)| keys[0]).collect();
         let (Some(jwks), Some(issuer)) = (jwks, issuer) else {
             let existing_key = self.values.keys().find(|key| key.starts_with("oauth."));
-            let requested =
+            let mechanisms_key =
                 [&format!("listeners.{listener}.sasl_mechanisms"), "kafka.sasl.enabled.mechanisms"];
-            let requested = requested.into_iter().find(|key| self.text(key).is_some()).unwrap_or_default();
+            let mechanisms_key =
+                mechanisms_key.into_iter().find(|key| self.text(key).is_some()).unwrap_or_default();
             let problem = format!(
                 "listener {listener} enables OAUTHBEARER, but token verification is not configured: add {}",
                 missing.join(", ")
             );
-            return Err(self.error(existing_key.map_or(requested, String::as_str), problem));
+            return Err(self.error(existing_key.map_or(mechanisms_key, String::as_str), problem));
         };
         Ok(bearer::Settings {
             jwks,
             issuer,
             audience: audience.unwrap_or_default(),
-            subject_claim: self.one(SUBJECT_CLAIM, text)?.unwrap_or_else(|| "sub".to_owned()),
-            clock_skew_s: self.one(CLOCK_SKEW_S, |key| self.number(key, 0, SKEW_S_MAX))?.unwrap_or(SKEW_S),
+            subject_claim: self.oauth_setting(SUBJECT_CLAIM, text)?.unwrap_or_else(|| "sub".to_owned()),
+            clock_skew_s: self
+                .oauth_setting(CLOCK_SKEW_S, |key| self.number(key, 0, CLOCK_SKEW_S_MAX))?
+                .unwrap_or(CLOCK_SKEW_S_DEFAULT),
         })
     }
 
     /// Returns the value of a setting that can be given as an `[oauth]` key or as a Kafka config. All
     /// occurrences must have the same value.
-    fn one<T: PartialEq>(
+    fn oauth_setting<T: PartialEq>(
         &self,
-        [own, config]: [&str; 2],
+        [oauth_key, config]: [&str; 2],
         read: impl Fn(&str) -> Result<Option<T>, ServerConfigError>,
     ) -> Result<Option<T>, ServerConfigError> {
-        let mut keys = vec![own.to_owned()];
-        keys.extend(keys_anywhere(self.values.keys(), config));
+        let mut keys = vec![oauth_key.to_owned()];
+        keys.extend(keys_in_any_scope(self.values.keys(), config));
         Ok(self.consistent_value(&keys, read)?.map(|(_, value)| value))
     }
 

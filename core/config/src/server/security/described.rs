@@ -20,13 +20,16 @@ pub(in crate::server) fn rows(config: &SecurityConfig) -> Vec<(&'static str, Str
         row("ssl.truststore.location", Some(trusted.display().to_string()));
         row("ssl.truststore.type", Some(store_type(trusted)));
     }
-    let common_tls_value =
-        |value: fn(&TlsSettings) -> String| common(config, |listener| listener.tls.as_ref().map(value));
+    let common_tls_value = |value: fn(&TlsSettings) -> String| {
+        common_listener_value(config, |listener| listener.tls.as_ref().map(value))
+    };
     row("ssl.client.auth", common_tls_value(|tls| client_auth(tls.client_auth).to_owned()));
-    let is_named = |listener: &ListenerSecurity| listener.protocol == Protocol::Ssl;
-    let mapping = common(config, |listener| is_named(listener).then(|| listener.mapping.clone()));
+    let uses_principal_mapping = |listener: &ListenerSecurity| listener.protocol == Protocol::Ssl;
+    let mapping = common_listener_value(config, |listener| {
+        uses_principal_mapping(listener).then(|| listener.mapping.clone())
+    });
     row("ssl.principal.mapping.rules", mapping);
-    let mechanisms = common(config, |listener| {
+    let mechanisms = common_listener_value(config, |listener| {
         let names: Vec<&str> = listener.mechanisms.iter().map(|mechanism| mechanism.name()).collect();
         (!names.is_empty()).then(|| names.join(","))
     });
@@ -55,7 +58,10 @@ fn store_type(file: &std::path::Path) -> String {
 }
 
 /// Returns the value if it is the same on all listeners that have one.
-fn common(config: &SecurityConfig, value: impl Fn(&ListenerSecurity) -> Option<String>) -> Option<String> {
+fn common_listener_value(
+    config: &SecurityConfig,
+    value: impl Fn(&ListenerSecurity) -> Option<String>,
+) -> Option<String> {
     let mut values = config.listeners.values().filter_map(value);
     let first = values.next()?;
     values.all(|other| other == first).then_some(first)

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use chronik_security::tls::{Files, Passwords, TlsSettings};
 
-use super::kafka::PASSWORDS;
+use super::kafka::PASSWORD_CONFIGS;
 use super::values::{BOOLEANS, VERSIONS};
 use crate::server::ServerConfigError;
 use crate::server::settings::{Settings, display_key};
 
 /// A scope in which files can be configured: the node, or one listener.
-pub(super) struct Level {
+pub(super) struct TlsScope {
     /// The table of the node file.
     pub table: String,
     /// The prefix of Kafka's config names in this scope.
@@ -20,7 +20,7 @@ pub(super) struct Level {
 
 /// The configured files.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Named {
+pub(super) struct ConfiguredTlsFiles {
     /// Certificate and key.
     pub identity: Option<(PathBuf, PathBuf)>,
     pub trusted: Option<PathBuf>,
@@ -28,7 +28,7 @@ pub(super) struct Named {
     pub by_name: Vec<PathBuf>,
 }
 
-impl Level {
+impl TlsScope {
     pub(super) fn for_node() -> Self {
         Self { table: "tls".to_owned(), kafka: "kafka.".to_owned() }
     }
@@ -38,7 +38,7 @@ impl Level {
         Self { table: format!("listeners.{name}"), kafka: format!("kafka.listener.name.{lower}.") }
     }
 
-    fn own(&self, key: &str) -> String {
+    fn node_file_key(&self, key: &str) -> String {
         format!("{}.{key}", self.table)
     }
 
@@ -47,7 +47,7 @@ impl Level {
     }
 }
 
-impl Named {
+impl ConfiguredTlsFiles {
     /// Returns the files for TLS, or `None` if there is no certificate.
     pub(super) fn files(&self) -> Option<Files> {
         let Self { identity, trusted, revoked, by_name } = self.clone();
@@ -56,49 +56,55 @@ impl Named {
 }
 
 impl Settings {
-    /// Resolves the files from `levels`, most specific first. For each file, the first level that sets it
+    /// Resolves the files from `scopes`, most specific first. For each file, the first level that sets it
     /// wins.
-    pub(super) fn named_files(&self, levels: &[Level]) -> Result<Named, ServerConfigError> {
-        let mut named = Named { by_name: self.paths("tls.by_name"), ..Named::default() };
-        for level in levels {
-            if named.identity.is_none() {
-                named.identity = self.identity(level)?;
+    pub(super) fn configured_tls_files(
+        &self,
+        scopes: &[TlsScope],
+    ) -> Result<ConfiguredTlsFiles, ServerConfigError> {
+        let mut configured_files =
+            ConfiguredTlsFiles { by_name: self.paths("tls.by_name"), ..ConfiguredTlsFiles::default() };
+        for scope in scopes {
+            if configured_files.identity.is_none() {
+                configured_files.identity = self.identity(scope)?;
             }
-            if named.trusted.is_none() {
-                let keys = [level.own("trusted"), level.kafka("ssl.truststore.location")];
-                named.trusted = self.consistent_value(&keys, |key| Ok(self.path(key)))?.map(|(_, path)| path);
+            if configured_files.trusted.is_none() {
+                let keys = [scope.node_file_key("trusted"), scope.kafka("ssl.truststore.location")];
+                configured_files.trusted =
+                    self.consistent_value(&keys, |key| Ok(self.path(key)))?.map(|(_, path)| path);
             }
-            named.revoked = named.revoked.or_else(|| self.path(&level.own("revoked")));
+            configured_files.revoked =
+                configured_files.revoked.or_else(|| self.path(&scope.node_file_key("revoked")));
         }
-        if named.revoked.is_some() && named.trusted.is_none() {
-            let keys: Vec<String> = levels.iter().map(|level| level.own("revoked")).collect();
+        if configured_files.revoked.is_some() && configured_files.trusted.is_none() {
+            let keys: Vec<String> = scopes.iter().map(|scope| scope.node_file_key("revoked")).collect();
             let key = keys.iter().find(|key| self.path(key).is_some()).map_or("tls.revoked", String::as_str);
             let problem =
                 format!("{key} lists revoked certificates, but no CA is trusted: add tls.trusted = FILE");
             return Err(self.error(key, problem));
         }
-        Ok(named)
+        Ok(configured_files)
     }
 
-    /// Adds the passwords of the files that `levels` name. As in Kafka, each config is looked up on its own.
+    /// Adds the passwords of the files that `scopes` name. As in Kafka, each config is looked up on its own.
     pub(super) fn add_passwords(
         &self,
-        levels: &[Level],
+        scopes: &[TlsScope],
         passwords: &mut Passwords,
     ) -> Result<(), ServerConfigError> {
         let [store, key, trust] =
-            PASSWORDS.map(|config| levels.iter().find_map(|level| self.text(&level.kafka(config))));
-        let Named { identity, trusted, by_name, .. } = self.named_files(levels)?;
+            PASSWORD_CONFIGS.map(|config| scopes.iter().find_map(|scope| self.text(&scope.kafka(config))));
+        let ConfiguredTlsFiles { identity, trusted, by_name, .. } = self.configured_tls_files(scopes)?;
         let identities = identity.into_iter().flat_map(<[PathBuf; 2]>::from).chain(by_name);
         identities.for_each(|file| passwords.add(&file, store, key));
         trusted.iter().for_each(|file| passwords.add(file, trust, None));
         Ok(())
     }
 
-    /// Resolves from `levels` the TLS settings that exist only under Kafka's names.
-    pub(super) fn tls_choices(&self, levels: &[Level]) -> Result<TlsSettings, ServerConfigError> {
+    /// Resolves from `scopes` the TLS settings that exist only under Kafka's names.
+    pub(super) fn tls_options(&self, scopes: &[TlsScope]) -> Result<TlsSettings, ServerConfigError> {
         let key = |config: &str| {
-            let keys = levels.iter().map(|level| level.kafka(config));
+            let keys = scopes.iter().map(|scope| scope.kafka(config));
             keys.into_iter().find(|key| self.text(key).is_some()).unwrap_or_default()
         };
         let defaults = TlsSettings::default();
@@ -112,8 +118,8 @@ impl Settings {
     }
 
     /// The certificate and the key of one level.
-    fn identity(&self, level: &Level) -> Result<Option<(PathBuf, PathBuf)>, ServerConfigError> {
-        let names = [level.own("certificate"), level.own("key")];
+    fn identity(&self, scope: &TlsScope) -> Result<Option<(PathBuf, PathBuf)>, ServerConfigError> {
+        let names = [scope.node_file_key("certificate"), scope.node_file_key("key")];
         let pair = match [self.path(&names[0]), self.path(&names[1])] {
             [Some(certificate), Some(key)] => Some((certificate, key)),
             [None, None] => None,
@@ -128,7 +134,7 @@ impl Settings {
                 return Err(self.error(present, problem));
             }
         };
-        let store_key = level.kafka("ssl.keystore.location");
+        let store_key = scope.kafka("ssl.keystore.location");
         let store = self.path(&store_key).map(|store| (store.clone(), store));
         match (pair, store) {
             (Some(pair), Some(store)) if pair != store => {

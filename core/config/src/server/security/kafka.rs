@@ -14,7 +14,7 @@ pub(super) const ALLOW_EVERYONE_IF_NO_ACL: &str = "allow.everyone.if.no.acl.foun
 const AUTHORIZER_CONFIGS: [&str; 2] = [SUPER_USERS, ALLOW_EVERYONE_IF_NO_ACL];
 
 /// Configs that are kept out of the node's broker configs, so that they are never reported.
-pub(super) const PASSWORDS: [&str; 3] =
+pub(super) const PASSWORD_CONFIGS: [&str; 3] =
     ["ssl.keystore.password", "ssl.key.password", "ssl.truststore.password"];
 
 /// Configs that can be set per listener.
@@ -60,7 +60,7 @@ pub(in crate::server) fn check(
     value: &str,
     listeners: &[String],
 ) -> Result<Option<String>, String> {
-    if AUTHORIZER_CONFIGS.contains(&name) || PASSWORDS.contains(&name) {
+    if AUTHORIZER_CONFIGS.contains(&name) || PASSWORD_CONFIGS.contains(&name) {
         return Ok(None);
     }
     let Some(rest) = name.strip_prefix("listener.name.") else {
@@ -93,9 +93,10 @@ pub(in crate::server) fn check(
 }
 
 /// Returns all keys, with any listener or mechanism prefix, that set a node-wide config.
-pub(super) fn keys_anywhere<'a>(keys: impl Iterator<Item = &'a String>, config: &str) -> Vec<String> {
-    let (whole, end) = (format!("kafka.{config}"), format!(".{config}"));
-    let is_match =
-        |key: &&String| **key == whole || (key.starts_with("kafka.listener.name.") && key.ends_with(&end));
+pub(super) fn keys_in_any_scope<'a>(keys: impl Iterator<Item = &'a String>, config: &str) -> Vec<String> {
+    let (node_wide_key, suffix) = (format!("kafka.{config}"), format!(".{config}"));
+    let is_match = |key: &&String| {
+        **key == node_wide_key || (key.starts_with("kafka.listener.name.") && key.ends_with(&suffix))
+    };
     keys.filter(is_match).cloned().collect()
 }

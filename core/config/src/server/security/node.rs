@@ -7,7 +7,7 @@ use chronik_security::client::Protocol;
 use chronik_security::sasl::Mechanism;
 use chronik_security::tls::{ClientAuth, Passwords, TlsSettings};
 
-use super::files::{Level, Named};
+use super::files::{ConfiguredTlsFiles, TlsScope};
 use super::kafka::{ALLOW_EVERYONE_IF_NO_ACL, SUPER_USERS};
 use super::values::{BOOLEANS, PEER_TLS_MODES};
 use super::{AuthorizationConfig, LinksConfig, LinksMode, ListenerLimits, SecurityConfig};
@@ -15,7 +15,7 @@ use crate::server::settings::{Settings, display_key};
 use crate::server::{DEFAULT_LISTENER, ServerConfigError};
 
 /// Prefix of every principal.
-const USER: &str = "User:";
+const USER_PREFIX: &str = "User:";
 
 impl Settings {
     /// Builds the node's security configuration, without the warnings. `protocols` has each listener's
@@ -32,17 +32,17 @@ impl Settings {
         listeners.retain(|_, listener| listener.protocol != Protocol::Plaintext);
         let oauth_listener = listeners.iter().find(|(_, of)| of.mechanisms.contains(&Mechanism::OauthBearer));
         let bearer = oauth_listener.map(|(name, _)| self.bearer(name)).transpose()?;
-        let named = self.named_files(&[Level::for_node()])?;
+        let configured_files = self.configured_tls_files(&[TlsScope::for_node()])?;
         let mut passwords = Passwords::default();
-        self.add_passwords(&[Level::for_node()], &mut passwords)?;
+        self.add_passwords(&[TlsScope::for_node()], &mut passwords)?;
         for name in listeners.keys() {
-            self.add_passwords(&[Level::for_listener(name), Level::for_node()], &mut passwords)?;
+            self.add_passwords(&[TlsScope::for_listener(name), TlsScope::for_node()], &mut passwords)?;
         }
         Ok(SecurityConfig {
             passwords,
-            links: self.peer_security(&named)?,
-            admin: self.http_tls("tls.admin", &named)?,
-            console: self.http_tls("tls.console", &named)?,
+            links: self.peer_security(&configured_files)?,
+            admin: self.http_tls("tls.admin", &configured_files)?,
+            console: self.http_tls("tls.console", &configured_files)?,
             authorization: self.authorization()?,
             bearer,
             first_users: self.path("users.first"),
@@ -54,7 +54,7 @@ impl Settings {
                 .chain([DEFAULT_LISTENER])
                 .filter_map(|name| self.limits(name))
                 .collect(),
-            trusted: named.trusted,
+            trusted: configured_files.trusted,
             listeners,
             warnings: Vec::new(),
         })
@@ -63,7 +63,7 @@ impl Settings {
     /// Returns a listener's own connection limits. Non-numeric values are rejected when the `[kafka]` configs
     /// are validated.
     fn limits(&self, listener: &str) -> Option<(String, ListenerLimits)> {
-        let prefix = Level::for_listener(listener).kafka;
+        let prefix = TlsScope::for_listener(listener).kafka;
         let number = |config: &str| self.text(&format!("{prefix}{config}"))?.trim().parse().ok();
         let limits = ListenerLimits {
             connections: number("max.connections"),
@@ -72,10 +72,10 @@ impl Settings {
         (limits != ListenerLimits::default()).then(|| (listener.to_owned(), limits))
     }
 
-    fn peer_security(&self, named: &Named) -> Result<LinksConfig, ServerConfigError> {
+    fn peer_security(&self, configured_files: &ConfiguredTlsFiles) -> Result<LinksConfig, ServerConfigError> {
         let mode = self.keyword("tls.links", PEER_TLS_MODES)?.unwrap_or_default();
-        let files = named.files();
-        let missing = match (&files, &named.trusted) {
+        let files = configured_files.files();
+        let missing = match (&files, &configured_files.trusted) {
             (None, _) => "a certificate: add tls.certificate and tls.key",
             (_, None) => "the CA that signs the other nodes' certificates: add tls.trusted",
             _ => "",
@@ -89,22 +89,26 @@ impl Settings {
 
     /// Returns the TLS settings of the HTTP port that `key` secures. Client certificates are optional, and requested only
     /// if a CA is trusted.
-    fn http_tls(&self, key: &str, named: &Named) -> Result<Option<TlsSettings>, ServerConfigError> {
+    fn http_tls(
+        &self,
+        key: &str,
+        configured_files: &ConfiguredTlsFiles,
+    ) -> Result<Option<TlsSettings>, ServerConfigError> {
         if self.keyword(key, BOOLEANS)? != Some(true) {
             return Ok(None);
         }
-        let Some(files) = named.files() else {
+        let Some(files) = configured_files.files() else {
             let problem = format!("{key} = true needs a certificate: add tls.certificate and tls.key");
             return Err(self.error(key, problem));
         };
         let client_auth = if files.trusted.is_some() { ClientAuth::Requested } else { ClientAuth::None };
-        Ok(Some(TlsSettings { files, client_auth, ..self.tls_choices(&[Level::for_node()])? }))
+        Ok(Some(TlsSettings { files, client_auth, ..self.tls_options(&[TlsScope::for_node()])? }))
     }
 
     /// Returns the ACL settings. Any key of `[authorization]`, or the authorizer class, enables ACLs.
     fn authorization(&self) -> Result<Option<AuthorizationConfig>, ServerConfigError> {
         let class_key = "kafka.authorizer.class.name";
-        let (super_users, open) =
+        let (super_users, allow_everyone_key) =
             (format!("kafka.{SUPER_USERS}"), format!("kafka.{ALLOW_EVERYONE_IF_NO_ACL}"));
         let is_authorization_key =
             |key: &&String| *key == "authorization" || key.starts_with("authorization.");
@@ -116,8 +120,9 @@ impl Settings {
                 return Err(self.error(class_key, problem));
             }
             None | Some("") if !has_authorization_keys => {
-                let without_effect = [&super_users, &open].into_iter().find(|key| self.text(key).is_some());
-                return match without_effect {
+                let ineffective_key =
+                    [&super_users, &allow_everyone_key].into_iter().find(|key| self.text(key).is_some());
+                return match ineffective_key {
                     None => Ok(None),
                     Some(key) => {
                         let problem = format!(
@@ -130,10 +135,12 @@ impl Settings {
             }
             _ => {}
         }
-        let switches = ["authorization.allow_everyone_if_no_acl_found".to_owned(), open];
-        let allow_everyone = self.consistent_value(&switches, |key| self.keyword(key, BOOLEANS))?;
-        let names = ["authorization.super_users".to_owned(), super_users];
-        let super_users = self.consistent_value(&names, |key| self.super_users(key))?;
+        let allow_everyone_keys =
+            ["authorization.allow_everyone_if_no_acl_found".to_owned(), allow_everyone_key];
+        let allow_everyone =
+            self.consistent_value(&allow_everyone_keys, |key| self.keyword(key, BOOLEANS))?;
+        let super_user_keys = ["authorization.super_users".to_owned(), super_users];
+        let super_users = self.consistent_value(&super_user_keys, |key| self.super_users(key))?;
         let rules = AuthorizerRules {
             super_users: super_users.map_or_else(Vec::new, |(_, users)| users),
             allow_everyone_if_no_acl_found: allow_everyone.is_some_and(|(_, allow_everyone)| allow_everyone),
@@ -147,7 +154,7 @@ impl Settings {
         let Some(text) = self.text(key) else { return Ok(None) };
         let users = split_at_semicolons(text);
         for user in &users {
-            let problem = match user.strip_prefix(USER) {
+            let problem = match user.strip_prefix(USER_PREFIX) {
                 Some(name) if name.trim().is_empty() => "the name after User: is missing".to_owned(),
                 Some(name) if name.contains(",User:") => {
                     "separate users with ';', because certificate subjects contain commas".to_owned()
@@ -155,7 +162,7 @@ impl Settings {
                 Some(_) => continue,
                 None => {
                     let name = user.split_once(':').map_or(user.as_str(), |(_, name)| name);
-                    format!("write {USER}{}", name.trim())
+                    format!("write {USER_PREFIX}{}", name.trim())
                 }
             };
             return Err(self.error(key, format!("{} = {user}: {problem}", display_key(key))));

@@ -18,7 +18,7 @@ mod listeners;
 mod mistakes;
 
 /// The manual's node file for a secured node.
-pub(super) const SECURED: &str = r#"
+pub(super) const SECURED_NODE_FILE: &str = r#"
 node_id = 1
 data_dir = "/var/lib/chronik"
 
@@ -80,8 +80,8 @@ pub(super) fn variables(variables: &[(&str, &str)]) -> BTreeMap<String, String> 
 }
 
 #[test]
-fn the_manuals_secured_node_is_read() {
-    let config = from_file(SECURED).unwrap();
+fn parses_the_documented_secured_node_file() {
+    let config = from_file(SECURED_NODE_FILE).unwrap();
     let security = &config.security;
     assert_eq!(security.warnings, Vec::<String>::new());
 
@@ -141,20 +141,22 @@ fn any_authorization_setting_enables_acls() {
     let flags = StartArgs { super_users: Some("User:a; User:CN=b,O=c".into()), ..StartArgs::default() };
     let config = resolve(None, &BTreeMap::new(), &flags).unwrap();
     assert_eq!(config.security.authorization.unwrap().rules.super_users, ["User:a", "User:CN=b,O=c"]);
-    let given = variables(&[("CHRONIK_ENFORCE_ACLS", "false")]);
-    let config = resolve(None, &given, &StartArgs::default()).unwrap();
+    let env_variables = variables(&[("CHRONIK_ENFORCE_ACLS", "false")]);
+    let config = resolve(None, &env_variables, &StartArgs::default()).unwrap();
     assert!(!config.security.authorization.unwrap().enforce);
 }
 
 #[test]
 fn paths_are_relative_to_the_node_file_or_the_working_directory() {
-    let moved = resolve(Some(("conf/node.toml", SECURED)), &BTreeMap::new(), &StartArgs::default()).unwrap();
-    let files = moved.security.links.files.unwrap();
+    let relative_config =
+        resolve(Some(("conf/node.toml", SECURED_NODE_FILE)), &BTreeMap::new(), &StartArgs::default())
+            .unwrap();
+    let files = relative_config.security.links.files.unwrap();
     assert_eq!(files.certificate, PathBuf::from("conf/tls/node.pem"));
     assert_eq!(files.key, PathBuf::from("/etc/chronik/node.key"));
-    let given = variables(&[("CHRONIK_TLS_CERTIFICATE", "other.pem")]);
+    let env_variables = variables(&[("CHRONIK_TLS_CERTIFICATE", "other.pem")]);
     let flags = StartArgs { tls_key: Some("other.key".into()), ..StartArgs::default() };
-    let config = resolve(Some(("conf/node.toml", SECURED)), &given, &flags).unwrap();
+    let config = resolve(Some(("conf/node.toml", SECURED_NODE_FILE)), &env_variables, &flags).unwrap();
     let files = config.security.links.files.unwrap();
     assert_eq!((files.certificate, files.key), (PathBuf::from("other.pem"), PathBuf::from("other.key")));
     let local = "[listeners.C]\nbind = \"127.0.0.1:1\"\nsecurity_protocol = \"SASL_PLAINTEXT\"\nsasl_mechanisms = \"OAUTHBEARER\"\n\
@@ -172,7 +174,7 @@ fn paths_are_relative_to_the_node_file_or_the_working_directory() {
 
 #[test]
 fn questionable_settings_get_one_warning_each() {
-    let open = "[bind]\nkafka = \"0.0.0.0:9092\"\n[advertise]\nkafka = \"h:9092\"\n";
+    let unauthenticated_listener = "[bind]\nkafka = \"0.0.0.0:9092\"\n[advertise]\nkafka = \"h:9092\"\n";
     let certificate = "[tls]\ncertificate = \"c\"\nkey = \"k\"\ntrusted = \"t\"\n";
     let node = "[bind]\nraft = \"127.0.0.1:5001\"\n[authorization]\nsuper_users = \"User:a\"\n";
     let tokens = "[listeners.T]\nbind = \"127.0.0.1:1\"\nsecurity_protocol = \"SASL_PLAINTEXT\"\nsasl_mechanisms = \"OAUTHBEARER\"\n\
@@ -181,11 +183,11 @@ fn questionable_settings_get_one_warning_each() {
                  [kafka]\n\"ssl.client.auth\" = \"required\"\n";
     for (text, expected) in [
         (
-            open.to_owned(),
+            unauthenticated_listener.to_owned(),
             "unauthenticated clients have full access on these listeners: PLAINTEXT (0.0.0.0:9092)",
         ),
         (
-            format!("{open}[authorization]\nsuper_users = \"User:a\""),
+            format!("{unauthenticated_listener}[authorization]\nsuper_users = \"User:a\""),
             "have the permissions of User:ANONYMOUS",
         ),
         (certificate.to_owned(), "the certificate of [tls] is not used"),
@@ -216,7 +218,7 @@ fn questionable_settings_get_one_warning_each() {
 
 #[test]
 fn tokens_without_an_audience_are_accepted_with_a_warning() {
-    let security = security(&SECURED.replace("audience = [\"chronik\", \"kafka\"]\n", ""));
+    let security = security(&SECURED_NODE_FILE.replace("audience = [\"chronik\", \"kafka\"]\n", ""));
     assert_eq!(security.warnings.len(), 1, "{:?}", security.warnings);
     assert!(security.warnings[0].starts_with("oauth.audience is not set"), "{:?}", security.warnings);
 }
@@ -224,7 +226,7 @@ fn tokens_without_an_audience_are_accepted_with_a_warning() {
 #[test]
 fn a_tilde_in_the_node_file_is_the_home_directory() {
     let Some(home) = std::env::home_dir() else { return };
-    let text = SECURED.replace("/var/lib/chronik", "~/data").replace("users.txt", "~/users.txt");
+    let text = SECURED_NODE_FILE.replace("/var/lib/chronik", "~/data").replace("users.txt", "~/users.txt");
     let config = from_file(&format!("wal_dir = \"~/wal\"{text}")).unwrap();
     assert_eq!((config.data_dir, config.wal_dir), (home.join("data"), Some(home.join("wal"))));
     assert_eq!(config.security.first_users, Some(home.join("users.txt")));

@@ -76,14 +76,15 @@ impl Settings {
         words: &Keywords<T>,
     ) -> Result<Option<Vec<T>>, ServerConfigError> {
         let Some(text) = self.text(key) else { return Ok(None) };
-        let mut suggestion = Vec::new();
+        let mut parsed_values = Vec::new();
         for word in split_list(text) {
-            let one = parse_keyword(word, words).map_err(|problem| self.invalid_value(key, &problem))?;
-            if !suggestion.contains(&one) {
-                suggestion.push(one);
+            let parsed_value =
+                parse_keyword(word, words).map_err(|problem| self.invalid_value(key, &problem))?;
+            if !parsed_values.contains(&parsed_value) {
+                parsed_values.push(parsed_value);
             }
         }
-        Ok(Some(suggestion))
+        Ok(Some(parsed_values))
     }
 
     /// Parses a setting as a list of strings.
@@ -95,15 +96,15 @@ impl Settings {
     /// that file, so that a directory with all the files can be moved. Any other relative path is relative to
     /// the working directory.
     pub(in crate::server) fn path(&self, key: &str) -> Option<PathBuf> {
-        self.path_in(key, self.text(key)?.trim())
+        self.resolve_path(key, self.text(key)?.trim())
     }
 
     /// Parses a setting as a list of paths, resolved like a single path.
     pub(super) fn paths(&self, key: &str) -> Vec<PathBuf> {
-        self.list(key).iter().flatten().filter_map(|text| self.path_in(key, text)).collect()
+        self.list(key).iter().flatten().filter_map(|text| self.resolve_path(key, text)).collect()
     }
 
-    fn path_in(&self, key: &str, text: &str) -> Option<PathBuf> {
+    fn resolve_path(&self, key: &str, text: &str) -> Option<PathBuf> {
         let (_, origin) = self.values.get(key)?;
         let base_dir = match origin {
             Origin::File(file, _) => Path::new(file).parent(),

@@ -14,13 +14,13 @@ use crate::server::ServerConfig;
 pub(in crate::server) fn warnings(config: &ServerConfig) -> Vec<String> {
     let all = [
         unauthenticated_listeners(config),
-        misnamed(config),
-        open_tokens(config),
-        any_audience(config),
+        misnamed_listener(config),
+        tokens_without_tls(config),
+        missing_audience(config),
         client_auth_ignored(config),
         plaintext_peers(config),
-        lists(config),
-        unused(config),
+        ineffective_acl_settings(config),
+        unused_certificate(config),
     ];
     all.into_iter().flatten().collect()
 }
@@ -35,26 +35,27 @@ fn unauthenticated_listeners(config: &ServerConfig) -> Option<String> {
     let is_unauthenticated = |name: &String, bind: &Endpoint| {
         !is_loopback(&bind.host) && !config.security.listeners.get(name).is_some_and(authenticates_clients)
     };
-    let open = config.listeners.iter().filter(|(name, listener)| is_unauthenticated(name, &listener.bind));
-    let open: Vec<String> = open
+    let exposed_listeners =
+        config.listeners.iter().filter(|(name, listener)| is_unauthenticated(name, &listener.bind));
+    let exposed_listeners: Vec<String> = exposed_listeners
         .map(|(name, listener)| format!("{name} ({}:{})", listener.bind.host, listener.bind.port))
         .collect();
     let permissions = match &config.security.authorization {
         Some(authorization) if authorization.enforce => "have the permissions of User:ANONYMOUS",
         _ => "have full access",
     };
-    (!open.is_empty()).then(|| {
+    (!exposed_listeners.is_empty()).then(|| {
         format!(
             "unauthenticated clients {permissions} on these listeners: {}; set a security_protocol with SASL, or \
              restrict network access to them",
-            open.join(", ")
+            exposed_listeners.join(", ")
         )
     })
 }
 
 /// Warns about a plaintext listener named after a secure protocol. In Kafka, such a name would select the
 /// protocol.
-fn misnamed(config: &ServerConfig) -> Option<String> {
+fn misnamed_listener(config: &ServerConfig) -> Option<String> {
     let is_misnamed = |name: &&String| {
         let protocol = Protocol::from_name(name).unwrap_or_default();
         protocol != Protocol::Plaintext && !config.security.listeners.contains_key(*name)
@@ -66,18 +67,18 @@ fn misnamed(config: &ServerConfig) -> Option<String> {
     ))
 }
 
-fn open_tokens(config: &ServerConfig) -> Option<String> {
-    let is_unauthenticated = |(_, security): &(&String, &ListenerSecurity)| {
+fn tokens_without_tls(config: &ServerConfig) -> Option<String> {
+    let accepts_tokens_without_tls = |(_, security): &(&String, &ListenerSecurity)| {
         !security.protocol.has_tls() && security.mechanisms.contains(&Mechanism::OauthBearer)
     };
-    let (name, _) = config.security.listeners.iter().find(is_unauthenticated)?;
+    let (name, _) = config.security.listeners.iter().find(accepts_tokens_without_tls)?;
     Some(format!(
         "listener {name} accepts bearer tokens without TLS, so an intercepted token can be reused; set its \
          security_protocol to SASL_SSL"
     ))
 }
 
-fn any_audience(config: &ServerConfig) -> Option<String> {
+fn missing_audience(config: &ServerConfig) -> Option<String> {
     config.security.bearer.as_ref().filter(|bearer| bearer.audience.is_empty())?;
     Some(
         "oauth.audience is not set: tokens that the issuer created for any other service are accepted too"
@@ -117,7 +118,7 @@ fn plaintext_peers(config: &ServerConfig) -> Option<String> {
     })
 }
 
-fn lists(config: &ServerConfig) -> Option<String> {
+fn ineffective_acl_settings(config: &ServerConfig) -> Option<String> {
     let authorization = config.security.authorization.as_ref()?;
     if !authorization.enforce {
         let message = "ACLs are not enforced, because authorization.enforce is false: denied operations are only \
@@ -132,7 +133,7 @@ fn lists(config: &ServerConfig) -> Option<String> {
 }
 
 /// Warns about a certificate that nothing uses.
-fn unused(config: &ServerConfig) -> Option<String> {
+fn unused_certificate(config: &ServerConfig) -> Option<String> {
     let SecurityConfig { listeners, links, admin, console, .. } = &config.security;
     let is_used = listeners.values().any(|listener| listener.protocol.has_tls())
         || links.mode != LinksMode::Plain

@@ -55,40 +55,40 @@ impl GroupCoordinator {
         client_host: &str,
         request: &JoinGroupRequest,
     ) {
-        let joining = JoinContext { waiter, client_id, client_host, request };
-        let allowed = self.config.min_session_timeout_ms..=self.config.max_session_timeout_ms;
-        if !allowed.contains(&request.session_timeout_ms) {
-            return self.reject_join(&joining, ResponseError::InvalidSessionTimeout);
+        let context = JoinContext { waiter, client_id, client_host, request };
+        let session_timeout_range = self.config.min_session_timeout_ms..=self.config.max_session_timeout_ms;
+        if !session_timeout_range.contains(&request.session_timeout_ms) {
+            return self.reject_join(&context, ResponseError::InvalidSessionTimeout);
         }
-        let Some(mut group) = self.take(&request.group_id) else {
-            return self.join_new_group(&joining);
+        let Some(mut group) = self.take_group(&request.group_id) else {
+            return self.join_new_group(&context);
         };
-        self.join_existing_group(&mut group, &joining);
-        self.put(group);
+        self.join_existing_group(&mut group, &context);
+        self.put_group(group);
     }
 
-    fn join_new_group(&mut self, joining: &JoinContext<'_>) {
-        if !joining.request.member_id.is_empty() {
-            return self.reject_join(joining, ResponseError::UnknownMemberId);
+    fn join_new_group(&mut self, context: &JoinContext<'_>) {
+        if !context.request.member_id.is_empty() {
+            return self.reject_join(context, ResponseError::UnknownMemberId);
         }
         if self.groups.len() >= GROUPS_MAX {
-            return self.reject_join(joining, ResponseError::CoordinatorNotAvailable);
+            return self.reject_join(context, ResponseError::CoordinatorNotAvailable);
         }
-        let mut group = Group::new(joining.request.group_id.as_str().into(), self.clock.wall_ms);
+        let mut group = Group::new(context.request.group_id.as_str().into(), self.clock.wall_ms);
         let value = group.to_record(&Default::default());
-        self.join_new_member(&mut group, joining);
+        self.join_new_member(&mut group, context);
         if group.members.is_empty() && group.pending_members.is_empty() {
             return;
         }
         // Persist the group's existence. Kafka also writes this record before the group has members.
         let change = Change::Group { group: group.id.clone(), value: Some(value) };
-        let created = Completion::GroupCreated { group: group.id.clone() };
-        self.put(group);
-        self.append(vec![change], created);
+        let completion = Completion::GroupCreated { group: group.id.clone() };
+        self.put_group(group);
+        self.append(vec![change], completion);
     }
 
-    fn join_existing_group(&mut self, group: &mut Group, joining: &JoinContext<'_>) {
-        let member_id = joining.request.member_id.as_str();
+    fn join_existing_group(&mut self, group: &mut Group, context: &JoinContext<'_>) {
+        let member_id = context.request.member_id.as_str();
         if !self.has_capacity(group, member_id) {
             if let Some(member) = group.remove(member_id) {
                 self.end_session(group, member_id);
@@ -96,17 +96,17 @@ impl GroupCoordinator {
                 self.complete_join_if_all_joined(group);
             }
             let rejected = join_error(StrBytes::new(), ResponseError::GroupMaxSizeReached);
-            return self.reply_join(joining.waiter, rejected);
+            return self.reply_join(context.waiter, rejected);
         }
         if member_id.is_empty() {
-            self.join_new_member(group, joining);
+            self.join_new_member(group, context);
         } else {
-            self.join_known_member(group, joining);
+            self.join_known_member(group, context);
         }
     }
 
     /// `group.max.size`
-    pub(crate) fn size_max(&self) -> usize {
+    pub(crate) fn group_size_max(&self) -> usize {
         usize::try_from(self.config.max_size).unwrap_or(0)
     }
 
@@ -118,90 +118,90 @@ impl GroupCoordinator {
             State::PreparingRebalance => {
                 let member = group.members.get(member_id);
                 member.is_some_and(|member| member.awaiting_join.is_some())
-                    || group.awaiting_join_count() < self.size_max()
+                    || group.awaiting_join_count() < self.group_size_max()
             }
             State::CompletingRebalance | State::Stable => {
-                group.members.contains_key(member_id) || group.members.len() < self.size_max()
+                group.members.contains_key(member_id) || group.members.len() < self.group_size_max()
             }
         }
     }
 
-    fn reject_join(&mut self, joining: &JoinContext<'_>, error: ResponseError) {
-        self.reply_join(joining.waiter, join_error(joining.request.member_id.clone(), error));
+    fn reject_join(&mut self, context: &JoinContext<'_>, error: ResponseError) {
+        self.reply_join(context.waiter, join_error(context.request.member_id.clone(), error));
     }
 
     /// Handles a JoinGroup without a member id.
-    fn join_new_member(&mut self, group: &mut Group, joining: &JoinContext<'_>) {
-        let request = joining.request;
+    fn join_new_member(&mut self, group: &mut Group, context: &JoinContext<'_>) {
+        let request = context.request;
         if group.state == State::Dead {
-            return self.reject_join(joining, ResponseError::CoordinatorNotAvailable);
+            return self.reject_join(context, ResponseError::CoordinatorNotAvailable);
         }
         if !group.supports(&request.protocol_type, &protocols_of(&request.protocols)) {
-            return self.reject_join(joining, ResponseError::InconsistentGroupProtocol);
+            return self.reject_join(context, ResponseError::InconsistentGroupProtocol);
         }
-        let prefix = joining.instance_id().unwrap_or(joining.client_id);
+        let prefix = context.instance_id().unwrap_or(context.client_id);
         let member_id: Name = format!("{prefix}-{}", self.random_id()).into();
-        if let Some(instance_id) = joining.instance_id() {
+        if let Some(instance_id) = context.instance_id() {
             return match group.static_member_id(instance_id).cloned() {
-                Some(former_id) => self.rejoin_static_member(group, joining, &former_id, &member_id),
-                None => self.add_member(group, joining, member_id),
+                Some(previous_id) => self.rejoin_static_member(group, context, &previous_id, &member_id),
+                None => self.add_member(group, context, member_id),
             };
         }
-        if joining.waiter.version < VERSION_WITH_MEMBER_ID_REQUIRED {
-            return self.add_member(group, joining, member_id);
+        if context.waiter.version < VERSION_WITH_MEMBER_ID_REQUIRED {
+            return self.add_member(group, context, member_id);
         }
         if group.pending_members.len() >= PENDING_MEMBERS_MAX {
-            return self.reject_join(joining, ResponseError::CoordinatorNotAvailable);
+            return self.reject_join(context, ResponseError::CoordinatorNotAvailable);
         }
         let response = join_error(to_str_bytes(&member_id), ResponseError::MemberIdRequired);
         group.pending_members.insert(member_id.clone());
         let session_timeout_ms = u64::try_from(request.session_timeout_ms).unwrap_or(0);
         self.schedule_session(group, &member_id, session_timeout_ms);
-        self.reply_join(joining.waiter, response);
+        self.reply_join(context.waiter, response);
     }
 
     /// Handles a JoinGroup with a member id.
-    fn join_known_member(&mut self, group: &mut Group, joining: &JoinContext<'_>) {
-        let request = joining.request;
+    fn join_known_member(&mut self, group: &mut Group, context: &JoinContext<'_>) {
+        let request = context.request;
         let protocols = protocols_of(&request.protocols);
         if group.state == State::Dead {
-            return self.reject_join(joining, ResponseError::CoordinatorNotAvailable);
+            return self.reject_join(context, ResponseError::CoordinatorNotAvailable);
         }
         if !group.supports(&request.protocol_type, &protocols) {
-            return self.reject_join(joining, ResponseError::InconsistentGroupProtocol);
+            return self.reject_join(context, ResponseError::InconsistentGroupProtocol);
         }
         if group.pending_members.contains(request.member_id.as_str()) {
-            if joining.instance_id().is_some() {
+            if context.instance_id().is_some() {
                 // Static members are never pending. Kafka fails this request with an internal error.
-                return self.reject_join(joining, ResponseError::UnknownMemberId);
+                return self.reject_join(context, ResponseError::UnknownMemberId);
             }
-            return self.add_member(group, joining, request.member_id.as_str().into());
+            return self.add_member(group, context, request.member_id.as_str().into());
         }
-        if let Err(error) = group.check_member(&request.member_id, joining.instance_id()) {
-            return self.reject_join(joining, error);
+        if let Err(error) = group.check_member(&request.member_id, context.instance_id()) {
+            return self.reject_join(context, error);
         }
         let Some(member) = group.members.get(request.member_id.as_str()) else { return };
         let has_changed = member.protocols != protocols;
         let is_leader = group.is_leader(&member.id);
         match group.state {
-            State::PreparingRebalance => self.rejoin_member(group, joining),
-            State::CompletingRebalance if has_changed => self.rejoin_member(group, joining),
+            State::PreparingRebalance => self.rejoin_member(group, context),
+            State::CompletingRebalance if has_changed => self.rejoin_member(group, context),
             // A leader that rejoins a stable group is requesting a rebalance: the topics may have changed
             // even though its metadata has not.
-            State::Stable if has_changed || is_leader => self.rejoin_member(group, joining),
+            State::Stable if has_changed || is_leader => self.rejoin_member(group, context),
             // The member missed the JoinGroup response for this generation or is retrying, so send the
             // response again.
             State::CompletingRebalance | State::Stable => {
-                let members = if is_leader { group.joined_members() } else { Vec::new() };
+                let members = if is_leader { group.join_response_members() } else { Vec::new() };
                 let response = join_response(group, &request.member_id).with_members(members);
-                self.reply_join(joining.waiter, response);
+                self.reply_join(context.waiter, response);
             }
-            State::Empty | State::Dead => self.reject_join(joining, ResponseError::UnknownMemberId),
+            State::Empty | State::Dead => self.reject_join(context, ResponseError::UnknownMemberId),
         }
     }
 
-    fn add_member(&mut self, group: &mut Group, joining: &JoinContext<'_>, member_id: Name) {
-        let request = joining.request;
+    fn add_member(&mut self, group: &mut Group, context: &JoinContext<'_>, member_id: Name) {
+        let request = context.request;
         if group.members.is_empty() {
             group.protocol_type = Some(request.protocol_type.as_str().into());
         }
@@ -212,14 +212,14 @@ impl GroupCoordinator {
         }
         group.insert(Member {
             id: member_id.clone(),
-            group_instance_id: joining.instance_id().map(Name::from),
-            client_id: joining.client_id.into(),
-            client_host: joining.client_host.into(),
-            rebalance_timeout_ms: joining.rebalance_timeout_ms(),
+            group_instance_id: context.instance_id().map(Name::from),
+            client_id: context.client_id.into(),
+            client_host: context.client_host.into(),
+            rebalance_timeout_ms: context.rebalance_timeout_ms(),
             session_timeout_ms: request.session_timeout_ms,
             protocols: protocols_of(&request.protocols),
             assignment: Default::default(),
-            awaiting_join: Some(joining.waiter),
+            awaiting_join: Some(context.waiter),
             awaiting_sync: None,
             is_new: true,
         });
@@ -230,20 +230,20 @@ impl GroupCoordinator {
     }
 
     /// Updates a member's metadata and registers its JoinGroup as waiting.
-    fn update_member(&mut self, group: &mut Group, member_id: &str, joining: &JoinContext<'_>) {
+    fn update_member(&mut self, group: &mut Group, member_id: &str, context: &JoinContext<'_>) {
         let Some(member) = group.members.get_mut(member_id) else { return };
-        member.protocols = protocols_of(&joining.request.protocols);
-        member.rebalance_timeout_ms = joining.rebalance_timeout_ms();
-        member.session_timeout_ms = joining.request.session_timeout_ms;
-        let superseded = member.awaiting_join.replace(joining.waiter);
+        member.protocols = protocols_of(&context.request.protocols);
+        member.rebalance_timeout_ms = context.rebalance_timeout_ms();
+        member.session_timeout_ms = context.request.session_timeout_ms;
+        let superseded = member.awaiting_join.replace(context.waiter);
         if let Some(superseded) = superseded {
             let error = ResponseError::RebalanceInProgress;
             self.reply_join(superseded, join_error(to_str_bytes(member_id), error));
         }
     }
 
-    fn rejoin_member(&mut self, group: &mut Group, joining: &JoinContext<'_>) {
-        self.update_member(group, &joining.request.member_id, joining);
+    fn rejoin_member(&mut self, group: &mut Group, context: &JoinContext<'_>) {
+        self.update_member(group, &context.request.member_id, context);
         self.prepare_rebalance_or_complete_join(group);
     }
 
@@ -251,17 +251,17 @@ impl GroupCoordinator {
     fn rejoin_static_member(
         &mut self,
         group: &mut Group,
-        joining: &JoinContext<'_>,
-        former_id: &Name,
+        context: &JoinContext<'_>,
+        previous_id: &Name,
         new_id: &Name,
     ) {
-        let former_leader = group.leader.clone();
-        let Some(mut former) = group.replace_static(former_id, new_id) else { return };
-        self.end_session(group, former_id);
-        self.fail_pending_requests(former.clone(), ResponseError::FencedInstanceId);
-        former.awaiting_join = None;
-        former.awaiting_sync = None;
-        self.update_member(group, new_id, joining);
+        let previous_leader = group.leader.clone();
+        let Some(mut previous_member) = group.replace_static_member(previous_id, new_id) else { return };
+        self.end_session(group, previous_id);
+        self.fail_pending_requests(previous_member.clone(), ResponseError::FencedInstanceId);
+        previous_member.awaiting_join = None;
+        previous_member.awaiting_sync = None;
+        self.update_member(group, new_id, context);
         self.restart_session(group, new_id);
         match group.state {
             State::Stable if group.select_protocol() == group.protocol => {
@@ -271,10 +271,10 @@ impl GroupCoordinator {
                 let change = Change::Group { group: group.id.clone(), value: Some(value) };
                 let rejoin = StaticRejoin {
                     group: group.id.clone(),
-                    waiter: joining.waiter,
-                    former,
+                    waiter: context.waiter,
+                    previous_member,
                     new_id: new_id.clone(),
-                    former_leader,
+                    previous_leader,
                 };
                 self.append(vec![change], Completion::StaticMember(Box::new(rejoin)));
             }
@@ -291,7 +291,7 @@ impl GroupCoordinator {
         rejoin: StaticRejoin,
         result: Result<(), AppendError>,
     ) {
-        let Some(mut group) = self.take(&rejoin.group) else { return };
+        let Some(mut group) = self.take_group(&rejoin.group) else { return };
         let is_waiting = group
             .members
             .get(&rejoin.new_id)
@@ -304,7 +304,7 @@ impl GroupCoordinator {
                 Err(error) => self.revert_static_rejoin(&mut group, rejoin, error.client_error()),
             }
         }
-        self.put(group);
+        self.put_group(group);
     }
 
     fn respond_to_static_rejoin(&mut self, group: &mut Group, rejoin: &StaticRejoin) {
@@ -312,10 +312,10 @@ impl GroupCoordinator {
         let mut response = join_response(group, &rejoin.new_id);
         if rejoin.waiter.version >= VERSION_WITH_SKIP_ASSIGNMENT {
             response.skip_assignment = is_leader;
-            response.members = if is_leader { group.joined_members() } else { Vec::new() };
+            response.members = if is_leader { group.join_response_members() } else { Vec::new() };
         } else {
             // Report the previous leader, so that the member does not compute a new assignment.
-            response.leader = rejoin.former_leader.as_deref().map(to_str_bytes).unwrap_or_default();
+            response.leader = rejoin.previous_leader.as_deref().map(to_str_bytes).unwrap_or_default();
         }
         if let Some(member) = group.members.get_mut(&rejoin.new_id) {
             member.awaiting_join = None;
@@ -325,15 +325,15 @@ impl GroupCoordinator {
     }
 
     fn revert_static_rejoin(&mut self, group: &mut Group, rejoin: StaticRejoin, error: ResponseError) {
-        let former_id = rejoin.former.id.clone();
+        let previous_id = rejoin.previous_member.id.clone();
         let was_leader = group.is_leader(&rejoin.new_id);
         group.remove(&rejoin.new_id);
-        group.insert(rejoin.former);
+        group.insert(rejoin.previous_member);
         if was_leader {
-            group.leader = Some(former_id.clone());
+            group.leader = Some(previous_id.clone());
         }
         self.end_session(group, &rejoin.new_id);
-        self.restart_session(group, &former_id);
+        self.restart_session(group, &previous_id);
         self.reply_join(rejoin.waiter, join_error(StrBytes::new(), error));
     }
 
@@ -342,7 +342,7 @@ impl GroupCoordinator {
         if self.groups.get(name).is_none_or(|group| group.is_committed) {
             return;
         }
-        let Some(mut group) = self.take(name) else { return };
+        let Some(mut group) = self.take_group(name) else { return };
         for member in std::mem::take(&mut group.members).into_values() {
             self.end_session(&group, &member.id);
             self.fail_pending_requests(member, error);

@@ -89,7 +89,7 @@ impl Member {
         !self.is_new && (self.awaiting_join.is_some() || self.awaiting_sync.is_some())
     }
 
-    pub(crate) fn joined(&self, protocol: &str) -> JoinGroupResponseMember {
+    pub(crate) fn to_join_response_member(&self, protocol: &str) -> JoinGroupResponseMember {
         JoinGroupResponseMember::default()
             .with_member_id(to_str_bytes(&self.id))
             .with_group_instance_id(self.group_instance_id.as_deref().map(to_str_bytes))
@@ -98,7 +98,7 @@ impl Member {
 
     /// Returns the member's DescribeGroups entry. The member's metadata is included only if a protocol has
     /// been selected.
-    pub(crate) fn described(&self, protocol: Option<&str>) -> DescribedGroupMember {
+    pub(crate) fn to_described_member(&self, protocol: Option<&str>) -> DescribedGroupMember {
         DescribedGroupMember::default()
             .with_member_id(to_str_bytes(&self.id))
             .with_group_instance_id(self.group_instance_id.as_deref().map(to_str_bytes))
@@ -112,13 +112,14 @@ impl Member {
 /// Copies the protocols of a JoinGroup out of the request frame. For duplicate names, the first entry is
 /// kept.
 pub(crate) fn protocols_of(protocols: &[JoinGroupRequestProtocol]) -> Vec<(Name, Bytes)> {
-    let mut known: Vec<(Name, Bytes)> = Vec::with_capacity(protocols.len());
+    let mut unique_protocols: Vec<(Name, Bytes)> = Vec::with_capacity(protocols.len());
     for protocol in protocols {
-        if !known.iter().any(|(name, _)| **name == *protocol.name) {
-            known.push((protocol.name.as_str().into(), Bytes::copy_from_slice(&protocol.metadata)));
+        if !unique_protocols.iter().any(|(name, _)| **name == *protocol.name) {
+            unique_protocols
+                .push((protocol.name.as_str().into(), Bytes::copy_from_slice(&protocol.metadata)));
         }
     }
-    known
+    unique_protocols
 }
 
 /// Converts a name to the string type of the protocol messages.

@@ -186,7 +186,7 @@ impl Group {
     }
 
     /// Changes the member id of a static member. Returns the previous member, including its waiting requests.
-    pub(crate) fn replace_static(&mut self, old_id: &str, new_id: &Name) -> Option<Member> {
+    pub(crate) fn replace_static_member(&mut self, old_id: &str, new_id: &Name) -> Option<Member> {
         let old = self.members.remove(old_id)?;
         let mut new = old.clone();
         new.id = new_id.clone();
@@ -262,8 +262,8 @@ impl Group {
                 votes[position] += 1;
             }
         }
-        let most = votes.iter().max()?;
-        votes.iter().position(|count| count == most).map(|position| candidates[position].clone())
+        let votes_max = votes.iter().max()?;
+        votes.iter().position(|count| count == votes_max).map(|position| candidates[position].clone())
     }
 
     pub(crate) fn start_generation(&mut self, wall_ms: i64) {
@@ -276,9 +276,9 @@ impl Group {
     }
 
     /// Returns the member list for the leader's JoinGroup response.
-    pub(crate) fn joined_members(&self) -> Vec<JoinGroupResponseMember> {
+    pub(crate) fn join_response_members(&self) -> Vec<JoinGroupResponseMember> {
         let protocol = self.protocol.as_deref().unwrap_or_default();
-        self.members.values().map(|member| member.joined(protocol)).collect()
+        self.members.values().map(|member| member.to_join_response_member(protocol)).collect()
     }
 
     /// Checks that the member id belongs to this group and, if an instance id is given, that it is the

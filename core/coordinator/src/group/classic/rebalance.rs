@@ -108,7 +108,8 @@ impl GroupCoordinator {
     fn respond_to_joins(&mut self, group: &mut Group) {
         let member_ids: Vec<Name> = group.members.keys().cloned().collect();
         for member_id in member_ids {
-            let members = if group.is_leader(&member_id) { group.joined_members() } else { Vec::new() };
+            let members =
+                if group.is_leader(&member_id) { group.join_response_members() } else { Vec::new() };
             let response = join_response(group, &member_id).with_members(members);
             let Some(member) = group.members.get_mut(&member_id) else { continue };
             member.is_new = false;
@@ -136,7 +137,7 @@ impl GroupCoordinator {
 
     /// Handles the expiry of the rebalance timeout or of one period of the initial delay.
     pub(crate) fn on_join_timeout(&mut self, name: &Name) {
-        let Some(mut group) = self.take(name) else { return };
+        let Some(mut group) = self.take_group(name) else { return };
         match group.initial_delay {
             Some(delay) if delay.new_member_added && delay.remaining_ms > 0 => {
                 let next_ms = self.initial_delay_ms().min(delay.remaining_ms);
@@ -146,6 +147,6 @@ impl GroupCoordinator {
             _ if group.state == State::PreparingRebalance => self.complete_join(&mut group),
             _ => {}
         }
-        self.put(group);
+        self.put_group(group);
     }
 }

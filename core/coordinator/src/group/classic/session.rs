@@ -25,21 +25,21 @@ pub(crate) const VERSION_WITH_LEAVE_BATCH: i16 = 3;
 
 impl GroupCoordinator {
     pub(crate) fn sync_group(&mut self, waiter: Waiter, request: &SyncGroupRequest) {
-        let Some(mut group) = self.take(&request.group_id) else {
+        let Some(mut group) = self.take_group(&request.group_id) else {
             return self.reply_sync_error(waiter, ResponseError::UnknownMemberId);
         };
         match check_sync(&group, request) {
             Err(error) => self.reply_sync_error(waiter, error),
             Ok(()) => self.sync_member(&mut group, waiter, request),
         }
-        self.put(group);
+        self.put_group(group);
     }
 
     fn sync_member(&mut self, group: &mut Group, waiter: Waiter, request: &SyncGroupRequest) {
         match group.state {
             State::PreparingRebalance => self.reply_sync_error(waiter, ResponseError::RebalanceInProgress),
             State::CompletingRebalance => {
-                self.note_synced(group, &request.member_id);
+                self.remove_pending_sync(group, &request.member_id);
                 let Some(member) = group.members.get_mut(request.member_id.as_str()) else { return };
                 if let Some(superseded) = member.awaiting_sync.replace(waiter) {
                     self.reply_sync_error(superseded, ResponseError::RebalanceInProgress);
@@ -49,7 +49,7 @@ impl GroupCoordinator {
                 }
             }
             State::Stable => {
-                self.note_synced(group, &request.member_id);
+                self.remove_pending_sync(group, &request.member_id);
                 let Some(member) = group.members.get(request.member_id.as_str()) else { return };
                 let response = sync_response(group, member.assignment.clone());
                 self.reply(waiter, GroupResponse::SyncGroup(response));
@@ -81,7 +81,7 @@ impl GroupCoordinator {
         assignments: &BTreeMap<Name, Bytes>,
         result: Result<(), AppendError>,
     ) {
-        let Some(mut group) = self.take(name) else { return };
+        let Some(mut group) = self.take_group(name) else { return };
         // If the state or generation has changed, a member has joined or left in the meantime, and a new
         // rebalance has started.
         if group.state == State::CompletingRebalance && group.generation == generation {
@@ -93,7 +93,7 @@ impl GroupCoordinator {
                 }
             }
         }
-        self.put(group);
+        self.put_group(group);
     }
 
     fn become_stable(&mut self, group: &mut Group, assignments: &BTreeMap<Name, Bytes>) {
@@ -116,20 +116,20 @@ impl GroupCoordinator {
 
     /// Sends `error` to all members that are waiting for a SyncGroup response.
     pub(crate) fn propagate_assignment_error(&mut self, group: &mut Group, error: ResponseError) {
-        let mut synced = Vec::new();
+        let mut sync_waiters = Vec::new();
         for member in group.members.values_mut() {
             member.assignment = Bytes::new();
             if let Some(waiter) = member.awaiting_sync.take() {
-                synced.push((member.id.clone(), waiter));
+                sync_waiters.push((member.id.clone(), waiter));
             }
         }
-        for (member_id, waiter) in synced {
+        for (member_id, waiter) in sync_waiters {
             self.reply_sync_error(waiter, error);
             self.restart_session(group, &member_id);
         }
     }
 
-    fn note_synced(&mut self, group: &mut Group, member_id: &str) {
+    fn remove_pending_sync(&mut self, group: &mut Group, member_id: &str) {
         group.pending_sync.remove(member_id);
         if group.pending_sync.is_empty() {
             self.timers.cancel(&TimerKey::Sync(group.id.clone()));
@@ -142,14 +142,14 @@ impl GroupCoordinator {
     }
 
     pub(crate) fn heartbeat(&mut self, waiter: Waiter, request: &HeartbeatRequest) {
-        let result = match self.take(&request.group_id) {
+        let result = match self.take_group(&request.group_id) {
             None => Err(ResponseError::UnknownMemberId),
             Some(group) => {
                 let result = check_heartbeat(&group, request);
                 if matches!(result, Ok(()) | Err(ResponseError::RebalanceInProgress)) {
                     self.restart_session(&group, &request.member_id);
                 }
-                self.put(group);
+                self.put_group(group);
                 result
             }
         };
@@ -165,23 +165,23 @@ impl GroupCoordinator {
             single = [MemberIdentity::default().with_member_id(request.member_id.clone())];
             &single
         };
-        let Some(mut group) = self.take(&request.group_id) else {
+        let Some(mut group) = self.take_group(&request.group_id) else {
             let unknown = |member| member_response(member, Err(ResponseError::UnknownMemberId));
             let members = leaving.iter().map(unknown).collect();
             let response = LeaveGroupResponse::default().with_members(members);
             return self.reply(waiter, GroupResponse::LeaveGroup(response));
         };
         if group.state == State::Dead {
-            self.put(group);
+            self.put_group(group);
             let error = ResponseError::CoordinatorNotAvailable;
             let response = LeaveGroupResponse::default().with_error_code(error.code());
             return self.reply(waiter, GroupResponse::LeaveGroup(response));
         }
-        let mark = self.append_mark();
+        let first_token = self.next_append_token();
         let mut has_left = false;
         let mut members = Vec::with_capacity(leaving.len());
         for member in leaving {
-            let result = self.remove_leaving(&mut group, member);
+            let result = self.remove_leaving_member(&mut group, member);
             has_left |= result.is_ok();
             members.push(member_response(member, result));
         }
@@ -192,12 +192,16 @@ impl GroupCoordinator {
                 State::Empty | State::Dead => {}
             }
         }
-        self.put(group);
+        self.put_group(group);
         let response = LeaveGroupResponse::default().with_members(members);
-        self.reply_after(mark, waiter, GroupResponse::LeaveGroup(response));
+        self.reply_after_appends_since(first_token, waiter, GroupResponse::LeaveGroup(response));
     }
 
-    fn remove_leaving(&mut self, group: &mut Group, leaving: &MemberIdentity) -> Result<(), ResponseError> {
+    fn remove_leaving_member(
+        &mut self,
+        group: &mut Group,
+        leaving: &MemberIdentity,
+    ) -> Result<(), ResponseError> {
         let instance_id = leaving.group_instance_id.as_deref();
         let member_id: Name = if leaving.member_id.is_empty() {
             // An administrator removes a static member by its instance id.
@@ -218,7 +222,7 @@ impl GroupCoordinator {
 
     /// Handles the expiry of a member's session timeout.
     pub(crate) fn on_session_timeout(&mut self, name: &Name, member_id: &Name) {
-        let Some(mut group) = self.take(name) else { return };
+        let Some(mut group) = self.take_group(name) else { return };
         if group.pending_members.contains(member_id) {
             group.remove(member_id);
             self.complete_join_after_removal(&mut group);
@@ -231,12 +235,12 @@ impl GroupCoordinator {
                 _ => self.complete_join_after_removal(&mut group),
             }
         }
-        self.put(group);
+        self.put_group(group);
     }
 
     /// Removes the members that joined the generation but sent no SyncGroup in time, and starts a rebalance.
     pub(crate) fn on_sync_timeout(&mut self, name: &Name) {
-        let Some(mut group) = self.take(name) else { return };
+        let Some(mut group) = self.take_group(name) else { return };
         let in_generation = matches!(group.state, State::CompletingRebalance | State::Stable);
         if in_generation && !group.pending_sync.is_empty() {
             for member_id in std::mem::take(&mut group.pending_sync) {
@@ -247,7 +251,7 @@ impl GroupCoordinator {
             }
             self.prepare_rebalance(&mut group);
         }
-        self.put(group);
+        self.put_group(group);
     }
 
     /// Restarts the member's session timeout.
@@ -277,8 +281,8 @@ impl GroupCoordinator {
 }
 
 fn check_sync(group: &Group, request: &SyncGroupRequest) -> Result<(), ResponseError> {
-    let differs = |named: Option<&str>, current: Option<&str>| {
-        named.zip(current).is_some_and(|(named, current)| named != current)
+    let differs = |requested: Option<&str>, current: Option<&str>| {
+        requested.zip(current).is_some_and(|(requested, current)| requested != current)
     };
     match group.state {
         State::Dead => return Err(ResponseError::CoordinatorNotAvailable),

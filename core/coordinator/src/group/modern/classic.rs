@@ -29,12 +29,12 @@ use crate::{GroupCoordinator, GroupRequest, GroupResponse, Name, RequestKind};
 
 impl GroupCoordinator {
     /// Handles a classic-protocol request if its group is a modern group. Returns whether it was handled.
-    pub(crate) fn serves_classic_member(&mut self, waiter: Waiter, request: &GroupRequest) -> bool {
+    pub(crate) fn try_handle_classic_request(&mut self, waiter: Waiter, request: &GroupRequest) -> bool {
         let (group_id, is_join) = match &request.kind {
-            RequestKind::JoinGroup(requested) => (&requested.group_id, true),
-            RequestKind::SyncGroup(requested) => (&requested.group_id, false),
-            RequestKind::Heartbeat(requested) => (&requested.group_id, false),
-            RequestKind::LeaveGroup(requested) => (&requested.group_id, false),
+            RequestKind::JoinGroup(classic_request) => (&classic_request.group_id, true),
+            RequestKind::SyncGroup(classic_request) => (&classic_request.group_id, false),
+            RequestKind::Heartbeat(classic_request) => (&classic_request.group_id, false),
+            RequestKind::LeaveGroup(classic_request) => (&classic_request.group_id, false),
             _ => return false,
         };
         let Some(group) = self.modern.groups.get(group_id.as_str()) else { return false };
@@ -50,17 +50,17 @@ impl GroupCoordinator {
             visible_topics: None,
         };
         let response = self.with_modern_group(kind, &id, false, |this, group| match &request.kind {
-            RequestKind::JoinGroup(requested) => {
-                this.classic_join(group, &sender, requested).map(GroupResponse::JoinGroup)
+            RequestKind::JoinGroup(classic_request) => {
+                this.classic_join(group, &sender, classic_request).map(GroupResponse::JoinGroup)
             }
-            RequestKind::SyncGroup(requested) => {
-                this.classic_sync(group, requested).map(GroupResponse::SyncGroup)
+            RequestKind::SyncGroup(classic_request) => {
+                this.classic_sync(group, classic_request).map(GroupResponse::SyncGroup)
             }
-            RequestKind::Heartbeat(requested) => this
-                .classic_heartbeat(group, requested)
+            RequestKind::Heartbeat(classic_request) => this
+                .classic_heartbeat(group, classic_request)
                 .map(|()| GroupResponse::Heartbeat(Default::default())),
-            RequestKind::LeaveGroup(requested) => {
-                Ok(GroupResponse::LeaveGroup(this.classic_leave(group, requested, waiter.version)))
+            RequestKind::LeaveGroup(classic_request) => {
+                Ok(GroupResponse::LeaveGroup(this.classic_leave(group, classic_request, waiter.version)))
             }
             _ => Err(ErrorCode::InvalidRequest.into()),
         });
@@ -96,13 +96,13 @@ impl GroupCoordinator {
         };
         match instance_id {
             Some(instance_id) if is_new => self.replace_static_member(group, instance_id, &id, true)?,
-            Some(_) => group.identify(&id, instance_id).map(drop)?,
+            Some(_) => group.find_member(&id, instance_id).map(drop)?,
             None if is_new && sender.waiter.version >= VERSION_WITH_MEMBER_ID_REQUIRED => {
                 return Ok(join_error(to_str_bytes(&id), ResponseError::MemberIdRequired));
             }
             None => {}
         }
-        group.admit(&id, 0, None)?;
+        group.add_member_or_check_epoch(&id, 0, None)?;
         let protocol = to_str_bytes(&classic.protocols[0].name);
         let timeout_ms = if sender.waiter.version == 0 {
             request.session_timeout_ms
@@ -139,7 +139,7 @@ impl GroupCoordinator {
             return Err(ErrorCode::InconsistentGroupProtocol.into());
         }
         let is_behind = member.current.epoch < group.target_epoch
-            && member.current.progress != ReconciliationState::Unrevoked;
+            && member.current.state != ReconciliationState::Unrevoked;
         let response = SyncGroupResponse::default()
             .with_protocol_type(Some(to_str_bytes(CONSUMER_PROTOCOL_TYPE)))
             .with_protocol_name(Some(to_str_bytes(&protocol.name)))
@@ -156,14 +156,14 @@ impl GroupCoordinator {
     ) -> Result<(), Fault> {
         let id: Name = request.member_id.as_str().into();
         group.classic_member(&id, request.group_instance_id.as_deref(), request.generation_id)?;
-        self.refresh(group);
+        self.refresh_target_assignment(group);
         let member = &group.members[&id];
         let must_join = member.current.epoch < group.target_epoch
-            || match member.current.progress {
+            || match member.current.state {
                 ReconciliationState::Stable => false,
                 ReconciliationState::Unrevoked => true,
                 ReconciliationState::Unreleased => {
-                    !member.target.iter().any(|unit| group.is_taken(&id, unit))
+                    !member.target.iter().any(|unit| group.is_held_by_other_member(&id, unit))
                 }
             };
         if must_join && member.rebalance_deadline_ms.is_none() {
@@ -183,19 +183,19 @@ impl GroupCoordinator {
     ) -> LeaveGroupResponse {
         let single = [MemberIdentity::default().with_member_id(request.member_id.clone())];
         let leaving = if version >= VERSION_WITH_LEAVE_BATCH { &request.members[..] } else { &single };
-        let rows = leaving.iter().map(|one| {
-            let instance_id = one.group_instance_id.as_deref();
-            let holder = instance_id
-                .filter(|_| one.member_id.is_empty())
+        let rows = leaving.iter().map(|identity| {
+            let instance_id = identity.group_instance_id.as_deref();
+            let static_member_id = instance_id
+                .filter(|_| identity.member_id.is_empty())
                 .and_then(|name| group.static_member_of(name));
-            let id = holder.cloned().unwrap_or_else(|| one.member_id.as_str().into());
-            let error = group.identify(&id, instance_id).err();
+            let id = static_member_id.cloned().unwrap_or_else(|| identity.member_id.as_str().into());
+            let error = group.find_member(&id, instance_id).err();
             if error.is_none() {
                 self.remove_member(group, &id);
             }
             MemberResponse::default()
-                .with_member_id(one.member_id.clone())
-                .with_group_instance_id(one.group_instance_id.clone())
+                .with_member_id(identity.member_id.clone())
+                .with_group_instance_id(identity.group_instance_id.clone())
                 .with_error_code(error.map_or(0, ErrorCode::code))
         });
         LeaveGroupResponse::default().with_members(rows.collect())
@@ -221,7 +221,7 @@ impl ModernGroup {
         instance_id: Option<&str>,
         generation: i32,
     ) -> Result<(&Member, &Classic), ErrorCode> {
-        let member = self.identify(id, instance_id)?;
+        let member = self.find_member(id, instance_id)?;
         let classic = member.profile.classic.as_ref().ok_or(ErrorCode::UnknownMemberId)?;
         if generation == member.current.epoch {
             Ok((member, classic))

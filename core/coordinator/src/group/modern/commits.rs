@@ -8,7 +8,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::OffsetCommitRequest;
 
 use super::group::ModernGroup;
-use super::member::{Member, Source};
+use super::member::{Member, UnitSource};
 use super::{Kind, ModernGroups};
 use crate::group::appends::Completion;
 use crate::group::offsets::expiry::EXPIRY_GROUPS_PER_TICK;
@@ -17,7 +17,7 @@ use crate::timers::TimerKey;
 use crate::{GroupCoordinator, KnownTopic, Name};
 
 /// The first OffsetCommit version that has a member epoch.
-const MEMBER_EPOCH_FROM: i16 = 9;
+const FIRST_VERSION_WITH_MEMBER_EPOCH: i16 = 9;
 
 impl ModernGroups {
     /// Validates an offset commit. Returns `None` if the group is not a modern group. `version` is `None` for
@@ -43,12 +43,12 @@ impl ModernGroups {
         if [member.current.epoch, member.current.previous_epoch].contains(&epoch) {
             Ok(())
         } else {
-            Err(stale(member))
+            Err(stale_epoch_error(member))
         }
     }
 
     /// Whether the group is a modern group of a kind that stores committed offsets.
-    pub(crate) fn keeps_offsets(&self, group: &str) -> bool {
+    pub(crate) fn stores_offsets(&self, group: &str) -> bool {
         self.groups.get(group).is_some_and(|group| group.kind != Kind::Share)
     }
 
@@ -74,17 +74,19 @@ impl ModernGroup {
             return Ok(());
         }
         let member = self.members.get(request.member_id.as_str()).ok_or(ResponseError::UnknownMemberId)?;
-        if member.profile.classic.is_none() && version.is_some_and(|version| version < MEMBER_EPOCH_FROM) {
+        if member.profile.classic.is_none()
+            && version.is_some_and(|version| version < FIRST_VERSION_WITH_MEMBER_EPOCH)
+        {
             return Err(ResponseError::UnsupportedVersion);
         }
         // An older epoch is accepted for partitions that the member has held since that epoch (KIP-1251).
-        let mut known = request
+        let mut known_topics = request
             .topics
             .iter()
             .zip(topics)
             .filter_map(|(requested, topic)| Some((requested, topic.as_ref().ok()?)));
         let mut owned_all_at_epoch = || {
-            known.all(|(requested, topic)| {
+            known_topics.all(|(requested, topic)| {
                 requested.partitions.iter().all(|row| {
                     self.assignment_epoch(member, topic, row.partition_index)
                         .is_some_and(|since| since <= epoch)
@@ -94,20 +96,26 @@ impl ModernGroup {
         if epoch == member.current.epoch || (epoch < member.current.epoch && owned_all_at_epoch()) {
             return Ok(());
         }
-        Err(if version.is_some() { stale(member) } else { ResponseError::IllegalGeneration })
+        Err(if version.is_some() { stale_epoch_error(member) } else { ResponseError::IllegalGeneration })
     }
 
     /// Returns the epoch at which a partition was assigned to a member. In a streams group, the assignment of
     /// the task that reads the partition is used.
-    fn assignment_epoch(&self, member: &Member, topic: &KnownTopic, number: i32) -> Option<i32> {
-        let mut parts = self.application.subtopologies().iter();
-        let reader = parts.find(|part| part.inputs().any(|name| *name == topic.name));
-        let unit = (reader.map_or(Source::Topic(topic.id), |part| Source::Active(part.id.clone())), number);
+    fn assignment_epoch(&self, member: &Member, topic: &KnownTopic, partition: i32) -> Option<i32> {
+        let mut subtopologies = self.application.subtopologies().iter();
+        let reading_subtopology =
+            subtopologies.find(|subtopology| subtopology.inputs().any(|name| *name == topic.name));
+        let unit = (
+            reading_subtopology.map_or(UnitSource::Topic(topic.id), |subtopology| {
+                UnitSource::Active(subtopology.id.clone())
+            }),
+            partition,
+        );
         member.current.assigned.get(&unit).or(member.current.revoking.get(&unit)).copied()
     }
 }
 
-fn stale(member: &Member) -> ResponseError {
+fn stale_epoch_error(member: &Member) -> ResponseError {
     if member.profile.classic.is_some() {
         ResponseError::IllegalGeneration
     } else {
@@ -118,16 +126,18 @@ fn stale(member: &Member) -> ResponseError {
 impl GroupCoordinator {
     /// Scans a limited number of modern groups. Deletes expired offsets of topics that no member reads, and
     /// empty groups left without offsets. Schedules itself again if more groups remain.
-    pub(crate) fn expire_modern(&mut self) {
+    pub(crate) fn expire_modern_groups(&mut self) {
         let from = self.modern.expiry_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
-        let some = self.modern.groups.range::<Name, _>((from, Bound::Unbounded)).take(EXPIRY_GROUPS_PER_TICK);
-        let ids: Vec<Name> = some.map(|(id, _)| id.clone()).collect();
+        let groups_to_scan =
+            self.modern.groups.range::<Name, _>((from, Bound::Unbounded)).take(EXPIRY_GROUPS_PER_TICK);
+        let ids: Vec<Name> = groups_to_scan.map(|(id, _)| id.clone()).collect();
         for id in &ids {
             let group = &self.modern.groups[id];
             let expired = self.expired_offsets(id, |topic, value| {
                 !group.is_subscribed(topic) && self.is_retention_elapsed(value, value.commit_timestamp_ms)
             });
-            let should_delete = expired.is_all && group.members.is_empty() && group.shared.is_empty();
+            let should_delete =
+                expired.is_all_expired && group.members.is_empty() && group.share_topics.is_empty();
             self.append(expired.tombstones, Completion::Nothing);
             if should_delete && let Some(mut group) = self.modern.groups.remove(id) {
                 self.delete_group_records(&mut group, None);
@@ -142,7 +152,11 @@ impl GroupCoordinator {
     /// If a modern group is empty, converts it to a classic group, so that the code for classic groups can
     /// delete it.
     pub(crate) fn prepare_deletion(&mut self, id: &str) {
-        if self.modern.groups.get(id).is_some_and(|group| group.members.is_empty() && group.shared.is_empty())
+        if self
+            .modern
+            .groups
+            .get(id)
+            .is_some_and(|group| group.members.is_empty() && group.share_topics.is_empty())
         {
             self.convert_to_simple(&id.into());
         }

@@ -5,8 +5,8 @@ use chronik_net_codec::{ErrorCode, Fault};
 
 use super::group::ModernGroup;
 use super::member::{
-    CurrentAssignment, LEAVE_GROUP_MEMBER_EPOCH, LEAVE_GROUP_STATIC_MEMBER_EPOCH, Member, Source, Units,
-    group_units_by_source, units,
+    CurrentAssignment, LEAVE_GROUP_MEMBER_EPOCH, LEAVE_GROUP_STATIC_MEMBER_EPOCH, Member, UnitSource, Units,
+    group_units_by_source, to_units,
 };
 use super::{Kind, Sender, check_metadata_size, is_blank, patterns, require};
 use crate::{GroupCoordinator, Name};
@@ -17,7 +17,7 @@ impl GroupCoordinator {
         sender: &Sender<'_>,
         heartbeat: &ConsumerHeartbeat,
     ) -> Result<GroupHeartbeatResponse, Fault> {
-        check(heartbeat, sender.waiter.version)?;
+        validate_heartbeat(heartbeat, sender.waiter.version)?;
         self.check_assignor_and_regex(heartbeat)?;
         let id: Name = if heartbeat.member_id.is_empty() {
             self.random_id().to_string().into()
@@ -37,12 +37,17 @@ impl GroupCoordinator {
 
     fn check_assignor_and_regex(&self, heartbeat: &ConsumerHeartbeat) -> Result<(), Fault> {
         if let Some(name) = &heartbeat.assignor {
-            let known: Vec<&str> =
-                self.topics.settings(&heartbeat.group_id).assignors.iter().map(|one| one.name()).collect();
-            if !known.contains(&&**name) {
+            let supported_assignors: Vec<&str> = self
+                .topics
+                .settings(&heartbeat.group_id)
+                .assignors
+                .iter()
+                .map(|assignor| assignor.name())
+                .collect();
+            if !supported_assignors.contains(&&**name) {
                 let reason = format!(
                     "ServerAssignor {name} is not supported. Supported assignors: {}.",
-                    known.join(", ")
+                    supported_assignors.join(", ")
                 );
                 return Err(Fault::new(ErrorCode::UnsupportedAssignor, reason));
             }
@@ -50,8 +55,8 @@ impl GroupCoordinator {
         let is_known = |text: &Name| {
             self.modern.groups.get(&heartbeat.group_id).is_some_and(|group| group.patterns.contains_key(text))
         };
-        let new = heartbeat.topic_regex.as_ref().filter(|text| !text.is_empty() && !is_known(text));
-        new.map_or(Ok(()), |text| patterns::compile(text).map(drop))
+        let new_regex = heartbeat.topic_regex.as_ref().filter(|text| !text.is_empty() && !is_known(text));
+        new_regex.map_or(Ok(()), |text| patterns::compile(text).map(drop))
     }
 
     fn apply_consumer_heartbeat(
@@ -61,9 +66,10 @@ impl GroupCoordinator {
         sender: &Sender<'_>,
         heartbeat: &ConsumerHeartbeat,
     ) -> Result<GroupHeartbeatResponse, Fault> {
-        let owned: Option<Units> = heartbeat.owned.as_ref().map(|list| units(list, Source::Topic).collect());
-        self.check_instance(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
-        group.admit(id, heartbeat.member_epoch, owned.as_ref())?;
+        let owned: Option<Units> =
+            heartbeat.owned.as_ref().map(|list| to_units(list, UnitSource::Topic).collect());
+        self.claim_or_check_instance_id(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
+        group.add_member_or_check_epoch(id, heartbeat.member_epoch, owned.as_ref())?;
         let mut profile =
             group.updated_profile(id, sender, heartbeat.rack_id.as_ref(), heartbeat.rebalance_timeout_ms);
         profile.classic = None;
@@ -84,7 +90,7 @@ impl GroupCoordinator {
     }
 
     /// Lets a joining static member take over its instance id, and checks that any other one holds it.
-    pub(super) fn check_instance(
+    pub(super) fn claim_or_check_instance_id(
         &mut self,
         group: &mut ModernGroup,
         id: &Name,
@@ -93,7 +99,7 @@ impl GroupCoordinator {
     ) -> Result<(), Fault> {
         match instance_id {
             Some(instance_id) if epoch == 0 => self.replace_static_member(group, instance_id, id, false),
-            Some(_) => Ok(group.identify(id, instance_id).map(drop)?),
+            Some(_) => Ok(group.find_member(id, instance_id).map(drop)?),
             None => Ok(()),
         }
     }
@@ -111,9 +117,9 @@ impl GroupCoordinator {
         let Some(holder) = group.static_member_of(instance_id).filter(|holder| *holder != id).cloned() else {
             return Ok(());
         };
-        let former = &group.members[&holder];
-        if former.current.epoch != LEAVE_GROUP_STATIC_MEMBER_EPOCH
-            && former.profile.classic.is_none()
+        let old_member = &group.members[&holder];
+        if old_member.current.epoch != LEAVE_GROUP_STATIC_MEMBER_EPOCH
+            && old_member.profile.classic.is_none()
             && !is_classic
         {
             let reason =
@@ -121,16 +127,14 @@ impl GroupCoordinator {
             return Err(Fault::new(ErrorCode::UnreleasedInstanceId, reason));
         }
         self.remove_member(group, id);
-        if let Some(Member { profile, target, current, unauthorized_topics: hidden, .. }) =
-            group.remove(&holder)
-        {
+        if let Some(Member { profile, target, current, unauthorized_topics, .. }) = group.remove(&holder) {
             group.insert(
                 id,
                 Member {
                     profile,
                     target,
                     current: reserved_assignment(&current, 0),
-                    unauthorized_topics: hidden,
+                    unauthorized_topics,
                     ..Member::default()
                 },
             );
@@ -146,10 +150,10 @@ impl GroupCoordinator {
         instance_id: Option<&str>,
         epoch: i32,
     ) -> Result<GroupHeartbeatResponse, Fault> {
-        let member = group.identify(id, instance_id)?;
+        let member = group.find_member(id, instance_id)?;
         if epoch == LEAVE_GROUP_STATIC_MEMBER_EPOCH {
             let current = reserved_assignment(&member.current, LEAVE_GROUP_STATIC_MEMBER_EPOCH);
-            group.set_current(id, current);
+            group.set_current_assignment(id, current);
             self.set_rebalance_deadline(group, id, false);
         } else {
             self.remove_member(group, id);
@@ -176,7 +180,7 @@ impl GroupCoordinator {
             member_epoch: current.epoch,
             heartbeat_interval_ms: self.heartbeat_interval_ms(group, id),
             assignment: includes_assignment.then(|| Assignment {
-                topics: group_units_by_source(current.assigned.keys(), Source::topic),
+                topics: group_units_by_source(current.assigned.keys(), UnitSource::topic),
             }),
             ..GroupHeartbeatResponse::default()
         }
@@ -193,7 +197,7 @@ fn reserved_assignment(current: &CurrentAssignment, epoch: i32) -> CurrentAssign
     }
 }
 
-fn check(heartbeat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
+fn validate_heartbeat(heartbeat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
     // In version 0 the coordinator generates the id of a new member.
     let needs_id = version > 0 || heartbeat.member_epoch != 0;
     require(!(needs_id && is_blank(Some(&heartbeat.member_id))), "MemberId can't be empty.")?;
@@ -211,8 +215,8 @@ fn check(heartbeat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
                 heartbeat.owned.as_ref().is_some_and(Vec::is_empty),
                 "TopicPartitions must be empty when (re-)joining.",
             )?;
-            let subscribes = heartbeat.topic_names.is_some() || heartbeat.topic_regex.is_some();
-            require(subscribes, "A joining member must provide topic names or a regular expression.")
+            let has_subscription = heartbeat.topic_names.is_some() || heartbeat.topic_regex.is_some();
+            require(has_subscription, "A joining member must provide topic names or a regular expression.")
         }
         LEAVE_GROUP_STATIC_MEMBER_EPOCH => {
             require(heartbeat.instance_id.is_some(), "InstanceId can't be null.")

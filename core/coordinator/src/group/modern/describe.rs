@@ -10,7 +10,7 @@ use chronik_net_codec::{AUTHORIZED_OPERATIONS_OMITTED, Fault};
 
 use super::ModernGroups;
 use super::group::ModernGroup;
-use super::member::{Member, Profile, Source, Unit, group_units_by_source, tasks};
+use super::member::{Member, Profile, Unit, UnitSource, group_units_by_source, to_tasks};
 use crate::report::{CommittedOffset, GroupReport};
 use crate::{Name, Topics};
 
@@ -31,7 +31,7 @@ impl ModernGroups {
     /// Returns a share group's position in each of its partitions, as last reported by the share
     /// coordinators.
     pub(crate) fn positions(&self, group: &str) -> impl Iterator<Item = CommittedOffset> {
-        let topics = self.groups.get(group).into_iter().flat_map(|group| group.shared.values());
+        let topics = self.groups.get(group).into_iter().flat_map(|group| group.share_topics.values());
         topics.flat_map(|topic| {
             topic.positions.iter().map(|(partition, offset)| CommittedOffset {
                 topic: topic.name.clone(),
@@ -44,7 +44,7 @@ impl ModernGroups {
 
 impl ModernGroup {
     pub(crate) fn describe_consumers(&self, topics: &dyn Topics) -> ModernResponse {
-        let group = self.described(|member_id, member, profile| ConsumerMember {
+        let group = self.describe_with(|member_id, member, profile| ConsumerMember {
             member_id,
             instance_id: profile.instance_id,
             rack_id: profile.rack_id,
@@ -53,27 +53,27 @@ impl ModernGroup {
             client_host: profile.client_host,
             topic_names: profile.topic_names,
             topic_regex: Some(profile.topic_regex.unwrap_or_default()),
-            assignment: named(member.current.assigned.keys(), topics),
-            target: named(&member.target, topics),
+            assignment: named_assignment(member.current.assigned.keys(), topics),
+            target: named_assignment(&member.target, topics),
             member_type: i8::from(profile.classic.is_none()),
         });
         ModernResponse::ConsumerGroupDescribe([group].into_iter().collect())
     }
 
     pub(crate) fn describe_share_members(&self, topics: &dyn Topics) -> ModernResponse {
-        let group = self.described(|member_id, member, profile| ShareMember {
+        let group = self.describe_with(|member_id, member, profile| ShareMember {
             member_id,
             rack_id: profile.rack_id,
             member_epoch: member.current.epoch,
             client_id: profile.client_id,
             client_host: profile.client_host,
             topic_names: profile.topic_names,
-            assignment: named(member.current.assigned.keys(), topics),
+            assignment: named_assignment(member.current.assigned.keys(), topics),
         });
         ModernResponse::ShareGroupDescribe([group].into_iter().collect())
     }
 
-    pub(crate) fn describe_streams(&self, requested: &DescribeGroups) -> ModernResponse {
+    pub(crate) fn describe_streams(&self, request: &DescribeGroups) -> ModernResponse {
         let DescribedGroup {
             fault,
             group_id,
@@ -83,7 +83,7 @@ impl ModernGroup {
             members,
             authorized_operations,
             ..
-        } = self.described(|member_id, member, profile| StreamsMember {
+        } = self.describe_with(|member_id, member, profile| StreamsMember {
             member_id,
             member_epoch: member.current.epoch,
             instance_id: profile.instance_id,
@@ -94,12 +94,12 @@ impl ModernGroup {
             process_id: profile.process_id,
             endpoint: profile.endpoint,
             client_tags: profile.client_tags,
-            assignment: tasks(member.current.assigned.keys()),
-            target: tasks(&member.target),
+            assignment: to_tasks(member.current.assigned.keys()),
+            target: to_tasks(&member.target),
             ..StreamsMember::default()
         });
         // Never null, because the Java admin client fails on a null topology.
-        let topology = Some(self.described_topology());
+        let topology = Some(self.describe_topology());
         let group = DescribedStreamsGroup {
             fault,
             group_id,
@@ -110,27 +110,30 @@ impl ModernGroup {
             members,
             authorized_operations,
             description: None,
-            description_status: i8::from(requested.include_description),
+            description_status: i8::from(request.include_description),
             assignor: Some("sticky".into()),
         };
         ModernResponse::StreamsGroupDescribe([group].into_iter().collect())
     }
 
-    fn described_topology(&self) -> DescribedTopology {
-        let counted = |topics: &[InternalTopic]| {
+    fn describe_topology(&self) -> DescribedTopology {
+        let with_partition_counts = |topics: &[InternalTopic]| {
             topics.iter().map(|topic| self.application.layout.with_partition_count(topic)).collect()
         };
-        let parts = self.application.subtopologies().iter().map(|part| DescribedSubtopology {
-            id: part.id.clone(),
-            sources: part.sources.clone(),
-            repartition_sinks: part.repartition_sinks.clone(),
-            changelogs: counted(&part.changelogs),
-            repartition_sources: counted(&part.repartition_sources),
+        let subtopologies = self.application.subtopologies().iter().map(|subtopology| DescribedSubtopology {
+            id: subtopology.id.clone(),
+            sources: subtopology.sources.clone(),
+            repartition_sinks: subtopology.repartition_sinks.clone(),
+            changelogs: with_partition_counts(&subtopology.changelogs),
+            repartition_sources: with_partition_counts(&subtopology.repartition_sources),
         });
-        DescribedTopology { epoch: self.application.topology_epoch(), subtopologies: Some(parts.collect()) }
+        DescribedTopology {
+            epoch: self.application.topology_epoch(),
+            subtopologies: Some(subtopologies.collect()),
+        }
     }
 
-    fn described<M>(&self, row: impl Fn(Name, &Member, Profile) -> M) -> DescribedGroup<M> {
+    fn describe_with<M>(&self, describe_member: impl Fn(Name, &Member, Profile) -> M) -> DescribedGroup<M> {
         DescribedGroup {
             fault: Fault::default(),
             group_id: self.id.clone(),
@@ -141,7 +144,7 @@ impl ModernGroup {
             members: self
                 .members
                 .iter()
-                .map(|(id, member)| row(id.clone(), member, member.profile.clone()))
+                .map(|(id, member)| describe_member(id.clone(), member, member.profile.clone()))
                 .collect(),
             authorized_operations: AUTHORIZED_OPERATIONS_OMITTED,
         }
@@ -149,8 +152,11 @@ impl ModernGroup {
 }
 
 /// Converts units to an assignment with topic names, omitting deleted topics.
-fn named<'a>(units: impl IntoIterator<Item = &'a Unit>, topics: &dyn Topics) -> Assignment<TopicPartitions> {
-    let rows = group_units_by_source(units, Source::topic).into_iter().filter_map(|row| {
+fn named_assignment<'a>(
+    units: impl IntoIterator<Item = &'a Unit>,
+    topics: &dyn Topics,
+) -> Assignment<TopicPartitions> {
+    let rows = group_units_by_source(units, UnitSource::topic).into_iter().filter_map(|row| {
         Some(TopicPartitions {
             topic_id: row.of,
             topic_name: topics.topic_by_id(&row.of)?.name,

@@ -60,7 +60,7 @@ impl<'a> Renewal<'a> {
 
     /// Whether the heartbeat matches the member's stored state and the member has no pending changes.
     fn matches_member(&self, Member { profile, current, .. }: &Member) -> bool {
-        (current.epoch, current.progress) == (self.epoch, ReconciliationState::Stable)
+        (current.epoch, current.state) == (self.epoch, ReconciliationState::Stable)
             && profile.classic.is_none()
             // The topics that an expression matches depend on the member's permissions.
             && profile.topic_regex.is_none()
@@ -80,17 +80,18 @@ impl GroupCoordinator {
         }
         let group = self.modern.groups.get_mut(group_id).filter(|group| {
             (group.kind, group.epoch, group.target_epoch) == (kind, epoch, epoch)
-                && group.topics_seen == Some(self.modern.topics_version)
+                && group.checked_topics_version == Some(self.modern.topics_version)
                 && group.fast_heartbeats_until_ms <= now_ms
-                && !group.shared.values().any(|topic| topic.is_changing())
+                && !group.share_topics.values().any(|topic| topic.is_changing())
                 && Arc::ptr_eq(&group.settings, &self.topics.settings(group_id))
         })?;
-        let ends_ms = now_ms + group.limits().session_timeout_ms;
+        let session_deadline_ms = now_ms + group.limits().session_timeout_ms;
         let heartbeat_interval_ms = group.limits().heartbeat_interval_ms.try_into().ok()?;
         let member = group.members.get_mut(member_id).filter(|member| {
-            renewal.matches_member(member) && member.timer_ms.is_some_and(|timer_ms| timer_ms <= ends_ms)
+            renewal.matches_member(member)
+                && member.timer_ms.is_some_and(|timer_ms| timer_ms <= session_deadline_ms)
         })?;
-        member.session_deadline_ms = ends_ms;
+        member.session_deadline_ms = session_deadline_ms;
         let response = GroupHeartbeatResponse {
             member_id: Some(member_id.clone()),
             member_epoch: epoch,

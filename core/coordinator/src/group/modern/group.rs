@@ -9,9 +9,9 @@ use uuid::Uuid;
 
 use super::member::{CurrentAssignment, Member, Profile, ReconciliationState, Unit, Units};
 use super::patterns::Pattern;
-use super::records::Part;
-use super::share_requests::SharedTopic;
-use super::streams::Application;
+use super::records::GroupPart;
+use super::share_requests::ShareTopic;
+use super::streams::StreamsApplication;
 use super::{Kind, Limits, Settings};
 use crate::Name;
 
@@ -31,20 +31,20 @@ pub(super) struct ModernGroup {
     pub target_wall_ms: i64,
     /// Earliest time for the next target assignment. Uses the monotonic clock, because the wall clock can go
     /// backwards.
-    pub next_target_ms: u64,
+    pub next_assignment_ms: u64,
     /// Time until which members get a shorter heartbeat interval.
     pub fast_heartbeats_until_ms: u64,
     pub members: BTreeMap<Name, Member>,
     /// The regular expressions that members subscribe with.
     pub patterns: BTreeMap<Name, Pattern>,
     /// Share groups only: the topics whose share-partition states exist or are being initialized.
-    pub shared: BTreeMap<Uuid, SharedTopic>,
+    pub share_topics: BTreeMap<Uuid, ShareTopic>,
     /// Streams groups only: the application state.
-    pub application: Application,
+    pub application: StreamsApplication,
     /// The metadata version at which the group's topics were last checked; `None` forces a check.
-    pub topics_seen: Option<u64>,
+    pub checked_topics_version: Option<u64>,
     /// The records changed by the current event.
-    pub changed: BTreeSet<Part>,
+    pub changed_parts: BTreeSet<GroupPart>,
     /// Whether the current event converted this group from a classic group.
     pub replaces_classic: bool,
     has_new_epoch: bool,
@@ -53,15 +53,15 @@ pub(super) struct ModernGroup {
     /// Instance id → member id.
     instances: BTreeMap<Name, Name>,
     /// Number of members that subscribe to each topic by name.
-    subscribers: BTreeMap<Name, usize>,
+    subscriber_counts: BTreeMap<Name, usize>,
     classic_count: usize,
 }
 
 impl ModernGroup {
     /// Creates an empty group whose records are marked as changed.
     pub(crate) fn new(id: Name, kind: Kind) -> Box<Self> {
-        let changed = [Part::Group, Part::TargetEpoch].into();
-        Box::new(Self { id, kind, epoch: 1, target_epoch: 1, changed, ..Self::default() })
+        let changed = [GroupPart::Group, GroupPart::TargetEpoch].into();
+        Box::new(Self { id, kind, epoch: 1, target_epoch: 1, changed_parts: changed, ..Self::default() })
     }
 
     pub(crate) fn limits(&self) -> Limits {
@@ -73,16 +73,16 @@ impl ModernGroup {
         if !std::mem::replace(&mut self.has_new_epoch, true) {
             self.epoch = self.epoch.saturating_add(1);
         }
-        self.changed.insert(Part::Group);
+        self.changed_parts.insert(GroupPart::Group);
     }
 
     /// Finishes the current event and returns the records that it changed.
-    pub(crate) fn take_changed(&mut self) -> BTreeSet<Part> {
+    pub(crate) fn take_changed_parts(&mut self) -> BTreeSet<GroupPart> {
         self.has_new_epoch = false;
         let unused = self.patterns.iter().filter(|(_, pattern)| pattern.member_count == 0);
-        self.changed.extend(unused.map(|(text, _)| Part::Regex(text.clone())));
+        self.changed_parts.extend(unused.map(|(text, _)| GroupPart::Regex(text.clone())));
         self.patterns.retain(|_, pattern| pattern.member_count > 0);
-        std::mem::take(&mut self.changed)
+        std::mem::take(&mut self.changed_parts)
     }
 
     /// Returns the group state, as Kafka names it.
@@ -99,21 +99,21 @@ impl ModernGroup {
 
     /// Whether a member is fully reconciled at the group epoch.
     pub(crate) fn is_reconciled(&self, member: &Member) -> bool {
-        member.current.epoch == self.epoch && member.current.progress == ReconciliationState::Stable
+        member.current.epoch == self.epoch && member.current.state == ReconciliationState::Stable
     }
 
     pub(crate) fn insert(&mut self, id: &Name, member: Member) {
-        self.count_profile(id, &member.profile, true);
-        self.count_owned(id, &member.current, true);
+        self.index_profile(id, &member.profile, true);
+        self.index_owned_units(id, &member.current, true);
         self.members.insert(id.clone(), member);
-        self.changed.extend(Part::of_member(id));
+        self.changed_parts.extend(GroupPart::of_member(id));
     }
 
     pub(crate) fn remove(&mut self, id: &Name) -> Option<Member> {
         let member = self.members.remove(id)?;
-        self.count_profile(id, &member.profile, false);
-        self.count_owned(id, &member.current, false);
-        self.changed.extend(Part::of_member(id));
+        self.index_profile(id, &member.profile, false);
+        self.index_owned_units(id, &member.current, false);
+        self.changed_parts.extend(GroupPart::of_member(id));
         Some(member)
     }
 
@@ -123,35 +123,35 @@ impl ModernGroup {
             return false;
         };
         let before = std::mem::replace(&mut member.profile, profile.clone());
-        self.count_profile(id, &before, false);
-        self.count_profile(id, &profile, true);
-        self.changed.insert(Part::Member(id.clone()));
+        self.index_profile(id, &before, false);
+        self.index_profile(id, &profile, true);
+        self.changed_parts.insert(GroupPart::Member(id.clone()));
         true
     }
 
-    pub(crate) fn set_current(&mut self, id: &Name, current: CurrentAssignment) {
+    pub(crate) fn set_current_assignment(&mut self, id: &Name, current: CurrentAssignment) {
         let Some(member) = self.members.get_mut(id).filter(|member| member.current != current) else {
             return;
         };
         let before = std::mem::replace(&mut member.current, current.clone());
         if !before.owned().eq(current.owned()) {
-            self.count_owned(id, &before, false);
-            self.count_owned(id, &current, true);
+            self.index_owned_units(id, &before, false);
+            self.index_owned_units(id, &current, true);
         }
-        self.changed.insert(Part::Current(id.clone()));
+        self.changed_parts.insert(GroupPart::Current(id.clone()));
     }
 
     pub(crate) fn set_target(&mut self, id: &Name, target: Units) {
         if let Some(member) = self.members.get_mut(id).filter(|member| member.target != target) {
             member.target = target;
-            self.changed.insert(Part::Target(id.clone()));
+            self.changed_parts.insert(GroupPart::Target(id.clone()));
         }
     }
 
     /// Returns the members that are assigned a unit or have yet to revoke it.
     pub(crate) fn owners_of<'a>(&'a self, unit: &'a Unit) -> impl Iterator<Item = &'a Name> {
-        let from = self.owners.range((unit.clone(), Name::default())..);
-        from.take_while(move |(owned, _)| owned == unit).map(|(_, member)| member)
+        let entries = self.owners.range((unit.clone(), Name::default())..);
+        entries.take_while(move |(owned, _)| owned == unit).map(|(_, member)| member)
     }
 
     /// Returns the member that holds an instance id.
@@ -160,7 +160,7 @@ impl ModernGroup {
     }
 
     /// Looks up a member by id. If an instance id is given, the member must hold it.
-    pub(crate) fn identify(&self, id: &str, instance_id: Option<&str>) -> Result<&Member, ErrorCode> {
+    pub(crate) fn find_member(&self, id: &str, instance_id: Option<&str>) -> Result<&Member, ErrorCode> {
         if let Some(instance_id) = instance_id
             && **self.static_member_of(instance_id).ok_or(ErrorCode::UnknownMemberId)? != *id
         {
@@ -179,13 +179,13 @@ impl ModernGroup {
         let used = self.patterns.values().filter(|pattern| pattern.member_count > 0);
         let matched = used.flat_map(|pattern| &pattern.topics);
         let topology_topics = self.application.topology.iter().flat_map(|topology| topology.topics());
-        self.subscribers.keys().chain(matched).chain(topology_topics).collect()
+        self.subscriber_counts.keys().chain(matched).chain(topology_topics).collect()
     }
 
     /// Whether some member reads a topic.
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
-        let mut inputs = self.application.subtopologies().iter().flat_map(|part| part.inputs());
-        self.subscribers.contains_key(topic)
+        let mut inputs = self.application.subtopologies().iter().flat_map(|subtopology| subtopology.inputs());
+        self.subscriber_counts.contains_key(topic)
             || self.patterns.values().any(|pattern| pattern.topics.contains(topic))
             || (!self.members.is_empty() && inputs.any(|name| **name == *topic))
     }
@@ -198,7 +198,7 @@ impl ModernGroup {
         member.profile.topic_names.iter().chain(matched)
     }
 
-    fn count_owned(&mut self, id: &Name, current: &CurrentAssignment, is_added: bool) {
+    fn index_owned_units(&mut self, id: &Name, current: &CurrentAssignment, is_added: bool) {
         if self.kind == Kind::Share {
             return;
         }
@@ -210,21 +210,21 @@ impl ModernGroup {
         }
     }
 
-    fn count_profile(&mut self, id: &Name, profile: &Profile, is_added: bool) {
-        let count = |number: &mut usize| {
+    fn index_profile(&mut self, id: &Name, profile: &Profile, is_added: bool) {
+        let adjust_count = |number: &mut usize| {
             *number = if is_added { *number + 1 } else { *number - 1 };
             *number
         };
         for name in &profile.topic_names {
-            if count(self.subscribers.entry(name.clone()).or_default()) == 0 {
-                self.subscribers.remove(name);
+            if adjust_count(self.subscriber_counts.entry(name.clone()).or_default()) == 0 {
+                self.subscriber_counts.remove(name);
             }
         }
         if let Some(text) = &profile.topic_regex {
-            count(&mut self.patterns.entry(text.clone()).or_default().member_count);
+            adjust_count(&mut self.patterns.entry(text.clone()).or_default().member_count);
         }
         if profile.classic.is_some() {
-            count(&mut self.classic_count);
+            adjust_count(&mut self.classic_count);
         }
         if let Some(instance_id) = &profile.instance_id {
             match is_added {
@@ -232,6 +232,6 @@ impl ModernGroup {
                 false => self.instances.remove(instance_id),
             };
         }
-        self.topics_seen = None;
+        self.checked_topics_version = None;
     }
 }

@@ -12,7 +12,7 @@ use chronik_wal_format::planted::{Bug, is_planted};
 use kafka_protocol::ResponseError;
 
 use super::group::ModernGroup;
-use super::records::{Key, Part};
+use super::records::{GroupPart, Key};
 use super::{Kind, ModernGroups};
 use crate::group::appends::Completion;
 use crate::group::classic::member::Waiter;
@@ -32,13 +32,13 @@ impl ModernGroups {
 
     pub(crate) fn store(&mut self, key: Bytes, value: Option<Bytes>) {
         match value {
-            Some(value) => self.stored.insert(key, value),
-            None => self.stored.remove(&key),
+            Some(value) => self.committed_records.insert(key, value),
+            None => self.committed_records.remove(&key),
         };
     }
 
     pub(crate) fn live_records(&self, timestamp_ms: i64) -> impl Iterator<Item = Record> {
-        self.stored.iter().map(move |(key, value)| Record {
+        self.committed_records.iter().map(move |(key, value)| Record {
             key: key.clone(),
             value: Some(value.clone()),
             timestamp_ms,
@@ -50,7 +50,7 @@ impl GroupCoordinator {
     /// Builds the groups after all records have been loaded.
     pub(crate) fn activate_modern(&mut self) {
         let mut groups: BTreeMap<(Name, Kind), Box<ModernGroup>> = BTreeMap::new();
-        for (key, value) in &self.modern.stored {
+        for (key, value) in &self.modern.committed_records {
             // The key and the value were validated when they were loaded.
             let Ok(Some(Key { group, kind, part })) = Key::decode(key) else { continue };
             let group = groups.entry((group.clone(), kind)).or_insert_with(|| ModernGroup::new(group, kind));
@@ -60,9 +60,9 @@ impl GroupCoordinator {
             for (id, member) in std::mem::take(&mut group.members) {
                 group.insert(&id, member);
             }
-            group.changed.clear();
+            group.changed_parts.clear();
             group.settings = self.topics.settings(&group.id);
-            group.application.resume(&*self.topics, self.clock.wall_ms);
+            group.application.rebuild_derived_state(&*self.topics, self.clock.wall_ms);
             self.restart_member_timeouts(&mut group);
             self.resume_share_state_changes(&mut group);
             self.reinsert_and_persist(group);
@@ -71,13 +71,14 @@ impl GroupCoordinator {
 
     /// Returns a group to the map and appends its changed records.
     pub(super) fn reinsert_and_persist(&mut self, mut group: Box<ModernGroup>) {
-        let may_downgrade = group.settings.may_downgrade && group.members.len() <= self.size_max();
+        let may_downgrade = group.settings.may_downgrade && group.members.len() <= self.group_size_max();
         if may_downgrade && group.can_downgrade() {
             return self.downgrade(&mut group);
         }
-        let changed = group.take_changed().into_iter().map(|part| (group.value(&part), part)).collect();
-        let replaces = std::mem::take(&mut group.replaces_classic);
-        let tombstone = replaces.then(|| Change::Group { group: group.id.clone(), value: None });
+        let changed =
+            group.take_changed_parts().into_iter().map(|part| (group.encode_part(&part), part)).collect();
+        let replaces_classic = std::mem::take(&mut group.replaces_classic);
+        let tombstone = replaces_classic.then(|| Change::Group { group: group.id.clone(), value: None });
         self.append_records(&group, changed, tombstone);
         self.modern.groups.insert(group.id.clone(), group);
     }
@@ -88,9 +89,9 @@ impl GroupCoordinator {
         for id in group.members.keys().cloned().collect::<Vec<_>>() {
             self.remove_member(group, &id);
         }
-        let mut parts = group.take_changed();
-        parts.extend([Part::Group, Part::TargetEpoch]);
-        parts.extend((group.kind != Kind::Consumer).then_some(Part::Topics));
+        let mut parts = group.take_changed_parts();
+        parts.extend([GroupPart::Group, GroupPart::TargetEpoch]);
+        parts.extend((group.kind != Kind::Consumer).then_some(GroupPart::Topics));
         self.append_records(group, parts.into_iter().map(|part| (None, part)).collect(), successor);
     }
 
@@ -101,7 +102,7 @@ impl GroupCoordinator {
     fn append_records(
         &mut self,
         group: &ModernGroup,
-        mut parts: Vec<(Option<Bytes>, Part)>,
+        mut parts: Vec<(Option<Bytes>, GroupPart)>,
         classic: Option<Change>,
     ) {
         if parts.is_empty() {
@@ -114,15 +115,15 @@ impl GroupCoordinator {
             value,
             timestamp_ms,
         };
-        let own: Vec<Record> = parts.into_iter().map(record).collect();
-        let mut records = own.clone();
+        let modern_records: Vec<Record> = parts.into_iter().map(record).collect();
+        let mut records = modern_records.clone();
         if let Some(record) = classic.as_ref().map(|change| change.record(timestamp_ms)) {
-            records.insert(if record.value.is_none() { 0 } else { own.len() }, record);
+            records.insert(if record.value.is_none() { 0 } else { modern_records.len() }, record);
         }
-        let token = self.append_mark();
+        let token = self.next_append_token();
         self.next_token += 1;
         self.store.stage(token, classic.into_iter().collect());
-        self.send_append(token, records, None, Completion::Nothing).modern = own;
+        self.send_append(token, records, None, Completion::Nothing).modern_records = modern_records;
         self.modern.last_append = Some(token);
     }
 
@@ -134,7 +135,7 @@ impl GroupCoordinator {
             Some((token, append)) if self.timers.is_scheduled(&TimerKey::Append(token)) => {
                 append.deferred_responses.push((waiter, response))
             }
-            Some(_) => self.reply(waiter, response.failed(ResponseError::CoordinatorNotAvailable)),
+            Some(_) => self.reply(waiter, response.into_error(ResponseError::CoordinatorNotAvailable)),
         }
     }
 }

@@ -15,7 +15,7 @@ pub(super) const LEAVE_GROUP_STATIC_MEMBER_EPOCH: i32 = -2;
 
 /// The topic or subtopology that a unit belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Source {
+pub(super) enum UnitSource {
     Topic(Uuid),
     /// The active tasks of a subtopology.
     Active(Name),
@@ -24,7 +24,7 @@ pub(super) enum Source {
 }
 
 /// The unit of assignment: a partition, or a task in one role (active or standby).
-pub(super) type Unit = (Source, i32);
+pub(super) type Unit = (UnitSource, i32);
 pub(super) type Units = BTreeSet<Unit>;
 /// Units, each with the epoch at which it was assigned to the member.
 pub(super) type UnitsWithEpochs = BTreeMap<Unit, i32>;
@@ -66,7 +66,7 @@ pub(super) enum ReconciliationState {
 pub(super) struct CurrentAssignment {
     pub epoch: i32,
     pub previous_epoch: i32,
-    pub progress: ReconciliationState,
+    pub state: ReconciliationState,
     pub assigned: UnitsWithEpochs,
     pub revoking: UnitsWithEpochs,
 }
@@ -105,7 +105,7 @@ impl Profile {
     }
 }
 
-impl Source {
+impl UnitSource {
     pub(crate) fn topic(&self) -> Option<&Uuid> {
         if let Self::Topic(id) = self { Some(id) } else { None }
     }
@@ -120,32 +120,37 @@ impl Source {
 }
 
 /// Converts a protocol partition list to units.
-pub(super) fn units<K: Clone>(list: &[Partitions<K>], source: fn(K) -> Source) -> impl Iterator<Item = Unit> {
+pub(super) fn to_units<K: Clone>(
+    list: &[Partitions<K>],
+    source: fn(K) -> UnitSource,
+) -> impl Iterator<Item = Unit> {
     list.iter()
-        .flat_map(move |row| row.partitions.iter().map(move |number| (source(row.of.clone()), *number)))
+        .flat_map(move |row| row.partitions.iter().map(move |partition| (source(row.of.clone()), *partition)))
 }
 
 /// Converts the sorted units whose source matches `key` to a protocol partition list.
 pub(super) fn group_units_by_source<'a, K: Clone + PartialEq>(
     units: impl IntoIterator<Item = &'a Unit>,
-    key: fn(&Source) -> Option<&K>,
+    key: fn(&UnitSource) -> Option<&K>,
 ) -> Vec<Partitions<K>> {
     let mut list: Vec<Partitions<K>> = Vec::new();
-    for (source, number) in units {
-        let Some(of) = key(source) else { continue };
-        match list.last_mut().filter(|last| last.of == *of) {
-            Some(last) => last.partitions.push(*number),
-            None => list.push(Partitions { of: of.clone(), partitions: vec![*number], epochs: None }),
+    for (source, partition) in units {
+        let Some(source_id) = key(source) else { continue };
+        match list.last_mut().filter(|last| last.of == *source_id) {
+            Some(last) => last.partitions.push(*partition),
+            None => {
+                list.push(Partitions { of: source_id.clone(), partitions: vec![*partition], epochs: None })
+            }
         }
     }
     list
 }
 
 /// Converts sorted units to task lists.
-pub(super) fn tasks<'a>(units: impl IntoIterator<Item = &'a Unit> + Clone) -> Tasks {
+pub(super) fn to_tasks<'a>(units: impl IntoIterator<Item = &'a Unit> + Clone) -> Tasks {
     Tasks {
-        active: group_units_by_source(units.clone(), Source::active),
-        standby: group_units_by_source(units, Source::standby),
+        active: group_units_by_source(units.clone(), UnitSource::active),
+        standby: group_units_by_source(units, UnitSource::standby),
         warmup: Vec::new(),
     }
 }

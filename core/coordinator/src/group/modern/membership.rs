@@ -23,23 +23,23 @@ const FAST_HEARTBEAT_INTERVAL_MS_MIN: u64 = 100;
 const TIMER_GRANULARITY_MS: u64 = 100;
 
 impl GroupCoordinator {
-    /// Runs `work` on a group of the given kind and appends the resulting changes. If `joins` is set, a
+    /// Runs `work` on a group of the given kind and appends the resulting changes. If `may_create` is set, a
     /// missing group is created.
     pub(super) fn with_modern_group<T>(
         &mut self,
         kind: Kind,
         id: &Name,
-        joins: bool,
+        may_create: bool,
         work: impl FnOnce(&mut Self, &mut ModernGroup) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
         let is_of_kind = self.modern.groups.get(id).map(|group| group.kind == kind);
         let found = match is_of_kind {
             Some(true) => self.modern.groups.remove(id),
-            None if joins && self.groups.contains_key(id) => Some(self.replace_classic_group(kind, id)?),
-            None if joins && self.modern.groups.len() < GROUPS_MAX => {
+            None if may_create && self.groups.contains_key(id) => Some(self.replace_classic_group(kind, id)?),
+            None if may_create && self.modern.groups.len() < GROUPS_MAX => {
                 Some(ModernGroup::new(id.clone(), kind))
             }
-            None if joins => return Err(ErrorCode::CoordinatorNotAvailable.into()),
+            None if may_create => return Err(ErrorCode::CoordinatorNotAvailable.into()),
             _ => None,
         };
         let mut group = found.ok_or_else(|| self.not_found(kind, id))?;
@@ -53,8 +53,10 @@ impl GroupCoordinator {
     }
 
     /// Updates the group epoch and target assignment to reflect the current metadata and members.
-    pub(super) fn refresh(&mut self, group: &mut ModernGroup) {
-        if group.topics_seen.replace(self.modern.topics_version) != Some(self.modern.topics_version) {
+    pub(super) fn refresh_target_assignment(&mut self, group: &mut ModernGroup) {
+        if group.checked_topics_version.replace(self.modern.topics_version)
+            != Some(self.modern.topics_version)
+        {
             match group.kind {
                 Kind::Consumer => {}
                 Kind::Share => self.initialize_share_states(group),
@@ -73,12 +75,12 @@ impl GroupCoordinator {
         id: &Name,
         owned: Option<&Units>,
     ) -> bool {
-        self.refresh(group);
+        self.refresh_target_assignment(group);
         let mut has_changes = false;
         if let Some(next) = group.next_assignment(id, owned, &*self.topics) {
             has_changes = !next.assigned.keys().eq(group.members[id].current.assigned.keys());
-            self.set_rebalance_deadline(group, id, next.progress == ReconciliationState::Unrevoked);
-            group.set_current(id, next);
+            self.set_rebalance_deadline(group, id, next.state == ReconciliationState::Unrevoked);
+            group.set_current_assignment(id, next);
         }
         self.renew_session(group, id);
         has_changes
@@ -108,14 +110,14 @@ impl GroupCoordinator {
             self.set_rebalance_deadline(
                 group,
                 &id,
-                group.members[&id].current.progress == ReconciliationState::Unrevoked,
+                group.members[&id].current.state == ReconciliationState::Unrevoked,
             );
             self.renew_session(group, &id);
         }
     }
 
     fn schedule_member_timer(&mut self, group: &Name, id: &Name, member: &mut Member) {
-        let due_ms = due_ms(member);
+        let due_ms = member_deadline_ms(member);
         if member.timer_ms.is_none_or(|timer_ms| due_ms < timer_ms) {
             let due_ms = Some(due_ms - due_ms % TIMER_GRANULARITY_MS)
                 .filter(|at_ms| *at_ms > self.clock.now_ms)
@@ -130,7 +132,7 @@ impl GroupCoordinator {
         let Some(mut group) = self.modern.groups.remove(group_id) else { return };
         if let Some(member) = group.members.get_mut(id) {
             member.timer_ms = None;
-            if due_ms(member) > self.clock.now_ms {
+            if member_deadline_ms(member) > self.clock.now_ms {
                 self.schedule_member_timer(group_id, id, member);
             } else {
                 let is_session_expired = member.session_deadline_ms <= self.clock.now_ms;
@@ -154,7 +156,7 @@ impl GroupCoordinator {
             group.bump_epoch();
         }
         if group.members.is_empty() {
-            group.next_target_ms = 0;
+            group.next_assignment_ms = 0;
         }
     }
 
@@ -163,7 +165,7 @@ impl GroupCoordinator {
         let (configured_ms, count) = (group.limits().heartbeat_interval_ms, group.members.len() as u64);
         let is_fast = (count > 1 && self.clock.now_ms < group.fast_heartbeats_until_ms)
             || !group.is_reconciled(&group.members[id])
-            || group.shared.values().any(|topic| topic.is_changing());
+            || group.share_topics.values().any(|topic| topic.is_changing());
         let fast_interval_ms = (configured_ms / HEARTBEAT_SPEEDUP)
             .max(count * 1_000 / FAST_HEARTBEATS_PER_SECOND_MAX)
             .max(FAST_HEARTBEAT_INTERVAL_MS_MIN);
@@ -175,7 +177,12 @@ impl GroupCoordinator {
 impl ModernGroup {
     /// Adds a new member, or validates the epoch of an existing one. Epoch 0 is always accepted, so that a
     /// fenced member can rejoin.
-    pub(crate) fn admit(&mut self, id: &Name, epoch: i32, owned: Option<&Units>) -> Result<(), Fault> {
+    pub(crate) fn add_member_or_check_epoch(
+        &mut self,
+        id: &Name,
+        epoch: i32,
+        owned: Option<&Units>,
+    ) -> Result<(), Fault> {
         let Some(member) = self.members.get(id) else {
             if epoch != 0 {
                 return Err(self.unknown_member_error(id));
@@ -192,24 +199,24 @@ impl ModernGroup {
             self.bump_epoch();
             return Ok(());
         };
-        let now = &member.current;
+        let current = &member.current;
         // The response with the new epoch may have been lost. That is harmless if the member owns only units
         // that are assigned to it.
-        let is_harmless = || {
+        let owns_only_assigned = || {
             self.kind == Kind::Share
-                || owned.is_some_and(|owned| owned.iter().all(|unit| now.assigned.contains_key(unit)))
+                || owned.is_some_and(|owned| owned.iter().all(|unit| current.assigned.contains_key(unit)))
         };
-        let is_previous_epoch = epoch == now.previous_epoch && epoch < now.epoch;
+        let is_previous_epoch = epoch == current.previous_epoch && epoch < current.epoch;
         if epoch == 0
-            || epoch == now.epoch
-            || (is_previous_epoch && is_harmless())
+            || epoch == current.epoch
+            || (is_previous_epoch && owns_only_assigned())
             || is_planted(Bug::AnyMemberEpoch)
         {
             return Ok(());
         }
         let reason = format!(
             "The member is at epoch {}, not {epoch}. It must abandon its assignment and rejoin the group.",
-            now.epoch
+            current.epoch
         );
         Err(Fault::new(ErrorCode::FencedMemberEpoch, reason))
     }
@@ -247,6 +254,6 @@ impl ModernGroup {
     }
 }
 
-fn due_ms(member: &Member) -> u64 {
+fn member_deadline_ms(member: &Member) -> u64 {
     member.session_deadline_ms.min(member.rebalance_deadline_ms.unwrap_or(u64::MAX))
 }

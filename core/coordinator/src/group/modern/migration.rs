@@ -11,7 +11,7 @@ use kafka_protocol::ResponseError;
 
 use super::Kind;
 use super::group::ModernGroup;
-use super::member::{CurrentAssignment, Member, Profile, Source, Units, group_units_by_source};
+use super::member::{CurrentAssignment, Member, Profile, UnitSource, Units, group_units_by_source};
 use super::records::Classic;
 use crate::group::classic::member::Member as ClassicMember;
 use crate::group::classic::{CONSUMER_PROTOCOL_TYPE, Group, State};
@@ -21,7 +21,7 @@ use crate::wire::{put_string, record_reader};
 use crate::{GroupCoordinator, Name, Topics};
 
 /// The highest supported version of classic consumer subscriptions and assignments.
-const EMBEDDED_VERSION_MAX: i16 = 3;
+const CONSUMER_PROTOCOL_VERSION_MAX: i16 = 3;
 
 impl GroupCoordinator {
     /// Replaces a classic group with a modern group.
@@ -39,7 +39,7 @@ impl GroupCoordinator {
             })?,
             Kind::Share | Kind::Streams => return Err(self.not_found(kind, id)),
         }
-        if let Some(classic) = self.take(id) {
+        if let Some(classic) = self.take_group(id) {
             self.cancel_timers(&classic);
             classic
                 .members
@@ -66,7 +66,7 @@ impl GroupCoordinator {
         let mut claims = Vec::new();
         for (id, member) in &classic.members {
             let (profile, mut target, claimed) = self.convert_classic_member(member)?;
-            target.retain(|unit| !group.is_taken(id, unit));
+            target.retain(|unit| !group.is_held_by_other_member(id, unit));
             let assigned = target.iter().map(|unit| (unit.clone(), epoch)).collect();
             let current =
                 CurrentAssignment { epoch, previous_epoch: epoch, assigned, ..CurrentAssignment::default() };
@@ -78,9 +78,12 @@ impl GroupCoordinator {
         for (id, claimed) in claims.into_iter().filter(|_| !is_planted(Bug::ClaimsForgotten)) {
             let mut current = group.members[id].current.clone();
             current.assigned.extend(
-                claimed.into_iter().filter(|unit| !group.is_taken(id, unit)).map(|unit| (unit, epoch)),
+                claimed
+                    .into_iter()
+                    .filter(|unit| !group.is_held_by_other_member(id, unit))
+                    .map(|unit| (unit, epoch)),
             );
-            group.set_current(id, current);
+            group.set_current_assignment(id, current);
         }
         if !group.fits_one_batch() {
             return Err("its members' subscriptions exceed 4 MiB; stop the members first");
@@ -100,8 +103,10 @@ impl GroupCoordinator {
         let mut owned = Units::new();
         if !member.assignment.is_empty() {
             let mut reader = record_reader(&member.assignment);
-            owned =
-                reader.i16().and_then(|_| partitions(&mut reader, &*self.topics)).map_err(|_| UNREADABLE)?;
+            owned = reader
+                .i16()
+                .and_then(|_| read_partitions(&mut reader, &*self.topics))
+                .map_err(|_| UNREADABLE)?;
             if reader.i32().is_ok_and(|user_data_bytes| user_data_bytes > 0) {
                 return Err("its assignor uses custom user data; switch to one of Kafka's assignors first");
             }
@@ -125,7 +130,12 @@ impl GroupCoordinator {
         let mut classic = Group::new(group.id.clone(), self.clock.wall_ms);
         for (id, member) in &group.members {
             let Profile {
-                instance_id, client_id, client_host, rebalance_timeout_ms, classic: Some(own), ..
+                instance_id,
+                client_id,
+                client_host,
+                rebalance_timeout_ms,
+                classic: Some(classic_metadata),
+                ..
             } = member.profile.clone()
             else {
                 continue;
@@ -138,8 +148,12 @@ impl GroupCoordinator {
                 client_id,
                 client_host,
                 rebalance_timeout_ms,
-                session_timeout_ms: own.session_timeout_ms,
-                protocols: own.protocols.into_iter().map(|one| (one.name, one.metadata)).collect(),
+                session_timeout_ms: classic_metadata.session_timeout_ms,
+                protocols: classic_metadata
+                    .protocols
+                    .into_iter()
+                    .map(|protocol| (protocol.name, protocol.metadata))
+                    .collect(),
                 assignment: encode_assignment(member, &*self.topics),
                 awaiting_join: None,
                 awaiting_sync: None,
@@ -158,7 +172,7 @@ impl GroupCoordinator {
             Some(Change::Group { group: classic.id.clone(), value: Some(value) }),
         );
         self.prepare_rebalance(&mut classic);
-        self.put(classic);
+        self.put_group(classic);
     }
 
     /// Converts an empty modern group to an empty classic group that holds only its offsets.
@@ -167,7 +181,7 @@ impl GroupCoordinator {
         self.delete_group_records(&mut group, None);
         let mut simple = Group::new(id.clone(), self.clock.wall_ms);
         simple.is_committed = true;
-        self.put(simple);
+        self.put_group(simple);
     }
 }
 
@@ -175,10 +189,10 @@ impl ModernGroup {
     /// Whether the group can be downgraded. A classic group has a single generation and cannot represent
     /// pending revocations.
     pub(crate) fn can_downgrade(&self) -> bool {
-        let mut all = self.members.values().map(|member| &member.current);
-        let epoch = all.clone().next().map(|first| first.epoch);
+        let mut assignments = self.members.values().map(|member| &member.current);
+        let epoch = assignments.clone().next().map(|first| first.epoch);
         self.is_all_classic()
-            && all.all(|one| Some(one.epoch) == epoch && one.revoking.is_empty())
+            && assignments.all(|assignment| Some(assignment.epoch) == epoch && assignment.revoking.is_empty())
             && self.fits_one_batch()
     }
 
@@ -211,7 +225,7 @@ impl Subscription {
         reader.take(usize::try_from(user_data_bytes).unwrap_or(0))?;
         // Some clients declare version 1 but omit the owned partitions.
         let has_owned = version >= 1 && reader.left() > 0;
-        let owned = if has_owned { partitions(&mut reader, topics)? } else { Units::new() };
+        let owned = if has_owned { read_partitions(&mut reader, topics)? } else { Units::new() };
         let rack_id = if version >= 3 {
             reader.i32().and_then(|_generation| reader.nullable_string())?.map(Name::from)
         } else {
@@ -222,7 +236,7 @@ impl Subscription {
 }
 
 /// Reads a list of partitions by topic name, skipping those that do not exist.
-fn partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, WireError> {
+fn read_partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, WireError> {
     let mut units = Units::new();
     for _ in 0..reader.array_length(6)? {
         let topic = topics.topic(reader.string()?);
@@ -232,7 +246,7 @@ fn partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, Wir
                 topic
                     .iter()
                     .filter(|topic| topic.has_partition(number))
-                    .map(|topic| (Source::Topic(topic.id), number)),
+                    .map(|topic| (UnitSource::Topic(topic.id), number)),
             );
         }
     }
@@ -243,11 +257,11 @@ fn partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, Wir
 pub(super) fn encode_assignment(member: &Member, topics: &dyn Topics) -> Bytes {
     let first = member.profile.classic.iter().flat_map(|classic| &classic.protocols).next();
     let version = first.and_then(|first| record_reader(&first.metadata).i16().ok()).unwrap_or(0);
-    let rows = group_units_by_source(member.current.assigned.keys(), Source::topic).into_iter();
+    let rows = group_units_by_source(member.current.assigned.keys(), UnitSource::topic).into_iter();
     let rows: Vec<_> =
         rows.filter_map(|row| Some((topics.topic_by_id(&row.of)?.name, row.partitions))).collect();
     let mut bytes = BytesMut::new();
-    bytes.put_i16(version.clamp(0, EMBEDDED_VERSION_MAX));
+    bytes.put_i16(version.clamp(0, CONSUMER_PROTOCOL_VERSION_MAX));
     bytes.put_i32(rows.len() as i32);
     for (name, numbers) in rows {
         put_string(&mut bytes, &name);

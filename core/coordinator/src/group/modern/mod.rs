@@ -72,7 +72,7 @@ pub trait TopicVisibility: std::fmt::Debug + Send + Sync {
 pub(crate) struct ModernGroups {
     groups: BTreeMap<Name, Box<ModernGroup>>,
     /// The committed value of each record key of the modern groups.
-    stored: BTreeMap<Bytes, Bytes>,
+    committed_records: BTreeMap<Bytes, Bytes>,
     /// The most recent append for any modern group.
     last_append: Option<AppendToken>,
     /// A counter that is incremented on each change of the cluster metadata. A group rechecks its topics if
@@ -94,7 +94,7 @@ pub(crate) struct Sender<'a> {
 
 impl ModernGroups {
     /// Whether a modern group with this id exists.
-    pub(crate) fn has(&self, group: &str) -> bool {
+    pub(crate) fn contains(&self, group: &str) -> bool {
         self.groups.contains_key(group)
     }
 }
@@ -102,52 +102,53 @@ impl ModernGroups {
 impl GroupCoordinator {
     /// Handles a request for a consumer, share or streams group.
     pub(crate) fn handle_modern(&mut self, sender: &Sender<'_>, request: &ModernRequest) {
-        use {ModernRequest as Ask, ModernResponse as Answer};
+        use {ModernRequest as Request, ModernResponse as Response};
         let waiter = sender.waiter;
         let renewal = Renewal::of(request, sender.client_id, sender.client_host);
         if let Some(response) = renewal.and_then(|renewal| self.renew(&renewal, self.clock.now_ms)) {
             return self.reply(waiter, GroupResponse::Modern(response));
         }
         let response = match request {
-            Ask::ConsumerGroupHeartbeat(heartbeat) => {
-                self.consumer_heartbeat(sender, heartbeat).map(Answer::ConsumerGroupHeartbeat)
+            Request::ConsumerGroupHeartbeat(heartbeat) => {
+                self.consumer_heartbeat(sender, heartbeat).map(Response::ConsumerGroupHeartbeat)
             }
-            Ask::ShareGroupHeartbeat(heartbeat) => {
-                self.share_heartbeat(sender, heartbeat).map(Answer::ShareGroupHeartbeat)
+            Request::ShareGroupHeartbeat(heartbeat) => {
+                self.share_heartbeat(sender, heartbeat).map(Response::ShareGroupHeartbeat)
             }
-            Ask::StreamsGroupHeartbeat(heartbeat) => {
-                self.streams_heartbeat(sender, heartbeat).map(Answer::StreamsGroupHeartbeat)
+            Request::StreamsGroupHeartbeat(heartbeat) => {
+                self.streams_heartbeat(sender, heartbeat).map(Response::StreamsGroupHeartbeat)
             }
-            Ask::ConsumerGroupDescribe(_) => self
+            Request::ConsumerGroupDescribe(_) => self
                 .single_group(Kind::Consumer, request)
                 .map(|group| group.describe_consumers(&*self.topics)),
-            Ask::ShareGroupDescribe(_) => self
+            Request::ShareGroupDescribe(_) => self
                 .single_group(Kind::Share, request)
                 .map(|group| group.describe_share_members(&*self.topics)),
-            Ask::StreamsGroupDescribe(requested) => {
+            Request::StreamsGroupDescribe(requested) => {
                 self.single_group(Kind::Streams, request).map(|group| group.describe_streams(requested))
             }
             // Kafka's response without a plugin. Clients send this request only if a heartbeat asks for it.
-            Ask::StreamsGroupTopologyDescriptionUpdate(_) => Err(Fault::new(
+            Request::StreamsGroupTopologyDescriptionUpdate(_) => Err(Fault::new(
                 ErrorCode::UnsupportedVersion,
                 "The broker has no streams group topology description plugin configured.",
             )),
-            Ask::DescribeShareGroupOffsets(requested) => {
+            Request::DescribeShareGroupOffsets(requested) => {
                 return self.describe_share_group_offsets(waiter, requested);
             }
-            Ask::AlterShareGroupOffsets(requested) => match self.alter_share_group_offsets(waiter, requested)
-            {
-                Ok(()) => return,
-                Err(fault) => Err(fault),
-            },
-            Ask::DeleteShareGroupOffsets(requested) => {
+            Request::AlterShareGroupOffsets(requested) => {
+                match self.alter_share_group_offsets(waiter, requested) {
+                    Ok(()) => return,
+                    Err(fault) => Err(fault),
+                }
+            }
+            Request::DeleteShareGroupOffsets(requested) => {
                 match self.delete_share_group_offsets(waiter, requested) {
                     Ok(()) => return,
                     Err(fault) => Err(fault),
                 }
             }
             // These requests go to partition leaders, not to the coordinator.
-            Ask::ShareFetch(_) | Ask::ShareAcknowledge(_) => Err(ErrorCode::InvalidRequest.into()),
+            Request::ShareFetch(_) | Request::ShareAcknowledge(_) => Err(ErrorCode::InvalidRequest.into()),
         };
         let response = response.unwrap_or_else(|fault| request.rejected(fault));
         self.reply_when_committed(waiter, GroupResponse::Modern(response));
@@ -163,7 +164,7 @@ impl GroupCoordinator {
 
     /// Returns GROUP_ID_NOT_FOUND with Kafka's exact message, which Kafka's tools match on.
     fn not_found(&self, kind: Kind, id: &str) -> Fault {
-        let reason = match self.modern.has(id) || self.groups.contains_key(id) {
+        let reason = match self.modern.contains(id) || self.groups.contains_key(id) {
             true => format!("Group {id} is not a {} group.", kind.name()),
             false => format!("Group {id} not found."),
         };

@@ -10,7 +10,7 @@ use chronik_net_codec::{ErrorCode, Fault};
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::group::ModernGroup;
-use super::records::Part;
+use super::records::GroupPart;
 use super::{TopicVisibility, re2};
 use crate::{GroupCoordinator, Name};
 
@@ -27,10 +27,10 @@ pub(super) struct Pattern {
     pub member_count: usize,
     pub topics: BTreeSet<Name>,
     /// Time at which the matched topics last changed, in Unix milliseconds.
-    pub wall_ms: i64,
+    pub updated_wall_ms: i64,
     compiled: Option<Regex>,
-    topics_seen: Option<u64>,
-    paused_until_ms: u64,
+    checked_topics_version: Option<u64>,
+    next_evaluation_ms: u64,
 }
 
 pub(super) fn compile(text: &str) -> Result<Regex, Fault> {
@@ -58,16 +58,17 @@ impl GroupCoordinator {
     ) {
         let Some(text) = group.members[id].profile.topic_regex.clone() else { return };
         if group.patterns.get_mut(&text).is_some_and(|pattern| self.refresh_pattern(&text, pattern)) {
-            group.changed.insert(Part::Regex(text.clone()));
-            group.topics_seen = None;
+            group.changed_parts.insert(GroupPart::Regex(text.clone()));
+            group.checked_topics_version = None;
             group.bump_epoch();
         }
         let matched = &group.patterns[&text].topics;
         let unauthorized = visibility
             .into_iter()
             .flat_map(|visibility| matched.iter().filter(|name| !visibility.sees(name)));
-        let hidden: BTreeSet<Name> = unauthorized.cloned().collect();
-        let Some(member) = group.members.get_mut(id).filter(|member| member.unauthorized_topics != hidden)
+        let hidden_topics: BTreeSet<Name> = unauthorized.cloned().collect();
+        let Some(member) =
+            group.members.get_mut(id).filter(|member| member.unauthorized_topics != hidden_topics)
         else {
             return;
         };
@@ -75,11 +76,11 @@ impl GroupCoordinator {
         // the group epoch.
         let units = member.target.iter().chain(member.current.assigned.keys());
         let mut assigned_topics = units.filter_map(|(source, _)| self.topics.topic_by_id(source.topic()?));
-        let affects_assignment = !member.unauthorized_topics.is_subset(&hidden)
-            || assigned_topics.any(|topic| hidden.contains(&topic.name));
-        member.unauthorized_topics = hidden;
+        let affects_assignment = !member.unauthorized_topics.is_subset(&hidden_topics)
+            || assigned_topics.any(|topic| hidden_topics.contains(&topic.name));
+        member.unauthorized_topics = hidden_topics;
         if affects_assignment {
-            group.changed.insert(Part::Member(id.clone()));
+            group.changed_parts.insert(GroupPart::Member(id.clone()));
             group.bump_epoch();
         }
     }
@@ -87,19 +88,19 @@ impl GroupCoordinator {
     /// Re-evaluates an expression if due. Returns whether the matched topics changed.
     fn refresh_pattern(&self, text: &str, pattern: &mut Pattern) -> bool {
         let version = Some(self.modern.topics_version);
-        if pattern.topics_seen == version || self.clock.now_ms < pattern.paused_until_ms {
+        if pattern.checked_topics_version == version || self.clock.now_ms < pattern.next_evaluation_ms {
             return false;
         }
         pattern.compiled = pattern.compiled.take().or_else(|| compile(text).ok());
         let names = self.topics.names();
-        pattern.topics_seen = version;
-        pattern.paused_until_ms = self.deadline_in((names.len() as u64).min(REEVALUATION_DELAY_MS_MAX));
+        pattern.checked_topics_version = version;
+        pattern.next_evaluation_ms = self.deadline_in((names.len() as u64).min(REEVALUATION_DELAY_MS_MAX));
         let matches =
             |name: &&Name| pattern.compiled.as_ref().is_some_and(|regex| regex.is_match(name.as_bytes()));
         let topics: BTreeSet<Name> = names.into_iter().filter(matches).cloned().collect();
         let has_changed = topics != pattern.topics;
         if has_changed {
-            (pattern.topics, pattern.wall_ms) = (topics, self.clock.wall_ms);
+            (pattern.topics, pattern.updated_wall_ms) = (topics, self.clock.wall_ms);
         }
         has_changed
     }

@@ -15,8 +15,10 @@ use chronik_wal_format::planted::{Bug, is_planted};
 
 use super::Kind;
 use super::group::ModernGroup;
-use super::member::{CurrentAssignment, Member, ReconciliationState, Source, Unit, Units, UnitsWithEpochs};
-use super::records::Part;
+use super::member::{
+    CurrentAssignment, Member, ReconciliationState, Unit, UnitSource, Units, UnitsWithEpochs,
+};
+use super::records::GroupPart;
 use crate::{Name, Topics};
 
 impl ModernGroup {
@@ -29,47 +31,47 @@ impl ModernGroup {
         topics: &dyn Topics,
     ) -> Option<CurrentAssignment> {
         let member = self.members.get(id)?;
-        let now = &member.current;
+        let current = &member.current;
         let may_own = |units: &UnitsWithEpochs| {
             self.kind != Kind::Share
                 && units.keys().any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
         };
         // Topics that the member has unsubscribed from are revoked immediately, before a new target is
         // computed.
-        let has_new_profile = || self.changed.contains(&Part::Member(id.clone()));
-        match now.progress {
-            ReconciliationState::Stable if now.epoch == self.target_epoch && !has_new_profile() => {
+        let has_new_profile = || self.changed_parts.contains(&GroupPart::Member(id.clone()));
+        match current.state {
+            ReconciliationState::Stable if current.epoch == self.target_epoch && !has_new_profile() => {
                 return None;
             }
-            ReconciliationState::Unrevoked if may_own(&now.revoking) => return None,
+            ReconciliationState::Unrevoked if may_own(&current.revoking) => return None,
             _ => {}
         }
         let target = self.subscribed_target(member, topics);
         let (mut assigned, revoking): (UnitsWithEpochs, UnitsWithEpochs) =
-            now.assigned.clone().into_iter().partition(|(unit, _)| target.contains(unit));
-        let previous_epoch = now.epoch;
+            current.assigned.clone().into_iter().partition(|(unit, _)| target.contains(unit));
+        let previous_epoch = current.epoch;
         if may_own(&revoking) {
             return Some(CurrentAssignment {
-                epoch: now.epoch,
+                epoch: current.epoch,
                 previous_epoch,
-                progress: ReconciliationState::Unrevoked,
+                state: ReconciliationState::Unrevoked,
                 assigned,
                 revoking,
             });
         }
         let (epoch, mut progress) = (self.target_epoch, ReconciliationState::Stable);
-        for unit in target.into_iter().filter(|unit| !now.assigned.contains_key(unit)) {
-            if self.is_taken(id, unit) {
+        for unit in target.into_iter().filter(|unit| !current.assigned.contains_key(unit)) {
+            if self.is_held_by_other_member(id, unit) {
                 progress = ReconciliationState::Unreleased;
             } else {
                 assigned.insert(unit.clone(), epoch);
             }
         }
-        let has_changed = (epoch, progress, &assigned) != (now.epoch, now.progress, &now.assigned);
+        let has_changed = (epoch, progress, &assigned) != (current.epoch, current.state, &current.assigned);
         has_changed.then(|| CurrentAssignment {
             epoch,
             previous_epoch,
-            progress,
+            state: progress,
             assigned,
             revoking: UnitsWithEpochs::new(),
         })
@@ -85,20 +87,22 @@ impl ModernGroup {
     /// Whether another member prevents this member from being assigned a unit. In a streams group, members in
     /// the same process share one state directory per task, so only one of them may hold the task, whether as
     /// active or as standby.
-    pub(crate) fn is_taken(&self, id: &Name, unit: &Unit) -> bool {
+    pub(crate) fn is_held_by_other_member(&self, id: &Name, unit: &Unit) -> bool {
         if is_planted(Bug::AssignedWhileOwned) {
             return false;
         }
         let process = |id: &Name| self.members.get(id).map(|member| &member.profile.process_id);
-        let is_in_process = |source: Source| {
+        let is_in_process = |source: UnitSource| {
             self.owners_of(&(source, unit.1)).any(|other| other != id && process(other) == process(id))
         };
         let is_owned = || self.owners_of(unit).any(|other| other != id);
         match &unit.0 {
-            Source::Topic(_) => is_owned(),
-            Source::Active(part) => is_owned() || is_in_process(Source::Standby(part.clone())),
-            Source::Standby(part) => {
-                is_in_process(Source::Active(part.clone())) || is_in_process(unit.0.clone())
+            UnitSource::Topic(_) => is_owned(),
+            UnitSource::Active(subtopology_id) => {
+                is_owned() || is_in_process(UnitSource::Standby(subtopology_id.clone()))
+            }
+            UnitSource::Standby(subtopology_id) => {
+                is_in_process(UnitSource::Active(subtopology_id.clone())) || is_in_process(unit.0.clone())
             }
         }
     }

@@ -34,13 +34,13 @@ impl GroupCoordinator {
         require(!is_blank(heartbeat.rack_id.as_ref()), "RackId can't be empty.")?;
         check_metadata_size(heartbeat.topic_names.as_ref())?;
         require(epoch >= LEAVE_GROUP_MEMBER_EPOCH, "MemberEpoch is invalid.")?;
-        let subscribes = heartbeat.topic_names.as_ref().is_some_and(|names| !names.is_empty());
-        require(epoch != 0 || subscribes, "SubscribedTopicNames must be set in first request.")?;
+        let has_subscription = heartbeat.topic_names.as_ref().is_some_and(|names| !names.is_empty());
+        require(epoch != 0 || has_subscription, "SubscribedTopicNames must be set in first request.")?;
         self.with_modern_group(Kind::Share, &heartbeat.group_id, epoch == 0, |this, group| {
             if epoch == LEAVE_GROUP_MEMBER_EPOCH {
                 return this.leave(group, id, None, LEAVE_GROUP_MEMBER_EPOCH);
             }
-            group.admit(id, epoch, None)?;
+            group.add_member_or_check_epoch(id, epoch, None)?;
             let mut profile = group.updated_profile(id, sender, heartbeat.rack_id.as_ref(), -1);
             if let Some(names) = &heartbeat.topic_names {
                 profile.subscribe(names);
@@ -55,11 +55,11 @@ impl GroupCoordinator {
     /// start offset −1 and no error.
     pub(super) fn describe_share_group_offsets(&mut self, waiter: Waiter, request: &DescribeShareOffsets) {
         let requested = request.groups.first().cloned().unwrap_or_default();
-        let shared = self.modern.groups.get(&requested.group_id).map(|group| &group.shared);
-        let all = || {
-            let ready = shared
+        let share_topics = self.modern.groups.get(&requested.group_id).map(|group| &group.share_topics);
+        let all_initialized_partitions = || {
+            let ready = share_topics
                 .into_iter()
-                .flat_map(|shared| shared.values())
+                .flat_map(|share_topics| share_topics.values())
                 .filter(|topic| topic.initialized_count > 0);
             ready
                 .map(|topic| Partitions {
@@ -69,22 +69,25 @@ impl GroupCoordinator {
                 })
                 .collect()
         };
-        let (mut topics, mut wanted) = (Vec::new(), Vec::new());
-        for Partitions { of: topic_name, mut partitions, .. } in requested.topics.unwrap_or_else(all) {
+        let (mut topics, mut keys_to_describe) = (Vec::new(), Vec::new());
+        for Partitions { of: topic_name, mut partitions, .. } in
+            requested.topics.unwrap_or_else(all_initialized_partitions)
+        {
             partitions.sort_unstable();
             partitions.dedup();
             let topic_id = self.topics.topic(&topic_name).map(|topic| topic.id).unwrap_or_default();
-            let count =
-                shared.and_then(|shared| shared.get(&topic_id)).map_or(0, |topic| topic.initialized_count);
+            let count = share_topics
+                .and_then(|share_topics| share_topics.get(&topic_id))
+                .map_or(0, |topic| topic.initialized_count);
             for (row, partition) in
                 partitions.iter().enumerate().filter(|(_, number)| (0..count as i32).contains(number))
             {
-                wanted.push((
+                keys_to_describe.push((
                     (topics.len(), row),
                     ShareKey { group: requested.group_id.clone(), topic_id, partition: *partition },
                 ));
             }
-            let unknown = |partition| Start {
+            let unknown_start = |partition| Start {
                 partition,
                 start_offset: -1,
                 leader_epoch: -1,
@@ -94,14 +97,14 @@ impl GroupCoordinator {
             topics.push(TopicRows {
                 topic_name,
                 topic_id,
-                partitions: partitions.into_iter().map(unknown).collect(),
+                partitions: partitions.into_iter().map(unknown_start).collect(),
             });
         }
         let group = GroupStarts { group_id: requested.group_id.clone(), topics, fault: Fault::default() };
         let call = self.modern.share_requests.next_call();
-        let continuation = Continuation::Describe { group, missing: wanted.len() };
-        for (index, key) in wanted {
-            self.send_share_request(key, Operation::Summary, Purpose::Describe { call, place: index });
+        let continuation = Continuation::Describe { group, missing: keys_to_describe.len() };
+        for (index, key) in keys_to_describe {
+            self.queue_share_request(key, Operation::Summary, Purpose::Describe { call, place: index });
         }
         self.await_share_requests(call, waiter, &requested.group_id, continuation);
     }
@@ -115,24 +118,27 @@ impl GroupCoordinator {
         let topics = self.with_empty_share_group(&request.group_id, true, |this, group| {
             let mut topics = Vec::new();
             for requested in &request.topics {
-                let known = this.topics.topic(&requested.topic_name);
-                if let Some(known) = &known {
-                    this.initialize_topic_share_states(group, known);
+                let known_topic = this.topics.topic(&requested.topic_name);
+                if let Some(known_topic) = &known_topic {
+                    this.initialize_topic_share_states(group, known_topic);
                 }
                 let mut partitions = Vec::new();
                 for row in &requested.partitions {
-                    let fault = match known.as_ref().filter(|known| known.has_partition(row.partition)) {
+                    let fault = match known_topic
+                        .as_ref()
+                        .filter(|known_topic| known_topic.has_partition(row.partition))
+                    {
                         None => Fault::new(ErrorCode::UnknownTopicOrPartition, "There is no such partition."),
                         Some(_) if row.start_offset < -1 => {
                             Fault::new(ErrorCode::InvalidRequest, "The offset is negative.")
                         }
-                        Some(known) if group.shared[&known.id].is_being_deleted => {
+                        Some(known_topic) if group.share_topics[&known_topic.id].is_being_deleted => {
                             ErrorCode::CoordinatorLoadInProgress.into()
                         }
-                        Some(known) => {
-                            this.change_state(
+                        Some(known_topic) => {
+                            this.request_state_change(
                                 group,
-                                known.id,
+                                known_topic.id,
                                 row.partition,
                                 Operation::Reset,
                                 row.start_offset,
@@ -142,7 +148,7 @@ impl GroupCoordinator {
                     };
                     partitions.push(AlteredStart { partition: row.partition, fault });
                 }
-                let topic_id = known.map(|known| known.id).unwrap_or_default();
+                let topic_id = known_topic.map(|known_topic| known_topic.id).unwrap_or_default();
                 topics.push(TopicRows { topic_name: requested.topic_name.clone(), topic_id, partitions });
             }
             topics
@@ -182,12 +188,17 @@ impl GroupCoordinator {
 
     /// If a DeleteGroups request is for an empty share group that still has share-partition states, starts
     /// deleting those states and returns true. The group itself is deleted afterwards.
-    pub(crate) fn deletes_states_first(&mut self, waiter: Waiter, request: &DeleteGroupsRequest) -> bool {
+    pub(crate) fn try_delete_share_states_first(
+        &mut self,
+        waiter: Waiter,
+        request: &DeleteGroupsRequest,
+    ) -> bool {
         let [id] = &request.groups_names[..] else { return false };
-        let Some(group) = self.modern.groups.get(id.as_str()).filter(|group| !group.shared.is_empty()) else {
+        let Some(group) = self.modern.groups.get(id.as_str()).filter(|group| !group.share_topics.is_empty())
+        else {
             return false;
         };
-        let (id, topics): (Name, Vec<_>) = (group.id.clone(), group.shared.keys().copied().collect());
+        let (id, topics): (Name, Vec<_>) = (group.id.clone(), group.share_topics.keys().copied().collect());
         let outcome = self.with_empty_share_group(&id, false, |this, group| {
             for topic_id in topics {
                 this.delete_topic_share_states(group, topic_id);

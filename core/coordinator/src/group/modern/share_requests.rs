@@ -15,7 +15,7 @@ use kafka_protocol::messages::DeleteGroupsRequest;
 use uuid::Uuid;
 
 use super::group::ModernGroup;
-use super::records::Part;
+use super::records::GroupPart;
 use crate::group::classic::member::Waiter;
 use crate::share::{Operation, ShareKey, ShareMessage, ShareState};
 use crate::timers::TimerKey;
@@ -32,11 +32,11 @@ const POSITION_REFRESH_INTERVAL_MS: u64 = 5_000;
 /// A topic for which a share group has share-partition states. The states of its first `initialized_count`
 /// partitions are initialized.
 #[derive(Default)]
-pub(super) struct SharedTopic {
+pub(super) struct ShareTopic {
     pub name: Name,
     pub initialized_count: usize,
     /// Number of partitions with a state, including states that are still being initialized.
-    pub wanted_count: usize,
+    pub target_count: usize,
     /// Whether the topic's states are being deleted.
     pub is_being_deleted: bool,
     /// The group's position in each partition: the start offset plus the number of finished records above it.
@@ -44,9 +44,9 @@ pub(super) struct SharedTopic {
     pub positions: BTreeMap<i32, i64>,
 }
 
-impl SharedTopic {
+impl ShareTopic {
     pub(crate) fn is_changing(&self) -> bool {
-        self.is_being_deleted || self.initialized_count < self.wanted_count
+        self.is_being_deleted || self.initialized_count < self.target_count
     }
 }
 
@@ -77,7 +77,7 @@ struct ShareCoordinatorRequest {
     purpose: Purpose,
     /// The request is sent only after all appends before this token have completed. `None` until the event
     /// that created the request has been handled.
-    after: Option<AppendToken>,
+    append_barrier: Option<AppendToken>,
     is_sent: bool,
 }
 
@@ -87,9 +87,9 @@ struct ShareCoordinatorRequest {
 pub(super) struct ShareCoordinatorRequests {
     /// The number of the most recent request. Numbering starts at a random value, because replies to a
     /// previous coordinator's requests may still arrive.
-    last_number: Option<i64>,
-    open: BTreeMap<i64, ShareCoordinatorRequest>,
-    changes: BTreeMap<ShareKey, i64>,
+    last_request_id: Option<i64>,
+    in_flight: BTreeMap<i64, ShareCoordinatorRequest>,
+    pending_changes: BTreeMap<ShareKey, i64>,
     last_call: u64,
     calls: BTreeMap<u64, (Waiter, Name, Continuation)>,
 }
@@ -103,7 +103,7 @@ impl ShareCoordinatorRequests {
     /// Whether the group has state changes in flight for `topic_id`, or for any topic if it is `None`.
     fn is_changing(&self, group: &Name, topic_id: Option<Uuid>) -> bool {
         let from = ShareKey { group: group.clone(), topic_id: topic_id.unwrap_or_default(), partition: 0 };
-        let first = self.changes.range(from..).next();
+        let first = self.pending_changes.range(from..).next();
         first.is_some_and(|(key, _)| key.group == *group && topic_id.is_none_or(|id| id == key.topic_id))
     }
 }
@@ -111,55 +111,60 @@ impl ShareCoordinatorRequests {
 impl GroupCoordinator {
     /// Initializes share-partition states for all subscribed topics.
     pub(super) fn initialize_share_states(&mut self, group: &mut ModernGroup) {
-        let known: Vec<KnownTopic> =
+        let known_topics: Vec<KnownTopic> =
             group.topic_names().into_iter().filter_map(|name| self.topics.topic(name)).collect();
-        known.iter().for_each(|topic| self.initialize_topic_share_states(group, topic));
+        known_topics.iter().for_each(|topic| self.initialize_topic_share_states(group, topic));
         self.timers.schedule_no_later_than(
             TimerKey::Positions(group.id.clone()),
             self.deadline_in(POSITION_REFRESH_INTERVAL_MS),
         );
     }
 
-    pub(super) fn initialize_topic_share_states(&mut self, group: &mut ModernGroup, known: &KnownTopic) {
+    pub(super) fn initialize_topic_share_states(
+        &mut self,
+        group: &mut ModernGroup,
+        known_topic: &KnownTopic,
+    ) {
         let topic = group
-            .shared
-            .entry(known.id)
-            .or_insert_with(|| SharedTopic { name: known.name.clone(), ..Default::default() });
-        if topic.is_being_deleted || topic.wanted_count >= known.partition_count {
+            .share_topics
+            .entry(known_topic.id)
+            .or_insert_with(|| ShareTopic { name: known_topic.name.clone(), ..Default::default() });
+        if topic.is_being_deleted || topic.target_count >= known_topic.partition_count {
             return;
         }
         // Partitions that were added to the topic later start at offset 0, because all of their records are
         // newer than the group.
         let start = if topic.initialized_count > 0 { 0 } else { -1 };
-        let from = std::mem::replace(&mut topic.wanted_count, known.partition_count);
-        group.changed.insert(Part::Topics);
-        for partition in from..known.partition_count {
-            self.change_state(group, known.id, partition as i32, Operation::Ensure, start);
+        let first_new_partition = std::mem::replace(&mut topic.target_count, known_topic.partition_count);
+        group.changed_parts.insert(GroupPart::Topics);
+        for partition in first_new_partition..known_topic.partition_count {
+            self.request_state_change(group, known_topic.id, partition as i32, Operation::Ensure, start);
         }
     }
 
     /// Starts deleting a topic's states. Returns whether the group had any.
     pub(super) fn delete_topic_share_states(&mut self, group: &mut ModernGroup, topic_id: Uuid) -> bool {
-        let Some(topic) = group.shared.get_mut(&topic_id) else { return false };
-        *topic = SharedTopic { name: topic.name.clone(), is_being_deleted: true, ..Default::default() };
-        group.changed.insert(Part::Topics);
-        group.topics_seen = None;
+        let Some(topic) = group.share_topics.get_mut(&topic_id) else { return false };
+        *topic = ShareTopic { name: topic.name.clone(), is_being_deleted: true, ..Default::default() };
+        group.changed_parts.insert(GroupPart::Topics);
+        group.checked_topics_version = None;
         match self.topics.topic_by_id(&topic_id) {
-            Some(known) => (0..known.partition_count as i32)
-                .for_each(|partition| self.change_state(group, topic_id, partition, Operation::Delete, -1)),
+            Some(known) => (0..known.partition_count as i32).for_each(|partition| {
+                self.request_state_change(group, topic_id, partition, Operation::Delete, -1)
+            }),
             // The states were deleted together with the topic.
-            None => drop(group.shared.remove(&topic_id)),
+            None => drop(group.share_topics.remove(&topic_id)),
         }
         true
     }
 
     /// Resumes unfinished state changes after the group is loaded.
     pub(super) fn resume_share_state_changes(&mut self, group: &mut ModernGroup) {
-        for topic_id in group.shared.keys().copied().collect::<Vec<_>>() {
-            match (self.topics.topic_by_id(&topic_id), group.shared.get_mut(&topic_id)) {
-                (Some(known), Some(topic)) if !topic.is_being_deleted => {
-                    topic.wanted_count = topic.initialized_count;
-                    self.initialize_topic_share_states(group, &known);
+        for topic_id in group.share_topics.keys().copied().collect::<Vec<_>>() {
+            match (self.topics.topic_by_id(&topic_id), group.share_topics.get_mut(&topic_id)) {
+                (Some(known_topic), Some(topic)) if !topic.is_being_deleted => {
+                    topic.target_count = topic.initialized_count;
+                    self.initialize_topic_share_states(group, &known_topic);
                 }
                 _ => drop(self.delete_topic_share_states(group, topic_id)),
             }
@@ -171,8 +176,9 @@ impl GroupCoordinator {
     }
 
     /// Removes a deleted topic from all share groups.
-    pub(crate) fn shared_topic_deleted(&mut self, topic_id: Uuid) {
-        let share_groups = self.modern.groups.values().filter(|group| group.shared.contains_key(&topic_id));
+    pub(crate) fn remove_topic_from_share_groups(&mut self, topic_id: Uuid) {
+        let share_groups =
+            self.modern.groups.values().filter(|group| group.share_topics.contains_key(&topic_id));
         for id in share_groups.map(|group| group.id.clone()).collect::<Vec<_>>() {
             let Some(mut group) = self.modern.groups.remove(&id) else { continue };
             self.delete_topic_share_states(&mut group, topic_id);
@@ -180,7 +186,7 @@ impl GroupCoordinator {
         }
     }
 
-    pub(super) fn change_state(
+    pub(super) fn request_state_change(
         &mut self,
         group: &ModernGroup,
         topic_id: Uuid,
@@ -189,16 +195,16 @@ impl GroupCoordinator {
         start_offset: i64,
     ) {
         let key = ShareKey { group: group.id.clone(), topic_id, partition };
-        let message = self.send_share_request(key.clone(), operation, Purpose::Change);
+        let message = self.queue_share_request(key.clone(), operation, Purpose::Change);
         message.state = ShareState { state_epoch: group.epoch, start_offset, ..ShareState::default() };
         let (number, share_requests) = (message.number, &mut self.modern.share_requests);
-        if let Some(older) = share_requests.changes.insert(key, number) {
-            share_requests.open.remove(&older);
+        if let Some(older) = share_requests.pending_changes.insert(key, number) {
+            share_requests.in_flight.remove(&older);
         }
     }
 
     /// Queues a request, which is sent after the current event has been handled.
-    pub(super) fn send_share_request(
+    pub(super) fn queue_share_request(
         &mut self,
         key: ShareKey,
         operation: Operation,
@@ -207,24 +213,24 @@ impl GroupCoordinator {
         let last = self
             .modern
             .share_requests
-            .last_number
+            .last_request_id
             .unwrap_or_else(|| (self.random_id().as_u128() >> 66) as i64);
-        let number = *self.modern.share_requests.last_number.insert(last + 1);
+        let number = *self.modern.share_requests.last_request_id.insert(last + 1);
         self.timers.schedule(TimerKey::ShareCoordinatorRequest(number), self.clock.now_ms);
         let message = ShareMessage { number, operation, key, ..ShareMessage::default() };
         &mut self
             .modern
             .share_requests
-            .open
+            .in_flight
             .entry(number)
-            .or_insert(ShareCoordinatorRequest { message, purpose, after: None, is_sent: false })
+            .or_insert(ShareCoordinatorRequest { message, purpose, append_barrier: None, is_sent: false })
             .message
     }
 
     /// Sends or resends a request when its timer fires.
     pub(crate) fn on_share_request_timer(&mut self, number: i64) {
-        let mark = self.append_mark();
-        let ShareCoordinatorRequests { open, calls, .. } = &mut self.modern.share_requests;
+        let next_append_token = self.next_append_token();
+        let ShareCoordinatorRequests { in_flight: open, calls, .. } = &mut self.modern.share_requests;
         let Some(request) = open.get_mut(&number) else { return };
         let is_wanted = match request.purpose {
             Purpose::Change => true,
@@ -235,7 +241,7 @@ impl GroupCoordinator {
             return drop(open.remove(&number));
         }
         let mut wait_ms = RETRY_BACKOFF_MS / 10;
-        if self.in_flight.range(..*request.after.get_or_insert(mark)).next().is_none() {
+        if self.in_flight.range(..*request.append_barrier.get_or_insert(next_append_token)).next().is_none() {
             self.actions.push(Action::Share(request.message.clone()));
             (request.is_sent, wait_ms) = (true, RETRY_BACKOFF_MS * 10);
         }
@@ -247,14 +253,14 @@ impl GroupCoordinator {
         self.clock = crate::group::service::Clock { now_ms, wall_ms };
         let timer = TimerKey::ShareCoordinatorRequest(response.number);
         let Some(purpose) =
-            self.modern.share_requests.open.get(&response.number).map(|request| request.purpose)
+            self.modern.share_requests.in_flight.get(&response.number).map(|request| request.purpose)
         else {
             return;
         };
         if !response.is_final() && response.operation != Operation::End {
             return self.timers.schedule(timer, self.deadline_in(RETRY_BACKOFF_MS));
         }
-        self.modern.share_requests.open.remove(&response.number);
+        self.modern.share_requests.in_flight.remove(&response.number);
         self.timers.cancel(&timer);
         let ShareKey { group, topic_id, partition } = &response.key;
         match purpose {
@@ -262,7 +268,7 @@ impl GroupCoordinator {
             Purpose::Describe { call, place: index } => self.fill_described_partition(call, index, response),
             Purpose::Position => {
                 if let Some(topic) =
-                    self.modern.groups.get_mut(group).and_then(|group| group.shared.get_mut(topic_id))
+                    self.modern.groups.get_mut(group).and_then(|group| group.share_topics.get_mut(topic_id))
                 {
                     topic.positions.extend(response.position().map(|position| (*partition, position)));
                 }
@@ -272,7 +278,7 @@ impl GroupCoordinator {
 
     fn on_share_state_changed(&mut self, response: &ShareMessage) {
         let ShareKey { group: id, topic_id, .. } = &response.key;
-        self.modern.share_requests.changes.remove(&response.key);
+        self.modern.share_requests.pending_changes.remove(&response.key);
         let Some(mut group) = self.modern.groups.remove(id) else { return };
         // If the state epoch is higher than the group epoch, the state was left by an earlier group with the
         // same id.
@@ -281,16 +287,16 @@ impl GroupCoordinator {
             group.bump_epoch();
         }
         if !self.modern.share_requests.is_changing(id, Some(*topic_id)) {
-            match group.shared.get_mut(topic_id) {
-                Some(topic) if !topic.is_being_deleted => topic.initialized_count = topic.wanted_count,
-                _ => drop(group.shared.remove(topic_id)),
+            match group.share_topics.get_mut(topic_id) {
+                Some(topic) if !topic.is_being_deleted => topic.initialized_count = topic.target_count,
+                _ => drop(group.share_topics.remove(topic_id)),
             }
-            group.topics_seen = None;
+            group.checked_topics_version = None;
         }
         // Write the record only when the changes of all topics are done. The topics share one record, and a
         // new coordinator can safely repeat all changes.
         if !self.modern.share_requests.is_changing(id, None) {
-            group.changed.insert(Part::Topics);
+            group.changed_parts.insert(GroupPart::Topics);
             self.timers.schedule_no_later_than(TimerKey::Positions(id.clone()), self.clock.now_ms);
         }
         self.reinsert_and_persist(group);
@@ -317,7 +323,7 @@ impl GroupCoordinator {
             (Operation::Summary, Some(_)) => {
                 (row.start_offset, row.leader_epoch) =
                     (response.state.start_offset, response.state.leader_epoch);
-                self.send_share_request(
+                self.queue_share_request(
                     response.key.clone(),
                     Operation::End,
                     Purpose::Describe { call, place: index },
@@ -334,13 +340,15 @@ impl GroupCoordinator {
 
     /// Requests the group's position in each of its partitions.
     pub(crate) fn on_positions_timer(&mut self, id: &Name) {
-        let Some(group) = self.modern.groups.get(id).filter(|group| !group.shared.is_empty()) else { return };
+        let Some(group) = self.modern.groups.get(id).filter(|group| !group.share_topics.is_empty()) else {
+            return;
+        };
         let is_empty = group.members.is_empty();
         let counts: Vec<(Uuid, usize)> =
-            group.shared.iter().map(|(id, topic)| (*id, topic.initialized_count)).collect();
+            group.share_topics.iter().map(|(id, topic)| (*id, topic.initialized_count)).collect();
         for (topic_id, count) in counts {
             for partition in 0..count as i32 {
-                self.send_share_request(
+                self.queue_share_request(
                     ShareKey { group: id.clone(), topic_id, partition },
                     Operation::Summary,
                     Purpose::Position,
@@ -391,10 +399,9 @@ impl GroupCoordinator {
     pub(crate) fn reject_call(&mut self, call: u64, error: ResponseError) {
         let Some((waiter, _, continuation)) = self.modern.share_requests.calls.remove(&call) else { return };
         let response = match continuation.into_response() {
-            Ok(response) => response.failed(error),
-            Err(request) => {
-                GroupRequest::of_nobody(waiter.version, RequestKind::DeleteGroups(request)).rejected(error)
-            }
+            Ok(response) => response.into_error(error),
+            Err(request) => GroupRequest::without_client(waiter.version, RequestKind::DeleteGroups(request))
+                .rejected(error),
         };
         self.reply(waiter, response);
     }

@@ -10,9 +10,9 @@ use chronik_net_codec::modern::{
 use chronik_net_codec::{Fault, Unsent};
 
 use super::group::ModernGroup;
-use super::member::{LEAVE_GROUP_STATIC_MEMBER_EPOCH, Member, Source, Units, tasks, units};
-use super::records::Part;
-use super::topology::{self, Layout, status};
+use super::member::{LEAVE_GROUP_STATIC_MEMBER_EPOCH, Member, UnitSource, Units, to_tasks, to_units};
+use super::records::GroupPart;
+use super::topology::{self, TopologyLayout, status};
 use super::{Kind, Sender, check_metadata_size, is_blank, require};
 use crate::{GroupCoordinator, Name, Topics};
 
@@ -21,26 +21,26 @@ const TOPIC_CREATION_INTERVAL_MS: i32 = 500;
 
 /// Kafka's defaults for `streams.acceptable.recovery.lag` and `streams.task.offset.interval.ms`. Clients need
 /// them, although the assignor uses no task offsets.
-const RECOVERY_LAG: i32 = 10_000;
+const ACCEPTABLE_RECOVERY_LAG: i32 = 10_000;
 const TASK_OFFSET_INTERVAL_MS: i32 = 60_000;
 
 /// The state of a streams group other than its members.
 #[derive(Default)]
-pub(super) struct Application {
+pub(super) struct StreamsApplication {
     /// The topology sent by the first member, with subtopologies sorted by id.
     pub topology: Option<Topology>,
     /// Whether all topics met the topology's requirements at the group epoch.
     pub is_valid: bool,
     /// `streams.num.standby.replicas` at the group epoch.
     pub standby_count: usize,
-    pub layout: Layout,
+    pub layout: TopologyLayout,
     /// A counter that is incremented whenever the tasks of a member change, if that member has an endpoint.
     endpoint_epoch: i32,
     /// The member that requested an application shutdown.
     shutdown_requested_by: Option<Name>,
 }
 
-impl Application {
+impl StreamsApplication {
     pub(crate) fn subtopologies(&self) -> &[Subtopology] {
         self.topology.as_ref().map_or(&[], |topology| &topology.subtopologies)
     }
@@ -55,8 +55,8 @@ impl Application {
 
     /// Rebuilds derived state after loading. The endpoint epoch is not persisted. Its new value is taken from
     /// the clock, so that it differs from any value that members still hold.
-    pub(crate) fn resume(&mut self, topics: &dyn Topics, wall_ms: i64) {
-        self.layout = Layout::new(self.subtopologies(), topics);
+    pub(crate) fn rebuild_derived_state(&mut self, topics: &dyn Topics, wall_ms: i64) {
+        self.layout = TopologyLayout::new(self.subtopologies(), topics);
         self.endpoint_epoch = (wall_ms % (1 << 30)) as i32;
     }
 
@@ -90,10 +90,11 @@ impl ModernGroup {
     /// standby count changed.
     pub(crate) fn recheck_topology(&mut self, topics: &dyn Topics) {
         let application = &mut self.application;
-        application.layout = Layout::new(application.subtopologies(), topics);
-        let now = (application.layout.blocked_reason.is_none(), self.settings.standby_count);
-        if now != (application.is_valid, application.standby_count) {
-            (application.is_valid, application.standby_count) = now;
+        application.layout = TopologyLayout::new(application.subtopologies(), topics);
+        let validity_and_standby_count =
+            (application.layout.blocked_reason.is_none(), self.settings.standby_count);
+        if validity_and_standby_count != (application.is_valid, application.standby_count) {
+            (application.is_valid, application.standby_count) = validity_and_standby_count;
             self.bump_epoch();
         }
     }
@@ -107,14 +108,20 @@ impl ModernGroup {
         id: &Name,
     ) -> Result<(), Fault> {
         let application = &self.application;
-        if let (Some(ours), Some(theirs)) = (&application.topology, topology) {
+        if let (Some(group_topology), Some(member_topology)) = (&application.topology, topology) {
             let reason = "Topology updates are not supported yet: delete the group, or use a different \
                  application.id.";
-            require(theirs.epoch < ours.epoch || theirs == ours, reason)?;
+            require(
+                member_topology.epoch < group_topology.epoch || member_topology == group_topology,
+                reason,
+            )?;
         }
         let Some(member) = self.members.get(id).filter(|_| application.is_valid) else { return Ok(()) };
-        let exists = |(source, number): &(Source, i32)| {
-            let index = source.active().or(source.standby()).and_then(|part| application.index_of(part));
+        let exists = |(source, number): &(UnitSource, i32)| {
+            let index = source
+                .active()
+                .or(source.standby())
+                .and_then(|subtopology_id| application.index_of(subtopology_id));
             let count = index.and_then(|index| application.layout.task_counts.get(index));
             count.is_some_and(|count| usize::try_from(*number).is_ok_and(|number| number < *count))
         };
@@ -139,7 +146,7 @@ impl ModernGroup {
             ));
         }
         all.extend(application.layout.blocked_reason.clone());
-        let is_requested = |id| {
+        let shutdown_message = |id| {
             format!(
                 "Member {id} encountered a fatal error and requested a shutdown of the whole application."
             )
@@ -148,7 +155,7 @@ impl ModernGroup {
             application
                 .shutdown_requested_by
                 .as_ref()
-                .map(|id| status(Status::SHUTDOWN_APPLICATION, &is_requested(id))),
+                .map(|id| status(Status::SHUTDOWN_APPLICATION, &shutdown_message(id))),
         );
         all
     }
@@ -163,7 +170,7 @@ impl ModernGroup {
             }
         }
         let rows = instances.into_iter().map(|(endpoint, units)| {
-            let Tasks { active, standby, .. } = tasks(&units);
+            let Tasks { active, standby, .. } = to_tasks(&units);
             let [active, standby] =
                 [active, standby].map(|tasks| self.application.partitions_of(&tasks, topics));
             EndpointPartitions { endpoint: endpoint.clone(), active, standby }
@@ -178,11 +185,11 @@ impl GroupCoordinator {
         sender: &Sender<'_>,
         heartbeat: &StreamsHeartbeat,
     ) -> Result<StreamsHeartbeatResponse, Fault> {
-        check(heartbeat)?;
+        validate_heartbeat(heartbeat)?;
         let mut topology = heartbeat.topology.clone();
         if let Some(topology) = &mut topology {
             topology.subtopologies.sort();
-            topology::check(topology)?;
+            topology::validate_topology(topology)?;
         }
         let id = &heartbeat.member_id;
         self.with_modern_group(
@@ -215,15 +222,15 @@ impl GroupCoordinator {
         topology: Option<Topology>,
     ) -> Result<StreamsHeartbeatResponse, Fault> {
         let (id, is_first) = (&heartbeat.member_id, group.members.is_empty());
-        let lists = heartbeat.active.as_ref().zip(heartbeat.standby.as_ref());
-        let owned: Option<Units> = lists.map(|(active, standby)| {
-            units(active, Source::Active).chain(units(standby, Source::Standby)).collect()
+        let task_lists = heartbeat.active.as_ref().zip(heartbeat.standby.as_ref());
+        let owned: Option<Units> = task_lists.map(|(active, standby)| {
+            to_units(active, UnitSource::Active).chain(to_units(standby, UnitSource::Standby)).collect()
         });
         group.check_topology_and_tasks(topology.as_ref(), owned.as_ref(), id)?;
-        self.check_instance(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
-        group.admit(id, heartbeat.member_epoch, owned.as_ref())?;
+        self.claim_or_check_instance_id(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
+        group.add_member_or_check_epoch(id, heartbeat.member_epoch, owned.as_ref())?;
         if is_first {
-            group.next_target_ms = self.deadline_in(group.settings.initial_delay_ms);
+            group.next_assignment_ms = self.deadline_in(group.settings.initial_delay_ms);
         }
         let mut profile =
             group.updated_profile(id, sender, heartbeat.rack_id.as_ref(), heartbeat.rebalance_timeout_ms);
@@ -232,28 +239,28 @@ impl GroupCoordinator {
         profile.process_id = heartbeat.process_id.clone().unwrap_or(profile.process_id);
         profile.endpoint = heartbeat.endpoint.clone().or(profile.endpoint);
         profile.client_tags = heartbeat.client_tags.clone().unwrap_or(profile.client_tags);
-        let is_other = group.set_profile(id, profile);
-        if is_other {
+        let has_metadata_changed = group.set_profile(id, profile);
+        if has_metadata_changed {
             group.bump_epoch();
         }
         if group.application.topology.is_none() {
             group.application.topology = topology;
-            group.changed.insert(Part::Topics);
+            group.changed_parts.insert(GroupPart::Topics);
         }
         if heartbeat.shutdown_application {
             group.application.shutdown_requested_by.get_or_insert_with(|| id.clone());
         }
         let has_changes = self.reconcile_member(group, id, owned.as_ref());
         let member = &group.members[id];
-        if has_changes || is_other {
+        if has_changes || has_metadata_changed {
             group.application.on_tasks_changed(member);
         }
         // A member whose reported tasks differ from its assignment may have missed a response.
-        let differs = owned.is_some_and(|owned| !owned.iter().eq(member.current.assigned.keys()));
+        let has_task_mismatch = owned.is_some_and(|owned| !owned.iter().eq(member.current.assigned.keys()));
         Ok(self.streams_response(
             group,
             heartbeat,
-            has_changes || differs || heartbeat.member_epoch != member.current.epoch,
+            has_changes || has_task_mismatch || heartbeat.member_epoch != member.current.epoch,
         ))
     }
 
@@ -279,17 +286,17 @@ impl GroupCoordinator {
                 // topics to appear.
                 Some(_) => configured_ms,
             },
-            acceptable_recovery_lag: RECOVERY_LAG,
-            recovery_lag: RECOVERY_LAG.into(),
+            acceptable_recovery_lag: ACCEPTABLE_RECOVERY_LAG,
+            recovery_lag: ACCEPTABLE_RECOVERY_LAG.into(),
             task_offset_interval_ms: TASK_OFFSET_INTERVAL_MS,
             status: Some(group.statuses(member)),
             endpoint_epoch: application.endpoint_epoch,
             endpoints: has_old_endpoints.then(|| group.endpoints(&*self.topics)),
-            missing_topics: Unsent(application.layout.missing.clone()),
+            missing_topics: Unsent(application.layout.missing_internal_topics.clone()),
             ..StreamsHeartbeatResponse::default()
         };
         if includes_tasks {
-            let Tasks { active, standby, warmup } = tasks(member.current.assigned.keys());
+            let Tasks { active, standby, warmup } = to_tasks(member.current.assigned.keys());
             (response.active, response.standby, response.warmup) =
                 (Some(active), Some(standby), Some(warmup));
         }
@@ -297,7 +304,7 @@ impl GroupCoordinator {
     }
 }
 
-fn check(heartbeat: &StreamsHeartbeat) -> Result<(), Fault> {
+fn validate_heartbeat(heartbeat: &StreamsHeartbeat) -> Result<(), Fault> {
     require(!is_blank(Some(&heartbeat.member_id)), "MemberId can't be empty.")?;
     require(!is_blank(Some(&heartbeat.group_id)), "GroupId can't be empty.")?;
     require(!is_blank(heartbeat.rack_id.as_ref()), "RackId can't be empty.")?;
@@ -310,12 +317,16 @@ fn check(heartbeat: &StreamsHeartbeat) -> Result<(), Fault> {
         "InstanceId can't be null.",
     )?;
     require(heartbeat.warmup.as_ref().is_none_or(Vec::is_empty), "Warm-up tasks are not supported.")?;
-    let lists = [&heartbeat.active, &heartbeat.standby, &heartbeat.warmup];
-    let parts = heartbeat.topology.iter().flat_map(|topology| &topology.subtopologies).map(|part| &part.id);
-    let mut ids = lists.into_iter().flatten().flatten().map(|row| &row.of).chain(parts);
+    let task_lists = [&heartbeat.active, &heartbeat.standby, &heartbeat.warmup];
+    let subtopology_ids = heartbeat
+        .topology
+        .iter()
+        .flat_map(|topology| &topology.subtopologies)
+        .map(|subtopology| &subtopology.id);
+    let mut ids = task_lists.into_iter().flatten().flatten().map(|row| &row.of).chain(subtopology_ids);
     require(ids.all(|id| id.len() <= 255), "A subtopology id must not exceed 255 bytes.")?;
     require(
-        lists.iter().all(|list| list.is_some() == heartbeat.active.is_some()),
+        task_lists.iter().all(|list| list.is_some() == heartbeat.active.is_some()),
         "Active, standby and warm-up tasks must be either all set or all null.",
     )?;
     require(
@@ -325,11 +336,11 @@ fn check(heartbeat: &StreamsHeartbeat) -> Result<(), Fault> {
     let Some(topology) = &heartbeat.topology else { return Ok(()) };
     require(heartbeat.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;
     require(
-        lists.iter().all(|list| list.as_ref().is_some_and(Vec::is_empty)),
+        task_lists.iter().all(|list| list.as_ref().is_some_and(Vec::is_empty)),
         "Tasks must be empty when (re-)joining.",
     )?;
     require(
-        topology.subtopologies.iter().all(|part| part.source_regexes.is_empty()),
+        topology.subtopologies.iter().all(|subtopology| subtopology.source_regexes.is_empty()),
         "Streams groups do not support regular expressions for source topics.",
     )
 }

@@ -16,10 +16,10 @@ use crate::timers::TimerKey;
 pub(crate) const EXPIRY_GROUPS_PER_TICK: usize = 500;
 
 /// The expired offsets of one group.
-pub(crate) struct Expired {
+pub(crate) struct ExpiredOffsets {
     pub(crate) tombstones: Vec<Change>,
     /// Whether the group has no unexpired offsets.
-    pub(crate) is_all: bool,
+    pub(crate) is_all_expired: bool,
 }
 
 impl GroupCoordinator {
@@ -36,17 +36,17 @@ impl GroupCoordinator {
     pub(crate) fn expire_offsets(&mut self) {
         let from = self.expiry_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         let mut changes = Vec::new();
-        let mut ended = Vec::new();
+        let mut deleted_groups = Vec::new();
         let mut scanned_count = 0;
         for group in self.groups.range::<Name, _>((from, Bound::Unbounded)).map(|(_, group)| group) {
             let expired =
                 self.expired_offsets(&group.id, |topic, value| self.is_expired(group, topic, value));
             let should_delete_group =
-                expired.is_all && group.state == State::Empty && group.pending_members.is_empty();
+                expired.is_all_expired && group.state == State::Empty && group.pending_members.is_empty();
             changes.extend(expired.tombstones);
             if should_delete_group {
                 changes.push(Change::Group { group: group.id.clone(), value: None });
-                ended.push(group.id.clone());
+                deleted_groups.push(group.id.clone());
             }
             scanned_count += 1;
             if scanned_count == EXPIRY_GROUPS_PER_TICK {
@@ -54,13 +54,13 @@ impl GroupCoordinator {
                 break;
             }
         }
-        self.mark_dead(&ended);
-        self.append(changes, Completion::GroupsDeleted { reply: None, groups: ended });
+        self.mark_dead(&deleted_groups);
+        self.append(changes, Completion::GroupsDeleted { reply: None, groups: deleted_groups });
         if self.expiry_cursor.is_some() {
             let next_ms = self.deadline_in(1);
             self.timers.schedule(TimerKey::Expiry, next_ms);
         } else {
-            self.expire_modern();
+            self.expire_modern_groups();
             self.schedule_expiry();
         }
     }
@@ -69,18 +69,18 @@ impl GroupCoordinator {
         &self,
         group: &Name,
         is_old: impl Fn(&str, &OffsetAndMetadata) -> bool,
-    ) -> Expired {
-        let is_all = self.store.open.of_group(group).next().is_none();
-        let mut expired = Expired { tombstones: Vec::new(), is_all };
+    ) -> ExpiredOffsets {
+        let is_all_expired = self.store.txn_offsets.partitions_of_group(group).next().is_none();
+        let mut expired = ExpiredOffsets { tombstones: Vec::new(), is_all_expired };
         for (topic, slots) in self.store.offsets_of(group).into_iter().flatten() {
             for (index, slot) in slots {
                 let is_expired = !slot.is_pending()
-                    && !self.store.open.has(group, topic, *index)
+                    && !self.store.txn_offsets.contains(group, topic, *index)
                     && slot.committed().is_some_and(|value| is_old(topic, value));
                 if is_expired {
                     expired.tombstones.push(offset_tombstone(group, topic, *index));
                 } else {
-                    expired.is_all = false;
+                    expired.is_all_expired = false;
                 }
             }
         }

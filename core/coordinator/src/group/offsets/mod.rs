@@ -30,7 +30,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use self::topics::{TopicLookup, with_partition};
+use self::topics::{TopicLookup, require_partition};
 use super::appends::Completion;
 use super::classic::member::{Waiter, to_str_bytes};
 use super::classic::{Group, State};
@@ -52,12 +52,12 @@ const MIRRORED_EPOCH: i32 = -2;
 
 impl GroupCoordinator {
     pub(crate) fn commit_offsets(&mut self, waiter: Waiter, request: &OffsetCommitRequest) {
-        let named = |topic: &OffsetCommitRequestTopic| {
+        let lookup = |topic: &OffsetCommitRequestTopic| {
             self.resolve_topic(waiter.version, &topic.name, &topic.topic_id)
         };
-        let topics: Vec<TopicLookup> = request.topics.iter().map(named).collect();
-        let mut partitions = request.topics.iter().zip(&topics).flat_map(|(topic, named)| {
-            topic.partitions.iter().map(|row| with_partition(named, row.partition_index).is_ok())
+        let topics: Vec<TopicLookup> = request.topics.iter().map(lookup).collect();
+        let mut partitions = request.topics.iter().zip(&topics).flat_map(|(topic, lookup)| {
+            topic.partitions.iter().map(|row| require_partition(lookup, row.partition_index).is_ok())
         });
         let checked = match partitions.any(|partition_exists| partition_exists) {
             true => self
@@ -73,14 +73,14 @@ impl GroupCoordinator {
             return self.reply(waiter, GroupResponse::OffsetCommit(response));
         }
         let name: Name = request.group_id.as_str().into();
-        if let Some(group) = self.take(&name) {
+        if let Some(group) = self.take_group(&name) {
             if matches!(group.state, State::Stable | State::PreparingRebalance) {
                 // A commit counts as a heartbeat.
                 self.restart_session(&group, &request.member_id);
             }
-            self.put(group);
+            self.put_group(group);
         }
-        let (response, changes) = self.committed(&name, request, &topics);
+        let (response, changes) = self.build_commit(&name, request, &topics);
         if changes.is_empty() {
             return self.reply(waiter, GroupResponse::OffsetCommit(response));
         }
@@ -102,7 +102,7 @@ impl GroupCoordinator {
         }
         let topics: Vec<TopicLookup> =
             request.topics.iter().map(|topic| self.resolve_topic_by_name(&topic.name)).collect();
-        let (response, mut changes) = self.committed(&name, request, &topics);
+        let (response, mut changes) = self.build_commit(&name, request, &topics);
         if changes.is_empty() {
             return self.reply(waiter, GroupResponse::OffsetCommit(response));
         }
@@ -120,7 +120,7 @@ impl GroupCoordinator {
 
     /// Returns whether a group has had a member, or has an offset that a client has committed.
     fn has_local_activity(&self, name: &Name) -> bool {
-        let is_own = |slot: &Slot<OffsetAndMetadata>| {
+        let is_committed_locally = |slot: &Slot<OffsetAndMetadata>| {
             slot.committed()
                 .into_iter()
                 .chain(slot.newest())
@@ -130,18 +130,18 @@ impl GroupCoordinator {
             .store
             .offsets_of(name)
             .into_iter()
-            .flat_map(|topics| topics.values().flat_map(|one| one.values()));
-        self.modern.has(name)
+            .flat_map(|topics| topics.values().flat_map(|partitions| partitions.values()));
+        self.modern.contains(name)
             || self.groups.get(name).is_some_and(|group| {
                 group.generation > 0 || group.protocol_type.as_ref().is_some_and(|kind| !kind.is_empty())
             })
-            || self.store.open.of_group(name).next().is_some()
-            || slots.any(is_own)
+            || self.store.txn_offsets.partitions_of_group(name).next().is_some()
+            || slots.any(is_committed_locally)
     }
 
     /// Creates a simple group (no members, no protocol) for offsets committed to a group that does not exist.
     fn create_group_if_missing(&mut self, name: Name) {
-        if !self.modern.has(&name) {
+        if !self.modern.contains(&name) {
             self.groups.entry(name).or_insert_with_key(|name| Group::new(name.clone(), self.clock.wall_ms));
         }
     }
@@ -150,7 +150,7 @@ impl GroupCoordinator {
     /// open.
     pub(crate) fn commit_in_transaction(&mut self, waiter: Waiter, request: &TxnOffsetCommitRequest) {
         let topics =
-            request.topics.iter().map(|topic| self.topic_in_transaction(waiter.version, &topic.name));
+            request.topics.iter().map(|topic| self.resolve_txn_commit_topic(waiter.version, &topic.name));
         let (topics, commit): (Vec<TopicLookup>, _) = (topics.collect(), to_offset_commit_request(request));
         let checked = self.modern.check_commit(&commit, &topics, None);
         if let Err(mut error) = checked.unwrap_or_else(|| self.check_transactional_commit(request)) {
@@ -166,14 +166,18 @@ impl GroupCoordinator {
             return self.reply(waiter, to_txn_offset_commit_response(response));
         }
         let name: Name = request.group_id.as_str().into();
-        let (response, changes) = self.committed(&name, &commit, &topics);
+        let (response, changes) = self.build_commit(&name, &commit, &topics);
         let response = to_txn_offset_commit_response(response);
         if changes.is_empty() {
             return self.reply(waiter, response);
         }
         self.create_group_if_missing(name);
         let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
-        self.append_for(Some(producer), changes, Completion::Reply { waiter, response: Box::new(response) });
+        self.append_with_producer(
+            Some(producer),
+            changes,
+            Completion::Reply { waiter, response: Box::new(response) },
+        );
     }
 
     /// Checks that the member given in the request, if any, belongs to the group (KIP-447). A rebalance in
@@ -190,8 +194,8 @@ impl GroupCoordinator {
         if group.state == State::Dead {
             return Err(ResponseError::CoordinatorNotAvailable);
         }
-        let names_member = generation >= 0 || !request.member_id.is_empty() || instance_id.is_some();
-        if !names_member || (generation < 0 && group.state == State::Empty) {
+        let has_member_identity = generation >= 0 || !request.member_id.is_empty() || instance_id.is_some();
+        if !has_member_identity || (generation < 0 && group.state == State::Empty) {
             return Ok(());
         }
         group.check_member(&request.member_id, instance_id)?;
@@ -230,23 +234,23 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    fn committed(
+    fn build_commit(
         &self,
         name: &Name,
         request: &OffsetCommitRequest,
-        named: &[TopicLookup],
+        lookup: &[TopicLookup],
     ) -> (OffsetCommitResponse, Vec<Change>) {
         let expire_timestamp_ms = (request.retention_time_ms != DEFAULT_RETENTION_TIME)
             .then(|| self.clock.wall_ms.saturating_add(request.retention_time_ms));
         let mut changes = Vec::new();
         let mut topics = Vec::with_capacity(request.topics.len());
-        for (topic, named) in request.topics.iter().zip(named) {
+        for (topic, lookup) in request.topics.iter().zip(lookup) {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
                 let index = partition.partition_index;
                 let response = OffsetCommitResponsePartition::default().with_partition_index(index);
-                let known = match with_partition(named, index) {
-                    Ok(known) => known,
+                let known_topic = match require_partition(lookup, index) {
+                    Ok(known_topic) => known_topic,
                     Err(error) => {
                         partitions.push(response.with_error_code(error.code()));
                         continue;
@@ -260,7 +264,7 @@ impl GroupCoordinator {
                 partitions.push(response);
                 changes.push(Change::Offset {
                     group: name.clone(),
-                    topic: known.name.clone(),
+                    topic: known_topic.name.clone(),
                     partition: index,
                     value: Some(OffsetAndMetadata {
                         offset: partition.committed_offset,
@@ -268,7 +272,7 @@ impl GroupCoordinator {
                         metadata: partition.committed_metadata.as_deref().unwrap_or_default().into(),
                         commit_timestamp_ms: self.clock.wall_ms,
                         expire_timestamp_ms,
-                        topic_id: known.id,
+                        topic_id: known_topic.id,
                     }),
                 });
             }
@@ -299,9 +303,9 @@ impl GroupCoordinator {
         }
         // Wait for the commits in flight. Otherwise a consumer that takes over a partition could start from
         // an older offset than the one that the previous owner is about to commit successfully.
-        let waiting = GroupRequest::of_nobody(waiter.version, RequestKind::OffsetFetch(request));
+        let waiting = GroupRequest::without_client(waiter.version, RequestKind::OffsetFetch(request));
         if let Some(GroupRequest { kind: RequestKind::OffsetFetch(request), .. }) =
-            self.await_in_flight(waiter.call, waiting)
+            self.defer_offset_fetch(waiter.call, waiting)
         {
             self.respond_to_fetch(waiter, &request);
         }
@@ -314,7 +318,7 @@ impl GroupCoordinator {
 
     pub(crate) fn respond_to_fetch(&mut self, waiter: Waiter, request: &OffsetFetchRequest) {
         let groups = fetch_groups(request, waiter.version);
-        let responses = groups.iter().map(|group| self.fetched_group(group, waiter.version));
+        let responses = groups.iter().map(|group| self.fetch_group_offsets(group, waiter.version));
         let mut responses: Vec<OffsetFetchResponseGroup> = responses.collect();
         if request.require_stable {
             responses.iter_mut().for_each(|group| self.reject_unstable(group));
@@ -327,19 +331,19 @@ impl GroupCoordinator {
     /// new owner waits for the previous owner's transaction.
     fn reject_unstable(&self, group: &mut OffsetFetchResponseGroup) {
         for topic in &mut group.topics {
-            let by_id = || self.topics.topic_by_id(&topic.topic_id).map(|known| known.name);
+            let by_id = || self.topics.topic_by_id(&topic.topic_id).map(|known_topic| known_topic.name);
             let name = if topic.name.is_empty() { by_id() } else { Some(topic.name.as_str().into()) };
             let Some(name) = name else { continue };
             for row in &mut topic.partitions {
-                if self.store.open.has(&group.group_id, &name, row.partition_index) {
-                    *row = fetched_partition(row.partition_index, None)
+                if self.store.txn_offsets.contains(&group.group_id, &name, row.partition_index) {
+                    *row = partition_fetch_response(row.partition_index, None)
                         .with_error_code(ResponseError::UnstableOffsetCommit.code());
                 }
             }
         }
     }
 
-    fn fetched_group(&self, group: &OffsetFetchRequestGroup, version: i16) -> OffsetFetchResponseGroup {
+    fn fetch_group_offsets(&self, group: &OffsetFetchRequestGroup, version: i16) -> OffsetFetchResponseGroup {
         if let Err(error) =
             self.modern.check_fetch(&group.group_id, group.member_id.as_deref(), group.member_epoch)
         {
@@ -347,30 +351,30 @@ impl GroupCoordinator {
         }
         let topics = match &group.topics {
             Some(topics) => {
-                topics.iter().map(|topic| self.fetched_topic(&group.group_id, topic, version)).collect()
+                topics.iter().map(|topic| self.fetch_topic_offsets(&group.group_id, topic, version)).collect()
             }
-            None => self.all_fetched_topics(&group.group_id),
+            None => self.fetch_all_offsets(&group.group_id),
         };
         OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone()).with_topics(topics)
     }
 
-    fn fetched_topic(
+    fn fetch_topic_offsets(
         &self,
         group: &str,
         topic: &OffsetFetchRequestTopics,
         version: i16,
     ) -> OffsetFetchResponseTopics {
-        let named = self.resolve_topic(version, &topic.name, &topic.topic_id);
-        let partitions = topic.partition_indexes.iter().map(|index| match &named {
-            Ok(known) => {
-                let value = self.store.offset(group, &known.name, *index).and_then(Slot::committed);
-                fetched_partition(*index, value.filter(|value| known.owns_offset(*index, value)))
+        let lookup = self.resolve_topic(version, &topic.name, &topic.topic_id);
+        let partitions = topic.partition_indexes.iter().map(|index| match &lookup {
+            Ok(known_topic) => {
+                let value = self.store.offset(group, &known_topic.name, *index).and_then(Slot::committed);
+                partition_fetch_response(*index, value.filter(|value| known_topic.owns_offset(*index, value)))
             }
             Err(ResponseError::UnknownTopicId) => {
-                fetched_partition(*index, None).with_error_code(ResponseError::UnknownTopicId.code())
+                partition_fetch_response(*index, None).with_error_code(ResponseError::UnknownTopicId.code())
             }
             // No topic has this name, so there are no committed offsets.
-            Err(_) => fetched_partition(*index, None),
+            Err(_) => partition_fetch_response(*index, None),
         });
         OffsetFetchResponseTopics::default()
             .with_name(topic.name.clone())
@@ -378,18 +382,19 @@ impl GroupCoordinator {
             .with_partitions(partitions.collect())
     }
 
-    fn all_fetched_topics(&self, group: &str) -> Vec<OffsetFetchResponseTopics> {
+    fn fetch_all_offsets(&self, group: &str) -> Vec<OffsetFetchResponseTopics> {
         let mut topics = Vec::new();
         for (topic, slots) in self.store.offsets_of(group).into_iter().flatten() {
-            let Some(known) = self.topics.topic(topic) else { continue };
+            let Some(known_topic) = self.topics.topic(topic) else { continue };
             let committed = |(index, slot): (&i32, &Slot<OffsetAndMetadata>)| {
-                let value = slot.committed().filter(|value| known.owns_offset(*index, value));
-                value.map(|value| fetched_partition(*index, Some(value)))
+                let value = slot.committed().filter(|value| known_topic.owns_offset(*index, value));
+                value.map(|value| partition_fetch_response(*index, Some(value)))
             };
             let partitions: Vec<_> = slots.iter().filter_map(committed).collect();
             if !partitions.is_empty() {
                 let name = TopicName(to_str_bytes(topic));
-                let response = OffsetFetchResponseTopics::default().with_name(name).with_topic_id(known.id);
+                let response =
+                    OffsetFetchResponseTopics::default().with_name(name).with_topic_id(known_topic.id);
                 topics.push(response.with_partitions(partitions));
             }
         }
@@ -400,7 +405,7 @@ impl GroupCoordinator {
         let name: Name = request.group_id.as_str().into();
         let group = self.groups.get(&name);
         let rejection = match group {
-            None if self.modern.keeps_offsets(&name) => None,
+            None if self.modern.stores_offsets(&name) => None,
             None => Some(ResponseError::GroupIdNotFound),
             Some(group) => check_offset_delete(group),
         };
@@ -411,7 +416,7 @@ impl GroupCoordinator {
         let mut changes = Vec::new();
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in &request.topics {
-            let named = self.resolve_topic_by_name(&topic.name);
+            let lookup = self.resolve_topic_by_name(&topic.name);
             let is_subscribed = group.map_or_else(
                 || self.modern.is_subscribed(&name, &topic.name),
                 |group| group.is_subscribed(&topic.name),
@@ -419,7 +424,7 @@ impl GroupCoordinator {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
                 let index = partition.partition_index;
-                let error_code = match with_partition(&named, index) {
+                let error_code = match require_partition(&lookup, index) {
                     Err(error) => error.code(),
                     Ok(_) if is_subscribed => ResponseError::GroupSubscribedToTopic.code(),
                     Ok(_) => 0,
@@ -431,7 +436,7 @@ impl GroupCoordinator {
                 );
                 let slot = self.store.offset(&name, &topic.name, index);
                 let exists = slot.is_some_and(|slot| slot.newest().is_some())
-                    || self.store.open.has(&name, &topic.name, index);
+                    || self.store.txn_offsets.contains(&name, &topic.name, index);
                 if error_code == 0 && exists {
                     changes.push(offset_tombstone(&name, &topic.name.as_str().into(), index));
                 }
@@ -488,9 +493,9 @@ pub(crate) fn to_txn_offset_commit_response(response: OffsetCommitResponse) -> G
 /// Sets the unknown-topic or unknown-partition error on each partition that does not exist, regardless of the
 /// result for the other partitions.
 fn reject_unknown(response: &mut OffsetCommitResponse, topics: &[TopicLookup]) {
-    for (topic, named) in response.topics.iter_mut().zip(topics) {
+    for (topic, lookup) in response.topics.iter_mut().zip(topics) {
         for row in &mut topic.partitions {
-            if let Err(error) = with_partition(named, row.partition_index) {
+            if let Err(error) = require_partition(lookup, row.partition_index) {
                 row.error_code = error.code();
             }
         }
@@ -512,7 +517,7 @@ fn check_offset_delete(group: &Group) -> Option<ResponseError> {
     }
 }
 
-fn fetched_partition(index: i32, value: Option<&OffsetAndMetadata>) -> OffsetFetchResponsePartitions {
+fn partition_fetch_response(index: i32, value: Option<&OffsetAndMetadata>) -> OffsetFetchResponsePartitions {
     let response = OffsetFetchResponsePartitions::default().with_partition_index(index);
     match value {
         Some(value) => response

@@ -57,8 +57,8 @@ pub struct KnownTopic {
 impl KnownTopic {
     /// Whether the topic has a partition with this index.
     #[must_use]
-    pub fn has_partition(&self, number: i32) -> bool {
-        usize::try_from(number).is_ok_and(|number| number < self.partition_count)
+    pub fn has_partition(&self, partition: i32) -> bool {
+        usize::try_from(partition).is_ok_and(|partition| partition < self.partition_count)
     }
 
     /// Whether an offset stored under this topic's name belongs to this topic rather than to an earlier one
@@ -72,9 +72,9 @@ impl KnownTopic {
 pub(crate) type TopicLookup = Result<KnownTopic, ResponseError>;
 
 /// Returns the topic if it exists and has this partition.
-pub(crate) fn with_partition(topic: &TopicLookup, number: i32) -> Result<&KnownTopic, ResponseError> {
+pub(crate) fn require_partition(topic: &TopicLookup, partition: i32) -> Result<&KnownTopic, ResponseError> {
     let topic = topic.as_ref().map_err(|error| *error)?;
-    if topic.has_partition(number) { Ok(topic) } else { Err(ResponseError::UnknownTopicOrPartition) }
+    if topic.has_partition(partition) { Ok(topic) } else { Err(ResponseError::UnknownTopicOrPartition) }
 }
 
 /// Topics deleted while this coordinator was inactive: name and deletion time in Unix milliseconds, oldest
@@ -100,7 +100,7 @@ impl GroupCoordinator {
     }
 
     /// Looks up a topic of a TxnOffsetCommit request.
-    pub(crate) fn topic_in_transaction(&self, version: i16, name: &str) -> TopicLookup {
+    pub(crate) fn resolve_txn_commit_topic(&self, version: i16, name: &str) -> TopicLookup {
         match chronik_net_codec::txn_offsets_by_id::topic_id(version, name) {
             Some(id) => self.topics.topic_by_id(&id).ok_or(ResponseError::UnknownTopicId),
             None => self.resolve_topic_by_name(name),
@@ -115,16 +115,25 @@ impl GroupCoordinator {
         self.is_active()
             && match &request.kind {
                 RequestKind::OffsetCommit(request) => request.topics.iter().any(|topic| {
-                    let named = self.resolve_topic(version, &topic.name, &topic.topic_id);
-                    topic.partitions.iter().any(|row| with_partition(&named, row.partition_index).is_err())
+                    let lookup = self.resolve_topic(version, &topic.name, &topic.topic_id);
+                    topic
+                        .partitions
+                        .iter()
+                        .any(|row| require_partition(&lookup, row.partition_index).is_err())
                 }),
                 RequestKind::TxnOffsetCommit(request) => request.topics.iter().any(|topic| {
-                    let named = self.topic_in_transaction(version, &topic.name);
-                    topic.partitions.iter().any(|row| with_partition(&named, row.partition_index).is_err())
+                    let lookup = self.resolve_txn_commit_topic(version, &topic.name);
+                    topic
+                        .partitions
+                        .iter()
+                        .any(|row| require_partition(&lookup, row.partition_index).is_err())
                 }),
                 RequestKind::OffsetDelete(request) => request.topics.iter().any(|topic| {
-                    let named = self.resolve_topic_by_name(&topic.name);
-                    topic.partitions.iter().any(|row| with_partition(&named, row.partition_index).is_err())
+                    let lookup = self.resolve_topic_by_name(&topic.name);
+                    topic
+                        .partitions
+                        .iter()
+                        .any(|row| require_partition(&lookup, row.partition_index).is_err())
                 }),
                 RequestKind::Modern(request, _) => match &**request {
                     ModernRequest::AlterShareGroupOffsets(requested) => {
@@ -156,7 +165,7 @@ impl GroupCoordinator {
     }
 
     /// Whether an offset belongs to the topic that currently has this name.
-    fn is_current(&self, topic: &str, partition: i32, value: &OffsetAndMetadata) -> bool {
+    fn belongs_to_current_topic(&self, topic: &str, partition: i32, value: &OffsetAndMetadata) -> bool {
         self.topics.topic(topic).is_some_and(|known| known.owns_offset(partition, value))
     }
 
@@ -170,7 +179,7 @@ impl GroupCoordinator {
         self.modern.live_records(0).next().is_some()
             || self
                 .with_transactional_offsets(self.store.all_offsets())
-                .any(|((_, topic, partition), value)| !self.is_current(topic, partition, value))
+                .any(|((_, topic, partition), value)| !self.belongs_to_current_topic(topic, partition, value))
     }
 
     /// Returns the newest value of each slot, followed by the offsets of open transactions.
@@ -180,7 +189,7 @@ impl GroupCoordinator {
     ) -> impl Iterator<Item = (OffsetKey<'a>, &'a OffsetAndMetadata)> {
         let stored = slots
             .filter_map(|(group, topic, partition, slot)| Some(((group, topic, partition), slot.newest()?)));
-        stored.chain(self.store.open.values().filter_map(|(key, value)| match key {
+        stored.chain(self.store.txn_offsets.values().filter_map(|(key, value)| match key {
             RecordKey::Offset { group, topic, partition } => Some(((group, topic, *partition), value)),
             RecordKey::Group { .. } => None,
         }))
@@ -191,9 +200,10 @@ impl GroupCoordinator {
         let deletions: BTreeMap<&str, i64> =
             self.deletions.0.iter().map(|(name, at)| (&**name, *at)).collect();
         let is_orphaned = |topic: &Name, partition: i32, value: &OffsetAndMetadata| {
-            let is_before =
+            let predates_deletion =
                 |deleted_ms: &i64| value.topic_id.is_nil() && value.commit_timestamp_ms <= *deleted_ms;
-            deletions.get(&**topic).is_some_and(is_before) || !self.is_current(topic, partition, value)
+            deletions.get(&**topic).is_some_and(predates_deletion)
+                || !self.belongs_to_current_topic(topic, partition, value)
         };
         let changes = tombstones(|| self.with_transactional_offsets(self.store.all_offsets()), is_orphaned);
         self.append(changes, Completion::Nothing);
@@ -211,25 +221,26 @@ impl GroupCoordinator {
         let changes =
             tombstones(|| self.with_transactional_offsets(self.store.offsets_in_topic(topic)), is_of_topic);
         self.append(changes, Completion::Nothing);
-        self.shared_topic_deleted(topic_id);
+        self.remove_topic_from_share_groups(topic_id);
     }
 }
 
 /// Group, topic and partition.
 type OffsetKey<'a> = (&'a Name, &'a Name, i32);
 
-/// Returns a tombstone for each key whose values all satisfy `is_gone`. All values are checked because a
+/// Returns a tombstone for each key whose values all satisfy `should_delete`. All values are checked because a
 /// tombstone deletes both the committed and the pending offsets of its key, and some of those may belong to a
 /// re-created topic.
 fn tombstones<'a, I: Iterator<Item = (OffsetKey<'a>, &'a OffsetAndMetadata)>>(
     values: impl Fn() -> I,
-    is_gone: impl Fn(&Name, i32, &OffsetAndMetadata) -> bool,
+    should_delete: impl Fn(&Name, i32, &OffsetAndMetadata) -> bool,
 ) -> Vec<Change> {
-    let gone = values().filter(|((_, topic, partition), value)| is_gone(topic, *partition, value));
-    let mut keys: BTreeSet<OffsetKey<'a>> = gone.map(|(key, _)| key).collect();
+    let offsets_to_delete =
+        values().filter(|((_, topic, partition), value)| should_delete(topic, *partition, value));
+    let mut keys: BTreeSet<OffsetKey<'a>> = offsets_to_delete.map(|(key, _)| key).collect();
     if !keys.is_empty() {
         values()
-            .filter(|((_, topic, partition), value)| !is_gone(topic, *partition, value))
+            .filter(|((_, topic, partition), value)| !should_delete(topic, *partition, value))
             .for_each(|(key, _)| _ = keys.remove(&key));
     }
     keys.into_iter().map(|(group, topic, partition)| offset_tombstone(group, topic, partition)).collect()

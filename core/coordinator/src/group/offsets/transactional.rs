@@ -18,7 +18,7 @@ use crate::transaction::ProducerEpoch;
 /// An offset and the sequence number of its record in the partition log.
 #[derive(Clone, Debug)]
 pub(crate) struct SequencedOffset {
-    pub(crate) order: u64,
+    pub(crate) sequence: u64,
     pub(crate) value: OffsetAndMetadata,
 }
 
@@ -30,14 +30,14 @@ struct OpenTransaction {
 
 /// The offsets of all open transactions.
 #[derive(Default)]
-pub(crate) struct OpenOffsets {
+pub(crate) struct OpenTransactionOffsets {
     by_producer: BTreeMap<i64, OpenTransaction>,
     staged: BTreeMap<AppendToken, (ProducerEpoch, Vec<(RecordKey, OffsetAndMetadata)>)>,
     /// Number of transactions that have a staged or open offset for each key.
     counts: BTreeMap<RecordKey, usize>,
 }
 
-impl OpenOffsets {
+impl OpenTransactionOffsets {
     /// Registers offsets whose append is in flight.
     pub(crate) fn stage(
         &mut self,
@@ -50,21 +50,21 @@ impl OpenOffsets {
     }
 
     /// Handles the result of an append. If it was committed, its offsets become open, and each takes its
-    /// sequence number from the counter `order`. Returns the keys of the offsets, or `None` if the append was
+    /// sequence number from the counter `last_sequence`. Returns the keys of the offsets, or `None` if the append was
     /// not transactional.
     pub(crate) fn resolve(
         &mut self,
         token: AppendToken,
         is_committed: bool,
-        order: &mut u64,
+        last_sequence: &mut u64,
     ) -> Option<Vec<RecordKey>> {
         let (producer, offsets) = self.staged.remove(&token)?;
         let keys = offsets.iter().map(|(key, _)| key.clone()).collect();
         for (key, value) in offsets {
             self.decrement_count(&key);
             if is_committed {
-                *order += 1;
-                self.insert(producer, key, SequencedOffset { order: *order, value });
+                *last_sequence += 1;
+                self.insert(producer, key, SequencedOffset { sequence: *last_sequence, value });
             }
         }
         Some(keys)
@@ -72,15 +72,15 @@ impl OpenOffsets {
 
     /// Adds a transactional offset whose record is in the partition log.
     pub(crate) fn insert(&mut self, producer: ProducerEpoch, key: RecordKey, offset: SequencedOffset) {
-        let open = self.by_producer.entry(producer.id).or_default();
-        open.epoch = producer.epoch;
-        if open.offsets.insert(key.clone(), offset).is_none() {
+        let transaction = self.by_producer.entry(producer.id).or_default();
+        transaction.epoch = producer.epoch;
+        if transaction.offsets.insert(key.clone(), offset).is_none() {
             *self.counts.entry(key).or_default() += 1;
         }
     }
 
     /// Removes and returns the offsets of a producer's transaction when it ends.
-    pub(crate) fn end(&mut self, producer_id: i64) -> BTreeMap<RecordKey, SequencedOffset> {
+    pub(crate) fn end_transaction(&mut self, producer_id: i64) -> BTreeMap<RecordKey, SequencedOffset> {
         let ended = self.by_producer.remove(&producer_id).unwrap_or_default().offsets;
         ended.keys().for_each(|key| self.decrement_count(key));
         ended
@@ -89,8 +89,8 @@ impl OpenOffsets {
     /// Removes a deleted key from all open transactions.
     pub(crate) fn delete(&mut self, key: &RecordKey) {
         if self.counts.contains_key(key) {
-            for open in self.by_producer.values_mut() {
-                if open.offsets.remove(key).is_some()
+            for transaction in self.by_producer.values_mut() {
+                if transaction.offsets.remove(key).is_some()
                     && let Some(count) = self.counts.get_mut(key)
                 {
                     *count -= 1;
@@ -110,7 +110,7 @@ impl OpenOffsets {
     }
 
     /// Whether an open transaction has an offset for a partition.
-    pub(crate) fn has(&self, group: &str, topic: &str, partition: i32) -> bool {
+    pub(crate) fn contains(&self, group: &str, topic: &str, partition: i32) -> bool {
         !self.counts.is_empty()
             && self.counts.contains_key(&RecordKey::Offset {
                 group: group.into(),
@@ -120,7 +120,7 @@ impl OpenOffsets {
     }
 
     /// Returns the partitions for which open transactions hold offsets of the group.
-    pub(crate) fn of_group<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = (&'a Name, i32)> {
+    pub(crate) fn partitions_of_group<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = (&'a Name, i32)> {
         let first = RecordKey::Offset { group: name.clone(), topic: "".into(), partition: i32::MIN };
         let keys = self.counts.range(first..).map(|(key, _)| key);
         keys.map_while(move |key| match key {
@@ -143,15 +143,16 @@ impl OpenOffsets {
         is_still_current: impl Fn(&RecordKey, u64) -> bool,
         timestamp_ms: i64,
     ) -> Vec<(ProducerEpoch, Vec<Record>)> {
-        let of_producer = |(id, open): (&i64, &OpenTransaction)| {
-            let offsets = open.offsets.iter().filter(|(key, offset)| is_still_current(key, offset.order));
+        let producer_records = |(id, transaction): (&i64, &OpenTransaction)| {
+            let offsets =
+                transaction.offsets.iter().filter(|(key, offset)| is_still_current(key, offset.sequence));
             let record = |(key, offset): (&RecordKey, &SequencedOffset)| Record {
                 key: key.encode(),
                 value: Some(offset.value.encode()),
                 timestamp_ms,
             };
-            (ProducerEpoch { id: *id, epoch: open.epoch }, offsets.map(record).collect::<Vec<_>>())
+            (ProducerEpoch { id: *id, epoch: transaction.epoch }, offsets.map(record).collect::<Vec<_>>())
         };
-        self.by_producer.iter().map(of_producer).filter(|(_, records)| !records.is_empty()).collect()
+        self.by_producer.iter().map(producer_records).filter(|(_, records)| !records.is_empty()).collect()
     }
 }

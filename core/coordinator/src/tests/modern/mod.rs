@@ -14,20 +14,20 @@ use chronik_net_codec::modern::*;
 use super::*;
 use crate::group::modern::Settings;
 
-const ALL: [i32; 6] = [0, 1, 2, 3, 4, 5];
+const ALL_PARTITIONS: [i32; 6] = [0, 1, 2, 3, 4, 5];
 
 /// Sends a request of this API and returns its response.
-macro_rules! ask {
-    ($bench:expr, $api:ident, $request:expr) => {
-        match $bench.call(1, kind(ModernRequest::$api($request))) {
+macro_rules! request {
+    ($harness:expr, $api:ident, $request:expr) => {
+        match $harness.call(1, modern_request(ModernRequest::$api($request))) {
             GroupResponse::Modern(ModernResponse::$api(answer)) => answer,
             other => panic!("{other:?}"),
         }
     };
 }
-use ask;
+use request;
 
-fn kind(request: ModernRequest) -> RequestKind {
+fn modern_request(request: ModernRequest) -> RequestKind {
     RequestKind::Modern(Arc::new(request), None)
 }
 
@@ -51,8 +51,11 @@ fn heartbeat(member: &str, member_epoch: i32, owned: &[i32]) -> ConsumerHeartbea
 
 /// Returns the epoch and partitions in a response, or its error code.
 fn assignment_of(response: GroupHeartbeatResponse) -> Result<(i32, Vec<i32>), i16> {
-    let partitions =
-        response.assignment.into_iter().flat_map(|given| given.topics).flat_map(|row| row.partitions);
+    let partitions = response
+        .assignment
+        .into_iter()
+        .flat_map(|assignment| assignment.topics)
+        .flat_map(|row| row.partitions);
     if response.fault.is_none() {
         Ok((response.member_epoch, partitions.collect()))
     } else {
@@ -63,13 +66,13 @@ fn assignment_of(response: GroupHeartbeatResponse) -> Result<(i32, Vec<i32>), i1
 impl Harness {
     /// Creates a harness in which the target assignment is recomputed immediately after every change.
     fn modern() -> Self {
-        let mut bench = Self::new();
-        bench.configure(|settings| {
+        let mut harness = Self::new();
+        harness.configure(|settings| {
             settings.limits.iter_mut().for_each(|limits| limits.assignment_interval_ms = 0);
             settings.initial_delay_ms = 0;
         });
-        bench.set_topic("t", 1, ALL.len());
-        bench
+        harness.set_topic("t", 1, ALL_PARTITIONS.len());
+        harness
     }
 
     fn configure(&mut self, change: impl FnOnce(&mut Settings)) {
@@ -82,33 +85,37 @@ impl Harness {
         self.configure(|_| {});
     }
 
-    fn send_and_check(&mut self, heartbeat: ConsumerHeartbeat) -> Result<(i32, Vec<i32>), i16> {
-        assignment_of(ask!(self, ConsumerGroupHeartbeat, heartbeat))
+    fn consumer_heartbeat(&mut self, heartbeat: ConsumerHeartbeat) -> Result<(i32, Vec<i32>), i16> {
+        assignment_of(request!(self, ConsumerGroupHeartbeat, heartbeat))
     }
 
     /// Sends a heartbeat that reports these owned partitions at the member's current epoch. A new member
     /// joins the group. Returns the assigned partitions.
-    fn step(&mut self, member: &str, owned: &[i32]) -> Vec<i32> {
+    fn heartbeat_owning(&mut self, member: &str, owned: &[i32]) -> Vec<i32> {
         let epoch = self.epoch_of(member);
-        self.send_and_check(heartbeat(member, epoch, owned)).unwrap().1
+        self.consumer_heartbeat(heartbeat(member, epoch, owned)).unwrap().1
     }
 
     fn epoch_of(&mut self, member: &str) -> i32 {
-        self.group().members.iter().find(|one| *one.member_id == *member).map_or(0, |one| one.member_epoch)
+        self.describe_group()
+            .members
+            .iter()
+            .find(|described_member| *described_member.member_id == *member)
+            .map_or(0, |described_member| described_member.member_epoch)
     }
 
-    fn group(&mut self) -> DescribedGroup<ConsumerMember> {
-        ask!(self, ConsumerGroupDescribe, describe_request()).groups.remove(0)
+    fn describe_group(&mut self) -> DescribedGroup<ConsumerMember> {
+        request!(self, ConsumerGroupDescribe, describe_request()).groups.remove(0)
     }
 
     /// Fails over twice and checks that the group is unchanged. The first new coordinator loads the partition
     /// log followed by half of its rewritten copy. The second loads only the rewritten copy.
-    fn fail_over_rewritten(&mut self) {
-        let (before, live) = (self.group(), self.coordinator.live_records().collect::<Vec<_>>());
+    fn fail_over_with_rewritten_log(&mut self) {
+        let (before, live) = (self.describe_group(), self.coordinator.live_records().collect::<Vec<_>>());
         for log in [[&self.log, &live[..live.len() / 2]].concat(), live] {
             self.log = log;
             self.fail_over();
-            assert_eq!(self.group(), before);
+            assert_eq!(self.describe_group(), before);
         }
     }
 
@@ -117,15 +124,16 @@ impl Harness {
     fn assert_survives_corruption(&self) {
         let live: Vec<Record> = self.coordinator.live_records().collect();
         for record in &live {
-            let whole = [&record.key[..], record.value.as_deref().unwrap()].concat();
-            for (index, byte) in (0..whole.len()).flat_map(|index| [0, 0x7f, 0xff].map(|byte| (index, byte)))
+            let record_bytes = [&record.key[..], record.value.as_deref().unwrap()].concat();
+            for (index, byte) in
+                (0..record_bytes.len()).flat_map(|index| [0, 0x7f, 0xff].map(|byte| (index, byte)))
             {
-                let (mut bytes, mut other) = (whole.clone(), coordinator(&self.config, 0));
+                let (mut bytes, mut other) = (record_bytes.clone(), coordinator(&self.config, 0));
                 other.set_topics(Arc::new(self.topics.clone()));
                 bytes[index] = byte;
                 load(&mut other, &live);
                 let _ = other.load(None, &bytes[..record.key.len()], Some(&bytes[record.key.len()..]));
-                other.activate(0, EPOCH_MS);
+                other.activate(0, START_WALL_MS);
                 assert!(other.live_records().count() + 1 >= live.len());
             }
         }

@@ -6,27 +6,27 @@ use super::*;
 use crate::share::Operation;
 use crate::tests::group_listing::delete_request;
 
-fn join(bench: &mut Harness, member: &str) -> Result<Vec<i32>, i16> {
+fn join(harness: &mut Harness, member: &str) -> Result<Vec<i32>, i16> {
     let heartbeat = ShareHeartbeat {
         group_id: "g".into(),
         member_id: member.into(),
         topic_names: Some(vec!["t".into()]),
         ..Default::default()
     };
-    assignment_of(ask!(bench, ShareGroupHeartbeat, heartbeat)).map(|(_, given)| given)
+    assignment_of(request!(harness, ShareGroupHeartbeat, heartbeat)).map(|(_, assignment)| assignment)
 }
 
 /// Advances the clock briefly, and replies with `error` to every state change request that was sent to a
 /// share coordinator. Returns those requests.
-fn serve(bench: &mut Harness, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
-    bench.share_requests.clear();
-    bench.advance(200);
+fn reply_to_state_changes(harness: &mut Harness, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
+    harness.share_requests.clear();
+    harness.advance(200);
     let share_requests: Vec<_> =
-        bench.share_requests.drain(..).filter(|request| request.operation != Operation::Summary).collect();
-    share_requests
-        .iter()
-        .for_each(|request| bench.coordinator.on_share_reply(&request.reply(error), bench.now_ms, EPOCH_MS));
-    bench.drain();
+        harness.share_requests.drain(..).filter(|request| request.operation != Operation::Summary).collect();
+    share_requests.iter().for_each(|request| {
+        harness.coordinator.on_share_reply(&request.reply(error), harness.now_ms, START_WALL_MS)
+    });
+    harness.drain();
     share_requests
         .iter()
         .map(|request| (request.operation, request.key.partition, request.state.start_offset))
@@ -35,41 +35,48 @@ fn serve(bench: &mut Harness, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
 
 #[test]
 fn states_are_created_before_assignment_and_deleted_before_the_group() {
-    let mut bench = Harness::modern();
-    bench.set_topic("t", 1, 1);
+    let mut harness = Harness::modern();
+    harness.set_topic("t", 1, 1);
     for error in [ErrorCode::NotCoordinator, ErrorCode::None] {
-        assert_eq!(join(&mut bench, "a"), Ok(Vec::new()));
-        assert_eq!(serve(&mut bench, error), [(Operation::Ensure, 0, -1)]);
-        bench.fail_over_rewritten();
+        assert_eq!(join(&mut harness, "a"), Ok(Vec::new()));
+        assert_eq!(reply_to_state_changes(&mut harness, error), [(Operation::Ensure, 0, -1)]);
+        harness.fail_over_with_rewritten_log();
     }
-    assert_eq!(["a", "b", "c"].map(|member| join(&mut bench, member).unwrap()), [[0]; 3]);
-    bench.set_topic("t", 1, 2);
-    assert_eq!(join(&mut bench, "a"), Ok(vec![0]));
-    assert_eq!(serve(&mut bench, ErrorCode::None), [(Operation::Ensure, 1, 0)]);
-    assert_eq!(["a", "b", "c"].map(|member| join(&mut bench, member).unwrap().len()), [2, 1, 1]);
-    bench.assert_survives_corruption();
+    assert_eq!(["a", "b", "c"].map(|member| join(&mut harness, member).unwrap()), [[0]; 3]);
+    harness.set_topic("t", 1, 2);
+    assert_eq!(join(&mut harness, "a"), Ok(vec![0]));
+    assert_eq!(reply_to_state_changes(&mut harness, ErrorCode::None), [(Operation::Ensure, 1, 0)]);
+    assert_eq!(["a", "b", "c"].map(|member| join(&mut harness, member).unwrap().len()), [2, 1, 1]);
+    harness.assert_survives_corruption();
     assert_eq!(
         (
-            bench.send_and_check(heartbeat("a", 0, &[])),
-            commit_code(Some(bench.call(9, commit_request("g", 1))))
+            harness.consumer_heartbeat(heartbeat("a", 0, &[])),
+            commit_code(Some(harness.call(9, commit_request("g", 1))))
         ),
         (Err(69), 69)
     );
     assert_eq!(
-        ask!(bench, AlterShareGroupOffsets, AlterShareOffsets { group_id: "g".into(), topics: Vec::new() })
-            .fault
-            .code,
+        request!(
+            harness,
+            AlterShareGroupOffsets,
+            AlterShareOffsets { group_id: "g".into(), topics: Vec::new() }
+        )
+        .fault
+        .code,
         68
     );
     let deletion =
         DeleteShareOffsets { group_id: "g".into(), topics: vec![NamedTopic { topic_name: "t".into() }] };
-    assert_eq!(ask!(bench, DeleteShareGroupOffsets, deletion).fault.code, 68);
+    assert_eq!(request!(harness, DeleteShareGroupOffsets, deletion).fault.code, 68);
 
-    bench.advance(45_001);
-    let call = bench.send(2, delete_request(&["g"]));
-    assert!(bench.response_to(call).is_none());
-    assert_eq!(serve(&mut bench, ErrorCode::None), [(Operation::Delete, 0, -1), (Operation::Delete, 1, -1)]);
-    assert!(bench.response_to(call).is_some() && bench.coordinator.live_records().count() == 0);
+    harness.advance(45_001);
+    let call = harness.send(2, delete_request(&["g"]));
+    assert!(harness.response_to(call).is_none());
+    assert_eq!(
+        reply_to_state_changes(&mut harness, ErrorCode::None),
+        [(Operation::Delete, 0, -1), (Operation::Delete, 1, -1)]
+    );
+    assert!(harness.response_to(call).is_some() && harness.coordinator.live_records().count() == 0);
 }
 
 /// The regular path is forced by repeating the subscribed topics in each heartbeat. The response to such a
@@ -77,35 +84,36 @@ fn states_are_created_before_assignment_and_deleted_before_the_group() {
 #[test]
 fn fast_path_heartbeats_give_the_same_partitions_and_records_as_the_regular_path() {
     use rand::{Rng, SeedableRng};
-    let run = |seed, repeats: bool| {
-        let (mut bench, mut rng) = (Harness::modern(), rand::rngs::SmallRng::seed_from_u64(seed));
-        let (mut members, mut known, mut partitions) = ([("a", 0, None), ("b", 0, None)], Vec::new(), 6);
+    let run = |seed, repeats_subscription: bool| {
+        let (mut harness, mut rng) = (Harness::modern(), rand::rngs::SmallRng::seed_from_u64(seed));
+        let (mut members, mut responses, mut partitions) = ([("a", 0, None), ("b", 0, None)], Vec::new(), 6);
         for _ in 0..200 {
-            bench.advance(rng.random_range(0..5_000));
-            let (id, epoch, given) = &mut members[rng.random_range(0..2)];
+            harness.advance(rng.random_range(0..5_000));
+            let (id, epoch, assignment) = &mut members[rng.random_range(0..2)];
             let mut heartbeat = ShareHeartbeat {
                 group_id: "g".into(),
                 member_id: (*id).into(),
                 member_epoch: *epoch,
                 rack_id: None,
-                topic_names: (repeats || *epoch == 0).then(|| vec!["t".into()]),
+                topic_names: (repeats_subscription || *epoch == 0).then(|| vec!["t".into()]),
             };
             match rng.random_range(0..80) {
                 0 => {
                     partitions += 1;
-                    bench.set_topic("t", 1, partitions);
+                    harness.set_topic("t", 1, partitions);
                 }
-                1 => bench.fail_over(),
+                1 => harness.fail_over(),
                 2 => heartbeat.rack_id = Some(rng.random_range(0..2).to_string().into()),
                 3 => heartbeat.member_epoch = -1,
-                4..30 => _ = serve(&mut bench, ErrorCode::None),
+                4..30 => _ = reply_to_state_changes(&mut harness, ErrorCode::None),
                 _ => {}
             }
-            let mut response = ask!(bench, ShareGroupHeartbeat, heartbeat);
-            (*epoch, *given) = (response.member_epoch.max(0), response.assignment.take().or(given.take()));
-            known.push((response, given.clone()));
+            let mut response = request!(harness, ShareGroupHeartbeat, heartbeat);
+            (*epoch, *assignment) =
+                (response.member_epoch.max(0), response.assignment.take().or(assignment.take()));
+            responses.push((response, assignment.clone()));
         }
-        (known, bench.log.clone())
+        (responses, harness.log.clone())
     };
     for seed in 0..10 {
         assert!(run(seed, false) == run(seed, true), "seed {seed}");

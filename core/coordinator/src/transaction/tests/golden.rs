@@ -13,7 +13,7 @@ fn golden(wanted: &str) -> Vec<u8> {
 }
 
 fn value(state: State) -> TransactionValue {
-    let mut value = TransactionValue::first(4_000, 60_000, 1_700_000_000_001);
+    let mut value = TransactionValue::new(4_000, 60_000, 1_700_000_000_001);
     (value.epoch, value.state) = (3, state);
     value
 }

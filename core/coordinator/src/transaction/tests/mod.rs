@@ -11,12 +11,12 @@ use chronik_net_codec::ErrorCode;
 
 use super::*;
 use crate::records::Record;
-use crate::tests::table;
+use crate::tests::topic_table;
 use crate::{Action, AppendError, AppendToken, CallId, Name};
 
 const ID: &str = "moves";
 const TIMEOUT_MS: i32 = 60_000;
-const SPARE: i64 = 5_000;
+const SPARE_PRODUCER_ID: i64 = 5_000;
 
 /// A coordinator and its recorded outputs.
 pub(super) struct Harness {
@@ -25,30 +25,30 @@ pub(super) struct Harness {
     pub(super) marker_requests: Vec<WriteMarkerRequest>,
     /// Whether appends are held, instead of being committed immediately.
     pub(super) is_holding_appends: bool,
-    held: Vec<(AppendToken, Vec<Record>)>,
+    held_appends: Vec<(AppendToken, Vec<Record>)>,
     responses: Vec<(CallId, TransactionResponse)>,
     next_call: u64,
     pub(super) now_ms: u64,
 }
 
-pub(super) fn fresh(config: TransactionConfig) -> TransactionCoordinator {
-    TransactionCoordinator::new(config, Arc::new(table()))
+pub(super) fn new_coordinator(config: TransactionConfig) -> TransactionCoordinator {
+    TransactionCoordinator::new(config, Arc::new(topic_table()))
 }
 
 impl Harness {
     pub(super) fn new() -> Self {
-        let mut bench = Self {
-            coordinator: fresh(TransactionConfig::default()),
+        let mut harness = Self {
+            coordinator: new_coordinator(TransactionConfig::default()),
             log: Vec::new(),
             marker_requests: Vec::new(),
             is_holding_appends: false,
-            held: Vec::new(),
+            held_appends: Vec::new(),
             responses: Vec::new(),
             next_call: 0,
             now_ms: 0,
         };
-        bench.coordinator.activate(1, 0, bench.wall_ms());
-        bench
+        harness.coordinator.activate(1, 0, harness.wall_ms());
+        harness
     }
 
     pub(super) fn wall_ms(&self) -> i64 {
@@ -57,13 +57,13 @@ impl Harness {
 
     /// Replaces the coordinator with a new one that loads the partition log.
     pub(super) fn fail_over(&mut self, epoch: i32) {
-        self.coordinator = fresh(TransactionConfig::default());
+        self.coordinator = new_coordinator(TransactionConfig::default());
         for record in &self.log {
             self.coordinator
                 .load(&record.key, record.value.as_deref())
                 .expect("the coordinator must be able to load its own records");
         }
-        (self.marker_requests, self.held) = (Vec::new(), Vec::new());
+        (self.marker_requests, self.held_appends) = (Vec::new(), Vec::new());
         self.coordinator.activate(epoch, self.now_ms, self.wall_ms());
         self.process_actions();
     }
@@ -81,18 +81,18 @@ impl Harness {
                         panic!("only group coordinators send share requests: {message:?}")
                     }
                     Action::Mark(marker_request) => self.marker_requests.push(marker_request),
-                    Action::Append { token, records, .. } => self.held.push((token, records)),
+                    Action::Append { token, records, .. } => self.held_appends.push((token, records)),
                 }
             }
             if !self.is_holding_appends {
-                self.commit();
+                self.commit_appends();
             }
         }
     }
 
     /// Commits the held appends.
-    pub(super) fn commit(&mut self) {
-        for (token, records) in std::mem::take(&mut self.held) {
+    pub(super) fn commit_appends(&mut self) {
+        for (token, records) in std::mem::take(&mut self.held_appends) {
             self.log.extend(records);
             self.coordinator.appended(token, Ok(()), self.now_ms, self.wall_ms());
         }
@@ -100,17 +100,17 @@ impl Harness {
     }
 
     /// Fails the held appends.
-    pub(super) fn reject(&mut self, error: AppendError) {
-        for (token, _) in std::mem::take(&mut self.held) {
+    pub(super) fn fail_appends(&mut self, error: AppendError) {
+        for (token, _) in std::mem::take(&mut self.held_appends) {
             self.coordinator.appended(token, Err(error), self.now_ms, self.wall_ms());
         }
         self.process_actions();
     }
 
-    pub(super) fn send(&mut self, id: &str, query: TransactionOperation) -> CallId {
+    pub(super) fn send(&mut self, id: &str, operation: TransactionOperation) -> CallId {
         self.next_call += 1;
         let call = CallId(self.next_call);
-        let request = TransactionRequest { id: Name::from(id), question: query };
+        let request = TransactionRequest { id: Name::from(id), question: operation };
         self.coordinator.handle(call, request, self.now_ms, self.wall_ms());
         self.process_actions();
         call
@@ -138,11 +138,15 @@ impl Harness {
         self.process_actions();
     }
 
-    pub(super) fn init(&mut self, former: Option<ProducerEpoch>) -> TransactionResponse {
-        self.call(TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former, spare: Some(SPARE) })
+    pub(super) fn init(&mut self, previous_producer: Option<ProducerEpoch>) -> TransactionResponse {
+        self.call(TransactionOperation::Init {
+            timeout_ms: TIMEOUT_MS,
+            former: previous_producer,
+            spare: Some(SPARE_PRODUCER_ID),
+        })
     }
 
-    pub(super) fn begin(&mut self, producer: ProducerEpoch, version: i16) -> TransactionResponse {
+    pub(super) fn add_partitions(&mut self, producer: ProducerEpoch, version: i16) -> TransactionResponse {
         let partitions = vec![("t".into(), 0), ("t".into(), 1)];
         self.call(TransactionOperation::Add { producer, partitions, version })
     }
@@ -153,7 +157,12 @@ impl Harness {
         commits: bool,
         version: i16,
     ) -> TransactionResponse {
-        self.call(TransactionOperation::End { producer, commits, version, spare: Some(SPARE + 1) })
+        self.call(TransactionOperation::End {
+            producer,
+            commits,
+            version,
+            spare: Some(SPARE_PRODUCER_ID + 1),
+        })
     }
 
     /// Replies to every pending marker request.

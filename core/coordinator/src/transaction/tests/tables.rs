@@ -5,20 +5,20 @@ use super::*;
 /// Brings a transaction to `state`, as a client with this transaction version. Returns the harness, and the
 /// producer id and epoch that the client had before EndTxn.
 fn in_state(state: State, version: i16) -> (Harness, ProducerEpoch) {
-    let mut bench = Harness::new();
-    let TransactionResponse::Producer(producer) = bench.init(None) else { panic!("no producer") };
+    let mut harness = Harness::new();
+    let TransactionResponse::Producer(producer) = harness.init(None) else { panic!("no producer") };
     if state != State::Empty {
-        assert_eq!(bench.begin(producer, version), TransactionResponse::Added);
+        assert_eq!(harness.add_partitions(producer, version), TransactionResponse::Added);
     }
     let commits = matches!(state, State::PrepareCommit | State::CompleteCommit);
     if !matches!(state, State::Empty | State::Ongoing) {
-        assert!(matches!(bench.end(producer, commits, version), TransactionResponse::Producer(_)));
+        assert!(matches!(harness.end(producer, commits, version), TransactionResponse::Producer(_)));
     }
     if matches!(state, State::CompleteCommit | State::CompleteAbort) {
-        bench.complete_markers(ErrorCode::None);
+        harness.complete_markers(ErrorCode::None);
     }
-    assert_eq!(bench.state(), state);
-    (bench, producer)
+    assert_eq!(harness.state(), state);
+    (harness, producer)
 }
 
 /// The outcome of EndTxn.
@@ -31,11 +31,11 @@ enum EndOutcome {
     Rejected(ErrorCode),
 }
 
-fn end(bench: &mut Harness, producer: ProducerEpoch, commits: bool, version: i16) -> EndOutcome {
-    let before = bench.log.len();
-    match bench.end(producer, commits, version) {
-        TransactionResponse::Producer(_) if bench.log.len() == before => EndOutcome::AlreadyEnded,
-        TransactionResponse::Producer(_) => EndOutcome::Transitioned(bench.state()),
+fn end(harness: &mut Harness, producer: ProducerEpoch, commits: bool, version: i16) -> EndOutcome {
+    let before = harness.log.len();
+    match harness.end(producer, commits, version) {
+        TransactionResponse::Producer(_) if harness.log.len() == before => EndOutcome::AlreadyEnded,
+        TransactionResponse::Producer(_) => EndOutcome::Transitioned(harness.state()),
         TransactionResponse::Refused(error) => EndOutcome::Rejected(error),
         other => panic!("{other:?}"),
     }
@@ -52,12 +52,12 @@ const STATES: [State; 6] = [
 
 #[test]
 fn end_txn_without_epoch_bump() {
-    use ErrorCode::{ConcurrentTransactions as Soon, InvalidTxnState as Invalid};
+    use ErrorCode::{ConcurrentTransactions as Concurrent, InvalidTxnState as Invalid};
     let rejected = EndOutcome::Rejected;
     let committed = [
         rejected(Invalid),
         EndOutcome::Transitioned(State::PrepareCommit),
-        rejected(Soon),
+        rejected(Concurrent),
         rejected(Invalid),
         EndOutcome::AlreadyEnded,
         rejected(Invalid),
@@ -66,21 +66,24 @@ fn end_txn_without_epoch_bump() {
         rejected(Invalid),
         EndOutcome::Transitioned(State::PrepareAbort),
         rejected(Invalid),
-        rejected(Soon),
+        rejected(Concurrent),
         rejected(Invalid),
         EndOutcome::AlreadyEnded,
     ];
     for (commits, row) in [(true, committed), (false, aborted)] {
         for (state, expected) in STATES.into_iter().zip(row) {
-            let (mut bench, producer) = in_state(state, 1);
-            assert_eq!(end(&mut bench, producer, commits, 1), expected, "{state:?}, commits: {commits}");
-            let (mut bench, known) = in_state(state, 1);
+            let (mut harness, producer) = in_state(state, 1);
+            assert_eq!(end(&mut harness, producer, commits, 1), expected, "{state:?}, commits: {commits}");
+            let (mut harness, current_producer) = in_state(state, 1);
             let other_producers = [
-                (producer_epoch(known.id + 1, known.epoch), ErrorCode::InvalidProducerIdMapping),
-                (producer_epoch(known.id, known.epoch + 1), ErrorCode::ProducerFenced),
+                (
+                    producer_epoch(current_producer.id + 1, current_producer.epoch),
+                    ErrorCode::InvalidProducerIdMapping,
+                ),
+                (producer_epoch(current_producer.id, current_producer.epoch + 1), ErrorCode::ProducerFenced),
             ];
             for (other_producer, error) in other_producers {
-                assert_eq!(end(&mut bench, other_producer, commits, 1), rejected(error), "{state:?}");
+                assert_eq!(end(&mut harness, other_producer, commits, 1), rejected(error), "{state:?}");
             }
         }
     }
@@ -89,10 +92,12 @@ fn end_txn_without_epoch_bump() {
 /// The epoch distinguishes a retry from a request for the next transaction.
 #[test]
 fn end_txn_with_epoch_bump() {
-    use ErrorCode::{ConcurrentTransactions as Soon, InvalidTxnState as Invalid, ProducerFenced as Fenced};
+    use ErrorCode::{
+        ConcurrentTransactions as Concurrent, InvalidTxnState as Invalid, ProducerFenced as Fenced,
+    };
     let rejected = EndOutcome::Rejected;
     // Without a partition there is no marker to wait for.
-    let at_once = || EndOutcome::Transitioned(State::CompleteAbort);
+    let aborted_immediately = || EndOutcome::Transitioned(State::CompleteAbort);
     let rows = [
         (
             "current",
@@ -100,8 +105,8 @@ fn end_txn_with_epoch_bump() {
             [
                 rejected(Invalid),
                 EndOutcome::Transitioned(State::PrepareCommit),
-                rejected(Soon),
-                rejected(Soon),
+                rejected(Concurrent),
+                rejected(Concurrent),
                 rejected(Invalid),
                 rejected(Invalid),
             ],
@@ -110,12 +115,12 @@ fn end_txn_with_epoch_bump() {
             "current",
             false,
             [
-                at_once(),
+                aborted_immediately(),
                 EndOutcome::Transitioned(State::PrepareAbort),
-                rejected(Soon),
-                rejected(Soon),
-                at_once(),
-                at_once(),
+                rejected(Concurrent),
+                rejected(Concurrent),
+                aborted_immediately(),
+                aborted_immediately(),
             ],
         ),
         (
@@ -124,7 +129,7 @@ fn end_txn_with_epoch_bump() {
             [
                 rejected(Fenced),
                 rejected(Fenced),
-                rejected(Soon),
+                rejected(Concurrent),
                 rejected(Invalid),
                 EndOutcome::AlreadyEnded,
                 rejected(Invalid),
@@ -137,7 +142,7 @@ fn end_txn_with_epoch_bump() {
                 rejected(Fenced),
                 rejected(Fenced),
                 rejected(Invalid),
-                rejected(Soon),
+                rejected(Concurrent),
                 rejected(Invalid),
                 EndOutcome::AlreadyEnded,
             ],
@@ -145,13 +150,13 @@ fn end_txn_with_epoch_bump() {
     ];
     for (which, commits, row) in rows {
         for (state, expected) in STATES.into_iter().zip(row) {
-            let (mut bench, first) = in_state(state, 2);
+            let (mut harness, first) = in_state(state, 2);
             let has_ended = !matches!(state, State::Empty | State::Ongoing);
             let current = producer_epoch(first.id, first.epoch + i16::from(has_ended));
             let requester =
                 if which == "current" { current } else { producer_epoch(current.id, current.epoch - 1) };
             assert_eq!(
-                end(&mut bench, requester, commits, 2),
+                end(&mut harness, requester, commits, 2),
                 expected,
                 "{state:?}, {which}, commits: {commits}"
             );
@@ -162,29 +167,32 @@ fn end_txn_with_epoch_bump() {
 #[test]
 fn init_producer_id_in_each_state() {
     for state in STATES {
-        let (mut bench, former) = in_state(state, 2);
-        let again = bench.init(None);
+        let (mut harness, previous_producer) = in_state(state, 2);
+        let init_response = harness.init(None);
         match state {
             State::PrepareCommit | State::PrepareAbort => {
-                assert_eq!(again, TransactionResponse::Refused(ErrorCode::ConcurrentTransactions));
+                assert_eq!(init_response, TransactionResponse::Refused(ErrorCode::ConcurrentTransactions));
             }
             State::Ongoing => {
-                assert_eq!(again, TransactionResponse::Refused(ErrorCode::ConcurrentTransactions));
+                assert_eq!(init_response, TransactionResponse::Refused(ErrorCode::ConcurrentTransactions));
                 assert_eq!(
-                    bench.state(),
+                    harness.state(),
                     State::PrepareAbort,
                     "the previous producer is fenced by aborting its transaction"
                 );
-                let waits = TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare: None };
-                let call = bench.send(ID, waits);
-                assert_eq!(bench.response_to(call), None);
-                bench.complete_markers(ErrorCode::None);
+                let queued_init =
+                    TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare: None };
+                let call = harness.send(ID, queued_init);
+                assert_eq!(harness.response_to(call), None);
+                harness.complete_markers(ErrorCode::None);
                 assert_eq!(
-                    bench.response_to(call),
-                    Some(TransactionResponse::Producer(producer_epoch(former.id, 2)))
+                    harness.response_to(call),
+                    Some(TransactionResponse::Producer(producer_epoch(previous_producer.id, 2)))
                 );
             }
-            _ => assert!(matches!(again, TransactionResponse::Producer(next) if next.epoch > former.epoch)),
+            _ => assert!(
+                matches!(init_response, TransactionResponse::Producer(next) if next.epoch > previous_producer.epoch)
+            ),
         }
     }
 }
@@ -192,66 +200,69 @@ fn init_producer_id_in_each_state() {
 /// KIP-360: a producer that sends its previous id and epoch can continue, and may retry the request.
 #[test]
 fn init_producer_id_with_the_previous_epoch() {
-    let mut bench = Harness::new();
-    let first = producer_epoch(SPARE, 0);
-    assert_eq!(bench.init(None), TransactionResponse::Producer(first));
-    let second = TransactionResponse::Producer(producer_epoch(SPARE, 1));
-    assert_eq!(bench.init(Some(first)), second);
-    assert_eq!(bench.init(Some(first)), second, "retry after a lost response");
-    bench.fail_over(2);
-    assert_eq!(bench.init(Some(first)), second, "retry after a failover");
+    let mut harness = Harness::new();
+    let first = producer_epoch(SPARE_PRODUCER_ID, 0);
+    assert_eq!(harness.init(None), TransactionResponse::Producer(first));
+    let second = TransactionResponse::Producer(producer_epoch(SPARE_PRODUCER_ID, 1));
+    assert_eq!(harness.init(Some(first)), second);
+    assert_eq!(harness.init(Some(first)), second, "retry after a lost response");
+    harness.fail_over(2);
+    assert_eq!(harness.init(Some(first)), second, "retry after a failover");
     assert_eq!(
-        bench.init(Some(producer_epoch(SPARE, 1))),
-        TransactionResponse::Producer(producer_epoch(SPARE, 2))
+        harness.init(Some(producer_epoch(SPARE_PRODUCER_ID, 1))),
+        TransactionResponse::Producer(producer_epoch(SPARE_PRODUCER_ID, 2))
     );
     let fenced = TransactionResponse::Refused(ErrorCode::ProducerFenced);
-    assert_eq!(bench.init(Some(first)), fenced);
-    assert_eq!(bench.init(Some(producer_epoch(SPARE + 9, 2))), fenced);
+    assert_eq!(harness.init(Some(first)), fenced);
+    assert_eq!(harness.init(Some(producer_epoch(SPARE_PRODUCER_ID + 9, 2))), fenced);
 }
 
 #[test]
 fn init_without_a_spare_producer_id_must_be_repeated_with_one() {
-    let mut bench = Harness::new();
+    let mut harness = Harness::new();
     let init = |spare| TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare };
-    assert_eq!(bench.call(init(None)), TransactionResponse::NeedsProducerId);
-    assert_eq!(bench.call(init(Some(7))), TransactionResponse::Producer(producer_epoch(7, 0)));
+    assert_eq!(harness.call(init(None)), TransactionResponse::NeedsProducerId);
+    assert_eq!(harness.call(init(Some(7))), TransactionResponse::Producer(producer_epoch(7, 0)));
     let bad = TransactionOperation::Init { timeout_ms: 900_001, former: None, spare: None };
-    assert_eq!(bench.call(bad), TransactionResponse::Refused(ErrorCode::InvalidTransactionTimeout));
+    assert_eq!(harness.call(bad), TransactionResponse::Refused(ErrorCode::InvalidTransactionTimeout));
 }
 
 /// The last epoch is reserved for fencing and is never given to a client.
 #[test]
 fn epochs_run_out() {
     for version in [1, 2] {
-        let mut bench = Harness::new();
-        let mut current = producer_epoch(SPARE, 0);
-        assert_eq!(bench.init(None), TransactionResponse::Producer(current));
+        let mut harness = Harness::new();
+        let mut current = producer_epoch(SPARE_PRODUCER_ID, 0);
+        assert_eq!(harness.init(None), TransactionResponse::Producer(current));
         while current.epoch < i16::MAX - 1 {
-            let TransactionResponse::Producer(next) = bench.init(Some(current)) else {
+            let TransactionResponse::Producer(next) = harness.init(Some(current)) else {
                 panic!("no producer")
             };
             current = next;
         }
-        assert_eq!(bench.begin(current, version), TransactionResponse::Added);
-        let response = bench.end(current, true, version);
-        let next = if version == 2 { producer_epoch(SPARE + 1, 0) } else { current };
+        assert_eq!(harness.add_partitions(current, version), TransactionResponse::Added);
+        let response = harness.end(current, true, version);
+        let next = if version == 2 { producer_epoch(SPARE_PRODUCER_ID + 1, 0) } else { current };
         assert_eq!(response, TransactionResponse::Producer(next));
-        let marker = &bench.marker_requests[0];
-        assert_eq!(marker.producer.id, SPARE, "the marker uses the old producer id, as the records do");
+        let marker = &harness.marker_requests[0];
+        assert_eq!(
+            marker.producer.id, SPARE_PRODUCER_ID,
+            "the marker uses the old producer id, as the records do"
+        );
         assert_eq!(marker.producer.epoch, if version == 2 { i16::MAX } else { i16::MAX - 1 });
-        bench.complete_markers(ErrorCode::None);
+        harness.complete_markers(ErrorCode::None);
         if version == 2 {
             assert_eq!(
-                bench.end(current, true, 2),
+                harness.end(current, true, 2),
                 TransactionResponse::Producer(next),
                 "a retry gets the same response"
             );
         }
-        let again = bench.init(None);
+        let init_response = harness.init(None);
         assert_eq!(
-            again,
+            init_response,
             TransactionResponse::Producer(producer_epoch(
-                if version == 2 { SPARE + 1 } else { SPARE },
+                if version == 2 { SPARE_PRODUCER_ID + 1 } else { SPARE_PRODUCER_ID },
                 i16::from(version == 2)
             ))
         );
@@ -260,23 +271,22 @@ fn epochs_run_out() {
 
 #[test]
 fn partitions_are_added_and_verified() {
-    let (mut bench, known) = in_state(State::Ongoing, 1);
-    let written = bench.log.len();
-    assert_eq!(bench.begin(known, 1), TransactionResponse::Added);
-    assert_eq!(bench.log.len(), written, "the partitions are already in the transaction");
+    let (mut harness, producer) = in_state(State::Ongoing, 1);
+    let written = harness.log.len();
+    assert_eq!(harness.add_partitions(producer, 1), TransactionResponse::Added);
+    assert_eq!(harness.log.len(), written, "the partitions are already in the transaction");
     let operation = |partition| TransactionOperation::Verify {
-        producer: known,
+        producer,
         partitions: vec![("t".into(), 0), ("t".into(), partition)],
     };
-    assert_eq!(bench.call(operation(1)), TransactionResponse::Verified(vec![true, true]));
-    assert_eq!(bench.call(operation(2)), TransactionResponse::Verified(vec![true, false]));
-    let unknown =
-        TransactionOperation::Add { producer: known, partitions: vec![("nowhere".into(), 0)], version: 1 };
-    assert_eq!(bench.call(unknown), TransactionResponse::Refused(ErrorCode::UnknownTopicOrPartition));
-    bench.end(known, true, 1);
+    assert_eq!(harness.call(operation(1)), TransactionResponse::Verified(vec![true, true]));
+    assert_eq!(harness.call(operation(2)), TransactionResponse::Verified(vec![true, false]));
+    let unknown = TransactionOperation::Add { producer, partitions: vec![("nowhere".into(), 0)], version: 1 };
+    assert_eq!(harness.call(unknown), TransactionResponse::Refused(ErrorCode::UnknownTopicOrPartition));
+    harness.end(producer, true, 1);
     let concurrent_error = TransactionResponse::Refused(ErrorCode::ConcurrentTransactions);
     assert_eq!(
-        (bench.begin(known, 1), bench.call(operation(1))),
+        (harness.add_partitions(producer, 1), harness.call(operation(1))),
         (concurrent_error.clone(), concurrent_error)
     );
 }

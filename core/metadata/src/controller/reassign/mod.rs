@@ -81,14 +81,14 @@ impl Controller {
 
     /// Plans AddRaftVoter, version 0. A broker joins the metadata quorum when it registers, so this request
     /// is needed only to re-add a broker that was removed from the quorum.
-    pub fn plan_voter(
+    pub fn plan_voter_addition(
         &mut self,
         request: &AddRaftVoterRequest,
         context: &PlanContext<'_>,
     ) -> Plan<AddRaftVoterResponse> {
         let (node, directory) = (NodeId(request.voter_id), request.voter_directory_id);
         let mut response = AddRaftVoterResponse::default().with_error_message(None);
-        let checked = self.check_cluster(request.cluster_id.as_ref());
+        let checked = self.check_cluster_id(request.cluster_id.as_ref());
         match checked.and_then(|()| self.check_voter(node, directory, context)) {
             Ok(directory) => {
                 let peer = self.speculative.next_ids().1;
@@ -116,8 +116,8 @@ impl Controller {
     ) -> Plan<RemoveRaftVoterResponse> {
         let (node, directory) = (NodeId(request.voter_id), request.voter_directory_id);
         let mut response = RemoveRaftVoterResponse::default().with_error_message(None);
-        let checked = self.check_cluster(request.cluster_id.as_ref());
-        match checked.and_then(|()| self.check_removal(node, directory, context)) {
+        let checked = self.check_cluster_id(request.cluster_id.as_ref());
+        match checked.and_then(|()| self.check_voter_removal(node, directory, context)) {
             Ok(replicas) => {
                 let commands = match replicas == self.speculative.metadata_replicas().target() {
                     true => Vec::new(),
@@ -133,19 +133,25 @@ impl Controller {
         }
     }
 
-    fn check_cluster(&self, given: Option<&StrBytes>) -> Result<(), RowError> {
-        let own = self.speculative.cluster_id().map_or("", |id| &**id);
-        match given.filter(|given| given.as_str() != own) {
+    fn check_cluster_id(&self, given: Option<&StrBytes>) -> Result<(), RowError> {
+        let own_cluster_id = self.speculative.cluster_id().map_or("", |id| &**id);
+        match given.filter(|given| given.as_str() != own_cluster_id) {
             None => Ok(()),
             Some(given) => {
-                let message = format!("The given id \"{given}\" doesn't match the cluster id \"{own}\"");
+                let message =
+                    format!("The given id \"{given}\" doesn't match the cluster id \"{own_cluster_id}\"");
                 Err(RowError::new(ResponseError::InconsistentClusterId, message))
             }
         }
     }
 
     /// Validates a new voter and returns the directory that it has registered.
-    fn check_voter(&self, node: NodeId, given: Uuid, context: &PlanContext<'_>) -> Result<Uuid, RowError> {
+    fn check_voter(
+        &self,
+        node: NodeId,
+        requested_directory: Uuid,
+        context: &PlanContext<'_>,
+    ) -> Result<Uuid, RowError> {
         let Some(broker) = self.speculative.brokers().get(&node) else {
             let message = format!(
                 "Node {node} has not registered: start it with the nodes of this cluster as its peers, and \
@@ -158,11 +164,11 @@ impl Controller {
             let voters = voter_keys(&members.target());
             let message = format!(
                 "The voter id for {} is already part of the set of voters {voters}.",
-                voter_key(node, &given)
+                voter_key(node, &requested_directory)
             );
             return Err(RowError::new(ResponseError::DuplicateVoter, message));
         }
-        if !given.is_nil() && given != broker.directory {
+        if !requested_directory.is_nil() && requested_directory != broker.directory {
             let message =
                 format!("Node {node} has registered a different data directory than the one given.");
             return Err(RowError::new(ResponseError::InvalidVoterKey, message));
@@ -171,40 +177,40 @@ impl Controller {
     }
 
     /// Validates a voter's removal and returns the remaining members.
-    fn check_removal(
+    fn check_voter_removal(
         &self,
         node: NodeId,
-        given: Uuid,
+        requested_directory: Uuid,
         context: &PlanContext<'_>,
     ) -> Result<Vec<MetadataReplica>, RowError> {
         let voters = self.speculative.metadata_replicas().target();
-        let others: Vec<MetadataReplica> = voters
+        let remaining_voters: Vec<MetadataReplica> = voters
             .iter()
             .copied()
-            .filter(|member| member.node != node || member.directory != given)
+            .filter(|member| member.node != node || member.directory != requested_directory)
             .collect();
         if self.is_retry(context) {
-            return Ok(others);
+            return Ok(remaining_voters);
         }
-        if others.len() == voters.len() || others.is_empty() {
+        if remaining_voters.len() == voters.len() || remaining_voters.is_empty() {
             let message = format!(
                 "Cannot remove voter {} from the set of voters {}",
-                voter_key(node, &given),
+                voter_key(node, &requested_directory),
                 voter_keys(&voters)
             );
             return Err(RowError::new(ResponseError::VoterNotFound, message));
         }
         self.check_drained(node, context)?;
-        Ok(others)
+        Ok(remaining_voters)
     }
 
     fn check_drained(&self, node: NodeId, context: &PlanContext<'_>) -> Result<(), RowError> {
-        let held = replica_count(&self.speculative, node);
-        if held == 0 || context.snapshot.fenced.contains(&node) {
+        let hosted_replicas = replica_count(&self.speculative, node);
+        if hosted_replicas == 0 || context.snapshot.fenced.contains(&node) {
             return Ok(());
         }
         let message = format!(
-            "Node {node} is up and holds {held} replica(s): move them away first (chronik-server cluster drain {node})."
+            "Node {node} is up and holds {hosted_replicas} replica(s): move them away first (chronik-server cluster drain {node})."
         );
         Err(RowError::new(ResponseError::InvalidRequest, message))
     }
@@ -285,20 +291,23 @@ fn drain_mark_command(
 /// broker that gains a replica is unmarked.
 fn drain_mark_commands(state: &MetadataState, command: &Command, is_cancelled: bool) -> Vec<Command> {
     let Command::PlaceReplicas { id, partition, replicas } = command else { return Vec::new() };
-    let Some(before) = state.partition(id, *partition).map(Partition::target) else { return Vec::new() };
-    let without = |some: &[Replica], others: &[Replica]| -> Vec<NodeId> {
+    let Some(previous_target) = state.partition(id, *partition).map(Partition::target) else {
+        return Vec::new();
+    };
+    let node_difference = |some: &[Replica], others: &[Replica]| -> Vec<NodeId> {
         let is_other = |node: NodeId| others.iter().any(|replica| replica.node == node);
         some.iter().map(|replica| replica.node).filter(|node| !is_other(*node)).collect()
     };
-    let given = without(replicas, &before).into_iter().map(|node| (node, false));
-    let taken = without(&before, replicas).into_iter().map(|node| (node, true));
+    let gaining_nodes = node_difference(replicas, &previous_target).into_iter().map(|node| (node, false));
+    let losing_nodes = node_difference(&previous_target, replicas).into_iter().map(|node| (node, true));
     let is_internal = state.topic_by_id(id).is_some_and(|topic| topic.is_internal());
-    let taken = taken.filter(|_| is_internal && replicas.len() < before.len() && !is_cancelled);
+    let losing_nodes =
+        losing_nodes.filter(|_| is_internal && replicas.len() < previous_target.len() && !is_cancelled);
     let has_changed = |(node, draining): &(NodeId, bool)| {
         state.brokers().contains_key(node) && state.draining().contains(node) != *draining
     };
     let mark = |(node, draining)| Command::MarkDraining { node, draining };
-    given.chain(taken).filter(has_changed).map(mark).collect()
+    gaining_nodes.chain(losing_nodes).filter(has_changed).map(mark).collect()
 }
 
 /// Returns the command for one partition, or `None` if its target is already the requested one.
@@ -310,28 +319,29 @@ fn plan_partition(
 ) -> Result<Option<Command>, RowError> {
     let unknown = |message: String| RowError::new(ResponseError::UnknownTopicOrPartition, message);
     let name: &str = &topic.name;
-    let known = state.topic(name).ok_or_else(|| unknown(format!("Unable to find a topic named {name}.")))?;
+    let existing_topic =
+        state.topic(name).ok_or_else(|| unknown(format!("Unable to find a topic named {name}.")))?;
     let index = request.partition_index;
     let at = usize::try_from(index).ok();
     let partition = at
-        .and_then(|at| known.partitions.get(at))
+        .and_then(|at| existing_topic.partitions.get(at))
         .ok_or_else(|| unknown(format!("Unable to find partition {name}:{index}.")))?;
-    let wanted: Vec<NodeId> = match &request.replicas {
+    let requested_nodes: Vec<NodeId> = match &request.replicas {
         Some(nodes) => nodes.iter().map(|node| NodeId(node.0)).collect(),
         None => original_brokers(partition)?,
     };
-    check_nodes(&wanted, state)?;
+    check_nodes(&requested_nodes, state)?;
     let target = partition.target();
     let factor = target.len();
-    if !factor_may_change && request.replicas.is_some() && wanted.len() != factor {
-        let message = format!("The replication factor is changed from {factor} to {}", wanted.len());
+    if !factor_may_change && request.replicas.is_some() && requested_nodes.len() != factor {
+        let message = format!("The replication factor is changed from {factor} to {}", requested_nodes.len());
         return Err(RowError::new(ResponseError::InvalidReplicationFactor, message));
     }
-    let replicas = with_peer_ids(&wanted, partition, state.next_ids().1);
+    let replicas = with_peer_ids(&requested_nodes, partition, state.next_ids().1);
     if replicas == target {
         return Ok(None);
     }
-    Ok(Some(Command::PlaceReplicas { id: known.id, partition: index, replicas }))
+    Ok(Some(Command::PlaceReplicas { id: existing_topic.id, partition: index, replicas }))
 }
 
 /// Returns the brokers that held the partition before the current reassignment.
@@ -378,11 +388,11 @@ fn with_peer_ids(nodes: &[NodeId], partition: &Partition, next: PeerId) -> Vec<R
     for node in nodes {
         let on_node = partition.replicas.iter().filter(|replica| replica.node == *node);
         // If a node has two incarnations, the newer one belongs to its current data directory.
-        let known = on_node.max_by_key(|replica| replica.peer);
-        replicas.push(known.copied().unwrap_or_else(|| {
-            let fresh = Replica { node: *node, peer: PeerId(next) };
+        let existing_replica = on_node.max_by_key(|replica| replica.peer);
+        replicas.push(existing_replica.copied().unwrap_or_else(|| {
+            let new_replica = Replica { node: *node, peer: PeerId(next) };
             next += 1;
-            fresh
+            new_replica
         }));
     }
     replicas
@@ -399,7 +409,7 @@ fn row(index: i32, error: Option<RowError>) -> ReassignablePartitionResponse {
         .with_error_message(message)
 }
 
-macro_rules! fails_as_a_whole {
+macro_rules! top_level_admin_response {
     ($($response:ty)*) => {$(
         impl AdminResponse for $response {
             fn fail(&mut self, code: ResponseError) {
@@ -412,7 +422,7 @@ macro_rules! fails_as_a_whole {
     )*};
 }
 
-fails_as_a_whole!(AlterPartitionReassignmentsResponse UnregisterBrokerResponse AddRaftVoterResponse RemoveRaftVoterResponse);
+top_level_admin_response!(AlterPartitionReassignmentsResponse UnregisterBrokerResponse AddRaftVoterResponse RemoveRaftVoterResponse);
 
 #[cfg(test)]
 mod tests;

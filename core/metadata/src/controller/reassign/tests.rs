@@ -3,12 +3,16 @@
 
 use kafka_protocol::messages::{BrokerId, TopicName};
 
-use super::super::tests::{World, assigned, name, text};
+use super::super::tests::{ControllerFixture, name, text, topic_with_assignments};
 use super::*;
 use crate::command::RequestId;
 use crate::requests::ReassignmentReport;
 
-fn move_to(topic: &str, index: i32, replicas: Option<&[i32]>) -> AlterPartitionReassignmentsRequest {
+fn reassignment_request(
+    topic: &str,
+    index: i32,
+    replicas: Option<&[i32]>,
+) -> AlterPartitionReassignmentsRequest {
     let nodes = replicas.map(|nodes| nodes.iter().map(|node| BrokerId(*node)).collect());
     let row = ReassignablePartition::default().with_partition_index(index).with_replicas(nodes);
     let topic = ReassignableTopic::default().with_name(name(topic)).with_partitions(vec![row]);
@@ -16,9 +20,12 @@ fn move_to(topic: &str, index: i32, replicas: Option<&[i32]>) -> AlterPartitionR
 }
 
 /// Plans and commits a request, and returns the result for its only partition.
-fn alter(world: &mut World, request: &AlterPartitionReassignmentsRequest) -> (i16, Option<String>) {
-    let plan = world.plan(|controller, context| controller.plan_reassignments(request, context));
-    let response = world.commit(plan);
+fn alter(
+    fixture: &mut ControllerFixture,
+    request: &AlterPartitionReassignmentsRequest,
+) -> (i16, Option<String>) {
+    let plan = fixture.plan(|controller, context| controller.plan_reassignments(request, context));
+    let response = fixture.commit(plan);
     assert_eq!(response.error_code, 0);
     let row = &response.responses[0].partitions[0];
     (row.error_code, row.error_message.as_ref().map(ToString::to_string))
@@ -29,20 +36,20 @@ fn nodes(replicas: &[Replica]) -> Vec<i32> {
 }
 
 /// Returns the replicas of `t-0`: all, adding, removing.
-fn replica_lists(world: &World) -> (Vec<i32>, Vec<i32>, Vec<i32>) {
-    let partition = &world.state.topic("t").unwrap().partitions[0];
+fn replica_lists(fixture: &ControllerFixture) -> (Vec<i32>, Vec<i32>, Vec<i32>) {
+    let partition = &fixture.state.topic("t").unwrap().partitions[0];
     (nodes(&partition.replicas), nodes(&partition.adding), nodes(&partition.removing))
 }
 
-fn world() -> World {
-    let mut world = World::with(5, &[]);
-    let created = world.create(vec![assigned("t", &[(0, &[1, 2, 3])])]);
+fn new_fixture() -> ControllerFixture {
+    let mut fixture = ControllerFixture::with_brokers(5, &[]);
+    let created = fixture.create_topics(vec![topic_with_assignments("t", &[(0, &[1, 2, 3])])]);
     assert_eq!(created.topics[0].error_code, 0);
-    world
+    fixture
 }
 
-fn complete(world: &mut World) {
-    let topic = world.state.topic("t").unwrap();
+fn complete_reassignment(fixture: &mut ControllerFixture) {
+    let topic = fixture.state.topic("t").unwrap();
     let replicas = topic.partitions[0].target();
     let command = Command::CompletePlacement {
         id: topic.id,
@@ -51,57 +58,57 @@ fn complete(world: &mut World) {
         index: chronik_wal_format::types::RaftIndex(0),
     };
     let plan = Plan { commands: vec![command], response: (), awaited: Vec::new() };
-    world.commit(plan);
-    world.controller = Controller::new(&world.state);
+    fixture.commit(plan);
+    fixture.controller = Controller::new(&fixture.state);
 }
 
 #[test]
-fn a_reassignment_is_a_target_with_fresh_peer_ids_for_newcomers() {
-    let mut world = world();
-    let before = world.state.topic("t").unwrap().partitions[0].replicas.clone();
-    let next = world.state.next_ids().1;
-    assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[4, 2, 5]))), (0, None));
-    assert_eq!(replica_lists(&world), (vec![4, 2, 5, 1, 3], vec![4, 5], vec![1, 3]));
-    let partition = &world.state.topic("t").unwrap().partitions[0];
+fn reassignment_sets_a_target_and_gives_new_replicas_unused_peer_ids() {
+    let mut fixture = new_fixture();
+    let before = fixture.state.topic("t").unwrap().partitions[0].replicas.clone();
+    let next = fixture.state.next_ids().1;
+    assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(&[4, 2, 5]))), (0, None));
+    assert_eq!(replica_lists(&fixture), (vec![4, 2, 5, 1, 3], vec![4, 5], vec![1, 3]));
+    let partition = &fixture.state.topic("t").unwrap().partitions[0];
     assert_eq!(partition.replicas[1], before[1], "a replica that stays keeps its peer id");
     assert_eq!(partition.replicas[0].peer, next);
-    complete(&mut world);
-    assert_eq!(replica_lists(&world), (vec![4, 2, 5], vec![], vec![]));
+    complete_reassignment(&mut fixture);
+    assert_eq!(replica_lists(&fixture), (vec![4, 2, 5], vec![], vec![]));
 }
 
 #[test]
 fn reordering_replicas_is_immediate_and_the_same_order_changes_nothing() {
-    let mut world = world();
-    let request = move_to("t", 0, Some(&[1, 2, 3]));
-    let plan = world.plan(|controller, context| controller.plan_reassignments(&request, context));
+    let mut fixture = new_fixture();
+    let request = reassignment_request("t", 0, Some(&[1, 2, 3]));
+    let plan = fixture.plan(|controller, context| controller.plan_reassignments(&request, context));
     assert_eq!(plan.commands, []);
-    assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[3, 1, 2]))), (0, None));
-    assert_eq!(replica_lists(&world), (vec![3, 1, 2], vec![], vec![]));
+    assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(&[3, 1, 2]))), (0, None));
+    assert_eq!(replica_lists(&fixture), (vec![3, 1, 2], vec![], vec![]));
 }
 
 #[test]
 fn a_cancelled_reassignment_restores_the_same_peers() {
-    let mut world = world();
-    let before = world.state.topic("t").unwrap().partitions[0].replicas.clone();
-    alter(&mut world, &move_to("t", 0, Some(&[4, 5])));
-    assert_eq!(alter(&mut world, &move_to("t", 0, None)), (0, None));
-    let partition = &world.state.topic("t").unwrap().partitions[0];
+    let mut fixture = new_fixture();
+    let before = fixture.state.topic("t").unwrap().partitions[0].replicas.clone();
+    alter(&mut fixture, &reassignment_request("t", 0, Some(&[4, 5])));
+    assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, None)), (0, None));
+    let partition = &fixture.state.topic("t").unwrap().partitions[0];
     assert_eq!(partition.target(), before.to_vec());
     assert_eq!(
         nodes(&partition.removing),
         [4, 5],
         "the cancelled replicas may already be voters, so the leader must remove them"
     );
-    complete(&mut world);
+    complete_reassignment(&mut fixture);
     let none = Some("No partition reassignment is in progress.".to_owned());
-    assert_eq!(alter(&mut world, &move_to("t", 0, None)), (85, none));
+    assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, None)), (85, none));
 }
 
 #[test]
 fn reassignment_errors_match_kafka() {
-    let mut world = world();
+    let mut fixture = new_fixture();
     let mut row = |topic: &str, index, replicas: &[i32]| {
-        let (code, message) = alter(&mut world, &move_to(topic, index, Some(replicas)));
+        let (code, message) = alter(&mut fixture, &reassignment_request(topic, index, Some(replicas)));
         (code, message.unwrap_or_default())
     };
     let expect = |code: i16, message: &str| (code, message.to_owned());
@@ -115,100 +122,109 @@ fn reassignment_errors_match_kafka() {
     assert_eq!(row("t", 0, &[9]), expect(39, unknown));
     let twice = "The manual partition assignment includes the broker 1 more than once.";
     assert_eq!(row("t", 0, &[1, 1]), expect(39, twice));
-    let fewer = move_to("t", 0, Some(&[1, 2])).with_allow_replication_factor_change(false);
+    let fewer = reassignment_request("t", 0, Some(&[1, 2])).with_allow_replication_factor_change(false);
     let message = Some("The replication factor is changed from 3 to 2".to_owned());
-    assert_eq!(alter(&mut world, &fewer), (38, message));
+    assert_eq!(alter(&mut fixture, &fewer), (38, message));
 }
 
 #[test]
 fn a_request_with_too_many_partitions_is_rejected_entirely() {
-    let mut world = world();
+    let mut fixture = new_fixture();
     let rows = vec![ReassignablePartition::default(); REQUEST_PARTITIONS_MAX + 1];
     let topic = ReassignableTopic::default().with_name(TopicName(text("t"))).with_partitions(rows);
     let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
-    let plan = world.plan(|controller, context| controller.plan_reassignments(&request, context));
+    let plan = fixture.plan(|controller, context| controller.plan_reassignments(&request, context));
     assert_eq!((plan.response.error_code, plan.commands.len()), (42, 0));
 }
 
-fn unregister(world: &mut World, node: i32, request: Option<RequestId>) -> (i16, String) {
-    let requested = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
-    let plan = world
-        .with_context(request, |controller, context| controller.plan_unregistration(&requested, context));
-    let response = world.commit(plan);
+fn unregister(fixture: &mut ControllerFixture, node: i32, request: Option<RequestId>) -> (i16, String) {
+    let unregister_request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
+    let plan = fixture.with_context(request, |controller, context| {
+        controller.plan_unregistration(&unregister_request, context)
+    });
+    let response = fixture.commit(plan);
     (response.error_code, response.error_message.unwrap_or_default().to_string())
 }
 
 #[test]
 fn a_broker_can_be_unregistered_if_it_is_empty_or_down() {
-    let mut world = world();
-    assert_eq!(unregister(&mut world, 9, None), (102, "Broker ID 9 is not currently registered".to_owned()));
-    let (code, message) = unregister(&mut world, 1, None);
+    let mut fixture = new_fixture();
+    assert_eq!(
+        unregister(&mut fixture, 9, None),
+        (102, "Broker ID 9 is not currently registered".to_owned())
+    );
+    let (code, message) = unregister(&mut fixture, 1, None);
     assert_eq!(code, 42);
     assert!(message.contains("holds 1 replica(s)") && message.contains("cluster drain 1"), "{message}");
     let request = Some(RequestId { node: NodeId(2), incarnation: 1, sequence: 1 });
-    assert_eq!(unregister(&mut world, 4, request).0, 0);
-    assert!(world.state.brokers().get(&NodeId(4)).is_none());
+    assert_eq!(unregister(&mut fixture, 4, request).0, 0);
+    assert!(fixture.state.brokers().get(&NodeId(4)).is_none());
     assert!(
-        world.state.metadata_replicas().of_node(NodeId(4)).is_none(),
+        fixture.state.metadata_replicas().of_node(NodeId(4)).is_none(),
         "the broker also leaves the metadata quorum"
     );
-    assert_eq!(unregister(&mut world, 4, request).0, 0, "a retry succeeds");
-    world.builder.broker_reachable(NodeId(1), false);
-    assert_eq!(unregister(&mut world, 1, None).0, 0, "as in Kafka, a dead broker can be unregistered");
+    assert_eq!(unregister(&mut fixture, 4, request).0, 0, "a retry succeeds");
+    fixture.builder.set_broker_reachable(NodeId(1), false);
+    assert_eq!(unregister(&mut fixture, 1, None).0, 0, "as in Kafka, a dead broker can be unregistered");
 }
 
 #[test]
 fn the_last_broker_cannot_be_unregistered() {
-    let mut world = World::with(1, &[]);
+    let mut fixture = ControllerFixture::with_brokers(1, &[]);
     assert_eq!(
-        unregister(&mut world, 1, None),
+        unregister(&mut fixture, 1, None),
         (42, "Broker 1 is the last one in the cluster and cannot be unregistered".to_owned())
     );
 }
 
-fn add_voter(world: &mut World, node: i32, directory: Uuid, cluster: Option<&str>) -> (i16, String) {
+fn add_voter(
+    fixture: &mut ControllerFixture,
+    node: i32,
+    directory: Uuid,
+    cluster: Option<&str>,
+) -> (i16, String) {
     let request = AddRaftVoterRequest::default()
         .with_cluster_id(cluster.map(text))
         .with_voter_id(node)
         .with_voter_directory_id(directory);
-    let plan = world.plan(|controller, context| controller.plan_voter(&request, context));
-    let response = world.commit(plan);
+    let plan = fixture.plan(|controller, context| controller.plan_voter_addition(&request, context));
+    let response = fixture.commit(plan);
     (response.error_code, response.error_message.unwrap_or_default().to_string())
 }
 
-fn remove_voter(world: &mut World, node: i32, directory: Uuid) -> (i16, String) {
+fn remove_voter(fixture: &mut ControllerFixture, node: i32, directory: Uuid) -> (i16, String) {
     let request = RemoveRaftVoterRequest::default().with_voter_id(node).with_voter_directory_id(directory);
-    let plan = world.plan(|controller, context| controller.plan_voter_removal(&request, context));
-    let response = world.commit(plan);
+    let plan = fixture.plan(|controller, context| controller.plan_voter_removal(&request, context));
+    let response = fixture.commit(plan);
     (response.error_code, response.error_message.unwrap_or_default().to_string())
 }
 
 #[test]
 fn voters_are_added_and_removed() {
-    let mut world = world();
+    let mut fixture = new_fixture();
     let directory = Uuid::nil();
-    let reported = add_voter(&mut world, 4, directory, None);
-    assert_eq!(reported.0, 126);
+    let result = add_voter(&mut fixture, 4, directory, None);
+    assert_eq!(result.0, 126);
     assert!(
-        reported.1.starts_with(
+        result.1.starts_with(
             "The voter id for ReplicaKey(id=4, directoryId=AAAAAAAAAAAAAAAAAAAAAA) is already part of the set of \
              voters [ReplicaKey(id=1, "
         ),
         "{}",
-        reported.1
+        result.1
     );
     let wrong = (104, "The given id \"nope\" doesn't match the cluster id \"\"".to_owned());
-    assert_eq!(add_voter(&mut world, 7, directory, Some("nope")), wrong);
-    assert_eq!(add_voter(&mut world, 7, directory, None).0, 42, "node 7 has never registered");
-    assert_eq!(remove_voter(&mut world, 4, Uuid::from_u128(5)).0, 127, "the directory id does not match");
-    assert_eq!(remove_voter(&mut world, 9, directory).0, 127);
-    assert_eq!(remove_voter(&mut world, 1, directory).0, 42, "node 1 still holds a replica");
-    let before = world.state.metadata_replicas().of_node(NodeId(4)).copied().unwrap();
-    assert_eq!(remove_voter(&mut world, 4, directory).0, 0);
-    assert!(world.state.metadata_replicas().of_node(NodeId(4)).is_none());
-    assert_eq!(add_voter(&mut world, 4, Uuid::from_u128(5), None).0, 125);
-    assert_eq!(add_voter(&mut world, 4, directory, None).0, 0);
-    let after = world.state.metadata_replicas().of_node(NodeId(4)).copied().unwrap();
+    assert_eq!(add_voter(&mut fixture, 7, directory, Some("nope")), wrong);
+    assert_eq!(add_voter(&mut fixture, 7, directory, None).0, 42, "node 7 has never registered");
+    assert_eq!(remove_voter(&mut fixture, 4, Uuid::from_u128(5)).0, 127, "the directory id does not match");
+    assert_eq!(remove_voter(&mut fixture, 9, directory).0, 127);
+    assert_eq!(remove_voter(&mut fixture, 1, directory).0, 42, "node 1 still holds a replica");
+    let before = fixture.state.metadata_replicas().of_node(NodeId(4)).copied().unwrap();
+    assert_eq!(remove_voter(&mut fixture, 4, directory).0, 0);
+    assert!(fixture.state.metadata_replicas().of_node(NodeId(4)).is_none());
+    assert_eq!(add_voter(&mut fixture, 4, Uuid::from_u128(5), None).0, 125);
+    assert_eq!(add_voter(&mut fixture, 4, directory, None).0, 0);
+    let after = fixture.state.metadata_replicas().of_node(NodeId(4)).copied().unwrap();
     assert!(after.peer > before.peer, "a peer id is never used again");
 }
 
@@ -216,30 +232,30 @@ fn voters_are_added_and_removed() {
 /// group has since gained a member, and only the current assignment removes that member.
 #[test]
 fn a_report_for_an_earlier_assignment_does_not_complete_the_current_one() {
-    let mut world = world();
-    assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[1, 2, 4]))), (0, None));
-    let completion_report = |world: &World| {
-        let partition = &world.state.topic("t").unwrap().partitions[0];
+    let mut fixture = new_fixture();
+    assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(&[1, 2, 4]))), (0, None));
+    let completion_report = |fixture: &ControllerFixture| {
+        let partition = &fixture.state.topic("t").unwrap().partitions[0];
         let (replicas, removing) = (partition.target(), Some(partition.removing.to_vec()));
         ReassignmentReport { replicas, index: chronik_wal_format::types::RaftIndex(9), going: removing }
     };
-    let early = completion_report(&world);
-    assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[1, 2, 4, 5]))), (0, None));
-    assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[1, 2, 4]))), (0, None));
-    let id = world.state.topic("t").unwrap().id;
-    assert_eq!(world.state.topic("t").unwrap().partitions[0].target(), early.replicas);
-    assert!(world.controller.plan_completed_placement(&id, 0, &early).commands.is_empty());
-    let now = completion_report(&world);
-    let plan = world.controller.plan_completed_placement(&id, 0, &now);
+    let stale_report = completion_report(&fixture);
+    assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(&[1, 2, 4, 5]))), (0, None));
+    assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(&[1, 2, 4]))), (0, None));
+    let id = fixture.state.topic("t").unwrap().id;
+    assert_eq!(fixture.state.topic("t").unwrap().partitions[0].target(), stale_report.replicas);
+    assert!(fixture.controller.plan_completed_placement(&id, 0, &stale_report).commands.is_empty());
+    let current_report = completion_report(&fixture);
+    let plan = fixture.controller.plan_completed_placement(&id, 0, &current_report);
     assert_eq!(plan.commands.len(), 1);
-    world.commit(plan);
-    assert!(!world.state.topic("t").unwrap().partitions[0].is_reassigning());
+    fixture.commit(plan);
+    assert!(!fixture.state.topic("t").unwrap().partitions[0].is_reassigning());
 }
 
 #[test]
 fn the_last_voter_cannot_be_removed() {
-    let mut world = World::with(1, &[]);
-    assert_eq!(remove_voter(&mut world, 1, Uuid::nil()).0, 127);
+    let mut fixture = ControllerFixture::with_brokers(1, &[]);
+    assert_eq!(remove_voter(&mut fixture, 1, Uuid::nil()).0, 127);
 }
 
 #[test]

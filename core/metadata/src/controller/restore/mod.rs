@@ -185,10 +185,15 @@ fn unchecked_commands(
         RestoreItem::Acl(binding) => {
             vec![Command::ChangeAcls { removed: Vec::new(), added: vec![binding.clone()] }]
         }
-        RestoreItem::User(all) if all.iter().any(|(key, _)| security.has_user(&key.user)) => Vec::new(),
-        RestoreItem::User(all) => all
+        RestoreItem::User(credentials) if credentials.iter().any(|(key, _)| security.has_user(&key.user)) => {
+            Vec::new()
+        }
+        RestoreItem::User(credentials) => credentials
             .iter()
-            .map(|(key, one)| Command::SetCredential { key: key.clone(), credential: Some(one.clone()) })
+            .map(|(key, credential)| Command::SetCredential {
+                key: key.clone(),
+                credential: Some(credential.clone()),
+            })
             .collect(),
         RestoreItem::Quotas(entity, _) if security.quotas.contains(entity) => Vec::new(),
         RestoreItem::Quotas(entity, quotas) => {
@@ -208,7 +213,9 @@ fn new_configs(
 ) -> Result<BTreeMap<String, Option<String>>, String> {
     let current = match scope {
         ConfigScope::Cluster => Some(&**state.cluster_configs()),
-        ConfigScope::Broker(node) if state.brokers().contains_key(node) => Some(state.set_for_broker(*node)),
+        ConfigScope::Broker(node) if state.brokers().contains_key(node) => {
+            Some(state.broker_configs_ref(*node))
+        }
         ConfigScope::Group(id) => state.group_configs.get(id).map(|configs| &**configs),
         // The configs of a subscription belong together, so an existing one is not extended.
         ConfigScope::ClientMetrics(name) if !state.subscriptions.contains_key(name) => {
@@ -244,7 +251,7 @@ fn topic_commands(
     let source =
         |topic: &RestoredTopic| topic.origins.last().map(|last| (last.cluster.clone(), last.is_owned));
     match state.store().restored.get(id) {
-        Some(known) if source(known) == source(&topic.state) => return Ok(Vec::new()),
+        Some(restored_topic) if source(restored_topic) == source(&topic.state) => return Ok(Vec::new()),
         Some(_) => return Err("it was already restored, with another --from or --take-over".to_owned()),
         // Its directory would be deleted, with the objects that are uploaded from now on.
         None if state.store().deleted.contains_key(id) => {
@@ -276,14 +283,15 @@ fn topic_commands(
         .map(check)
         .collect::<Result<_, ConfigError>>()
         .map_err(|reason| reason.to_string())?;
-    let assigned = Placer::new(draft, snapshot, None).automatic(partitions.len(), topic.replicas);
+    let assignments =
+        Placer::new(draft, snapshot, None).assign_automatically(partitions.len(), topic.replicas);
     Ok(vec![
         Command::ChangeStore { change: StoreChange::Restored { id: *id, topic: topic.state.clone() } },
         Command::CreateTopic {
             id: *id,
             name: name.clone(),
             configs,
-            partitions: assigned.map_err(|error| error.message)?,
+            partitions: assignments.map_err(|error| error.message)?,
         },
     ])
 }

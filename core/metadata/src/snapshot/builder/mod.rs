@@ -12,7 +12,7 @@ use std::sync::Arc;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_config::endpoint::Endpoint;
 use chronik_core_config::layers::{BrokerLayers, ConfigMap};
-use chronik_core_config::topic::{MESSAGE_BYTES_MAX_FIRST, TopicConfig};
+use chronik_core_config::topic::{LEGACY_MESSAGE_BYTES_MAX, TopicConfig};
 use chronik_core_coordinator::modern::Kind;
 use chronik_wal_format::planted::{Bug, is_planted};
 use chronik_wal_format::types::{NodeId, RaftIndex, Term};
@@ -34,10 +34,10 @@ const JOINING_NODES_MAX: usize = 64;
 /// Builds the snapshots. There is one per node, on shard 0.
 #[derive(Debug)]
 pub struct SnapshotBuilder {
-    working: Snapshot,
+    next_snapshot: Snapshot,
     dirty: bool,
     /// The config shared by all topics that have no overrides.
-    plain_config: Arc<TopicConfig>,
+    default_topic_config: Arc<TopicConfig>,
     /// Upper limit on the batch size of every topic, whatever its config, because some nodes may not accept
     /// larger batches.
     message_bytes_max: i32,
@@ -82,25 +82,25 @@ impl SnapshotBuilder {
             features: FinalizedFeatures::default(),
             index: RaftIndex(0),
         };
-        let message_bytes_max = MESSAGE_BYTES_MAX_FIRST;
+        let message_bytes_max = LEGACY_MESSAGE_BYTES_MAX;
         let plain_config = Arc::new(resolve(&ConfigMap::new(), &working.layers, message_bytes_max));
-        Self { working, dirty: true, plain_config, message_bytes_max }
+        Self { next_snapshot: working, dirty: true, default_topic_config: plain_config, message_bytes_max }
     }
 
     /// Returns the current view, including unpublished changes.
     #[must_use]
     pub fn current(&self) -> &Snapshot {
-        &self.working
+        &self.next_snapshot
     }
 
     /// Records that the metadata log is applied up to `index`. This alone does not cause a new snapshot.
-    pub fn applied_to(&mut self, index: RaftIndex) {
-        self.working.index = index;
+    pub fn set_applied_index(&mut self, index: RaftIndex) {
+        self.next_snapshot.index = index;
     }
 
     /// The next snapshot, if anything has changed since the last one.
     pub fn publish(&mut self) -> Option<Arc<Snapshot>> {
-        std::mem::take(&mut self.dirty).then(|| Arc::new(self.working.clone()))
+        std::mem::take(&mut self.dirty).then(|| Arc::new(self.next_snapshot.clone()))
     }
 
     /// Replaces the view with a complete state, at startup or after a Raft snapshot of the metadata quorum is
@@ -108,22 +108,22 @@ impl SnapshotBuilder {
     /// same, that leader is kept.
     pub fn reset(&mut self, state: &MetadataState) {
         self.dirty = true;
-        self.working.cluster_id = state.cluster_id().cloned();
-        self.working.brokers = Arc::clone(state.brokers());
-        self.working.draining = Arc::clone(state.draining());
-        if !is_planted(Bug::RightsOutliveImage) || self.working.security.is_unused() {
-            self.working.security = Arc::clone(state.security());
+        self.next_snapshot.cluster_id = state.cluster_id().cloned();
+        self.next_snapshot.brokers = Arc::clone(state.brokers());
+        self.next_snapshot.draining = Arc::clone(state.draining());
+        if !is_planted(Bug::RightsOutliveImage) || self.next_snapshot.security.is_unused() {
+            self.next_snapshot.security = Arc::clone(state.security());
         }
-        self.working.store = state.store().clone();
-        self.working.mirrors = state.mirrors().clone();
-        self.read_departures(state);
-        self.read_layers(state);
-        self.read_subscriptions(state);
-        let before = std::mem::take(&mut self.working.topics);
-        self.working.names = ChunkMap::default();
+        self.next_snapshot.store = state.store().clone();
+        self.next_snapshot.mirrors = state.mirrors().clone();
+        self.refresh_departures(state);
+        self.refresh_configs_and_features(state);
+        self.refresh_subscriptions(state);
+        let before = std::mem::take(&mut self.next_snapshot.topics);
+        self.next_snapshot.names = ChunkMap::default();
         for topic in state.topics().values() {
-            let known = before.get(&*topic.name).filter(|view| view.id == topic.id).cloned();
-            self.put_topic(topic, known.as_deref());
+            let previous_view = before.get(&*topic.name).filter(|view| view.id == topic.id).cloned();
+            self.put_topic(topic, previous_view.as_deref());
         }
     }
 
@@ -137,41 +137,41 @@ impl SnapshotBuilder {
                 | Change::BrokerUnregistered(_)
                 | Change::MetadataReplicasPlaced
         ) {
-            self.read_departures(state);
-            let layers = &self.working.layers;
-            if (layers.is_alone, layers.members) != (is_single_broker(state), members(state)) {
-                self.read_layers(state);
+            self.refresh_departures(state);
+            let layers = &self.next_snapshot.layers;
+            if (layers.is_alone, layers.members) != (is_single_broker(state), member_count(state)) {
+                self.refresh_configs_and_features(state);
             }
         }
         match change {
-            Change::ClusterId(id) => self.working.cluster_id = Some(Arc::clone(id)),
+            Change::ClusterId(id) => self.next_snapshot.cluster_id = Some(Arc::clone(id)),
             Change::BrokerRegistered(node) => {
-                self.working.brokers = Arc::clone(state.brokers());
-                Arc::make_mut(&mut self.working.guests).remove(node);
+                self.next_snapshot.brokers = Arc::clone(state.brokers());
+                Arc::make_mut(&mut self.next_snapshot.guests).remove(node);
             }
-            Change::BrokerReturned(node, assigned) => {
-                self.working.brokers = Arc::clone(state.brokers());
-                Arc::make_mut(&mut self.working.guests).remove(node);
-                let topics: BTreeSet<Uuid> = assigned.iter().map(|(topic, _)| topic.id).collect();
+            Change::BrokerReturned(node, renewed_partitions) => {
+                self.next_snapshot.brokers = Arc::clone(state.brokers());
+                Arc::make_mut(&mut self.next_snapshot.guests).remove(node);
+                let topics: BTreeSet<Uuid> = renewed_partitions.iter().map(|(topic, _)| topic.id).collect();
                 for topic in topics.iter().filter_map(|id| state.topic_by_id(id)) {
                     self.refresh_topic(topic);
                 }
             }
             Change::BrokerUnregistered(node) => {
-                self.working.brokers = Arc::clone(state.brokers());
-                self.working.draining = Arc::clone(state.draining());
-                Arc::make_mut(&mut self.working.fenced).remove(node);
-                Arc::make_mut(&mut self.working.shard_counts).remove(node);
+                self.next_snapshot.brokers = Arc::clone(state.brokers());
+                self.next_snapshot.draining = Arc::clone(state.draining());
+                Arc::make_mut(&mut self.next_snapshot.fenced).remove(node);
+                Arc::make_mut(&mut self.next_snapshot.shard_counts).remove(node);
             }
-            Change::SecurityChanged => self.working.security = Arc::clone(state.security()),
-            Change::DrainingMarked(_) => self.working.draining = Arc::clone(state.draining()),
-            Change::StoreChanged => self.working.store = state.store().clone(),
-            Change::MirrorsChanged => self.working.mirrors = state.mirrors().clone(),
+            Change::SecurityChanged => self.next_snapshot.security = Arc::clone(state.security()),
+            Change::DrainingMarked(_) => self.next_snapshot.draining = Arc::clone(state.draining()),
+            Change::StoreChanged => self.next_snapshot.store = state.store().clone(),
+            Change::MirrorsChanged => self.next_snapshot.mirrors = state.mirrors().clone(),
             Change::TopicDeleted(topic) => {
-                self.working.mirrors = state.mirrors().clone();
-                self.working.store = state.store().clone();
-                self.working.names.remove(&topic.id);
-                self.working.topics.remove(&*topic.name);
+                self.next_snapshot.mirrors = state.mirrors().clone();
+                self.next_snapshot.store = state.store().clone();
+                self.next_snapshot.names.remove(&topic.id);
+                self.next_snapshot.topics.remove(&*topic.name);
             }
             Change::TopicCreated(topic) => self.put_topic(topic, None),
             Change::PartitionsAdded(topic, _)
@@ -182,17 +182,19 @@ impl SnapshotBuilder {
                     self.refresh_topic(topic);
                 }
             }
-            Change::ConfigsChanged(ConfigScope::Broker(node)) if *node != self.working.node => {}
+            Change::ConfigsChanged(ConfigScope::Broker(node)) if *node != self.next_snapshot.node => {}
             Change::ConfigsChanged(ConfigScope::Group(_)) => {
-                if !Arc::ptr_eq(&self.working.groups.configs, &state.group_configs) {
-                    self.working.groups = Arc::new(
-                        self.working.groups.with_configs(&state.group_configs, &self.working.layers),
+                if !Arc::ptr_eq(&self.next_snapshot.groups.configs, &state.group_configs) {
+                    self.next_snapshot.groups = Arc::new(
+                        self.next_snapshot
+                            .groups
+                            .with_configs(&state.group_configs, &self.next_snapshot.layers),
                     );
                 }
             }
-            Change::ConfigsChanged(ConfigScope::ClientMetrics(_)) => self.read_subscriptions(state),
+            Change::ConfigsChanged(ConfigScope::ClientMetrics(_)) => self.refresh_subscriptions(state),
             Change::ConfigsChanged(_) | Change::FeatureChanged(_) => {
-                self.read_layers(state);
+                self.refresh_configs_and_features(state);
                 self.resolve_all_topics();
             }
             Change::ProducerIdsAllocated { .. }
@@ -203,13 +205,14 @@ impl SnapshotBuilder {
 
     /// Records a partition's leader for a term. Returns false and changes nothing if the topic or partition
     /// is unknown, or if the term is not newer than the known one.
-    pub fn leader_changed(&mut self, topic: &Uuid, number: i32, term: Term, node: NodeId) -> bool {
+    pub fn leader_changed(&mut self, topic: &Uuid, partition_index: i32, term: Term, node: NodeId) -> bool {
         let leader = Leader { node, epoch: term.leader_epoch() };
-        let is_newer = self.working.partition(topic, number).is_some_and(|view| match view.leader {
-            Some(known) => leader.epoch > known.epoch,
-            None => true,
-        });
-        if is_newer && let Some(view) = self.view_mut(topic, number) {
+        let is_newer =
+            self.next_snapshot.partition(topic, partition_index).is_some_and(|view| match view.leader {
+                Some(known) => leader.epoch > known.epoch,
+                None => true,
+            });
+        if is_newer && let Some(view) = self.view_mut(topic, partition_index) {
             view.leader = Some(leader);
             self.dirty = true;
         }
@@ -218,52 +221,61 @@ impl SnapshotBuilder {
 
     /// Records the ISR reported by the leader of a term. Returns false if that leader is not the newest known
     /// one.
-    pub fn in_sync_changed(&mut self, topic: &Uuid, number: i32, term: Term, in_sync: &[NodeId]) -> bool {
+    pub fn in_sync_changed(
+        &mut self,
+        topic: &Uuid,
+        partition_index: i32,
+        term: Term,
+        in_sync: &[NodeId],
+    ) -> bool {
         let epoch = term.leader_epoch();
-        let current = self
-            .working
-            .partition(topic, number)
+        let is_current_leader = self
+            .next_snapshot
+            .partition(topic, partition_index)
             .and_then(|view| view.leader)
             .is_some_and(|l| l.epoch == epoch);
         // Leaders repeat their reports, and a change copies the whole topic.
-        let differs = self.working.partition(topic, number).is_some_and(|view| *view.in_sync != *in_sync);
-        if current
+        let differs = self
+            .next_snapshot
+            .partition(topic, partition_index)
+            .is_some_and(|view| *view.in_sync != *in_sync);
+        if is_current_leader
             && differs
-            && let Some(view) = self.view_mut(topic, number)
+            && let Some(view) = self.view_mut(topic, partition_index)
         {
             view.in_sync = in_sync.into();
         }
-        self.dirty |= current;
-        current
+        self.dirty |= is_current_leader;
+        is_current_leader
     }
 
     /// Whether there is such a partition.
     #[must_use]
-    pub fn has_partition(&self, topic: &Uuid, number: i32) -> bool {
-        self.working.partition(topic, number).is_some()
+    pub fn has_partition(&self, topic: &Uuid, partition_index: i32) -> bool {
+        self.next_snapshot.partition(topic, partition_index).is_some()
     }
 
     /// Records the active controller.
     pub fn controller_changed(&mut self, node: NodeId) {
-        self.dirty |= self.working.controller != Some(node);
-        self.working.controller = Some(node);
+        self.dirty |= self.next_snapshot.controller != Some(node);
+        self.next_snapshot.controller = Some(node);
     }
 
     /// Records the address of a node that has no metadata yet and is requesting to join.
     pub fn set_joining_node(&mut self, node: NodeId, raft: Endpoint) {
-        let known = self.working.brokers.get(&node).and_then(|broker| broker.raft.as_ref());
-        let joining_nodes = &self.working.guests;
+        let known = self.next_snapshot.brokers.get(&node).and_then(|broker| broker.raft.as_ref());
+        let joining_nodes = &self.next_snapshot.guests;
         if joining_nodes.get(&node).or(known) == Some(&raft) || joining_nodes.len() >= JOINING_NODES_MAX {
             return;
         }
-        Arc::make_mut(&mut self.working.guests).insert(node, raft);
+        Arc::make_mut(&mut self.next_snapshot.guests).insert(node, raft);
         self.dirty = true;
     }
 
     /// Whether a node that asks to join would be ignored, because too many others are joining.
     #[must_use]
     pub fn is_joining_node_over_limit(&self, node: NodeId) -> bool {
-        let Snapshot { guests: joining_nodes, brokers, .. } = &self.working;
+        let Snapshot { guests: joining_nodes, brokers, .. } = &self.next_snapshot;
         joining_nodes.len() >= JOINING_NODES_MAX
             && !joining_nodes.contains_key(&node)
             && !brokers.contains_key(&node)
@@ -271,13 +283,13 @@ impl SnapshotBuilder {
 
     /// Records the shard count of another node.
     pub fn set_shard_count(&mut self, node: NodeId, count: u16) {
-        Arc::make_mut(&mut self.working.shard_counts).insert(node, count);
+        Arc::make_mut(&mut self.next_snapshot.shard_counts).insert(node, count);
     }
 
     /// Records whether a broker is reachable.
-    pub fn broker_reachable(&mut self, node: NodeId, reachable: bool) {
-        if reachable == self.working.fenced.contains(&node) {
-            let fenced = Arc::make_mut(&mut self.working.fenced);
+    pub fn set_broker_reachable(&mut self, node: NodeId, reachable: bool) {
+        if reachable == self.next_snapshot.fenced.contains(&node) {
+            let fenced = Arc::make_mut(&mut self.next_snapshot.fenced);
             if reachable {
                 fenced.remove(&node)
             } else {
@@ -287,64 +299,66 @@ impl SnapshotBuilder {
         }
     }
 
-    fn view_mut(&mut self, topic: &Uuid, number: i32) -> Option<&mut PartitionView> {
-        let name = self.working.names.get(topic)?;
-        let view = Arc::make_mut(self.working.topics.get_mut(name)?);
-        view.partitions.get_mut(usize::try_from(number).ok()?)
+    fn view_mut(&mut self, topic: &Uuid, partition_index: i32) -> Option<&mut PartitionView> {
+        let name = self.next_snapshot.names.get(topic)?;
+        let view = Arc::make_mut(self.next_snapshot.topics.get_mut(name)?);
+        view.partitions.get_mut(usize::try_from(partition_index).ok()?)
     }
 
     /// Updates the list of removed nodes. The existing `Arc` is kept if the list is unchanged, because every
     /// change of the pointer triggers an update of the peer connections.
-    fn read_departures(&mut self, state: &MetadataState) {
+    fn refresh_departures(&mut self, state: &MetadataState) {
         let departures = Departures {
             leaving: state.leaving().map(|departed| (departed.node, departed.clone())).collect(),
             removed: state.removed().map(|departed| departed.directory).collect(),
         };
-        if *self.working.departures != departures {
-            self.working.departures = Arc::new(departures);
+        if *self.next_snapshot.departures != departures {
+            self.next_snapshot.departures = Arc::new(departures);
         }
     }
 
-    fn read_subscriptions(&mut self, state: &MetadataState) {
-        self.working.subscriptions = Arc::new(self.working.subscriptions.with_configs(&state.subscriptions));
+    fn refresh_subscriptions(&mut self, state: &MetadataState) {
+        self.next_snapshot.subscriptions =
+            Arc::new(self.next_snapshot.subscriptions.with_configs(&state.subscriptions));
     }
 
-    fn read_layers(&mut self, state: &MetadataState) {
+    fn refresh_configs_and_features(&mut self, state: &MetadataState) {
         let layers = BrokerLayers {
-            fixed: Arc::clone(&self.working.layers.fixed),
+            fixed: Arc::clone(&self.next_snapshot.layers.fixed),
             cluster: Arc::clone(state.cluster_configs()),
-            broker: state.broker_configs(self.working.node),
+            broker: state.broker_configs(self.next_snapshot.node),
             is_alone: is_single_broker(state),
-            members: members(state),
+            members: member_count(state),
         };
         self.message_bytes_max = state.message_bytes_max();
-        self.working.compacts = state.compacts();
-        self.working.has_compacted = state.has_compacted();
-        self.working.has_transactions = state.has_used_transactions();
-        self.working.has_security = state.has_used_security();
-        self.working.has_groups = state.feature_level(GROUPS) >= GROUPS_USED;
-        self.working.has_write_caching = state.feature_level(WRITE_CACHING) >= WRITE_CACHING_USED;
-        self.working.tiering_level = state.feature_level(TIERING);
-        self.working.has_mirrors = state.feature_level(MIRRORS) > 0;
-        self.working.kafka_4_4_level = state.feature_level(KAFKA_4_4);
-        self.working.has_client_metrics = state.feature_level(CLIENT_METRICS) >= CLIENT_METRICS_USED;
-        self.working.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
-        self.working.features = FinalizedFeatures {
+        self.next_snapshot.compacts = state.supports_compaction();
+        self.next_snapshot.has_compacted = state.has_compacted();
+        self.next_snapshot.has_transactions = state.has_used_transactions();
+        self.next_snapshot.has_security = state.has_used_security();
+        self.next_snapshot.has_groups = state.feature_level(GROUPS) >= GROUPS_USED;
+        self.next_snapshot.has_write_caching = state.feature_level(WRITE_CACHING) >= WRITE_CACHING_USED;
+        self.next_snapshot.tiering_level = state.feature_level(TIERING);
+        self.next_snapshot.has_mirrors = state.feature_level(MIRRORS) > 0;
+        self.next_snapshot.kafka_4_4_level = state.feature_level(KAFKA_4_4);
+        self.next_snapshot.has_client_metrics = state.feature_level(CLIENT_METRICS) >= CLIENT_METRICS_USED;
+        self.next_snapshot.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
+        self.next_snapshot.features = FinalizedFeatures {
             transaction_version: state.feature_level(TRANSACTION_VERSION),
             group_versions: Kind::ALL.map(|kind| state.feature_level(kind.feature())),
             epoch: state.feature_level(FEATURES_EPOCH),
         };
-        self.working.config = Arc::new(BrokerConfig::resolve(&layers));
-        self.plain_config = Arc::new(resolve(&ConfigMap::new(), &layers, self.message_bytes_max));
-        self.working.layers = Arc::new(layers);
+        self.next_snapshot.config = Arc::new(BrokerConfig::resolve(&layers));
+        self.default_topic_config = Arc::new(resolve(&ConfigMap::new(), &layers, self.message_bytes_max));
+        self.next_snapshot.layers = Arc::new(layers);
     }
 
     fn resolve_all_topics(&mut self) {
-        let names: Vec<Arc<str>> = self.working.topics.iter().map(|(name, _)| Arc::clone(name)).collect();
+        let names: Vec<Arc<str>> =
+            self.next_snapshot.topics.iter().map(|(name, _)| Arc::clone(name)).collect();
         for name in names {
-            let Some(view) = self.working.topics.get(&*name) else { continue };
+            let Some(view) = self.next_snapshot.topics.get(&*name) else { continue };
             let config = self.resolve(&view.overrides);
-            if let Some(view) = self.working.topics.get_mut(&*name) {
+            if let Some(view) = self.next_snapshot.topics.get_mut(&*name) {
                 Arc::make_mut(view).config = config;
             }
         }
@@ -352,19 +366,19 @@ impl SnapshotBuilder {
 
     fn resolve(&self, overrides: &ConfigMap) -> Arc<TopicConfig> {
         match overrides.is_empty() {
-            true => Arc::clone(&self.plain_config),
-            false => Arc::new(resolve(overrides, &self.working.layers, self.message_bytes_max)),
+            true => Arc::clone(&self.default_topic_config),
+            false => Arc::new(resolve(overrides, &self.next_snapshot.layers, self.message_bytes_max)),
         }
     }
 
     fn refresh_topic(&mut self, topic: &Topic) {
-        let known = self.working.topics.get(&*topic.name).cloned();
-        self.put_topic(topic, known.as_deref());
+        let previous_view = self.next_snapshot.topics.get(&*topic.name).cloned();
+        self.put_topic(topic, previous_view.as_deref());
     }
 
-    fn put_topic(&mut self, topic: &Topic, known: Option<&TopicView>) {
-        let view = |(number, partition): (usize, &Partition)| {
-            partition_view(partition, known.and_then(|view| view.partitions.get(number)))
+    fn put_topic(&mut self, topic: &Topic, previous_view: Option<&TopicView>) {
+        let view = |(partition_index, partition): (usize, &Partition)| {
+            partition_view(partition, previous_view.and_then(|view| view.partitions.get(partition_index)))
         };
         let view = TopicView {
             id: topic.id,
@@ -373,8 +387,8 @@ impl SnapshotBuilder {
             config: self.resolve(&topic.configs),
             partitions: topic.partitions.iter().enumerate().map(view).collect(),
         };
-        self.working.names.insert(topic.id, Arc::clone(&topic.name));
-        self.working.topics.insert(Arc::clone(&topic.name), Arc::new(view));
+        self.next_snapshot.names.insert(topic.id, Arc::clone(&topic.name));
+        self.next_snapshot.topics.insert(Arc::clone(&topic.name), Arc::new(view));
     }
 }
 
@@ -384,7 +398,7 @@ fn is_single_broker(state: &MetadataState) -> bool {
 }
 
 /// Returns the number of nodes in the cluster. The founding nodes count even before they have registered.
-fn members(state: &MetadataState) -> usize {
+fn member_count(state: &MetadataState) -> usize {
     state.metadata_replicas().target().len().max(state.brokers().len())
 }
 
@@ -396,11 +410,11 @@ fn resolve(overrides: &ConfigMap, layers: &BrokerLayers, message_bytes_max: i32)
 
 /// Builds a partition's view from the metadata log. If leadership events have reported a newer leader than
 /// the log records, that leader is kept.
-fn partition_view(partition: &Partition, known: Option<&PartitionView>) -> PartitionView {
-    let recorded = partition.leader.map(|(term, node)| Leader { node, epoch: term.leader_epoch() });
-    let by_event = known.filter(|view| {
+fn partition_view(partition: &Partition, previous_view: Option<&PartitionView>) -> PartitionView {
+    let recorded_leader = partition.leader.map(|(term, node)| Leader { node, epoch: term.leader_epoch() });
+    let newer_view = previous_view.filter(|view| {
         let epoch = |leader: Option<Leader>| leader.map(|leader| leader.epoch);
-        epoch(view.leader) >= epoch(recorded) && view.leader.is_some()
+        epoch(view.leader) >= epoch(recorded_leader) && view.leader.is_some()
     });
     PartitionView {
         group: partition.group,
@@ -412,13 +426,16 @@ fn partition_view(partition: &Partition, known: Option<&PartitionView>) -> Parti
             true => partition.base().into(),
             false => Arc::clone(&partition.replicas),
         },
-        leader: by_event.map_or(recorded, |view| view.leader),
-        in_sync: listed(by_event.map_or(&partition.in_sync, |view| &view.in_sync), &partition.replicas),
+        leader: newer_view.map_or(recorded_leader, |view| view.leader),
+        in_sync: nodes_with_replica(
+            newer_view.map_or(&partition.in_sync, |view| &view.in_sync),
+            &partition.replicas,
+        ),
     }
 }
 
 /// Returns those of `nodes` that hold a replica.
-fn listed(nodes: &Arc<[NodeId]>, replicas: &[Replica]) -> Arc<[NodeId]> {
+fn nodes_with_replica(nodes: &Arc<[NodeId]>, replicas: &[Replica]) -> Arc<[NodeId]> {
     let holds = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node);
     match nodes.iter().all(holds) {
         true => Arc::clone(nodes),

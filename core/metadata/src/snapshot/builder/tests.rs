@@ -20,12 +20,12 @@ fn create(number: u64, name: &str) -> Command {
     }
 }
 
-struct World {
+struct BuilderFixture {
     state: MetadataState,
     builder: SnapshotBuilder,
 }
 
-impl World {
+impl BuilderFixture {
     fn new() -> Self {
         Self {
             state: MetadataState::default(),
@@ -45,23 +45,23 @@ impl World {
 
 #[test]
 fn the_leader_is_fenced_by_term_and_never_forgotten() {
-    let mut world = World::new();
-    world.apply(&create(1, "a"));
+    let mut fixture = BuilderFixture::new();
+    fixture.apply(&create(1, "a"));
     let id = Uuid::from_u128(1);
-    assert_eq!(world.leader("a"), None);
+    assert_eq!(fixture.leader("a"), None);
     let leader = |node, epoch| Some(Leader { node: NodeId(node), epoch: LeaderEpoch(epoch) });
-    assert!(world.builder.leader_changed(&id, 0, Term(5), NodeId(2)));
+    assert!(fixture.builder.leader_changed(&id, 0, Term(5), NodeId(2)));
     assert!(
-        !world.builder.leader_changed(&id, 0, Term(4), NodeId(3)),
+        !fixture.builder.leader_changed(&id, 0, Term(4), NodeId(3)),
         "a leader of an older term must be ignored"
     );
     assert!(
-        !world.builder.leader_changed(&id, 0, Term(5), NodeId(3)),
+        !fixture.builder.leader_changed(&id, 0, Term(5), NodeId(3)),
         "a second leader of the same term must be ignored"
     );
-    assert!(!world.builder.leader_changed(&id, 1, Term(9), NodeId(3)), "no such partition");
-    assert!(!world.builder.leader_changed(&Uuid::from_u128(2), 0, Term(9), NodeId(3)), "no such topic");
-    assert_eq!(world.leader("a"), leader(2, 5));
+    assert!(!fixture.builder.leader_changed(&id, 1, Term(9), NodeId(3)), "no such partition");
+    assert!(!fixture.builder.leader_changed(&Uuid::from_u128(2), 0, Term(9), NodeId(3)), "no such topic");
+    assert_eq!(fixture.leader("a"), leader(2, 5));
     // Neither a leader recorded for an older term nor a config change restores an older leader.
     let recorded = Command::RecordLeader {
         id,
@@ -70,58 +70,60 @@ fn the_leader_is_fenced_by_term_and_never_forgotten() {
         leader: NodeId(1),
         in_sync: vec![NodeId(1)],
     };
-    world.apply(&recorded);
+    fixture.apply(&recorded);
     let changes = BTreeMap::from([("retention.ms".to_owned(), Some("7".to_owned()))]);
-    world.apply(&Command::ChangeConfigs { scope: ConfigScope::Topic(id), changes });
-    assert_eq!(world.leader("a"), leader(2, 5));
+    fixture.apply(&Command::ChangeConfigs { scope: ConfigScope::Topic(id), changes });
+    assert_eq!(fixture.leader("a"), leader(2, 5));
     // Resetting the builder from a complete state does not restore an older leader either.
-    let state = world.state.clone();
-    world.builder.reset(&state);
-    assert_eq!(world.leader("a"), leader(2, 5));
+    let state = fixture.state.clone();
+    fixture.builder.reset(&state);
+    assert_eq!(fixture.leader("a"), leader(2, 5));
     // A re-created topic is a different topic and starts without a leader.
-    world.apply(&Command::DeleteTopic { id });
-    world.apply(&create(2, "a"));
-    assert_eq!(world.leader("a"), None);
+    fixture.apply(&Command::DeleteTopic { id });
+    fixture.apply(&create(2, "a"));
+    assert_eq!(fixture.leader("a"), None);
 }
 
 #[test]
 fn the_isr_is_accepted_only_from_the_newest_leader() {
-    let mut world = World::new();
-    world.apply(&create(1, "a"));
+    let mut fixture = BuilderFixture::new();
+    fixture.apply(&create(1, "a"));
     let id = Uuid::from_u128(1);
-    assert!(!world.builder.in_sync_changed(&id, 0, Term(5), &[]), "no leader yet");
-    world.builder.leader_changed(&id, 0, Term(5), NodeId(1));
-    assert!(!world.builder.in_sync_changed(&id, 0, Term(4), &[]));
-    assert!(world.builder.in_sync_changed(&id, 0, Term(5), &[NodeId(1), NodeId(2)]));
-    let snapshot = world.builder.publish().unwrap();
+    assert!(!fixture.builder.in_sync_changed(&id, 0, Term(5), &[]), "no leader yet");
+    fixture.builder.leader_changed(&id, 0, Term(5), NodeId(1));
+    assert!(!fixture.builder.in_sync_changed(&id, 0, Term(4), &[]));
+    assert!(fixture.builder.in_sync_changed(&id, 0, Term(5), &[NodeId(1), NodeId(2)]));
+    let snapshot = fixture.builder.publish().unwrap();
     assert_eq!(&*snapshot.topic("a").unwrap().partitions[0].in_sync, &[NodeId(1), NodeId(2)]);
-    assert!(world.builder.publish().is_none(), "no snapshot is published if nothing changed");
+    assert!(fixture.builder.publish().is_none(), "no snapshot is published if nothing changed");
 }
 
 #[test]
 fn broker_configs_reach_every_topic() {
-    let mut world = World::new();
-    world.apply(&create(1, "plain"));
-    world.apply(&create(2, "own"));
+    let mut fixture = BuilderFixture::new();
+    fixture.apply(&create(1, "plain"));
+    fixture.apply(&create(2, "own"));
     let set = |value: &str| Some(value.to_owned());
     let own = BTreeMap::from([("retention.ms".to_owned(), set("7"))]);
-    world.apply(&Command::ChangeConfigs { scope: ConfigScope::Topic(Uuid::from_u128(2)), changes: own });
+    fixture.apply(&Command::ChangeConfigs { scope: ConfigScope::Topic(Uuid::from_u128(2)), changes: own });
     let all = BTreeMap::from([("log.retention.ms".to_owned(), set("9"))]);
-    world.apply(&Command::ChangeConfigs { scope: ConfigScope::Cluster, changes: all.clone() });
-    let retention =
-        |world: &World, topic: &str| world.builder.current().topic(topic).unwrap().config.retention_ms;
-    assert_eq!((retention(&world, "plain"), retention(&world, "own")), (Some(9), Some(7)));
-    world.apply(&create(3, "later"));
-    assert_eq!(retention(&world, "later"), Some(9));
+    fixture.apply(&Command::ChangeConfigs { scope: ConfigScope::Cluster, changes: all.clone() });
+    let retention = |fixture: &BuilderFixture, topic: &str| {
+        fixture.builder.current().topic(topic).unwrap().config.retention_ms
+    };
+    assert_eq!((retention(&fixture, "plain"), retention(&fixture, "own")), (Some(9), Some(7)));
+    fixture.apply(&create(3, "later"));
+    assert_eq!(retention(&fixture, "later"), Some(9));
     let other = Command::ChangeConfigs { scope: ConfigScope::Broker(NodeId(2)), changes: all };
-    world.apply(&other);
-    assert_eq!(retention(&world, "plain"), Some(9), "another broker's configs must not affect this broker");
+    fixture.apply(&other);
+    assert_eq!(retention(&fixture, "plain"), Some(9), "another broker's configs must not affect this broker");
 }
 
 #[test]
 fn the_initial_rebalance_delay_applies_only_with_several_brokers() {
-    let mut world = World::new();
-    let delay_ms = |world: &World| world.builder.current().config.group_initial_rebalance_delay_ms;
+    let mut fixture = BuilderFixture::new();
+    let delay_ms =
+        |fixture: &BuilderFixture| fixture.builder.current().config.group_initial_rebalance_delay_ms;
     let register = |node: i32| Command::RegisterBroker {
         node: NodeId(node),
         directory: Uuid::from_u128(node as u128),
@@ -130,26 +132,26 @@ fn the_initial_rebalance_delay_applies_only_with_several_brokers() {
         listeners: BTreeMap::new(),
         raft: None,
     };
-    assert_eq!(delay_ms(&world), 0);
-    world.apply(&register(1));
-    assert_eq!(delay_ms(&world), 0);
-    world.apply(&register(2));
-    assert_eq!(delay_ms(&world), 3_000);
-    let state = world.state.clone();
-    world.builder.reset(&state);
-    assert_eq!(delay_ms(&world), 3_000, "the delay also applies after a restart");
-    world.apply(&Command::UnregisterBroker { node: NodeId(2) });
-    assert_eq!(delay_ms(&world), 0);
+    assert_eq!(delay_ms(&fixture), 0);
+    fixture.apply(&register(1));
+    assert_eq!(delay_ms(&fixture), 0);
+    fixture.apply(&register(2));
+    assert_eq!(delay_ms(&fixture), 3_000);
+    let state = fixture.state.clone();
+    fixture.builder.reset(&state);
+    assert_eq!(delay_ms(&fixture), 3_000, "the delay also applies after a restart");
+    fixture.apply(&Command::UnregisterBroker { node: NodeId(2) });
+    assert_eq!(delay_ms(&fixture), 0);
 }
 
 #[test]
 fn published_snapshots_never_change() {
-    let mut world = World::new();
-    world.apply(&create(1, "a"));
-    let first = world.builder.publish().unwrap();
-    world.builder.leader_changed(&Uuid::from_u128(1), 0, Term(1), NodeId(1));
-    world.apply(&create(2, "b"));
-    let second = world.builder.publish().unwrap();
+    let mut fixture = BuilderFixture::new();
+    fixture.apply(&create(1, "a"));
+    let first = fixture.builder.publish().unwrap();
+    fixture.builder.leader_changed(&Uuid::from_u128(1), 0, Term(1), NodeId(1));
+    fixture.apply(&create(2, "b"));
+    let second = fixture.builder.publish().unwrap();
     assert_eq!(first.topics.len(), 1);
     assert_eq!(first.topic("a").unwrap().partitions[0].leader, None);
     assert_eq!(second.topics.len(), 2);
@@ -161,15 +163,15 @@ fn published_snapshots_never_change() {
 #[test]
 fn publishing_after_every_topic_stays_cheap() {
     let run = |count: u64| {
-        let mut world = World::new();
+        let mut fixture = BuilderFixture::new();
         // Measure this thread's CPU time, because the machine may be busy.
         let started_ns = thread_cpu_ns();
         let mut published = None;
         for number in 1..=count {
-            world.apply(&create(number, &format!("topic-{number}")));
-            published = world.builder.publish();
-            world.builder.leader_changed(&Uuid::from_u128(u128::from(number)), 0, Term(1), NodeId(1));
-            published = world.builder.publish().or(published);
+            fixture.apply(&create(number, &format!("topic-{number}")));
+            published = fixture.builder.publish();
+            fixture.builder.leader_changed(&Uuid::from_u128(u128::from(number)), 0, Term(1), NodeId(1));
+            published = fixture.builder.publish().or(published);
         }
         assert_eq!(published.unwrap().topics.len() as u64, count);
         thread_cpu_ns() - started_ns

@@ -15,20 +15,20 @@ use crate::message::{FetchItem, FetchSlice, Isolation};
 
 /// The part of a segment file that follows the batches that were read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FollowingRange {
+pub(crate) struct SegmentRemainder {
     bytes: u64,
     /// The end offset of the file. Later records are in the tail.
     end: KafkaOffset,
 }
 
-impl FollowingRange {
+impl SegmentRemainder {
     pub(crate) fn of(read: &ReadBatches) -> Self {
         Self { bytes: read.left_bytes, end: read.segment_end }
     }
 }
 
 impl ClientRequests {
-    /// Returns the bytes that count towards `min_bytes` for an item of which `read_bytes` were read. `rest`
+    /// Returns the bytes that count towards `min_bytes` for an item of which `read_bytes` were read. `remainder`
     /// is `None` for a read from the tail.
     pub(crate) fn available_bytes(
         &self,
@@ -36,12 +36,12 @@ impl ClientRequests {
         slice: &FetchSlice,
         item: &FetchItem,
         read_bytes: usize,
-        rest: Option<FollowingRange>,
+        remainder: Option<SegmentRemainder>,
     ) -> u64 {
-        let (read_bytes, wanted) = (read_bytes as u64, u64::from(slice.min_bytes));
+        let (read_bytes, min_bytes) = (read_bytes as u64, u64::from(slice.min_bytes));
         // Fast path for most fetches: if any record satisfies the client, there is no need to inspect the
         // log.
-        if read_bytes >= wanted || wanted <= 1 {
+        if read_bytes >= min_bytes || min_bytes <= 1 {
             return read_bytes;
         }
         let (Some(partition), Some(tail)) =
@@ -57,20 +57,20 @@ impl ClientRequests {
             return read_bytes;
         }
         if partition.is_remote(item.offset) {
-            return if read_bytes > 0 { wanted } else { 0 };
+            return if read_bytes > 0 { min_bytes } else { 0 };
         }
         // If there is a gap between the end of the file and the start of the tail, many entries were written
         // to files after the read, so the fetch is far behind.
         let is_behind = partition.files.is_in_older_segment(item.offset)
-            || rest.is_some_and(|rest| rest.end < tail.first_offset());
+            || remainder.is_some_and(|remainder| remainder.end < tail.first_offset());
         if is_behind && read_bytes > 0 {
-            return wanted;
+            return min_bytes;
         }
         let max_bytes = u64::from(item.max_bytes);
-        let available = match rest {
-            Some(rest) => {
-                let in_file = read_bytes + rest.bytes;
-                in_file + tail.bytes_between(rest.end, below, max_bytes.saturating_sub(in_file))
+        let available = match remainder {
+            Some(remainder) => {
+                let in_file = read_bytes + remainder.bytes;
+                in_file + tail.bytes_between(remainder.end, below, max_bytes.saturating_sub(in_file))
             }
             None => tail.bytes_between(item.offset, below, max_bytes),
         };

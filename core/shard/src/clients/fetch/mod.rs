@@ -23,16 +23,16 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::partition::{FileDone, FilesError, ReadBatches};
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
-use self::available_bytes::FollowingRange;
+use self::available_bytes::SegmentRemainder;
 pub(super) use self::read_ahead::ReadAheads;
 use self::remote::read_remote;
-use self::skipping::{MARKER_BYTES, gap_batch, gets_marker, hide_empty, skip_to};
+use self::skipping::{MARKER_BYTES, gap_batch, needs_gap_marker, remove_empty_batches, skip_to};
 pub use self::watch::FetchWatch;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{Call, FetchItem, FetchOutcome, FetchSlice, LeaderHint, Reply, Request};
 use crate::partition::Partition;
-use crate::partition::read::{LeaderLog, Reading, Source};
+use crate::partition::read::{LeaderLog, ReadParams, Source};
 use crate::{Job, JobOwner, Timer};
 
 /// Maximum size of one file read, so that little data is loaded for a slow client.
@@ -62,19 +62,19 @@ pub struct PendingFetch {
     rack: Option<Arc<str>>,
     outcomes: Vec<FetchOutcome>,
     /// Bytes that count towards `min_bytes`, per item.
-    found: Vec<u64>,
-    /// The sum of `found` as last published to the other shards.
-    reported: u64,
-    reads: usize,
+    available_bytes: Vec<u64>,
+    /// The sum of `available_bytes` as last published to the other shards.
+    published_bytes: u64,
+    reads_in_flight: usize,
     /// This fetch's contribution to the shard's `fetch_bytes`.
     held_bytes: u64,
     deadline_ms: u64,
-    registered: bool,
+    is_registered: bool,
     is_expedited: bool,
     /// Items to read again, because their segment was deleted or had no visible records.
     items_to_reread: Vec<usize>,
     /// Items whose offset has been advanced past empty batches.
-    skipped: BTreeSet<usize>,
+    advanced_items: BTreeSet<usize>,
     /// The size and the next offset of each item's last read from a file.
     file_reads: BTreeMap<usize, (usize, KafkaOffset)>,
 }
@@ -110,33 +110,36 @@ impl PendingFetch {
     }
 
     /// Returns the bytes that this shard and the other shards have found for the request.
-    fn found_bytes(&mut self) -> u64 {
-        let found = self.found.iter().fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
-        let before = std::mem::replace(&mut self.reported, found);
-        self.slice.elsewhere.as_ref().map_or(found, |elsewhere| elsewhere.change(before, found))
+    fn publish_available_bytes(&mut self) -> u64 {
+        let found = self.available_bytes.iter().fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
+        let before = std::mem::replace(&mut self.published_bytes, found);
+        self.slice.elsewhere.as_ref().map_or(found, |shared| shared.update_found_bytes(before, found))
     }
 
     /// Returns the items that have found only empty batches, each with whether it gets a transaction marker.
-    fn gaps<'a>(&'a self, context: &'a ShardContext) -> impl Iterator<Item = (usize, &'a Partition, bool)> {
-        self.skipped.iter().filter_map(|&index| {
+    fn gap_items<'a>(
+        &'a self,
+        context: &'a ShardContext,
+    ) -> impl Iterator<Item = (usize, &'a Partition, bool)> {
+        self.advanced_items.iter().filter_map(|&index| {
             let (item, outcome) = (&self.slice.items[index], &self.outcomes[index]);
             let is_gap = outcome.error == ErrorCode::None && outcome.bytes() == 0;
             let partition = context.partitions.get(&item.group).filter(|_| is_gap)?;
             Some((
                 index,
                 partition,
-                gets_marker(partition, item.offset, self.slice.isolation, self.rack.is_some()),
+                needs_gap_marker(partition, item.offset, self.slice.isolation, self.rack.is_some()),
             ))
         })
     }
 
     fn can_complete(&mut self, context: &ShardContext) -> bool {
         let marker_bytes =
-            self.gaps(context).filter(|(.., is_marker)| *is_marker).count() as u64 * MARKER_BYTES;
+            self.gap_items(context).filter(|(.., is_marker)| *is_marker).count() as u64 * MARKER_BYTES;
         self.is_expedited
             || context.now.mono_ms >= self.deadline_ms
             || self.outcomes.iter().any(FetchOutcome::is_urgent)
-            || self.found_bytes().saturating_add(marker_bytes) >= u64::from(self.slice.min_bytes)
+            || self.publish_available_bytes().saturating_add(marker_bytes) >= u64::from(self.slice.min_bytes)
     }
 }
 
@@ -151,7 +154,7 @@ impl ClientRequests {
         if self.is_full(context) {
             return context.reply(call, Reply::Unavailable);
         }
-        if !context.serves() {
+        if !context.is_serving() {
             return self.reject_fetch(context, call, &slice);
         }
         // A fetch may use half of the remaining fetch memory, so that some is always left for the next fetch.
@@ -163,21 +166,22 @@ impl ClientRequests {
         }
         let number = context.allocate_number();
         let mut budget = slice.max_bytes as usize;
-        let mut empty_so_far = true;
+        let mut is_response_empty = true;
         let mut reads = Vec::new();
         let mut outcomes = Vec::with_capacity(slice.items.len());
         let mut skipped = BTreeSet::new();
         for (index, item) in slice.items.iter_mut().enumerate() {
             let (requested, max_bytes) = (item.offset, budget.min(item.max_bytes as usize));
-            let reading = Reading { isolation: slice.isolation, max_bytes, at_least_one: empty_so_far };
-            let outcome = match self.read_visible(context, item, &reading, rack.as_deref()) {
+            let params =
+                ReadParams { isolation: slice.isolation, max_bytes, at_least_one: is_response_empty };
+            let outcome = match self.read_visible(context, item, &params, rack.as_deref()) {
                 Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => outcome,
                 Source::Files { outcome, from, below } => {
                     let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
-                    let (fetch, group, at_least_one) = (number, item.group, empty_so_far);
+                    let (fetch, group, at_least_one) = (number, item.group, is_response_empty);
                     reads.push(FileRead { fetch, item: index, group, from, below, max_bytes, at_least_one });
                     budget = budget.saturating_sub(max_bytes);
-                    empty_so_far = false;
+                    is_response_empty = false;
                     outcome
                 }
             };
@@ -185,7 +189,7 @@ impl ClientRequests {
                 skipped.insert(index);
             }
             budget = budget.saturating_sub(outcome.bytes());
-            empty_so_far &= outcome.records.is_empty();
+            is_response_empty &= outcome.records.is_empty();
             outcomes.push(outcome);
         }
         let unconfirmed_groups = self.groups_needing_quorum_check(context, &slice, &outcomes);
@@ -194,11 +198,11 @@ impl ClientRequests {
                 Some(rack) => Request::FetchFrom { slice, rack },
                 None => Request::Fetch(slice),
             };
-            return self.wait_for_contact(context, call, request, unconfirmed_groups);
+            return self.wait_for_quorum_contact(context, call, request, unconfirmed_groups);
         }
-        self.watch(context, &slice);
-        let is_marked = slice.awaited_marks().is_some_and(|marks| !marks.wait(call));
-        let deadline_ms = context.now.mono_ms + remote::wait_ms(context, &slice);
+        self.register_watcher(context, &slice);
+        let has_changed_partitions = slice.awaited_marks().is_some_and(|marks| !marks.wait(call));
+        let deadline_ms = context.now.mono_ms + remote::effective_max_wait_ms(context, &slice);
         let items = slice.items.iter().zip(&outcomes);
         let found = items
             .map(|(item, outcome)| self.available_bytes(context, &slice, item, outcome.bytes(), None))
@@ -208,15 +212,15 @@ impl ClientRequests {
             slice,
             rack,
             outcomes,
-            found,
-            reported: 0,
-            reads: 0,
+            available_bytes: found,
+            published_bytes: 0,
+            reads_in_flight: 0,
             held_bytes: 0,
             deadline_ms,
-            registered: false,
-            is_expedited: is_marked,
+            is_registered: false,
+            is_expedited: has_changed_partitions,
             items_to_reread: Vec::new(),
-            skipped,
+            advanced_items: skipped,
             file_reads: BTreeMap::new(),
         };
         self.fetches.insert(number, pending);
@@ -236,19 +240,19 @@ impl ClientRequests {
     ) -> BTreeSet<RaftGroupId> {
         let rejected =
             slice.items.iter().zip(outcomes).filter(|(_, out)| out.error == ErrorCode::OffsetOutOfRange);
-        let beyond = rejected.map(|(item, _)| item).filter(|item| {
+        let items_beyond_log_end = rejected.map(|(item, _)| item).filter(|item| {
             context.driver.log_end_offset(item.group).is_some_and(|end| item.offset > end)
-                && context.lacks_contact(item.group)
+                && context.lacks_quorum_contact(item.group)
         });
-        beyond.map(|item| item.group).collect()
+        items_beyond_log_end.map(|item| item.group).collect()
     }
 
     /// Rejects a fetch because this node is shutting down, and reports the new leaders.
     fn reject_fetch(&mut self, context: &mut ShardContext, call: Call, slice: &FetchSlice) {
         let outcomes: Vec<_> =
             slice.items.iter().map(|item| self.not_leader_fetch_outcome(context, item.group)).collect();
-        let is_any_led = outcomes.iter().any(|outcome| outcome.leader.is_some());
-        context.reply(call, if is_any_led { Reply::Fetch(outcomes) } else { Reply::Unavailable });
+        let has_leader_hint = outcomes.iter().any(|outcome| outcome.leader.is_some());
+        context.reply(call, if has_leader_hint { Reply::Fetch(outcomes) } else { Reply::Unavailable });
     }
 
     fn not_leader_fetch_outcome(&self, context: &ShardContext, group: RaftGroupId) -> FetchOutcome {
@@ -262,14 +266,14 @@ impl ClientRequests {
         &self,
         context: &mut ShardContext,
         item: &mut FetchItem,
-        reading: &Reading,
+        params: &ReadParams,
         rack: Option<&str>,
     ) -> Source {
         loop {
-            let mut source = self.read_item(context, item, reading, rack);
+            let mut source = self.read_item(context, item, params, rack);
             let skipped_to = match &mut source {
-                Source::Memory(outcome) => hide_empty(&mut outcome.records, item.offset),
-                Source::Remote(outcome, below) => read_remote(context, item, reading, *below, outcome),
+                Source::Memory(outcome) => remove_empty_batches(&mut outcome.records, item.offset),
+                Source::Remote(outcome, below) => read_remote(context, item, params, *below, outcome),
                 Source::Done(_) | Source::Files { .. } => None,
             };
             match skipped_to {
@@ -283,7 +287,7 @@ impl ClientRequests {
         &self,
         context: &ShardContext,
         item: &FetchItem,
-        reading: &Reading,
+        params: &ReadParams,
         rack: Option<&str>,
     ) -> Source {
         let Some(partition) = context.partitions.get(&item.group) else {
@@ -293,7 +297,7 @@ impl ClientRequests {
             (context.driver.leadership(item.group), context.driver.tail(item.group), rack)
         {
             let log = LeaderLog { term, tail, end: partition.high_watermark };
-            let source = partition.read_follower(item, reading, &log);
+            let source = partition.read_follower(item, params, &log);
             return match rack.is_empty() {
                 true => self.check_rackless_follower_read(context, item.group, source),
                 false => self.add_leader_hint(context, item.group, source),
@@ -308,11 +312,11 @@ impl ClientRequests {
             .filter(|rack| !rack.is_empty())
             .and_then(|rack| self.preferred_read_replica(context, partition, rack, item.offset))
         {
-            let elsewhere = Source::Done(partition.read_elsewhere(item, term, preferred));
-            return self.add_leader_hint(context, item.group, elsewhere);
+            let redirect = Source::Done(partition.redirect_to_replica(item, term, preferred));
+            return self.add_leader_hint(context, item.group, redirect);
         }
         let end = context.driver.log_end_offset(item.group).unwrap_or_default();
-        let source = partition.read(item, reading, &LeaderLog { term, tail, end });
+        let source = partition.read(item, params, &LeaderLog { term, tail, end });
         self.add_leader_hint(context, item.group, source)
     }
 
@@ -324,7 +328,8 @@ impl ClientRequests {
         group: RaftGroupId,
         mut source: Source,
     ) -> Source {
-        let is_in_sync = context.placement(group).is_some_and(|view| view.in_sync.contains(&context.node));
+        let is_in_sync =
+            context.partition_view(group).is_some_and(|view| view.in_sync.contains(&context.node));
         let (Source::Done(outcome)
         | Source::Memory(outcome)
         | Source::Remote(outcome, _)
@@ -362,16 +367,16 @@ impl ClientRequests {
         offset: KafkaOffset,
     ) -> Option<NodeId> {
         let brokers = &context.snapshot.brokers;
-        let is_near =
+        let is_in_client_rack =
             |node: &NodeId| brokers.get(node).and_then(|broker| broker.rack.as_deref()) == Some(rack);
         if !context.config.rack_aware_replica_selector
-            || is_near(&context.node)
+            || is_in_client_rack(&context.node)
             || offset > partition.high_watermark
         {
             return None;
         }
         let in_sync = partition.in_sync.nodes().iter();
-        in_sync.copied().find(|node| is_near(node) && context.nodes_up.contains(node))
+        in_sync.copied().find(|node| is_in_client_rack(node) && context.nodes_up.contains(node))
     }
 
     fn start_read(&mut self, context: &mut ShardContext, read: FileRead) {
@@ -382,7 +387,7 @@ impl ClientRequests {
             return;
         };
         if let Some(pending) = self.fetches.get_mut(&fetch) {
-            pending.reads += 1;
+            pending.reads_in_flight += 1;
         }
         if !self.read_aheads.claim(read) {
             context.start_job(JobOwner::Fetch { fetch, item }, Job::File(job));
@@ -410,25 +415,25 @@ impl ClientRequests {
         result: Option<Result<ReadBatches, FilesError>>,
     ) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
-        pending.reads -= 1;
+        pending.reads_in_flight -= 1;
         // If tiered storage has replaced the segment meanwhile, the item may have been read again. Its list
         // of aborted transactions then does not match these batches.
         let is_remote =
             |item: &FetchItem| context.partitions.get(&item.group).is_some_and(|p| p.is_remote(item.offset));
         let result = result.filter(|_| !pending.slice.items.get(index).is_some_and(is_remote));
-        let mut rest = None;
+        let mut remainder = None;
         if let Some(outcome) = pending.outcomes.get_mut(index) {
             match result {
                 Some(Ok(read))
                     if read.data.is_empty() && read.next_offset > pending.slice.items[index].offset =>
                 {
                     skip_to(&mut pending.slice.items[index], read.next_offset);
-                    pending.skipped.insert(index);
+                    pending.advanced_items.insert(index);
                     pending.items_to_reread.push(index);
                 }
                 Some(Ok(read)) => {
                     self.read_aheads.start_next(context, &pending.slice.items[index], &read);
-                    rest = Some(FollowingRange::of(&read));
+                    remainder = Some(SegmentRemainder::of(&read));
                     pending.file_reads.insert(index, (read.data.len(), read.next_offset));
                     outcome.records = vec![read.data];
                 }
@@ -444,24 +449,24 @@ impl ClientRequests {
                 }
             }
         }
-        self.count_found(context, fetch, index, rest);
+        self.update_available_bytes(context, fetch, index, remainder);
         self.reread_items(context, fetch);
         self.try_complete_fetch(context, fetch);
     }
 
     /// Updates the bytes found for a fetch item after it was read again.
-    fn count_found(
+    fn update_available_bytes(
         &mut self,
         context: &mut ShardContext,
         fetch: u64,
         index: usize,
-        rest: Option<FollowingRange>,
+        remainder: Option<SegmentRemainder>,
     ) {
         let Some(pending) = self.fetches.get(&fetch) else { return };
         let (item, outcome) = (&pending.slice.items[index], &pending.outcomes[index]);
-        let found = self.available_bytes(context, &pending.slice, item, outcome.bytes(), rest);
+        let found = self.available_bytes(context, &pending.slice, item, outcome.bytes(), remainder);
         if let Some(pending) = self.fetches.get_mut(&fetch) {
-            pending.found[index] = found;
+            pending.available_bytes[index] = found;
         }
     }
 
@@ -471,18 +476,19 @@ impl ClientRequests {
             let group =
                 self.fetches.get(&fetch).and_then(|pending| pending.slice.items.get(index)).map(|i| i.group);
             if let Some(group) = group {
-                self.read_again(context, fetch, &[group]);
+                self.reread_partitions(context, fetch, &[group]);
             }
         }
     }
 
     pub(crate) fn try_complete_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
-        let reading_bytes = (pending.reads * FILE_READ_BYTES_MAX).min(pending.slice.max_bytes as usize);
+        let reading_bytes =
+            (pending.reads_in_flight * FILE_READ_BYTES_MAX).min(pending.slice.max_bytes as usize);
         let held_bytes = (pending.bytes() + reading_bytes) as u64;
         self.fetch_bytes =
             self.fetch_bytes + held_bytes - std::mem::replace(&mut pending.held_bytes, held_bytes);
-        if pending.reads > 0 {
+        if pending.reads_in_flight > 0 {
             return;
         }
         if pending.can_complete(context) {
@@ -493,7 +499,7 @@ impl ClientRequests {
 
     fn register_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
-        if std::mem::replace(&mut pending.registered, true) {
+        if std::mem::replace(&mut pending.is_registered, true) {
             return;
         }
         let deadline_ms = pending.deadline_ms;
@@ -515,13 +521,13 @@ impl ClientRequests {
         // ORDER: filter the list of aborted transactions only when all reads have completed. A read in flight
         // could still return records that belong to those transactions.
         pending.outcomes.iter_mut().for_each(FetchOutcome::remove_later_aborted);
-        let batches = pending.gaps(context).filter_map(|(index, partition, is_marker)| {
+        let batches = pending.gap_items(context).filter_map(|(index, partition, is_marker)| {
             Some((index, gap_batch(partition, pending.slice.items[index].offset, is_marker)?))
         });
         for (index, batch) in batches.collect::<Vec<_>>() {
             pending.outcomes[index].records = vec![batch];
         }
-        if pending.registered {
+        if pending.is_registered {
             context.timers.remove(&(pending.deadline_ms, Timer::Fetch(fetch)));
             for item in &pending.slice.items {
                 if let Some(partition) = context.partitions.get_mut(&item.group) {
@@ -534,7 +540,7 @@ impl ClientRequests {
     }
 
     /// Completes a fetch with the available data, because it has timed out or another shard has found enough.
-    pub(crate) fn fetch_due(&mut self, context: &mut ShardContext, fetch: u64) {
+    pub(crate) fn force_complete_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
         pending.is_expedited = true;
         self.try_complete_fetch(context, fetch);
@@ -543,18 +549,18 @@ impl ClientRequests {
     /// Completes every fetch with the available data, because the node is shutting down.
     pub(crate) fn complete_fetches(&mut self, context: &mut ShardContext) {
         let fetches: Vec<u64> = self.fetches.keys().copied().collect();
-        fetches.into_iter().for_each(|fetch| self.fetch_due(context, fetch));
+        fetches.into_iter().for_each(|fetch| self.force_complete_fetch(context, fetch));
     }
 
     pub(crate) fn expedite_fetch(&mut self, context: &mut ShardContext, call: Call) {
         match self.fetch_calls.get(&call) {
-            Some(number) => self.fetch_due(context, *number),
+            Some(number) => self.force_complete_fetch(context, *number),
             None => self.commit_waits.expedite(call),
         }
     }
 
     /// Reads the items of these Raft groups again, in request order. `groups` is sorted.
-    fn read_again(&mut self, context: &mut ShardContext, fetch: u64, groups: &[RaftGroupId]) {
+    fn reread_partitions(&mut self, context: &mut ShardContext, fetch: u64, groups: &[RaftGroupId]) {
         let Some(pending) = self.fetches.get(&fetch) else { return };
         let items = pending.slice.items.iter().enumerate();
         let indexes = items.filter(|(_, item)| groups.binary_search(&item.group).is_ok());
@@ -575,24 +581,28 @@ impl ClientRequests {
         bytes: usize,
     ) -> usize {
         let Some(pending) = self.fetches.get(&fetch) else { return bytes };
-        let others = bytes - pending.outcomes[index].bytes();
+        let other_items_bytes = bytes - pending.outcomes[index].bytes();
         let mut item = pending.slice.items[index];
         let max_bytes =
-            (pending.slice.max_bytes as usize).saturating_sub(others).min(item.max_bytes as usize);
-        let reading = Reading { isolation: pending.slice.isolation, max_bytes, at_least_one: others == 0 };
-        let source = self.read_visible(context, &mut item, &reading, pending.rack.as_deref());
+            (pending.slice.max_bytes as usize).saturating_sub(other_items_bytes).min(item.max_bytes as usize);
+        let params = ReadParams {
+            isolation: pending.slice.isolation,
+            max_bytes,
+            at_least_one: other_items_bytes == 0,
+        };
+        let source = self.read_visible(context, &mut item, &params, pending.rack.as_deref());
         if let Some(pending) = self.fetches.get_mut(&fetch)
             && std::mem::replace(&mut pending.slice.items[index], item).offset != item.offset
         {
-            pending.skipped.insert(index);
+            pending.advanced_items.insert(index);
         }
         match source {
             Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => {
-                let bytes = others + outcome.bytes();
+                let bytes = other_items_bytes + outcome.bytes();
                 if let Some(pending) = self.fetches.get_mut(&fetch) {
                     pending.outcomes[index] = outcome;
                 }
-                self.count_found(context, fetch, index, None);
+                self.update_available_bytes(context, fetch, index, None);
                 bytes
             }
             Source::Files { outcome, from, below } => {
@@ -600,12 +610,12 @@ impl ClientRequests {
                     pending.outcomes[index] = outcome;
                 }
                 let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
-                let (group, at_least_one) = (item.group, others == 0);
+                let (group, at_least_one) = (item.group, other_items_bytes == 0);
                 self.start_read(
                     context,
                     FileRead { fetch, item: index, group, from, below, max_bytes, at_least_one },
                 );
-                others + max_bytes
+                other_items_bytes + max_bytes
             }
         }
     }
@@ -615,17 +625,17 @@ impl ClientRequests {
 /// of the first partition with records is always kept (KIP-74).
 pub fn trim(outcomes: &mut [FetchOutcome], max_bytes: usize) {
     let mut budget = max_bytes;
-    let mut first = true;
+    let mut is_response_empty = true;
     for outcome in outcomes {
         let bytes = outcome.bytes();
         if bytes <= budget {
             budget -= bytes;
-        } else if first {
+        } else if is_response_empty {
             outcome.records.truncate(1);
             budget = budget.saturating_sub(outcome.bytes());
         } else {
             outcome.records = Vec::<Bytes>::new();
         }
-        first &= outcome.records.is_empty();
+        is_response_empty &= outcome.records.is_empty();
     }
 }

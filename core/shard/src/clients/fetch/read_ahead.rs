@@ -59,9 +59,10 @@ impl ReadAheads {
         // cut short too.
         let is_full = read.data.len() * 2 > max_bytes;
         let is_backlog = read.left_bytes.min(read.data.len() as u64) >= context.limits.read_ahead_from_bytes;
-        let by_memory = context.limits.fetch_bytes_max / MEMORY_DIVISOR / FILE_READ_BYTES_MAX as u64;
-        let count_max = (NODE_READS_MAX / usize::from(context.shard_count)).min(by_memory as usize).max(1);
-        if !is_full || !is_backlog || self.0.len() >= count_max || !context.serves() {
+        let memory_count_max = context.limits.fetch_bytes_max / MEMORY_DIVISOR / FILE_READ_BYTES_MAX as u64;
+        let count_max =
+            (NODE_READS_MAX / usize::from(context.shard_count)).min(memory_count_max as usize).max(1);
+        if !is_full || !is_backlog || self.0.len() >= count_max || !context.is_serving() {
             return;
         }
         let (group, from) = (item.group, read.next_offset);
@@ -78,18 +79,18 @@ impl ReadAheads {
 
     /// Claims a matching read-ahead for `read`. Returns whether there is one.
     pub(super) fn claim(&mut self, read: FileRead) -> bool {
-        let is_match = |ahead: &&mut ReadAhead| {
-            (ahead.group, ahead.from) == (read.group, read.from) && ahead.claimed_by.is_none()
+        let is_match = |read_ahead: &&mut ReadAhead| {
+            (read_ahead.group, read_ahead.from) == (read.group, read.from) && read_ahead.claimed_by.is_none()
         };
-        self.0.iter_mut().find(is_match).map(|ahead| ahead.claimed_by = Some(read)).is_some()
+        self.0.iter_mut().find(is_match).map(|read_ahead| read_ahead.claimed_by = Some(read)).is_some()
     }
 
     /// Drops the reads that have waited too long for a fetch.
     fn expire(&mut self, now_ms: u64) {
-        self.0.retain(|ahead| {
-            ahead.outcome.is_none()
-                || ahead.claimed_by.is_some()
-                || now_ms < ahead.started_ms + UNCLAIMED_TTL_MS
+        self.0.retain(|read_ahead| {
+            read_ahead.outcome.is_none()
+                || read_ahead.claimed_by.is_some()
+                || now_ms < read_ahead.started_ms + UNCLAIMED_TTL_MS
         });
     }
 
@@ -105,8 +106,9 @@ impl ClientRequests {
     /// Handles a completed read-ahead.
     pub(crate) fn read_ahead_done(&mut self, number: u64, done: FileDone) {
         let FileDone::Read(result) = done else { return };
-        if let Some(ahead) = self.read_aheads.0.iter_mut().find(|ahead| ahead.number == number) {
-            ahead.outcome = Some(result.ok());
+        if let Some(read_ahead) = self.read_aheads.0.iter_mut().find(|read_ahead| read_ahead.number == number)
+        {
+            read_ahead.outcome = Some(result.ok());
         }
     }
 
@@ -118,16 +120,17 @@ impl ClientRequests {
     /// Gives the fetches the batches that were read ahead for them. Called in every step of the shard.
     pub(crate) fn deliver_read_aheads(&mut self, context: &mut ShardContext) {
         self.read_aheads.expire(context.now.mono_ms);
-        while let Some((wanted, segment, read)) = self.read_aheads.take_due() {
-            let present = context.partitions.get(&wanted.group).and_then(|p| p.files.segment_id(wanted.from));
+        while let Some((fetch_read, segment, read)) = self.read_aheads.take_due() {
+            let current_segment =
+                context.partitions.get(&fetch_read.group).and_then(|p| p.files.segment_id(fetch_read.from));
             let fits = |read: &ReadBatches| {
-                (present == segment || is_planted(Bug::AheadOfOldSegment))
-                    && (1..=wanted.max_bytes).contains(&read.data.len())
-                    && read.next_offset <= wanted.below
+                (current_segment == segment || is_planted(Bug::AheadOfOldSegment))
+                    && (1..=fetch_read.max_bytes).contains(&read.data.len())
+                    && read.next_offset <= fetch_read.below
             };
             let read = read.filter(fits);
             context.metrics.read_ahead_bytes.add(read.as_ref().map_or(0, |read| read.data.len() as u64));
-            self.on_item_read(context, wanted.fetch, wanted.item, read.map(Ok));
+            self.on_item_read(context, fetch_read.fetch, fetch_read.item, read.map(Ok));
         }
     }
 }

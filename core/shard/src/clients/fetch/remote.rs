@@ -10,12 +10,12 @@ use chronik_wal::types::KafkaOffset;
 
 use crate::context::ShardContext;
 use crate::message::{FetchItem, FetchOutcome, FetchSlice, Isolation};
-use crate::partition::read::Reading;
+use crate::partition::read::ReadParams;
 use crate::remote::{RemoteBatches, Unavailable};
 
 /// Returns how long a fetch may wait. If it asks for any record at all and a partition is in the store, it
 /// waits for at least `remote.fetch.max.wait.ms`, so that a client with a short timeout does not spin.
-pub(super) fn wait_ms(context: &ShardContext, slice: &FetchSlice) -> u64 {
+pub(super) fn effective_max_wait_ms(context: &ShardContext, slice: &FetchSlice) -> u64 {
     let (requested_ms, remote_ms) = (u64::from(slice.max_wait_ms), context.config.remote_fetch_max_wait_ms);
     let is_remote =
         |item: &FetchItem| context.partitions.get(&item.group).is_some_and(|p| p.is_remote(item.offset));
@@ -37,18 +37,18 @@ pub(super) fn wait_ms(context: &ShardContext, slice: &FetchSlice) -> u64 {
 pub(super) fn read_remote(
     context: &mut ShardContext,
     item: &FetchItem,
-    reading: &Reading,
+    params: &ReadParams,
     below: KafkaOffset,
     outcome: &mut FetchOutcome,
 ) -> Option<KafkaOffset> {
-    match context.read_remote(item.group, item.offset, below, reading.max_bytes, reading.at_least_one) {
+    match context.read_remote(item.group, item.offset, below, params.max_bytes, params.at_least_one) {
         Ok(RemoteBatches { data, next, aborted }) => {
             let data = empty::visible(data, item.offset);
             if data.is_empty() {
                 return Some(next).filter(|next| *next > item.offset);
             }
             outcome.records = vec![data];
-            if reading.isolation == Isolation::ReadCommitted {
+            if params.isolation == Isolation::ReadCommitted {
                 outcome.aborted = aborted;
             }
         }

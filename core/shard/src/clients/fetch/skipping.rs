@@ -20,7 +20,7 @@ use crate::partition::Partition;
 
 /// Removes the hidden batches from `batches`, in which each element is one batch. If all were removed,
 /// returns the offset that follows the last one.
-pub(super) fn hide_empty(batches: &mut Vec<Bytes>, from: KafkaOffset) -> Option<KafkaOffset> {
+pub(super) fn remove_empty_batches(batches: &mut Vec<Bytes>, from: KafkaOffset) -> Option<KafkaOffset> {
     let mut next = None;
     batches.retain(|batch| {
         let hidden = peek(batch).ok().filter(|info| empty::is_hidden(info, batch, from));
@@ -46,7 +46,7 @@ pub(super) const MARKER_BYTES: u64 = 78;
 ///
 /// kafka-go, which uses Fetch versions below 11, returns markers to the application as records. These versions
 /// therefore get none for a gap that compaction may have made.
-pub(super) fn gets_marker(
+pub(super) fn needs_gap_marker(
     partition: &Partition,
     end: KafkaOffset,
     isolation: Isolation,

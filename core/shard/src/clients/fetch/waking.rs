@@ -15,7 +15,7 @@ use crate::partition::Partition;
 
 impl ClientRequests {
     /// Registers a fetch's consumer with the partitions that it has just read.
-    pub(super) fn watch(&mut self, context: &mut ShardContext, slice: &FetchSlice) {
+    pub(super) fn register_watcher(&mut self, context: &mut ShardContext, slice: &FetchSlice) {
         let Some(marks) = slice.marks() else { return };
         let mut woken = Vec::new();
         for item in &slice.items {
@@ -46,18 +46,18 @@ impl ClientRequests {
         }
         self.wake_watchers(context, woken);
         for (fetch, groups) in waiting {
-            self.read_again(context, fetch, &groups);
+            self.reread_partitions(context, fetch, &groups);
             self.try_complete_fetch(context, fetch);
         }
     }
 
     /// Handles a partition that was removed from this shard.
-    pub(crate) fn partition_removed(&mut self, context: &mut ShardContext, partition: &mut Partition) {
+    pub(crate) fn on_partition_removed(&mut self, context: &mut ShardContext, partition: &mut Partition) {
         let mut woken = Vec::new();
         partition.watchers.mark(partition.group, &mut woken);
         self.wake_watchers(context, woken);
         for fetch in std::mem::take(&mut partition.fetch_waiters) {
-            self.read_again(context, fetch, &[partition.group]);
+            self.reread_partitions(context, fetch, &[partition.group]);
             self.try_complete_fetch(context, fetch);
         }
     }
@@ -69,7 +69,7 @@ impl ClientRequests {
             } else {
                 // Id 0 means that no caller waits for a reply.
                 let (call, request) = (Call { origin: context.id, id: 0 }, Request::FetchNow { fetch });
-                context.out.messages.push((fetch.origin, Event::Request { call, request }));
+                context.outputs.messages.push((fetch.origin, Event::Request { call, request }));
             }
         }
     }

@@ -51,8 +51,8 @@ pub struct FetchWatch {
 impl FetchWatch {
     /// Returns the shared state for the parts of the next fetch.
     #[must_use]
-    pub fn share(&self) -> SharedFetch {
-        SharedFetch::watched(self.marks.clone())
+    pub fn new_shared_fetch(&self) -> SharedFetch {
+        SharedFetch::with_marks(self.marks.clone())
     }
 
     /// Returns the number of partitions that were ever read.
@@ -61,7 +61,7 @@ impl FetchWatch {
         self.partitions.len()
     }
 
-    /// Drops the summaries of the marked partitions, and returns the tags that [`Self::idle`] gave them. Every
+    /// Drops the summaries of the marked partitions, and returns the tags that [`Self::cached_empty_outcome`] gave them. Every
     /// fetch must begin with this.
     pub fn take_changed(&mut self) -> Vec<u64> {
         let mut tags = Vec::new();
@@ -74,7 +74,12 @@ impl FetchWatch {
     }
 
     /// Returns the outcome of an item if the summary shows that there is nothing to read.
-    pub fn idle(&mut self, item: &FetchItem, isolation: Isolation, tag: u64) -> Option<FetchOutcome> {
+    pub fn cached_empty_outcome(
+        &mut self,
+        item: &FetchItem,
+        isolation: Isolation,
+        tag: u64,
+    ) -> Option<FetchOutcome> {
         let Some(State::Known(summary)) = self.partitions.get_mut(&item.group) else { return None };
         let Summary { item: accepted, high_watermark, last_stable_offset, log_start_offset, .. } = *summary;
         let end = match isolation {
@@ -98,7 +103,7 @@ impl FetchWatch {
         })
     }
 
-    /// Records that a partition is being read with the state from [`Self::share`].
+    /// Records that a partition is being read with the state from [`Self::new_shared_fetch`].
     pub fn begin_read(&mut self, group: RaftGroupId) {
         self.partitions.insert(group, State::Reading);
     }
@@ -107,8 +112,8 @@ impl FetchWatch {
     pub fn end_read(&mut self, item: FetchItem, outcome: &FetchOutcome) {
         let FetchOutcome { high_watermark, last_stable_offset, log_start_offset, .. } = *outcome;
         // A follower that names the leader decides at each fetch whether it still serves the client.
-        let is_ordinary = !outcome.is_urgent() && outcome.leader.is_none() && item.offset <= high_watermark;
-        if let Some(state @ State::Reading) = self.partitions.get_mut(&item.group).filter(|_| is_ordinary) {
+        let is_cacheable = !outcome.is_urgent() && outcome.leader.is_none() && item.offset <= high_watermark;
+        if let Some(state @ State::Reading) = self.partitions.get_mut(&item.group).filter(|_| is_cacheable) {
             *state = State::Known(Summary {
                 item,
                 high_watermark,
@@ -149,7 +154,9 @@ mod tests {
         watch.begin_read(GROUP);
         watch.end_read(item(0), &outcome());
         let mut idle_offsets = |isolation| {
-            (0..12).filter(|offset| watch.idle(&item(*offset), isolation, 0).is_some()).collect::<Vec<_>>()
+            (0..12)
+                .filter(|offset| watch.cached_empty_outcome(&item(*offset), isolation, 0).is_some())
+                .collect::<Vec<_>>()
         };
         assert_eq!(idle_offsets(Isolation::ReadUncommitted), [9]);
         assert_eq!(idle_offsets(Isolation::ReadCommitted), [5, 6, 7, 8, 9]);
@@ -158,7 +165,7 @@ mod tests {
             FetchItem { current_epoch: epoch, ..item(9) },
             FetchItem { last_fetched_epoch: epoch, ..item(9) },
         ] {
-            assert!(watch.idle(&other, Isolation::ReadUncommitted, 0).is_none());
+            assert!(watch.cached_empty_outcome(&other, Isolation::ReadUncommitted, 0).is_none());
         }
     }
 
@@ -174,7 +181,7 @@ mod tests {
             }
             watch.end_read(item(9), &outcome());
             watch.take_changed();
-            assert!(watch.idle(&item(9), Isolation::ReadUncommitted, 0).is_none());
+            assert!(watch.cached_empty_outcome(&item(9), Isolation::ReadUncommitted, 0).is_none());
         }
     }
 }

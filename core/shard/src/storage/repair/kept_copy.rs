@@ -12,7 +12,7 @@ use chronik_net_codec::peer_protocol::REPLICA_VERIFICATION_FROM;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use super::wire::RepairMessage;
-use super::{RESPONSE_MS, SOURCE_READS_MAX, send};
+use super::{RESPONSE_TIMEOUT_MS, SOURCE_READS_MAX, send_repair_message};
 use crate::context::ShardContext;
 use crate::storage::Storage;
 
@@ -23,7 +23,7 @@ const IN_FLIGHT_MAX: usize = 4;
 const RETRY_MS: u64 = 1_000;
 
 #[derive(Debug)]
-struct Check {
+struct KeptCopyCheck {
     replica: Replica,
     /// The offsets that remain to be verified.
     next: KafkaOffset,
@@ -34,7 +34,7 @@ struct Check {
 
 /// The checks of the partitions that a shard leads.
 #[derive(Debug, Default)]
-pub(crate) struct KeptCopyChecks(BTreeMap<RaftGroupId, Check>);
+pub(crate) struct KeptCopyChecks(BTreeMap<RaftGroupId, KeptCopyCheck>);
 
 impl KeptCopyChecks {
     pub(crate) fn forget(&mut self, group: RaftGroupId) {
@@ -43,8 +43,8 @@ impl KeptCopyChecks {
 }
 
 impl ShardContext {
-    /// Returns whether one of the `kept` replicas has been verified. If not, starts or continues its check.
-    pub(crate) fn verify_kept_copy(&mut self, group: RaftGroupId, kept: &[Replica]) -> bool {
+    /// Returns whether one of the `retained_replicas` replicas has been verified. If not, starts or continues its check.
+    pub(crate) fn verify_kept_copy(&mut self, group: RaftGroupId, retained_replicas: &[Replica]) -> bool {
         let Some(end) = self.partitions.get(&group).map(|partition| partition.high_watermark) else {
             return false;
         };
@@ -55,16 +55,16 @@ impl ShardContext {
             replica.node == self.node
                 || is_ready
                     && self.reachable_node(group, replica.peer).is_some()
-                    && !self.is_older_than(replica.node, REPLICA_VERIFICATION_FROM)
+                    && !self.has_protocol_version_below(replica.node, REPLICA_VERIFICATION_FROM)
         };
-        let usable = kept.iter().copied().filter(is_usable);
+        let usable = retained_replicas.iter().copied().filter(is_usable);
         let best = usable.min_by_key(|replica| (Some(*replica) != current, replica.node != self.node));
         let Some(replica) = best else { return false };
         let (checks, now_ms) = (&mut self.kept_copy_checks.0, self.now.mono_ms);
         if current != Some(replica) {
             checks.insert(
                 group,
-                Check { replica, next: KafkaOffset(0), end, is_in_flight: false, retry_at_ms: 0 },
+                KeptCopyCheck { replica, next: KafkaOffset(0), end, is_in_flight: false, retry_at_ms: 0 },
             );
         }
         let Some(check) = checks.get(&group) else { return false };
@@ -80,9 +80,9 @@ impl ShardContext {
 
     fn request_next_part(&mut self, group: RaftGroupId) {
         let Some(check) = self.kept_copy_checks.0.get_mut(&group) else { return };
-        (check.is_in_flight, check.retry_at_ms) = (true, self.now.mono_ms + RESPONSE_MS);
+        (check.is_in_flight, check.retry_at_ms) = (true, self.now.mono_ms + RESPONSE_TIMEOUT_MS);
         let (node, from) = (check.replica.node, check.next);
-        send(self, node, group, &RepairMessage::Verify { from });
+        send_repair_message(self, node, group, &RepairMessage::Verify { from });
     }
 
     /// Handles a replica's report that its batches from `from` up to `next` are intact.
@@ -114,8 +114,8 @@ impl Storage {
         group: RaftGroupId,
         from: KafkaOffset,
     ) {
-        if self.repairs.source_reads >= SOURCE_READS_MAX || self.repairs.has_corrupt(group) {
-            return send(context, node, group, &RepairMessage::Verified { from, next: from });
+        if self.repairs.source_reads >= SOURCE_READS_MAX || self.repairs.has_corrupt_segment(group) {
+            return send_repair_message(context, node, group, &RepairMessage::Verified { from, next: from });
         }
         self.repairs.source_reads += 1;
         self.scrub_for_leader(context, node, group, from);
@@ -138,6 +138,6 @@ impl Storage {
             Some(_) => KafkaOffset(progress.next_offset),
             None => from,
         };
-        send(context, node, group, &RepairMessage::Verified { from, next });
+        send_repair_message(context, node, group, &RepairMessage::Verified { from, next });
     }
 }

@@ -31,7 +31,7 @@ use crate::message::PeerMessage;
 use crate::{Job, JobId, JobOwner};
 
 /// Time after which another source is asked.
-const RESPONSE_MS: u64 = 5_000;
+const RESPONSE_TIMEOUT_MS: u64 = 5_000;
 
 /// Delay after every source has failed. It is longer than a source takes to write applied entries to its files.
 const RETRY_MS: u64 = 3_000;
@@ -48,14 +48,14 @@ pub(crate) struct CorruptSegment {
     /// `None` before the first chunk, and while a job has it.
     rebuild: Option<Box<SegmentRebuild>>,
     /// The nodes that have failed to supply the next chunk.
-    tried: BTreeSet<NodeId>,
+    tried_sources: BTreeSet<NodeId>,
     /// The nodes that could not read a chunk either, and so would be no better as leaders.
-    failed: BTreeSet<NodeId>,
+    failed_sources: BTreeSet<NodeId>,
     /// Number of consecutive attempts without progress.
     failures: u32,
     retry_at_ms: u64,
     /// The first offset of the part that is known to contain the corruption.
-    verified_from: KafkaOffset,
+    suspect_from: KafkaOffset,
 }
 
 impl CorruptSegment {
@@ -65,7 +65,7 @@ impl CorruptSegment {
     }
 
     fn postpone(&mut self, now_ms: u64) {
-        self.tried.clear();
+        self.tried_sources.clear();
         (self.failures, self.retry_at_ms) = (self.failures.saturating_add(1), now_ms + RETRY_MS);
     }
 }
@@ -88,19 +88,19 @@ pub(crate) struct Repairs {
     /// The segment that is being replaced.
     replacing: Option<SegmentKey>,
     /// The segment that was repaired last, and the newest job that may have read its old files.
-    repaired: Option<(SegmentKey, JobId)>,
+    last_repaired: Option<(SegmentKey, JobId)>,
     source_reads: usize,
 }
 
 impl Repairs {
-    fn of(&self, group: RaftGroupId) -> impl Iterator<Item = &CorruptSegment> {
+    fn segments_of(&self, group: RaftGroupId) -> impl Iterator<Item = &CorruptSegment> {
         self.segments
             .range((group, KafkaOffset(0))..=(group, KafkaOffset(i64::MAX)))
             .map(|(_, segment)| segment)
     }
 
-    pub(super) fn has_corrupt(&self, group: RaftGroupId) -> bool {
-        self.of(group).next().is_some()
+    pub(super) fn has_corrupt_segment(&self, group: RaftGroupId) -> bool {
+        self.segments_of(group).next().is_some()
     }
 
     pub(super) fn is_writing(&self, group: RaftGroupId) -> bool {
@@ -109,7 +109,7 @@ impl Repairs {
 
     /// Returns whether a node's replica is not known to lack what the local one lacks.
     pub(crate) fn may_be_intact(&self, group: RaftGroupId, node: NodeId) -> bool {
-        self.of(group).any(|segment| !segment.failed.contains(&node))
+        self.segments_of(group).any(|segment| !segment.failed_sources.contains(&node))
     }
 
     /// Returns the chunk in flight, if this response is for it.
@@ -122,7 +122,7 @@ impl Repairs {
     /// Forgets a segment that is gone, or has turned out to be intact.
     pub(super) fn forget(&mut self, context: &mut ShardContext, key: SegmentKey) {
         if let Some(rebuild) = self.segments.remove(&key).and_then(|segment| segment.rebuild) {
-            context.start_job(JobOwner::Deleted, Job::File(rebuild.abandon()));
+            context.start_job(JobOwner::SegmentDeletion, Job::File(rebuild.abandon()));
         }
     }
 
@@ -136,15 +136,15 @@ impl Repairs {
 impl ShardContext {
     /// Tells a leader that the local replica is corrupt.
     pub(crate) fn report_corrupt(&mut self, leader: NodeId, group: RaftGroupId) {
-        if self.nodes_up.contains(&leader) && !self.is_older_than(leader, SELF_REPAIR_FROM) {
-            send(self, leader, group, &RepairMessage::Corrupt);
+        if self.nodes_up.contains(&leader) && !self.has_protocol_version_below(leader, SELF_REPAIR_FROM) {
+            send_repair_message(self, leader, group, &RepairMessage::Corrupt);
         }
     }
 }
 
 impl Storage {
     /// Records the failed read of any job. Returns the partition if one of its segments is corrupt.
-    pub(crate) fn read_failed(
+    pub(crate) fn on_read_failed(
         &mut self,
         context: &ShardContext,
         job: JobId,
@@ -160,13 +160,13 @@ impl Storage {
         let (partition, bounds) =
             partitions.find_map(|partition| Some((partition, partition.files.segment_of_file(path)?)))?;
         let key = (partition.group, bounds.base_offset);
-        if self.repairs.repaired.is_some_and(|(repaired, newest)| repaired == key && job <= newest) {
+        if self.repairs.last_repaired.is_some_and(|(repaired, newest)| repaired == key && job <= newest) {
             return None;
         }
         self.repairs.segments.entry(key).or_insert_with(|| {
             context.metrics.corrupt_segments.add(1);
             tracing::error!(topic = &*partition.name.topic, partition = partition.name.index, %error, "reading a segment failed; it is repaired automatically if another replica has the records");
-            CorruptSegment { id: bounds.id, rebuild: None, tried: BTreeSet::new(), failed: BTreeSet::new(), failures: 0, retry_at_ms: 0, verified_from: key.1 }
+            CorruptSegment { id: bounds.id, rebuild: None, tried_sources: BTreeSet::new(), failed_sources: BTreeSet::new(), failures: 0, retry_at_ms: 0, suspect_from: key.1 }
         });
         Some(partition.group)
     }
@@ -175,7 +175,7 @@ impl Storage {
     pub(crate) fn announce_corruption(&self, context: &mut ShardContext) {
         let groups = self.repairs.segments.keys().map(|key| key.0).chain(context.lost_files.keys().copied());
         for group in groups.collect::<BTreeSet<_>>() {
-            let preferred = context.placement(group).and_then(|view| Some(view.target().first()?.node));
+            let preferred = context.partition_view(group).and_then(|view| Some(view.target().first()?.node));
             if let Some(leader) = context.leader_hint(group).filter(|_| preferred == Some(context.node)) {
                 context.report_corrupt(leader.node, group);
             }
@@ -186,7 +186,7 @@ impl Storage {
     pub(crate) fn advance_repairs(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         self.repairs.chunk.take_if(|chunk| chunk.deadline_ms.is_some_and(|at_ms| at_ms <= now_ms));
-        if self.repairs.chunk.is_some() || self.repairs.replacing.is_some() || !context.serves() {
+        if self.repairs.chunk.is_some() || self.repairs.replacing.is_some() || !context.is_serving() {
             return;
         }
         let Some((&key, segment)) =
@@ -202,11 +202,12 @@ impl Storage {
             return self.repairs.forget(context, key);
         };
         // A mapping would hide a file that an operator has put back.
-        if let Some(partition) = partition.filter(|_| segment.is_stuck() && segment.tried.is_empty()) {
+        if let Some(partition) = partition.filter(|_| segment.is_stuck() && segment.tried_sources.is_empty())
+        {
             partition.files.reopen(key.1);
             // DeleteRecords may have passed the corrupt batches.
-            if partition.log_start > segment.verified_from {
-                segment.verified_from = partition.log_start;
+            if partition.log_start > segment.suspect_from {
+                segment.suspect_from = partition.log_start;
                 return self.scrub_up_to(context, key.0, bounds.next_offset);
             }
         }
@@ -270,22 +271,28 @@ impl Storage {
         let reachable =
             partition.members.iter().filter_map(|member| context.reachable_node(group, member.peer));
         let others = reachable.filter(|node| {
-            !context.is_older_than(*node, SELF_REPAIR_FROM) && !context.fitness.silent.contains(node)
+            !context.has_protocol_version_below(*node, SELF_REPAIR_FROM)
+                && !context.fitness.silent_nodes.contains(node)
         });
-        let untried = others.chain([context.node]).filter(|node| !segment.tried.contains(node));
+        let untried = others.chain([context.node]).filter(|node| !segment.tried_sources.contains(node));
         let Some(source) = untried.min_by_key(|node| {
-            (*node == context.node, context.fitness.of(*node).impairment, segment.failed.contains(node))
+            (
+                *node == context.node,
+                context.fitness.of(*node).impairment,
+                segment.failed_sources.contains(node),
+            )
         }) else {
             return segment.postpone(now_ms);
         };
-        segment.tried.insert(source);
-        self.repairs.chunk = Some(Chunk { key, id, source, from, deadline_ms: Some(now_ms + RESPONSE_MS) });
+        segment.tried_sources.insert(source);
+        self.repairs.chunk =
+            Some(Chunk { key, id, source, from, deadline_ms: Some(now_ms + RESPONSE_TIMEOUT_MS) });
         let compacted_to = if source == context.node { KafkaOffset(0) } else { compacted_to };
-        send(context, source, group, &RepairMessage::Request { id, from, compacted_to });
+        send_repair_message(context, source, group, &RepairMessage::Request { id, from, compacted_to });
     }
 
     /// Handles a message from any replica, including this one.
-    pub(crate) fn repair_message(
+    pub(crate) fn on_repair_message(
         &mut self,
         context: &mut ShardContext,
         node: NodeId,
@@ -306,7 +313,7 @@ impl Storage {
                         self.repairs.source_reads += 1;
                         context.start_job(JobOwner::RepairSource { group, node, id }, Job::File(job));
                     }
-                    None => send(context, node, group, &RepairMessage::Declined { id }),
+                    None => send_repair_message(context, node, group, &RepairMessage::Declined { id }),
                 }
             }
             Some(RepairMessage::Corrupt) => {
@@ -335,7 +342,7 @@ impl Storage {
     }
 
     /// Sends the entries that were read for a repair.
-    pub(crate) fn repair_source_read(
+    pub(crate) fn on_repair_source_read(
         &mut self,
         context: &mut ShardContext,
         node: NodeId,
@@ -349,7 +356,12 @@ impl Storage {
             .into_iter()
             .flatten()
             .map(|entry| if entry.kind == EntryKind::Batch { entry.data } else { Bytes::new() });
-        send(context, node, group, &RepairMessage::Response { id, batches: batches.collect() });
+        send_repair_message(
+            context,
+            node,
+            group,
+            &RepairMessage::Response { id, batches: batches.collect() },
+        );
     }
 
     pub(super) fn on_chunk_written(
@@ -362,29 +374,29 @@ impl Storage {
         match (self.repairs.segments.get_mut(&key), result) {
             (Some(segment), Ok(())) => {
                 if rebuild.next_index() == Some(from) {
-                    segment.failed.insert(source);
+                    segment.failed_sources.insert(source);
                 } else {
-                    (segment.tried, segment.failures) = (BTreeSet::new(), 0);
+                    (segment.tried_sources, segment.failures) = (BTreeSet::new(), 0);
                 }
                 segment.rebuild = Some(rebuild);
                 return;
             }
             (Some(segment), Err(error)) => {
-                if context.files_lost(key.0, &error).is_none() {
+                if context.try_begin_replacement(key.0, &error).is_none() {
                     tracing::warn!(%error, "cannot write the repaired copy of a segment; retrying in a minute");
                 }
-                (segment.tried, segment.failures, segment.retry_at_ms) =
+                (segment.tried_sources, segment.failures, segment.retry_at_ms) =
                     (BTreeSet::new(), u32::MAX, context.now.mono_ms + 60_000);
             }
             (None, _) => {}
         }
-        context.start_job(JobOwner::Deleted, Job::File(rebuild.abandon()));
+        context.start_job(JobOwner::SegmentDeletion, Job::File(rebuild.abandon()));
         self.delete_unused_files(context, key.0);
     }
 
     fn replace_segment(&mut self, context: &mut ShardContext, key: SegmentKey) {
         let group = key.0;
-        if self.may_start(context, group)
+        if self.may_start_file_job(context, group)
             && !self.deletions.blocks_writes(group)
             && let Some(partition) = context.partitions.get_mut(&group)
             && let Some(rebuild) =
@@ -395,7 +407,7 @@ impl Storage {
                     self.repairs.replacing = Some(key);
                     self.start_file_job(context, group, job);
                 }
-                Err(discard) => context.start_job(JobOwner::Deleted, Job::File(*discard)),
+                Err(discard) => context.start_job(JobOwner::SegmentDeletion, Job::File(*discard)),
             }
         }
     }
@@ -404,7 +416,7 @@ impl Storage {
     pub(super) fn finish_repair(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(key) = self.repairs.replacing.take_if(|key| key.0 == group) else { return };
         self.repairs.segments.remove(&key);
-        self.repairs.repaired = Some((key, JobId(context.next_number)));
+        self.repairs.last_repaired = Some((key, JobId(context.next_number)));
         self.resume_compaction(context, group);
         context.metrics.repaired_segments.add(1);
         if let Some(partition) = context.partitions.get(&group) {
@@ -432,11 +444,16 @@ fn fall_back_on_store(context: &mut ShardContext, group: RaftGroupId, bounds: &S
     }
     if let Some(tiered) = partition.tiered.as_mut().filter(|tiered| bounds.next_offset <= tiered.list.end()) {
         tiered.unrepairable_below = tiered.unrepairable_below.max(bounds.next_offset);
-        context.changed.touched.insert(group);
+        context.step_changes.fetch_wakeups.insert(group);
     }
     false
 }
 
-fn send(context: &mut ShardContext, node: NodeId, group: RaftGroupId, message: &RepairMessage) {
+fn send_repair_message(
+    context: &mut ShardContext,
+    node: NodeId,
+    group: RaftGroupId,
+    message: &RepairMessage,
+) {
     context.send_to_node(node, PeerMessage::Repair { group, body: message.encode() });
 }

@@ -36,7 +36,7 @@ use chronik_wal::tiered::{Backup, StoreRequest, layout};
 use kafka_protocol::ResponseError;
 
 use self::plan::{GroupPlan, Plan};
-use self::source::Source;
+use self::source::ClusterBackup;
 use super::bucket::{Bucket, store_of};
 use super::workers;
 use crate::config::cli::{ClusterArgs, RestoreArgs};
@@ -58,17 +58,21 @@ const STEP_TIMEOUT_MS: i32 = 30_000;
 pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, Failure> {
     let access = access::of(&cluster.client)?;
     let mut brokers = Brokers::new(access.clone());
-    let (mut stores, started) = (StoreView::read(&mut brokers, Some(&[]))?, Deadline::after(IDENTITY_WAIT));
-    while !store_of(&stores)?.is_identified && stores.warnings().is_empty() && started.pause() {
-        stores = StoreView::read(&mut brokers, Some(&[]))?;
+    let (mut store_view, identity_deadline) =
+        (StoreView::read(&mut brokers, Some(&[]))?, Deadline::after(IDENTITY_WAIT));
+    while !store_of(&store_view)?.is_identified
+        && store_view.warnings().is_empty()
+        && identity_deadline.pause()
+    {
+        store_view = StoreView::read(&mut brokers, Some(&[]))?;
     }
-    if let Some((node, _)) = stores.nodes.iter().find(|(_, store)| store.is_none()) {
+    if let Some((node, _)) = store_view.nodes.iter().find(|(_, store)| store.is_none()) {
         return Err(Failure::Refused(format!(
             "node {node} has no object store: start every node with store.url"
         )));
     }
-    let bucket = Bucket::open(&stores, &args.store)?;
-    let source = Source::find(&bucket, &args.from)?;
+    let bucket = Bucket::open(&store_view, &args.store)?;
+    let source = ClusterBackup::find(&bucket, &args.from)?;
     let view = View::read(&mut brokers.client)?;
     if let Some(other) =
         view.partitions.iter().find(|one| !one.is_internal && source.state.topic(&one.topic).is_none())
@@ -78,11 +82,12 @@ pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, 
             "the cluster is not empty: it has the topic {topic}; restore into a new cluster"
         )));
     }
-    let own = own_backup(&bucket)?;
-    let mut plan = Plan::new(&bucket, source, &own, view.nodes.len(), args.take_over)?;
-    let has_grace = |cluster: &Source| cluster.state.cluster_configs().contains_key(RESTORE_GRACE);
+    let new_cluster = own_backup(&bucket)?;
+    let mut plan = Plan::new(&bucket, source, &new_cluster, view.nodes.len(), args.take_over)?;
+    let has_grace = |cluster: &ClusterBackup| cluster.state.cluster_configs().contains_key(RESTORE_GRACE);
     let grace_ms =
-        if has_grace(&plan.source) && !has_grace(&own) { &plan.source } else { &own }.number(RESTORE_GRACE);
+        if has_grace(&plan.source) && !has_grace(&new_cluster) { &plan.source } else { &new_cluster }
+            .numeric_config(RESTORE_GRACE);
     if args.dry_run {
         return Ok(report::report(&bucket, &plan, args, grace_ms));
     }
@@ -92,9 +97,14 @@ pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, 
     if !has_topics {
         set_restore_time(&bucket, i64::MAX)?;
     }
-    send(&mut brokers, "restoring configs", RestoreItem::settings_of(&plan.source.state), deadline)?;
+    send_restore_items(
+        &mut brokers,
+        "restoring configs",
+        RestoreItem::settings_of(&plan.source.state),
+        deadline,
+    )?;
     let topics = plan.topics.iter().map(|topic| RestoreItem::Topic(topic.item.clone())).collect();
-    send(&mut brokers, "creating topics", topics, deadline)?;
+    send_restore_items(&mut brokers, "creating topics", topics, deadline)?;
     // ORDER: after the topics, so that the old cluster stays untouched if this one rejects them.
     if args.take_over {
         for cluster in plan.source.successors.iter().rev().chain([&plan.source.cluster_id]) {
@@ -106,12 +116,14 @@ pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, 
         "committing the offsets of groups",
         &plan.groups,
         || Brokers::new(access.clone()),
-        |brokers, group| Ok(commit(brokers, group).unwrap_or_else(|failure| Some(failure.to_string()))),
+        |brokers, group| {
+            Ok(commit_offsets(brokers, group).unwrap_or_else(|failure| Some(failure.to_string())))
+        },
     )?;
     plan.groups.iter_mut().zip(rejections).for_each(|(group, rejection)| group.rejection = rejection);
     // No client of a secured cluster works without its user, so one partition must not hold the users up.
     let served = wait_until_served(&mut brokers, &plan, deadline);
-    send(
+    send_restore_items(
         &mut brokers,
         "restoring users, quotas and ACLs",
         RestoreItem::security_of(&plan.source.state),
@@ -123,11 +135,11 @@ pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, 
 }
 
 /// Reads the new cluster's own backup, which has its defaults.
-fn own_backup(bucket: &Bucket) -> Result<Source, Failure> {
+fn own_backup(bucket: &Bucket) -> Result<ClusterBackup, Failure> {
     let deadline = Deadline::after(IDENTITY_WAIT);
     loop {
-        if let Some(own) = Source::read(bucket, &bucket.cluster.cluster_id)? {
-            return Ok(own);
+        if let Some(new_cluster) = ClusterBackup::read(bucket, &bucket.cluster.cluster_id)? {
+            return Ok(new_cluster);
         }
         if !deadline.pause() {
             return Err(bucket.failure("the new cluster cannot upload to it; `cluster health` says why"));
@@ -142,7 +154,7 @@ fn set_restore_time(bucket: &Bucket, wall_ms: i64) -> Result<(), Failure> {
 }
 
 /// Sends items to the active controller, in steps.
-fn send(
+fn send_restore_items(
     brokers: &mut Brokers,
     activity: &str,
     items: Vec<RestoreItem>,
@@ -179,13 +191,17 @@ fn send(
 }
 
 /// Commits a group's offsets, except those that it has committed here. Returns the coordinator's refusal.
-fn commit(brokers: &mut Brokers, group: &GroupPlan) -> Result<Option<String>, Failure> {
+fn commit_offsets(brokers: &mut Brokers, group: &GroupPlan) -> Result<Option<String>, Failure> {
     let mut coordinator = Coordinator::new(&group.id);
-    let known: BTreeSet<_> =
+    let committed_partitions: BTreeSet<_> =
         coordinator.committed(brokers)?.into_iter().map(|(partition, _)| partition).collect();
-    let new: Vec<_> =
-        group.offsets.iter().filter(|(partition, ..)| !known.contains(partition)).cloned().collect();
-    for offsets in new.chunks(COMMIT_OFFSETS_MAX) {
+    let missing_offsets: Vec<_> = group
+        .offsets
+        .iter()
+        .filter(|(partition, ..)| !committed_partitions.contains(partition))
+        .cloned()
+        .collect();
+    for offsets in missing_offsets.chunks(COMMIT_OFFSETS_MAX) {
         match coordinator.commit_with_metadata(brokers, (&StrBytes::default(), -1), offsets)? {
             None => {}
             Some(ResponseError::UnknownMemberId) => {
@@ -199,7 +215,7 @@ fn commit(brokers: &mut Brokers, group: &GroupPlan) -> Result<Option<String>, Fa
 
 /// Waits until every partition has a leader that serves it.
 fn wait_until_served(brokers: &mut Brokers, plan: &Plan, deadline: Deadline) -> Result<(), Failure> {
-    let count = plan.topics.iter().map(|topic| topic.points.len()).sum();
+    let count = plan.topics.iter().map(|topic| topic.restore_points.len()).sum();
     let bar = workers::progress_bar("waiting for the partitions", count);
     loop {
         let view = StoreView::read(brokers, None)?;

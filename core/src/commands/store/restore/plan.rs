@@ -7,7 +7,7 @@ use chronik_core_cli::cluster::Failure;
 use chronik_wal::tiered::{Audit, Directory, Listing, ObjectList, RestorePoint};
 use chronik_wal::types::{KafkaOffset, Term};
 
-use super::source::{Offsets, Source};
+use super::source::{ClusterBackup, Offsets};
 use super::{defaults, transactions};
 use crate::commands::store::bucket::{Bucket, PartitionDirectory};
 use crate::commands::store::workers;
@@ -27,7 +27,7 @@ const METADATA_LAG_MS: i64 = 10_000;
 
 /// Where a topic's records come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum TopicKind {
     Tiered,
     Compacted,
     /// The records were only on the disks.
@@ -36,12 +36,12 @@ pub(super) enum Kind {
 
 pub(super) struct TopicPlan {
     pub(super) item: TopicToRestore,
-    pub(super) kind: Kind,
-    pub(super) points: Vec<RestorePoint>,
+    pub(super) kind: TopicKind,
+    pub(super) restore_points: Vec<RestorePoint>,
     /// The replication factor in the lost cluster.
-    pub(super) replicas_before: usize,
+    pub(super) old_replication_factor: usize,
     /// The lost cluster's defaults that have become overrides of the topic.
-    pub(super) kept_defaults: ConfigMap,
+    pub(super) inherited_defaults: ConfigMap,
     /// The effective `retention.ms`, if records expire by age.
     pub(super) retention_ms: Option<i64>,
 }
@@ -51,7 +51,7 @@ pub(super) struct GroupPlan {
     /// The topic and partition, the offset and its metadata.
     pub(super) offsets: Vec<((String, i32), i64, String)>,
     /// Number of offsets that were beyond the restored end of their partition.
-    pub(super) lowered: usize,
+    pub(super) clamped_offset_count: usize,
     /// Whether the group may have committed offsets in transactions, whose output may not have been uploaded.
     pub(super) is_transactional: bool,
     /// Why the coordinator has rejected the offsets.
@@ -59,7 +59,7 @@ pub(super) struct GroupPlan {
 }
 
 pub(super) struct Plan {
-    pub(super) source: Source,
+    pub(super) source: ClusterBackup,
     /// The topics, sorted by name.
     pub(super) topics: Vec<TopicPlan>,
     pub(super) groups: Vec<GroupPlan>,
@@ -70,20 +70,20 @@ impl Plan {
     /// Plans the restore into the cluster `new`, which has `nodes` nodes.
     pub(super) fn new(
         bucket: &Bucket,
-        mut source: Source,
-        new: &Source,
+        mut source: ClusterBackup,
+        new: &ClusterBackup,
         nodes: usize,
         takes_over: bool,
     ) -> Result<Self, Failure> {
-        let offsets = source.offsets(bucket)?;
+        let offsets = source.read_offsets(bucket)?;
         let state = &source.state;
-        let (lost_defaults, differing) =
-            (defaults::lost_cluster_defaults(&source), defaults::differing(&source, new));
+        let (lost_defaults, differing_defaults) =
+            (defaults::lost_cluster_defaults(&source), defaults::differing_defaults(&source, new));
         let default_policy = lost_defaults.get("cleanup.policy");
         let compacts_by_default =
             default_policy.map_or(bucket.cluster.compacts_by_default, |policy| is_compacting(policy));
         let all = state.topics().values().filter(|topic| !topic.is_internal());
-        let all: Vec<(&Topic, Kind)> =
+        let all: Vec<(&Topic, TopicKind)> =
             all.map(|topic| (&**topic, kind_of(topic, compacts_by_default))).collect();
         let partitions: Vec<_> = all
             .iter()
@@ -91,7 +91,7 @@ impl Plan {
                 (0..).zip(&topic.partitions).map(move |(index, _)| (*topic, *kind, index))
             })
             .collect();
-        let find = |(): &mut (), (topic, kind, index): &(&Topic, Kind, i32)| {
+        let find = |(): &mut (), (topic, kind, index): &(&Topic, TopicKind, i32)| {
             find_point(bucket, &source, topic, *kind, *index)
         };
         let mut found = workers::for_each("reading partitions", &partitions, || (), find)?.into_iter();
@@ -101,7 +101,7 @@ impl Plan {
                 found.by_ref().take(topic.partitions.len()).collect();
             // The objects that an incomplete backup leaves out are the last copy of their keys, so they are
             // never deleted.
-            let takes_over = takes_over && (kind != Kind::Compacted || points.iter().all(is_complete));
+            let takes_over = takes_over && (kind != TopicKind::Compacted || points.iter().all(is_complete));
             let mut origins = state
                 .store()
                 .restored
@@ -116,43 +116,52 @@ impl Plan {
                 below_term: Term(term.0.saturating_add(TERM_INCREASE)),
                 is_owned: takes_over,
             });
-            let mut kept_defaults = differing.clone();
-            kept_defaults.retain(|name, _| {
-                !topic.configs.contains_key(name) && (kind != Kind::Local || !source.defaults.is_empty())
+            let mut inherited_defaults = differing_defaults.clone();
+            inherited_defaults.retain(|name, _| {
+                !topic.configs.contains_key(name) && (kind != TopicKind::Local || !source.defaults.is_empty())
             });
             // A tiered topic ignores a default that compacts, and cannot have such an override.
-            if let Some(policy) = kept_defaults.get_mut("cleanup.policy").filter(|_| kind == Kind::Tiered) {
+            if let Some(policy) =
+                inherited_defaults.get_mut("cleanup.policy").filter(|_| kind == TopicKind::Tiered)
+            {
                 *policy = if policy.contains("delete") { "delete" } else { "" }.to_owned();
             }
             let value = |name: &str| topic.configs.get(name).or(lost_defaults.get(name));
             let expires = value("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
             let retention_ms =
                 value("retention.ms").and_then(|ms| ms.parse().ok()).filter(|ms| expires && *ms >= 0);
-            let replicas_before =
+            let old_replication_factor =
                 topic.partitions.iter().map(|partition| partition.target().len()).max().unwrap_or(1);
             let item = TopicToRestore {
                 id: topic.id,
                 name: topic.name.to_string(),
-                configs: (*topic.configs).clone().into_iter().chain(kept_defaults.clone()).collect(),
-                replicas: replicas_before.min(nodes),
+                configs: (*topic.configs).clone().into_iter().chain(inherited_defaults.clone()).collect(),
+                replicas: old_replication_factor.min(nodes),
                 state: RestoredTopic { origins, partitions: starts },
             };
-            topics.push(TopicPlan { item, kind, points, replicas_before, kept_defaults, retention_ms });
+            topics.push(TopicPlan {
+                item,
+                kind,
+                restore_points: points,
+                old_replication_factor,
+                inherited_defaults,
+                retention_ms,
+            });
         }
         Ok(Self { groups: groups(&offsets, &topics), offsets_wall_ms: offsets.wall_ms, topics, source })
     }
 }
 
-fn kind_of(topic: &Topic, compacts_by_default: bool) -> Kind {
+fn kind_of(topic: &Topic, compacts_by_default: bool) -> TopicKind {
     let is_set = |name: &str| topic.configs.get(name).is_some_and(|value| value == "true");
     let compacts =
         topic.configs.get("cleanup.policy").map_or(compacts_by_default, |policy| is_compacting(policy));
     if is_set("remote.storage.enable") {
-        Kind::Tiered
+        TopicKind::Tiered
     } else if compacts && !is_set("remote.log.copy.disable") {
-        Kind::Compacted
+        TopicKind::Compacted
     } else {
-        Kind::Local
+        TopicKind::Local
     }
 }
 
@@ -163,34 +172,35 @@ pub(super) fn is_complete(point: &RestorePoint) -> bool {
 /// Returns a partition's restore point, its initial state, and the highest term of its objects.
 fn find_point(
     bucket: &Bucket,
-    source: &Source,
+    source: &ClusterBackup,
     topic: &Topic,
-    kind: Kind,
+    kind: TopicKind,
     index: i32,
 ) -> Result<(RestorePoint, PartitionStart, Term), Failure> {
-    if kind == Kind::Local {
+    if kind == TopicKind::Local {
         return Ok(Default::default());
     }
     let restored = source.state.store().restored.get(&topic.id).map(|restored| &**restored);
     let directory = Directory { topic_id: *topic.id.as_bytes(), partition: index };
-    let fixture = PartitionDirectory { bucket, cluster: &source.cluster_id, directory, restored };
-    let (mut listing, history) = fixture.list()?;
+    let partition_directory = PartitionDirectory { bucket, cluster: &source.cluster_id, directory, restored };
+    let (mut listing, history) = partition_directory.list()?;
     let term = listing.objects.keys().map(|key| key.id.term).max().unwrap_or_default();
     history.select(&mut listing);
-    let mut cut = Vec::new();
+    let mut incomplete_transactions = Vec::new();
     // If the lost cluster was itself restored, its source may have uploaded more since. Those objects hold
     // other records at the same offsets.
     if let Some(start) = restored.and_then(|restored| restored.partitions.get(usize::try_from(index).ok()?)) {
         let list = start.list().and_then(|list| ObjectList::from_bytes(&list).ok()?).unwrap_or_default();
         listing.objects.retain(|key, _| {
-            fixture.cluster_of(key) == source.cluster_id || (key.id <= list.last() && key.next <= list.end())
+            partition_directory.cluster_of(key) == source.cluster_id
+                || (key.id <= list.last() && key.next <= list.end())
         });
         listing.start = listing.start.max(start.log_start);
-        cut.extend(start.cut_transactions());
+        incomplete_transactions.extend(start.cut_transactions());
     }
     let mut point = match kind {
-        Kind::Compacted => find_verified(&fixture, listing)?,
-        _ => find_tiered(&fixture, listing)?,
+        TopicKind::Compacted => find_compacted(&partition_directory, listing)?,
+        _ => find_tiered(&partition_directory, listing)?,
     };
     let found_end = point.skipped.as_ref().map_or(point.end(), |skipped| skipped.end);
     point.missing.extend(Some(found_end..history.end()).filter(|offsets| !offsets.is_empty()));
@@ -200,17 +210,18 @@ fn find_point(
     if source.has_transactions()
         || newest_ms.is_some_and(|ms| (0..METADATA_LAG_MS).contains(&ms.saturating_sub(source.wall_ms)))
     {
-        let found = transactions::find_cut_transactions(
-            &fixture,
+        let found = transactions::find_incomplete_transactions(
+            &partition_directory,
             &point,
-            source.number("transaction.max.timeout.ms"),
+            source.numeric_config("transaction.max.timeout.ms"),
         )?;
-        let is_new = |new: &&(i64, _, _)| !cut.iter().any(|known: &(i64, _, _)| known.0 == new.0);
+        let is_new =
+            |new: &&(i64, _, _)| !incomplete_transactions.iter().any(|known: &(i64, _, _)| known.0 == new.0);
         let new: Vec<_> = found.iter().filter(is_new).copied().collect();
-        cut.extend(new);
+        incomplete_transactions.extend(new);
     }
     let list = point.list.as_ref().map(ObjectList::to_bytes).unwrap_or_default();
-    let start = PartitionStart::new(point.log_start, &list).with_cut_transactions(cut);
+    let start = PartitionStart::new(point.log_start, &list).with_cut_transactions(incomplete_transactions);
     Ok((point, start, term))
 }
 
@@ -235,7 +246,7 @@ fn find_tiered(directory: &PartitionDirectory<'_>, mut listing: Listing) -> Resu
 
 /// Returns the restore point of a compacted partition. Its leader must read every object before it serves any record,
 /// so the objects are verified here, and a corrupt one counts as missing.
-fn find_verified(directory: &PartitionDirectory<'_>, mut listing: Listing) -> Result<RestorePoint, Failure> {
+fn find_compacted(directory: &PartitionDirectory<'_>, mut listing: Listing) -> Result<RestorePoint, Failure> {
     let (mut verified, mut end) = (BTreeSet::new(), KafkaOffset(0));
     let read = &mut |key: &_, size| directory.footer(key, size);
     loop {
@@ -267,23 +278,24 @@ fn groups(offsets: &Offsets, topics: &[TopicPlan]) -> Vec<GroupPlan> {
     let mut groups = BTreeMap::new();
     for (key, value, is_transactional) in &offsets.records {
         let RecordKey::Offset { group, topic, partition } = key else { continue };
-        let planned = topics
+        let topic_plan = topics
             .get(&**topic)
-            .filter(|planned| value.topic_id.is_nil() || value.topic_id == planned.item.id);
-        let Some(point) = planned.and_then(|planned| planned.points.get(usize::try_from(*partition).ok()?))
+            .filter(|topic_plan| value.topic_id.is_nil() || value.topic_id == topic_plan.item.id);
+        let Some(point) = topic_plan
+            .and_then(|topic_plan| topic_plan.restore_points.get(usize::try_from(*partition).ok()?))
         else {
             continue;
         };
         let new = || GroupPlan {
             id: group.to_string(),
             offsets: Vec::new(),
-            lowered: 0,
+            clamped_offset_count: 0,
             is_transactional: false,
             rejection: None,
         };
         let plan = groups.entry(group).or_insert_with(new);
         plan.is_transactional |= is_transactional;
-        plan.lowered += usize::from(value.offset > point.end().0);
+        plan.clamped_offset_count += usize::from(value.offset > point.end().0);
         plan.offsets.push((
             (topic.to_string(), *partition),
             value.offset.min(point.end().0),

@@ -10,7 +10,7 @@ use chronik_wal::tiered::{ObjectList, RestorePoint};
 use chronik_wal::types::KafkaOffset;
 use serde_json::{Value, json};
 
-use super::plan::{Kind, Plan, TopicPlan, is_complete};
+use super::plan::{Plan, TopicKind, TopicPlan, is_complete};
 use crate::commands::store::bucket::Bucket;
 use crate::config::cli::RestoreArgs;
 use crate::metadata::controller::restore::RestoreItem;
@@ -44,7 +44,7 @@ fn bytes(point: &RestorePoint) -> u64 {
     point.list.as_ref().map_or(0, ObjectList::listed_bytes)
 }
 
-impl Kind {
+impl TopicKind {
     fn name(self) -> &'static str {
         match self {
             Self::Tiered => "tiered",
@@ -56,15 +56,18 @@ impl Kind {
 
 impl TopicPlan {
     fn row(&self, now_ms: i64) -> Vec<String> {
-        let offsets: i64 =
-            self.points.iter().map(|point| point.end().0 - point.log_start.0).fold(0, i64::saturating_add);
-        let newest = self.points.iter().filter_map(newest_record_ms).max();
+        let offsets: i64 = self
+            .restore_points
+            .iter()
+            .map(|point| point.end().0 - point.log_start.0)
+            .fold(0, i64::saturating_add);
+        let newest = self.restore_points.iter().filter_map(newest_record_ms).max();
         vec![
             self.item.name.clone(),
             self.kind.name().to_owned(),
-            self.points.len().to_string(),
+            self.restore_points.len().to_string(),
             offsets.to_string(),
-            human_size(self.points.iter().map(bytes).sum()),
+            human_size(self.restore_points.iter().map(bytes).sum()),
             newest.map_or_else(|| "-".to_owned(), |wall_ms| age(now_ms, wall_ms)),
         ]
     }
@@ -76,24 +79,24 @@ impl TopicPlan {
                 "bytes": bytes(point), "newest_record_ms": newest_record_ms(point)
             })
         };
-        let partitions: Vec<Value> = self.points.iter().enumerate().map(partition).collect();
+        let partitions: Vec<Value> = self.restore_points.iter().enumerate().map(partition).collect();
         json!({ "topic": self.item.name, "kind": self.kind.name(), "replicas": self.item.replicas, "partitions": partitions })
     }
 
     /// Returns a line for each range of offsets that the store should have, but that cannot be restored.
     fn problems(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for (index, point) in self.points.iter().enumerate() {
-            let mut add = |offsets: &Range<KafkaOffset>, what: &str| {
+        for (index, point) in self.restore_points.iter().enumerate() {
+            let mut add = |offsets: &Range<KafkaOffset>, description: &str| {
                 lines.push(format!(
-                    "{}-{index}: offsets {} to {} {what}",
+                    "{}-{index}: offsets {} to {} {description}",
                     self.item.name,
                     offsets.start,
                     offsets.end.plus(-1)
                 ));
             };
             for gap in &point.missing {
-                let what = if gap.start >= point.end() {
+                let description = if gap.start >= point.end() {
                     "were uploaded, but are missing from the store".to_owned()
                 } else if gap.end <= point.log_start {
                     format!(
@@ -104,7 +107,7 @@ impl TopicPlan {
                     "are missing from the store; consumers stop there until DeleteRecords skips them"
                         .to_owned()
                 };
-                add(gap, &what);
+                add(gap, &description);
             }
             point.skipped.iter().for_each(|offsets| {
                 add(offsets, "are left out, because one of their objects is missing or corrupt")
@@ -115,12 +118,12 @@ impl TopicPlan {
 }
 
 /// Returns what the operator should know about a topic, although nothing is wrong with it.
-fn topic_notes(topic: &TopicPlan, knows_defaults: bool, now_ms: i64) -> Vec<String> {
+fn topic_notes(topic: &TopicPlan, has_saved_defaults: bool, now_ms: i64) -> Vec<String> {
     let (name, mut notes) = (&topic.item.name, Vec::new());
-    if !topic.kept_defaults.is_empty() {
+    if !topic.inherited_defaults.is_empty() {
         let configs: Vec<_> =
-            topic.kept_defaults.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        let reason = if knows_defaults {
+            topic.inherited_defaults.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let reason = if has_saved_defaults {
             "this cluster has other defaults than the lost one"
         } else {
             "the backup does not say what the lost cluster's defaults were"
@@ -132,18 +135,19 @@ fn topic_notes(topic: &TopicPlan, knows_defaults: bool, now_ms: i64) -> Vec<Stri
     }
     let is_expired =
         |newest_ms: &i64| topic.retention_ms.is_some_and(|ms| now_ms.saturating_sub(*newest_ms) > ms);
-    let expired = topic.points.iter().filter_map(newest_record_ms).filter(is_expired).count();
+    let expired = topic.restore_points.iter().filter_map(newest_record_ms).filter(is_expired).count();
     if expired > 0 {
         notes.push(format!(
             "{name}: all records of {expired} partitions are older than its retention.ms, and expire at the \
              next retention check unless `topic alter` raises it"
         ));
     }
-    let cut: usize = topic.item.state.partitions.iter().map(|start| start.cut_transactions().len()).sum();
-    notes.extend((cut > 0).then(|| {
-        format!("{name}: {cut} transactions were uploaded only in part, and are restored as aborted")
+    let incomplete_transaction_count: usize =
+        topic.item.state.partitions.iter().map(|start| start.cut_transactions().len()).sum();
+    notes.extend((incomplete_transaction_count > 0).then(|| {
+        format!("{name}: {incomplete_transaction_count} transactions were uploaded only in part, and are restored as aborted")
     }));
-    if topic.kind == Kind::Compacted && !topic.points.iter().all(is_complete) {
+    if topic.kind == TopicKind::Compacted && !topic.restore_points.iter().all(is_complete) {
         notes.push(format!("{name} is incomplete, so its old objects are never deleted"));
     }
     notes
@@ -170,14 +174,15 @@ fn notes(plan: &Plan, now_ms: i64) -> Vec<String> {
 
 fn losses(plan: &Plan) -> Vec<String> {
     let mut lost: Vec<String> = NEVER_RESTORED.map(str::to_owned).into();
-    let local = plan.topics.iter().filter(|topic| topic.kind == Kind::Local).count();
+    let local = plan.topics.iter().filter(|topic| topic.kind == TopicKind::Local).count();
     lost.extend((local > 0).then(|| {
         format!("all records of the {local} topics that were not uploaded; they begin again at offset 0")
     }));
-    let fewer = plan.topics.iter().filter(|topic| topic.item.replicas < topic.replicas_before).count();
-    lost.extend((fewer > 0).then(|| {
+    let under_replicated_count =
+        plan.topics.iter().filter(|topic| topic.item.replicas < topic.old_replication_factor).count();
+    lost.extend((under_replicated_count > 0).then(|| {
         format!(
-            "some replicas of {fewer} topics, because this cluster has fewer nodes than they had replicas"
+            "some replicas of {under_replicated_count} topics, because this cluster has fewer nodes than they had replicas"
         )
     }));
     lost
@@ -186,13 +191,13 @@ fn losses(plan: &Plan) -> Vec<String> {
 pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms: i64) -> Outcome {
     let (source, now_ms) = (&plan.source, clock::wall_ms());
     let security = RestoreItem::security_of(&source.state);
-    let count = |is: fn(&RestoreItem) -> bool| security.iter().filter(|item| is(item)).count();
+    let count = |predicate: fn(&RestoreItem) -> bool| security.iter().filter(|item| predicate(item)).count();
     let users = count(|item| matches!(item, RestoreItem::User(_)));
     let (acls, quotas) = (
         count(|item| matches!(item, RestoreItem::Acl(_))),
         count(|item| matches!(item, RestoreItem::Quotas(..))),
     );
-    let lowered: usize = plan.groups.iter().map(|group| group.lowered).sum();
+    let clamped_offset_count: usize = plan.groups.iter().map(|group| group.clamped_offset_count).sum();
     let rejected = plan.groups.iter().filter_map(|group| {
         Some(format!(
             "the offsets of group {} are not restored: {}; then run the command again",
@@ -201,7 +206,7 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
         ))
     });
     let problems: Vec<String> = source
-        .faults
+        .backup_errors
         .iter()
         .cloned()
         .chain(plan.topics.iter().flat_map(TopicPlan::problems))
@@ -224,7 +229,7 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
     let _ = match plan.offsets_wall_ms.map(|wall_ms| age(now_ms, wall_ms)) {
         Some(saved) => writeln!(
             text,
-            "offsets, saved {saved}: {} groups, {lowered} offsets lowered to the end of their partition",
+            "offsets, saved {saved}: {} groups, {clamped_offset_count} offsets lowered to the end of their partition",
             plan.groups.len()
         ),
         None => writeln!(text, "offsets: none were saved"),
@@ -251,7 +256,7 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
         "from_cluster_id": source.cluster_id, "cluster_id": bucket.cluster.cluster_id, "dry_run": args.dry_run,
         "taken_over": args.take_over, "metadata_saved_ms": source.wall_ms, "offsets_saved_ms": plan.offsets_wall_ms,
         "topics": plan.topics.iter().map(TopicPlan::json).collect::<Vec<_>>(), "groups": plan.groups.len(),
-        "offsets_lowered": lowered, "users": users, "acls": acls, "quotas": quotas, "gone": lost, "problems": problems,
+        "offsets_lowered": clamped_offset_count, "users": users, "acls": acls, "quotas": quotas, "gone": lost, "problems": problems,
         "notes": notes, "transactional_groups": transactional, "grace_ms": grace_ms });
     Outcome::new(text, json, problems.is_empty())
 }

@@ -27,13 +27,13 @@ const BACKUP_BYTES_MAX: u64 = 1 << 30;
 const CLUSTER_ID_BYTES_MAX: u64 = 64;
 
 /// The lost cluster.
-pub(super) struct Source {
+pub(super) struct ClusterBackup {
     pub(super) cluster_id: String,
     pub(super) state: MetadataState,
     /// The time of the metadata backup.
     pub(super) wall_ms: i64,
     /// A line for each backup that could not be used.
-    pub(super) faults: Vec<String>,
+    pub(super) backup_errors: Vec<String>,
     /// The cluster's defaults of the topic configs that decide when records expire. Empty in an older release's backup.
     pub(super) defaults: ConfigMap,
     /// The clusters of earlier restores that have taken this one over, one after the other.
@@ -49,15 +49,15 @@ pub(super) struct Offsets {
     pub(super) wall_ms: Option<i64>,
 }
 
-impl Source {
+impl ClusterBackup {
     /// Finds the cluster that `--from` names.
     pub(super) fn find(bucket: &Bucket, from: &str) -> Result<Self, Failure> {
-        let (url, own) = (&bucket.cluster.url, &bucket.cluster.cluster_id);
+        let (url, own_cluster_id) = (&bucket.cluster.url, &bucket.cluster.cluster_id);
         let from = StoreUrl::parse(&chronik_text::path::expand_home(from).to_string_lossy())
             .map_err(|reason| Failure::Refused(format!("--from {reason}")))?
             .to_string();
         if from == *url {
-            return Self::find_only(bucket);
+            return Self::find_sole_cluster(bucket);
         }
         let Some(cluster) =
             from.strip_prefix(url).and_then(|rest| rest.strip_prefix('/')).filter(|id| !id.contains('/'))
@@ -67,7 +67,7 @@ impl Source {
                  cluster with the store.url of the lost one"
             )));
         };
-        if cluster == own {
+        if cluster == own_cluster_id {
             return Err(bucket.failure(&format!(
                 "{cluster} is this cluster; restore into a new cluster with empty data directories"
             )));
@@ -95,7 +95,7 @@ impl Source {
     }
 
     /// Returns a broker config as the cluster had it, including the value in its node files if the backup has that.
-    pub(super) fn number(&self, name: &'static str) -> i64 {
+    pub(super) fn numeric_config(&self, name: &'static str) -> i64 {
         self.defaults
             .get(name)
             .cloned()
@@ -109,7 +109,7 @@ impl Source {
     }
 
     /// Finds the only other cluster in the store that has topics and was not taken over.
-    fn find_only(bucket: &Bucket) -> Result<Self, Failure> {
+    fn find_sole_cluster(bucket: &Bucket) -> Result<Self, Failure> {
         let mut found = Vec::new();
         for cluster in bucket.directories("")?.iter().filter(|id| **id != bucket.cluster.cluster_id) {
             if successor(bucket, cluster)?.is_none() {
@@ -136,9 +136,15 @@ impl Source {
     }
 
     pub(super) fn read(bucket: &Bucket, cluster: &str) -> Result<Option<Self>, Failure> {
-        let (directory, mut faults) = (format!("{cluster}/{}", layout::METADATA), Vec::new());
-        let Some(backup) = newest(bucket, &directory, bucket.list(&directory)?, &mut faults)? else {
-            return if faults.is_empty() { Ok(None) } else { Err(bucket.failure(&faults.join("; "))) };
+        let (directory, mut backup_errors) = (format!("{cluster}/{}", layout::METADATA), Vec::new());
+        let Some(backup) =
+            read_newest_backup(bucket, &directory, bucket.list(&directory)?, &mut backup_errors)?
+        else {
+            return if backup_errors.is_empty() {
+                Ok(None)
+            } else {
+                Err(bucket.failure(&backup_errors.join("; ")))
+            };
         };
         let state = image::decode(backup.parts.first().map_or(&[], |part| part))
             .map_err(|error| bucket.failure(&format!("{directory}: {error}")))?;
@@ -152,26 +158,26 @@ impl Source {
             cluster_id: cluster.to_owned(),
             state,
             wall_ms: backup.wall_ms,
-            faults,
+            backup_errors,
             defaults,
             successors: Vec::new(),
         }))
     }
 
     /// Reads the newest backup of each partition of `__consumer_offsets`.
-    pub(super) fn offsets(&mut self, bucket: &Bucket) -> Result<Offsets, Failure> {
+    pub(super) fn read_offsets(&mut self, bucket: &Bucket) -> Result<Offsets, Failure> {
         let directory = format!("{}/{}", self.cluster_id, layout::OFFSETS);
         let mut partitions: BTreeMap<String, Vec<(String, u64)>> = BTreeMap::new();
         // Without the topic, the only backups of this history are those that are newer than the metadata's.
         let metadata = bucket.list(&format!("{}/{}", self.cluster_id, layout::METADATA))?;
         let generation = |name: &str| layout::parse_backup(name).map_or(0, |id| id.generation());
-        let current = metadata
+        let min_generation = metadata
             .iter()
             .map(|(name, _)| generation(name))
             .max()
             .filter(|_| self.state.topic(CONSUMER_OFFSETS).is_none());
         for (name, bytes) in
-            bucket.list(&directory)?.into_iter().filter(|(name, _)| Some(generation(name)) >= current)
+            bucket.list(&directory)?.into_iter().filter(|(name, _)| Some(generation(name)) >= min_generation)
         {
             partitions
                 .entry(name.split('/').next().unwrap_or_default().to_owned())
@@ -179,17 +185,17 @@ impl Source {
                 .push((name, bytes));
         }
         let read = |(): &mut (), names: &Vec<(String, u64)>| {
-            let mut faults = Vec::new();
-            Ok((newest(bucket, &directory, names.clone(), &mut faults)?, faults))
+            let mut backup_errors = Vec::new();
+            Ok((read_newest_backup(bucket, &directory, names.clone(), &mut backup_errors)?, backup_errors))
         };
         let mut offsets = Offsets::default();
-        for (backup, faults) in workers::for_each(
+        for (backup, backup_errors) in workers::for_each(
             "reading backups of offsets",
             &Vec::from_iter(partitions.into_values()),
             || (),
             read,
         )? {
-            self.faults.extend(faults);
+            self.backup_errors.extend(backup_errors);
             let Some(backup) = backup else { continue };
             offsets.wall_ms = offsets.wall_ms.max(Some(backup.wall_ms));
             let (records, flags) = backup.parts.as_chunks::<2>();
@@ -225,16 +231,17 @@ fn is_in_grace_period(bucket: &Bucket, cluster: &str) -> Result<bool, Failure> {
     };
     let restored_ms = Backup::decode(&bucket.read(&path, 0..bytes.min(BACKUP_BYTES_MAX))?)
         .map_or(i64::MAX, |restore| restore.wall_ms);
-    let grace_ms = Source::read(bucket, cluster)?.map_or(i64::MAX, |source| source.number(RESTORE_GRACE));
+    let grace_ms =
+        ClusterBackup::read(bucket, cluster)?.map_or(i64::MAX, |source| source.numeric_config(RESTORE_GRACE));
     Ok(clock::wall_ms() < restored_ms.saturating_add(grace_ms))
 }
 
-/// Reads the newest valid backup among `names`, and adds a line to `faults` for each newer one.
-fn newest(
+/// Reads the newest valid backup among `names`, and adds a line to `backup_errors` for each newer one.
+fn read_newest_backup(
     bucket: &Bucket,
     directory: &str,
     mut names: Vec<(String, u64)>,
-    faults: &mut Vec<String>,
+    backup_errors: &mut Vec<String>,
 ) -> Result<Option<Backup>, Failure> {
     let ids: Vec<_> = names.iter().filter_map(|(name, _)| layout::parse_backup(name)).collect();
     names.sort_by_cached_key(|(name, _)| {
@@ -245,7 +252,7 @@ fn newest(
         match Backup::decode(&bucket.read(&path, 0..BACKUP_BYTES_MAX.min(*bytes))?) {
             Ok(backup) => return Ok(Some(backup)),
             Err(error @ FormatError::Level(_)) => return Err(bucket.failure(&format!("{path}: {error}"))),
-            Err(error) => faults.push(format!("the backup {path} cannot be used: {error}")),
+            Err(error) => backup_errors.push(format!("the backup {path} cannot be used: {error}")),
         }
     }
     Ok(None)

@@ -25,10 +25,10 @@ use chronik_security::principal::Principal;
 use regex::Regex;
 
 use self::requests::text;
-use self::rules::{OTHERS, PARTS, RequiredPermission, Rule, rules};
+use self::rules::{APIS_WITHOUT_RULE, EACH_RESOURCE, RequiredPermission, Rule, rules};
 use super::*;
 use crate::config::server::security::AuthorizationConfig;
-use crate::handlers::tests::World;
+use crate::handlers::tests::MetadataFixture;
 use crate::metadata::security::SecurityState;
 use crate::security::NodeSecurity;
 use crate::security::identity::Identity;
@@ -37,10 +37,10 @@ type GrantedPermission<'a> = (Operation, ResourceType, &'a str);
 
 /// Returns a client with exactly these permissions.
 fn client(permissions: &[GrantedPermission<'_>]) -> Access {
-    client_where(true, permissions)
+    client_with_enforcement(true, permissions)
 }
 
-fn client_where(enforce: bool, permissions: &[GrantedPermission<'_>]) -> Access {
+fn client_with_enforcement(enforce: bool, permissions: &[GrantedPermission<'_>]) -> Access {
     let binding = |(operation, resource, name): &GrantedPermission<'_>| Binding {
         resource: *resource,
         pattern: PatternType::Literal,
@@ -58,19 +58,19 @@ fn client_where(enforce: bool, permissions: &[GrantedPermission<'_>]) -> Access 
     Access::new(&security, &state, &alice, IpAddr::from([10, 0, 0, 1]), "test")
 }
 
-/// Returns a client with the permissions in `needs`, for a request that names `parts`.
-fn client_with(needs: &[RequiredPermission], parts: &[&'static str]) -> Access {
-    let permissions = needs.iter().flat_map(|(operation, resource, name, _)| {
-        let names = if *name == PARTS { parts.to_vec() } else { vec![*name] };
+/// Returns a client with the permissions in `required`, for a request that names `parts`.
+fn client_with(required: &[RequiredPermission], parts: &[&'static str]) -> Access {
+    let permissions = required.iter().flat_map(|(operation, resource, name, _)| {
+        let names = if *name == EACH_RESOURCE { parts.to_vec() } else { vec![*name] };
         names.into_iter().map(|name| (*operation, *resource, name))
     });
     client(&permissions.collect::<Vec<_>>())
 }
 
-fn world() -> World {
-    let mut world = World::new();
-    world.topic(7, "mine", 1);
-    world.topic(8, "theirs", 1);
+fn world() -> MetadataFixture {
+    let mut world = MetadataFixture::new();
+    world.create_topic(7, "mine", 1);
+    world.create_topic(8, "theirs", 1);
     world
 }
 
@@ -102,10 +102,10 @@ fn for_each_rule(check: impl Fn(&Rule, i16)) {
 #[test]
 fn every_api_has_a_rule() {
     let apis_with_rule: BTreeSet<&str> = rules().iter().map(|rule| rule.api.name()).collect();
-    let others = OTHERS.iter().map(|api| api.name());
+    let others = APIS_WITHOUT_RULE.iter().map(|api| api.name());
     let all: BTreeSet<&str> = SUPPORTED.iter().map(|range| range.api.name()).collect();
     assert_eq!(apis_with_rule.iter().copied().chain(others).collect::<BTreeSet<_>>(), all);
-    assert_eq!(apis_with_rule.len() + OTHERS.len(), all.len(), "an API is in both lists");
+    assert_eq!(apis_with_rule.len() + APIS_WITHOUT_RULE.len(), all.len(), "an API is in both lists");
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn required_permissions_are_sufficient() {
 /// response must have the error for that permission, and must not depend on which resources exist.
 #[test]
 fn each_missing_permission_gives_its_error() {
-    let (world, empty) = (world(), World::new());
+    let (world, empty) = (world(), MetadataFixture::new());
     for_each_rule(|rule, version| {
         for (missing, (operation, resource, name, code)) in rule.required.iter().enumerate() {
             let mut others = rule.required.to_vec();
@@ -136,20 +136,23 @@ fn each_missing_permission_gives_its_error() {
                 elsewhere.push((*operation, *resource, "elsewhere", 0));
             }
             for access in [lacking_client, client_with(&elsewhere, &["mine"])] {
-                let at = format!("{} {version} without {operation} on {resource}", rule.api.name());
-                let rejection = |world: &World| {
+                let case = format!("{} {version} without {operation} on {resource}", rule.api.name());
+                let rejection = |world: &MetadataFixture| {
                     let request = (rule.build)(version, &["mine"]);
                     match authorize_request(&access, world.builder.current(), version, request) {
                         AuthorizationResult::Denied(Some(response)) => response,
-                        AuthorizationResult::PartlyAllowed(left, response) => {
-                            assert!(!format!("{left:?}").contains("mine"), "{at}: {left:?}");
+                        AuthorizationResult::PartlyAllowed(allowed_request, response) => {
+                            assert!(
+                                !format!("{allowed_request:?}").contains("mine"),
+                                "{case}: {allowed_request:?}"
+                            );
                             response
                         }
-                        other => panic!("{at}: {other:?}"),
+                        other => panic!("{case}: {other:?}"),
                     }
                 };
                 let response = rejection(&world);
-                assert_eq!(errors(&response), BTreeSet::from([*code]), "{at}: {response:?}");
+                assert_eq!(errors(&response), BTreeSet::from([*code]), "{case}: {response:?}");
                 let bytes = encoded(rule, version, response);
                 let is_by_id =
                     version >= 10 || format!("{:?}", (rule.build)(version, &["mine"])).contains("000007");
@@ -157,7 +160,7 @@ fn each_missing_permission_gives_its_error() {
                     assert_eq!(
                         bytes,
                         encoded(rule, version, rejection(&empty)),
-                        "{at}: the response reveals what exists"
+                        "{case}: the response reveals what exists"
                     );
                 }
             }
@@ -171,14 +174,15 @@ fn each_missing_permission_gives_its_error() {
 fn partly_authorized_request_continues_with_its_allowed_part() {
     let world = world();
     for_each_rule(|rule, version| {
-        let send = |access: &Access, parts: &[&str]| {
+        let authorize = |access: &Access, parts: &[&str]| {
             authorize_request(access, world.builder.current(), version, (rule.build)(version, parts))
         };
-        if !rule.required.iter().any(|(_, _, name, _)| *name == PARTS) {
+        if !rule.required.iter().any(|(_, _, name, _)| *name == EACH_RESOURCE) {
             return;
         }
         let access = client_with(rule.required, &["mine"]);
-        let AuthorizationResult::PartlyAllowed(request, rejected) = send(&access, &["mine", "theirs"]) else {
+        let AuthorizationResult::PartlyAllowed(request, rejected) = authorize(&access, &["mine", "theirs"])
+        else {
             // These requests have a single key, or are atomic.
             assert!(
                 matches!(rule.api.name(), "FindCoordinator" | "AddPartitionsToTxn"),
@@ -191,13 +195,13 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
         // Use the response for a client without permissions in place of the handler's response.
         let unauthorized = client_with(&rule.required[..rule.required.len() - 1], &[]);
         let (AuthorizationResult::Denied(Some(response)) | AuthorizationResult::PartlyAllowed(_, response)) =
-            send(&unauthorized, &["mine"])
+            authorize(&unauthorized, &["mine"])
         else {
             panic!("{}", rule.api.name());
         };
-        let both = finish(&Access::default(), response, Some(rejected));
+        let both = merge_response(&Access::default(), response, Some(rejected));
         let (AuthorizationResult::Denied(Some(expected)) | AuthorizationResult::PartlyAllowed(_, expected)) =
-            send(&unauthorized, &["mine", "theirs"])
+            authorize(&unauthorized, &["mine", "theirs"])
         else {
             panic!("{}", rule.api.name());
         };
@@ -209,12 +213,12 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
 #[test]
 fn everything_is_allowed_unless_acls_are_enforced() {
     let world = world();
-    for access in [Access::default(), client_where(false, &[])] {
+    for access in [Access::default(), client_with_enforcement(false, &[])] {
         for_each_rule(|rule, version| {
             let request = (rule.build)(version, &["mine", "theirs"]);
-            let validated = authorize_request(&access, world.builder.current(), version, request.clone());
+            let result = authorize_request(&access, world.builder.current(), version, request.clone());
             assert!(
-                matches!(validated, AuthorizationResult::Allowed(allowed) if allowed == request),
+                matches!(result, AuthorizationResult::Allowed(allowed) if allowed == request),
                 "{}",
                 rule.api.name()
             );
@@ -225,16 +229,16 @@ fn everything_is_allowed_unless_acls_are_enforced() {
 /// Java producers are idempotent by default.
 #[test]
 fn a_producer_that_may_write_to_one_topic_gets_its_id() {
-    let send = |permissions: &[GrantedPermission<'_>]| {
+    let authorize = |permissions: &[GrantedPermission<'_>]| {
         let request = Request::InitProducerId(InitProducerIdRequest::default().with_transactional_id(None));
-        authorize_request(&client(permissions), World::new().builder.current(), 5, request)
+        authorize_request(&client(permissions), MetadataFixture::new().builder.current(), 5, request)
     };
     assert!(matches!(
-        send(&[(Operation::Write, ResourceType::Topic, "mine")]),
+        authorize(&[(Operation::Write, ResourceType::Topic, "mine")]),
         AuthorizationResult::Allowed(_)
     ));
     assert!(matches!(
-        send(&[(Operation::Read, ResourceType::Topic, "mine")]),
+        authorize(&[(Operation::Read, ResourceType::Topic, "mine")]),
         AuthorizationResult::Denied(_)
     ));
 }
@@ -254,26 +258,26 @@ fn delete_topics_errors_reveal_only_what_the_client_may_describe() {
         }
         other => panic!("{other:?}"),
     };
-    let by = |name: Option<&str>, id: u128| {
+    let delete_request = |name: Option<&str>, id: u128| {
         let topic = DeleteTopicState::default()
             .with_name(name.map(|name| TopicName(text(name))))
             .with_topic_id(Uuid::from_u128(id));
         Request::DeleteTopics(DeleteTopicsRequest::default().with_topics(vec![topic]))
     };
-    let seen = [(Operation::Describe, ResourceType::Topic, "*")];
+    let describe_all_topics = [(Operation::Describe, ResourceType::Topic, "*")];
     let name = |name: &str| Some(name.to_owned());
-    assert_eq!(rows(&[], by(None, 7)), (29, None));
-    assert_eq!(rows(&seen, by(None, 7)), (29, name("mine")));
-    assert_eq!(rows(&[], by(None, 99)), (100, None));
-    assert_eq!(rows(&[], by(Some("no"), 0)), (29, name("no")));
-    assert_eq!(rows(&seen, by(Some("no"), 0)), (3, name("no")));
-    assert_eq!(rows(&seen, by(Some("mine"), 0)), (29, name("mine")));
+    assert_eq!(rows(&[], delete_request(None, 7)), (29, None));
+    assert_eq!(rows(&describe_all_topics, delete_request(None, 7)), (29, name("mine")));
+    assert_eq!(rows(&[], delete_request(None, 99)), (100, None));
+    assert_eq!(rows(&[], delete_request(Some("no"), 0)), (29, name("no")));
+    assert_eq!(rows(&describe_all_topics, delete_request(Some("no"), 0)), (3, name("no")));
+    assert_eq!(rows(&describe_all_topics, delete_request(Some("mine"), 0)), (29, name("mine")));
 }
 
 #[test]
 fn listings_omit_what_the_client_may_not_describe() {
     let shown = |permissions: &[GrantedPermission<'_>], response: Response| {
-        let shown = format!("{:?}", finish(&client(permissions), response, None));
+        let shown = format!("{:?}", merge_response(&client(permissions), response, None));
         ["mine", "theirs"].map(|name| shown.contains(name))
     };
     let group = |name| ListedGroup::default().with_group_id(GroupId(text(name)));
@@ -308,7 +312,7 @@ fn configs_of_a_new_topic_need_describe_configs() {
     let created = |permission| {
         let row = CreatableTopicResult::default().with_name(TopicName(text("mine"))).with_num_partitions(4);
         let response = Response::CreateTopics(CreateTopicsResponse::default().with_topics(vec![row]));
-        match finish(&client(&[(permission, ResourceType::Topic, "mine")]), response, None) {
+        match merge_response(&client(&[(permission, ResourceType::Topic, "mine")]), response, None) {
             Response::CreateTopics(response) => {
                 (response.topics[0].topic_config_error_code, response.topics[0].num_partitions)
             }

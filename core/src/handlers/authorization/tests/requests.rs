@@ -2,18 +2,18 @@
 
 use chronik_net::codec::messages::{
     add_partitions_to_txn_request as add_partitions, alter_configs_request as alter_configs,
-    alter_replica_log_dirs_request as move_logs, alter_user_scram_credentials_request as passwords,
+    alter_replica_log_dirs_request as log_dirs, alter_user_scram_credentials_request as scram,
     create_partitions_request as partitions, create_topics_request as create,
     delete_records_request as records, delete_topics_request as delete, describe_configs_request as configs,
     describe_producers_request as producers, elect_leaders_request as elect,
-    incremental_alter_configs_request as incremental, list_offsets_request as times,
-    offset_commit_request as commit, offset_delete_request as forget, offset_fetch_request as fetch,
+    incremental_alter_configs_request as incremental, list_offsets_request as list_offsets_types,
+    offset_commit_request as commit, offset_delete_request as offset_delete, offset_fetch_request as fetch,
     offset_for_leader_epoch_request as epochs, txn_offset_commit_request as txn_commit, *,
 };
 use chronik_net::codec::{Request, StrBytes, TxnMarker, Uuid, WriteTxnMarkersRequest};
 
 /// The fixed group id and transactional id in requests where `parts` names other resources, such as topics.
-pub(super) const OWNER: &str = "owner";
+pub(super) const FIXED_ID: &str = "owner";
 
 /// Names of topics, groups, transactional ids or other things.
 type Parts<'a> = &'a [&'a str];
@@ -45,31 +45,31 @@ fn each<T>(parts: Parts<'_>, create: impl Fn(&str) -> T) -> Vec<T> {
 
 /// Returns the name and id fields that identify a topic: the name before version 10, and the id from version
 /// 10 on.
-fn named(version: i16, name: &str) -> (TopicName, Uuid) {
+fn topic_name_and_id(version: i16, name: &str) -> (TopicName, Uuid) {
     if version >= 10 { (TopicName::default(), id(name)) } else { (topic(name), Uuid::nil()) }
 }
 
 pub(super) fn list_offsets(_: i16, parts: Parts<'_>) -> Request {
-    let one = times::ListOffsetsTopic::default().with_partitions(vec![Default::default()]);
-    let topics = each(parts, |name| one.clone().with_name(topic(name)));
+    let template = list_offsets_types::ListOffsetsTopic::default().with_partitions(vec![Default::default()]);
+    let topics = each(parts, |name| template.clone().with_name(topic(name)));
     Request::ListOffsets(ListOffsetsRequest::default().with_topics(topics))
 }
 
 pub(super) fn offset_for_leader_epoch(_: i16, parts: Parts<'_>) -> Request {
-    let one = epochs::OffsetForLeaderTopic::default().with_partitions(vec![Default::default()]);
-    let topics = each(parts, |name| one.clone().with_topic(topic(name)));
+    let template = epochs::OffsetForLeaderTopic::default().with_partitions(vec![Default::default()]);
+    let topics = each(parts, |name| template.clone().with_topic(topic(name)));
     Request::OffsetForLeaderEpoch(OffsetForLeaderEpochRequest::default().with_topics(topics))
 }
 
 pub(super) fn delete_records(_: i16, parts: Parts<'_>) -> Request {
-    let one = records::DeleteRecordsTopic::default().with_partitions(vec![Default::default()]);
-    let topics = each(parts, |name| one.clone().with_name(topic(name)));
+    let template = records::DeleteRecordsTopic::default().with_partitions(vec![Default::default()]);
+    let topics = each(parts, |name| template.clone().with_name(topic(name)));
     Request::DeleteRecords(DeleteRecordsRequest::default().with_topics(topics))
 }
 
 pub(super) fn describe_producers(_: i16, parts: Parts<'_>) -> Request {
-    let one = producers::TopicRequest::default().with_partition_indexes(vec![0]);
-    let topics = each(parts, |name| one.clone().with_name(topic(name)));
+    let template = producers::TopicRequest::default().with_partition_indexes(vec![0]);
+    let topics = each(parts, |name| template.clone().with_name(topic(name)));
     Request::DescribeProducers(DescribeProducersRequest::default().with_topics(topics))
 }
 
@@ -97,20 +97,20 @@ pub(super) fn delete_topics_by_id(_: i16, parts: Parts<'_>) -> Request {
 }
 
 pub(super) fn describe_configs<const KIND: i8>(_: i16, parts: Parts<'_>) -> Request {
-    let one = configs::DescribeConfigsResource::default().with_resource_type(KIND);
-    let resources = each(parts, |name| one.clone().with_resource_name(text(name)));
+    let template = configs::DescribeConfigsResource::default().with_resource_type(KIND);
+    let resources = each(parts, |name| template.clone().with_resource_name(text(name)));
     Request::DescribeConfigs(DescribeConfigsRequest::default().with_resources(resources))
 }
 
 pub(super) fn legacy_alter_configs<const KIND: i8>(_: i16, parts: Parts<'_>) -> Request {
-    let one = alter_configs::AlterConfigsResource::default().with_resource_type(KIND);
-    let resources = each(parts, |name| one.clone().with_resource_name(text(name)));
+    let template = alter_configs::AlterConfigsResource::default().with_resource_type(KIND);
+    let resources = each(parts, |name| template.clone().with_resource_name(text(name)));
     Request::AlterConfigs(AlterConfigsRequest::default().with_resources(resources))
 }
 
 pub(super) fn incremental_alter_configs<const KIND: i8>(_: i16, parts: Parts<'_>) -> Request {
-    let one = incremental::AlterConfigsResource::default().with_resource_type(KIND);
-    let resources = each(parts, |name| one.clone().with_resource_name(text(name)));
+    let template = incremental::AlterConfigsResource::default().with_resource_type(KIND);
+    let resources = each(parts, |name| template.clone().with_resource_name(text(name)));
     Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest::default().with_resources(resources))
 }
 
@@ -123,19 +123,19 @@ pub(super) fn find_coordinator<const KIND: i8>(version: i16, parts: Parts<'_>) -
 }
 
 pub(super) fn join(_: i16, _: Parts<'_>) -> Request {
-    Request::JoinGroup(JoinGroupRequest::default().with_group_id(group(OWNER)))
+    Request::JoinGroup(JoinGroupRequest::default().with_group_id(group(FIXED_ID)))
 }
 
 pub(super) fn sync(_: i16, _: Parts<'_>) -> Request {
-    Request::SyncGroup(SyncGroupRequest::default().with_group_id(group(OWNER)))
+    Request::SyncGroup(SyncGroupRequest::default().with_group_id(group(FIXED_ID)))
 }
 
 pub(super) fn heartbeat(_: i16, _: Parts<'_>) -> Request {
-    Request::Heartbeat(HeartbeatRequest::default().with_group_id(group(OWNER)))
+    Request::Heartbeat(HeartbeatRequest::default().with_group_id(group(FIXED_ID)))
 }
 
 pub(super) fn leave(_: i16, _: Parts<'_>) -> Request {
-    Request::LeaveGroup(LeaveGroupRequest::default().with_group_id(group(OWNER)))
+    Request::LeaveGroup(LeaveGroupRequest::default().with_group_id(group(FIXED_ID)))
 }
 
 pub(super) fn describe_groups(_: i16, parts: Parts<'_>) -> Request {
@@ -147,34 +147,35 @@ pub(super) fn delete_groups(_: i16, parts: Parts<'_>) -> Request {
 }
 
 pub(super) fn commit_offsets(version: i16, parts: Parts<'_>) -> Request {
-    let one = commit::OffsetCommitRequestTopic::default().with_partitions(vec![Default::default()]);
+    let template = commit::OffsetCommitRequestTopic::default().with_partitions(vec![Default::default()]);
     let topics = each(parts, |name| {
-        let (name, id) = named(version, name);
-        one.clone().with_name(name).with_topic_id(id)
+        let (name, id) = topic_name_and_id(version, name);
+        template.clone().with_name(name).with_topic_id(id)
     });
-    Request::OffsetCommit(OffsetCommitRequest::default().with_group_id(group(OWNER)).with_topics(topics))
+    Request::OffsetCommit(OffsetCommitRequest::default().with_group_id(group(FIXED_ID)).with_topics(topics))
 }
 
 pub(super) fn fetch_offsets(version: i16, parts: Parts<'_>) -> Request {
     let request = OffsetFetchRequest::default();
     if version < 8 {
-        let one = fetch::OffsetFetchRequestTopic::default().with_partition_indexes(vec![0]);
-        let topics = each(parts, |name| one.clone().with_name(topic(name)));
-        return Request::OffsetFetch(request.with_group_id(group(OWNER)).with_topics(Some(topics)));
+        let template = fetch::OffsetFetchRequestTopic::default().with_partition_indexes(vec![0]);
+        let topics = each(parts, |name| template.clone().with_name(topic(name)));
+        return Request::OffsetFetch(request.with_group_id(group(FIXED_ID)).with_topics(Some(topics)));
     }
-    let one = fetch::OffsetFetchRequestTopics::default().with_partition_indexes(vec![0]);
+    let template = fetch::OffsetFetchRequestTopics::default().with_partition_indexes(vec![0]);
     let topics = each(parts, |name| {
-        let (name, id) = named(version, name);
-        one.clone().with_name(name).with_topic_id(id)
+        let (name, id) = topic_name_and_id(version, name);
+        template.clone().with_name(name).with_topic_id(id)
     });
-    let group = fetch::OffsetFetchRequestGroup::default().with_group_id(group(OWNER));
+    let group = fetch::OffsetFetchRequestGroup::default().with_group_id(group(FIXED_ID));
     Request::OffsetFetch(request.with_groups(vec![group.with_topics(Some(topics))]))
 }
 
 pub(super) fn delete_offsets(_: i16, parts: Parts<'_>) -> Request {
-    let one = forget::OffsetDeleteRequestTopic::default().with_partitions(vec![Default::default()]);
-    let topics = each(parts, |name| one.clone().with_name(topic(name)));
-    Request::OffsetDelete(OffsetDeleteRequest::default().with_group_id(group(OWNER)).with_topics(topics))
+    let template =
+        offset_delete::OffsetDeleteRequestTopic::default().with_partitions(vec![Default::default()]);
+    let topics = each(parts, |name| template.clone().with_name(topic(name)));
+    Request::OffsetDelete(OffsetDeleteRequest::default().with_group_id(group(FIXED_ID)).with_topics(topics))
 }
 
 pub(super) fn init_producer(_: i16, _: Parts<'_>) -> Request {
@@ -182,37 +183,40 @@ pub(super) fn init_producer(_: i16, _: Parts<'_>) -> Request {
 }
 
 pub(super) fn init_transactions<const TWO_PHASES: bool>(_: i16, _: Parts<'_>) -> Request {
-    let request = InitProducerIdRequest::default().with_transactional_id(Some(transaction(OWNER)));
+    let request = InitProducerIdRequest::default().with_transactional_id(Some(transaction(FIXED_ID)));
     Request::InitProducerId(request.with_enable_2_pc(TWO_PHASES))
 }
 
 pub(super) fn add_partitions(version: i16, parts: Parts<'_>) -> Request {
-    let one = add_partitions::AddPartitionsToTxnTopic::default().with_partitions(vec![0]);
-    let topics = each(parts, |name| one.clone().with_name(topic(name)));
+    let template = add_partitions::AddPartitionsToTxnTopic::default().with_partitions(vec![0]);
+    let topics = each(parts, |name| template.clone().with_name(topic(name)));
     let request = AddPartitionsToTxnRequest::default();
     Request::AddPartitionsToTxn(match version {
         4.. => request.with_transactions(vec![
             add_partitions::AddPartitionsToTxnTransaction::default().with_topics(topics),
         ]),
-        _ => request.with_v3_and_below_transactional_id(transaction(OWNER)).with_v3_and_below_topics(topics),
+        _ => {
+            request.with_v3_and_below_transactional_id(transaction(FIXED_ID)).with_v3_and_below_topics(topics)
+        }
     })
 }
 
 pub(super) fn add_offsets(_: i16, _: Parts<'_>) -> Request {
-    let request = AddOffsetsToTxnRequest::default().with_transactional_id(transaction(OWNER));
-    Request::AddOffsetsToTxn(request.with_group_id(group(OWNER)))
+    let request = AddOffsetsToTxnRequest::default().with_transactional_id(transaction(FIXED_ID));
+    Request::AddOffsetsToTxn(request.with_group_id(group(FIXED_ID)))
 }
 
 pub(super) fn end_transaction(_: i16, _: Parts<'_>) -> Request {
-    Request::EndTxn(EndTxnRequest::default().with_transactional_id(transaction(OWNER)))
+    Request::EndTxn(EndTxnRequest::default().with_transactional_id(transaction(FIXED_ID)))
 }
 
 pub(super) fn commit_in_transaction(version: i16, parts: Parts<'_>) -> Request {
-    let one = txn_commit::TxnOffsetCommitRequestTopic::default().with_partitions(vec![Default::default()]);
+    let template =
+        txn_commit::TxnOffsetCommitRequestTopic::default().with_partitions(vec![Default::default()]);
     let named = |name: &str| if version >= 6 { topic(&id(name).to_string()) } else { topic(name) };
-    let topics = each(parts, |name| one.clone().with_name(named(name)));
-    let request = TxnOffsetCommitRequest::default().with_transactional_id(transaction(OWNER));
-    Request::TxnOffsetCommit(request.with_group_id(group(OWNER)).with_topics(topics))
+    let topics = each(parts, |name| template.clone().with_name(named(name)));
+    let request = TxnOffsetCommitRequest::default().with_transactional_id(transaction(FIXED_ID));
+    Request::TxnOffsetCommit(request.with_group_id(group(FIXED_ID)).with_topics(topics))
 }
 
 pub(super) fn write_markers(_: i16, parts: Parts<'_>) -> Request {
@@ -242,9 +246,9 @@ pub(super) fn delete_acls(_: i16, parts: Parts<'_>) -> Request {
 }
 
 pub(super) fn alter_users(_: i16, parts: Parts<'_>) -> Request {
-    let one = |name: &str| passwords::ScramCredentialDeletion::default().with_name(text(name));
+    let template = |name: &str| scram::ScramCredentialDeletion::default().with_name(text(name));
     let request = AlterUserScramCredentialsRequest::default();
-    Request::AlterUserScramCredentials(request.with_deletions(each(parts, one)))
+    Request::AlterUserScramCredentials(request.with_deletions(each(parts, template)))
 }
 
 pub(super) fn alter_quotas(_: i16, parts: Parts<'_>) -> Request {
@@ -258,7 +262,7 @@ pub(super) fn elect_leaders(_: i16, _: Parts<'_>) -> Request {
 }
 
 pub(super) fn alter_replica_log_dirs(_: i16, _: Parts<'_>) -> Request {
-    let topic = move_logs::AlterReplicaLogDirTopic::default().with_partitions(vec![0]);
-    let directory = move_logs::AlterReplicaLogDir::default().with_topics(vec![topic]);
+    let topic = log_dirs::AlterReplicaLogDirTopic::default().with_partitions(vec![0]);
+    let directory = log_dirs::AlterReplicaLogDir::default().with_topics(vec![topic]);
     Request::AlterReplicaLogDirs(AlterReplicaLogDirsRequest::default().with_dirs(vec![directory]))
 }

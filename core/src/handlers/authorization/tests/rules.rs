@@ -1,14 +1,14 @@
 //! The permissions that each API requires, with their error codes, as in Kafka 4.3.1.
 
 use chronik_net::codec::{ApiKey as Api, Request};
-use chronik_security::acl::CLUSTER_NAME as IT;
+use chronik_security::acl::CLUSTER_NAME as CLUSTER;
 use chronik_security::acl::Operation::{self, *};
 use chronik_security::acl::ResourceType::{self, Cluster, Group, Topic, TransactionalId as Transaction};
 
-use super::requests::{self, OWNER};
+use super::requests::{self, FIXED_ID};
 
 /// Placeholder for each resource name in a request's `parts`.
-pub(super) const PARTS: &str = "";
+pub(super) const EACH_RESOURCE: &str = "";
 
 /// An operation, its resource type and name, and the error code if the permission is missing.
 pub(super) type RequiredPermission = (Operation, ResourceType, &'static str, i16);
@@ -23,8 +23,8 @@ pub(super) struct Rule {
     pub(super) build: fn(i16, &[&str]) -> Request,
 }
 
-fn rule(api: Api, required: &'static [RequiredPermission], send: fn(i16, &[&str]) -> Request) -> Rule {
-    Rule { api, versions: (0, i16::MAX), required, build: send }
+fn rule(api: Api, required: &'static [RequiredPermission], build: fn(i16, &[&str]) -> Request) -> Rule {
+    Rule { api, versions: (0, i16::MAX), required, build }
 }
 
 impl Rule {
@@ -33,13 +33,13 @@ impl Rule {
     }
 }
 
-const DESCRIBE_CLUSTER: &[RequiredPermission] = &[(Describe, Cluster, IT, 31)];
-const ALTER_CLUSTER: &[RequiredPermission] = &[(Alter, Cluster, IT, 31)];
-const CLUSTER_ACTION: &[RequiredPermission] = &[(ClusterAction, Cluster, IT, 31)];
-const DESCRIBE_CONFIGS: &[RequiredPermission] = &[(DescribeConfigs, Cluster, IT, 31)];
-const ALTER_CONFIGS: &[RequiredPermission] = &[(AlterConfigs, Cluster, IT, 31)];
-const READ_GROUP: RequiredPermission = (Read, Group, OWNER, 30);
-const WRITE_TRANSACTIONAL_ID: RequiredPermission = (Write, Transaction, OWNER, 53);
+const DESCRIBE_CLUSTER: &[RequiredPermission] = &[(Describe, Cluster, CLUSTER, 31)];
+const ALTER_CLUSTER: &[RequiredPermission] = &[(Alter, Cluster, CLUSTER, 31)];
+const CLUSTER_ACTION: &[RequiredPermission] = &[(ClusterAction, Cluster, CLUSTER, 31)];
+const DESCRIBE_CONFIGS: &[RequiredPermission] = &[(DescribeConfigs, Cluster, CLUSTER, 31)];
+const ALTER_CONFIGS: &[RequiredPermission] = &[(AlterConfigs, Cluster, CLUSTER, 31)];
+const READ_GROUP: RequiredPermission = (Read, Group, FIXED_ID, 30);
+const WRITE_TRANSACTIONAL_ID: RequiredPermission = (Write, Transaction, FIXED_ID, 53);
 
 /// Every rule.
 pub(super) fn rules() -> Vec<Rule> {
@@ -48,38 +48,58 @@ pub(super) fn rules() -> Vec<Rule> {
 
 fn topic_rules() -> Vec<Rule> {
     vec![
-        rule(Api::ListOffsets, &[(Describe, Topic, PARTS, 29)], requests::list_offsets),
-        rule(Api::OffsetForLeaderEpoch, &[(Describe, Topic, PARTS, 29)], requests::offset_for_leader_epoch),
+        rule(Api::ListOffsets, &[(Describe, Topic, EACH_RESOURCE, 29)], requests::list_offsets),
         rule(
             Api::OffsetForLeaderEpoch,
-            &[(ClusterAction, Cluster, IT, 29)],
+            &[(Describe, Topic, EACH_RESOURCE, 29)],
             requests::offset_for_leader_epoch,
         ),
-        rule(Api::DeleteRecords, &[(Delete, Topic, PARTS, 29)], requests::delete_records),
-        rule(Api::DescribeProducers, &[(Read, Topic, PARTS, 29)], requests::describe_producers),
-        rule(Api::CreateTopics, &[(Create, Topic, PARTS, 29)], requests::create_topics),
-        rule(Api::CreateTopics, &[(Create, Cluster, IT, 29)], requests::create_topics),
-        rule(Api::CreatePartitions, &[(Alter, Topic, PARTS, 29)], requests::create_partitions),
-        rule(Api::DeleteTopics, &[(Delete, Topic, PARTS, 29)], requests::delete_topics),
-        rule(Api::DeleteTopics, &[(Delete, Cluster, IT, 29)], requests::delete_topics),
-        rule(Api::DeleteTopics, &[(Delete, Topic, PARTS, 29)], requests::delete_topics_by_id)
+        rule(
+            Api::OffsetForLeaderEpoch,
+            &[(ClusterAction, Cluster, CLUSTER, 29)],
+            requests::offset_for_leader_epoch,
+        ),
+        rule(Api::DeleteRecords, &[(Delete, Topic, EACH_RESOURCE, 29)], requests::delete_records),
+        rule(Api::DescribeProducers, &[(Read, Topic, EACH_RESOURCE, 29)], requests::describe_producers),
+        rule(Api::CreateTopics, &[(Create, Topic, EACH_RESOURCE, 29)], requests::create_topics),
+        rule(Api::CreateTopics, &[(Create, Cluster, CLUSTER, 29)], requests::create_topics),
+        rule(Api::CreatePartitions, &[(Alter, Topic, EACH_RESOURCE, 29)], requests::create_partitions),
+        rule(Api::DeleteTopics, &[(Delete, Topic, EACH_RESOURCE, 29)], requests::delete_topics),
+        rule(Api::DeleteTopics, &[(Delete, Cluster, CLUSTER, 29)], requests::delete_topics),
+        rule(Api::DeleteTopics, &[(Delete, Topic, EACH_RESOURCE, 29)], requests::delete_topics_by_id)
             .in_versions(6, 6),
-        rule(Api::DescribeConfigs, &[(DescribeConfigs, Topic, PARTS, 29)], requests::describe_configs::<2>),
-        rule(Api::DescribeConfigs, &[(DescribeConfigs, Group, PARTS, 30)], requests::describe_configs::<32>),
+        rule(
+            Api::DescribeConfigs,
+            &[(DescribeConfigs, Topic, EACH_RESOURCE, 29)],
+            requests::describe_configs::<2>,
+        ),
+        rule(
+            Api::DescribeConfigs,
+            &[(DescribeConfigs, Group, EACH_RESOURCE, 30)],
+            requests::describe_configs::<32>,
+        ),
         rule(Api::DescribeConfigs, DESCRIBE_CONFIGS, requests::describe_configs::<4>),
         rule(Api::DescribeConfigs, DESCRIBE_CONFIGS, requests::describe_configs::<8>),
         rule(Api::DescribeConfigs, DESCRIBE_CONFIGS, requests::describe_configs::<16>),
-        rule(Api::AlterConfigs, &[(AlterConfigs, Topic, PARTS, 29)], requests::legacy_alter_configs::<2>),
-        rule(Api::AlterConfigs, &[(AlterConfigs, Group, PARTS, 30)], requests::legacy_alter_configs::<32>),
+        rule(
+            Api::AlterConfigs,
+            &[(AlterConfigs, Topic, EACH_RESOURCE, 29)],
+            requests::legacy_alter_configs::<2>,
+        ),
+        rule(
+            Api::AlterConfigs,
+            &[(AlterConfigs, Group, EACH_RESOURCE, 30)],
+            requests::legacy_alter_configs::<32>,
+        ),
         rule(Api::AlterConfigs, ALTER_CONFIGS, requests::legacy_alter_configs::<4>),
         rule(
             Api::IncrementalAlterConfigs,
-            &[(AlterConfigs, Topic, PARTS, 29)],
+            &[(AlterConfigs, Topic, EACH_RESOURCE, 29)],
             requests::incremental_alter_configs::<2>,
         ),
         rule(
             Api::IncrementalAlterConfigs,
-            &[(AlterConfigs, Group, PARTS, 30)],
+            &[(AlterConfigs, Group, EACH_RESOURCE, 30)],
             requests::incremental_alter_configs::<32>,
         ),
         rule(Api::IncrementalAlterConfigs, ALTER_CONFIGS, requests::incremental_alter_configs::<16>),
@@ -88,35 +108,39 @@ fn topic_rules() -> Vec<Rule> {
 
 fn group_rules() -> Vec<Rule> {
     vec![
-        rule(Api::FindCoordinator, &[(Describe, Group, PARTS, 30)], requests::find_coordinator::<0>),
+        rule(Api::FindCoordinator, &[(Describe, Group, EACH_RESOURCE, 30)], requests::find_coordinator::<0>),
         // Version 0 has no key type, so every key is a group id.
-        rule(Api::FindCoordinator, &[(Describe, Transaction, PARTS, 53)], requests::find_coordinator::<1>)
-            .in_versions(1, 6),
+        rule(
+            Api::FindCoordinator,
+            &[(Describe, Transaction, EACH_RESOURCE, 53)],
+            requests::find_coordinator::<1>,
+        )
+        .in_versions(1, 6),
         rule(Api::FindCoordinator, CLUSTER_ACTION, requests::find_coordinator::<2>).in_versions(1, 6),
         rule(Api::JoinGroup, &[READ_GROUP], requests::join),
         rule(Api::SyncGroup, &[READ_GROUP], requests::sync),
         rule(Api::Heartbeat, &[READ_GROUP], requests::heartbeat),
         rule(Api::LeaveGroup, &[READ_GROUP], requests::leave),
-        rule(Api::DescribeGroups, &[(Describe, Group, PARTS, 30)], requests::describe_groups),
-        rule(Api::DeleteGroups, &[(Delete, Group, PARTS, 30)], requests::delete_groups),
-        rule(Api::OffsetCommit, &[READ_GROUP, (Read, Topic, PARTS, 29)], requests::commit_offsets),
+        rule(Api::DescribeGroups, &[(Describe, Group, EACH_RESOURCE, 30)], requests::describe_groups),
+        rule(Api::DeleteGroups, &[(Delete, Group, EACH_RESOURCE, 30)], requests::delete_groups),
+        rule(Api::OffsetCommit, &[READ_GROUP, (Read, Topic, EACH_RESOURCE, 29)], requests::commit_offsets),
         rule(
             Api::OffsetFetch,
-            &[(Describe, Group, OWNER, 30), (Describe, Topic, PARTS, 29)],
+            &[(Describe, Group, FIXED_ID, 30), (Describe, Topic, EACH_RESOURCE, 29)],
             requests::fetch_offsets,
         ),
         rule(
             Api::OffsetDelete,
-            &[(Delete, Group, OWNER, 30), (Read, Topic, PARTS, 29)],
+            &[(Delete, Group, FIXED_ID, 30), (Read, Topic, EACH_RESOURCE, 29)],
             requests::delete_offsets,
         ),
     ]
 }
 
 fn transaction_rules() -> Vec<Rule> {
-    const TWO_PHASE_COMMIT: RequiredPermission = (TwoPhaseCommit, Transaction, OWNER, 53);
+    const TWO_PHASE_COMMIT: RequiredPermission = (TwoPhaseCommit, Transaction, FIXED_ID, 53);
     vec![
-        rule(Api::InitProducerId, &[(IdempotentWrite, Cluster, IT, 31)], requests::init_producer),
+        rule(Api::InitProducerId, &[(IdempotentWrite, Cluster, CLUSTER, 31)], requests::init_producer),
         rule(Api::InitProducerId, &[WRITE_TRANSACTIONAL_ID], requests::init_transactions::<false>),
         rule(
             Api::InitProducerId,
@@ -125,7 +149,7 @@ fn transaction_rules() -> Vec<Rule> {
         ),
         rule(
             Api::AddPartitionsToTxn,
-            &[WRITE_TRANSACTIONAL_ID, (Write, Topic, PARTS, 29)],
+            &[WRITE_TRANSACTIONAL_ID, (Write, Topic, EACH_RESOURCE, 29)],
             requests::add_partitions,
         )
         .in_versions(0, 3),
@@ -134,14 +158,14 @@ fn transaction_rules() -> Vec<Rule> {
         rule(Api::EndTxn, &[WRITE_TRANSACTIONAL_ID], requests::end_transaction),
         rule(
             Api::TxnOffsetCommit,
-            &[WRITE_TRANSACTIONAL_ID, READ_GROUP, (Read, Topic, PARTS, 29)],
+            &[WRITE_TRANSACTIONAL_ID, READ_GROUP, (Read, Topic, EACH_RESOURCE, 29)],
             requests::commit_in_transaction,
         ),
         rule(Api::WriteTxnMarkers, ALTER_CLUSTER, requests::write_markers),
         rule(Api::WriteTxnMarkers, CLUSTER_ACTION, requests::write_markers),
         rule(
             Api::DescribeTransactions,
-            &[(Describe, Transaction, PARTS, 53)],
+            &[(Describe, Transaction, EACH_RESOURCE, 53)],
             requests::describe_transactions,
         ),
     ]
@@ -185,7 +209,7 @@ fn cluster_rules() -> Vec<Rule> {
 
 /// APIs that `authorize_request` never denies: they are open to everyone, authorized by their handlers, or filtered
 /// afterwards.
-pub(super) const OTHERS: [Api; 28] = [
+pub(super) const APIS_WITHOUT_RULE: [Api; 28] = [
     Api::GetTelemetrySubscriptions,
     Api::PushTelemetry,
     Api::ConsumerGroupHeartbeat,

@@ -49,23 +49,23 @@ pub async fn elect(context: &Rc<HandlerContext>, request: ElectLeadersRequest) -
         let elections = plan.elections.iter().map(|(_, election)| *election).collect();
         let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0).min(WAIT_MS_MAX);
         let query = ShardRequest::Elect { elections, timeout_ms };
-        let left = match context.router.request(ShardId(0), query).1.await {
-            Some(Reply::Elected(left)) => Some(left),
+        let unfinished = match context.router.request(ShardId(0), query).1.await {
+            Some(Reply::Elected(unfinished)) => Some(unfinished),
             _ => None,
         };
-        plan.mark_unfinished(left.as_deref());
+        plan.mark_unfinished(unfinished.as_deref());
     }
     // As in Kafka, the response to a request for all partitions lists only those that needed an election.
-    let lists_all = request.topic_partitions.is_some();
-    Response::ElectLeaders(response(plan.rows, lists_all))
+    let includes_not_needed = request.topic_partitions.is_some();
+    Response::ElectLeaders(response(plan.rows, includes_not_needed))
 }
 
 impl ElectionPlan {
-    /// Marks the unfinished elections, given in `left`, as failed. If `left` is `None`, marks all elections
+    /// Marks the unfinished elections, given in `unfinished`, as failed. If `unfinished` is `None`, marks all elections
     /// as failed.
-    fn mark_unfinished(&mut self, left: Option<&[Election]>) {
+    fn mark_unfinished(&mut self, unfinished: Option<&[Election]>) {
         for (row, election) in &self.elections {
-            if left.is_none_or(|left| left.contains(election)) {
+            if unfinished.is_none_or(|unfinished| unfinished.contains(election)) {
                 let message = format!("Broker {} did not become the leader in time.", election.to);
                 self.rows[*row].error = Some((ResponseError::PreferredLeaderNotAvailable, message));
             }
@@ -80,7 +80,7 @@ impl ElectionPlan {
         snapshot: &Snapshot,
         kind: i8,
     ) {
-        let (error, election) = match check(snapshot, partition, kind) {
+        let (error, election) = match choose_leader(snapshot, partition, kind) {
             Ok(to) => {
                 (None, Some(Election { topic_id: view.id, partition: index, group: partition.group, to }))
             }
@@ -95,7 +95,7 @@ impl ElectionPlan {
 fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> ElectionPlan {
     let mut plan = ElectionPlan::default();
     let kind = request.election_type;
-    let Some(named) = &request.topic_partitions else {
+    let Some(requested_topics) = &request.topic_partitions else {
         for view in snapshot.topics.values() {
             for (partition, index) in view.partitions.iter().zip(0..) {
                 plan.add(view, index, partition, snapshot, kind);
@@ -103,7 +103,7 @@ fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> Electio
         }
         return plan;
     };
-    for topic in named {
+    for topic in requested_topics {
         let view = snapshot.topic(&topic.topic);
         for index in &topic.partitions {
             let name: &str = &topic.topic;
@@ -124,7 +124,7 @@ fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> Electio
 }
 
 /// Returns the replica that should become the leader, or the reason why there is no election.
-fn check(
+fn choose_leader(
     snapshot: &Snapshot,
     partition: &PartitionView,
     kind: i8,
@@ -159,11 +159,11 @@ fn check(
     }
 }
 
-fn response(rows: Vec<Row>, lists_all: bool) -> ElectLeadersResponse {
+fn response(rows: Vec<Row>, includes_not_needed: bool) -> ElectLeadersResponse {
     let mut topics: Vec<ReplicaElectionResult> = Vec::new();
     for row in rows {
         let (code, message) = match row.error {
-            Some((ResponseError::ElectionNotNeeded, _)) if !lists_all => continue,
+            Some((ResponseError::ElectionNotNeeded, _)) if !includes_not_needed => continue,
             Some((code, message)) => (code.code(), Some(StrBytes::from_string(message))),
             None => (0, None),
         };

@@ -5,13 +5,13 @@ use chronik_wal::types::{NodeId, Term};
 use uuid::Uuid;
 
 use super::*;
-use crate::handlers::tests::World;
+use crate::handlers::tests::MetadataFixture;
 
 /// Creates partitions `t-0` to `t-3`, each with replicas on nodes 1, 2 and 3. Node 1 leads `t-0`, and node 2
 /// leads the others.
-fn world() -> World {
-    let mut world = World::new();
-    world.topic(7, "t", 4);
+fn world() -> MetadataFixture {
+    let mut world = MetadataFixture::new();
+    world.create_topic(7, "t", 4);
     for index in 0..4 {
         world.builder.leader_changed(
             &Uuid::from_u128(7),
@@ -23,11 +23,11 @@ fn world() -> World {
     world
 }
 
-fn preferred(world: &World, index: i32) -> NodeId {
+fn preferred(world: &MetadataFixture, index: i32) -> NodeId {
     world.builder.current().topic("t").unwrap().partition(index).unwrap().replicas[0].node
 }
 
-fn send(kind: i8, named: Option<&[(&str, i32)]>) -> ElectLeadersRequest {
+fn elect_request(kind: i8, named: Option<&[(&str, i32)]>) -> ElectLeadersRequest {
     let topics = named.map(|named| {
         let one = |(topic, index): &(&str, i32)| {
             TopicPartitions::default()
@@ -49,7 +49,7 @@ fn rows(response: &ElectLeadersResponse) -> Vec<(String, i32, i16, String)> {
     rows.collect()
 }
 
-fn reported(world: &World, request: &ElectLeadersRequest) -> Vec<(String, i32, i16, String)> {
+fn response_rows(world: &MetadataFixture, request: &ElectLeadersRequest) -> Vec<(String, i32, i16, String)> {
     let plan = plan_elections(world.builder.current(), request);
     rows(&response(plan.rows, request.topic_partitions.is_some()))
 }
@@ -70,12 +70,12 @@ fn reports_why_no_election_is_held() {
         row("nope", 0, 3, "No such topic as nope"),
         row("t", 9, 3, "No such partition as t-9"),
     ];
-    assert_eq!(reported(&world, &send(PREFERRED, Some(&named))), expected);
-    assert_eq!(reported(&world, &send(UNCLEAN, Some(&named))), expected);
-    let all = reported(&world, &send(PREFERRED, None));
+    assert_eq!(response_rows(&world, &elect_request(PREFERRED, Some(&named))), expected);
+    assert_eq!(response_rows(&world, &elect_request(UNCLEAN, Some(&named))), expected);
+    let all = response_rows(&world, &elect_request(PREFERRED, None));
     assert!(all.iter().all(|row| row.1 != index && row.2 == 0), "{all:?}");
     assert_eq!(
-        reported(&world, &send(UNCLEAN, None)),
+        response_rows(&world, &elect_request(UNCLEAN, None)),
         [],
         "a request for all partitions omits those that need no election"
     );
@@ -86,38 +86,44 @@ fn a_preferred_leader_is_elected_if_it_can_take_over() {
     let mut world = world();
     let index = 1;
     let to = preferred(&world, index);
-    let request = send(PREFERRED, Some(&[("t", index)]));
-    let mut requested = plan_elections(world.builder.current(), &request);
+    let request = elect_request(PREFERRED, Some(&[("t", index)]));
+    let mut plan = plan_elections(world.builder.current(), &request);
     let view = world.builder.current().topic("t").unwrap().partition(index).unwrap();
     let election = Election { topic_id: Uuid::from_u128(7), partition: index, group: view.group, to };
-    assert_eq!(requested.elections, [(0, election)]);
-    requested.mark_unfinished(Some(&[]));
-    assert_eq!(rows(&response(requested.rows.clone(), true)), [row("t", index, 0, "")]);
-    requested.mark_unfinished(Some(&[election]));
+    assert_eq!(plan.elections, [(0, election)]);
+    plan.mark_unfinished(Some(&[]));
+    assert_eq!(rows(&response(plan.rows.clone(), true)), [row("t", index, 0, "")]);
+    plan.mark_unfinished(Some(&[election]));
     let late = format!("Broker {to} did not become the leader in time.");
-    assert_eq!(rows(&response(requested.rows, true)), [row("t", index, 80, &late)]);
+    assert_eq!(rows(&response(plan.rows, true)), [row("t", index, 80, &late)]);
 
     world.builder.in_sync_changed(&Uuid::from_u128(7), index, Term(1), &[NodeId(2)]);
-    assert_eq!(reported(&world, &request), [row("t", index, 80, "The preferred leader is not in sync.")]);
-    world.builder.broker_reachable(to, false);
-    assert_eq!(reported(&world, &request), [row("t", index, 80, "The preferred leader cannot be reached.")]);
+    assert_eq!(
+        response_rows(&world, &request),
+        [row("t", index, 80, "The preferred leader is not in sync.")]
+    );
+    world.builder.set_broker_reachable(to, false);
+    assert_eq!(
+        response_rows(&world, &request),
+        [row("t", index, 80, "The preferred leader cannot be reached.")]
+    );
 }
 
 #[test]
 fn an_unclean_leader_is_never_elected() {
     let mut world = world();
-    world.builder.broker_reachable(NodeId(1), false);
-    let reported = reported(&world, &send(UNCLEAN, Some(&[("t", 0)])));
+    world.builder.set_broker_reachable(NodeId(1), false);
+    let reported = response_rows(&world, &elect_request(UNCLEAN, Some(&[("t", 0)])));
     assert_eq!(reported[0].2, 83);
     assert!(reported[0].3.contains("recover --unsafe"), "{}", reported[0].3);
-    assert!(plan_elections(world.builder.current(), &send(UNCLEAN, None)).elections.is_empty());
+    assert!(plan_elections(world.builder.current(), &elect_request(UNCLEAN, None)).elections.is_empty());
 }
 
 #[test]
 fn elections_fail_when_shard_0_does_not_reply() {
     let world = world();
-    let mut requested = plan_elections(world.builder.current(), &send(PREFERRED, None));
-    assert!(!requested.elections.is_empty());
-    requested.mark_unfinished(None);
-    assert!(rows(&response(requested.rows, false)).iter().all(|row| row.2 == 80));
+    let mut plan = plan_elections(world.builder.current(), &elect_request(PREFERRED, None));
+    assert!(!plan.elections.is_empty());
+    plan.mark_unfinished(None);
+    assert!(rows(&response(plan.rows, false)).iter().all(|row| row.2 == 80));
 }

@@ -78,44 +78,44 @@ pub fn start(
     let max_bytes = request.max_bytes.min(snapshot.config.fetch_max_bytes);
     let max_bytes = u32::try_from(max_bytes).unwrap_or(0).min(meter.fetch_bytes_max());
     let max_bytes = max_bytes.min(context.response_allowance().max(1));
-    let limits = limits(&request, max_bytes);
+    let limits = slice_limits(&request, max_bytes);
     let position = SessionPosition {
         id: plan.session_id,
         epoch: request.session_epoch,
         isolation: limits.isolation,
         acl_version: snapshot.security.changes,
     };
-    let next = SessionPosition { epoch: next_epoch(position.epoch), ..position };
+    let next_position = SessionPosition { epoch: next_epoch(position.epoch), ..position };
     let (api, is_incremental, connection_id) = (header.api.name(), plan.incremental, connection.id);
     let rack = Some(&*request.rack_id).filter(|_| header.api_version >= RACK_FROM);
-    let partition_count = context.sessions.borrow().size_of(&plan);
+    let partition_count = context.sessions.borrow().plan_partition_count(&plan);
     let watch = context.watches.borrow_mut().take(connection_id, rack, &snapshot, partition_count);
     let mut authorizer =
         TopicAuthorizer { context, connection, snapshot: &snapshot, api, operation: Operation::Read };
     let mut pending_fetch = prepare(&mut authorizer, watch, (plan, slots), position, limits);
-    connection.record_owners(&context.router, pending_fetch.watch.owners.iter().copied());
+    connection.record_owners(&context.router, pending_fetch.watch.owner_shards.iter().copied());
     pending_fetch.send(&context.router, false);
     let context = context.clone();
     let listener = connection.listener.clone();
     let client = WaitingClient::new(&context, connection, &snapshot);
     Box::pin(async move {
-        pending_fetch.complete(&context, &snapshot, is_incremental.then_some(next)).await;
+        pending_fetch.complete(&context, &snapshot, is_incremental.then_some(next_position)).await;
         if client.as_ref().is_some_and(|client| client.is_rejected(&context)) {
             return Outcome::Reject(STALE_ACLS_REASON);
         }
         if let Some(access) = client.and_then(|client| client.changed_access(&context, api)) {
-            withhold(&access, &snapshot, &mut pending_fetch);
+            reject_unauthorized(&access, &snapshot, &mut pending_fetch);
         }
         fit_records(&context, &mut pending_fetch.outcomes, header.api_version, max_bytes).await;
-        let may_send = meter.may_send(|| record_bytes(&pending_fetch.outcomes));
+        let may_send = meter.try_charge_fetch(|| record_bytes(&pending_fetch.outcomes));
         let is_orphaned = may_send && pending_fetch.outcomes.iter().any(|outcome| outcome.is_orphaned);
-        let responder = Responder { context: &context, next, is_incremental };
+        let responder = Responder { context: &context, next_position, is_incremental };
         let mut response = match may_send {
             true => responder.respond(&mut pending_fetch, &snapshot, &listener),
-            false => responder.throttle(&mut pending_fetch),
+            false => responder.throttled_response(&mut pending_fetch),
         };
         if !pending_fetch.is_rejected {
-            pending_fetch.watch.expected = is_incremental.then_some(next);
+            pending_fetch.watch.expected_position = is_incremental.then_some(next_position);
             context.watches.borrow_mut().put(connection_id, pending_fetch.watch);
         }
         response.throttle_time_ms = meter.throttle_ms();
@@ -182,7 +182,7 @@ fn fetch_params(partition: &FetchPartition) -> PartitionFetchParams {
     }
 }
 
-fn limits(request: &FetchRequest, max_bytes: u32) -> FetchSlice {
+fn slice_limits(request: &FetchRequest, max_bytes: u32) -> FetchSlice {
     FetchSlice {
         // A response never exceeds `max_bytes`, so the fetch must not wait for more than that.
         min_bytes: u32::try_from(request.min_bytes).unwrap_or(0).min(max_bytes),
@@ -209,10 +209,10 @@ fn prepare(
 ) -> PendingFetch {
     let (context, snapshot) = (authorizer.context, authorizer.snapshot);
     let sessions = context.sessions.borrow();
-    let partition_count = sessions.size_of(&plan);
+    let partition_count = sessions.plan_partition_count(&plan);
     slots.append(&mut watch.partitions.take_changed());
-    slots.append(&mut watch.active);
-    let is_continued = watch.expected.take() == Some(position);
+    slots.append(&mut watch.active_slots);
+    let is_continued = watch.expected_position.take() == Some(position);
     if !plan.incremental {
         slots.clear();
     } else if !is_continued {
@@ -222,7 +222,7 @@ fn prepare(
     slots.dedup();
     let entry_count = slots.len() + plan.partitions.len();
     if entry_count >= partition_count {
-        watch.owners.clear();
+        watch.owner_shards.clear();
     }
     let mut pending_fetch = PendingFetch::new(watch, limits, partition_count, entry_count);
     let in_session =
@@ -241,10 +241,10 @@ fn prepare(
 }
 
 /// Replaces the results that the client is no longer authorized to read with an error.
-fn withhold(access: &Access, snapshot: &Snapshot, pending_fetch: &mut PendingFetch) {
+fn reject_unauthorized(access: &Access, snapshot: &Snapshot, pending_fetch: &mut PendingFetch) {
     for (entry, outcome) in pending_fetch.entries.iter().zip(&mut pending_fetch.outcomes) {
-        let named = Subject::from(&entry.key.topic).resource(snapshot);
-        if named.is_some_and(|(resource, name)| !access.may(Operation::Read, resource, name)) {
+        let acl_resource = Subject::from(&entry.key.topic).resource(snapshot);
+        if acl_resource.is_some_and(|(resource, name)| !access.may(Operation::Read, resource, name)) {
             *outcome = FetchOutcome::rejected(ErrorCode::TopicAuthorizationFailed);
         }
     }

@@ -23,7 +23,7 @@ use crate::shard::message::{Call, FetchItem, FetchOutcome, FetchSlice, Reply, Re
 
 /// A fetch that waits for many bytes gets a part for each change. Beyond this number of parts, it has all its
 /// partitions read and waits on their shards.
-const PARTS_MAX: usize = 64;
+const SLICES_MAX: usize = 64;
 
 /// The wait for marks while other parts keep the fetch's deadline, which tiered storage may extend.
 const OPEN_ENDED_WAIT_MS: u32 = 60_000;
@@ -39,7 +39,7 @@ pub(super) struct Entry {
 }
 
 /// A request to one shard.
-struct Part {
+struct PendingSlice {
     shard: ShardId,
     call: Call,
     entries: Vec<usize>,
@@ -48,9 +48,9 @@ struct Part {
 
 /// The replies that have arrived together.
 #[derive(Default)]
-struct Replies {
+struct ReceivedReplies {
     has_outcomes: bool,
-    has_marks: bool,
+    has_changes: bool,
 }
 
 /// A fetch whose outcomes are being collected.
@@ -69,8 +69,8 @@ pub(super) struct PendingFetch {
     /// The slots that were added while waiting. The entries before theirs are sorted by slot.
     late_slots: BTreeSet<u64>,
     unsent: Vec<(ShardId, Vec<usize>)>,
-    parts: Vec<Part>,
-    marks_wait: Option<Part>,
+    pending_slices: Vec<PendingSlice>,
+    change_wait: Option<PendingSlice>,
 }
 
 impl PendingFetch {
@@ -83,7 +83,11 @@ impl PendingFetch {
     ) -> Self {
         let wait_ms = if limits.min_bytes == 0 { 0 } else { limits.max_wait_ms };
         Self {
-            limits: FetchSlice { max_wait_ms: wait_ms, elsewhere: Some(watch.partitions.share()), ..limits },
+            limits: FetchSlice {
+                max_wait_ms: wait_ms,
+                elsewhere: Some(watch.partitions.new_shared_fetch()),
+                ..limits
+            },
             watch,
             entries: Vec::with_capacity(entry_count),
             outcomes: Vec::with_capacity(entry_count),
@@ -92,8 +96,8 @@ impl PendingFetch {
             idle_count: partition_count,
             late_slots: BTreeSet::new(),
             unsent: Vec::new(),
-            parts: Vec::new(),
-            marks_wait: None,
+            pending_slices: Vec::new(),
+            change_wait: None,
         }
     }
 
@@ -117,20 +121,20 @@ impl PendingFetch {
                 return self.outcomes.push(FetchOutcome::rejected(error));
             }
         };
-        if self.watch.owners.len() < 2 && !self.watch.owners.contains(&router.owner(item.group)) {
-            self.watch.owners.push(router.owner(item.group));
+        if self.watch.owner_shards.len() < 2 && !self.watch.owner_shards.contains(&router.owner(item.group)) {
+            self.watch.owner_shards.push(router.owner(item.group));
         }
-        match self.watch.partitions.idle(&item, self.limits.isolation, slot) {
+        match self.watch.partitions.cached_empty_outcome(&item, self.limits.isolation, slot) {
             Some(outcome) => self.outcomes.push(outcome),
             None => {
                 self.outcomes.push(unavailable());
-                self.read(router, self.entries.len() - 1);
+                self.queue_read(router, self.entries.len() - 1);
             }
         }
     }
 
     /// Queues an idle entry for its shard.
-    fn read(&mut self, router: &Router, index: usize) {
+    fn queue_read(&mut self, router: &Router, index: usize) {
         let entry = &mut self.entries[index];
         let Some(item) = entry.item.filter(|_| entry.is_idle) else { return };
         entry.is_idle = false;
@@ -143,15 +147,22 @@ impl PendingFetch {
     /// Sends the queued entries to their shards. Unless `is_last`, also waits for the other partitions' marks.
     pub(super) fn send(&mut self, router: &Router, is_last: bool) {
         for (shard, entries) in std::mem::take(&mut self.unsent) {
-            self.parts.push(self.send_slice(router, shard, entries, self.limits.max_wait_ms));
+            self.pending_slices.push(self.send_slice(router, shard, entries, self.limits.max_wait_ms));
         }
-        let wait_ms = if self.parts.is_empty() { self.limits.max_wait_ms } else { OPEN_ENDED_WAIT_MS };
+        let wait_ms =
+            if self.pending_slices.is_empty() { self.limits.max_wait_ms } else { OPEN_ENDED_WAIT_MS };
         if !is_last && self.idle_count > 0 && wait_ms > 0 {
-            self.marks_wait = Some(self.send_slice(router, router.shard(), Vec::new(), wait_ms));
+            self.change_wait = Some(self.send_slice(router, router.shard(), Vec::new(), wait_ms));
         }
     }
 
-    fn send_slice(&self, router: &Router, shard: ShardId, entries: Vec<usize>, max_wait_ms: u32) -> Part {
+    fn send_slice(
+        &self,
+        router: &Router,
+        shard: ShardId,
+        entries: Vec<usize>,
+        max_wait_ms: u32,
+    ) -> PendingSlice {
         let items = entries.iter().filter_map(|index| self.entries[*index].item).collect();
         let slice = FetchSlice { items, max_wait_ms, ..self.limits.clone() };
         let request = match self.watch.rack.clone() {
@@ -159,44 +170,48 @@ impl PendingFetch {
             None => Request::Fetch(slice),
         };
         let (call, reply) = router.request(shard, request);
-        Part { shard, call, entries, reply }
+        PendingSlice { shard, call, entries, reply }
     }
 
-    /// Waits until the response is due and every part has replied. `next` is set for an incremental fetch.
+    /// Waits until the response is due and every part has replied. `next_position` is set for an incremental fetch.
     pub(super) async fn complete(
         &mut self,
         context: &HandlerContext,
         snapshot: &Snapshot,
-        next: Option<SessionPosition>,
+        next_position: Option<SessionPosition>,
     ) {
         let mut is_due = false;
-        while !self.parts.is_empty() || self.marks_wait.is_some() {
-            let replies = std::future::poll_fn(|waker| self.poll_replies(waker)).await;
+        while !self.pending_slices.is_empty() || self.change_wait.is_some() {
+            let replies = std::future::poll_fn(|task_context| self.poll_replies(task_context)).await;
             if is_due {
                 continue;
             }
             is_due = replies.has_outcomes || self.is_rejected || self.limits.has_enough();
-            if replies.has_marks {
+            if replies.has_changes {
                 let left_ms = self.deadline_ms.saturating_sub(clock::monotonic_ms());
                 self.limits.max_wait_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
-                self.read_changed(context, snapshot, next);
+                self.queue_changed(context, snapshot, next_position);
                 self.send(&context.router, is_due);
             }
             if is_due {
-                for part in self.parts.iter().chain(&self.marks_wait.take()) {
-                    context.router.notify(part.shard, Request::FetchNow { fetch: part.call });
+                for pending_slice in self.pending_slices.iter().chain(&self.change_wait.take()) {
+                    context
+                        .router
+                        .notify(pending_slice.shard, Request::FetchNow { fetch: pending_slice.call });
                 }
             }
         }
     }
 
-    fn poll_replies(&mut self, waker: &mut Context<'_>) -> Poll<Replies> {
-        let mut replies = Replies::default();
-        self.parts.retain_mut(|part| {
-            let Poll::Ready(reply) = Pin::new(&mut part.reply).poll(waker) else { return true };
+    fn poll_replies(&mut self, task_context: &mut Context<'_>) -> Poll<ReceivedReplies> {
+        let mut replies = ReceivedReplies::default();
+        self.pending_slices.retain_mut(|pending_slice| {
+            let Poll::Ready(reply) = Pin::new(&mut pending_slice.reply).poll(task_context) else {
+                return true;
+            };
             replies.has_outcomes = true;
             let Some(Reply::Fetch(outcomes)) = reply else { return false };
-            for (index, outcome) in part.entries.iter().zip(outcomes) {
+            for (index, outcome) in pending_slice.entries.iter().zip(outcomes) {
                 if let Some(item) = self.entries[*index].item {
                     self.watch.partitions.end_read(item, &outcome);
                 }
@@ -204,22 +219,31 @@ impl PendingFetch {
             }
             false
         });
-        if let Some(Poll::Ready(reply)) =
-            self.marks_wait.as_mut().map(|part| Pin::new(&mut part.reply).poll(waker))
+        if let Some(Poll::Ready(reply)) = self
+            .change_wait
+            .as_mut()
+            .map(|pending_slice| Pin::new(&mut pending_slice.reply).poll(task_context))
         {
             self.is_rejected = !matches!(reply, Some(Reply::Fetch(_)));
-            (self.marks_wait, replies.has_marks) = (None, true);
+            (self.change_wait, replies.has_changes) = (None, true);
         }
-        if replies.has_outcomes || replies.has_marks { Poll::Ready(replies) } else { Poll::Pending }
+        if replies.has_outcomes || replies.has_changes { Poll::Ready(replies) } else { Poll::Pending }
     }
 
     /// Queues the partitions that were marked while the fetch waited.
-    fn read_changed(&mut self, context: &HandlerContext, snapshot: &Snapshot, next: Option<SessionPosition>) {
+    fn queue_changed(
+        &mut self,
+        context: &HandlerContext,
+        snapshot: &Snapshot,
+        next_position: Option<SessionPosition>,
+    ) {
         let sessions = context.sessions.borrow();
         // If another connection has continued the session, it may hold partitions that were never authorized.
-        let session = next.filter(|next| sessions.expects(next.id, next.epoch)).map(|next| next.id);
+        let session = next_position
+            .filter(|next_position| sessions.is_next_epoch(next_position.id, next_position.epoch))
+            .map(|next_position| next_position.id);
         let mut slots = self.watch.partitions.take_changed();
-        if self.parts.len() >= PARTS_MAX {
+        if self.pending_slices.len() >= SLICES_MAX {
             slots = session.map_or_else(
                 || self.entries.iter().map(|entry| entry.slot).collect(),
                 |id| sessions.slots(id),
@@ -229,14 +253,14 @@ impl PendingFetch {
         for slot in slots {
             let sorted = &self.entries[..self.entries.len() - self.late_slots.len()];
             if let Ok(index) = sorted.binary_search_by_key(&slot, |entry| entry.slot) {
-                self.read(&context.router, index);
+                self.queue_read(&context.router, index);
             } else if let Some(partition) = session.and_then(|id| sessions.partition(id, slot))
                 && self.late_slots.insert(slot)
             {
                 // An idle partition was authorized under the same ACLs as this request.
                 let group = resolve_key(snapshot, &partition.0);
                 self.add(&context.router, slot, partition, group);
-                self.read(&context.router, self.entries.len() - 1);
+                self.queue_read(&context.router, self.entries.len() - 1);
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::shard::message::{FetchOutcome, Isolation};
 pub(super) struct Responder<'a> {
     pub(super) context: &'a HandlerContext,
     /// The session's next request. Its id is 0 without a session.
-    pub(super) next: SessionPosition,
+    pub(super) next_position: SessionPosition,
     pub(super) is_incremental: bool,
 }
 
@@ -32,12 +32,12 @@ impl Responder<'_> {
         snapshot: &Snapshot,
         listener: &str,
     ) -> FetchResponse {
-        let SessionPosition { id, epoch, isolation, .. } = self.next;
+        let SessionPosition { id, epoch, isolation, .. } = self.next_position;
         let mut response = FetchResponse { session_id: id, ..FetchResponse::default() };
         let mut sessions = self.context.sessions.borrow_mut();
         // A fetch that another connection has overtaken must not move the slots on which that one relies.
-        let is_current = sessions.expects(id, epoch);
-        let (mut leaders, mut failed, mut last_topic) = (Vec::new(), 0, None);
+        let is_current = sessions.is_next_epoch(id, epoch);
+        let (mut leaders, mut failed_count, mut last_topic) = (Vec::new(), 0, None);
         for (Entry { key, item, .. }, outcome) in
             pending_fetch.entries.drain(..).zip(pending_fetch.outcomes.drain(..))
         {
@@ -46,14 +46,19 @@ impl Responder<'_> {
                 log_start_offset: outcome.log_start_offset,
                 error: outcome.error != ErrorCode::None,
             };
-            failed += u64::from(state.error);
-            let reported = is_current.then(|| sessions.report(id, &key, state, !outcome.records.is_empty()));
-            if let Some((slot, should_log)) = reported.flatten().filter(|_| self.is_incremental) {
-                if item.and_then(|item| pending_fetch.watch.partitions.idle(&item, isolation, slot)).is_none()
+            failed_count += u64::from(state.error);
+            let reported =
+                is_current.then(|| sessions.update_slot(id, &key, state, !outcome.records.is_empty()));
+            if let Some((slot, must_include)) = reported.flatten().filter(|_| self.is_incremental) {
+                if item
+                    .and_then(|item| {
+                        pending_fetch.watch.partitions.cached_empty_outcome(&item, isolation, slot)
+                    })
+                    .is_none()
                 {
-                    pending_fetch.watch.active.push(slot);
+                    pending_fetch.watch.active_slots.push(slot);
                 }
-                if !should_log && outcome.diverging.is_none() && outcome.preferred.is_none() {
+                if !must_include && outcome.diverging.is_none() && outcome.preferred.is_none() {
                     continue;
                 }
             }
@@ -70,7 +75,7 @@ impl Responder<'_> {
                 }
             }
         }
-        self.context.metrics.fetch_failed.add(failed);
+        self.context.metrics.fetch_failed.add(failed_count);
         response.node_endpoints = endpoints(leaders.into_iter(), snapshot, listener);
         response
     }
@@ -79,14 +84,14 @@ impl Responder<'_> {
     ///
     /// A new session is dropped, because a client treats a first response without partitions as "no session" and
     /// starts over. An existing session is unchanged, so its next response still reports every pending update.
-    pub(super) fn throttle(&self, pending_fetch: &mut PendingFetch) -> FetchResponse {
+    pub(super) fn throttled_response(&self, pending_fetch: &mut PendingFetch) -> FetchResponse {
         if !self.is_incremental {
-            drop(self.context.sessions.borrow_mut().take(self.next.id));
+            drop(self.context.sessions.borrow_mut().take(self.next_position.id));
             self.context.count_sessions();
             return FetchResponse::default();
         }
-        pending_fetch.watch.active.extend(pending_fetch.entries.iter().map(|entry| entry.slot));
-        FetchResponse { session_id: self.next.id, ..FetchResponse::default() }
+        pending_fetch.watch.active_slots.extend(pending_fetch.entries.iter().map(|entry| entry.slot));
+        FetchResponse { session_id: self.next_position.id, ..FetchResponse::default() }
     }
 }
 
@@ -101,7 +106,7 @@ fn topic_ref(key: &TopicKey) -> TopicRef {
 fn partition_response(
     partition: i32,
     outcome: FetchOutcome,
-    is_committed_only: bool,
+    is_read_committed: bool,
 ) -> FetchPartitionResponse {
     let mut response = FetchPartitionResponse::rejected(partition, outcome.error);
     response.high_watermark = outcome.high_watermark.0;
@@ -111,7 +116,7 @@ fn partition_response(
         producer_id: aborted.producer_id,
         first_offset: aborted.first_offset.0,
     };
-    response.aborted_transactions = (is_committed_only && outcome.error == ErrorCode::None)
+    response.aborted_transactions = (is_read_committed && outcome.error == ErrorCode::None)
         .then(|| outcome.aborted.iter().map(aborted).collect());
     response.diverging_epoch =
         outcome.diverging.map(|(epoch, end)| EpochEndOffset { epoch: epoch.0, end_offset: end.0 });

@@ -16,7 +16,7 @@ use crate::shard::clients::FetchWatch;
 use crate::shard::message::Isolation;
 
 /// A state starts over once it has this many partitions more than twice those of its largest request.
-const FORMER_PARTITIONS_MAX: usize = 1_024;
+const STALE_PARTITIONS_MAX: usize = 1_024;
 
 /// A request of a fetch session, with everything that applies to all its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,16 +32,16 @@ pub(super) struct SessionPosition {
 pub(super) struct ConnectionWatch {
     pub(super) partitions: FetchWatch,
     /// The only request that may skip the idle partitions of its session.
-    pub(super) expected: Option<SessionPosition>,
+    pub(super) expected_position: Option<SessionPosition>,
     /// The session's slots that were not idle at the last response.
-    pub(super) active: Vec<u64>,
+    pub(super) active_slots: Vec<u64>,
     /// Up to two of the shards that own the partitions, which tells whether one owns them all.
-    pub(super) owners: Vec<ShardId>,
+    pub(super) owner_shards: Vec<ShardId>,
     /// `None` for a Fetch version without racks.
     pub(super) rack: Option<Arc<str>>,
     /// The metadata from which the replicas near the rack were chosen.
-    selected_from: Weak<Snapshot>,
-    largest_request: usize,
+    replica_selection_snapshot: Weak<Snapshot>,
+    request_partitions_max: usize,
 }
 
 /// The states of a shard's connections, by connection id.
@@ -61,20 +61,25 @@ impl FetchWatches {
         snapshot: &Arc<Snapshot>,
         partition_count: usize,
     ) -> Box<ConnectionWatch> {
-        let kept = self.by_connection.insert(connection, None).flatten();
-        self.partition_count -= kept.as_ref().map_or(0, |watch| watch.partitions.partition_count());
-        let selects =
+        let cached = self.by_connection.insert(connection, None).flatten();
+        self.partition_count -= cached.as_ref().map_or(0, |watch| watch.partitions.partition_count());
+        let is_rack_aware =
             rack.is_some_and(|rack| !rack.is_empty()) && snapshot.config.rack_aware_replica_selector;
-        let usable = kept.filter(|watch| {
+        let usable = cached.filter(|watch| {
             watch.rack.as_deref() == rack
-                && (!selects || watch.selected_from.as_ptr() == Arc::as_ptr(snapshot))
-                && watch.partitions.partition_count() <= 2 * watch.largest_request + FORMER_PARTITIONS_MAX
+                && (!is_rack_aware || watch.replica_selection_snapshot.as_ptr() == Arc::as_ptr(snapshot))
+                && watch.partitions.partition_count()
+                    <= 2 * watch.request_partitions_max + STALE_PARTITIONS_MAX
         });
         let mut watch = usable.unwrap_or_else(|| {
             let (rack, selected_from) = (rack.map(Arc::from), Arc::downgrade(snapshot));
-            Box::new(ConnectionWatch { rack, selected_from, ..ConnectionWatch::default() })
+            Box::new(ConnectionWatch {
+                rack,
+                replica_selection_snapshot: selected_from,
+                ..ConnectionWatch::default()
+            })
         });
-        watch.largest_request = watch.largest_request.max(partition_count);
+        watch.request_partitions_max = watch.request_partitions_max.max(partition_count);
         watch
     }
 
@@ -89,7 +94,7 @@ impl FetchWatches {
 
     /// Drops the state of a connection that closes or moves to another shard.
     pub(crate) fn remove(&mut self, connection: u64) {
-        let kept = self.by_connection.remove(&connection).flatten();
-        self.partition_count -= kept.map_or(0, |watch| watch.partitions.partition_count());
+        let cached = self.by_connection.remove(&connection).flatten();
+        self.partition_count -= cached.map_or(0, |watch| watch.partitions.partition_count());
     }
 }

@@ -32,7 +32,7 @@ use chronik_wal::types::RaftGroupId;
 use crate::coordinator::modern::{Kind, Renewal, TopicVisibility};
 use crate::coordinator::{GroupResponse, RequestKind};
 use crate::handlers::authorization::modern as authorization;
-use crate::handlers::cluster::metadata_changes::send;
+use crate::handlers::cluster::metadata_changes::send_to_controller;
 use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::dispatch::{Later, Outcome, frame};
 use crate::handlers::groups::{self, Caller};
@@ -44,7 +44,7 @@ use crate::security::access::Access;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
 /// Maximum time that a heartbeat waits for the active controller. The next heartbeat retries.
-const CHANGE_MS: u32 = 2_000;
+const CONTROLLER_TIMEOUT_MS: u32 = 2_000;
 
 /// Starts a group coordinator request. Returns either its outcome or a future that produces it.
 pub(crate) fn start(
@@ -91,7 +91,7 @@ fn try_fast_heartbeat(
     fast_heartbeat: &Renewal<'_>,
 ) -> Option<ModernResponse> {
     let shard = context.own_shard.upgrade().filter(|_| !context.router.has_inbound())?;
-    shard.borrow_mut().renew(partition, fast_heartbeat, clock::boottime_ms())
+    shard.borrow_mut().try_fast_heartbeat(partition, fast_heartbeat, clock::boottime_ms())
 }
 
 fn encode(header: &RequestHeader, meter: &QuotaMeter, response: ModernResponse) -> Outcome {
@@ -110,33 +110,33 @@ async fn handle(
     if let Err(fault) = check_enabled(&context.router.snapshot(), kind_of(&request)) {
         return request.rejected(fault);
     }
-    if is_static(&request) && context.router.snapshot().kafka_4_4_level == 0 {
+    if is_static_streams_member(&request) && context.router.snapshot().kafka_4_4_level == 0 {
         let reason = "A streams group can have static members once every node of the cluster has been upgraded and is up.";
         return request.rejected(Fault::new(ErrorCode::InvalidRequest, reason));
     }
-    let Some((none, each)) = split(&request) else {
+    let Some((empty_request, group_requests)) = split_by_group(&request) else {
         let mut response = handle_one(context, caller, access, request).await;
         if let ModernResponse::StreamsGroupHeartbeat(reply) = &mut response {
             create_internal_topics(context, access, meter, reply).await;
         }
         return response;
     };
-    let mut response = none.rejected(ErrorCode::None);
-    for request in each {
+    let mut response = empty_request.rejected(ErrorCode::None);
+    for request in group_requests {
         response.extend(handle_one(context, caller, access, request).await);
     }
     response
 }
 
 /// Whether a request comes from a static member of a streams group.
-fn is_static(request: &ModernRequest) -> bool {
-    matches!(request, ModernRequest::StreamsGroupHeartbeat(beat) if beat.instance_id.is_some())
+fn is_static_streams_member(request: &ModernRequest) -> bool {
+    matches!(request, ModernRequest::StreamsGroupHeartbeat(heartbeat) if heartbeat.instance_id.is_some())
 }
 
 /// Splits a request for several groups. Returns a copy of the request with an empty group list, from which
 /// the response is started, and one request per distinct group. Returns `None` for APIs that take a single
 /// group.
-fn split(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernRequest>)> {
+fn split_by_group(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernRequest>)> {
     let (requested, wrap): (_, fn(DescribeGroups) -> ModernRequest) = match request {
         ModernRequest::ConsumerGroupDescribe(requested) => (requested, ModernRequest::ConsumerGroupDescribe),
         ModernRequest::ShareGroupDescribe(requested) => (requested, ModernRequest::ShareGroupDescribe),
@@ -174,14 +174,15 @@ async fn handle_one(
     mut request: ModernRequest,
 ) -> ModernResponse {
     let group = request.groups().pop().unwrap_or_default();
-    let rest = match authorization::authorize_request(access, &group, &mut request) {
-        Ok(rest) => rest,
+    let remaining_checks = match authorization::authorize_request(access, &group, &mut request) {
+        Ok(remaining_checks) => remaining_checks,
         Err(fault) => return request.rejected(fault),
     };
-    if !is_ready_for(context, &request).await {
+    if !ensure_group_prerequisites(context, &request).await {
         return request.rejected(ErrorCode::CoordinatorNotAvailable);
     }
-    rest.finish(access, send_to_coordinator(context, caller, access, &group, request).await)
+    remaining_checks
+        .filter_response(access, send_to_coordinator(context, caller, access, &group, request).await)
 }
 
 fn send_to_coordinator(
@@ -193,7 +194,7 @@ fn send_to_coordinator(
 ) -> impl Future<Output = ModernResponse> + use<> {
     let (request, topic_visibility) = (
         Arc::new(request),
-        access.is_limited().then(|| Arc::new(access.clone()) as Arc<dyn TopicVisibility>),
+        access.is_acl_enabled().then(|| Arc::new(access.clone()) as Arc<dyn TopicVisibility>),
     );
     let reply =
         groups::send(context, group, caller.request(RequestKind::Modern(request.clone(), topic_visibility)));
@@ -231,7 +232,7 @@ fn check_enabled(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
 
 /// Asks the active controller for the metadata changes that must precede the first group of a type. Returns
 /// whether the request can proceed.
-async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> bool {
+async fn ensure_group_prerequisites(context: &Rc<HandlerContext>, request: &ModernRequest) -> bool {
     let creates_group = match request {
         ModernRequest::ConsumerGroupHeartbeat(heartbeat) => heartbeat.member_epoch == 0,
         ModernRequest::ShareGroupHeartbeat(heartbeat) => heartbeat.member_epoch == 0,
@@ -244,19 +245,25 @@ async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> 
     // ORDER: record the use of these group types before creating the share state topic. An active controller
     // of an older version would create that topic as an ordinary topic.
     if !context.router.snapshot().has_groups {
-        send(context, ControllerRequest::UseGroups, CHANGE_MS).await;
+        send_to_controller(context, ControllerRequest::UseGroups, CONTROLLER_TIMEOUT_MS).await;
     }
-    let lacks_mark = || is_static(request) && context.router.snapshot().kafka_4_4_level < KAFKA_4_4_USED;
-    if lacks_mark() {
-        send(context, ControllerRequest::UseKafka44, CHANGE_MS).await;
+    let lacks_kafka_4_4_record =
+        || is_static_streams_member(request) && context.router.snapshot().kafka_4_4_level < KAFKA_4_4_USED;
+    if lacks_kafka_4_4_record() {
+        send_to_controller(context, ControllerRequest::UseKafka44, CONTROLLER_TIMEOUT_MS).await;
     }
     let lacks_topic =
         || kind_of(request) == Kind::Share && context.router.snapshot().topic(SHARE_STATE).is_none();
     let has_groups = context.router.snapshot().has_groups;
     if has_groups && lacks_topic() {
-        send(context, ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]), CHANGE_MS).await;
+        send_to_controller(
+            context,
+            ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]),
+            CONTROLLER_TIMEOUT_MS,
+        )
+        .await;
     }
-    has_groups && !lacks_topic() && !lacks_mark()
+    has_groups && !lacks_topic() && !lacks_kafka_4_4_record()
 }
 
 /// Creates the missing internal topics of a streams application, using the member's permissions and quota. A
@@ -285,9 +292,13 @@ async fn create_internal_topics(
         ));
         return;
     }
-    let request = CreateTopicsRequest::default().with_topics(topics.iter().map(creatable).collect());
+    let request = CreateTopicsRequest::default().with_topics(topics.iter().map(to_creatable_topic).collect());
     let request = meter.with_mutation_quota(ControllerRequest::CreateTopics(request), true);
-    let ControllerReply::CreateTopics(created) = send(context, request, CHANGE_MS).await else { return };
+    let ControllerReply::CreateTopics(created) =
+        send_to_controller(context, request, CONTROLLER_TIMEOUT_MS).await
+    else {
+        return;
+    };
     // Another member may have created the topic first.
     if let Some(row) =
         created.topics.iter().find(|row| ![0, ErrorCode::TopicAlreadyExists.code()].contains(&row.error_code))
@@ -301,7 +312,7 @@ async fn create_internal_topics(
     }
 }
 
-fn creatable(topic: &InternalTopic) -> CreatableTopic {
+fn to_creatable_topic(topic: &InternalTopic) -> CreatableTopic {
     let text = |text: &str| StrBytes::from_string(text.to_owned());
     let configs = topic.configs.iter().map(|config| {
         CreatableTopicConfig::default().with_name(text(&config.key)).with_value(Some(text(&config.value)))

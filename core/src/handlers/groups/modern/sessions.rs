@@ -129,17 +129,17 @@ impl ShareSessions {
     }
 
     fn open(&self, connection: u64, key: SessionKey, sessions_max: usize) -> Result<Arc<Session>, ErrorCode> {
-        let (sessions, opened) = &mut *self.table();
+        let (sessions, opened_count) = &mut *self.table();
         if let Some(older) = sessions.remove(&key) {
             older.state().epoch = None;
         }
         if sessions.len() >= sessions_max {
             return Err(ErrorCode::ShareSessionLimitReached);
         }
-        *opened += 1;
+        *opened_count += 1;
         let state =
             Mutex::new(State { epoch: Some(INITIAL_EPOCH), partitions: BTreeSet::new(), fetch_count: 0 });
-        let holder = Holder { member: format!("{:?} of {}", key.1, key.2).into(), session: *opened };
+        let holder = Holder { member: format!("{:?} of {}", key.1, key.2).into(), session: *opened_count };
         let session = Arc::new(Session { key: key.clone(), holder, connection, state });
         sessions.insert(key, session.clone());
         Ok(session)
@@ -167,19 +167,24 @@ mod tests {
     #[test]
     fn session_epoch_is_shared_across_connections() {
         let (sessions, mut used) = (ShareSessions::default(), <[UsedSessions; 2]>::default());
-        let mut enter =
-            |at: usize, key, epoch| sessions.resolve((at as u64, &mut used[at]), key, epoch, 1).err();
-        assert_eq!(enter(0, key("a", "u"), 1), Some(ErrorCode::ShareSessionNotFound));
+        let mut resolve_error = |connection_index: usize, key, epoch| {
+            sessions.resolve((connection_index as u64, &mut used[connection_index]), key, epoch, 1).err()
+        };
+        assert_eq!(resolve_error(0, key("a", "u"), 1), Some(ErrorCode::ShareSessionNotFound));
         assert_eq!(
-            [(0, 0), (0, 1), (1, 2), (0, 3)].map(|(at, epoch)| enter(at, key("a", "u"), epoch)),
+            [(0, 0), (0, 1), (1, 2), (0, 3)].map(|(connection_index, epoch)| resolve_error(
+                connection_index,
+                key("a", "u"),
+                epoch
+            )),
             [None; 4]
         );
-        assert_eq!(enter(0, key("a", "u"), 5), Some(ErrorCode::InvalidShareSessionEpoch));
-        assert_eq!(enter(1, key("a", "other"), 4), Some(ErrorCode::ShareSessionNotFound));
-        assert_eq!(enter(1, key("b", "u"), INITIAL_EPOCH), Some(ErrorCode::ShareSessionLimitReached));
-        assert_eq!(enter(1, key("a", "u"), FINAL_EPOCH), None);
-        assert_eq!(enter(0, key("a", "u"), 4), Some(ErrorCode::ShareSessionNotFound));
-        assert_eq!(enter(1, key("b", "u"), INITIAL_EPOCH), None);
+        assert_eq!(resolve_error(0, key("a", "u"), 5), Some(ErrorCode::InvalidShareSessionEpoch));
+        assert_eq!(resolve_error(1, key("a", "other"), 4), Some(ErrorCode::ShareSessionNotFound));
+        assert_eq!(resolve_error(1, key("b", "u"), INITIAL_EPOCH), Some(ErrorCode::ShareSessionLimitReached));
+        assert_eq!(resolve_error(1, key("a", "u"), FINAL_EPOCH), None);
+        assert_eq!(resolve_error(0, key("a", "u"), 4), Some(ErrorCode::ShareSessionNotFound));
+        assert_eq!(resolve_error(1, key("b", "u"), INITIAL_EPOCH), None);
     }
 
     #[test]

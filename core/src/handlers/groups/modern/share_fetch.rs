@@ -48,7 +48,7 @@ type PartitionKey = (Uuid, i32);
 type Slices = Vec<(ShardId, Vec<(PartitionKey, ShareItem)>)>;
 
 /// A request in progress.
-struct Plan {
+struct PendingShareFetch {
     session: Arc<Session>,
     slices: Slices,
     /// The response rows: the partitions in the request, and other session partitions that have something to
@@ -67,12 +67,13 @@ pub(crate) fn start(
     let (snapshot, api) = (context.router.snapshot(), header.api);
     let (rejection, request) = (request.rejected(ErrorCode::None), as_fetch(request));
     let bytes_max = meter.fetch_bytes_max().min(context.response_allowance().max(1));
-    let (fetch_params, closes) =
+    let (fetch_params, is_final_epoch) =
         (fetch_params(&request, &snapshot, bytes_max), request.session_epoch == FINAL_EPOCH);
-    let pause = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+    let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let access = connection.access(context, api.name());
-    let planned = plan_request(context, connection, &access, api, &request)
-        .map(|session| Plan::new(session, &snapshot, &access, api, request, fetch_params.is_some()));
+    let planned = validate_and_resolve_session(context, connection, &access, api, &request).map(|session| {
+        PendingShareFetch::new(session, &snapshot, &access, api, request, fetch_params.is_some())
+    });
     connection.record_owners(
         &context.router,
         planned.iter().flat_map(|plan| &plan.slices).map(|(shard, _)| *shard),
@@ -83,7 +84,7 @@ pub(crate) fn start(
         let mut response = Response::Modern(match planned {
             Ok(mut plan) => {
                 plan.run(&context, fetch_params).await;
-                if closes {
+                if is_final_epoch {
                     release(&context, &plan.session);
                 }
                 // The client must not get these records. Closing the connection ends the session, which
@@ -104,7 +105,7 @@ pub(crate) fn start(
             Err(fault) => {
                 if fault.code == ErrorCode::ShareSessionLimitReached.code() {
                     // Delay the response, because clients retry immediately.
-                    sleep(pause).await;
+                    sleep(max_wait).await;
                 }
                 rejection.failed(fault)
             }
@@ -139,7 +140,7 @@ fn as_fetch(request: ModernRequest) -> ShareFetch {
 }
 
 fn fetch_params(request: &ShareFetch, snapshot: &Snapshot, bytes_max: u32) -> Option<ShareFetchParams> {
-    let positive = |number: i32| u32::try_from(number).unwrap_or(0);
+    let positive = |partition_index: i32| u32::try_from(partition_index).unwrap_or(0);
     let bytes = positive(request.max_bytes.min(snapshot.config.fetch_max_bytes)).min(bytes_max);
     (request.max_records > 0 && request.session_epoch != FINAL_EPOCH).then(|| ShareFetchParams {
         min_bytes: positive(request.min_bytes).min(bytes) as usize,
@@ -151,7 +152,7 @@ fn fetch_params(request: &ShareFetch, snapshot: &Snapshot, bytes_max: u32) -> Op
     })
 }
 
-fn plan_request(
+fn validate_and_resolve_session(
     context: &HandlerContext,
     connection: &mut Connection,
     access: &Access,
@@ -173,36 +174,36 @@ fn plan_request(
              must be 0.",
         ));
     }
-    let mut named = request.topics.iter().flat_map(|topic| &topic.partitions);
+    let mut requested_partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     match request.session_epoch {
         INITIAL_EPOCH if api == ApiKey::ShareAcknowledge => {
             return Err(ErrorCode::InvalidShareSessionEpoch.into());
         }
-        INITIAL_EPOCH if named.any(|row| !row.batches.is_empty()) => {
+        INITIAL_EPOCH if requested_partitions.any(|row| !row.batches.is_empty()) => {
             return Err(invalid("A request that opens a share session must not contain acknowledgements."));
         }
         _ => {}
     }
     let principal =
         connection.client.identity().map_or_else(Principal::anonymous, |identity| identity.principal.clone());
-    let (own, sessions_max) =
+    let (connection_sessions, sessions_max) =
         ((connection.id, &mut connection.share_sessions), snapshot.config.group_share_max_share_sessions);
     Ok(context.share_sessions.resolve(
-        own,
+        connection_sessions,
         (group, member, principal),
         request.session_epoch,
         sessions_max.unsigned_abs() as usize,
     )?)
 }
 
-impl Plan {
+impl PendingShareFetch {
     fn new(
         session: Arc<Session>,
         snapshot: &Snapshot,
         access: &Access,
         api: ApiKey,
         request: ShareFetch,
-        fetches: bool,
+        is_fetching: bool,
     ) -> Self {
         let mut plan = Self { session: session.clone(), slices: Vec::new(), rows: BTreeMap::new() };
         let mut state = session.state();
@@ -222,17 +223,17 @@ impl Plan {
             }
         }
         for topic in request.forgotten {
-            for number in topic.partitions {
-                state.partitions.remove(&(topic.of, number));
+            for partition_index in topic.partitions {
+                state.partitions.remove(&(topic.of, partition_index));
             }
         }
-        for key in state.partitions.iter().filter(|_| fetches) {
+        for key in state.partitions.iter().filter(|_| is_fetching) {
             requested.entry(*key).or_default();
         }
         let mut requested: Vec<_> = requested.into_iter().collect();
         let first = state.fetch_count % requested.len().max(1);
         requested.rotate_left(first);
-        state.fetch_count += usize::from(fetches);
+        state.fetch_count += usize::from(is_fetching);
         for (key, (mut acknowledged, is_new)) in requested {
             if !is_well_formed(&acknowledged, request.is_renewal) {
                 acknowledged.clear();
@@ -241,12 +242,12 @@ impl Plan {
                     "The acknowledgements are out of order or have an unknown type.",
                 );
             }
-            let is_fetched = fetches && state.partitions.contains(&key);
-            let found = match may_read(access, snapshot, &key.0) {
+            let is_fetched = is_fetching && state.partitions.contains(&key);
+            let resolved_group = match may_read(access, snapshot, &key.0) {
                 true => resolve(snapshot, &TopicRef::Id(key.0), key.1, true),
                 false => Err(ErrorCode::TopicAuthorizationFailed),
             };
-            match found {
+            match resolved_group {
                 Ok(partition) => slice_for(&mut plan.slices, snapshot.shard_of(partition), Vec::new)
                     .push((key, ShareItem { partition, acknowledged, is_fetched, is_new })),
                 Err(error) => {
@@ -262,27 +263,27 @@ impl Plan {
         let mut slices = std::mem::take(&mut self.slices);
         let no_wait_params =
             fetch_params.clone().map(|fetch_params| ShareFetchParams { max_wait_ms: 0, ..fetch_params });
-        if self.has_changes() {
+        if self.has_records_or_error() {
             return self.run_round(context, slices, |_| no_wait_params.clone()).await;
         }
         let Some(mut fetch_params) = fetch_params.clone().filter(|_| slices.len() > 1) else {
             return self.run_round(context, slices, |_| fetch_params.clone()).await;
         };
         if fetch_params.min_bytes > 1 {
-            self.run_round(context, round(&mut slices), |_| {
+            self.run_round(context, take_round_slices(&mut slices), |_| {
                 Some(ShareFetchParams { only_waits: true, ..fetch_params.clone() })
             })
             .await;
             fetch_params.max_wait_ms = 0;
         }
-        let fetch_count = slices[0].0;
+        let first_shard = slices[0].0;
         if fetch_params.min_bytes <= 1 || !self.session.has_ended() {
-            self.run_round(context, round(&mut slices), |shard| {
-                no_wait_params.clone().filter(|_| shard == fetch_count)
+            self.run_round(context, take_round_slices(&mut slices), |shard| {
+                no_wait_params.clone().filter(|_| shard == first_shard)
             })
             .await;
         }
-        if !self.has_changes() && !self.session.has_ended() {
+        if !self.has_records_or_error() && !self.session.has_ended() {
             self.run_round(context, slices, |_| Some(fetch_params.clone())).await;
         }
     }
@@ -306,22 +307,22 @@ impl Plan {
             waiting.push((shard, keys, context.router.request(shard, Request::Share(Box::new(request)))));
         }
         // If there is already something to report, no shard was asked to wait.
-        let mut has_reported = self.has_changes();
+        let mut has_ended_waits = self.has_records_or_error();
         while !waiting.is_empty() {
             let First { index: key, value } =
                 first(waiting.iter_mut().map(|(_, _, (_, response))| response)).await;
             let mut outcomes =
                 if let Some(Reply::Share(outcomes)) = value { outcomes } else { Vec::new() }.into_iter();
             let is_ready = fetch_params(waiting[key].0).is_some_and(|fetch_params| fetch_params.only_waits);
-            for (key, is_fetched, acknowledges) in waiting.swap_remove(key).1 {
+            for (key, is_fetched, has_acknowledgements) in waiting.swap_remove(key).1 {
                 self.record_outcome(
                     key,
                     outcomes.next().unwrap_or_else(|| {
-                        Delivery::rejected(ErrorCode::NotLeaderOrFollower, is_fetched, acknowledges)
+                        Delivery::rejected(ErrorCode::NotLeaderOrFollower, is_fetched, has_acknowledgements)
                     }),
                 );
             }
-            if (is_ready || self.has_changes()) && !std::mem::replace(&mut has_reported, true) {
+            if (is_ready || self.has_records_or_error()) && !std::mem::replace(&mut has_ended_waits, true) {
                 for (shard, _, (call, _)) in &waiting {
                     context.router.notify(*shard, Request::Share(Box::new(ShareRequest::Now(*call))));
                 }
@@ -335,14 +336,14 @@ impl Plan {
 
     fn record_outcome(&mut self, key: PartitionKey, outcome: Delivery) {
         if outcome.has_records_or_error() {
-            let before = std::mem::replace(self.row(key), outcome).acknowledge_fault;
-            if !before.is_none() {
-                self.row(key).acknowledge_fault = before;
+            let earlier_fault = std::mem::replace(self.row(key), outcome).acknowledge_fault;
+            if !earlier_fault.is_none() {
+                self.row(key).acknowledge_fault = earlier_fault;
             }
         }
     }
 
-    fn has_changes(&self) -> bool {
+    fn has_records_or_error(&self) -> bool {
         self.rows.values().any(Delivery::has_records_or_error)
     }
 
@@ -358,10 +359,10 @@ impl Plan {
         let leaders = snapshot
             .reachable(listener)
             .filter(|(node, ..)| self.rows.values().any(|row| NodeId(row.leader.node_id) == *node));
-        let nodes = leaders.map(|(node, at, rack)| LeaderNode {
+        let nodes = leaders.map(|(node, endpoint, rack)| LeaderNode {
             node_id: node.0,
-            host: at.host.as_str().into(),
-            port: at.port.into(),
+            host: endpoint.host.as_str().into(),
+            port: endpoint.port.into(),
             rack: rack.map(Arc::from),
         });
         let nodes = nodes.collect();
@@ -390,20 +391,20 @@ impl Plan {
 
 /// Returns a copy of the per-shard items, for a round that is not the last. Clears the acknowledgements in
 /// `slices`, so that later rounds do not send them again.
-fn round(slices: &mut Slices) -> Slices {
-    let whole = slices.clone();
+fn take_round_slices(slices: &mut Slices) -> Slices {
+    let round_slices = slices.clone();
     for (_, item) in slices.iter_mut().flat_map(|(_, items)| items) {
         (item.acknowledged, item.is_new) = (Vec::new(), false);
     }
-    whole
+    round_slices
 }
 
 fn by_topic<P>(rows: BTreeMap<PartitionKey, Delivery>, create: fn(i32, Delivery) -> P) -> Vec<ShareTopic<P>> {
     let mut topics: Vec<ShareTopic<P>> = Vec::new();
-    for ((topic_id, number), row) in rows {
+    for ((topic_id, partition_index), row) in rows {
         match topics.last_mut().filter(|last| last.topic_id == topic_id) {
-            Some(last) => last.partitions.push(create(number, row)),
-            None => topics.push(ShareTopic { topic_id, partitions: vec![create(number, row)] }),
+            Some(last) => last.partitions.push(create(partition_index, row)),
+            None => topics.push(ShareTopic { topic_id, partitions: vec![create(partition_index, row)] }),
         }
     }
     topics
@@ -415,11 +416,11 @@ fn may_read(access: &Access, snapshot: &Snapshot, topic_id: &Uuid) -> bool {
 }
 
 fn is_well_formed(batches: &[Acknowledgement], may_renew: bool) -> bool {
-    let known = 0..RENEW + i8::from(may_renew);
+    let valid_types = 0..RENEW + i8::from(may_renew);
     let is_valid = |batch: &Acknowledgement| {
         (0..=batch.last_offset).contains(&batch.first_offset)
             && [1, batch.last_offset.abs_diff(batch.first_offset) + 1].contains(&(batch.types.len() as u64))
-            && batch.types.iter().all(|kind| known.contains(kind))
+            && batch.types.iter().all(|kind| valid_types.contains(kind))
     };
     batches.iter().all(is_valid) && batches.is_sorted_by(|one, next| one.last_offset < next.first_offset)
 }

@@ -26,7 +26,7 @@ use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 use uuid::Uuid;
 
-use super::prefix::{Prefix, TERM_INCREASE};
+use super::prefix::{TERM_INCREASE, ValidPrefix};
 use super::{Repair, RepairError, load_identity, shard_of};
 use crate::config::tiering::READ_ONLY;
 use crate::metadata::command::{Command, ConfigScope, MetadataReplica, Replica};
@@ -91,8 +91,8 @@ pub(crate) fn plan_with<'a>(
         ..RecoverySummary::default()
     };
     let mut recovery = Recovery { repair, data_dir, identity, template, summary };
-    let state = recovery.partitions(state)?;
-    recovery.metadata(prefix, state);
+    let state = recovery.plan_partitions(state)?;
+    recovery.plan_metadata(prefix, state);
     Ok(recovery)
 }
 
@@ -115,26 +115,26 @@ impl Recovery<'_> {
     pub fn execute(self) -> Result<RecoverySummary, RepairError> {
         let Self { repair, data_dir, identity, template, summary } = self;
         // ORDER: the files must be durable up to the checkpoint that the new WALs will record.
-        for (name, salvaged) in &repair.files {
-            PartitionLog::sync_salvaged(repair.disk, &repair.store, name, salvaged)?;
+        for (partition_id, salvaged) in &repair.files {
+            PartitionLog::sync_salvaged(repair.disk, &repair.store, partition_id, salvaged)?;
         }
-        repair_wals(repair.disk, data_dir, identity, &template, &repair.repaired)?;
+        repair_wals(repair.disk, data_dir, identity, &template, &repair.repaired_groups)?;
         outdated::clear(repair.disk, data_dir)
             .map_err(WalError::io("removal of the outdated marker", data_dir))?;
         Ok(summary)
     }
 
     /// Makes each replica on this node the only replica of its partition. Returns the updated metadata.
-    fn partitions(&mut self, mut state: MetadataState) -> Result<MetadataState, RepairError> {
+    fn plan_partitions(&mut self, mut state: MetadataState) -> Result<MetadataState, RepairError> {
         let node = self.identity.node;
         let snapshot = self.repair.checked_snapshot(&self.identity, &state)?;
         let set_aside = SetAside::list(self.repair.disk, &self.repair.store);
         for topic in snapshot.topics.values() {
             for (partition, index) in topic.partitions.iter().zip(0..) {
                 let group = partition.group;
-                let name = partition_identity(topic, index, group);
-                let Some(own) = partition.replica_on(node) else {
-                    self.summary.elsewhere.push(name.directory_name());
+                let partition_id = partition_identity(topic, index, group);
+                let Some(local_replica) = partition.replica_on(node) else {
+                    self.summary.elsewhere.push(partition_id.directory_name());
                     continue;
                 };
                 for files in set_aside.iter().filter(|files| files.group == group) {
@@ -142,40 +142,45 @@ impl Recovery<'_> {
                         "it was being rebuilt; its earlier files stay in {}, where `log dump --records` reads them",
                         files.path.display()
                     );
-                    self.summary.damaged.push((name.directory_name(), reason));
+                    self.summary.damaged.push((partition_id.directory_name(), reason));
                 }
-                let fresh = Replica { node, peer: state.next_ids().1 };
+                let new_replica = Replica { node, peer: state.next_ids().1 };
                 let prefix = self.repair.partition_prefix(
                     shard_of(group, self.identity.shards),
                     topic,
-                    &name,
-                    own.peer,
+                    &partition_id,
+                    local_replica.peer,
                 )?;
-                let last = prefix.as_ref().map_or(RaftIndex(0), |prefix| prefix.last);
-                assign_sole_replica(&mut state, topic.id, index, (fresh, last));
+                let last = prefix.as_ref().map_or(RaftIndex(0), |prefix| prefix.last_index);
+                assign_sole_replica(&mut state, topic.id, index, (new_replica, last));
                 self.summary.kept += 1;
                 if let Some(prefix) = prefix {
-                    self.continue_as_sole_voter(name, prefix, fresh.peer);
+                    self.continue_as_sole_voter(partition_id, prefix, new_replica.peer);
                 }
             }
         }
         Ok(state)
     }
 
-    fn continue_as_sole_voter(&mut self, name: PartitionIdentity, mut prefix: Prefix, peer: PeerId) {
+    fn continue_as_sole_voter(
+        &mut self,
+        partition_id: PartitionIdentity,
+        mut prefix: ValidPrefix,
+        peer: PeerId,
+    ) {
         if let Some(reason) = &prefix.corruption {
-            self.summary.damaged.push((name.directory_name(), reason.clone()));
+            self.summary.damaged.push((partition_id.directory_name(), reason.clone()));
         }
         prefix.become_sole_voter(peer);
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
         let repaired = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
-        self.repair.repaired.insert(name.group, repaired);
-        self.repair.files.extend(prefix.files.map(|files| (name, files)));
+        self.repair.repaired_groups.insert(partition_id.group, repaired);
+        self.repair.files.extend(prefix.files.map(|files| (partition_id, files)));
     }
 
     /// Restarts the metadata Raft group at the end of its log, from a metadata image that contains only this
     /// node.
-    fn metadata(&mut self, mut prefix: Prefix, mut state: MetadataState) {
+    fn plan_metadata(&mut self, mut prefix: ValidPrefix, mut state: MetadataState) {
         if let Some(reason) = &prefix.corruption {
             self.summary.damaged.push((metadata_identity().directory_name(), reason.clone()));
         }
@@ -189,18 +194,18 @@ impl Recovery<'_> {
         prefix.become_sole_voter(peer);
         let mut group = prefix.state;
         group.log_start = LogStart {
-            index: prefix.last,
+            index: prefix.last_index,
             term: last_term,
             offset: prefix.next_offset,
             base_offset: prefix.next_offset,
         };
         group.snapshot_data = image::encode(&state).into();
         let repaired = RepairedGroup { state: group, flushed: None, entries: Vec::new() };
-        self.repair.repaired.insert(RaftGroupId::METADATA, repaired);
+        self.repair.repaired_groups.insert(RaftGroupId::METADATA, repaired);
     }
 }
 
-impl Prefix {
+impl ValidPrefix {
     /// Returns the term of the last entry.
     fn last_term(&self) -> Term {
         let in_files = || self.files.as_ref().and_then(|files| files.end).map(|end| end.term);
@@ -209,11 +214,11 @@ impl Prefix {
     }
 
     fn become_sole_voter(&mut self, peer: PeerId) {
-        self.state.hard.term = Term(self.known_term.0 + TERM_INCREASE);
+        self.state.hard.term = Term(self.highest_term.0 + TERM_INCREASE);
         self.state.peer = peer;
         self.state.configuration = sole_voter_configuration(peer);
         // This configuration supersedes all membership changes in the log, committed or not.
-        self.state.configuration_index = self.last;
+        self.state.configuration_index = self.last_index;
     }
 }
 

@@ -11,7 +11,9 @@ use chronik_wal::recovery::Recovered;
 use chronik_wal::shard_wal::ShardWal;
 use chronik_wal::types::{KafkaOffset, RaftIndex};
 
-use super::super::tests::{CLUSTER, DATA, NODE, batch, empty, flush, identity, recovered, wal_config};
+use super::super::tests::{
+    CLUSTER, DATA, NODE, batch_entry, empty_entry, flush, identity, recover_wal, wal_config,
+};
 use super::*;
 use crate::config::endpoint::Endpoint;
 use crate::metadata::command::{self, PartitionAssignment};
@@ -30,7 +32,7 @@ fn register(node: i32) -> Command {
     }
 }
 
-fn voters(peers: &[u64]) -> GroupState {
+fn group_state_with_voters(peers: &[u64]) -> GroupState {
     let peers: Vec<PeerId> = peers.iter().copied().map(PeerId).collect();
     let hard_state = HardState { term: Term(3), vote: PeerId(2), commit: RaftIndex(1) };
     let configuration = chronik_raft::configuration_of(&peers);
@@ -48,30 +50,34 @@ fn node_of_three() -> SimDisk {
     commands.extend((1..=3).map(register));
     commands.iter().for_each(|command| apply(&mut planned, command));
     let mut peer = planned.next_ids().1.0;
-    let mut own = Vec::new();
-    let mut assigned = |group: RaftGroupId, nodes: &[i32]| {
+    let mut peers_by_partition = Vec::new();
+    let mut assignment = |group: RaftGroupId, nodes: &[i32]| {
         let mut replica = |node: &i32| {
             peer += 1;
             Replica { node: NodeId(*node), peer: PeerId(peer - 1) }
         };
         let replicas: Vec<Replica> = nodes.iter().map(&mut replica).collect();
-        own.push(replicas.iter().map(|replica| replica.peer.0).collect::<Vec<_>>());
+        peers_by_partition.push(replicas.iter().map(|replica| replica.peer.0).collect::<Vec<_>>());
         PartitionAssignment { group, replicas, first_leader: None }
     };
-    let partitions =
-        vec![assigned(GROUPS[0], &[1, 2, 3]), assigned(GROUPS[1], &[1, 3]), assigned(GROUPS[2], &[2, 3])];
+    let partitions = vec![
+        assignment(GROUPS[0], &[1, 2, 3]),
+        assignment(GROUPS[1], &[1, 3]),
+        assignment(GROUPS[2], &[2, 3]),
+    ];
     let (name, configs) = ("orders".to_owned(), BTreeMap::new());
     commands.push(Command::CreateTopic { id: Uuid::from_u128(5), name, configs, partitions });
-    wal.put_state(RaftGroupId::METADATA, &voters(&[1, 2, 3]));
-    wal.put_entry(RaftGroupId::METADATA, RaftIndex(0), &empty(1, 3, 0));
-    wal.put_entry(RaftGroupId::METADATA, RaftIndex(2), &batch(2, 3, 0, &command::encode(&commands)));
-    for (group, peers) in GROUPS.iter().zip(&own).take(2) {
-        wal.put_state(*group, &voters(peers));
-        wal.put_entry(*group, RaftIndex(0), &empty(1, 3, 0));
+    wal.put_state(RaftGroupId::METADATA, &group_state_with_voters(&[1, 2, 3]));
+    wal.put_entry(RaftGroupId::METADATA, RaftIndex(0), &empty_entry(1, 3, 0));
+    wal.put_entry(RaftGroupId::METADATA, RaftIndex(2), &batch_entry(2, 3, 0, &command::encode(&commands)));
+    for (group, peers) in GROUPS.iter().zip(&peers_by_partition).take(2) {
+        wal.put_state(*group, &group_state_with_voters(peers));
+        wal.put_entry(*group, RaftIndex(0), &empty_entry(1, 3, 0));
         // A membership change that must not be applied after the recovery has replaced the configuration.
         wal.put_entry(*group, RaftIndex(1), &configuration_entry(2));
         for number in 0..5 {
-            let entry = batch(number + 3, 3, number as i64, &[format!("{group} {number}").into_bytes()]);
+            let entry =
+                batch_entry(number + 3, 3, number as i64, &[format!("{group} {number}").into_bytes()]);
             wal.put_entry(*group, RaftIndex(1), &entry);
         }
     }
@@ -82,7 +88,7 @@ fn node_of_three() -> SimDisk {
 }
 
 fn configuration_entry(index: u64) -> LogEntry {
-    LogEntry { kind: EntryKind::ConfChangeV2, ..empty(index, 3, 0) }
+    LogEntry { kind: EntryKind::ConfChangeV2, ..empty_entry(index, 3, 0) }
 }
 
 fn run(disk: &SimDisk) -> Result<RecoverySummary, RepairError> {
@@ -92,7 +98,7 @@ fn run(disk: &SimDisk) -> Result<RecoverySummary, RepairError> {
 }
 
 fn metadata_of(disk: &SimDisk) -> (GroupState, MetadataState) {
-    let group = recovered(disk).groups[&RaftGroupId::METADATA].clone();
+    let group = recover_wal(disk).groups[&RaftGroupId::METADATA].clone();
     assert_eq!(group.entries, [], "all entries are in the metadata image");
     let state = group.state.unwrap();
     let metadata = image::decode(&state.snapshot_data).unwrap();
@@ -102,7 +108,7 @@ fn metadata_of(disk: &SimDisk) -> (GroupState, MetadataState) {
 #[test]
 fn planning_reports_and_changes_nothing() {
     let disk = node_of_three();
-    let before = recovered(&disk);
+    let before = recover_wal(&disk);
     let data = Path::new(DATA);
     let identity = load_identity(&disk, data, None).unwrap();
     let recovery = plan_with(&disk, data, identity, wal_config()).unwrap();
@@ -116,15 +122,15 @@ fn planning_reports_and_changes_nothing() {
     };
     assert_eq!(*recovery.summary(), expected);
     drop(recovery);
-    assert_eq!(recovered(&disk).groups, before.groups);
+    assert_eq!(recover_wal(&disk).groups, before.groups);
 }
 
 #[test]
 fn each_replica_becomes_sole_voter_with_a_new_peer_id_and_all_its_entries() {
     let disk = node_of_three();
-    let before = recovered(&disk);
+    let before = recover_wal(&disk);
     run(&disk).unwrap();
-    let after = recovered(&disk);
+    let after = recover_wal(&disk);
     assert!(after.damage.is_empty());
     let (group, metadata) = metadata_of(&disk);
     assert_eq!(chronik_raft::voters(&group.configuration), Some(vec![group.peer]));
@@ -135,10 +141,11 @@ fn each_replica_becomes_sole_voter_with_a_new_peer_id_and_all_its_entries() {
     assert!(members.is_complete() && members.of_node(NODE).unwrap().peer == group.peer);
     let topic = metadata.topic("orders").unwrap();
     for (at, id) in GROUPS.iter().enumerate().take(2) {
-        let found = &after.groups[id];
-        let (state, old_state) = (found.state.as_ref().unwrap(), before.groups[id].state.as_ref().unwrap());
+        let recovered_group = &after.groups[id];
+        let (state, old_state) =
+            (recovered_group.state.as_ref().unwrap(), before.groups[id].state.as_ref().unwrap());
         assert_eq!(
-            found.entries.len(),
+            recovered_group.entries.len(),
             7,
             "all entries must be kept, including those that were not known to be committed"
         );
@@ -171,22 +178,22 @@ fn a_second_recovery_finds_one_node() {
 #[test]
 fn recovery_is_atomic_under_a_crash_at_any_write() {
     let before = node_of_three();
-    for step in 1.. {
+    for crash_point in 1.. {
         let disk = before.crash(CrashPolicy::All);
-        disk.crash_after(step);
+        disk.crash_after(crash_point);
         let done = run(&disk).is_ok();
         let crash_policy =
-            [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][(step % 3) as usize];
+            [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][(crash_point % 3) as usize];
         let disk = disk.crash(crash_policy);
         let summary = run(&disk).unwrap();
-        assert!(summary.others.len() == 2 || summary.others.is_empty(), "step {step}: {summary:?}");
-        let after = recovered(&disk);
-        assert!(after.damage.is_empty(), "step {step}");
-        assert_eq!(after.groups[&GROUPS[1]].entries.len(), 7, "step {step}");
+        assert!(summary.others.len() == 2 || summary.others.is_empty(), "step {crash_point}: {summary:?}");
+        let after = recover_wal(&disk);
+        assert!(after.damage.is_empty(), "step {crash_point}");
+        assert_eq!(after.groups[&GROUPS[1]].entries.len(), 7, "step {crash_point}");
         if done {
             assert!(
-                step > 10,
-                "the recovery finished before write {step}, so too few crash points were tested"
+                crash_point > 10,
+                "the recovery finished before write {crash_point}, so too few crash points were tested"
             );
             return;
         }

@@ -28,7 +28,7 @@ pub(crate) struct Addresses {
 impl Addresses {
     /// Applies the addresses from the metadata. An address that changed in the metadata replaces the one
     /// advertised earlier.
-    pub(crate) fn learn(&mut self, known: BTreeMap<NodeId, Arc<str>>) {
+    pub(crate) fn update_from_metadata(&mut self, known: BTreeMap<NodeId, Arc<str>>) {
         self.advertised.retain(|node, _| known.get(node) == self.known.get(node));
         self.known = known;
     }
@@ -41,7 +41,7 @@ impl Addresses {
     }
 
     /// Forgets the address that a node advertised, and returns whether there was one.
-    pub(crate) fn forget_address(&mut self, node: NodeId) -> bool {
+    pub(crate) fn remove_advertised(&mut self, node: NodeId) -> bool {
         self.advertised.remove(&node).is_some()
     }
 
@@ -54,11 +54,11 @@ impl Addresses {
 /// Returns the addresses of the other nodes. The address in the metadata takes precedence. A peer connection
 /// falls back to the address in the node file (core/docs/safety.md, rule 18).
 pub(crate) fn known_addresses(
-    own: NodeId,
+    local_node: NodeId,
     configured: &BTreeMap<NodeId, Endpoint>,
     snapshot: &Snapshot,
 ) -> BTreeMap<NodeId, Arc<str>> {
-    let others = known_endpoints(configured, snapshot).into_iter().filter(|(node, _)| *node != own);
+    let others = known_endpoints(configured, snapshot).into_iter().filter(|(node, _)| *node != local_node);
     others.map(|(node, endpoint)| (node, address(endpoint).into())).collect()
 }
 
@@ -73,8 +73,8 @@ fn known_endpoints<'a>(
     let leaving = snapshot.departures.leaving.iter();
     let leaving = leaving.filter_map(|(node, departed)| Some((*node, departed.raft.as_ref()?)));
     // The address that a joining node advertises takes precedence.
-    let guests = snapshot.guests.iter().map(|(node, endpoint)| (*node, endpoint));
-    from_file.chain(leaving).chain(registered).chain(guests).collect()
+    let joining = snapshot.guests.iter().map(|(node, endpoint)| (*node, endpoint));
+    from_file.chain(leaving).chain(registered).chain(joining).collect()
 }
 
 /// Returns the nodes that this node may have peer connections with.
@@ -90,11 +90,11 @@ pub(crate) fn members(
     let is_outdated = snapshot.brokers.get(&snapshot.node).is_none_or(|own| own.incarnation != incarnation);
     let from_file = configured.keys().map(|node| (node.0, None));
     let registered = snapshot.brokers.iter().map(|(node, broker)| (node.0, Some(broker.directory)));
-    let guests = snapshot.guests.keys().filter(|node| !snapshot.brokers.contains_key(node));
-    let guests = guests.map(|node| (node.0, None));
+    let joining = snapshot.guests.keys().filter(|node| !snapshot.brokers.contains_key(node));
+    let joining = joining.map(|node| (node.0, None));
     let leaving = snapshot.departures.leaving.iter();
     let leaving = leaving.map(|(node, departed)| (node.0, Some(departed.directory)));
-    let nodes = from_file.chain(leaving).chain(guests).chain(registered).collect();
+    let nodes = from_file.chain(leaving).chain(joining).chain(registered).collect();
     let removed = snapshot.departures.removed.clone();
     let hosts = known_endpoints(configured, snapshot).into_iter();
     let hosts = hosts.map(|(node, endpoint)| (node.0, endpoint.host.as_str().into())).collect();

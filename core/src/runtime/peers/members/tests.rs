@@ -82,24 +82,26 @@ fn removed_node_stays_connected_until_it_has_left_the_metadata_quorum() {
 #[test]
 fn advertised_address_is_used_until_it_fails_or_the_metadata_changes() {
     let address = |text: &str| -> Arc<str> { text.into() };
-    let known = |of_two: &str| BTreeMap::from([(NodeId(2), address(of_two)), (NodeId(3), address("three"))]);
+    let known = |node_2_address: &str| {
+        BTreeMap::from([(NodeId(2), address(node_2_address)), (NodeId(3), address("three"))])
+    };
     let mut addresses = Addresses::default();
-    addresses.learn(known("two"));
+    addresses.update_from_metadata(known("two"));
     addresses.record_advertised(NodeId(2), address("moved"));
     addresses.record_advertised(NodeId(9), address("new"));
     assert_eq!(text(&addresses.all()), [(2, "moved"), (3, "three"), (9, "new")]);
-    addresses.learn(known("two"));
+    addresses.update_from_metadata(known("two"));
     assert_eq!(
         text(&addresses.all()),
         [(2, "moved"), (3, "three"), (9, "new")],
         "unchanged metadata does not replace an advertised address"
     );
-    addresses.learn(known("registered"));
+    addresses.update_from_metadata(known("registered"));
     assert_eq!(text(&addresses.all()), [(2, "registered"), (3, "three"), (9, "new")]);
     assert!(
-        addresses.forget_address(NodeId(9))
-            && !addresses.forget_address(NodeId(9))
-            && !addresses.forget_address(NodeId(2))
+        addresses.remove_advertised(NodeId(9))
+            && !addresses.remove_advertised(NodeId(9))
+            && !addresses.remove_advertised(NodeId(2))
     );
     assert_eq!(text(&addresses.all()), [(2, "registered"), (3, "three")]);
     for node in 100..1_000 {

@@ -87,62 +87,62 @@ pub(crate) enum Malformed {
     Other(&'static str),
 }
 
-/// Encodes a message as frames for a node with `shard_count` shards, and passes them to `take` in order.
-pub(crate) fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMut(Frame)) {
+/// Encodes a message as frames for a node with `shard_count` shards, and passes them to `emit` in order.
+pub(crate) fn encode(message: PeerMessage, shard_count: u16, mut emit: impl FnMut(Frame)) {
     match message {
-        PeerMessage::Raft { group, message } => take(raft_frame(group, message, shard_count)),
+        PeerMessage::Raft { group, message } => emit(raft_frame(group, message, shard_count)),
         PeerMessage::Heartbeats(mut list) => {
             // The encoding of a heartbeat list has no field for a Raft context, so a heartbeat that carries a
             // context is sent in its own frame.
             let with_context = list.extract_if(.., |(_, message)| !message.context.is_empty());
             let unbatched: Vec<(RaftGroupId, Message)> = with_context.collect();
-            unbatched.into_iter().for_each(|(group, message)| take(raft_frame(group, message, shard_count)));
+            unbatched.into_iter().for_each(|(group, message)| emit(raft_frame(group, message, shard_count)));
             for (target, list) in by_shard(list, shard_count) {
                 for Encoded { small, parts } in frames::encode_heartbeats(&list) {
-                    take(Frame { small, parts, ..Frame::new(KIND_HEARTBEATS, target.0, 0) });
+                    emit(Frame { small, parts, ..Frame::new(KIND_HEARTBEATS, target.0, 0) });
                 }
             }
         }
         PeerMessage::Leaders(events) => {
-            events.chunks(LEADERS_PER_FRAME_MAX).for_each(|events| take(encode_leaders(events)));
+            events.chunks(LEADERS_PER_FRAME_MAX).for_each(|events| emit(encode_leaders(events)));
         }
         PeerMessage::Compacted { group, peer, up_to } => {
             let mut body = BytesMut::with_capacity(COMPACTED_BYTES);
             body.put_u64_le(peer.0);
             body.put_i64_le(up_to.0);
             let target = shard_of(group, shard_count).0;
-            take(Frame { parts: vec![body.freeze()], ..Frame::new(KIND_COMPACTED, target, group.0) });
+            emit(Frame { parts: vec![body.freeze()], ..Frame::new(KIND_COMPACTED, target, group.0) });
         }
         PeerMessage::Cached(reports) => {
             let by_group = reports.into_iter().map(|report| (report.group, report)).collect();
             for (target, reports) in by_shard(by_group, shard_count) {
-                reports.chunks(CACHED_PER_FRAME_MAX).for_each(|reports| take(encode_cached(target, reports)));
+                reports.chunks(CACHED_PER_FRAME_MAX).for_each(|reports| emit(encode_cached(target, reports)));
             }
         }
-        PeerMessage::DiskLow => (0..shard_count).for_each(|shard| take(Frame::new(KIND_DISK_LOW, shard, 0))),
+        PeerMessage::DiskLow => (0..shard_count).for_each(|shard| emit(Frame::new(KIND_DISK_LOW, shard, 0))),
         PeerMessage::LogStart { group, offset } => {
             let parts = vec![Bytes::copy_from_slice(&offset.0.to_le_bytes())];
-            take(Frame { parts, ..Frame::new(KIND_LOG_START, shard_of(group, shard_count).0, group.0) });
+            emit(Frame { parts, ..Frame::new(KIND_LOG_START, shard_of(group, shard_count).0, group.0) });
         }
         PeerMessage::Transaction { group, message } => {
             let parts = vec![transactions::encode(&message)];
             let target = shard_of(group, shard_count).0;
-            take(Frame { parts, ..Frame::new(KIND_TRANSACTION, target, group.0) });
+            emit(Frame { parts, ..Frame::new(KIND_TRANSACTION, target, group.0) });
         }
         PeerMessage::Share { group, message } => {
             let parts = message.to_versioned(0).into_iter().collect();
-            take(Frame { parts, ..Frame::new(KIND_SHARE, shard_of(group, shard_count).0, group.0) });
+            emit(Frame { parts, ..Frame::new(KIND_SHARE, shard_of(group, shard_count).0, group.0) });
         }
-        PeerMessage::Status(body) => take(Frame { parts: vec![body], ..Frame::new(KIND_STATUS, 0, 0) }),
+        PeerMessage::Status(body) => emit(Frame { parts: vec![body], ..Frame::new(KIND_STATUS, 0, 0) }),
         PeerMessage::Repair { group, body } => {
-            take(Frame {
+            emit(Frame {
                 parts: vec![body],
                 ..Frame::new(KIND_REPAIR, shard_of(group, shard_count).0, group.0)
             });
         }
-        PeerMessage::Ask { id, body } => take(Frame { parts: vec![body], ..Frame::new(KIND_REQUEST, 0, id) }),
+        PeerMessage::Ask { id, body } => emit(Frame { parts: vec![body], ..Frame::new(KIND_REQUEST, 0, id) }),
         PeerMessage::Answer { id, body } => {
-            take(Frame { parts: vec![body], ..Frame::new(KIND_RESPONSE, 0, id) });
+            emit(Frame { parts: vec![body], ..Frame::new(KIND_RESPONSE, 0, id) });
         }
     }
 }

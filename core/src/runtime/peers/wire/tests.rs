@@ -22,16 +22,16 @@ fn leaders_round_trip_and_long_lists_are_split() {
     let few = vec![leader(0, None), leader(1, Some(&[])), leader(2, Some(&[1, 2, 3]))];
     let [frame] = <[Frame; 1]>::try_from(frames(PeerMessage::Leaders(few.clone()), 4)).unwrap();
     assert_eq!(frame.target_shard, 0);
-    let PeerMessage::Leaders(back) = decode(frame).unwrap() else { panic!() };
-    assert_eq!(back, few);
+    let PeerMessage::Leaders(decoded) = decode(frame).unwrap() else { panic!() };
+    assert_eq!(decoded, few);
     let many: Vec<LeaderEvent> = (0..10_000).map(|partition| leader(partition, Some(&[1, 2]))).collect();
     let cut = frames(PeerMessage::Leaders(many.clone()), 1);
     assert_eq!(cut.len(), 3);
-    let back = cut.into_iter().flat_map(|frame| match decode(frame).unwrap() {
+    let decoded = cut.into_iter().flat_map(|frame| match decode(frame).unwrap() {
         PeerMessage::Leaders(events) => events,
         other => panic!("{other:?}"),
     });
-    assert!(back.eq(many));
+    assert!(decoded.eq(many));
     assert!(frames(PeerMessage::Leaders(Vec::new()), 1).is_empty());
 }
 
@@ -86,8 +86,8 @@ fn raft_message_targets_the_owning_shard_of_the_receiver() {
     let raft = PeerMessage::Raft { group: RaftGroupId(7), message: message.clone() };
     let [frame] = <[Frame; 1]>::try_from(frames(raft, 3)).unwrap();
     assert_eq!((frame.target_shard, frame.group), (1, 7));
-    let PeerMessage::Raft { group, message: back } = decode(frame).unwrap() else { panic!() };
-    assert_eq!((group, back), (RaftGroupId(7), message));
+    let PeerMessage::Raft { group, message: decoded } = decode(frame).unwrap() else { panic!() };
+    assert_eq!((group, decoded), (RaftGroupId(7), message));
 }
 
 #[test]
@@ -99,17 +99,17 @@ fn heartbeats_are_split_by_owning_shard() {
         (RaftGroupId(group), message)
     };
     let mut all: Vec<_> = (1..=7).map(heartbeat).collect();
-    let mut back = Vec::new();
+    let mut decoded = Vec::new();
     let sent = frames(PeerMessage::Heartbeats(all.clone()), 3);
     assert_eq!(sent.len(), 3);
     for frame in sent {
         let target = ShardId(frame.target_shard);
         let PeerMessage::Heartbeats(list) = decode(frame).unwrap() else { panic!() };
         assert!(list.iter().all(|(group, _)| shard_of(*group, 3) == target));
-        back.extend(list);
+        decoded.extend(list);
     }
-    back.sort_by_key(|(group, _)| *group);
-    assert_eq!(back, all);
+    decoded.sort_by_key(|(group, _)| *group);
+    assert_eq!(decoded, all);
     assert_eq!(frames(PeerMessage::Heartbeats(all.clone()), 1).len(), 1);
     all[2].1.context = Bytes::from_static(b"read");
     let sent = frames(PeerMessage::Heartbeats(all.clone()), 1);

@@ -18,7 +18,7 @@ use chronik_wal::records::Marker;
 use chronik_wal::types::RaftGroupId;
 
 use crate::coordinator::transaction::ProducerEpoch;
-use crate::shard::message::{Candidate, MarkerItem, TransactionMessage};
+use crate::shard::message::{MarkerItem, TransactionMessage, VerificationRequest};
 
 const MAY_BEGIN: u8 = 1;
 const BEGIN: u8 = 2;
@@ -35,8 +35,8 @@ pub(super) fn encode(message: &TransactionMessage) -> Bytes {
             put_producer(&mut body, candidate.producer);
             body.put_i32_le(candidate.partition);
             body.put_u8(u8::from(candidate.adds));
-            put_text(&mut body, &candidate.id);
-            put_text(&mut body, &candidate.topic);
+            put_string(&mut body, &candidate.id);
+            put_string(&mut body, &candidate.topic);
         }
         TransactionMessage::Begin { producer_id, number, error } => {
             body.put_u8(BEGIN);
@@ -44,15 +44,15 @@ pub(super) fn encode(message: &TransactionMessage) -> Bytes {
             body.put_u64_le(*number);
             body.put_i16_le(error.code());
         }
-        TransactionMessage::End { coordinator, order, token } => {
+        TransactionMessage::End { coordinator, order: marker_item, token } => {
             body.put_u8(END);
             body.put_u64_le(coordinator.0);
             body.put_u64_le(*token);
-            body.put_u64_le(order.group.0);
-            put_producer(&mut body, order.producer);
-            body.put_u8(u8::from(order.marker.commits));
-            body.put_i32_le(order.marker.coordinator_epoch);
-            body.put_i16_le(order.version);
+            body.put_u64_le(marker_item.group.0);
+            put_producer(&mut body, marker_item.producer);
+            body.put_u8(u8::from(marker_item.marker.commits));
+            body.put_i32_le(marker_item.marker.coordinator_epoch);
+            body.put_i16_le(marker_item.version);
         }
         TransactionMessage::Ended { token, error } => {
             body.put_u8(ENDED);
@@ -67,32 +67,40 @@ pub(super) fn encode(message: &TransactionMessage) -> Bytes {
 pub(super) fn decode(mut body: Bytes) -> Option<TransactionMessage> {
     let message = match body.try_get_u8().ok()? {
         MAY_BEGIN => {
-            let group = group(&mut body)?;
+            let group = read_group(&mut body)?;
             let number = body.try_get_u64_le().ok()?;
-            let producer = producer(&mut body)?;
+            let producer = read_producer(&mut body)?;
             let partition = body.try_get_i32_le().ok()?;
-            let adds = flag(&mut body)?;
-            let (id, topic) = (text(&mut body)?, text(&mut body)?);
-            TransactionMessage::MayBegin(Candidate { group, number, id, producer, topic, partition, adds })
+            let adds = read_bool(&mut body)?;
+            let (id, topic) = (read_string(&mut body)?, read_string(&mut body)?);
+            TransactionMessage::MayBegin(VerificationRequest {
+                group,
+                number,
+                id,
+                producer,
+                topic,
+                partition,
+                adds,
+            })
         }
         BEGIN => {
             let producer_id = body.try_get_i64_le().ok()?;
             let number = body.try_get_u64_le().ok()?;
-            TransactionMessage::Begin { producer_id, number, error: error(&mut body)? }
+            TransactionMessage::Begin { producer_id, number, error: read_error_code(&mut body)? }
         }
         END => {
-            let coordinator = group(&mut body)?;
+            let coordinator = read_group(&mut body)?;
             let token = body.try_get_u64_le().ok()?;
-            let (group, producer) = (group(&mut body)?, producer(&mut body)?);
-            let commits = flag(&mut body)?;
+            let (group, producer) = (read_group(&mut body)?, read_producer(&mut body)?);
+            let commits = read_bool(&mut body)?;
             let marker = Marker { commits, coordinator_epoch: body.try_get_i32_le().ok()? };
             let version = body.try_get_i16_le().ok()?;
-            let order = MarkerItem { group, producer, marker, version };
-            TransactionMessage::End { coordinator, order, token }
+            let marker_item = MarkerItem { group, producer, marker, version };
+            TransactionMessage::End { coordinator, order: marker_item, token }
         }
         ENDED => {
             let token = body.try_get_u64_le().ok()?;
-            TransactionMessage::Ended { token, error: error(&mut body)? }
+            TransactionMessage::Ended { token, error: read_error_code(&mut body)? }
         }
         _ => return None,
     };
@@ -105,25 +113,25 @@ fn put_producer(body: &mut BytesMut, producer: ProducerEpoch) {
 }
 
 /// Writes a string. Both strings of a message arrived as Kafka protocol strings, so their length fits.
-fn put_text(body: &mut BytesMut, text: &str) {
+fn put_string(body: &mut BytesMut, text: &str) {
     let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
     body.put_u16_le(length);
     body.put_slice(&text.as_bytes()[..usize::from(length)]);
 }
 
-fn group(body: &mut Bytes) -> Option<RaftGroupId> {
+fn read_group(body: &mut Bytes) -> Option<RaftGroupId> {
     body.try_get_u64_le().ok().map(RaftGroupId)
 }
 
-fn producer(body: &mut Bytes) -> Option<ProducerEpoch> {
+fn read_producer(body: &mut Bytes) -> Option<ProducerEpoch> {
     Some(ProducerEpoch { id: body.try_get_i64_le().ok()?, epoch: body.try_get_i16_le().ok()? })
 }
 
-fn error(body: &mut Bytes) -> Option<ErrorCode> {
+fn read_error_code(body: &mut Bytes) -> Option<ErrorCode> {
     body.try_get_i16_le().ok().map(ErrorCode::from_wire)
 }
 
-fn flag(body: &mut Bytes) -> Option<bool> {
+fn read_bool(body: &mut Bytes) -> Option<bool> {
     match body.try_get_u8().ok()? {
         0 => Some(false),
         1 => Some(true),
@@ -131,7 +139,7 @@ fn flag(body: &mut Bytes) -> Option<bool> {
     }
 }
 
-fn text(body: &mut Bytes) -> Option<Arc<str>> {
+fn read_string(body: &mut Bytes) -> Option<Arc<str>> {
     let length = usize::from(body.try_get_u16_le().ok()?);
     let bytes = (length <= body.remaining()).then(|| body.split_to(length))?;
     std::str::from_utf8(&bytes).ok().map(Arc::from)
@@ -144,8 +152,8 @@ mod tests {
     fn messages() -> Vec<TransactionMessage> {
         let producer = ProducerEpoch { id: 4_000, epoch: 3 };
         let marker = Marker { commits: true, coordinator_epoch: 9 };
-        let order = MarkerItem { group: RaftGroupId(5), producer, marker, version: 2 };
-        let candidate = Candidate {
+        let marker_item = MarkerItem { group: RaftGroupId(5), producer, marker, version: 2 };
+        let candidate = VerificationRequest {
             group: RaftGroupId(5),
             number: 77,
             id: "payments-ü".into(),
@@ -157,7 +165,7 @@ mod tests {
         vec![
             TransactionMessage::MayBegin(candidate),
             TransactionMessage::Begin { producer_id: 4_000, number: 77, error: ErrorCode::ProducerFenced },
-            TransactionMessage::End { coordinator: RaftGroupId(8), order, token: 12 },
+            TransactionMessage::End { coordinator: RaftGroupId(8), order: marker_item, token: 12 },
             TransactionMessage::Ended { token: 12, error: ErrorCode::None },
         ]
     }

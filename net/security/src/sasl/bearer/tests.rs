@@ -20,7 +20,7 @@ const NOW_S: u64 = 1_800_000_000;
 /// A simulated identity provider that signs tokens.
 struct Provider {
     algorithm: Algorithm,
-    private: EncodingKey,
+    private_key: EncodingKey,
     kid: &'static str,
 }
 
@@ -29,17 +29,17 @@ impl Provider {
         let pair = KeyPair::generate(KeySize::Rsa2048).unwrap();
         let pkcs8: Pkcs8V1Der<'_> = pair.as_der().unwrap();
         // Skip the 26-byte PKCS #8 header that identifies the key as RSA.
-        Self { algorithm, private: EncodingKey::from_rsa_der(&pkcs8.as_ref()[26..]), kid }
+        Self { algorithm, private_key: EncodingKey::from_rsa_der(&pkcs8.as_ref()[26..]), kid }
     }
 
     fn ecdsa(kid: &'static str) -> Self {
         let pkcs8 =
             EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new()).unwrap();
-        Self { algorithm: Algorithm::ES256, private: EncodingKey::from_ec_der(pkcs8.as_ref()), kid }
+        Self { algorithm: Algorithm::ES256, private_key: EncodingKey::from_ec_der(pkcs8.as_ref()), kid }
     }
 
     fn jwk(&self) -> Value {
-        let mut jwk = Jwk::from_encoding_key(&self.private, self.algorithm).unwrap();
+        let mut jwk = Jwk::from_encoding_key(&self.private_key, self.algorithm).unwrap();
         jwk.common.key_id = Some(self.kid.into());
         serde_json::to_value(jwk).unwrap()
     }
@@ -50,7 +50,7 @@ impl Provider {
 
     fn sign_with(&self, header: &Value, claims: &Value) -> String {
         let message = message(header, claims);
-        let signature = crypto::sign(message.as_bytes(), &self.private, self.algorithm).unwrap();
+        let signature = crypto::sign(message.as_bytes(), &self.private_key, self.algorithm).unwrap();
         format!("{message}.{signature}")
     }
 }
@@ -68,12 +68,16 @@ fn check_with(jwk: &Value, token: &str, change: impl FnOnce(&mut Settings)) -> R
 #[test]
 fn keys_are_read_as_providers_write_them() {
     use base64::engine::general_purpose::{STANDARD, URL_SAFE};
-    for (provider, number) in [(Provider::rsa(Algorithm::RS256, "k"), "n"), (Provider::ecdsa("k"), "x")] {
-        let plain = URL_SAFE_NO_PAD.decode(provider.jwk()[number].as_str().unwrap()).unwrap();
-        let signed = [&[0][..], &plain].concat();
-        for written in [URL_SAFE_NO_PAD.encode(&signed), URL_SAFE.encode(&plain), STANDARD.encode(&signed)] {
+    for (provider, parameter) in [(Provider::rsa(Algorithm::RS256, "k"), "n"), (Provider::ecdsa("k"), "x")] {
+        let plain = URL_SAFE_NO_PAD.decode(provider.jwk()[parameter].as_str().unwrap()).unwrap();
+        let with_sign_byte = [&[0][..], &plain].concat();
+        for encoded in [
+            URL_SAFE_NO_PAD.encode(&with_sign_byte),
+            URL_SAFE.encode(&plain),
+            STANDARD.encode(&with_sign_byte),
+        ] {
             let mut jwk = provider.jwk();
-            jwk[number] = written.into();
+            jwk[parameter] = encoded.into();
             assert_eq!(check_with(&jwk, &provider.sign(&claims()), |_| ()).as_deref(), Ok("alice"), "{jwk}");
         }
     }
@@ -141,12 +145,12 @@ fn accepts_tokens_for_each_key_type() {
         assert_eq!(login.expires_at_ms, Some((NOW_S + 330) * 1000));
         assert!(login.token.is_none());
     }
-    let as_other = providers[0].sign_with(&json!({ "alg": "PS512", "kid": "p" }), &claims());
-    assert_eq!(check(&keys, &as_other), Err(TokenError::Signature));
+    let token_with_wrong_kid = providers[0].sign_with(&json!({ "alg": "PS512", "kid": "p" }), &claims());
+    assert_eq!(check(&keys, &token_with_wrong_kid), Err(TokenError::Signature));
 }
 
 #[test]
-fn the_token_does_not_choose_how_it_is_checked() {
+fn token_header_cannot_choose_the_algorithm_or_key() {
     let provider = Provider::rsa(Algorithm::RS256, "r");
     let keys = keys_of(&[&provider]);
 
@@ -156,11 +160,15 @@ fn the_token_does_not_choose_how_it_is_checked() {
     // The public key is known to everyone, so accepting it as an HMAC secret would let anybody sign tokens.
     let modulus = URL_SAFE_NO_PAD.decode(provider.jwk()["n"].as_str().unwrap()).unwrap();
     let forger =
-        Provider { algorithm: Algorithm::HS256, private: EncodingKey::from_secret(&modulus), kid: "r" };
+        Provider { algorithm: Algorithm::HS256, private_key: EncodingKey::from_secret(&modulus), kid: "r" };
     assert_eq!(check(&keys, &forger.sign(&claims())), Err(TokenError::Algorithm));
 
-    let own_key = json!({ "alg": "RS256", "kid": "x", "jwk": provider.jwk(), "jku": "https://x.example" });
-    assert_eq!(check(&keys, &provider.sign_with(&own_key, &claims())), Err(TokenError::UnknownKey));
+    let header_with_embedded_key =
+        json!({ "alg": "RS256", "kid": "x", "jwk": provider.jwk(), "jku": "https://x.example" });
+    assert_eq!(
+        check(&keys, &provider.sign_with(&header_with_embedded_key, &claims())),
+        Err(TokenError::UnknownKey)
+    );
     let critical_header = json!({ "alg": "RS256", "kid": "r", "crit": ["b64"], "b64": false });
     assert_eq!(check(&keys, &provider.sign_with(&critical_header, &claims())), Err(TokenError::NotJwt));
 }
@@ -169,31 +177,35 @@ fn the_token_does_not_choose_how_it_is_checked() {
 fn each_claim_is_needed_and_checked() {
     let provider = Provider::ecdsa("e");
     let keys = keys_of(&[&provider]);
-    let with = |name: &str, value: Value| {
+    let check_with_claim = |name: &str, value: Value| {
         check(&keys, &provider.sign(&claims_with(name, value))).map(|login| login.user)
     };
-    let missing = |name: &str| Err(TokenError::Claim(name.into()));
+    let claim_error = |name: &str| Err(TokenError::Claim(name.into()));
 
     for name in ["aud", "iss", "sub", "exp", "iat"] {
-        assert_eq!(with(name, Value::Null), missing(name));
-        assert_eq!(with(name, json!({})), missing(name));
+        assert_eq!(check_with_claim(name, Value::Null), claim_error(name));
+        assert_eq!(check_with_claim(name, json!({})), claim_error(name));
     }
-    assert_eq!(with("aud", json!("kafka2")), Err(TokenError::Audience));
-    assert_eq!(with("aud", json!([])), Err(TokenError::Audience));
-    assert_eq!(with("aud", json!(["web", "kafka"])), Ok("alice".into()));
-    assert_eq!(with("iss", json!("https://id.example/")), Err(TokenError::Issuer));
-    assert_eq!(with("sub", json!("")), missing("sub"));
-    assert_eq!(with("sub", json!("a\nb")), missing("sub"));
+    assert_eq!(check_with_claim("aud", json!("kafka2")), Err(TokenError::Audience));
+    assert_eq!(check_with_claim("aud", json!([])), Err(TokenError::Audience));
+    assert_eq!(check_with_claim("aud", json!(["web", "kafka"])), Ok("alice".into()));
+    assert_eq!(check_with_claim("iss", json!("https://id.example/")), Err(TokenError::Issuer));
+    assert_eq!(check_with_claim("sub", json!("")), claim_error("sub"));
+    assert_eq!(check_with_claim("sub", json!("a\nb")), claim_error("sub"));
 
-    assert_eq!(with("exp", json!(NOW_S - 29)), Ok("alice".into()));
-    assert_eq!(with("exp", json!(NOW_S - 30)), Err(TokenError::Expired));
-    assert_eq!(with("exp", json!(NOW_S as f64 + 0.5)), Ok("alice".into()));
-    assert_eq!(with("exp", json!(-1)), missing("exp"));
-    assert_eq!(with("exp", json!(1e300)), Ok("alice".into()));
-    assert_eq!(with("iat", json!(NOW_S + 120)).map(drop), Ok(()), "the provider's clock is ahead");
-    assert_eq!(with("nbf", json!(NOW_S + 30)), Ok("alice".into()));
-    assert_eq!(with("nbf", json!(NOW_S + 31)), Err(TokenError::NotYet));
-    assert_eq!(with("nbf", json!("soon")), missing("nbf"));
+    assert_eq!(check_with_claim("exp", json!(NOW_S - 29)), Ok("alice".into()));
+    assert_eq!(check_with_claim("exp", json!(NOW_S - 30)), Err(TokenError::Expired));
+    assert_eq!(check_with_claim("exp", json!(NOW_S as f64 + 0.5)), Ok("alice".into()));
+    assert_eq!(check_with_claim("exp", json!(-1)), claim_error("exp"));
+    assert_eq!(check_with_claim("exp", json!(1e300)), Ok("alice".into()));
+    assert_eq!(
+        check_with_claim("iat", json!(NOW_S + 120)).map(drop),
+        Ok(()),
+        "the provider's clock is ahead"
+    );
+    assert_eq!(check_with_claim("nbf", json!(NOW_S + 30)), Ok("alice".into()));
+    assert_eq!(check_with_claim("nbf", json!(NOW_S + 31)), Err(TokenError::NotYet));
+    assert_eq!(check_with_claim("nbf", json!("soon")), claim_error("nbf"));
 }
 
 #[test]
@@ -237,9 +249,9 @@ fn settings_without_issuer_or_safe_key_set_are_rejected() {
     }
 }
 
-struct Node(Option<Keys>);
+struct TestVerifiers(Option<Keys>);
 
-impl Verifiers for Node {
+impl Verifiers for TestVerifiers {
     fn credential(&self, _: Mechanism, _: &str) -> Option<Credential> {
         None
     }
@@ -252,8 +264,8 @@ impl Verifiers for Node {
 #[test]
 fn exchange_accepts_a_valid_token_and_rejects_an_invalid_one_in_two_steps() {
     let provider = Provider::ecdsa("e");
-    let node = Node(Some(keys_of(&[&provider])));
-    let step = |server: &mut Exchange, token: &[u8]| server.step(token, &node, NOW_S * 1000);
+    let verifiers = TestVerifiers(Some(keys_of(&[&provider])));
+    let step = |server: &mut Exchange, token: &[u8]| server.step(token, &verifiers, NOW_S * 1000);
 
     let mut client = ClientExchange::bearer(&provider.sign(&claims()));
     let Step::Done { answer: response, login } =
@@ -276,11 +288,12 @@ fn exchange_accepts_a_valid_token_and_rejects_an_invalid_one_in_two_steps() {
         assert!(matches!(step(&mut server, &client.first()), Step::Refused(AuthenticationError::Over)));
     }
 
-    let as_other = format!("n,a=admin,\u{1}auth=Bearer {}\u{1}\u{1}", provider.sign(&claims()));
-    let rejected = step(&mut Exchange::new(Mechanism::OauthBearer), as_other.as_bytes());
+    let impersonating_message = format!("n,a=admin,\u{1}auth=Bearer {}\u{1}\u{1}", provider.sign(&claims()));
+    let rejected = step(&mut Exchange::new(Mechanism::OauthBearer), impersonating_message.as_bytes());
     assert!(matches!(rejected, Step::Refused(AuthenticationError::ActAsOther(_))));
-    let elsewhere = Exchange::new(Mechanism::OauthBearer).step(&client.first(), &Node(None), NOW_S * 1000);
-    assert!(matches!(elsewhere, Step::Refused(AuthenticationError::NoTokens)));
+    let step_without_keys =
+        Exchange::new(Mechanism::OauthBearer).step(&client.first(), &TestVerifiers(None), NOW_S * 1000);
+    assert!(matches!(step_without_keys, Step::Refused(AuthenticationError::NoTokens)));
 }
 
 fn any_token() -> impl Strategy<Value = String> {
@@ -303,11 +316,11 @@ fn refresh_thread_exits_when_the_keys_are_dropped() {
     let keys = keys_of(&[&Provider::ecdsa("e")]);
     let shared = Arc::clone(&keys.shared);
     drop(keys);
-    let is_alone = (0..500).any(|_| {
+    let is_last_reference = (0..500).any(|_| {
         std::thread::sleep(std::time::Duration::from_millis(10));
         Arc::strong_count(&shared) == 1
     });
-    assert!(is_alone);
+    assert!(is_last_reference);
 }
 
 #[test]
@@ -315,7 +328,8 @@ fn a_token_of_100_kb_passes_the_exchange() {
     let provider = Provider::ecdsa("e");
     let token = provider.sign(&claims_with("groups", json!("g".repeat(77_000))));
     assert!(token.len() > 100 * 1024);
-    let (node, first) = (Node(Some(keys_of(&[&provider]))), ClientExchange::bearer(&token).first());
-    let step = Exchange::new(Mechanism::OauthBearer).step(&first, &node, NOW_S * 1000);
+    let (verifiers, first) =
+        (TestVerifiers(Some(keys_of(&[&provider]))), ClientExchange::bearer(&token).first());
+    let step = Exchange::new(Mechanism::OauthBearer).step(&first, &verifiers, NOW_S * 1000);
     assert!(matches!(step, Step::Done { .. }));
 }

@@ -12,10 +12,10 @@ use tempfile::NamedTempFile;
 use super::*;
 
 /// Starts a provider that sends these responses, one per connection, and reports the requested paths.
-fn provider(responses: Vec<String>) -> (Source, Receiver<String>, NamedTempFile) {
+fn start_provider(responses: Vec<String>) -> (JwksSource, Receiver<String>, NamedTempFile) {
     let identity = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).unwrap();
-    let mut trusted = NamedTempFile::new().unwrap();
-    trusted.write_all(identity.cert.pem().as_bytes()).unwrap();
+    let mut ca_file = NamedTempFile::new().unwrap();
+    ca_file.write_all(identity.cert.pem().as_bytes()).unwrap();
 
     let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
     let crypto = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -29,7 +29,7 @@ fn provider(responses: Vec<String>) -> (Source, Receiver<String>, NamedTempFile)
 
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}/keys", listener.local_addr().unwrap()).parse().unwrap();
-    let (requested, paths) = mpsc::channel();
+    let (path_sender, paths) = mpsc::channel();
     thread::spawn(move || {
         for response in responses {
             let (socket, _) = listener.accept().unwrap();
@@ -41,7 +41,7 @@ fn provider(responses: Vec<String>) -> (Source, Receiver<String>, NamedTempFile)
                 && stream.read_until(b'\n', &mut head).is_ok_and(|bytes| bytes > 0)
             {}
             let head = String::from_utf8(head).unwrap();
-            let _ = requested.send(head.split(' ').nth(1).unwrap_or_default().to_owned());
+            let _ = path_sender.send(head.split(' ').nth(1).unwrap_or_default().to_owned());
             let _ = stream.get_mut().write_all(response.as_bytes());
             let _ = stream.get_mut().flush();
             stream.get_mut().conn.send_close_notify();
@@ -49,9 +49,13 @@ fn provider(responses: Vec<String>) -> (Source, Receiver<String>, NamedTempFile)
         }
     });
     (
-        Source::Provider { url, trusted: Some((trusted.path().into(), Passwords::default())), proxy: None },
+        JwksSource::Provider {
+            url,
+            trusted: Some((ca_file.path().into(), Passwords::default())),
+            proxy: None,
+        },
         paths,
-        trusted,
+        ca_file,
     )
 }
 
@@ -65,7 +69,7 @@ fn redirect(location: &str) -> String {
 
 #[test]
 fn a_provider_is_read_over_https() {
-    let (source, paths, _trusted) = provider(vec![ok("{}"), redirect("/moved"), ok("[]")]);
+    let (source, paths, _ca_file) = start_provider(vec![ok("{}"), redirect("/moved"), ok("[]")]);
     assert_eq!(source.read().unwrap(), b"{}");
     assert_eq!(source.read().unwrap(), b"[]");
     assert_eq!(paths.iter().take(3).collect::<Vec<_>>(), ["/keys", "/keys", "/moved"]);
@@ -73,12 +77,12 @@ fn a_provider_is_read_over_https() {
 
 #[test]
 fn a_provider_that_fails_is_an_error() {
-    let long = ok(&"x".repeat(SET_BYTES_MAX as usize + 1));
+    let long = ok(&"x".repeat(KEY_SET_BYTES_MAX as usize + 1));
     let unavailable = "HTTP/1.1 503 No\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".to_owned();
-    let elsewhere = redirect("https://127.0.0.2/keys");
-    let mut responses = vec![long, unavailable, elsewhere];
+    let cross_host_redirect = redirect("https://127.0.0.2/keys");
+    let mut responses = vec![long, unavailable, cross_host_redirect];
     responses.extend(std::iter::repeat_n(redirect("/keys"), REDIRECTS_MAX + 1));
-    let (source, _paths, _trusted) = provider(responses);
+    let (source, _paths, _ca_file) = start_provider(responses);
     assert!(matches!(source.read(), Err(ReadError::TooLong)));
     assert!(matches!(source.read(), Err(ReadError::Http(ureq::Error::StatusCode(503)))));
     assert!(matches!(source.read(), Err(ReadError::Redirect)), "elsewhere");
@@ -87,12 +91,12 @@ fn a_provider_that_fails_is_an_error() {
 
 #[test]
 fn sends_no_request_to_a_provider_with_an_untrusted_certificate() {
-    let (source, paths, _trusted) = provider(vec![ok("{}")]);
-    let Source::Provider { url, .. } = source else { unreachable!() };
-    let (_, _, of_another) = provider(Vec::new());
-    let source = Source::Provider {
+    let (source, paths, _ca_file) = start_provider(vec![ok("{}")]);
+    let JwksSource::Provider { url, .. } = source else { unreachable!() };
+    let (_, _, other_ca_file) = start_provider(Vec::new());
+    let source = JwksSource::Provider {
         url,
-        trusted: Some((of_another.path().into(), Passwords::default())),
+        trusted: Some((other_ca_file.path().into(), Passwords::default())),
         proxy: None,
     };
     assert!(matches!(source.read(), Err(ReadError::Http(_))));
@@ -101,10 +105,10 @@ fn sends_no_request_to_a_provider_with_an_untrusted_certificate() {
 
 #[test]
 fn does_not_follow_redirects_to_another_host() {
-    let from = "https://id.example:8443/keys".parse().unwrap();
-    let to = |location| redirect_target(&from, location).map(|url| url.to_string());
-    assert_eq!(to("/a?b"), Some("https://id.example:8443/a?b".into()));
-    assert_eq!(to("https://ID.example:8443/a"), Some("https://ID.example:8443/a".into()));
+    let base_url = "https://id.example:8443/keys".parse().unwrap();
+    let resolve = |location| redirect_target(&base_url, location).map(|url| url.to_string());
+    assert_eq!(resolve("/a?b"), Some("https://id.example:8443/a?b".into()));
+    assert_eq!(resolve("https://ID.example:8443/a"), Some("https://ID.example:8443/a".into()));
     for other in [
         "https://id.example/a",
         "http://id.example:8443/a",
@@ -114,14 +118,14 @@ fn does_not_follow_redirects_to_another_host() {
         "a",
         "",
     ] {
-        assert_eq!(to(other), None, "{other}");
+        assert_eq!(resolve(other), None, "{other}");
     }
 }
 
 #[test]
 fn a_long_file_is_rejected() {
     let mut file = NamedTempFile::new().unwrap();
-    file.write_all(&vec![b' '; SET_BYTES_MAX as usize]).unwrap();
+    file.write_all(&vec![b' '; KEY_SET_BYTES_MAX as usize]).unwrap();
     assert!(read_file(file.path()).is_ok());
     file.write_all(b" ").unwrap();
     assert!(matches!(read_file(file.path()), Err(ReadError::TooLong)));

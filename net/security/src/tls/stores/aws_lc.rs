@@ -8,8 +8,8 @@ use std::ptr;
 
 use aws_lc_sys as sys;
 
-use super::{Entries, Problem};
-use crate::tls::path::{Parsed, Stack, cleared};
+use super::{Entries, StoreError};
+use crate::tls::path::{AwsLcCertificate, Stack, clear_error_queue};
 
 /// More than any supported private key has.
 const KEY_BYTES_MAX: usize = 32 << 10;
@@ -18,24 +18,24 @@ const KEY_BYTES_MAX: usize = 32 << 10;
 struct Key(*mut sys::EVP_PKEY);
 
 impl Key {
-    fn to_pkcs8(&self) -> Result<Vec<u8>, Problem> {
+    fn to_pkcs8(&self) -> Result<Vec<u8>, StoreError> {
         let (mut der, mut builder) = (vec![0; KEY_BYTES_MAX], MaybeUninit::<sys::CBB>::uninit());
         // SAFETY: the builder is initialized first. It writes only within `der`, and owns no memory. The key is
         // valid unless it is null.
-        let length = cleared(unsafe {
+        let length = clear_error_queue(unsafe {
             let is_written = !self.0.is_null()
                 && sys::CBB_init_fixed(builder.as_mut_ptr(), der.as_mut_ptr(), der.len()) == 1
                 && sys::EVP_marshal_private_key(builder.as_mut_ptr(), self.0) == 1;
             is_written.then(|| sys::CBB_len(builder.as_ptr()))
         });
-        der.truncate(length.ok_or(Problem::Malformed)?);
+        der.truncate(length.ok_or(StoreError::Malformed)?);
         Ok(der)
     }
 
-    fn matches(&self, certificate: &Parsed) -> bool {
+    fn matches(&self, certificate: &AwsLcCertificate) -> bool {
         // SAFETY: the certificate is valid, and so is the key unless it is null.
         !self.0.is_null()
-            && cleared(unsafe { sys::X509_check_private_key(certificate.as_ptr(), self.0) }) == 1
+            && clear_error_queue(unsafe { sys::X509_check_private_key(certificate.as_ptr(), self.0) }) == 1
     }
 }
 
@@ -47,14 +47,14 @@ impl Drop for Key {
 }
 
 /// Returns the PKCS #8 encoding of an encrypted PEM block.
-pub(super) fn decrypt_pem(block: &str, password: &str) -> Result<Vec<u8>, Problem> {
-    let password = CString::new(password).map_err(|_| Problem::KeyPassword)?;
+pub(super) fn decrypt_pem(block: &str, password: &str) -> Result<Vec<u8>, StoreError> {
+    let password = CString::new(password).map_err(|_| StoreError::KeyPassword)?;
     // SAFETY: the BIO only reads `block`, and is freed here. Without a callback, the last argument is the password,
     // which is only read.
-    let key = Key(cleared(unsafe {
+    let key = Key(clear_error_queue(unsafe {
         let input = sys::BIO_new_mem_buf(block.as_ptr().cast(), block.len().cast_signed());
         if input.is_null() {
-            return Err(cleared(Problem::Malformed));
+            return Err(clear_error_queue(StoreError::Malformed));
         }
         let key =
             sys::PEM_read_bio_PrivateKey(input, ptr::null_mut(), None, password.as_ptr().cast_mut().cast());
@@ -62,12 +62,13 @@ pub(super) fn decrypt_pem(block: &str, password: &str) -> Result<Vec<u8>, Proble
         key
     }));
     // These formats have no checksum, so a wrong password may cause any error.
-    if key.0.is_null() { Err(Problem::KeyPassword) } else { key.to_pkcs8() }
+    if key.0.is_null() { Err(StoreError::KeyPassword) } else { key.to_pkcs8() }
 }
 
-pub(super) fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Entries, Problem> {
-    let password = CString::new(password).map_err(|_| Problem::StorePassword)?;
-    let (mut key, stack) = (Key(ptr::null_mut()), Stack::of(&[]).ok_or(Problem::Malformed)?);
+pub(super) fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Entries, StoreError> {
+    let password = CString::new(password).map_err(|_| StoreError::StorePassword)?;
+    let (mut key, stack) =
+        (Key(ptr::null_mut()), Stack::from_certificates(&[]).ok_or(StoreError::Malformed)?);
     let mut input = sys::CBS { data: bytes.as_ptr(), len: bytes.len() };
     // SAFETY: all pointers are valid for the call. We own the key and the certificates that it returns.
     if unsafe {
@@ -75,30 +76,35 @@ pub(super) fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Entries, Probl
     } != 1
     {
         // SAFETY: takes no arguments.
-        let error = cleared(unsafe { sys::ERR_peek_error() });
+        let error = clear_error_queue(unsafe { sys::ERR_peek_error() });
         return Err(match (sys::ERR_GET_LIB(error), sys::ERR_GET_REASON(error)) {
             (sys::ERR_LIB_PKCS8 | sys::ERR_LIB_PKCS12, sys::PKCS8_R_INCORRECT_PASSWORD) => {
-                Problem::StorePassword
+                StoreError::StorePassword
             }
-            (sys::ERR_LIB_PKCS8, sys::PKCS8_R_MULTIPLE_PRIVATE_KEYS_IN_PKCS12) => Problem::SeveralKeys,
-            (sys::ERR_LIB_PKCS8, sys::PKCS8_R_MISSING_MAC) => Problem::Unprotected,
-            _ => Problem::Malformed,
+            (sys::ERR_LIB_PKCS8, sys::PKCS8_R_MULTIPLE_PRIVATE_KEYS_IN_PKCS12) => StoreError::SeveralKeys,
+            (sys::ERR_LIB_PKCS8, sys::PKCS8_R_MISSING_MAC) => StoreError::MissingMac,
+            _ => StoreError::Malformed,
         });
     }
     // SAFETY: the stack holds only certificates that we own, and each is taken once.
-    let pop = || unsafe { Parsed::from_owned(sys::OPENSSL_sk_pop(stack.0).cast()) };
-    let mut others: Vec<Parsed> = std::iter::from_fn(pop).collect();
-    others.reverse();
+    let pop = || unsafe { AwsLcCertificate::from_owned(sys::OPENSSL_sk_pop(stack.0).cast()) };
+    let mut remaining: Vec<AwsLcCertificate> = std::iter::from_fn(pop).collect();
+    remaining.reverse();
     // The store does not say which certificates form the key's chain. Those that remain are the trusted ones.
-    let mut chain: Vec<Parsed> = Vec::new();
-    while let Some(index) = others.iter().position(|one| match chain.last() {
-        None => key.matches(one),
-        Some(last) => !last.names_issuer(last) && last.names_issuer(one) && last.is_signed_by(one),
+    let mut chain: Vec<AwsLcCertificate> = Vec::new();
+    while let Some(index) = remaining.iter().position(|candidate| match chain.last() {
+        None => key.matches(candidate),
+        Some(last) => {
+            !last.issuer_name_matches(last)
+                && last.issuer_name_matches(candidate)
+                && last.is_signed_by(candidate)
+        }
     }) {
-        chain.push(others.remove(index));
+        chain.push(remaining.remove(index));
     }
-    let encoded =
-        |all: &[Parsed]| all.iter().map(Parsed::to_der).collect::<Option<_>>().ok_or(Problem::Malformed);
+    let encode_all = |all: &[AwsLcCertificate]| {
+        all.iter().map(AwsLcCertificate::to_der).collect::<Option<_>>().ok_or(StoreError::Malformed)
+    };
     let key = (!key.0.is_null()).then(|| key.to_pkcs8()).transpose()?;
-    Ok(Entries { key, chain: encoded(&chain)?, trusted: encoded(&others)? })
+    Ok(Entries { key, chain: encode_all(&chain)?, trusted: encode_all(&remaining)? })
 }

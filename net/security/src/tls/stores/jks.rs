@@ -11,7 +11,7 @@
 use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN};
 use x509_parser::der_parser::der::parse_der;
 
-use super::{Entries, Problem, Usage};
+use super::{Entries, StoreError, Usage};
 
 pub(super) const MAGIC: [u8; 4] = [0xFE, 0xED, 0xFE, 0xED];
 pub(super) const JCEKS_MAGIC: [u8; 4] = [0xCE; 4];
@@ -26,24 +26,24 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, length: usize) -> Result<&'a [u8], Problem> {
-        self.rest.split_off(..length).ok_or(Problem::Malformed)
+    fn take(&mut self, length: usize) -> Result<&'a [u8], StoreError> {
+        self.rest.split_off(..length).ok_or(StoreError::Malformed)
     }
 
-    fn number(&mut self, length: usize) -> Result<u32, Problem> {
+    fn read_uint(&mut self, length: usize) -> Result<u32, StoreError> {
         Ok(self.take(length)?.iter().fold(0, |number, byte| number << 8 | u32::from(*byte)))
     }
 
-    fn prefixed(&mut self, prefix_length: usize) -> Result<&'a [u8], Problem> {
-        let length = self.number(prefix_length)?;
+    fn read_length_prefixed(&mut self, prefix_length: usize) -> Result<&'a [u8], StoreError> {
+        let length = self.read_uint(prefix_length)?;
         self.take(length as usize)
     }
 
-    fn certificate(&mut self) -> Result<Vec<u8>, Problem> {
+    fn certificate(&mut self) -> Result<Vec<u8>, StoreError> {
         if self.version > 1 {
-            self.prefixed(2)?;
+            self.read_length_prefixed(2)?;
         }
-        self.prefixed(4).map(<[u8]>::to_vec)
+        self.read_length_prefixed(4).map(<[u8]>::to_vec)
     }
 }
 
@@ -53,52 +53,55 @@ pub(super) fn read(
     usage: Usage,
     store_password: Option<&str>,
     key_password: Option<&str>,
-) -> Result<Entries, Problem> {
+) -> Result<Entries, StoreError> {
     let mut reader = Reader { rest: &bytes[MAGIC.len()..], version: 0 };
-    reader.version = reader.number(4)?;
+    reader.version = reader.read_uint(4)?;
     let (mut entries, mut keys) = (Entries::default(), Vec::new());
-    for _ in 0..reader.number(4)? {
-        let (tag, _alias, _time) = (reader.number(4)?, reader.prefixed(2)?, reader.take(8)?);
+    for _ in 0..reader.read_uint(4)? {
+        let (tag, _alias, _time) = (reader.read_uint(4)?, reader.read_length_prefixed(2)?, reader.take(8)?);
         match tag {
             KEY_ENTRY => {
-                let key = reader.prefixed(4)?;
-                let chain: Result<Vec<_>, _> = (0..reader.number(4)?).map(|_| reader.certificate()).collect();
+                let key = reader.read_length_prefixed(4)?;
+                let chain: Result<Vec<_>, _> =
+                    (0..reader.read_uint(4)?).map(|_| reader.certificate()).collect();
                 keys.push((key, chain?));
             }
             TRUSTED_ENTRY => entries.trusted.push(reader.certificate()?),
-            _ => return Err(Problem::Malformed),
+            _ => return Err(StoreError::Malformed),
         }
     }
-    let covered = &bytes[..bytes.len() - reader.rest.len()];
+    let checksummed_bytes = &bytes[..bytes.len() - reader.rest.len()];
     let checksum = reader.take(SHA1_OUTPUT_LEN)?;
-    if store_password.is_some_and(|password| sha1(password, &[CHECKSUM_PHRASE, covered]) != checksum) {
-        return Err(Problem::StorePassword);
+    if store_password
+        .is_some_and(|password| sha1(password, &[CHECKSUM_PHRASE, checksummed_bytes]) != checksum)
+    {
+        return Err(StoreError::StorePassword);
     }
     if usage == Usage::Trust {
         entries.trusted.extend(keys.into_iter().filter_map(|(_, chain)| chain.into_iter().next()));
     } else if let Some((key, chain)) = keys.pop() {
         if !keys.is_empty() {
-            return Err(Problem::SeveralKeys);
+            return Err(StoreError::SeveralKeys);
         }
         (entries.key, entries.chain) =
-            (Some(decrypt(key, key_password.ok_or(Problem::StorePassword)?)?), chain);
+            (Some(decrypt(key, key_password.ok_or(StoreError::StorePassword)?)?), chain);
     }
     Ok(entries)
 }
 
 /// Decrypts `salt | key XOR a chain of hashes | hash of the key`, which is wrapped in an EncryptedPrivateKeyInfo.
-fn decrypt(der: &[u8], password: &str) -> Result<Vec<u8>, Problem> {
-    let (_, info) = parse_der(der).map_err(|_| Problem::Malformed)?;
+fn decrypt(der: &[u8], password: &str) -> Result<Vec<u8>, StoreError> {
+    let (_, info) = parse_der(der).map_err(|_| StoreError::Malformed)?;
     let data = info.as_sequence().ok().and_then(|fields| fields.get(1)?.as_slice().ok());
     let (salt, rest) =
-        data.and_then(<[u8]>::split_first_chunk::<SHA1_OUTPUT_LEN>).ok_or(Problem::Malformed)?;
-    let (encrypted, checksum) = rest.split_last_chunk::<SHA1_OUTPUT_LEN>().ok_or(Problem::Malformed)?;
+        data.and_then(<[u8]>::split_first_chunk::<SHA1_OUTPUT_LEN>).ok_or(StoreError::Malformed)?;
+    let (encrypted, checksum) = rest.split_last_chunk::<SHA1_OUTPUT_LEN>().ok_or(StoreError::Malformed)?;
     let (mut key, mut pad) = (encrypted.to_vec(), salt.to_vec());
     for block in key.chunks_mut(SHA1_OUTPUT_LEN) {
         pad = sha1(password, &[&pad]);
         block.iter_mut().zip(&pad).for_each(|(byte, pad)| *byte ^= pad);
     }
-    if sha1(password, &[&key]) == checksum { Ok(key) } else { Err(Problem::KeyPassword) }
+    if sha1(password, &[&key]) == checksum { Ok(key) } else { Err(StoreError::KeyPassword) }
 }
 
 fn sha1(password: &str, parts: &[&[u8]]) -> Vec<u8> {

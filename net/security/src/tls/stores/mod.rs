@@ -33,13 +33,13 @@ impl Passwords {
     /// Adds the passwords of a store and of the private key in it, unless the file has them already.
     pub fn add(&mut self, file: &Path, store: Option<&str>, key: Option<&str>) {
         if store.or(key).is_some() {
-            let known = self.0.entry(file.to_owned()).or_default();
-            known.store = known.store.take().or(store.map(str::to_owned));
-            known.key = known.key.take().or(key.map(str::to_owned));
+            let file_passwords = self.0.entry(file.to_owned()).or_default();
+            file_passwords.store = file_passwords.store.take().or(store.map(str::to_owned));
+            file_passwords.key = file_passwords.key.take().or(key.map(str::to_owned));
         }
     }
 
-    pub(super) fn of(&self, file: &Path) -> FilePasswords {
+    pub(super) fn for_file(&self, file: &Path) -> FilePasswords {
         self.0.get(file).cloned().unwrap_or_default()
     }
 }
@@ -69,19 +69,19 @@ struct Entries {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Problem {
+enum StoreError {
     StorePassword,
     KeyPassword,
     SeveralKeys,
     NoKey,
     Jceks,
     /// A PKCS12 store without a checksum.
-    Unprotected,
+    MissingMac,
     Malformed,
 }
 
 const KEY_BEGIN: &str = "-----BEGIN ";
-const ENCRYPTED_MARKS: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
+const ENCRYPTED_KEY_MARKERS: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
 
 /// Returns whether the contents are a binary store.
 pub(super) fn is_store(bytes: &[u8]) -> bool {
@@ -107,13 +107,13 @@ pub(crate) fn to_pem(
         Ok(text) if usage == Usage::Identity => decrypt_key(text, passwords),
         _ => Ok(None),
     };
-    converted.map_err(|problem| explain(file, problem, usage, passwords))
+    converted.map_err(|problem| to_tls_error(file, problem, usage, passwords))
 }
 
-fn convert_store(bytes: &[u8], usage: Usage, passwords: &FilePasswords) -> Result<String, Problem> {
+fn convert_store(bytes: &[u8], usage: Usage, passwords: &FilePasswords) -> Result<String, StoreError> {
     let (store, key) = (passwords.store.as_deref(), passwords.key.as_deref());
     let entries = match bytes {
-        _ if bytes.starts_with(&jks::JCEKS_MAGIC) => return Err(Problem::Jceks),
+        _ if bytes.starts_with(&jks::JCEKS_MAGIC) => return Err(StoreError::Jceks),
         _ if bytes.starts_with(&jks::MAGIC) => jks::read(bytes, usage, store, key.or(store))?,
         _ => aws_lc::read_pkcs12(bytes, store.or(key).unwrap_or_default())?,
     };
@@ -121,21 +121,21 @@ fn convert_store(bytes: &[u8], usage: Usage, passwords: &FilePasswords) -> Resul
     Ok(match usage {
         Usage::Trust => entries.trusted.iter().chain(entries.chain.first()).map(certificate).collect(),
         Usage::Identity => {
-            let key = entries.key.ok_or(Problem::NoKey)?;
+            let key = entries.key.ok_or(StoreError::NoKey)?;
             entries.chain.iter().map(certificate).chain([pem_block("PRIVATE KEY", &key)]).collect()
         }
     })
 }
 
 /// Replaces the encrypted key in a PEM text with the decrypted one.
-fn decrypt_key(text: &str, passwords: &FilePasswords) -> Result<Option<String>, Problem> {
-    let Some(mark) = ENCRYPTED_MARKS.iter().find_map(|mark| Some(text.find(mark)? + mark.len())) else {
+fn decrypt_key(text: &str, passwords: &FilePasswords) -> Result<Option<String>, StoreError> {
+    let Some(mark) = ENCRYPTED_KEY_MARKERS.iter().find_map(|mark| Some(text.find(mark)? + mark.len())) else {
         return Ok(None);
     };
-    let start = text[..mark].rfind(KEY_BEGIN).ok_or(Problem::Malformed)?;
-    let end_line = mark + text[mark..].find("-----END ").ok_or(Problem::Malformed)?;
+    let start = text[..mark].rfind(KEY_BEGIN).ok_or(StoreError::Malformed)?;
+    let end_line = mark + text[mark..].find("-----END ").ok_or(StoreError::Malformed)?;
     let end = text[end_line..].find('\n').map_or(text.len(), |length| end_line + length + 1);
-    let password = passwords.key.as_ref().or(passwords.store.as_ref()).ok_or(Problem::KeyPassword)?;
+    let password = passwords.key.as_ref().or(passwords.store.as_ref()).ok_or(StoreError::KeyPassword)?;
     let key = aws_lc::decrypt_pem(&text[start..end], password)?;
     Ok(Some([&text[..start], &pem_block("PRIVATE KEY", &key), &text[end..]].concat()))
 }
@@ -145,30 +145,34 @@ fn pem_block(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }
 
-fn explain(file: &Path, problem: Problem, usage: Usage, passwords: &FilePasswords) -> TlsError {
+fn to_tls_error(file: &Path, problem: StoreError, usage: Usage, passwords: &FilePasswords) -> TlsError {
     let store_config =
         if usage == Usage::Trust { "ssl.truststore.password" } else { "ssl.keystore.password" };
     let convert = "copy the entries that are needed into a new store with keytool -importkeystore";
     let (description, remedy) = match problem {
-        Problem::StorePassword if passwords.store.is_none() => {
+        StoreError::StorePassword if passwords.store.is_none() => {
             ("the store needs a password", format!("set {store_config}"))
         }
-        Problem::StorePassword => {
+        StoreError::StorePassword => {
             ("the store's password is wrong, or the file is corrupt", format!("check {store_config}"))
         }
-        Problem::KeyPassword if passwords.key.is_none() => {
+        StoreError::KeyPassword if passwords.key.is_none() => {
             ("the private key has a password of its own", "set ssl.key.password".to_owned())
         }
-        Problem::KeyPassword => ("the private key's password is wrong", "check ssl.key.password".to_owned()),
-        Problem::SeveralKeys => ("the store has several private keys", format!("{convert} -srcalias NAME")),
-        Problem::NoKey => {
+        StoreError::KeyPassword => {
+            ("the private key's password is wrong", "check ssl.key.password".to_owned())
+        }
+        StoreError::SeveralKeys => {
+            ("the store has several private keys", format!("{convert} -srcalias NAME"))
+        }
+        StoreError::NoKey => {
             ("the store has no private key", "specify the key store, not the trust store".to_owned())
         }
-        Problem::Jceks => ("the store is in the JCEKS format", format!("{convert} -deststoretype PKCS12")),
-        Problem::Unprotected => {
+        StoreError::Jceks => ("the store is in the JCEKS format", format!("{convert} -deststoretype PKCS12")),
+        StoreError::MissingMac => {
             ("the PKCS12 store has no checksum", format!("{convert} -deststorepass PASSWORD"))
         }
-        Problem::Malformed => (
+        StoreError::Malformed => (
             "is corrupt or truncated, or uses an unsupported algorithm",
             "copy or export the file again".to_owned(),
         ),

@@ -7,7 +7,7 @@ use super::*;
 use crate::client::ClientSecurity;
 use crate::tls::{Files, Reloader, TlsSettings, client_of};
 
-const STORE: Option<&str> = Some("store-secret");
+const STORE_PASSWORD: Option<&str> = Some("store-secret");
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tls/stores/fixtures").join(name)
@@ -36,14 +36,14 @@ fn assert_certificates(pem: &str, names: &[&str]) {
 #[test]
 fn every_key_store_and_encrypted_key_serves_a_listener_and_a_client() {
     for (certificate, key, store_password, key_password) in [
-        ("openssl.p12", "openssl.p12", STORE, None),
-        ("legacy.p12", "legacy.p12", STORE, STORE),
+        ("openssl.p12", "openssl.p12", STORE_PASSWORD, None),
+        ("legacy.p12", "legacy.p12", STORE_PASSWORD, STORE_PASSWORD),
         ("empty-password.p12", "empty-password.p12", None, None),
-        ("keytool.p12", "keytool.p12", STORE, None),
-        ("keytool.jks", "keytool.jks", STORE, None),
-        ("both.p12", "both.p12", STORE, None),
-        ("both.jks", "both.jks", STORE, None),
-        ("key-password.jks", "key-password.jks", STORE, Some("kéy-secret")),
+        ("keytool.p12", "keytool.p12", STORE_PASSWORD, None),
+        ("keytool.jks", "keytool.jks", STORE_PASSWORD, None),
+        ("both.p12", "both.p12", STORE_PASSWORD, None),
+        ("both.jks", "both.jks", STORE_PASSWORD, None),
+        ("key-password.jks", "key-password.jks", STORE_PASSWORD, Some("kéy-secret")),
         ("node.pem", "pkcs8.key", None, Some("key-secret")),
         ("node.pem", "pkcs8-legacy.key", None, Some("key-secret")),
         ("node.pem", "traditional.key", None, Some("key-secret")),
@@ -77,13 +77,13 @@ fn every_key_store_and_encrypted_key_serves_a_listener_and_a_client() {
 #[test]
 fn a_trust_store_yields_what_java_trusts() {
     for (name, password, trusted) in [
-        ("trust.jks", STORE, &["root"][..]),
+        ("trust.jks", STORE_PASSWORD, &["root"][..]),
         ("trust.jks", None, &["root"]),
-        ("trust.p12", STORE, &["root"]),
-        ("both.jks", STORE, &["root", "node"]),
-        ("both.p12", STORE, &["root", "node"]),
-        ("keytool.jks", STORE, &["node"]),
-        ("keytool.p12", STORE, &["node"]),
+        ("trust.p12", STORE_PASSWORD, &["root"]),
+        ("both.jks", STORE_PASSWORD, &["root", "node"]),
+        ("both.p12", STORE_PASSWORD, &["root", "node"]),
+        ("keytool.jks", STORE_PASSWORD, &["node"]),
+        ("keytool.p12", STORE_PASSWORD, &["node"]),
     ] {
         assert_certificates(&convert(&read(name), Usage::Trust, password, None).unwrap(), trusted);
     }
@@ -99,7 +99,7 @@ fn an_encrypted_key_may_share_its_file_with_the_certificates() {
 #[test]
 fn a_mistake_is_named_without_the_password() {
     let wrong_password = Some("wrong-secret");
-    for (name, usage, store, key, output) in [
+    for (name, usage, store, key, expected_error) in [
         (
             "keytool.jks",
             Usage::Identity,
@@ -118,11 +118,11 @@ fn a_mistake_is_named_without_the_password() {
         ("trust.p12", Usage::Trust, wrong_password, None, "check ssl.truststore.password"),
         ("trust.p12", Usage::Trust, None, None, "needs a password; set ssl.truststore.password"),
         ("keytool.jks", Usage::Identity, None, None, "needs a password; set ssl.keystore.password"),
-        ("key-password.jks", Usage::Identity, STORE, None, "set ssl.key.password"),
+        ("key-password.jks", Usage::Identity, STORE_PASSWORD, None, "set ssl.key.password"),
         (
             "key-password.jks",
             Usage::Identity,
-            STORE,
+            STORE_PASSWORD,
             wrong_password,
             "password is wrong; check ssl.key.password",
         ),
@@ -135,14 +135,14 @@ fn a_mistake_is_named_without_the_password() {
             wrong_password,
             "password is wrong; check ssl.key.password",
         ),
-        ("two-keys.jks", Usage::Identity, STORE, None, "several private keys"),
-        ("two-keys.p12", Usage::Identity, STORE, None, "several private keys"),
-        ("trust.jks", Usage::Identity, STORE, None, "no private key"),
-        ("trust.p12", Usage::Identity, STORE, None, "no private key"),
+        ("two-keys.jks", Usage::Identity, STORE_PASSWORD, None, "several private keys"),
+        ("two-keys.p12", Usage::Identity, STORE_PASSWORD, None, "several private keys"),
+        ("trust.jks", Usage::Identity, STORE_PASSWORD, None, "no private key"),
+        ("trust.p12", Usage::Identity, STORE_PASSWORD, None, "no private key"),
     ] {
         let error = convert(&read(name), usage, store, key).unwrap_err();
         assert!(
-            error.starts_with("FILE: ") && error.contains(output) && !error.contains("secret"),
+            error.starts_with("FILE: ") && error.contains(expected_error) && !error.contains("secret"),
             "{name}: {error}"
         );
     }
@@ -152,11 +152,11 @@ fn a_mistake_is_named_without_the_password() {
 fn a_truncated_or_corrupt_jks_store_is_rejected() {
     let bytes = read("both.jks");
     for index in jks::MAGIC.len()..bytes.len() {
-        assert!(convert(&bytes[..index], Usage::Identity, STORE, None).is_err());
+        assert!(convert(&bytes[..index], Usage::Identity, STORE_PASSWORD, None).is_err());
         let mut corrupt = bytes.clone();
         corrupt[index] ^= 0x7F;
-        assert!(convert(&corrupt, Usage::Identity, STORE, None).is_err());
+        assert!(convert(&corrupt, Usage::Identity, STORE_PASSWORD, None).is_err());
         // Without the store's password, the corruption reaches the decryption of the key.
-        drop(convert(&corrupt, Usage::Identity, None, STORE));
+        drop(convert(&corrupt, Usage::Identity, None, STORE_PASSWORD));
     }
 }

@@ -16,15 +16,15 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use self::prober::Prober;
-use crate::setup::{DATA, node_number};
+use crate::setup::{DATA_DIR, node_number};
 use crate::world::{World, WorldEvent};
 
 /// Time after which the cluster has formed, and the time at which the fault begins.
-const FORMED_US: u64 = 5_000_000;
-const FAULT_US: u64 = 12_000_000;
+const CLUSTER_FORMED_AT_US: u64 = 5_000_000;
+const FAULT_START_US: u64 = 12_000_000;
 
 /// Time for which the fault is observed.
-const OBSERVED_US: u64 = 30_000_000;
+const FAULT_OBSERVATION_US: u64 = 30_000_000;
 
 /// Space that is left on a full disk: half of the reserve.
 const FREE_BYTES: u64 = 128 << 10;
@@ -64,16 +64,16 @@ pub enum LastingFault {
 pub(crate) struct Liveness {
     prober: Prober,
     /// The nodes that have the fault, once it has begun.
-    faulty: Option<Vec<usize>>,
+    faulty_nodes: Option<Vec<usize>>,
     /// The corrupt files, with their node and contents.
-    corrupt: Vec<(usize, PathBuf, Option<Vec<u8>>)>,
+    corrupt_files: Vec<(usize, PathBuf, Option<Vec<u8>>)>,
     has_crashed: bool,
     is_done: bool,
 }
 
 impl Liveness {
     pub(crate) fn is_faulty(&self, node: usize) -> bool {
-        self.faulty.as_ref().is_some_and(|faulty| faulty.contains(&node))
+        self.faulty_nodes.as_ref().is_some_and(|faulty_nodes| faulty_nodes.contains(&node))
     }
 }
 
@@ -82,17 +82,17 @@ impl World {
     pub(crate) fn liveness_step(&mut self) -> Result<bool, String> {
         let Some(fault) = self.plan.lasting_fault.filter(|_| !self.liveness.is_done) else { return Ok(true) };
         let now_us = self.now_us();
-        match self.liveness.faulty.as_deref() {
-            None if now_us >= FAULT_US => self.begin_fault(fault),
-            None if now_us >= FORMED_US => self.expect_no_condition()?,
-            Some(&[node]) if fault == LastingFault::Starved && !self.nodes[node].paused => {
+        match self.liveness.faulty_nodes.as_deref() {
+            None if now_us >= FAULT_START_US => self.begin_fault(fault),
+            None if now_us >= CLUSTER_FORMED_AT_US => self.expect_no_condition()?,
+            Some(&[node]) if fault == LastingFault::Starved && !self.nodes[node].is_paused => {
                 self.pause(node);
                 let pause_us = self.rng.random_range(50_000..900_000);
                 self.queue.schedule_after(pause_us, WorldEvent::Resume(node));
             }
             Some(_) if fault == LastingFault::Overloaded => {
-                if let Some(one) = self.conditions().iter().find(|one| one.is(Kind::DiskStalled)) {
-                    return Err(format!("node {} reports with a healthy disk: {one}", one.node));
+                if let Some(item) = self.health_conditions().iter().find(|item| item.is(Kind::DiskStalled)) {
+                    return Err(format!("node {} reports with a healthy disk: {item}", item.node));
                 }
             }
             // The other program also takes the space that the node frees.
@@ -100,7 +100,7 @@ impl World {
                 if fault == LastingFault::FullDisk
                     && self.nodes[node]
                         .disk
-                        .free_space(Path::new(DATA))
+                        .free_space(Path::new(DATA_DIR))
                         .is_ok_and(|free| free > FREE_BYTES) =>
             {
                 self.fill_disk(node, FREE_BYTES)
@@ -108,21 +108,27 @@ impl World {
             Some(_)
                 if fault == LastingFault::CrashDuringRepair
                     && !self.liveness.has_crashed
-                    && now_us < FAULT_US + OBSERVED_US / 3 =>
+                    && now_us < FAULT_START_US + FAULT_OBSERVATION_US / 3 =>
             {
-                if let Some(found) = self.conditions().iter().find(|one| one.is(Kind::SegmentCorrupt)) {
+                if let Some(found) =
+                    self.health_conditions().iter().find(|item| item.is(Kind::SegmentCorrupt))
+                {
                     self.liveness.has_crashed = true;
                     self.inject_crash(node_number(NodeId(found.node)))?;
                 }
             }
             _ => {}
         }
-        let working: Vec<usize> =
+        let healthy_nodes: Vec<usize> =
             (0..self.nodes.len()).filter(|node| !self.liveness.is_faulty(*node)).collect();
-        self.probe_progress(&working).map_err(|reason| {
-            format!("{reason} under {fault:?} of {:?}; {:?}", self.liveness.faulty, self.conditions())
+        self.probe_progress(&healthy_nodes).map_err(|reason| {
+            format!(
+                "{reason} under {fault:?} of {:?}; {:?}",
+                self.liveness.faulty_nodes,
+                self.health_conditions()
+            )
         })?;
-        if now_us >= FAULT_US + OBSERVED_US {
+        if now_us >= FAULT_START_US + FAULT_OBSERVATION_US {
             self.check_outcome(fault)?;
             self.liveness.is_done = true;
         }
@@ -131,7 +137,7 @@ impl World {
 
     fn begin_fault(&mut self, fault: LastingFault) {
         let (node, write_us) = (self.rng.random_range(0..3), self.rng.random_range(100_000..2_000_000));
-        let mut faulty = vec![node];
+        let mut faulty_nodes = vec![node];
         match fault {
             LastingFault::HungDisk => {
                 (self.nodes[node].is_wal_hung, self.nodes[node].are_files_hung) = (true, true)
@@ -139,65 +145,66 @@ impl World {
             LastingFault::HungDataDisk => self.nodes[node].are_files_hung = true,
             LastingFault::AllDisksHung => {
                 self.nodes.iter_mut().for_each(|node| (node.is_wal_hung, node.are_files_hung) = (true, true));
-                faulty = vec![0, 1, 2];
+                faulty_nodes = vec![0, 1, 2];
             }
             LastingFault::SlowDisk => self.nodes[node].slow_write_us = write_us,
             LastingFault::AllDisksSlow => {
                 self.nodes.iter_mut().for_each(|node| node.slow_write_us = 60_000);
-                faulty.clear();
+                faulty_nodes.clear();
             }
             LastingFault::FullDisk => self.fill_disk(node, FREE_BYTES),
             LastingFault::Starved => {}
-            LastingFault::Overloaded => self.nodes[node].step_us = write_us / 20,
+            LastingFault::Overloaded => self.nodes[node].step_duration_us = write_us / 20,
             LastingFault::Firewall(bits) => {
                 let pairs = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)].into_iter().enumerate();
                 let blocked: Vec<_> =
                     pairs.filter(|(bit, _)| bits >> bit & 1 == 1).map(|(_, pair)| pair).collect();
                 blocked.iter().for_each(|(from, to)| self.block_connecting(*from, *to));
-                let is_unreachable = |one, other| {
-                    one == other || blocked.contains(&(one, other)) || blocked.contains(&(other, one))
+                let is_unreachable = |item, other| {
+                    item == other || blocked.contains(&(item, other)) || blocked.contains(&(other, item))
                 };
-                faulty = (0..3).filter(|one| (0..3).all(|other| is_unreachable(*one, other))).collect();
+                faulty_nodes =
+                    (0..3).filter(|item| (0..3).all(|other| is_unreachable(*item, other))).collect();
             }
             LastingFault::Corruption | LastingFault::CrashDuringRepair => {
                 (0..3).for_each(|node| self.corrupt_segments(node, |group| group.0 as usize % 3 == node));
-                faulty.clear();
+                faulty_nodes.clear();
             }
             LastingFault::CorruptReplicaKept => {
                 let snapshot = self.nodes[0].snapshot.as_ref();
                 let view = snapshot.and_then(|snapshot| snapshot.topic(prober::TOPIC)?.partition(0));
                 let group = view.map(|view| view.group);
-                self.corrupt_segments(node, |one| Some(one) == group);
-                self.liveness.prober.keep_only(node);
-                faulty.clear();
+                self.corrupt_segments(node, |item| Some(item) == group);
+                self.liveness.prober.queue_reassignment_to(node);
+                faulty_nodes.clear();
             }
             LastingFault::LostDirectories => {
                 self.remove_directories(node);
-                faulty.clear();
+                faulty_nodes.clear();
             }
         }
         if self.nodes[node].are_files_hung {
             self.count("hung disk");
         }
-        self.liveness.faulty = Some(faulty);
+        self.liveness.faulty_nodes = Some(faulty_nodes);
     }
 
-    fn remove_directories(&mut self, number: usize) {
+    fn remove_directories(&mut self, node_index: usize) {
         self.count("bit rot");
-        let node = &self.nodes[number];
-        let replicas = node.hosts.iter().flat_map(|host| host.shard.partitions().values());
-        for replica in replicas.filter(keeps_all).filter(|replica| {
+        let node = &self.nodes[node_index];
+        let replicas = node.shards.iter().flat_map(|host| host.shard.partitions().values());
+        for replica in replicas.filter(retains_all_records).filter(|replica| {
             replica.members.len() == 3 && replica.files.is_in_older_segment(replica.log_start)
         }) {
             node.disk.remove_dir_all(&directory_of(replica)).expect("the directory exists");
         }
     }
 
-    fn corrupt_segments(&mut self, number: usize, is_affected: impl Fn(RaftGroupId) -> bool) {
+    fn corrupt_segments(&mut self, node_index: usize, is_affected: impl Fn(RaftGroupId) -> bool) {
         self.count("bit rot");
-        let node = &self.nodes[number];
-        let replicas = node.hosts.iter().flat_map(|host| host.shard.partitions().values());
-        for replica in replicas.filter(keeps_all).filter(|replica| is_affected(replica.group)) {
+        let node = &self.nodes[node_index];
+        let replicas = node.shards.iter().flat_map(|host| host.shard.partitions().values());
+        for replica in replicas.filter(retains_all_records).filter(|replica| is_affected(replica.group)) {
             let files = &replica.files;
             let segments = std::iter::successors(files.segment_bounds(replica.log_start), |last| {
                 files.segment_bounds(last.next_offset)
@@ -213,34 +220,34 @@ impl World {
                         node.disk.flip_bit(&path, self.rng.random_range(0..len), self.rng.random_range(0..8))
                     }
                 }
-                self.liveness.corrupt.push((number, path.clone(), node.disk.contents(&path)));
+                self.liveness.corrupt_files.push((node_index, path.clone(), node.disk.contents(&path)));
             }
         }
     }
 
-    fn conditions(&self) -> Vec<Condition> {
-        let shards = self.nodes.iter().flat_map(|node| &node.hosts).map(|host| host.shard.conditions());
+    fn health_conditions(&self) -> Vec<Condition> {
+        let shards = self.nodes.iter().flat_map(|node| &node.shards).map(|host| host.shard.conditions());
         shards
             .flat_map(|found| {
-                found.iter().filter(|one| one.severity > Severity::Warning).cloned().collect::<Vec<_>>()
+                found.iter().filter(|item| item.severity > Severity::Warning).cloned().collect::<Vec<_>>()
             })
             .collect()
     }
 
     fn expect_no_condition(&self) -> Result<(), String> {
-        self.conditions()
+        self.health_conditions()
             .first()
-            .map_or(Ok(()), |one| Err(format!("node {} reports without a fault: {one}", one.node)))
+            .map_or(Ok(()), |item| Err(format!("node {} reports without a fault: {item}", item.node)))
     }
 
     fn check_outcome(&mut self, fault: LastingFault) -> Result<(), String> {
-        for (node, path, contents) in std::mem::take(&mut self.liveness.corrupt) {
+        for (node, path, contents) in std::mem::take(&mut self.liveness.corrupt_files) {
             let disk = &self.nodes[node].disk;
             if disk.contents(&path) == contents && disk.contents(&path.with_extension("raft")).is_some() {
                 return Err(format!(
                     "node {node} has not repaired {}; {:?}",
                     path.display(),
-                    self.conditions()
+                    self.health_conditions()
                 ));
             }
             self.count("corrupt segments replaced");
@@ -261,20 +268,22 @@ impl World {
             }
             LastingFault::Starved | LastingFault::Overloaded => return Ok(()),
         };
-        match self.conditions() {
-            found if found.iter().any(|one| one.is(kind)) => Ok(()),
+        match self.health_conditions() {
+            found if found.iter().any(|item| item.is(kind)) => Ok(()),
             found => Err(format!("no node reports {kind:?} under {fault:?}, but {found:?}")),
         }
     }
 }
 
 /// Other replicas may have deleted what this one has, unless the topic keeps everything on disk.
-fn keeps_all(replica: &&Partition) -> bool {
+fn retains_all_records(replica: &&Partition) -> bool {
     let topic = &*replica.name.topic;
     topic == prober::TOPIC
-        || replica.config.cleanup_compact && !topic.starts_with("__") && topic != crate::clients::churn::CHURN
+        || replica.config.cleanup_compact
+            && !topic.starts_with("__")
+            && topic != crate::clients::churn::CHURN_TOPIC
 }
 
 fn directory_of(replica: &Partition) -> PathBuf {
-    Path::new(DATA).join("data").join(replica.files.identity().directory_name())
+    Path::new(DATA_DIR).join("data").join(replica.files.identity().directory_name())
 }

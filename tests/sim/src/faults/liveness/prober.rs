@@ -23,12 +23,12 @@ use chronik_net_codec::messages::create_topics_request::{
 use chronik_net_codec::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use chronik_tests::topics::text;
+use chronik_tests::topics::str_bytes;
 use chronik_wal::records::BatchBuilder;
 use chronik_wal::types::RaftGroupId;
 use rand::Rng;
 
-use crate::clients::records::end_of;
+use crate::clients::records::end_offset_of;
 use crate::clients::requests::{fetch_item, group_request};
 use crate::clients::{PendingRequest, Target};
 use crate::setup::{WALL_START_MS, node_id, node_number};
@@ -45,7 +45,7 @@ const OPERATION_US_MAX: u64 = 12_000_000;
 #[derive(Clone, Debug)]
 enum Operation {
     CreateTopic(String, i32),
-    CreateInternal(&'static str),
+    CreateInternalTopic(&'static str),
     ProducerId,
     Produce(i32),
     /// Reads a partition from an offset to its end.
@@ -56,7 +56,7 @@ enum Operation {
     AddPartitions,
     EndTransaction,
     /// Reassigns partition 0 to this node alone.
-    KeepOnly(usize),
+    ReassignToNode(usize),
 }
 
 #[derive(Default)]
@@ -65,7 +65,7 @@ pub(super) struct Prober {
     rounds: usize,
     attempts: usize,
     /// When the first operation may start.
-    since_us: u64,
+    operation_start_us: u64,
     /// The id and the deadline of the request in flight.
     in_flight: Option<(u64, u64)>,
     last_reply: String,
@@ -74,8 +74,8 @@ pub(super) struct Prober {
 }
 
 impl Prober {
-    pub(super) fn keep_only(&mut self, node: usize) {
-        self.operations.push_back(Operation::KeepOnly(node));
+    pub(super) fn queue_reassignment_to(&mut self, node: usize) {
+        self.operations.push_back(Operation::ReassignToNode(node));
     }
 
     fn plan_round(&mut self) {
@@ -83,8 +83,8 @@ impl Prober {
         match self.rounds {
             0 => self.operations.extend([
                 CreateTopic(TOPIC.to_owned(), PARTITIONS),
-                CreateInternal(CONSUMER_OFFSETS),
-                CreateInternal(TRANSACTION_STATE),
+                CreateInternalTopic(CONSUMER_OFFSETS),
+                CreateInternalTopic(TRANSACTION_STATE),
                 ProducerId,
             ]),
             round => self.operations.push_back(CreateTopic(format!("{TOPIC}-{round}"), 1)),
@@ -97,27 +97,29 @@ impl Prober {
 }
 
 impl World {
-    /// Sends the next request. `working` has the nodes that must serve clients.
-    pub(super) fn probe_progress(&mut self, working: &[usize]) -> Result<(), String> {
+    /// Sends the next request. `healthy_nodes` has the nodes that must serve clients.
+    pub(super) fn probe_progress(&mut self, healthy_nodes: &[usize]) -> Result<(), String> {
         let (now_us, prober) = (self.now_us(), &mut self.liveness.prober);
         let Some(operation) = prober.operations.front().cloned() else {
-            prober.since_us = now_us + self.rng.random_range(0..3_000_000);
+            prober.operation_start_us = now_us + self.rng.random_range(0..3_000_000);
             prober.plan_round();
             return Ok(());
         };
-        if !working.is_empty() && now_us > prober.since_us + OPERATION_US_MAX {
+        if !healthy_nodes.is_empty() && now_us > prober.operation_start_us + OPERATION_US_MAX {
             return Err(format!("{operation:?} is stuck ({:.200})", prober.last_reply));
         }
         if let Some((id, _)) = prober.in_flight.take_if(|(_, until_us)| *until_us <= now_us) {
-            self.clients.abandoned.extend(self.pending.remove(&id).map(|_| id));
+            self.clients.abandoned_call_ids.extend(self.pending_requests.remove(&id).map(|_| id));
         }
-        if now_us < prober.since_us || prober.in_flight.is_some() {
+        if now_us < prober.operation_start_us || prober.in_flight.is_some() {
             return Ok(());
         }
         prober.attempts += 1;
         let node = match operation {
             // Each working node must be able to create a topic.
-            Operation::CreateTopic(..) if !working.is_empty() => working[prober.rounds % working.len()],
+            Operation::CreateTopic(..) if !healthy_nodes.is_empty() => {
+                healthy_nodes[prober.rounds % healthy_nodes.len()]
+            }
             _ => prober.attempts % self.nodes.len(),
         };
         let snapshot =
@@ -126,7 +128,7 @@ impl World {
             snapshot.and_then(|snapshot| self.probe_request(&snapshot, operation))
         {
             self.liveness.prober.in_flight =
-                Some((self.clients.next_call, now_us + u64::from(TIMEOUT_MS - 10) * 1_000));
+                Some((self.clients.next_call_id, now_us + u64::from(TIMEOUT_MS - 10) * 1_000));
             self.send_request(target, Vec::new(), 14, PendingRequest::Liveness, u64::MAX, request);
         }
         Ok(())
@@ -139,45 +141,51 @@ impl World {
                 view.leader.map(|leader| leader.node).filter(|node| !snapshot.fenced.contains(node))?;
             self.target(node_number(node), view.group)
         };
-        let own = self.target(node_number(snapshot.node), RaftGroupId::METADATA)?;
-        let change =
-            |request| Some((own, Request::Controller { request: Box::new(request), timeout_ms: TIMEOUT_MS }));
-        let transact = |query| {
+        let metadata_target = self.target(node_number(snapshot.node), RaftGroupId::METADATA)?;
+        let controller_request = |request| {
+            Some((
+                metadata_target,
+                Request::Controller { request: Box::new(request), timeout_ms: TIMEOUT_MS },
+            ))
+        };
+        let transaction_request = |txn_operation| {
             let target = leader(snapshot.coordinator_partition(TRANSACTION_STATE, TOPIC)?.1)?;
             Some((
                 target,
                 Request::Transaction {
                     partition: target.group,
-                    request: Box::new(TransactionRequest { id: TOPIC.into(), question: query }),
+                    request: Box::new(TransactionRequest { id: TOPIC.into(), question: txn_operation }),
                 },
             ))
         };
         match operation {
             Operation::CreateTopic(name, partitions) => {
                 let config = CreatableTopicConfig::default()
-                    .with_name(text("segment.ms"))
-                    .with_value(Some(text("1000")));
+                    .with_name(str_bytes("segment.ms"))
+                    .with_value(Some(str_bytes("1000")));
                 let topic = CreatableTopic::default()
-                    .with_name(text(&name).into())
+                    .with_name(str_bytes(&name).into())
                     .with_num_partitions(partitions)
                     .with_replication_factor(3)
                     .with_configs(vec![config]);
-                change(ControllerRequest::CreateTopics(
+                controller_request(ControllerRequest::CreateTopics(
                     CreateTopicsRequest::default().with_topics(vec![topic]),
                 ))
             }
-            Operation::CreateInternal(name) => change(ControllerRequest::AutoCreate(vec![name.to_owned()])),
-            Operation::KeepOnly(node) => {
+            Operation::CreateInternalTopic(name) => {
+                controller_request(ControllerRequest::AutoCreate(vec![name.to_owned()]))
+            }
+            Operation::ReassignToNode(node) => {
                 let partition =
                     ReassignablePartition::default().with_replicas(Some(vec![node_id(node).0.into()]));
                 let topic = ReassignableTopic::default()
-                    .with_name(text(TOPIC).into())
+                    .with_name(str_bytes(TOPIC).into())
                     .with_partitions(vec![partition]);
-                change(ControllerRequest::Reassign(
+                controller_request(ControllerRequest::Reassign(
                     AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]),
                 ))
             }
-            Operation::ProducerId => Some((own, Request::ProducerId)),
+            Operation::ProducerId => Some((metadata_target, Request::ProducerId)),
             Operation::Produce(partition) => {
                 let target = leader(snapshot.topic(TOPIC)?.partition(partition)?)?;
                 let mut builder = BatchBuilder::new();
@@ -217,20 +225,25 @@ impl World {
                 let topic = OffsetCommitRequestTopic::default()
                     .with_topic_id(snapshot.topic(TOPIC)?.id)
                     .with_partitions(vec![OffsetCommitRequestPartition::default()]);
-                let commit =
-                    OffsetCommitRequest::default().with_group_id(text(TOPIC).into()).with_topics(vec![topic]);
+                let commit = OffsetCommitRequest::default()
+                    .with_group_id(str_bytes(TOPIC).into())
+                    .with_topics(vec![topic]);
                 Some((target, group_request(target.group, RequestKind::OffsetCommit(commit), 10)))
             }
-            Operation::InitTransactions => transact(TransactionOperation::Init {
+            Operation::InitTransactions => transaction_request(TransactionOperation::Init {
                 timeout_ms: 60_000,
                 former: None,
                 spare: prober.producer_id,
             }),
             Operation::AddPartitions => {
                 let partitions = (0..PARTITIONS).map(|partition| (TOPIC.into(), partition)).collect();
-                transact(TransactionOperation::Add { producer: prober.producer?, partitions, version: 1 })
+                transaction_request(TransactionOperation::Add {
+                    producer: prober.producer?,
+                    partitions,
+                    version: 1,
+                })
             }
-            Operation::EndTransaction => transact(TransactionOperation::End {
+            Operation::EndTransaction => transaction_request(TransactionOperation::End {
                 producer: prober.producer?,
                 commits: true,
                 version: 1,
@@ -243,10 +256,10 @@ impl World {
         let (now_us, prober) = (self.now_us(), &mut self.liveness.prober);
         prober.in_flight = None;
         let has_succeeded = match (prober.operations.front_mut(), reply) {
-            (Some(Operation::CreateInternal(name)), _) => {
+            (Some(Operation::CreateInternalTopic(name)), _) => {
                 self.nodes[0].snapshot.as_ref().is_some_and(|snapshot| snapshot.topic(name).is_some())
             }
-            (Some(Operation::KeepOnly(_)), Reply::Controller(reply)) => {
+            (Some(Operation::ReassignToNode(_)), Reply::Controller(reply)) => {
                 matches!(&**reply, ControllerReply::Reassign(response)
                     if response.error_code == 0 && response.responses[0].partitions[0].error_code == 0)
             }
@@ -262,8 +275,8 @@ impl World {
             (Some(Operation::Fetch(_, offset)), Reply::Fetch(outcomes))
                 if outcomes[0].error == ErrorCode::None =>
             {
-                if let Some(end) = end_of(&outcomes[0].records) {
-                    (*offset, prober.since_us) = (end, now_us);
+                if let Some(end) = end_offset_of(&outcomes[0].records) {
+                    (*offset, prober.operation_start_us) = (end, now_us);
                 }
                 *offset >= outcomes[0].high_watermark.0
             }
@@ -283,7 +296,7 @@ impl World {
         };
         if has_succeeded {
             prober.operations.pop_front();
-            prober.since_us = now_us;
+            prober.operation_start_us = now_us;
             self.count("probes succeeded");
         } else {
             prober.last_reply = format!("{reply:?}");

@@ -53,8 +53,8 @@ pub enum MirrorError {
 /// Identifies a batch that the mirror has, to check that the source still has the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fingerprint {
-    base: KafkaOffset,
-    next: KafkaOffset,
+    base_offset: KafkaOffset,
+    next_offset: KafkaOffset,
     record_count: i32,
     records_crc: u32,
     /// In a compacted topic, the offset and a checksum of the last record.
@@ -67,8 +67,8 @@ impl Fingerprint {
     pub fn of(info: &BatchInfo, batch: &[u8]) -> Self {
         let records_crc = crc32c::crc32c(&batch[HEADER_BYTES..]);
         Self {
-            base: info.base_offset,
-            next: info.next_offset(),
+            base_offset: info.base_offset,
+            next_offset: info.next_offset(),
             record_count: info.record_count,
             records_crc,
             last_record: None,
@@ -83,13 +83,13 @@ impl Fingerprint {
     }
 
     /// Compaction keeps a batch's range of offsets, but may remove some of its records.
-    fn agrees_with(&self, info: &BatchInfo, batch: &[u8]) -> bool {
+    fn matches_batch(&self, info: &BatchInfo, batch: &[u8]) -> bool {
         let other = Self::of(info, batch);
         let has_same_records = match self.last_record {
             Some((offset, crc)) => record_checksums(batch).iter().all(|one| one.0 != offset || one.1 == crc),
             None => self.record_count != other.record_count || self.records_crc == other.records_crc,
         };
-        (self.base, self.next) == (other.base, other.next) && has_same_records
+        (self.base_offset, self.next_offset) == (other.base_offset, other.next_offset) && has_same_records
     }
 }
 
@@ -127,23 +127,23 @@ pub struct Cursor {
     epoch: LeaderEpoch,
     /// The offset below which the source's records are gone or not wanted.
     start: KafkaOffset,
-    expected: Option<Fingerprint>,
+    expected_fingerprint: Option<Fingerprint>,
     /// The base offset of the last batch that was left out because it was beyond the high watermark.
-    beyond_end: Option<KafkaOffset>,
+    deferred_base_offset: Option<KafkaOffset>,
 }
 
 impl Cursor {
     /// Creates the cursor of a log that ends at `end`. The batch `last` is fetched again and compared.
     #[must_use]
     pub fn new(end: KafkaOffset, last: Option<Fingerprint>) -> Self {
-        let fetch_offset = last.map_or(end, |last| last.base);
+        let fetch_offset = last.map_or(end, |last| last.base_offset);
         Self {
             end,
             fetch_offset,
             epoch: LeaderEpoch::UNKNOWN,
             start: KafkaOffset(0),
-            expected: last,
-            beyond_end: None,
+            expected_fingerprint: last,
+            deferred_base_offset: None,
         }
     }
 
@@ -175,12 +175,12 @@ impl Cursor {
     /// # Errors
     /// If the response is invalid or contradicts the mirror's log. `out` then has the batches before the defect.
     pub fn convert(&mut self, fetched: Fetched<'_>, out: &mut Vec<BytesMut>) -> Result<(), MirrorError> {
-        let mut aborts = Aborts::new(fetched.aborted);
-        let (mut all, mut previous_end) = (batches(fetched.records), KafkaOffset(0));
-        for found in all.by_ref() {
+        let mut aborts = AbortedTransactions::new(fetched.aborted);
+        let (mut source_batches, mut previous_end) = (batches(fetched.records), KafkaOffset(0));
+        for found in source_batches.by_ref() {
             let (info, batch) =
                 found.map_err(|cause| MirrorError::Invalid { offset: self.fetch_offset, cause })?;
-            check(&info, batch)?;
+            validate_source_batch(&info, batch)?;
             if info.base_offset < previous_end {
                 return Err(MirrorError::Overlap { base: info.base_offset, end: previous_end });
             }
@@ -188,14 +188,14 @@ impl Cursor {
             // took the high watermark for the response, but its next response covers them.
             if info.next_offset() > self.end && info.base_offset >= fetched.high_watermark {
                 let (base, high_watermark) = (info.base_offset, fetched.high_watermark);
-                if self.beyond_end.replace(base) == Some(base) {
+                if self.deferred_base_offset.replace(base) == Some(base) {
                     return Err(MirrorError::BeyondEnd { base, high_watermark });
                 }
-                return self.fill_to(previous_end, out);
+                return self.fill_gap_to(previous_end, out);
             }
             previous_end = info.next_offset();
-            let is_copied = aborts.is_visible(&info, batch);
-            self.compare(&info, batch, is_copied)?;
+            let is_copied = aborts.advance_and_check_visible(&info, batch);
+            self.check_divergence(&info, batch, is_copied)?;
             if is_copied && info.next_offset() > self.end {
                 self.copy(&info, batch, out)?;
             }
@@ -203,25 +203,34 @@ impl Cursor {
                 (self.fetch_offset, self.epoch) = (info.next_offset(), info.leader_epoch);
             }
         }
-        let announced = all.rest().get(LENGTH_PREFIX_BYTES - 4..).and_then(<[u8]>::first_chunk);
-        if announced.is_some_and(|length| u32::from_be_bytes(*length) as usize > BATCH_BYTES_MAX) {
+        let length_field = source_batches.rest().get(LENGTH_PREFIX_BYTES - 4..).and_then(<[u8]>::first_chunk);
+        if length_field.is_some_and(|length| u32::from_be_bytes(*length) as usize > BATCH_BYTES_MAX) {
             return Err(MirrorError::TooLarge(self.fetch_offset));
         }
         // A log start may be within a batch, so it is a boundary only if the source has no records.
         let is_empty = self.start >= fetched.high_watermark;
-        self.fill_to(if is_empty { previous_end.max(self.start) } else { previous_end }, out)
+        self.fill_gap_to(if is_empty { previous_end.max(self.start) } else { previous_end }, out)
     }
 
-    fn compare(&mut self, info: &BatchInfo, batch: &[u8], is_copied: bool) -> Result<(), MirrorError> {
-        let Some(expected) = self.expected.take_if(|expected| info.next_offset() > expected.base) else {
+    fn check_divergence(
+        &mut self,
+        info: &BatchInfo,
+        batch: &[u8],
+        is_copied: bool,
+    ) -> Result<(), MirrorError> {
+        let Some(expected) =
+            self.expected_fingerprint.take_if(|expected| info.next_offset() > expected.base_offset)
+        else {
             return Ok(());
         };
         // chronik serves a marker without a producer for a gap at the end of a log.
         let is_gap = info.is_without_records() || (info.is_control() && !info.has_producer_id());
-        match info.base_offset >= expected.next || is_gap || (is_copied && expected.agrees_with(info, batch))
+        match info.base_offset >= expected.next_offset
+            || is_gap
+            || (is_copied && expected.matches_batch(info, batch))
         {
             true => Ok(()),
-            false => Err(MirrorError::Diverged(expected.base)),
+            false => Err(MirrorError::Diverged(expected.base_offset)),
         }
     }
 
@@ -230,7 +239,7 @@ impl Cursor {
             return Err(MirrorError::Overlap { base: info.base_offset, end: self.end });
         }
         if !is_planted(Bug::GapNotFilled) {
-            self.fill_to(info.base_offset, out)?;
+            self.fill_gap_to(info.base_offset, out)?;
         }
         // Copied, because a batch in the log's tail must not keep the whole response in memory.
         let mut copy = BytesMut::from(batch);
@@ -242,7 +251,7 @@ impl Cursor {
         Ok(())
     }
 
-    fn fill_to(&mut self, offset: KafkaOffset, out: &mut Vec<BytesMut>) -> Result<(), MirrorError> {
+    fn fill_gap_to(&mut self, offset: KafkaOffset, out: &mut Vec<BytesMut>) -> Result<(), MirrorError> {
         if offset > self.end && offset.0 > GAP_END_MAX {
             return Err(MirrorError::TooFar(offset));
         }
@@ -255,7 +264,7 @@ impl Cursor {
     }
 }
 
-fn check(info: &BatchInfo, batch: &[u8]) -> Result<(), MirrorError> {
+fn validate_source_batch(info: &BatchInfo, batch: &[u8]) -> Result<(), MirrorError> {
     let invalid = |cause| MirrorError::Invalid { offset: info.base_offset, cause };
     if batch.len() > BATCH_BYTES_MAX {
         return Err(MirrorError::TooLarge(info.base_offset));
@@ -264,27 +273,27 @@ fn check(info: &BatchInfo, batch: &[u8]) -> Result<(), MirrorError> {
     info.compression().map_err(invalid)?;
     if i64::from(info.record_count) > i64::from(info.last_offset_delta) + 1 {
         let reason = "it may not exceed the number of offsets";
-        return Err(invalid(BatchError::field("record count", info.record_count.into(), reason)));
+        return Err(invalid(BatchError::invalid_field("record count", info.record_count.into(), reason)));
     }
     Ok(())
 }
 
 /// Tracks which producers are within an aborted transaction, as Kafka's consumer does.
-struct Aborts {
+struct AbortedTransactions {
     /// The transactions that have not begun yet, the earliest last.
-    ahead: Vec<(KafkaOffset, i64)>,
+    upcoming: Vec<(KafkaOffset, i64)>,
     producers: BTreeSet<i64>,
 }
 
-impl Aborts {
+impl AbortedTransactions {
     fn new(mut ahead: Vec<(KafkaOffset, i64)>) -> Self {
         ahead.sort_unstable_by(|one, other| other.cmp(one));
-        Self { ahead, producers: BTreeSet::new() }
+        Self { upcoming: ahead, producers: BTreeSet::new() }
     }
 
     /// Returns whether a consumer gets records from the next batch of the response.
-    fn is_visible(&mut self, info: &BatchInfo, batch: &[u8]) -> bool {
-        while let Some((_, producer)) = self.ahead.pop_if(|(first, _)| *first <= info.last_offset()) {
+    fn advance_and_check_visible(&mut self, info: &BatchInfo, batch: &[u8]) -> bool {
+        while let Some((_, producer)) = self.upcoming.pop_if(|(first, _)| *first <= info.last_offset()) {
             self.producers.insert(producer);
         }
         if !info.is_control() {

@@ -4,7 +4,7 @@
 use super::*;
 
 /// The settings of `SECURED` that have Kafka config names, written with those names.
-const BY_KAFKAS_NAMES: &str = r#"
+const NODE_FILE_WITH_KAFKA_NAMES: &str = r#"
 [listeners.CLIENTS]
 bind = "0.0.0.0:9093"
 advertise = "broker1.example:9093"
@@ -37,7 +37,7 @@ advertise = "broker1.example:9094"
 
 #[test]
 fn kafka_names_are_equivalent_to_node_file_keys() {
-    let config = from_file(BY_KAFKAS_NAMES).unwrap();
+    let config = from_file(NODE_FILE_WITH_KAFKA_NAMES).unwrap();
     let security = &config.security;
     let clients = &security.listeners["CLIENTS"];
     assert_eq!(
@@ -47,8 +47,8 @@ fn kafka_names_are_equivalent_to_node_file_keys() {
     );
     assert_eq!(clients.reauthenticate_ms, 3_600_000);
     let tls = clients.tls.as_ref().unwrap();
-    let both = PathBuf::from("/etc/chronik/tls/both.pem");
-    assert_eq!((&tls.files.certificate, &tls.files.key), (&both, &both));
+    let keystore_path = PathBuf::from("/etc/chronik/tls/both.pem");
+    assert_eq!((&tls.files.certificate, &tls.files.key), (&keystore_path, &keystore_path));
     assert_eq!(tls.client_auth, ClientAuth::None, "the node-wide setting does not apply to SASL listeners");
     assert_eq!((tls.versions.as_slice(), tls.allow_dn_changes), (&[TlsVersion::Tls13][..], false));
     let machines = security.listeners["MACHINES"].tls.as_ref().unwrap();
@@ -62,15 +62,18 @@ fn kafka_names_are_equivalent_to_node_file_keys() {
 
 #[test]
 fn reauthentication_time_can_be_set_per_listener_or_mechanism() {
-    let time = |more: &str| {
-        let text =
-            format!("{BY_KAFKAS_NAMES}{more}").replace("\"SCRAM-SHA-512,OAUTHBEARER\"", "\"SCRAM-SHA-512\"");
+    let reauthenticate_ms_with = |extra_lines: &str| {
+        let text = format!("{NODE_FILE_WITH_KAFKA_NAMES}{extra_lines}")
+            .replace("\"SCRAM-SHA-512,OAUTHBEARER\"", "\"SCRAM-SHA-512\"");
         security(&text).listeners["CLIENTS"].reauthenticate_ms
     };
-    assert_eq!(time("\"listener.name.clients.connections.max.reauth.ms\" = 2"), 2);
-    assert_eq!(time("\"listener.name.clients.scram-sha-512.connections.max.reauth.ms\" = 3"), 3);
-    let more = "\"listener.name.clients.oauthbearer.connections.max.reauth.ms\" = 3";
-    let error = from_file(&format!("{BY_KAFKAS_NAMES}{more}")).unwrap_err().to_string();
+    assert_eq!(reauthenticate_ms_with("\"listener.name.clients.connections.max.reauth.ms\" = 2"), 2);
+    assert_eq!(
+        reauthenticate_ms_with("\"listener.name.clients.scram-sha-512.connections.max.reauth.ms\" = 3"),
+        3
+    );
+    let extra_lines = "\"listener.name.clients.oauthbearer.connections.max.reauth.ms\" = 3";
+    let error = from_file(&format!("{NODE_FILE_WITH_KAFKA_NAMES}{extra_lines}")).unwrap_err().to_string();
     assert!(
         error.contains("all mechanisms of a listener must have the same connections.max.reauth.ms"),
         "{error}"
@@ -78,8 +81,8 @@ fn reauthentication_time_can_be_set_per_listener_or_mechanism() {
 }
 
 #[test]
-fn describe_configs_has_kafkas_names_for_the_nodes_own_keys() {
-    let config = from_file(SECURED).unwrap();
+fn describe_configs_reports_node_file_keys_under_kafka_names() {
+    let config = from_file(SECURED_NODE_FILE).unwrap();
     for (name, value) in [
         ("listener.security.protocol.map", "CLIENTS:SASL_SSL,MACHINES:SSL"),
         ("ssl.keystore.type", "PEM"),
@@ -101,11 +104,11 @@ fn describe_configs_has_kafkas_names_for_the_nodes_own_keys() {
         !config.kafka.contains_key("super.users"),
         "Kafka does not report super.users in DescribeConfigs"
     );
-    let by_kafkas_names = from_file(BY_KAFKAS_NAMES).unwrap().kafka;
-    assert_eq!(by_kafkas_names["sasl.server.max.receive.size"], "65536");
-    assert_eq!(by_kafkas_names["ssl.client.auth"], "required");
+    let kafka_configs = from_file(NODE_FILE_WITH_KAFKA_NAMES).unwrap().kafka;
+    assert_eq!(kafka_configs["sasl.server.max.receive.size"], "65536");
+    assert_eq!(kafka_configs["ssl.client.auth"], "required");
     assert_eq!(
-        by_kafkas_names["ssl.keystore.location"], "tls/both.pem",
+        kafka_configs["ssl.keystore.location"], "tls/both.pem",
         "the path is reported as it was written"
     );
 }

@@ -22,8 +22,8 @@ fn plaintext_listener_must_be_explicit_when_secured_listeners_exist() {
     let both = ["PLAINTEXT 127.0.0.1:9092", "X 127.0.0.1:9093"];
     assert_eq!(advertised(&format!("{secured}[bind]\nkafka = \"127.0.0.1:9092\"")), both);
 
-    let read = |given: &[(&str, &str)], flags: StartArgs| {
-        let config = resolve(Some(("node.toml", &secured)), &variables(given), &flags).unwrap();
+    let read = |env_variables: &[(&str, &str)], flags: StartArgs| {
+        let config = resolve(Some(("node.toml", &secured)), &variables(env_variables), &flags).unwrap();
         config.listeners.into_keys().collect::<Vec<_>>()
     };
     assert_eq!(read(&[("CHRONIK_KAFKA", "127.0.0.1:9092")], StartArgs::default()), ["PLAINTEXT", "X"]);
@@ -34,16 +34,17 @@ fn plaintext_listener_must_be_explicit_when_secured_listeners_exist() {
         ["X"]
     );
     // The variables as a container image sets them.
-    let of_image = [("CHRONIK_KAFKA", ""), ("CHRONIK_ADVERTISE", "localhost:9092")];
-    assert_eq!(read(&of_image, StartArgs::default()), ["X"]);
+    let image_variables = [("CHRONIK_KAFKA", ""), ("CHRONIK_ADVERTISE", "localhost:9092")];
+    assert_eq!(read(&image_variables, StartArgs::default()), ["X"]);
     assert_eq!(advertised("[bind]\nkafka = \"\"\n[listeners.X]\nbind = \"h:1\""), ["X h:1"]);
 }
 
 #[test]
-fn the_address_in_the_list_of_peers_is_that_of_a_listener() {
+fn own_peer_address_must_match_a_listener() {
     let raft = "bind.raft = \"127.0.0.1:5001\"\n";
-    let listener =
-        |name: &str, more: &str| format!("[listeners.{name}]\n{more}\nsecurity_protocol = \"SSL\"\n");
+    let listener = |name: &str, extra_lines: &str| {
+        format!("[listeners.{name}]\n{extra_lines}\nsecurity_protocol = \"SSL\"\n")
+    };
     let node = |listeners: &[String]| format!("{raft}{TLS}{}{PEERS}", listeners.concat());
     for (listeners, expected) in [
         // The listener has no advertised address, so it takes the one from the peer list, even with a
@@ -94,7 +95,7 @@ fn the_address_in_the_list_of_peers_is_that_of_a_listener() {
 }
 
 #[test]
-fn a_listener_is_one_item_of_a_command_line_or_variable() {
+fn parses_a_listener_from_a_flag_or_variable() {
     let item = "X=127.0.0.1:9093,host:9093,security_protocol=SASL_SSL,sasl_mechanisms=SCRAM-SHA-512+SCRAM-SHA-256,\
                 certificate=c.pem,key=c.key,trusted=t.pem,ssl_client_auth=requested,ssl_principal_mapping_rules=RULE:^CN=(.+),O=x$/$1/,DEFAULT";
     let flags = StartArgs { listener: vec![item.into()], ..StartArgs::default() };

@@ -6,7 +6,7 @@ use super::*;
 const TLS: &str = "[tls]\ncertificate = \"c.pem\"\nkey = \"c.key\"\n[listeners.X]\nbind = \"127.0.0.1:1\"\n";
 const PLAIN: &str = "[listeners.X]\nbind = \"127.0.0.1:1\"\n";
 
-fn rejected(text: &str) -> String {
+fn error_message(text: &str) -> String {
     match from_file(text) {
         Ok(_) => panic!("unexpectedly accepted:\n{text}"),
         Err(error) => error.to_string().replace("/etc/chronik/", ""),
@@ -16,7 +16,7 @@ fn rejected(text: &str) -> String {
 #[test]
 fn inconsistent_settings_are_rejected() {
     let sasl = "security_protocol = \"SASL_SSL\"\n";
-    for (head, more, line) in [
+    for (head, extra_lines, line) in [
         (
             PLAIN,
             "security_protocol = \"SSL\"",
@@ -111,7 +111,7 @@ fn inconsistent_settings_are_rejected() {
             "node.toml:1: bind.kafka is empty and there is no other listener: specify an address",
         ),
     ] {
-        assert_eq!(rejected(&format!("{head}{more}")), line);
+        assert_eq!(error_message(&format!("{head}{extra_lines}")), line);
     }
     let allowed =
         "security_protocol = \"SASL_PLAINTEXT\"\nsasl_mechanisms = \"PLAIN\"\nallow_plain_without_tls = true";
@@ -148,9 +148,9 @@ fn misspelled_keys_and_values_get_a_suggestion() {
              certificate subjects contain commas",
         ),
     ] {
-        assert_eq!(rejected(text), line);
+        assert_eq!(error_message(text), line);
     }
-    for (more, line) in [
+    for (extra_lines, line) in [
         (
             "security_protocol = \"TLS\"",
             "node.toml:6: listeners.X.security_protocol = TLS: must be one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL",
@@ -176,7 +176,7 @@ fn misspelled_keys_and_values_get_a_suggestion() {
             "node.toml:7: listeners.X.ssl_principal_mapping_rules: RULE:a/b lacks a '/': write RULE:pattern/replacement/",
         ),
     ] {
-        assert_eq!(rejected(&format!("{TLS}{more}")), line);
+        assert_eq!(error_message(&format!("{TLS}{extra_lines}")), line);
     }
 }
 
@@ -235,7 +235,7 @@ fn unsupported_kafka_configs_are_rejected_with_an_alternative() {
             "the listener of [bind] kafka is always plaintext",
         ),
     ] {
-        let error = rejected(&format!("{PLAIN}[kafka]\n\"{name}\" = \"{value}\""));
+        let error = error_message(&format!("{PLAIN}[kafka]\n\"{name}\" = \"{value}\""));
         assert!(error.starts_with("node.toml:4: ") && error.contains(expected), "{error}");
         assert!(!error.contains("hunter2") && !error.contains('\n'), "{error}");
         let flags = StartArgs { kafka_config: vec![format!("{name}={value}")], ..StartArgs::default() };
@@ -248,10 +248,10 @@ fn unsupported_kafka_configs_are_rejected_with_an_alternative() {
 }
 
 #[test]
-fn two_names_for_one_thing_must_agree() {
+fn node_file_key_and_kafka_config_must_not_conflict() {
     let tls = "[tls]\ncertificate = \"c.pem\"\nkey = \"c.pem\"\ntrusted = \"t.pem\"\n";
     let listener = "[listeners.X]\nbind = \"127.0.0.1:1\"\nsecurity_protocol = \"SSL\"\nssl_client_auth = \"required\"\n";
-    let with = |config: &str| format!("{tls}{listener}[authorization]\n[kafka]\n{config}");
+    let file_with_config = |config: &str| format!("{tls}{listener}[authorization]\n[kafka]\n{config}");
     for same in [
         "\"ssl.keystore.location\" = \"c.pem\"",
         "\"ssl.truststore.location\" = \"/etc/chronik/t.pem\"",
@@ -259,7 +259,7 @@ fn two_names_for_one_thing_must_agree() {
         "\"listener.name.x.ssl.client.auth\" = \"required\"",
         "\"ssl.client.auth\" = \"none\"",
     ] {
-        let config = from_file(&with(same)).unwrap_or_else(|error| panic!("{error}"));
+        let config = from_file(&file_with_config(same)).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(config.security.listeners["X"].tls.as_ref().unwrap().client_auth, ClientAuth::Required);
     }
     for (other, expected) in [
@@ -278,7 +278,7 @@ fn two_names_for_one_thing_must_agree() {
             "authorizer.class.name is empty, which contradicts [authorization]",
         ),
     ] {
-        let error = rejected(&with(other));
+        let error = error_message(&file_with_config(other));
         assert!(error.starts_with("node.toml:11: ") && error.contains(expected), "{error}");
     }
 }

@@ -53,11 +53,11 @@ impl Assignor {
 
     /// Returns the partitions of each member, given the partition count of each topic.
     #[must_use]
-    pub fn assign(self, counts: &[usize], members: &[Subscriber]) -> Vec<Vec<Slot>> {
+    pub fn assign(self, partition_counts: &[usize], members: &[Subscriber]) -> Vec<Vec<Slot>> {
         let mut builder = AssignmentBuilder {
-            counts,
+            partition_counts,
             members,
-            owner_counts: counts.iter().map(|count| vec![0; *count]).collect(),
+            owner_counts: partition_counts.iter().map(|count| vec![0; *count]).collect(),
             assigned: vec![Vec::new(); members.len()],
         };
         let Some(first) = members.first() else { return Vec::new() };
@@ -66,17 +66,19 @@ impl Assignor {
             builder.assign_homogeneous(&first.topics, &(0..members.len()).collect::<Vec<_>>(), is_shared);
             return builder.assigned;
         }
-        let mut readers = vec![Vec::new(); counts.len()];
+        let mut subscribers = vec![Vec::new(); partition_counts.len()];
         for (index, member) in members.iter().enumerate() {
-            member.topics.iter().for_each(|topic| readers[*topic].push(index));
+            member.topics.iter().for_each(|topic| subscribers[*topic].push(index));
         }
-        let read = readers.into_iter().enumerate().filter(|(_, readers)| !readers.is_empty());
+        let subscribed_topics =
+            subscribers.into_iter().enumerate().filter(|(_, subscribers)| !subscribers.is_empty());
         match self {
-            Self::Range => read.for_each(|(topic, readers)| builder.assign_ranges(topic, &readers)),
-            Self::Simple => {
-                read.for_each(|(topic, readers)| builder.assign_homogeneous(&[topic], &readers, true))
+            Self::Range => {
+                subscribed_topics.for_each(|(topic, subscribers)| builder.assign_ranges(topic, &subscribers))
             }
-            Self::Uniform => builder.assign_heterogeneous(read.collect()),
+            Self::Simple => subscribed_topics
+                .for_each(|(topic, subscribers)| builder.assign_homogeneous(&[topic], &subscribers, true)),
+            Self::Uniform => builder.assign_heterogeneous(subscribed_topics.collect()),
         }
         builder.assigned
     }
@@ -84,7 +86,7 @@ impl Assignor {
 
 /// An assignment under construction.
 struct AssignmentBuilder<'a> {
-    counts: &'a [usize],
+    partition_counts: &'a [usize],
     members: &'a [Subscriber],
     /// Number of members that each partition has been assigned to.
     owner_counts: Vec<Vec<usize>>,
@@ -92,55 +94,62 @@ struct AssignmentBuilder<'a> {
 }
 
 impl AssignmentBuilder<'_> {
-    fn assign_ranges(&mut self, topic: usize, readers: &[usize]) {
-        let count = self.counts[topic];
-        let mut slots = (0..count).map(|number| (topic, number));
-        for (index, member) in readers.iter().enumerate() {
-            self.assigned[*member].extend(slots.by_ref().take(member_quota(count, readers.len(), index)));
+    fn assign_ranges(&mut self, topic: usize, subscribers: &[usize]) {
+        let count = self.partition_counts[topic];
+        let mut slots = (0..count).map(|partition| (topic, partition));
+        for (index, member) in subscribers.iter().enumerate() {
+            self.assigned[*member].extend(slots.by_ref().take(member_quota(count, subscribers.len(), index)));
         }
     }
 
     /// Returns the partitions of these topics that the member had before and that still exist.
     fn previous_partitions(&self, member: usize, topics: &[usize]) -> Vec<Slot> {
-        let had = self.members[member].had.iter().copied();
-        had.filter(|(topic, number)| topics.binary_search(topic).is_ok() && *number < self.counts[*topic])
+        let previous_slots = self.members[member].had.iter().copied();
+        previous_slots
+            .filter(|(topic, partition)| {
+                topics.binary_search(topic).is_ok() && *partition < self.partition_counts[*topic]
+            })
             .collect()
     }
 
     /// Distributes topics among members that all subscribe to every one of them.
-    fn assign_homogeneous(&mut self, topics: &[usize], readers: &[usize], is_shared: bool) {
-        let total: usize = topics.iter().map(|topic| self.counts[*topic]).sum();
-        let copies = if is_shared { readers.len().div_ceil(total.max(1)) } else { 1 };
-        let quota = |index| member_quota(total * copies, readers.len(), index);
+    fn assign_homogeneous(&mut self, topics: &[usize], subscribers: &[usize], is_shared: bool) {
+        let total: usize = topics.iter().map(|topic| self.partition_counts[*topic]).sum();
+        let copies = if is_shared { subscribers.len().div_ceil(total.max(1)) } else { 1 };
+        let quota = |index| member_quota(total * copies, subscribers.len(), index);
         // The larger quotas go to the members that previously had the most partitions.
         let mut slots_by_member: Vec<(usize, Vec<Slot>)> =
-            readers.iter().map(|one| (*one, self.previous_partitions(*one, topics))).collect();
-        slots_by_member.sort_by_key(|(_, had)| std::cmp::Reverse(had.len()));
+            subscribers.iter().map(|one| (*one, self.previous_partitions(*one, topics))).collect();
+        slots_by_member.sort_by_key(|(_, previous_slots)| std::cmp::Reverse(previous_slots.len()));
         for (index, (_, member_slots)) in slots_by_member.iter_mut().enumerate() {
-            member_slots.retain(|(topic, number)| self.owner_counts[*topic][*number] < copies);
+            member_slots.retain(|(topic, partition)| self.owner_counts[*topic][*partition] < copies);
             member_slots.truncate(quota(index));
-            member_slots.iter().for_each(|(topic, number)| self.owner_counts[*topic][*number] += 1);
+            member_slots.iter().for_each(|(topic, partition)| self.owner_counts[*topic][*partition] += 1);
         }
-        let mut free = VecDeque::new();
+        let mut unassigned_slots = VecDeque::new();
         for copy in 0..copies {
-            let all = topics.iter().flat_map(|topic| (0..self.counts[*topic]).map(|number| (*topic, number)));
-            free.extend(all.filter(|(topic, number)| self.owner_counts[*topic][*number] <= copy));
+            let all = topics
+                .iter()
+                .flat_map(|topic| (0..self.partition_counts[*topic]).map(|partition| (*topic, partition)));
+            unassigned_slots
+                .extend(all.filter(|(topic, partition)| self.owner_counts[*topic][*partition] <= copy));
         }
         for (index, (_, member_slots)) in slots_by_member.iter_mut().enumerate() {
             while member_slots.len() < quota(index)
-                && let Some(at) = free.iter().position(|slot| copies == 1 || !member_slots.contains(slot))
+                && let Some(at) =
+                    unassigned_slots.iter().position(|slot| copies == 1 || !member_slots.contains(slot))
             {
-                member_slots.extend(free.remove(at));
+                member_slots.extend(unassigned_slots.remove(at));
             }
         }
         // A partition is left over if every member below its quota already holds it. Assign it to the least
         // loaded member that does not hold it.
-        for slot in free {
-            let without = slots_by_member
+        for slot in unassigned_slots {
+            let candidates = slots_by_member
                 .iter_mut()
                 .map(|(_, member_slots)| member_slots)
                 .filter(|member_slots| !member_slots.contains(&slot));
-            if let Some(member_slots) = without.min_by_key(|member_slots| member_slots.len()) {
+            if let Some(member_slots) = candidates.min_by_key(|member_slots| member_slots.len()) {
                 member_slots.push(slot);
             }
         }
@@ -154,23 +163,23 @@ impl AssignmentBuilder<'_> {
     /// loaded subscribers.
     fn assign_heterogeneous(&mut self, mut topics: Vec<(usize, Vec<usize>)>) {
         let mut owners: Vec<Vec<Option<usize>>> =
-            self.counts.iter().map(|count| vec![None; *count]).collect();
+            self.partition_counts.iter().map(|count| vec![None; *count]).collect();
         let mut loads = vec![0; self.members.len()];
         for (member, subscriber) in self.members.iter().enumerate() {
-            for (topic, number) in self.previous_partitions(member, &subscriber.topics) {
-                loads[member] += usize::from(*owners[topic][number].get_or_insert(member) == member);
+            for (topic, partition) in self.previous_partitions(member, &subscriber.topics) {
+                loads[member] += usize::from(*owners[topic][partition].get_or_insert(member) == member);
             }
         }
         // Start with the topics that have the most partitions per subscriber, so that the other topics can
         // even out the load.
         topics.sort_by(|(one, one_subscribers), (other, other_subscribers)| {
-            let weight = (self.counts[*other] * one_subscribers.len())
-                .cmp(&(self.counts[*one] * other_subscribers.len()));
+            let weight = (self.partition_counts[*other] * one_subscribers.len())
+                .cmp(&(self.partition_counts[*one] * other_subscribers.len()));
             weight.then(one_subscribers.len().cmp(&other_subscribers.len()))
         });
-        for (topic, readers) in &topics {
+        for (topic, subscribers) in &topics {
             let mut by_load: BTreeSet<(usize, usize)> =
-                readers.iter().map(|one| (loads[*one], *one)).collect();
+                subscribers.iter().map(|one| (loads[*one], *one)).collect();
             for owner in owners[*topic].iter_mut().filter(|owner| owner.is_none()) {
                 let Some((load, member)) = by_load.pop_first() else { break };
                 (*owner, loads[member]) = (Some(member), load + 1);
@@ -178,34 +187,40 @@ impl AssignmentBuilder<'_> {
             }
         }
         for _ in 0..BALANCING_ROUNDS_MAX {
-            let moves =
-                topics.iter().map(|(topic, readers)| balance_topic(&mut owners[*topic], readers, &mut loads));
+            let moves = topics
+                .iter()
+                .map(|(topic, subscribers)| balance_topic(&mut owners[*topic], subscribers, &mut loads));
             if moves.sum::<usize>() == 0 {
                 break;
             }
         }
         for (topic, owners) in owners.iter().enumerate() {
-            let owned = owners.iter().enumerate().filter_map(|(number, owner)| Some((number, (*owner)?)));
-            owned.for_each(|(number, owner)| self.assigned[owner].push((topic, number)));
+            let owned =
+                owners.iter().enumerate().filter_map(|(partition, owner)| Some((partition, (*owner)?)));
+            owned.for_each(|(partition, owner)| self.assigned[owner].push((topic, partition)));
         }
     }
 }
 
 /// Moves partitions of one topic from the most loaded owners to the least loaded subscribers. Returns the
 /// number moved.
-fn balance_topic(owners: &mut [Option<usize>], readers: &[usize], loads: &mut [usize]) -> usize {
-    let mut held: BTreeSet<(usize, usize)> =
-        owners.iter().zip(0..).filter_map(|(owner, number)| Some(((*owner)?, number))).collect();
-    let mut donors: BTreeSet<(usize, usize)> = held.iter().map(|(one, _)| (loads[*one], *one)).collect();
-    let mut recipients: BTreeSet<(usize, usize)> = readers.iter().map(|one| (loads[*one], *one)).collect();
+fn balance_topic(owners: &mut [Option<usize>], subscribers: &[usize], loads: &mut [usize]) -> usize {
+    let mut owned_partitions: BTreeSet<(usize, usize)> =
+        owners.iter().zip(0..).filter_map(|(owner, partition)| Some(((*owner)?, partition))).collect();
+    let mut donors: BTreeSet<(usize, usize)> =
+        owned_partitions.iter().map(|(one, _)| (loads[*one], *one)).collect();
+    let mut recipients: BTreeSet<(usize, usize)> =
+        subscribers.iter().map(|one| (loads[*one], *one)).collect();
     let mut moved = 0;
-    while let (Some((_, donor)), Some(&(least, recipient))) = (donors.pop_last(), recipients.first())
-        && loads[donor] > least + 1
+    while let (Some((_, donor)), Some(&(min_load, recipient))) = (donors.pop_last(), recipients.first())
+        && loads[donor] > min_load + 1
     {
-        let Some(&(_, number)) = held.range((donor, 0)..(donor + 1, 0)).next_back() else { continue };
-        held.remove(&(donor, number));
-        owners[number] = Some(recipient);
-        for (member, load) in [(donor, loads[donor] - 1), (recipient, least + 1)] {
+        let Some(&(_, partition)) = owned_partitions.range((donor, 0)..(donor + 1, 0)).next_back() else {
+            continue;
+        };
+        owned_partitions.remove(&(donor, partition));
+        owners[partition] = Some(recipient);
+        for (member, load) in [(donor, loads[donor] - 1), (recipient, min_load + 1)] {
             recipients.remove(&(std::mem::replace(&mut loads[member], load), member));
             recipients.insert((load, member));
         }

@@ -21,30 +21,34 @@ pub struct Worker {
 /// Returns the workers with their new tasks. Each subtopology is given as its task count and whether it is
 /// stateful.
 #[must_use]
-pub fn sticky(subtopologies: &[(usize, bool)], standby_count: usize, before: &[Worker]) -> Vec<Worker> {
-    if before.is_empty() {
+pub fn sticky(
+    subtopologies: &[(usize, bool)],
+    standby_count: usize,
+    previous_workers: &[Worker],
+) -> Vec<Worker> {
+    if previous_workers.is_empty() {
         return Vec::new();
     }
     let all = subtopologies
         .iter()
         .enumerate()
-        .flat_map(|(part, (count, _))| (0..*count).map(move |number| (part, number)));
+        .flat_map(|(subtopology, (count, _))| (0..*count).map(move |number| (subtopology, number)));
     let tasks: Vec<Slot> = all.collect();
     let holders = |role: fn(&Worker) -> &Vec<Slot>| {
         let mut holders: BTreeMap<Slot, Vec<usize>> = BTreeMap::new();
-        for (index, worker) in before.iter().enumerate() {
+        for (index, worker) in previous_workers.iter().enumerate() {
             role(worker).iter().for_each(|task| holders.entry(*task).or_default().push(index));
         }
         holders
     };
     let previous_owners = [holders(|worker| &worker.active), holders(|worker| &worker.standby)];
-    let mut floor = TaskAssignment::new(before);
-    let copies = standby_count.min(floor.processes.len() - 1);
-    let with_state = tasks.iter().filter(|(part, _)| subtopologies[*part].1);
-    let standbys = with_state.flat_map(|task| std::iter::repeat_n(*task, copies)).collect();
-    floor.assign_tasks(tasks, &previous_owners, |worker| &mut worker.active);
-    floor.assign_tasks(standbys, &previous_owners, |worker| &mut worker.standby);
-    floor.workers
+    let mut assignment = TaskAssignment::new(previous_workers);
+    let standbys_per_task = standby_count.min(assignment.processes.len() - 1);
+    let stateful_tasks = tasks.iter().filter(|(subtopology, _)| subtopologies[*subtopology].1);
+    let standbys = stateful_tasks.flat_map(|task| std::iter::repeat_n(*task, standbys_per_task)).collect();
+    assignment.assign_tasks(tasks, &previous_owners, |worker| &mut worker.active);
+    assignment.assign_tasks(standbys, &previous_owners, |worker| &mut worker.standby);
+    assignment.workers
 }
 
 /// A process: its workers ordered by load, and its tasks.
@@ -61,16 +65,17 @@ struct TaskAssignment {
 }
 
 impl TaskAssignment {
-    fn new(before: &[Worker]) -> Self {
-        let workers = before.iter().map(|one| Worker { process: one.process, ..Worker::default() }).collect();
-        let count = before.iter().map(|one| one.process + 1).max().unwrap_or(0);
-        let mut floor =
+    fn new(previous_workers: &[Worker]) -> Self {
+        let workers =
+            previous_workers.iter().map(|one| Worker { process: one.process, ..Worker::default() }).collect();
+        let count = previous_workers.iter().map(|one| one.process + 1).max().unwrap_or(0);
+        let mut assignment =
             Self { workers, processes: vec![Default::default(); count], by_load: BTreeSet::new() };
-        for (index, worker) in before.iter().enumerate() {
-            floor.processes[worker.process].0.insert((0, index));
-            floor.by_load.insert((0, 0, worker.process));
+        for (index, worker) in previous_workers.iter().enumerate() {
+            assignment.processes[worker.process].0.insert((0, index));
+            assignment.by_load.insert((0, 0, worker.process));
         }
-        floor
+        assignment
     }
 
     /// Assigns each task to a worker that held it before, if that worker is below its quota. The remaining
@@ -82,17 +87,20 @@ impl TaskAssignment {
         role: Role,
     ) {
         let all_workers = 0..self.workers.len();
-        let total = tasks.len() + all_workers.clone().map(|one| self.load(one)).sum::<usize>();
-        let share = total / all_workers.len();
-        let mut larger_shares = (total % all_workers.len())
-            .saturating_sub(all_workers.filter(|one| self.load(*one) > share).count());
+        let total =
+            tasks.len() + all_workers.clone().map(|worker_index| self.load(worker_index)).sum::<usize>();
+        let quota = total / all_workers.len();
+        let mut larger_quota_count = (total % all_workers.len())
+            .saturating_sub(all_workers.filter(|worker_index| self.load(*worker_index) > quota).count());
         // Sort by task number, so that an overloaded worker keeps some tasks of each subtopology.
-        tasks.sort_by_key(|(part, number)| (*number, *part));
+        tasks.sort_by_key(|(subtopology, number)| (*number, *subtopology));
         for holders in previous_owners {
             tasks.retain(|task| {
-                let has_capacity = |one: &usize| self.load(*one) < share + larger_shares.min(1);
-                let is_on_other_process =
-                    |one: &usize| !self.processes[self.workers[*one].process].1.contains(task);
+                let has_capacity =
+                    |worker_index: &usize| self.load(*worker_index) < quota + larger_quota_count.min(1);
+                let is_on_other_process = |worker_index: &usize| {
+                    !self.processes[self.workers[*worker_index].process].1.contains(task)
+                };
                 let eligible = holders
                     .get(task)
                     .into_iter()
@@ -100,8 +108,10 @@ impl TaskAssignment {
                     .copied()
                     .filter(has_capacity)
                     .filter(is_on_other_process);
-                let Some(worker) = eligible.min_by_key(|one| self.load(*one)) else { return true };
-                larger_shares -= usize::from(self.load(worker) == share);
+                let Some(worker) = eligible.min_by_key(|worker_index| self.load(*worker_index)) else {
+                    return true;
+                };
+                larger_quota_count -= usize::from(self.load(worker) == quota);
                 self.assign_task(worker, *task, role);
                 false
             });
@@ -110,8 +120,8 @@ impl TaskAssignment {
         tasks.sort_unstable();
         for task in tasks {
             let mut processes = self.by_load.iter().map(|(_, _, process)| &self.processes[*process]);
-            let without = processes.find(|(_, tasks)| !tasks.contains(&task));
-            if let Some(&(_, worker)) = without.and_then(|(workers, _)| workers.first()) {
+            let eligible_process = processes.find(|(_, tasks)| !tasks.contains(&task));
+            if let Some(&(_, worker)) = eligible_process.and_then(|(workers, _)| workers.first()) {
                 self.assign_task(worker, task, role);
             }
         }

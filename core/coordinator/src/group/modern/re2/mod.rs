@@ -12,7 +12,7 @@ mod classes;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use self::classes::Set;
+use self::classes::AsciiSet;
 
 /// RE2's limit for the counts in `{n,m}`.
 const REPEAT_MAX: u32 = 1_000;
@@ -22,10 +22,10 @@ const DEPTH_MAX: usize = 60;
 /// Maximum length of a pattern. It limits the time for translation, which runs on the shard.
 const PATTERN_BYTES_MAX: usize = 64 << 10;
 
-type Parsed<T> = Result<T, &'static str>;
+type ParseResult<T> = Result<T, &'static str>;
 
 /// Returns the pattern for the `regex` crate with Unicode off, or the reason why RE2 rejects it.
-pub(super) fn translate(pattern: &str) -> Parsed<String> {
+pub(super) fn translate(pattern: &str) -> ParseResult<String> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err("it is longer than 64 KiB");
     }
@@ -46,10 +46,10 @@ struct Parser<'a> {
     ignores_case: bool,
     /// For each open group, its start position in `out` and the value of `ignores_case` before the group.
     groups: Vec<(usize, bool)>,
-    names: BTreeSet<&'a str>,
+    capture_names: BTreeSet<&'a str>,
     /// Position in `out` of the item that an operator would repeat, and whether that item is already
     /// repeated.
-    item: Option<(usize, bool)>,
+    last_item: Option<(usize, bool)>,
     /// Whether a repetition operator is invalid at this position, for example directly after another
     /// operator.
     is_after_operator: bool,
@@ -67,45 +67,45 @@ impl<'a> Parser<'a> {
     }
 
     /// Consumes input up to and including `end`, and returns the text before `end`.
-    fn until(&mut self, end: &str) -> Option<&'a str> {
+    fn take_until(&mut self, end: &str) -> Option<&'a str> {
         let (before, after) = self.rest.split_once(end)?;
         self.rest = after;
         Some(before)
     }
 
-    fn step(&mut self, c: char) -> Parsed<()> {
+    fn step(&mut self, c: char) -> ParseResult<()> {
         let was_after_operator = std::mem::take(&mut self.is_after_operator);
         match c {
             '(' => self.open_group()?,
             ')' => {
                 let (start, ignores_case) = self.groups.pop().ok_or("unexpected )")?;
                 self.out.push(')');
-                (self.item, self.ignores_case) = (Some((start, false)), ignores_case);
+                (self.last_item, self.ignores_case) = (Some((start, false)), ignores_case);
             }
             '|' => {
                 self.out.push('|');
-                self.item = None;
+                self.last_item = None;
             }
             '^' => self.push("(?:^)"),
             '$' => self.push("(?:$)"),
-            '.' => self.push_set(Set::MAX),
-            '[' => self.class().map(|set| self.push_set(set))?,
+            '.' => self.push_set(AsciiSet::MAX),
+            '[' => self.parse_class().map(|set| self.push_set(set))?,
             '*' | '+' | '?' => self.repeat(&c.to_string(), was_after_operator)?,
-            '{' => match self.counts()? {
+            '{' => match self.parse_repeat_counts()? {
                 Some(counts) => self.repeat(&format!("{{{counts}}}"), was_after_operator)?,
                 None => {
                     self.push_literal(c.into());
                     self.is_after_operator = true;
                 }
             },
-            '\\' => self.escape()?,
+            '\\' => self.parse_escape()?,
             _ => self.push_literal(c.into()),
         }
         Ok(())
     }
 
     fn push(&mut self, item: &str) {
-        self.item = Some((self.out.len(), false));
+        self.last_item = Some((self.out.len(), false));
         self.out.push_str(item);
     }
 
@@ -113,7 +113,7 @@ impl<'a> Parser<'a> {
         self.push_set(self.range(code, code));
     }
 
-    fn push_set(&mut self, mut set: Set) {
+    fn push_set(&mut self, mut set: AsciiSet) {
         // Represent the empty set by a byte that no topic name contains.
         self.push(if set == 0 { r"[\xff" } else { "[" });
         while set != 0 {
@@ -125,25 +125,25 @@ impl<'a> Parser<'a> {
         self.out.push(']');
     }
 
-    fn range(&self, low: u32, high: u32) -> Set {
+    fn range(&self, low: u32, high: u32) -> AsciiSet {
         if self.ignores_case {
-            classes::fold(classes::folding_range(low, high))
+            classes::fold_case(classes::folding_range(low, high))
         } else {
             classes::range(low, high)
         }
     }
 
     /// Applies case folding and negation to a named class, in that order.
-    fn named(&self, set: Set, is_negated: bool) -> Set {
-        let set = if self.ignores_case { classes::fold(set) } else { set };
+    fn apply_case_and_negation(&self, set: AsciiSet, is_negated: bool) -> AsciiSet {
+        let set = if self.ignores_case { classes::fold_case(set) } else { set };
         if is_negated { !set } else { set }
     }
 
-    fn repeat(&mut self, operator: &str, was_after_operator: bool) -> Parsed<()> {
+    fn repeat(&mut self, operator: &str, was_after_operator: bool) -> ParseResult<()> {
         if was_after_operator {
             return Err("invalid nested repetition operator");
         }
-        let (start, is_repeated) = self.item.ok_or("missing argument to repetition operator")?;
+        let (start, is_repeated) = self.last_item.ok_or("missing argument to repetition operator")?;
         if is_repeated {
             self.out.insert_str(start, "(?:");
             self.out.push(')');
@@ -151,12 +151,12 @@ impl<'a> Parser<'a> {
         self.out.push_str(operator);
         // Drop the lazy modifier, which makes no difference when the whole name must match.
         self.eat("?");
-        (self.item, self.is_after_operator) = (Some((start, true)), true);
+        (self.last_item, self.is_after_operator) = (Some((start, true)), true);
         Ok(())
     }
 
     /// Parses `n}`, `n,}` or `n,m}` after `{`. If anything else follows, the brace is a literal.
-    fn counts(&mut self) -> Parsed<Option<&'a str>> {
+    fn parse_repeat_counts(&mut self) -> ParseResult<Option<&'a str>> {
         let rest = self.rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ',');
         let counts = &self.rest[..self.rest.len() - rest.len()];
         let number = |text: &str| {
@@ -174,29 +174,29 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses what follows `(`: a group, or flags for the rest of the enclosing group.
-    fn open_group(&mut self) -> Parsed<()> {
-        let before = self.ignores_case;
+    fn open_group(&mut self) -> ParseResult<()> {
+        let outer_ignores_case = self.ignores_case;
         if self.eat("?P<") || self.eat("?<") {
             let is_name =
                 |name: &&str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-            let name = self.until(">").filter(is_name).ok_or("invalid named capture")?;
-            if !self.names.insert(name) {
+            let name = self.take_until(">").filter(is_name).ok_or("invalid named capture")?;
+            if !self.capture_names.insert(name) {
                 return Err("duplicate capture group name");
             }
-        } else if self.eat("?") && !self.flags()? {
+        } else if self.eat("?") && !self.parse_flags()? {
             return Ok(());
         }
         if self.groups.len() == DEPTH_MAX {
             return Err("groups are nested too deeply");
         }
-        self.groups.push((self.out.len(), before));
+        self.groups.push((self.out.len(), outer_ignores_case));
         self.out.push_str("(?:");
-        self.item = None;
+        self.last_item = None;
         Ok(())
     }
 
     /// Parses the flags after `(?`. Returns whether a group follows them.
-    fn flags(&mut self) -> Parsed<bool> {
+    fn parse_flags(&mut self) -> ParseResult<bool> {
         let (mut is_on, mut lacks_flag) = (true, false);
         loop {
             match self.next() {
@@ -210,53 +210,56 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses an escape after `\`, outside a character class.
-    fn escape(&mut self) -> Parsed<()> {
+    fn parse_escape(&mut self) -> ParseResult<()> {
         if let Some(letter) = ["A", "z", "b", "B"].into_iter().find(|letter| self.eat(letter)) {
             self.push(&format!(r"(?:\{letter})"));
         } else if self.eat("Q") {
-            let quoted = self.until(r"\E").unwrap_or_else(|| std::mem::take(&mut self.rest));
+            let quoted = self.take_until(r"\E").unwrap_or_else(|| std::mem::take(&mut self.rest));
             quoted.chars().for_each(|c| self.push_literal(c.into()));
-        } else if let Some(set) = self.escaped_class()? {
+        } else if let Some(set) = self.parse_escaped_class()? {
             self.push_set(set);
         } else {
-            self.escaped_character().map(|code| self.push_literal(code))?;
+            self.parse_escaped_character().map(|code| self.push_literal(code))?;
         }
         Ok(())
     }
 
     /// Parses a class such as `\d` or `\p{…}` after `\`, if one follows.
-    fn escaped_class(&mut self) -> Parsed<Option<Set>> {
+    fn parse_escaped_class(&mut self) -> ParseResult<Option<AsciiSet>> {
         let Some(letter) = self.rest.chars().next() else { return Ok(None) };
         let is_negated = letter.is_ascii_uppercase();
         if let Some(set) = classes::perl(letter.to_ascii_lowercase()) {
             self.next();
-            return Ok(Some(self.named(set, is_negated)));
+            return Ok(Some(self.apply_case_and_negation(set, is_negated)));
         }
         if !self.eat("p") && !self.eat("P") {
             return Ok(None);
         }
-        let name =
-            if self.eat("{") { self.until("}").map(str::to_owned) } else { self.next().map(String::from) };
+        let name = if self.eat("{") {
+            self.take_until("}").map(str::to_owned)
+        } else {
+            self.next().map(String::from)
+        };
         let name = name.unwrap_or_default();
         let set = classes::unicode(name.strip_prefix('^').unwrap_or(&name))
             .ok_or("invalid character class range")?;
-        Ok(Some(self.named(set, is_negated != name.starts_with('^'))))
+        Ok(Some(self.apply_case_and_negation(set, is_negated != name.starts_with('^'))))
     }
 
     /// Parses an escaped character after `\` and returns its code point.
-    fn escaped_character(&mut self) -> Parsed<u32> {
+    fn parse_escaped_character(&mut self) -> ParseResult<u32> {
         let octal = self.rest.bytes().take(3).take_while(|byte| matches!(byte, b'0'..=b'7')).count();
         // A single digit other than 0 would be a backreference.
         if octal > 1 || self.rest.starts_with('0') {
-            return self.number(octal, 8);
+            return self.parse_code_point(octal, 8);
         }
         match self.next().ok_or("trailing backslash at end of expression")? {
             'x' if self.eat("{") => {
-                let code = self.number(self.rest.find('}').unwrap_or(0), 16)?;
+                let code = self.parse_code_point(self.rest.find('}').unwrap_or(0), 16)?;
                 self.next();
                 Ok(code)
             }
-            'x' => self.number(2, 16),
+            'x' => self.parse_code_point(2, 16),
             'a' => Ok(7),
             't' => Ok(9),
             'n' => Ok(10),
@@ -269,7 +272,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses the next `digits` digits as a code point.
-    fn number(&mut self, digits: usize, radix: u32) -> Parsed<u32> {
+    fn parse_code_point(&mut self, digits: usize, radix: u32) -> ParseResult<u32> {
         let text = self.rest.get(..digits).filter(|text| text.chars().all(|c| c.is_digit(radix)));
         let code = text.and_then(|text| u32::from_str_radix(text, radix).ok());
         let code = code.filter(|code| *code <= char::MAX.into()).ok_or("invalid escape sequence")?;
@@ -278,39 +281,40 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a character class after `[`.
-    fn class(&mut self) -> Parsed<Set> {
+    fn parse_class(&mut self) -> ParseResult<AsciiSet> {
         let is_negated = self.eat("^");
-        let mut set = self.class_item()?;
+        let mut set = self.parse_class_item()?;
         while !self.eat("]") {
-            set |= self.class_item()?;
+            set |= self.parse_class_item()?;
         }
         Ok(if is_negated { !set } else { set })
     }
 
-    fn class_item(&mut self) -> Parsed<Set> {
-        let before = self.rest;
+    fn parse_class_item(&mut self) -> ParseResult<AsciiSet> {
+        let saved_rest = self.rest;
         if self.eat("[:")
-            && let Some(name) = self.until(":]")
+            && let Some(name) = self.take_until(":]")
         {
             let set = classes::posix(name.strip_prefix('^').unwrap_or(name))
                 .ok_or("invalid character class range")?;
-            return Ok(self.named(set, name.starts_with('^')));
+            return Ok(self.apply_case_and_negation(set, name.starts_with('^')));
         }
-        self.rest = before;
+        self.rest = saved_rest;
         if self.eat("\\")
-            && let Some(set) = self.escaped_class()?
+            && let Some(set) = self.parse_escaped_class()?
         {
             return Ok(set);
         }
-        self.rest = before;
-        let low = self.class_character()?;
-        let high = if !self.rest.starts_with("-]") && self.eat("-") { self.class_character()? } else { low };
+        self.rest = saved_rest;
+        let low = self.parse_class_character()?;
+        let high =
+            if !self.rest.starts_with("-]") && self.eat("-") { self.parse_class_character()? } else { low };
         if high < low { Err("invalid character class range") } else { Ok(self.range(low, high)) }
     }
 
-    fn class_character(&mut self) -> Parsed<u32> {
+    fn parse_class_character(&mut self) -> ParseResult<u32> {
         match self.next().ok_or("missing closing ]")? {
-            '\\' => self.escaped_character(),
+            '\\' => self.parse_escaped_character(),
             c => Ok(c.into()),
         }
     }

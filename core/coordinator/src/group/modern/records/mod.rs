@@ -1,5 +1,5 @@
 //! The records of modern groups in `__consumer_offsets`, in the format of Kafka 4.3.1. A group is split into
-//! [`Part`]s, and each part has its own record key. Pure. `values` defines the value schemas, and `parts`
+//! [`GroupPart`]s, and each part has its own record key. Pure. `values` defines the value schemas, and `parts`
 //! converts between group state and values.
 //!
 //! ```text
@@ -20,7 +20,7 @@ use crate::wire::{put_string, record_reader};
 
 /// The part of a group that one record stores. The variants are in the order in which they are written.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum GroupPart {
     /// A member's profile.
     Member(Name),
     /// The topics that a regular expression matches.
@@ -41,10 +41,10 @@ pub(super) enum Part {
 pub(super) struct Key {
     pub group: Name,
     pub kind: Kind,
-    pub part: Part,
+    pub part: GroupPart,
 }
 
-impl Part {
+impl GroupPart {
     pub(crate) fn of_member(id: &Name) -> [Self; 3] {
         [Self::Member(id.clone()), Self::Target(id.clone()), Self::Current(id.clone())]
     }
@@ -81,7 +81,10 @@ impl Key {
         let mut bytes = BytesMut::new();
         bytes.put_i16(self.part.record_type(self.kind));
         put_string(&mut bytes, &self.group);
-        if let Part::Member(name) | Part::Regex(name) | Part::Target(name) | Part::Current(name) = &self.part
+        if let GroupPart::Member(name)
+        | GroupPart::Regex(name)
+        | GroupPart::Target(name)
+        | GroupPart::Current(name) = &self.part
         {
             put_string(&mut bytes, name);
         }
@@ -100,10 +103,10 @@ impl Key {
         };
         let group = Name::from(reader.string()?);
         let parts = match reader.left() {
-            0 => vec![Part::Group, Part::Topics, Part::TargetEpoch],
+            0 => vec![GroupPart::Group, GroupPart::Topics, GroupPart::TargetEpoch],
             _ => {
                 let name = Name::from(reader.string()?);
-                Part::of_member(&name).into_iter().chain([Part::Regex(name)]).collect()
+                GroupPart::of_member(&name).into_iter().chain([GroupPart::Regex(name)]).collect()
             }
         };
         let part = parts

@@ -3,49 +3,49 @@
 use bytes::Bytes;
 use chronik_net_codec::modern::{Assignment, KeyValue, Partitions, Tasks, TopicPartitions, Topology};
 
-use super::Part;
+use super::GroupPart;
 use super::values::*;
 use crate::group::modern::Kind;
 use crate::group::modern::group::ModernGroup;
 use crate::group::modern::member::{
-    CurrentAssignment, Profile, ReconciliationState, Source, Units, UnitsWithEpochs, group_units_by_source,
-    tasks, units,
+    CurrentAssignment, Profile, ReconciliationState, UnitSource, Units, UnitsWithEpochs,
+    group_units_by_source, to_tasks, to_units,
 };
-use crate::group::modern::share_requests::SharedTopic;
+use crate::group::modern::share_requests::ShareTopic;
 use crate::records::RecordError;
 use crate::wire::{decode_value, encode_value};
 
 /// The only setting that a task assignment depends on.
-const STANDBY_COUNT: &str = "num.standby.replicas";
+const STANDBY_REPLICAS_CONFIG: &str = "num.standby.replicas";
 
 impl ModernGroup {
     /// Returns the record value for a part, or `None` if the part has been removed.
-    pub(crate) fn value(&self, part: &Part) -> Option<Bytes> {
+    pub(crate) fn encode_part(&self, part: &GroupPart) -> Option<Bytes> {
         Some(match part {
-            Part::Member(id) => write_profile(self.kind, self.members.get(id)?.profile.clone()),
-            Part::Target(id) if self.kind == Kind::Streams => {
-                encode_value(&tasks(&self.members.get(id)?.target))
+            GroupPart::Member(id) => write_profile(self.kind, self.members.get(id)?.profile.clone()),
+            GroupPart::Target(id) if self.kind == Kind::Streams => {
+                encode_value(&to_tasks(&self.members.get(id)?.target))
             }
-            Part::Target(id) => encode_value(&Assignment {
-                topics: group_units_by_source(&self.members.get(id)?.target, Source::topic),
+            GroupPart::Target(id) => encode_value(&Assignment {
+                topics: group_units_by_source(&self.members.get(id)?.target, UnitSource::topic),
             }),
-            Part::Current(id) => write_current(self.kind, &self.members.get(id)?.current),
-            Part::Regex(text) => {
+            GroupPart::Current(id) => write_current(self.kind, &self.members.get(id)?.current),
+            GroupPart::Regex(text) => {
                 let pattern = self.patterns.get(text)?;
                 encode_value(&Matches {
                     topics: pattern.topics.iter().cloned().collect(),
                     version: 0,
-                    wall_ms: pattern.wall_ms,
+                    wall_ms: pattern.updated_wall_ms,
                 })
             }
-            Part::TargetEpoch => encode_value(&Epoch::new(self.target_epoch, self.target_wall_ms)),
-            Part::Group if self.kind == Kind::Consumer => {
+            GroupPart::TargetEpoch => encode_value(&Epoch::new(self.target_epoch, self.target_wall_ms)),
+            GroupPart::Group if self.kind == Kind::Consumer => {
                 encode_value(&Epoch::new(self.epoch, self.topics_hash))
             }
-            Part::Group => {
+            GroupPart::Group => {
                 let application = &self.application;
                 let config = KeyValue {
-                    key: STANDBY_COUNT.into(),
+                    key: STANDBY_REPLICAS_CONFIG.into(),
                     value: application.standby_count.to_string().into(),
                 };
                 encode_value(&HashedEpoch {
@@ -55,48 +55,51 @@ impl ModernGroup {
                     configs: (self.kind == Kind::Streams).then(|| Some(vec![config])),
                 })
             }
-            Part::Topics if self.kind == Kind::Share => encode_value(&self.shared_topics()),
-            Part::Topics => encode_value(self.application.topology.as_ref()?),
+            GroupPart::Topics if self.kind == Kind::Share => encode_value(&self.share_topics_value()),
+            GroupPart::Topics => encode_value(self.application.topology.as_ref()?),
         })
     }
 
     /// Restores a part from its record value. The group's indexes are built after all parts are restored.
-    pub(crate) fn restore(&mut self, part: &Part, bytes: &[u8]) -> Result<(), RecordError> {
+    pub(crate) fn restore(&mut self, part: &GroupPart, bytes: &[u8]) -> Result<(), RecordError> {
         let (kind, value) = (self.kind, (part.record_type(self.kind), bytes));
         match part {
-            Part::Member(id) => {
+            GroupPart::Member(id) => {
                 self.members.entry(id.clone()).or_default().profile = read_profile(kind, value)?
             }
-            Part::Target(id) => {
+            GroupPart::Target(id) => {
                 self.members.entry(id.clone()).or_default().target = read_target(kind, value)?
             }
-            Part::Current(id) => {
+            GroupPart::Current(id) => {
                 self.members.entry(id.clone()).or_default().current = read_current(kind, value)?
             }
-            Part::Regex(text) => {
+            GroupPart::Regex(text) => {
                 let Matches { topics, wall_ms, .. } = decode_value(value)?;
                 let pattern = self.patterns.entry(text.clone()).or_default();
-                (pattern.topics, pattern.wall_ms) = (topics.into_iter().collect(), wall_ms);
+                (pattern.topics, pattern.updated_wall_ms) = (topics.into_iter().collect(), wall_ms);
             }
-            Part::TargetEpoch => {
+            GroupPart::TargetEpoch => {
                 (self.target_epoch, self.target_wall_ms) = decode_value::<Epoch>(value)?.parts()
             }
-            Part::Group if kind == Kind::Consumer => {
+            GroupPart::Group if kind == Kind::Consumer => {
                 (self.epoch, self.topics_hash) = decode_value::<Epoch>(value)?.parts()
             }
-            Part::Group => {
+            GroupPart::Group => {
                 let HashedEpoch { epoch, hash, validated_topology_epoch, configs } = decode_value(value)?;
                 (self.epoch, self.topics_hash) = (epoch, hash);
-                let config =
-                    configs.flatten().into_iter().flatten().find(|config| *config.key == *STANDBY_COUNT);
+                let config = configs
+                    .flatten()
+                    .into_iter()
+                    .flatten()
+                    .find(|config| *config.key == *STANDBY_REPLICAS_CONFIG);
                 self.application.standby_count =
                     config.and_then(|config| config.value.parse().ok()).unwrap_or(0);
                 self.application.is_valid = validated_topology_epoch.is_some_and(|epoch| epoch >= 0);
             }
-            Part::Topics => match kind {
+            GroupPart::Topics => match kind {
                 // Only Kafka 4.0 wrote this record.
                 Kind::Consumer => {}
-                Kind::Share => self.restore_shared(decode_value(value)?),
+                Kind::Share => self.restore_share_topics(decode_value(value)?),
                 Kind::Streams => {
                     self.application.topology.insert(decode_value::<Topology>(value)?).subtopologies.sort()
                 }
@@ -105,9 +108,9 @@ impl ModernGroup {
         Ok(())
     }
 
-    fn shared_topics(&self) -> SharedTopics {
+    fn share_topics_value(&self) -> SharedTopics {
         let mut value = SharedTopics::default();
-        for (topic_id, topic) in &self.shared {
+        for (topic_id, topic) in &self.share_topics {
             let row = |from: usize, to: usize| {
                 (from < to).then(|| TopicPartitions {
                     topic_id: *topic_id,
@@ -116,7 +119,7 @@ impl ModernGroup {
                 })
             };
             value.ready.extend(row(0, topic.initialized_count));
-            value.coming.extend(row(topic.initialized_count, topic.wanted_count));
+            value.coming.extend(row(topic.initialized_count, topic.target_count));
             value.going.extend(
                 topic.is_being_deleted.then(|| DeletingTopic { id: *topic_id, name: topic.name.clone() }),
             );
@@ -124,19 +127,19 @@ impl ModernGroup {
         value
     }
 
-    fn restore_shared(&mut self, value: SharedTopics) {
+    fn restore_share_topics(&mut self, value: SharedTopics) {
         for row in value.coming {
-            self.shared.insert(row.topic_id, SharedTopic { name: row.topic_name, ..Default::default() });
+            self.share_topics.insert(row.topic_id, ShareTopic { name: row.topic_name, ..Default::default() });
         }
         for TopicPartitions { topic_id, topic_name: name, mut partitions } in value.ready {
             partitions.sort_unstable();
             let ready_count =
                 partitions.into_iter().zip(0..).take_while(|(number, index)| number == index).count();
-            self.shared
-                .insert(topic_id, SharedTopic { name, initialized_count: ready_count, ..Default::default() });
+            self.share_topics
+                .insert(topic_id, ShareTopic { name, initialized_count: ready_count, ..Default::default() });
         }
         for DeletingTopic { id, name } in value.going {
-            self.shared.insert(id, SharedTopic { name, is_being_deleted: true, ..Default::default() });
+            self.share_topics.insert(id, ShareTopic { name, is_being_deleted: true, ..Default::default() });
         }
     }
 }
@@ -145,19 +148,19 @@ impl ModernGroup {
 type TypedValue<'a> = (i16, &'a [u8]);
 
 /// Builds a struct from the same-named fields of another struct, plus the fields listed after the semicolon.
-macro_rules! moved {
+macro_rules! copy_fields {
     ($from:ident => $to:ident: $($field:ident)*; $($rest:tt)*) => { $to { $($field: $from.$field,)* $($rest)* } };
 }
 
 fn write_profile(kind: Kind, profile: Profile) -> Bytes {
     match kind {
-        Kind::Consumer => encode_value(&moved!(profile => ConsumerProfile:
+        Kind::Consumer => encode_value(&copy_fields!(profile => ConsumerProfile:
             instance_id rack_id client_id client_host topic_names rebalance_timeout_ms assignor;
-            topic_regex: Some(profile.topic_regex.unwrap_or_default()), classic: Some(MaybeClassic(profile.classic)))),
+            topic_regex: Some(profile.topic_regex.unwrap_or_default()), classic: Some(OptionalClassicMetadata(profile.classic)))),
         Kind::Share => {
-            encode_value(&moved!(profile => ShareProfile: rack_id client_id client_host topic_names;))
+            encode_value(&copy_fields!(profile => ShareProfile: rack_id client_id client_host topic_names;))
         }
-        Kind::Streams => encode_value(&moved!(profile => StreamsProfile:
+        Kind::Streams => encode_value(&copy_fields!(profile => StreamsProfile:
             instance_id rack_id client_id client_host rebalance_timeout_ms topology_epoch process_id endpoint client_tags;)),
     }
 }
@@ -165,20 +168,20 @@ fn write_profile(kind: Kind, profile: Profile) -> Bytes {
 fn read_profile(kind: Kind, value: TypedValue<'_>) -> Result<Profile, RecordError> {
     let mut profile = match kind {
         Kind::Consumer => {
-            let read: ConsumerProfile = decode_value(value)?;
-            let topic_regex = read.topic_regex.filter(|text| !text.is_empty());
+            let decoded: ConsumerProfile = decode_value(value)?;
+            let topic_regex = decoded.topic_regex.filter(|text| !text.is_empty());
             let classic =
-                read.classic.and_then(|maybe| maybe.0).filter(|classic| !classic.protocols.is_empty());
-            moved!(read => Profile: instance_id rack_id client_id client_host topic_names rebalance_timeout_ms assignor;
+                decoded.classic.and_then(|maybe| maybe.0).filter(|classic| !classic.protocols.is_empty());
+            copy_fields!(decoded => Profile: instance_id rack_id client_id client_host topic_names rebalance_timeout_ms assignor;
                 topic_regex, classic, ..Profile::default())
         }
         Kind::Share => {
-            let read: ShareProfile = decode_value(value)?;
-            moved!(read => Profile: rack_id client_id client_host topic_names; ..Profile::default())
+            let decoded: ShareProfile = decode_value(value)?;
+            copy_fields!(decoded => Profile: rack_id client_id client_host topic_names; ..Profile::default())
         }
         Kind::Streams => {
-            let read: StreamsProfile = decode_value(value)?;
-            moved!(read => Profile: instance_id rack_id client_id client_host rebalance_timeout_ms topology_epoch
+            let decoded: StreamsProfile = decode_value(value)?;
+            copy_fields!(decoded => Profile: instance_id rack_id client_id client_host rebalance_timeout_ms topology_epoch
                 process_id endpoint client_tags; ..Profile::default())
         }
     };
@@ -189,36 +192,41 @@ fn read_profile(kind: Kind, value: TypedValue<'_>) -> Result<Profile, RecordErro
 fn read_target(kind: Kind, value: TypedValue<'_>) -> Result<Units, RecordError> {
     if kind == Kind::Streams {
         let Tasks { active, standby, .. } = decode_value(value)?;
-        return Ok(units(&active, Source::Active).chain(units(&standby, Source::Standby)).collect());
+        return Ok(to_units(&active, UnitSource::Active)
+            .chain(to_units(&standby, UnitSource::Standby))
+            .collect());
     }
     let Assignment { topics } = decode_value(value)?;
-    Ok(units(&topics, Source::Topic).collect())
+    Ok(to_units(&topics, UnitSource::Topic).collect())
 }
 
 /// Kafka numbers member states from 0, except in streams groups, where it starts at 1.
-fn first_state(kind: Kind) -> i8 {
+fn stable_state_code(kind: Kind) -> i8 {
     i8::from(kind == Kind::Streams)
 }
 
 fn write_current(kind: Kind, current: &CurrentAssignment) -> Bytes {
     let (epoch, previous_epoch, state) =
-        (current.epoch, current.previous_epoch, current.progress as i8 + first_state(kind));
-    let both = [&current.assigned, &current.revoking];
+        (current.epoch, current.previous_epoch, current.state as i8 + stable_state_code(kind));
+    let assigned_and_revoking = [&current.assigned, &current.revoking];
     match kind {
         Kind::Consumer => {
-            let [assigned, revoking] = both.map(|held| with_epochs(held, Source::topic));
+            let [assigned, revoking] = assigned_and_revoking
+                .map(|units_with_epochs| partitions_with_epochs(units_with_epochs, UnitSource::topic));
             encode_value(&ConsumerCurrent { epoch, previous_epoch, state, assigned, revoking })
         }
         Kind::Share => encode_value(&ShareCurrent {
             epoch,
             previous_epoch,
             state,
-            assigned: group_units_by_source(current.assigned.keys(), Source::topic),
+            assigned: group_units_by_source(current.assigned.keys(), UnitSource::topic),
         }),
         Kind::Streams => {
-            let [active, revoking_active] = both.map(|held| with_epochs(held, Source::active));
-            let [standby, revoking_standby] =
-                both.map(|held| group_units_by_source(held.keys(), Source::standby));
+            let [active, revoking_active] = assigned_and_revoking
+                .map(|units_with_epochs| partitions_with_epochs(units_with_epochs, UnitSource::active));
+            let [standby, revoking_standby] = assigned_and_revoking.map(|units_with_epochs| {
+                group_units_by_source(units_with_epochs.keys(), UnitSource::standby)
+            });
             encode_value(&StreamsCurrent {
                 epoch,
                 previous_epoch,
@@ -241,7 +249,7 @@ fn read_current(kind: Kind, value: TypedValue<'_>) -> Result<CurrentAssignment, 
                 epoch,
                 previous_epoch,
                 state,
-                [assigned, revoking].map(|list| read_units_with_epochs(&list, Source::Topic, epoch)),
+                [assigned, revoking].map(|list| read_units_with_epochs(&list, UnitSource::Topic, epoch)),
             )
         }
         Kind::Share => {
@@ -250,38 +258,40 @@ fn read_current(kind: Kind, value: TypedValue<'_>) -> Result<CurrentAssignment, 
                 epoch,
                 previous_epoch,
                 state,
-                [read_units_with_epochs(&assigned, Source::Topic, epoch), UnitsWithEpochs::new()],
+                [read_units_with_epochs(&assigned, UnitSource::Topic, epoch), UnitsWithEpochs::new()],
             )
         }
         Kind::Streams => {
-            let read: StreamsCurrent = decode_value(value)?;
-            let both = [(read.active, read.standby), (read.revoking_active, read.revoking_standby)].map(
-                |(active, standby)| {
-                    read_units_with_epochs(&active, Source::Active, read.epoch)
-                        .into_iter()
-                        .chain(read_units_with_epochs(&standby, Source::Standby, read.epoch))
-                        .collect()
-                },
-            );
-            (read.epoch, read.previous_epoch, read.state, both)
+            let decoded: StreamsCurrent = decode_value(value)?;
+            let assigned_and_revoking =
+                [(decoded.active, decoded.standby), (decoded.revoking_active, decoded.revoking_standby)].map(
+                    |(active, standby)| {
+                        read_units_with_epochs(&active, UnitSource::Active, decoded.epoch)
+                            .into_iter()
+                            .chain(read_units_with_epochs(&standby, UnitSource::Standby, decoded.epoch))
+                            .collect()
+                    },
+                );
+            (decoded.epoch, decoded.previous_epoch, decoded.state, assigned_and_revoking)
         }
     };
     // Check for pending revocations first, so that an unknown state from a newer version cannot release units
     // too early.
-    let progress = match state == first_state(kind) {
+    let progress = match state == stable_state_code(kind) {
         _ if !revoking.is_empty() => ReconciliationState::Unrevoked,
         true => ReconciliationState::Stable,
         false => ReconciliationState::Unreleased,
     };
-    Ok(CurrentAssignment { epoch, previous_epoch, progress, assigned, revoking })
+    Ok(CurrentAssignment { epoch, previous_epoch, state: progress, assigned, revoking })
 }
 
-fn with_epochs<K: Clone + PartialEq>(
-    held: &UnitsWithEpochs,
-    key: fn(&Source) -> Option<&K>,
+fn partitions_with_epochs<K: Clone + PartialEq>(
+    units_with_epochs: &UnitsWithEpochs,
+    key: fn(&UnitSource) -> Option<&K>,
 ) -> Vec<Partitions<K>> {
-    let mut epochs = held.iter().filter(|((source, _), _)| key(source).is_some()).map(|(_, epoch)| *epoch);
-    let mut list = group_units_by_source(held.keys(), key);
+    let mut epochs =
+        units_with_epochs.iter().filter(|((source, _), _)| key(source).is_some()).map(|(_, epoch)| *epoch);
+    let mut list = group_units_by_source(units_with_epochs.keys(), key);
     for row in &mut list {
         row.epochs = Some(Some(epochs.by_ref().take(row.partitions.len()).collect()));
     }
@@ -291,12 +301,12 @@ fn with_epochs<K: Clone + PartialEq>(
 /// Reads units with their epochs. Units without a stored epoch get the member's epoch.
 fn read_units_with_epochs<K: Clone>(
     list: &[Partitions<K>],
-    source: fn(K) -> Source,
+    source: fn(K) -> UnitSource,
     member_epoch: i32,
 ) -> UnitsWithEpochs {
     let epochs = list.iter().flat_map(|row| {
         let stored = row.epochs.iter().flatten().flatten().copied();
         stored.chain(std::iter::repeat(member_epoch.max(0))).take(row.partitions.len())
     });
-    units(list, source).zip(epochs).collect()
+    to_units(list, source).zip(epochs).collect()
 }

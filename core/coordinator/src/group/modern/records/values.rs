@@ -33,7 +33,7 @@ flexible! {
         topic_regex: Option<Name>,
         rebalance_timeout_ms: i32,
         assignor: Option<Name>,
-        0 => classic: MaybeClassic,
+        0 => classic: OptionalClassicMetadata,
     }
 
     /// Metadata of a member that uses the classic protocol.
@@ -148,9 +148,9 @@ impl Classic {
 /// An optional [`Classic`] in a tagged field, where null is encoded as 0 rather than −1. The field is always
 /// written, because Kafka treats a member without it as a classic member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MaybeClassic(pub Option<Classic>);
+pub(crate) struct OptionalClassicMetadata(pub Option<Classic>);
 
-impl Wire for MaybeClassic {
+impl Wire for OptionalClassicMetadata {
     fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         Wire::read(reader, version).map(Self)
     }
