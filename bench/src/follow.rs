@@ -188,7 +188,7 @@ fn record_receipt(
         (EndPosition::AllProduced(_), Some(Header { run: header_run_id, intended_wall_ns, .. }))
             if header_run_id == run.id =>
         {
-            recorder.complete(now_ns, run.clock.from_wall_ns(intended_wall_ns), size);
+            recorder.complete(now_ns, run.clock.run_time_of_wall_ns(intended_wall_ns), size);
         }
         (EndPosition::AllProduced(_), _) => {}
         (EndPosition::Offsets(_), header) => {

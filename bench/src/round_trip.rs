@@ -172,7 +172,7 @@ impl Client {
         if run != self.run.id || client != self.id {
             return;
         }
-        let intended_ns = self.run.clock.from_wall_ns(intended_wall_ns);
+        let intended_ns = self.run.clock.run_time_of_wall_ns(intended_wall_ns);
         self.recorder.complete(record.received_ns, intended_ns, record.value.len());
         self.release_task();
     }

@@ -56,7 +56,7 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
                 {
                     producer.on_receipt(
                         sequence,
-                        run.clock.from_wall_ns(intended_wall_ns),
+                        run.clock.run_time_of_wall_ns(intended_wall_ns),
                         record.received_ns,
                     );
                 }

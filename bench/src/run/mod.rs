@@ -49,7 +49,7 @@ impl Clock {
 
     /// Converts a wall-clock time, such as the one in a message header, to an instant. Times before the base
     /// map to the base.
-    pub fn from_wall_ns(&self, wall_ns: u64) -> u64 {
+    pub fn run_time_of_wall_ns(&self, wall_ns: u64) -> u64 {
         wall_ns.saturating_sub(self.base_wall_ns)
     }
 }
@@ -150,7 +150,7 @@ impl Run {
         let _ = self.events.send(event);
     }
 
-    /// Returns whether a message with the intended time `from_wall_ns` still belongs to the run. A producer
+    /// Returns whether a message with the intended time `run_time_of_wall_ns` still belongs to the run. A producer
     /// may then send it, and a consumer may count it. Also counts the message toward `--message-count` if
     /// that is set.
     pub fn try_admit_message(&self, window: Window, intended_ns: u64) -> bool {

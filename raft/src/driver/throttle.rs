@@ -8,7 +8,7 @@
 //! responses. Pacing ends when this replica stops leading.
 //!
 //! A follower can also throttle its leader ([`Driver::throttle_leader`]). To do so, it sets the backpressure flag
-//! (`BACKPRESSURE`) in its responses, as if it were out of memory.
+//! (`BACKPRESSURE_FLAG`) in its responses, as if it were out of memory.
 
 use chronik_wal::types::{PeerId, RaftGroupId};
 use raft::eraftpb::{Message, MessageType};

@@ -26,7 +26,7 @@ struct ValidSlot<'a> {
 
 impl ValidSlot<'_> {
     /// Returns this slot as a live segment that is valid up to `end`.
-    fn to_live_segment(&self, sequence: WalSeq, end: u64) -> LiveSegment {
+    fn live_segment(&self, sequence: WalSeq, end: u64) -> LiveSegment {
         LiveSegment {
             sequence,
             slot: self.slot.number,
@@ -179,7 +179,7 @@ impl Replay<'_> {
             self.gaps.push((self.live_segments.len(), Some(sequence)));
             return;
         };
-        let live = valid_slot.to_live_segment(sequence, accepted.end.min(valid_slot.len));
+        let live = valid_slot.live_segment(sequence, accepted.end.min(valid_slot.len));
         self.replay_segment(live, valid_slot, WalWriteNumber(u64::MAX));
         self.live_segments.push(live);
     }
@@ -197,7 +197,7 @@ impl Replay<'_> {
             })
             .collect();
         let newest_mark = marks.iter().map(|(_, mark)| *mark).max().unwrap_or_default();
-        let mut live = valid_slot.to_live_segment(sequence, valid_slot.len);
+        let mut live = valid_slot.live_segment(sequence, valid_slot.len);
         let (end, has_end_frame) = self.replay_segment(live, valid_slot, newest_mark);
         live.end = end;
         self.live_segments.push(live);

@@ -4,7 +4,7 @@
 //! rustls's own validator is not used, because it rejects X.509 version 1 and treats every trusted
 //! certificate as a CA. Dates, key strength, purposes and revocation are checked in `trust.rs`.
 //!
-//! Invariants: only this module and `stores/aws_lc.rs` call C. A [`AwsLcCertificate`] never changes after [`Parsed::new`].
+//! Invariants: only this module and `stores/aws_lc.rs` call C. A [`AwsLcCertificate`] never changes after [`AwsLcCertificate::new`].
 //! AWS-LC's error queue, which aws-lc-rs shares, is empty when a function returns.
 
 use std::ffi::{CStr, c_int, c_long, c_ulong};
