@@ -100,11 +100,14 @@ fn data_file<'a>(descriptors: &'a [(u32, PathBuf)], data_directory: Option<&Path
         let file_extension = path.extension().and_then(|file_extension| file_extension.to_str());
         path.is_absolute() && matches!(file_extension, Some("log" | "wal"))
     };
-    let segment = |path: &&Path| {
+    let is_segment_file = |path: &&Path| {
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         has_data_extension(path) && stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit())
     };
-    files().find(in_directory).or_else(|| files().find(segment)).or_else(|| files().find(has_data_extension))
+    files()
+        .find(in_directory)
+        .or_else(|| files().find(is_segment_file))
+        .or_else(|| files().find(has_data_extension))
 }
 
 /// Extracts Apache Kafka's version from the names of its jars: `kafka_2.13-4.3.1.jar` (which includes the

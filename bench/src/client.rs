@@ -29,7 +29,7 @@ const QUEUE_MESSAGES_MIN: u32 = 100_000;
 const LOG_LINES_MAX: usize = 100;
 /// Length of the prefix by which duplicate log lines are recognized. The rest of a line holds counts and
 /// durations.
-const LOG_LINE_IDENTITY_CHARS: usize = 72;
+const LOG_DEDUP_PREFIX_CHARS: usize = 72;
 
 /// Log lines printed so far. The lock is not on the hot path, because librdkafka logs only problems.
 static LOGGED_LINES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -81,9 +81,9 @@ impl ProducerContext for DeliveryContext {
 
 /// Prints a client log line to standard error. Duplicates are suppressed unless `always` is set.
 pub fn print_log(always: bool, line: &str) {
-    let identity = line.chars().take(LOG_LINE_IDENTITY_CHARS).collect();
+    let dedup_key = line.chars().take(LOG_DEDUP_PREFIX_CHARS).collect();
     let is_new =
-        LOGGED_LINES.lock().is_ok_and(|mut lines| lines.len() < LOG_LINES_MAX && lines.insert(identity));
+        LOGGED_LINES.lock().is_ok_and(|mut lines| lines.len() < LOG_LINES_MAX && lines.insert(dedup_key));
     if always || is_new {
         // If standard error cannot be written, there is nowhere else to report that.
         let _ = writeln!(std::io::stderr(), "{}", chronik_text::terminal::printable(line));

@@ -21,7 +21,7 @@ use crate::schedule::{LATE_SEND_GRACE_NS, Schedule, Window};
 /// Maximum time that the pacer sleeps before it checks whether the run was stopped.
 const PACER_SLEEP_MAX: Duration = Duration::from_millis(20);
 /// Time to wait before retrying when the client's queue is full.
-const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(1);
+const QUEUE_FULL_BACKOFF: Duration = Duration::from_millis(1);
 
 /// One client's sending side.
 pub struct MessageSender {
@@ -170,7 +170,7 @@ fn send_blocking(message_sender: &mut MessageSender, run: &Run, intended_ns: u64
     loop {
         match message_sender.send(intended_ns) {
             SendOutcome::Queued => return false,
-            SendOutcome::QueueFull if !run.is_stopped() => thread::sleep(QUEUE_FULL_PAUSE),
+            SendOutcome::QueueFull if !run.is_stopped() => thread::sleep(QUEUE_FULL_BACKOFF),
             SendOutcome::QueueFull | SendOutcome::Rejected => {
                 permits.release();
                 return true;

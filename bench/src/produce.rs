@@ -69,7 +69,7 @@ impl Client {
         match result {
             Ok(message) => {
                 self.recorder.complete(now_ns, intended_ns, message.payload().map_or(0, <[u8]>::len));
-                self.note_acknowledged(message.payload());
+                self.record_acknowledged(message.payload());
             }
             Err((error, _)) => {
                 self.recorder.fail(now_ns);
@@ -86,7 +86,7 @@ impl Client {
         }
     }
 
-    fn note_acknowledged(&mut self, value: Option<&[u8]>) {
+    fn record_acknowledged(&mut self, value: Option<&[u8]>) {
         if let Some(acknowledged) = &mut self.acknowledged
             && let Ok(header) = read_header(value.unwrap_or(&[]))
         {

@@ -148,10 +148,10 @@ pub fn age_ns(run: &Run, header: Option<Header>, timestamp_ms: i64, now_ns: u64)
 /// Returns the window and the recorder, starting both on first use.
 fn get_or_start_measurement<'a>(
     run: &Run,
-    measuring: &'a mut Option<(Window, Recorder)>,
+    window_and_recorder: &'a mut Option<(Window, Recorder)>,
     last_record_ns: &mut u64,
 ) -> &'a mut (Window, Recorder) {
-    measuring.get_or_insert_with(|| {
+    window_and_recorder.get_or_insert_with(|| {
         let window = run.begin();
         *last_record_ns = run.clock.now_ns();
         (window, run.recorder(Part::Main, window))

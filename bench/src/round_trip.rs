@@ -53,13 +53,13 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
     let mut clients = Vec::new();
     for id in 0..options.clients {
         let (failure_sender, failures) = mpsc::channel();
-        let note_failure = move |result: &DeliveryResult<'_>, _intended_ns| {
+        let on_delivery = move |result: &DeliveryResult<'_>, _intended_ns| {
             if let Err((error, _)) = result {
                 // The receiver is dropped when the client finishes.
                 let _ = failure_sender.send(error.to_string());
             }
         };
-        let producer = connected_producer(options, DeliveryContext::new(note_failure))?;
+        let producer = connected_producer(options, DeliveryContext::new(on_delivery))?;
         clients.push((
             id,
             failures,
@@ -142,7 +142,7 @@ impl Client {
             if let Err(error) = polled {
                 break Err(error);
             }
-            self.note_failures();
+            self.record_failures();
             self.recorder.advance(self.run.clock.now_ns());
             if !self.poll_has_ended() {
                 continue;
@@ -177,7 +177,7 @@ impl Client {
         self.release_task();
     }
 
-    fn note_failures(&mut self) {
+    fn record_failures(&mut self) {
         while let Ok(error) = self.failures.try_recv() {
             self.recorder.fail(self.run.clock.now_ns());
             self.errors.insert(error);

@@ -74,14 +74,18 @@ impl RecordSource {
             Client::Native => consumer_count.min(thread_count),
         };
         let source = |index| {
-            let lanes = connection_sets(index, thread_count, consumer_count, start_offsets.len());
+            let partition_consumers =
+                connection_sets(index, thread_count, consumer_count, start_offsets.len());
             let client = match options.client {
                 Client::Librdkafka => {
-                    SourceClient::Librdkafka(assigned_consumer(options, &lanes, start_offsets)?)
+                    SourceClient::Librdkafka(assigned_consumer(options, &partition_consumers, start_offsets)?)
                 }
-                Client::Native => {
-                    SourceClient::Native(Box::new(Fetcher::connect(options, clock, lanes, start_offsets)?))
-                }
+                Client::Native => SourceClient::Native(Box::new(Fetcher::connect(
+                    options,
+                    clock,
+                    partition_consumers,
+                    start_offsets,
+                )?)),
             };
             Ok(Self { clock, client })
         };

@@ -41,7 +41,7 @@ impl SequenceSet {
         if self.words.len() < other.words.len() {
             self.words.resize(other.words.len(), 0);
         }
-        self.words.iter_mut().zip(&other.words).for_each(|(mine, theirs)| *mine |= theirs);
+        self.words.iter_mut().zip(&other.words).for_each(|(own_word, other_word)| *own_word |= other_word);
         self.len += other.len - overlap_count;
         overlap_count
     }
@@ -110,8 +110,8 @@ impl Checker {
     /// Merges a checker that has read other partitions.
     pub fn merge(&mut self, other: Checker) {
         for (source, set) in other.seen {
-            let mine = self.seen.entry(source).or_default();
-            self.findings.duplicated += mine.union(&set);
+            let own_sequences = self.seen.entry(source).or_default();
+            self.findings.duplicated += own_sequences.union(&set);
         }
         self.findings.add(&other.findings);
     }
@@ -134,12 +134,12 @@ impl Checker {
             self.findings.duplicated += 1;
             return None;
         }
-        let last =
+        let highest_sequence =
             self.highest_sequences.entry((header.run, header.client, partition)).or_insert(header.sequence);
-        if header.sequence < *last {
+        if header.sequence < *highest_sequence {
             self.findings.out_of_order += 1;
         }
-        *last = header.sequence.max(*last);
+        *highest_sequence = header.sequence.max(*highest_sequence);
         Some(header)
     }
 
@@ -236,10 +236,10 @@ mod tests {
         let findings = one.finish_counting_gaps();
         let expected = Findings { checked: 7, damaged: 0, out_of_order: 0, duplicated: 1, lost: 195 };
         assert_eq!(findings, expected);
-        let mut mine = Checker::for_client(1, 7);
-        assert_eq!(mine.check_record(0, &value(6, 0)), None);
-        assert!(mine.check_record(0, &value(7, 0)).is_some());
-        assert_eq!(mine.finish_counting_gaps().checked, 1);
+        let mut client_checker = Checker::for_client(1, 7);
+        assert_eq!(client_checker.check_record(0, &value(6, 0)), None);
+        assert!(client_checker.check_record(0, &value(7, 0)).is_some());
+        assert_eq!(client_checker.finish_counting_gaps().checked, 1);
     }
 
     #[test]

@@ -29,13 +29,13 @@ impl Cli {
     ///
     /// # Errors
     /// If the command line is invalid. clap also returns `--help` and `--version` as errors.
-    pub fn read(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let mut words: Vec<OsString> = words.into_iter().collect();
-        let first = words.get(1).and_then(|word| word.to_str());
-        if first.is_some_and(|word| word.starts_with("--") && word != "--help" && word != "--version") {
-            words.insert(1, "start".into());
+    pub fn parse_with_default_command(args: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+        let mut args: Vec<OsString> = args.into_iter().collect();
+        let first = args.get(1).and_then(|arg| arg.to_str());
+        if first.is_some_and(|arg| arg.starts_with("--") && arg != "--help" && arg != "--version") {
+            args.insert(1, "start".into());
         }
-        Self::try_parse_from(words)
+        Self::try_parse_from(args)
     }
 }
 
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn start_is_the_default_command() {
-        let read = |line: &str| Cli::read(line.split_whitespace().map(OsString::from));
+        let read = |line: &str| Cli::parse_with_default_command(line.split_whitespace().map(OsString::from));
         let start = |line: &str| match read(line).unwrap().command {
             Some(Command::Start(args)) => args,
             other => panic!("{line}: {other:?}"),

@@ -106,14 +106,14 @@ fn main() {
     let mut client = TcpStream::connect(address).expect("a connection");
     client.set_nodelay(true).expect("a socket option");
     measure(&mut client, &cpu_ns, 2_000, 256, 1);
-    for (requests, bytes, window) in [
+    for (requests, bytes, in_flight) in [
         (100_000, 128, 1),
         (2_000_000, 256, 128),
         (100_000, 16 << 10, 1),
         (4_000, 1 << 20, 1),
         (100, 50 << 20, 1),
     ] {
-        measure(&mut client, &cpu_ns, requests, bytes, window);
+        measure(&mut client, &cpu_ns, requests, bytes, in_flight);
     }
     std::process::exit(0);
 }

@@ -7,7 +7,7 @@
 //! - A length is validated before any memory is allocated for it.
 //! - The buffer of a complete frame is exactly as large as the frame, so slices of the frame keep no other
 //!   memory alive.
-//! - A client that sends only a length prefix causes an allocation of at most [`FIRST_STEP_BYTES`], and that
+//! - A client that sends only a length prefix causes an allocation of at most [`INITIAL_CAPACITY_BYTES`], and that
 //!   memory is not written to. The buffer doubles only as bytes arrive.
 
 use std::mem::MaybeUninit;
@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 /// Default value of `socket.request.max.bytes`.
 pub const FRAME_BYTES_MAX: usize = 104_857_600;
 /// Maximum initial allocation for a frame, before its body has arrived.
-pub const FIRST_STEP_BYTES: usize = 1 << 20;
+pub const INITIAL_CAPACITY_BYTES: usize = 1 << 20;
 /// The rest of a frame is received directly into the frame's buffer if at least this many bytes are missing.
 /// With fewer bytes, it is cheaper to read several frames in one system call and copy them.
 pub const DIRECT_BYTES_MIN: usize = 16 << 10;
@@ -94,7 +94,7 @@ impl FrameReader {
         let length = i32::from_be_bytes(self.prefix);
         match usize::try_from(length) {
             Ok(bytes) if bytes > 0 && bytes <= self.max_bytes => {
-                let buffer = Vec::with_capacity(bytes.min(FIRST_STEP_BYTES));
+                let buffer = Vec::with_capacity(bytes.min(INITIAL_CAPACITY_BYTES));
                 self.partial = Some(PartialFrame { buffer, length: bytes });
                 Ok(true)
             }
@@ -141,7 +141,7 @@ impl FrameReader {
 
     /// Bytes allocated for the frame that is being received.
     #[must_use]
-    pub fn held_bytes(&self) -> usize {
+    pub fn allocated_bytes(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| partial.buffer.capacity())
     }
 
@@ -163,6 +163,9 @@ impl PartialFrame {
         self.buffer.reserve_exact(new_capacity - filled_bytes);
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::frame_reader::*;
 
 #[cfg(test)]
 mod tests {
@@ -208,7 +211,7 @@ mod tests {
             let mut reader = FrameReader::new(100);
             let error = reader.feed(&mut &length.to_be_bytes()[..]).unwrap_err();
             assert_eq!(error, FrameError { length, max_bytes: 100 });
-            assert_eq!(reader.held_bytes(), 0);
+            assert_eq!(reader.allocated_bytes(), 0);
         }
         assert!(FrameReader::new(100).feed(&mut &100i32.to_be_bytes()[..]).is_ok());
         // "GET / HTTP/1.1" read as a length is over a gigabyte.
@@ -219,19 +222,19 @@ mod tests {
     fn prefix_alone_allocates_little_and_buffer_grows_as_bytes_arrive() {
         let mut reader = FrameReader::new(FRAME_BYTES_MAX);
         reader.feed(&mut &i32::try_from(FRAME_BYTES_MAX).unwrap().to_be_bytes()[..]).unwrap();
-        assert!(reader.held_bytes() <= FIRST_STEP_BYTES);
+        assert!(reader.allocated_bytes() <= INITIAL_CAPACITY_BYTES);
         let chunk = vec![7; 64 << 10];
         let mut sent = 0;
-        while sent < 3 * FIRST_STEP_BYTES {
+        while sent < 3 * INITIAL_CAPACITY_BYTES {
             assert!(reader.feed(&mut &chunk[..]).unwrap().is_none());
             sent += chunk.len();
-            assert!(reader.held_bytes() <= (2 * sent).max(FIRST_STEP_BYTES));
+            assert!(reader.allocated_bytes() <= (2 * sent).max(INITIAL_CAPACITY_BYTES));
         }
     }
 
     #[test]
     fn a_large_frame_is_received_in_place_and_has_its_exact_size() {
-        let length = 3 * FIRST_STEP_BYTES + 123;
+        let length = 3 * INITIAL_CAPACITY_BYTES + 123;
         let mut reader = FrameReader::new(FRAME_BYTES_MAX);
         reader.feed(&mut &i32::try_from(length).unwrap().to_be_bytes()[..]).unwrap();
         let mut received = 0;

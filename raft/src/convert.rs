@@ -86,7 +86,7 @@ pub(crate) fn from_raft(entry: Entry, next_offset: KafkaOffset) -> LogEntry {
     let kind = kind_of(&entry).expect("entries are checked before raft sees them");
     let (base_offset, data) = match kind {
         EntryKind::Batch if is_overlapping_empty_batch(&entry.data, next_offset) => {
-            (next_offset, empty::beginning_at(&entry.data, next_offset))
+            (next_offset, empty::trim_below(&entry.data, next_offset))
         }
         EntryKind::Batch => (batch_base_offset(&entry.data), entry.data),
         _ => (next_offset, entry.data),

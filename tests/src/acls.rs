@@ -9,7 +9,7 @@ use crate::topics::str_bytes;
 use crate::wire::Connection;
 
 /// Broker configs that enable the authorizer and allow everyone to access resources that have no ACL.
-pub const OPEN_WITHOUT_ACLS: [(&str, &str); 2] = [
+pub const ALLOW_IF_NO_ACL_CONFIGS: [(&str, &str); 2] = [
     ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
     ("allow.everyone.if.no.acl.found", "true"),
 ];

@@ -36,9 +36,9 @@ pub enum Fault {
     /// A node's incoming peer traffic is blocked.
     BlockIncoming,
     /// Traffic between two nodes is blocked, but both can reach the third.
-    Split,
+    PartialPartition,
     /// Traffic between two nodes is delayed.
-    Slow,
+    Delay,
 }
 
 /// The order of faults. Each round has a kill, a pause and a network fault, whose kind changes from round to
@@ -55,10 +55,10 @@ const FAULT_ORDER: [Fault; 15] = [
     Fault::BlockIncoming,
     Fault::Kill,
     Fault::Pause,
-    Fault::Split,
+    Fault::PartialPartition,
     Fault::Kill,
     Fault::Pause,
-    Fault::Slow,
+    Fault::Delay,
 ];
 
 /// The record of one injected fault.
@@ -139,13 +139,13 @@ impl FaultInjector {
             Fault::Pause => cluster.pause(node),
             Fault::Isolate => cluster.network_faults().isolate(node, &others),
             Fault::BlockOutgoing => {
-                others.iter().for_each(|to| cluster.network_faults().cut_one_way(node, *to))
+                others.iter().for_each(|to| cluster.network_faults().block_one_way(node, *to))
             }
             Fault::BlockIncoming => {
-                others.iter().for_each(|from| cluster.network_faults().cut_one_way(*from, node))
+                others.iter().for_each(|from| cluster.network_faults().block_one_way(*from, node))
             }
-            Fault::Split => cluster.network_faults().cut_between(node, other),
-            Fault::Slow => {
+            Fault::PartialPartition => cluster.network_faults().block_between(node, other),
+            Fault::Delay => {
                 let delay = Duration::from_millis(self.rng.random_range(20..200));
                 cluster.network_faults().delay_between(node, other, delay);
             }

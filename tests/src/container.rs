@@ -71,20 +71,20 @@ impl Container {
         container
     }
 
-    /// Waits until `probe` returns true. Panics with the container's output if it exits or the time is up.
-    pub fn wait_until(&mut self, what: &str, mut probe: impl FnMut(&Self) -> bool) {
+    /// Waits until `condition` returns true. Panics with the container's output if it exits or the time is up.
+    pub fn wait_until(&mut self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
         let is_met = crate::process::poll_until(TIMEOUT, || {
             assert_eq!(self.runc.exit_status(), None, "waiting until {what}:\n{}", self.log());
-            probe(self)
+            condition(self)
         });
         assert!(is_met, "timed out waiting until {what}:\n{}", self.log());
     }
 
-    /// Returns a command that runs `words` in the container, as the container's user.
+    /// Returns a command that runs `arguments` in the container, as the container's user.
     #[must_use]
-    pub fn exec(&self, words: &[&str]) -> Command {
+    pub fn exec(&self, arguments: &[&str]) -> Command {
         let mut command = runc(&self.bundle);
-        command.args(["exec", &self.id]).args(words).stdin(Stdio::null());
+        command.args(["exec", &self.id]).args(arguments).stdin(Stdio::null());
         command
     }
 

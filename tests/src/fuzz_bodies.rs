@@ -32,7 +32,7 @@ use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex, ShardId, T
 use crate::{fuzz_security, fuzz_tiered};
 
 /// Decompression limits, kept low because fuzzers run on small machines.
-const CAPS: DecompressCaps = DecompressCaps { bytes_max: 1 << 20, ratio_max: 1 << 10 };
+const DECOMPRESS_LIMITS: DecompressCaps = DecompressCaps { bytes_max: 1 << 20, ratio_max: 1 << 10 };
 
 /// A target: its name and its body.
 pub type Target = (&'static str, fn(&[u8]));
@@ -84,7 +84,7 @@ pub fn request_structure(data: &[u8]) {
     let Some((head, body)) = data.split_at_checked(2) else { return };
     let Some(api) = ApiKey::from_key(i16::from(head[0])) else { return };
     let version = i16::from(head[1]);
-    if api.serves(version)
+    if api.supports_version(version)
         && let Ok(consumed_bytes) = check_request(api, version, body)
     {
         assert!(consumed_bytes <= body.len());
@@ -115,7 +115,7 @@ pub fn metadata_response(data: &[u8]) {
 fn split_version(data: &[u8], api: ApiKey) -> Option<(i16, &[u8])> {
     let (version, body) = data.split_first()?;
     let version = i16::from(*version);
-    api.serves(version).then_some((version, body))
+    api.supports_version(version).then_some((version, body))
 }
 
 /// Whatever a source sends, the converted batches are valid and continue the log.
@@ -147,7 +147,7 @@ pub fn produced_batch(data: &[u8]) {
         let Ok((info, batch_bytes)) = item else { break };
         assert_eq!(info.size_bytes, batch_bytes.len());
     }
-    let Ok(records) = Records::open(&bytes, &CAPS) else { return };
+    let Ok(records) = Records::open(&bytes, &DECOMPRESS_LIMITS) else { return };
     let count = records.iter().take_while(Result::is_ok).count();
     if let Ok(info) = accepted
         && info.compression() == Ok(Compression::None)
@@ -171,8 +171,8 @@ fn crc32c_of(bytes: &[u8]) -> u32 {
 pub fn decompression(data: &[u8]) {
     let Some((codec, input)) = data.split_first() else { return };
     let Some(codec) = Compression::from_code(codec % 5) else { return };
-    if let Ok(output) = decompress(codec, input, &CAPS) {
-        assert!(output.len() <= CAPS.bytes_max.max(input.len()));
+    if let Ok(output) = decompress(codec, input, &DECOMPRESS_LIMITS) {
+        assert!(output.len() <= DECOMPRESS_LIMITS.bytes_max.max(input.len()));
     }
 }
 
@@ -295,7 +295,7 @@ pub fn partition_files(data: &[u8]) {
     if let Some(job) = opened.log.read(KafkaOffset(0), checkpoint.next_offset, 1 << 16, true) {
         let _ = job.run(&disk);
     }
-    if let Some(job) = opened.log.find_time(0, KafkaOffset(0), checkpoint.next_offset) {
+    if let Some(job) = opened.log.offset_for_timestamp(0, KafkaOffset(0), checkpoint.next_offset) {
         let _ = job.run(&disk);
     }
 }

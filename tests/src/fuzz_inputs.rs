@@ -89,7 +89,7 @@ fn response_inputs(wanted: ApiKey) -> Vec<Vec<u8>> {
 fn empty_request_bodies() -> Vec<Vec<u8>> {
     let apis = (0..80).filter_map(ApiKey::from_key);
     apis.flat_map(|api| {
-        (0..12).filter(move |version| api.serves(*version)).map(move |version| (api, version))
+        (0..12).filter(move |version| api.supports_version(*version)).map(move |version| (api, version))
     })
     .map(|(api, version)| [&[api.key() as u8, version as u8][..], &[0; 24]].concat())
     .collect()
@@ -208,7 +208,7 @@ fn wal() -> Vec<u8> {
         ..WalConfig::new(Path::new("/"), wal_identity())
     };
     let slot = slot_path(&config.directory, 0);
-    let mut wal = ShardWal::open(&disk, config, &mut Recovered::nothing()).expect("an empty disk");
+    let mut wal = ShardWal::open(&disk, config, &mut Recovered::empty()).expect("an empty disk");
     wal.put_state(RaftGroupId(3), &GroupState::default());
     for index in 1..4 {
         wal.put_entry(RaftGroupId(3), RaftIndex(index - 1), &entry(index, EntryKind::Batch));
@@ -229,7 +229,7 @@ fn partition() -> Vec<u8> {
     let policy =
         RollPolicy { segment_bytes: 1 << 20, segment_ms: i64::MAX, jitter_ms: 0, is_compacted: false };
     let job = log.append(&entries, policy, 0, &mut |_| None).expect("there is something to write");
-    log.finished(job.run(&disk)).expect("a disk without faults");
+    log.on_job_done(job.run(&disk)).expect("a disk without faults");
     let mut input = Vec::new();
     for extension in ["raft", "sidx", "log"] {
         let path = PathBuf::from(format!("/data/t-0/{:020}.{extension}", 0));

@@ -4,10 +4,12 @@ use std::sync::LazyLock;
 
 use chronik_net::rt::transport::Tls;
 use chronik_security::client::ClientSecurity;
-use chronik_security::sasl::{ClientExchange, Credential, Exchange, Mechanism, Step, Verifiers, bearer};
+use chronik_security::sasl::{
+    ClientExchange, Credential, CredentialProvider, Exchange, Mechanism, Step, bearer,
+};
 use chronik_security::tls::{
-    self, Authority, ClientAuth, ClientSettings, Files, MappingRules, TlsSettings, TlsVersion, expires_at_s,
-    is_for_host, subject_name,
+    self, CertificateAuthority, ClientAuth, ClientSettings, Files, MappingRules, TlsSettings, TlsVersion,
+    expires_at_s, is_for_host, subject_name,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -19,15 +21,15 @@ const USER: &str = "alice";
 
 struct OneUser;
 
-impl Verifiers for OneUser {
+impl CredentialProvider for OneUser {
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         static STORED: LazyLock<Credential> =
-            LazyLock::new(|| Credential::of_password(Mechanism::ScramSha512, "secret", 4_096));
+            LazyLock::new(|| Credential::from_password(Mechanism::ScramSha512, "secret", 4_096));
         (user == USER && mechanism == Mechanism::ScramSha512).then(|| STORED.clone())
     }
 
-    fn bearer(&self) -> Option<&bearer::Keys> {
-        static KEYS: LazyLock<(bearer::Keys, tempfile::NamedTempFile)> = LazyLock::new(|| {
+    fn bearer(&self) -> Option<&bearer::TokenValidator> {
+        static KEYS: LazyLock<(bearer::TokenValidator, tempfile::NamedTempFile)> = LazyLock::new(|| {
             let file = tempfile::NamedTempFile::new().expect("a file");
             let set =
                 format!(r#"{{"keys":[{{"kty":"RSA","kid":"k","e":"AQAB","n":"{}w"}}]}}"#, "z".repeat(341));
@@ -39,7 +41,7 @@ impl Verifiers for OneUser {
                 subject_claim: "sub".into(),
                 clock_skew_s: 30,
             };
-            (bearer::Keys::start(settings, None).expect("a valid key set"), file)
+            (bearer::TokenValidator::start(settings, None).expect("a valid key set"), file)
         });
         Some(&KEYS.0)
     }
@@ -67,8 +69,8 @@ pub fn login(data: &[u8]) {
 fn tls_endpoints(is_tls13: bool) -> (Tls, Tls) {
     type Make = Box<dyn Fn(bool) -> (Tls, Tls) + Send + Sync>;
     static MAKE: LazyLock<Make> = LazyLock::new(|| {
-        let authority = Authority::new("tests", 30).expect("a CA");
-        let node = authority.node(&["a.example".to_owned()], 30).expect("a certificate");
+        let authority = CertificateAuthority::new("tests", 30).expect("a CA");
+        let node = authority.issue_node_certificate(&["a.example".to_owned()], 30).expect("a certificate");
         let pem_files = [node.certificate_pem, node.key_pem, authority.certificate_pem()].map(|pem| {
             let file = tempfile::NamedTempFile::new().expect("a file");
             std::fs::write(&file, pem).expect("the file can be written");
@@ -122,9 +124,9 @@ fn tls_endpoints_at_stage(stage: u8) -> (Tls, Tls) {
     let (mut client, mut server) = tls_endpoints(stage % 2 == 1);
     for _ in 0..stage / 2 % 3 {
         tls_receive(&mut server, client.unsent(), usize::MAX);
-        client.forget_unsent();
+        client.discard_unsent();
         tls_receive(&mut client, server.unsent(), usize::MAX);
-        server.forget_unsent();
+        server.discard_unsent();
     }
     assert!(server.is_open() || stage / 2 % 3 < 2, "a handshake must be complete after two round trips");
     (client, server)
@@ -161,8 +163,8 @@ pub fn inputs(target: &str) -> Option<Vec<Vec<u8>>> {
     Some(match target {
         "login" => (0u8..).zip(Mechanism::ALL).map(|(number, mechanism)| {
             let first = match mechanism {
-                Mechanism::OauthBearer => ClientExchange::bearer("eyJhbGciOiJSUzI1NiIsImtpZCI6ImsifQ.eyJzdWIiOiJhIn0.AAAA").first(),
-                _ => ClientExchange::new(mechanism, USER, "secret").first(),
+                Mechanism::OauthBearer => ClientExchange::bearer("eyJhbGciOiJSUzI1NiIsImtpZCI6ImsifQ.eyJzdWIiOiJhIn0.AAAA").initial_response(),
+                _ => ClientExchange::new(mechanism, USER, "secret").initial_response(),
             };
             let last: &[u8] = b"c=biws,r=abcdefghijklmnopqrstuvwxyz,p=AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
             [&[number], &first[..], &[MESSAGE_SEPARATOR], last].concat()
@@ -170,8 +172,8 @@ pub fn inputs(target: &str) -> Option<Vec<Vec<u8>>> {
         // The client's next handshake message, followed by an alert.
         "tls" => (0..6).map(|stage| [&[stage, 20], tls_endpoints_at_stage(stage).0.unsent(), &[21, 3, 3, 0, 2, 1, 0]].concat()).collect(),
         "certificate" => {
-            let authority = Authority::new("CA, of \"tests\"", 30).expect("a CA");
-            let issued = authority.node(&["a.example".to_owned(), "10.0.0.1".to_owned()], 30);
+            let authority = CertificateAuthority::new("CA, of \"tests\"", 30).expect("a CA");
+            let issued = authority.issue_node_certificate(&["a.example".to_owned(), "10.0.0.1".to_owned()], 30);
             let pem = issued.expect("a certificate").certificate_pem;
             vec![CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM").to_vec()]
         }

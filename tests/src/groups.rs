@@ -98,7 +98,9 @@ pub fn init_share_group(addresses: &[String], group: &str, topic: &str, partitio
         let request = ModernRequest::ShareGroupHeartbeat(request);
         nodes.iter_mut().any(|node| matches!(node.call_group_api(&request), ModernResponse::ShareGroupHeartbeat(response) if is_ok(response.clone())))
     };
-    let has_all_partitions = |row: &Partitions<Uuid>| (row.of, row.partitions.len()) == (id, partitions);
+    let has_all_partitions = |topic_partitions: &Partitions<Uuid>| {
+        (topic_partitions.of, topic_partitions.partitions.len()) == (id, partitions)
+    };
     eventually("the share group member is assigned its partitions", TIMEOUT, || {
         heartbeat(0, &|response| {
             response.assignment.is_some_and(|assignment| assignment.topics.iter().any(has_all_partitions))

@@ -47,15 +47,15 @@ fn port_range() -> (u16, u16) {
     }
 }
 
-/// Waits until `probe` returns true. Panics after `timeout`.
-pub fn eventually(what: &str, timeout: Duration, probe: impl FnMut() -> bool) {
-    assert!(poll_until(timeout, probe), "timed out after {timeout:?} waiting for this condition: {what}");
+/// Waits until `condition` returns true. Panics after `timeout`.
+pub fn eventually(what: &str, timeout: Duration, condition: impl FnMut() -> bool) {
+    assert!(poll_until(timeout, condition), "timed out after {timeout:?} waiting for this condition: {what}");
 }
 
-/// Waits until `probe` returns true. Returns false after `timeout`.
-pub fn poll_until(timeout: Duration, mut probe: impl FnMut() -> bool) -> bool {
+/// Waits until `condition` returns true. Returns false after `timeout`.
+pub fn poll_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
-    while !probe() {
+    while !condition() {
         if Instant::now() >= deadline {
             return false;
         }

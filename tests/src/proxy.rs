@@ -63,19 +63,19 @@ impl NetworkFaults {
     }
 
     /// Blocks frames from `from` to `to`. The opposite direction is unaffected.
-    pub fn cut_one_way(&self, from: i32, to: i32) {
+    pub fn block_one_way(&self, from: i32, to: i32) {
         self.set(from, to, NetworkFault { is_blocked: true, ..NetworkFault::default() });
     }
 
     /// Blocks frames between two nodes in both directions.
-    pub fn cut_between(&self, one: i32, other: i32) {
-        self.cut_one_way(one, other);
-        self.cut_one_way(other, one);
+    pub fn block_between(&self, one: i32, other: i32) {
+        self.block_one_way(one, other);
+        self.block_one_way(other, one);
     }
 
     /// Blocks frames between `node` and each of `others`.
     pub fn isolate(&self, node: i32, others: &[i32]) {
-        others.iter().filter(|other| **other != node).for_each(|other| self.cut_between(node, *other));
+        others.iter().filter(|other| **other != node).for_each(|other| self.block_between(node, *other));
     }
 
     /// Delays frames between two nodes in both directions.
@@ -115,13 +115,13 @@ struct Shared {
 impl Proxy {
     /// Starts a proxy for `node` that listens on port `listen_address` and forwards to the node's port `node_address`.
     #[must_use]
-    pub fn start(node: i32, front: u16, back: u16, network_faults: Arc<NetworkFaults>) -> Self {
+    pub fn start(node: i32, listen_port: u16, node_port: u16, network_faults: Arc<NetworkFaults>) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
         let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let shared = Arc::new(Shared {
             node,
-            listen_address: address(front),
-            node_address: address(back),
+            listen_address: address(listen_port),
+            node_address: address(node_port),
             network_faults,
             stopping: Arc::clone(&stopping),
             is_node_dead: AtomicBool::new(false),
@@ -169,9 +169,9 @@ impl Shared {
         listener.set_nonblocking(true).expect("a listener can be set not to block");
         while !self.is_stopping() && !self.is_node_dead.load(Ordering::SeqCst) {
             match listener.accept() {
-                Ok((front, _)) => {
+                Ok((peer_stream, _)) => {
                     let shared = Arc::clone(self);
-                    std::thread::spawn(move || shared.serve(front));
+                    std::thread::spawn(move || shared.serve(peer_stream));
                 }
                 Err(_) => std::thread::sleep(POLL_INTERVAL),
             }
@@ -191,31 +191,37 @@ impl Shared {
     }
 
     /// Serves one connection. Any failure closes both sides.
-    fn serve(self: &Arc<Self>, mut front: TcpStream) {
-        let Some((from, handshake)) = self.read_handshake(&mut front) else { return };
-        self.wait_while_cut(from);
-        let Ok(mut back) = TcpStream::connect(self.node_address) else {
+    fn serve(self: &Arc<Self>, mut peer_stream: TcpStream) {
+        let Some((from, handshake)) = self.read_handshake(&mut peer_stream) else { return };
+        self.wait_while_blocked(from);
+        let Ok(mut node_stream) = TcpStream::connect(self.node_address) else {
             self.mark_node_dead();
             return;
         };
-        let ready = back.set_nodelay(true).and(front.set_nodelay(true)).and(back.write_all(&handshake));
-        let (Ok(()), Ok(front_clone), Ok(back_clone)) = (ready, front.try_clone(), back.try_clone()) else {
+        let ready = node_stream
+            .set_nodelay(true)
+            .and(peer_stream.set_nodelay(true))
+            .and(node_stream.write_all(&handshake));
+        let (Ok(()), Ok(peer_stream_clone), Ok(node_stream_clone)) =
+            (ready, peer_stream.try_clone(), node_stream.try_clone())
+        else {
             return;
         };
         let shared = Arc::clone(self);
-        let responses = std::thread::spawn(move || shared.forward(from, &back_clone, &front_clone, true));
-        self.forward(from, &front, &back, false);
+        let responses =
+            std::thread::spawn(move || shared.forward(from, &node_stream_clone, &peer_stream_clone, true));
+        self.forward(from, &peer_stream, &node_stream, false);
         let _ = responses.join();
     }
 
     /// Reads the handshake. Returns the connecting node's id and the bytes read.
-    fn read_handshake(&self, front: &mut TcpStream) -> Option<(i32, Vec<u8>)> {
-        front.set_nonblocking(false).ok()?;
-        front.set_read_timeout(Some(POLL_INTERVAL)).ok()?;
+    fn read_handshake(&self, peer_stream: &mut TcpStream) -> Option<(i32, Vec<u8>)> {
+        peer_stream.set_nonblocking(false).ok()?;
+        peer_stream.set_read_timeout(Some(POLL_INTERVAL)).ok()?;
         let mut handshake = vec![0; HANDSHAKE_BYTES];
         let mut length = 0;
         while length < HANDSHAKE_BYTES {
-            match front.read(&mut handshake[length..]) {
+            match peer_stream.read(&mut handshake[length..]) {
                 Ok(0) => return None,
                 Ok(count) => length += count,
                 Err(error) if is_retriable(&error) && !self.is_stopping() => {}
@@ -231,7 +237,7 @@ impl Shared {
         Some((from, handshake))
     }
 
-    fn wait_while_cut(&self, from: i32) {
+    fn wait_while_blocked(&self, from: i32) {
         while self.network_faults.fault_between(from, self.node).is_blocked && !self.is_stopping() {
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -245,7 +251,7 @@ impl Shared {
             scope.spawn(|| {
                 for (due, chunk) in receiver {
                     std::thread::sleep(due.saturating_duration_since(Instant::now()));
-                    self.wait_while_cut(from);
+                    self.wait_while_blocked(from);
                     let mut output = output;
                     if output.write_all(&chunk).is_err() {
                         let _ = input.shutdown(Shutdown::Both);
@@ -273,7 +279,7 @@ impl Shared {
         }
         let mut buffer = vec![0; CHUNK_BYTES];
         while !self.is_stopping() {
-            self.wait_while_cut(from);
+            self.wait_while_blocked(from);
             match input.read(&mut buffer) {
                 Ok(0) => return,
                 Ok(count) => {
@@ -322,10 +328,10 @@ mod tests {
         });
     }
 
-    fn dial(front: u16, node: i32) -> TcpStream {
+    fn dial(listen_port: u16, node: i32) -> TcpStream {
         let deadline = Instant::now() + Duration::from_secs(10);
         let mut stream = loop {
-            match TcpStream::connect(("127.0.0.1", front)) {
+            match TcpStream::connect(("127.0.0.1", listen_port)) {
                 Ok(stream) => break stream,
                 Err(error) => assert!(Instant::now() < deadline, "the proxy does not listen: {error}"),
             }
@@ -341,14 +347,14 @@ mod tests {
     }
 
     #[test]
-    fn one_direction_is_cut_and_healed_and_nothing_is_lost() {
+    fn one_direction_is_blocked_and_healed_without_loss() {
         let (front, back) = (free_port(), free_port());
         echo(back);
         let network_faults = Arc::new(NetworkFaults::default());
         let _proxy = Proxy::start(2, front, back, Arc::clone(&network_faults));
         let (mut from_one, mut from_three) = (dial(front, 1), dial(front, 3));
         assert!(receives(&mut from_one, HANDSHAKE_BYTES) && receives(&mut from_three, HANDSHAKE_BYTES));
-        network_faults.cut_one_way(1, 2);
+        network_faults.block_one_way(1, 2);
         std::thread::sleep(POLL_INTERVAL * 50);
         from_one.write_all(b"held up").expect("the connection stays open");
         from_three.write_all(b"passes").expect("the connection stays open");

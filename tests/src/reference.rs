@@ -136,10 +136,10 @@ impl ReferenceKafka {
         let nodes = ports.iter().map(|(port, _)| Node { process: None, port: *port }).collect();
         let mut kafka = Self { nodes, directory, libraries, jvm_options, _lock: guard };
         for number in 1..=count {
-            let home = kafka.node_directory(number);
-            std::fs::create_dir_all(&home).expect("a node's directory can be created");
-            let properties = write_configs(&home, number, &ports, configs);
-            format_storage(&kafka.libraries, &home, &properties, &ports);
+            let node_dir = kafka.node_directory(number);
+            std::fs::create_dir_all(&node_dir).expect("a node's directory can be created");
+            let properties = write_configs(&node_dir, number, &ports, configs);
+            format_storage(&kafka.libraries, &node_dir, &properties, &ports);
         }
         (1..=count).for_each(|number| kafka.spawn(number));
         (1..=count).for_each(|number| kafka.wait_until_ready(number));
@@ -152,10 +152,11 @@ impl ReferenceKafka {
 
     /// Starts a stopped node. Nodes are numbered from 1.
     pub fn spawn(&mut self, number: usize) {
-        let home = self.node_directory(number);
-        let mut command = java(&self.libraries, &home);
-        command.args(self.jvm_options).arg("kafka.Kafka").arg(home.join("server.properties"));
-        let process = Process::start("kafka", &mut command, &home.join("kafka.log")).expect("java starts");
+        let node_dir = self.node_directory(number);
+        let mut command = java(&self.libraries, &node_dir);
+        command.args(self.jvm_options).arg("kafka.Kafka").arg(node_dir.join("server.properties"));
+        let process =
+            Process::start("kafka", &mut command, &node_dir.join("kafka.log")).expect("java starts");
         self.nodes[number - 1].process = Some(process);
     }
 

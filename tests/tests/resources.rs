@@ -208,7 +208,7 @@ fn deleting_part_of_the_records_frees_every_full_disk() {
     let Some(disks) = [260, 420, 900].map(LoopDisk::mount).into_iter().collect::<Option<Vec<_>>>() else {
         return;
     };
-    let options = cluster::Options::default().shards(&[1, 2, 1]).fixed_leaders();
+    let options = cluster::Options::default().shards(&[1, 2, 1]).without_leader_rebalance();
     let options =
         (1..).zip(&disks).fold(options, |options, (id, disk)| options.data_dir(id, &disk.path().join("d")));
     let mut cluster = Cluster::start_with("full-disks", options);

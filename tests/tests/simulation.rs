@@ -248,7 +248,7 @@ fn plan_for_pair(seed: u64, missing: (&str, &str)) -> RunPlan {
         has_tiered_storage: true,
         has_mirror_topics: true,
         dead_letters: true,
-        has_watching_consumers: true,
+        has_idle_consumers: true,
         ..mixed
     };
     match missing {
@@ -315,7 +315,7 @@ fn a_crash_at_every_write() {
         disk_faults: false,
         has_resharding: false,
         crash_at_steps: crash,
-        ..RunPlan::random(SCRIPT_SEED)
+        ..RunPlan::random(CRASH_TEST_SEED)
     };
     let full_run = run(&plan(Some((u64::MAX, None)))).unwrap();
     let steps = full_run.disk_steps;
@@ -349,7 +349,7 @@ fn a_crash_at_every_write() {
 }
 
 /// The seed of the scripted workload.
-const SCRIPT_SEED: u64 = 20_260_101;
+const CRASH_TEST_SEED: u64 = 20_260_101;
 
 /// Each planted bug must be detected. Otherwise the simulator would also miss similar real bugs.
 #[cfg(debug_assertions)]
@@ -447,7 +447,7 @@ fn planted_bugs_of_fetch_marks_are_found() {
     for (bug, nodes, first) in [(Bug::LeaderChangeNotMarked, 3, 0), (Bug::EarlyAckNotMarked, 1, 0)] {
         let caching = Some(Caching::Lossless);
         assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
-            has_watching_consumers: true,
+            has_idle_consumers: true,
             caching,
             ..RunPlan::mixed(seed, nodes)
         });

@@ -16,7 +16,8 @@ pub(crate) mod direct_write {
 
 pub(crate) mod disk {
     pub use crate::disk::{
-        RetryOnEmfile as Patient, WalDevice as TurnDevice, sync_dir_and_parent as settle_names,
+        RetryOnEmfile as Patient, WalDevice as TurnDevice, backing_file_of as origin_of,
+        is_out_of_descriptors as lacks_descriptor, sync_dir_and_parent as settle_names,
     };
 }
 
@@ -30,18 +31,23 @@ pub(crate) mod disk_uring {
 
 pub(crate) mod frame {
     pub use crate::frame::{
-        DirectBatchPayload as PlacedBatch, FIRST_WRITE_POSITION as FIRST_TURN,
-        WAL_WRITE_HEADER as TURN_HEADER, WalWriteHeader as TurnHeader, WalWriteInfo as TurnInfo,
-        padded_write_len as padded_turn_len,
+        BATCH_HEADER_BYTES as BATCH_HEADER, DirectBatchPayload as PlacedBatch,
+        FIRST_WRITE_POSITION as FIRST_TURN, FRAME_HEADER_BYTES as FRAME_HEADER,
+        SegmentHeaderError as HeaderFault, WAL_WRITE_HEADER_BYTES as TURN_HEADER,
+        WalWriteHeader as TurnHeader, WalWriteInfo as TurnInfo, padded_write_len as padded_turn_len,
     };
 }
 
 pub(crate) mod identity {
-    pub use crate::identity::reject_kafka_directory as refuse_kafka_directory;
+    pub use crate::identity::{
+        is_valid_wal_dir as is_storable, reject_kafka_directory as refuse_kafka_directory,
+    };
 }
 
 pub(crate) mod producer_state {
-    pub use crate::producer_state::MarkerRejection as MarkerRefusal;
+    pub use crate::producer_state::{
+        MarkerRejection as MarkerRefusal, NUM_BATCHES_TO_RETAIN as BATCHES_KEPT,
+    };
 }
 
 pub(crate) mod recovery {
@@ -53,34 +59,58 @@ pub(crate) mod reshard {
 }
 
 pub(crate) mod shard_wal {
-    pub use crate::shard_wal::{WalWrite as TurnWrite, perform_write_blocking as write_turn_blocking};
+    pub use crate::shard_wal::{
+        RecycleWork as Needs, ReleaseError as StillNeeded, WalWrite as TurnWrite,
+        perform_write_blocking as write_turn_blocking,
+    };
 }
 
 mod methods {
     use crate::batch::BatchInfo;
+    use crate::direct_write::BatchLocation;
     use crate::direct_write::DirectBatch;
     use crate::direct_write::DirectWriteRegion;
     use crate::direct_write::PendingDirectBatches;
     use crate::disk::Disk;
     use crate::disk::sim::SimDisk;
     use crate::entry::LogEntry;
+    use crate::entry::LogStart;
+    use crate::frame::FrameHeader;
+    use crate::frame::FrameInfo;
+    use crate::frame::FrameKind;
     use crate::frame::SegmentHeader;
+    use crate::frame::WalWriteHeader;
     use crate::partition::FileCache;
+    use crate::partition::FileDone;
     use crate::partition::FileJob;
     use crate::partition::FileStore;
     use crate::partition::FilesError;
     use crate::partition::PartitionIdentity;
     use crate::partition::PartitionLog;
+    use crate::partition::ProducerSnapshot;
     use crate::partition::RollPolicy;
     use crate::partition::Salvaged;
     use crate::producer_state::ProducerTable;
+    use crate::producer_state::ProducerView;
+    use crate::records::Marker;
+    use crate::recovery::Recovered;
     use crate::recovery::RecoveredGroup;
+    use crate::shard_wal::GroupProgress;
+    use crate::shard_wal::RecycleWork;
     use crate::shard_wal::ShardWal;
     use crate::shard_wal::WalError;
     use crate::shard_wal::WalWrite;
+    use crate::tiered::Checkpoint;
+    use crate::tiered::ObjectList;
+    use crate::types::KafkaOffset;
     use crate::types::RaftGroupId;
     use crate::types::RaftIndex;
+    use crate::types::Term;
+    use crate::types::WalSeq;
     use crate::types::WalWriteNumber;
+    use bytes::Bytes;
+    use std::collections::BTreeMap;
+    use std::ops::Range;
     use std::path::Path;
 
     #[doc(hidden)]
@@ -197,7 +227,7 @@ mod methods {
         }
 
         pub fn turn_refused(&mut self) {
-            self.on_write_rejected();
+            self.on_transient_write_error();
         }
 
         pub fn durable_turn(&self) -> WalWriteNumber {
@@ -257,6 +287,225 @@ mod methods {
     impl SimDisk {
         pub fn plant(&self, path: &Path, contents: Vec<u8>) {
             self.put_file(path, contents);
+        }
+    }
+
+    #[doc(hidden)]
+    impl BatchLocation {
+        pub fn middle(&self) -> Range<u64> {
+            self.aligned_range()
+        }
+
+        pub fn middle_of_batch(&self) -> Range<usize> {
+            self.aligned_range_in_batch()
+        }
+    }
+
+    #[doc(hidden)]
+    impl Checkpoint {
+        pub fn encode_before(&self, producers: &[u8]) -> Bytes {
+            self.encode_with_producer_state(producers)
+        }
+    }
+
+    #[doc(hidden)]
+    impl FilesError {
+        pub fn lacks_descriptor(&self) -> bool {
+            self.is_out_of_descriptors()
+        }
+    }
+
+    #[doc(hidden)]
+    impl FrameHeader {
+        pub fn verifies(&self, seed: u32, info: &FrameInfo, payload: &[u8]) -> bool {
+            self.is_valid(seed, info, payload)
+        }
+    }
+
+    #[doc(hidden)]
+    impl FrameInfo {
+        pub fn bare(kind: FrameKind, len: u32) -> Self {
+            Self::without_entry(kind, len)
+        }
+    }
+
+    #[doc(hidden)]
+    impl ObjectList {
+        pub fn replaces_cleared(&self) -> bool {
+            self.covers_cleared_offsets()
+        }
+    }
+
+    #[doc(hidden)]
+    impl PartitionLog {
+        pub fn bytes_around(&self, offset: KafkaOffset) -> (u64, u64) {
+            self.segment_and_later_bytes(offset)
+        }
+
+        pub fn is_closing_segment(&self) -> bool {
+            self.is_rolling_segment()
+        }
+
+        pub fn allocate_ahead(&mut self, bytes: u64) -> Option<FileJob> {
+            self.preallocate_blocks(bytes)
+        }
+
+        pub fn find_time(
+            &self,
+            timestamp: i64,
+            from: KafkaOffset,
+            up_to_exclusive: KafkaOffset,
+        ) -> Option<FileJob> {
+            self.offset_for_timestamp(timestamp, from, up_to_exclusive)
+        }
+
+        pub fn drop_point(&self, log_start: KafkaOffset) -> Option<LogStart> {
+            self.log_start_after_drop(log_start)
+        }
+
+        pub fn keep_snapshot(&mut self, snapshot: ProducerSnapshot) -> Option<FileJob> {
+            self.write_snapshot(snapshot)
+        }
+
+        pub fn may_keep_snapshot(&self, offset: KafkaOffset) -> bool {
+            self.can_write_snapshot(offset)
+        }
+
+        pub fn has_kept_snapshot(&self, offset: KafkaOffset) -> bool {
+            self.has_durable_snapshot(offset)
+        }
+
+        pub fn finished(&mut self, done: FileDone) -> Result<(), FilesError> {
+            self.on_job_done(done)
+        }
+    }
+
+    #[doc(hidden)]
+    impl ProducerTable {
+        pub fn knows_epoch(&self, producer_id: i64, epoch: i16) -> bool {
+            self.is_current_epoch(producer_id, epoch)
+        }
+
+        pub fn is_ahead(&self, info: &BatchInfo) -> bool {
+            self.has_sequence_gap(info)
+        }
+
+        pub fn apply_any(
+            &mut self,
+            info: &BatchInfo,
+            batch: &[u8],
+            index: RaftIndex,
+            wall_ms: i64,
+        ) -> Option<Marker> {
+            self.apply_batch_or_marker(info, batch, index, wall_ms)
+        }
+
+        pub fn forget_from(&mut self, end: KafkaOffset, start: KafkaOffset) {
+            self.truncate_from(end, start);
+        }
+
+        pub fn below(&self, offset: KafkaOffset) -> Self {
+            self.state_below(offset)
+        }
+
+        pub fn views(&self) -> impl Iterator<Item = ProducerView> {
+            self.active_producers()
+        }
+
+        pub fn last_batches(&self) -> BTreeMap<i64, KafkaOffset> {
+            self.last_batch_offsets()
+        }
+
+        pub fn oldest_batches(&self) -> BTreeMap<i64, KafkaOffset> {
+            self.oldest_retained_offsets()
+        }
+
+        pub fn after_aborted(&self, from: KafkaOffset, count: usize) -> Option<KafkaOffset> {
+            self.offset_after_nth_abort(from, count)
+        }
+
+        pub fn first_open(&self) -> Option<KafkaOffset> {
+            self.first_unstable_offset()
+        }
+
+        pub fn open_count(&self) -> usize {
+            self.open_transaction_count()
+        }
+
+        pub fn forget_aborted(&mut self, below: KafkaOffset) {
+            self.remove_aborted_below(below);
+        }
+
+        pub fn begin_at(&mut self, start: KafkaOffset) {
+            self.advance_log_start(start);
+        }
+
+        pub fn end_compacted(&mut self, below: KafkaOffset) {
+            self.end_compacted_transactions(below);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Recovered {
+        pub fn nothing() -> Self {
+            Self::empty()
+        }
+    }
+
+    #[doc(hidden)]
+    impl ShardWal {
+        pub fn cached_to(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
+            self.last_cached_index(group, term)
+        }
+
+        pub fn can_wait(&self) -> bool {
+            self.can_delay_write()
+        }
+
+        pub fn written_to_files(&mut self, group: RaftGroupId, index: RaftIndex) -> u64 {
+            self.on_written_to_files(group, index)
+        }
+
+        pub fn kept_bytes(&self) -> u64 {
+            self.retained_bytes_max()
+        }
+
+        pub fn oldest_needs(
+            &self,
+            progress: &dyn Fn(RaftGroupId) -> GroupProgress,
+            limit: usize,
+        ) -> RecycleWork {
+            self.pending_recycle_work(progress, limit)
+        }
+
+        pub fn pin(&mut self, is_suspended: bool) {
+            self.set_release_suspended(is_suspended);
+        }
+
+        pub fn is_pinned(&self) -> bool {
+            self.is_release_suspended()
+        }
+
+        pub fn is_ready_for(&mut self, bytes: usize) -> bool {
+            self.request_space_for(bytes)
+        }
+
+        pub fn is_quiet(&self) -> bool {
+            self.has_low_write_rate()
+        }
+    }
+
+    #[doc(hidden)]
+    impl SimDisk {
+        pub fn revive(&self) {
+            self.restart_process();
+        }
+    }
+
+    #[doc(hidden)]
+    impl WalWriteHeader {
+        pub fn claimed_sequence(block: &[u8]) -> Option<WalSeq> {
+            Self::unverified_sequence(block)
         }
     }
 }

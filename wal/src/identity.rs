@@ -22,7 +22,7 @@ use std::fmt::Write as _;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-pub use chronik_wal_format::layout::{is_storable, shard_of};
+pub use chronik_wal_format::layout::{is_valid_wal_dir, shard_of};
 
 use crate::disk::{Disk, create_dirs_durably, read_file, replace_file, sync_parent};
 use crate::frame::WalIdentity;
@@ -297,7 +297,7 @@ impl Identity {
             _ => return Err(corrupt("wal.switch is neither 0 nor 1")),
         };
         let wal_dir = fields.get("wal.dir").map(PathBuf::from);
-        if wal_dir.as_ref().is_some_and(|path| !is_storable(path)) {
+        if wal_dir.as_ref().is_some_and(|path| !is_valid_wal_dir(path)) {
             return Err(corrupt("wal.dir is not an absolute path"));
         }
         if node < 0 || shards == 0 || shards > SHARDS_MAX || cluster_id.len() > CLUSTER_ID_LEN_MAX {
@@ -374,7 +374,7 @@ mod tests {
         assert_eq!(found, identity);
         assert_eq!(found.wal_root(Path::new(DATA_DIR)), Path::new("/fast disk/a=b"));
         assert_eq!(sample().wal_root(Path::new(DATA_DIR)), Path::new(DATA_DIR));
-        assert!(!is_storable(Path::new("relative")) && !is_storable(Path::new("/two\nlines")));
+        assert!(!is_valid_wal_dir(Path::new("relative")) && !is_valid_wal_dir(Path::new("/two\nlines")));
     }
 
     #[test]

@@ -189,7 +189,7 @@ fn write_new_wals(
         // Several WALs may be merged into one, which then exceeds its size limit until its shard has recycled
         // segments.
         config.wal_max_bytes = u64::MAX / 4;
-        let wal = ShardWal::open(disk, config, &mut Recovered::nothing())?;
+        let wal = ShardWal::open(disk, config, &mut Recovered::empty())?;
         writers.push((wal, Vec::new()));
     }
     for shard in 0..identity.shards {

@@ -15,8 +15,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
-use chronik_security::client::{ClientLogin, ClientSecurity, PropertiesError, property};
-use chronik_security::tls::client_of;
+use chronik_security::client::{ClientSecurity, PropertiesError, SaslCredentials, property};
+use chronik_security::tls::client_config_from_security;
 use chronik_text::file::{self, Latin1};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
@@ -33,7 +33,7 @@ const NO_TLS_HINT: &str = "this build of librdkafka has no TLS support: use --cl
 #[derive(Clone, Default)]
 pub struct Access {
     tls: Option<Arc<ClientConfig>>,
-    credentials: Option<ClientLogin>,
+    credentials: Option<SaslCredentials>,
     /// Configuration properties for librdkafka, under librdkafka's names.
     properties: Vec<(String, String)>,
     handshake_counters: Arc<HandshakeCounters>,
@@ -60,7 +60,7 @@ impl Access {
             bail!("-X {}: the native client supports only security.protocol, sasl.* and ssl.*", other.key);
         }
         let tls = match security.protocol.has_tls() {
-            true => Some(client_of(&security).context("cannot set up TLS")?),
+            true => Some(client_config_from_security(&security).context("cannot set up TLS")?),
             false => None,
         };
         let allows_resumption = options.mode != Mode::Handshakes || options.resume_sessions;
@@ -96,7 +96,7 @@ impl Access {
     }
 
     /// Returns the SASL credentials, if any.
-    pub fn credentials(&self) -> Option<&ClientLogin> {
+    pub fn credentials(&self) -> Option<&SaslCredentials> {
         self.credentials.as_ref()
     }
 
@@ -165,19 +165,19 @@ fn librdkafka_properties(
     let mut properties: Vec<_> = other_properties.into_iter().map(|other| (other.key, other.value)).collect();
     let sasl_properties = match &security.login {
         None => return Ok(properties),
-        Some(ClientLogin::Password { mechanism, user, password }) if mechanism == "PLAIN" => [
+        Some(SaslCredentials::Password { mechanism, user, password }) if mechanism == "PLAIN" => [
             ("security.protocol", security.protocol.name()),
             ("sasl.mechanism", mechanism),
             ("sasl.username", user),
             ("sasl.password", password),
         ],
-        Some(ClientLogin::Password { mechanism, .. }) => {
+        Some(SaslCredentials::Password { mechanism, .. }) => {
             bail!("sasl.mechanism={mechanism} needs the TLS library, and {NO_TLS_HINT}")
         }
-        Some(ClientLogin::Delegated { .. }) => {
+        Some(SaslCredentials::Delegated { .. }) => {
             bail!("a delegation token needs the TLS library, and {NO_TLS_HINT}")
         }
-        Some(ClientLogin::Bearer { .. }) => {
+        Some(SaslCredentials::Bearer { .. }) => {
             bail!("sasl.mechanism=OAUTHBEARER needs the TLS library, and {NO_TLS_HINT}")
         }
     };

@@ -46,7 +46,7 @@ impl Property {
     /// native client.
     pub fn is_security_setting(&self) -> bool {
         let key = self.key.as_str();
-        ["sasl.", "ssl.", "security.protocol"].iter().any(|family| key.starts_with(family))
+        ["sasl.", "ssl.", "security.protocol"].iter().any(|prefix| key.starts_with(prefix))
             || key == "enable.ssl.certificate.verification"
     }
 }

@@ -26,7 +26,7 @@ fn rejection(line: &str) -> String {
 fn native_client_takes_credentials_from_the_flags() {
     let access = access(&format!("--client native {SCRAM}")).unwrap();
     assert!(access.is_secured() && access.tls().is_none() && access.properties().is_empty());
-    let Some(ClientLogin::Password { mechanism, user, password }) = access.credentials() else {
+    let Some(SaslCredentials::Password { mechanism, user, password }) = access.credentials() else {
         panic!("no credentials were configured")
     };
     assert_eq!((&**mechanism, &**user, &**password), ("SCRAM-SHA-512", "alice", "pencil"));
@@ -72,15 +72,15 @@ fn unknown_settings_are_rejected_by_name() {
 
 #[test]
 fn flags_override_the_file_and_file_errors_name_the_line() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("client.properties");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("client.properties");
     let file = format!("--client native --command-config {}", path.display());
     let text = "bootstrap.servers=a:1,b:2\nsecurity.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n\
                 sasl.username=alice\nsasl.password=old\\";
     std::fs::write(&path, text).unwrap();
     assert_eq!(bootstrap_servers(&path).unwrap().as_deref(), Some("a:1,b:2"));
     let found = access(&format!("{file} -X sasl.password=pen\\cil:1")).unwrap();
-    let Some(ClientLogin::Password { user, password, .. }) = found.credentials() else {
+    let Some(SaslCredentials::Password { user, password, .. }) = found.credentials() else {
         panic!("no credentials were configured")
     };
     assert_eq!((&**user, &**password), ("alice", "pen\\cil:1"));

@@ -31,7 +31,7 @@ const TOPIC_RESOURCE: i8 = 2;
 /// its source.
 const CONFIG_BYTES_MIN: usize = 5;
 /// Minimum size of one topic's entry in a response: the length of its name and an error code.
-const RESPONSE_BYTES_MIN: usize = 4;
+const TOPIC_RESULT_BYTES_MIN: usize = 4;
 
 /// One task's connection.
 pub struct Admin {
@@ -230,7 +230,7 @@ fn decode_describe_configs(mut response: FrameReader) -> Result<DescribedConfigs
     let decoded = response.read(|reader| {
         let _throttle_time_ms = reader.i32()?;
         let (mut error, mut configs) = (ErrorCode::None, DescribedConfigs::new());
-        for _ in 0..reader.array_length(RESPONSE_BYTES_MIN)? {
+        for _ in 0..reader.array_length(TOPIC_RESULT_BYTES_MIN)? {
             error = ErrorCode::from_wire(reader.i16()?);
             let (_message, _resource_type, _topic) =
                 (reader.nullable_string()?, reader.i8()?, reader.string()?);
@@ -273,7 +273,7 @@ fn decode_response(
     response.read(|reader| {
         let _throttle_time_ms = reader.i32()?;
         let mut found = (None, None);
-        for _ in 0..reader.array_length(RESPONSE_BYTES_MIN)? {
+        for _ in 0..reader.array_length(TOPIC_RESULT_BYTES_MIN)? {
             let name = reader.string()?;
             let error = ErrorCode::from_wire(reader.i16()?);
             let message = if has_message { reader.nullable_string()? } else { None };

@@ -35,7 +35,7 @@ const RESPONSE_GRACE_NS: u64 = 1_000 * NANOS_PER_MILLISECOND;
 /// Poller token of the metadata connection. The token of a channel is its index.
 const METADATA_TOKEN: u64 = u64::MAX;
 /// Poller token for the sockets of another `Cluster`. That `Cluster` handles their events itself.
-const OTHER_CLUSTER_TOKEN: u64 = u64::MAX - 1;
+const NESTED_POLLER_TOKEN: u64 = u64::MAX - 1;
 
 /// One thread's view of the brokers. `T` is the caller's context for each request.
 pub struct Cluster<T> {
@@ -175,7 +175,7 @@ impl<T> Cluster<T> {
                         channel.mark_ready();
                     }
                 }
-                OTHER_CLUSTER_TOKEN => {}
+                NESTED_POLLER_TOKEN => {}
                 index => {
                     self.channels[index as usize].mark_ready();
                     self.ready_channels.push_back(index as usize);
@@ -187,7 +187,7 @@ impl<T> Cluster<T> {
 
     /// Makes [`Cluster::wait`] also return when a socket of `other` is ready.
     pub fn watch_cluster<U>(&self, other: &Cluster<U>) -> Result<()> {
-        self.poller.watch_poller(&other.poller, OTHER_CLUSTER_TOKEN).context("cannot watch an epoll instance")
+        self.poller.watch_poller(&other.poller, NESTED_POLLER_TOKEN).context("cannot watch an epoll instance")
     }
 
     /// Performs the background work of one loop iteration: metadata lookups, new connections and timeouts.

@@ -232,10 +232,13 @@ mod tests {
                 .map(|index| connection_sets(index, thread_count, consumer_count, partition_count))
                 .collect();
             for partition in 0..partition_count {
-                let readers: Vec<usize> = threads.iter().filter_map(|lanes| lanes[partition]).collect();
+                let readers: Vec<usize> =
+                    threads.iter().filter_map(|partition_consumers| partition_consumers[partition]).collect();
                 assert_eq!(readers, [partition % consumer_count]);
             }
-            assert!(threads.iter().all(|lanes| lanes.iter().any(Option::is_some)));
+            assert!(
+                threads.iter().all(|partition_consumers| partition_consumers.iter().any(Option::is_some))
+            );
         }
     }
 }

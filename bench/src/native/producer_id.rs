@@ -56,9 +56,9 @@ pub fn request_producer_id<T: Default>(cluster: &mut Cluster<T>, run: &Run) -> R
             bail!("cannot obtain a producer id, which --validate needs: {reason}");
         }
         cluster.step(now_ns)?;
-        let connected_channel =
+        let leader_channel =
             (0..cluster.partition_count()).find_map(|partition| cluster.leader_channel(partition));
-        let lost = match connected_channel {
+        let lost = match leader_channel {
             Some(channel) if !is_requested => {
                 is_requested = true;
                 let api = (ApiKey::InitProducerId, INIT_PRODUCER_ID_VERSION);

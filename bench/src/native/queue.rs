@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use chronik_wal::batch::{BatchError, sequence_plus};
+use chronik_wal::batch::{BatchError, increment_sequence};
 
 use super::batch::{Batch, OpenBatch, PendingMessage};
 use super::producer_id::ProducerId;
@@ -99,7 +99,7 @@ impl Queue {
 
     /// Advances the sequence number after the broker has stored a batch.
     pub fn advance_sequence(&mut self, record_count: i32) {
-        self.next_producer_sequence = sequence_plus(self.next_producer_sequence, record_count);
+        self.next_producer_sequence = increment_sequence(self.next_producer_sequence, record_count);
     }
 
     /// Stops assigning sequence numbers. Called when the broker rejects a batch or its outcome is unknown,

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 use bytes::BytesMut;
 use chronik_net::codec::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use chronik_net::codec::{ApiKey, ErrorCode, FrameReader, RequestHeader, ResponseFrame, StrBytes, WireError};
-use chronik_security::client::ClientLogin;
+use chronik_security::client::SaslCredentials;
 use chronik_security::sasl::ClientExchange;
 
 const HANDSHAKE_VERSION: i16 = 1;
@@ -23,7 +23,7 @@ pub struct SaslAuthenticator {
 
 impl SaslAuthenticator {
     /// Creates an exchange that has not sent anything yet.
-    pub fn new(credentials: &ClientLogin) -> io::Result<Self> {
+    pub fn new(credentials: &SaslCredentials) -> io::Result<Self> {
         let exchange = credentials.exchange().map_err(authentication_error)?;
         let client_id = Some(StrBytes::from_static_str("chronik-bench"));
         let (api, api_version) = (ApiKey::SaslHandshake, HANDSHAKE_VERSION);
@@ -64,7 +64,7 @@ impl SaslAuthenticator {
                 }
                 self.header.api = ApiKey::SaslAuthenticate;
                 self.header.api_version = AUTHENTICATE_VERSION;
-                Some(self.exchange.first())
+                Some(self.exchange.initial_response())
             }
             _ => {
                 let (error, token) = decode_authenticate(&mut response).map_err(malformed)?;
@@ -120,7 +120,7 @@ mod tests {
 
     fn plain_authenticator() -> SaslAuthenticator {
         let (user, password) = ("alice".to_owned(), "pencil".to_owned());
-        SaslAuthenticator::new(&ClientLogin::Password { mechanism: "PLAIN".to_owned(), user, password })
+        SaslAuthenticator::new(&SaslCredentials::Password { mechanism: "PLAIN".to_owned(), user, password })
             .unwrap()
     }
 

@@ -42,7 +42,7 @@ pub struct Tls {
     is_peer_closed: bool,
 }
 
-/// Outgoing ciphertext. The bytes between `start` and `send_close_notify` are unsent.
+/// Outgoing ciphertext. The bytes between `start` and `end` are unsent.
 #[derive(Default)]
 struct Ciphertext {
     buffer: Vec<u8>,
@@ -120,9 +120,9 @@ impl Tls {
 
     /// Processes all complete records received so far. Plaintext goes to `buffer`, and any overflow to `plaintext_overflow`.
     fn decrypt(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let (mut used, mut written) = (0, 0);
+        let (mut consumed_bytes, mut written) = (0, 0);
         loop {
-            let input = &mut self.receive_buffer[used..self.received_bytes];
+            let input = &mut self.receive_buffer[consumed_bytes..self.received_bytes];
             let UnbufferedStatus { mut discard, state } = self.engine.process_tls_records(input);
             let is_waiting = match state.map_err(to_io_error)? {
                 ConnectionState::ReadTraffic(mut traffic) => {
@@ -155,13 +155,13 @@ impl Tls {
                 | ConnectionState::Closed => true,
                 _ => return Err(unexpected_state_error()),
             };
-            used += discard;
+            consumed_bytes += discard;
             if is_waiting {
                 break;
             }
         }
-        self.receive_buffer.copy_within(used..self.received_bytes, 0);
-        self.received_bytes -= used;
+        self.receive_buffer.copy_within(consumed_bytes..self.received_bytes, 0);
+        self.received_bytes -= consumed_bytes;
         if !self.is_handshake_complete && !self.engine.is_handshaking() {
             self.is_handshake_complete = true;
             self.handshake_counters.record_handshake(&self.engine);
@@ -233,7 +233,7 @@ fn coalesce_slices(queue: &mut OutQueue, coalesced: &mut Vec<u8>) {
     }
 }
 
-/// Encrypts `payload` and appends it to `ciphertext`. `receive_buffer` holds no complete record, so this call decrypts
+/// Encrypts `payload` and appends it to `ciphertext`. `received` holds no complete record, so this call decrypts
 /// nothing.
 fn encrypt_payload(
     engine: &mut UnbufferedClientConnection,

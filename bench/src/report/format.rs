@@ -18,15 +18,15 @@ pub fn format_significant(number: f64) -> String {
     if !number.is_finite() {
         return "–".to_owned();
     }
-    let size = number.abs();
-    if size >= 99.95 {
+    let magnitude = number.abs();
+    if magnitude >= 99.95 {
         let sign = if number < 0.0 { "-" } else { "" };
-        return format!("{sign}{}", format_thousands(size.round() as u64));
+        return format!("{sign}{}", format_thousands(magnitude.round() as u64));
     }
-    let decimals = match size {
+    let decimals = match magnitude {
         0.0 => 0,
-        _ if size >= 9.995 => 1,
-        _ if size >= 0.9995 => 2,
+        _ if magnitude >= 9.995 => 1,
+        _ if magnitude >= 0.9995 => 2,
         _ => 3,
     };
     format!("{number:.decimals$}")

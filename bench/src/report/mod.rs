@@ -275,14 +275,14 @@ impl Report {
 
 /// Returns all intervals from the start of the warm-up to the end of the run. Intervals without completions
 /// are included, so that stalls are visible.
-fn time_line(samples: &BTreeMap<i64, Sample>, extent: RunTimeRange) -> Vec<Interval> {
-    if samples.is_empty() && extent.elapsed_ns() == 0 {
+fn time_line(samples: &BTreeMap<i64, Sample>, time_range: RunTimeRange) -> Vec<Interval> {
+    if samples.is_empty() && time_range.elapsed_ns() == 0 {
         return Vec::new();
     }
-    let numbers = extent.interval_indexes();
+    let numbers = time_range.interval_indexes();
     let first = samples.keys().next().map_or(numbers.start, |first| numbers.start.min(*first));
     let end = samples.keys().next_back().map_or(numbers.end, |last| numbers.end.max(*last + 1));
-    (first..end).map(|number| interval(extent.span(number), samples.get(&number))).collect()
+    (first..end).map(|number| interval(time_range.span(number), samples.get(&number))).collect()
 }
 
 fn interval(span: IntervalSpan, sample: Option<&Sample>) -> Interval {
@@ -316,7 +316,7 @@ mod tests {
         )
     }
 
-    fn extent(warmup_ms: u64, end_ms: i64) -> RunTimeRange {
+    fn run_time_range(warmup_ms: u64, end_ms: i64) -> RunTimeRange {
         RunTimeRange {
             warmup_ns: warmup_ms * 1_000_000,
             end_ns: end_ms * 1_000_000,
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn a_stall_shows_in_the_time_line() {
         let samples = BTreeMap::from([sample(0, 100), sample(2, 100)]);
-        let found = time_line(&samples, extent(0, 4_000));
+        let found = time_line(&samples, run_time_range(0, 4_000));
         assert_eq!(starts_and_rates(&found), [(0.0, 100.0), (1.0, 0.0), (2.0, 100.0), (3.0, 0.0)]);
         assert_eq!(found[0].p50_ms.map(f64::round), Some(2.0));
         assert_eq!((found[1].p50_ms, found[1].p99_ms), (None, None));
@@ -340,7 +340,7 @@ mod tests {
     #[test]
     fn short_intervals_at_the_ends_have_their_true_rates() {
         let samples = BTreeMap::from([sample(-1, 50), sample(0, 100), sample(1, 25)]);
-        let found = time_line(&samples, extent(500, 1_250));
+        let found = time_line(&samples, run_time_range(500, 1_250));
         assert_eq!(starts_and_rates(&found), [(-0.5, 100.0), (0.0, 100.0), (1.0, 100.0)]);
         assert_eq!(found[2].seconds, 0.25);
     }
@@ -348,7 +348,7 @@ mod tests {
     #[test]
     fn a_run_that_ended_in_its_warm_up_has_no_later_interval() {
         let samples = BTreeMap::from([sample(-3, 50), sample(-2, 100)]);
-        let found = time_line(&samples, extent(2_500, -1_500));
+        let found = time_line(&samples, run_time_range(2_500, -1_500));
         assert_eq!(starts_and_rates(&found), [(-2.5, 100.0), (-2.0, 200.0)]);
         assert_eq!(found[1].seconds, 0.5);
     }
@@ -356,14 +356,14 @@ mod tests {
     #[test]
     fn failures_after_the_last_message_are_kept() {
         let samples = BTreeMap::from([sample(0, 1), sample(5, 0)]);
-        let found = time_line(&samples, extent(0, 500));
+        let found = time_line(&samples, run_time_range(0, 500));
         assert_eq!(found.len(), 6);
         assert!(found.iter().all(|at| at.seconds > 0.0 && at.messages_per_second.is_finite()));
     }
 
     #[test]
     fn empty_run_has_no_time_line() {
-        assert!(time_line(&BTreeMap::new(), extent(5_000, 0)).is_empty());
+        assert!(time_line(&BTreeMap::new(), run_time_range(5_000, 0)).is_empty());
     }
 
     #[test]

@@ -83,8 +83,8 @@ pub struct Plot {
 }
 
 impl Plot {
-    /// Renders the plot with its title and legend. Shows the text `nothing` instead if there are no points.
-    pub fn figure(&self, nothing: &str) -> Markup {
+    /// Renders the plot with its title and legend. Shows the text `empty_message` instead if there are no points.
+    pub fn figure(&self, empty_message: &str) -> Markup {
         html! {
             figure.card data-chart=(self.id) data-points=(self.points.len()) {
                 figcaption {
@@ -92,7 +92,7 @@ impl Plot {
                     @if !self.points.is_empty() { (self.legend()) }
                 }
                 @if self.points.is_empty() {
-                    p.nothing { (nothing) }
+                    p.nothing { (empty_message) }
                 } @else {
                     div.plot {
                         (self.render_svg())

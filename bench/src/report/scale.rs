@@ -103,9 +103,9 @@ fn round_to_decimal(number: f64) -> f64 {
 /// Returns the ticks of a time axis: at most ten, except for very long runs.
 pub fn time_ticks(first: f64, last: f64) -> Vec<f64> {
     let min_step = (last - first) / 10.0;
-    let days = 86_400.0;
+    let seconds_per_day = 86_400.0;
     let step = TIME_STEPS_SECONDS.into_iter().find(|step| *step >= min_step);
-    let step = step.unwrap_or_else(|| (min_step / days).ceil() * days);
+    let step = step.unwrap_or_else(|| (min_step / seconds_per_day).ceil() * seconds_per_day);
     let from = (first / step - 1e-9).ceil() as i64;
     let to = (last / step + 1e-9).floor() as i64;
     (from..=to).map(|number| number as f64 * step).collect()
@@ -114,11 +114,11 @@ pub fn time_ticks(first: f64, last: f64) -> Vec<f64> {
 /// Formats an instant of a run that is `length_seconds` long.
 pub fn time_label(seconds: f64, length_seconds: f64) -> String {
     let sign = if seconds < 0.0 { "−" } else { "" };
-    let size = seconds.abs();
-    let whole = size.round() as u64;
+    let magnitude_seconds = seconds.abs();
+    let whole = magnitude_seconds.round() as u64;
     match length_seconds {
         length if length <= SECONDS_SHOWN_MAX => {
-            format!("{sign}{}", format_trimmed((size * 10.0).round() / 10.0))
+            format!("{sign}{}", format_trimmed((magnitude_seconds * 10.0).round() / 10.0))
         }
         length if length <= MINUTES_SHOWN_MAX => format!("{sign}{}:{:02}", whole / 60, whole % 60),
         _ => format!("{sign}{}:{:02}", whole / 3600, whole / 60 % 60),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_from_zero_are_round_and_reach_the_greatest() {
+    fn ticks_from_zero_are_round_and_reach_the_maximum() {
         assert_eq!(ticks_from_zero(10.0), [0.0, 2.0, 4.0, 6.0, 8.0, 10.0]);
         assert_eq!(ticks_from_zero(199_482.0), [0.0, 50_000.0, 100_000.0, 150_000.0, 200_000.0]);
         assert_eq!(ticks_from_zero(0.0), ticks_from_zero(1.0));

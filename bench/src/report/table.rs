@@ -59,9 +59,10 @@ pub fn render(report: &Report) -> String {
 /// Renders one line per run of a scenario.
 pub fn overview(runs: &[NamedReport]) -> String {
     let width = runs.iter().map(|run| run.name.chars().count()).max().unwrap_or(0).max(4);
-    let head = ["per second", "MB/s", "p50 ms", "p99 ms", "p99.9 ms", "failed", "broker µs", "verdict"];
+    let column_headers =
+        ["per second", "MB/s", "p50 ms", "p99 ms", "p99.9 ms", "failed", "broker µs", "verdict"];
     let mut text = format!("{:<width$}", "run");
-    head.iter().for_each(|name| text.push_str(&format!("  {name:>10}")));
+    column_headers.iter().for_each(|name| text.push_str(&format!("  {name:>10}")));
     text.push('\n');
     for NamedReport { name, report } in runs {
         let cost =

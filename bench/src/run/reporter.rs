@@ -151,8 +151,8 @@ impl<'a> Reporter<'a> {
             if self.line_due_ns(window) - LINE_DELAY_NS > window.end_ns {
                 break;
             }
-            let whole = self.time_range((window.end_ns - window.start_ns) as i64);
-            self.report_interval(whole.span(self.next_interval));
+            let full_time_range = self.time_range((window.end_ns - window.start_ns) as i64);
+            self.report_interval(full_time_range.span(self.next_interval));
         }
     }
 

@@ -19,7 +19,7 @@ pub fn run() -> ExitCode {
         false,
         check()
             .map(|kafka| {
-                Outcome::done(format!("the node accepts Kafka connections on {kafka}\n"), Value::Null)
+                Outcome::success(format!("the node accepts Kafka connections on {kafka}\n"), Value::Null)
             })
             .map_err(Failure::Refused),
     )

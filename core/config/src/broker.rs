@@ -196,11 +196,11 @@ pub fn check_static(name: &str, value: &str) -> Result<String, ConfigError> {
 /// As [`check_static`], and [`ConfigError::ReadOnly`] or [`ConfigError::OneBrokerOnly`].
 pub fn check_dynamic(name: &str, value: &str, for_all_brokers: bool) -> Result<String, ConfigError> {
     let definition = broker_config(name)?;
-    check_may_change(definition, for_all_brokers)?;
+    check_update_mode(definition, for_all_brokers)?;
     check(definition, value)
 }
 
-fn check_may_change(definition: &ConfigDefinition, for_all_brokers: bool) -> Result<(), ConfigError> {
+fn check_update_mode(definition: &ConfigDefinition, for_all_brokers: bool) -> Result<(), ConfigError> {
     let name = definition.name;
     match definition.update_mode {
         UpdateMode::ReadOnly => Err(ConfigError::ReadOnly { name }),

@@ -88,7 +88,7 @@ pub enum Kind {
 impl Kind {
     /// The number that DescribeConfigs v3+ uses (KIP-569).
     #[must_use]
-    pub fn wire_number(self) -> i8 {
+    pub fn config_type_id(self) -> i8 {
         match self {
             Kind::Boolean => 1,
             Kind::String => 2,
@@ -286,7 +286,7 @@ impl ConfigDefinition {
             Validator::NonEmpty if value.is_empty() => Err(self.invalid_value(value, "must not be empty")),
             Validator::NonEmpty => Ok(()),
             Validator::Range(low, high, extra_value) => self.check_number(value, *low, *high, *extra_value),
-            Validator::OneOf(words, ignore_case) => self.check_words(value, words, *ignore_case),
+            Validator::OneOf(words, ignore_case) => self.check_valid_strings(value, words, *ignore_case),
             Validator::ThrottledReplicas => {
                 let is_number = |text: &str| text.parse::<i32>().is_ok_and(|number| number >= 0);
                 let well_formed = |item: &&str| {
@@ -323,9 +323,15 @@ impl ConfigDefinition {
         Ok(())
     }
 
-    fn check_words(&self, value: &str, words: &[&'static str], ignore_case: bool) -> Result<(), ConfigError> {
-        let is_allowed =
-            |word: &str| words.iter().any(|w| *w == word || (ignore_case && w.eq_ignore_ascii_case(word)));
+    fn check_valid_strings(
+        &self,
+        value: &str,
+        valid_strings: &[&'static str],
+        ignore_case: bool,
+    ) -> Result<(), ConfigError> {
+        let is_allowed = |word: &str| {
+            valid_strings.iter().any(|w| *w == word || (ignore_case && w.eq_ignore_ascii_case(word)))
+        };
         let is_valid = match self.kind {
             Kind::List => split_list(value).iter().all(|word| is_allowed(word)),
             _ => is_allowed(value),
@@ -333,7 +339,7 @@ impl ConfigDefinition {
         if is_valid {
             Ok(())
         } else {
-            Err(self.invalid_value(value, format!("String must be one of: {}", words.join(", "))))
+            Err(self.invalid_value(value, format!("String must be one of: {}", valid_strings.join(", "))))
         }
     }
 

@@ -8,11 +8,23 @@ pub(crate) mod broker {
 }
 
 pub(crate) mod group {
-    pub use crate::group::check_consistency as check_together;
+    pub use crate::group::{check_consistency as check_together, parse_by_duration_ms as age_ms};
+}
+
+pub(crate) mod layers {
+    pub use crate::layers::topic_values_by_precedence as topic_chain;
+}
+
+pub(crate) mod server_mirrors {
+    pub use crate::server::mirrors::parse_mirror_sources as reread;
 }
 
 pub(crate) mod tables {
     pub use crate::tables::is_new_in_kafka_4_4 as is_of_kafka_4_4;
+}
+
+pub(crate) mod tiering {
+    pub use crate::tiering::REMOTE_LOG_STORAGE_SYSTEM_ENABLE as SYSTEM_ENABLE;
 }
 
 pub(crate) mod topic {
@@ -22,12 +34,41 @@ pub(crate) mod topic {
 }
 
 mod methods {
+    use crate::definition::Kind;
+    use crate::layers::BrokerLayers;
     use crate::layers::SourcedValue;
+    use crate::throttled::ThrottledReplicas;
+    use chronik_wal_format::types::NodeId;
 
     #[doc(hidden)]
     impl SourcedValue {
         pub fn in_unit_asked_for(self) -> String {
             self.in_requested_unit()
+        }
+    }
+
+    #[doc(hidden)]
+    impl BrokerLayers {
+        pub fn chain(&self, name: &'static str) -> Vec<SourcedValue> {
+            self.values_by_precedence(name)
+        }
+
+        pub fn own(&self, name: &'static str) -> Option<String> {
+            self.value_without_synonyms(name)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Kind {
+        pub fn wire_number(self) -> i8 {
+            self.config_type_id()
+        }
+    }
+
+    #[doc(hidden)]
+    impl ThrottledReplicas {
+        pub fn covers(&self, partition: i32, broker: NodeId) -> bool {
+            self.contains(partition, broker)
         }
     }
 }

@@ -21,7 +21,7 @@ pub fn check_group_config(name: &str, value: &str, layers: &BrokerLayers) -> Res
     let value = definition.check(value)?;
     if name == "share.auto.offset.reset"
         && !matches!(&*value, "latest" | "earliest")
-        && age_ms(&value).is_none()
+        && parse_by_duration_ms(&value).is_none()
     {
         let reason = "must be latest, earliest, or a duration such as by_duration:PT1H".to_owned();
         return Err(ConfigError::BadValue { name: definition.name, value, reason });
@@ -73,13 +73,13 @@ pub fn text(name: &str, overrides: &ConfigMap, layers: &BrokerLayers) -> String 
 #[must_use]
 pub fn number(name: &str, overrides: &ConfigMap, layers: &BrokerLayers) -> u64 {
     let value: u64 = text(name, overrides, layers).parse().unwrap_or(0);
-    let value = bound(name, "min", layers).map_or(value, |(_, least)| value.max(least));
-    bound(name, "max", layers).map_or(value, |(_, most)| value.min(most))
+    let value = bound(name, "min", layers).map_or(value, |(_, min_value)| value.max(min_value));
+    bound(name, "max", layers).map_or(value, |(_, max_value)| value.min(max_value))
 }
 
 /// Parses `by_duration:PnDTnHnMnS` into milliseconds.
 #[must_use]
-pub fn age_ms(value: &str) -> Option<i64> {
+pub fn parse_by_duration_ms(value: &str) -> Option<i64> {
     let span = jiff::fmt::temporal::SpanParser::new().parse_span(value.strip_prefix(BY_DURATION)?).ok()?;
     let duration = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok()?;
     i64::try_from(duration.as_millis()).ok().filter(|age_ms| *age_ms >= 0)
@@ -93,10 +93,11 @@ fn check_bounds(
 ) -> Result<(), ConfigError> {
     let Ok(number) = value.parse::<u64>() else { return Ok(()) };
     let below = bound(definition.name, "min", layers)
-        .filter(|(_, least)| number < *least)
+        .filter(|(_, min_value)| number < *min_value)
         .map(|bound| ("least", bound));
-    let above =
-        bound(definition.name, "max", layers).filter(|(_, most)| number > *most).map(|bound| ("most", bound));
+    let above = bound(definition.name, "max", layers)
+        .filter(|(_, max_value)| number > *max_value)
+        .map(|bound| ("most", bound));
     below.or(above).map_or(Ok(()), |(side, (config, limit))| {
         Err(ConfigError::BadValue {
             name,
@@ -109,9 +110,9 @@ fn check_bounds(
 /// Returns the name and value of the broker config that is the `min` or `max` bound of a group config.
 fn bound(name: &str, side: &str, layers: &BrokerLayers) -> Option<(&'static str, u64)> {
     let (kind, setting) = name.split_once('.')?;
-    let wanted = format!("group.{kind}.{side}.{}", setting.trim_start_matches("num."));
+    let bound_name = format!("group.{kind}.{side}.{}", setting.trim_start_matches("num."));
     let all = super::tables::broker_configs();
-    let name = all[all.binary_search_by_key(&&*wanted, |definition| definition.name).ok()?].name;
+    let name = all[all.binary_search_by_key(&&*bound_name, |definition| definition.name).ok()?].name;
     Some((name, layers.effective(name)?.parse().ok()?))
 }
 

@@ -73,7 +73,7 @@ pub struct BrokerLayers {
 impl BrokerLayers {
     /// Returns every value set for `name` or one of its synonyms, highest precedence first.
     #[must_use]
-    pub fn chain(&self, name: &'static str) -> Vec<SourcedValue> {
+    pub fn values_by_precedence(&self, name: &'static str) -> Vec<SourcedValue> {
         let synonyms = broker_synonyms(name);
         let layers = [
             (Source::DynamicBroker, &self.broker),
@@ -113,13 +113,13 @@ impl BrokerLayers {
     /// for null.
     #[must_use]
     pub fn effective(&self, name: &'static str) -> Option<String> {
-        self.chain(name).into_iter().next().map(|first| first.in_requested_unit())
+        self.values_by_precedence(name).into_iter().next().map(|first| first.in_requested_unit())
     }
 
     /// Returns the value set under exactly this name, as DescribeConfigs shows it.
     #[must_use]
-    pub fn own(&self, name: &'static str) -> Option<String> {
-        self.chain(name).into_iter().find(|entry| entry.name == name).map(|entry| entry.value)
+    pub fn value_without_synonyms(&self, name: &'static str) -> Option<String> {
+        self.values_by_precedence(name).into_iter().find(|entry| entry.name == name).map(|entry| entry.value)
     }
 }
 
@@ -138,7 +138,7 @@ impl SourcedValue {
 /// Returns every value set for a topic config, highest precedence first. Empty if only Kafka's default
 /// applies and the config has no broker-level default.
 #[must_use]
-pub fn topic_chain(
+pub fn topic_values_by_precedence(
     definition: &ConfigDefinition,
     overrides: &ConfigMap,
     layers: &BrokerLayers,
@@ -153,7 +153,7 @@ pub fn topic_chain(
         });
     }
     if let Some(server_default) = definition.server_default {
-        chain.extend(layers.chain(server_default));
+        chain.extend(layers.values_by_precedence(server_default));
     }
     chain
 }
@@ -161,11 +161,14 @@ pub fn topic_chain(
 /// Returns the effective value of a topic config.
 #[must_use]
 pub fn topic_value(definition: &ConfigDefinition, overrides: &ConfigMap, layers: &BrokerLayers) -> String {
-    match topic_chain(definition, overrides, layers).into_iter().next() {
+    match topic_values_by_precedence(definition, overrides, layers).into_iter().next() {
         Some(first) => first.in_requested_unit(),
         None => definition.default.unwrap_or_default().to_owned(),
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::layers::*;
 
 #[cfg(test)]
 mod tests {
@@ -190,10 +193,12 @@ mod tests {
         assert_eq!(topic_value(retention, &none, &layers), "5000");
         layers.broker = Arc::new(map(&[("log.retention.ms", "6000")]));
         assert_eq!(topic_value(retention, &none, &layers), "6000");
-        let own = map(&[("retention.ms", "7000")]);
-        assert_eq!(topic_value(retention, &own, &layers), "7000");
-        let sources: Vec<Source> =
-            topic_chain(retention, &own, &layers).into_iter().map(|entry| entry.source).collect();
+        let overrides = map(&[("retention.ms", "7000")]);
+        assert_eq!(topic_value(retention, &overrides, &layers), "7000");
+        let sources: Vec<Source> = topic_values_by_precedence(retention, &overrides, &layers)
+            .into_iter()
+            .map(|entry| entry.source)
+            .collect();
         assert_eq!(
             sources,
             [

@@ -32,7 +32,7 @@ impl ThrottledReplicas {
 
     /// Whether a partition's replica on this broker is selected.
     #[must_use]
-    pub fn covers(&self, partition: i32, broker: NodeId) -> bool {
+    pub fn contains(&self, partition: i32, broker: NodeId) -> bool {
         match self {
             Self::All => true,
             Self::Listed(listed) => listed.binary_search(&(partition, broker)).is_ok(),
@@ -48,10 +48,12 @@ mod tests {
     fn list_selects_named_replicas_and_star_selects_all() {
         let listed = ThrottledReplicas::read("10:2, 0:101,0:102");
         assert!(
-            listed.covers(0, NodeId(101)) && listed.covers(0, NodeId(102)) && listed.covers(10, NodeId(2))
+            listed.contains(0, NodeId(101))
+                && listed.contains(0, NodeId(102))
+                && listed.contains(10, NodeId(2))
         );
-        assert!(!listed.covers(0, NodeId(2)) && !listed.covers(10, NodeId(101)));
-        assert!(!ThrottledReplicas::read("").covers(0, NodeId(1)));
-        assert!(ThrottledReplicas::read("*").covers(7, NodeId(1)));
+        assert!(!listed.contains(0, NodeId(2)) && !listed.contains(10, NodeId(101)));
+        assert!(!ThrottledReplicas::read("").contains(0, NodeId(1)));
+        assert!(ThrottledReplicas::read("*").contains(7, NodeId(1)));
     }
 }

@@ -8,7 +8,7 @@ use super::tables::topic_config;
 use super::topic::is_compacting;
 
 /// The broker config that shows whether a node has an object store.
-pub const SYSTEM_ENABLE: &str = "remote.log.storage.system.enable";
+pub const REMOTE_LOG_STORAGE_SYSTEM_ENABLE: &str = "remote.log.storage.system.enable";
 
 /// The broker config that stops all changes to the object store.
 pub const READ_ONLY: &str = "store.read.only";
@@ -17,13 +17,13 @@ pub const READ_ONLY: &str = "store.read.only";
 pub const RESTORE_GRACE: &str = "store.restore.grace.ms";
 
 /// The topic configs that decide when records leave a log. A backup of the metadata includes their defaults.
-const EXPIRY_CONFIGS: [&str; 5] =
+const RETENTION_CONFIGS: [&str; 5] =
     ["cleanup.policy", "delete.retention.ms", "min.compaction.lag.ms", "retention.bytes", "retention.ms"];
 
 /// Returns the values of those configs for a topic without overrides, and the broker configs that a restore needs.
 #[must_use]
-pub fn expiry_defaults(layers: &BrokerLayers) -> ConfigMap {
-    let definitions = EXPIRY_CONFIGS.into_iter().flat_map(topic_config);
+pub fn retention_defaults(layers: &BrokerLayers) -> ConfigMap {
+    let definitions = RETENTION_CONFIGS.into_iter().flat_map(topic_config);
     let topic_defaults =
         definitions.map(|definition| (definition.name, topic_value(definition, &ConfigMap::new(), layers)));
     let broker_defaults = [RESTORE_GRACE, "transaction.max.timeout.ms"]
@@ -150,6 +150,9 @@ pub fn check_change(
     }
     Ok(())
 }
+
+#[doc(hidden)]
+pub use crate::former::tiering::*;
 
 #[cfg(test)]
 mod tests {

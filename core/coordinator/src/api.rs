@@ -28,7 +28,7 @@ use super::group::modern::TopicVisibility;
 use super::group::offsets::{to_offset_commit_request, to_txn_offset_commit_response};
 use super::records::Record;
 use super::share::ShareMessage;
-use super::transaction::{ProducerEpoch, WriteMarkerRequest};
+use super::transaction::{ProducerIdAndEpoch, WriteMarkerRequest};
 
 /// Maximum number of protocols that a member may offer. Clients offer one to three. The limit exists because
 /// each protocol is compared with those of all other members.
@@ -93,7 +93,7 @@ pub enum Action<R = GroupResponse> {
         /// The records, at least one.
         records: Vec<Record>,
         /// The transactional producer, if the records are part of a transaction.
-        producer: Option<ProducerEpoch>,
+        producer: Option<ProducerIdAndEpoch>,
     },
     /// Write a transaction marker, and report the result with
     /// [`marker_written`](super::TransactionCoordinator::marker_written).
@@ -239,10 +239,10 @@ impl GroupRequest {
                 to_txn_offset_commit_response(commit_error(&to_offset_commit_request(request), error))
             }
             RequestKind::OffsetFetch(request) => {
-                let groups = fetch_groups(request, self.version);
+                let groups = offset_fetch_groups(request, self.version);
                 let rejected =
-                    groups.iter().map(|group| fetch_group_error(group, error, self.version)).collect();
-                GroupResponse::OffsetFetch(fetch_response(rejected, self.version))
+                    groups.iter().map(|group| offset_fetch_group_error(group, error, self.version)).collect();
+                GroupResponse::OffsetFetch(build_offset_fetch_response(rejected, self.version))
             }
             RequestKind::OffsetDelete(_) => {
                 GroupResponse::OffsetDelete(OffsetDeleteResponse::default().with_error_code(code))
@@ -392,7 +392,10 @@ pub(super) fn commit_error(request: &OffsetCommitRequest, error: ResponseError) 
 }
 
 /// Returns the groups of an OffsetFetch request, in the form used from version 8.
-pub(super) fn fetch_groups(request: &OffsetFetchRequest, version: i16) -> Vec<OffsetFetchRequestGroup> {
+pub(super) fn offset_fetch_groups(
+    request: &OffsetFetchRequest,
+    version: i16,
+) -> Vec<OffsetFetchRequestGroup> {
     if version >= 8 {
         return request.groups.clone();
     }
@@ -417,16 +420,17 @@ const VERSION_WITH_UNSTABLE_OFFSET_COMMIT: i16 = 7;
 /// assignment and waits for offsets forever (librdkafka issue 5586). librdkafka does retry a partition that
 /// has UNSTABLE_OFFSET_COMMIT, so that error is added for each partition. The Java clients and kafka-python
 /// are not affected, because they ignore the partitions if the group has an error.
-pub(super) fn fetch_group_error(
+pub(super) fn offset_fetch_group_error(
     group: &OffsetFetchRequestGroup,
     error: ResponseError,
     version: i16,
 ) -> OffsetFetchResponseGroup {
     let response = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
-    let has_moved = matches!(error, ResponseError::NotCoordinator | ResponseError::CoordinatorNotAvailable);
+    let is_coordinator_error =
+        matches!(error, ResponseError::NotCoordinator | ResponseError::CoordinatorNotAvailable);
     if version < 2 {
         response.with_topics(rejected_topics(group, error))
-    } else if version >= VERSION_WITH_UNSTABLE_OFFSET_COMMIT && has_moved {
+    } else if version >= VERSION_WITH_UNSTABLE_OFFSET_COMMIT && is_coordinator_error {
         let topics = rejected_topics(group, ResponseError::UnstableOffsetCommit);
         response.with_error_code(error.code()).with_topics(topics)
     } else {
@@ -454,7 +458,10 @@ fn rejected_topics(group: &OffsetFetchRequestGroup, error: ResponseError) -> Vec
 
 /// Builds an OffsetFetch response for the request's version. Below version 8 it has a single group, at the
 /// top level.
-pub(super) fn fetch_response(mut groups: Vec<OffsetFetchResponseGroup>, version: i16) -> OffsetFetchResponse {
+pub(super) fn build_offset_fetch_response(
+    mut groups: Vec<OffsetFetchResponseGroup>,
+    version: i16,
+) -> OffsetFetchResponse {
     if version >= 8 {
         return OffsetFetchResponse::default().with_groups(groups);
     }

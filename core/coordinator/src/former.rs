@@ -4,7 +4,9 @@
 #![allow(missing_docs, reason = "the current names have the documentation")]
 
 pub(crate) mod group_modern {
-    pub use crate::group::modern::TopicVisibility as TopicSight;
+    pub use crate::group::modern::{
+        AutoOffsetReset as StartAt, FastHeartbeat as Renewal, TopicVisibility as TopicSight,
+    };
 }
 
 pub(crate) mod share_dead_letters {
@@ -19,25 +21,33 @@ pub(crate) mod share_window {
 
 pub(crate) mod transaction {
     pub use crate::transaction::{
-        TransactionOperation as TransactionQuestion, TransactionResponse as TransactionAnswer,
-        TransactionStats as TransactionFigures, WriteMarkerRequest as MarkerOrder,
+        ProducerIdAndEpoch as ProducerEpoch, TransactionOperation as TransactionQuestion,
+        TransactionResponse as TransactionAnswer, TransactionStats as TransactionFigures,
+        WriteMarkerRequest as MarkerOrder,
     };
 }
 
 mod methods {
-    use crate::AppendToken;
     use crate::TransactionCoordinator;
     use crate::api::GroupRequest;
     use crate::api::GroupResponse;
     use crate::api::RequestKind;
+    use crate::group::modern::FastHeartbeat;
     use crate::group::service::GroupCoordinator;
+    use crate::records::Record;
     use crate::share::ShareCoordinator;
+    use crate::share::ShareKey;
     use crate::share::ShareMessage;
+    use crate::share::ShareState;
+    use crate::share::dead_letters::DeadLetterRange;
     use crate::share::window::Holder;
     use crate::share::window::Window;
+    use crate::transaction::ProducerIdAndEpoch;
+    use crate::transaction::TransactionRequest;
     use crate::transaction::TransactionStats;
     use chronik_net_codec::ErrorCode;
     use chronik_net_codec::modern::Acquired;
+    use chronik_net_codec::modern::ModernResponse;
     use kafka_protocol::ResponseError;
 
     #[doc(hidden)]
@@ -87,9 +97,61 @@ mod methods {
     }
 
     #[doc(hidden)]
+    impl GroupCoordinator {
+        pub fn renew(&mut self, heartbeat: &FastHeartbeat<'_>, now_ms: u64) -> Option<ModernResponse> {
+            self.try_fast_heartbeat(heartbeat, now_ms)
+        }
+
+        pub fn names_unknown_topics(&self, request: &GroupRequest) -> bool {
+            self.references_unknown_topics(request)
+        }
+
+        pub fn open_records(&self) -> Vec<(ProducerIdAndEpoch, Vec<Record>)> {
+            self.open_transaction_records()
+        }
+    }
+
+    #[doc(hidden)]
     impl ShareCoordinator {
-        pub fn appended(&mut self, token: AppendToken, is_committed: bool) {
-            self.last_append(token, is_committed);
+        pub fn knows_topic(&self, key: &ShareKey) -> bool {
+            self.has_topic(key)
+        }
+
+        pub fn knows_all_topics(&self) -> bool {
+            self.has_all_topics()
+        }
+    }
+
+    #[doc(hidden)]
+    impl TransactionCoordinator {
+        pub fn names_unknown_topics(&self, request: &TransactionRequest) -> bool {
+            self.references_unknown_topics(request)
+        }
+    }
+
+    #[doc(hidden)]
+    impl TransactionStats {
+        pub fn and(self, other: Self) -> Self {
+            self.merge(other)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Window {
+        pub fn touch(&mut self) {
+            self.mark_dirty();
+        }
+
+        pub fn stored(&self, previous_state: &ShareState, written_ms: i64) -> ShareState {
+            self.to_share_state(previous_state, written_ms)
+        }
+
+        pub fn follow_log_start(&mut self, log_start: i64) {
+            self.advance_log_start(log_start);
+        }
+
+        pub fn dead_runs(&self) -> impl Iterator<Item = DeadLetterRange> {
+            self.dead_letter_ranges()
         }
     }
 }

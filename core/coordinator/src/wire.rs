@@ -10,7 +10,7 @@ use super::records::RecordError;
 
 /// Creates a reader that starts in the non-flexible encoding. The element limit for requests does not apply.
 pub(super) fn record_reader(bytes: &[u8]) -> Reader<'_> {
-    let mut reader = Reader::of_record(bytes);
+    let mut reader = Reader::for_record(bytes);
     reader.set_flexible(false);
     reader
 }
@@ -29,7 +29,7 @@ pub(super) fn read_tags(
 ) -> Result<(), WireError> {
     reader.tagged_fields(|tag, field| {
         visit(tag, field)?;
-        field.take(field.left())?;
+        field.take(field.remaining())?;
         Ok(true)
     })
 }
@@ -94,7 +94,7 @@ pub(super) fn encode_value(value: &impl Wire) -> Bytes {
 
 /// Decodes a version 0 record value in the flexible encoding. `key` is the record type, used in errors.
 pub(super) fn decode_value<T: Wire>((key, bytes): (i16, &[u8])) -> Result<T, RecordError> {
-    let mut reader = Reader::of_record(bytes);
+    let mut reader = Reader::for_record(bytes);
     match reader.i16().map_err(RecordError::Malformed)? {
         0 => T::read(&mut reader, 0).map_err(RecordError::Malformed),
         version => Err(RecordError::UnknownValueVersion { key, version }),

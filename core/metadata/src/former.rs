@@ -14,7 +14,10 @@ pub(crate) mod root {
 }
 
 pub(crate) mod bootstrap {
-    pub use crate::bootstrap::{BootstrapStatus as Standing, POLL_INTERVAL_MS as ASK_EVERY_MS};
+    pub use crate::bootstrap::{
+        BootstrapStatus as Standing, InitialVoter as Founder, NodeBootstrapStatus as Hello,
+        POLL_INTERVAL_MS as ASK_EVERY_MS,
+    };
 }
 
 pub(crate) mod command {
@@ -22,7 +25,7 @@ pub(crate) mod command {
 }
 
 pub(crate) mod controller {
-    pub use crate::controller::mutation_quota as mutations;
+    pub use crate::controller::{EntryError as RowError, mutation_quota as mutations};
 }
 
 pub(crate) mod controller_acls {
@@ -45,21 +48,37 @@ pub(crate) mod freshness {
     };
 }
 
+pub(crate) mod mirror {
+    pub use crate::mirror::SourceSettings as Link;
+}
+
 pub(crate) mod placement {
     pub use crate::placement::interleave_racks as ring;
 }
 
 pub(crate) mod producer_ids {
-    pub use crate::producer_ids::ProducerIdAllocation as Take;
+    pub use crate::producer_ids::{PRODUCER_ID_BLOCK_SIZE as BLOCK_IDS, ProducerIdAllocation as Take};
 }
 
 pub(crate) mod requests {
-    pub use crate::requests::ReassignmentReport as Reached;
+    pub use crate::requests::{MutationQuotaClient as Mutator, ReassignmentReport as Reached};
+}
+
+pub(crate) mod security {
+    pub use crate::security::CredentialChange as PasswordChange;
+}
+
+pub(crate) mod snapshot {
+    pub use crate::snapshot::RemovedNodes as Departures;
+}
+
+pub(crate) mod state {
+    pub use crate::state::{UNREGISTERED_BROKERS_MAX as DEPARTED_KEPT_MAX, UnregisteredBroker as Departed};
 }
 
 mod methods {
     use crate::bootstrap::Bootstrap;
-    use crate::bootstrap::Hello;
+    use crate::bootstrap::NodeBootstrapStatus;
     use crate::command::Replica;
     use crate::command::RequestId;
     use crate::controller::Controller;
@@ -68,7 +87,10 @@ mod methods {
     use crate::freshness::Freshness;
     use crate::freshness::FreshnessCheck;
     use crate::requests::ControllerRequest;
+    use crate::requests::ReassignmentReport;
+    use crate::security::CredentialChange;
     use crate::security::SecurityState;
+    use crate::security::UserResult;
     use crate::snapshot::Snapshot;
     use crate::snapshot::SnapshotBuilder;
     use crate::snapshot::TopicView;
@@ -80,6 +102,7 @@ mod methods {
     use chronik_wal_format::types::NodeId;
     use chronik_wal_format::types::PeerId;
     use chronik_wal_format::types::RaftIndex;
+    use chronik_wal_format::types::Term;
     use kafka_protocol::messages::AddRaftVoterRequest;
     use kafka_protocol::messages::AddRaftVoterResponse;
     use std::sync::Arc;
@@ -87,7 +110,7 @@ mod methods {
 
     #[doc(hidden)]
     impl Bootstrap {
-        pub fn heard(&mut self, from: NodeId, hello: Hello, now_ms: u64) {
+        pub fn heard(&mut self, from: NodeId, hello: NodeBootstrapStatus, now_ms: u64) {
             self.on_status(from, hello, now_ms);
         }
 
@@ -229,6 +252,89 @@ mod methods {
 
         pub fn broker_reachable(&mut self, node: NodeId, reachable: bool) {
             self.set_broker_reachable(node, reachable);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Bootstrap {
+        pub fn hello(&self, now_ms: u64) -> NodeBootstrapStatus {
+            self.own_status(now_ms)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Controller {
+        pub fn plan_completed_placement(
+            &mut self,
+            topic: &Uuid,
+            partition_index: i32,
+            report: &ReassignmentReport,
+        ) -> Plan<()> {
+            self.plan_reassignment_completion(topic, partition_index, report)
+        }
+
+        pub fn plan_completed_metadata_placement(&mut self, observed_members: &MetadataReplicas) -> Plan<()> {
+            self.plan_quorum_change_completion(observed_members)
+        }
+
+        pub fn plan_passwords(
+            &mut self,
+            changes: &[CredentialChange],
+            context: &PlanContext<'_>,
+        ) -> Plan<Vec<UserResult>> {
+            self.plan_scram_credentials(changes, context)
+        }
+    }
+
+    #[doc(hidden)]
+    impl ControllerRequest {
+        pub const CATCH_UP: Self = Self::READ_BARRIER;
+
+        pub fn is_catch_up(&self) -> bool {
+            self.is_read_barrier()
+        }
+    }
+
+    #[doc(hidden)]
+    impl FreshnessCheck {
+        pub fn repeat(&mut self, now_ms: u64) {
+            self.allow_resend(now_ms);
+        }
+    }
+
+    #[doc(hidden)]
+    impl MetadataState {
+        pub fn departed_count(&self) -> usize {
+            self.unregistered_broker_count()
+        }
+
+        pub fn is_departed(&self, directory: &Uuid) -> bool {
+            self.is_unregistered(directory)
+        }
+
+        pub fn has_compacted(&self) -> bool {
+            self.has_used_compaction()
+        }
+
+        pub fn has_transactions(&self) -> bool {
+            self.supports_transactions()
+        }
+
+        pub fn has_security(&self) -> bool {
+            self.supports_security()
+        }
+    }
+
+    #[doc(hidden)]
+    impl SnapshotBuilder {
+        pub fn in_sync_changed(
+            &mut self,
+            topic: &Uuid,
+            partition_index: i32,
+            term: Term,
+            in_sync: &[NodeId],
+        ) -> bool {
+            self.isr_changed(topic, partition_index, term, in_sync)
         }
     }
 }

@@ -144,7 +144,7 @@ impl FreshnessCheck {
 
     /// Allows the request to be resent to all nodes, unless that was done very recently. The check keeps its
     /// number and start time.
-    pub fn repeat(&mut self, now_ms: u64) {
+    pub fn allow_resend(&mut self, now_ms: u64) {
         if now_ms >= self.resent_at_ms + RESEND_INTERVAL_MS {
             self.resent_at_ms = now_ms;
             self.requested_nodes.clear();
@@ -228,7 +228,7 @@ mod tests {
             (RESEND_INTERVAL_MS, true),
             (RESEND_INTERVAL_MS + 1, false),
         ] {
-            check.repeat(now_ms);
+            check.allow_resend(now_ms);
             assert_eq!(check.mark_requested(NodeId(2)), should_send, "{now_ms}");
             check.on_last_index(1, PeerId(2), RaftIndex(now_ms));
         }

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chronik_core_config::definition::split_list;
-use chronik_core_config::group::{age_ms, number, text};
+use chronik_core_config::group::{number, parse_by_duration_ms, text};
 use chronik_core_config::layers::{BrokerLayers, ConfigMap};
 use chronik_core_coordinator::modern::assignors::Assignor;
-use chronik_core_coordinator::modern::{DeadLetterSettings, Kind, Limits, Settings, ShareSettings, StartAt};
+use chronik_core_coordinator::modern::{
+    AutoOffsetReset, DeadLetterSettings, Kind, Limits, Settings, ShareSettings,
+};
 
 /// Maximum number of groups with their own configs. Every node keeps all of them in memory.
 pub(crate) const CONFIGURED_GROUPS_MAX: usize = 10_000;
@@ -18,7 +20,7 @@ pub(crate) type GroupConfigs = BTreeMap<String, Arc<ConfigMap>>;
 
 /// The settings of all groups.
 #[derive(Clone, Debug, Default)]
-pub struct GroupRules {
+pub struct GroupSettings {
     /// The explicitly set group configs.
     pub configs: Arc<GroupConfigs>,
     /// The group kinds that are disabled because `group.coordinator.rebalance.protocols` does not list them.
@@ -29,7 +31,7 @@ pub struct GroupRules {
     by_configs: BTreeMap<Arc<ConfigMap>, Arc<Settings>>,
 }
 
-impl GroupRules {
+impl GroupSettings {
     /// Builds the settings from the group configs and the broker configs.
     #[must_use]
     pub fn new(configs: &Arc<GroupConfigs>, layers: &BrokerLayers) -> Self {
@@ -104,8 +106,8 @@ fn resolve(overrides: &ConfigMap, layers: &BrokerLayers) -> Arc<Settings> {
             deliveries_max: number("share.delivery.count.limit") as i16,
             locks_max: number("share.partition.max.record.locks").cast_signed(),
             start_at: match &*text("share.auto.offset.reset") {
-                "earliest" => StartAt::Earliest,
-                other => age_ms(other).map_or(StartAt::Latest, StartAt::Age),
+                "earliest" => AutoOffsetReset::Earliest,
+                other => parse_by_duration_ms(other).map_or(AutoOffsetReset::Latest, AutoOffsetReset::Age),
             },
             reads_committed: text("share.isolation.level") == "read_committed",
             may_renew: text("share.renew.acknowledge.enable") == "true",
@@ -132,10 +134,10 @@ mod tests {
             ("share.auto.offset.reset", "by_duration:P1DT1.5S"),
         ]);
         let rules =
-            GroupRules::new(&Arc::new([("own".to_owned(), overrides)].into()), &BrokerLayers::default());
+            GroupSettings::new(&Arc::new([("own".to_owned(), overrides)].into()), &BrokerLayers::default());
         assert_eq!(**rules.settings("other"), Settings::default());
         let share = rules.settings("own").share;
-        assert_eq!((share.lock_ms, share.start_at), (15_000, StartAt::Age(86_401_500)));
+        assert_eq!((share.lock_ms, share.start_at), (15_000, AutoOffsetReset::Age(86_401_500)));
     }
 
     #[test]

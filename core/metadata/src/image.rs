@@ -34,7 +34,9 @@ use super::command::{
 use super::mirror::MirrorChange;
 use super::names::collision_key;
 use super::security::{SecurityState, UserKey};
-use super::state::{Broker, CompletedRequests, Departed, MetadataReplicas, MetadataState, Partition, Topic};
+use super::state::{
+    Broker, CompletedRequests, MetadataReplicas, MetadataState, Partition, Topic, UnregisteredBroker,
+};
 use super::store::{StoreImage, StoreState};
 
 const MAGIC: &[u8; 8] = b"CHRNKMDI";
@@ -67,7 +69,7 @@ struct Image {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     draining: Vec<NodeId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    departed: Vec<Departed>,
+    departed: Vec<UnregisteredBroker>,
     topics: Vec<ImageTopic>,
     cluster_configs: ConfigMap,
     broker_configs: Vec<(NodeId, ConfigMap)>,
@@ -143,7 +145,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
         metadata_replicas: (*state.metadata_replicas).clone(),
         brokers: state.brokers.iter().map(|(node, broker)| (*node, broker.clone())).collect(),
         draining: state.draining.iter().copied().collect(),
-        departed: (*state.departed).clone(),
+        departed: (*state.unregistered_brokers).clone(),
         topics: state.topics.values().map(|topic| image_topic(topic)).collect(),
         cluster_configs: (*state.cluster_configs).clone(),
         broker_configs: state.broker_configs.iter().map(|(node, map)| (*node, (**map).clone())).collect(),
@@ -198,7 +200,7 @@ pub fn decode(bytes: &[u8]) -> Result<MetadataState, ImageError> {
         metadata_replicas: Arc::new(image.metadata_replicas),
         brokers: Arc::new(image.brokers.into_iter().collect()),
         draining: Arc::new(image.draining.into_iter().collect()),
-        departed: Arc::new(image.departed),
+        unregistered_brokers: Arc::new(image.departed),
         cluster_configs: Arc::new(image.cluster_configs),
         broker_configs: Arc::new(
             image.broker_configs.into_iter().map(|(node, map)| (node, Arc::new(map))).collect(),

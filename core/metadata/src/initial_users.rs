@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use chronik_security::sasl::credential::ITERATIONS;
 use chronik_security::sasl::{Credential, Mechanism, random_text, salted_password};
 
-use super::security::{PasswordChange, UserKey};
+use super::security::{CredentialChange, UserKey};
 
 /// The valid field names, for error messages.
 const FIELDS: &str = "name, password, salt, saltedpassword, iterations";
@@ -23,8 +23,8 @@ const FIELDS: &str = "name, password, salt, saltedpassword, iterations";
 ///
 /// # Errors
 /// The line number and the problem of the first invalid line.
-pub fn parse(text: &str) -> Result<Vec<PasswordChange>, String> {
-    let mut changes: Vec<PasswordChange> = Vec::new();
+pub fn parse(text: &str) -> Result<Vec<CredentialChange>, String> {
+    let mut changes: Vec<CredentialChange> = Vec::new();
     for (index, line) in text.lines().enumerate() {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
@@ -41,7 +41,7 @@ pub fn parse(text: &str) -> Result<Vec<PasswordChange>, String> {
     Ok(changes)
 }
 
-fn parse_user_line(line: &str) -> Result<PasswordChange, String> {
+fn parse_user_line(line: &str) -> Result<CredentialChange, String> {
     let format_error = || "is not of the form SCRAM-SHA-512=[name=NAME,password=PASSWORD]".to_owned();
     let (mechanism, rest) = line.split_once('=').ok_or_else(format_error)?;
     let fields = rest.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).ok_or_else(format_error)?;
@@ -78,11 +78,11 @@ fn parse_user_line(line: &str) -> Result<PasswordChange, String> {
     if !ITERATIONS.contains(&iterations) {
         return Err(iterations_range_error());
     }
-    let credential = Credential::of_salted_password(mechanism, salt, iterations, &salted)
+    let credential = Credential::from_salted_password(mechanism, salt, iterations, &salted)
         .map(Credential::with_decoy_secret)
         .map_err(|error| error.to_string())?;
     let key = UserKey { user: name.to_owned(), mechanism };
-    Ok(PasswordChange { key, credential: Some(credential) })
+    Ok(CredentialChange { key, credential: Some(credential) })
 }
 
 /// The fields inside the brackets. Does not implement `Debug`, because it contains the password.

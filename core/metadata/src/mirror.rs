@@ -23,13 +23,13 @@ use super::names::{CLUSTER_METADATA, is_internal};
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Prefixes of the topics in which other brokers keep their own state.
-const FOREIGN_PREFIXES: [&str; 3] = ["_redpanda", "_confluent", "__remote_log_metadata"];
+const VENDOR_INTERNAL_PREFIXES: [&str; 3] = ["_redpanda", "_confluent", "__remote_log_metadata"];
 
 /// Prefix of the topics of ksqlDB, which is an ordinary application.
 const KSQL_PREFIX: &str = "_confluent-ksql-";
 
 /// The topic configs that follow the source. They decide which records exist, and which are accepted.
-pub const FOLLOWED_CONFIGS: [&str; 8] = [
+pub const SYNCED_CONFIGS: [&str; 8] = [
     "cleanup.policy",
     "delete.retention.ms",
     "max.compaction.lag.ms",
@@ -46,7 +46,7 @@ pub struct TopicId(#[serde(with = "uuid_text")] pub Uuid);
 
 /// What is copied from one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Link {
+pub struct SourceSettings {
     /// The source's cluster id.
     pub cluster_id: String,
     /// Regular expressions for the topics to mirror.
@@ -88,7 +88,8 @@ pub fn compile<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Result<Reg
 pub fn is_reserved(topic: &str) -> bool {
     is_internal(topic)
         || topic == CLUSTER_METADATA
-        || (FOREIGN_PREFIXES.iter().any(|one| topic.starts_with(one)) && !topic.starts_with(KSQL_PREFIX))
+        || (VENDOR_INTERNAL_PREFIXES.iter().any(|one| topic.starts_with(one))
+            && !topic.starts_with(KSQL_PREFIX))
 }
 
 /// The state of a mirror topic.
@@ -160,7 +161,7 @@ pub struct MirrorTopic {
 #[allow(missing_docs)]
 pub enum MirrorChange {
     /// Sets what is copied from a source. `None` forgets the source and its topics.
-    Link { source: String, link: Option<Link> },
+    Link { source: String, link: Option<SourceSettings> },
     /// Sets the state of a topic.
     Topic { id: TopicId, topic: MirrorTopic },
     /// Records which ACLs were created on behalf of a source. Only those are deleted on its behalf.
@@ -171,7 +172,7 @@ pub enum MirrorChange {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MirrorState {
     /// The sources by name.
-    pub links: Arc<BTreeMap<String, Link>>,
+    pub links: Arc<BTreeMap<String, SourceSettings>>,
     /// The ACLs that were created on behalf of each source.
     pub acls: Arc<BTreeMap<String, BTreeSet<Binding>>>,
     /// The topics by id.
@@ -235,3 +236,6 @@ impl MirrorState {
         links.chain(acls).chain(topics).collect()
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::mirror::*;

@@ -7,7 +7,7 @@
 
 /// Number of ids per block (Kafka's `ProducerIdsBlock.PRODUCER_ID_BLOCK_SIZE`): one metadata entry per
 /// thousand producers.
-pub const BLOCK_IDS: i64 = 1000;
+pub const PRODUCER_ID_BLOCK_SIZE: i64 = 1000;
 
 /// The result of requesting an id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use super::command::Replica;
 use super::controller::AdminResponse;
-use super::security::{PasswordChange, TokenChange, UserResult};
+use super::security::{CredentialChange, TokenChange, UserResult};
 use super::state::Broker;
 
 /// A partition leader's report that a reassignment is complete. It contains the Raft membership that was
@@ -44,7 +44,7 @@ pub struct ReassignmentReport {
 
 /// The quota identity of a client that creates or deletes topics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mutator {
+pub struct MutationQuotaClient {
     /// The principal name.
     pub user: String,
     /// The client id.
@@ -58,7 +58,7 @@ pub struct Mutator {
 #[derive(Clone, Debug)]
 pub enum ControllerRequest {
     /// Wraps another request from a client that is subject to a controller mutation quota.
-    Limited(Mutator, Box<ControllerRequest>),
+    Limited(MutationQuotaClient, Box<ControllerRequest>),
     /// CreateTopics.
     CreateTopics(CreateTopicsRequest),
     /// DeleteTopics, with its version.
@@ -86,7 +86,7 @@ pub enum ControllerRequest {
     /// DeleteAcls.
     DeleteAcls(DeleteAclsRequest),
     /// AlterUserScramCredentials, with derived credentials instead of the password data that the client sent.
-    AlterPasswords(Vec<PasswordChange>),
+    AlterPasswords(Vec<CredentialChange>),
     /// Creates, renews or expires a delegation token.
     AlterToken(TokenChange),
     /// AlterClientQuotas.
@@ -128,10 +128,10 @@ impl ControllerRequest {
     /// A request that completes once the requesting node has applied every change that was acknowledged
     /// earlier on any node. It is an `AutoCreate` with no topics, so it changes nothing. An active controller
     /// of any version replies to it only after confirming its leadership with the quorum.
-    pub const CATCH_UP: Self = Self::AutoCreate(Vec::new());
+    pub const READ_BARRIER: Self = Self::AutoCreate(Vec::new());
 
-    /// Whether this is [`Self::CATCH_UP`].
-    pub fn is_catch_up(&self) -> bool {
+    /// Whether this is [`Self::READ_BARRIER`].
+    pub fn is_read_barrier(&self) -> bool {
         matches!(self, Self::AutoCreate(names) if names.is_empty())
     }
 
@@ -150,7 +150,7 @@ impl ControllerRequest {
 
     /// Returns the client whose quota applies, if any, and the unwrapped request.
     #[must_use]
-    pub fn parts(&self) -> (Option<&Mutator>, &Self) {
+    pub fn parts(&self) -> (Option<&MutationQuotaClient>, &Self) {
         match self {
             Self::Limited(mutator, request) => (Some(mutator), request),
             request => (None, request),

@@ -36,7 +36,7 @@ pub struct SecurityState {
 
 /// A credential to store or delete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PasswordChange {
+pub struct CredentialChange {
     /// The user and mechanism.
     #[serde(flatten)]
     pub key: UserKey,
@@ -175,3 +175,6 @@ mod mechanism_name {
         Mechanism::from_name(&name).ok_or_else(unknown)
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::security::*;

@@ -53,7 +53,10 @@ impl PartitionStart {
 
     /// Sets [`Self::cut_transactions`].
     #[must_use]
-    pub fn with_cut_transactions(self, cut_transactions: Vec<(i64, KafkaOffset, KafkaOffset)>) -> Self {
+    pub fn with_incomplete_transactions(
+        self,
+        cut_transactions: Vec<(i64, KafkaOffset, KafkaOffset)>,
+    ) -> Self {
         Self { cut_transactions, ..self }
     }
 

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 
 use chronik_core_metadata::controller::acls;
 use chronik_core_metadata::controller::mirrors::MirrorRequest;
-use chronik_core_metadata::mirror::{Link, Phase};
+use chronik_core_metadata::mirror::{Phase, SourceSettings};
 use chronik_net_client::error::error_text;
 use chronik_net_client::requests::all_acls;
 use chronik_net_codec::messages::DescribeAclsResponse;
 use chronik_net_codec::messages::create_acls_request::AclCreation;
 use chronik_net_codec::{ApiKey, ErrorCode};
-use chronik_security::acl::{AclSet, Binding, EVERY_NAME, PatternType, Permission, ResourceType};
+use chronik_security::acl::{AclSet, Binding, PatternType, Permission, ResourceType, WILDCARD};
 
 use super::source::SourceClient;
 use super::{Source, topics};
@@ -71,8 +71,12 @@ pub(super) fn read(client: &mut SourceClient) -> Result<SourceAcls, String> {
 }
 
 /// Makes the ACLs that were copied from a source equal to those that it has now, except for moved applications.
-pub(super) fn copy(source: &Source, client: &mut SourceClient, link: &Link) -> Result<(), String> {
-    topics::fetch_verified_metadata(client, link, Some(&BTreeSet::new()))?;
+pub(super) fn copy(
+    source: &Source,
+    client: &mut SourceClient,
+    settings: &SourceSettings,
+) -> Result<(), String> {
+    topics::fetch_verified_metadata(client, settings, Some(&BTreeSet::new()))?;
     // ORDER: the snapshot is taken last, so it has every promotion that preceded a change at the source.
     let (SourceAcls { bindings: source_acls, .. }, snapshot) = (read(client)?, source.local.snapshot());
     let promoted_topics =
@@ -103,7 +107,7 @@ fn desired_acls(
                 PatternType::Prefixed => {
                     promoted_topics.range(name..).next().is_some_and(|topic| topic.starts_with(name))
                 }
-                _ => promoted_topics.contains(name) || (name == EVERY_NAME && !promoted_topics.is_empty()),
+                _ => promoted_topics.contains(name) || (name == WILDCARD && !promoted_topics.is_empty()),
             }
     };
     let allowed = local_acls
@@ -125,9 +129,7 @@ fn desired_acls(
     let synced_acls = source_acls.iter().filter(|binding| match binding.permission {
         _ if local_acls.contains(binding) => true,
         Permission::Allow => {
-            !(binding.pattern == PatternType::Literal
-                && binding.name != EVERY_NAME
-                && covers_promoted(binding))
+            !(binding.pattern == PatternType::Literal && binding.name != WILDCARD && covers_promoted(binding))
         }
         _ => !covers_promoted(binding) && !belongs_to_migrated_app(binding),
     });

@@ -15,7 +15,7 @@ use chronik_core_shard::message::{
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, ShardId, Term};
 
-use super::local::{Local, PendingReply, TIMEOUT_MS};
+use super::local::{LocalShards, PendingReply, TIMEOUT_MS};
 
 /// Time that a fetcher waits for its appends before they are overdue.
 const OVERDUE_AFTER: Duration = Duration::from_millis(250);
@@ -44,7 +44,7 @@ impl Append {
         results.extend(self.pending_partitions.iter().map(|(group, (_, end))| (*group, Ok(*end))));
     }
 
-    fn take_committed(&mut self, local: &Local, results: &mut Vec<AppendResult>) {
+    fn take_committed(&mut self, local: &LocalShards, results: &mut Vec<AppendResult>) {
         let queries =
             self.pending_partitions.keys().map(|group| MirrorQuery { group: *group, source_start: None });
         for (group, position) in local.positions(queries) {
@@ -67,7 +67,7 @@ impl Appends {
     /// Sends each partition's batches to its shard.
     pub(super) fn send(
         &mut self,
-        local: &Local,
+        local: &LocalShards,
         partitions: impl Iterator<Item = (RaftGroupId, Term, Vec<BytesMut>)>,
     ) {
         let mut by_shard: BTreeMap<ShardId, (Vec<ProduceItem>, BTreeMap<_, _>)> = BTreeMap::new();
@@ -100,7 +100,7 @@ impl Appends {
     }
 
     /// Waits until each append in flight has its reply or is overdue.
-    pub(super) fn wait_until_overdue(&mut self, local: &Local) -> Vec<AppendResult> {
+    pub(super) fn wait_until_overdue(&mut self, local: &LocalShards) -> Vec<AppendResult> {
         let (mut results, deadline) = (Vec::new(), Instant::now() + OVERDUE_AFTER);
         self.overdue.retain_mut(|append| {
             append.reply.poll().map(|reply| append.finish(reply, &mut results)).is_none()
@@ -157,7 +157,7 @@ mod tests {
         let (sender, requests) = mpsc::channel::<mpsc::Sender<Reply>>();
         let snapshot = SnapshotBuilder::new(NodeId(1), 1, ConfigMap::new()).current().clone();
         let snapshot = Arc::new(ArcSwap::from_pointee(snapshot));
-        let local = Local::new(vec![Box::new(sender)], snapshot, 0);
+        let local = LocalShards::new(vec![Box::new(sender)], snapshot, 0);
         let next_reply_sender = move || requests.recv().unwrap();
         let groups @ [committed, stuck, re_elected] = [1, 2, 3].map(RaftGroupId);
         let batch = || {
@@ -167,7 +167,7 @@ mod tests {
         };
         let mut appends = Appends::default();
         appends.send(&local, groups.into_iter().map(|group| (group, Term(1), vec![batch()])));
-        let producer = next_reply_sender();
+        let produce_reply_sender = next_reply_sender();
         let shard = std::thread::spawn(move || {
             let positions = [(1, 1), (1, 0), (2, 1)].map(|(term, high_watermark)| {
                 let [log_start, high_watermark, log_end] = [0, high_watermark, 1].map(KafkaOffset);
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(appends.overdue_partitions(), [stuck, re_elected].into());
 
         let errors = [ErrorCode::None, ErrorCode::RequestTimedOut, ErrorCode::NotLeaderOrFollower];
-        producer.send(Reply::Produce(errors.map(ProduceOutcome::rejected).into())).unwrap();
+        produce_reply_sender.send(Reply::Produce(errors.map(ProduceOutcome::rejected).into())).unwrap();
         assert_eq!(
             appends.wait_until_overdue(&local),
             [(stuck, Err(errors[1])), (re_elected, Err(errors[2]))]

@@ -59,7 +59,7 @@ impl MirrorPartition {
 }
 
 /// Returns the partitions of a source's topics that this node leads.
-pub(super) fn targets(snapshot: &Snapshot, source: &str) -> Vec<MirrorPartition> {
+pub(super) fn led_partitions(snapshot: &Snapshot, source: &str) -> Vec<MirrorPartition> {
     let mut targets = Vec::new();
     for (id, mirror) in snapshot.mirrors.topics_of(source) {
         let Some(view) = snapshot.topic_by_id(id) else { continue };
@@ -98,7 +98,7 @@ pub(super) fn run(source: &Arc<Source>) {
         let snapshot = source.local.snapshot();
         let is_new_snapshot =
             last_snapshot.replace(snapshot.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &snapshot));
-        let has_changed = is_new_snapshot && assigner.set_targets(targets(&snapshot, &source.name));
+        let has_changed = is_new_snapshot && assigner.set_targets(led_partitions(&snapshot, &source.name));
         let is_refresh_requested = source.needs_metadata_refresh.swap(false, Ordering::Relaxed);
         if has_changed || is_refresh_requested || Instant::now() >= refresh_at {
             let cluster_id = snapshot.mirrors.links.get(&source.name).map(|link| &*link.cluster_id);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use chronik_core_metadata::controller::mirrors::SourceTopic;
-use chronik_core_metadata::mirror::{Link, compile, is_reserved};
+use chronik_core_metadata::mirror::{SourceSettings, compile, is_reserved};
 use chronik_core_metadata::names::{CLUSTER_METADATA, CONSUMER_OFFSETS, is_internal};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_net_client::error::error_text;
@@ -18,7 +18,7 @@ use chronik_wal::types::KafkaOffset;
 use serde::{Deserialize, Serialize};
 
 use super::source::{Configs, OffsetSpec, PartitionFetch, SourceClient, SourceMetadata, to_cursor_input};
-use super::topics::SearchResult;
+use super::topics::DiscoveredTopics;
 use super::{Source, acls, groups, topics};
 
 /// Time for which a source may respond without records, as it does when it throttles the mirror.
@@ -55,14 +55,14 @@ pub(crate) struct CheckReport {
     pub(crate) left_out: Vec<String>,
 }
 
-pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
+pub(super) fn run(source: &Source, settings: &SourceSettings) -> Result<CheckReport, String> {
     let (client, snapshot) = (&mut SourceClient::new(&source.access), source.local.snapshot());
     let source_metadata = client.fetch_metadata(None)?;
     if snapshot.cluster_id.as_deref() == Some(&source_metadata.cluster_id) {
         return Err("it is this cluster itself".to_owned());
     }
-    let SearchResult { topics, skipped } =
-        topics::search(&source.name, client, &source_metadata, &snapshot, &link.topics)?;
+    let DiscoveredTopics { topics, skipped } =
+        topics::discover_topics(&source.name, client, &source_metadata, &snapshot, &settings.topics)?;
     let (cluster_id, brokers) = (source_metadata.cluster_id.clone(), source_metadata.brokers.len());
     let mut report = CheckReport { cluster_id, brokers, skipped, ..CheckReport::default() };
     let all_partitions = || {
@@ -80,7 +80,7 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
         let ranges: Vec<_> = starts
             .range(topic_range)
             .filter_map(|(name, start)| Some((name.1, *start, *ends.get(name)?)))
-            .map(|(index, start, end)| (index, if link.from_latest { end } else { start }, end))
+            .map(|(index, start, end)| (index, if settings.from_latest { end } else { start }, end))
             .collect();
         let check_result = match existing.get(&collision_key(&topic.name)) {
             Some(other) if *other != topic.name => {
@@ -119,9 +119,9 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
         };
         report.topics.insert(topic.name.clone(), checked);
     }
-    add_hidden_topics(client, &source_metadata, link, &mut report)?;
-    add_groups(client, link, &mut report)?;
-    add_acls(client, link, &snapshot, &mut report);
+    add_vendor_internal_topics(client, &source_metadata, settings, &mut report)?;
+    add_groups(client, settings, &mut report)?;
+    add_acls(client, settings, &snapshot, &mut report);
     add_users_and_quotas(client, &mut report);
     Ok(report)
 }
@@ -178,31 +178,36 @@ fn probe(
 }
 
 /// Reports the matching topics that a search passes over.
-fn add_hidden_topics(
+fn add_vendor_internal_topics(
     client: &mut SourceClient,
     source_metadata: &SourceMetadata,
-    link: &Link,
+    settings: &SourceSettings,
     report: &mut CheckReport,
 ) -> Result<(), String> {
-    let patterns = compile(&link.topics)?;
-    let is_foreign = |name: &&String| is_reserved(name) && !is_internal(name) && *name != CLUSTER_METADATA;
-    let foreign = source_metadata.topics.keys().filter(is_foreign).filter(|name| patterns.is_match(name));
-    report
-        .left_out
-        .extend(foreign.map(|name| format!("topic {name} (it holds the state of the source's brokers)")));
-    report.left_out.extend(visibility_warnings(client, link)?);
+    let patterns = compile(&settings.topics)?;
+    let is_vendor_internal =
+        |name: &&String| is_reserved(name) && !is_internal(name) && *name != CLUSTER_METADATA;
+    let vendor_topics =
+        source_metadata.topics.keys().filter(is_vendor_internal).filter(|name| patterns.is_match(name));
+    report.left_out.extend(
+        vendor_topics.map(|name| format!("topic {name} (it holds the state of the source's brokers)")),
+    );
+    report.left_out.extend(visibility_warnings(client, settings)?);
     Ok(())
 }
 
 /// Returns what the source may be hiding from the mirror's user.
-pub(super) fn visibility_warnings(client: &mut SourceClient, link: &Link) -> Result<Vec<String>, String> {
+pub(super) fn visibility_warnings(
+    client: &mut SourceClient,
+    settings: &SourceSettings,
+) -> Result<Vec<String>, String> {
     let (probed, mut hidden) =
         (client.fetch_metadata(Some(&BTreeSet::from([ABSENT_TOPIC, CONSUMER_OFFSETS])))?, Vec::new());
     let is_hidden = |name| matches!(probed.topics.get(name), Some(Err(ErrorCode::TopicAuthorizationFailed)));
-    if is_hidden(ABSENT_TOPIC) && !link.topics.is_empty() {
+    if is_hidden(ABSENT_TOPIC) && !settings.topics.is_empty() {
         hidden.push("any topic on which the source's ACLs do not allow DESCRIBE".to_owned());
     }
-    if link.groups.is_empty() {
+    if settings.groups.is_empty() {
         return Ok(hidden);
     }
     if is_hidden(CONSUMER_OFFSETS) {
@@ -215,11 +220,15 @@ pub(super) fn visibility_warnings(client: &mut SourceClient, link: &Link) -> Res
     Ok(hidden)
 }
 
-fn add_groups(client: &mut SourceClient, link: &Link, report: &mut CheckReport) -> Result<(), String> {
-    if link.groups.is_empty() {
+fn add_groups(
+    client: &mut SourceClient,
+    settings: &SourceSettings,
+    report: &mut CheckReport,
+) -> Result<(), String> {
+    if settings.groups.is_empty() {
         return Ok(());
     }
-    let patterns = compile(&link.groups)?;
+    let patterns = compile(&settings.groups)?;
     match groups::list(client) {
         Ok(list) => {
             report.left_out.extend(
@@ -238,20 +247,25 @@ fn add_groups(client: &mut SourceClient, link: &Link, report: &mut CheckReport) 
     Ok(())
 }
 
-fn add_acls(client: &mut SourceClient, link: &Link, snapshot: &Snapshot, report: &mut CheckReport) {
+fn add_acls(
+    client: &mut SourceClient,
+    settings: &SourceSettings,
+    snapshot: &Snapshot,
+    report: &mut CheckReport,
+) {
     match acls::read(client) {
         Ok(acls) => {
             report.acls = acls.bindings.len();
             report.left_out.extend(acls.skipped);
         }
-        Err(reason) => match link.copies_acls {
+        Err(reason) => match settings.copies_acls {
             true => report.problems.push(format!("ACLs: {reason}")),
             false => report.left_out.push(format!("ACLs ({reason})")),
         },
     }
     let authorizes =
         snapshot.layers.fixed.get("authorizer.class.name").is_some_and(|class| !class.is_empty());
-    if link.copies_acls && report.acls > 0 && !authorizes {
+    if settings.copies_acls && report.acls > 0 && !authorizes {
         let reason = "ACLs: this cluster would not enforce them; add [authorization] to the node files, or omit --acls";
         report.problems.push(reason.to_owned());
     }

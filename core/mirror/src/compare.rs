@@ -75,7 +75,7 @@ struct Digest {
 /// The keys of one pass: those whose hash leaves this remainder.
 struct Pass {
     hasher: RandomState,
-    remainder: u64,
+    pass_index: u64,
     pass_count: u64,
 }
 
@@ -121,7 +121,7 @@ impl<'a> Scan<'a> {
     }
 
     fn digest_batch(&mut self, batch: &[u8]) -> Result<(), BatchError> {
-        let Pass { hasher, remainder, pass_count: count } = self.pass;
+        let Pass { hasher, pass_index: remainder, pass_count: count } = self.pass;
         for record in &Records::open(batch, &DecompressCaps::default())? {
             let record = record?;
             let (offset, key, is_tombstone) =
@@ -177,12 +177,12 @@ pub(super) fn compare(
     result: &mut Comparison,
 ) -> Result<(), String> {
     let (mut pass, before) =
-        (Pass { hasher: RandomState::new(), remainder: 0, pass_count: 1 }, result.clone());
-    while pass.remainder < pass.pass_count {
+        (Pass { hasher: RandomState::new(), pass_index: 0, pass_count: 1 }, result.clone());
+    while pass.pass_index < pass.pass_count {
         let scans =
             [Scan::new(source, &pass, scope.source.clone()), Scan::new(mirror, &pass, scope.mirror.clone())];
         let Some(mut unmatched_records) = merge(scans, scope, result)? else {
-            (pass.remainder, pass.pass_count, *result) = (0, pass.pass_count * 4, before.clone());
+            (pass.pass_index, pass.pass_count, *result) = (0, pass.pass_count * 4, before.clone());
             continue;
         };
         if !unmatched_records.is_empty() {
@@ -197,7 +197,7 @@ pub(super) fn compare(
                 None => result.compacted += 1,
             }
         }
-        pass.remainder += 1;
+        pass.pass_index += 1;
     }
     Ok(())
 }

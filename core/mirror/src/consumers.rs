@@ -43,17 +43,17 @@ pub(super) fn run(
     lists_unselected: bool,
 ) -> Result<ConsumerReport, String> {
     let snapshot = source.local.snapshot();
-    let link = snapshot.mirrors.links.get(&source.name).ok_or("nothing is mirrored from it")?;
+    let settings = snapshot.mirrors.links.get(&source.name).ok_or("nothing is mirrored from it")?;
     let (client, brokers) =
         (&mut SourceClient::new(&source.access), &mut Brokers::new(source.access.clone()));
-    let (patterns, mut report) = (compile(&link.groups)?, ConsumerReport::default());
+    let (patterns, mut report) = (compile(&settings.groups)?, ConsumerReport::default());
     let groups = match groups::list(client) {
         Ok(GroupList { groups, incomplete_reason: None, .. }) => groups,
-        listed if link.groups.is_empty() => listed.map(|list| list.groups).unwrap_or_default(),
+        listed if settings.groups.is_empty() => listed.map(|list| list.groups).unwrap_or_default(),
         Ok(GroupList { incomplete_reason: Some(reason), .. }) | Err(reason) => return Err(reason),
     };
     if lists_unselected {
-        report.hidden = check::visibility_warnings(client, link).unwrap_or_default();
+        report.hidden = check::visibility_warnings(client, settings).unwrap_or_default();
     }
     let is_mirror =
         |topic: &String| snapshot.topic(topic).is_some_and(|view| snapshot.mirrors.is_mirror(&view.id));
@@ -103,7 +103,7 @@ fn usage(
     }
     if !group.is_empty {
         let described = Coordinator::new(&group.id).describe(brokers).map_err(|error| error.to_string())?;
-        let readers = described.readers();
+        let readers = described.members_by_partition();
         // During a rebalance, the members have no assignment.
         let may_read = readers.is_empty() && described.is_active() && !usage.offsets.is_empty();
         usage.is_running = may_read || readers.keys().any(|(topic, _)| topics.contains(topic));

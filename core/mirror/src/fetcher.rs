@@ -79,7 +79,7 @@ pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Mir
         appends: Appends::default(),
         fetch_count: 0,
     };
-    let mut trimmed_at = Instant::now();
+    let mut log_starts_synced_at = Instant::now();
     source.local.budget.fetchers.fetch_add(1, Ordering::Relaxed);
     while !source.is_stopped() {
         match assignments.try_recv() {
@@ -87,9 +87,9 @@ pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Mir
             Err(TryRecvError::Disconnected) => break,
             Err(TryRecvError::Empty) => fetcher.step(),
         }
-        if trimmed_at.elapsed() >= LOG_START_SYNC_INTERVAL {
+        if log_starts_synced_at.elapsed() >= LOG_START_SYNC_INTERVAL {
             fetcher.sync_log_starts();
-            trimmed_at = Instant::now();
+            log_starts_synced_at = Instant::now();
         }
     }
     fetcher.wait_for_all_appends();
@@ -154,7 +154,9 @@ impl Fetcher<'_> {
             Err(error) => {
                 self.wait_for_appends();
                 // The broker may come back with other records, so each last batch is compared again.
-                groups.iter().for_each(|group| self.close(*group, Some(error.clone()), RETRY_BACKOFF));
+                groups
+                    .iter()
+                    .for_each(|group| self.reset_partition(*group, Some(error.clone()), RETRY_BACKOFF));
                 self.source.needs_metadata_refresh.store(true, Ordering::Relaxed);
             }
         }
@@ -211,7 +213,7 @@ impl Fetcher<'_> {
                 Some(_) => drop(self.resume_searches.insert(group, ResumeSearch::new(position))),
                 None => {
                     let reason = "the active controller of this cluster does not respond";
-                    self.close(group, Some(reason.to_owned()), RETRY_BACKOFF);
+                    self.reset_partition(group, Some(reason.to_owned()), RETRY_BACKOFF);
                 }
             }
             self.update_progress(group, |progress| progress.record_high_watermark(position.high_watermark.0));
@@ -240,7 +242,7 @@ impl Fetcher<'_> {
                     (Ok(cursor), Some(partition)) => {
                         (partition.term_and_cursor, partition.retry_at) = (Some((term, cursor)), started_at)
                     }
-                    (failure, _) => self.close(group, failure.err(), RETRY_BACKOFF),
+                    (failure, _) => self.reset_partition(group, failure.err(), RETRY_BACKOFF),
                 }
             }
             match has_advanced {
@@ -265,8 +267,8 @@ impl Fetcher<'_> {
             }
         }
         let partition_fetches = groups.iter().map(|group| {
-            let Partition { target, term_and_cursor: open, .. } = &self.partitions[group];
-            let (_, cursor) = open.as_ref().expect("only open partitions are fetched");
+            let Partition { target, term_and_cursor, .. } = &self.partitions[group];
+            let (_, cursor) = term_and_cursor.as_ref().expect("only open partitions are fetched");
             PartitionFetch {
                 topic: &target.topic,
                 topic_id: target.mirror.source_topic_id.0,
@@ -300,7 +302,7 @@ impl Fetcher<'_> {
                 );
                 if error == ErrorCode::UnknownTopicOrPartition {
                     // Another topic may take its name, so the last batch is compared again.
-                    self.close(group, None, pause);
+                    self.reset_partition(group, None, pause);
                 }
                 Ok(())
             }
@@ -311,7 +313,7 @@ impl Fetcher<'_> {
             self.append(vec![(group, std::mem::take(&mut converted))]);
             self.wait_for_all_appends();
             self.partitions[&group].target.fail(self.source, &reason);
-            self.close(group, Some(reason), RETRY_BACKOFF);
+            self.reset_partition(group, Some(reason), RETRY_BACKOFF);
         }
         converted
     }
@@ -333,17 +335,13 @@ impl Fetcher<'_> {
             return Ok(());
         }
         self.set_source_start(group, row.log_start_offset);
-        let Some(Partition {
-            term_and_cursor: Some((_, cursor)),
-            last_nonempty_fetch: served,
-            source_start,
-            ..
-        }) = self.partitions.get_mut(&group)
+        let Some(Partition { term_and_cursor: Some((_, cursor)), last_nonempty_fetch, source_start, .. }) =
+            self.partitions.get_mut(&group)
         else {
             return Ok(());
         };
         if row.record_bytes() > 0 {
-            *served = self.fetch_count;
+            *last_nonempty_fetch = self.fetch_count;
         }
         cursor.convert(to_cursor_input(row), out).map_err(|error| error.to_string())?;
         let (is_ahead, source_start) = (cursor.end().0 > row.high_watermark, source_start.0);
@@ -428,9 +426,9 @@ impl Fetcher<'_> {
             match result {
                 Ok(end) => self.update_progress(group, |progress| progress.record_high_watermark(end.0)),
                 Err(NotLeaderOrFollower | FencedLeaderEpoch | OffsetOutOfRange) => {
-                    self.close(group, None, Duration::ZERO)
+                    self.reset_partition(group, None, Duration::ZERO)
                 }
-                Err(error) => self.close(
+                Err(error) => self.reset_partition(
                     group,
                     Some(format!("this cluster responds with {}", error.name())),
                     RETRY_BACKOFF,
@@ -452,7 +450,7 @@ impl Fetcher<'_> {
         let positions = self.source.local.positions(queries);
         for (group, term, _) in open {
             if positions.get(&group).is_none_or(|position| position.term != term) {
-                self.close(group, None, Duration::ZERO);
+                self.reset_partition(group, None, Duration::ZERO);
             }
         }
     }
@@ -465,7 +463,7 @@ impl Fetcher<'_> {
         self.update_progress(group, |progress| progress.error = Some(error));
     }
 
-    fn close(&mut self, group: RaftGroupId, error: Option<String>, pause: Duration) {
+    fn reset_partition(&mut self, group: RaftGroupId, error: Option<String>, pause: Duration) {
         self.partitions.get_mut(&group).into_iter().for_each(|partition| partition.term_and_cursor = None);
         error.into_iter().for_each(|error| self.back_off(group, error, pause));
     }

@@ -56,13 +56,14 @@ pub(super) fn list(client: &mut SourceClient) -> Result<GroupList, String> {
             coordinator: address.clone(),
         }));
     }
-    let gap = incomplete_list_reason(&before, &client.fetch_metadata(Some(&offsets_topic))?);
-    Ok(GroupList { cluster_id: before.cluster_id, groups, incomplete_reason: gap })
+    let incomplete_reason = incomplete_list_reason(&before, &client.fetch_metadata(Some(&offsets_topic))?);
+    Ok(GroupList { cluster_id: before.cluster_id, groups, incomplete_reason })
 }
 
 fn incomplete_list_reason(before: &SourceMetadata, after: &SourceMetadata) -> Option<String> {
     let mut partitions = before.topic(CONSUMER_OFFSETS)?.leaders.keys();
-    let [before, after] = [before, after].map(|listing| move |index| listing.leader(CONSUMER_OFFSETS, index));
+    let [before, after] =
+        [before, after].map(|metadata| move |index| metadata.leader(CONSUMER_OFFSETS, index));
     let index = partitions.find(|index| before(**index).is_none() || before(**index) != after(**index))?;
     Some(format!("the groups in {CONSUMER_OFFSETS}-{index} have no coordinator at the source"))
 }
@@ -78,7 +79,7 @@ pub(super) fn fetch_committed_offsets(
             .with_group_id(group_id(&group.id))
             .with_topics(None)
             .with_require_stable(version == FETCH_VERSION);
-        connection.renew_session()?;
+        connection.reauthenticate_if_due()?;
         connection.call(ApiKey::OffsetFetch, version, &request)
     })?;
     match ErrorCode::from_wire(response.error_code) {
@@ -98,7 +99,7 @@ mod tests {
 
     #[test]
     fn an_offline_or_moved_coordinator_makes_the_group_list_incomplete() {
-        let listing = |leader| {
+        let metadata = |leader| {
             let topic = SourceTopicMetadata {
                 id: Default::default(),
                 is_internal: true,
@@ -110,12 +111,12 @@ mod tests {
                 ..SourceMetadata::default()
             }
         };
-        for (before, after, has_gap) in
+        for (before, after, is_incomplete) in
             [(2, 2, false), (-1, -1, true), (3, 3, true), (1, 2, true), (-1, 2, true)]
         {
             assert_eq!(
-                incomplete_list_reason(&listing(before), &listing(after)).is_some(),
-                has_gap,
+                incomplete_list_reason(&metadata(before), &metadata(after)).is_some(),
+                is_incomplete,
                 "{before}, {after}"
             );
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use chronik_core_metadata::mirror::Link;
+use chronik_core_metadata::mirror::SourceSettings;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use super::check::{CheckReport, CheckedTopic};
@@ -26,7 +26,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 #[serde(rename_all = "snake_case")]
 pub(crate) enum JobKind {
     /// Report what a mirror with these settings would copy.
-    Check(Link),
+    Check(SourceSettings),
     /// Compare the partitions of these topics that the node leads.
     Verify(BTreeSet<String>),
     /// Find the groups that use these topics at the source.

@@ -27,6 +27,7 @@ pub mod command;
 mod compare;
 mod consumers;
 mod fetcher;
+mod former;
 mod groups;
 mod jobs;
 pub mod local;
@@ -46,10 +47,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_core_config::server::mirrors::SourceConfig;
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 
 use self::jobs::Jobs;
-use self::local::Local;
+use self::local::LocalShards;
 use self::status::SharedStatus;
 
 /// Interval at which idle threads look at the metadata.
@@ -78,7 +79,7 @@ impl std::fmt::Debug for Mirrors {
 }
 
 /// The settings of the sources, with their properties files read.
-pub struct Sources(BTreeMap<String, Access>);
+pub struct Sources(BTreeMap<String, ConnectionSettings>);
 
 impl Sources {
     /// Reads the properties files.
@@ -87,8 +88,9 @@ impl Sources {
     /// If a file cannot be read or is invalid.
     pub fn read(configs: &BTreeMap<String, SourceConfig>) -> Result<Self, String> {
         let read = |(name, config): (&String, &SourceConfig)| {
-            let mut access = Access::from_file(Some(&config.bootstrap), config.command_config.clone())
-                .map_err(|error| format!("mirrors.{name}.command_config: {error}"))?;
+            let mut access =
+                ConnectionSettings::from_file(Some(&config.bootstrap), config.command_config.clone())
+                    .map_err(|error| format!("mirrors.{name}.command_config: {error}"))?;
             access.hints.settings = "in the source's command_config file";
             Ok((name.clone(), access))
         };
@@ -98,7 +100,7 @@ impl Sources {
 
 impl Mirrors {
     /// Replaces the running threads with threads for these sources.
-    pub fn configure(&self, sources: Sources, local: &Arc<Local>) {
+    pub fn configure(&self, sources: Sources, local: &Arc<LocalShards>) {
         *lock(&self.reload_error) = None;
         let mut running = lock(&self.sources);
         let before = std::mem::take(&mut *running);
@@ -139,8 +141,8 @@ impl Mirrors {
 /// One source, as its threads share it.
 struct Source {
     name: String,
-    access: Access,
-    local: Arc<Local>,
+    access: ConnectionSettings,
+    local: Arc<LocalShards>,
     shared_status: Arc<Mutex<SharedStatus>>,
     is_stopped: AtomicBool,
     /// Set by a fetcher whose broker no longer leads a partition, or cannot be reached.

@@ -33,7 +33,7 @@ pub trait ShardSender: Send + Sync {
 }
 
 /// The shards of this node.
-pub struct Local {
+pub struct LocalShards {
     pub(crate) shards: Vec<Box<dyn ShardSender>>,
     pub(crate) snapshot: Arc<ArcSwap<Snapshot>>,
     pub(crate) budget: FetchBudget,
@@ -60,7 +60,7 @@ impl PendingReply {
     }
 }
 
-impl Local {
+impl LocalShards {
     /// Creates the handle from one sender per shard. All fetchers together hold at most `fetch_bytes`.
     #[must_use]
     pub fn new(
@@ -138,7 +138,7 @@ impl Local {
     /// Returns a snapshot with every change that was committed before this call, or `None` if the active
     /// controller cannot be reached.
     pub(super) fn caught_up_snapshot(&self) -> Option<Arc<Snapshot>> {
-        let reply = self.send_to_controller(ControllerRequest::CATCH_UP)?;
+        let reply = self.send_to_controller(ControllerRequest::READ_BARRIER)?;
         matches!(reply, ControllerReply::AutoCreate(_)).then(|| self.snapshot())
     }
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use chronik_core_coordinator::{GroupRequest, GroupResponse, RequestKind};
-use chronik_core_metadata::mirror::{Link, Phase, compile};
+use chronik_core_metadata::mirror::{Phase, SourceSettings, compile};
 use chronik_core_metadata::names::CONSUMER_OFFSETS;
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_shard::controller::ControllerRequest;
@@ -59,19 +59,19 @@ impl OffsetCopier {
         &mut self,
         source: &Source,
         client: &mut SourceClient,
-        link: &Link,
+        settings: &SourceSettings,
     ) -> Result<(), String> {
         let started_at = Instant::now();
-        let (GroupList { cluster_id, mut groups, incomplete_reason: gap }, patterns) =
-            (groups::list(client)?, compile(&link.groups)?);
-        topics::check_cluster_id(link, &cluster_id)?;
+        let (GroupList { cluster_id, mut groups, incomplete_reason }, patterns) =
+            (groups::list(client)?, compile(&settings.groups)?);
+        topics::check_cluster_id(settings, &cluster_id)?;
         let is_promoting = new_round(&source.local.snapshot(), &source.name).draining > 0;
         groups.retain(|group| patterns.is_match(&group.id) && (!group.is_share_group || is_promoting));
         if !groups.is_empty() && source.local.snapshot().topic(CONSUMER_OFFSETS).is_none() {
             source.local.send_to_controller(ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]));
             source.local.snapshot().topic(CONSUMER_OFFSETS).ok_or("__consumer_offsets cannot be created")?;
         }
-        let (snapshot, mut failure, mut fetched) = (source.local.snapshot(), gap, Vec::new());
+        let (snapshot, mut failure, mut fetched) = (source.local.snapshot(), incomplete_reason, Vec::new());
         for group in &groups {
             let Some(coordinator) = local_coordinator(&snapshot, &group.id) else { continue };
             let fetch = if group.is_share_group { shares::fetch } else { fetch };

@@ -8,7 +8,7 @@ use chronik_wal::batch::mirrored::{Cursor, Fingerprint};
 use chronik_wal::types::KafkaOffset;
 
 use super::assigner::MirrorPartition;
-use super::local::{Local, PendingReply, records_in};
+use super::local::{LocalShards, PendingReply, records_in};
 
 /// The batch is searched for within 2 to this power offsets before the end.
 const LOOKBACK_EXPONENT_MAX: u32 = 20;
@@ -34,7 +34,7 @@ impl ResumeSearch {
     }
 
     /// Starts the next read, or handles its result.
-    pub(super) fn poll(&mut self, local: &Local, target: &MirrorPartition) -> SearchProgress {
+    pub(super) fn poll(&mut self, local: &LocalShards, target: &MirrorPartition) -> SearchProgress {
         let MirrorPosition { log_start, log_end, .. } = self.position;
         let done = |last| {
             let mut cursor = Cursor::new(log_end, last);

@@ -21,7 +21,7 @@ use chronik_net_codec::modern::{
     AlterShareOffsets, DescribeShareOffsets, DescribeShareOffsetsGroup, Described, GroupStarts,
     ModernRequest, ModernResponse, NewStart, NewStarts,
 };
-use chronik_net_codec::{ApiKey, ErrorCode, Fault};
+use chronik_net_codec::{ApiError, ApiKey, ErrorCode};
 use chronik_wal::types::RaftGroupId;
 
 use super::Source;
@@ -36,8 +36,8 @@ fn describe_request(group: &str) -> DescribeShareOffsets {
     DescribeShareOffsets { groups: vec![DescribeShareOffsetsGroup { group_id: group.into(), topics: None }] }
 }
 
-fn fault_to_result(fault: &Fault) -> Result<(), ErrorCode> {
-    if fault.is_none() { Ok(()) } else { Err(ErrorCode::from_wire(fault.code)) }
+fn error_to_result(api_error: &ApiError) -> Result<(), ErrorCode> {
+    if api_error.is_none() { Ok(()) } else { Err(ErrorCode::from_wire(api_error.code)) }
 }
 
 /// Returns the wanted topics' start offsets in a response. A group that does not exist has none.
@@ -48,14 +48,14 @@ fn start_offsets_in(
     let mut starts = Offsets::new();
     for group in response.groups.iter().filter(|group| group.fault.code != ErrorCode::GroupIdNotFound.code())
     {
-        fault_to_result(&group.fault)?;
+        error_to_result(&group.fault)?;
         for (topic, row) in
             group.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |row| (topic, row)))
         {
             if !is_wanted(&topic.topic_name, row.partition) {
                 continue;
             }
-            fault_to_result(&row.fault)?;
+            error_to_result(&row.fault)?;
             if row.start_offset >= 0 {
                 starts
                     .insert((topic.topic_name.to_string(), row.partition), (row.start_offset, String::new()));
@@ -74,7 +74,7 @@ pub(super) fn fetch(
 ) -> Result<Offsets, String> {
     let response: Versioned<Described<GroupStarts>, 0> =
         client.with_connection(&group.coordinator, |connection| {
-            connection.renew_session()?;
+            connection.reauthenticate_if_due()?;
             connection.call(
                 ApiKey::DescribeShareGroupOffsets,
                 0,
@@ -145,7 +145,7 @@ pub(super) fn store(
         return Err(ErrorCode::NotCoordinator);
     };
     let mut rows = response.topics.iter().flat_map(|topic| &topic.partitions);
-    match fault_to_result(&response.fault).and_then(|()| rows.try_for_each(|row| fault_to_result(&row.fault)))
+    match error_to_result(&response.fault).and_then(|()| rows.try_for_each(|row| error_to_result(&row.fault)))
     {
         // The group has members here, or is of another type.
         Err(ErrorCode::NonEmptyGroup | ErrorCode::GroupIdNotFound) => Err(ErrorCode::UnknownMemberId),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_metadata::controller::configs::RESOURCE_TOPIC;
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::connection::Connection;
 use chronik_net_client::error::error_text;
 use chronik_net_client::requests::topic_name;
@@ -98,7 +98,7 @@ pub(super) struct PartitionFetch<'a> {
 
 /// A client of one source, with a connection to each broker that it has used.
 pub(super) struct SourceClient {
-    access: Access,
+    access: ConnectionSettings,
     connections: BTreeMap<String, Connection>,
     /// The brokers of the last Metadata response, which are tried after the bootstrap addresses.
     known_addresses: Vec<String>,
@@ -107,7 +107,7 @@ pub(super) struct SourceClient {
 }
 
 impl SourceClient {
-    pub(super) fn new(access: &Access) -> Self {
+    pub(super) fn new(access: &ConnectionSettings) -> Self {
         Self {
             access: access.clone(),
             connections: BTreeMap::new(),

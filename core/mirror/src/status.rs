@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use chronik_core_metadata::mirror::{Link, MirrorTopic, TopicId};
+use chronik_core_metadata::mirror::{MirrorTopic, SourceSettings, TopicId};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_wal::types::RaftGroupId;
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ pub(super) struct SharedStatus {
     /// The start of the last complete round of offsets.
     pub(super) offsets_copied_at: Option<Instant>,
     /// The start of the last successful search for topics.
-    pub(super) searched_at: Option<Instant>,
+    pub(super) topics_discovered_at: Option<Instant>,
 }
 
 /// The progress of a partition that this node leads.
@@ -82,10 +82,14 @@ impl PartitionProgress {
 
     fn update(&mut self) {
         let newest = self.source_offsets.map(|(_, high_watermark, at)| (high_watermark, at));
-        if let Some((_, at)) = self.catch_up_target.take_if(|(goal, _)| Some(*goal) <= self.high_watermark) {
+        if let Some((_, at)) =
+            self.catch_up_target.take_if(|(target_offset, _)| Some(*target_offset) <= self.high_watermark)
+        {
             (self.caught_up_at, self.has_caught_up) = (at, true);
             match newest {
-                Some((goal, at)) if Some(goal) <= self.high_watermark => self.caught_up_at = at,
+                Some((target_offset, at)) if Some(target_offset) <= self.high_watermark => {
+                    self.caught_up_at = at
+                }
                 newest => self.catch_up_target = newest,
             }
         }
@@ -227,7 +231,7 @@ pub struct NodeStatus {
     /// The index of the node's metadata.
     pub index: u64,
     /// The settings of each source, by name.
-    pub links: BTreeMap<String, Link>,
+    pub links: BTreeMap<String, SourceSettings>,
     /// The state of each source in the node file, by name.
     pub sources: BTreeMap<String, SourceStatus>,
     /// The mirror topics, by name.
@@ -258,7 +262,7 @@ impl Mirrors {
         for (name, source) in &sources {
             let source_status = source.shared_status();
             let mut report = source_status.report.clone();
-            report.search_age_ms = source_status.searched_at.map(age_ms);
+            report.search_age_ms = source_status.topics_discovered_at.map(age_ms);
             if let Some((round, at)) = report.offsets.as_mut().zip(source_status.offsets_copied_at) {
                 round.age_ms = age_ms(at);
             }

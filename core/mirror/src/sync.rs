@@ -21,54 +21,57 @@ const DRAINING_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) fn run(source: &Arc<Source>) {
     let (mut client, mut copier) = (SourceClient::new(&source.access), OffsetCopier::default());
     // The last search, with its revision and whether it succeeded, and the last round.
-    let mut last_search: Option<(Instant, u64, bool)> = None;
+    let mut last_discovery: Option<(Instant, u64, bool)> = None;
     let mut offsets_copied_at: Option<Instant> = None;
     while source.sleep_and_continue() {
         let snapshot = source.local.snapshot();
         let phases = || snapshot.mirrors.topics_of(&source.name).map(|(_, topic)| topic.phase);
-        let link = snapshot.mirrors.links.get(&source.name);
-        let link = link.filter(|link| !link.topics.is_empty() || phases().any(Phase::is_copying));
+        let settings = snapshot.mirrors.links.get(&source.name);
+        let settings =
+            settings.filter(|settings| !settings.topics.is_empty() || phases().any(Phase::is_copying));
         let is_draining = phases().any(|phase| phase == Phase::Draining);
         let is_due = |at: Instant, interval| {
             at.elapsed() >= if is_draining { DRAINING_SYNC_INTERVAL } else { interval }
         };
-        match link.filter(|_| snapshot.controller == Some(snapshot.node)) {
-            Some(link) => {
+        match settings.filter(|_| snapshot.controller == Some(snapshot.node)) {
+            Some(settings) => {
                 let is_current = |(at, revision, is_ok): (Instant, u64, bool)| {
-                    revision == link.revision
+                    revision == settings.revision
                         && !is_due(at, if is_ok { TOPIC_SYNC_INTERVAL } else { DRAINING_SYNC_INTERVAL })
                 };
-                if !last_search.is_some_and(is_current) {
+                if !last_discovery.is_some_and(is_current) {
                     let started_at = Instant::now();
-                    let error = topics::sync_topics(source, &mut client, &snapshot, link).err();
-                    source.shared_status().searched_at = error.is_none().then_some(started_at);
-                    last_search = Some((Instant::now(), link.revision, error.is_none()));
+                    let error = topics::sync_topics(source, &mut client, &snapshot, settings).err();
+                    source.shared_status().topics_discovered_at = error.is_none().then_some(started_at);
+                    last_discovery = Some((Instant::now(), settings.revision, error.is_none()));
                     source.shared_status().record_result(&source.name, "search for topics", error);
-                    let error =
-                        link.copies_acls.then(|| acls::copy(source, &mut client, link).err()).flatten();
+                    let error = settings
+                        .copies_acls
+                        .then(|| acls::copy(source, &mut client, settings).err())
+                        .flatten();
                     source.shared_status().record_result(&source.name, COPY_ACLS, error);
                 }
             }
-            None if last_search.take().is_some() => {
+            None if last_discovery.take().is_some() => {
                 let mut status = source.shared_status();
                 status.report.skipped.clear();
-                status.searched_at = None;
+                status.topics_discovered_at = None;
                 ["search for topics", COPY_ACLS]
                     .iter()
                     .for_each(|what| status.record_result(&source.name, what, None));
             }
             None => {}
         }
-        match link.filter(|link| !link.groups.is_empty()) {
-            Some(link) if offsets_copied_at.is_none_or(|at| is_due(at, OFFSET_SYNC_INTERVAL)) => {
-                let error = copier.run_round(source, &mut client, link).err();
+        match settings.filter(|settings| !settings.groups.is_empty()) {
+            Some(settings) if offsets_copied_at.is_none_or(|at| is_due(at, OFFSET_SYNC_INTERVAL)) => {
+                let error = copier.run_round(source, &mut client, settings).err();
                 offsets_copied_at = Some(Instant::now());
                 source.shared_status().record_result(&source.name, "copy group offsets", error);
             }
             Some(_) => {}
             None => source.shared_status().record_result(&source.name, "copy group offsets", None),
         }
-        if link.is_none() {
+        if settings.is_none() {
             client.disconnect();
         }
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_core_config::topic::{MESSAGE_BYTES_MAX, check_topic_config};
 use chronik_core_metadata::controller::REQUEST_PARTITIONS_MAX;
 use chronik_core_metadata::controller::mirrors::{MirrorRequest, SourceTopic};
-use chronik_core_metadata::mirror::{FOLLOWED_CONFIGS, Link, TopicId, compile, is_reserved};
+use chronik_core_metadata::mirror::{SYNCED_CONFIGS, SourceSettings, TopicId, compile, is_reserved};
 use chronik_core_metadata::snapshot::Snapshot;
 
 use super::Source;
@@ -23,7 +23,7 @@ const TOPICS_PER_CHANGE: usize = 100;
 
 /// The result of a search.
 #[derive(Default)]
-pub(super) struct SearchResult {
+pub(super) struct DiscoveredTopics {
     /// The topics to mirror, each with all its configs at the source.
     pub(super) topics: Vec<(SourceTopic, Configs)>,
     /// The matching topics that cannot be mirrored, each with the reason.
@@ -33,29 +33,29 @@ pub(super) struct SearchResult {
 /// Returns the source's metadata, unless another cluster than the recorded one responds.
 pub(super) fn fetch_verified_metadata(
     client: &mut SourceClient,
-    link: &Link,
+    settings: &SourceSettings,
     topics: Option<&BTreeSet<&str>>,
 ) -> Result<SourceMetadata, String> {
     let source_metadata = client.fetch_metadata(topics)?;
-    check_cluster_id(link, &source_metadata.cluster_id).map(|()| source_metadata)
+    check_cluster_id(settings, &source_metadata.cluster_id).map(|()| source_metadata)
 }
 
-pub(super) fn check_cluster_id(link: &Link, cluster_id: &str) -> Result<(), String> {
-    match cluster_id == link.cluster_id {
+pub(super) fn check_cluster_id(settings: &SourceSettings, cluster_id: &str) -> Result<(), String> {
+    match cluster_id == settings.cluster_id {
         true => Ok(()),
-        false => Err(format!("the source was the cluster {}, but is now {cluster_id}", link.cluster_id)),
+        false => Err(format!("the source was the cluster {}, but is now {cluster_id}", settings.cluster_id)),
     }
 }
 
 /// Returns the source's topics that match a pattern or are being copied.
-pub(super) fn search(
+pub(super) fn discover_topics(
     source: &str,
     client: &mut SourceClient,
     source_metadata: &SourceMetadata,
     snapshot: &Snapshot,
     patterns: &BTreeSet<String>,
-) -> Result<SearchResult, String> {
-    let (patterns, mut found, mut names) = (compile(patterns)?, SearchResult::default(), Vec::new());
+) -> Result<DiscoveredTopics, String> {
+    let (patterns, mut found, mut names) = (compile(patterns)?, DiscoveredTopics::default(), Vec::new());
     for (name, topic_metadata) in source_metadata.topics.iter().filter(|(name, _)| !is_reserved(name)) {
         let local_topic = snapshot.topic(name).map(|view| snapshot.mirrors.topics.get(&view.id));
         let blocked_reason = match (local_topic, topic_metadata) {
@@ -103,7 +103,7 @@ pub(super) fn search(
 /// Returns the configs that the mirror gets, in this cluster's spelling.
 fn mirror_configs(configs: &Configs) -> Result<BTreeMap<String, String>, String> {
     let mut copied = BTreeMap::new();
-    for (name, (value, _)) in configs.iter().filter(|(name, _)| FOLLOWED_CONFIGS.contains(&name.as_str())) {
+    for (name, (value, _)) in configs.iter().filter(|(name, _)| SYNCED_CONFIGS.contains(&name.as_str())) {
         let value = match (name.as_str(), value.parse::<i64>()) {
             ("max.message.bytes", Ok(bytes)) => bytes.min(MESSAGE_BYTES_MAX.into()).to_string(),
             _ => value.clone(),
@@ -118,11 +118,11 @@ pub(super) fn sync_topics(
     source: &Source,
     client: &mut SourceClient,
     snapshot: &Snapshot,
-    link: &Link,
+    settings: &SourceSettings,
 ) -> Result<(), String> {
-    let source_metadata = fetch_verified_metadata(client, link, None)?;
-    let SearchResult { topics, mut skipped } =
-        search(&source.name, client, &source_metadata, snapshot, &link.topics)?;
+    let source_metadata = fetch_verified_metadata(client, settings, None)?;
+    let DiscoveredTopics { topics, mut skipped } =
+        discover_topics(&source.name, client, &source_metadata, snapshot, &settings.topics)?;
     let differs = |topic: &SourceTopic| {
         snapshot.topic(&topic.name).is_none_or(|view| {
             view.partitions.len() < topic.partitions
@@ -130,7 +130,9 @@ pub(super) fn sync_topics(
         })
     };
     let mut topics: Vec<SourceTopic> = topics.into_iter().map(|(topic, _)| topic).filter(differs).collect();
-    for topic in topics.iter_mut().filter(|topic| link.from_latest && snapshot.topic(&topic.name).is_none()) {
+    for topic in
+        topics.iter_mut().filter(|topic| settings.from_latest && snapshot.topic(&topic.name).is_none())
+    {
         let partitions = (0..).take(topic.partitions).map(|index| (topic.name.clone(), index));
         topic.starts =
             client.list_offsets(&source_metadata, partitions, OffsetSpec::LastStable).into_values().collect();
@@ -139,7 +141,7 @@ pub(super) fn sync_topics(
         }
     }
     let change = |topics: &[SourceTopic], is_last| {
-        let (name, revision) = (source.name.clone(), link.revision);
+        let (name, revision) = (source.name.clone(), settings.revision);
         source.local.change_mirrors(&MirrorRequest::Follow {
             source: name,
             revision,
@@ -153,7 +155,7 @@ pub(super) fn sync_topics(
             change(std::slice::from_ref(topic), false).err().map(|reason| (topic.name.clone(), reason)),
         );
     }
-    if link.from_latest {
+    if settings.from_latest {
         change(&[], true)?;
     }
     let report = &mut source.shared_status().report;
@@ -161,6 +163,6 @@ pub(super) fn sync_topics(
     {
         tracing::warn!(source = source.name, topic, why = reason, "a topic cannot be mirrored");
     }
-    (report.searched, report.skipped) = (link.revision, skipped);
+    (report.searched, report.skipped) = (settings.revision, skipped);
     Ok(())
 }

@@ -14,7 +14,7 @@ use chronik_wal::batch::batches;
 use chronik_wal::batch::mirrored::Cursor;
 use chronik_wal::types::KafkaOffset;
 
-use super::assigner::{MirrorPartition, no_leader_reason, source_replaced_reason, targets};
+use super::assigner::{MirrorPartition, led_partitions, no_leader_reason, source_replaced_reason};
 use super::compare::{Comparison, Log, Scope, compare};
 use super::jobs::Job;
 use super::local::records_in;
@@ -36,12 +36,12 @@ type ProgressCallback<'a> = &'a dyn Fn(i64) -> Result<(), String>;
 
 pub(super) fn run(source: &Source, names: &BTreeSet<String>, job: &Job) -> Result<Vec<Comparison>, String> {
     let (snapshot, client) = (source.local.snapshot(), &mut SourceClient::new(&source.access));
-    let link = snapshot.mirrors.links.get(&source.name).ok_or("nothing is mirrored from it")?;
-    let mut targets = targets(&snapshot, &source.name);
+    let settings = snapshot.mirrors.links.get(&source.name).ok_or("nothing is mirrored from it")?;
+    let mut targets = led_partitions(&snapshot, &source.name);
     targets.retain(|target| names.contains(&*target.topic));
     let source_metadata = topics::fetch_verified_metadata(
         client,
-        link,
+        settings,
         Some(&targets.iter().map(|target| &*target.topic).collect()),
     )?;
     // ORDER: the mirror's ends are taken first, so that they exceed the source's only if that has lost records.
@@ -69,7 +69,7 @@ pub(super) fn run(source: &Source, names: &BTreeSet<String>, job: &Job) -> Resul
         };
         let partition_count = snapshot.topic(&target.topic).map_or(0, |view| view.partitions.len());
         let outcome = (|| {
-            source_replaced_reason(&source_metadata, &link.cluster_id, target).map_or(Ok(()), Err)?;
+            source_replaced_reason(&source_metadata, &settings.cluster_id, target).map_or(Ok(()), Err)?;
             let leader = source_metadata
                 .leader(&target.topic, target.partition)
                 .ok_or_else(|| no_leader_reason(&source_metadata, target))?;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core_metadata::mirror::{Link, Phase};
+use chronik_core_metadata::mirror::{Phase, SourceSettings};
 
 use super::status::{NodeStatus, PartitionStatus, SourceStatus, TopicStatus};
 
@@ -16,7 +16,7 @@ pub struct View {
     /// The states in which the nodes see the topics. They differ briefly after a change.
     pub(crate) phases: BTreeSet<(String, Phase)>,
     /// The settings of each source, by name.
-    pub links: BTreeMap<String, Link>,
+    pub links: BTreeMap<String, SourceSettings>,
     /// The topics as the node with the newest metadata sees them, with the partitions of all nodes.
     pub topics: BTreeMap<String, TopicStatus>,
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use chronik_core_coordinator::modern::TopicVisibility;
 use chronik_net::rt::clock;
-use chronik_security::acl::{Authorizer, CLUSTER_NAME, EVERY_NAME, Operation, ResourceType};
+use chronik_security::acl::{Authorizer, CLUSTER_NAME, Operation, ResourceType, WILDCARD};
 use chronik_security::principal::Principal;
 
 use super::audit::Audit;
@@ -61,7 +61,7 @@ impl Access {
             Arc::new(Permissions {
                 authorizer: match security.recency.is_fresh(now_ms()) {
                     true => security.authorizer(state, config),
-                    false => Arc::new(Authorizer::without_acls(&config.rules)),
+                    false => Arc::new(Authorizer::super_users_only(&config.rules)),
                 },
                 principal: identity.principal.clone(),
                 client_address,
@@ -81,7 +81,7 @@ impl Access {
 
     /// Returns whether the client may perform `operation` on the named resource. A denial is logged.
     #[must_use]
-    pub fn may(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+    pub fn is_authorized(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let Some(permissions) = &self.permissions else { return true };
         permissions.authorizer.allows(
             &permissions.principal,
@@ -89,31 +89,31 @@ impl Access {
             operation,
             resource,
             name,
-        ) || permissions.deny(operation, resource, name)
+        ) || permissions.record_denial(operation, resource, name)
     }
 
-    /// As [`Self::may`], for the cluster.
+    /// As [`Self::is_authorized`], for the cluster.
     #[must_use]
-    pub fn may_on_cluster(&self, operation: Operation) -> bool {
-        self.may(operation, ResourceType::Cluster, CLUSTER_NAME)
+    pub fn is_authorized_on_cluster(&self, operation: Operation) -> bool {
+        self.is_authorized(operation, ResourceType::Cluster, CLUSTER_NAME)
     }
 
-    /// Like [`Self::may`], but the same permission on the cluster is also sufficient.
+    /// Like [`Self::is_authorized`], but the same permission on the cluster is also sufficient.
     #[must_use]
-    pub fn may_on_resource_or_cluster(
+    pub fn is_authorized_on_resource_or_cluster(
         &self,
         operation: Operation,
         resource: ResourceType,
         name: &str,
     ) -> bool {
-        self.has_on_cluster(operation) || self.may(operation, resource, name)
+        self.has_cluster_permission(operation) || self.is_authorized(operation, resource, name)
     }
 
-    /// Like [`Self::may`], but without logging. Use it when another permission would also suffice. It returns
+    /// Like [`Self::is_authorized`], but without logging. Use it when another permission would also suffice. It returns
     /// false for a denial even if ACLs are not enforced, so that the caller goes on to check the last
-    /// alternative with [`Self::may`], which logs the denial.
+    /// alternative with [`Self::is_authorized`], which logs the denial.
     #[must_use]
-    pub fn has(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+    pub fn has_permission(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let Some(permissions) = &self.permissions else { return true };
         permissions.authorizer.allows(
             &permissions.principal,
@@ -124,37 +124,37 @@ impl Access {
         )
     }
 
-    /// As [`Self::has`], for the cluster.
+    /// As [`Self::has_permission`], for the cluster.
     #[must_use]
-    pub fn has_on_cluster(&self, operation: Operation) -> bool {
-        self.has(operation, ResourceType::Cluster, CLUSTER_NAME)
+    pub fn has_cluster_permission(&self, operation: Operation) -> bool {
+        self.has_permission(operation, ResourceType::Cluster, CLUSTER_NAME)
     }
 
-    /// Like [`Self::may`], but without logging, for filtering the entries that the client may see.
+    /// Like [`Self::is_authorized`], but without logging, for filtering the entries that the client may see.
     #[must_use]
     pub fn sees(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         self.permissions.as_ref().is_none_or(|permissions| !permissions.enforce)
-            || self.has(operation, resource, name)
+            || self.has_permission(operation, resource, name)
     }
 
     /// Returns whether the client may perform `operation` on at least one possible resource of this type. A
     /// denial is logged.
     #[must_use]
-    pub fn may_any(&self, operation: Operation, resource: ResourceType) -> bool {
+    pub fn is_authorized_by_resource_type(&self, operation: Operation, resource: ResourceType) -> bool {
         let Some(permissions) = &self.permissions else { return true };
-        permissions.authorizer.allows_any(
+        permissions.authorizer.allows_by_resource_type(
             &permissions.principal,
             permissions.client_address,
             operation,
             resource,
-        ) || permissions.deny(operation, resource, EVERY_NAME)
+        ) || permissions.record_denial(operation, resource, WILDCARD)
     }
 
     /// Returns the `authorized_operations` bit field for a resource.
     #[must_use]
-    pub fn operations(&self, resource: ResourceType, name: &str) -> i32 {
+    pub fn authorized_operations(&self, resource: ResourceType, name: &str) -> i32 {
         match &self.permissions {
-            Some(permissions) if permissions.enforce => permissions.authorizer.operations(
+            Some(permissions) if permissions.enforce => permissions.authorizer.authorized_operations(
                 &permissions.principal,
                 permissions.client_address,
                 resource,
@@ -167,12 +167,12 @@ impl Access {
 
 impl Permissions {
     /// Logs a denial. Returns whether the operation may proceed anyway, because ACLs are not enforced.
-    fn deny(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
-        let Self { authorizer, principal: who, client_address, api, enforce, audit } = self;
+    fn record_denial(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+        let Self { authorizer, principal, client_address, api, enforce, audit } = self;
         if *enforce { &audit.counts.refused } else { &audit.counts.let_through }.add(1);
-        if audit.may_log(who) {
-            let reason = authorizer.decide(who, *client_address, operation, resource, name).by;
-            audit.log_denied(who, *client_address, api, (operation, resource, name), &reason, *enforce);
+        if audit.try_acquire_log_permit(principal) {
+            let reason = authorizer.decide(principal, *client_address, operation, resource, name).by;
+            audit.log_denied(principal, *client_address, api, (operation, resource, name), &reason, *enforce);
         }
         !enforce
     }
@@ -186,7 +186,7 @@ impl TopicVisibility for Access {
 
 #[cfg(test)]
 mod tests {
-    use chronik_security::acl::{AclSet, AuthorizerRules, Binding, PatternType, Permission};
+    use chronik_security::acl::{AclSet, AuthorizerConfig, Binding, PatternType, Permission};
 
     use super::*;
     use chronik_core_config::server::security::AuthorizationConfig;
@@ -205,7 +205,7 @@ mod tests {
         };
         let acls = [binding(Permission::Allow, "*"), binding(Permission::Deny, "10.0.0.1")];
         let state = SecurityState { acls: AclSet::from_iter(acls), ..SecurityState::default() };
-        let authorization = AuthorizationConfig { rules: AuthorizerRules::default(), enforce };
+        let authorization = AuthorizationConfig { rules: AuthorizerConfig::default(), enforce };
         let security = NodeSecurity::new([].into(), Some(authorization), None);
         let alice = Identity::of_certificate(Principal::user("alice"), None);
         Access::new(&security, &state, &alice, client_address.parse().unwrap(), "Fetch")
@@ -215,23 +215,45 @@ mod tests {
     fn acls_deny_only_when_enforced() {
         let (strict, lenient) = (access(true, "10.0.0.2"), access(false, "10.0.0.2"));
         let topic = ResourceType::Topic;
-        assert!(strict.may(Operation::Read, topic, "ab") && strict.sees(Operation::Describe, topic, "ab"));
-        assert!(!strict.may(Operation::Write, topic, "ab") && !strict.sees(Operation::Read, topic, "b"));
-        assert!(strict.may_any(Operation::Read, topic) && !strict.may_any(Operation::Write, topic));
-        assert_eq!(strict.operations(topic, "ab"), Operation::Read.bit() | Operation::Describe.bit());
-        assert!(lenient.may(Operation::Write, topic, "ab") && lenient.sees(Operation::Read, topic, "b"));
-        assert!(lenient.may_any(Operation::Write, topic) && lenient.may_on_cluster(Operation::Alter));
-        assert!(!lenient.has(Operation::Write, topic, "ab") && !lenient.has_on_cluster(Operation::Alter));
-        assert_eq!(lenient.operations(topic, "b"), 3576);
+        assert!(
+            strict.is_authorized(Operation::Read, topic, "ab")
+                && strict.sees(Operation::Describe, topic, "ab")
+        );
+        assert!(
+            !strict.is_authorized(Operation::Write, topic, "ab") && !strict.sees(Operation::Read, topic, "b")
+        );
+        assert!(
+            strict.is_authorized_by_resource_type(Operation::Read, topic)
+                && !strict.is_authorized_by_resource_type(Operation::Write, topic)
+        );
+        assert_eq!(
+            strict.authorized_operations(topic, "ab"),
+            Operation::Read.bit() | Operation::Describe.bit()
+        );
+        assert!(
+            lenient.is_authorized(Operation::Write, topic, "ab") && lenient.sees(Operation::Read, topic, "b")
+        );
+        assert!(
+            lenient.is_authorized_by_resource_type(Operation::Write, topic)
+                && lenient.is_authorized_on_cluster(Operation::Alter)
+        );
+        assert!(
+            !lenient.has_permission(Operation::Write, topic, "ab")
+                && !lenient.has_cluster_permission(Operation::Alter)
+        );
+        assert_eq!(lenient.authorized_operations(topic, "b"), 3576);
     }
 
     /// An IPv4 client of a `[::]` socket has an IPv4-mapped IPv6 address.
     #[test]
     fn host_acl_matches_ipv4_mapped_address() {
         for denied in ["10.0.0.1", "::ffff:10.0.0.1"] {
-            assert!(!access(true, denied).may(Operation::Read, ResourceType::Topic, "a"), "{denied}");
+            assert!(
+                !access(true, denied).is_authorized(Operation::Read, ResourceType::Topic, "a"),
+                "{denied}"
+            );
         }
-        assert!(access(true, "::ffff:10.0.0.2").may(Operation::Read, ResourceType::Topic, "a"));
+        assert!(access(true, "::ffff:10.0.0.2").is_authorized(Operation::Read, ResourceType::Topic, "a"));
     }
 
     #[test]
@@ -239,9 +261,9 @@ mod tests {
         let all = Access::default();
         assert!(
             !all.is_acl_enabled()
-                && all.has_on_cluster(Operation::Alter)
+                && all.has_cluster_permission(Operation::Alter)
                 && all.sees(Operation::Read, ResourceType::Group, "")
         );
-        assert_eq!(all.operations(ResourceType::Group, "g"), 3400);
+        assert_eq!(all.authorized_operations(ResourceType::Group, "g"), 3400);
     }
 }

@@ -32,7 +32,7 @@ pub struct Audit {
 
 impl Audit {
     /// Counts a denial for this principal, and returns whether it is within the logging limit.
-    pub fn may_log(&self, who: &Principal) -> bool {
+    pub fn try_acquire_log_permit(&self, who: &Principal) -> bool {
         let now_ms = clock::monotonic_ms();
         let mut denials = self.denials.lock().unwrap_or_else(PoisonError::into_inner);
         if denials.len() >= PRINCIPALS_MAX {
@@ -83,7 +83,7 @@ impl Audit {
     /// Logs a client that was rejected because this node's ACLs may be stale.
     pub fn log_rejected_client(&self, who: &Principal, client_address: IpAddr) {
         self.counts.refused.add(1);
-        if self.may_log(who) {
+        if self.try_acquire_log_permit(who) {
             let (client_address, reason) = (client_address.to_canonical(), Reason::Outdated);
             tracing::info!(target: "audit", principal = %escaped(who), host = %client_address, %reason, "refused");
         }
@@ -92,7 +92,7 @@ impl Audit {
     /// Logs a failed authentication.
     pub fn log_failed_authentication(&self, peer: IpAddr, listener: &str, reason: &dyn std::fmt::Display) {
         // All unauthenticated clients share one rate limit.
-        if self.may_log(&Principal::anonymous()) {
+        if self.try_acquire_log_permit(&Principal::anonymous()) {
             tracing::info!(
                 target: "audit",
                 host = %peer.to_canonical(),

@@ -72,10 +72,10 @@ impl ConnectionRateLimiter for ConnectionRates {
         if let Some((address, limit)) = snapshot.security.quotas.connection_rate(client_address) {
             let rate = self.security.rate(QuotaKey::ConnectionCreationRate, address, now_ms);
             rate.record(1, now_ms);
-            let hold_ms = rate.throttle_ms(limit, now_ms);
-            if hold_ms > 0 {
+            let throttle_ms = rate.throttle_ms(limit, now_ms);
+            if throttle_ms > 0 {
                 rate.unrecord(1);
-                return hold_ms;
+                return throttle_ms;
             }
         }
         // Only accepted connections count against the listener and node rates.

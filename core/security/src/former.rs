@@ -11,7 +11,7 @@ pub(crate) mod root {
 }
 
 pub(crate) mod authentication {
-    pub use crate::authentication::FrameAction as Admission;
+    pub use crate::authentication::{FrameAction as Admission, SaslProgress as Progress};
 }
 
 pub(crate) mod connection_rate {
@@ -34,10 +34,11 @@ mod methods {
     use crate::authentication::Client;
     use crate::authentication::FrameAction;
     use crate::authentication::Pending;
-    use crate::authentication::Progress;
+    use crate::authentication::SaslProgress;
     use crate::identity::Identity;
     use crate::quotas::Limits;
     use crate::reloaders::CertificateReloaders;
+    use chronik_core_metadata::requests::MutationQuotaClient;
     use chronik_core_metadata::security::SecurityState;
     use chronik_net_codec::ErrorCode;
     use chronik_security::acl::Operation;
@@ -45,8 +46,9 @@ mod methods {
     use chronik_security::acl::ResourceType;
     use chronik_security::principal::Principal;
     use chronik_security::sasl::AuthenticationError;
+    use chronik_security::sasl::CredentialProvider;
     use chronik_security::sasl::Login;
-    use chronik_security::sasl::Verifiers;
+    use chronik_security::tls::PeerIdentity;
     use std::net::IpAddr;
     use std::sync::Arc;
 
@@ -69,7 +71,7 @@ mod methods {
             resource: ResourceType,
             name: &str,
         ) -> bool {
-            self.may_on_resource_or_cluster(operation, resource, name)
+            self.is_authorized_on_resource_or_cluster(operation, resource, name)
         }
     }
 
@@ -129,10 +131,10 @@ mod methods {
         pub fn take_token(
             &mut self,
             token: &[u8],
-            verifiers: &dyn Verifiers,
+            verifiers: &dyn CredentialProvider,
             state: &SecurityState,
             now_ms: u64,
-        ) -> Option<Progress> {
+        ) -> Option<SaslProgress> {
             self.handle_sasl_token(token, verifiers, state, now_ms)
         }
     }
@@ -204,6 +206,61 @@ mod methods {
 
         pub fn delivered(&self, bytes: u64, now_ms: u64) -> u64 {
             self.record_unthrottled_fetch(bytes, now_ms)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Access {
+        pub fn may(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+            self.is_authorized(operation, resource, name)
+        }
+
+        pub fn may_on_cluster(&self, operation: Operation) -> bool {
+            self.is_authorized_on_cluster(operation)
+        }
+
+        pub fn has(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+            self.has_permission(operation, resource, name)
+        }
+
+        pub fn has_on_cluster(&self, operation: Operation) -> bool {
+            self.has_cluster_permission(operation)
+        }
+
+        pub fn may_any(&self, operation: Operation, resource: ResourceType) -> bool {
+            self.is_authorized_by_resource_type(operation, resource)
+        }
+
+        pub fn operations(&self, resource: ResourceType, name: &str) -> i32 {
+            self.authorized_operations(resource, name)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Audit {
+        pub fn may_log(&self, who: &Principal) -> bool {
+            self.try_acquire_log_permit(who)
+        }
+    }
+
+    #[doc(hidden)]
+    impl CertificateReloaders {
+        pub fn links_identity(&self) -> Option<Arc<arc_swap::ArcSwap<PeerIdentity>>> {
+            self.peer_identity()
+        }
+    }
+
+    #[doc(hidden)]
+    impl Identity {
+        pub fn is_current(&self, state: &SecurityState) -> bool {
+            self.is_credential_valid(state)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Limits {
+        pub fn mutator(&self) -> Option<&MutationQuotaClient> {
+            self.mutation_quota_client()
         }
     }
 }

@@ -28,20 +28,26 @@ impl Identity {
         Self::of_certificate(Principal::anonymous(), None)
     }
 
-    /// Returns the identity for a certificate that is valid until `ends_at_ms`.
+    /// Returns the identity for a certificate that is valid until `expires_at_ms`.
     #[must_use]
-    pub fn of_certificate(principal: Principal, ends_at_ms: Option<u64>) -> Arc<Self> {
-        Arc::new(Self { principal, mechanism: None, ends_at_ms, token: None, credential: None })
+    pub fn of_certificate(principal: Principal, expires_at_ms: Option<u64>) -> Arc<Self> {
+        Arc::new(Self {
+            principal,
+            mechanism: None,
+            ends_at_ms: expires_at_ms,
+            token: None,
+            credential: None,
+        })
     }
 
     /// Returns the identity of a user that has authenticated with SASL.
     #[must_use]
-    pub fn of_login(login: &Login, mechanism: Mechanism, ends_at_ms: Option<u64>) -> Arc<Self> {
+    pub fn of_login(login: &Login, mechanism: Mechanism, expires_at_ms: Option<u64>) -> Arc<Self> {
         let (principal, credential) = (Principal::user(&login.user), login.shown.clone());
         Arc::new(Self {
             principal,
             mechanism: Some(mechanism),
-            ends_at_ms,
+            ends_at_ms: expires_at_ms,
             token: login.token.clone(),
             credential,
         })
@@ -50,7 +56,7 @@ impl Identity {
     /// Returns whether the client's credential is still valid: its password is unchanged, or its delegation
     /// token lasts at least as long as its session.
     #[must_use]
-    pub fn is_current(&self, state: &SecurityState) -> bool {
+    pub fn is_credential_valid(&self, state: &SecurityState) -> bool {
         if let Some(id) = &self.token {
             return state
                 .tokens

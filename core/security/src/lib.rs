@@ -78,7 +78,7 @@ pub struct NodeSecurity {
     /// ACL settings; `None` if every client may do everything.
     pub authorization: Option<AuthorizationConfig>,
     /// Keys for validating OAuth bearer tokens.
-    pub bearer: Option<bearer::Keys>,
+    pub bearer: Option<bearer::TokenValidator>,
     /// Secret for issuing delegation tokens; `None` if they are disabled.
     pub token_secret: Option<delegation::Secret>,
     /// Whether passwords may be set over an unencrypted network connection.
@@ -117,7 +117,7 @@ impl NodeSecurity {
     pub fn new(
         security_by_listener: BTreeMap<String, Arc<ListenerSecurityContext>>,
         authorization: Option<AuthorizationConfig>,
-        bearer: Option<bearer::Keys>,
+        bearer: Option<bearer::TokenValidator>,
     ) -> Self {
         Self { gates: security_by_listener, authorization, bearer, ..Self::default() }
     }
@@ -146,7 +146,7 @@ impl NodeSecurity {
             return false;
         };
         let principal = &identity.principal;
-        let is_super_user = Authorizer::without_acls(&config.rules).is_super_user(principal);
+        let is_super_user = Authorizer::super_users_only(&config.rules).is_super_user(principal);
         if !is_super_user {
             self.audit.log_rejected_client(principal, client_address);
         }
@@ -174,7 +174,7 @@ pub use crate::former::root::*;
 mod tests {
     use std::net::Ipv4Addr;
 
-    use chronik_security::acl::{AclSet, AuthorizerRules, Operation, ResourceType};
+    use chronik_security::acl::{AclSet, AuthorizerConfig, Operation, ResourceType};
     use chronik_security::principal::Principal;
 
     use super::access::Access;
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn serves_only_super_users_while_acls_may_be_stale() {
         let rules =
-            AuthorizerRules { super_users: vec!["User:root".into()], allow_everyone_if_no_acl_found: true };
+            AuthorizerConfig { super_users: vec!["User:root".into()], allow_everyone_if_no_acl_found: true };
         let freshness = Arc::new(Freshness::new(true));
         freshness.confirm(1_000);
         for enforce in [true, false] {
@@ -192,21 +192,21 @@ mod tests {
             let mut security = NodeSecurity::new(BTreeMap::new(), Some(authorization), None);
             security.recency = freshness.clone();
             let state = SecurityState { acls: AclSet::default(), ..SecurityState::default() };
-            let may = |user: &str, now_ms: u64| {
+            let is_authorized = |user: &str, now_ms: u64| {
                 let identity = Identity::of_certificate(Principal::user(user), None);
                 let client_address = IpAddr::V4(Ipv4Addr::LOCALHOST);
                 let access =
                     Access::with_clock(|| now_ms, &security, &state, &identity, client_address, "Fetch");
-                access.may(Operation::Read, ResourceType::Topic, "t")
+                access.is_authorized(Operation::Read, ResourceType::Topic, "t")
             };
             let is_rejected = |user: &str, now_ms: u64| {
                 let identity = Identity::of_certificate(Principal::user(user), None);
                 security.rejects(&identity, IpAddr::V4(Ipv4Addr::LOCALHOST), || now_ms)
             };
             let late_ms = 1_000 + STALENESS_MAX_MS;
-            assert!(may("alice", late_ms - 1) && may("root", late_ms));
+            assert!(is_authorized("alice", late_ms - 1) && is_authorized("root", late_ms));
             assert!(!is_rejected("alice", late_ms - 1) && !is_rejected("root", late_ms));
-            assert_eq!((may("alice", late_ms), is_rejected("alice", late_ms)), (!enforce, enforce));
+            assert_eq!((is_authorized("alice", late_ms), is_rejected("alice", late_ms)), (!enforce, enforce));
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use chronik_core_metadata::requests::Mutator;
+use chronik_core_metadata::requests::MutationQuotaClient;
 use chronik_core_metadata::security::SecurityState;
 use chronik_core_shard_metrics::limits;
 use chronik_security::quota::{Entity, QuotaKey, Rate, Reservation};
@@ -53,7 +53,7 @@ impl ClientQuotas {
 impl NodeSecurity {
     /// Returns the usage counter that the connections of an entity share.
     pub(super) fn rate(&self, key: QuotaKey, entity: Entity, now_ms: u64) -> Arc<Rate> {
-        self.counters.own_rate(key, entity, now_ms).unwrap_or_else(|shared| {
+        self.counters.try_dedicated_rate(key, entity, now_ms).unwrap_or_else(|shared| {
             self.audit.counts.limits.hit(limits::Limit::QuotaEntities, 1, now_ms);
             shared
         })
@@ -70,7 +70,7 @@ pub struct Limits {
     request_time: Option<Limit>,
     /// The user and client id that are sent to the active controller, which enforces the controller mutation
     /// quota.
-    mutator: Option<Mutator>,
+    mutation_quota_client: Option<MutationQuotaClient>,
 }
 
 #[derive(Debug)]
@@ -104,7 +104,7 @@ impl Limits {
             fetch: find(QuotaKey::ConsumerByteRate),
             fetch_reservation: Reservation::default(),
             request_time: find(QuotaKey::RequestPercentage),
-            mutator: mutations.map(|_| Mutator {
+            mutation_quota_client: mutations.map(|_| MutationQuotaClient {
                 user: user.to_owned(),
                 client_id: client_id.to_owned(),
                 knows_refusal: false,
@@ -113,7 +113,7 @@ impl Limits {
         let has_any = limits.produce.is_some()
             || limits.fetch.is_some()
             || limits.request_time.is_some()
-            || limits.mutator.is_some();
+            || limits.mutation_quota_client.is_some();
         has_any.then_some(limits)
     }
 
@@ -159,8 +159,8 @@ impl Limits {
     /// Returns the user and client id for the controller mutation quota, or `None` if the client has no such
     /// quota.
     #[must_use]
-    pub fn mutator(&self) -> Option<&Mutator> {
-        self.mutator.as_ref()
+    pub fn mutation_quota_client(&self) -> Option<&MutationQuotaClient> {
+        self.mutation_quota_client.as_ref()
     }
 }
 

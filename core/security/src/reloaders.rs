@@ -80,7 +80,8 @@ impl CertificateReloaders {
             links.map_err(|source| SecurityError::Certificate { place: "[tls] links".into(), source })?;
         // When fetching the OAuth signing keys, trust the node's configured CAs in addition to the system's.
         let trusted = config.trusted.clone();
-        let start = |settings| bearer::Keys::start_with_passwords(settings, trusted, &config.passwords);
+        let start =
+            |settings| bearer::TokenValidator::start_with_passwords(settings, trusted, &config.passwords);
         let bearer = config.bearer.clone().map(start).transpose()?;
         let mut security = NodeSecurity::new(security_by_listener, config.authorization.clone(), bearer);
         let secret = config.token_secret.as_deref().map(Secret::read);
@@ -104,7 +105,7 @@ impl CertificateReloaders {
 
     /// Returns the TLS identity that this node presents to peers.
     #[must_use]
-    pub fn links_identity(&self) -> Option<Arc<arc_swap::ArcSwap<PeerIdentity>>> {
+    pub fn peer_identity(&self) -> Option<Arc<arc_swap::ArcSwap<PeerIdentity>>> {
         self.links.as_ref().map(Reloader::current)
     }
 

@@ -1,7 +1,7 @@
 //! The credentials that authentication is checked against, for both the Kafka protocol and HTTP.
 
 use chronik_core_metadata::security::SecurityState;
-use chronik_security::sasl::{Credential, Decoy, Mechanism, TokenCredential, Verifiers, bearer};
+use chronik_security::sasl::{Credential, CredentialProvider, Decoy, Mechanism, TokenCredential, bearer};
 
 use super::NodeSecurity;
 
@@ -13,7 +13,7 @@ pub struct CredentialSource<'a> {
     pub state: &'a SecurityState,
 }
 
-impl Verifiers for CredentialSource<'_> {
+impl CredentialProvider for CredentialSource<'_> {
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         self.state.credential(user, mechanism).cloned()
     }
@@ -22,7 +22,7 @@ impl Verifiers for CredentialSource<'_> {
         self.security.token_secret.as_ref()?.credential(self.state.tokens.get(id)?, mechanism)
     }
 
-    fn bearer(&self) -> Option<&bearer::Keys> {
+    fn bearer(&self) -> Option<&bearer::TokenValidator> {
         self.security.bearer.as_ref()
     }
 

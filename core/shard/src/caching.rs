@@ -58,7 +58,7 @@ impl Shard {
         let node = context
             .reachable_node(group, leader)
             .filter(|node| !context.has_protocol_version_below(*node, WRITE_CACHING_FROM))?;
-        let (peer, index) = (context.driver.state(group)?.peer, context.wal.cached_to(group, term)?);
+        let (peer, index) = (context.driver.state(group)?.peer, context.wal.last_cached_index(group, term)?);
         Some((node, CacheReport { group, peer, index, term }))
     }
 
@@ -68,7 +68,7 @@ impl Shard {
             if matches!(self.context.driver.leadership(group), Some(Leadership::Leader { .. }))
                 && self.context.reachable_node(group, peer) == Some(from)
             {
-                self.context.driver.note_cached(peer, group, index, term);
+                self.context.driver.on_write_cache_report(peer, group, index, term);
                 self.caching.advanced_groups.push(group);
             }
         }

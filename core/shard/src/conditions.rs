@@ -20,7 +20,7 @@ impl Shard {
     #[must_use]
     pub fn conditions(&self) -> Conditions {
         let (mut found, node, disk) =
-            (Conditions::default(), self.context.node.0, self.fitness.disk.last_sample);
+            (Conditions::default(), self.context.node.0, self.health.disk.last_sample);
         if disk.is_stalled {
             found.add(Kind::DiskStalled, node, &disk_stalled_message(node));
         }
@@ -97,10 +97,10 @@ impl Shard {
         }
         let mut corrupt = BTreeMap::<RaftGroupId, bool>::new();
         for ((group, _), segment) in &self.storage.repairs.segments {
-            *corrupt.entry(*group).or_default() |= segment.is_stuck();
+            *corrupt.entry(*group).or_default() |= segment.is_unrepairable();
         }
-        for (group, is_stuck) in corrupt {
-            match is_stuck {
+        for (group, is_unrepairable) in corrupt {
+            match is_unrepairable {
                 true => add(
                     Kind::SegmentUnrepairable,
                     group,
@@ -131,7 +131,7 @@ impl Shard {
                     node.0,
                     &format!("node {node} is unreachable from this node"),
                 );
-            } else if context.fitness.silent_nodes.contains(node) {
+            } else if context.health.silent_nodes.contains(node) {
                 conditions.add(
                     Kind::NodeUnreachable,
                     node.0,
@@ -140,13 +140,10 @@ impl Shard {
             }
         }
         // A self-fenced node is not listed to clients, so its peers report the reason too.
-        for (node, fitness) in context
-            .fitness
-            .nodes
-            .iter()
-            .filter(|(node, fitness)| **node == local_node || fitness.is_self_fenced)
+        for (node, health) in
+            context.health.nodes.iter().filter(|(node, health)| **node == local_node || health.is_self_fenced)
         {
-            match fitness.impairment {
+            match health.impairment {
                 Some(Impairment::DiskStalled) => {
                     conditions.add(Kind::DiskStalled, node.0, &disk_stalled_message(node.0))
                 }
@@ -168,7 +165,7 @@ impl Shard {
         // No replica is left to report these partitions.
         let fenced = &context.snapshot.fenced;
         // A node with a partial network also fences nodes that serve clients.
-        let is_reliable = context.fitness.of(local_node).impairment != Some(Impairment::PartialNetwork);
+        let is_reliable = context.health.of(local_node).impairment != Some(Impairment::PartialNetwork);
         for topic in context.snapshot.topics.values().filter(|_| is_reliable && !fenced.is_empty()) {
             for (index, _) in (0..)
                 .zip(&topic.partitions)

@@ -25,16 +25,16 @@ use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, Sh
 
 use super::disk_space::DiskSpace;
 use super::events::{Event, Job, JobId, JobOwner, Outputs, ShardLimits, Timer};
-use super::fitness::ClusterFitness;
+use super::fitness::ClusterHealth;
 use super::memory::MemoryUse;
 use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, ProduceOutcome, Reply};
 use super::open::CorruptReplica;
-use super::partition::{Partition, Waiter, Waiting};
+use super::partition::{Partition, Waiter, WaiterKind};
 use super::remote::Remote;
 use super::replication::replaced_replicas;
 use super::shutdown::Stopping;
 use super::storage::lost_files::LostFiles;
-use super::storage::repair::kept_copy::KeptCopyChecks;
+use super::storage::repair::kept_copy::RetainedReplicaChecks;
 use crate::Now;
 use crate::metrics::ShardMetrics;
 use crate::metrics::limits::Limit;
@@ -73,13 +73,13 @@ pub(crate) struct ShardContext {
     /// Partitions of this shard whose log is corrupt. They are not served.
     pub(super) corrupt: BTreeMap<RaftGroupId, CorruptReplica>,
     pub(super) lost_files: BTreeMap<RaftGroupId, LostFiles>,
-    pub(super) kept_copy_checks: KeptCopyChecks,
+    pub(super) retained_replica_checks: RetainedReplicaChecks,
     pub(super) snapshot: Arc<Snapshot>,
     /// Nodes whose peer connections are up.
     pub(super) nodes_up: BTreeSet<NodeId>,
     /// The subset of `nodes_up` that runs an older chronik version ([`super::Event::OlderNode`]).
-    pub(super) older_nodes: BTreeMap<NodeId, u16>,
-    pub(super) fitness: Arc<ClusterFitness>,
+    pub(super) older_protocol_versions: BTreeMap<NodeId, u16>,
+    pub(super) health: Arc<ClusterHealth>,
     pub(super) step_changes: StepChanges,
     pub(super) memory: MemoryUse,
     pub(super) disk_space: DiskSpace,
@@ -88,7 +88,7 @@ pub(crate) struct ShardContext {
     pub(super) timers: BTreeSet<(u64, Timer)>,
     pub(super) next_number: u64,
     pub(super) now: Now,
-    pub(super) stopping: Stopping,
+    pub(super) shutdown_phase: Stopping,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) outputs: Outputs,
 }
@@ -108,7 +108,7 @@ impl ShardContext {
 
     /// Returns whether a node is known to use an inter-node protocol version below `version`.
     pub(super) fn has_protocol_version_below(&self, node: NodeId, version: u16) -> bool {
-        self.older_nodes.get(&node).is_some_and(|node_version| *node_version < version)
+        self.older_protocol_versions.get(&node).is_some_and(|node_version| *node_version < version)
     }
 
     /// Returns whether the shard was at its producer limit at the last count, which is at most a second old.
@@ -174,7 +174,7 @@ impl ShardContext {
     /// next batch may therefore arrive out of sequence.
     pub(super) fn expect_sequence_gaps(&mut self, group: RaftGroupId) {
         if let Some(partition) = self.partitions.get_mut(&group) {
-            partition.gaps.expect(self.now.mono_ms);
+            partition.gaps.start_tolerance_window(self.now.mono_ms);
         }
     }
 
@@ -229,8 +229,8 @@ impl ShardContext {
 
     /// Returns whether this node is part of a majority, none of which reaches more nodes than it does.
     fn is_well_connected(&self) -> bool {
-        let peers = self.nodes_up.difference(&self.fitness.silent_nodes).count();
-        2 * (peers + 1) > self.snapshot.brokers.len() && self.fitness.of(self.node).impairment.is_none()
+        let peers = self.nodes_up.difference(&self.health.silent_nodes).count();
+        2 * (peers + 1) > self.snapshot.brokers.len() && self.health.of(self.node).impairment.is_none()
     }
 
     /// Returns the leader according to Raft or the metadata snapshot, or `None` if the last known leader is
@@ -256,7 +256,7 @@ impl ShardContext {
     /// Returns whether the Raft group temporarily cannot accept a proposal of `bytes` bytes: a leadership
     /// transfer is in progress, the new leader is not known yet, or too much of the log is uncommitted.
     pub(super) fn is_proposal_blocked(&self, group: RaftGroupId, bytes: usize) -> bool {
-        match self.driver.may_propose(group, bytes) {
+        match self.driver.check_proposable(group, bytes) {
             Err(ProposeError::Transferring | ProposeError::Full) => true,
             Err(ProposeError::NotLeader) => {
                 let leaderless = matches!(self.driver.leadership(group), Some(Leadership::Unknown { .. }));
@@ -332,7 +332,7 @@ impl ShardContext {
     /// Returns this node's replica of a partition, if this shard owns the partition. Returns `None` while the
     /// node is registered with another data directory, because the replicas in the metadata then belong to
     /// that directory.
-    pub(super) fn own_replica(&self, partition: &PartitionView) -> Option<PeerId> {
+    pub(super) fn local_peer_id(&self, partition: &PartitionView) -> Option<PeerId> {
         if shard_of(partition.group, self.shard_count) != self.id || !self.is_registered(&self.snapshot) {
             return None;
         }
@@ -366,7 +366,7 @@ impl ShardContext {
             is_unreachable || partition.gone.contains(&member.peer) && !before.contains(&member.peer)
         };
         for member in partition.members.iter().filter(|member| member.node != self.node).filter(is_lost) {
-            self.driver.peer_lost(group, member.peer, 0, false);
+            self.driver.on_peer_disconnected(group, member.peer, 0, false);
         }
     }
 
@@ -385,7 +385,7 @@ impl ShardContext {
         &mut self,
         group: RaftGroupId,
         before: KafkaOffset,
-        waiting_request: Waiting,
+        waiting_request: WaiterKind,
     ) -> Option<Result<KafkaOffset, ErrorCode>> {
         let partition = match self.leader_partition(group) {
             Ok((partition, _)) => partition,
@@ -410,9 +410,9 @@ impl ShardContext {
 
     /// Proposes a new log start offset without waiting for the commit. The caller has already set
     /// [`crate::partition::Partition::trimming`].
-    pub(super) fn propose_trim(&mut self, group: RaftGroupId, start: KafkaOffset) {
+    pub(super) fn propose_log_start_without_waiter(&mut self, group: RaftGroupId, start: KafkaOffset) {
         if is_planted(Bug::TrimmedAlone) && group != RaftGroupId::METADATA {
-            return self.trim_locally(group, start);
+            return self.move_log_start_locally(group, start);
         }
         let data = offset_payload(start);
         if self.driver.propose(group, Proposal { kind: EntryKind::LogStart, data }).is_err()
@@ -423,7 +423,7 @@ impl ShardContext {
     }
 
     /// Implements the planted bug [`Bug::TrimmedAlone`].
-    fn trim_locally(&mut self, group: RaftGroupId, start: KafkaOffset) {
+    fn move_log_start_locally(&mut self, group: RaftGroupId, start: KafkaOffset) {
         if let Some(partition) = self.partitions.get_mut(&group) {
             partition.trimming = false;
             partition.log_start = start;
@@ -432,7 +432,7 @@ impl ShardContext {
 
     /// Returns whether requests are served normally.
     pub(super) fn is_serving(&self) -> bool {
-        matches!(self.stopping, Stopping::No | Stopping::HandingOver)
+        matches!(self.shutdown_phase, Stopping::No | Stopping::HandingOver)
     }
 
     /// Returns whether background work on partition files and WAL segments continues.
@@ -442,6 +442,6 @@ impl ShardContext {
     /// completing its requests. Meanwhile other nodes may send entries to this shard, and those entries must
     /// become durable.
     pub(super) fn is_file_work_enabled(&self) -> bool {
-        self.is_serving() || self.stopping == Stopping::Draining || self.wal.waits_for_release()
+        self.is_serving() || self.shutdown_phase == Stopping::Draining || self.wal.waits_for_release()
     }
 }

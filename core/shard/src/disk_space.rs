@@ -89,7 +89,7 @@ impl ShardContext {
     }
 
     /// Bytes of disk space that this shard may use for new records and preallocation.
-    pub(super) fn spare_space(&self) -> u64 {
+    pub(super) fn usable_space_bytes(&self) -> u64 {
         self.space_above(self.limits.disk_reserve_bytes)
     }
 
@@ -104,7 +104,7 @@ impl ShardContext {
         let fits_followers = self.limits.disk_reserve_bytes == 0
             || self.nodes_up.is_empty()
             || uncommitted <= self.reserve_share() / 4;
-        fits_followers && self.spare_space() > 0
+        fits_followers && self.usable_space_bytes() > 0
     }
 
     /// Returns whether produce requests for a partition that this shard leads are rejected, because this
@@ -135,7 +135,7 @@ impl ShardContext {
         else {
             return Some(0);
         };
-        if !space.is_low && self.spare_space() == 0 {
+        if !space.is_low && self.usable_space_bytes() == 0 {
             return Some(at_ms + FAST_MEASURE_EVERY_MS);
         }
         (space.is_low || space.accepted_bytes > 0).then_some(at_ms + MEASURE_EVERY_MS)
@@ -157,7 +157,7 @@ impl ShardContext {
     /// of space.
     fn unwritten_bytes(&self) -> u64 {
         let max_bytes = self.limits.tail_bytes_max;
-        if self.disk_space.free_bytes.is_some() && self.spare_space() > 4 * max_bytes {
+        if self.disk_space.free_bytes.is_some() && self.usable_space_bytes() > 4 * max_bytes {
             return max_bytes;
         }
         let partition_bytes = |(group, partition): (&RaftGroupId, &super::Partition)| {

@@ -84,7 +84,7 @@ pub enum Event {
         shard_count: u16,
     },
     /// News from another shard about the fitness of nodes to lead.
-    Fitness(crate::fitness::FitnessUpdate),
+    Fitness(crate::fitness::HealthUpdate),
     /// Another node reports that this node was removed from the cluster (shard 0 only).
     Expelled {
         /// The reporting node.

@@ -87,12 +87,12 @@ pub use self::former::*;
 use self::message::{Call, PeerMessage, Reply, Request, TransactionMessage};
 pub use self::partition::Partition;
 pub use self::partition::request::Now;
-use self::remote::StoreOwner;
+use self::remote::StoreRequester;
 pub use self::remote::{StoreCounters, TieringLimits};
 use self::tiering::Tiering;
 pub use self::tiering::{PartitionObjects, TieringStats};
 use chronik_core_coordinator::GroupRequest;
-use chronik_core_coordinator::modern::Renewal;
+use chronik_core_coordinator::modern::FastHeartbeat;
 use chronik_core_coordinator::share::{Operation, ShareMessage};
 
 use self::replication::Replication;
@@ -114,7 +114,7 @@ pub struct Shard {
     creation: PartitionCreation,
     caching: Caching,
     pacing: CommitPacing,
-    fitness: fitness::FitnessMonitor,
+    health: fitness::HealthMonitor,
     /// The controller, which runs the metadata quorum. Shard 0 only.
     controller: Option<ControllerHost>,
     /// Seed for member ids. Different at each startup.
@@ -135,7 +135,7 @@ impl Shard {
             Event::Request { call, request } => self.on_request(call, request),
             Event::TurnDurable(write_number) => {
                 self.context.wal.on_write_done(write_number);
-                self.fitness.disk.write_done(now.mono_ms - self.pacing.write_started_ms);
+                self.health.disk.write_done(now.mono_ms - self.pacing.write_started_ms);
                 self.pacing.write_done(now.mono_ms);
                 self.context.metrics.wal_writes_spaced.add(u64::from(self.pacing.interval_ms() > 0));
                 self.context.driver.on_durable(write_number);
@@ -143,13 +143,13 @@ impl Shard {
                 self.storage.on_wal_durable(&mut self.context, write_number);
             }
             Event::TurnRefused => {
-                self.fitness.disk.is_write_rejected = true;
-                self.context.wal.on_write_rejected();
+                self.health.disk.is_write_rejected = true;
+                self.context.wal.on_transient_write_error();
             }
             Event::JobDone(id, done) => self.job_done(id, done),
             Event::StoreDone(id, result) => match self.context.remote.finish(id, &result) {
-                Some(StoreOwner::Load(load)) => self.context.on_load_done(load, result),
-                Some(StoreOwner::Task(group, task)) => {
+                Some(StoreRequester::Load(load)) => self.context.on_load_done(load, result),
+                Some(StoreRequester::Task(group, task)) => {
                     self.tiering.task_done(&mut self.context, group, task, result)
                 }
                 None => {}
@@ -158,15 +158,15 @@ impl Shard {
             Event::AskMetadata(wait) => {
                 self.with_controller(|controller, context| controller.request_metadata(context, wait))
             }
-            Event::MetadataKnown(wait, is_known) => {
-                self.coordinators.on_metadata_available(&mut self.context, wait, is_known);
+            Event::MetadataKnown(wait, is_metadata_current) => {
+                self.coordinators.on_metadata_available(&mut self.context, wait, is_metadata_current);
             }
             Event::Leaders(events) => {
                 self.with_controller(|controller, context| controller.on_leaders_reported(context, events))
             }
             Event::Peer { from, message } => self.on_peer_message(from, message),
             Event::OlderNode(node, version) => {
-                self.context.older_nodes.insert(node, version);
+                self.context.older_protocol_versions.insert(node, version);
             }
             Event::NodeShards(node, count) => {
                 self.with_controller(|controller, _| controller.on_shard_count(node, count));
@@ -176,7 +176,7 @@ impl Shard {
             Event::IncomingDown { node, source, shard_count } => {
                 self.replication.on_incoming_link_down(&mut self.context, node, source, shard_count)
             }
-            Event::Fitness(update) => self.fitness.on_update(&mut self.context, update),
+            Event::Fitness(update) => self.health.on_update(&mut self.context, update),
             Event::Expelled { by } => {
                 self.with_controller(|controller, context| controller.on_removal_reported(context, by))
             }
@@ -190,7 +190,7 @@ impl Shard {
     pub fn try_fast_heartbeat(
         &mut self,
         partition: RaftGroupId,
-        renewal: &Renewal<'_>,
+        heartbeat: &FastHeartbeat<'_>,
         now_ms: u64,
     ) -> Option<ModernResponse> {
         // This path skips the tick that makes a suspended leader step down. That is safe, because a leader
@@ -199,7 +199,7 @@ impl Shard {
         if !self.context.is_serving() || !has_quorum_contact {
             return None;
         }
-        let response = self.coordinators.groups.try_fast_heartbeat(partition, renewal, now_ms)?;
+        let response = self.coordinators.groups.try_fast_heartbeat(partition, heartbeat, now_ms)?;
         self.context.metrics.heartbeats_at_rest.add(1);
         Some(response)
     }
@@ -326,9 +326,9 @@ impl Shard {
                     self.serve_group(call, partition, *request);
                 }
             }
-            TransactionMessage::End { coordinator, order, token } => {
+            TransactionMessage::End { coordinator, order: marker_item, token } => {
                 let requester = MarkerRequester::Coordinator { node: from, group: coordinator, token };
-                self.clients.write_marker(&mut self.context, order, requester);
+                self.clients.write_marker(&mut self.context, marker_item, requester);
             }
             TransactionMessage::Ended { token, error } => {
                 self.coordinators.transactions.marker_written(&self.context, group, token, error);
@@ -361,9 +361,9 @@ impl Shard {
 
     /// Handles a message from a shard of another node.
     fn on_peer_message(&mut self, from: NodeId, message: PeerMessage) {
-        self.fitness.on_message(from);
+        self.health.on_message(from);
         match message {
-            PeerMessage::Status(body) => self.fitness.status_received(&mut self.context, from, &body),
+            PeerMessage::Status(body) => self.health.status_received(&mut self.context, from, &body),
             PeerMessage::Repair { group, body } => {
                 self.storage.on_repair_message(&mut self.context, from, group, body)
             }
@@ -427,7 +427,7 @@ impl Shard {
     /// Handles a node becoming reachable.
     fn node_up(&mut self, node: NodeId) {
         self.replication.node_up(&mut self.context, node);
-        self.fitness.connection_changed(&mut self.context, node);
+        self.health.connection_changed(&mut self.context, node);
         self.storage.clear_reported_compacted_offsets();
         self.with_controller(|controller, context| {
             controller.on_reachability_changed(context, node, true, false)
@@ -437,7 +437,7 @@ impl Shard {
     /// Handles a node becoming unreachable. `is_process_down` means that its process is known to be down.
     fn node_down(&mut self, node: NodeId, is_process_down: bool) {
         self.replication.node_down(&mut self.context, node, is_process_down);
-        self.fitness.connection_changed(&mut self.context, node);
+        self.health.connection_changed(&mut self.context, node);
         self.with_controller(|controller, context| {
             controller.on_reachability_changed(context, node, false, is_process_down)
         });
@@ -446,7 +446,7 @@ impl Shard {
     fn job_done(&mut self, id: JobId, done: JobDone) {
         let Some(owner) = self.context.jobs.remove(&id) else { return };
         let corrupt =
-            done.read_error().and_then(|error| self.storage.on_read_failed(&self.context, id, error));
+            done.read_error().and_then(|error| self.storage.record_read_error(&self.context, id, error));
         // Leadership moves only for a reader that is waiting, because the repair itself does not need that.
         if let Some(group) =
             corrupt.filter(|_| !matches!(owner, JobOwner::ScrubRead(_) | JobOwner::RepairSource { .. }))
@@ -517,7 +517,7 @@ impl Shard {
                 self.storage.on_compaction_step(&mut self.context, group, done);
             }
             (JobOwner::ReplicaFilesDeletion(group), JobDone::File(done)) => {
-                self.removed_files_done(group, done)
+                self.on_removal_job_done(group, done)
             }
             (owner, done) => unreachable!("a job of {owner:?} returned the mismatched result {done:?}"),
         }
@@ -530,7 +530,7 @@ impl Shard {
 
     fn wal_job_done(&mut self, done: std::io::Result<()>) {
         if done.is_ok() && self.context.wal.in_flight().is_none() {
-            self.fitness.disk.segment_progressed();
+            self.health.disk.segment_progressed();
         }
         if let Err(error) = self.context.wal.job_done(done, self.context.now.mono_ms) {
             self.context.fail(format!("preparing a WAL segment: {error}"));
@@ -582,7 +582,7 @@ impl Shard {
 
     /// Records that a step has taken `handled` events from the inbox, in which `queued` remain.
     pub fn report_inbox(&mut self, handled: usize, queued: usize) {
-        self.fitness.disk.record_backlog(self.context.driver.backlog_ms());
+        self.health.disk.record_backlog(self.context.driver.backlog_ms());
         self.context.driver.report_inbox(handled, queued);
     }
 

@@ -67,8 +67,8 @@ impl ShardContext {
     /// Returns whether `bytes` more bytes may be proposed.
     pub(super) fn has_capacity(&self, bytes: u64) -> bool {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
-        let leader_bytes = self.driver.led_bytes() as u64 + self.pending_produce_bytes();
-        let fits = in_memory + bytes <= budget && leader_bytes + bytes <= role_budget(budget);
+        let leader_bytes = self.driver.leader_tail_bytes() as u64 + self.pending_produce_bytes();
+        let fits = in_memory + bytes <= budget && leader_bytes + bytes <= per_role_bytes_max(budget);
         let has_wal_space = self.has_wal_space(bytes);
         if !has_wal_space {
             self.wal.mark_urgent();
@@ -79,7 +79,7 @@ impl ShardContext {
     /// Returns whether the controller may propose `bytes` more bytes. A WAL that is retained after corruption
     /// can be freed only by a metadata change, so the controller does not wait for space in that case.
     pub(super) fn has_capacity_for_plan(&self, bytes: u64) -> bool {
-        self.has_capacity(bytes) || (self.wal.is_pinned() && !self.wal.disk_is_full())
+        self.has_capacity(bytes) || (self.wal.is_release_suspended() && !self.wal.disk_is_full())
     }
 
     pub(super) fn disk_is_full(&self) -> bool {
@@ -89,9 +89,10 @@ impl ShardContext {
     /// Returns how much of `requested_bytes` bytes this shard can accept from leaders on other nodes.
     pub(super) fn follower_capacity(&self, requested_bytes: u64) -> MemoryCapacity {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
-        let follower_bytes = in_memory - self.driver.led_bytes() as u64 - self.pending_produce_bytes();
+        let follower_bytes =
+            in_memory - self.driver.leader_tail_bytes() as u64 - self.pending_produce_bytes();
         let free_bytes =
-            budget.saturating_sub(in_memory).min(role_budget(budget).saturating_sub(follower_bytes));
+            budget.saturating_sub(in_memory).min(per_role_bytes_max(budget).saturating_sub(follower_bytes));
         let space = self.follower_space_bytes();
         let allowed = free_bytes.min(space).min(requested_bytes);
         let mut bytes = allowed;
@@ -100,15 +101,18 @@ impl ShardContext {
         }
         // A WAL in low-traffic mode has little space and grows only under load. Make it grow now, because
         // otherwise every append would be cut to fit, and the WAL would never see that load.
-        if (bytes == 0 && requested_bytes > 0 && space > 0) || (bytes < allowed && self.wal.is_quiet()) {
+        if (bytes == 0 && requested_bytes > 0 && space > 0)
+            || (bytes < allowed && self.wal.has_low_write_rate())
+        {
             self.wal.mark_urgent();
         }
         // Whenever a batch larger than the budget would be accepted from a client, one entry of any size is
         // accepted from a leader.
         let may_exceed_budget =
             !self.disk_is_full() && self.may_exceed_budget(budget, in_memory) && self.has_wal_space(1);
-        let takes_one = may_exceed_budget || !(self.waits_for_disk() || self.wal.exceeds_size_limit());
-        MemoryCapacity { bytes, takes_one: takes_one && space > 0 }
+        let is_one_entry_allowed =
+            may_exceed_budget || !(self.waits_for_disk() || self.wal.exceeds_size_limit());
+        MemoryCapacity { bytes, takes_one: is_one_entry_allowed && space > 0 }
     }
 
     /// Returns whether a batch of `bytes` bytes may exceed the budget. A batch larger than half the budget
@@ -134,7 +138,7 @@ impl ShardContext {
     /// yet created.
     fn memory_bytes(&self) -> u64 {
         self.driver.tail_bytes() as u64
-            + self.driver.taken_bytes() as u64
+            + self.driver.received_entry_bytes() as u64
             + self.memory.early_message_bytes
             + self.pending_produce_bytes()
     }
@@ -146,8 +150,9 @@ impl ShardContext {
     }
 
     fn has_wal_space(&self, bytes: u64) -> bool {
-        let in_flight_bytes =
-            self.memory.proposed_bytes + self.driver.taken_bytes() as u64 + self.memory.validating_bytes;
+        let in_flight_bytes = self.memory.proposed_bytes
+            + self.driver.received_entry_bytes() as u64
+            + self.memory.validating_bytes;
         self.wal.has_capacity(usize::try_from(in_flight_bytes + bytes).unwrap_or(usize::MAX))
     }
 
@@ -161,6 +166,6 @@ impl ShardContext {
 }
 
 /// Returns the part of the budget that either all leader replicas or all follower replicas may use.
-fn role_budget(budget: u64) -> u64 {
+fn per_role_bytes_max(budget: u64) -> u64 {
     budget - budget / 4
 }

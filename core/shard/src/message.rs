@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use chronik_core_coordinator::share::ShareMessage;
-use chronik_core_coordinator::transaction::{ProducerEpoch, TransactionRequest, TransactionResponse};
+use chronik_core_coordinator::transaction::{ProducerIdAndEpoch, TransactionRequest, TransactionResponse};
 use chronik_core_coordinator::{GroupRequest, GroupResponse};
 use chronik_net_codec::ErrorCode;
 use chronik_net_codec::modern::Delivery;
@@ -26,7 +26,7 @@ use super::shares::ShareRequest;
 pub use crate::partition::request::{
     Call, FetchItem, FetchOutcome, HeaderTrust, Isolation, LeaderHint, ProduceOutcome,
 };
-use crate::partition::watchers::Marks;
+use crate::partition::watchers::ChangeNotifications;
 
 /// A message in a shard's mailbox, from a shard of this node.
 #[derive(Debug)]
@@ -176,7 +176,7 @@ pub struct VerificationRequest {
     /// The transactional id.
     pub id: Arc<str>,
     /// The producer.
-    pub producer: ProducerEpoch,
+    pub producer: ProducerIdAndEpoch,
     /// The partition's topic.
     pub topic: Arc<str>,
     /// The partition index.
@@ -191,7 +191,7 @@ pub struct MarkerItem {
     /// The partition's Raft group.
     pub group: RaftGroupId,
     /// The producer.
-    pub producer: ProducerEpoch,
+    pub producer: ProducerIdAndEpoch,
     /// Commit or abort, with the coordinator epoch.
     pub marker: Marker,
     /// The transaction version. From version 2, the marker's producer epoch is higher than that of the
@@ -436,12 +436,12 @@ pub struct ProduceTransaction {
 pub struct SharedFetch {
     found_bytes: Arc<AtomicU64>,
     /// The consumer's marks, if it skips unchanged partitions.
-    marks: Option<Arc<Marks>>,
+    notifications: Option<Arc<ChangeNotifications>>,
 }
 
 impl SharedFetch {
-    pub(crate) fn with_marks(marks: Arc<Marks>) -> Self {
-        Self { found_bytes: Arc::default(), marks: Some(marks) }
+    pub(crate) fn with_notifications(notifications: Arc<ChangeNotifications>) -> Self {
+        Self { found_bytes: Arc::default(), notifications: Some(notifications) }
     }
 
     /// Changes one part's contribution from `before` to `after` bytes, and returns the new total.
@@ -472,19 +472,19 @@ pub struct FetchSlice {
 impl FetchSlice {
     /// Returns whether the parts of the request have found `min_bytes` together.
     #[must_use]
-    pub fn has_enough(&self) -> bool {
+    pub fn has_min_bytes(&self) -> bool {
         let found_bytes =
             self.elsewhere.as_ref().map_or(0, |shared| shared.found_bytes.load(Ordering::Acquire));
         found_bytes >= u64::from(self.min_bytes)
     }
 
-    pub(crate) fn marks(&self) -> Option<&Arc<Marks>> {
-        self.elsewhere.as_ref()?.marks.as_ref()
+    pub(crate) fn notifications(&self) -> Option<&Arc<ChangeNotifications>> {
+        self.elsewhere.as_ref()?.notifications.as_ref()
     }
 
     /// Returns the marks that this part waits for, which it does if it has no partitions.
-    pub(crate) fn awaited_marks(&self) -> Option<&Arc<Marks>> {
-        self.marks().filter(|_| self.items.is_empty())
+    pub(crate) fn awaited_notifications(&self) -> Option<&Arc<ChangeNotifications>> {
+        self.notifications().filter(|_| self.items.is_empty())
     }
 }
 

@@ -347,7 +347,7 @@ impl Shard {
             match self.context.driver.leadership(*group) {
                 Some(Leadership::Leader { .. }) => {
                     totals.leaders += 1;
-                    totals.open_in_partitions += partition.producers.open_count();
+                    totals.open_in_partitions += partition.producers.open_transaction_count();
                     totals.moving += usize::from(self.is_reassigning(partition));
                     let in_sync = self.isr_of(partition);
                     let count = in_sync.nodes.len();

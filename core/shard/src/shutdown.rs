@@ -26,16 +26,16 @@ pub enum Stopping {
 impl Shard {
     /// Begins a clean shutdown.
     pub(crate) fn stop(&mut self) {
-        if self.context.stopping == Stopping::No {
+        if self.context.shutdown_phase == Stopping::No {
             match self.replication.begin_shutdown(&mut self.context) {
-                true => self.context.stopping = Stopping::HandingOver,
+                true => self.context.shutdown_phase = Stopping::HandingOver,
                 false => self.drain(),
             }
         }
     }
 
     fn drain(&mut self) {
-        self.context.stopping = Stopping::Draining;
+        self.context.shutdown_phase = Stopping::Draining;
         self.clients.complete_fetches(&mut self.context);
         self.clients.searches_timed_out(&mut self.context, None);
         self.shares.stop(&mut self.context);
@@ -45,7 +45,7 @@ impl Shard {
     /// written last. Partition files are not flushed, because the WAL has all the data and thousands of
     /// fsyncs would delay the shutdown.
     pub(crate) fn advance_shutdown(&mut self) {
-        if self.context.stopping == Stopping::HandingOver
+        if self.context.shutdown_phase == Stopping::HandingOver
             && self.replication.advance_shutdown(&mut self.context)
         {
             self.drain();
@@ -57,13 +57,13 @@ impl Shard {
         if !self.context.is_serving() && self.coordinators.deactivate_drained(&mut self.context) {
             self.run_coordinators();
         }
-        if self.context.stopping == Stopping::Draining && has_no_produces {
+        if self.context.shutdown_phase == Stopping::Draining && has_no_produces {
             self.storage.truncate_stale_bytes(&mut self.context);
         }
-        match self.context.stopping {
+        match self.context.shutdown_phase {
             Stopping::Draining if has_no_produces && self.jobs_are_done() => {
                 self.storage.checkpoint(&mut self.context);
-                self.context.stopping = Stopping::Closing;
+                self.context.shutdown_phase = Stopping::Closing;
             }
             Stopping::Closing | Stopping::Stopped
                 if !self.context.wal.has_pending() && self.context.wal.in_flight().is_none() =>
@@ -86,11 +86,11 @@ impl Shard {
                     "stopping without a closing mark in the WAL, because entries keep arriving; the next start treats this stop as a crash"
                 );
             }
-            self.context.stopping = Stopping::Stopped;
+            self.context.shutdown_phase = Stopping::Stopped;
         } else {
             self.closing_mark_count += 1;
             self.context.wal.close();
-            self.context.stopping = Stopping::Closing;
+            self.context.shutdown_phase = Stopping::Closing;
         }
     }
 
@@ -118,7 +118,7 @@ impl Shard {
     /// Returns whether a clean shutdown has completed.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
-        self.context.stopping == Stopping::Stopped
+        self.context.shutdown_phase == Stopping::Stopped
             && !self.context.wal.has_pending()
             && self.context.wal.in_flight().is_none()
     }

@@ -19,7 +19,7 @@ use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex};
 use super::{Job, JobOwner, Now, Shard, Timer};
 use crate::partition::apply::Applied;
 use crate::partition::early_acks::EarlyAcks;
-use crate::partition::{Waiter, Waiting, producer_limits};
+use crate::partition::{Waiter, WaiterKind, producer_limits};
 use crate::storage::fill_snapshot_producer_state;
 
 /// Maximum number of Raft ready passes per step. Remaining work waits for the next step, so that no step
@@ -106,13 +106,13 @@ impl Shard {
             && let Some(wal_write) = self.context.wal.start_write()
         {
             self.pacing.write_started_ms = now.mono_ms;
-            self.fitness.disk.write_started(wal_write.written_len());
+            self.health.disk.write_started(wal_write.written_len());
             self.context.metrics.wal_bytes.add(wal_write.padded_len as u64);
             self.context.metrics.file_bytes.add(wal_write.direct_len() as u64);
             self.storage.count_direct_bytes(wal_write.direct_len());
             self.context.outputs.turn = Some(wal_write);
         }
-        has_more_work |= has_more_to_create || self.clients.has_read_ahead_due();
+        has_more_work |= has_more_to_create || self.clients.has_deliverable_read_ahead();
         has_more_work || (waits_for_commits && self.context.has_space_to_produce())
     }
 
@@ -147,7 +147,7 @@ impl Shard {
             return None;
         }
         let paced_ms = if wal.pending_bytes() < PACED_BYTES_MAX { self.pacing.interval_ms() } else { 0 };
-        let cached_ms = if wal.can_wait() { CACHED_WRITE_EVERY_MS } else { 0 };
+        let cached_ms = if wal.can_delay_write() { CACHED_WRITE_EVERY_MS } else { 0 };
         Some(self.pacing.write_started_ms + paced_ms.max(cached_ms))
             .filter(|until_ms| self.context.now.mono_ms < *until_ms)
     }
@@ -264,11 +264,11 @@ impl Shard {
         let now_ms = self.context.now.mono_ms;
         self.context.set_timer(now_ms + PERIODIC_TASKS_EVERY_MS, Timer::Periodic);
         // Leadership transfers get some time first, because their responses name the new leader.
-        if self.fitness.disk.is_long_stalled() {
+        if self.health.disk.is_long_stalled() {
             self.clients.fail_produces_if_disk_hung(&mut self.context);
         }
         self.clients.fail_waiters_on_hung_followers(&mut self.context);
-        self.fitness.check(&mut self.context);
+        self.health.check(&mut self.context);
         self.advance_lost_files();
         self.storage.announce_corruption(&mut self.context);
         let requests = self.replication.request_new_peer_ids(&self.context);
@@ -305,9 +305,9 @@ impl Shard {
             self.storage.delete_closed_segments(&mut self.context, group);
         }
         self.clients.try_complete_deletes(&mut self.context);
-        if let Some((is_identified, changes)) = self.tiering.take_progress(&self.context) {
+        if let Some((has_identity_object, changes)) = self.tiering.take_progress(&self.context) {
             self.with_controller(|controller, context| {
-                controller.record_store_progress(context, is_identified, changes)
+                controller.record_store_progress(context, has_identity_object, changes)
             });
         }
         self.context.driver.has_work() || !self.context.remote.cache.woken_partitions.is_empty()
@@ -477,7 +477,7 @@ impl Shard {
         let is_empty = self.context.driver.log_end_offset(group).unwrap_or_default().0 == 0;
         let Some(partition) = self.context.partitions.get_mut(&group) else { return };
         if partition.has_been_led || !is_empty {
-            partition.gaps.expect(self.context.now.mono_ms);
+            partition.gaps.start_tolerance_window(self.context.now.mono_ms);
         }
         partition.has_been_led = true;
     }
@@ -498,20 +498,20 @@ impl Shard {
     pub(crate) fn complete_waiters(&mut self, group: RaftGroupId, completed: Vec<(Waiter, bool)>) {
         for (waiter, applied) in completed {
             match waiter.who {
-                Waiting::Produce { .. } => {
+                WaiterKind::Produce { .. } => {
                     self.clients.on_produce_applied(&mut self.context, group, waiter, applied)
                 }
-                Waiting::Delete { .. } => {
+                WaiterKind::Delete { .. } => {
                     self.clients.on_delete_completed(&mut self.context, waiter.who, applied)
                 }
-                Waiting::Coordinator { token } => {
+                WaiterKind::Coordinator { token } => {
                     self.coordinators.on_batch_completed(&self.context, group, token, applied);
                 }
-                Waiting::Marker { producer_id, number } => {
+                WaiterKind::Marker { producer_id, number } => {
                     let marker = (group, producer_id, number);
                     self.clients.on_marker_completed(&mut self.context, marker, applied);
                 }
-                Waiting::Metadata { plan } => {
+                WaiterKind::Metadata { plan } => {
                     self.with_controller(|controller, context| {
                         controller.on_plan_entry_completed(context, plan, applied)
                     });
@@ -521,20 +521,20 @@ impl Shard {
     }
 
     fn wake_changed_partitions(&mut self) {
-        let mut touched = std::mem::take(&mut self.context.step_changes.fetch_wakeups);
+        let mut changed_groups = std::mem::take(&mut self.context.step_changes.fetch_wakeups);
         if self.context.limits.tiering.is_some() {
-            touched.append(&mut self.context.remote.cache.woken_partitions);
-            touched.iter().for_each(|group| self.tiering.on_partition_changed(&self.context, *group));
-            self.clients.wake_searches(&mut self.context, &touched);
+            changed_groups.append(&mut self.context.remote.cache.woken_partitions);
+            changed_groups.iter().for_each(|group| self.tiering.on_partition_changed(&self.context, *group));
+            self.clients.wake_searches(&mut self.context, &changed_groups);
         }
-        if !touched.is_empty() {
-            self.clients.wake_fetches(&mut self.context, &touched);
+        if !changed_groups.is_empty() {
+            self.clients.wake_fetches(&mut self.context, &changed_groups);
             for (call, request) in self.clients.take_committed(&mut self.context) {
                 self.serve_after_quorum_check(call, request);
             }
         }
         self.clients.deliver_read_aheads(&mut self.context);
-        touched.into_iter().for_each(|group| self.shares.on_partition_changed(group));
+        changed_groups.into_iter().for_each(|group| self.shares.on_partition_changed(group));
         self.shares.run(&mut self.context);
     }
 

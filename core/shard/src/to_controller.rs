@@ -28,7 +28,7 @@ impl Shard {
     ///
     /// # Errors
     /// If the initial Raft configuration is invalid.
-    pub fn begin_cluster(&mut self, peers: &[NodeId]) -> Result<(), OpenError> {
+    pub fn form_or_join_cluster(&mut self, peers: &[NodeId]) -> Result<(), OpenError> {
         match &mut self.controller {
             Some(controller) => controller.form_or_join_cluster(&mut self.context, peers),
             None => Ok(()),

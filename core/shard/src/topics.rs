@@ -58,9 +58,13 @@ impl Shard {
                         newest_group.max(topic.partitions.iter().map(|partition| partition.group).max());
                 }
                 Change::TopicDeleted(topic) => self.on_topic_deleted(topic),
-                Change::ReplicasPlaced(topic, number) => self.on_replicas_assigned(topic, *number),
+                Change::ReplicasPlaced(topic, partition_index) => {
+                    self.on_replicas_assigned(topic, *partition_index)
+                }
                 Change::BrokerReturned(_, assigned) => {
-                    assigned.iter().for_each(|(topic, number)| self.on_replicas_assigned(topic, *number));
+                    assigned.iter().for_each(|(topic, partition_index)| {
+                        self.on_replicas_assigned(topic, *partition_index)
+                    });
                 }
                 Change::ConfigsChanged(ConfigScope::Topic(id)) => {
                     if let Some(topic) = self.context.snapshot.topic_by_id(id).cloned() {
@@ -89,13 +93,14 @@ impl Shard {
     fn add_partitions(&mut self, topic: &Topic, first: usize) {
         // The topic may have been deleted before this snapshot was published.
         let Some(view) = self.context.snapshot.topic_by_id(&topic.id).cloned() else { return };
-        for (number, partition) in (0i32..).zip(&view.partitions).skip(first) {
-            if self.context.own_replica(partition).is_none() {
+        for (partition_index, partition) in (0i32..).zip(&view.partitions).skip(first) {
+            if self.context.local_peer_id(partition).is_none() {
                 continue;
             }
-            let assigned = usize::try_from(number).ok().and_then(|index| topic.partitions.get(index));
+            let assigned =
+                usize::try_from(partition_index).ok().and_then(|index| topic.partitions.get(index));
             let campaigns_first = assigned.is_some_and(|assigned| assigned.first_leader == self.context.node);
-            self.creation.queue(&self.context, partition.group, topic.id, number, campaigns_first);
+            self.creation.queue(&self.context, partition.group, topic.id, partition_index, campaigns_first);
         }
     }
 
@@ -130,11 +135,11 @@ impl Shard {
 
     /// Applies a changed replica assignment: the local replica is added, removed, or updated with the new
     /// members.
-    fn on_replicas_assigned(&mut self, topic: &Topic, number: i32) {
+    fn on_replicas_assigned(&mut self, topic: &Topic, partition_index: i32) {
         let Some(view) = self.context.snapshot.topic_by_id(&topic.id).cloned() else { return };
-        let Ok(index) = usize::try_from(number) else { return };
+        let Ok(index) = usize::try_from(partition_index) else { return };
         let Some(partition) = view.partitions.get(index) else { return };
-        let (group, own_peer) = (partition.group, self.context.own_replica(partition));
+        let (group, own_peer) = (partition.group, self.context.local_peer_id(partition));
         if own_peer.is_some() && self.context.corrupt.get(&group).map(|corrupt| corrupt.peer) == own_peer {
             // Only other replicas changed. This corrupt replica waits for a new peer id: it has lost its log
             // and its vote, so it must not restart under the old id.
@@ -152,9 +157,9 @@ impl Shard {
         self.add_partition(&view, index);
     }
 
-    pub(crate) fn add_partition(&mut self, topic: &TopicView, number: usize) {
-        let partition = &topic.partitions[number];
-        let Some(peer) = self.context.own_replica(partition) else { return };
+    pub(crate) fn add_partition(&mut self, topic: &TopicView, partition_index: usize) {
+        let partition = &topic.partitions[partition_index];
+        let Some(peer) = self.context.local_peer_id(partition) else { return };
         if self.context.corrupt.contains_key(&partition.group) {
             return;
         }
@@ -166,7 +171,7 @@ impl Shard {
         // promote it.
         let voters: Vec<PeerId> = partition.base.iter().map(|replica| replica.peer).collect();
         let restored = self.context.snapshot.store.restored.get(&topic.id).and_then(|restored| {
-            let (start, data) = restored_state(restored.partitions.get(number)?)?;
+            let (start, data) = restored_state(restored.partitions.get(partition_index)?)?;
             Some((LogStart { term: restored.origins.last()?.below_term, ..start }, data))
         });
         let (start, snapshot_data) = restored.clone().unwrap_or_default();
@@ -180,15 +185,15 @@ impl Shard {
         if let Err(error) = self.context.driver.create_group_at(new, start, &mut self.context.wal) {
             return self
                 .context
-                .fail(format!("group {} of {}-{number}: {error}", partition.group, topic.name));
+                .fail(format!("group {} of {}-{partition_index}: {error}", partition.group, topic.name));
         }
         let files = PartitionLog::new(
             &self.context.store,
-            identity(topic, number as i32, partition.group),
+            identity(topic, partition_index as i32, partition.group),
             start,
             file_limits(topic),
         );
-        let name = partition_name(topic, number as i32);
+        let name = partition_name(topic, partition_index as i32);
         let mut created =
             Partition::new(name, partition.group, topic.config.clone(), files, &self.context.config);
         created.members = partition.replicas.to_vec();
@@ -199,7 +204,7 @@ impl Shard {
         self.context.partitions.insert(partition.group, created);
         self.configure_replica(partition.group);
         self.context.report_unreachable(partition.group, &[]);
-        self.add_coordinator(&topic.name, partition.group, number as i32);
+        self.add_coordinator(&topic.name, partition.group, partition_index as i32);
     }
 
     /// Hosts the coordinator of a partition, if its topic has coordinators.
@@ -241,7 +246,7 @@ impl Shard {
         // follower fetching. Otherwise announcing each commit would needlessly double the number of messages.
         let serves_follower_reads =
             group == RaftGroupId::METADATA || context.config.rack_aware_replica_selector;
-        context.driver.set_announces_commits(group, serves_follower_reads);
+        context.driver.set_broadcast_commit(group, serves_follower_reads);
     }
 
     fn configure_topic(&mut self, topic: &TopicView) {
@@ -270,12 +275,14 @@ impl Shard {
 
     /// Handles a finished step of deleting a removed replica's files. After the last step, a new replica of
     /// the same partition may be created.
-    pub(super) fn removed_files_done(&mut self, group: RaftGroupId, done: FileDone) {
-        let Some((topic, number)) = self.storage.removed_files_done(&mut self.context, group, done) else {
+    pub(super) fn on_removal_job_done(&mut self, group: RaftGroupId, done: FileDone) {
+        let Some((topic, partition_index)) =
+            self.storage.on_replica_files_deleted(&mut self.context, group, done)
+        else {
             return;
         };
         let view = self.context.snapshot.topic_by_id(&topic).cloned();
-        if let (Some(view), Ok(index)) = (view, usize::try_from(number))
+        if let (Some(view), Ok(index)) = (view, usize::try_from(partition_index))
             && index < view.partitions.len()
         {
             self.add_partition(&view, index);

@@ -121,7 +121,7 @@ impl EndpointSecurity {
         }
         let identity = authenticated.unwrap_or_else(Identity::anonymous);
         let access = Access::new(&self.security, state, &identity, client.address, AUDIT_LOG_NAME);
-        match access.may_on_cluster(Operation::Describe) {
+        match access.is_authorized_on_cluster(Operation::Describe) {
             true => Ok(()),
             false if self.security.has_stale_acls(clock::boottime_ms) => {
                 Err(Response::error(403, STALE_ACLS))
@@ -162,20 +162,20 @@ impl EndpointSecurity {
     ) -> Result<Login, AuthenticationError> {
         let credential_source = CredentialSource { security: &self.security, state };
         match Exchange::new(Mechanism::Plain).step(token, &credential_source, 0) {
-            Step::CheckPassword(check) => self.password_check_lock(check),
+            Step::CheckPassword(check) => self.check_password(check),
             Step::Refused(reason) => Err(reason),
             Step::Done { .. } | Step::Continue(_) => Err(AuthenticationError::Over),
         }
     }
 
-    fn password_check_lock(&self, check: PasswordCheck) -> Result<Login, AuthenticationError> {
-        let passwords = &self.security.passwords;
-        if let Some(login) = check.cached(passwords) {
+    fn check_password(&self, check: PasswordCheck) -> Result<Login, AuthenticationError> {
+        let password_cache = &self.security.passwords;
+        if let Some(login) = check.cached(password_cache) {
             return Ok(login);
         }
         // The number of waiters is bounded by the endpoint's thread limit.
         let _guard = self.password_check_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        check.run(passwords)
+        check.run(password_cache)
     }
 }
 

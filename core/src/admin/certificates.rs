@@ -10,7 +10,7 @@ use super::access::EndpointSecurity;
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Certificate {
-    /// Where the certificate is used: `listener NAME`, `links` (peer connections), `admin` or `console`.
+    /// Where the certificate is used: `listener NAME`, `peer_tls` (peer connections), `admin` or `console`.
     pub(super) usage: String,
     /// Expiry time, in seconds since 1970.
     pub(super) expires_at_s: i64,
@@ -26,16 +26,16 @@ pub(super) fn in_use(endpoint_security: &EndpointSecurity) -> Vec<Certificate> {
             listener_security.identity.as_ref()?.load().expires_at_s,
         ))
     });
-    let links = endpoint_security
+    let peer_tls = endpoint_security
         .peer_identity
         .iter()
-        .map(|links| certificate("links".into(), links.load().expires_at_s));
+        .map(|peer_tls| certificate("links".into(), peer_tls.load().expires_at_s));
     let http = [("admin", &endpoint_security.identity), ("console", &endpoint_security.console_identity)]
         .into_iter();
     let http = http.filter_map(|(location, identity)| {
         Some(certificate(location.into(), identity.as_ref()?.load().expires_at_s))
     });
-    listeners.chain(links).chain(http).collect()
+    listeners.chain(peer_tls).chain(http).collect()
 }
 
 /// Returns one warning per certificate that expires soon, even if it is used in several places.
@@ -53,10 +53,10 @@ pub(super) fn warnings(certificates: &[Certificate], now_s: i64) -> Vec<String> 
 /// Returns the certificates as JSON for `/v1/status`.
 pub(super) fn json(certificates: &[Certificate], now_s: i64) -> Value {
     let to_json = |certificate: &Certificate| {
-        let end = jiff::Timestamp::from_second(certificate.expires_at_s);
+        let expires_at = jiff::Timestamp::from_second(certificate.expires_at_s);
         json!({
             "place": certificate.usage,
-            "ends": end.map(|end| end.to_string()).ok(),
+            "ends": expires_at.map(|expires_at| expires_at.to_string()).ok(),
             "days_left": certificate.expires_at_s.saturating_sub(now_s).div_euclid(DAY_S),
         })
     };

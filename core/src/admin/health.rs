@@ -109,10 +109,10 @@ fn readiness(state: &State, replies: Option<&Replies>) -> Health {
         );
         return health;
     };
-    // ORDER: read `is_open` before loading the snapshot. Once the node accepts clients, the snapshot contains
+    // ORDER: read `accepts_clients` before loading the snapshot. Once the node accepts clients, the snapshot contains
     // the node's registration. If the node has a new disk, the snapshot then also contains the replicas
     // assigned to that disk.
-    let is_open = state.accepts_clients();
+    let accepts_clients = state.accepts_clients();
     let snapshot = view.snapshot.load();
     let Some(replies) = replies else {
         if snapshot.controller.is_none() {
@@ -144,7 +144,7 @@ fn readiness(state: &State, replies: Option<&Replies>) -> Health {
         // Authorized users can get the names from `/v1/status`.
         health.corrupt_partitions.clear();
     }
-    if health.is_ok() && !is_open {
+    if health.is_ok() && !accepts_clients {
         let reason = "starting: clients are accepted once this node is registered in its cluster";
         health.reasons.push(reason.to_owned());
     }

@@ -18,7 +18,7 @@ use crate::metadata::snapshot::Snapshot;
 #[derive(Debug)]
 pub(super) struct Watermarks {
     snapshot: Arc<Snapshot>,
-    by_group: BTreeMap<RaftGroupId, KafkaOffset>,
+    by_raft_group: BTreeMap<RaftGroupId, KafkaOffset>,
 }
 
 impl Watermarks {
@@ -44,25 +44,25 @@ impl Watermarks {
         let (groups, partitions): (Vec<_>, Vec<_>) = led_elsewhere.into_iter().unzip();
         let reported = groups.into_iter().zip(remote_watermarks(view, replies, partitions));
         by_group.extend(reported.filter_map(|(group, end)| Some((group, end?))));
-        Self { snapshot, by_group }
+        Self { snapshot, by_raft_group: by_group }
     }
 
     /// Returns the number of records that a group has not yet read in one partition, or `None` if the
     /// partition is deleted or its high watermark is unknown.
     pub(super) fn lag(&self, committed: &CommittedOffset) -> Option<i64> {
-        let end = self.by_group.get(&self.group_of(committed)?)?;
-        Some(end.0.saturating_sub(committed.offset).max(0))
+        let high_watermark = self.by_raft_group.get(&self.raft_group_of(committed)?)?;
+        Some(high_watermark.0.saturating_sub(committed.offset).max(0))
     }
 
     /// Returns a group's total lag over its existing partitions, or `None` if any partition's lag is unknown.
     pub(super) fn total_lag(&self, group: &GroupReport) -> Option<i64> {
-        let mut existing = group.offsets.iter().filter(|committed| self.group_of(committed).is_some());
+        let mut existing = group.offsets.iter().filter(|committed| self.raft_group_of(committed).is_some());
         let total =
             existing.try_fold(0, |sum: i64, committed| Some(sum.saturating_add(self.lag(committed)?)));
         total.filter(|_| group.offsets_left_out == 0)
     }
 
-    fn group_of(&self, committed: &CommittedOffset) -> Option<RaftGroupId> {
+    fn raft_group_of(&self, committed: &CommittedOffset) -> Option<RaftGroupId> {
         Some(self.snapshot.topic(&committed.topic)?.partition(committed.partition)?.group)
     }
 }

@@ -206,7 +206,7 @@ impl AdminEndpoint {
     }
 
     /// Records that client connections are accepted.
-    pub fn set_open(&self) {
+    pub fn set_accepting_clients(&self) {
         self.state.is_accepting_clients.store(true, Ordering::Release);
     }
 

@@ -38,7 +38,7 @@ impl GetRequest {
         let items = request.uri().query().unwrap_or_default().split('&').filter(|item| !item.is_empty());
         let query = items.map(parameter).collect::<Option<Vec<_>>>().ok_or_else(invalid_encoding)?;
         let path = percent_decode(request.uri().path()).ok_or_else(invalid_encoding)?;
-        Ok(Self { path, query, credentials: Credentials::of(request.headers()) })
+        Ok(Self { path, query, credentials: Credentials::from_headers(request.headers()) })
     }
 
     /// The path, without the query.

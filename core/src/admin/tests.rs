@@ -15,7 +15,7 @@ use super::*;
 use crate::config::endpoint::Endpoint;
 use crate::config::layers::ConfigMap;
 use crate::coordinator::transaction::{
-    ProducerEpoch, State as TransactionState, TopicPartition, TransactionStats, TransactionView,
+    ProducerIdAndEpoch, State as TransactionState, TopicPartition, TransactionStats, TransactionView,
 };
 use crate::metadata::command::Command;
 use crate::metadata::snapshot::SnapshotBuilder;
@@ -146,7 +146,7 @@ fn raft_report(role: &'static str, members: Vec<MemberReport>) -> RaftReport {
 fn three_node_report(role: &'static str, nodes_up: &'static [i32]) -> Option<ReportScript> {
     Some(Box::new(move |_| {
         let member = MemberReport { node: Some(NodeId(2)), peer: PeerId(5), is_voter: true, lag: 3 };
-        let up = |node: &i32| NodeId(*node);
+        let to_node_id = |node: &i32| NodeId(*node);
         let link = |node: i32| LinkReport {
             node: NodeId(node),
             is_up: nodes_up.contains(&node),
@@ -174,7 +174,7 @@ fn three_node_report(role: &'static str, nodes_up: &'static [i32]) -> Option<Rep
         ShardReport {
             metadata: Some(MetadataReport {
                 raft: raft_report(role, vec![member]),
-                nodes_up: nodes_up.iter().map(up).collect(),
+                nodes_up: nodes_up.iter().map(to_node_id).collect(),
                 is_joining: false,
             }),
             links: vec![link(2), link(3)],
@@ -309,7 +309,7 @@ fn transactions_are_listed_page_by_page_and_counted() {
         Some(Box::new(move |scope| {
             let view = |id: &&str| TransactionView {
                 id: (*id).into(),
-                producer: ProducerEpoch { id: 4_000, epoch: 3 },
+                producer: ProducerIdAndEpoch { id: 4_000, epoch: 3 },
                 state: TransactionState::Ongoing,
                 timeout_ms: 60_000,
                 started_ms: 1_700_000_000_000,

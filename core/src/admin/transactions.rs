@@ -40,7 +40,7 @@ fn transaction(row: &TransactionView) -> Value {
 /// Adds the transaction series.
 pub(super) fn metrics(families: &mut Families, replies: &Replies) {
     let totals = || replies.reports.iter().map(|report| &report.totals);
-    let all = totals().fold(TransactionStats::default(), |all, totals| all.and(totals.transactions));
+    let all = totals().fold(TransactionStats::default(), |all, totals| all.merge(totals.transactions));
     families
         .gauge("chronik_transactions_open", "Open transactions that this node coordinates.")
         .set(vec![], all.open);

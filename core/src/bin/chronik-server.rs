@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     // A file size limit then causes an error that names the file, instead of ending the process silently.
     // SAFETY: ignoring a signal installs no handler.
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
-    let cli = Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    let cli = Cli::parse_with_default_command(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let outcome = match cli.command.unwrap_or_else(|| Command::Start(Box::default())) {
         Command::Start(args) => start(&args),
         Command::Cluster(args) => return cluster::run(&args),

@@ -271,7 +271,7 @@ fn a_full_node_drops_new_series_until_a_client_leaves() {
 }
 
 #[test]
-fn series_expire_after_their_client_has_left_or_fallen_silent() {
+fn series_expire_after_their_client_has_terminated_or_stopped_pushing() {
     let (client_metrics, slow) = (ClientMetrics::default(), subscriptions("*", 100_000));
     let mut clients = [1, 2, 3, 4].map(|id| Client { subscriptions: slow.clone(), ..Client::new(id) });
     clients[0].subscriptions = subscriptions("*", 100);

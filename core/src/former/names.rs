@@ -10,6 +10,10 @@ pub(crate) mod root {
     pub use chronik_core_mirror::command as mirror_command;
 }
 
+pub(crate) mod handlers_affinity {
+    pub use crate::handlers::affinity::single_owner as sole;
+}
+
 pub(crate) mod handlers_cluster {
     pub use crate::shard::controller::quorum::{
         QuorumMember, QuorumView, describe as describe_quorum, for_version as quorum_for_version,
@@ -17,7 +21,14 @@ pub(crate) mod handlers_cluster {
 }
 
 pub(crate) mod handlers_dispatch {
-    pub use crate::handlers::dispatch::frame_or_close as frame_or_leave;
+    pub use crate::handlers::dispatch::{
+        CompletionCallback as Done, DispatchResult as Started, OutcomeFuture as Later,
+        frame_or_close as frame_or_leave, is_pipelinable as pipelines,
+    };
+}
+
+pub(crate) mod handlers_gather {
+    pub use crate::handlers::gather::FirstCompleted as First;
 }
 
 pub(crate) mod handlers_groups {
@@ -28,6 +39,10 @@ pub(crate) mod handlers_service {
     pub use crate::handlers::context::{HandlerContext as Broker, resolve, resolve_key, resolve_name};
 }
 
+pub(crate) mod node_data {
+    pub use crate::node::data::reshard_if_needed as fit_shards;
+}
+
 pub(crate) mod node_repair {
     pub use crate::node::repair::CorruptPartition as Damage;
 }
@@ -36,9 +51,16 @@ pub(crate) mod node_repair_recover {
     pub use crate::node::repair::recover::{RecoverySummary as Survey, plan as survey};
 }
 
+pub(crate) mod node_start {
+    pub use crate::node::start::OpenedNode as Opened;
+}
+
 mod methods {
     use crate::admin::AdminEndpoint;
+    use crate::cli::Cli;
     use crate::handlers::affinity::Affinity;
+    use crate::handlers::cluster::leader_check::LeaderCheck;
+    use crate::handlers::context::HandlerContext;
     use crate::handlers::data::fetch_session::PartitionKey;
     use crate::handlers::data::fetch_session::ReportedState;
     use crate::handlers::data::fetch_session::SessionCache;
@@ -53,6 +75,8 @@ mod methods {
     use crate::runtime::step_budget::StepBudget;
     use chronik_wal::types::NodeId;
     use chronik_wal::types::ShardId;
+    use std::collections::BTreeSet;
+    use std::ffi::OsString;
     use std::sync::Arc;
 
     #[doc(hidden)]
@@ -130,6 +154,34 @@ mod methods {
     impl StepBudget {
         pub fn after(&mut self, visits: usize, took_ms: u64) -> usize {
             self.adjust(visits, took_ms)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Affinity {
+        pub fn moved(&mut self, now_ms: u64) {
+            self.on_moved(now_ms);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Cli {
+        pub fn read(args: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+            Self::parse_with_default_command(args)
+        }
+    }
+
+    #[doc(hidden)]
+    impl HandlerContext {
+        pub fn count_sessions(&self) {
+            self.update_fetch_session_metrics();
+        }
+    }
+
+    #[doc(hidden)]
+    impl LeaderCheck {
+        pub fn into_lost(self) -> BTreeSet<NodeId> {
+            self.into_unreachable_nodes()
         }
     }
 }

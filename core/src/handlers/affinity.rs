@@ -72,7 +72,7 @@ impl Affinity {
     }
 
     /// Records that the connection has moved to another shard.
-    pub fn moved(&mut self, now_ms: u64) {
+    pub fn on_moved(&mut self, now_ms: u64) {
         self.start_window(None);
         self.last_move_ms = Some(now_ms);
     }
@@ -86,10 +86,13 @@ impl Affinity {
 }
 
 /// Returns the owner if there is exactly one.
-pub fn sole(mut owners: impl Iterator<Item = ShardId>) -> Option<ShardId> {
+pub fn single_owner(mut owners: impl Iterator<Item = ShardId>) -> Option<ShardId> {
     let first = owners.next()?;
     owners.next().is_none().then_some(first)
 }
+
+#[doc(hidden)]
+pub use crate::former::names::handlers_affinity::*;
 
 #[cfg(test)]
 mod tests {
@@ -158,10 +161,10 @@ mod tests {
         // The move failed.
         assert_eq!(moves(&mut affinity, 5_999, &[TARGET_SHARD; 640]), []);
         assert_eq!(moves(&mut affinity, 6_000, &[TARGET_SHARD; 640]), [(64, 1)]);
-        affinity.moved(6_500);
+        affinity.on_moved(6_500);
         assert_eq!(moves(&mut affinity, 11_499, &[TARGET_SHARD; 640]), []);
         assert_eq!(moves(&mut affinity, 11_500, &[TARGET_SHARD; 640]), [(64, 1)]);
-        affinity.moved(11_600);
+        affinity.on_moved(11_600);
         assert_eq!(
             moves(&mut affinity, 11_500, &[TARGET_SHARD; 640]),
             [],
@@ -171,7 +174,7 @@ mod tests {
 
     #[test]
     fn sole_requires_exactly_one_owner() {
-        let sole_owner = |owners: &[u16]| sole(owners.iter().copied().map(ShardId));
+        let sole_owner = |owners: &[u16]| single_owner(owners.iter().copied().map(ShardId));
         assert_eq!((sole_owner(&[]), sole_owner(&[3]), sole_owner(&[3, 4])), (None, Some(ShardId(3)), None));
     }
 

@@ -90,17 +90,17 @@ impl HandlerContext {
     /// Returns how many record bytes the memory budget currently allows in a response. With 0, the response
     /// must contain no records.
     #[must_use]
-    pub fn response_allowance(&self) -> u32 {
-        u32::try_from(self.responses.allowance()).unwrap_or(u32::MAX)
+    pub fn response_bytes_available(&self) -> u32 {
+        u32::try_from(self.responses.next_response_bytes_max()).unwrap_or(u32::MAX)
     }
 
     /// Updates the fetch session metrics.
-    pub fn count_sessions(&self) {
+    pub fn update_fetch_session_metrics(&self) {
         let mut sessions = self.sessions.borrow_mut();
         self.metrics.fetch_sessions.set(sessions.sizes().0 as u64);
-        let lost = sessions.take_lost();
-        if lost > 0 {
-            self.metrics.limits.hit(Limit::FetchSessions, lost, clock::monotonic_ms());
+        let evicted_count = sessions.take_evicted_or_denied_count();
+        if evicted_count > 0 {
+            self.metrics.limits.hit(Limit::FetchSessions, evicted_count, clock::monotonic_ms());
         }
     }
 }
@@ -129,7 +129,7 @@ pub struct Connection {
     /// Id of the client's fetch session; 0 for none.
     pub session_id: i32,
     /// Holds the fetch session while the connection moves to another shard.
-    pub(super) session: Option<MovedSession>,
+    pub(super) moving_fetch_session: Option<MovedSession>,
     /// The client's share sessions.
     pub share_sessions: UsedSessions,
     /// The client's telemetry state, from its first telemetry request on.
@@ -159,7 +159,7 @@ impl Connection {
             permissions: TopicPermissionCache::default(),
             trust: HeaderTrust::Claimed,
             session_id: 0,
-            session: None,
+            moving_fetch_session: None,
             share_sessions: UsedSessions::default(),
             telemetry: None,
             quotas: ClientQuotas::default(),
@@ -188,7 +188,7 @@ impl Connection {
     /// Records which shards a Produce, a Fetch or a stable group's heartbeat targets.
     pub fn record_owners(&mut self, router: &Router, owners: impl Iterator<Item = ShardId>) {
         if router.has_other_shards() {
-            let owner = affinity::sole(owners);
+            let owner = affinity::single_owner(owners);
             self.destination = self.affinity.record_request(router.shard(), owner, clock::monotonic_ms);
         }
     }
@@ -213,7 +213,7 @@ pub fn resolve(
     if !internal_allowed && is_internal(&view.name) {
         return Err(ErrorCode::InvalidTopicException);
     }
-    group_of(view, partition)
+    raft_group_of(view, partition)
 }
 
 /// As [`resolve`], for a partition of a fetch session.
@@ -221,7 +221,7 @@ pub fn resolve(
 /// # Errors
 /// UNKNOWN_TOPIC_OR_PARTITION or UNKNOWN_TOPIC_ID.
 pub fn resolve_key(snapshot: &Snapshot, key: &PartitionKey) -> Result<RaftGroupId, ErrorCode> {
-    group_of(resolve_topic(snapshot, &key.topic)?, key.partition)
+    raft_group_of(resolve_topic(snapshot, &key.topic)?, key.partition)
 }
 
 /// Returns a topic of a fetch session, or the error for its partitions.
@@ -244,9 +244,9 @@ pub(super) fn resolve_topic<'a>(
 /// UNKNOWN_TOPIC_OR_PARTITION.
 pub fn resolve_name(snapshot: &Snapshot, topic: &str, partition: i32) -> Result<RaftGroupId, ErrorCode> {
     let view = snapshot.topic(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    group_of(view, partition)
+    raft_group_of(view, partition)
 }
 
-pub(super) fn group_of(view: &TopicView, partition: i32) -> Result<RaftGroupId, ErrorCode> {
+pub(super) fn raft_group_of(view: &TopicView, partition: i32) -> Result<RaftGroupId, ErrorCode> {
     view.partition(partition).map(|partition| partition.group).ok_or(ErrorCode::UnknownTopicOrPartition)
 }

@@ -73,35 +73,35 @@ impl Outcome {
 }
 
 /// A future that resolves to the outcome of a request.
-pub type Later = std::pin::Pin<Box<dyn Future<Output = Outcome>>>;
+pub type OutcomeFuture = std::pin::Pin<Box<dyn Future<Output = Outcome>>>;
 
 /// Returns whether a request may start before earlier requests have completed. This is true only for Produce,
 /// because the shard that owns a partition keeps its Produce requests in order.
 #[must_use]
-pub fn pipelines(frame: &[u8]) -> bool {
+pub fn is_pipelinable(frame: &[u8]) -> bool {
     frame.get(..2).is_some_and(|key| key == ApiKey::Produce.key().to_be_bytes())
 }
 
 /// Callback that completes a request for which no task is waiting.
-pub type Done = Box<dyn FnOnce(Outcome)>;
+pub type CompletionCallback = Box<dyn FnOnce(Outcome)>;
 
 /// The state of a request after dispatch.
-pub enum Started {
+pub enum DispatchResult {
     /// The request has completed.
     Ended(Outcome),
     /// The request completes when this future does.
-    Later(Later),
-    /// The request completes when [`Done`] is called.
+    Later(OutcomeFuture),
+    /// The request completes when [`CompletionCallback`] is called.
     Deferred,
 }
 
-/// Starts a request. `done` creates the completion callback if the request is handled without a task.
+/// Starts a request. `on_complete` creates the completion callback if the request is handled without a task.
 pub fn dispatch(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
     request_frame: BytesMut,
-    done: impl FnOnce() -> Done,
-) -> Started {
+    on_complete: impl FnOnce() -> CompletionCallback,
+) -> DispatchResult {
     let bytes = request_frame.len();
     let request_frame = match sasl::handle_frame(context, connection, request_frame) {
         Ok(started) => return started,
@@ -129,40 +129,40 @@ pub fn dispatch(
         move || counted.metrics.record_request(api_key, bytes, started.elapsed().as_micros() as u64);
     let response = match request {
         Request::Produce(request) => {
-            let done = done();
+            let on_complete = on_complete();
             let counted = Box::new(move |outcome| {
                 record_metrics();
-                done(outcome);
+                on_complete(outcome);
             });
             meter.charge_produce(bytes);
             produce::start(context, connection, header, request, meter.clone(), counted);
             // Mute immediately: many more requests may already be in flight, and with acks=0 there is no
             // response that could carry the throttle time.
             connection.mute_ms = meter.end();
-            return Started::Deferred;
+            return DispatchResult::Deferred;
         }
         Request::Modern(request) if !matches!(header.api, ApiKey::ShareFetch | ApiKey::ShareAcknowledge) => {
             match modern::start(context, connection, header, request, &meter) {
                 ControlFlow::Continue(response) => response,
                 ControlFlow::Break(outcome) => {
                     record_metrics();
-                    return Started::Ended(outcome.then_mute(meter.end()));
+                    return DispatchResult::Ended(outcome.then_mute(meter.end()));
                 }
             }
         }
         request => start(context, connection, header, request, &meter),
     };
     let response = meter.measure(response);
-    Started::Later(Box::pin(async move {
+    DispatchResult::Later(Box::pin(async move {
         let outcome = response.await;
         record_metrics();
         outcome
     }))
 }
 
-fn reject_undecodable(connection: &Connection, error: &DecodeError) -> Started {
+fn reject_undecodable(connection: &Connection, error: &DecodeError) -> DispatchResult {
     tracing::debug!(connection = connection.id, peer = %connection.peer, %error, "request refused");
-    Started::Ended(error.reply().map_or(Outcome::Close, Outcome::Reply))
+    DispatchResult::Ended(error.reply().map_or(Outcome::Close, Outcome::Reply))
 }
 
 fn start(
@@ -171,7 +171,7 @@ fn start(
     header: RequestHeader,
     request: Request,
     meter: &QuotaMeter,
-) -> Later {
+) -> OutcomeFuture {
     if is_rejected_while_fenced(context, connection, &header, &request) {
         return Box::pin(std::future::ready(Outcome::Close));
     }
@@ -271,7 +271,7 @@ fn start_slow_path(
     header: RequestHeader,
     request: Request,
     meter: QuotaMeter,
-) -> Later {
+) -> OutcomeFuture {
     let access = connection.access(context, header.api.name());
     let authorization_result =
         authorization::authorize_request(&access, &context.router.snapshot(), header.api_version, request);
@@ -365,19 +365,22 @@ async fn handle(
     })
 }
 
-fn respond_now(header: &RequestHeader, response: Response) -> Later {
+fn respond_now(header: &RequestHeader, response: Response) -> OutcomeFuture {
     let outcome = frame(encode_response(header, response));
     Box::pin(std::future::ready(outcome))
 }
 
-/// Like [`frame`], but closes the connection after the response if `is_orphaned` is set.
+/// Like [`frame`], but closes the connection after the response if `has_leaderless_partition` is set.
 ///
-/// `is_orphaned` means that one of the partitions has had no known leader on this node for some time, so this
+/// `has_leaderless_partition` means that one of the partitions has had no known leader on this node for some time, so this
 /// node may be cut off from the cluster. Clients request metadata from nodes that they are already connected
 /// to, so the client would keep asking this node. Closing the connection makes the client ask another node.
-pub fn frame_or_close(encoded: Result<ResponseFrame, EncodeError>, is_orphaned: bool) -> Outcome {
+pub fn frame_or_close(
+    encoded: Result<ResponseFrame, EncodeError>,
+    has_leaderless_partition: bool,
+) -> Outcome {
     match frame(encoded) {
-        outcome if is_orphaned => outcome.then_close(
+        outcome if has_leaderless_partition => outcome.then_close(
             "this node knows no leader for a requested partition; the client should ask another node",
         ),
         outcome => outcome,

@@ -9,7 +9,7 @@ use chronik_wal::types::ShardId;
 
 /// The first future of several to complete.
 #[derive(Debug)]
-pub struct First<T> {
+pub struct FirstCompleted<T> {
     /// Index of the future.
     pub index: usize,
     /// Output of the future.
@@ -17,7 +17,7 @@ pub struct First<T> {
 }
 
 /// Waits for the first of `futures` to complete. The others remain pending.
-pub async fn first<'a, F, T>(futures: impl Iterator<Item = &'a mut F>) -> First<T>
+pub async fn first<'a, F, T>(futures: impl Iterator<Item = &'a mut F>) -> FirstCompleted<T>
 where
     F: Future<Output = T> + Unpin + 'a,
 {
@@ -25,7 +25,7 @@ where
     std::future::poll_fn(move |context| {
         for (index, future) in futures.iter_mut().enumerate() {
             if let Poll::Ready(value) = Pin::new(&mut **future).poll(context) {
-                return Poll::Ready(First { index, value });
+                return Poll::Ready(FirstCompleted { index, value });
             }
         }
         Poll::Pending
@@ -47,3 +47,6 @@ pub(crate) fn slice_for<T>(
     });
     &mut slices[index].1
 }
+
+#[doc(hidden)]
+pub use crate::former::names::handlers_gather::*;

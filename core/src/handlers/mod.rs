@@ -107,11 +107,11 @@ impl PartitionRow {
 /// Returns the `cluster_authorized_operations` bit field, which is empty if the client may not describe the
 /// cluster.
 #[must_use]
-pub(crate) fn cluster_operations(access: &Access, is_requested: bool) -> i32 {
+pub(crate) fn cluster_authorized_operations(access: &Access, is_requested: bool) -> i32 {
     if !is_requested {
         AUTHORIZED_OPERATIONS_OMITTED
     } else if access.sees(Operation::Describe, ResourceType::Cluster, CLUSTER_NAME) {
-        access.operations(ResourceType::Cluster, CLUSTER_NAME)
+        access.authorized_operations(ResourceType::Cluster, CLUSTER_NAME)
     } else {
         0
     }

@@ -18,8 +18,8 @@ use chronik_net::rt::clock;
 use chronik_security::quota::QuotaKey;
 
 use super::context::{Connection, HandlerContext};
-use super::dispatch::Later;
-use crate::metadata::requests::{ControllerRequest, Mutator};
+use super::dispatch::OutcomeFuture;
+use crate::metadata::requests::{ControllerRequest, MutationQuotaClient};
 use crate::metrics::ShardMetrics;
 use crate::security::quotas::Limits;
 
@@ -65,8 +65,8 @@ impl QuotaMeter {
     /// Charges a Produce request of `bytes` bytes.
     pub fn charge_produce(&self, bytes: usize) {
         if let Some(state) = &self.0 {
-            let wait_ms = state.limits.record_produce(bytes as u64, clock::monotonic_ms());
-            state.record_throttle(QuotaKey::ProducerByteRate, wait_ms);
+            let throttle_time_ms = state.limits.record_produce(bytes as u64, clock::monotonic_ms());
+            state.record_throttle(QuotaKey::ProducerByteRate, throttle_time_ms);
         }
     }
 
@@ -82,17 +82,17 @@ impl QuotaMeter {
     #[must_use]
     pub fn try_charge_fetch(&self, bytes: impl FnOnce() -> usize) -> bool {
         let Some(state) = &self.0 else { return true };
-        let wait_ms = state.limits.try_record_fetch(bytes() as u64, clock::monotonic_ms());
-        state.record_throttle(QuotaKey::ConsumerByteRate, wait_ms);
-        wait_ms == 0
+        let throttle_time_ms = state.limits.try_record_fetch(bytes() as u64, clock::monotonic_ms());
+        state.record_throttle(QuotaKey::ConsumerByteRate, throttle_time_ms);
+        throttle_time_ms == 0
     }
 
     /// Charges the record bytes of a share fetch. The records are sent even if they exceed the quota, because
     /// they are already locked for this client.
     pub fn charge_share_fetch(&self, bytes: usize) {
         if let Some(state) = &self.0 {
-            let wait_ms = state.limits.record_unthrottled_fetch(bytes as u64, clock::monotonic_ms());
-            state.record_throttle(QuotaKey::ConsumerByteRate, wait_ms);
+            let throttle_time_ms = state.limits.record_unthrottled_fetch(bytes as u64, clock::monotonic_ms());
+            state.record_throttle(QuotaKey::ConsumerByteRate, throttle_time_ms);
         }
     }
 
@@ -104,9 +104,9 @@ impl QuotaMeter {
         request: ControllerRequest,
         supports_rejection: bool,
     ) -> ControllerRequest {
-        match self.0.as_ref().and_then(|state| state.limits.mutator()) {
+        match self.0.as_ref().and_then(|state| state.limits.mutation_quota_client()) {
             Some(mutator) => {
-                let mutator = Mutator { knows_refusal: supports_rejection, ..mutator.clone() };
+                let mutator = MutationQuotaClient { knows_refusal: supports_rejection, ..mutator.clone() };
                 ControllerRequest::Limited(mutator, Box::new(request))
             }
             None => request,
@@ -117,16 +117,19 @@ impl QuotaMeter {
     /// the two is used.
     pub fn set_throttle(&self, response: &mut Response) {
         let Some(state) = &self.0 else { return };
-        let requested_ms = match response {
+        let controller_throttle_ms = match response {
             Response::CreateTopics(response) => response.throttle_time_ms,
             Response::DeleteTopics(response) => response.throttle_time_ms,
             Response::CreatePartitions(response) => response.throttle_time_ms,
             _ => 0,
         };
-        state.record_throttle(QuotaKey::ControllerMutationRate, u64::try_from(requested_ms).unwrap_or(0));
-        let wait_ms = self.throttle_ms();
-        if wait_ms > 0 {
-            response.set_throttle_ms(wait_ms);
+        state.record_throttle(
+            QuotaKey::ControllerMutationRate,
+            u64::try_from(controller_throttle_ms).unwrap_or(0),
+        );
+        let throttle_time_ms = self.throttle_ms();
+        if throttle_time_ms > 0 {
+            response.set_throttle_ms(throttle_time_ms);
         }
     }
 
@@ -145,8 +148,8 @@ impl QuotaMeter {
         let Some(state) = &self.0 else { return 0 };
         state.charge();
         state.work_started_at.set(None);
-        if let Some((quota, wait_ms)) = state.longest_throttle.get() {
-            state.metrics.record_throttle_time(quota, wait_ms);
+        if let Some((quota, throttle_time_ms)) = state.longest_throttle.get() {
+            state.metrics.record_throttle_time(quota, throttle_time_ms);
         }
         state.throttle_ms()
     }
@@ -154,7 +157,7 @@ impl QuotaMeter {
     /// Wraps the future so that the time spent polling it is charged, and the connection is muted for the
     /// throttle time afterwards.
     #[must_use]
-    pub fn measure(self, mut response: Later) -> Later {
+    pub fn measure(self, mut response: OutcomeFuture) -> OutcomeFuture {
         let Some(state) = self.0.clone() else { return response };
         state.pause();
         Box::pin(async move {
@@ -170,14 +173,14 @@ impl QuotaMeter {
 }
 
 impl MeterState {
-    fn record_throttle(&self, quota: QuotaKey, wait_ms: u64) {
-        if wait_ms > self.throttle_ms() {
-            self.longest_throttle.set(Some((quota, wait_ms)));
+    fn record_throttle(&self, quota: QuotaKey, throttle_time_ms: u64) {
+        if throttle_time_ms > self.throttle_ms() {
+            self.longest_throttle.set(Some((quota, throttle_time_ms)));
         }
     }
 
     fn throttle_ms(&self) -> u64 {
-        self.longest_throttle.get().map_or(0, |(_, wait_ms)| wait_ms)
+        self.longest_throttle.get().map_or(0, |(_, throttle_time_ms)| throttle_time_ms)
     }
 
     fn resume(&self) {
@@ -199,8 +202,8 @@ impl MeterState {
         }
         let worked_ns = self.uncharged_ns.take();
         if worked_ns > 0 {
-            let wait_ms = self.limits.record_request_time(worked_ns, clock::monotonic_ms());
-            self.record_throttle(QuotaKey::RequestPercentage, wait_ms);
+            let throttle_time_ms = self.limits.record_request_time(worked_ns, clock::monotonic_ms());
+            self.record_throttle(QuotaKey::RequestPercentage, throttle_time_ms);
         }
     }
 }

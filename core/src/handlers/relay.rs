@@ -8,14 +8,14 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use chronik_core_web::relay::{RelayResponse, RelayResult, Relayed};
+use chronik_core_web::relay::{RelayRequest, RelayResponse, RelayResult};
 use chronik_net::connection::ConnectionInfo;
 use chronik_net::rt::event::oneshot;
 use chronik_net::rt::executor::spawn;
 use chronik_security::principal::Principal;
 
 use super::context::{Connection, HandlerContext};
-use super::dispatch::{Done, Outcome, Started, dispatch};
+use super::dispatch::{CompletionCallback, DispatchResult, Outcome, dispatch};
 use crate::runtime::peers::relay::RelayHandler;
 use crate::security::identity::Identity;
 
@@ -41,18 +41,18 @@ pub(crate) fn request_handler(context: &Rc<HandlerContext>) -> RelayHandler {
     })
 }
 
-async fn serve(context: &Rc<HandlerContext>, request: Relayed) -> RelayResult {
+async fn serve(context: &Rc<HandlerContext>, request: RelayRequest) -> RelayResult {
     let peer = SocketAddr::new(request.from, 0);
     let info = ConnectionInfo { id: 0, peer, local: peer, listener: NO_LISTENER.into() };
     let mut connection = Connection::new(&info, &context.security);
     connection.listener = request.listener.into();
     connection.client.set_tls_identity(Identity::of_certificate(Principal::user(&request.user), None));
     let (sender, deferred) = oneshot();
-    let done = move || -> Done { Box::new(move |outcome| sender.send(outcome)) };
+    let done = move || -> CompletionCallback { Box::new(move |outcome| sender.send(outcome)) };
     let outcome = match dispatch(context, &mut connection, BytesMut::from(request.frame), done) {
-        Started::Ended(outcome) => outcome,
-        Started::Later(later) => later.await,
-        Started::Deferred => deferred.await.unwrap_or(Outcome::Close),
+        DispatchResult::Ended(outcome) => outcome,
+        DispatchResult::Later(future) => future.await,
+        DispatchResult::Deferred => deferred.await.unwrap_or(Outcome::Close),
     };
     let (frame, mute_ms) = match outcome {
         Outcome::Reply(frame) | Outcome::ReplyThenClose(frame, _) => (frame, 0),

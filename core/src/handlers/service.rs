@@ -16,7 +16,7 @@ use rustls::pki_types::CertificateDer;
 #[doc(hidden)]
 pub use super::context::Connection;
 use super::context::HandlerContext;
-use super::dispatch::{self, Done, Outcome, Started};
+use super::dispatch::{self, CompletionCallback, DispatchResult, Outcome};
 use super::groups::modern::share_fetch;
 use crate::metrics::limits::Limit;
 use crate::security::identity::Identity;
@@ -52,7 +52,7 @@ impl Service for BrokerService {
         let expires_at_ms = certificates
             .as_deref()
             .and_then(|chain| expires_at_s(chain.first()?))
-            .map(|end_s| end_s.unsigned_abs() * 1_000);
+            .map(|expiry_s| expiry_s.unsigned_abs() * 1_000);
         let principal = listener_security
             .and_then(|listener_security| principal(certificates.as_deref(), &listener_security.mapping));
         let Some(principal) = principal else {
@@ -73,11 +73,11 @@ impl Service for BrokerService {
     }
 
     fn pipelines(&self, connection: &Connection, frame: &[u8]) -> bool {
-        connection.client.may_pipeline() && dispatch::pipelines(frame)
+        connection.client.may_pipeline() && dispatch::is_pipelinable(frame)
     }
 
     fn call(&self, connection: &mut Connection, frame: BytesMut, slot: &Slot) -> Call {
-        let done = || -> Done {
+        let done = || -> CompletionCallback {
             let responder = slot.responder();
             Box::new(move |outcome| responder.complete(outcome.into()))
         };
@@ -92,9 +92,9 @@ impl Service for BrokerService {
             slot.move_to(usize::from(shard.0));
         }
         match started {
-            Started::Ended(outcome) => Call::Done(outcome.into()),
-            Started::Later(response) => Call::Later(Box::pin(async move { response.await.into() })),
-            Started::Deferred => Call::Deferred,
+            DispatchResult::Ended(outcome) => Call::Done(outcome.into()),
+            DispatchResult::Later(response) => Call::Later(Box::pin(async move { response.await.into() })),
+            DispatchResult::Deferred => Call::Deferred,
         }
     }
 
@@ -139,8 +139,8 @@ impl Service for BrokerService {
     fn leaves(&self, connection: &mut Connection) {
         self.0.metrics.connections.sub(1);
         self.0.watches.borrow_mut().remove(connection.id);
-        connection.session = self.0.sessions.borrow_mut().take(connection.session_id);
-        self.0.count_sessions();
+        connection.moving_fetch_session = self.0.sessions.borrow_mut().take(connection.session_id);
+        self.0.update_fetch_session_metrics();
     }
 
     fn stays(&self, connection: &mut Connection) {
@@ -151,7 +151,7 @@ impl Service for BrokerService {
     fn arrives(&self, connection: &mut Connection) {
         self.0.metrics.connections.add(1);
         self.0.metrics.connections_moved.add(1);
-        connection.affinity.moved(clock::monotonic_ms());
+        connection.affinity.on_moved(clock::monotonic_ms());
         self.restore_fetch_session(connection);
     }
 }
@@ -160,9 +160,9 @@ impl BrokerService {
     /// Caches the fetch session that moved with a connection. If the cache is full, the client's next fetch
     /// gets FETCH_SESSION_ID_NOT_FOUND.
     fn restore_fetch_session(&self, connection: &mut Connection) {
-        if let Some(session) = connection.session.take() {
+        if let Some(session) = connection.moving_fetch_session.take() {
             self.0.sessions.borrow_mut().put(session, clock::monotonic_ms());
-            self.0.count_sessions();
+            self.0.update_fetch_session_metrics();
         }
     }
 }

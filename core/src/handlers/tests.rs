@@ -82,7 +82,7 @@ impl MetadataFixture {
             node: NodeId(node),
             peer: PeerId(peer.0 + number * 3 + u64::try_from(node).unwrap()),
         };
-        let placement = |number| PartitionAssignment {
+        let assignment = |number| PartitionAssignment {
             group: RaftGroupId(group.0 + number),
             replicas: (1..=3).map(|node| replica(number, node)).collect(),
             first_leader: None,
@@ -91,7 +91,7 @@ impl MetadataFixture {
             id: Uuid::from_u128(id),
             name: name.to_owned(),
             configs: ConfigMap::new(),
-            partitions: (0..partitions).map(placement).collect(),
+            partitions: (0..partitions).map(assignment).collect(),
         });
     }
 

@@ -16,9 +16,9 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use chronik_core_mirror::local::Local;
+use chronik_core_mirror::local::LocalShards;
 use chronik_core_mirror::{Mirrors, Sources};
-use chronik_core_web::activity::{History, SAMPLE_EVERY, Sampler};
+use chronik_core_web::activity::{History, SAMPLE_INTERVAL, Sampler};
 use chronik_net::acceptor::{
     Accepted, Acceptor, AcceptorStats, ConnectionLimits, ConnectionRateLimiter, ReservedPort,
 };
@@ -33,7 +33,7 @@ use uuid::Uuid;
 use super::heap::Trimmer;
 use super::start::StartError;
 use crate::config::server::ServerConfig;
-use crate::config::server::mirrors::reread;
+use crate::config::server::mirrors::parse_mirror_sources;
 use crate::metadata::freshness::Freshness;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
@@ -70,7 +70,7 @@ pub(super) struct NoticeHandler<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) config: &'a ServerConfig,
     pub(super) reloaders: CertificateReloaders,
-    pub(super) mirrors: (&'a Mirrors, Arc<Local>),
+    pub(super) mirrors: (&'a Mirrors, Arc<LocalShards>),
     pub(super) inbox: mpsc::Receiver<Notice>,
 }
 
@@ -134,7 +134,7 @@ impl NoticeHandler<'_> {
             (Trimmer::new(), Instant::now(), Instant::now());
         let mut sampler = Sampler::new(history, metrics, Instant::now());
         loop {
-            match self.inbox.recv_timeout(SAMPLE_EVERY) {
+            match self.inbox.recv_timeout(SAMPLE_INTERVAL) {
                 Ok(Notice::Cluster(id)) => self.record_cluster_id(&id)?,
                 Ok(Notice::Reload) => self.reload(),
                 Ok(Notice::Stop(name)) => return Ok(name),
@@ -164,8 +164,9 @@ impl NoticeHandler<'_> {
         let Some(path) = &self.config.node_file else { return };
         let text =
             file::read(path, Latin1::InComments).map_err(|error| format!("{}: {error}", path.display()));
-        let configs = text
-            .and_then(|text| reread(&path.display().to_string(), &text).map_err(|error| error.to_string()));
+        let configs = text.and_then(|text| {
+            parse_mirror_sources(&path.display().to_string(), &text).map_err(|error| error.to_string())
+        });
         match configs.and_then(|configs| Sources::read(&configs)) {
             Ok(sources) => self.mirrors.0.configure(sources, &self.mirrors.1),
             Err(error) => self.mirrors.0.reload_failed(error),
@@ -207,11 +208,11 @@ pub(super) struct ClientPorts {
 
 impl ClientPorts {
     /// Starts accepting clients.
-    pub(super) fn open(self, published: &ArcSwap<Snapshot>) -> Result<Acceptor, StartError> {
+    pub(super) fn start_accepting(self, published: &ArcSwap<Snapshot>) -> Result<Acceptor, StartError> {
         let Self { ports, sockets, limits, connection_rate, stats, freshness } = self;
         let listeners = ports.into_iter().map(ReservedPort::listen).collect::<Result<Vec<_>, _>>()?;
         wait_for_leaders(published, &freshness);
-        Acceptor::start_limited(listeners, sockets, limits, connection_rate, stats)
+        Acceptor::start_with_rate_limiter(listeners, sockets, limits, connection_rate, stats)
             .map_err(StartError::Acceptor)
     }
 }

@@ -73,7 +73,7 @@ pub(super) fn prepare(data_dir: &Path) -> io::Result<()> {
 /// Returns whether the file system of `path` overwrites blocks in place, so that an overwrite cannot fail for
 /// lack of space.
 pub(super) fn writes_in_place(path: &Path) -> bool {
-    rustix::fs::statfs(path).is_ok_and(|system| overwrite_mode(system.f_type) == OverwriteMode::InPlace)
+    rustix::fs::statfs(path).is_ok_and(|stats| overwrite_mode(stats.f_type) == OverwriteMode::InPlace)
 }
 
 /// Returns whether large batches can be written directly to partition files (core/docs/large-batches.md).

@@ -24,12 +24,12 @@ use super::completeness::{self, IncompleteWal};
 use super::start::StartError;
 use crate::config::server::Peer;
 use crate::metadata::freshness::Freshness;
-use crate::metadata::security::PasswordChange;
+use crate::metadata::security::CredentialChange;
 use crate::metadata::snapshot::{Snapshot, SnapshotBuilder};
 use crate::metadata::state::Broker;
 use crate::metrics::ShardMetrics;
 use crate::shard::controller::ControllerHost;
-use crate::shard::open::{MetadataLog, MetadataPart, OpenError, ShardParams};
+use crate::shard::open::{ControllerStartupState, MetadataLog, OpenError, ShardParams};
 use crate::shard::replication::Budgets;
 use crate::shard::topics::{identity as partition_identity, metadata_identity, replaced_directory_error};
 use crate::shard::{Shard, ShardLimits};
@@ -52,7 +52,7 @@ pub struct DataSetup {
     /// The broker configs that the node was started with, by Kafka's names.
     pub configs: BTreeMap<String, String>,
     /// Initial users of a new cluster.
-    pub first_users: Vec<PasswordChange>,
+    pub first_users: Vec<CredentialChange>,
     /// Tracks how recently this node confirmed that its metadata is current, which limits how long it may
     /// authorize clients with stale ACLs. Shard 0 updates it.
     pub recency: Arc<Freshness>,
@@ -75,7 +75,7 @@ pub struct ShardStart {
     /// The initial metadata snapshot.
     pub snapshot: Arc<Snapshot>,
     /// The metadata log and controller; present only on shard 0.
-    pub metadata: Option<MetadataPart>,
+    pub metadata: Option<ControllerStartupState>,
     /// The nodes that form the cluster.
     peers: Vec<NodeId>,
 }
@@ -89,7 +89,7 @@ impl ShardStart {
         // Running out of file descriptors must not be mistaken for corruption.
         let disk = &RetryOnEmfile(disk);
         let mut shard = Shard::open(disk, &self.seed, self.recovered, self.snapshot, self.metadata)?;
-        shard.begin_cluster(&self.peers)?;
+        shard.form_or_join_cluster(&self.peers)?;
         Ok(shard)
     }
 }
@@ -98,7 +98,11 @@ impl ShardStart {
 ///
 /// # Errors
 /// On corruption or an I/O error. No data is lost, and the next start retries.
-pub fn fit_shards(disk: &dyn Disk, setup: &DataSetup, identity: Identity) -> Result<Identity, StartError> {
+pub fn reshard_if_needed(
+    disk: &dyn Disk,
+    setup: &DataSetup,
+    identity: Identity,
+) -> Result<Identity, StartError> {
     let disk = &RetryOnEmfile(disk);
     let identity = finish_switch(disk, &setup.data_dir, identity)?;
     if identity.shards != setup.shards {
@@ -118,8 +122,8 @@ fn recover_and_verify(
     let require_complete = |wals: &[Recovered]| {
         let incomplete =
             wals.iter().zip(params).find_map(|(wal, shard)| Some((wal.incomplete()?, &shard.wal.directory)));
-        incomplete.map_or(Ok(()), |(evidence, directory)| {
-            Err(IncompleteWal { directory: directory.clone(), evidence: evidence.to_owned() })
+        incomplete.map_or(Ok(()), |(reason, directory)| {
+            Err(IncompleteWal { directory: directory.clone(), evidence: reason.to_owned() })
         })
     };
     let store = FileStore { data_dir: setup.data_dir.join(PARTITIONS), cache: setup.files.clone() };
@@ -200,7 +204,7 @@ pub fn open_shards(
     let mut host = ControllerHost::new(log.state.clone(), log.applied, builder, own_registration, random);
     host.set_initial_users(setup.first_users.clone());
     host.set_freshness(setup.recency.clone());
-    let mut metadata = Some(MetadataPart { log, host });
+    let mut metadata = Some(ControllerStartupState { log, host });
     let starts = params.into_iter().zip(recovered).map(|(seed, recovered)| ShardStart {
         seed,
         recovered,
@@ -292,3 +296,6 @@ fn clean_up(
     tracing::debug!(?report, "data directory tidied");
     Ok(())
 }
+
+#[doc(hidden)]
+pub use crate::former::names::node_data::*;

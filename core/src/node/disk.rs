@@ -12,7 +12,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use chronik_net::rt::rate_limit::LogRateLimit;
-use chronik_wal::disk::{DirEntry, Disk, DiskFile, OpenMode, OsDisk, lacks_descriptor};
+use chronik_wal::disk::{DirEntry, Disk, DiskFile, OpenMode, OsDisk, is_out_of_descriptors};
 use chronik_wal::partition::FileCache;
 
 use crate::runtime::DESCRIPTORS_REMEDY;
@@ -37,7 +37,7 @@ impl DescriptorRetryDisk {
     fn with_retries<T>(&self, path: &Path, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
         for attempt in 0..RETRIES_MAX {
             match call() {
-                Err(error) if lacks_descriptor(&error) => {
+                Err(error) if is_out_of_descriptors(&error) => {
                     if self.warning_rate_limit.is_due() {
                         tracing::warn!(path = %path.display(), %error, "out of file descriptors; partition files cannot be opened and reads are \
                              rejected: {DESCRIPTORS_REMEDY}");

@@ -35,7 +35,7 @@ mod watchdog;
 
 use std::sync::{Arc, mpsc};
 
-use chronik_core_mirror::local::Local;
+use chronik_core_mirror::local::LocalShards;
 use chronik_net::acceptor::{AcceptorStats, ConnectionLimits, ReservedPort};
 use chronik_net::peer::listener::serve_port;
 use chronik_net::rt::executor::ShardsError;
@@ -44,7 +44,7 @@ use chronik_net::rt::signal;
 use self::accept_clients::{ClientPorts, NoticeHandler};
 use self::mailbox::ShardMailbox;
 use self::shards::{RunningShards, SharedState};
-use self::start::{Opened, StartError};
+use self::start::{OpenedNode, StartError};
 use self::watchdog::Watchdog;
 use crate::admin::NodeView;
 use crate::config::server::ServerConfig;
@@ -62,7 +62,7 @@ pub fn run(config: &ServerConfig) -> Result<(), StartError> {
     serve(config, opened)
 }
 
-fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
+fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError> {
     let (notice_sender, inbox) = mpsc::channel();
     let shared = SharedState::new(opened.snapshot.clone());
     let shards = RunningShards::start(config, &mut opened, &shared, &notice_sender)?;
@@ -85,11 +85,11 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
     let addresses: Vec<_> =
         view.listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
     let client_ports = client_ports(&mut opened, &shared, &shards, view.acceptor.clone());
-    let Opened { admin, console, local_admin_sockets, locks, disk, metrics, .. } = opened;
+    let OpenedNode { admin, console, local_admin_sockets, locks, disk, metrics, .. } = opened;
     admin.set_running(view);
     let senders =
         shards.mailboxes.iter().map(|mailbox| Box::new(ShardMailbox(mailbox.clone())) as _).collect();
-    let local = Arc::new(Local::new(senders, shared.snapshot.clone(), opened.memory.mirror_bytes()));
+    let local = Arc::new(LocalShards::new(senders, shared.snapshot.clone(), opened.memory.mirror_bytes()));
     shared.mirrors.configure(opened.sources, &local);
 
     let mut notices = NoticeHandler {
@@ -107,8 +107,8 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
             if let Some(stop_signal) = stop_signal {
                 return Ok(stop_signal);
             }
-            acceptor = Some(client_ports.open(&shared.snapshot)?);
-            admin.set_open();
+            acceptor = Some(client_ports.start_accepting(&shared.snapshot)?);
+            admin.set_accepting_clients();
             tracing::info!(node = config.node_id.0, shards = metrics.len(), listeners = ?addresses, "ready");
             if let (Some(console), Some(node)) = (&console, console_handle(config, &shared, &shards)) {
                 console.attach_node(node);
@@ -135,7 +135,7 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
 /// Returns what the admin endpoint needs to report on the running node.
 fn node_view(
     config: &ServerConfig,
-    opened: &Opened,
+    opened: &OpenedNode,
     shared: &SharedState,
     shards: &RunningShards,
 ) -> NodeView {
@@ -156,7 +156,7 @@ fn node_view(
 
 /// Takes the Kafka ports out of `opened`, and adds their limits.
 fn client_ports(
-    opened: &mut Opened,
+    opened: &mut OpenedNode,
     shared: &SharedState,
     shards: &RunningShards,
     stats: Arc<AcceptorStats>,

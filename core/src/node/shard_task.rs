@@ -12,7 +12,9 @@ use arc_swap::ArcSwap;
 use chronik_core_mirror::Mirrors;
 use chronik_core_web::activity::History;
 use chronik_net::acceptor::Accepted;
-use chronik_net::connection::{ConnectionConfig, Connections, Moved, ResponseBudget, ShardChannels};
+use chronik_net::connection::{
+    ConnectionConfig, Connections, MovedConnection, ResponseBudget, ShardChannels,
+};
 use chronik_net::rt::event::Event as Wake;
 use chronik_net::rt::executor::{sleep, spawn};
 use chronik_net::rt::mailbox::{Sender, Unbound};
@@ -50,7 +52,7 @@ use crate::security::NodeSecurity;
 const DRAIN_GRACE: Duration = Duration::from_secs(5);
 
 /// Interval at which shutdown checks whether all shards have transferred their leaderships.
-const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const LEADERSHIP_TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The inputs of one shard's thread.
 pub struct ShardTask {
@@ -61,7 +63,7 @@ pub struct ShardTask {
     /// Receiver for accepted client sockets.
     pub sockets: Unbound<Accepted>,
     /// Receiver for connections that move here from other shards; `None` on a node with one shard.
-    pub moved: Option<Unbound<Moved<Connection>>>,
+    pub moved: Option<Unbound<MovedConnection<Connection>>>,
     /// Senders for moving connections, indexed by shard; empty on a node with one shard.
     pub ways: ShardChannels<Connection>,
     /// The metrics of all shards, indexed by shard.
@@ -119,7 +121,7 @@ impl ShardTask {
             sockets,
             moved,
             ways: channels,
-            of_all,
+            of_all: all_shard_metrics,
             share_sessions,
             senders,
             snapshot,
@@ -135,7 +137,7 @@ impl ShardTask {
             uses_dsync,
             network,
             notices,
-            remaining,
+            remaining: shutdown_progress,
             ready,
         } = self;
         let (params, first_snapshot) = (start.seed.clone(), start.snapshot.clone());
@@ -149,13 +151,16 @@ impl ShardTask {
         let sockets = sockets.bind().map_err(error_to_string)?;
         let own_sender = &senders[usize::from(params.shard.0)];
         let helpers = start_threads(params.shard, JobClass::Request, own_sender).map_err(error_to_string)?;
-        chronik_net::rt::writev::send_from_files(chronik_wal::disk::origin_of);
+        chronik_net::rt::writev::enable_sendfile(chronik_wal::disk::backing_file_of);
         let router = Rc::new(Router::new(params.shard, &senders, snapshot.clone()));
 
         let (network, peer_sockets) = network.unzip();
         let peers = Peers::start(router.clone(), network, notices, &first_snapshot);
         peers.enable_connection_moves(&senders);
-        let has_sasl_plain = security.gates.values().any(|gate| gate.mechanisms.contains(&Mechanism::Plain));
+        let has_sasl_plain = security
+            .gates
+            .values()
+            .any(|listener_security| listener_security.mechanisms.contains(&Mechanism::Plain));
         let password_thread = match has_sasl_plain || security.token_secret.is_some() {
             true => Some(PasswordThread::start(security.clone(), params.shard.0).map_err(error_to_string)?),
             false => None,
@@ -167,7 +172,7 @@ impl ShardTask {
             own_shard: Rc::downgrade(&shard),
             node_probe: Box::new(peers.clone()),
             metrics: params.metrics.clone(),
-            of_all,
+            of_all: all_shard_metrics,
             share_sessions,
             watches: RefCell::default(),
             sessions: RefCell::new(new_session_cache(config, &params)),
@@ -201,22 +206,24 @@ impl ShardTask {
             let moved = moved.bind().map_err(error_to_string)?;
             spawn(connections.clone().serve_moved(moved));
         }
-        let ShutdownProgress { leading: leading_shards, serving: serving_shards, .. } = remaining.clone();
+        let ShutdownProgress { leading: leading_shards, serving: serving_shards, .. } =
+            shutdown_progress.clone();
         spawn(async move {
             stop.wait().await;
             // Keep serving clients until leadership has moved to other nodes. Clients then learn the new
             // leaders before their connections close.
             while leading_shards.load(Ordering::Acquire) > 0 {
-                sleep(HANDOVER_POLL_INTERVAL).await;
+                sleep(LEADERSHIP_TRANSFER_POLL_INTERVAL).await;
             }
             connections.drain(DRAIN_GRACE).await;
             serving_shards.fetch_sub(1, Ordering::AcqRel);
         });
         // Sending cannot fail, because the main thread is blocked waiting for this message.
         let _ = ready.send(Ok(()));
-        let mut pump = Pump::new(shard.clone(), router, peers, snapshot, helpers, disk.clone(), remaining);
+        let mut pump =
+            Pump::new(shard.clone(), router, peers, snapshot, helpers, disk.clone(), shutdown_progress);
         let marker_disk = disk.clone();
-        pump.on_outdated = Box::new(move |evidence| exit_outdated(&*marker_disk, &params.data_dir, evidence));
+        pump.on_outdated = Box::new(move |reason| exit_outdated(&*marker_disk, &params.data_dir, reason));
         pump.load = load;
         pump.queues = JobQueues::new(params.shard, own_sender.clone());
         pump.uses_dsync = uses_dsync;
@@ -230,13 +237,13 @@ impl ShardTask {
 }
 
 /// Marks the data directory as an outdated copy and exits the process. The last log line explains the fix.
-fn exit_outdated(disk: &dyn Disk, data_dir: &Path, evidence: &str) -> ! {
+fn exit_outdated(disk: &dyn Disk, data_dir: &Path, reason: &str) -> ! {
     if let Err(error) = outdated::mark(disk, data_dir) {
         tracing::error!(%error, "cannot mark the data directory as outdated; do not start the node on it again");
     }
     // Hold the lock until exit, so that no other thread logs after this line.
     let _stderr = std::io::stderr().lock();
-    tracing::error!("{evidence}: {}", Outdated(data_dir.to_owned()));
+    tracing::error!("{reason}: {}", Outdated(data_dir.to_owned()));
     std::process::exit(1)
 }
 

@@ -16,7 +16,7 @@ use chronik_wal::disk::Disk;
 use chronik_wal::write_cache::remove_cache;
 
 use super::shard_task::ShardTask;
-use super::start::{Opened, StartError};
+use super::start::{OpenedNode, StartError};
 use super::{cores, dsync};
 use crate::client_metrics::ClientMetrics;
 use crate::config::server::ServerConfig;
@@ -70,7 +70,7 @@ impl RunningShards {
     /// Takes the recovered shards out of `opened`, and runs each on its own thread.
     pub(super) fn start(
         config: &ServerConfig,
-        opened: &mut Opened,
+        opened: &mut OpenedNode,
         shared: &SharedState,
         notices: &mpsc::Sender<Notice>,
     ) -> Result<Self, StartError> {
@@ -79,7 +79,7 @@ impl RunningShards {
         let wal_directories: Vec<_> = starts.iter().map(|start| start.seed.wal.directory.clone()).collect();
         let uses_dsync = wal_directories.first().is_some_and(|directory| dsync::is_faster(directory));
         let shards_left = || Arc::new(AtomicUsize::new(shard_count));
-        let remaining =
+        let shutdown_progress =
             ShutdownProgress { leading: shards_left(), serving: shards_left(), running: shards_left() };
         let network = opened.network.as_ref().map(|(_, network)| network.clone());
         let (senders, inboxes) = mailboxes(shard_count, MAILBOX_CAPACITY)?;
@@ -115,7 +115,7 @@ impl RunningShards {
                 uses_dsync,
                 network: network.clone().zip(peer_inboxes.next()),
                 notices: notices.clone(),
-                remaining: remaining.clone(),
+                remaining: shutdown_progress.clone(),
                 ready: ready_sender.clone(),
             });
         if let Some(warning) = cores::warning(&config.cores, shard_count) {
@@ -136,7 +136,7 @@ impl RunningShards {
             client_sockets,
             peer_sockets,
             wal_directories,
-            shutdown_progress: remaining,
+            shutdown_progress,
             threads,
             _cores: cores,
         })

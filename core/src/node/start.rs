@@ -45,7 +45,7 @@ use crate::config::server::security::{LinksMode, SecurityConfig};
 use crate::config::server::{Listener, ServerConfig};
 use crate::metadata::freshness::Freshness;
 use crate::metadata::initial_users;
-use crate::metadata::security::PasswordChange;
+use crate::metadata::security::CredentialChange;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::Broker;
 use crate::metrics::ShardMetrics;
@@ -141,7 +141,7 @@ pub enum StartError {
 }
 
 /// A node that has been opened and is ready to run.
-pub struct Opened {
+pub struct OpenedNode {
     /// The identity of the data directory.
     pub identity: Identity,
     /// The incarnation id with which this start of the node registers.
@@ -189,7 +189,7 @@ pub struct Opened {
 ///
 /// # Errors
 /// The first problem that prevents startup.
-pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
+pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
     super::cores::restrict_to(&config.cores).map_err(StartError::Shard)?;
     super::heap::configure();
     let runtime = choose_runtime(config)?;
@@ -220,9 +220,9 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         preflight::check_data_directory(wal_dir)?;
     }
     let listeners = reserve_client_ports(config)?;
-    let raft = bind_raft(config)?;
+    let raft = bind_peer_port(config)?;
     let endpoint_security =
-        EndpointSecurity::new(security.clone(), reloaders.admin(), reloaders.links_identity());
+        EndpointSecurity::new(security.clone(), reloaders.admin(), reloaders.peer_identity());
     let (endpoint_security, console_security) = endpoint_security.with_console(reloaders.console());
     // ORDER: raise the limit first, because the HTTP servers derive their connection limit from it.
     let open_file_limit = preflight::raise_open_files();
@@ -263,7 +263,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         recency: freshness,
         ..data_setup(config, &identity, files, &memory)
     };
-    let identity = data::fit_shards(&*disk, &setup, identity)?;
+    let identity = data::reshard_if_needed(&*disk, &setup, identity)?;
     let registration = own_registration(config, &identity, &listeners, raft.as_ref());
     let (advertised, incarnation) = (registration.raft.clone(), registration.incarnation);
     let shards = data::open_shards(&*disk, &setup, &identity, registration)?;
@@ -272,10 +272,10 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let metrics = shards.iter().map(|start| start.seed.metrics.clone()).collect();
     let network = raft.map(|listener| {
         let security = peer_security(config.security.links.mode, &reloaders)
-            .with_joining(&config.security.links.joining);
+            .with_allowed_join_hosts(&config.security.links.joining);
         (listener, peer_network(config, &identity, incarnation, &snapshot, advertised.as_ref(), security))
     });
-    Ok(Opened {
+    Ok(OpenedNode {
         identity,
         runtime,
         incarnation,
@@ -321,7 +321,7 @@ fn mark_store_use(
 }
 
 /// Reads the initial users of a new cluster.
-fn read_initial_users(config: &SecurityConfig) -> Result<Vec<PasswordChange>, StartError> {
+fn read_initial_users(config: &SecurityConfig) -> Result<Vec<CredentialChange>, StartError> {
     let Some(path) = &config.first_users else { return Ok(Vec::new()) };
     let text = file::read(path, Latin1::InComments).map_err(|error| error.to_string());
     let users = text.and_then(|text| initial_users::parse(&text));
@@ -434,7 +434,7 @@ fn reserve_client_ports(config: &ServerConfig) -> Result<Vec<ReservedPort>, Star
 }
 
 /// Binds the peer port, if one is configured.
-fn bind_raft(config: &ServerConfig) -> Result<Option<BoundListener>, StartError> {
+fn bind_peer_port(config: &ServerConfig) -> Result<Option<BoundListener>, StartError> {
     let Some(raft) = &config.raft else { return Ok(None) };
     let address = resolve(RAFT_LISTENER, &raft.bind)?;
     Ok(Some(acceptor::bind(&ListenerConfig { name: RAFT_LISTENER.to_owned(), address })?))
@@ -589,6 +589,9 @@ fn static_configs(config: &ServerConfig) -> BTreeMap<String, String> {
     configs
 }
 
+#[doc(hidden)]
+pub use crate::former::names::node_start::*;
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -596,7 +599,7 @@ mod tests {
     use std::net::TcpStream;
     use std::os::unix::fs::PermissionsExt as _;
 
-    use chronik_security::tls::{Authority, ClientSettings, client};
+    use chronik_security::tls::{CertificateAuthority, ClientSettings, client};
     use rustls::{ClientConnection, StreamOwned};
 
     use crate::config::cli::StartArgs;
@@ -606,8 +609,8 @@ mod tests {
     #[test]
     fn admin_endpoint_uses_https_when_configured() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::new("Test CA", 10).unwrap();
-        let node = authority.node(&["127.0.0.1".to_owned()], 10).unwrap();
+        let authority = CertificateAuthority::new("Test CA", 10).unwrap();
+        let node = authority.issue_node_certificate(&["127.0.0.1".to_owned()], 10).unwrap();
         let files = [
             ("ca.pem", authority.certificate_pem()),
             ("node.pem", node.certificate_pem),

@@ -56,10 +56,10 @@ impl JobQueues {
             let disk = disk.clone();
             queue.pending_jobs.push_back(Box::new(move || MailboxItem::Done(id, job.run(&*disk))));
         }
-        for Queue { threads, pending_jobs: held } in self.queues.values_mut() {
-            while let Some(job) = held.pop_front() {
+        for Queue { threads, pending_jobs } in self.queues.values_mut() {
+            while let Some(job) = pending_jobs.pop_front() {
                 if let Err(job) = threads.as_ref().unwrap_or(request_pool).try_submit(job) {
-                    held.push_front(job);
+                    pending_jobs.push_front(job);
                     break;
                 }
             }

@@ -33,14 +33,14 @@ impl JobThread {
     ///
     /// # Errors
     /// If a file descriptor or thread cannot be created.
-    pub(crate) fn start(name: &str, jobs_max: usize, waiting_of_address_max: usize) -> io::Result<Rc<Self>> {
+    pub(crate) fn start(name: &str, jobs_max: usize, jobs_per_address_max: usize) -> io::Result<Rc<Self>> {
         let (sender, inbox) = mailbox::<JobResult>(jobs_max)?;
         let inbox = inbox.bind()?;
         let pool = HelperPool::start(name, 1, jobs_max, &sender)?;
         let thread = Rc::new(Self {
             pool,
             waiters: RefCell::default(),
-            jobs_per_address_max: waiting_of_address_max,
+            jobs_per_address_max,
             last_job_id: Cell::new(0),
         });
         spawn(thread.clone().dispatch_results(inbox));

@@ -123,7 +123,7 @@ pub struct Pump {
     pub uses_dsync: bool,
     /// The object store, and the shard's own mailbox for the results.
     pub store: Option<(Arc<Store>, Sender<MailboxItem>)>,
-    is_handover_counted: bool,
+    is_leadership_transfer_counted: bool,
     is_stop_counted: bool,
     step_budget: StepBudget,
     /// Time of the last load measurement (monotonic ms), and the thread's CPU time at that point.
@@ -153,7 +153,7 @@ impl Pump {
         snapshot: Arc<ArcSwap<Snapshot>>,
         helpers: HelperPool<MailboxItem>,
         disk: Arc<dyn Disk>,
-        remaining: ShutdownProgress,
+        shutdown_progress: ShutdownProgress,
     ) -> Self {
         Self {
             shard,
@@ -162,11 +162,11 @@ impl Pump {
             snapshot,
             helpers,
             disk,
-            remaining,
+            remaining: shutdown_progress,
             on_outdated: Box::new(|_| std::process::abort()),
             uses_dsync: false,
             store: None,
-            is_handover_counted: false,
+            is_leadership_transfer_counted: false,
             is_stop_counted: false,
             step_budget: StepBudget::default(),
             last_load_sample: (now().mono_ms, clock::thread_cpu_ns()),
@@ -284,7 +284,9 @@ impl Pump {
     /// Returns whether all shards have stopped and their connections are closed. Until then, frames and
     /// requests for other shards still pass through this one.
     fn update_shutdown_progress(&mut self) -> bool {
-        if !self.shard.borrow().is_serving() && !std::mem::replace(&mut self.is_handover_counted, true) {
+        if !self.shard.borrow().is_serving()
+            && !std::mem::replace(&mut self.is_leadership_transfer_counted, true)
+        {
             self.remaining.leading.fetch_sub(1, Ordering::AcqRel);
         }
         if !self.shard.borrow().has_stopped() || self.queues.has_pending_jobs() {
@@ -385,7 +387,7 @@ impl Pump {
         let shard = self.shard.borrow();
         let metrics = shard.metrics();
         metrics.busy_us.set(clock::thread_cpu_ns() / 1_000);
-        metrics.mail_out.set(self.router.posted_count());
+        metrics.mail_out.set(self.router.sent_batch_count());
         metrics.background_wait_us.set(self.load.waited_us());
         let wakeup_stats = wakeup_timer::stats();
         metrics.safety_wakes.set(wakeup_stats.rescues);
@@ -419,12 +421,12 @@ pub async fn run_mailbox(
                 MailboxItem::Inspect(inspect_request) => {
                     router.push_inbound(Inbound::Inspect(inspect_request))
                 }
-                MailboxItem::Request(request, response) => {
+                MailboxItem::Request(request, reply_sender) => {
                     // The admin endpoint may have timed out.
                     router.request_with_callback(
                         router.shard(),
                         request,
-                        Box::new(move |reply| drop(response.send(reply))),
+                        Box::new(move |reply| drop(reply_sender.send(reply))),
                     );
                 }
                 MailboxItem::Relay(call) => peers.relay(*call),

@@ -289,8 +289,8 @@ impl Router {
 
     /// Delivers a reply to its caller.
     pub(crate) fn deliver_reply(&self, id: u64, reply: Reply) {
-        let requester = self.pending_replies.borrow_mut().take(id);
-        if let Some(callback) = requester {
+        let pending_callback = self.pending_replies.borrow_mut().take(id);
+        if let Some(callback) = pending_callback {
             callback(reply);
         }
     }
@@ -353,7 +353,7 @@ impl Router {
 
     /// Returns the number of message batches sent to other shards.
     #[must_use]
-    pub fn posted_count(&self) -> u64 {
+    pub fn sent_batch_count(&self) -> u64 {
         self.channels.borrow().iter().map(|channel| channel.sent_batch_count).sum()
     }
 }
@@ -439,24 +439,24 @@ mod tests {
 
     #[test]
     fn reply_reaches_its_caller_once_and_a_late_reply_is_dropped() {
-        let mut waiting = PendingReplies::default();
+        let mut pending_replies = PendingReplies::default();
         let received = Rc::new(RefCell::new(Vec::new()));
         let callback = |name: &'static str| -> ReplyCallback {
             let received = received.clone();
             Box::new(move |_| received.borrow_mut().push(name))
         };
-        let first = waiting.put(callback("first"));
-        let second = waiting.put(callback("second"));
+        let first = pending_replies.put(callback("first"));
+        let second = pending_replies.put(callback("second"));
         assert!(first != 0 && first != second);
-        waiting.take(first).expect("the caller is waiting")(Reply::Unavailable);
-        assert!(waiting.take(first).is_none(), "a caller gets only one reply");
-        let third = waiting.put(callback("third"));
+        pending_replies.take(first).expect("the caller is waiting")(Reply::Unavailable);
+        assert!(pending_replies.take(first).is_none(), "a caller gets only one reply");
+        let third = pending_replies.put(callback("third"));
         assert_ne!(third, first, "a reused slot gets a new id");
-        assert!(waiting.take(first).is_none());
-        assert_eq!(waiting.count, 2);
-        waiting.take(third).expect("the caller is waiting")(Reply::Unavailable);
-        waiting.take(second).expect("the caller is waiting")(Reply::Unavailable);
+        assert!(pending_replies.take(first).is_none());
+        assert_eq!(pending_replies.count, 2);
+        pending_replies.take(third).expect("the caller is waiting")(Reply::Unavailable);
+        pending_replies.take(second).expect("the caller is waiting")(Reply::Unavailable);
         assert_eq!(*received.borrow(), ["first", "third", "second"]);
-        assert_eq!(waiting.count, 0);
+        assert_eq!(pending_replies.count, 0);
     }
 }

@@ -92,7 +92,7 @@ impl WalDevice for WalWriter {
         let frames = bytes.slice(..wal_write.padded_len);
         if wal_write.placed.is_empty() {
             let write = if self.uses_dsync { DirectFile::write_dsync } else { DirectFile::write_durably };
-            let written = write(&file, frames, wal_write.position).end().await;
+            let written = write(&file, frames, wal_write.position).wait().await;
             return written.map(|()| wal_write.turn).map_err(error_for_file(path));
         }
         let mut submitted = vec![(path.as_path(), file.write(frames, wal_write.position))];
@@ -134,7 +134,7 @@ fn adjacent_runs(writes: &[DirectWrite]) -> Vec<Vec<&DirectWrite>> {
 async fn wait_for_all(submitted: Vec<(&Path, PendingIo)>) -> Result<(), WalError> {
     let mut outcome = Ok(());
     for (path, submitted) in submitted {
-        let result = submitted.end().await.map_err(error_for_file(path));
+        let result = submitted.wait().await.map_err(error_for_file(path));
         outcome = outcome.and(result);
     }
     outcome
@@ -274,14 +274,14 @@ mod tests {
         LogEntry { index, term: Term(1), kind: EntryKind::ConfChange, base_offset, data }
     }
 
-    async fn write_all(wal: &mut ShardWal, file: &mut WalWriter) {
+    async fn write_all(wal: &mut ShardWal, writer: &mut WalWriter) {
         while wal.has_pending() {
             if let Some(job) = wal.next_job(0) {
                 wal.job_done(job.run(&OsDisk), 0).unwrap();
             }
             while let Some(wal_write) = wal.start_write() {
                 if wal_write.written_len() > BUFFER_BYTES_MAX {
-                    let (mut encoding, mut pauses) = (pin!(file.encode(&wal_write, &[])), 0);
+                    let (mut encoding, mut pauses) = (pin!(writer.encode(&wal_write, &[])), 0);
                     while poll_once(&mut encoding).await.is_none() {
                         pauses += 1;
                     }
@@ -290,7 +290,7 @@ mod tests {
                         "other tasks run after each MiB of fresh memory"
                     );
                 }
-                let done = file.write_turn(&wal_write).await.unwrap();
+                let done = writer.write_turn(&wal_write).await.unwrap();
                 wal.on_write_done(done);
             }
         }
@@ -306,10 +306,10 @@ mod tests {
             let shards = run_shards(&shards, vec![config.clone()], move |_, config| async move {
                 let mut recovered = recover(&OsDisk, &config).unwrap();
                 let mut wal = ShardWal::open(&OsDisk, config, &mut recovered).unwrap();
-                let mut file = WalWriter::new(true);
+                let mut writer = WalWriter::new(true);
                 for index in 1..=3 {
                     wal.put_entry(GROUP, RaftIndex(0), &entry(index, 5_000));
-                    write_all(&mut wal, &mut file).await;
+                    write_all(&mut wal, &mut writer).await;
                 }
             });
             shards.unwrap().join();
@@ -342,23 +342,23 @@ mod tests {
         let shards = run_shards(&ShardsConfig::new(1), vec![config.clone()], move |_, config| async move {
             let mut recovered = recover(&OsDisk, &config).unwrap();
             let mut wal = ShardWal::open(&OsDisk, config, &mut recovered).unwrap();
-            let mut file = WalWriter::default();
+            let mut writer = WalWriter::default();
             let shared_buffer =
-                |file: &WalWriter| file.buffer.borrow().bytes.as_ref().map(|it| it.as_bytes().len());
+                |writer: &WalWriter| writer.buffer.borrow().bytes.as_ref().map(|it| it.as_bytes().len());
             for (index, bytes) in (1..).zip(sizes) {
                 wal.put_entry(GROUP, RaftIndex(0), &entry(index, bytes));
-                write_all(&mut wal, &mut file).await;
+                write_all(&mut wal, &mut writer).await;
                 let expected = if index == 1 { BUFFER_BYTES } else { 4 << 20 };
-                assert_eq!(shared_buffer(&file), Some(expected), "buffer size after entry {index}");
+                assert_eq!(shared_buffer(&writer), Some(expected), "buffer size after entry {index}");
             }
             sleep(LARGE_BUFFER_IDLE_TIMEOUT * 5 / 2).await;
             assert_eq!(
-                shared_buffer(&file),
+                shared_buffer(&writer),
                 None,
                 "the enlarged buffer is freed once WAL writes are small again"
             );
             wal.close();
-            write_all(&mut wal, &mut file).await;
+            write_all(&mut wal, &mut writer).await;
         });
         shards.unwrap().join();
         let recovered = recover(&OsDisk, &config).unwrap();

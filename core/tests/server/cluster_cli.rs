@@ -100,7 +100,7 @@ impl Nodes {
         }
     }
 
-    /// Runs a `run_cluster_command` command with this node as the bootstrap server.
+    /// Runs a `cluster` command with this node as the bootstrap server.
     fn run_cluster_command(&self, node: usize, arguments: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_chronik-server"));
         command.arg("cluster").args(arguments).args([
@@ -189,11 +189,11 @@ impl Nodes {
         (1..=self.ports.len()).map(|node| format!("--- {node}\n{}", self.log(node))).collect()
     }
 
-    fn create_topic(&self, node: usize, name: &str, partitions: i32, replicas: i16) {
+    fn create_topic(&self, node: usize, name: &str, partitions: i32, replication_factor: i16) {
         let topic = CreatableTopic::default()
             .with_name(TopicName(StrBytes::from_string(name.to_owned())))
             .with_num_partitions(partitions)
-            .with_replication_factor(replicas);
+            .with_replication_factor(replication_factor);
         let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
         let mut stream = TcpStream::connect(self.kafka_address(node)).unwrap();
         let response: CreateTopicsResponse = send(&mut stream, ApiKey::CreateTopics, 7, &request);

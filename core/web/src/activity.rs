@@ -12,7 +12,7 @@ use chronik_net_codec::ApiKey;
 use serde::{Deserialize, Serialize};
 
 /// Interval between two samples.
-pub const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of samples that a node keeps: five minutes.
 pub(crate) const SAMPLES_MAX: usize = 300;
 

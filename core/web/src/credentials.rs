@@ -31,7 +31,7 @@ impl Credentials {
     }
 
     /// Extracts the credentials from a request's headers. If there are several, the first is used.
-    pub fn of(headers: &HeaderMap) -> Option<Self> {
+    pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let value = std::str::from_utf8(headers.get(AUTHORIZATION)?.as_bytes()).ok()?.trim();
         let (scheme, value) = value.split_once(' ')?;
         match scheme.to_ascii_lowercase().as_str() {
@@ -56,7 +56,7 @@ mod tests {
 
     fn parse_header(header: &str) -> Option<Credentials> {
         let (name, value) = header.split_once(':').unwrap();
-        Credentials::of(&HeaderMap::from_iter([(name.parse().unwrap(), value.parse().unwrap())]))
+        Credentials::from_headers(&HeaderMap::from_iter([(name.parse().unwrap(), value.parse().unwrap())]))
     }
 
     #[test]

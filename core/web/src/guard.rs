@@ -95,7 +95,7 @@ mod tests {
             .iter()
             .fold(hyper::Request::builder(), |request, (name, value)| request.header(*name, *value));
         let request = request.method(method).body(Bytes::new()).unwrap();
-        check(&request, &["console.example".to_owned()]).map_or_else(|problem| problem.status, |()| 200)
+        check(&request, &["console.example".to_owned()]).map_or_else(|error| error.status, |()| 200)
     }
 
     #[test]

@@ -113,8 +113,8 @@ pub(super) fn bare_page(title: &str, content: &Markup) -> Markup {
 }
 
 /// Returns the content of an error page without navigation.
-pub(super) fn error_content(problem: &PageError) -> Markup {
-    html! { h1 { "Error " (problem.status) } p { (problem.text) } }
+pub(super) fn error_content(error: &PageError) -> Markup {
+    html! { h1 { "Error " (error.status) } p { (error.text) } }
 }
 
 fn brand() -> Markup {

@@ -136,7 +136,7 @@ impl Site for State {
     }
 
     fn respond(&self, request: &Request, client: &ClientInfo) -> Response {
-        self.try_respond(request, client).unwrap_or_else(|problem| self.reject(problem.status, &problem.text))
+        self.try_respond(request, client).unwrap_or_else(|error| self.reject(error.status, &error.text))
     }
 
     fn reject(&self, status: u16, reason: &str) -> Response {
@@ -195,11 +195,11 @@ impl State {
             };
             match action_result {
                 Ok(location) => return guard::redirect(&location),
-                Err(problem) => failure = Some(problem),
+                Err(error) => failure = Some(error),
             }
         }
-        let page = (route.page)(&mut page_request).unwrap_or_else(|problem| {
-            page_request.failure = Some(problem);
+        let page = (route.page)(&mut page_request).unwrap_or_else(|error| {
+            page_request.failure = Some(error);
             Page::failed()
         });
         let failure = failure.or(page_request.failure);
@@ -212,6 +212,6 @@ impl State {
             warnings: &page_request.warnings,
             failure: failure.as_ref(),
         };
-        guard::html(failure.as_ref().map_or(200, |problem| problem.status), chrome.render(&page))
+        guard::html(failure.as_ref().map_or(200, |error| error.status), chrome.render(&page))
     }
 }

@@ -91,7 +91,7 @@ impl State {
                 return Ok(Some(User { identity, session: Some(id.to_owned()) }));
             }
         }
-        let Some(credentials) = Credentials::of(request.headers()) else {
+        let Some(credentials) = Credentials::from_headers(request.headers()) else {
             return Ok(self.authenticator.certificate_identity(client).map(without_session));
         };
         let identity = self.authenticator.authenticate(&credentials, client.address, &security);

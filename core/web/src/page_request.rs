@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::brokers::Brokers;
 use chronik_net_client::error::error_text;
 use chronik_net_codec::{ErrorCode, StrBytes};
@@ -102,7 +102,7 @@ impl<'a> PageRequest<'a> {
         Self {
             params,
             topic,
-            brokers: Brokers::new(Access::tunnelled(tunnel.clone())),
+            brokers: Brokers::new(ConnectionSettings::tunnelled(tunnel.clone())),
             tunnel,
             searches: &state.searches,
             token: state.sessions.token(&user.token_subject()),

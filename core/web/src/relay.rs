@@ -14,7 +14,7 @@ pub trait Relay: Send + Sync {
 
 /// A Kafka request on behalf of an authenticated user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Relayed {
+pub struct RelayRequest {
     /// The name of the principal.
     pub user: String,
     /// The address of the user's browser.
@@ -27,7 +27,7 @@ pub struct Relayed {
     pub frame: Bytes,
 }
 
-/// The response to a [`Relayed`] request.
+/// The response to a [`RelayRequest`] request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelayResponse {
     /// The response with its length prefix, possibly cut off.
@@ -45,7 +45,7 @@ pub struct RelayCall {
     /// The node that must serve the request.
     pub node: NodeId,
     /// The request.
-    pub request: Relayed,
+    pub request: RelayRequest,
     /// The channel for the result. Sending never blocks.
     pub reply: mpsc::Sender<RelayResult>,
 }

@@ -69,7 +69,7 @@ impl Sessions {
         let (hash, mut sessions) = (self.hash(id), self.lock());
         let session = sessions.get_mut(&hash)?;
         if now_ms >= session.expires_at_ms.min(session.last_used_at_ms + IDLE_TIMEOUT_MS)
-            || !session.identity.is_current(security)
+            || !session.identity.is_credential_valid(security)
         {
             sessions.remove(&hash);
             return None;

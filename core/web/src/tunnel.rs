@@ -19,7 +19,7 @@ use chronik_net_codec::ApiKey;
 use chronik_wal::types::NodeId;
 
 use super::NodeHandle;
-use super::relay::{RelayCall, Relayed};
+use super::relay::{RelayCall, RelayRequest};
 
 /// Maximum size of a response other than Fetch. The metadata of 100,000 partitions has about 5 MiB.
 const RESPONSE_BYTES_MAX: u32 = 16 << 20;
@@ -71,7 +71,7 @@ impl NodeTunnel {
         if timeout.is_zero() || lock(&self.unresponsive_nodes).contains(&node) {
             return Err(timeout_error());
         }
-        let request = Relayed {
+        let request = RelayRequest {
             user: self.user.clone(),
             from: self.client_ip,
             listener: self.node.listener.clone(),

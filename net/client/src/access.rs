@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use chronik_security::client::{ClientLogin, ClientSecurity, TokenSource, property};
-use chronik_security::tls::client_of;
+use chronik_security::client::{ClientSecurity, SaslCredentials, TokenSource, property};
+use chronik_security::tls::client_config_from_security;
 use chronik_text::file::{self, Latin1};
 use rustls::ClientConfig;
 
@@ -19,7 +19,7 @@ pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 /// Connection settings for a cluster. Cheap to clone. Does not implement `Debug`, because the TLS
 /// configuration holds a private key.
 #[derive(Clone)]
-pub struct Access {
+pub struct ConnectionSettings {
     /// Comma-separated bootstrap addresses.
     pub bootstrap: String,
     /// The TLS configuration, if the security protocol uses TLS.
@@ -28,12 +28,12 @@ pub struct Access {
     properties_file: Option<PathBuf>,
     token_source: Option<Arc<TokenSource>>,
     /// The remedies that error messages suggest.
-    pub hints: Hints,
+    pub hints: ErrorHints,
     /// If set, all requests go through this tunnel, and the client opens no socket.
     pub(crate) tunnel: Option<Arc<dyn Tunnel>>,
 }
 
-impl Access {
+impl ConnectionSettings {
     /// Reads the settings from a client properties file, if one is given. `bootstrap` overrides the file's
     /// `bootstrap.servers`.
     ///
@@ -57,7 +57,7 @@ impl Access {
         let configured_bootstrap =
             property(text, "bootstrap.servers").map_err(|error| config_error(&error))?;
         let tls = match security.protocol.has_tls() {
-            true => Some(client_of(&security).map_err(|error| config_error(&error))?),
+            true => Some(client_config_from_security(&security).map_err(|error| config_error(&error))?),
             false => None,
         };
         let bootstrap = bootstrap.map(str::to_owned).or(configured_bootstrap);
@@ -67,34 +67,34 @@ impl Access {
             security: Arc::new(security),
             properties_file: file,
             token_source: tokens.map(Arc::new),
-            hints: Hints::default(),
+            hints: ErrorHints::default(),
             tunnel: None,
         })
     }
 
     /// Creates settings for listeners without TLS or SASL.
-    pub fn plain(bootstrap: &str) -> Self {
+    pub fn plaintext(bootstrap: &str) -> Self {
         Self {
             bootstrap: bootstrap.to_owned(),
             tls: None,
             security: Arc::default(),
             properties_file: None,
             token_source: None,
-            hints: Hints::default(),
+            hints: ErrorHints::default(),
             tunnel: None,
         }
     }
 
     /// Creates settings for a client that sends all requests through a tunnel.
     pub fn tunnelled(tunnel: Arc<dyn Tunnel>) -> Self {
-        Self { tunnel: Some(tunnel), ..Self::plain("this node") }
+        Self { tunnel: Some(tunnel), ..Self::plaintext("this node") }
     }
 
     /// Creates settings from the text of a properties file.
     ///
     /// # Errors
     /// If the properties are invalid.
-    pub fn with(bootstrap: &str, properties: &str) -> Result<Self, Error> {
+    pub fn from_properties(bootstrap: &str, properties: &str) -> Result<Self, Error> {
         Self::from_text(Some(bootstrap), None, properties)
     }
 
@@ -113,7 +113,7 @@ impl Access {
     }
 
     /// Returns the SASL credentials for a new session. May request a token from an identity provider.
-    pub(crate) fn current_login(&self) -> Result<Option<ClientLogin>, String> {
+    pub(crate) fn current_credentials(&self) -> Result<Option<SaslCredentials>, String> {
         self.token_source.as_ref().map_or_else(|| Ok(self.login()), |tokens| tokens.login().map(Some))
     }
 
@@ -123,7 +123,7 @@ impl Access {
     }
 
     /// Returns the SASL credentials, if any. A token that comes from an identity provider is left empty.
-    pub fn login(&self) -> Option<ClientLogin> {
+    pub fn login(&self) -> Option<SaslCredentials> {
         let login = self.security.login.clone()?;
         // Bearer tokens are short-lived, so re-read the file in case the token in it has been renewed.
         let reread_login = || {
@@ -131,33 +131,33 @@ impl Access {
             ClientSecurity::with_token_source(&text).ok()?.0.login
         };
         match login {
-            ClientLogin::Bearer { .. } => Some(reread_login().unwrap_or(login)),
-            ClientLogin::Password { .. } | ClientLogin::Delegated { .. } => Some(login),
+            SaslCredentials::Bearer { .. } => Some(reread_login().unwrap_or(login)),
+            SaslCredentials::Password { .. } | SaslCredentials::Delegated { .. } => Some(login),
         }
     }
 
     /// Returns these settings without SASL credentials, to probe what a listener requires.
-    pub(crate) fn without_login(&self) -> Self {
+    pub(crate) fn without_credentials(&self) -> Self {
         let security = ClientSecurity { login: None, ..ClientSecurity::clone(&self.security) };
         Self { security: Arc::new(security), token_source: None, ..self.clone() }
     }
 
     /// Returns these settings without TLS and SASL credentials.
     pub(crate) fn without_tls(&self) -> Self {
-        Self { tls: None, ..self.without_login() }
+        Self { tls: None, ..self.without_credentials() }
     }
 }
 
 /// The parts of error messages that only the application knows.
 #[derive(Clone)]
-pub struct Hints {
+pub struct ErrorHints {
     /// Where the user changes client properties, such as "in the client properties".
     pub settings: &'static str,
     /// Returns advice on how to create the named topic.
     pub create_topic: Arc<dyn Fn(&str) -> String + Send + Sync>,
 }
 
-impl Default for Hints {
+impl Default for ErrorHints {
     fn default() -> Self {
         Self {
             settings: "in the client properties",
@@ -165,3 +165,6 @@ impl Default for Hints {
         }
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::access::*;

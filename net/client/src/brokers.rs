@@ -15,7 +15,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, Message};
 use uuid::Uuid;
 
 use crate::Error;
-use crate::access::Access;
+use crate::access::ConnectionSettings;
 use crate::client::Client;
 use crate::connection::{Connection, TUNNEL_ADDRESS_PREFIX};
 use crate::error::error_text;
@@ -25,14 +25,14 @@ use crate::requests::{all_topics, topic_name};
 /// enough time to reach every node.
 const METADATA_ATTEMPTS_MAX: usize = 4;
 /// Pause between retries.
-pub const PAUSE: Duration = Duration::from_millis(100);
+pub const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The nodes of a cluster.
 pub struct Brokers {
     /// Client for requests that any node can serve.
     pub client: Client,
     /// The connection settings.
-    pub access: Access,
+    pub access: ConnectionSettings,
     addresses: BTreeMap<i32, String>,
     connections: BTreeMap<i32, Connection>,
     /// The id that each topic had when it was first looked up.
@@ -42,7 +42,7 @@ pub struct Brokers {
 impl Brokers {
     /// Creates a client with these connection settings. It connects on the first request.
     #[must_use]
-    pub fn new(access: Access) -> Self {
+    pub fn new(access: ConnectionSettings) -> Self {
         Self {
             client: Client::new(&access),
             access,
@@ -69,7 +69,7 @@ impl Brokers {
             self.update_addresses(&response);
             let Some(row) = response.topics.first() else { break };
             match ResponseError::try_from_code(row.error_code) {
-                Some(ResponseError::UnknownTopicOrPartition) => sleep(PAUSE),
+                Some(ResponseError::UnknownTopicOrPartition) => sleep(RETRY_BACKOFF),
                 Some(error) if !error.is_retriable() => {
                     return Err(Error::Refused(format!(
                         "topic '{topic}': {}",
@@ -95,11 +95,11 @@ impl Brokers {
                 }
             }
         }
-        Err(self.unknown(topic)?)
+        Err(self.unknown_topic_error(topic)?)
     }
 
     /// Returns the error for an unknown topic, with a suggested fix.
-    pub fn unknown(&mut self, topic: &str) -> Result<Error, Error> {
+    pub fn unknown_topic_error(&mut self, topic: &str) -> Result<Error, Error> {
         let response: MetadataResponse = self.client.send(ApiKey::Metadata, &all_topics())?;
         let names: Vec<String> =
             response.topics.iter().flat_map(|row| &row.name).map(|name| name.to_string()).collect();
@@ -166,3 +166,6 @@ impl Brokers {
         Ok(response)
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::brokers::*;

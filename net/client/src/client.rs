@@ -13,9 +13,9 @@ use chronik_net_codec::ApiKey;
 use kafka_protocol::protocol::{Decodable, Encodable, Message};
 
 use crate::Error;
-use crate::access::Access;
+use crate::access::ConnectionSettings;
 use crate::connection::Connection;
-use crate::transport::{is_authentication_failure, is_denied};
+use crate::transport::{is_authentication_failure, is_permission_denied};
 
 /// Pause before all known nodes are tried again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
@@ -28,7 +28,7 @@ pub struct Client {
     addresses: Vec<String>,
     discovered_addresses: BTreeSet<String>,
     connection: Option<(String, Connection)>,
-    access: Access,
+    access: ConnectionSettings,
     /// Whether any node has responded so far.
     has_connected: bool,
 }
@@ -36,7 +36,7 @@ pub struct Client {
 impl Client {
     /// Creates a client with these connection settings.
     #[must_use]
-    pub fn new(access: &Access) -> Self {
+    pub fn new(access: &ConnectionSettings) -> Self {
         let mut client = Self {
             addresses: Vec::new(),
             discovered_addresses: BTreeSet::new(),
@@ -50,13 +50,13 @@ impl Client {
     }
 
     /// Returns the client's connection settings.
-    pub fn access(&self) -> &Access {
+    pub fn access(&self) -> &ConnectionSettings {
         &self.access
     }
 
     /// Whether the client uses TLS.
     #[must_use]
-    pub fn is_secured(&self) -> bool {
+    pub fn uses_tls(&self) -> bool {
         self.access.tls.is_some()
     }
 
@@ -96,8 +96,8 @@ impl Client {
                     }
                     Err(error) => {
                         last_error = format!("{address}: {error}");
-                        denial_reason =
-                            denial_reason.or_else(|| is_denied(&error).then(|| last_error.clone()));
+                        denial_reason = denial_reason
+                            .or_else(|| is_permission_denied(&error).then(|| last_error.clone()));
                     }
                 }
             }
@@ -118,7 +118,7 @@ impl Client {
     /// If the node cannot be reached.
     pub fn send_to_node<A: Encodable + Message, B: Decodable>(
         address: &str,
-        access: &Access,
+        access: &ConnectionSettings,
         api: ApiKey,
         request: &A,
     ) -> io::Result<Option<B>> {
@@ -166,7 +166,7 @@ impl Deadline {
 
     /// Sleeps for one poll interval. Returns `false` if the deadline has passed.
     #[must_use]
-    pub fn pause(self) -> bool {
+    pub fn wait_for_next_poll(self) -> bool {
         let time_left = self.0.saturating_duration_since(Instant::now());
         sleep(time_left.min(POLL_INTERVAL));
         !time_left.is_zero()

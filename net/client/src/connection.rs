@@ -13,7 +13,7 @@ use chronik_net_codec::{
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes};
 
-use crate::access::Access;
+use crate::access::ConnectionSettings;
 use crate::transport::{Transport, Tunnel, host_of, is_closed};
 use crate::{probe, sasl};
 
@@ -30,7 +30,7 @@ const VERSION_CAPS: [(ApiKey, i16); 4] =
 const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT + (16 << 20);
 
 /// The client id of requests through a [`Tunnel`], to which quotas may refer.
-pub const CLIENT_ID_IN_TUNNEL: &str = "chronik-console";
+pub const TUNNEL_CLIENT_ID: &str = "chronik-console";
 /// The client id of all other connections.
 pub const CLIENT_ID: &str = "chronik-server";
 /// In a tunnel, the address of a node is this text followed by the node id.
@@ -49,7 +49,7 @@ pub struct Connection {
     /// Highest version of each API that the node supports.
     max_versions: BTreeMap<i16, i16>,
     address: String,
-    access: Access,
+    access: ConnectionSettings,
     /// Time of the next re-authentication, or `None` if the session does not expire or SASL is not used.
     reauthenticate_at: Option<Instant>,
     /// Whether the node has responded to any request after the connection setup.
@@ -58,7 +58,7 @@ pub struct Connection {
 
 impl Connection {
     /// Connects, fetches the supported API versions, and authenticates.
-    pub fn open(address: &str, access: &Access) -> io::Result<Self> {
+    pub fn open(address: &str, access: &ConnectionSettings) -> io::Result<Self> {
         if access.tunnel.is_some() {
             return Ok(Self { has_served_request: true, ..Self::connect_and_negotiate(address, access)? });
         }
@@ -69,7 +69,7 @@ impl Connection {
     }
 
     /// Connects and fetches the supported API versions.
-    pub(crate) fn connect_and_negotiate(address: &str, access: &Access) -> io::Result<Self> {
+    pub(crate) fn connect_and_negotiate(address: &str, access: &ConnectionSettings) -> io::Result<Self> {
         let channel = match &access.tunnel {
             Some(tunnel) => Channel::Tunnel(
                 tunnel.clone(),
@@ -96,10 +96,12 @@ impl Connection {
     }
 
     fn authenticate(&mut self) -> io::Result<()> {
-        let Some(credentials) = self.access.current_login().map_err(io::Error::other)? else { return Ok(()) };
+        let Some(credentials) = self.access.current_credentials().map_err(io::Error::other)? else {
+            return Ok(());
+        };
         let lifetime = sasl::authenticate(self, &credentials).inspect_err(|_| self.access.discard_token())?;
         self.reauthenticate_at =
-            lifetime.and_then(|lifetime| Instant::now().checked_add(sasl::renew_after(lifetime)));
+            lifetime.and_then(|lifetime| Instant::now().checked_add(sasl::reauthentication_delay(lifetime)));
         Ok(())
     }
 
@@ -113,7 +115,7 @@ impl Connection {
         let client_max = version_cap.unwrap_or(api.versions().max);
         // For some APIs, the general-purpose codec supports fewer versions than the nodes do.
         let Some(version) = self.version(api, client_max.min(A::VERSIONS.max)) else { return Ok(None) };
-        self.renew_session()?;
+        self.reauthenticate_if_due()?;
         match self.call(api, version, request) {
             // A listener that requires SASL closes the connection if an unauthenticated client sends an
             // ordinary request.
@@ -129,7 +131,7 @@ impl Connection {
 
     /// Sends a Fetch request with this version. The records share the response's memory.
     pub fn fetch(&mut self, version: i16, request: &FetchRequest) -> io::Result<FetchResponse> {
-        self.renew_session()?;
+        self.reauthenticate_if_due()?;
         let header = self.next_header(ApiKey::Fetch, version);
         let body =
             self.exchange(&header, &request.encode(&header).map_err(invalid_data_error)?.to_contiguous())?;
@@ -138,7 +140,7 @@ impl Connection {
     }
 
     /// Authenticates again if the session is about to expire.
-    pub fn renew_session(&mut self) -> io::Result<()> {
+    pub fn reauthenticate_if_due(&mut self) -> io::Result<()> {
         if self.reauthenticate_at.is_some_and(|renew_at| Instant::now() >= renew_at) {
             self.authenticate()
         } else {
@@ -171,7 +173,7 @@ impl Connection {
 
     fn next_header(&mut self, api: ApiKey, api_version: i16) -> RequestHeader {
         self.correlation_id = self.correlation_id.wrapping_add(1);
-        let client_id = if self.access.tunnel.is_some() { CLIENT_ID_IN_TUNNEL } else { CLIENT_ID };
+        let client_id = if self.access.tunnel.is_some() { TUNNEL_CLIENT_ID } else { CLIENT_ID };
         let client_id = Some(StrBytes::from_static_str(client_id));
         RequestHeader { api, api_version, correlation_id: self.correlation_id, client_id }
     }
@@ -197,7 +199,11 @@ impl Connection {
         Ok(response)
     }
 
-    fn exchange_on(transport: &mut Transport, request: &[u8], access: &Access) -> io::Result<Bytes> {
+    fn exchange_on(
+        transport: &mut Transport,
+        request: &[u8],
+        access: &ConnectionSettings,
+    ) -> io::Result<Bytes> {
         transport.write_all(request)?;
         transport.flush()?;
         let mut length = [0; 4];
@@ -239,3 +245,6 @@ pub fn connect(address: &str) -> io::Result<TcpStream> {
 fn invalid_data_error(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
+
+#[doc(hidden)]
+pub use crate::former::connection::*;

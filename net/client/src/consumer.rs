@@ -17,11 +17,11 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 
 use crate::Error;
-use crate::brokers::{Brokers, PAUSE};
+use crate::brokers::{Brokers, RETRY_BACKOFF};
 use crate::error::error_text;
-use crate::offsets::extents;
+use crate::offsets::offset_ranges;
 use crate::requests::topic_name;
-use crate::transport::is_denied;
+use crate::transport::is_permission_denied;
 
 /// Maximum size of a fetch response, in bytes. A single larger batch is still returned.
 const FETCH_BYTES_MAX: i32 = 16 << 20;
@@ -58,7 +58,7 @@ pub(crate) type OnRecord<'t> = dyn FnMut(i32, &Record<'_>) -> io::Result<Control
 pub type OnDeleted = dyn FnMut(&str, i32, Range<i64>) + Send;
 
 /// Reads a topic.
-pub struct Reader {
+pub struct TopicConsumer {
     topic: String,
     /// The position in each partition that is read.
     pub positions: Vec<Position>,
@@ -69,7 +69,7 @@ pub struct Reader {
     on_deleted: Box<OnDeleted>,
 }
 
-impl Reader {
+impl TopicConsumer {
     /// Creates a reader that starts at these positions.
     #[must_use]
     pub fn new(topic: &str, positions: Vec<Position>, on_deleted: Box<OnDeleted>) -> Self {
@@ -130,7 +130,7 @@ impl Reader {
                         }
                     }
                 }
-                Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
+                Err(error) if is_permission_denied(&error) => return Err(Error::Refused(error.to_string())),
                 Err(error) => retriable_error = Some(error.to_string()),
             }
         }
@@ -179,7 +179,7 @@ impl Reader {
             if since.elapsed() >= STALL_TIMEOUT {
                 return Err(Error::NotInTime(format!("{} cannot be read: {reason}", self.topic)));
             }
-            sleep(PAUSE);
+            sleep(RETRY_BACKOFF);
         }
         self.leaders = brokers.leaders(&self.topic)?;
         Ok(())
@@ -199,7 +199,7 @@ impl Reader {
         match ResponseError::try_from_code(row.error_code) {
             None => {}
             Some(ResponseError::OffsetOutOfRange) => {
-                let extent = extents(brokers, &self.topic, &[partition])?.get(&partition).copied();
+                let extent = offset_ranges(brokers, &self.topic, &[partition])?.get(&partition).copied();
                 let start = extent.map_or(0, |extent| extent.start);
                 if position.next >= start {
                     return Err(Error::Refused(format!(
@@ -223,7 +223,7 @@ impl Reader {
         }
         deliver_records(position, row.records.as_deref().unwrap_or_default(), on_record).map_err(|error| {
             match error {
-                DeliveryError::Output(error) => Error::Callback(error),
+                DeliveryError::Callback(error) => Error::Callback(error),
                 DeliveryError::Batch(reason) => {
                     Error::UnreadableBatch { topic: self.topic.clone(), partition, why: reason }
                 }
@@ -243,7 +243,7 @@ enum PartitionOutcome {
 
 #[derive(Debug)]
 enum DeliveryError {
-    Output(io::Error),
+    Callback(io::Error),
     Batch(String),
 }
 
@@ -276,7 +276,7 @@ fn deliver_records(
                 if offset < position.least {
                     continue;
                 }
-                if on_record(position.partition, &record).map_err(DeliveryError::Output)?.is_break() {
+                if on_record(position.partition, &record).map_err(DeliveryError::Callback)?.is_break() {
                     return Ok(PartitionOutcome::Stopped);
                 }
             }
@@ -288,6 +288,9 @@ fn deliver_records(
     }
     Ok(outcome)
 }
+
+#[doc(hidden)]
+pub use crate::former::consumer::*;
 
 #[cfg(test)]
 mod tests {

@@ -16,10 +16,10 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes};
 
 use crate::Error;
-use crate::brokers::{Brokers, PAUSE};
+use crate::brokers::{Brokers, RETRY_BACKOFF};
 use crate::error::error_text;
 use crate::requests::topic_name;
-use crate::transport::is_denied;
+use crate::transport::is_permission_denied;
 
 /// Maximum time to wait for a group to have a coordinator.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,7 +61,9 @@ impl Coordinator {
                         ) => error_text(error.code(), None),
                         _ => return Ok(response),
                     },
-                    Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
+                    Err(error) if is_permission_denied(&error) => {
+                        return Err(Error::Refused(error.to_string()));
+                    }
                     Err(error) => error.to_string(),
                 },
                 Err(reason) => reason,
@@ -73,7 +75,7 @@ impl Coordinator {
                     self.group.as_str()
                 )));
             }
-            sleep(PAUSE);
+            sleep(RETRY_BACKOFF);
         }
     }
 

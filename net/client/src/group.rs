@@ -52,7 +52,7 @@ impl Group {
 
     /// Returns the member that is assigned to each partition.
     #[must_use]
-    pub fn readers(&self) -> BTreeMap<TopicPartition, &DescribedGroupMember> {
+    pub fn members_by_partition(&self) -> BTreeMap<TopicPartition, &DescribedGroupMember> {
         let mut assignees = BTreeMap::new();
         for member in &self.description.members {
             for (topic, partitions) in assignment(member) {
@@ -94,11 +94,12 @@ impl Coordinator {
             offsets: Vec::new(),
         };
         if !group.exists()
-            && let Some(description) = self.modern_group(brokers)?
+            && let Some(description) = self.describe_modern_group(brokers)?
         {
             (group.kind, group.description) = (description.protocol_type.to_string(), description);
         }
-        group.offsets = if group.kind == SHARE { self.starts(brokers)? } else { self.committed(brokers)? };
+        group.offsets =
+            if group.kind == SHARE { self.share_start_offsets(brokers)? } else { self.committed(brokers)? };
         Ok(group)
     }
 
@@ -126,7 +127,7 @@ impl Coordinator {
         offsets: &[(TopicPartition, i64)],
     ) -> Result<(), Error> {
         if group.kind == SHARE {
-            return self.set_starts(brokers, offsets);
+            return self.alter_share_start_offsets(brokers, offsets);
         }
         match self.commit(brokers, (&StrBytes::default(), -1), offsets)? {
             None => Ok(()),
@@ -158,7 +159,7 @@ mod tests {
             bytes.extend([150_000].into_iter().chain(0..150_000).flat_map(i32::to_be_bytes));
             let members = vec![DescribedGroupMember::default().with_member_assignment(bytes.into())];
             Group { description: DescribedGroup::default().with_members(members), ..Group::default() }
-                .readers()
+                .members_by_partition()
                 .len()
         };
         assert_eq!([assigned_count(1), assigned_count(u16::MAX)], [ASSIGNED_PARTITIONS_MAX, 0]);

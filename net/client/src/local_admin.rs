@@ -40,7 +40,7 @@ impl AdminAdvertisements {
 
 /// Returns the admin address of the local node that listens, or will listen, on this Kafka address.
 #[must_use]
-pub fn admin_of(kafka: SocketAddr) -> Option<SocketAddr> {
+pub fn admin_address_of(kafka: SocketAddr) -> Option<SocketAddr> {
     let names = std::fs::read_to_string(UNIX_SOCKETS_PATH).ok()?;
     find_admin_address(&names, kafka, is_local_address)
 }
@@ -107,9 +107,9 @@ mod tests {
         let port_reservation = UdpSocket::bind("127.0.0.1:0").unwrap();
         let (kafka, admin) = (port_reservation.local_addr().unwrap(), address("127.0.0.1:9644"));
         let advertisements = AdminAdvertisements::publish([kafka].into_iter(), admin);
-        assert_eq!(admin_of(kafka), Some(admin));
+        assert_eq!(admin_address_of(kafka), Some(admin));
         drop(advertisements);
-        assert_eq!(admin_of(kafka), None);
+        assert_eq!(admin_address_of(kafka), None);
     }
 
     #[test]

@@ -23,7 +23,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 use crate::Error;
-use crate::brokers::{Brokers, PAUSE};
+use crate::brokers::{Brokers, RETRY_BACKOFF};
 use crate::consumer::Position;
 use crate::coordinator::Coordinator;
 use crate::error::error_text;
@@ -150,7 +150,7 @@ impl Member {
                 return Err(Error::Refused(format!("cannot {operation} group '{group}': {reason}")));
             }
         }
-        sleep(PAUSE);
+        sleep(RETRY_BACKOFF);
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use chronik_net_codec::modern::{
     DescribeShareOffsets, DescribeShareOffsetsGroup, Described, DescribedGroup as ModernGroup,
     DescribedStreamsGroup, GroupStarts, Name, NewStart, NewStarts, ShareMember, TopicPartitions, TopicRows,
 };
-use chronik_net_codec::{ApiKey, Fault, Reader, Wire};
+use chronik_net_codec::{ApiError, ApiKey, Reader, Wire};
 use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition as Assigned;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::{ConsumerProtocolAssignment, ListGroupsRequest, ListGroupsResponse};
@@ -45,13 +45,13 @@ impl<T: Wire, const VERSION: i16> Encodable for Versioned<T, VERSION> {
 
 impl<T: Wire, const VERSION: i16> Decodable for Versioned<T, VERSION> {
     fn decode<B: ByteBuf>(buffer: &mut B, version: i16) -> anyhow::Result<Self> {
-        Ok(Self(T::read(&mut Reader::of_record(&buffer.copy_to_bytes(buffer.remaining())), version)?))
+        Ok(Self(T::read(&mut Reader::for_record(&buffer.copy_to_bytes(buffer.remaining())), version)?))
     }
 }
 
 impl Coordinator {
     /// Describes the group, if it is a consumer, share or streams group.
-    pub fn modern_group(&mut self, brokers: &mut Brokers) -> Result<Option<DescribedGroup>, Error> {
+    pub fn describe_modern_group(&mut self, brokers: &mut Brokers) -> Result<Option<DescribedGroup>, Error> {
         let response = self.send(
             brokers,
             ApiKey::ListGroups,
@@ -112,7 +112,10 @@ impl Coordinator {
     }
 
     /// Returns a share group's start offsets, below which all records are processed.
-    pub fn starts(&mut self, brokers: &mut Brokers) -> Result<Vec<(TopicPartition, i64)>, Error> {
+    pub fn share_start_offsets(
+        &mut self,
+        brokers: &mut Brokers,
+    ) -> Result<Vec<(TopicPartition, i64)>, Error> {
         let request = DescribeShareOffsets {
             groups: vec![DescribeShareOffsetsGroup { group_id: self.group.as_str().into(), topics: None }],
         };
@@ -132,7 +135,7 @@ impl Coordinator {
     }
 
     /// Sets a share group's start offsets.
-    pub fn set_starts(
+    pub fn alter_share_start_offsets(
         &mut self,
         brokers: &mut Brokers,
         offsets: &[(TopicPartition, i64)],
@@ -152,12 +155,12 @@ impl Coordinator {
             |response: &Versioned<ChangedOffsets<TopicRows<AlteredStart>>, 0>| response.0.fault.code;
         let Versioned(response) =
             self.send(brokers, ApiKey::AlterShareGroupOffsets, &request, error_code_of)?;
-        self.check_fault(&response.fault)?;
+        self.check_api_error(&response.fault)?;
         response
             .topics
             .iter()
             .flat_map(|topic| &topic.partitions)
-            .try_for_each(|row| self.check_fault(&row.fault))
+            .try_for_each(|row| self.check_api_error(&row.fault))
     }
 
     /// Sends a request for one group and returns that group from the response.
@@ -166,18 +169,18 @@ impl Coordinator {
         brokers: &mut Brokers,
         api: ApiKey,
         request: &Versioned<impl Wire, VERSION>,
-        fault: fn(&G) -> &Fault,
+        api_error_of: fn(&G) -> &ApiError,
     ) -> Result<G, Error> {
         let error_code_of = |response: &Versioned<Described<G>, VERSION>| {
-            response.0.groups.last().map_or(0, |entry| fault(entry).code)
+            response.0.groups.last().map_or(0, |entry| api_error_of(entry).code)
         };
         let group = self.send(brokers, api, request, error_code_of)?.0.groups.pop().unwrap_or_default();
-        self.check_fault(fault(&group)).map(|()| group)
+        self.check_api_error(api_error_of(&group)).map(|()| group)
     }
 
-    fn check_fault(&self, fault: &Fault) -> Result<(), Error> {
-        let reason = || error_text(fault.code, fault.message.clone().map(text).as_ref());
-        if fault.is_none() {
+    fn check_api_error(&self, api_error: &ApiError) -> Result<(), Error> {
+        let reason = || error_text(api_error.code, api_error.message.clone().map(text).as_ref());
+        if api_error.is_none() {
             Ok(())
         } else {
             Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), reason())))

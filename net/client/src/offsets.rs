@@ -11,12 +11,12 @@ use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListO
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, ListOffsetsResponse};
 
 use crate::Error;
-use crate::brokers::{Brokers, PAUSE};
+use crate::brokers::{Brokers, RETRY_BACKOFF};
 use crate::coordinator::TopicPartition;
 use crate::error::error_text;
 use crate::position::OffsetSpec;
 use crate::requests::topic_name;
-use crate::transport::is_denied;
+use crate::transport::is_permission_denied;
 
 /// The timestamp that requests the end offset.
 const LATEST: i64 = -1;
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The offset range of a partition: `start` inclusive, `end` exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Extent {
+pub struct OffsetRange {
     /// The log start offset.
     pub start: i64,
     /// The offset after the last record.
@@ -35,12 +35,12 @@ pub struct Extent {
 }
 
 /// Returns the offset ranges of these partitions.
-pub fn extents(
+pub fn offset_ranges(
     brokers: &mut Brokers,
     topic: &str,
     partitions: &[i32],
-) -> Result<BTreeMap<i32, Extent>, Error> {
-    let extents = extents_within(brokers, topic, partitions, TIMEOUT)?;
+) -> Result<BTreeMap<i32, OffsetRange>, Error> {
+    let extents = offset_ranges_with_timeout(brokers, topic, partitions, TIMEOUT)?;
     match partitions.iter().find(|index| !extents.contains_key(index)) {
         None => Ok(extents),
         Some(missing_partition) => {
@@ -50,47 +50,47 @@ pub fn extents(
 }
 
 /// Returns the offset ranges of the partitions whose leaders respond within `timeout`.
-pub fn extents_within(
+pub fn offset_ranges_with_timeout(
     brokers: &mut Brokers,
     topic: &str,
     partitions: &[i32],
     timeout: Duration,
-) -> Result<BTreeMap<i32, Extent>, Error> {
+) -> Result<BTreeMap<i32, OffsetRange>, Error> {
     let starts = query_leaders(brokers, topic, partitions, EARLIEST, timeout)?;
     let responded_partitions: Vec<i32> = starts.keys().copied().collect();
     let ends = query_leaders(brokers, topic, &responded_partitions, LATEST, timeout)?;
-    let extent = |(index, end): (&i32, &i64)| {
+    let to_range = |(index, end): (&i32, &i64)| {
         let start = starts.get(index).copied().unwrap_or(0);
-        (*index, Extent { start, end: (*end).max(start) })
+        (*index, OffsetRange { start, end: (*end).max(start) })
     };
-    Ok(ends.iter().map(extent).collect())
+    Ok(ends.iter().map(to_range).collect())
 }
 
 /// Resolves `position` to an offset in each partition, clamped to the partition's range.
 pub fn resolve(
     brokers: &mut Brokers,
     topic: &str,
-    extents: &BTreeMap<i32, Extent>,
+    ranges: &BTreeMap<i32, OffsetRange>,
     position: OffsetSpec,
 ) -> Result<BTreeMap<i32, i64>, Error> {
     let offsets_for_time = match position {
         OffsetSpec::Time(time) => {
-            let partitions: Vec<i32> = extents.keys().copied().collect();
+            let partitions: Vec<i32> = ranges.keys().copied().collect();
             query_leaders(brokers, topic, &partitions, time, TIMEOUT)?
         }
         _ => BTreeMap::new(),
     };
-    let offset = |index: &i32, extent: &Extent| match position {
-        OffsetSpec::Beginning => extent.start,
-        OffsetSpec::End => extent.end,
-        OffsetSpec::Offset(offset) => offset.clamp(extent.start, extent.end),
-        OffsetSpec::Last(count) => extent.end.saturating_sub(count).max(extent.start),
+    let offset = |index: &i32, range: &OffsetRange| match position {
+        OffsetSpec::Beginning => range.start,
+        OffsetSpec::End => range.end,
+        OffsetSpec::Offset(offset) => offset.clamp(range.start, range.end),
+        OffsetSpec::Last(count) => range.end.saturating_sub(count).max(range.start),
         // If no record is that recent, use the end offset.
         OffsetSpec::Time(_) => {
-            offsets_for_time.get(index).copied().filter(|offset| *offset >= 0).unwrap_or(extent.end)
+            offsets_for_time.get(index).copied().filter(|offset| *offset >= 0).unwrap_or(range.end)
         }
     };
-    Ok(extents.iter().map(|(index, extent)| (*index, offset(index, extent))).collect())
+    Ok(ranges.iter().map(|(index, range)| (*index, offset(index, range))).collect())
 }
 
 /// Resolves `position` to an offset in every partition of these topics.
@@ -102,7 +102,7 @@ pub fn resolve_topics<'a>(
     let mut offsets = Vec::new();
     for topic in topics {
         let partitions: Vec<i32> = (0..).take(brokers.leaders(topic)?.len()).collect();
-        let extents = extents(brokers, topic, &partitions)?;
+        let extents = offset_ranges(brokers, topic, &partitions)?;
         let positions = resolve(brokers, topic, &extents, position)?;
         offsets.extend(positions.into_iter().map(|(index, offset)| ((topic.to_owned(), index), offset)));
     }
@@ -139,7 +139,7 @@ fn query_leaders(
                 brokers.send(leader, ApiKey::ListOffsets, &request);
             let response = match response {
                 Ok(response) => response,
-                Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
+                Err(error) if is_permission_denied(&error) => return Err(Error::Refused(error.to_string())),
                 Err(_) => continue,
             };
             for row in response.topics.iter().flat_map(|topic| &topic.partitions) {
@@ -158,6 +158,9 @@ fn query_leaders(
         if offsets.len() == partitions.len() || started_at.elapsed() >= timeout {
             return Ok(offsets);
         }
-        sleep(PAUSE);
+        sleep(RETRY_BACKOFF);
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::offsets::*;

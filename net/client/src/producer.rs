@@ -20,10 +20,10 @@ use kafka_protocol::messages::{
 };
 
 use crate::Error;
-use crate::brokers::{Brokers, PAUSE};
+use crate::brokers::{Brokers, RETRY_BACKOFF};
 use crate::error::error_text;
 use crate::requests::topic_name;
-use crate::transport::is_denied;
+use crate::transport::is_permission_denied;
 
 /// Maximum batch size, in bytes: half of a topic's default limit.
 const BATCH_BYTES_MAX: usize = 512 << 10;
@@ -44,7 +44,7 @@ pub struct Record {
 }
 
 /// A record, and a number by which the caller identifies it, such as its input line.
-pub struct Outgoing {
+pub struct NumberedRecord {
     /// The number by which the caller identifies the record.
     pub line: u64,
     /// The record.
@@ -53,7 +53,7 @@ pub struct Outgoing {
 
 /// A line that is not stored, and why.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Unsent {
+pub struct FailedRecord {
     /// The number that the caller gave the record.
     pub line: u64,
     /// The reason why the record was not stored.
@@ -61,7 +61,7 @@ pub struct Unsent {
 }
 
 /// Batches of one partition, the next one first.
-type BatchQueue = VecDeque<Vec<Outgoing>>;
+type BatchQueue = VecDeque<Vec<NumberedRecord>>;
 
 /// The classification of a batch's error code.
 #[derive(Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ enum ErrorClass {
 }
 
 /// Sends records to a topic.
-pub struct Sender<'a> {
+pub struct Producer<'a> {
     brokers: &'a mut Brokers,
     topic: String,
     leaders: Vec<Option<i32>>,
@@ -92,7 +92,7 @@ pub struct Sender<'a> {
     batch_bytes_max: usize,
 }
 
-impl<'a> Sender<'a> {
+impl<'a> Producer<'a> {
     /// Creates a producer for `topic` and obtains its producer id. If `fixed_partition` is given, all records go to that
     /// partition. `timeout` limits the time spent on retries.
     pub fn new(
@@ -120,14 +120,14 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends these records. Returns those that were not stored, and the reason if the command should stop.
-    pub fn store(&mut self, records: Vec<Outgoing>) -> (Vec<Unsent>, Option<String>) {
+    pub fn send(&mut self, records: Vec<NumberedRecord>) -> (Vec<FailedRecord>, Option<String>) {
         let mut queues = self.partition_into_batches(records);
-        let mut unsent = Vec::new();
+        let mut failed_records = Vec::new();
         let mut last_progress_at = Instant::now();
         let mut last_error = "no partition has a leader".to_owned();
         while !queues.is_empty() {
             let work_before = remaining_work(&queues);
-            let is_fatal = self.send_round(&mut queues, &mut unsent, &mut last_error);
+            let is_fatal = self.send_round(&mut queues, &mut failed_records, &mut last_error);
             queues.retain(|_, queue| !queue.is_empty());
             if remaining_work(&queues) < work_before {
                 last_progress_at = Instant::now();
@@ -137,10 +137,12 @@ impl<'a> Sender<'a> {
                 let reason =
                     if is_fatal { last_error } else { format!("not acknowledged in time: {last_error}") };
                 let records = queues.into_values().flatten().flatten();
-                unsent.extend(records.map(|outgoing| Unsent { line: outgoing.line, why: reason.clone() }));
-                return (unsent, Some(reason));
+                failed_records.extend(
+                    records.map(|outgoing| FailedRecord { line: outgoing.line, why: reason.clone() }),
+                );
+                return (failed_records, Some(reason));
             }
-            sleep(PAUSE);
+            sleep(RETRY_BACKOFF);
             match self.brokers.leaders(&self.topic) {
                 Ok(leaders) => {
                     self.sequences.resize(leaders.len().max(self.sequences.len()), 0);
@@ -149,7 +151,7 @@ impl<'a> Sender<'a> {
                 Err(failure) => last_error = failure.to_string(),
             }
         }
-        (unsent, None)
+        (failed_records, None)
     }
 
     /// Sends the first batch of each partition to its leader. Returns `true` if no write to this topic can
@@ -157,7 +159,7 @@ impl<'a> Sender<'a> {
     fn send_round(
         &mut self,
         queues: &mut BTreeMap<usize, BatchQueue>,
-        unsent: &mut Vec<Unsent>,
+        failed_records: &mut Vec<FailedRecord>,
         last_error: &mut String,
     ) -> bool {
         let mut by_leader: BTreeMap<i32, Vec<PartitionProduceData>> = BTreeMap::new();
@@ -180,7 +182,7 @@ impl<'a> Sender<'a> {
             let response: ProduceResponse = match self.brokers.send(leader, ApiKey::Produce, &request) {
                 Ok(response) => response,
                 Err(error) => {
-                    has_fatal_error |= is_denied(&error);
+                    has_fatal_error |= is_permission_denied(&error);
                     *last_error = error.to_string();
                     continue;
                 }
@@ -195,15 +197,17 @@ impl<'a> Sender<'a> {
                     ErrorClass::Success => {
                         let record_count = queue.pop_front().map_or(0, |batch| batch.len());
                         let record_count = i32::try_from(record_count).unwrap_or(i32::MAX);
-                        self.sequences[partition] =
-                            chronik_wal_format::batch::sequence_plus(self.sequences[partition], record_count);
+                        self.sequences[partition] = chronik_wal_format::batch::increment_sequence(
+                            self.sequences[partition],
+                            record_count,
+                        );
                     }
                     ErrorClass::Rejected => {
                         let is_single_record = queue.front().is_some_and(|batch| batch.len() == 1);
                         if row.error_code == ResponseError::MessageTooLarge.code() && !is_single_record {
                             self.batch_bytes_max = (self.batch_bytes_max / 2).max(1);
                         }
-                        unsent.extend(isolate_rejected(queue, row));
+                        failed_records.extend(isolate_rejected(queue, row));
                     }
                     ErrorClass::Retriable => {}
                     ErrorClass::UnknownProducer => is_unknown_producer = true,
@@ -224,7 +228,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Assigns each record to a partition and groups the records into batches.
-    fn partition_into_batches(&mut self, records: Vec<Outgoing>) -> BTreeMap<usize, BatchQueue> {
+    fn partition_into_batches(&mut self, records: Vec<NumberedRecord>) -> BTreeMap<usize, BatchQueue> {
         let partition_count = self.leaders.len().max(1);
         // All records without a key in one call go to the same partition: a few large batches are cheaper
         // than many small ones.
@@ -248,12 +252,12 @@ impl<'a> Sender<'a> {
         queues.into_iter().map(|(partition, (_, queue))| (partition, queue)).collect()
     }
 
-    fn encode(&self, partition: usize, batch: &[Outgoing]) -> Result<PartitionProduceData, String> {
+    fn encode(&self, partition: usize, batch: &[NumberedRecord]) -> Result<PartitionProduceData, String> {
         let (id, epoch) = self.producer_id_and_epoch;
         let mut builder = BatchBuilder::new()
             .producer(id, epoch, self.sequences[partition])
             .compression(self.codec, CompressionLevels::default());
-        for Outgoing { record, .. } in batch {
+        for NumberedRecord { record, .. } in batch {
             let headers: Vec<(&[u8], Option<&[u8]>)> =
                 record.headers.iter().map(|(name, value)| (&name[..], value.as_deref())).collect();
             builder.push_with_headers(
@@ -280,7 +284,9 @@ fn init_producer_id(brokers: &mut Brokers) -> Result<(i64, i16), Error> {
         let response: InitProducerIdResponse = brokers.client.send(ApiKey::InitProducerId, &request)?;
         match ResponseError::try_from_code(response.error_code) {
             None => return Ok((response.producer_id.0, response.producer_epoch)),
-            Some(error) if error.is_retriable() && started_at.elapsed().as_millis() < 30_000 => sleep(PAUSE),
+            Some(error) if error.is_retriable() && started_at.elapsed().as_millis() < 30_000 => {
+                sleep(RETRY_BACKOFF)
+            }
             Some(_) => {
                 let reason = error_text(response.error_code, None);
                 return Err(Error::Refused(format!("cannot get a producer id: {reason}")));
@@ -319,7 +325,7 @@ fn classify(code: i16) -> ErrorClass {
 /// Handles a rejected batch at the front of the queue. Removes the records that the response identifies as
 /// invalid. If the response identifies none, splits the batch in half, or drops the batch if it has a single
 /// record. Returns the removed records.
-fn isolate_rejected(queue: &mut BatchQueue, row: &PartitionProduceResponse) -> Vec<Unsent> {
+fn isolate_rejected(queue: &mut BatchQueue, row: &PartitionProduceResponse) -> Vec<FailedRecord> {
     let Some(mut batch) = queue.pop_front() else { return Vec::new() };
     let reason = error_text(row.error_code, row.error_message.as_ref());
     let record_errors: BTreeMap<i32, String> = row
@@ -336,19 +342,19 @@ fn isolate_rejected(queue: &mut BatchQueue, row: &PartitionProduceResponse) -> V
         queue.push_front(batch);
         return Vec::new();
     }
-    let mut unsent = Vec::new();
+    let mut failed_records = Vec::new();
     let mut retained = Vec::new();
     for (index, outgoing) in batch.into_iter().enumerate() {
         let message = i32::try_from(index).ok().and_then(|index| record_errors.get(&index));
         match message.or(record_errors.is_empty().then_some(&reason)) {
-            Some(reason) => unsent.push(Unsent { line: outgoing.line, why: reason.clone() }),
+            Some(reason) => failed_records.push(FailedRecord { line: outgoing.line, why: reason.clone() }),
             None => retained.push(outgoing),
         }
     }
     if !retained.is_empty() {
         queue.push_front(retained);
     }
-    unsent
+    failed_records
 }
 
 /// Returns the approximate size of a record in a batch.
@@ -358,14 +364,17 @@ fn estimated_size(record: &Record) -> usize {
     length_of(&record.key) + length_of(&record.value) + headers + 24
 }
 
+#[doc(hidden)]
+pub use crate::former::producer::*;
+
 #[cfg(test)]
 mod tests {
     use kafka_protocol::messages::produce_response::BatchIndexAndErrorMessage;
 
     use super::*;
 
-    fn batch(lines: std::ops::RangeInclusive<u64>) -> Vec<Outgoing> {
-        lines.map(|line| Outgoing { line, record: Record::default() }).collect()
+    fn batch(lines: std::ops::RangeInclusive<u64>) -> Vec<NumberedRecord> {
+        lines.map(|line| NumberedRecord { line, record: Record::default() }).collect()
     }
 
     fn lines(queue: &BatchQueue) -> Vec<Vec<u64>> {
@@ -380,8 +389,8 @@ mod tests {
         assert_eq!(isolate_rejected(&mut queue, &too_large), []);
         assert_eq!(lines(&queue), [vec![1, 2], vec![3, 4], vec![5]]);
         assert_eq!(isolate_rejected(&mut queue, &too_large), []);
-        let unsent = isolate_rejected(&mut queue, &too_large);
-        assert_eq!(unsent, [Unsent { line: 1, why: "MESSAGE_TOO_LARGE".to_owned() }]);
+        let failed_records = isolate_rejected(&mut queue, &too_large);
+        assert_eq!(failed_records, [FailedRecord { line: 1, why: "MESSAGE_TOO_LARGE".to_owned() }]);
         assert_eq!(lines(&queue), [vec![2], vec![3, 4], vec![5]]);
     }
 
@@ -394,7 +403,7 @@ mod tests {
         let mut queue = BatchQueue::from([batch(1..=3)]);
         assert_eq!(
             isolate_rejected(&mut queue, &row),
-            [Unsent { line: 2, why: "INVALID_RECORD".to_owned() }]
+            [FailedRecord { line: 2, why: "INVALID_RECORD".to_owned() }]
         );
         assert_eq!(lines(&queue), [vec![1, 3]]);
     }

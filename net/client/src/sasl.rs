@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use chronik_net_codec::ApiKey;
-use chronik_security::client::ClientLogin;
+use chronik_security::client::SaslCredentials;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
@@ -14,7 +14,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use crate::connection::Connection;
 use crate::error::error_name;
-use crate::transport::{AuthenticationFailure, denied};
+use crate::transport::{AuthenticationFailure, permission_denied_error};
 
 /// The first SaslHandshake version with which SASL tokens are sent in SaslAuthenticate requests.
 const HANDSHAKE_VERSION: i16 = 1;
@@ -22,32 +22,35 @@ const HANDSHAKE_VERSION: i16 = 1;
 const AUTHENTICATE_VERSION: i16 = 2;
 /// Minimum time before re-authentication. Nodes reject a re-authentication that follows the previous one
 /// within a second.
-const RENEW_AFTER_MIN: Duration = Duration::from_millis(1_100);
+const REAUTHENTICATION_DELAY_MIN: Duration = Duration::from_millis(1_100);
 
 /// Returns the time after which to renew a session with this lifetime: shortly before it expires, as in
 /// Kafka's clients.
-pub(super) fn renew_after(lifetime: Duration) -> Duration {
-    lifetime.mul_f64(0.85).max(RENEW_AFTER_MIN)
+pub(super) fn reauthentication_delay(lifetime: Duration) -> Duration {
+    lifetime.mul_f64(0.85).max(REAUTHENTICATION_DELAY_MIN)
 }
 
 /// Authenticates. Returns the session lifetime, or `None` if the session does not expire.
-pub(super) fn authenticate(connection: &mut Connection, login: &ClientLogin) -> io::Result<Option<Duration>> {
-    let mut exchange = login.exchange().map_err(denied)?;
+pub(super) fn authenticate(
+    connection: &mut Connection,
+    login: &SaslCredentials,
+) -> io::Result<Option<Duration>> {
+    let mut exchange = login.exchange().map_err(permission_denied_error)?;
     let (subject, reason) = match login {
-        ClientLogin::Password { user, .. } => {
+        SaslCredentials::Password { user, .. } => {
             (format!("user '{user}'"), "the password is wrong, or there is no such user")
         }
-        ClientLogin::Delegated { id, .. } => {
+        SaslCredentials::Delegated { id, .. } => {
             (format!("delegation token '{id}'"), "the token has expired, or its HMAC is wrong")
         }
-        ClientLogin::Bearer { .. } => {
+        SaslCredentials::Bearer { .. } => {
             ("the token".to_owned(), "it may have expired, or may have been issued for another audience")
         }
     };
     let mechanism = exchange.mechanism().name();
     handshake(connection, mechanism)?;
     let version = connection.version(ApiKey::SaslAuthenticate, AUTHENTICATE_VERSION).unwrap_or(0);
-    let mut token = exchange.first();
+    let mut token = exchange.initial_response();
     loop {
         let request = SaslAuthenticateRequest::default().with_auth_bytes(token.into());
         let response: SaslAuthenticateResponse =
@@ -61,7 +64,7 @@ pub(super) fn authenticate(connection: &mut Connection, login: &ClientLogin) -> 
                 .into());
             }
             Some(error) => {
-                return Err(denied(format!(
+                return Err(permission_denied_error(format!(
                     "{mechanism} authentication failed for {subject}: {}",
                     error_name(error.code())
                 )));
@@ -73,7 +76,7 @@ pub(super) fn authenticate(connection: &mut Connection, login: &ClientLogin) -> 
                 let lifetime_ms = u64::try_from(response.session_lifetime_ms).unwrap_or(0);
                 return Ok((lifetime_ms > 0).then(|| Duration::from_millis(lifetime_ms)));
             }
-            Err(error) => return Err(denied(format!("{mechanism}: {error}"))),
+            Err(error) => return Err(permission_denied_error(format!("{mechanism}: {error}"))),
         }
     }
 }
@@ -84,14 +87,14 @@ fn handshake(connection: &mut Connection, mechanism: &str) -> io::Result<()> {
         connection.call(ApiKey::SaslHandshake, HANDSHAKE_VERSION, &request)?;
     match ResponseError::try_from_code(response.error_code) {
         None => Ok(()),
-        Some(ResponseError::UnsupportedSaslMechanism) => Err(denied(format!(
+        Some(ResponseError::UnsupportedSaslMechanism) => Err(permission_denied_error(format!(
             "the listener does not support {mechanism}: set sasl.mechanism to a supported mechanism ({})",
             mechanism_list(&response)
         ))),
-        Some(ResponseError::IllegalSaslState) => {
-            Err(denied("the listener does not use SASL: set security.protocol to SSL or PLAINTEXT"))
-        }
-        Some(error) => Err(denied(format!("{mechanism}: {}", error_name(error.code())))),
+        Some(ResponseError::IllegalSaslState) => Err(permission_denied_error(
+            "the listener does not use SASL: set security.protocol to SSL or PLAINTEXT",
+        )),
+        Some(error) => Err(permission_denied_error(format!("{mechanism}: {}", error_name(error.code())))),
     }
 }
 
@@ -119,7 +122,7 @@ mod tests {
 
     #[test]
     fn reauthenticates_before_expiry_but_not_within_the_minimum() {
-        assert_eq!(renew_after(Duration::from_secs(100)), Duration::from_secs(85));
-        assert_eq!(renew_after(Duration::from_millis(500)), RENEW_AFTER_MIN);
+        assert_eq!(reauthentication_delay(Duration::from_secs(100)), Duration::from_secs(85));
+        assert_eq!(reauthentication_delay(Duration::from_millis(500)), REAUTHENTICATION_DELAY_MIN);
     }
 }

@@ -1,6 +1,6 @@
 //! A blocking byte stream to a node, plaintext or TLS.
 //!
-//! TLS failures are converted to a [`denied`] error whose message says what to change.
+//! TLS failures are converted to a [`permission_denied_error`] error whose message says what to change.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -30,7 +30,7 @@ impl Transport {
     pub fn open(stream: TcpStream, host: &str, tls: Option<&Arc<ClientConfig>>) -> io::Result<Self> {
         let Some(config) = tls else { return Ok(Self::Plain(stream)) };
         let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| denied(format!("'{host}' is not a valid TLS server name")))?;
+            .map_err(|_| permission_denied_error(format!("'{host}' is not a valid TLS server name")))?;
         let client = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
         let mut stream = StreamOwned::new(client, stream);
         while stream.conn.is_handshaking() {
@@ -82,8 +82,8 @@ pub fn host_of(address: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
-/// Creates an error that retrying on this node cannot fix. [`is_denied`] recognizes it.
-pub(crate) fn denied(reason: impl Into<String>) -> io::Error {
+/// Creates an error that retrying on this node cannot fix. [`is_permission_denied`] recognizes it.
+pub(crate) fn permission_denied_error(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, reason.into())
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn is_authentication_failure(error: &io::Error) -> bool {
 }
 
 /// Whether retrying on this node is pointless.
-pub(crate) fn is_denied(error: &io::Error) -> bool {
+pub(crate) fn is_permission_denied(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied
 }
 
@@ -119,12 +119,14 @@ pub(crate) fn is_closed(error: &io::Error) -> bool {
 fn explain_tls_error(error: io::Error) -> io::Error {
     let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) else { return error };
     match cause {
-        Error::InvalidCertificate(certificate) => denied(certificate_error_text(certificate)),
+        Error::InvalidCertificate(certificate) => {
+            permission_denied_error(certificate_error_text(certificate))
+        }
         Error::InvalidMessage(_) => {
-            denied("the listener does not use TLS, but security.protocol requires it")
+            permission_denied_error("the listener does not use TLS, but security.protocol requires it")
         }
         Error::AlertReceived(alert) => match alert {
-            AlertDescription::CertificateRequired => denied(
+            AlertDescription::CertificateRequired => permission_denied_error(
                 "the listener requires a client certificate: set ssl.keystore.location, or \
                  ssl.keystore.certificate.chain and ssl.keystore.key",
             ),
@@ -134,7 +136,7 @@ fn explain_tls_error(error: io::Error) -> io::Error {
             | AlertDescription::CertificateExpired
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnknownCA
-            | AlertDescription::AccessDenied => denied(format!(
+            | AlertDescription::AccessDenied => permission_denied_error(format!(
                 "the node rejected the client certificate ({alert:?}): ssl.keystore.* must name a \
                  certificate signed by a CA that the cluster trusts"
             )),

@@ -170,7 +170,7 @@ impl ApiKey {
 
     /// Whether this version is supported.
     #[must_use]
-    pub fn serves(self, version: i16) -> bool {
+    pub fn supports_version(self, version: i16) -> bool {
         let versions = self.versions();
         (versions.served_min..=versions.max).contains(&version)
     }
@@ -229,9 +229,12 @@ mod tests {
             assert_eq!(ApiKey::from_key(range.api.key()), Some(range.api));
             assert_eq!(range.api.versions(), *range);
             assert!(range.advertised_min <= range.served_min && range.served_min <= range.max);
-            assert!(!range.api.serves(range.served_min - 1) && !range.api.serves(range.max + 1));
+            assert!(
+                !range.api.supports_version(range.served_min - 1)
+                    && !range.api.supports_version(range.max + 1)
+            );
         }
-        assert!(!ApiKey::Produce.serves(2), "advertised for librdkafka, but not served");
+        assert!(!ApiKey::Produce.supports_version(2), "advertised for librdkafka, but not served");
         assert_eq!(ApiKey::from_key(999), None);
     }
 }

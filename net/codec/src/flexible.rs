@@ -196,9 +196,9 @@ impl Wire for Batches {
 
 /// A field that is used only inside a node and is never encoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Unsent<T>(pub T);
+pub struct NotEncoded<T>(pub T);
 
-impl<T: Default> Wire for Unsent<T> {
+impl<T: Default> Wire for NotEncoded<T> {
     fn read(_: &mut Reader<'_>, _: i16) -> Result<Self, WireError> {
         Ok(Self::default())
     }
@@ -208,14 +208,14 @@ impl<T: Default> Wire for Unsent<T> {
 
 /// An error code followed by an error message. The default is no error.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Fault {
+pub struct ApiError {
     /// The Kafka error code.
     pub code: i16,
     /// The error message.
     pub message: Option<Arc<str>>,
 }
 
-impl Fault {
+impl ApiError {
     /// Creates an error with a message.
     #[must_use]
     pub fn new(code: ErrorCode, message: impl AsRef<str>) -> Self {
@@ -236,13 +236,13 @@ pub fn truncate_message(text: &str) -> Arc<str> {
     text.char_indices().nth(2_000).map_or(text, |(end, _)| &text[..end]).into()
 }
 
-impl From<ErrorCode> for Fault {
+impl From<ErrorCode> for ApiError {
     fn from(code: ErrorCode) -> Self {
         Self { code: code.code(), message: None }
     }
 }
 
-impl Wire for Fault {
+impl Wire for ApiError {
     fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         Ok(Self { code: reader.i16()?, message: Wire::read(reader, version)? })
     }

@@ -4,7 +4,10 @@
 #![allow(missing_docs, reason = "the current names have the documentation")]
 
 pub(crate) mod root {
-    pub use crate::{AUTHORIZED_OPERATIONS_OMITTED as OPERATIONS_NOT_ASKED, truncate_message as sentence};
+    pub use crate::{
+        AUTHORIZED_OPERATIONS_OMITTED as OPERATIONS_NOT_ASKED, ApiError as Fault, NotEncoded as Unsent,
+        truncate_message as sentence,
+    };
 }
 
 pub(crate) mod modern {
@@ -21,12 +24,21 @@ pub(crate) mod peer_protocol {
     };
 }
 
+pub(crate) mod tags {
+    pub use crate::tags::{
+        decode_draining_flag as decode_drain_mark, encode_draining_flag as encode_drain_mark,
+    };
+}
+
 mod methods {
+    use crate::ApiKey;
     use crate::ApiVersionsResponse;
     use crate::EncodeError;
     use crate::ErrorCode;
     use crate::FetchPartitionResponse;
     use crate::ProducePartitionResponse;
+    use crate::Reader;
+    use crate::ResponseFrame;
     use crate::Writer;
     use crate::modern::Delivery;
 
@@ -66,6 +78,31 @@ mod methods {
     impl Writer {
         pub fn refuse(&mut self, error: EncodeError) {
             self.fail(error);
+        }
+    }
+
+    #[doc(hidden)]
+    impl ApiKey {
+        pub fn serves(self, version: i16) -> bool {
+            self.supports_version(version)
+        }
+    }
+
+    #[doc(hidden)]
+    impl ResponseFrame {
+        pub fn bare(bytes: Vec<u8>) -> Self {
+            Self::without_header(bytes)
+        }
+    }
+
+    #[doc(hidden)]
+    impl<'a> Reader<'a> {
+        pub fn of_record(bytes: &'a [u8]) -> Self {
+            Self::for_record(bytes)
+        }
+
+        pub fn left(&self) -> usize {
+            self.remaining()
         }
     }
 }

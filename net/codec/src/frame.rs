@@ -18,10 +18,10 @@ pub struct FrameLengthError {
 /// Returns the length encoded in `prefix`, checked against `max`. Call this before allocating memory for the
 /// frame.
 pub fn frame_length(prefix: [u8; 4], max: usize) -> Result<usize, FrameLengthError> {
-    let announced = i32::from_be_bytes(prefix);
-    match usize::try_from(announced) {
+    let declared_length = i32::from_be_bytes(prefix);
+    match usize::try_from(declared_length) {
         Ok(length) if length <= max => Ok(length),
-        _ => Err(FrameLengthError { announced, max }),
+        _ => Err(FrameLengthError { announced: declared_length, max }),
     }
 }
 

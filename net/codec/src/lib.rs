@@ -64,7 +64,7 @@ pub use fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, HIGH_W
 pub use fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchPartitionResponse, FetchResponse, FetchTopicResponse,
 };
-pub use flexible::{Batches, Fault, Unsent, Wire, truncate_message};
+pub use flexible::{ApiError, Batches, NotEncoded, Wire, truncate_message};
 pub use frame::{FRAME_BYTES_MAX_DEFAULT, FrameLengthError, frame_length};
 pub use header::{RequestHeader, RequestPrefix, decode_header_rest};
 pub use metadata::{

@@ -22,7 +22,7 @@ const AUTO_CREATION_FROM: i16 = 4;
 pub(super) const OFFLINE_REPLICAS_FROM: i16 = 5;
 pub(super) const LEADER_EPOCH_FROM: i16 = 7;
 pub(super) const AUTHORIZED_OPERATIONS_FROM: i16 = 8;
-pub(super) const CLUSTER_OPERATIONS_UNTIL: i16 = 10;
+pub(super) const CLUSTER_OPERATIONS_LAST_VERSION: i16 = 10;
 pub(super) const TOPIC_ID_FROM: i16 = 10;
 const NULL_NAME_IN_RESPONSE_FROM: i16 = 12;
 pub(super) const ERROR_CODE_FROM: i16 = 13;
@@ -79,7 +79,7 @@ impl MetadataRequest {
             if version >= AUTO_CREATION_FROM {
                 request.allow_auto_topic_creation = reader.bool()?;
             }
-            if (AUTHORIZED_OPERATIONS_FROM..=CLUSTER_OPERATIONS_UNTIL).contains(&version) {
+            if (AUTHORIZED_OPERATIONS_FROM..=CLUSTER_OPERATIONS_LAST_VERSION).contains(&version) {
                 request.include_cluster_authorized_operations = reader.bool()?;
             }
             if version >= AUTHORIZED_OPERATIONS_FROM {
@@ -116,7 +116,7 @@ impl MetadataRequest {
         if version >= AUTO_CREATION_FROM {
             writer.bool(self.allow_auto_topic_creation);
         }
-        if (AUTHORIZED_OPERATIONS_FROM..=CLUSTER_OPERATIONS_UNTIL).contains(&version) {
+        if (AUTHORIZED_OPERATIONS_FROM..=CLUSTER_OPERATIONS_LAST_VERSION).contains(&version) {
             writer.bool(self.include_cluster_authorized_operations);
         }
         if version >= AUTHORIZED_OPERATIONS_FROM {
@@ -313,7 +313,7 @@ impl MetadataWriter {
     pub fn finish(mut self, cluster_operations: i32, error: ErrorCode) -> Result<ResponseFrame, EncodeError> {
         self.end_topic();
         assert_eq!(self.topics_left, 0, "fewer topics written than were announced");
-        if (AUTHORIZED_OPERATIONS_FROM..=CLUSTER_OPERATIONS_UNTIL).contains(&self.version) {
+        if (AUTHORIZED_OPERATIONS_FROM..=CLUSTER_OPERATIONS_LAST_VERSION).contains(&self.version) {
             self.writer.i32(cluster_operations);
         }
         if self.version >= ERROR_CODE_FROM {

@@ -3,9 +3,9 @@
 use super::api::ApiKey;
 use super::error::ErrorCode;
 use super::metadata::{
-    AUTHORIZED_OPERATIONS_FROM, AUTHORIZED_OPERATIONS_OMITTED, CLUSTER_ID_FROM, CLUSTER_OPERATIONS_UNTIL,
-    ERROR_CODE_FROM, LEADER_EPOCH_FROM, NULL_MEANS_ALL_FROM, OFFLINE_REPLICAS_FROM, THROTTLE_FROM,
-    TOPIC_ID_FROM,
+    AUTHORIZED_OPERATIONS_FROM, AUTHORIZED_OPERATIONS_OMITTED, CLUSTER_ID_FROM,
+    CLUSTER_OPERATIONS_LAST_VERSION, ERROR_CODE_FROM, LEADER_EPOCH_FROM, NULL_MEANS_ALL_FROM,
+    OFFLINE_REPLICAS_FROM, THROTTLE_FROM, TOPIC_ID_FROM,
 };
 use super::wire::{FrameReader, Reader, WireError};
 use kafka_protocol::protocol::StrBytes;
@@ -91,7 +91,8 @@ impl MetadataResponse {
         // Minimum size of a topic entry: error, name and partition count.
         let topics = frame.array(2 + 1 + 1, |frame| TopicListing::decode(frame, version))?;
         frame.read(|reader| {
-            let has_operations = (AUTHORIZED_OPERATIONS_FROM..=CLUSTER_OPERATIONS_UNTIL).contains(&version);
+            let has_operations =
+                (AUTHORIZED_OPERATIONS_FROM..=CLUSTER_OPERATIONS_LAST_VERSION).contains(&version);
             let cluster_operations =
                 if has_operations { reader.i32()? } else { AUTHORIZED_OPERATIONS_OMITTED };
             let error = if version >= ERROR_CODE_FROM { reader.i16()? } else { 0 };

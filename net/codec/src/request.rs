@@ -260,7 +260,7 @@ fn decode_header(frame: &mut FrameReader) -> Result<RequestHeader, DecodeError> 
     let Some(api) = ApiKey::from_key(api_key) else {
         return Err(DecodeError::UnknownApi { api_key, api_version });
     };
-    if !api.serves(api_version) {
+    if !api.supports_version(api_version) {
         // In a newer version, the rest of the header may have any layout, so it is not read. The response
         // needs only the correlation id.
         return Err(match api {

@@ -48,7 +48,7 @@ impl Field {
         Self { name, kind, min_version: from, max_version: to, nullable_from: 1, nullable_to: 0 }
     }
 
-    /// Makes the field nullable in versions `min_version` to `max_version`.
+    /// Makes the field nullable in versions `from` to `to`.
     pub(super) const fn nullable(mut self, from: i16, to: i16) -> Self {
         self.nullable_from = from;
         self.nullable_to = to;
@@ -155,7 +155,7 @@ pub fn check_request(api: ApiKey, version: i16, body: &[u8]) -> Result<usize, Sh
     let flexible = api.flexible(version);
     let mut reader = Reader::new(body, flexible);
     ShapeValidator { version, flexible }.check_struct(api.name(), fields, &mut reader)?;
-    Ok(body.len() - reader.left())
+    Ok(body.len() - reader.remaining())
 }
 
 /// Validates a response body like [`check_request`], if it is of an API that a broker requests from another

@@ -41,12 +41,15 @@ pub const ACTIVITY: i32 = DRAINING + 6;
 pub const SCRUB: i32 = DRAINING + 7;
 
 /// Encodes the value of the [`DRAINING`] field in a request.
-pub fn encode_drain_mark(node: i32, draining: bool) -> Bytes {
+pub fn encode_draining_flag(node: i32, draining: bool) -> Bytes {
     [&node.to_be_bytes()[..], &[u8::from(draining)]].concat().into()
 }
 
-/// Reads what [`encode_drain_mark`] writes.
-pub fn decode_drain_mark(value: &[u8]) -> Option<(i32, bool)> {
+/// Reads what [`encode_draining_flag`] writes.
+pub fn decode_draining_flag(value: &[u8]) -> Option<(i32, bool)> {
     let (node, &[draining]) = value.split_first_chunk()? else { return None };
     Some((i32::from_be_bytes(*node), draining != 0))
 }
+
+#[doc(hidden)]
+pub use crate::former::tags::*;

@@ -96,7 +96,7 @@ impl<'a> Reader<'a> {
     /// Creates a reader for a record that a node wrote. The element limit for requests does not apply: a
     /// record may have as many elements as fit in its bytes.
     #[must_use]
-    pub fn of_record(bytes: &'a [u8]) -> Self {
+    pub fn for_record(bytes: &'a [u8]) -> Self {
         Self { bytes, flexible: true, limits: Limits { elements_left: bytes.len(), ..Limits::FULL } }
     }
 
@@ -113,7 +113,7 @@ impl<'a> Reader<'a> {
 
     /// Bytes not read yet.
     #[must_use]
-    pub fn left(&self) -> usize {
+    pub fn remaining(&self) -> usize {
         self.bytes.len()
     }
 
@@ -389,7 +389,7 @@ impl FrameReader {
     ) -> Result<T, WireError> {
         let mut reader = Reader { bytes: &self.frame, flexible: self.flexible, limits: self.limits };
         let value = read_values(&mut reader)?;
-        let consumed = self.frame.len() - reader.left();
+        let consumed = self.frame.len() - reader.remaining();
         self.limits = reader.limits;
         self.frame.advance(consumed);
         Ok(value)

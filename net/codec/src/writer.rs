@@ -54,7 +54,7 @@ impl ResponseFrame {
     /// Creates a frame that holds only a length prefix and these bytes, without a Kafka header. Used for SASL
     /// tokens that are not wrapped in a request.
     #[must_use]
-    pub fn bare(bytes: Vec<u8>) -> Self {
+    pub fn without_header(bytes: Vec<u8>) -> Self {
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes();
         let slice: Bytes = [&length[..], &bytes].concat().into();
         Self { length: slice.len(), slices: vec![slice] }

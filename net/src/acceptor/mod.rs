@@ -194,7 +194,7 @@ impl Acceptor {
         shards: Vec<Sender<Accepted>>,
         limits: ConnectionLimits,
     ) -> io::Result<Self> {
-        Self::start_limited(listeners, shards, limits, Box::new(Unlimited), Arc::default())
+        Self::start_with_rate_limiter(listeners, shards, limits, Box::new(Unlimited), Arc::default())
     }
 
     /// Like [`Self::start`], but applies the rate limits of `rate_limiter` and updates the caller's shared
@@ -205,7 +205,7 @@ impl Acceptor {
     ///
     /// # Panics
     /// See [`Self::start`].
-    pub fn start_limited(
+    pub fn start_with_rate_limiter(
         listeners: Vec<BoundListener>,
         shards: Vec<Sender<Accepted>>,
         limits: ConnectionLimits,

@@ -125,7 +125,8 @@ fn paused_listener_and_throttled_client_do_not_block_others() {
     let rate_limiter = Box::new(TestRateLimiter { has_seen_client: false });
     let limits = ConnectionLimits::default();
     let listeners = vec![paused, open];
-    let acceptor = Acceptor::start_limited(listeners, senders, limits, rate_limiter, Arc::default()).unwrap();
+    let acceptor =
+        Acceptor::start_with_rate_limiter(listeners, senders, limits, rate_limiter, Arc::default()).unwrap();
     let _backlogged_clients: Vec<_> = (0..10).map(|_| TcpStream::connect(addresses[0]).unwrap()).collect();
     let started_at = Instant::now();
     let throttled_client = TcpStream::connect(addresses[1]).unwrap();

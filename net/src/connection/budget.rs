@@ -20,7 +20,7 @@ pub(super) struct RequestBudget {
     used_bytes: Cell<usize>,
     /// Bytes held by in-flight requests, which are freed when those requests complete.
     in_flight_bytes: Cell<usize>,
-    overdraft_holder: Cell<Option<u64>>,
+    overcommitting_connection: Cell<Option<u64>>,
     waiters: RefCell<Vec<Rc<Event>>>,
 }
 
@@ -30,20 +30,22 @@ impl RequestBudget {
             limit_bytes,
             used_bytes: Cell::new(0),
             in_flight_bytes: Cell::new(0),
-            overdraft_holder: Cell::new(None),
+            overcommitting_connection: Cell::new(None),
             waiters: RefCell::default(),
         }
     }
 
     /// Whether `connection_id` may allocate more memory.
     pub(super) fn try_admit_read(&self, connection_id: u64, is_within_frame: bool) -> bool {
-        if self.used_bytes.get() < self.limit_bytes || self.overdraft_holder.get() == Some(connection_id) {
+        if self.used_bytes.get() < self.limit_bytes
+            || self.overcommitting_connection.get() == Some(connection_id)
+        {
             return true;
         }
-        if self.in_flight_bytes.get() == 0 && self.overdraft_holder.get().is_none() {
+        if self.in_flight_bytes.get() == 0 && self.overcommitting_connection.get().is_none() {
             // Only a connection that is partway through a frame gets the overdraft. Between frames, a client
             // may stay idle for a long time, and no other connection could use the overdraft in the meantime.
-            self.overdraft_holder.set(is_within_frame.then_some(connection_id));
+            self.overcommitting_connection.set(is_within_frame.then_some(connection_id));
             return true;
         }
         false
@@ -71,7 +73,7 @@ impl RequestBudget {
     pub(super) fn charge_request(&self, connection_id: u64, bytes: usize) {
         self.used_bytes.set(self.used_bytes.get() + bytes);
         self.in_flight_bytes.set(self.in_flight_bytes.get() + bytes);
-        self.end_overdraft(connection_id);
+        self.end_overcommit(connection_id);
     }
 
     /// Releases the memory of a completed request.
@@ -82,9 +84,9 @@ impl RequestBudget {
     }
 
     /// Ends the overdraft of `connection_id`, because its frame is complete or it has closed.
-    pub(super) fn end_overdraft(&self, connection_id: u64) {
-        if self.overdraft_holder.get() == Some(connection_id) {
-            self.overdraft_holder.set(None);
+    pub(super) fn end_overcommit(&self, connection_id: u64) {
+        if self.overcommitting_connection.get() == Some(connection_id) {
+            self.overcommitting_connection.set(None);
             self.wake();
         }
     }
@@ -109,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_for_in_flight_requests_but_one_partial_frame_may_overdraw() {
+    fn waits_for_in_flight_requests_but_one_partial_frame_may_overcommit() {
         let budget = RequestBudget::new(100);
         let event = Rc::new(Event::new());
         budget.charge_request(1, 100);
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_between_two_frames_does_not_take_the_overdraft() {
+    fn a_connection_between_two_frames_does_not_overcommit() {
         let budget = RequestBudget::new(100);
         budget.resize(0, 100);
         assert!(budget.try_admit_read(1, false) && budget.try_admit_read(2, true));

@@ -52,7 +52,7 @@ mod shared;
 mod tests;
 mod writer;
 
-pub use moving::{Moved, ShardChannels};
+pub use moving::{MovedConnection, ShardChannels};
 pub use responses::ResponseBudget;
 pub use set::{ConnectionStats, Connections};
 pub use shared::{Responder, Slot};

@@ -48,13 +48,13 @@ impl BufferedInput {
     /// Returns the memory held, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let pending_frame_bytes = self.pending_frame.as_ref().map_or(0, |(frame, _)| frame.len());
-        self.frame_reader.held_bytes() + pending_frame_bytes + self.rest.len()
+        self.frame_reader.allocated_bytes() + pending_frame_bytes + self.rest.len()
     }
 }
 
 /// A connection in transit between two shards.
 #[derive(Debug)]
-pub struct Moved<C> {
+pub struct MovedConnection<C> {
     pub(super) info: ConnectionInfo,
     pub(super) socket: OwnedFd,
     pub(super) tls_state: MovedTls,
@@ -67,11 +67,11 @@ pub struct Moved<C> {
 }
 
 /// Mailbox senders for every shard of the node, in shard order. Empty if connections never move.
-pub type ShardChannels<C> = Vec<Sender<Moved<C>>>;
+pub type ShardChannels<C> = Vec<Sender<MovedConnection<C>>>;
 
 impl<S: Service> Connections<S> {
     /// Adopts connections that arrive from other shards, until [`Connections::drain`].
-    pub async fn serve_moved(self: Rc<Self>, mut inbox: Receiver<Moved<S::Connection>>) {
+    pub async fn serve_moved(self: Rc<Self>, mut inbox: Receiver<MovedConnection<S::Connection>>) {
         loop {
             let moved = inbox.recv().await;
             self.adopt_moved(moved);
@@ -79,8 +79,8 @@ impl<S: Service> Connections<S> {
     }
 
     /// Serves a connection that arrived from another shard, or closes it if this shard has finished draining.
-    pub(super) fn adopt_moved(self: &Rc<Self>, moved: Moved<S::Connection>) {
-        let Moved {
+    pub(super) fn adopt_moved(self: &Rc<Self>, moved: MovedConnection<S::Connection>) {
+        let MovedConnection {
             info,
             socket,
             tls_state,
@@ -109,8 +109,8 @@ impl<S: Service> Connections<S> {
     pub(super) fn move_to_shard(
         &self,
         shared: &Shared,
-        mut moved: Moved<S::Connection>,
-    ) -> Result<(), Box<Moved<S::Connection>>> {
+        mut moved: MovedConnection<S::Connection>,
+    ) -> Result<(), Box<MovedConnection<S::Connection>>> {
         let channel = shared.move_target().and_then(|shard| self.channels().get(shard));
         let Some(channel) = channel.filter(|channel| !channel.is_closed() && !self.is_shutting_down()) else {
             return Err(Box::new(moved));
@@ -131,8 +131,8 @@ pub(super) fn pack_for_move<C>(
     permit: Permit,
     connection: C,
     buffered_input: BufferedInput,
-) -> Moved<C> {
-    Moved {
+) -> MovedConnection<C> {
+    MovedConnection {
         info: shared.info.clone(),
         socket,
         tls_state,

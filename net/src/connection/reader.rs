@@ -353,6 +353,6 @@ impl<S: Service> Drop for Reader<'_, S> {
     fn drop(&mut self) {
         self.charge(0);
         self.charge_unauthenticated(0);
-        self.shared.request_budget.end_overdraft(self.shared.info.id);
+        self.shared.request_budget.end_overcommit(self.shared.info.id);
     }
 }

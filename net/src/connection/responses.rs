@@ -6,14 +6,14 @@
 //! connections whose clients do not read are closed.
 //!
 //! Invariant: the total stays below one and a half times the limit plus one response, provided that no
-//! response exceeds [`ResponseBudget::allowance`] by more than one record batch.
+//! response exceeds [`ResponseBudget::next_response_bytes_max`] by more than one record batch.
 
 use std::cell::Cell;
 use std::os::fd::{AsFd, AsRawFd};
 
 /// Minimum allowance per response. It also applies once the limit is reached, so that clients that do read
 /// their responses still make progress.
-const ALLOWANCE_MIN: usize = 64 << 10;
+const RESPONSE_LIMIT_BYTES_MIN: usize = 64 << 10;
 
 /// Time for which a client may leave a response unread. The first value applies once three quarters of the
 /// budget are used, and the second once the whole budget is used.
@@ -39,10 +39,10 @@ impl ResponseBudget {
     /// Returns how many bytes of records the next response may contain. If the result is 0, the response must
     /// contain no records.
     #[must_use]
-    pub fn allowance(&self) -> usize {
+    pub fn next_response_bytes_max(&self) -> usize {
         match self.used_bytes.get() {
             used if used / 3 >= self.limit_bytes / 2 => 0,
-            used => (self.limit_bytes.saturating_sub(used) / 2).max(ALLOWANCE_MIN),
+            used => (self.limit_bytes.saturating_sub(used) / 2).max(RESPONSE_LIMIT_BYTES_MIN),
         }
     }
 
@@ -59,7 +59,7 @@ impl ResponseBudget {
         if self.limit_bytes >= UNCAPPED_SOCKET_BUDGET_BYTES_MIN {
             return;
         }
-        let bytes = (self.limit_bytes / 128).max(ALLOWANCE_MIN) as libc::c_int;
+        let bytes = (self.limit_bytes / 128).max(RESPONSE_LIMIT_BYTES_MIN) as libc::c_int;
         let (descriptor, len) = (socket.as_fd().as_raw_fd(), size_of_val(&bytes) as libc::socklen_t);
         // SAFETY: the descriptor is open, and the value is an int of the given length that outlives the call.
         // A failure leaves the kernel's default.
@@ -98,14 +98,17 @@ mod tests {
     #[test]
     fn responses_that_are_never_read_stay_within_one_and_a_half_limits() {
         let budget = ResponseBudget::new(8 << 20);
-        assert_eq!((budget.allowance(), budget.unread_timeout_ms(0)), (4 << 20, None));
-        (0..10_000).for_each(|_| budget.resize(0, budget.allowance()));
+        assert_eq!((budget.next_response_bytes_max(), budget.unread_timeout_ms(0)), (4 << 20, None));
+        (0..10_000).for_each(|_| budget.resize(0, budget.next_response_bytes_max()));
         let used = budget.used_bytes();
-        assert!((12 << 20..(12 << 20) + ALLOWANCE_MIN).contains(&used), "{used}");
-        assert_eq!((budget.allowance(), budget.unread_timeout_ms(used)), (0, Some(UNREAD_TIMEOUTS_MS.1)));
+        assert!((12 << 20..(12 << 20) + RESPONSE_LIMIT_BYTES_MIN).contains(&used), "{used}");
+        assert_eq!(
+            (budget.next_response_bytes_max(), budget.unread_timeout_ms(used)),
+            (0, Some(UNREAD_TIMEOUTS_MS.1))
+        );
         budget.resize(used, 7 << 20);
         assert_eq!(
-            (budget.allowance(), budget.unread_timeout_ms(7 << 20)),
+            (budget.next_response_bytes_max(), budget.unread_timeout_ms(7 << 20)),
             (512 << 10, Some(UNREAD_TIMEOUTS_MS.0))
         );
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_lite::future::or;
 
 use super::budget::RequestBudget;
-use super::moving::{self, BufferedInput, Moved, ShardChannels};
+use super::moving::{self, BufferedInput, MovedConnection, ShardChannels};
 use super::reader::Reader;
 use super::shared::{CloseMode, Shared};
 use super::{CloseReason, ConnectionConfig, ConnectionInfo, ResponseBudget, Service, writer};
@@ -210,7 +210,7 @@ impl<S: Service> Connections<S> {
         &self.service
     }
 
-    pub(super) fn channels(&self) -> &[Sender<Moved<S::Connection>>] {
+    pub(super) fn channels(&self) -> &[Sender<MovedConnection<S::Connection>>] {
         &self.channels
     }
 
@@ -272,7 +272,7 @@ impl<S: Service> Connections<S> {
 
     /// Removes a connection that has closed or moved.
     fn remove(&self, shared: &Shared) {
-        // In-flight requests keep `new_shared_state` alive, so its send queue is released here.
+        // In-flight requests keep `shared` alive, so its send queue is released here.
         shared.out_queue.take();
         shared.update_response_budget();
         self.open_connections.borrow_mut().remove(&shared.info.id);
@@ -369,7 +369,7 @@ async fn serve_connection<S: Service>(
             Err(returned) => {
                 shared.cancel_move();
                 let tls_state;
-                Moved { permit, connection, buffered_input, tls_state, .. } = *returned;
+                MovedConnection { permit, connection, buffered_input, tls_state, .. } = *returned;
                 socket.restore_tls_state(tls_state);
             }
         }

@@ -18,7 +18,7 @@ use crate::rt::transport::{SendOutcome, Transport};
 
 /// Time for which in-flight requests may still complete after the client has closed its side. The client may
 /// have shut down only its sending half, and may still read the responses.
-const CLIENT_GONE_GRACE: Duration = Duration::from_millis(500);
+const HALF_CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// Unsent responses may be slices that keep larger buffers alive. If a client has read nothing for this long,
 /// its responses are copied out of those buffers, in steps of `DETACH_STEP_BYTES`. After that, the response
@@ -73,7 +73,7 @@ async fn wait_for_response(shared: &Shared) {
         && matches!(shared.close_reason(), CloseReason::Client)
     {
         let grace = async {
-            sleep(CLIENT_GONE_GRACE).await;
+            sleep(HALF_CLOSE_GRACE).await;
             shared.request_close(CloseMode::Abort, CloseReason::Client);
         };
         or(shared.response_ready.wait(), grace).await;

@@ -34,7 +34,7 @@ impl Backoff {
 
     /// Records a failed attempt. Returns the delay in milliseconds, between half of the current backoff and
     /// all of it.
-    pub fn fail(&mut self, random: u64) -> u64 {
+    pub fn next_delay_ms(&mut self, random: u64) -> u64 {
         let backoff_ms = self.next_backoff_ms.clamp(1, self.config.max_ms.max(1));
         self.next_backoff_ms = backoff_ms.saturating_mul(2);
         let jitter_max_ms = backoff_ms / 2;
@@ -54,19 +54,19 @@ mod tests {
     #[test]
     fn doubles_up_to_the_maximum_with_jitter_in_the_upper_half() {
         let mut backoff = Backoff::new(BackoffConfig { min_ms: 20, max_ms: 500 });
-        let delays_ms: Vec<u64> = (0..7).map(|_| backoff.fail(0)).collect();
+        let delays_ms: Vec<u64> = (0..7).map(|_| backoff.next_delay_ms(0)).collect();
         assert_eq!(delays_ms, [20, 40, 80, 160, 320, 500, 500]);
         for random in [0, 1, 249, 250, 251, u64::MAX] {
-            assert!((250..=500).contains(&backoff.fail(random)));
+            assert!((250..=500).contains(&backoff.next_delay_ms(random)));
         }
-        assert_ne!(backoff.fail(3), backoff.fail(77));
+        assert_ne!(backoff.next_delay_ms(3), backoff.next_delay_ms(77));
         backoff.reset();
-        assert_eq!(backoff.fail(10), 10);
+        assert_eq!(backoff.next_delay_ms(10), 10);
     }
 
     #[test]
     fn zero_bounds_still_give_a_delay() {
         let mut backoff = Backoff::new(BackoffConfig { min_ms: 0, max_ms: 0 });
-        assert_eq!(backoff.fail(u64::MAX), 1);
+        assert_eq!(backoff.next_delay_ms(u64::MAX), 1);
     }
 }

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::frame::{
-    BODY_BYTES_MAX, FIRST_STEP_BYTES, Frame, FrameError, KIND_FRAGMENT, KIND_MAX, encode_length_table,
+    BODY_BYTES_MAX, Frame, FrameError, INITIAL_CAPACITY_BYTES, KIND_FRAGMENT, KIND_MAX, encode_length_table,
     split_parts,
 };
 
@@ -132,7 +132,7 @@ impl PartialFrame {
         if table_bytes(part_count) > body_bytes || body_bytes == 0 {
             return Err(FrameError::Parts);
         }
-        let body = Vec::with_capacity(body_bytes.min(FIRST_STEP_BYTES));
+        let body = Vec::with_capacity(body_bytes.min(INITIAL_CAPACITY_BYTES));
         Ok(Self { frame: Frame { kind, ..fragment }, part_count, body_bytes, body })
     }
 

@@ -23,8 +23,8 @@ use super::backoff::Backoff;
 use super::fragments::{Fragments, needs_fragmentation};
 use super::frame::{FRAGMENTS_FROM, Frame};
 use super::handshake::{
-    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REJECTION, KIND_WELCOME, Rejection,
-    RejectionCode,
+    HandshakeMessage, KIND_HANDSHAKE_REQUEST, KIND_HANDSHAKE_RESPONSE, KIND_KEEPALIVE, KIND_PROBE,
+    KIND_REJECTION, Rejection, RejectionCode,
 };
 use super::queue::{NotSent, NotSentReason, SendQueue};
 use super::registry::{Claim, ClaimOutcome, Direction, Registry};
@@ -103,7 +103,12 @@ pub struct Link {
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = if self.peer().is_some() { "up" } else { "down" };
-        write!(f, "Link(to node {}, {state}, {} frames queued)", self.core.node, self.waiting().0)
+        write!(
+            f,
+            "Link(to node {}, {state}, {} frames queued)",
+            self.core.node,
+            self.queued_frames_and_bytes().0
+        )
     }
 }
 
@@ -174,7 +179,7 @@ impl Link {
 
     /// Returns the number of queued frames and their bytes.
     #[must_use]
-    pub fn waiting(&self) -> (usize, usize) {
+    pub fn queued_frames_and_bytes(&self) -> (usize, usize) {
         let queue = self.core.queue.borrow();
         (queue.len(), queue.len_bytes())
     }
@@ -203,8 +208,8 @@ impl Link {
     }
 
     /// Sets a fallback address (`host:port`) to try whenever the node cannot be reached at the main address.
-    pub fn set_alternative(&self, address: &str) {
-        self.core.targets.borrow_mut().alternative = Some(address.to_owned());
+    pub fn set_fallback_address(&self, address: &str) {
+        self.core.targets.borrow_mut().fallback_address = Some(address.to_owned());
     }
 
     /// Ends the current backoff delay, so that the next connection attempt starts immediately. Call this when
@@ -342,7 +347,7 @@ async fn run(core: Rc<LinkState>, mut random: impl FnMut() -> u64) {
         let should_redial_now =
             was_up && reason == DownReason::Closed && uptime_ms >= core.config.liveness.timeout_ms;
         core.on_disconnect(was_up, reason);
-        let backoff_ms = backoff.fail(random());
+        let backoff_ms = backoff.next_delay_ms(random());
         if was_up {
             // Discard `skip_backoff` calls that were made before this connection closed, because the connection
             // already satisfied them.
@@ -485,13 +490,13 @@ async fn exchange_handshakes(
     receiver: &mut FrameReceiver,
     scratch: &Scratch,
 ) -> Result<HandshakeMessage, DownReason> {
-    session.enqueue_control(core.handshake().to_frame(KIND_HELLO));
+    session.enqueue_control(core.handshake().to_frame(KIND_HANDSHAKE_REQUEST));
     // Ignore a send error. If the peer closed the connection, the data that it sent first explains the
     // failure better.
     let _ = session.flush().await;
     let frame = receiver.next(session, scratch).await?;
     match frame.kind {
-        KIND_WELCOME => HandshakeMessage::from_frame(&frame).map_err(DownReason::RefusedByUs),
+        KIND_HANDSHAKE_RESPONSE => HandshakeMessage::from_frame(&frame).map_err(DownReason::RefusedByUs),
         KIND_REJECTION => Err(DownReason::RefusedByPeer(Rejection::from_frame(&frame))),
         _ => Err(DownReason::Protocol("unexpected frame in response to the handshake")),
     }

@@ -20,7 +20,8 @@ use futures_lite::future::or;
 use super::fragments::Reassembler;
 use super::frame::{Frame, FrameError, KIND_FRAGMENT};
 use super::handshake::{
-    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REJECTION, KIND_WELCOME, Rejection,
+    HandshakeMessage, KIND_HANDSHAKE_REQUEST, KIND_HANDSHAKE_RESPONSE, KIND_KEEPALIVE, KIND_PROBE,
+    KIND_REJECTION, Rejection,
 };
 use super::link::{CLAIM_RETRY_INTERVAL, ClaimGuard};
 use super::registry::{ClaimOutcome, Direction, Registry};
@@ -294,7 +295,7 @@ async fn read_handshake<S: FrameSink>(
     let reading = with_timeout(links.config.handshake_ms, async {
         links.registry.security().accept(&mut session, &mut receiver, peer).await?;
         let frame = receiver.next(&session, &links.scratch).await?;
-        if frame.kind != KIND_HELLO {
+        if frame.kind != KIND_HANDSHAKE_REQUEST {
             return Err(DownReason::Protocol("the first frame is not a handshake"));
         }
         HandshakeMessage::from_frame(&frame).map_err(DownReason::RefusedByUs)
@@ -324,11 +325,11 @@ async fn read_handshake<S: FrameSink>(
 async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, stop: &Event, capacity: &Event) {
     let MovedLink {
         accepted: Accepted { socket, peer, permit, .. },
-        tls_state: security,
+        tls_state,
         mut receiver,
         peer_handshake: theirs,
     } = link;
-    let session = Session::new(Transport::from_moved(Socket::adopt(socket), security), links.config);
+    let session = Session::new(Transport::from_moved(Socket::adopt(socket), tls_state), links.config);
     let handshake =
         with_timeout(links.config.handshake_ms, exchange_handshakes(links, &session, &mut receiver, theirs));
     match or(handshake, until_stopped(stop)).await {
@@ -430,7 +431,7 @@ async fn exchange_handshakes<S: FrameSink>(
             ClaimOutcome::Wait => sleep(CLAIM_RETRY_INTERVAL).await,
         }
     };
-    session.enqueue_control(links.registry.local_handshake().to_frame(KIND_WELCOME));
+    session.enqueue_control(links.registry.local_handshake().to_frame(KIND_HANDSHAKE_RESPONSE));
     session.flush().await.map_err(|error| to_down_reason(&error))?;
     receiver.decoder.set_version(version);
     let from = PeerInfo {
@@ -478,7 +479,9 @@ async fn receive<S: FrameSink>(
                 continue;
             }
             KIND_REJECTION => return DownReason::RefusedByPeer(Rejection::from_frame(&frame)),
-            KIND_HELLO | KIND_WELCOME => return DownReason::Protocol("a second handshake"),
+            KIND_HANDSHAKE_REQUEST | KIND_HANDSHAKE_RESPONSE => {
+                return DownReason::Protocol("a second handshake");
+            }
             _ if frame.kind > KIND_FRAGMENT => continue,
             _ => {}
         }

@@ -27,7 +27,7 @@ impl Default for LivenessConfig {
 
 /// The action required at a tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Due {
+pub enum LivenessAction {
     /// Nothing.
     Nothing,
     /// Send a keepalive.
@@ -65,13 +65,13 @@ impl Liveness {
     }
 
     /// Records that data was sent.
-    pub fn sent(&mut self, now_ms: u64) {
+    pub fn on_send(&mut self, now_ms: u64) {
         self.last_sent_ms = now_ms;
     }
 
     /// Returns how long to wait before [`Liveness::tick`]: until the next multiple of the interval, or until
     /// the timeout expires if that is sooner.
-    pub fn pause_ms(&mut self, now_ms: u64) -> u64 {
+    pub fn schedule_next_tick_ms(&mut self, now_ms: u64) -> u64 {
         let interval_ms = self.config.keepalive_ms.max(1);
         let until_timeout_ms = (self.last_received_ms + self.config.timeout_ms).saturating_sub(now_ms);
         let pause_ms = (interval_ms - now_ms % interval_ms).min(until_timeout_ms.max(1));
@@ -81,20 +81,27 @@ impl Liveness {
 
     /// Returns the action that is due. A very late tick means that this process was stalled. Data that the
     /// peer sent in the meantime may still be unread, so the timeout restarts.
-    pub fn tick(&mut self, now_ms: u64) -> Due {
+    pub fn tick(&mut self, now_ms: u64) -> LivenessAction {
         let tick_delay_ms = now_ms.saturating_sub(self.next_tick_ms);
         let previous_tick_ms = std::mem::replace(&mut self.last_tick_ms, now_ms);
         if tick_delay_ms >= self.config.timeout_ms / 2 {
             self.last_received_ms = now_ms;
         }
         if now_ms.saturating_sub(self.last_received_ms) >= self.config.timeout_ms {
-            return Due::Silent;
+            return LivenessAction::Silent;
         }
         // If nothing was sent since the last tick, waiting for the next tick would leave a gap of two
         // intervals.
-        if self.last_sent_ms <= previous_tick_ms { Due::Keepalive } else { Due::Nothing }
+        if self.last_sent_ms <= previous_tick_ms {
+            LivenessAction::Keepalive
+        } else {
+            LivenessAction::Nothing
+        }
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::peer_liveness::*;
 
 #[cfg(test)]
 mod tests {
@@ -106,13 +113,13 @@ mod tests {
     fn tick_until_timeout(
         liveness: &mut Liveness,
         mut now_ms: u64,
-        mut on_tick: impl FnMut(&mut Liveness, u64, Due),
+        mut on_tick: impl FnMut(&mut Liveness, u64, LivenessAction),
     ) -> u64 {
         for _ in 0..1_000 {
-            now_ms += liveness.pause_ms(now_ms);
-            let due = liveness.tick(now_ms);
-            on_tick(liveness, now_ms, due);
-            if due == Due::Silent {
+            now_ms += liveness.schedule_next_tick_ms(now_ms);
+            let action = liveness.tick(now_ms);
+            on_tick(liveness, now_ms, action);
+            if action == LivenessAction::Silent {
                 return now_ms;
             }
         }
@@ -123,10 +130,10 @@ mod tests {
     fn idle_connection_sends_keepalives_and_silent_peer_times_out() {
         let mut liveness = Liveness::new(CONFIG, 1_030);
         let mut keepalives = Vec::new();
-        let end_ms = tick_until_timeout(&mut liveness, 1_030, |liveness, now_ms, due| {
-            if due == Due::Keepalive {
+        let end_ms = tick_until_timeout(&mut liveness, 1_030, |liveness, now_ms, action| {
+            if action == LivenessAction::Keepalive {
                 keepalives.push(now_ms);
-                liveness.sent(now_ms);
+                liveness.on_send(now_ms);
             }
         });
         assert_eq!(end_ms, 1_480);
@@ -138,16 +145,16 @@ mod tests {
         let mut liveness = Liveness::new(CONFIG, 0);
         let mut last_ms = 0;
         let mut keepalives = 0;
-        tick_until_timeout(&mut liveness, 0, |liveness, now_ms, due| {
+        tick_until_timeout(&mut liveness, 0, |liveness, now_ms, action| {
             assert!(now_ms - last_ms <= 200, "silent from {last_ms} to {now_ms}");
             liveness.on_receive(now_ms);
-            if due == Due::Keepalive {
+            if action == LivenessAction::Keepalive {
                 keepalives += 1;
             }
-            if due == Due::Keepalive || now_ms % 300 != 0 {
+            if action == LivenessAction::Keepalive || now_ms % 300 != 0 {
                 // Regular traffic between two ticks replaces a keepalive.
                 last_ms = now_ms + 1;
-                liveness.sent(last_ms);
+                liveness.on_send(last_ms);
             }
         });
         assert!((1..=400).contains(&keepalives), "{keepalives}");
@@ -169,10 +176,10 @@ mod tests {
     #[test]
     fn timeout_restarts_after_this_process_was_stalled() {
         let mut liveness = Liveness::new(CONFIG, 0);
-        assert_eq!(liveness.pause_ms(0), 100);
-        assert_eq!(liveness.tick(100), Due::Keepalive);
-        assert_eq!(liveness.pause_ms(100), 100);
-        assert_ne!(liveness.tick(60_000), Due::Silent);
+        assert_eq!(liveness.schedule_next_tick_ms(0), 100);
+        assert_eq!(liveness.tick(100), LivenessAction::Keepalive);
+        assert_eq!(liveness.schedule_next_tick_ms(100), 100);
+        assert_ne!(liveness.tick(60_000), LivenessAction::Silent);
         assert_eq!(tick_until_timeout(&mut liveness, 60_000, |_, _, _| {}), 60_450);
     }
 }

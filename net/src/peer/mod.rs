@@ -66,7 +66,7 @@ pub use link::{Link, LinkEvent, LinkStats};
 pub use listener::{FrameSink, IncomingLinks, listen};
 pub use queue::{NotSent, NotSentReason};
 pub use registry::{Identity, Registry};
-pub use security::{IsForHost, LinkMode, LinkSecurity, LinkTls};
+pub use security::{HostnameVerifier, LinkMode, LinkSecurity, LinkTls};
 
 /// The remote node, as described by its handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]

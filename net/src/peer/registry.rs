@@ -206,12 +206,12 @@ impl Registry {
     /// Creates the registry of a node whose peer connections use plaintext.
     #[must_use]
     pub fn new(identity: &Identity, members: Members) -> Arc<Self> {
-        Self::secured(identity, members, LinkSecurity::default())
+        Self::with_security(identity, members, LinkSecurity::default())
     }
 
     /// Like [`Self::new`], with the given security settings for peer connections.
     #[must_use]
-    pub fn secured(identity: &Identity, members: Members, security: LinkSecurity) -> Arc<Self> {
+    pub fn with_security(identity: &Identity, members: Members, security: LinkSecurity) -> Arc<Self> {
         let ours = HandshakeMessage {
             versions: (VERSION_MIN, VERSION_MAX),
             node: identity.node,

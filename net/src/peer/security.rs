@@ -53,7 +53,7 @@ pub struct LinkTls {
 
 /// Checks whether a certificate is valid for a node at this host (a name or an IP address). The chain has
 /// already been verified.
-pub type IsForHost = fn(&CertificateDer<'_>, &str) -> bool;
+pub type HostnameVerifier = fn(&CertificateDer<'_>, &str) -> bool;
 
 /// The security settings of a node's peer connections. The default is plaintext.
 #[derive(Default)]
@@ -68,7 +68,7 @@ pub struct LinkSecurity {
 struct TlsSettings {
     mode: LinkMode,
     tls: Mutex<LinkTls>,
-    is_for_host: IsForHost,
+    verify_hostname: HostnameVerifier,
 }
 
 impl fmt::Debug for LinkSecurity {
@@ -80,14 +80,14 @@ impl fmt::Debug for LinkSecurity {
 impl LinkSecurity {
     /// Creates security settings for `mode`.
     #[must_use]
-    pub fn new(mode: LinkMode, tls: LinkTls, is_for_host: IsForHost) -> Self {
-        let tls_settings = Some(TlsSettings { mode, tls: Mutex::new(tls), is_for_host });
+    pub fn new(mode: LinkMode, tls: LinkTls, is_for_host: HostnameVerifier) -> Self {
+        let tls_settings = Some(TlsSettings { mode, tls: Mutex::new(tls), verify_hostname: is_for_host });
         Self { tls_settings, ..Self::default() }
     }
 
     /// Allows new nodes to join from these hosts. A leading `*` matches any prefix.
     #[must_use]
-    pub fn with_joining(self, hosts: &[String]) -> Self {
+    pub fn with_allowed_join_hosts(self, hosts: &[String]) -> Self {
         Self { allowed_join_hosts: hosts.iter().map(|host| host.to_ascii_lowercase()).collect(), ..self }
     }
 
@@ -154,7 +154,7 @@ impl LinkSecurity {
                 "node {node} is unknown and sent no address to verify its certificate against"
             ));
         };
-        if (tls_settings.is_for_host)(certificate, host) {
+        if (tls_settings.verify_hostname)(certificate, host) {
             return Ok(());
         }
         reject(format!(
@@ -256,3 +256,6 @@ pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
+
+#[doc(hidden)]
+pub use crate::former::peer_security::*;

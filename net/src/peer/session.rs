@@ -16,7 +16,7 @@ use futures_lite::future::{or, poll_fn};
 
 use super::frame::{CONTROL_VERSION, Decoder, Encoder, Frame};
 use super::handshake::{KIND_KEEPALIVE, KIND_PROBE, Rejection};
-use super::liveness::{Due, Liveness};
+use super::liveness::{Liveness, LivenessAction};
 use super::registry::Claim;
 use super::security::tls_down_reason;
 use super::{DownReason, PeerConfig};
@@ -76,7 +76,7 @@ impl Session {
         let (sender, receiver) = oneshot();
         let mut probes = self.probes.borrow_mut();
         // Removes the probes whose callers have stopped waiting.
-        probes.retain(|(_, sender)| !sender.is_abandoned());
+        probes.retain(|(_, sender)| !sender.is_closed());
         probes.push_back((number, sender));
         self.enqueue_control(Frame::new(KIND_PROBE, 0, number));
         self.wake_sender.notify();
@@ -165,7 +165,7 @@ impl Session {
     fn record_sent(&self, count: usize) {
         if count > 0 {
             self.sent_bytes.set(self.sent_bytes.get() + count as u64);
-            self.liveness.borrow_mut().sent(clock::monotonic_ms());
+            self.liveness.borrow_mut().on_send(clock::monotonic_ms());
         }
     }
 
@@ -194,8 +194,8 @@ impl Session {
     /// newer connection replaces this one.
     pub(super) async fn monitor_liveness(&self, claim: &Claim) -> DownReason {
         loop {
-            let pause_ms = self.liveness.borrow_mut().pause_ms(clock::monotonic_ms());
-            sleep(Duration::from_millis(pause_ms)).await;
+            let tick_delay_ms = self.liveness.borrow_mut().schedule_next_tick_ms(clock::monotonic_ms());
+            sleep(Duration::from_millis(tick_delay_ms)).await;
             if claim.is_superseded() {
                 return DownReason::Superseded;
             }
@@ -203,14 +203,14 @@ impl Session {
             if self.is_paused.get() {
                 self.liveness.borrow_mut().on_receive(now_ms);
             }
-            let due = self.liveness.borrow_mut().tick(now_ms);
-            match due {
-                Due::Silent => return DownReason::Silent,
-                Due::Keepalive => {
+            let action = self.liveness.borrow_mut().tick(now_ms);
+            match action {
+                LivenessAction::Silent => return DownReason::Silent,
+                LivenessAction::Keepalive => {
                     self.keepalive_due.set(true);
                     self.wake_sender.notify();
                 }
-                Due::Nothing => {}
+                LivenessAction::Nothing => {}
             }
             let since_ms = self.partial_frame_since_ms.get().filter(|_| !self.is_paused.get());
             if since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= self.config.frame_ms) {

@@ -20,7 +20,7 @@ pub(super) struct CandidateAddresses {
     /// `host:port` from the metadata, or as advertised by the node.
     pub(super) address: String,
     /// `host:port` from the node file.
-    pub(super) alternative: Option<String>,
+    pub(super) fallback_address: Option<String>,
     last_successful: Option<(String, SocketAddr)>,
     /// The time of the next warning, and whether a warning has been logged. `None` while the node is
     /// reachable.
@@ -29,12 +29,12 @@ pub(super) struct CandidateAddresses {
 
 impl CandidateAddresses {
     pub(super) fn new(address: &str) -> Self {
-        Self { address: address.to_owned(), alternative: None, last_successful: None, outage: None }
+        Self { address: address.to_owned(), fallback_address: None, last_successful: None, outage: None }
     }
 
     /// Returns the names to try, without duplicates.
     pub(super) fn names(&self) -> Vec<String> {
-        let alternative = self.alternative.iter().filter(|name| **name != self.address);
+        let alternative = self.fallback_address.iter().filter(|name| **name != self.address);
         let mut names: Vec<String> = [&self.address].into_iter().chain(alternative).cloned().collect();
         names.sort_by_key(|name| {
             self.last_successful.as_ref().is_none_or(|(last_successful, _)| last_successful != name)
@@ -91,9 +91,9 @@ mod tests {
     fn the_address_that_worked_last_comes_first() {
         let (v6, v4): (SocketAddr, SocketAddr) = ("[::1]:1".parse().unwrap(), "127.0.0.1:1".parse().unwrap());
         let mut targets = CandidateAddresses::new("stored:1");
-        targets.alternative = Some("stored:1".into());
+        targets.fallback_address = Some("stored:1".into());
         assert_eq!(targets.names(), ["stored:1"]);
-        targets.alternative = Some("file:1".into());
+        targets.fallback_address = Some("file:1".into());
         assert_eq!(targets.names(), ["stored:1", "file:1"]);
         targets.record_success("file:1".into(), v4);
         let mut addresses = [v6, v4];

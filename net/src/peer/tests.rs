@@ -17,7 +17,8 @@ use uuid::Uuid;
 use super::backoff::BackoffConfig;
 use super::frame::{Decoder, Encoder};
 use super::handshake::{
-    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REJECTION, KIND_WELCOME,
+    HandshakeMessage, KIND_HANDSHAKE_REQUEST, KIND_HANDSHAKE_RESPONSE, KIND_KEEPALIVE, KIND_PROBE,
+    KIND_REJECTION,
 };
 use super::listener::IncomingStats;
 use super::liveness::LivenessConfig;
@@ -236,7 +237,7 @@ impl FakePeer {
     }
 
     fn exchange_handshakes(&mut self, handshake: HandshakeMessage) -> Frame {
-        self.send(handshake.to_frame(KIND_HELLO), 0);
+        self.send(handshake.to_frame(KIND_HANDSHAKE_REQUEST), 0);
         self.receive().expect("a response to the handshake")
     }
 
@@ -399,7 +400,7 @@ fn every_address_of_a_name_and_the_alternative_address_are_tried() {
     let events = three.dial(1, &two.address.to_string());
     assert!(matches!(wait_for_down(&events), DownReason::RefusedByPeer(_) | DownReason::RefusedByUs(_)));
     let new_address = one.address.to_string();
-    three.run(move |shard| shard.link.as_ref().unwrap().set_alternative(&new_address));
+    three.run(move |shard| shard.link.as_ref().unwrap().set_fallback_address(&new_address));
     assert_eq!(wait_for_up(&events).node, 1);
 }
 
@@ -419,7 +420,7 @@ fn full_sink_causes_backpressure_but_no_liveness_timeout() {
         let frame = Frame { parts: vec![payload], ..Frame::new(1, 0, sent) };
         let result = one.run(move |shard| {
             let link = shard.link.as_ref().unwrap();
-            assert!(link.waiting().1 <= 4 << 20);
+            assert!(link.queued_frames_and_bytes().1 <= 4 << 20);
             link.try_send(frame).map_err(|rejected| rejected.reason)
         });
         match result {
@@ -474,8 +475,8 @@ fn dialling_side_can_reject_and_sends_the_reason() {
     let DownReason::RefusedByUs(rejection) = wait_for_down(&events) else { panic!() };
     assert_eq!(rejection.code, RejectionCode::Directory);
     two.wait_for("the other side receives the refusal", |shard| {
-        let ends = shard.sink.disconnects.borrow();
-        matches!(ends.first(), Some((1, DownReason::RefusedByPeer(r))) if r.code == RejectionCode::Directory)
+        let disconnects = shard.sink.disconnects.borrow();
+        matches!(disconnects.first(), Some((1, DownReason::RefusedByPeer(r))) if r.code == RejectionCode::Directory)
     });
     // Once the members are corrected, the connection comes up by itself. A node that is no longer a member is
     // disconnected.
@@ -499,7 +500,7 @@ fn another_version_is_rejected_in_a_frame_that_any_version_reads() {
 fn a_second_node_with_an_id_in_use_is_rejected_and_a_second_connection_replaces_the_first() {
     let one = Node::start(&identity(1), long_timeout_config());
     let mut first = FakePeer::dial(one.address);
-    assert_eq!(first.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
+    assert_eq!(first.exchange_handshakes(handshake(2)).kind, KIND_HANDSHAKE_RESPONSE);
     let mut duplicate_node = FakePeer::dial(one.address);
     let response = duplicate_node.exchange_handshakes(HandshakeMessage {
         incarnation: 6,
@@ -508,7 +509,7 @@ fn a_second_node_with_an_id_in_use_is_rejected_and_a_second_connection_replaces_
     });
     assert_eq!(Rejection::from_frame(&response).code, RejectionCode::DuplicateNode);
     let mut second = FakePeer::dial(one.address);
-    assert_eq!(second.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
+    assert_eq!(second.exchange_handshakes(handshake(2)).kind, KIND_HANDSHAKE_RESPONSE);
     assert!(first.receive().is_none(), "the first connection is still open");
     second.send(Frame { source_shard: 1, ..Frame::new(1, 0, 42) }, 1);
     one.wait_for("the second connection's frame arrives", |shard| shard.sink.frames.borrow().len() == 1);
@@ -525,11 +526,11 @@ fn protocol_violation_closes_only_that_connection() {
         (corrupt, "fails its checksum"),
         (encode_frame(Frame { source_shard: 0, ..good.clone() }, 1), "source shard differs"),
         (encode_frame(good.clone(), 2), "version 2"),
-        (encode_frame(handshake(2).to_frame(KIND_HELLO), 0), "second handshake"),
+        (encode_frame(handshake(2).to_frame(KIND_HANDSHAKE_REQUEST), 0), "second handshake"),
     ];
     for (bytes, expected) in violations {
         let mut fake = FakePeer::dial(one.address);
-        assert_eq!(fake.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
+        assert_eq!(fake.exchange_handshakes(handshake(2)).kind, KIND_HANDSHAKE_RESPONSE);
         fake.stream.write_all(&bytes).unwrap();
         assert!(fake.receive().is_none());
         let (node, reason) = one.run(|shard| shard.sink.disconnects.borrow_mut().pop().unwrap());
@@ -546,7 +547,7 @@ fn protocol_violation_closes_only_that_connection() {
 #[test]
 fn garbage_and_incomplete_handshakes_are_closed_in_time() {
     let one = Node::start(&identity(1), config());
-    let hello = encode_frame(handshake(2).to_frame(KIND_HELLO), 0);
+    let hello = encode_frame(handshake(2).to_frame(KIND_HANDSHAKE_REQUEST), 0);
     let mut inputs: Vec<Vec<u8>> =
         (0..hello.len()).step_by(9).map(|length| hello[..length].to_vec()).collect();
     inputs.push(b"GET / HTTP/1.1\r\n\r\n".to_vec());
@@ -608,7 +609,8 @@ fn dialled_node_that_stalls_or_falls_silent_times_out() {
     // Measure from before the handshake, because this thread may learn late that the connection is up.
     let since = Instant::now();
     fake.send(
-        HandshakeMessage { source_shard: 0, dialled_node: 2, ..handshake(2) }.to_frame(KIND_WELCOME),
+        HandshakeMessage { source_shard: 0, dialled_node: 2, ..handshake(2) }
+            .to_frame(KIND_HANDSHAKE_RESPONSE),
         0,
     );
     let peer = wait_for_up(&events);
@@ -651,7 +653,8 @@ fn live_node_responds_to_a_probe_and_disconnect_fails_it() {
         "the peer connection is not up yet"
     );
     fake.send(
-        HandshakeMessage { source_shard: 0, dialled_node: 3, ..handshake(3) }.to_frame(KIND_WELCOME),
+        HandshakeMessage { source_shard: 0, dialled_node: 3, ..handshake(3) }
+            .to_frame(KIND_HANDSHAKE_RESPONSE),
         0,
     );
     wait_for_up(&events);

@@ -70,7 +70,7 @@ impl PendingIo {
     /// # Errors
     /// The I/O error, and whether it came from the write or from the sync. After a failed sync, the state of
     /// the written data is unknown.
-    pub async fn end(self) -> Result<(), NotDurable> {
+    pub async fn wait(self) -> Result<(), NotDurable> {
         match self.0 {
             PendingOperation::Write(writing) => writing.wait().await,
             PendingOperation::Sync(syncing) => syncing.wait().await,

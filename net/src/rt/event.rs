@@ -134,7 +134,7 @@ enum OneShot<T> {
     Empty,
     Waiting(Waker),
     Full(T),
-    SenderGone,
+    SenderDropped,
 }
 
 /// The sending half of a one-shot channel.
@@ -168,7 +168,7 @@ impl<T> OneShotSender<T> {
 
     /// Whether the receiver has been dropped.
     #[must_use]
-    pub fn is_abandoned(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         Rc::strong_count(&self.cell) == 1
     }
 }
@@ -178,7 +178,7 @@ impl<T> Drop for OneShotSender<T> {
         if matches!(*self.cell.borrow(), OneShot::Full(_)) {
             return;
         }
-        if let OneShot::Waiting(waker) = self.cell.replace(OneShot::SenderGone) {
+        if let OneShot::Waiting(waker) = self.cell.replace(OneShot::SenderDropped) {
             waker.wake();
         }
     }
@@ -189,9 +189,9 @@ impl<T> Future for OneShotReceiver<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
         let mut cell = self.cell.borrow_mut();
-        match std::mem::replace(&mut *cell, OneShot::SenderGone) {
+        match std::mem::replace(&mut *cell, OneShot::SenderDropped) {
             OneShot::Full(value) => Poll::Ready(Some(value)),
-            OneShot::SenderGone => Poll::Ready(None),
+            OneShot::SenderDropped => Poll::Ready(None),
             OneShot::Empty | OneShot::Waiting(_) => {
                 *cell = OneShot::Waiting(context.waker().clone());
                 Poll::Pending
@@ -246,7 +246,7 @@ mod tests {
 
         let (sender, receiver) = oneshot::<u8>();
         drop(receiver);
-        assert!(sender.is_abandoned());
+        assert!(sender.is_closed());
         sender.send(1);
     }
 }

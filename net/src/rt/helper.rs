@@ -68,7 +68,7 @@ impl<R: Send + 'static> HelperPool<R> {
 
     /// Number of jobs that wait for a thread.
     #[must_use]
-    pub fn waiting(&self) -> usize {
+    pub fn queued_job_count(&self) -> usize {
         self.jobs.len()
     }
 

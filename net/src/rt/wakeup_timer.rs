@@ -4,7 +4,7 @@
 //!
 //! glommio can put its thread to sleep (park) although tasks are runnable (core/docs/design.md, Runtime). The
 //! wake-up timer ends any such sleep. It fires every [`ACTIVE_INTERVAL_MS`] while the shard has outstanding
-//! work, and for a short time afterwards. Otherwise it fires every [`QUIET_INTERVAL_MS`], so that an idle
+//! work, and for a short time afterwards. Otherwise it fires every [`IDLE_INTERVAL_MS`], so that an idle
 //! shard uses almost no CPU but never hangs forever. [`super::executor::run_shards`] starts one timer on each
 //! glommio shard, and all of the timer's state is shard-local.
 
@@ -21,7 +21,7 @@ use super::{clock, event_loop};
 /// Interval while work is outstanding: half of the maximum wake-up delay of 20 ms.
 pub const ACTIVE_INTERVAL_MS: u64 = 10;
 /// Interval on an idle shard, as a backstop against unforeseen faults.
-pub const QUIET_INTERVAL_MS: u64 = 1_000;
+pub const IDLE_INTERVAL_MS: u64 = 1_000;
 /// Number of consecutive short intervals without outstanding work after which the timer switches to the long
 /// interval. Switching back requires running a task, and a busy shard should not pay that cost for each
 /// request.
@@ -137,7 +137,7 @@ async fn run(wakeup_timer: Rc<WakeupTimer>) {
     loop {
         let is_idle = idle_intervals >= IDLE_INTERVALS;
         wakeup_timer.is_idle.set(is_idle);
-        let interval_ms = if is_idle { QUIET_INTERVAL_MS } else { ACTIVE_INTERVAL_MS };
+        let interval_ms = if is_idle { IDLE_INTERVAL_MS } else { ACTIVE_INTERVAL_MS };
         wakeup_timer.deadline_ns.set(clock::monotonic_ns() + interval_ms * 1_000_000);
         let tick = async {
             sleep(Duration::from_millis(interval_ms)).await;

@@ -34,15 +34,15 @@ pub const SENDFILE_BYTES_MIN: usize = 64 << 10;
 const PROBE_BYTES: usize = 1 << 10;
 
 /// Returns the file that a slice is mapped from and the slice's position in it, without blocking.
-pub type FindOrigin = fn(&[u8]) -> Option<(Arc<File>, u64)>;
+pub type SendfileSourceLookup = fn(&[u8]) -> Option<(Arc<File>, u64)>;
 
-static FIND_ORIGIN: OnceLock<FindOrigin> = OnceLock::new();
+static SENDFILE_SOURCE_LOOKUP: OnceLock<SendfileSourceLookup> = OnceLock::new();
 
 /// Enables `sendfile` for all plaintext connections of the process. Only the first call has an effect. The
 /// process must ignore SIGPIPE, as Rust programs do by default, because `sendfile` has no flag to suppress
 /// that signal.
-pub fn send_from_files(find: FindOrigin) {
-    FIND_ORIGIN.get_or_init(|| find);
+pub fn enable_sendfile(find: SendfileSourceLookup) {
+    SENDFILE_SOURCE_LOOKUP.get_or_init(|| find);
 }
 
 /// Bytes to send, in order.
@@ -74,7 +74,9 @@ impl OutQueue {
 
     /// Returns the file and position from which `slice` is sent, or `None` if it is copied.
     fn sendfile_source(&self, slice: &[u8]) -> Option<(Arc<File>, u64)> {
-        FIND_ORIGIN.get().filter(|_| !self.is_sendfile_disabled && slice.len() >= SENDFILE_BYTES_MIN)?(slice)
+        SENDFILE_SOURCE_LOOKUP
+            .get()
+            .filter(|_| !self.is_sendfile_disabled && slice.len() >= SENDFILE_BYTES_MIN)?(slice)
     }
 
     /// Adds bytes at the end; an empty slice is dropped.
@@ -250,6 +252,9 @@ fn send_once_from_file(socket: BorrowedFd<'_>, queue: &OutQueue) -> Option<rusti
     }
 }
 
+#[doc(hidden)]
+pub use crate::former::rt_writev::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -291,7 +296,7 @@ mod tests {
         let mut file = tempfile::tempfile().unwrap();
         std::io::Write::write_all(&mut file, &contents).unwrap();
         FILE.set(Arc::new(file)).unwrap();
-        send_from_files(|slice| {
+        enable_sendfile(|slice| {
             let position = slice.as_ptr().addr().checked_sub(MAPPED.as_ptr().addr())?;
             (position < MAPPED.len()).then(|| (FILE.get().unwrap().clone(), position as u64))
         });

@@ -16,7 +16,7 @@ use crate::path::expand_home;
 pub const BYTES_MAX: u64 = 64 << 20;
 
 /// The byte order mark in UTF-8.
-pub const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
+pub const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
 
 /// The parts of a file in which invalid UTF-8 is decoded as Latin-1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,9 +59,9 @@ pub fn read_bytes(file: impl Read) -> io::Result<Vec<u8>> {
 /// An error that describes the problem with the text and its fix. The message never quotes the text, which
 /// may be a secret.
 pub fn decode(bytes: &[u8], latin1: Latin1) -> io::Result<String> {
-    let text = match Utf16::of(bytes) {
+    let text = match Utf16::from_bom(bytes) {
         Some(order) => order.decode(&bytes[2..])?,
-        None => from_utf8(bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes), latin1)?,
+        None => from_utf8(bytes.strip_prefix(UTF8_BOM).unwrap_or(bytes), latin1)?,
     };
     if text.starts_with("{\\rtf") {
         return Err(invalid("it is rich text (RTF); save it as plain text"));
@@ -104,7 +104,7 @@ pub enum Utf16 {
 impl Utf16 {
     /// Returns the byte order if `bytes` starts with a UTF-16 byte order mark.
     #[must_use]
-    pub fn of(bytes: &[u8]) -> Option<Self> {
+    pub fn from_bom(bytes: &[u8]) -> Option<Self> {
         match bytes {
             [0xFF, 0xFE, ..] => Some(Self::LittleEndian),
             [0xFE, 0xFF, ..] => Some(Self::BigEndian),
@@ -124,6 +124,9 @@ impl Utf16 {
 fn invalid(problem: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem.into())
 }
+
+#[doc(hidden)]
+pub use crate::former::file::*;
 
 #[cfg(test)]
 mod tests {

@@ -7,6 +7,7 @@
 #![warn(unreachable_pub)]
 
 pub mod file;
+mod former;
 pub mod path;
 pub mod rate_limit;
 pub mod size;

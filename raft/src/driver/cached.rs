@@ -15,7 +15,7 @@ use crate::leadership::Leadership;
 impl Driver {
     /// Records a follower's report that its log up to the entry `(index, term)` would survive a crash of its
     /// process. Ignored unless this replica leads in that term.
-    pub fn note_cached(&mut self, from: PeerId, group: RaftGroupId, index: RaftIndex, term: Term) {
+    pub fn on_write_cache_report(&mut self, from: PeerId, group: RaftGroupId, index: RaftIndex, term: Term) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
         let Leadership::Leader { term: own_term } = group.leadership() else { return };
@@ -23,7 +23,7 @@ impl Driver {
         if from == group.peer || !(is_own_entry || is_planted(Bug::CachedInOldTerm)) {
             return;
         }
-        let may_send = !group.is_paced(from) && !group.backpressured_peers.contains(&from);
+        let may_send = !group.is_member_throttled(from) && !group.backpressured_peers.contains(&from);
         let Some(progress) = group.node.raft.mut_prs().get_mut(from.0) else { return };
         // Free the follower's in-flight window here. If it were freed only by acknowledgements, which wait
         // for a sync, replication would be too slow.
@@ -51,7 +51,11 @@ impl Driver {
     /// index up to which this replica holds it. Returns `None` if this replica does not lead, or while some
     /// voter would recover an outdated membership if it restarted.
     #[must_use]
-    pub fn held_by_all(&self, group: RaftGroupId, own_cached_index: RaftIndex) -> Option<RaftIndex> {
+    pub fn min_durable_or_cached_index(
+        &self,
+        group: RaftGroupId,
+        own_cached_index: RaftIndex,
+    ) -> Option<RaftIndex> {
         let group = self.group(group)?;
         let (raft, configuration) = (&group.node.raft, &group.storage().configuration);
         let mut members_stable_index = group.stable_membership_index?;

@@ -34,10 +34,13 @@ impl Driver {
                 Outgoing { to: PeerId(message.to), group: id, message }
             }));
         }
-        if group.unpersisted_snapshot_write.is_some_and(|installing| installing <= write_number) {
+        if group.unpersisted_snapshot_write.is_some_and(|snapshot_write| snapshot_write <= write_number) {
             group.unpersisted_snapshot_write = None;
         }
-        if group.unpersisted_conf_change.is_some_and(|(hold_write, _)| hold_write <= write_number) {
+        if group
+            .unpersisted_conf_change
+            .is_some_and(|(conf_change_write, _)| conf_change_write <= write_number)
+        {
             group.unpersisted_conf_change = None;
         }
         group.advance_applied();

@@ -99,7 +99,7 @@ impl ElectionLimit {
         self.queue_keys.contains_key(&slot)
     }
 
-    /// Requests a permit. If this returns false, the group is queued and is later returned by [`Self::grant_queued_permits`].
+    /// Requests a permit. If this returns false, the group is queued and is later returned by [`Self::grant_next_permit`].
     pub(crate) fn acquire_or_enqueue(&mut self, slot: usize, cause: ElectionCause, now_ms: u64) -> bool {
         if self.permits.contains_key(&slot) {
             return true;

@@ -77,7 +77,13 @@ impl Driver {
     /// remaining replicas, the sooner the election starts. `is_process_dead` means that the peer's process is known
     /// to be gone. The call may be repeated when the caller learns more about the failure. If this replica
     /// leads, the peer does not count towards its quorum until the peer responds again.
-    pub fn peer_lost(&mut self, group: RaftGroupId, peer: PeerId, rank: usize, is_process_dead: bool) {
+    pub fn on_peer_disconnected(
+        &mut self,
+        group: RaftGroupId,
+        peer: PeerId,
+        rank: usize,
+        is_process_dead: bool,
+    ) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
         if peer == group.peer {
@@ -109,7 +115,7 @@ impl Driver {
     }
 
     /// Records that the connection to a peer's node is up again.
-    pub fn peer_found(&mut self, group: RaftGroupId, peer: PeerId) {
+    pub fn on_peer_connected(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
         self.election_limit.on_peer_connected();
         // Keep any scheduled election, because the peer may have restarted and lost its leadership.

@@ -133,7 +133,7 @@ impl Driver {
         self.cancel_election(slot);
         let removed = self.slots[slot].take().expect("a referenced slot holds a group");
         self.update_memory_totals(removed.memory_usage, MemoryUsage::default());
-        self.taken_bytes -= removed.received_entry_bytes;
+        self.received_entry_bytes -= removed.received_entry_bytes;
         self.backpressured_groups.remove(&slot);
         if removed.is_dirty {
             self.dirty_slots.retain(|dirty| *dirty != slot);

@@ -207,7 +207,7 @@ impl Group {
         let (first, end) = (RaftIndex(progress.matched).next(), tail.last_index().next());
         let lag_bytes =
             |first| tail.entries(first, end, u64::MAX).map(|entry| entry.data.len()).sum::<usize>();
-        let is_throttled = self.is_paced(peer) || self.backpressured_peers.contains(&peer);
+        let is_throttled = self.is_member_throttled(peer) || self.backpressured_peers.contains(&peer);
         let bytes_max = if is_throttled { THROTTLED_CATCH_UP_BYTES_MAX } else { CATCH_UP_BYTES_MAX };
         first >= tail.first_index() && (first >= end || lag_bytes(first) <= bytes_max)
     }

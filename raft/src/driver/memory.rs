@@ -54,7 +54,7 @@ impl Driver {
     ///
     /// # Errors
     /// As for [`Driver::step`].
-    pub fn step_within(
+    pub fn step_with_memory_limit(
         &mut self,
         from: PeerId,
         group: RaftGroupId,
@@ -68,7 +68,7 @@ impl Driver {
         let accepted_bytes = self.truncate_to_fit(slot, &mut message, capacity);
         let result = self.step(from, group, message);
         if result.is_ok() {
-            self.taken_bytes += accepted_bytes;
+            self.received_entry_bytes += accepted_bytes;
             self.group_at(slot).received_entry_bytes += accepted_bytes;
         }
         result
@@ -119,8 +119,8 @@ impl Driver {
 
     /// Returns the memory of the tails of groups that this node leads. It is part of [`Driver::tail_bytes`].
     #[must_use]
-    pub fn led_bytes(&self) -> usize {
-        self.led_bytes
+    pub fn leader_tail_bytes(&self) -> usize {
+        self.leader_tail_bytes
     }
 
     /// Returns the bytes of uncommitted entries that this node has proposed as a leader.
@@ -131,14 +131,14 @@ impl Driver {
 
     /// Returns the bytes of entries that were accepted from leaders but are not in a tail yet.
     #[must_use]
-    pub fn taken_bytes(&self) -> usize {
-        self.taken_bytes
+    pub fn received_entry_bytes(&self) -> usize {
+        self.received_entry_bytes
     }
 
     /// Returns whether any group is waiting for a WAL write.
     #[must_use]
     pub fn awaits_wal_write(&self) -> bool {
-        !self.awaited_wal_writes.is_empty() || self.taken_bytes > 0
+        !self.awaited_wal_writes.is_empty() || self.received_entry_bytes > 0
     }
 
     /// Updates the memory totals for a group. Must be called after every change to the group's tail or role.
@@ -154,7 +154,7 @@ impl Driver {
 
     pub(super) fn update_memory_totals(&mut self, old: MemoryUsage, new: MemoryUsage) {
         self.tail_bytes = self.tail_bytes + new.bytes - old.bytes;
-        self.led_bytes = self.led_bytes + new.leader_bytes() - old.leader_bytes();
+        self.leader_tail_bytes = self.leader_tail_bytes + new.leader_bytes() - old.leader_bytes();
         self.uncommitted_bytes = self.uncommitted_bytes + new.uncommitted_bytes - old.uncommitted_bytes;
     }
 }
@@ -202,7 +202,7 @@ impl Group {
     pub(crate) fn is_throttled_response(&self, message: &Message) -> bool {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
         let raft = &self.node.raft;
-        (has_backpressure_flag(message) || self.is_paced(PeerId(message.from)))
+        (has_backpressure_flag(message) || self.is_member_throttled(PeerId(message.from)))
             && matches!(message.get_msg_type(), MsgAppendResponse | MsgHeartbeatResponse)
             && raft.state == StateRole::Leader
             && raft.term == message.term
@@ -211,7 +211,7 @@ impl Group {
 
     /// Handles a response from a member that is out of memory or throttled, without sending it more entries.
     /// A member that is out of memory gets no entries until it responds without the backpressure flag. A
-    /// throttled member gets none until [`Driver::send_paced_append`] is called.
+    /// throttled member gets none until [`Driver::send_throttled_append`] is called.
     pub(crate) fn step_throttled_response(&mut self, message: Message) -> raft::Result<()> {
         let (from, kind, has_backpressure) =
             (message.from, message.get_msg_type(), has_backpressure_flag(&message));
@@ -237,7 +237,7 @@ impl Group {
         if has_backpressure || kind == MessageType::MsgAppendResponse {
             self.pause(PeerId(from));
         }
-        self.update_pace_state(PeerId(from), kind, has_backpressure);
+        self.update_throttle_state(PeerId(from), kind, has_backpressure);
         if has_backpressure && !self.backpressured_peers.contains(&PeerId(from)) {
             self.backpressured_peers.push(PeerId(from));
         }

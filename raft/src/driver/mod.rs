@@ -145,12 +145,12 @@ pub struct Driver {
     eviction_queue: VecDeque<(RaftGroupId, RaftIndex)>,
     tail_bytes: usize,
     /// The part of `tail_bytes` that belongs to groups led by this node.
-    led_bytes: usize,
+    leader_tail_bytes: usize,
     /// Bytes that the leaders on this shard have proposed but not yet committed.
     uncommitted_bytes: usize,
     /// Bytes of entries that were accepted from leaders but are not in a tail yet, because the ready loop has
     /// not visited their groups.
-    taken_bytes: usize,
+    received_entry_bytes: usize,
     /// Groups that have signalled to their leader that they have no memory for more entries.
     backpressured_groups: BTreeSet<usize>,
     last_tick_ms: Option<u64>,
@@ -192,9 +192,9 @@ impl Driver {
             sendable_messages: Vec::new(),
             eviction_queue: VecDeque::new(),
             tail_bytes: 0,
-            led_bytes: 0,
+            leader_tail_bytes: 0,
             uncommitted_bytes: 0,
-            taken_bytes: 0,
+            received_entry_bytes: 0,
             backpressured_groups: BTreeSet::new(),
             last_tick_ms: None,
             backlog_round: None,

@@ -67,7 +67,7 @@ impl Driver {
     ///
     /// # Errors
     /// As for [`Driver::propose`].
-    pub fn may_propose(&self, group: RaftGroupId, bytes: usize) -> Result<Term, ProposeError> {
+    pub fn check_proposable(&self, group: RaftGroupId, bytes: usize) -> Result<Term, ProposeError> {
         self.group(group).ok_or(ProposeError::UnknownGroup(group))?.check_proposable(bytes)
     }
 
@@ -89,8 +89,8 @@ impl Driver {
         group.check_proposable(0)?;
         group.flush_proposals();
         let is_joint = !group.storage().configuration.get_voters_outgoing().is_empty();
-        let wants_to_leave = change.get_changes().is_empty();
-        if group.node.raft.has_pending_conf() || is_joint != wants_to_leave {
+        let is_leave_joint = change.get_changes().is_empty();
+        if group.node.raft.has_pending_conf() || is_joint != is_leave_joint {
             return Err(ProposeError::ConfigurationBusy);
         }
         let data = change.write_to_bytes().expect("encoding cannot fail without required fields");
@@ -104,9 +104,9 @@ impl Driver {
     /// Sets whether the leader sends an empty append for each new commit index, which is the default.
     /// Otherwise followers learn the commit index from the next append or heartbeat. The commit of a
     /// membership change is always announced.
-    pub fn set_announces_commits(&mut self, group: RaftGroupId, announces: bool) {
+    pub fn set_broadcast_commit(&mut self, group: RaftGroupId, should_broadcast: bool) {
         if let Some(slot) = self.slot_of(group) {
-            self.group_at(slot).node.skip_bcast_commit(!announces);
+            self.group_at(slot).node.skip_bcast_commit(!should_broadcast);
         }
     }
 

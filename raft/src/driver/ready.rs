@@ -70,7 +70,7 @@ impl Driver {
         let bytes = if group.node.has_ready() { self.handle_ready(slot, wal, out) } else { 0 };
         self.advance_applied(slot);
         self.apply_pending_compaction(slot, wal, out);
-        self.taken_bytes -= accepted_bytes;
+        self.received_entry_bytes -= accepted_bytes;
         self.update_memory_usage(slot);
 
         let group = self.group_at(slot);

@@ -29,7 +29,7 @@ pub(super) struct Stragglers {
 impl Driver {
     /// Records that the connection *from* a peer's node is down, so a quiescent group can no longer assume that
     /// the peer has nothing to say. The connection to that node may still be up.
-    pub fn peer_silent(&mut self, group: RaftGroupId, peer: PeerId) {
+    pub fn on_incoming_link_down(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
         let raft = &self.group_at(slot).node.raft;
         if raft.state == StateRole::Leader {

@@ -2,7 +2,7 @@
 //! when the shard allows it, one append at a time.
 //!
 //! Normally, when a member responds, raft-rs sends it all entries that it lacks. A paced member is instead
-//! treated like a member that is out of memory (`memory.rs`). It gets only heartbeats until [`Driver::send_paced_append`]
+//! treated like a member that is out of memory (`memory.rs`). It gets only heartbeats until [`Driver::send_throttled_append`]
 //! sends it one append. Once the member has responded to that append, it is ready for the next one. This
 //! module has no clock, so an append without a response counts as lost after a fixed number of heartbeat
 //! responses. Pacing ends when this replica stops leading.
@@ -25,13 +25,13 @@ const LOST_AFTER_HEARTBEATS: u8 = 16;
 
 /// A member whose replication is throttled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PacedMember {
+pub(crate) struct ThrottledMember {
     peer: PeerId,
-    pace_state: PaceState,
+    throttle_state: ThrottleState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PaceState {
+enum ThrottleState {
     /// The member is ready for another append.
     ReadyForAppend,
     /// An append is in flight. The value counts the heartbeat responses received since it was sent.
@@ -41,20 +41,22 @@ enum PaceState {
 }
 
 impl Driver {
-    /// Turns pacing on or off for a member. A paced member is sent entries only by [`Driver::send_paced_append`]. Does
+    /// Turns pacing on or off for a member. A paced member is sent entries only by [`Driver::send_throttled_append`]. Does
     /// nothing if this replica does not lead.
-    pub fn set_paced(&mut self, group: RaftGroupId, peer: PeerId, is_paced: bool) {
+    pub fn set_member_throttled(&mut self, group: RaftGroupId, peer: PeerId, is_throttled: bool) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
-        if group.node.raft.state != StateRole::Leader || group.is_paced(peer) == is_paced {
+        if group.node.raft.state != StateRole::Leader || group.is_member_throttled(peer) == is_throttled {
             return;
         }
         group.flush_proposals();
-        if is_paced {
-            group.paced_members.push(PacedMember { peer, pace_state: PaceState::ReadyForAppend });
+        if is_throttled {
+            group
+                .throttled_members
+                .push(ThrottledMember { peer, throttle_state: ThrottleState::ReadyForAppend });
             group.pause(peer);
         } else {
-            group.paced_members.retain(|paced| paced.peer != peer);
+            group.throttled_members.retain(|member| member.peer != peer);
             group.resume_sending(peer);
         }
         group.seed_election_timeout();
@@ -63,28 +65,31 @@ impl Driver {
 
     /// Returns whether a paced member lacks entries and has responded to the previous append.
     #[must_use]
-    pub fn needs_paced_append(&self, group: RaftGroupId, peer: PeerId) -> bool {
+    pub fn needs_throttled_append(&self, group: RaftGroupId, peer: PeerId) -> bool {
         let Some(group) = self.group(group) else { return false };
-        let is_ready_for_append =
-            |paced: &PacedMember| paced.peer == peer && paced.pace_state == PaceState::ReadyForAppend;
+        let is_ready_for_append = |member: &ThrottledMember| {
+            member.peer == peer && member.throttle_state == ThrottleState::ReadyForAppend
+        };
         let lacks_entries = |id: u64| {
             let progress = group.node.raft.prs().get(id);
             progress.is_some_and(|progress| {
                 progress.state != ProgressState::Snapshot && progress.matched < group.last_index().0
             })
         };
-        group.paced_members.iter().any(is_ready_for_append)
+        group.throttled_members.iter().any(is_ready_for_append)
             && !group.is_unreachable(peer)
             && lacks_entries(peer.0)
     }
 
     /// Sends a paced member one append with the next entries that it lacks. If the entries must first be read
     /// from the partition files, the append is sent when the read completes.
-    pub fn send_paced_append(&mut self, group: RaftGroupId, peer: PeerId) {
+    pub fn send_throttled_append(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
-        let Some(paced) = group.paced_members.iter_mut().find(|paced| paced.peer == peer) else { return };
-        paced.pace_state = PaceState::AppendInFlight(0);
+        let Some(member) = group.throttled_members.iter_mut().find(|member| member.peer == peer) else {
+            return;
+        };
+        member.throttle_state = ThrottleState::AppendInFlight(0);
         group.flush_proposals();
         group.resume_sending(peer);
         group.seed_election_timeout();
@@ -126,21 +131,23 @@ impl Driver {
 }
 
 impl Group {
-    pub(super) fn is_paced(&self, peer: PeerId) -> bool {
-        self.paced_members.iter().any(|paced| paced.peer == peer)
+    pub(super) fn is_member_throttled(&self, peer: PeerId) -> bool {
+        self.throttled_members.iter().any(|member| member.peer == peer)
     }
 
     /// Updates a paced member's state from its response.
-    pub(super) fn update_pace_state(&mut self, peer: PeerId, kind: MessageType, has_backpressure: bool) {
-        let Some(paced) = self.paced_members.iter_mut().find(|paced| paced.peer == peer) else { return };
-        paced.pace_state = match paced.pace_state {
-            _ if has_backpressure => PaceState::Backpressured,
-            PaceState::AppendInFlight(responses)
+    pub(super) fn update_throttle_state(&mut self, peer: PeerId, kind: MessageType, has_backpressure: bool) {
+        let Some(member) = self.throttled_members.iter_mut().find(|member| member.peer == peer) else {
+            return;
+        };
+        member.throttle_state = match member.throttle_state {
+            _ if has_backpressure => ThrottleState::Backpressured,
+            ThrottleState::AppendInFlight(responses)
                 if kind == MessageType::MsgHeartbeatResponse && responses < LOST_AFTER_HEARTBEATS =>
             {
-                PaceState::AppendInFlight(responses + 1)
+                ThrottleState::AppendInFlight(responses + 1)
             }
-            _ => PaceState::ReadyForAppend,
+            _ => ThrottleState::ReadyForAppend,
         };
     }
 

@@ -11,11 +11,11 @@ pub(super) const VERSION: u8 = 1;
 /// `net::peer`.
 pub(super) const MESSAGE_HEADER_BYTES: usize = 24;
 
-pub(super) const FORM_FIXED: u8 = 1;
-pub(super) const FORM_APPEND: u8 = 2;
-pub(super) const FORM_SNAPSHOT: u8 = 3;
-pub(super) const FORM_HEARTBEATS: u8 = 4;
-pub(super) const FORM_PROTOBUF: u8 = 5;
+pub(super) const LAYOUT_FIXED: u8 = 1;
+pub(super) const LAYOUT_APPEND: u8 = 2;
+pub(super) const LAYOUT_SNAPSHOT: u8 = 3;
+pub(super) const LAYOUT_HEARTBEATS: u8 = 4;
+pub(super) const LAYOUT_PROTOBUF: u8 = 5;
 
 /// Flag for the message's `reject` field. On a heartbeat it is the offer to quiesce (`driver/quiescence.rs`).
 pub(super) const FLAG_REJECT: u8 = 1;
@@ -46,7 +46,7 @@ pub(super) const PROTOBUF_BYTES_MAX: usize = 64 << 10;
 #[repr(C)]
 pub(super) struct MessageHeader {
     pub(super) version: u8,
-    pub(super) form: u8,
+    pub(super) layout: u8,
     pub(super) kind: u8,
     pub(super) flags: u8,
     pub(super) count: U32,

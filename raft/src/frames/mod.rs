@@ -35,8 +35,8 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use self::append::{decode_append, encode_append};
 use self::layout::{
-    CONTEXT_BYTES_MAX, FLAG_BACKPRESSURE, FLAG_REJECT, FORM_APPEND, FORM_FIXED, FORM_HEARTBEATS,
-    FORM_PROTOBUF, FORM_SNAPSHOT, HeartbeatRow, MESSAGE_HEADER_BYTES, MessageFields, MessageHeader,
+    CONTEXT_BYTES_MAX, FLAG_BACKPRESSURE, FLAG_REJECT, HeartbeatRow, LAYOUT_APPEND, LAYOUT_FIXED,
+    LAYOUT_HEARTBEATS, LAYOUT_PROTOBUF, LAYOUT_SNAPSHOT, MESSAGE_HEADER_BYTES, MessageFields, MessageHeader,
     PROTOBUF_BYTES_MAX, VERSION,
 };
 pub use self::layout::{ENTRIES_MAX, HEARTBEATS_MAX};
@@ -54,7 +54,7 @@ pub struct Encoded {
 /// The reason why a frame from a peer cannot be decoded. The peer connection has a checksum, so the cause is
 /// a faulty peer or a newer version, not corruption in transit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FrameFault {
+pub enum FrameDecodeError {
     /// The frame has an unsupported version.
     #[error(
         "received a raft frame of version {0}, but this node supports version {VERSION}: finish the upgrade \
@@ -78,7 +78,7 @@ pub enum FrameFault {
 /// Encodes a message in the appropriate form. Entry payloads are moved, not copied.
 #[must_use]
 pub fn encode(mut message: Message) -> Encoded {
-    if needs_protobuf_form(&message) {
+    if needs_protobuf_layout(&message) {
         return encode_protobuf(&message);
     }
     if message.get_msg_type() == MessageType::MsgAppend {
@@ -97,7 +97,7 @@ pub fn encode(mut message: Message) -> Encoded {
     if !message.context.is_empty() {
         parts.push(std::mem::take(&mut message.context));
     }
-    Encoded { small: header_of(&message, FORM_FIXED, 0), parts }
+    Encoded { small: header_of(&message, LAYOUT_FIXED, 0), parts }
 }
 
 /// Decodes a message. `group` comes from the peer connection's frame and is used only to log decoding errors.
@@ -108,17 +108,17 @@ pub fn decode(
     group: RaftGroupId,
     header: &[u8; MESSAGE_HEADER_BYTES],
     parts: Vec<Bytes>,
-) -> Result<Message, FrameFault> {
+) -> Result<Message, FrameDecodeError> {
     let header = read_header(header)?;
-    let result = match header.form {
-        FORM_FIXED => decode_fixed(&header, parts),
-        FORM_APPEND => decode_append(&header, parts),
-        FORM_SNAPSHOT => decode_snapshot(&header, parts),
-        FORM_PROTOBUF => decode_protobuf(&header, parts),
-        form => Err(FrameFault::Form(form)),
+    let result = match header.layout {
+        LAYOUT_FIXED => decode_fixed(&header, parts),
+        LAYOUT_APPEND => decode_append(&header, parts),
+        LAYOUT_SNAPSHOT => decode_snapshot(&header, parts),
+        LAYOUT_PROTOBUF => decode_protobuf(&header, parts),
+        layout => Err(FrameDecodeError::Form(layout)),
     };
-    if let Err(fault) = &result {
-        tracing::debug!(group = group.0, %fault, "cannot decode a frame from a peer as a raft message");
+    if let Err(error) = &result {
+        tracing::debug!(group = group.0, fault = %error, "cannot decode a frame from a peer as a raft message");
     }
     result
 }
@@ -136,7 +136,7 @@ pub fn encode_heartbeats(heartbeats: &[(RaftGroupId, Message)]) -> Vec<Encoded> 
         let count = u32::try_from(chunk.len()).expect("a chunk is bounded");
         let header = MessageHeader {
             version: VERSION,
-            form: FORM_HEARTBEATS,
+            layout: LAYOUT_HEARTBEATS,
             kind: 0,
             flags: 0,
             count: count.into(),
@@ -155,22 +155,22 @@ pub fn encode_heartbeats(heartbeats: &[(RaftGroupId, Message)]) -> Vec<Encoded> 
 pub fn decode_heartbeats(
     header: &[u8; MESSAGE_HEADER_BYTES],
     parts: &[Bytes],
-) -> Result<Vec<(RaftGroupId, Message)>, FrameFault> {
+) -> Result<Vec<(RaftGroupId, Message)>, FrameDecodeError> {
     let header = read_header(header)?;
-    if header.form != FORM_HEARTBEATS {
-        return Err(FrameFault::Form(header.form));
+    if header.layout != LAYOUT_HEARTBEATS {
+        return Err(FrameDecodeError::Form(header.layout));
     }
-    let [part] = parts else { return Err(FrameFault::Length) };
-    let rows = <[HeartbeatRow]>::ref_from_bytes(part).map_err(|_| FrameFault::Length)?;
+    let [part] = parts else { return Err(FrameDecodeError::Length) };
+    let rows = <[HeartbeatRow]>::ref_from_bytes(part).map_err(|_| FrameDecodeError::Length)?;
     if rows.len() > HEARTBEATS_MAX || rows.len() != header.count.get() as usize {
-        return Err(FrameFault::Length);
+        return Err(FrameDecodeError::Length);
     }
     rows.iter().map(heartbeat_of).collect()
 }
 
 /// Returns whether the message has fields that only the protobuf form can encode. chronik's own messages
 /// never do.
-fn needs_protobuf_form(message: &Message) -> bool {
+fn needs_protobuf_layout(message: &Message) -> bool {
     let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot && message.context.is_empty();
     message.has_snapshot() != is_snapshot
         || !has_no_unknown_fields(&message.get_snapshot().unknown_fields)
@@ -190,10 +190,10 @@ fn fits_entry_header(entry: &Entry) -> bool {
         && u32::try_from(entry.data.len()).is_ok()
 }
 
-fn header_of(message: &Message, form: u8, count: usize) -> [u8; MESSAGE_HEADER_BYTES] {
+fn header_of(message: &Message, layout: u8, count: usize) -> [u8; MESSAGE_HEADER_BYTES] {
     let header = MessageHeader {
         version: VERSION,
-        form,
+        layout,
         kind: kind_byte(message.get_msg_type()),
         flags: if message.reject { FLAG_REJECT } else { 0 },
         count: u32::try_from(count).expect("counts are bounded").into(),
@@ -203,17 +203,17 @@ fn header_of(message: &Message, form: u8, count: usize) -> [u8; MESSAGE_HEADER_B
     zerocopy::transmute!(header)
 }
 
-fn read_header(header: &[u8; MESSAGE_HEADER_BYTES]) -> Result<MessageHeader, FrameFault> {
+fn read_header(header: &[u8; MESSAGE_HEADER_BYTES]) -> Result<MessageHeader, FrameDecodeError> {
     let header: MessageHeader = zerocopy::transmute!(*header);
-    if header.version == VERSION { Ok(header) } else { Err(FrameFault::Version(header.version)) }
+    if header.version == VERSION { Ok(header) } else { Err(FrameDecodeError::Version(header.version)) }
 }
 
 fn kind_byte(kind: MessageType) -> u8 {
     u8::try_from(kind.value()).expect("raft has fewer than 256 types of message")
 }
 
-fn kind_of(byte: u8) -> Result<MessageType, FrameFault> {
-    MessageType::from_i32(i32::from(byte)).ok_or(FrameFault::Kind(byte))
+fn kind_of(byte: u8) -> Result<MessageType, FrameDecodeError> {
+    MessageType::from_i32(i32::from(byte)).ok_or(FrameDecodeError::Kind(byte))
 }
 
 fn fields_of(message: &Message) -> MessageFields {
@@ -228,7 +228,7 @@ fn fields_of(message: &Message) -> MessageFields {
     }
 }
 
-fn message_of(header: &MessageHeader, fields: &MessageFields) -> Result<Message, FrameFault> {
+fn message_of(header: &MessageHeader, fields: &MessageFields) -> Result<Message, FrameDecodeError> {
     let mut message = Message::default();
     message.set_msg_type(kind_of(header.kind)?);
     message.from = header.from.get();
@@ -244,15 +244,15 @@ fn message_of(header: &MessageHeader, fields: &MessageFields) -> Result<Message,
     Ok(message)
 }
 
-fn decode_fixed(header: &MessageHeader, mut parts: Vec<Bytes>) -> Result<Message, FrameFault> {
+fn decode_fixed(header: &MessageHeader, mut parts: Vec<Bytes>) -> Result<Message, FrameDecodeError> {
     let context = if parts.len() == 2 { parts.pop() } else { None };
-    let [part] = parts.as_slice() else { return Err(FrameFault::Length) };
-    let fields = MessageFields::read_from_bytes(part).map_err(|_| FrameFault::Length)?;
+    let [part] = parts.as_slice() else { return Err(FrameDecodeError::Length) };
+    let fields = MessageFields::read_from_bytes(part).map_err(|_| FrameDecodeError::Length)?;
     let mut message = message_of(header, &fields)?;
     // Appends and snapshots have their own forms. A snapshot message in this form has no snapshot and would
     // only be rejected later.
     if matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgSnapshot) {
-        return Err(FrameFault::Kind(header.kind));
+        return Err(FrameDecodeError::Kind(header.kind));
     }
     message.context = context.unwrap_or_default();
     Ok(message)
@@ -263,20 +263,20 @@ fn encode_snapshot(message: &mut Message) -> Encoded {
     let fields = Bytes::copy_from_slice(fields_of(message).as_bytes());
     let meta = snapshot.take_metadata().write_to_bytes().expect("metadata has no required fields");
     let data = std::mem::take(&mut snapshot.data);
-    Encoded { small: header_of(message, FORM_SNAPSHOT, 0), parts: vec![fields, meta.into(), data] }
+    Encoded { small: header_of(message, LAYOUT_SNAPSHOT, 0), parts: vec![fields, meta.into(), data] }
 }
 
-fn decode_snapshot(header: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
+fn decode_snapshot(header: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameDecodeError> {
     if kind_of(header.kind)? != MessageType::MsgSnapshot {
-        return Err(FrameFault::Kind(header.kind));
+        return Err(FrameDecodeError::Kind(header.kind));
     }
-    let [fields, meta, data]: [Bytes; 3] = parts.try_into().map_err(|_| FrameFault::Length)?;
-    let fields = MessageFields::read_from_bytes(&fields).map_err(|_| FrameFault::Length)?;
+    let [fields, meta, data]: [Bytes; 3] = parts.try_into().map_err(|_| FrameDecodeError::Length)?;
+    let fields = MessageFields::read_from_bytes(&fields).map_err(|_| FrameDecodeError::Length)?;
     if meta.len() > PROTOBUF_BYTES_MAX {
-        return Err(FrameFault::Length);
+        return Err(FrameDecodeError::Length);
     }
     let mut snapshot = Snapshot::default();
-    snapshot.set_metadata(SnapshotMetadata::parse_from_bytes(&meta).map_err(|_| FrameFault::Protobuf)?);
+    snapshot.set_metadata(SnapshotMetadata::parse_from_bytes(&meta).map_err(|_| FrameDecodeError::Protobuf)?);
     snapshot.data = data;
     let mut message = message_of(header, &fields)?;
     message.set_snapshot(snapshot);
@@ -285,18 +285,18 @@ fn decode_snapshot(header: &MessageHeader, parts: Vec<Bytes>) -> Result<Message,
 
 fn encode_protobuf(message: &Message) -> Encoded {
     let part = message.write_to_bytes().expect("encoding cannot fail without required fields");
-    Encoded { small: header_of(message, FORM_PROTOBUF, 0), parts: vec![part.into()] }
+    Encoded { small: header_of(message, LAYOUT_PROTOBUF, 0), parts: vec![part.into()] }
 }
 
-fn decode_protobuf(header: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
-    let [part] = parts.as_slice() else { return Err(FrameFault::Length) };
+fn decode_protobuf(header: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameDecodeError> {
+    let [part] = parts.as_slice() else { return Err(FrameDecodeError::Length) };
     if part.len() > PROTOBUF_BYTES_MAX {
-        return Err(FrameFault::Length);
+        return Err(FrameDecodeError::Length);
     }
     // This parser returns slices of the received bytes, whereas `parse_from_bytes` would copy them.
-    let message = Message::parse_from_carllerche_bytes(part).map_err(|_| FrameFault::Protobuf)?;
+    let message = Message::parse_from_carllerche_bytes(part).map_err(|_| FrameDecodeError::Protobuf)?;
     if kind_byte(message.get_msg_type()) != header.kind {
-        return Err(FrameFault::Kind(header.kind));
+        return Err(FrameDecodeError::Kind(header.kind));
     }
     Ok(message)
 }
@@ -320,10 +320,10 @@ fn row_of(group: RaftGroupId, message: &Message) -> HeartbeatRow {
     }
 }
 
-fn heartbeat_of(row: &HeartbeatRow) -> Result<(RaftGroupId, Message), FrameFault> {
+fn heartbeat_of(row: &HeartbeatRow) -> Result<(RaftGroupId, Message), FrameDecodeError> {
     let kind = kind_of(row.kind)?;
     if !matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse) {
-        return Err(FrameFault::Kind(row.kind));
+        return Err(FrameDecodeError::Kind(row.kind));
     }
     let mut message = Message::default();
     message.set_msg_type(kind);
@@ -339,3 +339,6 @@ fn heartbeat_of(row: &HeartbeatRow) -> Result<(RaftGroupId, Message), FrameFault
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::frames::*;

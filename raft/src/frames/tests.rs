@@ -102,7 +102,7 @@ fn golden_bytes_of_an_append() {
 }
 
 #[test]
-fn golden_bytes_of_the_other_forms() {
+fn golden_bytes_of_the_other_layouts() {
     let Encoded { small, parts } = encode(transfer_vote());
     assert_eq!(hex(&small), "010105000000000002000000000000000100000000000000");
     let fields = [3u64, 2, 8, 7, 2, 0, 0].map(|number| hex(&number.to_le_bytes())).concat();
@@ -124,7 +124,7 @@ fn golden_bytes_of_the_other_forms() {
 }
 
 #[test]
-fn every_form_round_trips() {
+fn every_layout_round_trips() {
     for sample in samples() {
         let Encoded { small, parts } = encode(sample.clone());
         assert_eq!(decode(GROUP, &small, parts), Ok(sample));
@@ -132,7 +132,7 @@ fn every_form_round_trips() {
     let mut unusual_message = rejection();
     unusual_message.priority = -1;
     unusual_message.set_entries(vec![entry(1, Bytes::new())].into());
-    assert_eq!(encode(unusual_message.clone()).small[1], FORM_PROTOBUF);
+    assert_eq!(encode(unusual_message.clone()).small[1], LAYOUT_PROTOBUF);
     let Encoded { small, parts } = encode(unusual_message.clone());
     assert_eq!(decode(GROUP, &small, parts), Ok(unusual_message));
     for frame in encode_heartbeats(&heartbeats()) {
@@ -182,7 +182,7 @@ fn backpressure_flag_round_trips() {
     let mut response = rejection();
     response.commit_term = BACKPRESSURE_FLAG;
     let Encoded { small, parts } = encode(response.clone());
-    assert_eq!((small[1], decode(GROUP, &small, parts)), (FORM_FIXED, Ok(response)));
+    assert_eq!((small[1], decode(GROUP, &small, parts)), (LAYOUT_FIXED, Ok(response)));
 }
 
 #[test]
@@ -198,15 +198,15 @@ fn heartbeats_are_split_into_frames() {
 }
 
 #[test]
-fn other_versions_and_forms_are_rejected() {
+fn other_versions_and_layouts_are_rejected() {
     let Encoded { mut small, parts } = encode(append());
     small[0] = 2;
-    assert_eq!(decode(GROUP, &small, parts.clone()), Err(FrameFault::Version(2)));
-    assert_eq!(decode_heartbeats(&small, &parts), Err(FrameFault::Version(2)));
+    assert_eq!(decode(GROUP, &small, parts.clone()), Err(FrameDecodeError::Version(2)));
+    assert_eq!(decode_heartbeats(&small, &parts), Err(FrameDecodeError::Version(2)));
     small[0] = 1;
-    assert_eq!(decode_heartbeats(&small, &parts), Err(FrameFault::Form(2)));
+    assert_eq!(decode_heartbeats(&small, &parts), Err(FrameDecodeError::Form(2)));
     let frame = encode_heartbeats(&heartbeats()).remove(0);
-    assert_eq!(decode(GROUP, &frame.small, frame.parts), Err(FrameFault::Form(4)));
+    assert_eq!(decode(GROUP, &frame.small, frame.parts), Err(FrameDecodeError::Form(4)));
 }
 
 #[test]
@@ -217,21 +217,27 @@ fn inconsistent_lengths_are_rejected() {
         change(&mut bad);
         decode(GROUP, &bad.small, bad.parts)
     };
-    assert_eq!(decode_modified(&|bad| bad.small[4] += 1), Err(FrameFault::Length));
-    assert_eq!(decode_modified(&|bad| bad.parts[0] = bad.parts[0].slice(..57)), Err(FrameFault::Length));
-    assert_eq!(decode_modified(&|bad| bad.parts[1] = bad.parts[1].slice(1..)), Err(FrameFault::Length));
-    assert_eq!(decode_modified(&|bad| bad.parts.push(Bytes::from_static(b"more"))), Err(FrameFault::Length));
-    assert_eq!(decode_modified(&|bad| bad.parts.push(Bytes::new())), Err(FrameFault::Length));
-    assert_eq!(decode_modified(&|bad| bad.parts.truncate(2)), Err(FrameFault::Length));
-    assert_eq!(decode_modified(&|bad| bad.parts.clear()), Err(FrameFault::Length));
-    assert_eq!(decode_modified(&|bad| bad.small[2] = 200), Err(FrameFault::Kind(200)));
+    assert_eq!(decode_modified(&|bad| bad.small[4] += 1), Err(FrameDecodeError::Length));
+    assert_eq!(
+        decode_modified(&|bad| bad.parts[0] = bad.parts[0].slice(..57)),
+        Err(FrameDecodeError::Length)
+    );
+    assert_eq!(decode_modified(&|bad| bad.parts[1] = bad.parts[1].slice(1..)), Err(FrameDecodeError::Length));
+    assert_eq!(
+        decode_modified(&|bad| bad.parts.push(Bytes::from_static(b"more"))),
+        Err(FrameDecodeError::Length)
+    );
+    assert_eq!(decode_modified(&|bad| bad.parts.push(Bytes::new())), Err(FrameDecodeError::Length));
+    assert_eq!(decode_modified(&|bad| bad.parts.truncate(2)), Err(FrameDecodeError::Length));
+    assert_eq!(decode_modified(&|bad| bad.parts.clear()), Err(FrameDecodeError::Length));
+    assert_eq!(decode_modified(&|bad| bad.small[2] = 200), Err(FrameDecodeError::Kind(200)));
     let mut frame = encode_heartbeats(&heartbeats()).remove(0);
     frame.small[4] = 1;
-    assert_eq!(decode_heartbeats(&frame.small, &frame.parts), Err(FrameFault::Length));
+    assert_eq!(decode_heartbeats(&frame.small, &frame.parts), Err(FrameDecodeError::Length));
     frame.small[4] = 2;
     let mut rows = frame.parts[0].to_vec();
     rows[44] = 3;
-    assert_eq!(decode_heartbeats(&frame.small, &[rows.into()]), Err(FrameFault::Kind(3)));
+    assert_eq!(decode_heartbeats(&frame.small, &[rows.into()]), Err(FrameDecodeError::Kind(3)));
 }
 
 /// If a corrupted frame can still be decoded, the resulting message must survive a round trip through

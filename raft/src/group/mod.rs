@@ -18,7 +18,7 @@ use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 
 use crate::driver::DriverConfig;
 use crate::driver::memory::MemoryUsage;
-use crate::driver::throttle::PacedMember;
+use crate::driver::throttle::ThrottledMember;
 use crate::error::ProposeError;
 use crate::leadership::Leadership;
 use crate::storage::GroupStorage;
@@ -84,7 +84,7 @@ pub(crate) struct Group {
     /// Whether the leader must stop sending entries because the shard is throttling this replica.
     pub is_throttled: bool,
     /// On the leader: members that are sent entries only when the shard allows it.
-    pub paced_members: Vec<PacedMember>,
+    pub throttled_members: Vec<ThrottledMember>,
     /// On the leader: members that cannot accept more entries. A member is added when it sets the
     /// backpressure flag, and removed when it sends an append response without the flag.
     pub backpressured_peers: Vec<PeerId>,
@@ -159,7 +159,7 @@ impl Group {
             received_entry_bytes: 0,
             is_out_of_memory: false,
             is_throttled: false,
-            paced_members: Vec::new(),
+            throttled_members: Vec::new(),
             backpressured_peers: Vec::new(),
             write_cache_indexes: Vec::new(),
             stable_membership_index: None,
@@ -473,7 +473,7 @@ impl Group {
                 self.last_response_ms.clear();
                 self.unconfirmed_peers.clear();
                 self.quorum_check = None;
-                self.paced_members.clear();
+                self.throttled_members.clear();
                 self.backpressured_peers.clear();
             }
             self.write_cache_indexes.clear();

@@ -12,8 +12,8 @@ use super::Group;
 pub(crate) enum Quiescence {
     /// The replica ticks. An idle leader counts its idle ticks.
     Awake { idle_ticks: usize },
-    /// The leader is offering to quiesce. `rested` lists the followers that have accepted in this round.
-    Offering { rested: Vec<PeerId> },
+    /// The leader is offering to quiesce. `accepted_by` lists the followers that have accepted in this round.
+    Offering { accepted_by: Vec<PeerId> },
     /// The replica is quiescent. It neither ticks nor sends messages.
     Quiescent,
 }
@@ -38,7 +38,7 @@ impl Group {
             if *idle_ticks >= quiesce_after_ticks {
                 // Each offer has its own round number, so that responses to earlier offers are ignored.
                 self.quiesce_round = self.quiesce_round.wrapping_add(1);
-                self.quiescence = Quiescence::Offering { rested: Vec::new() };
+                self.quiescence = Quiescence::Offering { accepted_by: Vec::new() };
             }
         }
     }
@@ -114,7 +114,7 @@ impl Group {
     /// Records that a follower has become quiescent. If the leader may now become quiescent too, returns the members
     /// that have not accepted its offer.
     pub(crate) fn record_quiescent_follower(&mut self, peer: PeerId) -> Option<Vec<PeerId>> {
-        let Quiescence::Offering { rested: accepted_by } = &mut self.quiescence else { return None };
+        let Quiescence::Offering { accepted_by } = &mut self.quiescence else { return None };
         if !accepted_by.contains(&peer) {
             accepted_by.push(peer);
         }

@@ -64,9 +64,9 @@ impl Cluster {
         let node = &mut self.nodes[from];
         for group in GROUPS {
             if node.links[to].is_up {
-                node.driver.peer_found(group, peer);
+                node.driver.on_peer_connected(group, peer);
             } else {
-                node.driver.peer_lost(group, peer, rank, is_refused);
+                node.driver.on_peer_disconnected(group, peer, rank, is_refused);
             }
         }
     }

@@ -72,7 +72,7 @@ struct History {
     leaders: BTreeMap<(RaftGroupId, Term), PeerId>,
     /// When the first leader of a term was ready to serve.
     leader_ready_ms: BTreeMap<(RaftGroupId, Term), u64>,
-    quiescent_count: u64,
+    quiesce_count: u64,
     snapshots_installed: u64,
     fetches_served: u64,
     conf_changes_applied: u64,
@@ -360,11 +360,11 @@ impl Cluster {
     fn awake_members(&self, group: RaftGroupId) -> Vec<usize> {
         let Some(leader) = self.leader_of(group) else { return (0..NODES).collect() };
         let members = self.nodes[leader].driver.progress(group).into_iter();
-        let numbers = members.map(|member| usize::try_from(member.peer.0).unwrap() - 1);
+        let node_indexes = members.map(|member| usize::try_from(member.peer.0).unwrap() - 1);
         let is_awake = |node_index: &usize| {
             !self.nodes[*node_index].is_up || !self.nodes[*node_index].driver.is_quiescent(group)
         };
-        numbers.filter(is_awake).collect()
+        node_indexes.filter(is_awake).collect()
     }
 
     /// Proposes some records on every node that believes it leads, including stale leaders.
@@ -419,7 +419,7 @@ impl Cluster {
         node.sink.crash(is_write_kept);
         node.is_up = false;
         node.inbox.clear();
-        self.history.quiescent_count += node.driver.counters().rests;
+        self.history.quiesce_count += node.driver.counters().rests;
         node.fetches.clear();
         node.unflushed.clear();
         // Files are deleted only after the WAL write that records the deletion is durable. A crash before
@@ -604,7 +604,7 @@ fn run_seed(seed: u64, steps: usize) -> History {
         }
     }
     cluster.check_liveness();
-    cluster.history.quiescent_count +=
+    cluster.history.quiesce_count +=
         cluster.nodes.iter().map(|node| node.driver.counters().rests).sum::<u64>();
     cluster.history
 }
@@ -632,7 +632,7 @@ fn simulated_clusters_stay_safe_and_live() {
         total.2 += run_history.fetches_served;
         total.3 += run_history.conf_changes_applied;
         total.4 += run_history.leaders.len();
-        quiesce_count += run_history.quiescent_count;
+        quiesce_count += run_history.quiesce_count;
     }
     let (entries, snapshots, fetches, configurations, leaders) = total;
     tracing::info!(entries, snapshots, fetches, configurations, leaders, "clusters done");

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use chronik_core::security::access::Access;
-use chronik_core::security::authentication::{Client, FrameAction, Progress};
+use chronik_core::security::authentication::{Client, FrameAction, SaslProgress};
 use chronik_core::security::identity::Identity;
 use chronik_core::security::verifiers::CredentialSource;
 use chronik_core::security::{ListenerSecurityContext, NodeSecurity};
@@ -16,7 +16,7 @@ use chronik_core_config::server::security::AuthorizationConfig;
 use chronik_core_metadata::freshness::Freshness;
 use chronik_core_metadata::security::SecurityState;
 use chronik_core_shard::Now;
-use chronik_security::acl::{AuthorizerRules, Operation, ResourceType};
+use chronik_security::acl::{AuthorizerConfig, Operation, ResourceType};
 use chronik_security::client::Protocol;
 use chronik_security::principal::Principal;
 use chronik_security::sasl::{ClientExchange, Credential, Mechanism};
@@ -67,7 +67,7 @@ impl NodeAuth {
     /// Creates the state of a process that has just started.
     #[must_use]
     pub fn new(freshness: Arc<Freshness>) -> Self {
-        let rules = AuthorizerRules {
+        let rules = AuthorizerConfig {
             super_users: vec![format!("User:{SUPER_USER}")],
             allow_everyone_if_no_acl_found: false,
         };
@@ -115,14 +115,14 @@ impl NodeAuth {
                     state,
                     wall_ms
                 ),
-                Some(Progress::Known(..))
+                Some(SaslProgress::Known(..))
             )
         {
             // The password changed between the two requests.
             self.sessions.remove(user);
             return self.begin_authentication(user, passwords, state, wall_ms);
         }
-        let password = session.password_number;
+        let password_number = session.password_number;
         match session.client.classify_frame(Some(0), state, wall_ms) {
             FrameAction::Serve => {}
             FrameAction::Close(_) => {
@@ -132,13 +132,13 @@ impl NodeAuth {
             other => panic!("unexpected admission of an authenticated client's request: {other:?}"),
         }
         let identity = session.client.identity().cloned().expect("the client has authenticated");
-        self.authorize_identity(&identity, password, operation, topic, state, now)
+        self.authorize_identity(&identity, password_number, operation, topic, state, now)
     }
 
     fn authorize_identity(
         &self,
         identity: &Identity,
-        password: u32,
+        password_number: u32,
         operation: Operation,
         topic: &str,
         state: &SecurityState,
@@ -146,12 +146,12 @@ impl NodeAuth {
     ) -> Decision {
         let from = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let access = Access::with_clock(|| now.mono_ms, &self.security, state, identity, from, "Simulated");
-        let is_allowed = access.may(operation, ResourceType::Topic, topic);
+        let is_allowed = access.is_authorized(operation, ResourceType::Topic, topic);
         if self.security.rejects(identity, from, || now.mono_ms) {
             assert!(!is_allowed, "a rejected client must have no permissions");
             return Decision::StaleMetadata;
         }
-        if is_allowed { Decision::Allowed(password) } else { Decision::Denied }
+        if is_allowed { Decision::Allowed(password_number) } else { Decision::Denied }
     }
 
     /// Runs the first half of the SASL exchange.
@@ -163,15 +163,16 @@ impl NodeAuth {
         wall_ms: u64,
     ) -> Decision {
         let stored_credential = state.credential(user, MECHANISM);
-        let known = passwords.iter().zip(1..).find(|(password, _)| Some(*password) == stored_credential);
-        let Some((_, password)) = known else { return Decision::UnknownUser };
+        let current_password =
+            passwords.iter().zip(1..).find(|(password, _)| Some(*password) == stored_credential);
+        let Some((_, password)) = current_password else { return Decision::UnknownUser };
         let mut client = Client::new(Some(self.listener_security.clone()));
         let mut exchange = ClientExchange::new(MECHANISM, user, &password_text(user, password));
         assert_eq!(client.classify_frame(Some(HANDSHAKE), state, wall_ms), FrameAction::Handshake);
         client.handle_sasl_handshake(MECHANISM.name(), 1, wall_ms);
         assert_eq!(client.classify_frame(Some(AUTHENTICATE), state, wall_ms), FrameAction::Authenticate);
-        let Some(Progress::More(response)) = client.handle_sasl_token(
-            &exchange.first(),
+        let Some(SaslProgress::More(response)) = client.handle_sasl_token(
+            &exchange.initial_response(),
             &CredentialSource { security: &self.security, state },
             state,
             wall_ms,

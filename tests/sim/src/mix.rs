@@ -65,17 +65,17 @@ impl RunPlan {
         let mut rng = SmallRng::seed_from_u64(!seed);
         let mut draw = |probability| rng.random_bool(probability);
         let base_plan = if nodes == 1 { Self::random(seed) } else { Self::cluster(seed, nodes) };
-        let (transacts, groups, streams) = (draw(0.8), draw(0.6), draw(0.4));
-        let reassigns = base_plan.has_reassignments && (draw(0.7) || base_plan.joining_nodes > 0);
+        let (has_transactions, groups, streams) = (draw(0.8), draw(0.6), draw(0.4));
+        let has_reassignments = base_plan.has_reassignments && (draw(0.7) || base_plan.joining_nodes > 0);
         Self {
-            has_transactions: transacts,
-            has_topic_churn: transacts && draw(0.8),
+            has_transactions,
+            has_topic_churn: has_transactions && draw(0.8),
             has_compaction: draw(0.7),
             direct_writes: draw(0.5),
             has_retention: draw(0.7),
             deletes_records: draw(0.7),
             has_topic_recreation: draw(0.7),
-            has_reassignments: reassigns,
+            has_reassignments,
             acls: draw(0.5),
             groups,
             has_streams_group: groups && streams,
@@ -98,7 +98,7 @@ impl RunPlan {
             store_faults: draw(0.8),
             has_mirror_topics: draw(0.4),
             dead_letters: draw(0.5),
-            has_watching_consumers: draw(0.6),
+            has_idle_consumers: draw(0.6),
             ..base_plan
         }
     }

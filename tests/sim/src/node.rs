@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use chronik_core::node::data::{DataSetup, fit_shards, open_shards};
+use chronik_core::node::data::{DataSetup, open_shards, reshard_if_needed};
 use chronik_core::node::outdated;
 use chronik_core_metadata::freshness::Freshness;
 use chronik_core_metadata::snapshot::Snapshot;
@@ -135,7 +135,7 @@ pub struct Node {
     pub direct_writes: u64,
     /// Number of times that a fetch summary was compared with its partition.
     pub summaries_compared: u64,
-    has_watching_consumer: bool,
+    has_idle_consumer: bool,
     /// Current maximum latency of a device write or a job, in microseconds.
     pub delay_us_max: u64,
     /// No WAL write completes before this time.
@@ -191,7 +191,7 @@ impl Node {
             start_count: 0,
             direct_writes: 0,
             summaries_compared: 0,
-            has_watching_consumer: plan.has_watching_consumers,
+            has_idle_consumer: plan.has_idle_consumers,
             delay_us_max: 400,
             stalled_until_us: 0,
             is_wal_hung: false,
@@ -294,7 +294,7 @@ impl Node {
             ];
             setup.configs.extend(configs.map(|(name, value)| (name.to_owned(), value)));
         }
-        let identity = fit_shards(&disk, &setup, identity).map_err(|error| error_text(&error))?;
+        let identity = reshard_if_needed(&disk, &setup, identity).map_err(|error| error_text(&error))?;
         let own_registration = registration(&identity, self.start_count);
         let starts =
             open_shards(&disk, &setup, &identity, own_registration).map_err(|error| error_text(&error))?;
@@ -309,7 +309,7 @@ impl Node {
             let (inbox, jobs) = (VecDeque::new(), VecDeque::new());
             let recovered_bytes = shard.tail_bytes();
             let consumer =
-                self.has_watching_consumer.then(|| IdleConsumer::new(self.start_count.is_multiple_of(2)));
+                self.has_idle_consumer.then(|| IdleConsumer::new(self.start_count.is_multiple_of(2)));
             self.shards.push(SimShard {
                 shard,
                 recovered_bytes,
@@ -513,7 +513,7 @@ impl Node {
     fn schedule_step(&mut self, shard: usize, at_us: u64) {
         let Some(sim_shard) = self.shards.get_mut(shard) else { return };
         let at_us = at_us.max(sim_shard.busy_until_us);
-        if sim_shard.scheduled_step.is_some_and(|(planned_us, _)| planned_us <= at_us) {
+        if sim_shard.scheduled_step.is_some_and(|(scheduled_us, _)| scheduled_us <= at_us) {
             return;
         }
         self.last_step_number += 1;
@@ -524,13 +524,13 @@ impl Node {
     fn step_shard(
         &mut self,
         shard: usize,
-        number: u64,
+        step_number: u64,
         rng: &mut SmallRng,
         node_outputs: &mut Vec<NodeOutput>,
     ) {
         let now = self.now(self.queue.now_us());
         let Some(sim_shard) = self.shards.get_mut(shard) else { return };
-        if sim_shard.scheduled_step.is_none_or(|(_, planned)| planned != number) {
+        if sim_shard.scheduled_step.is_none_or(|(_, scheduled_number)| scheduled_number != step_number) {
             return;
         }
         sim_shard.scheduled_step = None;

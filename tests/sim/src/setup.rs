@@ -152,7 +152,7 @@ pub struct RunPlan {
     /// With `groups`: members reject some records, and the share group has a dead-letter topic.
     pub dead_letters: bool,
     /// Each shard has a consumer that skips unchanged partitions.
-    pub has_watching_consumers: bool,
+    pub has_idle_consumers: bool,
     /// With `groups`: use a streams group instead of the consumer group.
     pub has_streams_group: bool,
     /// With `groups`: some members of the consumer group use the classic protocol. Not combined with
@@ -207,7 +207,7 @@ impl RunPlan {
             acls: false,
             groups: false,
             dead_letters: false,
-            has_watching_consumers: false,
+            has_idle_consumers: false,
             has_streams_group: false,
             has_classic_members: false,
             crash_at_steps: None,

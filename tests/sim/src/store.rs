@@ -98,7 +98,7 @@ impl World {
 
     /// Executes a request, or fails it.
     pub(crate) fn store_step(&mut self, StoreCall { request, caller }: StoreCall) -> Result<(), String> {
-        let Some(Caller(node, starts, shard, id)) = caller else {
+        let Some(Caller(node, start_count, shard, id)) = caller else {
             // The final checks expect that no upload arrives after the last sweep.
             return if self.phase == Phase::Work {
                 self.execute_store_request(request).map(drop)
@@ -119,7 +119,7 @@ impl World {
         if self.rng.random_bool(0.1) {
             self.check_restore_and_delete_orphans()?;
         }
-        let result = if self.uses_other_bucket(node, starts, &request) {
+        let result = if self.uses_other_bucket(node, start_count, &request) {
             match request {
                 StoreRequest::Put(path, _) => {
                     return Err(format!("node {node} uploads {path} to another bucket"));
@@ -135,7 +135,7 @@ impl World {
         } else {
             self.execute_store_request(request)?
         };
-        if self.nodes[node].start_count == starts {
+        if self.nodes[node].start_count == start_count {
             self.nodes[node].on_peer_connection_event(
                 shard,
                 STORE_SENDER_ID,
@@ -148,13 +148,13 @@ impl World {
 
     /// Returns whether a request goes to another bucket. That is decided at the first request of each process,
     /// unless the process creates the cluster's identity object.
-    fn uses_other_bucket(&mut self, node: usize, starts: u64, request: &StoreRequest) -> bool {
-        if !self.store.uses_other_bucket.contains_key(&(node, starts)) {
+    fn uses_other_bucket(&mut self, node: usize, start_count: u64, request: &StoreRequest) -> bool {
+        if !self.store.uses_other_bucket.contains_key(&(node, start_count)) {
             let is_other_bucket = !matches!(request, StoreRequest::Put(..))
                 && self.should_inject_store_fault(0.1, "another bucket");
-            self.store.uses_other_bucket.insert((node, starts), is_other_bucket);
+            self.store.uses_other_bucket.insert((node, start_count), is_other_bucket);
         }
-        self.has_store_faults() && self.store.uses_other_bucket[&(node, starts)]
+        self.has_store_faults() && self.store.uses_other_bucket[&(node, start_count)]
     }
 
     fn visible_object(&self, path: &str) -> Result<Bytes, StoreError> {

@@ -372,13 +372,13 @@ impl World {
         }
     }
 
-    fn node_step(&mut self, node: usize, step: NodeEvent) -> Result<(), String> {
+    fn node_step(&mut self, node: usize, event: NodeEvent) -> Result<(), String> {
         let mut node_outputs = Vec::new();
-        let stepped_shard = match &step {
+        let stepped_shard = match &event {
             NodeEvent::RunShard(shard, _) => Some(*shard),
             _ => None,
         };
-        self.nodes[node].step(step, &mut self.rng, &mut node_outputs);
+        self.nodes[node].step(event, &mut self.rng, &mut node_outputs);
         if let Some(sim_shard) = stepped_shard.and_then(|shard| self.nodes[node].shards.get(shard)) {
             let disk = self.nodes[node].disk_replacements;
             self.observer.observe(node, disk, &sim_shard.shard, self.queue.now_us())?;

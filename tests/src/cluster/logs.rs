@@ -2,7 +2,7 @@
 //!
 //! A panic and "Cannot propose" (field report 003) are never expected. An ERROR line is also a defect:
 //! routine events, such as losing a peer, a leadership or a client, are logged at WARN or below. A test that
-//! provokes a real error, such as a corrupt file, declares it with [`super::Cluster::expect_in_log`].
+//! provokes a real error, such as a corrupt file, declares it with [`super::Cluster::allow_in_log`].
 
 /// Text that is always forbidden. No test can declare it as expected.
 const FORBIDDEN: [&str; 4] = ["panicked at", "Cannot propose", "cannot propose", "stack backtrace"];

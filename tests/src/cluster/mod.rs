@@ -90,7 +90,7 @@ impl Options {
     /// Disables leader balancing. A test that sends requests directly to a leader needs the leader to stay
     /// the same.
     #[must_use]
-    pub fn fixed_leaders(self) -> Self {
+    pub fn without_leader_rebalance(self) -> Self {
         self.kafka("auto.leader.rebalance.enable", "false")
     }
 
@@ -172,8 +172,8 @@ impl Cluster {
             proxies.insert(*id, proxy);
         }
         let node = |(id, shards): (i32, &u16)| {
-            let home = directory.path().join(format!("node{id}"));
-            (id, Node::new(id, *shards, &home, addresses.clone(), &options))
+            let node_directory = directory.path().join(format!("node{id}"));
+            (id, Node::new(id, *shards, &node_directory, addresses.clone(), &options))
         };
         let nodes = (1..).zip(&options.shards).map(node).collect();
         Self {
@@ -233,11 +233,11 @@ impl Cluster {
 
     /// Starts a node's process and does not wait.
     pub fn spawn(&mut self, id: i32) {
-        self.spawn_version(id, &self.server.clone().unwrap_or_else(server_binary));
+        self.spawn_with_binary(id, &self.server.clone().unwrap_or_else(server_binary));
     }
 
     /// Like `spawn`, but runs the binary `server`.
-    pub fn spawn_version(&mut self, id: i32, server: &Path) {
+    pub fn spawn_with_binary(&mut self, id: i32, server: &Path) {
         self.node_mut(id).spawn(server);
     }
 
@@ -351,7 +351,7 @@ impl Cluster {
     }
 
     /// Allows server log lines that contain `text` and would otherwise fail the test.
-    pub fn expect_in_log(&mut self, text: &str) {
+    pub fn allow_in_log(&mut self, text: &str) {
         self.expected_errors.push(text.to_string());
     }
 

@@ -58,16 +58,16 @@ impl Node {
     pub(super) fn new(
         id: i32,
         shards: u16,
-        home: &Path,
+        node_directory: &Path,
         addresses: BTreeMap<i32, NodeAddresses>,
         options: &Options,
     ) -> Self {
-        std::fs::create_dir_all(home).expect("a node's directory can be created");
-        let data = options.data_dirs.get(&id).cloned().unwrap_or_else(|| home.join("data"));
+        std::fs::create_dir_all(node_directory).expect("a node's directory can be created");
+        let data = options.data_dirs.get(&id).cloned().unwrap_or_else(|| node_directory.join("data"));
         let config = config_text(id, shards, &data, &addresses, options);
         Self {
             id,
-            directory: home.to_path_buf(),
+            directory: node_directory.to_path_buf(),
             data_dir: data,
             addresses,
             config,

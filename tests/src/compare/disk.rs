@@ -69,7 +69,7 @@ pub(super) fn measure_latency(time: Duration) -> Vec<Metric> {
     }
     latencies_ms.sort_by(f64::total_cmp);
     let percentile = |basis_points: usize| latencies_ms[(latencies_ms.len() - 1) * basis_points / 10_000];
-    let metric = |measure, value| Metric::new(SCENARIO, measure, "ms", value);
+    let metric = |metric_name, value| Metric::new(SCENARIO, metric_name, "ms", value);
     vec![
         metric("p50", percentile(5_000)),
         metric("p99", percentile(9_900)),

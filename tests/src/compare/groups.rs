@@ -42,13 +42,13 @@ struct MemberPool {
 }
 
 impl MemberPool {
-    /// Keeps `count` members sending heartbeats while `run_while` runs.
+    /// Keeps `count` members sending heartbeats while `body` runs.
     fn run_while<T>(
         address: &str,
         topic: &'static str,
         (count, group_size): (usize, usize),
         connections: usize,
-        watch: impl FnOnce(&Self) -> T,
+        body: impl FnOnce(&Self) -> T,
     ) -> T {
         let pool = &Self {
             topic,
@@ -61,17 +61,17 @@ impl MemberPool {
             |_| (0..connections / THREADS).map(|_| Connection::open(address)).collect();
         let connections: Vec<Vec<Connection>> = (0..THREADS).map(open_thread_connections).collect();
         scope(|scope| {
-            for (first, thread_connections) in connections.into_iter().enumerate() {
-                scope.spawn(move || pool.run_members(thread_connections, first));
+            for (thread_index, thread_connections) in connections.into_iter().enumerate() {
+                scope.spawn(move || pool.run_members(thread_connections, thread_index));
             }
-            let result = watch(pool);
+            let result = body(pool);
             pool.has_ended.store(true, Relaxed);
             result
         })
     }
 
     /// Runs the members of one thread. Their first heartbeats are spread evenly over one interval.
-    fn run_members(&self, mut connections: Vec<Connection>, first: usize) {
+    fn run_members(&self, mut connections: Vec<Connection>, thread_index: usize) {
         let join = |number: usize| {
             join_heartbeat(
                 &format!("{}-{}", self.topic, number / self.group_size),
@@ -82,7 +82,7 @@ impl MemberPool {
         let first_heartbeat_at = |number: usize| {
             Instant::now() + HEARTBEAT_INTERVAL * number as u32 / self.assigned_counts.len() as u32
         };
-        let mut members: Vec<_> = (first..self.assigned_counts.len())
+        let mut members: Vec<_> = (thread_index..self.assigned_counts.len())
             .step_by(THREADS)
             .map(|number| (number, join(number), first_heartbeat_at(number)))
             .collect();
@@ -105,8 +105,10 @@ impl MemberPool {
                     *heartbeat =
                         if is_staying { next_heartbeat(heartbeat, &response) } else { join(*number) };
                     if let Some(owned) = &heartbeat.owned {
-                        self.assigned_counts[*number]
-                            .store(owned.iter().map(|row| row.partitions.len()).sum(), Relaxed);
+                        self.assigned_counts[*number].store(
+                            owned.iter().map(|topic_partitions| topic_partitions.partitions.len()).sum(),
+                            Relaxed,
+                        );
                     }
                     let wait_ms = if is_staying && heartbeat.owned.is_some() {
                         0
@@ -126,10 +128,10 @@ impl MemberPool {
     fn rebalance_until_stable(&self, absent_count: usize, partitions: usize) -> f64 {
         let (started, present) = (Instant::now(), &self.assigned_counts[absent_count..]);
         self.absent_count.store(absent_count, Relaxed);
-        let partition_counts = || present.iter().map(|share| share.load(Relaxed));
+        let partition_counts = || present.iter().map(|assigned_count| assigned_count.load(Relaxed));
         let is_stable = poll_until(Duration::from_secs(120), || {
             partition_counts().sum::<usize>() == partitions
-                && partition_counts().all(|share| share >= partitions / present.len())
+                && partition_counts().all(|assigned_count| assigned_count >= partitions / present.len())
         });
         self.has_ended.store(!is_stable, Relaxed);
         assert!(is_stable, "the groups did not reach an even assignment");
@@ -166,11 +168,11 @@ pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Metric> {
 
 /// Measures the broker's CPU use for the heartbeats of many stable consumer groups.
 pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Metric> {
-    let methods = [
+    let variants = [
         ("narrow", THREADS, "broker CPU, 100 connections"),
         ("apart", 10_000, "broker CPU, one connection per member"),
     ];
-    let measure = |(topic, connections, what)| {
+    let measure = |(topic, connections, metric_name)| {
         create_after_offsets_topic(side, topic, 100);
         let percent =
             MemberPool::run_while(&side.addresses()[0], topic, (10_000, 100), connections, |pool| {
@@ -181,10 +183,10 @@ pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Metric> {
                 }
                 side.measure_idle_cpu_percent(plan.idle_duration)
             });
-        Metric::new("heartbeats of 10,000 members in 100 stable groups", what, "% of a core", percent)
+        Metric::new("heartbeats of 10,000 members in 100 stable groups", metric_name, "% of a core", percent)
             .with_target(Target::AtMost(0.3))
     };
-    methods.map(measure).into()
+    variants.map(measure).into()
 }
 
 /// Measures a share group that consumes a backlog.

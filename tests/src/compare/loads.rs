@@ -230,7 +230,7 @@ impl Load {
         {
             let (payload_rate, disk_rate) =
                 (metrics[0].value * f64::from(bytes) / 1e6, disk::measure_throughput());
-            let share = Metric::new(
+            let disk_ratio_metric = Metric::new(
                 self.scenario,
                 "payload throughput / raw disk throughput",
                 "",
@@ -239,12 +239,12 @@ impl Load {
             let target =
                 (pairing == Pairing::Cached).then_some(Target::AtLeastAbsolute(DISK_THROUGHPUT_FRACTION));
             metrics.push(Metric::new(self.scenario, "raw disk throughput", "MB/s", disk_rate));
-            metrics.push(Metric { target, ..share });
+            metrics.push(Metric { target, ..disk_ratio_metric });
         }
         metrics
     }
 
-    /// Runs the load for `duration` and returns the metrics. The warm-up uses the first metric to decide whether
+    /// Runs the load for `time` and returns the metrics. The warm-up uses the first metric to decide whether
     /// performance has levelled off.
     fn run_for(&self, side: &mut Side, pairing: Pairing, time: Duration) -> Vec<Metric> {
         side.create_topic(self.topic, self.partitions, pairing.topic_configs(side.kind()));
@@ -309,20 +309,20 @@ impl Load {
     }
 
     fn metrics(&self, targets: &Targets, report: &Value, cpu_seconds: f64) -> Vec<Metric> {
-        let metric = |measure, unit, value| Metric::new(self.scenario, measure, unit, value);
-        let rate = |measure, unit, path| Metric {
+        let metric = |metric_name, unit, value| Metric::new(self.scenario, metric_name, unit, value);
+        let rate = |metric_name, unit, path| Metric {
             target: targets.rate.map(Target::AtLeast),
-            ..metric(measure, unit, number_at(report, path))
+            ..metric(metric_name, unit, number_at(report, path))
         };
-        let cost = Target::AtMost(targets.cpu);
+        let cpu_target = Target::AtMost(targets.cpu);
         let mut metrics = Vec::new();
         if self.readers.is_empty() {
             if !self.is_rate_limited() {
-                let (measure, unit) = self.count_unit.rate_label_and_unit();
-                metrics.push(rate(measure, unit, "/messages_per_second"));
+                let (metric_name, unit) = self.count_unit.rate_label_and_unit();
+                metrics.push(rate(metric_name, unit, "/messages_per_second"));
             }
             let cpu_per_item_us = cpu_seconds * 1e6 / number_at(report, "/messages");
-            metrics.push(metric(self.count_unit.cpu_label(), "µs", cpu_per_item_us).with_target(cost));
+            metrics.push(metric(self.count_unit.cpu_label(), "µs", cpu_per_item_us).with_target(cpu_target));
             if self.count_unit == CountUnit::Connections {
                 let [full, resumed] =
                     ["/tls/full_handshakes", "/tls/resumed_handshakes"].map(|path| number_at(report, path));
@@ -336,7 +336,7 @@ impl Load {
             metrics.push(rate("produce throughput", "MB/s", "/megabytes_per_second"));
             metrics.push(
                 metric("broker CPU per GB produced", "s", cpu_seconds * 1e9 / number_at(report, "/bytes"))
-                    .with_target(cost),
+                    .with_target(cpu_target),
             );
         }
         metrics.push(metric("p50", "ms", number_at(report, "/latency/p50_ms")));
@@ -367,7 +367,7 @@ impl Reader {
     fn run(&self, load: &Load, side: &mut Side, delete_flag: &str) -> [Metric; 2] {
         let arguments = format!("-m consume {} -w 0s -d 60s{delete_flag}", self.arguments);
         let (report, cpu_seconds) = run_bench_with_cpu(side, load.topic, &arguments);
-        let [rate, cost] = self.metric_names;
+        let [rate, cpu_metric_name] = self.metric_names;
         let cpu_per_gb_s = cpu_seconds * 1e9 / number_at(&report, "/bytes");
         let (rate_target, cpu_target) =
             self.targets.map(|(rate, cpu)| (Target::AtLeast(rate), Target::AtMost(cpu))).unzip();
@@ -376,7 +376,7 @@ impl Reader {
                 target: rate_target,
                 ..Metric::new(load.scenario, rate, "MB/s", number_at(&report, "/megabytes_per_second"))
             },
-            Metric { target: cpu_target, ..Metric::new(load.scenario, cost, "s", cpu_per_gb_s) },
+            Metric { target: cpu_target, ..Metric::new(load.scenario, cpu_metric_name, "s", cpu_per_gb_s) },
         ]
     }
 }

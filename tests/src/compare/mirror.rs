@@ -71,9 +71,9 @@ pub(super) fn mirror_from_kafka(kind: SystemKind, plan: &Plan) -> Vec<Metric> {
     let mut target = Side::from(Broker::start_with("compare", options));
     let (target_address, count) =
         (target.addresses().remove(0), (plan.restart_bytes as f64 / MESSAGE_BYTES).floor());
-    let fill = format!("{PRODUCER_ARGUMENTS} -d 600s -n {count}");
+    let fill_arguments = format!("{PRODUCER_ARGUMENTS} -d 600s -n {count}");
     source.create_topic(TOPIC, PARTITIONS, &[]);
-    source.bench(TOPIC, &fill);
+    source.bench(TOPIC, &fill_arguments);
     super::host::sync_disks();
 
     let mirror_maker = (kind == SystemKind::Kafka)
@@ -93,9 +93,9 @@ pub(super) fn mirror_from_kafka(kind: SystemKind, plan: &Plan) -> Vec<Metric> {
         );
     }
     let mut target_connection = Connection::open(&target_address);
-    let [warm, end] = [0.25, 0.95].map(|share| {
+    let [warm, end] = [0.25, 0.95].map(|fraction| {
         eventually("the backlog is copied", TIMEOUT, || {
-            record_count(&mut target_connection) >= count * share
+            record_count(&mut target_connection) >= count * fraction
         });
         let mirror_maker_cpu =
             mirror_maker.as_ref().map_or(0.0, |mirror_maker| cpu_seconds(mirror_maker.id()));
@@ -136,10 +136,10 @@ pub(super) fn mirror_from_kafka(kind: SystemKind, plan: &Plan) -> Vec<Metric> {
     );
     if mirror_maker.is_none() {
         target.create_topic("produced", PARTITIONS, &[]);
-        let produced = number_at(&target.bench("produced", &fill), "/megabytes_per_second");
-        let measure = "throughput relative to producers with the same batches";
+        let produced = number_at(&target.bench("produced", &fill_arguments), "/megabytes_per_second");
+        let metric_name = "throughput relative to producers with the same batches";
         metrics.push(
-            Metric::new(CATCH_UP_SCENARIO, measure, "", rate / produced)
+            Metric::new(CATCH_UP_SCENARIO, metric_name, "", rate / produced)
                 .with_target(Target::AtLeastAbsolute(0.8)),
         );
     }

@@ -298,10 +298,10 @@ fn record_metrics(
     log_progress: &mut impl FnMut(&str),
 ) {
     for metric in metrics {
-        let Metric { scenario, name: measure, unit, value, .. } = &metric;
+        let Metric { scenario, name: metric_name, unit, value, .. } = &metric;
         let column = pairing.column_heading(kind);
         log_progress(&format!(
-            "round {round}: {column}: {scenario}, {measure}: {} {unit}",
+            "round {round}: {column}: {scenario}, {metric_name}: {} {unit}",
             table::format_number(*value)
         ));
         table.add(pairing, kind, metric);
@@ -311,8 +311,8 @@ fn record_metrics(
 impl Metric {
     /// Creates a metric without a target.
     #[must_use]
-    pub fn new(scenario: &'static str, measure: &'static str, unit: &'static str, value: f64) -> Self {
-        Self { scenario, name: measure, unit, value, target: None, is_saturated: false }
+    pub fn new(scenario: &'static str, metric_name: &'static str, unit: &'static str, value: f64) -> Self {
+        Self { scenario, name: metric_name, unit, value, target: None, is_saturated: false }
     }
 
     /// Sets the target.

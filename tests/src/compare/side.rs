@@ -69,23 +69,23 @@ pub struct Side {
 #[derive(Debug)]
 enum Nodes {
     /// One chronik-server with its default number of shards.
-    One(Box<Broker>),
+    ChronikNode(Box<Broker>),
     /// Three chronik nodes with replication factor 3 and `min.insync.replicas` 2. Each has one shard, because
     /// the three nodes and the client share two cores.
-    Three(Box<Cluster>),
+    ChronikCluster(Box<Cluster>),
     /// One or three Apache Kafka nodes with the same replication settings.
     Kafka(Box<ReferenceKafka>),
 }
 
 impl From<Broker> for Side {
     fn from(broker: Broker) -> Self {
-        Self { kind: SystemKind::Chronik, nodes: Nodes::One(Box::new(broker)), tls: None }
+        Self { kind: SystemKind::Chronik, nodes: Nodes::ChronikNode(Box::new(broker)), tls: None }
     }
 }
 
 impl From<Cluster> for Side {
     fn from(cluster: Cluster) -> Self {
-        Self { kind: SystemKind::Chronik, nodes: Nodes::Three(Box::new(cluster)), tls: None }
+        Self { kind: SystemKind::Chronik, nodes: Nodes::ChronikCluster(Box::new(cluster)), tls: None }
     }
 }
 
@@ -98,12 +98,12 @@ impl From<ReferenceKafka> for Side {
 impl Side {
     /// Returns the admin address if this side is a single chronik node.
     pub(super) fn admin_address(&self) -> Option<String> {
-        if let Nodes::One(broker) = &self.nodes { Some(broker.admin_address()) } else { None }
+        if let Nodes::ChronikNode(broker) = &self.nodes { Some(broker.admin_address()) } else { None }
     }
 
     /// Returns the cluster if this side is three chronik nodes.
     pub(super) fn cluster(&mut self) -> Option<&mut Cluster> {
-        if let Nodes::Three(cluster) = &mut self.nodes { Some(cluster) } else { None }
+        if let Nodes::ChronikCluster(cluster) = &mut self.nodes { Some(cluster) } else { None }
     }
 
     /// Starts the nodes and waits until they respond.
@@ -125,14 +125,17 @@ impl Side {
                     |options: broker::Options, (name, value): &(&str, String)| options.kafka(name, value);
                 let mut options = configs.iter().fold(broker::Options::default().shards(0), add_config);
                 options.arguments.extend(tls.iter().flat_map(TlsListener::chronik_arguments));
-                Nodes::One(Box::new(Broker::start_with("compare", broker::Options { server, ..options })))
+                Nodes::ChronikNode(Box::new(Broker::start_with(
+                    "compare",
+                    broker::Options { server, ..options },
+                )))
             }
             (SystemKind::Chronik | SystemKind::Baseline, _) => {
                 assert_eq!(security, Security::None, "three nodes are measured without security");
                 let add_config =
                     |options: Options, (name, value): &(&str, String)| options.kafka(name, value);
                 let options = configs.iter().fold(Options::default().shards(&[1, 1, 1]), add_config);
-                Nodes::Three(Box::new(Cluster::start_with("compare", Options { server, ..options })))
+                Nodes::ChronikCluster(Box::new(Cluster::start_with("compare", Options { server, ..options })))
             }
             (SystemKind::Kafka, _) => {
                 configs.extend(tls.iter().flat_map(TlsListener::kafka_configs));
@@ -164,8 +167,10 @@ impl Side {
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         match &self.nodes {
-            Nodes::One(broker) => vec![broker.address()],
-            Nodes::Three(cluster) => cluster.ids().into_iter().map(|id| cluster.address(id)).collect(),
+            Nodes::ChronikNode(broker) => vec![broker.address()],
+            Nodes::ChronikCluster(cluster) => {
+                cluster.ids().into_iter().map(|id| cluster.address(id)).collect()
+            }
             Nodes::Kafka(kafka) => kafka.addresses(),
         }
     }
@@ -173,8 +178,8 @@ impl Side {
     /// Process ids of all running nodes.
     pub fn process_ids(&mut self) -> Vec<u32> {
         match &mut self.nodes {
-            Nodes::One(broker) => vec![broker.process().id()],
-            Nodes::Three(cluster) => {
+            Nodes::ChronikNode(broker) => vec![broker.process().id()],
+            Nodes::ChronikCluster(cluster) => {
                 cluster.running_ids().into_iter().map(|id| cluster.process_id(id)).collect()
             }
             Nodes::Kafka(kafka) => kafka.process_ids(),
@@ -215,8 +220,8 @@ impl Side {
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, id: i32) {
         match &mut self.nodes {
-            Nodes::One(broker) => broker.kill(),
-            Nodes::Three(cluster) => cluster.kill(id),
+            Nodes::ChronikNode(broker) => broker.kill(),
+            Nodes::ChronikCluster(cluster) => cluster.kill(id),
             Nodes::Kafka(kafka) => kafka.kill(node_number(id)),
         }
     }
@@ -224,8 +229,8 @@ impl Side {
     /// Stops a node with SIGTERM.
     pub fn stop(&mut self, id: i32) {
         match &mut self.nodes {
-            Nodes::One(broker) => broker.stop_cleanly(),
-            Nodes::Three(cluster) => drop(cluster.stop(id).as_secs()),
+            Nodes::ChronikNode(broker) => broker.stop_cleanly(),
+            Nodes::ChronikCluster(cluster) => drop(cluster.stop(id).as_secs()),
             Nodes::Kafka(kafka) => kafka.stop(node_number(id)),
         }
     }
@@ -234,8 +239,8 @@ impl Side {
     pub fn restart(&mut self, id: i32) -> Duration {
         let started = Instant::now();
         match &mut self.nodes {
-            Nodes::One(broker) => drop(broker.restart().as_secs()),
-            Nodes::Three(cluster) => {
+            Nodes::ChronikNode(broker) => drop(broker.restart().as_secs()),
+            Nodes::ChronikCluster(cluster) => {
                 cluster.restart(id);
                 cluster.wait_formed(FORMATION_TIMEOUT);
             }

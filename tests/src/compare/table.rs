@@ -23,7 +23,7 @@ pub struct Table {
 #[derive(Debug)]
 struct Row {
     scenario: &'static str,
-    measure: &'static str,
+    metric_name: &'static str,
     unit: &'static str,
     /// Indexed by [`Pairing`].
     pairs: [Pair; 3],
@@ -48,10 +48,10 @@ impl Table {
 
     /// Adds a metric to its row.
     pub fn add(&mut self, pairing: Pairing, kind: SystemKind, metric: Metric) {
-        let is_same_row = |row: &Row| row.scenario == metric.scenario && row.measure == metric.name;
+        let is_same_row = |row: &Row| row.scenario == metric.scenario && row.metric_name == metric.name;
         let index = self.rows.iter().position(is_same_row).unwrap_or_else(|| {
             let (scenario, measure, unit) = (metric.scenario, metric.name, metric.unit);
-            self.rows.push(Row { scenario, measure, unit, pairs: Default::default() });
+            self.rows.push(Row { scenario, metric_name: measure, unit, pairs: Default::default() });
             self.rows.len() - 1
         });
         let pair = &mut self.rows[index].pairs[pairing as usize];
@@ -122,7 +122,7 @@ impl Table {
                 .iter()
                 .flat_map(|pairing| row.pairs[*pairing as usize].cells(row.unit).into_iter().take(cell_count))
                 .collect();
-            text.push_str(&format!("| {scenario} | {} | {} |\n", row.measure, cells.join(" | ")));
+            text.push_str(&format!("| {scenario} | {} | {} |\n", row.metric_name, cells.join(" | ")));
         }
         Some(text)
     }
@@ -137,8 +137,8 @@ impl Pair {
     /// met.
     fn cells(&self, unit: &str) -> [String; CELLS] {
         let (chronik, reference) = (median(&self.chronik), median(&self.reference));
-        let comparable = chronik.zip(reference).filter(|(_, theirs)| *theirs > 0.0);
-        let ratio = comparable.map(|(ours, theirs)| ours / theirs);
+        let comparable = chronik.zip(reference).filter(|(_, reference_median)| *reference_median > 0.0);
+        let ratio = comparable.map(|(chronik_median, reference_median)| chronik_median / reference_median);
         let cell = |value: Option<f64>, unit: &str| {
             value.map_or("–".to_string(), |value| {
                 format!("{} {unit}", format_number(value)).trim_end().to_string()

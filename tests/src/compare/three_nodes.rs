@@ -39,8 +39,8 @@ fn measure_large_messages(side: &mut Side, plan: &Plan) -> Vec<Metric> {
     // No warm-up, so that the report covers all bytes of the run.
     let load = format!("-c 2000 -s 4096 --linger-ms 10 --acks all -w 0s -d {seconds}s");
     let (report, cpu_seconds) = loads::run_bench_with_cpu(side, "large", &load);
-    let cost = cpu_seconds / (number_at(&report, "/bytes") / 1e9);
-    let measure = "CPU of all three nodes per GB produced";
+    let cpu_per_gb_s = cpu_seconds / (number_at(&report, "/bytes") / 1e9);
+    let metric_name = "CPU of all three nodes per GB produced";
     vec![
         Metric::new(
             LARGE_MESSAGES_SCENARIO,
@@ -48,7 +48,8 @@ fn measure_large_messages(side: &mut Side, plan: &Plan) -> Vec<Metric> {
             "MB/s",
             number_at(&report, "/megabytes_per_second"),
         ),
-        Metric::new(LARGE_MESSAGES_SCENARIO, measure, "s", cost).with_target(Target::AtMost(0.25)),
+        Metric::new(LARGE_MESSAGES_SCENARIO, metric_name, "s", cpu_per_gb_s)
+            .with_target(Target::AtMost(0.25)),
     ]
 }
 

@@ -185,13 +185,13 @@ pub(super) fn measure_on_directory(kind: SystemKind, plan: &Plan) -> Vec<Metric>
     side.bench("wide", &format!("{READER_ARGUMENTS} -n {}", bytes / MESSAGE_BYTES));
     let mut metrics = side.upload_backlog(UPLOAD, directory.path(), bytes);
     if kind == SystemKind::Chronik {
-        let share = Metric::new(
+        let disk_ratio_metric = Metric::new(
             UPLOAD,
             "throughput / raw disk throughput",
             "",
             metrics[0].value / disk::measure_throughput(),
         );
-        metrics.push(share.with_target(Target::AtLeastAbsolute(0.7)));
+        metrics.push(disk_ratio_metric.with_target(Target::AtLeastAbsolute(0.7)));
     }
     for (scenario, topic) in [
         ("tiered, directory: cold read, 1 partition", "backlog"),
@@ -238,8 +238,14 @@ pub(super) fn measure_on_s3(kind: SystemKind, plan: &Plan) -> Vec<Metric> {
         "s",
         (cpu_seconds(server.process_id()) - server_cpu) * 1e9 / bytes as f64,
     ));
-    let direct = Some(Target::AtLeastAbsolute(400.0));
-    metrics.extend(side.read_cold("tiered, S3: cold read, 1 partition", "backlog", bytes, direct, 1.1));
+    let throughput_target = Some(Target::AtLeastAbsolute(400.0));
+    metrics.extend(side.read_cold(
+        "tiered, S3: cold read, 1 partition",
+        "backlog",
+        bytes,
+        throughput_target,
+        1.1,
+    ));
     ["beside", "local"].iter().for_each(|topic| side.create_topic(topic, 1, &[]));
     side.fill("local", bytes.min(1 << 30));
     super::host::sync_disks();
@@ -249,7 +255,13 @@ pub(super) fn measure_on_s3(kind: SystemKind, plan: &Plan) -> Vec<Metric> {
         Metric::new(concurrent_scenario, "p99 beside a cold read / beside a local read", "", cold / local);
     metrics.push(ratio.with_target(Target::AtMostAbsolute(2.0)));
     side.fill_remote("wide", 64, bytes);
-    metrics.extend(side.read_cold("tiered, S3: cold read, 64 partitions", "wide", bytes, direct, 1.1));
+    metrics.extend(side.read_cold(
+        "tiered, S3: cold read, 64 partitions",
+        "wide",
+        bytes,
+        throughput_target,
+        1.1,
+    ));
     drop(side);
 
     let mut side = start_chronik(&flags("distant", proxy.port()), 5_000);

@@ -87,7 +87,7 @@ pub fn brokers() -> String {
 
 /// Renders the table of the Kafka broker configs that are replaced by a key in the node file.
 #[must_use]
-pub fn other_broker_configs() -> String {
+pub fn node_file_replacements() -> String {
     let rows = broker_configs().iter().filter_map(|config| match config.support {
         Support::Node(location) => Some([format!("`{}`", config.name), format!("`{location}`")]),
         _ => None,
@@ -114,20 +114,20 @@ fn render_command(command: &mut Command, level: usize, text: &mut String) {
         command.get_bin_name().unwrap_or(command.get_name()).trim_start_matches("chronik-server ").to_owned();
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
     text.push_str(&format!("{} {name}\n\n{}\n\n", "#".repeat(level), with_full_stop(&about)));
-    let is_group = command.has_subcommands();
-    if !is_group {
+    let is_parent_command = command.has_subcommands();
+    if !is_parent_command {
         let usage = command.render_usage().to_string();
         text.push_str(&format!("```text\n{}\n```\n\n", usage.trim_start_matches("Usage: ").trim()));
     }
     let is_listed = |argument: &&Arg| {
         let is_help = matches!(argument.get_id().as_str(), "help" | "version");
         // Shared flags are listed with the parent command. A top-level command has no shared flags.
-        let is_shared = argument.is_global_set() && !is_group && level > 2;
+        let is_shared = argument.is_global_set() && !is_parent_command && level > 2;
         !is_help && !argument.is_hide_set() && !is_shared
     };
     let rows: Vec<[String; 2]> = command.get_arguments().filter(is_listed).map(argument_row).collect();
     if !rows.is_empty() {
-        let head = if is_group { "flag for all subcommands" } else { "argument" };
+        let head = if is_parent_command { "flag for all subcommands" } else { "argument" };
         text.push_str(&table([head, "meaning"], rows));
         text.push('\n');
     }
@@ -153,18 +153,18 @@ fn argument_row(argument: &Arg) -> [String; 2] {
             format!("{}{value}", flags.join(", "))
         }
     };
-    let mut meaning = with_full_stop(&argument.get_help().map(ToString::to_string).unwrap_or_default());
+    let mut description = with_full_stop(&argument.get_help().map(ToString::to_string).unwrap_or_default());
     let defaults: Vec<String> =
         argument.get_default_values().iter().map(|value| format!("`{}`", value.to_string_lossy())).collect();
     if takes_value && !defaults.is_empty() {
-        meaning.push_str(&format!(" Default: {}.", defaults.join(", ")));
+        description.push_str(&format!(" Default: {}.", defaults.join(", ")));
     }
     let possible: Vec<String> =
         argument.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();
     if takes_value && !possible.is_empty() {
-        meaning.push_str(&format!(" One of {}.", possible.join(", ")));
+        description.push_str(&format!(" One of {}.", possible.join(", ")));
     }
-    [format!("`{flag}`"), meaning]
+    [format!("`{flag}`"), description]
 }
 
 /// Restores the full stop that clap removes from the end of short help text.

@@ -45,7 +45,7 @@ impl Kubernetes {
     #[must_use]
     pub fn start() -> Self {
         let mut this = Self::offline();
-        let [clients, peers] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()));
+        let [etcd_client_url, etcd_peer_url] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()));
         let (port, token) = (free_port(), format!("{:032x}", rand::random::<u128>()));
         let key = rcgen::KeyPair::generate().expect("a key can be generated");
         this.write("accounts.key", &key.serialize_pem());
@@ -65,16 +65,16 @@ impl Kubernetes {
         this.spawn(
             "etcd",
             &format!(
-                "--data-dir=etcd --listen-client-urls={clients} --advertise-client-urls={clients} \
-                 --listen-peer-urls={peers} --initial-advertise-peer-urls={peers} \
-                 --initial-cluster=default={peers}"
+                "--data-dir=etcd --listen-client-urls={etcd_client_url} --advertise-client-urls={etcd_client_url} \
+                 --listen-peer-urls={etcd_peer_url} --initial-advertise-peer-urls={etcd_peer_url} \
+                 --initial-cluster=default={etcd_peer_url}"
             ),
         );
         // The endpoint reconciler would reject a loopback address.
         this.spawn(
             "kube-apiserver",
             &format!(
-                "--etcd-servers={clients} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 \
+                "--etcd-servers={etcd_client_url} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 \
                  --secure-port={port} --endpoint-reconciler-type=none --cert-dir=certs \
                  --token-auth-file=tokens --authorization-mode=RBAC --service-account-issuer={server} \
                  --service-account-key-file=accounts.pub --service-account-signing-key-file=accounts.key \

@@ -80,10 +80,10 @@ impl<'a> Pods<'a> {
         }
     }
 
-    /// Returns a command that runs `words` in a pod, like `kubectl exec`.
+    /// Returns a command that runs `arguments` in a pod, like `kubectl exec`.
     #[must_use]
-    pub fn exec(&self, pod: &str, words: &[&str]) -> Command {
-        self.running.get(pod).unwrap_or_else(|| panic!("there is no pod {pod}")).0.exec(words)
+    pub fn exec(&self, pod: &str, arguments: &[&str]) -> Command {
+        self.running.get(pod).unwrap_or_else(|| panic!("there is no pod {pod}")).0.exec(arguments)
     }
 
     /// Stops the pods, and asserts that each exits successfully.
@@ -122,7 +122,7 @@ impl<'a> Pods<'a> {
     fn start(&self, pod: &Value, objects: &[Value]) -> (Container, Namespace) {
         let bundle = self.directory.path().join(text(&pod["metadata"]["uid"]));
         fs::create_dir_all(bundle.join("rootfs")).expect("the directory can be created");
-        let (container, user) = (container(pod), &pod["spec"]["securityContext"]);
+        let (container, security_context) = (container(pod), &pod["spec"]["securityContext"]);
         let mut mounts = vec![
             json!({ "type": "proc", "source": "proc", "destination": "/proc" }),
             json!({ "type": "tmpfs", "source": "tmpfs", "destination": "/dev" }),
@@ -145,7 +145,7 @@ impl<'a> Pods<'a> {
                 "args": arguments,
                 "env": variables.chain(["PATH=/usr/local/bin".to_owned()]).collect::<Vec<_>>(),
                 "cwd": "/",
-                "user": { "uid": user["runAsUser"], "gid": user["runAsGroup"] },
+                "user": { "uid": security_context["runAsUser"], "gid": security_context["runAsGroup"] },
                 "capabilities": {},
                 "noNewPrivileges": true,
             },

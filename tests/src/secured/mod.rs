@@ -223,7 +223,7 @@ impl SecuredCluster {
     }
 
     /// Allows server log lines that contain `text` and would otherwise fail the test.
-    pub fn expect_in_log(&mut self, text: &'static str) {
+    pub fn allow_in_log(&mut self, text: &'static str) {
         self.expected_errors.push(text);
     }
 

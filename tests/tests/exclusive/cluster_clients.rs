@@ -181,7 +181,8 @@ fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
         return;
     }
     let _machine = lock::machine_exclusive();
-    let mut cluster = Cluster::start_with("former-coordinator", Options::default().fixed_leaders());
+    let mut cluster =
+        Cluster::start_with("former-coordinator", Options::default().without_leader_rebalance());
     create_replicated(&mut cluster.connect(1), "offered", 2, &[]);
     coordinator_other_than(&mut cluster, 1, "makes the topic of offsets", -1);
     // Restart nodes 2 and 3, so that node 1 leads all partitions. The client program later moves the
@@ -222,7 +223,7 @@ fn a_producer_leaves_an_isolated_leader() {
             cluster.wait_in_sync(topic, FORMATION_TIMEOUT);
         }
         match blocks_only_incoming {
-            true => others.iter().for_each(|from| cluster.network_faults().cut_one_way(*from, leader)),
+            true => others.iter().for_each(|from| cluster.network_faults().block_one_way(*from, leader)),
             false => cluster.network_faults().isolate(leader, &others),
         }
         let outage = load.wait_progress("the leader is cut off", 200, PROGRESS_TIMEOUT);

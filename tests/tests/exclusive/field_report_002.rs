@@ -16,7 +16,7 @@ use chronik_tests::{lock, report};
 #[ignore = "needs Java and Python: run tests/run-ignored"]
 fn restart_with_topics_and_a_killed_leader() {
     let _machine = lock::machine_exclusive();
-    let mut cluster = Cluster::start_with("report-002", Options::default().fixed_leaders());
+    let mut cluster = Cluster::start_with("report-002", Options::default().without_leader_rebalance());
     check_leader_kill(&mut cluster);
     restart_with_topics(&mut cluster);
 }

@@ -13,3 +13,7 @@ mod field_report_002;
 mod field_report_003;
 mod field_report_004;
 mod load;
+mod namespaces;
+mod secured_cluster;
+mod secured_renewal;
+mod secured_rolling;

@@ -21,7 +21,7 @@ use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 const ANY: i8 = 1;
 
 fn options() -> Options {
-    acls::OPEN_WITHOUT_ACLS
+    acls::ALLOW_IF_NO_ACL_CONFIGS
         .iter()
         .fold(Options::default(), |options, (name, value)| options.kafka(name, value))
 }
@@ -81,7 +81,7 @@ fn acl_change_is_listed_and_enforced_on_a_node_that_was_behind() {
 }
 
 #[test]
-fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
+fn regex_subscription_matches_only_topics_authorized_for_describe() {
     let _machine = lock::machine_shared();
     let options = Options { settings: Vec::new(), ..options().with_short_group_intervals().shards(&[2]) };
     let mut cluster = Cluster::start_with("rights-patterns", options);
@@ -114,7 +114,8 @@ fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
                 _ => false,
             }
         });
-        let assigned: BTreeSet<_> = heartbeat.owned.iter().flatten().map(|row| &row.of).collect();
+        let assigned: BTreeSet<_> =
+            heartbeat.owned.iter().flatten().map(|topic_partitions| &topic_partitions.of).collect();
         assert_eq!(
             assigned,
             expected_topics.iter().collect(),

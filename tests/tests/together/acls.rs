@@ -23,6 +23,6 @@ fn every_api_is_rejected_as_apache_kafka_rejects_it() {
     let _machine = lock::machine_shared();
     let options =
         CONFIGS.iter().fold(Options::default(), |options, (name, value)| options.kafka(name, value));
-    let (ours, kafka) = (Broker::start_with("secured-rights", options), ReferenceKafka::start(&CONFIGS));
-    run("rights", java().args(["rights", &ours.address(), &kafka.address()]));
+    let (chronik, kafka) = (Broker::start_with("secured-rights", options), ReferenceKafka::start(&CONFIGS));
+    run("rights", java().args(["rights", &chronik.address(), &kafka.address()]));
 }

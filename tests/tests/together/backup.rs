@@ -76,7 +76,7 @@ fn backups_are_taken_and_restored_as_the_page_shows() {
     let _ports = lock::acquire("default-ports");
     let workdir = Workdir(paths::scratch("backup"));
     let blocks = Page::load("core/docs/backup.md").commands();
-    let [back_up, replace, restore, rescue] = &blocks[..] else { panic!("{blocks:?}") };
+    let [back_up, replace, restore, unsafe_recovery] = &blocks[..] else { panic!("{blocks:?}") };
     let produce = format!("seq 100 | {SERVER} produce kept");
 
     let mut nodes = workdir.start_cluster();
@@ -114,7 +114,7 @@ fn backups_are_taken_and_restored_as_the_page_shows() {
     assert_eq!(workdir.record_count(), 100);
     stop(&mut nodes);
 
-    let (start, preparation) = rescue.split_last().unwrap();
+    let (start, preparation) = unsafe_recovery.split_last().unwrap();
     workdir.run(&preparation.join("\n"));
     let mut node = [workdir.spawn(start, 1)];
     workdir.wait_healthy();

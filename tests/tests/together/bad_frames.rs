@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A broker, a connection that must keep working throughout, and the broker's initial memory use.
 struct Fixture {
-    subject: BrokerUnderTest,
+    broker: BrokerUnderTest,
     healthy_connection: Connection,
     resident_before: u64,
 }
@@ -30,19 +30,19 @@ impl Fixture {
         let mut healthy_connection = Connection::open(&subject.address());
         healthy_connection.metadata_all().expect("the broker responds");
         let resident_before = subject.process().resident_bytes();
-        Self { subject, healthy_connection, resident_before }
+        Self { broker: subject, healthy_connection, resident_before }
     }
 
     fn connect(&self) -> Connection {
-        Connection::open(&self.subject.address())
+        Connection::open(&self.broker.address())
     }
 
     /// Asserts that the broker is running, that it still serves the original connection, and that its memory
     /// use is within the limit.
     fn assert_healthy(&mut self) {
-        assert!(self.subject.process().exit_status().is_none(), "the broker is up");
+        assert!(self.broker.process().exit_status().is_none(), "the broker is up");
         self.healthy_connection.metadata_all().expect("the other connection still works");
-        let growth = self.subject.process().resident_bytes().saturating_sub(self.resident_before);
+        let growth = self.broker.process().resident_bytes().saturating_sub(self.resident_before);
         assert!(growth < MEMORY_GROWTH_MAX, "memory grew by {} MiB", growth >> 20);
     }
 }
@@ -51,13 +51,13 @@ impl Fixture {
 fn garbage_closes_the_connection() {
     let mut fixture = Fixture::start("garbage");
     let mut random = SmallRng::seed_from_u64(3);
-    let mut noise = vec![0; 4096];
+    let mut random_bytes = vec![0; 4096];
     let hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03 a TLS client asks for a handshake".to_vec();
     let mut inputs =
         vec![b"GET / HTTP/1.1\r\nHost: here\r\n\r\n".to_vec(), hello, vec![0xff; 64], vec![0; 4]];
     for _ in 0..200 {
-        random.fill_bytes(&mut noise);
-        inputs.push(noise.clone());
+        random.fill_bytes(&mut random_bytes);
+        inputs.push(random_bytes.clone());
     }
     for input in &inputs {
         let mut connection = fixture.connect();
@@ -74,7 +74,7 @@ fn garbage_closes_the_connection() {
 }
 
 #[test]
-fn half_a_frame_harms_no_other_connection() {
+fn partial_frame_does_not_affect_other_connections() {
     let mut fixture = Fixture::start("half-frame");
     let mut partial_connections = Vec::new();
     for n in 0..100 {

@@ -82,8 +82,8 @@ fn produce(connection: &mut Connection, topic: &str, batch: BytesMut) -> Produce
 
 #[test]
 fn invalid_batches_are_rejected_and_the_next_is_accepted() {
-    let subject = BrokerUnderTest::start("wrong-batches");
-    let mut connection = Connection::open(&subject.address());
+    let broker = BrokerUnderTest::start("wrong-batches");
+    let mut connection = Connection::open(&broker.address());
     connection.ensure_topic("wrong");
     let mut differences = Vec::new();
     for (what, batch, expected) in invalid_batches() {
@@ -94,7 +94,7 @@ fn invalid_batches_are_rejected_and_the_next_is_accepted() {
             }
             Err(error) => {
                 differences.push(format!("{what}: got {error}, expected {expected:?}"));
-                connection = Connection::open(&subject.address());
+                connection = Connection::open(&broker.address());
             }
         }
     }
@@ -130,8 +130,8 @@ fn offset_by_time(connection: &mut Connection, topic: &str, timestamp: i64) -> i
 /// and sarama before 1.45.1 does not set the field.
 #[test]
 fn wrong_max_timestamp_is_corrected() {
-    let subject = BrokerUnderTest::start("greatest-timestamp");
-    let mut connection = Connection::open(&subject.address());
+    let broker = BrokerUnderTest::start("greatest-timestamp");
+    let mut connection = Connection::open(&broker.address());
     let now = now_ms();
     for codec in CODECS {
         for (what, wrong) in [("last", now - HOUR_MS), ("none", -1), ("later", now + HOUR_MS / 2)] {
@@ -159,8 +159,8 @@ fn wrong_max_timestamp_is_corrected() {
 /// wrong record count in the header.
 #[test]
 fn compressed_records_that_cannot_be_read_are_rejected() {
-    let subject = BrokerUnderTest::start("unreadable");
-    let mut connection = Connection::open(&subject.address());
+    let broker = BrokerUnderTest::start("unreadable");
+    let mut connection = Connection::open(&broker.address());
     connection.ensure_topic("unreadable");
     let mut differences = Vec::new();
     for codec in CODECS {
@@ -181,7 +181,7 @@ fn compressed_records_that_cannot_be_read_are_rejected() {
             let error = produce(&mut connection, "unreadable", with_crc(batch)).error;
             // Kafka lets its decoders' exceptions propagate and returns UNKNOWN_SERVER_ERROR.
             let is_expected_kafka_error =
-                matches!(subject, BrokerUnderTest::Kafka(_)) && error == ErrorCode::UnknownServerError;
+                matches!(broker, BrokerUnderTest::Kafka(_)) && error == ErrorCode::UnknownServerError;
             if error != ErrorCode::InvalidRecord && !is_expected_kafka_error {
                 differences.push(format!("{codec:?}, {what}: {error:?}"));
             }
@@ -200,17 +200,17 @@ fn compressed_records_that_cannot_be_read_are_rejected() {
 /// either way.
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn a_decompression_bomb_costs_no_memory() {
-    let mut subject = BrokerUnderTest::start("bomb");
-    let mut connection = Connection::open(&subject.address());
+fn decompression_bomb_uses_bounded_memory() {
+    let mut broker = BrokerUnderTest::start("bomb");
+    let mut connection = Connection::open(&broker.address());
     create(&mut connection, "bomb", 1, &[("compression.type", "lz4")]);
-    let before = subject.process().peak_resident_bytes();
+    let before = broker.process().peak_resident_bytes();
     for codec in [Compression::Gzip, Compression::Zstd] {
         let response = produce(&mut connection, "bomb", bomb(codec));
         assert_ne!(response.error, ErrorCode::None, "a {codec:?} decompression bomb must be rejected");
     }
-    let growth = subject.process().peak_resident_bytes() - before;
-    if matches!(subject, BrokerUnderTest::Chronik(_)) {
+    let growth = broker.process().peak_resident_bytes() - before;
+    if matches!(broker, BrokerUnderTest::Chronik(_)) {
         // Decompression of a batch is limited to 128 MiB.
         assert!(growth < 192 << 20, "memory grew by {} MiB", growth >> 20);
     }
@@ -233,8 +233,8 @@ fn bomb(codec: Compression) -> BytesMut {
 
 #[test]
 fn unknown_partitions_bad_offsets_and_invalid_acks_are_rejected() {
-    let subject = BrokerUnderTest::start("unknown");
-    let mut connection = Connection::open(&subject.address());
+    let broker = BrokerUnderTest::start("unknown");
+    let mut connection = Connection::open(&broker.address());
     connection.ensure_topic("known");
     let response = produce(&mut connection, "unknown", valid());
     assert_eq!(response.error, ErrorCode::UnknownTopicOrPartition, "a topic that does not exist");
@@ -262,8 +262,8 @@ fn unknown_partitions_bad_offsets_and_invalid_acks_are_rejected() {
 /// A batch's attributes must be permitted by the request that carries it.
 #[test]
 fn rejects_batch_attributes_that_the_request_does_not_allow() {
-    let subject = BrokerUnderTest::start("not-allowed");
-    let mut connection = Connection::open(&subject.address());
+    let broker = BrokerUnderTest::start("not-allowed");
+    let mut connection = Connection::open(&broker.address());
     connection.ensure_topic("allowed");
     let id = connection.init_producer_id();
     let mut send = |version, batch| {
@@ -301,8 +301,8 @@ fn rejects_batch_attributes_that_the_request_does_not_allow() {
 /// acks=0 has no response, so the broker signals an error by closing the connection.
 #[test]
 fn an_error_with_acks_0_closes_the_connection() {
-    let subject = BrokerUnderTest::start("acks-0");
-    let mut connection = Connection::open(&subject.address());
+    let broker = BrokerUnderTest::start("acks-0");
+    let mut connection = Connection::open(&broker.address());
     let header = connection.next_header(ApiKey::Produce, 9);
     let frame = produce_request("unknown", 0, valid(), 0).encode(&header).expect("a frame");
     connection.send_raw(&frame.to_contiguous()).expect("a frame can be sent");
@@ -312,8 +312,8 @@ fn an_error_with_acks_0_closes_the_connection() {
 /// Each negative ListOffsets timestamp has a special meaning, and is supported only from a certain version.
 #[test]
 fn special_timestamps_are_rejected_before_their_list_offsets_version() {
-    let subject = BrokerUnderTest::start("times");
-    let mut connection = Connection::open(&subject.address());
+    let broker = BrokerUnderTest::start("times");
+    let mut connection = Connection::open(&broker.address());
     connection.ensure_topic("times");
     assert_eq!(produce(&mut connection, "times", valid()).error, ErrorCode::None);
     let mut send = |version, timestamp| {
@@ -324,8 +324,8 @@ fn special_timestamps_are_rejected_before_their_list_offsets_version() {
         let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
         let response: ListOffsetsResponse =
             connection.request(ApiKey::ListOffsets, version, &request).expect("a response");
-        let row = &response.topics[0].partitions[0];
-        (row.error_code, row.offset)
+        let partition_response = &response.topics[0].partitions[0];
+        (partition_response.error_code, partition_response.offset)
     };
     let unsupported = (ErrorCode::UnsupportedVersion.code(), -1);
     for (timestamp, min_version, offset) in [(-1, 1, 3), (-2, 1, 0), (-3, 7, 0), (-4, 8, 0), (-5, 9, -1)] {
@@ -350,8 +350,8 @@ fn special_timestamps_are_rejected_before_their_list_offsets_version() {
 #[test]
 fn sequences_out_of_order() {
     use chronik_tests::records::idempotent_batch;
-    let subject = BrokerUnderTest::start("sequences");
-    let mut connection = Connection::open(&subject.address());
+    let broker = BrokerUnderTest::start("sequences");
+    let mut connection = Connection::open(&broker.address());
     connection.ensure_topic("sequences");
     let id = connection.init_producer_id();
     let mut send = |epoch, sequence| {
@@ -380,9 +380,9 @@ fn sequences_out_of_order() {
 }
 
 #[test]
-fn wrong_names_and_configs() {
-    let subject = BrokerUnderTest::start("names");
-    let mut connection = Connection::open(&subject.address());
+fn invalid_topic_names_and_configs_are_rejected() {
+    let broker = BrokerUnderTest::start("names");
+    let mut connection = Connection::open(&broker.address());
     let long = "x".repeat(250);
     for name in ["..", ".", "", "a/b", "../../etc/passwd", "a b", "ü", "a\0b", long.as_str()] {
         assert_eq!(try_create(&mut connection, name, 1, &[]), 17, "topic {name:?}");
@@ -431,8 +431,8 @@ fn alter_code(connection: &mut Connection, topic: &str, (name, value): (&str, &s
 /// Sends requests whose frame is valid but whose records field holds no complete batch.
 #[test]
 fn empty_or_truncated_records_field_is_rejected() {
-    let subject = BrokerUnderTest::start("no-records");
-    let mut connection = Connection::open(&subject.address());
+    let broker = BrokerUnderTest::start("no-records");
+    let mut connection = Connection::open(&broker.address());
     connection.ensure_topic("empty");
     let mut short = BytesMut::new();
     short.put_bytes(0, 60);
@@ -440,7 +440,7 @@ fn empty_or_truncated_records_field_is_rejected() {
         let response = connection.produce("empty", 0, bytes);
         let rejected = response.as_ref().is_ok_and(|response| response.error != ErrorCode::None);
         assert!(rejected || response.is_err(), "{what}: {response:?}");
-        connection = Connection::open(&subject.address());
+        connection = Connection::open(&broker.address());
     }
     assert_eq!(produce(&mut connection, "empty", valid()).base_offset, 0, "nothing was appended");
 }

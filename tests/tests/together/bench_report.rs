@@ -73,29 +73,29 @@ fn render_dom(page: &Path, directory: &Path) -> String {
 
 /// Returns the probe's results for one chart.
 fn probe_result(dom: &str, chart: &str) -> Value {
-    let responses = dom.split("<pre class=\"probe\">").skip(1);
+    let sections = dom.split("<pre class=\"probe\">").skip(1);
     let texts =
-        responses.filter_map(|rest| rest.split_once("</pre>")).map(|(text, _)| text.replace("&amp;", "&"));
+        sections.filter_map(|rest| rest.split_once("</pre>")).map(|(text, _)| text.replace("&amp;", "&"));
     let mut found = texts.map(|text| serde_json::from_str::<Value>(&text).expect("the probe writes JSON"));
     found
-        .find(|response| response["chart"] == chart)
+        .find(|result| result["chart"] == chart)
         .unwrap_or_else(|| panic!("the chart {chart} was not drawn in\n{dom}"))
 }
 
 /// Asserts that the chart has the lines `names`, each with `point_count` points, a width and a colour, and
 /// that its tooltip shows values.
 fn assert_drawn(dom: &str, chart: &str, names: &[&str], point_count: usize) {
-    let response = probe_result(dom, chart);
-    assert!(response["width"].as_f64() > Some(500.0), "{response}");
-    let lines = response["lines"].as_array().expect("a list of lines");
-    assert_eq!(lines.iter().map(|line| &line["name"]).collect::<Vec<_>>(), names, "{response}");
+    let result = probe_result(dom, chart);
+    assert!(result["width"].as_f64() > Some(500.0), "{result}");
+    let lines = result["lines"].as_array().expect("a list of lines");
+    assert_eq!(lines.iter().map(|line| &line["name"]).collect::<Vec<_>>(), names, "{result}");
     for line in lines {
-        assert_eq!(line["points"], point_count, "{response}");
-        assert_eq!(line["width"].as_f64() > Some(0.0), point_count > 1, "{response}");
-        assert!(line["stroke"].as_str().is_some_and(|stroke| stroke.starts_with("rgb")), "{response}");
+        assert_eq!(line["points"], point_count, "{result}");
+        assert_eq!(line["width"].as_f64() > Some(0.0), point_count > 1, "{result}");
+        assert!(line["stroke"].as_str().is_some_and(|stroke| stroke.starts_with("rgb")), "{result}");
     }
-    let tip = response["tip"].as_str().unwrap_or_else(|| panic!("no tooltip under the pointer: {response}"));
-    assert!(tip.contains(|c: char| c.is_ascii_digit()), "{response}");
+    let tooltip = result["tip"].as_str().unwrap_or_else(|| panic!("no tooltip under the pointer: {result}"));
+    assert!(tooltip.contains(|c: char| c.is_ascii_digit()), "{result}");
 }
 
 /// Returns how many intervals of the report's `time_line` have a latency value. An interval without a value

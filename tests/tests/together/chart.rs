@@ -81,7 +81,7 @@ fn external_flags(ports: &[u16]) -> String {
 
 #[test]
 #[ignore = "needs Helm: run tests/run-ignored"]
-fn wrong_values_are_named() {
+fn invalid_values_are_reported() {
     let _machine = lock::machine_shared();
     let helm = Kubernetes::offline();
     helm.run("helm lint --strict core/deploy/chart");
@@ -153,8 +153,8 @@ impl Variant {
             json!({ "apps.kubernetes.io/pod-index": id.to_string(), "topology.kubernetes.io/zone": "z" });
         let pod = json!({ "metadata": { "name": format!("chronik-{id}"), "labels": labels } });
         let (words, variables) = pods::command(&pod, &self.pod()["containers"][0]);
-        let cli =
-            Cli::read(words.iter().map(Into::into)).unwrap_or_else(|error| panic!("{words:?}: {error}"));
+        let cli = Cli::parse_with_default_command(words.iter().map(Into::into))
+            .unwrap_or_else(|error| panic!("{words:?}: {error}"));
         let Some(Command::Start(flags)) = cli.command else { panic!("{words:?} does not start a node") };
         let file = flags.config.as_ref().and_then(|path| path.file_name()?.to_str()).expect("a node file");
         let content = self.get("ConfigMap", "chronik")["data"][file].as_str().expect("the node file exists");
@@ -251,32 +251,34 @@ fn run_documented_command(kubernetes: &Kubernetes, pods: &mut Pods, line: &str) 
 
 fn check_cluster_grows_and_shrinks(kubernetes: &Kubernetes) {
     let mut pods = Pods::new(kubernetes, "default");
-    let mut follow = |line: &str| run_documented_command(kubernetes, &mut pods, line);
-    let client = "kubectl exec chronik-2 -- chronik-server";
-    block_containing("helm install").iter().for_each(|line| _ = follow(line));
+    let mut run_line = |line: &str| run_documented_command(kubernetes, &mut pods, line);
+    let exec_prefix = "kubectl exec chronik-2 -- chronik-server";
+    block_containing("helm install").iter().for_each(|line| _ = run_line(line));
     kubernetes.write("records", "one\n");
-    follow(&format!("{client} topic create t --partitions 4 -b chronik.default.svc.cluster.local:9092"));
-    follow(&format!("{client} produce t < records"));
+    run_line(&format!(
+        "{exec_prefix} topic create t --partitions 4 -b chronik.default.svc.cluster.local:9092"
+    ));
+    run_line(&format!("{exec_prefix} produce t < records"));
 
-    block_containing("cluster add").iter().for_each(|line| _ = follow(line));
-    assert!(follow(&format!("{client} cluster status")).contains("chronik-4.chronik-nodes"));
+    block_containing("cluster add").iter().for_each(|line| _ = run_line(line));
+    assert!(run_line(&format!("{exec_prefix} cluster status")).contains("chronik-4.chronik-nodes"));
     let upgrade = "helm upgrade chronik core/deploy/chart --reuse-values";
     kubernetes.assert_fails(&format!("{upgrade} --set replicas=3"), "would delete the pod of node 4");
     kubernetes.assert_fails(&format!("{upgrade} {SECURED}"), "security.enabled cannot change");
 
-    block_containing("cluster drain").iter().for_each(|line| _ = follow(line));
-    assert_eq!(follow(&format!("{client} cluster health")), "healthy\n");
-    assert!(!follow(&format!("{client} cluster status")).contains("chronik-4"));
-    assert_eq!(follow(&format!("{client} consume t --from beginning --until-end")), "one\n");
+    block_containing("cluster drain").iter().for_each(|line| _ = run_line(line));
+    assert_eq!(run_line(&format!("{exec_prefix} cluster health")), "healthy\n");
+    assert!(!run_line(&format!("{exec_prefix} cluster status")).contains("chronik-4"));
+    assert_eq!(run_line(&format!("{exec_prefix} consume t --from beginning --until-end")), "one\n");
     pods.stop();
 }
 
 fn check_secured_cluster_grows_with_external_addresses(kubernetes: &Kubernetes) {
     let mut pods = Pods::new(kubernetes, "kafka");
-    let mut follow = |line: &str| run_documented_command(kubernetes, &mut pods, line);
+    let mut run_line = |line: &str| run_documented_command(kubernetes, &mut pods, line);
     for line in block_containing("security init") {
         let flags = if line.starts_with("helm ") { external_flags(&[9094; 3]) } else { String::new() };
-        follow(format!("{line} {flags}").trim_end());
+        run_line(format!("{line} {flags}").trim_end());
     }
     let admin = |command: &str| {
         format!(
@@ -286,14 +288,14 @@ fn check_secured_cluster_grows_with_external_addresses(kubernetes: &Kubernetes) 
     };
     // The first three nodes still run with a peer list that lacks the fourth.
     let four = external_flags(&[9094; 4]);
-    follow(&format!(
+    run_line(&format!(
         "helm upgrade chronik core/deploy/chart -n kafka --reuse-values --set replicas=4 {four}"
     ));
-    follow(&admin("cluster add 4"));
+    run_line(&admin("cluster add 4"));
     let external_bootstrap = "-b node2.kafka.example.com:9094";
-    assert_eq!(follow(&admin(&format!("cluster health {external_bootstrap}"))), "healthy\n");
+    assert_eq!(run_line(&admin(&format!("cluster health {external_bootstrap}"))), "healthy\n");
     assert!(
-        follow(&admin(&format!("cluster status {external_bootstrap}")))
+        run_line(&admin(&format!("cluster status {external_bootstrap}")))
             .contains("node4.kafka.example.com:9094")
     );
     pods.stop();

@@ -231,9 +231,9 @@ fn a_stored_subscription_is_listed_described_and_served() {
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
     let described: DescribeConfigsResponse =
         connection.request(ApiKey::DescribeConfigs, 4, &request).unwrap();
-    let rows =
+    let config_entries =
         described.results[0].configs.iter().map(|row| (&*row.name, row.value.as_deref(), row.config_source));
-    assert!(rows.eq([1, 2, 0].map(|at| (CONFIGS[at].0, Some(CONFIGS[at].1), 7))), "{described:?}");
+    assert!(config_entries.eq([1, 2, 0].map(|at| (CONFIGS[at].0, Some(CONFIGS[at].1), 7))), "{described:?}");
     let subscription = subscribe(connection, Uuid::nil());
     assert_eq!(
         (subscription.requested_metrics, subscription.push_interval_ms),

@@ -292,14 +292,14 @@ fn check_group_commands(shell: &Shell) {
     // A group with an active member cannot be reset or deleted. On SIGINT, the member commits the offsets of
     // the records that it has printed, and leaves the group.
     let mut consume = shell.command("consume numbers --group shared --format %p");
-    let mut one = Process::spawn("consume", consume.stdout(Stdio::piped())).expect("the command starts");
-    let mut output = BufReader::new(one.child().stdout.take().expect("a pipe"));
+    let mut consumer = Process::spawn("consume", consume.stdout(Stdio::piped())).expect("the command starts");
+    let mut output = BufReader::new(consumer.child().stdout.take().expect("a pipe"));
     output.read_line(&mut String::new()).expect("the consumer prints a record");
     assert!(shell.run_failing("group reset shared --to latest").contains("stop them before resetting"));
     assert!(shell.run_failing("group delete shared").contains("it has members"));
-    one.signal(libc::SIGINT);
+    consumer.signal(libc::SIGINT);
     let drained = std::io::copy(&mut output, &mut std::io::sink()).expect("the consumer closes its output");
-    assert!(one.wait(TIMEOUT).expect("the consumer exits").success(), "{drained}");
+    assert!(consumer.wait(TIMEOUT).expect("the consumer exits").success(), "{drained}");
     let state = &shell.json("group describe shared")["groups"][0]["state"];
     assert_eq!(state, "Empty", "the member must have left the group");
 

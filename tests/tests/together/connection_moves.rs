@@ -303,8 +303,8 @@ fn consumers_keep_their_fetch_sessions() {
             for _ in 0..FETCHES {
                 pace_request(1);
                 *epoch += 1;
-                let has_changes = *epoch % 10 == 0;
-                if has_changes {
+                let has_new_record = *epoch % 10 == 0;
+                if has_new_record {
                     let reply = connection.produce(TOPIC, 0, batch(&[b"news"])).expect("a response");
                     assert_eq!((reply.error, reply.base_offset), (ErrorCode::None, produced));
                 }
@@ -313,8 +313,8 @@ fn consumers_keep_their_fetch_sessions() {
                 let reported = (response.error, response.session_id);
                 assert_eq!(reported, (ErrorCode::None, *session_id), "epoch {epoch}");
                 let records = response.topics.iter().any(|topic| !topic.partitions[0].records.is_empty());
-                assert_eq!(records, has_changes, "epoch {epoch}");
-                if has_changes {
+                assert_eq!(records, has_new_record, "epoch {epoch}");
+                if has_new_record {
                     produced += 1;
                     from = Some(produced);
                 }

@@ -175,7 +175,7 @@ fn generated_tables_match_the_code() {
     configuration.assert_table("topics", &tables::topics());
     configuration.assert_table("groups", &tables::groups());
     configuration.assert_table("brokers", &tables::brokers());
-    configuration.assert_table("elsewhere", &tables::other_broker_configs());
+    configuration.assert_table("elsewhere", &tables::node_file_replacements());
     Page::load("core/docs/commands.md").assert_table("commands", &tables::commands());
     Page::load("core/docs/monitoring.md").assert_table("metrics", &tables::metrics());
     let mut protocol = Page::load("core/docs/protocol.md");
@@ -243,18 +243,18 @@ fn every_shell_command_is_accepted_by_its_program() {
 
 /// Returns the problem with a command, if there is one.
 fn problem(words: &[String], scripts: &[String]) -> Option<String> {
-    let is_setting = |word: &&String| {
+    let is_env_assignment = |word: &&String| {
         word.split_once('=')
             .is_some_and(|(name, _)| name.bytes().all(|b| b.is_ascii_alphabetic() || b == b'_'))
     };
-    let words: Vec<&str> = words.iter().skip_while(is_setting).map(String::as_str).collect();
+    let words: Vec<&str> = words.iter().skip_while(is_env_assignment).map(String::as_str).collect();
     // Words after a redirection are for the shell.
     let end = words.iter().position(|word| matches!(*word, ">" | "<" | ">>" | "2>"));
     let words = &words[..end.unwrap_or(words.len())];
     let (program, arguments) = words.split_first()?;
     match *program {
         "chronik-server" | "target/release/chronik-server" => {
-            Cli::read(words.iter().map(Into::into)).err().map(|error| error.to_string())
+            Cli::parse_with_default_command(words.iter().map(Into::into)).err().map(|error| error.to_string())
         }
         // The manual's chronik-bench commands are checked by chronik-bench's own tests.
         "chronik-bench" => None,

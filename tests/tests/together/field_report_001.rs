@@ -22,7 +22,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 #[ignore = "needs Python: run tests/run-ignored"]
 fn metadata_names_the_leader_that_raft_elected() {
     let _machine = lock::machine_shared();
-    let mut cluster = Cluster::start_with("report-001", Options::default().fixed_leaders());
+    let mut cluster = Cluster::start_with("report-001", Options::default().without_leader_rebalance());
     create_replicated(&mut cluster.connect(1), TOPIC, 3, &[]);
     let mut produced = [0_usize; 3];
     produce_via_each_node(&mut cluster, &mut produced);

@@ -74,25 +74,28 @@ impl Case {
         [assigned.iter().map(|member_assignment| member_assignment.len().pow(2)).sum(), revoked_counts.sum()]
     }
 
-    fn check(&self, ours: &Assignments, kafkas: &Assignments) {
+    fn check(&self, chronik_result: &Assignments, kafka_result: &Assignments) {
         let all = |assigned: &Assignments| assigned.iter().flatten().copied().collect::<BTreeSet<Slot>>();
-        assert_eq!(all(ours), all(kafkas), "{self:?}");
+        assert_eq!(all(chronik_result), all(kafka_result), "{self:?}");
         assert!(
-            self.members.iter().zip(ours).all(|(member, member_assignment)| member_assignment
+            self.members.iter().zip(chronik_result).all(|(member, member_assignment)| member_assignment
                 .iter()
                 .all(|(topic, _)| member.topics.contains(topic))),
             "{self:?}"
         );
         match self.assignor {
-            Some(Assignor::Range) => assert_eq!(ours, kafkas, "{self:?}"),
+            Some(Assignor::Range) => assert_eq!(chronik_result, kafka_result, "{self:?}"),
             Some(Assignor::Simple) => {
-                assert!(ours.iter().all(|member_assignment| !member_assignment.is_empty()), "{self:?}")
+                assert!(
+                    chronik_result.iter().all(|member_assignment| !member_assignment.is_empty()),
+                    "{self:?}"
+                )
             }
             _ => {
-                assert_eq!(ours.iter().flatten().count(), all(ours).len(), "{self:?}");
+                assert_eq!(chronik_result.iter().flatten().count(), all(chronik_result).len(), "{self:?}");
                 assert!(
-                    self.has_mixed_subscriptions || self.costs(ours) <= self.costs(kafkas),
-                    "{self:?}: {ours:?}, Kafka {kafkas:?}"
+                    self.has_mixed_subscriptions || self.costs(chronik_result) <= self.costs(kafka_result),
+                    "{self:?}: {chronik_result:?}, Kafka {kafka_result:?}"
                 );
             }
         }
@@ -137,17 +140,18 @@ fn assignors_match_kafkas_assignors() {
         serde_json::from_slice(&std::fs::read(&file).expect("results")).expect("JSON");
     assert_eq!(results.len(), cases.len());
     let mut sums: BTreeMap<_, (usize, usize)> = BTreeMap::new();
-    for (case, kafkas) in cases.iter().zip(results) {
-        let ours = case.assign();
-        case.check(&ours, &kafkas);
+    for (case, kafka_result) in cases.iter().zip(results) {
+        let chronik_result = case.assign();
+        case.check(&chronik_result, &kafka_result);
         for (index, what) in ["imbalance", "moves"].into_iter().enumerate() {
             let sum = sums.entry((case.name(), case.has_mixed_subscriptions, what)).or_default();
-            *sum = (sum.0 + case.costs(&ours)[index], sum.1 + case.costs(&kafkas)[index]);
+            *sum = (sum.0 + case.costs(&chronik_result)[index], sum.1 + case.costs(&kafka_result)[index]);
         }
     }
     report(&format!("{} groups; totals as (chronik, Kafka): {sums:?}", cases.len()));
     assert!(
-        sums.values().all(|(ours, kafkas)| *ours <= kafkas + kafkas / 20),
+        sums.values()
+            .all(|(chronik_result, kafka_result)| *chronik_result <= kafka_result + kafka_result / 20),
         "our totals must be within 5% of Kafka's: {sums:?}"
     );
 }

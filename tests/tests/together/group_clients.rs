@@ -33,7 +33,7 @@ fn consumers_migrate_from_classic_and_back_with_a_coordinator_kill_after_each_st
     }
     let _machine = lock::machine_shared();
     let options = Options::default().with_short_group_intervals().kafka("offsets.topic.num.partitions", "1");
-    let mut cluster = Cluster::start_with("groups-migration", options.fixed_leaders());
+    let mut cluster = Cluster::start_with("groups-migration", options.without_leader_rebalance());
     let (kill_request_file, mut command, mut kills) = (cluster.directory().join("kill"), java(), 0);
     command
         .args(["migration", &cluster.bootstrap()])

@@ -59,12 +59,12 @@ fn set_offsets(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) 
         ModernResponse::ConsumerGroupDescribe(all) => all.groups[0].members.first().map(|a| a.member_epoch),
         other => panic!("{other:?}"),
     };
-    let row = |partition| {
+    let partition_entry = |partition| {
         OffsetCommitRequestPartition::default().with_partition_index(partition).with_committed_offset(offset)
     };
     let topic = OffsetCommitRequestTopic::default()
         .with_name(str_bytes("t").into())
-        .with_partitions((0..PARTITIONS).map(row).collect());
+        .with_partitions((0..PARTITIONS).map(partition_entry).collect());
     let request = OffsetCommitRequest::default()
         .with_group_id(str_bytes(group).into())
         .with_member_id(str_bytes(epoch.map_or("", |_| "a")))
@@ -73,7 +73,7 @@ fn set_offsets(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) 
     let coordinator = cluster.leader(OFFSETS, 0);
     let response: OffsetCommitResponse =
         cluster.connect(coordinator).request(ApiKey::OffsetCommit, 9, &request).expect("a response");
-    response.topics[0].partitions.iter().all(|row| row.error_code == 0)
+    response.topics[0].partitions.iter().all(|partition_entry| partition_entry.error_code == 0)
 }
 
 /// Queries the coordinator's node. Returns the lag series from `/metrics`, and the type and total lag of each
@@ -119,7 +119,7 @@ fn lag_includes_remote_partitions_and_is_unknown_while_one_is_down() {
     let _machine = lock::machine_shared();
     let options =
         CONFIGS.iter().fold(Options::default(), |options, (name, value)| options.kafka(name, value));
-    let mut cluster = Cluster::start_with("group-lag", options.shards(&[2, 2, 2]).fixed_leaders());
+    let mut cluster = Cluster::start_with("group-lag", options.shards(&[2, 2, 2]).without_leader_rebalance());
     ["t", "changes"].into_iter().for_each(|topic| create(&mut cluster.connect(1), topic, PARTITIONS, &[]));
     find_coordinator(&mut cluster.connect(1), 0, "any");
     let leaders: BTreeMap<i32, i32> = cluster.wait_leaders("t", FORMATION_TIMEOUT);

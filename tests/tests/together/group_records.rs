@@ -122,7 +122,7 @@ fn describe_groups(
                     .iter_mut()
                     .flat_map(|topology| &mut topology.subtopologies)
                     .flatten();
-                parts.for_each(|part| part.changelogs[0].partitions = 0);
+                parts.for_each(|subtopology| subtopology.changelogs[0].partitions = 0);
             }
             _ => {}
         }
@@ -164,7 +164,7 @@ impl Topics for TopicTable {
 /// Handles a request in our coordinator, and appends the resulting records to Kafka's offsets partition.
 fn serve(
     coordinator: &mut GroupCoordinator,
-    log: &mut Connection,
+    kafka_connection: &mut Connection,
     request: &ModernRequest,
 ) -> ModernResponse {
     let (kind, wall_ms) = (RequestKind::Modern(Arc::new(request.clone()), None), records::now_ms());
@@ -188,7 +188,8 @@ fn serve(
                         batch.push(wall_ms, Some(&record.key), record.value.as_deref());
                     }
                     assert_eq!(
-                        log.produce(OFFSETS, 0, batch.build().expect("a batch"))
+                        kafka_connection
+                            .produce(OFFSETS, 0, batch.build().expect("a batch"))
                             .expect("a response")
                             .error
                             .code(),
@@ -312,7 +313,7 @@ fn streams_application_without_create_permission_gets_an_error_status() {
     find_coordinator(&mut connection, 0, "any");
     create(&mut connection, "t", 4, &[]);
     for resource in ["--topic=changes", "--cluster"] {
-        let rule = [
+        let acl_arguments = [
             "acl",
             "add",
             "--allow-principal",
@@ -323,7 +324,7 @@ fn streams_application_without_create_permission_gets_an_error_status() {
             "--bootstrap",
             &broker.address(),
         ];
-        run("acl add", Command::new(server_binary()).args(rule));
+        run("acl add", Command::new(server_binary()).args(acl_arguments));
     }
     let mut last = String::new();
     create_groups("denied", |request| {

@@ -84,7 +84,7 @@ fn real_clients_reach_the_heartbeat_fast_path_in_consumer_and_share_groups() {
 
 #[test]
 fn heartbeat_fast_path_is_reached_from_either_shard_and_still_checks_acls() {
-    let options = acls::OPEN_WITHOUT_ACLS
+    let options = acls::ALLOW_IF_NO_ACL_CONFIGS
         .iter()
         .fold(Options::default(), |options, (name, value)| options.kafka(name, value))
         .shards(2);
@@ -93,7 +93,7 @@ fn heartbeat_fast_path_is_reached_from_either_shard_and_still_checks_acls() {
     let mut send_all =
         || members.each_mut().map(|(connection, heartbeat)| send_heartbeat(connection, heartbeat));
     wait_for_fast_path(&broker, "both", || _ = send_all());
-    let rule = acls::binding(ResourceType::Group, "g", "ANONYMOUS", Operation::Read, Permission::Deny);
-    acls::create(&mut broker.connect(), &[rule]).expect("the ACL is created");
+    let acl = acls::binding(ResourceType::Group, "g", "ANONYMOUS", Operation::Read, Permission::Deny);
+    acls::create(&mut broker.connect(), &[acl]).expect("the ACL is created");
     assert_eq!(send_all(), [30; 2]);
 }

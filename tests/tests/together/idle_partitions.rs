@@ -72,10 +72,15 @@ impl Consumer {
         assert_eq!(response.error, ErrorCode::None);
         self.request.session_id = response.session_id;
         self.request.session_epoch += i32::from(response.session_id != 0);
-        for row in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            let at = row.partition as usize;
-            self.partition_states[at] = (row.error, row.high_watermark, row.log_start_offset);
-            for (info, _) in row.records.iter().flat_map(|records| batches(records).flatten()) {
+        for partition_response in response.topics.iter().flat_map(|topic| &topic.partitions) {
+            let at = partition_response.partition as usize;
+            self.partition_states[at] = (
+                partition_response.error,
+                partition_response.high_watermark,
+                partition_response.log_start_offset,
+            );
+            for (info, _) in partition_response.records.iter().flat_map(|records| batches(records).flatten())
+            {
                 assert_eq!(info.base_offset.0, self.offsets[at], "partition {at}");
                 self.offsets[at] = info.next_offset().0;
                 self.changed_partitions.insert(at);

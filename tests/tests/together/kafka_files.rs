@@ -15,7 +15,7 @@ fn run_failing(directory: &Path, arguments: &str) -> String {
 }
 
 #[test]
-fn a_log_directory_of_kafka_is_named_and_left_untouched() {
+fn kafka_log_directory_is_detected_and_left_untouched() {
     let files = [
         (
             "meta.properties",
@@ -40,9 +40,10 @@ fn a_log_directory_of_kafka_is_named_and_left_untouched() {
             "cluster recover --unsafe --data-dir kafka",
         ] {
             let error = run_failing(directory.path(), arguments);
-            let is_alarming = ["corrupt", "damaged", "remove"].iter().any(|word| error.contains(word));
+            let suggests_corruption =
+                ["corrupt", "damaged", "remove"].iter().any(|word| error.contains(word));
             assert!(
-                error.contains("is a log directory of Apache Kafka") && !is_alarming,
+                error.contains("is a log directory of Apache Kafka") && !suggests_corruption,
                 "{arguments}: {error}"
             );
         }

@@ -53,7 +53,7 @@ fn metric(broker: &Broker, name: &str) -> f64 {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn large_batches_are_written_once_and_outlive_a_kill() {
+fn large_batches_are_written_once_and_survive_a_kill() {
     let _machine = lock::machine_shared();
     let mut broker = Broker::start_with("large-batches", Options::default().shards(1));
     let mut connection = broker.connect();

@@ -27,9 +27,9 @@ const COMMITTED: i64 = 600;
 
 fn commit(connection: &mut Connection, group: &str, epoch: i32) {
     find_coordinator(connection, 0, group);
-    let row = OffsetCommitRequestPartition::default().with_committed_offset(COMMITTED);
+    let partition = OffsetCommitRequestPartition::default().with_committed_offset(COMMITTED);
     let topic = OffsetCommitRequestTopic::default().with_name(str_bytes("_schemas").into());
-    let topics = vec![topic.with_partitions(vec![row.with_committed_leader_epoch(epoch)])];
+    let topics = vec![topic.with_partitions(vec![partition.with_committed_leader_epoch(epoch)])];
     let request = OffsetCommitRequest::default().with_group_id(str_bytes(group).into()).with_topics(topics);
     chronik_tests::process::eventually("the offset is committed", super::mirror_topics::TIMEOUT, || {
         let response: OffsetCommitResponse =

@@ -28,7 +28,7 @@ fn kcat_records(bootstrap: &str, topic: &str, from: &str) -> BTreeSet<String> {
 
 #[test]
 #[ignore = "needs Java and kcat: run tests/run-ignored"]
-fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
+fn documented_migration_from_kafka_survives_a_node_kill() {
     if !Toolchain::Java.ensure_installed() || !Toolchain::Kcat.ensure_installed() {
         return;
     }
@@ -39,7 +39,9 @@ fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
     let kafka = ReferenceKafka::start(&[short_delays, small_internal_topics].concat());
     let (page, workdir, source_address) =
         (Page::load(PAGE), Workdir(paths::scratch("moving")), kafka.address());
-    let [_, _, copy, _, switch, stop] = &page.commands()[..] else { panic!("{:?}", page.commands()) };
+    let [_, _, copy, _, cutover_commands, stop] = &page.commands()[..] else {
+        panic!("{:?}", page.commands())
+    };
     let path = |line: &String| line.replace("chronik-server", "target/release/chronik-server");
     let import = format!("chronik-server config import {}", kafka.properties(1).display());
     assert!(workdir.run(&path(&import)).contains("wrote node.toml; start the node with"));
@@ -81,8 +83,8 @@ fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
         cluster.restart(leader);
         read
     });
-    let switched = run_lines(switch);
-    assert!(switched.contains("no difference in"), "{switched}");
+    let cutover_output = run_lines(cutover_commands);
+    assert!(cutover_output.contains("no difference in"), "{cutover_output}");
     cluster.wait_healthy(FORMATION_TIMEOUT);
     for topic in ["orders", "payments", "stamped"] {
         let all = kcat_records(&source_address, topic, "beginning");

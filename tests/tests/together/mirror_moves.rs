@@ -46,14 +46,14 @@ pub(super) fn limit_fetches(
 fn partitions_that_end_in_a_marker_delay_nothing_after_a_restart() {
     let _machine = lock::machine_shared();
     let source = Broker::start_with("marker-source", options());
-    let (source_connection, mut writer) =
+    let (source_connection, mut producer) =
         (&mut source.connect(), TransactionalProducer::start(&source, "pay"));
     let topics: Vec<String> = (0..8).map(|number| format!("payments-{number}")).collect();
     for topic in &topics {
         create(source_connection, topic, 1, &[("cleanup.policy", "delete")]);
-        eventually("the record is written", TIMEOUT, || writer.produce(topic, "paid") == 0);
+        eventually("the record is written", TIMEOUT, || producer.produce(topic, "paid") == 0);
     }
-    assert_eq!(writer.end_transaction(true), 0);
+    assert_eq!(producer.end_transaction(true), 0);
     let mut mirror = start_mirror("marker-mirror", &source.address(), options());
     let mirror_address = &mirror.address();
     run_mirror_ok(mirror_address, "start old --topic .*");
@@ -132,7 +132,7 @@ fn a_promotion_waits_for_consumers_but_not_for_a_deleted_topic_or_a_deselected_g
 }
 
 #[test]
-fn verify_outlasts_a_quota_and_reports_what_is_missing() {
+fn verify_completes_under_a_quota_and_reports_missing_records() {
     let _machine = lock::machine_shared();
     let source = Broker::start("verify-source");
     let source_connection = &mut source.connect();

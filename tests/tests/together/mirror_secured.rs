@@ -111,14 +111,14 @@ impl Fixture {
 
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
-fn two_applications_leave_a_secured_kafka_one_after_the_other() {
+fn two_applications_migrate_from_a_secured_kafka_one_at_a_time() {
     if !Toolchain::Java.ensure_installed() {
         return;
     }
     let _machine = lock::machine_shared();
     let (fixture, page) =
         (Fixture(Workdir(paths::scratch("secured-move"))), Page::load("core/docs/moving-from-kafka.md"));
-    let [import, start, copy, one_at_a_time, switch, stop] = &page.commands()[..] else {
+    let [import, start, copy, one_at_a_time, cutover_commands, stop] = &page.commands()[..] else {
         panic!("{:?}", page.commands())
     };
     fixture.create_stores();
@@ -139,12 +139,12 @@ fn two_applications_leave_a_secured_kafka_one_after_the_other() {
     }
     fixture.write_client_properties("admin", "admin");
     let topic_acl_flags = "--operation Read --operation DescribeConfigs --topic '*'";
-    for rule in [
+    for permission_flags in [
         topic_acl_flags,
         "--operation Describe --group '*'",
         "--operation Describe --operation DescribeConfigs --cluster",
     ] {
-        run_on_kafka(&format!("chronik-server acl add --allow-principal User:mirror {rule}"));
+        run_on_kafka(&format!("chronik-server acl add --allow-principal User:mirror {permission_flags}"));
     }
     limit_fetches(&mut Connection::open(&kafka.address()), ("user", "mirror"), 20_000.0);
     let acl_flags = |name: &str| {
@@ -201,7 +201,7 @@ fn two_applications_leave_a_secured_kafka_one_after_the_other() {
     fixture.produce(&source_address, "payments", 20_001..=20_050);
     fixture.consume(&source_address, "payments", 301..=900);
     restart(3);
-    assert!(run_lines(switch).contains("no difference in 40050 records"));
+    assert!(run_lines(cutover_commands).contains("no difference in 40050 records"));
     run_lines(stop);
     fixture.produce(&mirror_address, "payments", 20_051..=20_100);
     fixture.consume(&mirror_address, "orders", 301..=20_100);

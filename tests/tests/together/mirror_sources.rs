@@ -46,7 +46,7 @@ const VERSIONS: [(i16, i16); 5] =
 
 /// The state of a source with one topic, `t`.
 #[derive(Clone, Default)]
-struct Script {
+struct MockSourceState {
     partitions: i32,
     start_offset: i64,
     end_offset: i64,
@@ -61,13 +61,13 @@ struct Script {
     is_deleted: bool,
 }
 
-struct ScriptedSource {
+struct MockSource {
     port: u16,
-    script: Arc<Mutex<Script>>,
+    script: Arc<Mutex<MockSourceState>>,
 }
 
-impl ScriptedSource {
-    fn start(script: Script) -> Self {
+impl MockSource {
+    fn start(script: MockSourceState) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let source =
             Self { port: listener.local_addr().unwrap().port(), script: Arc::new(Mutex::new(script)) };
@@ -82,12 +82,12 @@ impl ScriptedSource {
         source
     }
 
-    fn change(&self, change: impl FnOnce(&mut Script)) {
+    fn change(&self, change: impl FnOnce(&mut MockSourceState)) {
         change(&mut self.script.lock().unwrap());
     }
 }
 
-fn serve(mut stream: TcpStream, port: u16, script: &Mutex<Script>) -> std::io::Result<()> {
+fn serve(mut stream: TcpStream, port: u16, script: &Mutex<MockSourceState>) -> std::io::Result<()> {
     loop {
         let mut length = [0; 4];
         stream.read_exact(&mut length)?;
@@ -109,7 +109,7 @@ fn serve(mut stream: TcpStream, port: u16, script: &Mutex<Script>) -> std::io::R
 }
 
 fn respond(
-    script: &Script,
+    script: &MockSourceState,
     port: u16,
     header: &RequestHeader,
     request: &mut Bytes,
@@ -141,20 +141,20 @@ fn respond(
         LIST_OFFSETS => {
             let is_start =
                 ListOffsetsRequest::decode(request, version)?.topics[0].partitions[0].timestamp == -2;
-            let row = ListOffsetsPartitionResponse::default().with_offset(if is_start {
+            let partition_response = ListOffsetsPartitionResponse::default().with_offset(if is_start {
                 script.start_offset
             } else {
                 script.end_offset
             });
             let topic = ListOffsetsTopicResponse::default()
                 .with_name(str_bytes("t").into())
-                .with_partitions(vec![row]);
+                .with_partitions(vec![partition_response]);
             ListOffsetsResponse::default().with_topics(vec![topic]).encode(out, version)
         }
         FETCH => {
             let offset = FetchRequest::decode(request, version)?.topics[0].partitions[0].fetch_offset;
             std::thread::sleep(Duration::from_millis(20));
-            let row = PartitionData::default()
+            let partition_response = PartitionData::default()
                 .with_error_code(i16::from(offset < script.start_offset || offset > script.end_offset))
                 .with_log_start_offset(script.reported_start.unwrap_or(script.start_offset))
                 .with_high_watermark(script.end_offset)
@@ -162,7 +162,7 @@ fn respond(
                 .with_records((offset < script.end_offset).then(|| script.records.clone().into()));
             let topic = FetchableTopicResponse::default()
                 .with_topic(str_bytes("t").into())
-                .with_partitions(vec![row]);
+                .with_partitions(vec![partition_response]);
             FetchResponse::default().with_responses(vec![topic]).encode(out, version)
         }
         other => anyhow::bail!("a mirror only reads, but sent a request with the API key {other}"),
@@ -179,11 +179,11 @@ fn batch_at(offset: i64, value: &str) -> Vec<u8> {
 fn a_misbehaving_source_neither_crashes_the_node_nor_loses_mirrored_records() {
     const START: i64 = 5_000_000_000;
     let _machine = lock::machine_shared();
-    let source = ScriptedSource::start(Script {
+    let source = MockSource::start(MockSourceState {
         partitions: 100_000,
         start_offset: START,
         end_offset: START + 1,
-        ..Script::default()
+        ..MockSourceState::default()
     });
     let mut mirror = start_mirror("scripted", &format!("127.0.0.1:{}", source.port), Options::default());
     let mirror_address = &mirror.address();
@@ -257,11 +257,11 @@ fn a_misbehaving_source_neither_crashes_the_node_nor_loses_mirrored_records() {
 #[test]
 fn a_topic_without_an_id_that_disappears_and_returns_is_not_continued() {
     let _machine = lock::machine_shared();
-    let source = ScriptedSource::start(Script {
+    let source = MockSource::start(MockSourceState {
         partitions: 1,
         end_offset: 1,
         records: batch_at(0, "old"),
-        ..Script::default()
+        ..MockSourceState::default()
     });
     let mirror = start_mirror("returning", &format!("127.0.0.1:{}", source.port), Options::default());
     let mirror_address = &mirror.address();
@@ -285,9 +285,10 @@ fn a_secured_source_is_mirrored_as_far_as_its_acls_allow() {
     let directory = paths::scratch("secured-mirror");
     let properties = directory.path().join("old.properties");
     source.run_ok(&format!("user add mirror --generate --write-config {}", properties.display()));
-    for rule in ["Read --topic open", "DescribeConfigs --topic *", "Describe --topic *", "Describe --cluster"]
+    for acl_flags in
+        ["Read --topic open", "DescribeConfigs --topic *", "Describe --topic *", "Describe --cluster"]
     {
-        source.run_ok(&format!("acl add --allow-principal User:mirror --operation {rule}"));
+        source.run_ok(&format!("acl add --allow-principal User:mirror --operation {acl_flags}"));
     }
     std::fs::write(directory.path().join("records"), "one\ntwo\n").unwrap();
     for topic in ["open", "closed"] {

@@ -111,7 +111,7 @@ pub(super) fn committed_offsets(bootstrap: &str, group: &str) -> Vec<i64> {
 }
 
 #[test]
-fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
+fn cluster_migration_survives_a_kill_and_preserves_offsets() {
     let _machine = lock::machine_shared();
     let source = Broker::start("move-source");
     let source_connection = &mut source.connect();
@@ -128,10 +128,10 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
     source_connection
         .produce("orders", 0, idempotent_batch(first_id, 0, 0, &["b", "c"]))
         .expect("a response");
-    let mut writer = TransactionalProducer::start(&source, "pay");
-    for (value, commits) in [("kept", Some(true)), ("aborted", Some(false)), ("open", None)] {
-        eventually("the transaction begins", TIMEOUT, || writer.produce("payments", value) == 0);
-        assert_eq!(commits.map_or(0, |commits| writer.end_transaction(commits)), 0);
+    let mut producer = TransactionalProducer::start(&source, "pay");
+    for (value, should_commit) in [("kept", Some(true)), ("aborted", Some(false)), ("open", None)] {
+        eventually("the transaction begins", TIMEOUT, || producer.produce("payments", value) == 0);
+        assert_eq!(should_commit.map_or(0, |should_commit| producer.end_transaction(should_commit)), 0);
     }
     for group in ["waits", "moved-early"] {
         assert_eq!(run_cli(&source.address(), &format!("group reset {group} --topic orders --to 2")).0, 0);
@@ -186,7 +186,7 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
         assert_eq!(run_cli(&source.address(), &format!("group reset {group} --topic orders --to 1")).0, 0);
     }
     assert_mirror_fails(mirror_address, "promote --all --timeout 2", "nothing was promoted");
-    assert_eq!(writer.end_transaction(true), 0);
+    assert_eq!(producer.end_transaction(true), 0);
     let promoted = run_mirror_ok(mirror_address, "promote --all");
     assert!(
         promoted.contains("promoted 2 topics") && promoted.contains("\"moved-early\" has already run here")
@@ -223,8 +223,11 @@ fn a_leader_that_is_isolated_during_a_failover_appends_nothing_later() {
     let source_connection = &mut source.connect();
     create(source_connection, "t", 1, &[]);
     produce(source_connection, "t", 0, &["copied"]);
-    let mut cluster =
-        start_mirror_cluster("cut-mirror", &source, Options::default().with_proxies().fixed_leaders());
+    let mut cluster = start_mirror_cluster(
+        "cut-mirror",
+        &source,
+        Options::default().with_proxies().without_leader_rebalance(),
+    );
     run_mirror_ok(&cluster.bootstrap(), "start old --topic t");
     run_mirror_ok(&cluster.bootstrap(), "status --wait");
     let old = cluster.leader("t", 0);

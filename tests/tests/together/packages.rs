@@ -209,7 +209,7 @@ fn packages_work_outside_the_checkout() {
 
 #[test]
 #[ignore = "needs dpkg: run tests/run-ignored"]
-fn a_wrong_option_of_the_package_builder_is_named() {
+fn package_builder_reports_invalid_options() {
     for (words, expected) in [
         (&["--binary", "x"][..], "package: unknown option --binary (--help lists them)"),
         (&["--out"], "package: --out needs a directory"),

@@ -16,7 +16,7 @@ const BATCHES: i32 = 100;
 fn a_replicated_batch_needs_no_message_between_shards() {
     let _machine = lock::machine_shared();
     let mut cluster =
-        Cluster::start_with("peer-shards", Options::default().shards(&[8, 8, 8]).fixed_leaders());
+        Cluster::start_with("peer-shards", Options::default().shards(&[8, 8, 8]).without_leader_rebalance());
     create_replicated(&mut cluster.connect(1), "spread", PARTITIONS, &[]);
     cluster.wait_in_sync("spread", FORMATION_TIMEOUT);
     let leaders: Vec<i32> = (0..PARTITIONS).map(|partition| cluster.leader("spread", partition)).collect();

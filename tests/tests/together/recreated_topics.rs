@@ -19,17 +19,17 @@ fn recreate(broker: &Broker) {
 }
 
 /// Sends AddPartitionsToTxn, as a client with transaction version 1 does before its first write.
-fn add_partition(writer: &mut TransactionalProducer) {
+fn add_partition(producer: &mut TransactionalProducer) {
     let topic =
         AddPartitionsToTxnTopic::default().with_name(str_bytes("orders").into()).with_partitions(vec![0]);
     let request = AddPartitionsToTxnRequest::default()
-        .with_v3_and_below_transactional_id(str_bytes(&writer.transactional_id).into())
-        .with_v3_and_below_producer_id(writer.producer_id.into())
-        .with_v3_and_below_producer_epoch(writer.epoch)
+        .with_v3_and_below_transactional_id(str_bytes(&producer.transactional_id).into())
+        .with_v3_and_below_producer_id(producer.producer_id.into())
+        .with_v3_and_below_producer_epoch(producer.epoch)
         .with_v3_and_below_topics(vec![topic]);
     eventually("the partition is added", TIMEOUT, || {
         let response: AddPartitionsToTxnResponse =
-            writer.connection.request(ApiKey::AddPartitionsToTxn, 3, &request).expect("a response");
+            producer.connection.request(ApiKey::AddPartitionsToTxn, 3, &request).expect("a response");
         response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code == 0
     });
 }
@@ -39,33 +39,36 @@ fn a_record_in_the_new_topic_gets_the_marker_of_its_transaction() {
     let _machine = lock::machine_shared();
     let mut broker = Broker::start("recreated-in-transaction");
     create(&mut broker.connect(), "orders", 1, &[]);
-    for (version, commits, restarts) in
+    for (version, should_commit, should_restart) in
         [(1, true, false), (1, false, true), (2, true, true), (2, false, false)]
     {
-        let mut writer = TransactionalProducer::start(&broker, &format!("writer-{version}-{commits}"));
-        writer.transaction_version = version;
+        let mut producer =
+            TransactionalProducer::start(&broker, &format!("writer-{version}-{should_commit}"));
+        producer.transaction_version = version;
         if version == 1 {
-            add_partition(&mut writer);
+            add_partition(&mut producer);
         }
-        eventually("the old topic accepts a record", TIMEOUT, || writer.produce("orders", "old") == 0);
+        eventually("the old topic accepts a record", TIMEOUT, || producer.produce("orders", "old") == 0);
         recreate(&broker);
         if version == 2 {
             // With transaction version 2, a partition accepts only sequence 0 from an unknown producer, as in
             // Kafka.
-            writer.sequences.clear();
+            producer.sequences.clear();
         }
-        eventually("the new topic accepts a record", TIMEOUT, || writer.produce("orders", "new") == 0);
-        if restarts {
+        eventually("the new topic accepts a record", TIMEOUT, || producer.produce("orders", "new") == 0);
+        if should_restart {
             broker.kill();
             broker.restart();
-            writer.connection = broker.connect();
-            writer.connection.ensure_topic("orders");
+            producer.connection = broker.connect();
+            producer.connection.ensure_topic("orders");
         }
-        eventually("the transaction ends", TIMEOUT, || writer.end_transaction(commits) == 0);
-        let mut reader = broker.connect();
-        eventually("the marker arrives", TIMEOUT, || end_offset(&mut reader, "orders", READ_COMMITTED) == 2);
-        let aborted = if commits { vec![] } else { vec![0] };
-        assert_eq!(fetch(&mut reader, "orders", 0, 0), (2, true, aborted), "version {version}");
+        eventually("the transaction ends", TIMEOUT, || producer.end_transaction(should_commit) == 0);
+        let mut consumer = broker.connect();
+        eventually("the marker arrives", TIMEOUT, || {
+            end_offset(&mut consumer, "orders", READ_COMMITTED) == 2
+        });
+        let aborted = if should_commit { vec![] } else { vec![0] };
+        assert_eq!(fetch(&mut consumer, "orders", 0, 0), (2, true, aborted), "version {version}");
     }
 }
 
@@ -76,18 +79,18 @@ fn an_offset_of_the_old_topic_is_not_committed_for_the_new_one() {
     create(&mut broker.connect(), "orders", 1, &[]);
     create(&mut broker.connect(), "other", 1, &[]);
     find_coordinator(&mut broker.connect(), GROUP_KEY_TYPE, "readers");
-    let mut writer = TransactionalProducer::start(&broker, "writer");
+    let mut producer = TransactionalProducer::start(&broker, "writer");
     for topic in ["orders", "other"] {
-        eventually("TxnOffsetCommit succeeds", TIMEOUT, || writer.commit_offset("readers", topic, 7) == 0);
+        eventually("TxnOffsetCommit succeeds", TIMEOUT, || producer.commit_offset("readers", topic, 7) == 0);
     }
     recreate(&broker);
-    assert_eq!(writer.end_transaction(true), 0);
+    assert_eq!(producer.end_transaction(true), 0);
     for _ in 0..2 {
-        let mut reader = broker.connect();
+        let mut consumer = broker.connect();
         eventually("the offset of the other topic is committed", TIMEOUT, || {
-            committed_offset(&mut reader, "readers", "other", true) == (0, 7)
+            committed_offset(&mut consumer, "readers", "other", true) == (0, 7)
         });
-        assert_eq!(committed_offset(&mut reader, "readers", "orders", true), (0, -1));
+        assert_eq!(committed_offset(&mut consumer, "readers", "orders", true), (0, -1));
         broker.kill();
         broker.restart();
     }

@@ -22,7 +22,7 @@ const INVALID_CONFIG: i16 = 40;
 const CACHING: [(&str, &str); 1] = [("write.caching", "true")];
 const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 
-fn offers_consumer_groups(cluster: &Cluster) -> bool {
+fn supports_consumer_protocol(cluster: &Cluster) -> bool {
     let mut connection = cluster.connect(1);
     // In an ApiVersions version 0 response, 10 bytes of header are followed by 6 bytes per API, starting with
     // its key.
@@ -51,9 +51,9 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     );
     let store =
         format!("[store]\nurl = {:?}\nupload_interval_ms = 300\n", cluster.directory().join("bucket"));
-    (1..=3).for_each(|node| cluster.spawn_version(node, &older));
+    (1..=3).for_each(|node| cluster.spawn_with_binary(node, &older));
     cluster.wait_formed(FORMATION_TIMEOUT);
-    let lacks_consumer_protocol = !offers_consumer_groups(&cluster);
+    let lacks_consumer_protocol = !supports_consumer_protocol(&cluster);
     create_replicated(&mut cluster.connect(1), "load", 3, &[]);
     let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), "load", 3));
     load.wait_group_stable(FORMATION_TIMEOUT);
@@ -81,7 +81,7 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
             cluster.stop(node);
         }
         cluster.set_extra_config(node, if *version == newer { &store } else { "" });
-        cluster.spawn_version(node, version);
+        cluster.spawn_with_binary(node, version);
         cluster.wait_healthy(FORMATION_TIMEOUT);
         for via_node in 1..=3 {
             create_replicated(&mut cluster.connect(via_node), &format!("step-{step}-{via_node}"), 1, &[]);

@@ -38,26 +38,26 @@ fn a_million_lines_through_kcat() {
         return;
     }
     let _machine = lock::machine_shared();
-    let subject = BrokerUnderTest::start("kcat");
+    let broker = BrokerUnderTest::start("kcat");
     let directory = paths::scratch("kcat-lines");
     let (input, output) = (directory.path().join("lines.txt"), directory.path().join("read.txt"));
     write_lines(&input);
-    let listed = run("kcat -L", kcat(&subject).arg("-L"));
-    assert!(listed.contains(&format!(" at {}", subject.address())), "the broker is listed:\n{listed}");
+    let listed = run("kcat -L", kcat(&broker).arg("-L"));
+    assert!(listed.contains(&format!(" at {}", broker.address())), "the broker is listed:\n{listed}");
     let from = File::open(&input).expect("the file can be opened");
     run(
         "kcat -P",
-        kcat(&subject).args(["-P", "-t", "lines", "-p", "0", "-z", "lz4"]).stdin(Stdio::from(from)),
+        kcat(&broker).args(["-P", "-t", "lines", "-p", "0", "-z", "lz4"]).stdin(Stdio::from(from)),
     );
     // With `-o beginning -e -q`, kcat prints exactly the lines. Its standard output goes to a file rather
     // than through the test.
     let to = File::create(&output).expect("the file can be created");
-    let mut consumer = kcat(&subject);
+    let mut consumer = kcat(&broker);
     consumer.args(["-C", "-t", "lines", "-p", "0", "-o", "beginning", "-e", "-q"]);
     let status = consumer.stdout(to).status().expect("kcat starts");
     assert!(status.success(), "kcat -C exited with {status}");
     assert_same_files(&input, &output);
-    let listed = run("kcat -L", kcat(&subject).args(["-L", "-t", "lines"]));
+    let listed = run("kcat -L", kcat(&broker).args(["-L", "-t", "lines"]));
     assert!(listed.contains("topic \"lines\" with 1 partitions"), "the topic is listed:\n{listed}");
 }
 
@@ -68,16 +68,16 @@ fn a_million_lines_through_confluent_kafka() {
         return;
     }
     let _machine = lock::machine_shared();
-    let subject = BrokerUnderTest::start("million");
+    let broker = BrokerUnderTest::start("million");
     let directory = paths::scratch("million");
     let input = directory.path().join("lines.txt");
     write_lines(&input);
-    run("million", python("with_confluent.py").arg("million").arg(subject.address()).arg(input));
+    run("million", python("with_confluent.py").arg("million").arg(broker.address()).arg(input));
 }
 
-fn kcat(subject: &BrokerUnderTest) -> Command {
+fn kcat(broker: &BrokerUnderTest) -> Command {
     let mut command = Command::new("kcat");
-    command.arg("-b").arg(subject.address());
+    command.arg("-b").arg(broker.address());
     command
 }
 

@@ -92,7 +92,7 @@ fn schema(field: &str) -> Value {
 
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
-fn schemas_outlive_registry_and_broker() {
+fn schemas_survive_registry_and_broker_kills() {
     if !Toolchain::Registry.ensure_installed() {
         return;
     }

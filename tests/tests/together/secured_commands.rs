@@ -9,7 +9,7 @@ use chronik_tests::secured::{Options, SecuredCluster, command_as, read_password}
 
 /// Functions that encode text as different editors save it: UTF-8 with a byte order mark and CRLF line
 /// endings, CR line endings, and UTF-16 as Windows PowerShell writes it.
-const EDITORS: [fn(&str) -> Vec<u8>; 3] = [
+const TEXT_ENCODERS: [fn(&str) -> Vec<u8>; 3] = [
     |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(),
     |text| text.replace('\n', "\r").into_bytes(),
     |text| {
@@ -26,15 +26,15 @@ fn files_are_read_as_any_editor_saves_them() {
     let texts = files.each_ref().map(|path| std::fs::read_to_string(path).unwrap());
     cluster.run_ok("topic create t --partitions 1");
     std::fs::write(home.join("records"), "one\n").unwrap();
-    for (number, save) in EDITORS.into_iter().enumerate() {
+    for (number, encode) in TEXT_ENCODERS.into_iter().enumerate() {
         cluster.stop(1);
         for (path, text) in files.iter().zip(&texts) {
-            std::fs::write(path, save(text)).unwrap();
+            std::fs::write(path, encode(text)).unwrap();
         }
         cluster.spawn(1);
         cluster.wait_healthy();
 
-        std::fs::write(home.join("password"), save("a-secret\nno part of it\n")).unwrap();
+        std::fs::write(home.join("password"), encode("a-secret\nno part of it\n")).unwrap();
         let add =
             format!("user add u{number} --password-file=~/password --write-config=~/u{number}.properties");
         for line in [add.as_str(), "produce t --file=~/records"] {

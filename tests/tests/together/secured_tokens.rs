@@ -34,18 +34,20 @@ fn tokens_authenticate_clients_and_are_never_logged() {
     command.arg(cluster.admin_properties()).arg(provider.path());
     let text = run("tokens", CLIENT_SETUPS[0].configure(&mut command, &cluster, ("nobody", "nothing"), None));
 
-    let login = text.lines().find(|line| line.starts_with("sasl.jaas.config=")).unwrap();
-    let list_topics_with = |login: &str| {
+    let jaas_config = text.lines().find(|line| line.starts_with("sasl.jaas.config=")).unwrap();
+    let list_topics_with = |jaas_config: &str| {
         let (file, rest) = (
             provider.path().join("worker.properties"),
             std::fs::read_to_string(cluster.admin_properties()).unwrap(),
         );
-        std::fs::write(&file, format!("{rest}\n{login}\n")).unwrap();
+        std::fs::write(&file, format!("{rest}\n{jaas_config}\n")).unwrap();
         let output = command_as(&file, &["topic", "list"]).output().unwrap();
         (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     };
-    let (bad, good) =
-        (list_topics_with(&login.replace("password=\"", "password=\"x")), list_topics_with(login));
+    let (bad, good) = (
+        list_topics_with(&jaas_config.replace("password=\"", "password=\"x")),
+        list_topics_with(jaas_config),
+    );
     assert!(good.0 && good.1.contains("hers"), "{good:?}");
     assert!(!bad.0 && bad.1.contains("its HMAC is wrong"), "{bad:?}");
     let mut bench = std::process::Command::new(bench_binary());

@@ -40,7 +40,7 @@ fn scrub_finds_corruption_and_one_intact_copy_repairs_it() {
     let _machine = lock::machine_shared();
     let mut cluster =
         Cluster::start_with("scrub", Options::default().kafka("log.scrub.bytes.per.second", "0"));
-    cluster.expect_in_log("reading a segment failed");
+    cluster.allow_in_log("reading a segment failed");
     cluster.run_command("topic create orders --partitions 1 --config segment.bytes=1048576");
     // Each record fills a segment.
     let value = "x".repeat(600_000);
@@ -130,7 +130,7 @@ fn a_shard_that_hangs_in_its_write_cache_loses_its_clients_and_the_node_its_lead
     let Some(disk) = LoopDisk::mount(2_048) else { return };
     let options = Options::default().shards(&[2, 1, 1]).data_dir(1, &disk.path().join("data"));
     let mut cluster = Cluster::start_with("frozen-cache", options);
-    cluster.expect_in_log("a disk operation does not complete");
+    cluster.allow_in_log("a disk operation does not complete");
     cluster.run_command("topic create orders --partitions 6 --config write.caching=true");
     let partitions_led_by_node_1 = |cluster: &Cluster, node| {
         let leaders = cluster.view(node)?.leaders("orders")?;

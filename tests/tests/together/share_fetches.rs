@@ -38,9 +38,10 @@ impl Member {
         let ModernResponse::ShareFetch(response) = response else { panic!("{response:?}") };
         self.request.session_epoch += 1;
         let mut found = Vec::new();
-        for row in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            let offsets = row.acquired.iter().flat_map(|range| range.first_offset..=range.last_offset);
-            found.extend(offsets.map(|_| row.partition));
+        for partition_response in response.topics.iter().flat_map(|topic| &topic.partitions) {
+            let offsets =
+                partition_response.acquired.iter().flat_map(|range| range.first_offset..=range.last_offset);
+            found.extend(offsets.map(|_| partition_response.partition));
         }
         found
     }

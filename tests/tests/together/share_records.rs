@@ -70,11 +70,11 @@ fn produce_keyed(broker: &Broker, topic: &str, key: &str, age_ms: i64) {
 fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
     let _machine = lock::machine_shared();
     let broker = broker("share-locks");
-    let mut silent = create_share_group(&broker, "timed", 10, &[SHARE_RESET_EARLIEST, SHORT_LOCKS]);
-    assert_eq!(silent.fetch_until_acquired(10), [(0, 9, 1)]);
+    let mut unresponsive = create_share_group(&broker, "timed", 10, &[SHARE_RESET_EARLIEST, SHORT_LOCKS]);
+    assert_eq!(unresponsive.fetch_until_acquired(10), [(0, 9, 1)]);
     let mut other = ShareTestMember::new(&broker.address(), "timed", "other");
     assert_eq!(other.fetch_until_acquired(10), [(0, 9, 2)]);
-    assert_eq!(silent.acknowledge(&[(0, 9, ACCEPT)]), 121);
+    assert_eq!(unresponsive.acknowledge(&[(0, 9, ACCEPT)]), 121);
 
     let mut killed = create_share_group(
         &broker,
@@ -197,12 +197,12 @@ fn deleted_compacted_and_aborted_records_are_skipped() {
         &[SHARE_RESET_EARLIEST, ("share.isolation.level", "read_committed")],
     );
     let mut all = create_share_group(&broker, "all", 0, &[SHARE_RESET_EARLIEST]);
-    let mut writer = TransactionalProducer::start(&broker, "writer");
-    for (commits, offset) in [(false, 0), (true, 2)] {
-        assert_eq!([writer.produce("committed", "job"), writer.produce("all", "job")], [0, 0]);
+    let mut producer = TransactionalProducer::start(&broker, "writer");
+    for (should_commit, offset) in [(false, 0), (true, 2)] {
+        assert_eq!([producer.produce("committed", "job"), producer.produce("all", "job")], [0, 0]);
         assert_eq!(all.fetch_until_acquired(100), [(offset, offset, 1)]);
         committed.assert_fetch_empty();
-        assert_eq!(writer.end_transaction(commits), 0);
+        assert_eq!(producer.end_transaction(should_commit), 0);
     }
     assert_eq!(committed.fetch_until_acquired(100), [(2, 2, 1)]);
 
@@ -265,7 +265,8 @@ fn retention_deletes_acquired_released_and_unread_records() {
 #[test]
 fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
     let _machine = lock::machine_shared();
-    let options = cluster::Options::default().with_short_group_intervals().with_proxies().fixed_leaders();
+    let options =
+        cluster::Options::default().with_short_group_intervals().with_proxies().without_leader_rebalance();
     let mut cluster = Cluster::start_with("share-failover", options);
     create_replicated(&mut cluster.connect(1), "jobs", 1, &[]);
     alter_group(&mut cluster.connect(1), "jobs", &[SHARE_RESET_EARLIEST]);

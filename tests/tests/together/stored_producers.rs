@@ -44,15 +44,15 @@ fn assert_opens_intact(commit: &str) {
     let directory = paths::scratch("stored-producers");
     let mut broker = stored::start_broker(commit, directory.path());
     for _ in 0..2 {
-        let mut reader = broker.connect();
-        ["orders", "keyed"].into_iter().for_each(|topic| reader.ensure_topic(topic));
+        let mut connection = broker.connect();
+        ["orders", "keyed"].into_iter().for_each(|topic| connection.ensure_topic(topic));
         assert_eq!(
-            [1_000, 1_001].map(|producer| produce_first_batch(&mut reader, producer)),
+            [1_000, 1_001].map(|producer| produce_first_batch(&mut connection, producer)),
             [0, 4],
             "retries"
         );
-        assert_eq!(end_offset(&mut reader, "orders", READ_UNCOMMITTED), 7);
-        let (last_stable_offset, has_records, aborted) = fetch(&mut reader, "orders", 2, 0);
+        assert_eq!(end_offset(&mut connection, "orders", READ_UNCOMMITTED), 7);
+        let (last_stable_offset, has_records, aborted) = fetch(&mut connection, "orders", 2, 0);
         assert_eq!((last_stable_offset, has_records, aborted.len()), (7, true, 1));
         assert!(aborted[0] <= 2, "the aborted transaction spans the log start: {aborted:?}");
 
@@ -60,7 +60,7 @@ fn assert_opens_intact(commit: &str) {
             offsets_and_counts(&std::fs::read(broker.first_segment("keyed", 0)).expect("the segment"));
         assert!(on_disk.iter().any(|(_, records)| *records == 0), "{on_disk:?}");
         let fetched =
-            offsets_and_counts(&reader.fetch("keyed", 0, 0, 0).expect("a response").records.concat());
+            offsets_and_counts(&connection.fetch("keyed", 0, 0, 0).expect("a response").records.concat());
         assert_eq!(fetched[..2], [(3, 1), (7, 1)]);
         broker.kill();
         broker.restart();
@@ -74,19 +74,23 @@ fn on_demand_writes_the_producers() {
     let broker = Broker::start_with("stored-producers", options);
     let mut connection = broker.connect();
     create(&mut connection, "orders", 1, &[]);
-    let mut writer = TransactionalProducer::start(&broker, "writer");
+    let mut txn_producer = TransactionalProducer::start(&broker, "writer");
     // Offsets 0 and 4 are from idempotent producers. Offsets 1 and 2 are aborted by the marker at 3, and
     // offset 5 is committed by the marker at 6.
     produce_first_batch(&mut connection, 1_000);
     assert_eq!(
-        [writer.produce("orders", "1"), writer.produce("orders", "2"), writer.end_transaction(false)],
+        [
+            txn_producer.produce("orders", "1"),
+            txn_producer.produce("orders", "2"),
+            txn_producer.end_transaction(false)
+        ],
         [0; 3]
     );
     eventually("the marker is written", TIMEOUT, || {
         end_offset(&mut connection, "orders", READ_COMMITTED) == 4
     });
     produce_first_batch(&mut connection, 1_001);
-    assert_eq!([writer.produce("orders", "5"), writer.end_transaction(true)], [0; 2]);
+    assert_eq!([txn_producer.produce("orders", "5"), txn_producer.end_transaction(true)], [0; 2]);
     eventually("the marker is written", TIMEOUT, || {
         end_offset(&mut connection, "orders", READ_COMMITTED) == 7
     });

@@ -21,7 +21,7 @@ const FIXTURE_COMMIT: &str = "981331b";
 const TRANSACTIONAL_ID: &str = "writer";
 
 /// Returns a writer with the transactional id's current producer id and epoch.
-fn resume_writer(broker: &Broker) -> TransactionalProducer {
+fn resume_producer(broker: &Broker) -> TransactionalProducer {
     let mut found = None;
     eventually("the transactional id is loaded", TIMEOUT, || {
         let (_, body) = http::get(&broker.admin_address(), "/v1/transactions").expect("a response");
@@ -47,57 +47,57 @@ fn stored_transactions_open_intact_and_can_be_completed() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-transactions");
     let mut broker = stored::start_broker(FIXTURE_COMMIT, directory.path());
-    let mut reader = broker.connect();
-    reader.ensure_topic("orders");
-    assert_eq!(end_offset(&mut reader, "orders", READ_UNCOMMITTED), 5);
-    assert_eq!(fetch(&mut reader, "orders", 0, 0), (4, true, vec![2]));
-    find_coordinator(&mut reader, GROUP_KEY_TYPE, "readers");
+    let mut consumer = broker.connect();
+    consumer.ensure_topic("orders");
+    assert_eq!(end_offset(&mut consumer, "orders", READ_UNCOMMITTED), 5);
+    assert_eq!(fetch(&mut consumer, "orders", 0, 0), (4, true, vec![2]));
+    find_coordinator(&mut consumer, GROUP_KEY_TYPE, "readers");
     eventually("the group is loaded", TIMEOUT, || {
-        committed_offset(&mut reader, "readers", "orders", false) == (0, 1)
+        committed_offset(&mut consumer, "readers", "orders", false) == (0, 1)
     });
     assert_eq!(
-        committed_offset(&mut reader, "readers", "orders", true).0,
+        committed_offset(&mut consumer, "readers", "orders", true).0,
         ErrorCode::UnstableOffsetCommit as i16
     );
 
-    let mut writer = resume_writer(&broker);
-    assert_eq!(writer.end_transaction(true), 0);
+    let mut txn_producer = resume_producer(&broker);
+    assert_eq!(txn_producer.end_transaction(true), 0);
     for _ in 0..2 {
-        let mut reader = broker.connect();
-        reader.ensure_topic("orders");
+        let mut consumer = broker.connect();
+        consumer.ensure_topic("orders");
         eventually("the transaction is committed", TIMEOUT, || {
-            end_offset(&mut reader, "orders", READ_COMMITTED) == 6
+            end_offset(&mut consumer, "orders", READ_COMMITTED) == 6
         });
-        assert_eq!(fetch(&mut reader, "orders", 0, 0), (6, true, vec![2]));
+        assert_eq!(fetch(&mut consumer, "orders", 0, 0), (6, true, vec![2]));
         eventually("the offset commit is visible", TIMEOUT, || {
-            committed_offset(&mut reader, "readers", "orders", true) == (0, 2)
+            committed_offset(&mut consumer, "readers", "orders", true) == (0, 2)
         });
         broker.kill();
         broker.restart();
     }
     broker.connect().ensure_topic("orders");
-    assert_eq!(resume_writer(&broker).produce("orders", "6"), 0);
+    assert_eq!(resume_producer(&broker).produce("orders", "6"), 0);
 }
 
 #[test]
 #[ignore = "regenerates the fixture"]
 fn on_demand_writes_the_transactions() {
     let broker = Broker::start_with("stored-transactions", stored::options());
-    let mut reader = broker.connect();
-    create(&mut reader, "orders", 1, &[]);
-    find_coordinator(&mut reader, GROUP_KEY_TYPE, "readers");
-    let mut writer = TransactionalProducer::start(&broker, TRANSACTIONAL_ID);
+    let mut consumer = broker.connect();
+    create(&mut consumer, "orders", 1, &[]);
+    find_coordinator(&mut consumer, GROUP_KEY_TYPE, "readers");
+    let mut txn_producer = TransactionalProducer::start(&broker, TRANSACTIONAL_ID);
     // Write offsets 0 and 2, each followed by its marker, and offset 4, whose transaction stays open.
     for (offset, end) in [(1, Some(true)), (9, Some(false)), (2, None)] {
         eventually("TxnOffsetCommit succeeds", TIMEOUT, || {
-            writer.commit_offset("readers", "orders", offset) == 0
+            txn_producer.commit_offset("readers", "orders", offset) == 0
         });
-        assert_eq!(writer.produce("orders", "a value"), 0);
-        if let Some(commits) = end {
-            let end = end_offset(&mut reader, "orders", READ_UNCOMMITTED);
-            assert_eq!(writer.end_transaction(commits), 0);
+        assert_eq!(txn_producer.produce("orders", "a value"), 0);
+        if let Some(should_commit) = end {
+            let end = end_offset(&mut consumer, "orders", READ_UNCOMMITTED);
+            assert_eq!(txn_producer.end_transaction(should_commit), 0);
             eventually("the marker is written", TIMEOUT, || {
-                end_offset(&mut reader, "orders", READ_COMMITTED) == end + 1
+                end_offset(&mut consumer, "orders", READ_COMMITTED) == end + 1
             });
         }
     }

@@ -48,7 +48,7 @@ fn internal_topics(cluster: &Cluster, node: i32, group: &str) -> BTreeMap<Uuid, 
 fn internal_topics_are_created_once_whenever_the_coordinator_is_killed() {
     let _machine = lock::machine_shared();
     let options = Options::default().with_short_group_intervals().kafka("offsets.topic.num.partitions", "1");
-    let mut cluster = Cluster::start_with("streams-topics", options.fixed_leaders());
+    let mut cluster = Cluster::start_with("streams-topics", options.without_leader_rebalance());
     create_replicated(&mut cluster.connect(1), "words", PARTITIONS as i32, &[]);
     find_coordinator(&mut cluster.connect(1), 0, "any");
     // Kill the coordinator after `delay_ms`. If `delay_ms` is `None`, kill it as soon as another node knows
@@ -67,7 +67,7 @@ fn internal_topics_are_created_once_whenever_the_coordinator_is_killed() {
         cluster.restart(victim);
         let assigns_tasks = |node| match cluster.connect(node).call_group_api(&request) {
             ModernResponse::StreamsGroupHeartbeat(response) => {
-                response.active.iter().flatten().any(|row| row.partitions.len() == PARTITIONS)
+                response.active.iter().flatten().any(|tasks| tasks.partitions.len() == PARTITIONS)
             }
             _ => false,
         };
@@ -82,7 +82,7 @@ fn internal_topics_are_created_once_whenever_the_coordinator_is_killed() {
 }
 
 #[test]
-fn a_static_member_rules_out_older_nodes() {
+fn static_member_raises_the_feature_level() {
     let _machine = lock::machine_shared();
     let broker = Broker::start("streams-static");
     let mut connection = Connection::open(&broker.address());
@@ -94,7 +94,7 @@ fn a_static_member_rules_out_older_nodes() {
         eventually(
             "the member joins",
             FORMATION_TIMEOUT,
-            || matches!(connection.call_group_api(&request), ModernResponse::StreamsGroupHeartbeat(answer) if answer.fault.is_none()),
+            || matches!(connection.call_group_api(&request), ModernResponse::StreamsGroupHeartbeat(response) if response.fault.is_none()),
         );
         let mut grep = std::process::Command::new("grep");
         grep.args(["-rqF", r#""name":"kafka.4.4","level":2"#]).arg(broker.data_dir());

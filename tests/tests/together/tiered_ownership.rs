@@ -128,8 +128,8 @@ fn copies_beside_the_running_cluster_delete_nothing() {
     let mut recover = Command::new(server_binary());
     recover.args(["cluster", "recover", "--unsafe", "--yes", "--data-dir"]).arg(fixture.path("rescue"));
     assert!(run("cluster recover", &mut recover).contains("store take-over"));
-    let (rescue, copy) = (fixture.start("rescue", &[]), fixture.start("copy", &[]));
-    for (other, warning) in [(&rescue, "store.read.only"), (&copy, "another copy of this cluster owns")] {
+    let (recovered, copy) = (fixture.start("rescue", &[]), fixture.start("copy", &[]));
+    for (other, warning) in [(&recovered, "store.read.only"), (&copy, "another copy of this cluster owns")] {
         assert_eq!(records(other, "events"), "value-1");
         alter(&mut other.connect(), "events", &[("retention.ms", "1")]);
         wait_for_warning(other, warning);
@@ -140,9 +140,9 @@ fn copies_beside_the_running_cluster_delete_nothing() {
     fixture.produce_and_wait_for_upload(&live, "events", "value-3");
     assert_eq!(records(&live, "events"), "value-1 value-2 value-3");
     drop((live, copy));
-    command(&rescue, "store take-over");
-    create(&mut rescue.connect(), "later", 1, &TIERED_TOPIC_CONFIGS);
-    fixture.produce_and_wait_for_upload(&rescue, "later", "value-4");
+    command(&recovered, "store take-over");
+    create(&mut recovered.connect(), "later", 1, &TIERED_TOPIC_CONFIGS);
+    fixture.produce_and_wait_for_upload(&recovered, "later", "value-4");
 }
 
 #[test]

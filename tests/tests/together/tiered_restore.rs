@@ -27,7 +27,8 @@ const COMPACTED: [(&str, &str); 4] = [
 
 /// Returns the options of three nodes that upload to `url` without delay.
 pub(super) fn options(url: &str) -> Options {
-    let mut options = Options::default().fixed_leaders().kafka("log.retention.check.interval.ms", "200");
+    let mut options =
+        Options::default().without_leader_rebalance().kafka("log.retention.check.interval.ms", "200");
     options.settings.extend([format!("store.url = {url:?}"), "store.upload_interval_ms = 300".to_owned()]);
     options.kafka("log.cleaner.backoff.ms", "100").kafka("offsets.topic.num.partitions", "3")
 }

@@ -146,9 +146,9 @@ fn share_groups_and_read_committed_consumers_read_from_the_store() {
 
 /// Commits `first`, aborts `second`, and commits `third`.
 fn write_transactions(broker: &Broker, topic: &str) {
-    let mut writer = TransactionalProducer::start(broker, "writer");
-    for (value, commits) in [("first", true), ("second", false), ("third", true)] {
-        assert_eq!((writer.produce(topic, value), writer.end_transaction(commits)), (0, 0));
+    let mut producer = TransactionalProducer::start(broker, "writer");
+    for (value, should_commit) in [("first", true), ("second", false), ("third", true)] {
+        assert_eq!((producer.produce(topic, value), producer.end_transaction(should_commit)), (0, 0));
     }
 }
 
@@ -160,7 +160,7 @@ fn a_corrupt_object_is_reported_and_never_skipped() {
     let (path, key) = objects_below(&bucket).swap_remove(1);
     let good = std::fs::read(&path).unwrap();
     let flipped = |at: usize| [&good[..at], &[good[at] ^ 1], &good[at + 1..]].concat();
-    for (bytes, fault) in [
+    for (bytes, expected_error) in [
         (None, "is missing"),
         (Some(good[..good.len() / 4].to_vec()), "has the wrong size"),
         (Some(flipped(7)), "is corrupt"),
@@ -180,7 +180,7 @@ fn a_corrupt_object_is_reported_and_never_skipped() {
         });
         let report = run_failing(&broker.address(), "store check --read --delete-orphans");
         assert!(
-            report.contains("t-0: offsets 2 to 3: ") && report.contains(&format!("{key} {fault}")),
+            report.contains("t-0: offsets 2 to 3: ") && report.contains(&format!("{key} {expected_error}")),
             "{report}"
         );
         assert!(

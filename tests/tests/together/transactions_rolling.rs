@@ -71,7 +71,7 @@ fn transactions_continue_through_a_rolling_restart_and_an_upgrade() {
     create_replicated(&mut cluster.connect(1), "written", PARTITIONS as i32, &[]);
     cluster.wait_in_sync("written", FORMATION_TIMEOUT);
     let programs = [java(), python("with_confluent.py")];
-    let mut writers: Vec<Process> = std::iter::zip(clients, programs)
+    let mut producers: Vec<Process> = std::iter::zip(clients, programs)
         .map(|((_, name), program)| start_client(&cluster, name, program))
         .collect();
     let names = clients.map(|(_, name)| name);
@@ -85,12 +85,12 @@ fn transactions_continue_through_a_rolling_restart_and_an_upgrade() {
         }
         wait_for_more_commits(&cluster, names);
     }
-    for writer in &mut writers {
-        let input = writer.child().stdin.as_mut().expect("standard input is a pipe");
+    for producer in &mut producers {
+        let input = producer.child().stdin.as_mut().expect("standard input is a pipe");
         input.write_all(b"stop\n").expect("the program can be told to stop");
     }
-    for (writer, (_, name)) in std::iter::zip(&mut writers, clients) {
-        let status = writer.wait(Duration::from_secs(60)).expect("the program stops when told to");
+    for (producer, (_, name)) in std::iter::zip(&mut producers, clients) {
+        let status = producer.wait(Duration::from_secs(60)).expect("the program stops when told to");
         let printed =
             std::fs::read_to_string(cluster.directory().join(name)).expect("the client's output can be read");
         assert!(status.success(), "{name} exited with {status}:\n{printed}");

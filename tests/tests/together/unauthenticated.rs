@@ -46,12 +46,13 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
+fn stalled_and_wrong_protocol_connections_are_closed_without_affecting_others() {
     let _machine = lock::machine_shared();
     let cluster = SecuredCluster::start("secured-strangers", &Options::nodes(1));
     let client_address = cluster.address(1, Listener::SaslSsl);
-    let mut silent: Vec<TcpStream> = (0..STALLED_CONNECTIONS).map(|_| connect(&client_address)).collect();
-    for stream in silent.iter_mut().step_by(2) {
+    let mut stalled_streams: Vec<TcpStream> =
+        (0..STALLED_CONNECTIONS).map(|_| connect(&client_address)).collect();
+    for stream in stalled_streams.iter_mut().step_by(2) {
         stream.write_all(PARTIAL_CLIENT_HELLO).expect("the partial ClientHello can be sent");
     }
 
@@ -74,7 +75,7 @@ fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
     assert!(cluster.run_ok("topic list").contains("while-others-are-silent"));
     assert!(started_at.elapsed() < CLOSE_TIMEOUT, "unauthenticated connections delayed other clients");
 
-    assert!(silent.iter_mut().all(is_closed), "a silent connection stayed open");
+    assert!(stalled_streams.iter_mut().all(is_closed), "a silent connection stayed open");
     cluster.run_ok("topic list");
 }
 
@@ -82,9 +83,12 @@ fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
 /// Returns the node and that listener's address.
 fn start_with_sasl_plain(name: &str, options: broker::Options) -> (Broker, String) {
     let address = format!("127.0.0.1:{}", free_port());
-    let login = "security_protocol=SASL_PLAINTEXT,sasl_mechanisms=PLAIN,allow_plain_without_tls=true";
-    let broker =
-        Broker::start_with(name, options.shards(1).argument(&format!("--listener=IN={address},{login}")));
+    let listener_settings =
+        "security_protocol=SASL_PLAINTEXT,sasl_mechanisms=PLAIN,allow_plain_without_tls=true";
+    let broker = Broker::start_with(
+        name,
+        options.shards(1).argument(&format!("--listener=IN={address},{listener_settings}")),
+    );
     let mut add = std::process::Command::new(broker::server_binary());
     add.args(["user", "add", "alice", "--generate", "--bootstrap", &broker.address()]);
     chronik_tests::program::run("user add", &mut add);

@@ -17,7 +17,10 @@ pub fn shard_of(group: RaftGroupId, shards: u16) -> ShardId {
 
 /// Whether a path can be stored as `wal_dir` in `meta.properties`.
 #[must_use]
-pub fn is_storable(path: &Path) -> bool {
+pub fn is_valid_wal_dir(path: &Path) -> bool {
     let text = path.to_str().filter(|text| text.len() <= PATH_MAX && !text.contains(['\n', '\r']));
     path.is_absolute() && text.is_some()
 }
+
+#[doc(hidden)]
+pub use crate::former::layout::*;

@@ -57,19 +57,19 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
         .transpose()
         .map_err(|reason| format!("the endpoint (store.endpoint or AWS_ENDPOINT_URL) {reason}"))?;
     let build = |uses_system_certificates, checksum| {
-        let target = ClientConfig {
+        let client_config = ClientConfig {
             settings,
             endpoint,
             bucket,
             keys: &keys,
-            uses_role: *credentials == Credentials::Instance,
+            uses_instance_credentials: *credentials == Credentials::Instance,
             uses_system_certificates,
             checksum,
         };
         match cloud {
-            Cloud::S3 => target.s3(),
-            Cloud::Google => target.google(),
-            Cloud::Azure => target.azure(),
+            Cloud::S3 => client_config.s3(),
+            Cloud::Google => client_config.google(),
+            Cloud::Azure => client_config.azure(),
         }
     };
     // The HTTP client cannot be built on a system without CA certificates, even if it needs none of them.
@@ -94,7 +94,7 @@ struct ClientConfig<'a> {
     settings: &'a StoreSettings,
     bucket: &'a str,
     keys: &'a ProviderVariables,
-    uses_role: bool,
+    uses_instance_credentials: bool,
     endpoint: Option<&'a str>,
     uses_system_certificates: bool,
     /// The checksum algorithm that every request names.
@@ -150,7 +150,7 @@ impl ClientConfig<'_> {
     }
 
     fn s3(&self) -> Result<Arc<dyn ObjectStore>, String> {
-        let mut builder = match self.uses_role {
+        let mut builder = match self.uses_instance_credentials {
             true => AmazonS3Builder::from_env(),
             false => AmazonS3Builder::new()
                 .with_access_key_id(self.keys.require("AWS_ACCESS_KEY_ID")?)
@@ -192,7 +192,7 @@ impl ClientConfig<'_> {
     }
 
     fn google(&self) -> Result<Arc<dyn ObjectStore>, String> {
-        let builder = match self.uses_role {
+        let builder = match self.uses_instance_credentials {
             true => GoogleCloudStorageBuilder::from_env(),
             false => GoogleCloudStorageBuilder::new()
                 .with_service_account_path(self.keys.require("GOOGLE_APPLICATION_CREDENTIALS")?),
@@ -203,7 +203,7 @@ impl ClientConfig<'_> {
     }
 
     fn azure(&self) -> Result<Arc<dyn ObjectStore>, String> {
-        let builder = match self.uses_role {
+        let builder = match self.uses_instance_credentials {
             true => MicrosoftAzureBuilder::from_env(),
             false => {
                 MicrosoftAzureBuilder::new().with_access_key(self.keys.require("AZURE_STORAGE_ACCOUNT_KEY")?)

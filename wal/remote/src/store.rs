@@ -149,7 +149,7 @@ impl Drop for Store {
 impl Shared {
     async fn run(&self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
         let timeout_for_bytes = |bytes: u64| REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_S_MIN);
-        let (semaphore, limit) = match &request {
+        let (semaphore, time_limit) = match &request {
             StoreRequest::Get(_, range) => {
                 (&self.read_permits, timeout_for_bytes(range.end.saturating_sub(range.start)))
             }
@@ -164,16 +164,16 @@ impl Shared {
         let permit_timeout =
             if std::ptr::eq(semaphore, &self.read_permits) { REQUEST_TIMEOUT } else { LIST_TIMEOUT };
         let _permit = with_timeout(permit_timeout, async { Ok(semaphore.acquire().await) }).await?;
-        self.with_backoff(limit, Box::pin(self.client.execute(request))).await
+        self.with_backoff(time_limit, Box::pin(self.client.execute(request))).await
     }
 
     /// Runs a request, and delays its result if it has failed.
     async fn with_backoff<T>(
         &self,
-        limit: Duration,
+        time_limit: Duration,
         work: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let result = with_timeout(limit, work).await;
+        let result = with_timeout(time_limit, work).await;
         let throttled_for = {
             let mut since = self.throttled_since.lock().unwrap_or_else(PoisonError::into_inner);
             *since = result.as_ref().is_err_and(is_throttled).then(|| since.unwrap_or_else(Instant::now));
@@ -189,9 +189,10 @@ impl Shared {
 }
 
 async fn with_timeout<T>(
-    limit: Duration,
+    time_limit: Duration,
     work: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
-    let timeout_error = |_| StoreError::Failed(format!("no complete response within {} s", limit.as_secs()));
-    timeout(limit, work).await.map_err(timeout_error)?
+    let timeout_error =
+        |_| StoreError::Failed(format!("no complete response within {} s", time_limit.as_secs()));
+    timeout(time_limit, work).await.map_err(timeout_error)?
 }

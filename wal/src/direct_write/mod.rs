@@ -24,8 +24,8 @@ use bytes::Bytes;
 
 use crate::batch::peek;
 use crate::entry::{EntryKind, LogEntry};
-use crate::frame::{BATCH_HEADER, BLOCK};
-use crate::partition::end_mark;
+use crate::frame::{BATCH_HEADER_BYTES, BLOCK};
+use crate::partition::zero_terminator_range;
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, WalWriteNumber};
 
@@ -53,19 +53,19 @@ impl BatchLocation {
     /// Returns the file range of the batch's *middle*: the whole blocks after its header. Only these blocks
     /// are written directly, as part of the WAL write.
     #[must_use]
-    pub fn middle(&self) -> Range<u64> {
-        let start = (self.position + BATCH_HEADER as u64).next_multiple_of(BLOCK as u64);
+    pub fn aligned_range(&self) -> Range<u64> {
+        let start = (self.position + BATCH_HEADER_BYTES as u64).next_multiple_of(BLOCK as u64);
         let end = self.end() / BLOCK as u64 * BLOCK as u64;
         start..end.max(start)
     }
 
     /// Returns the range of the middle, relative to the first byte of the batch.
     #[must_use]
-    pub fn middle_of_batch(&self) -> Range<usize> {
-        let middle = self.middle();
+    pub fn aligned_range_in_batch(&self) -> Range<usize> {
+        let aligned_range = self.aligned_range();
         let relative_position =
             |position: u64| usize::try_from(position - self.position).expect("a batch fits memory");
-        relative_position(middle.start)..relative_position(middle.end)
+        relative_position(aligned_range.start)..relative_position(aligned_range.end)
     }
 }
 
@@ -214,19 +214,20 @@ impl DirectWriteTracker {
         };
         let location = location
             .filter(|location| entry.data.len() >= bytes_min && location.end() <= region.allocated_to)?;
-        let middle = location.middle();
-        if middle.is_empty() || middle.start < group_writes.unwritten_from.1 && !is_planted(Bug::PlacedTwice)
+        let aligned_range = location.aligned_range();
+        if aligned_range.is_empty()
+            || aligned_range.start < group_writes.unwritten_from.1 && !is_planted(Bug::PlacedTwice)
         {
             return None;
         }
-        let end_mark_range = end_mark(location.end(), region.stale_to);
+        let end_mark_range = zero_terminator_range(location.end(), region.stale_to);
         group_writes.unwritten_from.1 =
-            if end_mark_range.is_empty() { middle.end } else { end_mark_range.end };
+            if end_mark_range.is_empty() { aligned_range.end } else { end_mark_range.end };
         group_writes.direct_writes.push_back(DirectBatch { index: entry.index, place: location });
         Some(PlannedDirectWrite {
             location,
             file: region.file.clone(),
-            zeros_len: (group_writes.unwritten_from.1 - middle.end) as usize,
+            zeros_len: (group_writes.unwritten_from.1 - aligned_range.end) as usize,
         })
     }
 
@@ -297,7 +298,7 @@ impl DirectWriteTracker {
 
     /// Returns the directly written batches that write-behind has not completed yet. `durable_write` is the number
     /// of the newest durable WAL write.
-    pub(crate) fn direct_writes(
+    pub(crate) fn pending_batches(
         &self,
         group: RaftGroupId,
         durable_write: WalWriteNumber,
@@ -321,8 +322,8 @@ impl DirectWriteTracker {
             group_writes.direct_writes.front().copied().filter(|first| first.index <= index)
         {
             group_writes.direct_writes.pop_front();
-            let middle = direct.place.middle();
-            bytes += middle.end - middle.start;
+            let aligned_range = direct.place.aligned_range();
+            bytes += aligned_range.end - aligned_range.start;
         }
         bytes
     }

@@ -179,7 +179,7 @@ impl ReplicaRun {
 
     fn run_job(&mut self, job: FileJob) -> Result<(), Crashed> {
         let done = job.run(&self.disk);
-        self.files.finished(done).map_err(|_| Crashed)
+        self.files.on_job_done(done).map_err(|_| Crashed)
     }
 
     /// Returns the last entry that is certain to survive a crash.
@@ -248,11 +248,11 @@ impl ReplicaRun {
         let segment_bytes = POLICY.segment_bytes >> self.rng.random_range(0..2);
         let policy = RollPolicy { segment_bytes, ..POLICY };
         if let Some(job) = self.files.append(&entries, policy, 0, &mut |_| None) {
-            if self.files.is_closing_segment() {
+            if self.files.is_rolling_segment() {
                 self.wal.revoke_direct_write_region(GROUP);
             }
             self.run_job(job)?;
-            self.wal.written_to_files(GROUP, self.files.written().index);
+            self.wal.on_written_to_files(GROUP, self.files.written().index);
             self.check_files();
         }
         Ok(())
@@ -273,7 +273,7 @@ impl ReplicaRun {
         if wal_write > self.wal.durable_write() {
             return Ok(());
         }
-        if let Some(job) = self.files.allocate_ahead(100 << 10) {
+        if let Some(job) = self.files.preallocate_blocks(100 << 10) {
             self.run_job(job)?;
         }
         match self.wal.direct_write_region(GROUP) {
@@ -313,12 +313,12 @@ impl ReplicaRun {
             return Ok(());
         }
         let progress = GroupProgress { flushed: self.files.synced().index, committed: self.committed };
-        let needs = self.wal.oldest_needs(&|_| progress, 100);
-        if !needs.flush.is_empty() {
+        let work = self.wal.pending_recycle_work(&|_| progress, 100);
+        if !work.flush.is_empty() {
             self.write_behind()?;
             return self.files.sync().map_or(Ok(()), |job| self.run_job(job));
         }
-        for (group, range) in needs.rewrite_entries {
+        for (group, range) in work.rewrite_entries {
             let entries = self.log[*range.start() as usize - 1..*range.end() as usize].to_vec();
             // A shard copies the frames if it does not serve the Raft group and therefore has not read its
             // batches.
@@ -327,7 +327,7 @@ impl ReplicaRun {
                 None => self.wal.rewrite_entries(group, self.committed, &entries),
             }
         }
-        needs.rewrite_states.iter().for_each(|group| self.wal.put_state(*group, &GroupState::default()));
+        work.rewrite_states.iter().for_each(|group| self.wal.put_state(*group, &GroupState::default()));
         self.wal.put_checkpoint(&[(GROUP, self.files.synced())]);
         let _ = self.wal.release_oldest();
         Ok(())

@@ -33,9 +33,9 @@ mod yielding;
 pub use aligned::{AlignedBuffer, BLOCK_BYTES};
 pub(crate) use file_id::file_replaced_error;
 pub use file_id::{FileId, check_still_linked};
-pub use origins::origin_of;
+pub use origins::backing_file_of;
 pub use os::OsDisk;
-pub use retry_on_emfile::{RetryOnEmfile, lacks_descriptor};
+pub use retry_on_emfile::{RetryOnEmfile, is_out_of_descriptors};
 pub use sim::SimDisk;
 
 use crate::shard_wal::{WalError, WalWrite};

@@ -35,7 +35,7 @@ impl Drop for Registration {
 /// Returns the file that `bytes` are mapped from, and their position in it. Returns none for other memory, for a
 /// file that has been closed, and while the table is being changed.
 #[must_use]
-pub fn origin_of(bytes: &[u8]) -> Option<(Arc<File>, u64)> {
+pub fn backing_file_of(bytes: &[u8]) -> Option<(Arc<File>, u64)> {
     let address = bytes.as_ptr().addr();
     let mappings = MAPPINGS.try_read().ok()?;
     let (start, (len, file)) = mappings.range(..=address).next_back()?;
@@ -55,10 +55,10 @@ mod tests {
         file.write_all_at(&[7; 10_000], 0).unwrap();
         let map = file.map(10_000).unwrap();
         // Another test may hold the lock for a moment.
-        let found = (0..1_000_000).find_map(|_| origin_of(map.bytes(5_000..10_000)));
+        let found = (0..1_000_000).find_map(|_| backing_file_of(map.bytes(5_000..10_000)));
         assert_eq!(found.map(|(_, position)| position), Some(5_000));
-        assert!(origin_of(&[7; 100]).is_none());
+        assert!(backing_file_of(&[7; 100]).is_none());
         drop(file);
-        assert!(origin_of(map.bytes(0..10_000)).is_none());
+        assert!(backing_file_of(map.bytes(0..10_000)).is_none());
     }
 }

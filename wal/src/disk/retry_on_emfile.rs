@@ -15,7 +15,7 @@ use super::{DirEntry, Disk, DiskFile, OpenMode};
 /// Returns whether a call failed because the process (EMFILE) or the system (ENFILE) has reached its limit of
 /// open files.
 #[must_use]
-pub fn lacks_descriptor(error: &io::Error) -> bool {
+pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
@@ -25,7 +25,7 @@ pub struct RetryOnEmfile<'a>(pub &'a dyn Disk);
 fn retry_until_opened<T>(call: impl Fn() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
-            Err(error) if lacks_descriptor(&error) => {}
+            Err(error) if is_out_of_descriptors(&error) => {}
             result => return result,
         }
     }

@@ -267,7 +267,7 @@ impl SimDisk {
     /// Makes the disk usable again after a crash triggered by [`SimDisk::crash_after`]. All writes are kept,
     /// but none is synced. This simulates a process crash: a later power failure still loses whatever was
     /// never synced.
-    pub fn revive(&self) {
+    pub fn restart_process(&self) {
         let mut state = self.lock();
         state.crashed = false;
         state.crash_at = None;

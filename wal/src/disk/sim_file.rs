@@ -34,8 +34,8 @@ pub(super) struct Inode(Mutex<Content>);
 impl Inode {
     pub(super) fn of(data: Vec<u8>) -> Self {
         let durable_len = data.len();
-        let (before, mappings) = (BTreeMap::new(), Vec::new());
-        Self(Mutex::new(Content { data, durable_sectors: before, durable_len, reserved_to: 0, mappings }))
+        let (durable_sectors, mappings) = (BTreeMap::new(), Vec::new());
+        Self(Mutex::new(Content { data, durable_sectors, durable_len, reserved_to: 0, mappings }))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Content> {
@@ -189,11 +189,11 @@ impl DiskFile for SimFile {
         let total: usize = slices.iter().map(|slice| slice.len()).sum();
         let mut at = to_usize(position)?;
         let mut state = self.disk.lock();
-        let (old_len, space) = {
+        let (old_len, allocated_len) = {
             let content = self.inode.lock();
             (content.data.len(), content.allocated_bytes())
         };
-        let growth = (at + total).saturating_sub(space);
+        let growth = (at + total).saturating_sub(allocated_len);
         if !state.faults.copy_on_write {
             state.check_space(growth as u64)?;
         } else if let Err(error) = state.check_space(total as u64) {

@@ -176,10 +176,10 @@ fn readers_see_writes_that_bypass_the_page_cache() {
 
     const TOTAL: usize = 48 << 20;
     const PERIOD: usize = 65_521;
-    const PIECE_MAX: usize = 700_000;
+    const WRITE_BYTES_MAX: usize = 700_000;
     const READ_BYTES_MAX: usize = 300_000;
     let pattern: Vec<u8> =
-        (0..PERIOD + PIECE_MAX).map(|at| (((at % PERIOD) * 2_654_435_761) >> 11) as u8).collect();
+        (0..PERIOD + WRITE_BYTES_MAX).map(|at| (((at % PERIOD) * 2_654_435_761) >> 11) as u8).collect();
     let bytes_at = |position: usize, len: usize| &pattern[position % PERIOD..][..len];
     let root = tempfile::tempdir().unwrap();
     let file = OsDisk.open(&root.path().join("log"), OpenMode::ReadWrite).unwrap();
@@ -188,7 +188,7 @@ fn readers_see_writes_that_bypass_the_page_cache() {
         let mut rng = SmallRng::seed_from_u64(7);
         let mut at = 0;
         while at < TOTAL {
-            let len = rng.random_range(1..PIECE_MAX).min(TOTAL - at);
+            let len = rng.random_range(1..WRITE_BYTES_MAX).min(TOTAL - at);
             file.allocate(at as u64, len as u64).unwrap();
             let slices: Vec<&[u8]> = bytes_at(at, len).chunks(16_001).collect();
             // Mix both kinds of write, as a partition does: small writes use the page cache and large ones

@@ -3,7 +3,7 @@
 use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::BATCH_HEADER;
+use super::BATCH_HEADER_BYTES;
 use crate::entry::EntryKind;
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
@@ -78,7 +78,7 @@ pub struct FrameInfo {
 impl FrameInfo {
     /// Creates the header fields of a frame that belongs to no Raft group and holds no entry.
     #[must_use]
-    pub fn bare(kind: FrameKind, len: u32) -> Self {
+    pub fn without_entry(kind: FrameKind, len: u32) -> Self {
         Self {
             kind,
             entry_kind: EntryKind::Empty,
@@ -93,7 +93,7 @@ impl FrameInfo {
 
     /// Returns how many bytes of the payload the frame's own checksum covers.
     fn checksummed_len(&self, payload_len: usize) -> usize {
-        if self.holds_batch() { payload_len.min(BATCH_HEADER) } else { payload_len }
+        if self.holds_batch() { payload_len.min(BATCH_HEADER_BYTES) } else { payload_len }
     }
 
     /// Whether the payload is a record batch.
@@ -122,8 +122,8 @@ pub struct FrameHeader {
 }
 
 /// Size of a frame header in bytes.
-pub const FRAME_HEADER: usize = size_of::<FrameHeader>();
-const _: () = assert!(FRAME_HEADER == 56);
+pub const FRAME_HEADER_BYTES: usize = size_of::<FrameHeader>();
+const _: () = assert!(FRAME_HEADER_BYTES == 56);
 
 impl FrameHeader {
     /// Creates a frame header, including its checksum.
@@ -170,7 +170,7 @@ impl FrameHeader {
 
     /// Returns whether the header and payload match and are valid, including a batch's own CRC.
     #[must_use]
-    pub fn verifies(&self, seed: u32, info: &FrameInfo, payload: &[u8]) -> bool {
+    pub fn is_valid(&self, seed: u32, info: &FrameInfo, payload: &[u8]) -> bool {
         payload.len() == info.len as usize
             && self.crc.get() == self.checksum(seed, &payload[..info.checksummed_len(payload.len())])
             && (!info.holds_batch() || batch_is_valid(payload))
@@ -180,7 +180,7 @@ impl FrameHeader {
 /// Returns whether a record batch has a correct length field and CRC-32C.
 pub(crate) fn batch_is_valid(batch: &[u8]) -> bool {
     let (Some(length), Some(crc)) = (batch.get(8..12), batch.get(17..21)) else { return false };
-    if batch.len() < BATCH_HEADER {
+    if batch.len() < BATCH_HEADER_BYTES {
         return false;
     }
     let length = i32::from_be_bytes(length.try_into().unwrap_or_default());

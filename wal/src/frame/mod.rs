@@ -26,7 +26,7 @@ mod header;
 mod payload;
 
 pub(crate) use header::batch_is_valid;
-pub use header::{FRAME_HEADER, FrameHeader, FrameInfo, FrameKind};
+pub use header::{FRAME_HEADER_BYTES, FrameHeader, FrameInfo, FrameKind};
 pub use payload::{
     DirectBatchPayload, OpenedSegment, PayloadError, decode_checkpoint, decode_opened, decode_state,
     encode_checkpoint, encode_opened, encode_state,
@@ -38,7 +38,7 @@ pub const BLOCK: usize = 4096;
 /// Position of the first WAL write in a segment.
 pub const FIRST_WRITE_POSITION: u64 = BLOCK as u64;
 /// Number of leading bytes of a record batch that the frame checksum covers: the whole v2 batch header.
-pub const BATCH_HEADER: usize = 61;
+pub const BATCH_HEADER_BYTES: usize = 61;
 /// The newest supported segment format. Newer formats are rejected (rule 25).
 pub const FORMAT_VERSION: u32 = 2;
 /// The format version of segments without directly written batches. Earlier releases can read it too.
@@ -93,7 +93,7 @@ const _: () = assert!(size_of::<SegmentHeader>() == 64);
 
 /// Why a block is not a valid segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HeaderFault {
+pub enum SegmentHeaderError {
     /// All zeros: the segment's preparation never finished.
     Blank,
     /// The block is not blank, and its magic or checksum is wrong.
@@ -144,10 +144,10 @@ impl SegmentHeader {
     ///
     /// # Errors
     /// If the header is invalid, has an unknown format or belongs to another owner.
-    pub fn read(block: &[u8], identity: &WalIdentity) -> Result<SegmentInfo, HeaderFault> {
+    pub fn read(block: &[u8], identity: &WalIdentity) -> Result<SegmentInfo, SegmentHeaderError> {
         match Self::read_any(block)? {
             (owner, info) if owner == *identity => Ok(info),
-            _ => Err(HeaderFault::Foreign),
+            _ => Err(SegmentHeaderError::Foreign),
         }
     }
 
@@ -155,16 +155,16 @@ impl SegmentHeader {
     ///
     /// # Errors
     /// If the header is invalid or has an unknown format.
-    pub fn read_any(block: &[u8]) -> Result<(WalIdentity, SegmentInfo), HeaderFault> {
+    pub fn read_any(block: &[u8]) -> Result<(WalIdentity, SegmentInfo), SegmentHeaderError> {
         if block.iter().all(|&byte| byte == 0) {
-            return Err(HeaderFault::Blank);
+            return Err(SegmentHeaderError::Blank);
         }
-        let (header, _) = SegmentHeader::read_from_prefix(block).map_err(|_| HeaderFault::Damaged)?;
+        let (header, _) = SegmentHeader::read_from_prefix(block).map_err(|_| SegmentHeaderError::Damaged)?;
         if header.magic != SEGMENT_MAGIC || header.crc.get() != crc32c::crc32c(&header.as_bytes()[12..]) {
-            return Err(HeaderFault::Damaged);
+            return Err(SegmentHeaderError::Damaged);
         }
         if header.version.get() > FORMAT_VERSION {
-            return Err(HeaderFault::Version(header.version.get()));
+            return Err(SegmentHeaderError::Version(header.version.get()));
         }
         let owner = WalIdentity {
             node: NodeId(header.node.get()),
@@ -205,8 +205,8 @@ pub struct WalWriteHeader {
 }
 
 /// Size in bytes of the header of a WAL write.
-pub const WAL_WRITE_HEADER: usize = size_of::<WalWriteHeader>();
-const _: () = assert!(WAL_WRITE_HEADER == 48);
+pub const WAL_WRITE_HEADER_BYTES: usize = size_of::<WalWriteHeader>();
+const _: () = assert!(WAL_WRITE_HEADER_BYTES == 48);
 
 /// The contents of the header of one WAL write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -235,7 +235,7 @@ impl WalWriteInfo {
 /// Returns the size of a WAL write with `body_len` bytes of frames, padded to a multiple of [`BLOCK`].
 #[must_use]
 pub fn padded_write_len(body_len: usize) -> usize {
-    (WAL_WRITE_HEADER + body_len).next_multiple_of(BLOCK)
+    (WAL_WRITE_HEADER_BYTES + body_len).next_multiple_of(BLOCK)
 }
 
 impl WalWriteHeader {
@@ -277,7 +277,7 @@ impl WalWriteHeader {
     /// Returns the segment sequence number from the header of a WAL write, without verifying the checksum.
     /// Returns `None` if the block does not start with that header's magic.
     #[must_use]
-    pub fn claimed_sequence(block: &[u8]) -> Option<WalSeq> {
+    pub fn unverified_sequence(block: &[u8]) -> Option<WalSeq> {
         let (header, _) = WalWriteHeader::read_from_prefix(block).ok()?;
         (header.magic.get() == WRITE_MAGIC).then(|| WalSeq(header.sequence.get()))
     }

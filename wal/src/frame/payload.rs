@@ -215,11 +215,11 @@ impl<'a> DirectBatchPayload<'a> {
             return Err(PayloadError);
         }
         let location = BatchLocation { segment_base, position, len };
-        let middle = location.middle_of_batch();
-        let ends_len = (len as usize).checked_sub(middle.len()).ok_or(PayloadError)?;
-        if middle.is_empty() || reader.0.len() != ends_len {
+        let aligned_range = location.aligned_range_in_batch();
+        let ends_len = (len as usize).checked_sub(aligned_range.len()).ok_or(PayloadError)?;
+        if aligned_range.is_empty() || reader.0.len() != ends_len {
             return Err(PayloadError);
         }
-        Ok(Self { directory, place: location, ends: reader.0.split_at(middle.start) })
+        Ok(Self { directory, place: location, ends: reader.0.split_at(aligned_range.start) })
     }
 }

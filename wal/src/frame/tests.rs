@@ -58,29 +58,29 @@ fn the_layout_of_the_headers_is_fixed() {
 }
 
 #[test]
-fn invalid_segment_headers_report_the_fault() {
+fn invalid_segment_headers_report_the_error() {
     let info = SegmentInfo { sequence: WalSeq(3), oldest_live: WalSeq(1), len: 1 << 20, has_places: true };
     let block = SegmentHeader::block(&IDENTITY, info);
     assert_eq!(SegmentHeader::read(&block, &IDENTITY), Ok(info));
-    assert_eq!(SegmentHeader::read(&[0; BLOCK], &IDENTITY), Err(HeaderFault::Blank));
-    assert_eq!(SegmentHeader::read(&block[..20], &IDENTITY), Err(HeaderFault::Damaged));
+    assert_eq!(SegmentHeader::read(&[0; BLOCK], &IDENTITY), Err(SegmentHeaderError::Blank));
+    assert_eq!(SegmentHeader::read(&block[..20], &IDENTITY), Err(SegmentHeaderError::Damaged));
     for other in [
         WalIdentity { node: NodeId(8), ..IDENTITY },
         WalIdentity { directory: [8; 16], ..IDENTITY },
         WalIdentity { shard: ShardId(1), ..IDENTITY },
     ] {
-        assert_eq!(SegmentHeader::read(&block, &other), Err(HeaderFault::Foreign));
+        assert_eq!(SegmentHeader::read(&block, &other), Err(SegmentHeaderError::Foreign));
     }
     for position in 0..size_of::<SegmentHeader>() {
         let mut bad = block.clone();
         bad[position] ^= 1;
-        assert_eq!(SegmentHeader::read(&bad, &IDENTITY), Err(HeaderFault::Damaged), "byte {position}");
+        assert_eq!(SegmentHeader::read(&bad, &IDENTITY), Err(SegmentHeaderError::Damaged), "byte {position}");
     }
     let mut newer = block;
     newer[12] = u8::try_from(FORMAT_VERSION).unwrap() + 1;
     let crc = crc32c::crc32c(&newer[12..64]);
     newer[8..12].copy_from_slice(&crc.to_le_bytes());
-    assert_eq!(SegmentHeader::read(&newer, &IDENTITY), Err(HeaderFault::Version(FORMAT_VERSION + 1)));
+    assert_eq!(SegmentHeader::read(&newer, &IDENTITY), Err(SegmentHeaderError::Version(FORMAT_VERSION + 1)));
 }
 
 /// Rule 2: a torn write leaves a new frame header in front of an old batch whose own CRC is valid.
@@ -91,9 +91,9 @@ fn frame_header_does_not_verify_with_a_different_valid_batch() {
     assert_eq!(new[12..], old[12..]);
     let info = entry_info(EntryKind::Batch, &new);
     let header = FrameHeader::new(1, &info, &new);
-    assert!(header.verifies(1, &info, &new));
-    assert!(!header.verifies(1, &info, &old));
-    assert!(!header.verifies(2, &info, &new), "the frame must not verify with another segment's seed");
+    assert!(header.is_valid(1, &info, &new));
+    assert!(!header.is_valid(1, &info, &old));
+    assert!(!header.is_valid(2, &info, &new), "the frame must not verify with another segment's seed");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn checksum_covers_every_bit_of_a_frame() {
         let mut bad = frame.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
         let read = FrameHeader::read(&bad);
-        let valid = read.is_some_and(|(header, info)| header.verifies(77, &info, &bad[FRAME_HEADER..]));
+        let valid = read.is_some_and(|(header, info)| header.is_valid(77, &info, &bad[FRAME_HEADER_BYTES..]));
         assert!(!valid, "bit {bit}");
     }
 }
@@ -116,7 +116,7 @@ fn batch_with_a_wrong_length_is_invalid() {
     let good = batch(0, 1, b"x");
     for bad in [&good[..10], &good[..60], &good[..good.len() - 1], &[&good[..], b"x"].concat()] {
         let info = entry_info(EntryKind::Batch, bad);
-        assert!(!FrameHeader::new(1, &info, bad).verifies(1, &info, bad));
+        assert!(!FrameHeader::new(1, &info, bad).is_valid(1, &info, bad));
     }
 }
 
@@ -149,7 +149,7 @@ proptest! {
         let header = FrameHeader::new(seed, &info, &payload);
         let (read, read_info) = FrameHeader::read(header.as_bytes()).unwrap();
         prop_assert_eq!(read_info, info);
-        prop_assert!(read.verifies(seed, &info, &payload));
+        prop_assert!(read.is_valid(seed, &info, &payload));
     }
 
     #[test]
@@ -185,9 +185,9 @@ proptest! {
     fn hostile_bytes_are_refused_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = SegmentHeader::read(&bytes, &IDENTITY);
         let _ = WalWriteHeader::read(&bytes, 0, WalSeq(0));
-        let _ = WalWriteHeader::claimed_sequence(&bytes);
+        let _ = WalWriteHeader::unverified_sequence(&bytes);
         if let Some((header, info)) = FrameHeader::read(&bytes) {
-            let _ = header.verifies(0, &info, &bytes[FRAME_HEADER..]);
+            let _ = header.is_valid(0, &info, &bytes[FRAME_HEADER_BYTES..]);
         }
         let _ = decode_state(&bytes);
         let _ = decode_checkpoint(&bytes);
@@ -198,7 +198,10 @@ proptest! {
 #[test]
 fn direct_write_payload_round_trips_and_invalid_ones_are_rejected() {
     let location = BatchLocation { segment_base: KafkaOffset(70), position: 10_000, len: 20_000 };
-    assert_eq!((location.middle(), location.middle_of_batch()), (12_288..28_672, 2_288..18_672));
+    assert_eq!(
+        (location.aligned_range(), location.aligned_range_in_batch()),
+        (12_288..28_672, 2_288..18_672)
+    );
     let ends = (&[1; 2_288][..], &[2; 1_328][..]);
     let batch = DirectBatchPayload { directory: "orders-3", place: location, ends };
     let payload = batch.encode();

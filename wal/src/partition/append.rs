@@ -129,7 +129,7 @@ impl<'a> AppendPlan<'a> {
         let mut summary = SegmentSummary::empty(raft_header);
         summary.raft_bytes = super::raft_log_file::HEADER_BYTES as u64;
         let write = SegmentWrite {
-            index: summary.index_origin().header().to_vec(),
+            index: summary.index_base().header().to_vec(),
             raft: raft_header.encode().to_vec(),
             raft_seed: raft_header.seed(),
             ..SegmentWrite::default()
@@ -334,7 +334,7 @@ impl<'a> AppendPlan<'a> {
                 append_location,
                 "a batch is appended at the position of its direct write"
             );
-            segment.write.direct_ranges.push(location.middle());
+            segment.write.direct_ranges.push(location.aligned_range());
         }
         if entry.term > summary.last_term {
             let run = TermRun { first_index, term: entry.term, first_offset: entry.base_offset };
@@ -346,7 +346,7 @@ impl<'a> AppendPlan<'a> {
         }
         if summary.unindexed_bytes > interval {
             let sparse_index_entry = index_entry(summary, first_index, entry.base_offset);
-            segment.write.index.extend_from_slice(&summary.index_origin().encode(&sparse_index_entry));
+            segment.write.index.extend_from_slice(&summary.index_base().encode(&sparse_index_entry));
             summary.index_count += 1;
             summary.unindexed_bytes = 0;
         }

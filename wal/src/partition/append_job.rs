@@ -13,7 +13,7 @@ use super::jobs::fatal;
 use super::names::{
     METADATA_FILE, PartitionIdentity, SegmentFileKind, SegmentFiles, topic_id_in, topic_id_text,
 };
-use super::pool::end_mark;
+use super::pool::zero_terminator_range;
 use crate::batch::LENGTH_PREFIX_BYTES;
 use crate::direct_write::zeros;
 use crate::disk::destroy::{self, Reason};
@@ -74,8 +74,8 @@ impl AppendJob {
         let created = self.writes.iter().filter(|(_, created, _)| *created);
         for (files, ..) in created {
             self.cache.drop_segment(files);
-            for part in SegmentFileKind::ALL {
-                let _ = destroy::remove_file(disk, &files.path(part), Reason::InWal);
+            for file_kind in SegmentFileKind::ALL {
+                let _ = destroy::remove_file(disk, &files.path(file_kind), Reason::InWal);
             }
         }
         for snapshot in &self.snapshots {
@@ -111,15 +111,15 @@ impl AppendJob {
         // ORDER: space for all files is reserved first, so that a full disk is detected before any byte is
         // written.
         for (files, created, write) in &self.writes {
-            for part in SegmentFileKind::ALL {
-                let path = files.path(part);
-                let (at, bytes) = write.extent(part);
-                let stale_to = if part == SegmentFileKind::Log { files.stale_to() } else { 0 };
+            for file_kind in SegmentFileKind::ALL {
+                let path = files.path(file_kind);
+                let (at, bytes) = write.extent(file_kind);
+                let stale_to = if file_kind == SegmentFileKind::Log { files.stale_to() } else { 0 };
                 if (bytes == 0 && !created) || at + bytes < stale_to {
                     continue;
                 }
                 let to_error = |error| FilesError::write(&path, "reserving space", error);
-                let file = self.cache.writer(disk, files, part).map_err(to_error)?;
+                let file = self.cache.writer(disk, files, file_kind).map_err(to_error)?;
                 if *created && stale_to == 0 {
                     // Drops the bytes that an earlier attempt may have left; no reader has mapped them.
                     destroy::truncate(&*file, 0, Reason::InWal).map_err(to_error)?;
@@ -131,8 +131,8 @@ impl AppendJob {
             overwrite_file(disk, &snapshot_path(&self.dir, snapshot.offset), &snapshot.bytes)?;
         }
         for (files, _, write) in &self.writes {
-            for part in SegmentFileKind::ALL {
-                self.write_part(disk, files, part, write)?;
+            for file_kind in SegmentFileKind::ALL {
+                self.write_segment_file(disk, files, file_kind, write)?;
             }
             if write.truncates_log {
                 self.truncate_log(disk, files, write)?;
@@ -158,21 +158,21 @@ impl AppendJob {
         files.truncate_log(&*file, at + bytes)
     }
 
-    fn write_part(
+    fn write_segment_file(
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
-        part: SegmentFileKind,
+        file_kind: SegmentFileKind,
         write: &SegmentWrite,
     ) -> Result<(), FilesError> {
-        let (at, bytes) = write.extent(part);
+        let (at, bytes) = write.extent(file_kind);
         if bytes == 0 {
             return Ok(());
         }
-        let path = files.path(part);
+        let path = files.path(file_kind);
         let to_error = |error| FilesError::write(&path, "writing", error);
-        let file = self.cache.writer(disk, files, part).map_err(to_error)?;
-        match part {
+        let file = self.cache.writer(disk, files, file_kind).map_err(to_error)?;
+        match file_kind {
             SegmentFileKind::Log => return self.write_batches(&*file, files, write),
             SegmentFileKind::Index => file.write_all_at(&write.index, at),
             SegmentFileKind::Raft => file.write_all_at(&write.raft, at),
@@ -195,7 +195,7 @@ impl AppendJob {
         let path = files.path(SegmentFileKind::Log);
         let to_error = |error| FilesError::write(&path, "writing", error);
         let (start, bytes) = write.extent(SegmentFileKind::Log);
-        let end_marker = end_mark(start + bytes, files.stale_to());
+        let end_marker = zero_terminator_range(start + bytes, files.stale_to());
         let end_marker = zeros((end_marker.end - end_marker.start) as usize);
         let mut parts = write.unwritten_parts();
         if let Some((_, slices)) = parts.last_mut().filter(|_| !end_marker.is_empty()) {
@@ -228,11 +228,11 @@ impl SegmentWrite {
         for batch in &self.log {
             let end = at + batch.len() as u64;
             let (_, slices) = parts.last_mut().expect("there is always one");
-            match direct_ranges.next_if(|middle| middle.end <= end) {
+            match direct_ranges.next_if(|direct_range| direct_range.end <= end) {
                 None => slices.push(&batch[..]),
-                Some(middle) => {
-                    slices.push(&batch[..(middle.start - at) as usize]);
-                    parts.push((middle.end, vec![&batch[(middle.end - at) as usize..]]));
+                Some(direct_range) => {
+                    slices.push(&batch[..(direct_range.start - at) as usize]);
+                    parts.push((direct_range.end, vec![&batch[(direct_range.end - at) as usize..]]));
                 }
             }
             at = end;
@@ -241,8 +241,8 @@ impl SegmentWrite {
     }
 
     /// Returns the position and length of the write to one of the segment's files.
-    fn extent(&self, part: SegmentFileKind) -> (u64, u64) {
-        match part {
+    fn extent(&self, file_kind: SegmentFileKind) -> (u64, u64) {
+        match file_kind {
             SegmentFileKind::Log => {
                 (self.log_position, self.log.iter().map(|slice| slice.len() as u64).sum())
             }

@@ -132,9 +132,9 @@ impl FileCache {
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
-        part: SegmentFileKind,
+        file_kind: SegmentFileKind,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(disk, files, part, HandleKind::Write(part), OpenMode::ReadWrite)
+        self.file(disk, files, file_kind, HandleKind::Write(file_kind), OpenMode::ReadWrite)
     }
 
     /// The file opened for reading.
@@ -142,9 +142,9 @@ impl FileCache {
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
-        part: SegmentFileKind,
+        file_kind: SegmentFileKind,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(disk, files, part, HandleKind::Read(part), OpenMode::Read)
+        self.file(disk, files, file_kind, HandleKind::Read(file_kind), OpenMode::Read)
     }
 
     /// Returns a handle for fdatasync: the cached write handle if there is one, otherwise a read handle,
@@ -153,11 +153,11 @@ impl FileCache {
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
-        part: SegmentFileKind,
+        file_kind: SegmentFileKind,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        match self.get(Key { segment: files.id, kind: HandleKind::Write(part) }) {
+        match self.get(Key { segment: files.id, kind: HandleKind::Write(file_kind) }) {
             Some(CachedHandle::File(file)) => Ok(file),
-            _ => self.reader(disk, files, part),
+            _ => self.reader(disk, files, file_kind),
         }
     }
 
@@ -165,7 +165,7 @@ impl FileCache {
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
-        part: SegmentFileKind,
+        file_kind: SegmentFileKind,
         kind: HandleKind,
         mode: OpenMode,
     ) -> io::Result<Arc<dyn DiskFile>> {
@@ -175,12 +175,12 @@ impl FileCache {
         }
         let is_writer = mode != OpenMode::Read;
         if is_writer {
-            files.check_file_id(part)?;
+            files.check_file_id(file_kind)?;
         }
-        let file = disk.open(&files.path(part), mode)?;
+        let file = disk.open(&files.path(file_kind), mode)?;
         check_not_replaced(files)?;
         if is_writer {
-            files.record_file_id(part, &*file)?;
+            files.record_file_id(file_kind, &*file)?;
         }
         self.put(files, key, CachedHandle::File(Arc::clone(&file)));
         Ok(file)
@@ -288,8 +288,8 @@ impl State {
         }
     }
 
-    fn shrink_to(&mut self, cost: usize) {
-        while self.descriptor_count > cost {
+    fn shrink_to(&mut self, descriptors_max: usize) {
+        while self.descriptor_count > descriptors_max {
             let Some(oldest) = self.lru_order.first_key_value().map(|(_, key)| *key) else { return };
             self.remove(oldest);
         }

@@ -73,7 +73,7 @@ pub fn sweep_except(
     let is_ignored = |name: &str| name.ends_with(STRAY_SUFFIX) || name == "lost+found";
     for entry in entries.iter().filter(|entry| entry.is_dir && !is_ignored(&entry.name)) {
         let path = data_dir.join(&entry.name);
-        if is_retired(&entry.name) {
+        if is_marked_for_deletion(&entry.name) {
             destroy::remove_directory(disk, &path, Reason::Retired)
                 .map_err(|error| FilesError::write(&path, "removing", error))?;
             report.removed.push(path);
@@ -97,7 +97,7 @@ pub fn sweep_except(
 }
 
 /// Returns whether chronik gave a directory this name in order to remove it.
-fn is_retired(name: &str) -> bool {
+fn is_marked_for_deletion(name: &str) -> bool {
     let id = name.strip_suffix(DELETE_SUFFIX).and_then(|rest| rest.rsplit_once('.'));
     name == super::pool::DIRECTORY || id.is_some_and(|(_, id)| id.len() == topic_id_text([0; 16]).len())
 }

@@ -14,9 +14,9 @@ const COPY_BYTES: usize = 1 << 20;
 
 impl SegmentFiles {
     /// Records the file that receives the writes. An index is not tracked, because startup rebuilds it.
-    pub(super) fn record_file_id(&self, part: SegmentFileKind, file: &dyn DiskFile) -> io::Result<()> {
-        let Some(id) = file.id()?.filter(|_| part != SegmentFileKind::Index) else { return Ok(()) };
-        if *self.written_file_ids[part as usize].get_or_init(|| id) == id {
+    pub(super) fn record_file_id(&self, file_kind: SegmentFileKind, file: &dyn DiskFile) -> io::Result<()> {
+        let Some(id) = file.id()?.filter(|_| file_kind != SegmentFileKind::Index) else { return Ok(()) };
+        if *self.written_file_ids[file_kind as usize].get_or_init(|| id) == id {
             Ok(())
         } else {
             Err(file_replaced_error())
@@ -24,9 +24,9 @@ impl SegmentFiles {
     }
 
     /// Checks that the file that has received the writes still has its name.
-    pub(super) fn check_file_id(&self, part: SegmentFileKind) -> io::Result<()> {
-        match self.written_file_ids[part as usize].get() {
-            Some(id) if FileId::of_path(&self.path(part))? != Some(*id) && !self.is_dropped() => {
+    pub(super) fn check_file_id(&self, file_kind: SegmentFileKind) -> io::Result<()> {
+        match self.written_file_ids[file_kind as usize].get() {
+            Some(id) if FileId::of_path(&self.path(file_kind))? != Some(*id) && !self.is_dropped() => {
                 Err(file_replaced_error())
             }
             _ => Ok(()),
@@ -38,13 +38,13 @@ impl SegmentFiles {
     pub(super) fn check_or_restore_file(
         &self,
         disk: &dyn Disk,
-        part: SegmentFileKind,
+        file_kind: SegmentFileKind,
         file: &dyn DiskFile,
         is_active: bool,
     ) -> io::Result<()> {
-        let Err(error) = self.check_file_id(part) else { return Ok(()) };
-        let path = self.path(part);
-        if disk.exists(&path)? || file.id()?.as_ref() != self.written_file_ids[part as usize].get() {
+        let Err(error) = self.check_file_id(file_kind) else { return Ok(()) };
+        let path = self.path(file_kind);
+        if disk.exists(&path)? || file.id()?.as_ref() != self.written_file_ids[file_kind as usize].get() {
             return Err(error);
         }
         restore_from_handle(disk, file, &path)?;

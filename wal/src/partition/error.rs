@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{is_unreadable_data, lacks_descriptor};
+use crate::disk::{is_out_of_descriptors, is_unreadable_data};
 
 /// An error of the partition files. Cheap to clone, because one failed job may have to be reported to many
 /// waiters.
@@ -85,8 +85,8 @@ pub enum FilesError {
 impl FilesError {
     /// Whether a read failed because no file descriptor was available. Such a read may be retried.
     #[must_use]
-    pub fn lacks_descriptor(&self) -> bool {
-        matches!(self, Self::Read { source, .. } if lacks_descriptor(source))
+    pub fn is_out_of_descriptors(&self) -> bool {
+        matches!(self, Self::Read { source, .. } if is_out_of_descriptors(source))
     }
 
     /// Whether stored data is missing or wrong, or the device cannot read it. Permissions, a read-only mount, a
@@ -102,7 +102,7 @@ impl FilesError {
 
     /// Whether a write failed because another program has removed or replaced a file or its directory.
     #[must_use]
-    pub fn is_displaced(&self) -> bool {
+    pub fn is_externally_removed(&self) -> bool {
         matches!(self, Self::Fatal { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 

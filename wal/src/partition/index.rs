@@ -51,10 +51,10 @@ pub(super) struct IndexBase {
 
 impl IndexBase {
     pub(super) fn new(base_offset: KafkaOffset, first_index: RaftIndex) -> Self {
-        let mut origin = Self { base_offset, first_index, seed: 0 };
-        let header = origin.header();
-        origin.seed = crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..]);
-        origin
+        let mut index_base = Self { base_offset, first_index, seed: 0 };
+        let header = index_base.header();
+        index_base.seed = crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..]);
+        index_base
     }
 
     /// The file's header.
@@ -114,26 +114,30 @@ pub(super) fn entry_position(number: u32) -> u64 {
 /// An index file opened for lookups, on a helper thread or at startup.
 pub(super) struct IndexReader {
     file: Arc<dyn DiskFile>,
-    origin: IndexBase,
+    index_base: IndexBase,
     count: u32,
 }
 
 impl IndexReader {
     /// Creates a reader for the first `count` entries of a file, or for all complete entries if it has fewer.
-    /// Returns `None` if the header does not match `origin`.
-    pub(super) fn new(file: Arc<dyn DiskFile>, origin: IndexBase, count: u32) -> io::Result<Option<Self>> {
+    /// Returns `None` if the header does not match `index_base`.
+    pub(super) fn new(
+        file: Arc<dyn DiskFile>,
+        index_base: IndexBase,
+        count: u32,
+    ) -> io::Result<Option<Self>> {
         let mut header = [0; HEADER_BYTES];
         let file_bytes = file.len()?;
         if file_bytes < HEADER_BYTES as u64 {
             return Ok(None);
         }
         file.read_exact_at(&mut header, 0)?;
-        if header != origin.header() {
+        if header != index_base.header() {
             return Ok(None);
         }
         let complete_entries = (file_bytes - HEADER_BYTES as u64) / ENTRY_BYTES as u64;
         let count = count.min(u32::try_from(complete_entries).unwrap_or(u32::MAX));
-        Ok(Some(Self { file, origin, count }))
+        Ok(Some(Self { file, index_base, count }))
     }
 
     /// Returns the number of readable entries.
@@ -145,7 +149,7 @@ impl IndexReader {
     pub(super) fn entry(&self, number: u32) -> io::Result<Option<IndexEntry>> {
         let mut bytes = [0; ENTRY_BYTES];
         self.file.read_exact_at(&mut bytes, entry_position(number))?;
-        Ok(self.origin.decode(&bytes))
+        Ok(self.index_base.decode(&bytes))
     }
 
     /// Returns the number of leading entries that satisfy `is_before`, and the last such entry. Once `is_before` is

@@ -47,7 +47,7 @@ impl FileJob {
     #[must_use]
     pub fn class(&self) -> JobClass {
         match self.0 {
-            Work::Read { .. } | Work::Entries { .. } | Work::FindTime { .. } => JobClass::Read,
+            Work::Read { .. } | Work::Entries { .. } | Work::OffsetForTimestamp { .. } => JobClass::Read,
             Work::Compact(_) | Work::Discard(_) | Work::Verify { .. } => JobClass::Compaction,
             Work::Unlink(_) | Work::RemoveDirectory(_) | Work::Pool(_) | Work::Release(_) => {
                 JobClass::Cleanup

@@ -23,7 +23,7 @@ use crate::entry::LogEntry;
 use crate::types::{KafkaOffset, RaftIndex};
 
 /// Blocking work on a partition's files. Run it with [`FileJob::run`] and hand the outcome to
-/// [`super::PartitionLog::finished`].
+/// [`super::PartitionLog::on_job_done`].
 pub struct FileJob(pub(super) Work);
 
 pub(super) enum Work {
@@ -66,7 +66,7 @@ pub(super) enum Work {
         from: RaftIndex,
         max_bytes: usize,
     },
-    FindTime {
+    OffsetForTimestamp {
         views: Vec<SegmentView>,
         timestamp: i64,
         from: KafkaOffset,
@@ -79,11 +79,11 @@ pub(super) enum Work {
 pub enum FileDone {
     /// Result of an append.
     Appended(Result<(), FilesError>),
-    /// Result of [`super::PartitionLog::allocate_ahead`] or [`super::PartitionLog::release_preallocated`].
+    /// Result of [`super::PartitionLog::preallocate_blocks`] or [`super::PartitionLog::release_preallocated`].
     Allocated(Result<(), FilesError>),
     /// Result of a sync.
     Synced(Result<(), FilesError>),
-    /// Result of [`super::PartitionLog::keep_snapshot`].
+    /// Result of [`super::PartitionLog::write_snapshot`].
     Kept(Result<(), FilesError>),
     /// Result of a drop or a reset, which removes files from the partition log.
     Dropped(Result<(), FilesError>),
@@ -165,8 +165,8 @@ impl FileJob {
             }
             Work::Verify { view, from, max_bytes } => FileDone::Read(view.verify(disk, from, max_bytes)),
             Work::Entries { view, from, max_bytes } => FileDone::Entries(view.entries(disk, from, max_bytes)),
-            Work::FindTime { views, timestamp, from, up_to } => {
-                FileDone::FoundTime(find_time(disk, &views, timestamp, from, up_to))
+            Work::OffsetForTimestamp { views, timestamp, from, up_to } => {
+                FileDone::FoundTime(offset_for_timestamp(disk, &views, timestamp, from, up_to))
             }
         }
     }
@@ -193,7 +193,7 @@ impl std::fmt::Debug for FileJob {
             Work::Read { .. } => "FileJob::Read",
             Work::Verify { .. } => "FileJob::Verify",
             Work::Entries { .. } => "FileJob::Entries",
-            Work::FindTime { .. } => "FileJob::FindTime",
+            Work::OffsetForTimestamp { .. } => "FileJob::FindTime",
         })
     }
 }
@@ -216,12 +216,13 @@ pub(super) struct SyncJob {
 
 impl SyncJob {
     fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
-        for (files, part) in &self.files {
-            let path = files.path(*part);
-            let file = match self.cache.sync_handle(disk, files, *part) {
+        for (files, file_kind) in &self.files {
+            let path = files.path(*file_kind);
+            let file = match self.cache.sync_handle(disk, files, *file_kind) {
                 // Startup rebuilds an index.
                 Err(error)
-                    if *part == SegmentFileKind::Index && error.kind() == std::io::ErrorKind::NotFound =>
+                    if *file_kind == SegmentFileKind::Index
+                        && error.kind() == std::io::ErrorKind::NotFound =>
                 {
                     continue;
                 }
@@ -229,7 +230,12 @@ impl SyncJob {
             };
             let synced = file.and_then(|file| {
                 file.fdatasync()?;
-                files.check_or_restore_file(disk, *part, &*file, self.active_segment_id == Some(files.id))
+                files.check_or_restore_file(
+                    disk,
+                    *file_kind,
+                    &*file,
+                    self.active_segment_id == Some(files.id),
+                )
             });
             synced.map_err(|error| fatal(&path, "fdatasync", error))?;
         }
@@ -289,8 +295,8 @@ impl DropJob {
         for files in &self.segments {
             // ORDER: a concurrent read must know why the file is missing.
             self.cache.drop_segment(files);
-            for part in SegmentFileKind::ALL {
-                rename_deleted(disk, &files.path(part))?;
+            for file_kind in SegmentFileKind::ALL {
+                rename_deleted(disk, &files.path(file_kind))?;
             }
         }
         self.snapshots.iter().try_for_each(|path| rename_deleted(disk, path))
@@ -298,7 +304,10 @@ impl DropJob {
 
     /// Returns the paths that the files have after the job.
     pub(super) fn renamed_paths(&self) -> Vec<PathBuf> {
-        let parts = self.segments.iter().flat_map(|files| SegmentFileKind::ALL.map(|part| files.path(part)));
+        let parts = self
+            .segments
+            .iter()
+            .flat_map(|files| SegmentFileKind::ALL.map(|file_kind| files.path(file_kind)));
         parts.chain(self.snapshots.iter().cloned()).map(|path| deleted_path(&path)).collect()
     }
 }
@@ -354,7 +363,7 @@ pub(super) fn move_directory(
     Ok(Some(to))
 }
 
-fn find_time(
+fn offset_for_timestamp(
     disk: &dyn Disk,
     views: &[SegmentView],
     timestamp: i64,
@@ -362,7 +371,7 @@ fn find_time(
     up_to: KafkaOffset,
 ) -> Result<Option<(KafkaOffset, i64)>, FilesError> {
     for view in views {
-        if let Some(found) = view.find_time(disk, timestamp, from, up_to)? {
+        if let Some(found) = view.offset_for_timestamp(disk, timestamp, from, up_to)? {
             return Ok(Some(found));
         }
     }

@@ -64,11 +64,11 @@ pub(super) struct MappedLog {
 impl MappedLog {
     pub(super) fn new(map: Arc<dyn Mapping>, idle: &Arc<IdleWindows>) -> Arc<Self> {
         let windows = map.len().div_ceil(WINDOW_BYTES);
-        let holders = (0..windows).map(|_| AtomicU32::new(0)).collect();
+        let ref_counts = (0..windows).map(|_| AtomicU32::new(0)).collect();
         Arc::new(Self {
             map,
             uncached_reads: UncachedReadTracker::default(),
-            ref_counts: holders,
+            ref_counts,
             idle_windows: Arc::clone(idle),
         })
     }
@@ -83,9 +83,9 @@ impl MappedLog {
     }
 
     /// Holds a range, so that it stays mapped once it is populated.
-    pub(super) fn hold(self: &Arc<Self>, range: Range<usize>) -> RangeGuard {
-        for holders in &self.ref_counts[windows(&range)] {
-            let before = holders.fetch_add(1, Ordering::AcqRel);
+    pub(super) fn pin_range(self: &Arc<Self>, range: Range<usize>) -> RangeGuard {
+        for ref_count in &self.ref_counts[windows(&range)] {
+            let before = ref_count.fetch_add(1, Ordering::AcqRel);
             assert!(before & !QUEUED_BIT < QUEUED_BIT - 1, "the holder count does not overflow");
         }
         RangeGuard { log: Arc::clone(self), range }
@@ -136,10 +136,10 @@ impl AsRef<[u8]> for RangeGuard {
 impl Drop for RangeGuard {
     fn drop(&mut self) {
         for window in windows(&self.range) {
-            let holders = &self.log.ref_counts[window];
+            let ref_count = &self.log.ref_counts[window];
             // This was the last holder, and the window is not in the idle queue yet.
-            if holders.fetch_sub(1, Ordering::AcqRel) == 1
-                && holders.compare_exchange(0, QUEUED_BIT, Ordering::AcqRel, Ordering::Relaxed).is_ok()
+            if ref_count.fetch_sub(1, Ordering::AcqRel) == 1
+                && ref_count.compare_exchange(0, QUEUED_BIT, Ordering::AcqRel, Ordering::Relaxed).is_ok()
             {
                 self.log.idle_windows.push(&self.log, window);
             }
@@ -205,19 +205,19 @@ mod tests {
         let (recording, log) = mapped(IDLE_WINDOWS_MAX + 3);
         let window =
             |number: usize| number * WINDOW_BYTES..(number * WINDOW_BYTES + WINDOW_BYTES).min(log.len());
-        let guard = log.hold(window(1));
+        let guard = log.pin_range(window(1));
         for number in 0..IDLE_WINDOWS_MAX + 1 {
-            drop(log.hold(window(number)));
+            drop(log.pin_range(window(number)));
         }
         assert!(
             recording.released.lock().unwrap().is_empty(),
             "one window is held, so the idle limit is not exceeded"
         );
-        drop(log.hold(window(IDLE_WINDOWS_MAX + 1)));
+        drop(log.pin_range(window(IDLE_WINDOWS_MAX + 1)));
         assert_eq!(*recording.released.lock().unwrap(), [window(0)]);
         drop(guard);
         assert_eq!(*recording.released.lock().unwrap(), [window(0), window(2)]);
-        drop(log.hold(window(IDLE_WINDOWS_MAX + 2)));
+        drop(log.pin_range(window(IDLE_WINDOWS_MAX + 2)));
         assert_eq!(*recording.released.lock().unwrap(), [window(0), window(2), window(3)]);
     }
 
@@ -225,7 +225,7 @@ mod tests {
     fn repeated_small_reads_release_nothing() {
         let (recording, log) = mapped(2);
         for number in 0..10 * IDLE_WINDOWS_MAX {
-            drop(log.hold(number..WINDOW_BYTES + number));
+            drop(log.pin_range(number..WINDOW_BYTES + number));
         }
         assert!(recording.released.lock().unwrap().is_empty());
         assert_eq!(log.idle_windows.queue.lock().unwrap().len(), 2);
@@ -234,10 +234,10 @@ mod tests {
     #[test]
     fn window_held_again_is_not_released() {
         let (recording, log) = mapped(IDLE_WINDOWS_MAX + 1);
-        drop(log.hold(0..1));
-        let held = (log.hold(0..1), log.hold(5..6));
+        drop(log.pin_range(0..1));
+        let held = (log.pin_range(0..1), log.pin_range(5..6));
         for number in 1..=IDLE_WINDOWS_MAX {
-            drop(log.hold(number * WINDOW_BYTES..number * WINDOW_BYTES + 1));
+            drop(log.pin_range(number * WINDOW_BYTES..number * WINDOW_BYTES + 1));
         }
         assert!(
             recording.released.lock().unwrap().is_empty(),
@@ -255,7 +255,7 @@ mod tests {
     fn unused_mapping_is_dropped() {
         let (recording, log) = mapped(1);
         let idle = Arc::clone(&log.idle_windows);
-        drop(log.hold(0..1));
+        drop(log.pin_range(0..1));
         drop(log);
         assert_eq!(Arc::strong_count(&recording), 1, "the queue keeps no mapping alive");
         assert_eq!(idle.queue.lock().unwrap().len(), 1);
@@ -270,7 +270,7 @@ mod tests {
                 threads.spawn(move || {
                     for round in 0..20_000 {
                         let window = (round * 7 + thread * 13) % (2 * IDLE_WINDOWS_MAX - 1);
-                        let held = log.hold(window * WINDOW_BYTES + 9..(window + 1) * WINDOW_BYTES + 1);
+                        let held = log.pin_range(window * WINDOW_BYTES + 9..(window + 1) * WINDOW_BYTES + 1);
                         assert_eq!(held.as_ref().len(), WINDOW_BYTES - 8);
                     }
                 });

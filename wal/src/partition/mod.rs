@@ -96,14 +96,14 @@ pub use jobs::{FileDone, FileJob};
 pub use names::{PartitionIdentity, log_path};
 pub use open::Opened;
 pub use pool::PoolLimits;
-pub(crate) use pool::end_mark;
+pub(crate) use pool::zero_terminator_range;
 use raft_log_file::RaftFileHeader;
 pub use raft_log_file::TermRun;
 pub(crate) use raft_log_file::VERSION_COMPACTED as RAFT_FILE_VERSION;
 pub use read::{READ_BYTES_MAX, ReadBatches};
 pub use salvage::{SalvageTo, Salvaged};
 use segment::{Segment, SegmentSummary};
-pub use set_aside::SetAside;
+pub use set_aside::ReplacedReplicaDir;
 pub use write::APPEND_BYTES_MAX;
 use write::{DirtyFiles, Pending};
 
@@ -162,7 +162,7 @@ pub struct PartitionLog {
     pending_job: Option<Pending>,
     /// Offsets of the producer snapshots on disk.
     snapshots: BTreeSet<KafkaOffset>,
-    /// Offset of the newest snapshot that [`Self::keep_snapshot`] has made durable since the files were
+    /// Offset of the newest snapshot that [`Self::write_snapshot`] has made durable since the files were
     /// opened.
     durable_snapshot_offset: Option<KafkaOffset>,
     /// Files of dropped segments, which have been renamed, with the time at which to unlink them (monotonic
@@ -172,7 +172,7 @@ pub struct PartitionLog {
     /// Whether a new segment reuses a file from the segment pool, if one is available.
     uses_pool: bool,
     /// Whether the next append closes the active segment.
-    closes_segment: bool,
+    is_roll_requested: bool,
     /// Base offset of a compacted segment that has replaced other segments. `None` once the replacement is
     /// finalized.
     unfinalized_base: Option<KafkaOffset>,
@@ -203,7 +203,7 @@ impl PartitionLog {
             pending_unlinks: VecDeque::new(),
             bypasses_page_cache: false,
             uses_pool: false,
-            closes_segment: false,
+            is_roll_requested: false,
             unfinalized_base: None,
             allocated_to: 0,
             direct_writes: PendingDirectBatches::default(),
@@ -261,7 +261,7 @@ impl PartitionLog {
     /// Returns the size of the segment that contains `offset`, and the total size of the segments after it. A
     /// segment that begins at `offset` counts as one of the latter.
     #[must_use]
-    pub fn bytes_around(&self, offset: KafkaOffset) -> (u64, u64) {
+    pub fn segment_and_later_bytes(&self, offset: KafkaOffset) -> (u64, u64) {
         let summaries = self.segments.iter().rev().map(|segment| &segment.summary);
         summaries.take_while(|summary| summary.next_offset > offset).fold(
             (0, 0),
@@ -279,7 +279,7 @@ impl PartitionLog {
     }
 
     /// Makes later reads of a segment open its files by name again.
-    pub fn reopen(&self, offset: KafkaOffset) {
+    pub fn close_segment_readers(&self, offset: KafkaOffset) {
         if let Some(segment) = self.segments.get(self.segment_number(offset)) {
             self.store.cache.close_readers(&segment.files);
         }
@@ -292,7 +292,7 @@ impl PartitionLog {
     }
 
     /// Returns the highest record timestamp in the files, or −1 if there is none. Pass it to
-    /// [`Self::find_time`] to find that record.
+    /// [`Self::offset_for_timestamp`] to find that record.
     #[must_use]
     pub fn max_timestamp(&self) -> i64 {
         let timestamps = self.segments.iter().map(|segment| segment.summary.max_timestamp);

@@ -232,8 +232,8 @@ impl SegmentFiles {
         self.dropped.store(true, Ordering::Release);
     }
 
-    pub(super) fn path(&self, part: SegmentFileKind) -> PathBuf {
-        self.dir.join(file_name(self.base_offset, part.extension()) + self.suffix)
+    pub(super) fn path(&self, file_kind: SegmentFileKind) -> PathBuf {
+        self.dir.join(file_name(self.base_offset, file_kind.extension()) + self.suffix)
     }
 }
 

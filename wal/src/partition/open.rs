@@ -173,8 +173,8 @@ fn open_at(disk: &dyn Disk, mut log: PartitionLog, checkpoint: FlushPoint) -> Re
     for base in live_bases {
         let opener = SegmentOpener { disk, log: &log, base };
         let segment = if base == checkpoint.segment_base {
-            let (segment, unsynced) = opener.open_active(&checkpoint)?;
-            let (files, index_entries) = (Arc::clone(&segment.files), unsynced);
+            let (segment, rebuilt_index_entries) = opener.open_active(&checkpoint)?;
+            let (files, index_entries) = (Arc::clone(&segment.files), rebuilt_index_entries);
             if index_entries > 0 {
                 log.dirty.segments.push(DirtySegment {
                     files,
@@ -283,7 +283,7 @@ impl DirectoryListing {
 }
 
 fn segment_paths(dir: &Path, base: KafkaOffset) -> [PathBuf; 3] {
-    SegmentFileKind::ALL.map(|part| dir.join(file_name(base, part.extension())))
+    SegmentFileKind::ALL.map(|file_kind| dir.join(file_name(base, file_kind.extension())))
 }
 
 /// ORDER: removals are durable before new files of the same names are written.

@@ -91,7 +91,7 @@ impl SegmentOpener<'_> {
         let path = files.path(SegmentFileKind::Index);
         let check = || -> std::io::Result<bool> {
             let file = self.disk.open(&path, OpenMode::Read)?;
-            let reader = IndexReader::new(file, summary.index_origin(), summary.index_count)?;
+            let reader = IndexReader::new(file, summary.index_base(), summary.index_count)?;
             let Some(reader) = reader.filter(|reader| reader.count() == summary.index_count) else {
                 return Ok(false);
             };
@@ -205,7 +205,7 @@ impl SegmentOpener<'_> {
         let path = files.path(SegmentFileKind::Index);
         let read = || -> std::io::Result<_> {
             let file = self.disk.open(&path, OpenMode::Read)?;
-            match IndexReader::new(file, summary.index_origin(), u32::MAX)? {
+            match IndexReader::new(file, summary.index_base(), u32::MAX)? {
                 Some(reader) => reader.last_where(|entry| entry.position < end),
                 None => Ok((0, None)),
             }
@@ -271,7 +271,7 @@ impl SegmentOpener<'_> {
             let end = index::entry_position(kept_index_entries);
             if kept_index_entries == 0 {
                 destroy::truncate(&*file, 0, Reason::NoRecords)?;
-                file.write_all_at(&summary.index_origin().header(), 0)?;
+                file.write_all_at(&summary.index_base().header(), 0)?;
             } else if file.len()? != end {
                 destroy::truncate(&*file, end, Reason::NoRecords)?;
             }
@@ -289,15 +289,16 @@ impl SegmentOpener<'_> {
         let path = files.path(SegmentFileKind::Log);
         let clear = || {
             let file = self.disk.open(&path, OpenMode::ReadWrite)?;
-            let middles = self.log.direct_writes.batches.iter().map(|direct| direct.place.middle());
+            let aligned_ranges =
+                self.log.direct_writes.batches.iter().map(|direct| direct.place.aligned_range());
             let mut at = range.start;
-            for middle in middles.chain(std::iter::once(range.end..range.end)) {
-                let gap_end = middle.start.min(range.end);
+            for aligned_range in aligned_ranges.chain(std::iter::once(range.end..range.end)) {
+                let gap_end = aligned_range.start.min(range.end);
                 for position in (at..gap_end).step_by(BLOCK) {
                     let zeros = zeros(BLOCK.min((gap_end - position) as usize));
                     destroy::overwrite(&*file, &zeros, position, Reason::InWal)?;
                 }
-                at = middle.end;
+                at = aligned_range.end;
             }
             file.fdatasync()
         };
@@ -311,11 +312,11 @@ impl SegmentOpener<'_> {
     fn truncate(
         &self,
         files: &SegmentFiles,
-        part: SegmentFileKind,
+        file_kind: SegmentFileKind,
         len: u64,
         should_sync: bool,
     ) -> Result<(), FilesError> {
-        let path = files.path(part);
+        let path = files.path(file_kind);
         let result = self.disk.open(&path, OpenMode::ReadWrite).and_then(|file| {
             if file.len()? != len {
                 destroy::truncate(&*file, len, Reason::InWal)?;

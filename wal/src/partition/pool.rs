@@ -126,8 +126,8 @@ fn sync_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), FilesError
 /// Returns the range of zeros that must follow a batch ending at `end`, in a file with stale bytes before
 /// `stale_to`. The range covers the next batch's header and extends to the end of a block.
 #[must_use]
-pub(crate) fn end_mark(end: u64, stale_to: u64) -> Range<u64> {
-    let to = (end + crate::frame::BATCH_HEADER as u64).next_multiple_of(BLOCK as u64);
+pub(crate) fn zero_terminator_range(end: u64, stale_to: u64) -> Range<u64> {
+    let to = (end + crate::frame::BATCH_HEADER_BYTES as u64).next_multiple_of(BLOCK as u64);
     end..if is_planted(Bug::StaleBytesExposed) { end } else { to.min(stale_to).max(end) }
 }
 

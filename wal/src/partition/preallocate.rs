@@ -51,7 +51,7 @@ impl PartitionLog {
     ///
     /// ORDER: the segment's direct-write region must be withdrawn before another entry is added to the WAL.
     #[must_use]
-    pub fn is_closing_segment(&self) -> bool {
+    pub fn is_rolling_segment(&self) -> bool {
         matches!(&self.pending_job, Some(Pending::Append { segments, .. }) if segments.len() > 1)
     }
 
@@ -64,7 +64,7 @@ impl PartitionLog {
     /// Returns a job that preallocates blocks up to `bytes` beyond the end of the active segment. Returns
     /// `None` if there is no active segment or another job is in flight. On a full disk the job changes
     /// nothing.
-    pub fn allocate_ahead(&mut self, bytes: u64) -> Option<FileJob> {
+    pub fn preallocate_blocks(&mut self, bytes: u64) -> Option<FileJob> {
         let from = self.allocated_to.max(self.written().position);
         let to = self.written().position + bytes;
         if self.is_busy() || to <= from {

@@ -21,7 +21,7 @@ use super::names::{SegmentFileKind, SegmentFiles};
 use super::raft_log_file::{NonBatchEntry, TermRun, VERSION_COMPACTED};
 use super::segment::{NO_TIMESTAMP, Segment, SegmentSummary};
 use super::view::LogView;
-use super::walk::EntryWalk;
+use super::walk::EntryScanner;
 use crate::batch::{BatchInfo, HEADER_BYTES};
 use crate::disk::Disk;
 use crate::entry::LogEntry;
@@ -135,7 +135,7 @@ impl SegmentView {
         let path = self.files.path(SegmentFileKind::Index);
         let read = || {
             let file = self.cache.reader(disk, &self.files, SegmentFileKind::Index)?;
-            match IndexReader::new(file, self.summary.index_origin(), self.summary.index_count)? {
+            match IndexReader::new(file, self.summary.index_base(), self.summary.index_count)? {
                 Some(reader) => Ok(reader.last_where(is_before_target)?.1),
                 None => Ok(None),
             }
@@ -179,7 +179,7 @@ impl SegmentView {
         let mut start = None;
         while cursor.position < log.end() {
             let header_end = cursor.position + HEADER_BYTES as u64;
-            if start.is_some() && !log.is_available(&(cursor.position..header_end)) {
+            if start.is_some() && !log.is_in_same_source(&(cursor.position..header_end)) {
                 break;
             }
             let info = match log.header(cursor.position, cursor.offset) {
@@ -207,7 +207,7 @@ impl SegmentView {
                 // `max_bytes`.
                 let is_first = first == cursor.position;
                 let is_contiguous =
-                    is_first || bytes <= READ_BYTES_MAX as u64 && log.is_available(&(first..end));
+                    is_first || bytes <= READ_BYTES_MAX as u64 && log.is_in_same_source(&(first..end));
                 let fits = bytes <= max_bytes as u64 && is_contiguous;
                 let is_min_one_batch = is_first && min_one_batch;
                 if !fits && !is_min_one_batch {
@@ -240,7 +240,7 @@ impl SegmentView {
     ) -> Result<Vec<LogEntry>, FilesError> {
         let mut entries: Vec<LogEntry> = Vec::new();
         let mut bytes = 0;
-        let mut walk = EntryWalk::new(self, disk, from)?;
+        let mut walk = EntryScanner::new(self, disk, from)?;
         // The entries before any corruption are returned. The next read starts there and reports the error.
         while let Some(entry) =
             walk.next(from).or_else(|error| if entries.is_empty() { Err(error) } else { Ok(None) })?
@@ -257,7 +257,7 @@ impl SegmentView {
     }
 
     /// The first record with a timestamp of `timestamp` or later and an offset in `from..up_to`.
-    pub(super) fn find_time(
+    pub(super) fn offset_for_timestamp(
         &self,
         disk: &dyn Disk,
         timestamp: i64,
@@ -371,7 +371,7 @@ impl PartitionLog {
     /// A job that finds the first record with a timestamp of at least `timestamp` and an offset in
     /// `from..up_to_exclusive`; none when the files have no such timestamp.
     #[must_use]
-    pub fn find_time(
+    pub fn offset_for_timestamp(
         &self,
         timestamp: i64,
         from: KafkaOffset,
@@ -389,7 +389,7 @@ impl PartitionLog {
             return None;
         }
         let up_to = up_to_exclusive;
-        Some(FileJob(Work::FindTime { views, timestamp, from, up_to }))
+        Some(FileJob(Work::OffsetForTimestamp { views, timestamp, from, up_to }))
     }
 
     pub(super) fn segment_view(&self, number: usize) -> Option<SegmentView> {

@@ -96,7 +96,7 @@ impl PartitionLog {
     /// ORDER: the group's state with this log start must be durable in the WAL before [`Self::drop_below`] is
     /// called. If startup finds fewer entries than the log start implies, it reports corruption.
     #[must_use]
-    pub fn drop_point(&self, log_start: KafkaOffset) -> Option<LogStart> {
+    pub fn log_start_after_drop(&self, log_start: KafkaOffset) -> Option<LogStart> {
         let last = self.droppable_count(log_start).checked_sub(1)?;
         let summary = &self.segments[last].summary;
         let base_offset = self.segments[last + 1].files.base_offset;
@@ -108,7 +108,7 @@ impl PartitionLog {
     /// another job is in flight; call again later.
     ///
     /// ORDER: only entries at or below `durable.index` may be dropped. A segment that was rolled after the
-    /// call to [`Self::drop_point`] may be below the log start offset, yet hold entries above
+    /// call to [`Self::log_start_after_drop`] may be below the log start offset, yet hold entries above
     /// `durable.index`. If it were dropped, startup would find those entries missing.
     pub fn drop_below(
         &mut self,
@@ -131,7 +131,7 @@ impl PartitionLog {
     }
 
     /// Returns a job that drops all segments, because the Raft group continues at `start` after a snapshot.
-    /// Returns `None` while another job is in flight. The ORDER rule of [`Self::drop_point`] also applies
+    /// Returns `None` while another job is in flight. The ORDER rule of [`Self::log_start_after_drop`] also applies
     /// here.
     pub fn reset(&mut self, start: LogStart, now_ms: u64, delete_delay_ms: u64) -> Option<FileJob> {
         if self.is_busy() {

@@ -88,7 +88,7 @@ impl PartitionLog {
             SalvageTo::End => listing.base_offsets.last().copied().unwrap_or_default(),
         };
         let (bases, _) = listing.split(last, start.base_offset);
-        let mut walk = SalvageWalk { disk, log: &log, target: to, salvaged, previous_summary: None };
+        let mut walk = SalvageScanner { disk, log: &log, target: to, salvaged, previous_summary: None };
         for base in bases {
             if !walk.verify_segment(base)? {
                 break;
@@ -122,8 +122,8 @@ impl PartitionLog {
         let index = last.map(|(base, _)| dir.join(file_name(*base, SegmentFileKind::Index.extension())));
         unlink_all(disk, index, Reason::NoRecords)?;
         for (base, _) in &salvaged.segments {
-            for part in [SegmentFileKind::Log, SegmentFileKind::Raft] {
-                let path = dir.join(file_name(*base, part.extension()));
+            for file_kind in [SegmentFileKind::Log, SegmentFileKind::Raft] {
+                let path = dir.join(file_name(*base, file_kind.extension()));
                 let sync = disk.open(&path, OpenMode::ReadWrite).and_then(|file| file.fdatasync());
                 sync.map_err(|error| FilesError::write(&path, "fdatasync", error))?;
             }
@@ -196,7 +196,7 @@ fn lacks_metadata(disk: &dyn Disk, log: &PartitionLog) -> Result<bool, FilesErro
 }
 
 /// The walk over the segments, oldest first.
-struct SalvageWalk<'a> {
+struct SalvageScanner<'a> {
     disk: &'a dyn Disk,
     log: &'a PartitionLog,
     target: SalvageTo,
@@ -205,7 +205,7 @@ struct SalvageWalk<'a> {
     previous_summary: Option<SegmentSummary>,
 }
 
-impl SalvageWalk<'_> {
+impl SalvageScanner<'_> {
     /// Verifies one segment. Returns whether to continue with the next one.
     fn verify_segment(&mut self, base: KafkaOffset) -> Result<bool, FilesError> {
         let opener = SegmentOpener { disk: self.disk, log: self.log, base };

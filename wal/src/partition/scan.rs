@@ -95,7 +95,7 @@ impl Scan<'_> {
         let summary = &mut self.summary;
         if summary.unindexed_bytes > u64::from(self.index_interval_bytes) {
             let indexed = index_entry(summary, summary.last_index.next(), info.base_offset);
-            self.encoded_index.extend_from_slice(&summary.index_origin().encode(&indexed));
+            self.encoded_index.extend_from_slice(&summary.index_base().encode(&indexed));
             summary.index_count += 1;
             summary.unindexed_bytes = 0;
         }

@@ -86,7 +86,7 @@ impl SegmentSummary {
         }
     }
 
-    pub(super) fn index_origin(&self) -> IndexBase {
+    pub(super) fn index_base(&self) -> IndexBase {
         IndexBase::new(self.header.base_offset, self.header.first_index)
     }
 

@@ -31,7 +31,7 @@ const FREED_PREFIX_MAGIC: &[u8; 8] = b"freed-1\n";
 /// The directory of a replaced replica.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct SetAside {
+pub struct ReplacedReplicaDir {
     /// The directory.
     pub path: PathBuf,
     /// The partition's Raft group.
@@ -40,7 +40,7 @@ pub struct SetAside {
     pub successor: PeerId,
 }
 
-impl SetAside {
+impl ReplacedReplicaDir {
     /// Parses the path of a directory that [`PartitionLog::set_aside`] has renamed.
     #[must_use]
     pub fn parse(path: PathBuf) -> Option<Self> {

@@ -1,5 +1,5 @@
 //! A view of a segment's `.log` file through its mapping. All batch reads use it: fetches, recovery and
-//! dumps. If part of the file was read bypassing the page cache ([`super::uncached_reads`]), the view serves that
+//! dumps. If part of the file was read bypassing the page cache ([`super::direct_read`]), the view serves that
 //! part from the read buffer.
 //!
 //! Pages are populated before they are accessed, so that an unreadable sector causes an error and not a
@@ -32,7 +32,7 @@ pub(super) struct LogView {
     end: u64,
     populated: Range<u64>,
     /// Keeps the populated range mapped while it is scanned.
-    held_range: RangeGuard,
+    range_guard: RangeGuard,
     /// The bytes that were read bypassing the page cache.
     loaded: Option<LoadedRange>,
 }
@@ -41,8 +41,8 @@ impl LogView {
     /// Creates a view of the first `end` bytes of `map`, all of which must have been written.
     pub(super) fn new(map: Arc<MappedLog>, path: PathBuf, end: u64) -> Self {
         assert!(end <= map.len() as u64, "the mapping covers what is read");
-        let held = map.hold(0..0);
-        Self { map, path, end, populated: 0..0, held_range: held, loaded: None }
+        let range_guard = map.pin_range(0..0);
+        Self { map, path, end, populated: 0..0, range_guard, loaded: None }
     }
 
     /// Reads up to `bytes` bytes from `position` into a read buffer, bypassing the page cache. Does nothing
@@ -65,7 +65,7 @@ impl LogView {
     }
 
     /// Whether a range can be read from the same source (read buffer or mapping) as the preceding bytes.
-    pub(super) fn is_available(&self, range: &Range<u64>) -> bool {
+    pub(super) fn is_in_same_source(&self, range: &Range<u64>) -> bool {
         self.loaded.as_ref().is_none_or(|loaded| range.end <= loaded.range.end)
     }
 
@@ -147,7 +147,7 @@ impl LogView {
         if let Some((bytes, range)) = self.loaded(&range) {
             return bytes.slice(range);
         }
-        Bytes::from_owner(self.map.hold(to_usize(range)))
+        Bytes::from_owner(self.map.pin_range(to_usize(range)))
     }
 
     /// Creates a corruption error for this file.
@@ -162,17 +162,17 @@ impl LogView {
         }
         if range.start < self.populated.start || range.end > self.populated.end {
             let window = range.start..self.end.min(range.end.max(range.start + WINDOW_BYTES));
-            let held = self.map.hold(to_usize(window.clone()));
+            let range_guard = self.map.pin_range(to_usize(window.clone()));
             let mut at = window.start;
             while at < window.end {
                 let step = at..window.end.min(at + POPULATE_BYTES_MAX);
                 at = step.end;
-                held.populate(to_usize(step)).map_err(|error| FilesError::read(&self.path, error))?;
+                range_guard.populate(to_usize(step)).map_err(|error| FilesError::read(&self.path, error))?;
             }
             self.populated = window;
-            self.held_range = held;
+            self.range_guard = range_guard;
         }
-        Ok(self.held_range.bytes(to_usize(range)))
+        Ok(self.range_guard.bytes(to_usize(range)))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::entry::{EntryKind, LogEntry};
 use crate::types::{RaftIndex, Term};
 
 /// A walk over a segment's entries.
-pub(super) struct EntryWalk<'a> {
+pub(super) struct EntryScanner<'a> {
     view: &'a SegmentView,
     log: LogView,
     cursor: Cursor,
@@ -22,7 +22,7 @@ pub(super) struct EntryWalk<'a> {
     passed_removed_count: u64,
 }
 
-impl<'a> EntryWalk<'a> {
+impl<'a> EntryScanner<'a> {
     pub(super) fn new(view: &'a SegmentView, disk: &dyn Disk, from: RaftIndex) -> Result<Self, FilesError> {
         let cursor = view.seek(disk, |entry| entry.index <= from)?;
         let skipped =

@@ -98,7 +98,7 @@ impl PartitionLog {
         assert!(!self.is_busy(), "one job that changes files at a time");
         let end = self.last_segment_summary().log_bytes;
         // Directly written batches are already in the active segment's file, and must be appended first.
-        let should_roll = self.closes_segment && end > 0 && self.direct_writes.end <= end;
+        let should_roll = self.is_roll_requested && end > 0 && self.direct_writes.end <= end;
         if entries.is_empty() && !should_roll {
             return None;
         }
@@ -147,8 +147,8 @@ impl PartitionLog {
     }
 
     /// Makes the next append begin a new segment, even if it has no entries.
-    pub fn close_segment(&mut self) {
-        self.closes_segment = true;
+    pub fn request_roll(&mut self) {
+        self.is_roll_requested = true;
     }
 
     /// Sets whether subsequent writes bypass the page cache. Used when no reader needs the partition's newest
@@ -183,7 +183,7 @@ impl PartitionLog {
                 (SegmentFileKind::Raft, segment.is_raft_dirty),
             ];
             let needs_sync = parts.into_iter().filter(|(_, needs_sync)| *needs_sync);
-            files.extend(needs_sync.map(|(part, _)| (Arc::clone(&segment.files), part)));
+            files.extend(needs_sync.map(|(file_kind, _)| (Arc::clone(&segment.files), file_kind)));
             if should_sync_index {
                 segment.unsynced_index_entries = 0;
             }
@@ -213,8 +213,8 @@ impl PartitionLog {
     /// snapshot's offset may be beyond the end of the files, because the WAL holds the batches in between.
     ///
     /// The job also removes older snapshots, except those at the start of a segment.
-    pub fn keep_snapshot(&mut self, snapshot: ProducerSnapshot) -> Option<FileJob> {
-        if !self.may_keep_snapshot(snapshot.offset) {
+    pub fn write_snapshot(&mut self, snapshot: ProducerSnapshot) -> Option<FileJob> {
+        if !self.can_write_snapshot(snapshot.offset) {
             return None;
         }
         let begins_segment =
@@ -231,10 +231,10 @@ impl PartitionLog {
         Some(FileJob(Work::Snapshot(job)))
     }
 
-    /// Whether [`Self::keep_snapshot`] would currently accept a snapshot at this offset. The directory and
+    /// Whether [`Self::write_snapshot`] would currently accept a snapshot at this offset. The directory and
     /// the older snapshots must have been synced.
     #[must_use]
-    pub fn may_keep_snapshot(&self, offset: KafkaOffset) -> bool {
+    pub fn can_write_snapshot(&self, offset: KafkaOffset) -> bool {
         let is_synced = self.is_created && !self.dirty.is_dir_new && self.dirty.snapshots.is_empty();
         let is_newest = self.snapshots.last().is_none_or(|newest| *newest <= offset);
         !self.is_busy() && is_synced && is_newest && self.durable_snapshot_offset != Some(offset)
@@ -243,7 +243,7 @@ impl PartitionLog {
     /// Whether a snapshot at or above `offset` is known to be durable. Such a snapshot exists until the log
     /// start passes it.
     #[must_use]
-    pub fn has_kept_snapshot(&self, offset: KafkaOffset) -> bool {
+    pub fn has_durable_snapshot(&self, offset: KafkaOffset) -> bool {
         self.durable_snapshot_offset.is_some_and(|durable_offset| durable_offset >= offset)
     }
 
@@ -256,7 +256,7 @@ impl PartitionLog {
     ///
     /// # Panics
     /// If no such job is in flight.
-    pub fn finished(&mut self, done: FileDone) -> Result<(), FilesError> {
+    pub fn on_job_done(&mut self, done: FileDone) -> Result<(), FilesError> {
         let result = match done {
             FileDone::Appended(result)
             | FileDone::Allocated(result)
@@ -309,7 +309,7 @@ impl PartitionLog {
     fn on_appended(&mut self, segments: Vec<PlannedSegment>, continues: bool) {
         for (number, planned) in segments.into_iter().enumerate() {
             if planned.created {
-                self.closes_segment = false;
+                self.is_roll_requested = false;
                 self.allocated_to = planned.files.stale_to();
                 self.direct_writes = PendingDirectBatches::default();
             }

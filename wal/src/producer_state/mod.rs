@@ -12,11 +12,11 @@
 //! still be lost until it is committed.
 //!
 //! Invariants:
-//! - Each producer has at most [`BATCHES_KEPT`] applied batches, oldest first, with contiguous sequence
+//! - Each producer has at most [`NUM_BATCHES_TO_RETAIN`] applied batches, oldest first, with contiguous sequence
 //!   ranges.
 //! - Applying a batch never removes a producer. When the table is full, the leader rejects new producers
 //!   ([`ProducerTable::is_full`]). A producer with batches in flight or an open transaction never expires.
-//! - Rolling the state back to an offset ([`ProducerTable::forget_from`]) and applying the batches from that
+//! - Rolling the state back to an offset ([`ProducerTable::truncate_from`]) and applying the batches from that
 //!   offset on yields the same state again. Restart and catch-up both rely on this.
 //! - `in_flight` lists exactly the entries in the producers' own queues.
 //! - A new leader checks no batch before it has applied all entries of earlier terms (core/docs/safety.md,
@@ -46,7 +46,7 @@ pub(crate) use snapshot::VERSION as SNAPSHOT_VERSION;
 
 /// Number of applied batches kept per producer. Clients have at most five in flight
 /// (`max.in.flight.requests.per.connection`).
-pub const BATCHES_KEPT: usize = 5;
+pub const NUM_BATCHES_TO_RETAIN: usize = 5;
 /// Default maximum number of producers per partition. That many producers take about 600 MB of memory, and
 /// still fit in a Raft snapshot if only one batch of each is stored.
 pub const PRODUCERS_MAX_DEFAULT: usize = 2_000_000;
@@ -245,14 +245,14 @@ impl ProducerTable {
 
     /// Whether `epoch` is the producer's newest known epoch.
     #[must_use]
-    pub fn knows_epoch(&self, producer_id: i64, epoch: i16) -> bool {
+    pub fn is_current_epoch(&self, producer_id: i64, epoch: i16) -> bool {
         self.producers.get(&producer_id).is_some_and(|producer| producer.newest_epoch() == epoch)
     }
 
     /// Whether this batch has overtaken earlier batches of its producer, that is, whether its base sequence
     /// is above the expected one. For an unknown producer or a newer epoch, the expected sequence is 0.
     #[must_use]
-    pub fn is_ahead(&self, info: &BatchInfo) -> bool {
+    pub fn has_sequence_gap(&self, info: &BatchInfo) -> bool {
         if !is_tracked(info) {
             return false;
         }
@@ -325,7 +325,7 @@ impl ProducerTable {
                     timestamp: info.max_timestamp,
                 },
             ),
-            None => producer.enter_epoch(info.producer_epoch),
+            None => producer.update_epoch(info.producer_epoch),
         }
         if info.is_transactional() {
             self.open_transaction(info);
@@ -333,7 +333,7 @@ impl ProducerTable {
     }
 
     /// Like [`Self::apply`], but also handles transaction markers. Returns the marker if the batch is one.
-    pub fn apply_any(
+    pub fn apply_batch_or_marker(
         &mut self,
         info: &BatchInfo,
         batch: &[u8],
@@ -385,7 +385,7 @@ impl ProducerTable {
     /// at or above `start`. An aborted transaction that spans `start` is reopened, so that reapplying its
     /// marker records its first offset again. Applying the partition log from `start` on restores the full
     /// state.
-    pub fn forget_from(&mut self, end: KafkaOffset, start: KafkaOffset) {
+    pub fn truncate_from(&mut self, end: KafkaOffset, start: KafkaOffset) {
         self.as_of = KafkaOffset(0);
         self.open_transactions.retain(|(first, _)| *first < start);
         let ended_count = self.aborted.partition_point(|aborted| aborted.last_offset < start);
@@ -415,12 +415,12 @@ impl ProducerTable {
     /// Returns the part of the applied state that a replay of the partition log from `offset` cannot restore.
     /// This part must be stored elsewhere when the partition log below `offset` is deleted.
     #[must_use]
-    pub fn below(&self, offset: KafkaOffset) -> Self {
+    pub fn state_below(&self, offset: KafkaOffset) -> Self {
         let needed = self.producers.iter().filter(|(_, producer)| producer.has_state_below(offset));
         self.subset_below(offset, needed.map(|(producer_id, _)| *producer_id))
     }
 
-    /// Like [`Self::below`], but includes only the producers with a transaction that spans `offset`.
+    /// Like [`Self::state_below`], but includes only the producers with a transaction that spans `offset`.
     #[must_use]
     pub fn transactions_below(&self, offset: KafkaOffset) -> Self {
         self.subset_below(offset, std::iter::empty())
@@ -436,7 +436,7 @@ impl ProducerTable {
         let ids = producer_ids.chain(open).chain(subset.aborted.iter().map(|aborted| aborted.producer_id));
         subset.producers =
             ids.filter_map(|id| Some((id, self.producers.get(&id)?.without_in_flight()))).collect();
-        subset.forget_from(offset, offset);
+        subset.truncate_from(offset, offset);
         subset
     }
 
@@ -450,7 +450,7 @@ impl ProducerTable {
     }
 
     /// Returns the producers that have applied state, ordered by id.
-    pub fn views(&self) -> impl Iterator<Item = ProducerView> {
+    pub fn active_producers(&self) -> impl Iterator<Item = ProducerView> {
         let known = self.producers.iter().filter(|(_, producer)| producer.epoch != NO_PRODUCER_EPOCH);
         known.map(|(producer_id, producer)| {
             let newest = producer.batches.back();
@@ -467,7 +467,7 @@ impl ProducerTable {
 
     /// Returns the base offset of each producer's last applied batch.
     #[must_use]
-    pub fn last_batches(&self) -> BTreeMap<i64, KafkaOffset> {
+    pub fn last_batch_offsets(&self) -> BTreeMap<i64, KafkaOffset> {
         let last = |(id, producer): (&i64, &Producer)| Some((*id, producer.batches.back()?.base_offset));
         self.producers.iter().filter_map(last).collect()
     }
@@ -476,7 +476,7 @@ impl ProducerTable {
     /// Compaction keeps the producer's batch headers and markers from that offset on, so that a replica that
     /// catches up from the compacted partition log rebuilds the same state.
     #[must_use]
-    pub fn oldest_batches(&self) -> BTreeMap<i64, KafkaOffset> {
+    pub fn oldest_retained_offsets(&self) -> BTreeMap<i64, KafkaOffset> {
         self.producers.iter().filter_map(|(id, producer)| Some((*id, producer.offsets().min()?))).collect()
     }
 

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use super::{BATCHES_KEPT, ProducerCheck};
-use crate::batch::{BatchInfo, NO_TIMESTAMP, sequence_plus};
+use super::{NUM_BATCHES_TO_RETAIN, ProducerCheck};
+use crate::batch::{BatchInfo, NO_TIMESTAMP, increment_sequence};
 use crate::records::Marker;
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
@@ -143,7 +143,7 @@ impl Producer {
 
     /// Returns the next expected base sequence in the newest epoch, or 0 if no batch of that epoch is kept.
     pub(super) fn next_sequence(&self) -> i32 {
-        self.newest_sequences().map_or(0, |sequences| sequence_plus(sequences.last, 1))
+        self.newest_sequences().map_or(0, |sequences| increment_sequence(sequences.last, 1))
     }
 
     /// Whether a transaction will be open once all in-flight entries are applied.
@@ -172,7 +172,7 @@ impl Producer {
         // so skip the search.
         let is_next =
             self.newest_epoch() == info.producer_epoch && info.base_sequence == self.next_sequence();
-        if is_next && self.in_flight.len() > BATCHES_KEPT {
+        if is_next && self.in_flight.len() > NUM_BATCHES_TO_RETAIN {
             return None;
         }
         // Newest first, because a retry nearly always repeats a recent batch.
@@ -194,7 +194,7 @@ impl Producer {
     }
 
     /// Switches the applied state to this epoch.
-    pub(super) fn enter_epoch(&mut self, epoch: i16) {
+    pub(super) fn update_epoch(&mut self, epoch: i16) {
         if self.epoch != epoch {
             self.batches.clear();
             self.epoch = epoch;
@@ -202,8 +202,8 @@ impl Producer {
     }
 
     pub(super) fn push_applied(&mut self, epoch: i16, batch: AppliedBatch) {
-        self.enter_epoch(epoch);
-        if self.batches.len() == BATCHES_KEPT {
+        self.update_epoch(epoch);
+        if self.batches.len() == NUM_BATCHES_TO_RETAIN {
             self.batches.pop_front();
         }
         push_with_exact_capacity(&mut self.batches, batch);

@@ -30,7 +30,7 @@ use zerocopy::byteorder::big_endian::{I16, I32, I64, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::producer::{AppliedBatch, NO_PRODUCER_EPOCH, Producer, SequenceRange};
-use super::{AbortedTransaction, BATCHES_KEPT, ProducerLimits, ProducerTable};
+use super::{AbortedTransaction, NUM_BATCHES_TO_RETAIN, ProducerLimits, ProducerTable};
 use crate::batch::NO_SEQUENCE;
 use crate::types::KafkaOffset;
 
@@ -134,7 +134,7 @@ impl ProducerTable {
     /// Returns an upper bound on the size of a snapshot, ignoring a few extra entries. Takes constant time.
     #[must_use]
     pub fn snapshot_bytes_max(&self) -> usize {
-        let entries = self.producers.len() * (BATCHES_KEPT + 1);
+        let entries = self.producers.len() * (NUM_BATCHES_TO_RETAIN + 1);
         entries * size_of::<FileEntry>() + self.aborted.len() * size_of::<AbortedEntry>()
     }
 

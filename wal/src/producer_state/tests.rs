@@ -83,7 +83,7 @@ fn views_show_only_applied_state() {
         coordinator_epoch: -1,
         transaction_start: None,
     };
-    assert_eq!(table.views().collect::<Vec<_>>(), [expected]);
+    assert_eq!(table.active_producers().collect::<Vec<_>>(), [expected]);
 }
 
 #[test]
@@ -126,7 +126,8 @@ fn a_new_epoch_begins_at_zero_and_fences_the_old() {
 #[test]
 fn a_batch_is_ahead_when_earlier_ones_are_not_known() {
     let table = table_with_batches(2);
-    let is_ahead = |producer, epoch, sequence| table.is_ahead(&batch(producer, epoch, sequence, 1, 9));
+    let is_ahead =
+        |producer, epoch, sequence| table.has_sequence_gap(&batch(producer, epoch, sequence, 1, 9));
     let expected_sequence = table.producers[&7].next_sequence();
     assert!(is_ahead(7, 0, expected_sequence + 1) && is_ahead(7, 0, expected_sequence + 1_000));
     assert!(!is_ahead(7, 0, expected_sequence) && !is_ahead(7, 0, expected_sequence - 1));
@@ -134,8 +135,10 @@ fn a_batch_is_ahead_when_earlier_ones_are_not_known() {
     assert!(is_ahead(8, 0, 1) && !is_ahead(8, 0, 0), "an unknown producer begins at 0");
     let mut wrapping = table_with_batches(0);
     wrapping.apply(&batch(7, 0, i32::MAX, 1, 0), RaftIndex(1), 0);
-    assert!(wrapping.is_ahead(&batch(7, 0, 1, 1, 1)) && !wrapping.is_ahead(&batch(7, 0, 0, 1, 1)));
-    assert!(!wrapping.is_ahead(&batch(7, 0, i32::MAX - 5, 1, 1)));
+    assert!(
+        wrapping.has_sequence_gap(&batch(7, 0, 1, 1, 1)) && !wrapping.has_sequence_gap(&batch(7, 0, 0, 1, 1))
+    );
+    assert!(!wrapping.has_sequence_gap(&batch(7, 0, i32::MAX - 5, 1, 1)));
 }
 
 #[test]
@@ -381,7 +384,7 @@ proptest! {
                         }
                         ProducerCheck::OutOfOrder { expected } => {
                             prop_assert_eq!(expected as usize, log.len());
-                            prop_assert!((wanted as usize) + BATCHES_KEPT < applied);
+                            prop_assert!((wanted as usize) + NUM_BATCHES_TO_RETAIN < applied);
                         }
                         refused => prop_assert!(false, "{refused:?}"),
                     }
@@ -403,7 +406,7 @@ fn end_transaction(table: &mut ProducerTable, producer_id: i64, epoch: i16, comm
     let mut marker = Marker { commits, coordinator_epoch: 1 }.batch(producer_id, epoch, 50);
     crate::batch::assign(&mut marker, KafkaOffset(offset), crate::types::LeaderEpoch(1));
     let info = peek(&marker).unwrap();
-    let read = table.apply_any(&info, &marker, RaftIndex(offset as u64 + 1), 1000);
+    let read = table.apply_batch_or_marker(&info, &marker, RaftIndex(offset as u64 + 1), 1000);
     assert_eq!(read.map(|marker| marker.commits), Some(commits));
 }
 
@@ -428,9 +431,9 @@ fn transaction_starts_only_after_verification() {
         "the transaction is open as soon as its first batch is proposed"
     );
     assert_eq!(table.check(&batch(7, 0, 1, 1, 1)), ProducerCheck::OutsideTransaction);
-    assert_eq!(table.first_open(), None, "readers see only applied state");
+    assert_eq!(table.first_unstable_offset(), None, "readers see only applied state");
     table.apply(&first, RaftIndex(1), 0);
-    assert_eq!(table.first_open(), Some(KafkaOffset(0)));
+    assert_eq!(table.first_unstable_offset(), Some(KafkaOffset(0)));
 }
 
 #[test]
@@ -487,7 +490,7 @@ fn a_late_marker_does_not_end_the_next_transaction() {
     assert_eq!(table.check(&transactional_batch(7, 5, 3, 2)), ProducerCheck::OutOfOrder { expected: 0 });
     table.apply(&transactional_batch(7, 5, 0, 2), RaftIndex(3), 0);
     assert_eq!(table.check_marker(7, 5, marker, 2), Err(MarkerRejection::InvalidEpoch));
-    assert_eq!(table.first_open(), Some(KafkaOffset(2)));
+    assert_eq!(table.first_unstable_offset(), Some(KafkaOffset(2)));
 }
 
 #[test]
@@ -498,13 +501,13 @@ fn aborted_transactions_are_listed_for_the_read_range() {
     for (offset, producer, sequence) in [(0, 1, 0), (1, 2, 0), (2, 1, 1), (3, 2, 1)] {
         table.apply(&transactional_batch(producer, 0, sequence, offset), RaftIndex(offset as u64 + 1), 0);
     }
-    assert_eq!((table.first_open(), table.open_count()), (Some(KafkaOffset(0)), 2));
+    assert_eq!((table.first_unstable_offset(), table.open_transaction_count()), (Some(KafkaOffset(0)), 2));
     end_transaction(&mut table, 2, 0, false, 4);
-    assert_eq!(table.first_open(), Some(KafkaOffset(0)));
+    assert_eq!(table.first_unstable_offset(), Some(KafkaOffset(0)));
     end_transaction(&mut table, 1, 0, false, 5);
     table.apply(&transactional_batch(3, 0, 0, 6), RaftIndex(7), 0);
     end_transaction(&mut table, 3, 0, true, 7);
-    assert_eq!(table.first_open(), None);
+    assert_eq!(table.first_unstable_offset(), None);
     let producers = |from, to| -> Vec<i64> {
         table.aborted(KafkaOffset(from), KafkaOffset(to)).iter().map(|aborted| aborted.producer_id).collect()
     };
@@ -518,8 +521,8 @@ fn aborted_transactions_are_listed_for_the_read_range() {
     read.apply(&transactional_batch(1, 0, 1, 2), RaftIndex(3), 0);
     end_transaction(&mut read, 1, 0, false, 5);
     assert_eq!(read.aborted(KafkaOffset(0), KafkaOffset(9)), table.aborted(KafkaOffset(0), KafkaOffset(9)));
-    assert_eq!(read.first_open(), None);
-    read.forget_aborted(KafkaOffset(5));
+    assert_eq!(read.first_unstable_offset(), None);
+    read.remove_aborted_below(KafkaOffset(5));
     assert_eq!(read.aborted(KafkaOffset(0), KafkaOffset(9)).len(), 1);
 }
 
@@ -533,22 +536,22 @@ fn an_open_transaction_is_never_forgotten() {
         table.apply(&batch(producer, 0, 0, 1, producer), RaftIndex(producer as u64), 0);
     }
     table.expire(1_000_000);
-    assert_eq!((table.len(), table.first_open()), (1, Some(KafkaOffset(0))));
+    assert_eq!((table.len(), table.first_unstable_offset()), (1, Some(KafkaOffset(0))));
     let bytes = table.encode_transactions();
     let read = ProducerTable::decode_snapshot(&bytes, limits, 0).unwrap();
-    assert_eq!(read.first_open(), Some(KafkaOffset(0)));
+    assert_eq!(read.first_unstable_offset(), Some(KafkaOffset(0)));
     // If the partition log has lost its end, the remaining records determine which transactions are open.
     let mut rolled_back = read.clone();
-    rolled_back.forget_from(KafkaOffset(9), KafkaOffset(0));
+    rolled_back.truncate_from(KafkaOffset(9), KafkaOffset(0));
     assert_eq!(
-        rolled_back.first_open(),
+        rolled_back.first_unstable_offset(),
         None,
         "the transaction is forgotten, because a replay of the partition log restores it"
     );
     rolled_back = read;
-    rolled_back.forget_from(KafkaOffset(9), KafkaOffset(5));
+    rolled_back.truncate_from(KafkaOffset(9), KafkaOffset(5));
     assert_eq!(
-        rolled_back.first_open(),
+        rolled_back.first_unstable_offset(),
         Some(KafkaOffset(0)),
         "the transaction stays open, because a replay cannot restore it"
     );
@@ -561,7 +564,7 @@ fn transactional_offset_commit_opens_a_transaction() {
     let offsets = transactional_batch(9, 2, -1, 3);
     assert_eq!(table.check(&offsets), ProducerCheck::NotAdmitted);
     table.apply(&offsets, RaftIndex(1), 0);
-    assert_eq!(table.first_open(), Some(KafkaOffset(3)));
+    assert_eq!(table.first_unstable_offset(), Some(KafkaOffset(3)));
     assert!(table.is_verified(9, 2) && !table.is_verified(9, 3));
     end_transaction(&mut table, 9, 2, true, 4);
     assert!(!table.is_verified(9, 2));
@@ -574,11 +577,11 @@ fn state_beyond_the_log_end_is_forgotten() {
     table.apply(&batch(8, 0, 0, 3, 8), RaftIndex(9), 1000);
     table.apply(&batch(9, 0, 0, 1, 2), RaftIndex(10), 1000);
     let mut rolled_back = table.clone();
-    rolled_back.forget_from(KafkaOffset(100), KafkaOffset(0));
+    rolled_back.truncate_from(KafkaOffset(100), KafkaOffset(0));
     assert_eq!(rolled_back.encode_snapshot(), table.encode_snapshot());
-    rolled_back.forget_from(KafkaOffset(10), KafkaOffset(0));
+    rolled_back.truncate_from(KafkaOffset(10), KafkaOffset(0));
     assert_eq!(rolled_back.len(), 2, "producer 8 has no remaining batch");
-    rolled_back.forget_from(KafkaOffset(6), KafkaOffset(0));
+    rolled_back.truncate_from(KafkaOffset(6), KafkaOffset(0));
     assert_eq!(rolled_back.check(&batch(7, 0, 5, 1, 0)), duplicate(5));
     assert_eq!(
         rolled_back.check(&batch(7, 0, 6, 1, 0)),
@@ -591,7 +594,7 @@ fn state_beyond_the_log_end_is_forgotten() {
     }
     rolled_back.apply(&batch(8, 0, 0, 3, 8), RaftIndex(9), 1000);
     assert_eq!(rolled_back.encode_snapshot(), table.encode_snapshot());
-    rolled_back.forget_from(KafkaOffset(3), KafkaOffset(0));
+    rolled_back.truncate_from(KafkaOffset(3), KafkaOffset(0));
     assert_eq!(rolled_back.check(&batch(9, 0, 0, 1, 0)), duplicate(2));
 }
 
@@ -631,13 +634,13 @@ proptest! {
         let written = apply_log(&mut whole, &steps, 0);
         apply_log(&mut early, &steps[..taken], 0);
 
-        let stored = early.below(offset).encode_with_activity();
+        let stored = early.state_below(offset).encode_with_activity();
         let mut restored = ProducerTable::decode_snapshot(&stored, ProducerLimits::default(), 1000).unwrap();
-        restored.forget_from(offset, offset);
+        restored.truncate_from(offset, offset);
         let mut restored = restored.as_of(offset);
         apply_log(&mut restored, &steps, start);
 
-        prop_assert_eq!(restored.views().collect::<Vec<_>>(), whole.views().collect::<Vec<_>>());
+        prop_assert_eq!(restored.active_producers().collect::<Vec<_>>(), whole.active_producers().collect::<Vec<_>>());
         prop_assert_eq!(restored.aborted(offset, end), whole.aborted(offset, end));
         for info in &written {
             prop_assert_eq!(restored.check(info), whole.check(info));
@@ -653,9 +656,9 @@ fn compaction_ends_only_the_part_of_a_transaction_that_it_has_covered() {
     for (offset, producer, sequence) in [(0, 1, 0), (1, 2, 0), (6, 1, 1)] {
         table.apply(&transactional_batch(producer, 0, sequence, offset), RaftIndex(offset as u64 + 1), 0);
     }
-    table.end_compacted(KafkaOffset(5));
-    assert_eq!((table.first_open(), table.open_count()), (Some(KafkaOffset(5)), 1));
+    table.end_compacted_transactions(KafkaOffset(5));
+    assert_eq!((table.first_unstable_offset(), table.open_transaction_count()), (Some(KafkaOffset(5)), 1));
     end_transaction(&mut table, 1, 0, false, 7);
     assert_eq!(table.aborted(KafkaOffset(6), KafkaOffset(7)).len(), 1);
-    assert_eq!(table.first_open(), None);
+    assert_eq!(table.first_unstable_offset(), None);
 }

@@ -162,7 +162,7 @@ impl ProducerTable {
     pub(super) fn apply_marker(&mut self, info: &BatchInfo, marker: Marker, wall_ms: i64) {
         let producer = self.touch(info.producer_id, wall_ms);
         if info.producer_epoch > producer.epoch {
-            producer.enter_epoch(info.producer_epoch);
+            producer.update_epoch(info.producer_epoch);
         }
         producer.coordinator_epoch = producer.coordinator_epoch.max(marker.coordinator_epoch);
         producer.last_timestamp = info.max_timestamp;
@@ -189,7 +189,7 @@ impl ProducerTable {
 
     /// Returns the offset after the `count`-th abort marker at or above `from`, or `None` if there are fewer.
     #[must_use]
-    pub fn after_aborted(&self, from: KafkaOffset, count: usize) -> Option<KafkaOffset> {
+    pub fn offset_after_nth_abort(&self, from: KafkaOffset, count: usize) -> Option<KafkaOffset> {
         let first = self.aborted.partition_point(|aborted| aborted.last_offset < from);
         self.aborted.get(first + count.saturating_sub(1)).map(|aborted| aborted.last_offset.plus(1))
     }
@@ -205,13 +205,13 @@ impl ProducerTable {
 
     /// Returns the first offset of the oldest open transaction.
     #[must_use]
-    pub fn first_open(&self) -> Option<KafkaOffset> {
+    pub fn first_unstable_offset(&self) -> Option<KafkaOffset> {
         self.open_transactions.first().map(|(offset, _)| *offset)
     }
 
     /// Returns the number of open transactions.
     #[must_use]
-    pub fn open_count(&self) -> usize {
+    pub fn open_transaction_count(&self) -> usize {
         self.open_transactions.len()
     }
 
@@ -238,23 +238,23 @@ impl ProducerTable {
     }
 
     /// Forgets the transactions that were aborted below an offset, because their records were deleted.
-    pub fn forget_aborted(&mut self, below: KafkaOffset) {
+    pub fn remove_aborted_below(&mut self, below: KafkaOffset) {
         let removed_count = self.aborted.partition_point(|aborted| aborted.last_offset < below);
         self.aborted.drain(..removed_count);
     }
 
     /// Advances the log start offset. As in Kafka, open transactions keep their first offsets, so it does not
     /// matter whether a replica learns the log start before or after applying their batches.
-    pub fn begin_at(&mut self, start: KafkaOffset) {
+    pub fn advance_log_start(&mut self, start: KafkaOffset) {
         self.log_start = self.log_start.max(start);
-        self.forget_aborted(start);
+        self.remove_aborted_below(start);
     }
 
     /// Ends the open transactions that began below `below`, the offset up to which the partition is
     /// compacted. Compaction covers only transactions that have ended, so these transactions appear open only
     /// because compaction removed their markers. If the producer has since written at or above `below`, its
     /// transaction is treated as beginning at `below`, and stays open until the next marker.
-    pub fn end_compacted(&mut self, below: KafkaOffset) {
+    pub fn end_compacted_transactions(&mut self, below: KafkaOffset) {
         // Below the log start, an open transaction does not block compaction.
         if below <= self.log_start {
             return;

@@ -85,9 +85,10 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
                 .mark_all_corrupt(format!("two segments have the sequence number {}", info.sequence));
         }
     }
-    let newest_claimed = slots.iter().filter_map(|slot| slot.claimed_sequence).max();
-    replay.run(oldest_live, newest_claimed);
-    let newest = replay.valid_slots.keys().next_back().copied().max(newest_claimed).unwrap_or_default();
+    let newest_headerless_sequence = slots.iter().filter_map(|slot| slot.first_write_sequence).max();
+    replay.run(oldest_live, newest_headerless_sequence);
+    let newest =
+        replay.valid_slots.keys().next_back().copied().max(newest_headerless_sequence).unwrap_or_default();
     let (groups, live_data) = replay.builder.finish(&mut replay.corrupt_groups);
     // A gap's sequence number is never assigned to a real segment, so every later startup finds that segment
     // missing.
@@ -112,7 +113,7 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
 }
 
 impl Replay<'_> {
-    fn run(&mut self, oldest_live: WalSeq, newest_claimed: Option<WalSeq>) {
+    fn run(&mut self, oldest_live: WalSeq, newest_headerless_sequence: Option<WalSeq>) {
         let opened = self.find_newest_opened_frame(oldest_live);
         let start = match opened {
             Some((sequence, earlier_segments)) => {
@@ -130,8 +131,10 @@ impl Replay<'_> {
             next = self.replay_and_find_successor(sequence);
         }
         // A segment newer than all live segments has lost its header, so its contents are lost.
-        if let Some(claimed) = newest_claimed.filter(|&claimed| claimed > newest) {
-            self.record_gap(format!("the header of segment {claimed} is corrupt"));
+        if let Some(headerless_sequence) =
+            newest_headerless_sequence.filter(|&headerless_sequence| headerless_sequence > newest)
+        {
+            self.record_gap(format!("the header of segment {headerless_sequence} is corrupt"));
         }
     }
 
@@ -229,7 +232,7 @@ impl Replay<'_> {
         let is_accepted = durable == WalWriteNumber(u64::MAX);
         let mut position = FIRST_WRITE_POSITION;
         loop {
-            let found = match scan.read_write(position, self.last_applied_write) {
+            let found = match scan.read_wal_write(position, self.last_applied_write) {
                 ScanResult::Valid(wal_write)
                     if live.has_direct_writes && !is_accepted && durable < wal_write.turn =>
                 {

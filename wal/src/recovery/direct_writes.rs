@@ -40,16 +40,16 @@ pub(super) fn read_direct_batch(
         // it in the drive's cache.
         file.fdatasync()?;
     }
-    let middle = batch.place.middle();
+    let aligned_range = batch.place.aligned_range();
     // Check before allocating, because the length was read from the disk.
-    if file.len()? < middle.end {
+    if file.len()? < aligned_range.end {
         return Ok(DirectBatchRead::Missing);
     }
     let (head, tail) = batch.ends;
     let mut batch_bytes = vec![0; batch.place.len as usize];
     batch_bytes[..head.len()].copy_from_slice(head);
     let tail_at = batch_bytes.len() - tail.len();
-    file.read_exact_at(&mut batch_bytes[head.len()..tail_at], middle.start)?;
+    file.read_exact_at(&mut batch_bytes[head.len()..tail_at], aligned_range.start)?;
     batch_bytes[tail_at..].copy_from_slice(tail);
     Ok(if batch_is_valid(&batch_bytes) {
         DirectBatchRead::Valid(batch_bytes)

@@ -8,7 +8,7 @@ use super::scan::{ScanResult, ScannedFrame, SegmentScan};
 use crate::disk::{Disk, OpenMode};
 use crate::entry::EntryKind;
 use crate::frame::{
-    BLOCK, DirectBatchPayload, FIRST_WRITE_POSITION, FrameKind, HeaderFault, SegmentHeader,
+    BLOCK, DirectBatchPayload, FIRST_WRITE_POSITION, FrameKind, SegmentHeader, SegmentHeaderError,
     decode_checkpoint, decode_state,
 };
 use crate::records::{Detail, write_records};
@@ -25,7 +25,7 @@ pub enum DumpError {
         "{0}: the segment header is invalid ({1:?}); start the node to restore the lost data from the other \
          replicas"
     )]
-    Header(String, HeaderFault),
+    Header(String, SegmentHeaderError),
 }
 
 /// Whether the file starts like a WAL segment. Returns false if it cannot be read.
@@ -54,7 +54,7 @@ pub fn dump_segment(
     let mut block = vec![0; BLOCK];
     file.read_exact_at(&mut block, 0).map_err(to_dump_error)?;
     let (owner, info) = SegmentHeader::read_any(&block)
-        .map_err(|fault| DumpError::Header(path.display().to_string(), fault))?;
+        .map_err(|header_error| DumpError::Header(path.display().to_string(), header_error))?;
     writeln!(
         out,
         "segment {} of node {} shard {}, oldest live {}, {} bytes",
@@ -65,7 +65,7 @@ pub fn dump_segment(
     let mut scan = SegmentScan::new(&*file, &owner, info.sequence, limit);
     let (mut position, mut last) = (FIRST_WRITE_POSITION, WalWriteNumber(0));
     loop {
-        let wal_write = match scan.read_write(position, last) {
+        let wal_write = match scan.read_wal_write(position, last) {
             ScanResult::Valid(wal_write) => wal_write,
             ScanResult::CorruptFrames(wal_write, groups) => {
                 writeln!(out, "turn {} at {position}: frames of {groups:?} are corrupt", wal_write.turn)
@@ -192,14 +192,16 @@ mod tests {
         };
         // Corrupt the payload of the second write's first frame. The dump reports it and continues.
         let text = dump(
-            &disk_with_flipped_bit(2 * BLOCK + crate::frame::WAL_WRITE_HEADER + crate::frame::FRAME_HEADER),
+            &disk_with_flipped_bit(
+                2 * BLOCK + crate::frame::WAL_WRITE_HEADER_BYTES + crate::frame::FRAME_HEADER_BYTES,
+            ),
             &path,
         )
         .unwrap();
         assert!(text.contains("are corrupt") && text.contains("\nturn 3 at "), "{text}");
         assert!(matches!(
             dump(&disk_with_flipped_bit(20), &path),
-            Err(DumpError::Header(_, HeaderFault::Damaged))
+            Err(DumpError::Header(_, SegmentHeaderError::Damaged))
         ));
         assert!(!is_segment(&disk_with_flipped_bit(0), &path));
         assert!(!is_segment(&crate::disk::SimDisk::new(0), &path), "the file does not exist");

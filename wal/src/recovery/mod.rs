@@ -34,7 +34,7 @@ use std::path::PathBuf;
 use crate::direct_write::{BatchLocation, DirectBatch};
 use crate::disk::{Disk, DiskFile, OpenMode, sync_dir_and_parent};
 use crate::entry::{EntryKind, FlushPoint, GroupState};
-use crate::frame::{BLOCK, HeaderFault, SegmentHeader, SegmentInfo, WalIdentity};
+use crate::frame::{BLOCK, SegmentHeader, SegmentHeaderError, SegmentInfo, WalIdentity};
 use crate::shard_wal::live_data::LiveDataTracker;
 use crate::shard_wal::{WalConfig, WalError, slot_of_name, slot_path};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalSeq, WalWriteNumber};
@@ -193,7 +193,7 @@ impl Recovered {
 
     /// The result of a recovery without a WAL.
     #[must_use]
-    pub fn nothing() -> Self {
+    pub fn empty() -> Self {
         Self {
             groups: BTreeMap::new(),
             damage: CorruptGroups::default(),
@@ -226,10 +226,10 @@ pub(crate) struct LiveSegment {
 pub(crate) struct Slot {
     pub(crate) number: u32,
     pub(crate) file_len: u64,
-    pub(crate) header: Result<SegmentInfo, HeaderFault>,
+    pub(crate) header: Result<SegmentInfo, SegmentHeaderError>,
     /// If the segment header is corrupt: the segment's sequence number according to the header of its first
     /// WAL write, if that header is valid.
-    pub(crate) claimed_sequence: Option<WalSeq>,
+    pub(crate) first_write_sequence: Option<WalSeq>,
     file: std::sync::Arc<dyn DiskFile>,
 }
 
@@ -296,21 +296,21 @@ fn read_slot(disk: &dyn Disk, identity: &WalIdentity, number: u32, path: PathBuf
     let header = match file.read_exact_at(&mut block, 0) {
         Ok(()) => SegmentHeader::read(&block, identity),
         // Shorter than a header block, so the segment's preparation never finished.
-        Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(HeaderFault::Blank),
-        Err(_) => Err(HeaderFault::Damaged),
+        Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(SegmentHeaderError::Blank),
+        Err(_) => Err(SegmentHeaderError::Damaged),
     };
     let header = match header {
-        Err(HeaderFault::Version(version)) => return Err(WalError::NewerFormat { path, version }),
-        Err(HeaderFault::Foreign) => return Err(WalError::Foreign { path }),
+        Err(SegmentHeaderError::Version(version)) => return Err(WalError::NewerFormat { path, version }),
+        Err(SegmentHeaderError::Foreign) => return Err(WalError::Foreign { path }),
         // A truncated file has lost WAL writes. Positions must also fit the u32 of `EntryLocation`.
-        Ok(info) if info.len > file_len || info.len > u64::from(u32::MAX) => Err(HeaderFault::Damaged),
+        Ok(info) if info.len > file_len || info.len > u64::from(u32::MAX) => Err(SegmentHeaderError::Damaged),
         header => header,
     };
-    let claimed = match header {
+    let first_write_sequence = match header {
         Ok(_) => None,
-        Err(_) => scan::claimed_sequence(file.as_ref(), identity),
+        Err(_) => scan::first_write_sequence(file.as_ref(), identity),
     };
-    Ok(Slot { number, file_len, header, claimed_sequence: claimed, file })
+    Ok(Slot { number, file_len, header, first_write_sequence, file })
 }
 
 /// Recovers a WAL that consists of one segment image. This is the entry point for fuzzers. Never panics, and

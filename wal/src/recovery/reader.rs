@@ -11,7 +11,7 @@ use super::EntryLocation;
 use super::direct_writes::{DirectBatchRead, read_direct_batch};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::entry::LogEntry;
-use crate::frame::{DirectBatchPayload, FRAME_HEADER, FrameHeader, FrameInfo, WalIdentity};
+use crate::frame::{DirectBatchPayload, FRAME_HEADER_BYTES, FrameHeader, FrameInfo, WalIdentity};
 use crate::shard_wal::{WalConfig, WalError, slot_path};
 use crate::types::{RaftGroupId, RaftIndex};
 
@@ -96,7 +96,7 @@ impl<'a> EntryReader<'a> {
             }
         };
         let fail = |reason: String| self.error(group, location, reason);
-        let mut frame = vec![0; FRAME_HEADER + location.len as usize];
+        let mut frame = vec![0; FRAME_HEADER_BYTES + location.len as usize];
         file.read_exact_at(&mut frame, u64::from(location.position))
             .map_err(|error| fail(error.to_string()))?;
         let (header, info) = FrameHeader::read(&frame)
@@ -104,10 +104,10 @@ impl<'a> EntryReader<'a> {
         let seed = self.identity.seed(location.sequence);
         let is_expected_entry =
             info.group == group && info.index == location.index && info.term == location.term;
-        if !is_expected_entry || !header.verifies(seed, &info, &frame[FRAME_HEADER..]) {
+        if !is_expected_entry || !header.is_valid(seed, &info, &frame[FRAME_HEADER_BYTES..]) {
             return Err(fail("the frame does not verify".to_owned()));
         }
-        Ok(EntryFrame { info, payload: Bytes::from(frame).slice(FRAME_HEADER..) })
+        Ok(EntryFrame { info, payload: Bytes::from(frame).slice(FRAME_HEADER_BYTES..) })
     }
 
     fn read_direct_payload(&self, payload: &[u8]) -> Result<Bytes, String> {

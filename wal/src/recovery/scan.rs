@@ -10,8 +10,8 @@ use zerocopy::IntoBytes;
 
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, DiskFile};
 use crate::frame::{
-    BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER, FrameHeader, FrameInfo, FrameKind, WAL_WRITE_HEADER,
-    WalIdentity, WalWriteHeader, WalWriteInfo,
+    BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER_BYTES, FrameHeader, FrameInfo, FrameKind,
+    WAL_WRITE_HEADER_BYTES, WalIdentity, WalWriteHeader, WalWriteInfo,
 };
 use crate::types::{RaftGroupId, WalSeq, WalWriteNumber};
 
@@ -123,14 +123,14 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Reads the WAL write at `position`. Only a write numbered above `last` is accepted.
-    pub(super) fn read_write(&mut self, position: u64, last: WalWriteNumber) -> ScanResult {
-        let mut block = [0; WAL_WRITE_HEADER];
+    pub(super) fn read_wal_write(&mut self, position: u64, last: WalWriteNumber) -> ScanResult {
+        let mut block = [0; WAL_WRITE_HEADER_BYTES];
         if position + BLOCK as u64 > self.limit {
             return ScanResult::NoWrite;
         }
         let first = position..position + BLOCK as u64;
         if self.load_window(&first) {
-            block.copy_from_slice(&self.in_window(&first)[..WAL_WRITE_HEADER]);
+            block.copy_from_slice(&self.in_window(&first)[..WAL_WRITE_HEADER_BYTES]);
         } else if let Err(error) = self.file.read_exact_at(&mut block, position) {
             return ScanResult::Unreadable(error);
         }
@@ -142,11 +142,11 @@ impl<'a> SegmentScan<'a> {
             return ScanResult::NoWrite;
         }
         if self.load_window(&(position..position + wal_write.padded_len())) {
-            let start = position + WAL_WRITE_HEADER as u64;
+            let start = position + WAL_WRITE_HEADER_BYTES as u64;
             self.body = Body::Window(start..start + u64::from(wal_write.body_len));
         } else {
             let mut body = vec![0; wal_write.body_len as usize];
-            if let Err(error) = self.file.read_exact_at(&mut body, position + WAL_WRITE_HEADER as u64) {
+            if let Err(error) = self.file.read_exact_at(&mut body, position + WAL_WRITE_HEADER_BYTES as u64) {
                 return ScanResult::Unreadable(error);
             }
             self.body = Body::Owned(body);
@@ -163,10 +163,10 @@ impl<'a> SegmentScan<'a> {
                 return ScanResult::CorruptFrames(wal_write, None);
             };
             headers_crc = crc32c::crc32c_append(headers_crc, header.as_bytes());
-            if !header.verifies(self.seed, &info, payload) {
+            if !header.is_valid(self.seed, &info, payload) {
                 corrupt_groups.push(info.group);
             }
-            at += FRAME_HEADER + payload.len();
+            at += FRAME_HEADER_BYTES + payload.len();
         }
         if headers_crc != wal_write.frames_crc || at != self.body().len() {
             return ScanResult::CorruptFrames(wal_write, None);
@@ -181,7 +181,7 @@ impl<'a> SegmentScan<'a> {
     fn frame_at(&self, at: usize) -> Option<(FrameHeader, FrameInfo, &[u8])> {
         let bytes = self.body().get(at..)?;
         let (header, info) = FrameHeader::read(bytes)?;
-        let payload = bytes.get(FRAME_HEADER..FRAME_HEADER.checked_add(info.len as usize)?)?;
+        let payload = bytes.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES.checked_add(info.len as usize)?)?;
         Some((header, info, payload))
     }
 
@@ -194,9 +194,9 @@ impl<'a> SegmentScan<'a> {
         let mut at = 0;
         (0..wal_write.frames).filter_map(move |_| {
             let (header, info, payload) = self.frame_at(at)?;
-            let frame_position = position + (WAL_WRITE_HEADER + at) as u64;
-            at += FRAME_HEADER + payload.len();
-            header.verifies(self.seed, &info, payload).then_some(ScannedFrame {
+            let frame_position = position + (WAL_WRITE_HEADER_BYTES + at) as u64;
+            at += FRAME_HEADER_BYTES + payload.len();
+            header.is_valid(self.seed, &info, payload).then_some(ScannedFrame {
                 info,
                 payload,
                 position: frame_position,
@@ -227,7 +227,8 @@ impl<'a> SegmentScan<'a> {
     /// Returns the payload of the segment's first frame, if its WAL write is complete and the frame is of
     /// this kind.
     pub(super) fn first_frame(&mut self, kind: FrameKind) -> Option<(WalWriteInfo, Vec<u8>)> {
-        let ScanResult::Valid(wal_write) = self.read_write(FIRST_WRITE_POSITION, WalWriteNumber(0)) else {
+        let ScanResult::Valid(wal_write) = self.read_wal_write(FIRST_WRITE_POSITION, WalWriteNumber(0))
+        else {
             return None;
         };
         let frame = self.frames(FIRST_WRITE_POSITION, wal_write).next()?;
@@ -255,7 +256,7 @@ impl<'a> SegmentScan<'a> {
     }
 
     fn header_at(&self, position: u64) -> Option<WalWriteInfo> {
-        let mut block = [0; WAL_WRITE_HEADER];
+        let mut block = [0; WAL_WRITE_HEADER_BYTES];
         if position + BLOCK as u64 > self.limit || self.file.read_exact_at(&mut block, position).is_err() {
             return None;
         }
@@ -265,9 +266,9 @@ impl<'a> SegmentScan<'a> {
 
 /// For a segment whose header block is unreadable, returns the sequence number from the header of its first
 /// WAL write, if that header is valid.
-pub(super) fn claimed_sequence(file: &dyn DiskFile, identity: &WalIdentity) -> Option<WalSeq> {
-    let mut block = [0; WAL_WRITE_HEADER];
+pub(super) fn first_write_sequence(file: &dyn DiskFile, identity: &WalIdentity) -> Option<WalSeq> {
+    let mut block = [0; WAL_WRITE_HEADER_BYTES];
     file.read_exact_at(&mut block, FIRST_WRITE_POSITION).ok()?;
-    let sequence = WalWriteHeader::claimed_sequence(&block)?;
+    let sequence = WalWriteHeader::unverified_sequence(&block)?;
     WalWriteHeader::read(&block, identity.seed(sequence), sequence).map(|_| sequence)
 }

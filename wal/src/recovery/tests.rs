@@ -122,7 +122,7 @@ fn writes_after_a_killed_process_survive_a_power_cut() {
         let job = next_preparation_job(&disk).unwrap();
         disk.crash_after(step);
         let killed = job.run(&disk).is_err() || start(&disk).is_err();
-        disk.revive();
+        disk.restart_process();
         let mut rig = start(&disk).unwrap();
         rig.append(A, 100);
         let wal_write = rig.wal.start_write().unwrap();

@@ -36,14 +36,14 @@ impl ShardWal {
     /// Returns the index of the group's last cached entry, if that entry belongs to `term`. The Raft log
     /// survives a process crash up to this index.
     #[must_use]
-    pub fn cached_to(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
-        self.cache.cached_to(group, term)
+    pub fn last_cached_index(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
+        self.cache.last_cached_index(group, term)
     }
 
     /// Whether the next WAL write is small and holds only cached batches, so that it may be delayed to
     /// collect more batches.
     #[must_use]
-    pub fn can_wait(&self) -> bool {
+    pub fn can_delay_write(&self) -> bool {
         !self.open_write.frames.is_empty()
             && self.sealed_writes.is_empty()
             && self.pending_bytes() < self.config.cache_bytes / 8

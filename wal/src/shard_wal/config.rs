@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::disk::lacks_descriptor;
+use crate::disk::is_out_of_descriptors;
 use crate::frame::{BLOCK, WalIdentity};
 use crate::identity::Identity;
 use crate::types::ShardId;
@@ -218,7 +218,7 @@ impl WalError {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::Io { what: OPENING, source, .. } => lacks_descriptor(source),
+            Self::Io { what: OPENING, source, .. } => is_out_of_descriptors(source),
             Self::Io { what: WRITE, .. } => self.is_full_disk(),
             _ => false,
         }

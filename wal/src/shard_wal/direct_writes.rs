@@ -34,18 +34,18 @@ impl ShardWal {
         entry: &LogEntry,
         PlannedDirectWrite { location, file, zeros_len }: PlannedDirectWrite,
     ) {
-        let middle = location.middle_of_batch();
-        let ends = (&entry.data[..middle.start], &entry.data[middle.end..]);
+        let aligned_range = location.aligned_range_in_batch();
+        let ends = (&entry.data[..aligned_range.start], &entry.data[aligned_range.end..]);
         let payload = DirectBatchPayload { directory: &file.directory, place: location, ends }.encode();
         let mut info = entry_info(FrameKind::Placed, group, commit, entry);
         info.len = frame_len(&payload);
-        self.reserve(Frame { info, payload: payload.clone() }.len(), middle.len() + zeros_len);
+        self.reserve(Frame { info, payload: payload.clone() }.len(), aligned_range.len() + zeros_len);
         self.put_frame(info, payload);
-        self.open_write.direct_len += middle.len() + zeros_len;
-        let (position, data) = (location.middle().start, entry.data.slice(middle));
+        self.open_write.direct_len += aligned_range.len() + zeros_len;
+        let (position, data) = (location.aligned_range().start, entry.data.slice(aligned_range));
         let end_mark_write = (zeros_len > 0).then(|| DirectWrite {
             file: file.clone(),
-            position: location.middle().end,
+            position: location.aligned_range().end,
             data: zeros(zeros_len),
         });
         self.open_write.direct_writes.push(DirectWrite { file, position, data });
@@ -111,7 +111,7 @@ impl ShardWal {
     /// Returns the group's directly written batches that write-behind has not completed yet.
     #[must_use]
     pub fn pending_direct_batches(&self, group: RaftGroupId) -> PendingDirectBatches {
-        self.direct_writes.direct_writes(group, self.last_durable_write)
+        self.direct_writes.pending_batches(group, self.last_durable_write)
     }
 
     /// Restores the directly written batches that recovery found for a group.
@@ -121,14 +121,14 @@ impl ShardWal {
 
     /// Records that the group's files are complete up to `index`. Returns how many of the newly completed
     /// bytes were written directly.
-    pub fn written_to_files(&mut self, group: RaftGroupId, index: RaftIndex) -> u64 {
+    pub fn on_written_to_files(&mut self, group: RaftGroupId, index: RaftIndex) -> u64 {
         self.direct_writes.on_written(group, index)
     }
 
     /// Returns the total size of the full segments that the WAL keeps before it recycles. This is roughly the
     /// most that startup must read.
     #[must_use]
-    pub fn kept_bytes(&self) -> u64 {
+    pub fn retained_bytes_max(&self) -> u64 {
         self.config.segments_kept as u64 * self.config.segment_bytes
     }
 

@@ -33,8 +33,8 @@ use bytes::Bytes;
 use crate::direct_write::{DirectWrite, DirectWriteTracker};
 use crate::entry::{EntryKind, FlushPoint, GroupState, LogEntry, LogSink};
 use crate::frame::{
-    BATCH_HEADER, BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER, FrameInfo, FrameKind, encode_checkpoint,
-    encode_state, padded_write_len,
+    BATCH_HEADER_BYTES, BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER_BYTES, FrameInfo, FrameKind,
+    encode_checkpoint, encode_state, padded_write_len,
 };
 use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 use crate::write_cache::WriteCache;
@@ -54,11 +54,11 @@ pub use config::{OPENING, WRITE};
 pub use config::{PARTITIONS, PAYLOAD_MAX, WalConfig, WalError, shard_directory, slot_of_name, slot_path};
 pub use open::perform_write_blocking;
 pub use preparation::WalJob;
-pub use recycle::{GroupProgress, Needs, StillNeeded};
+pub use recycle::{GroupProgress, RecycleWork, ReleaseError};
 pub use wal_write::{WalWrite, copy_in_steps};
 
 use live_data::LiveDataTracker;
-use recycle::CheckpointMark;
+use recycle::LastCheckpoint;
 use segments::{Segment, Segments, segment_len_for};
 use sizing::WriteLoad;
 use wal_write::Frame;
@@ -112,7 +112,7 @@ pub struct ShardWal {
     ends_with_close_frame: bool,
     /// When the shard was first seen idle after the last WAL write.
     idle_since_ms: Option<u64>,
-    checkpoint: Option<CheckpointMark>,
+    checkpoint: Option<LastCheckpoint>,
 }
 
 impl ShardWal {
@@ -176,7 +176,7 @@ impl ShardWal {
 
     /// Records that the in-flight WAL write failed for lack of disk space or a file descriptor. It is retried
     /// until it succeeds, and until then the WAL reports no free space.
-    pub fn on_write_rejected(&mut self) {
+    pub fn on_transient_write_error(&mut self) {
         self.is_retrying = self.in_flight.is_some();
     }
 
@@ -232,7 +232,7 @@ impl ShardWal {
         if self.is_retrying || self.exceeds_size_limit() {
             return false;
         }
-        let required_bytes = padded_write_len(bytes + FRAME_HEADER) as u64 + self.reserve_bytes();
+        let required_bytes = padded_write_len(bytes + FRAME_HEADER_BYTES) as u64 + self.reserve_bytes();
         let open_write = &self.open_write;
         let free_bytes_in_later_segments = self.segments.free_bytes_beyond(open_write.sequence);
         let used_bytes = open_write.position + padded_write_len(open_write.body_len) as u64 + BLOCK as u64;
@@ -268,7 +268,7 @@ impl ShardWal {
     /// writes must complete before the process exits.
     pub fn close(&mut self) -> bool {
         if !self.ends_with_close_frame {
-            self.put_frame(FrameInfo::bare(FrameKind::Close, 0), Bytes::new());
+            self.put_frame(FrameInfo::without_entry(FrameKind::Close, 0), Bytes::new());
             self.ends_with_close_frame = true;
         }
         self.has_pending() || self.in_flight.is_some()
@@ -279,14 +279,14 @@ impl ShardWal {
     pub fn put_checkpoint(&mut self, points: &[(RaftGroupId, FlushPoint)]) {
         let payload = encode_checkpoint(points);
         let len = frame_len(&payload);
-        self.put_frame(FrameInfo::bare(FrameKind::Checkpoint, len), payload);
+        self.put_frame(FrameInfo::without_entry(FrameKind::Checkpoint, len), payload);
         let flushed = points.iter().map(|(group, point)| (*group, point.index)).collect();
         let (wal_write, sequence) = (self.open_write.write_number, self.open_write.sequence);
-        self.checkpoint = Some(CheckpointMark { write_number: wal_write, sequence, flushed });
+        self.checkpoint = Some(LastCheckpoint { write_number: wal_write, sequence, flushed });
     }
 
     /// Rewrites uncommitted entries of a group that are in the oldest segment. They must be consecutive and
-    /// extend at least to the last index that [`ShardWal::oldest_needs`] returned.
+    /// extend at least to the last index that [`ShardWal::pending_recycle_work`] returned.
     pub fn rewrite_entries(&mut self, group: RaftGroupId, commit: RaftIndex, entries: &[LogEntry]) {
         let frames = entries.iter().map(|entry| {
             let info = entry_info(FrameKind::Rewritten, group, commit, entry);
@@ -370,7 +370,7 @@ impl ShardWal {
         if !self.open_write.frames.is_empty() {
             self.seal();
         }
-        let end = Frame { info: FrameInfo::bare(FrameKind::End, 0), payload: Bytes::new() };
+        let end = Frame { info: FrameInfo::without_entry(FrameKind::End, 0), payload: Bytes::new() };
         self.open_write.body_len += end.len();
         self.open_write.frames.push(end);
         self.seal();
@@ -456,12 +456,15 @@ impl LogSink for ShardWal {
 fn state_frame(group: RaftGroupId, state: &GroupState) -> Frame {
     let payload = encode_state(state);
     assert!(payload.len() <= PAYLOAD_MAX, "the size limits keep payloads within PAYLOAD_MAX");
-    let info = FrameInfo::bare(FrameKind::State, frame_len(&payload));
+    let info = FrameInfo::without_entry(FrameKind::State, frame_len(&payload));
     Frame { info: FrameInfo { group, commit: state.hard.commit, ..info }, payload }
 }
 
 fn removed_frame(group: RaftGroupId) -> Frame {
-    Frame { info: FrameInfo { group, ..FrameInfo::bare(FrameKind::Removed, 0) }, payload: Bytes::new() }
+    Frame {
+        info: FrameInfo { group, ..FrameInfo::without_entry(FrameKind::Removed, 0) },
+        payload: Bytes::new(),
+    }
 }
 
 fn frame_len(payload: &Bytes) -> u32 {
@@ -469,7 +472,10 @@ fn frame_len(payload: &Bytes) -> u32 {
 }
 
 fn entry_info(kind: FrameKind, group: RaftGroupId, commit: RaftIndex, entry: &LogEntry) -> FrameInfo {
-    assert!(entry.kind != EntryKind::Batch || entry.data.len() >= BATCH_HEADER, "a batch has a whole header");
+    assert!(
+        entry.kind != EntryKind::Batch || entry.data.len() >= BATCH_HEADER_BYTES,
+        "a batch has a whole header"
+    );
     FrameInfo {
         kind,
         entry_kind: entry.kind,

@@ -13,8 +13,8 @@ use super::{OPENING, OpenWrite, ShardWal, WRITE, WalConfig, WalError, frame_len,
 use crate::direct_write::{DirectWriteFile, DirectWriteTracker};
 use crate::disk::{Disk, DiskFile, OpenMode, create_dirs_durably};
 use crate::frame::{
-    FIRST_WRITE_POSITION, FRAME_HEADER, FrameInfo, FrameKind, HeaderFault, OpenedSegment, encode_opened,
-    padded_write_len,
+    FIRST_WRITE_POSITION, FRAME_HEADER_BYTES, FrameInfo, FrameKind, OpenedSegment, SegmentHeaderError,
+    encode_opened, padded_write_len,
 };
 use crate::planted::{Bug, is_planted};
 use crate::recovery::{LiveSegment, Recovered, Slot};
@@ -124,7 +124,7 @@ fn classify_slots(slots: &[Slot], live: &[LiveSegment], all_corrupt: bool) -> (V
         }
         match slot.header {
             Ok(info) => free.push(FreeSlot { slot: slot.number, filled_len: Some(info.len) }),
-            Err(HeaderFault::Damaged) if all_corrupt => quarantined_bytes += slot.file_len,
+            Err(SegmentHeaderError::Damaged) if all_corrupt => quarantined_bytes += slot.file_len,
             Err(_) => free.push(FreeSlot { slot: slot.number, filled_len: None }),
         }
     }
@@ -155,8 +155,8 @@ fn opening_write(
         earlier_segments.insert(*at, OpenedSegment { sequence: *sequence, end: FIRST_WRITE_POSITION });
     }
     let payload = encode_opened(&earlier_segments);
-    let info = FrameInfo::bare(FrameKind::Opened, frame_len(&payload));
-    let body_len = FRAME_HEADER + payload.len();
+    let info = FrameInfo::without_entry(FrameKind::Opened, frame_len(&payload));
+    let body_len = FRAME_HEADER_BYTES + payload.len();
     WalWrite {
         path: slot_path(&config.directory, segment.slot),
         slot: segment.slot,

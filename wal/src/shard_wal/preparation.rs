@@ -87,7 +87,7 @@ impl SegmentPreparation {
             directory: config.directory.clone(),
             len,
             zero_range: (self.filled_bytes, to),
-            is_first_piece: self.filled_bytes == self.filled_at_start,
+            is_first_chunk: self.filled_bytes == self.filled_at_start,
             is_new: self.free_slot.filled_len != Some(len),
             is_file_longer: self.free_slot.filled_len > Some(len),
             header: (to == len).then(|| SegmentHeader::block(&config.identity, info)),
@@ -96,7 +96,7 @@ impl SegmentPreparation {
     }
 
     /// Records that a piece was written. Returns whether the segment is ready.
-    pub(super) fn complete_piece(&mut self) -> bool {
+    pub(super) fn complete_chunk(&mut self) -> bool {
         self.filled_bytes = self.filled_after_job.take().expect("a piece was being made");
         self.filled_bytes == self.segment.len
     }
@@ -111,7 +111,7 @@ pub struct WalJob {
     /// The range to fill with zeros.
     zero_range: (u64, u64),
     /// Whether this is the first piece of the segment.
-    is_first_piece: bool,
+    is_first_chunk: bool,
     /// Whether the slot's file is new, or was previously written with a different length.
     is_new: bool,
     /// Whether the slot's file is longer than the segment.
@@ -148,7 +148,7 @@ impl WalJob {
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         let (from, to) = self.zero_range;
         if from < to {
-            if self.is_first_piece {
+            if self.is_first_chunk {
                 // Allocate the space before writing, so that a full disk is detected here. On a file system
                 // that overwrites in place, no later write can then run out of space.
                 match file.allocate(0, self.len) {

@@ -1,7 +1,7 @@
 //! Recycling: decides when the oldest WAL segment may be overwritten (core/docs/safety.md, rule 4). Pure.
 //!
 //! Whenever [`ShardWal::should_recycle`] returns true, the shard does the following, in small steps:
-//! 1. It calls [`ShardWal::oldest_needs`], flushes and syncs the listed partition files, and rewrites the
+//! 1. It calls [`ShardWal::pending_recycle_work`], flushes and syncs the listed partition files, and rewrites the
 //!    listed states and uncommitted entries. It repeats this until nothing is listed.
 //! 2. It adds a checkpoint with the flush points of all Raft groups.
 //! 3. It calls [`ShardWal::release_oldest`] until that succeeds, which happens once the checkpoint's WAL
@@ -19,7 +19,7 @@ use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 
 /// A checkpoint that was added to the WAL.
 #[derive(Debug)]
-pub(crate) struct CheckpointMark {
+pub(crate) struct LastCheckpoint {
     pub(crate) write_number: WalWriteNumber,
     pub(crate) sequence: WalSeq,
     pub(crate) flushed: BTreeMap<RaftGroupId, RaftIndex>,
@@ -36,7 +36,7 @@ pub struct GroupProgress {
 
 /// The work required before the oldest segment can be released.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Needs {
+pub struct RecycleWork {
     /// Groups whose partition files must be written and synced up to the given index.
     pub flush: Vec<(RaftGroupId, RaftIndex)>,
     /// Groups whose state must be rewritten.
@@ -45,7 +45,7 @@ pub struct Needs {
     pub rewrite_entries: Vec<(RaftGroupId, RangeInclusive<u64>)>,
 }
 
-impl Needs {
+impl RecycleWork {
     /// Whether nothing is left to do but the checkpoint.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -59,7 +59,7 @@ impl Needs {
 
 /// Why the oldest segment cannot be released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StillNeeded {
+pub enum ReleaseError {
     /// The oldest segment is still being written.
     #[error("it is the current segment")]
     Current,
@@ -87,23 +87,27 @@ impl ShardWal {
         // The short segments of a growing WAL count by their size, because each release syncs partition files.
         let has_surplus = full_segment_count > self.config.segments_kept
             && (self.config.busy_bytes == 0
-                || self.segments.live_bytes_before(self.open_write.sequence) > self.kept_bytes());
+                || self.segments.live_bytes_before(self.open_write.sequence) > self.retained_bytes_max());
         full_segment_count > 0 && (has_surplus || should_save_space || self.is_at_size_limit())
     }
 
     /// Returns the work required to release the oldest segment, limited to about `limit` items so that each
     /// call does bounded work. The result is empty if the oldest segment is the current one.
     #[must_use]
-    pub fn oldest_needs(&self, progress: &dyn Fn(RaftGroupId) -> GroupProgress, limit: usize) -> Needs {
-        let mut needs = Needs::default();
+    pub fn pending_recycle_work(
+        &self,
+        progress: &dyn Fn(RaftGroupId) -> GroupProgress,
+        limit: usize,
+    ) -> RecycleWork {
+        let mut work = RecycleWork::default();
         let oldest = self.segments.oldest().sequence;
         if oldest >= self.open_write.sequence {
-            return needs;
+            return work;
         }
-        let Some(segment_data) = self.live_data.segment_data(oldest) else { return needs };
-        needs.rewrite_states.extend(segment_data.states.iter().take(limit));
+        let Some(segment_data) = self.live_data.segment_data(oldest) else { return work };
+        work.rewrite_states.extend(segment_data.states.iter().take(limit));
         for (&group, &(first, last)) in &segment_data.entries {
-            if needs.len() >= limit {
+            if work.len() >= limit {
                 break;
             }
             let GroupProgress { flushed, committed } = progress(group);
@@ -111,14 +115,14 @@ impl ShardWal {
                 continue;
             }
             if committed > flushed && committed >= first {
-                needs.flush.push((group, committed.min(last)));
+                work.flush.push((group, committed.min(last)));
             }
             if committed < last {
                 let from = first.max(committed.next()).max(flushed.next());
-                needs.rewrite_entries.push((group, from.0..=last.0));
+                work.rewrite_entries.push((group, from.0..=last.0));
             }
         }
-        needs
+        work
     }
 
     /// Frees the oldest segment if all its live data is durable elsewhere. Once a checkpoint has been added,
@@ -126,31 +130,31 @@ impl ShardWal {
     ///
     /// # Errors
     /// The reason why the segment is still needed. Nothing is changed in that case.
-    pub fn release_oldest(&mut self) -> Result<WalSeq, StillNeeded> {
+    pub fn release_oldest(&mut self) -> Result<WalSeq, ReleaseError> {
         let oldest = self.segments.oldest().sequence;
         if self.segments.live_count() == 1 || oldest >= self.open_write.sequence {
-            return Err(StillNeeded::Current);
+            return Err(ReleaseError::Current);
         }
-        let checkpoint = self.checkpoint.as_ref().ok_or(StillNeeded::NoCheckpoint)?;
+        let checkpoint = self.checkpoint.as_ref().ok_or(ReleaseError::NoCheckpoint)?;
         if checkpoint.sequence <= oldest {
-            return Err(StillNeeded::NoCheckpoint);
+            return Err(ReleaseError::NoCheckpoint);
         }
         if checkpoint.write_number > self.last_durable_write {
-            return Err(StillNeeded::NotDurable(checkpoint.write_number));
+            return Err(ReleaseError::NotDurable(checkpoint.write_number));
         }
         let segment_data = self.live_data.segment_data(oldest).filter(|_| !is_planted(Bug::RecycledEarly));
         if let Some(segment_data) = segment_data {
             if segment_data.superseded_by > self.last_durable_write {
-                return Err(StillNeeded::NotDurable(segment_data.superseded_by));
+                return Err(ReleaseError::NotDurable(segment_data.superseded_by));
             }
             if let Some(&group) = segment_data.states.first() {
-                return Err(StillNeeded::State(group));
+                return Err(ReleaseError::State(group));
             }
             let flushed = |group| checkpoint.flushed.get(group).copied().unwrap_or_default();
             if let Some((&group, _)) =
                 segment_data.entries.iter().find(|(group, range)| flushed(group) < range.1)
             {
-                return Err(StillNeeded::Entries(group));
+                return Err(ReleaseError::Entries(group));
             }
         }
         self.live_data.forget_segment(oldest);

@@ -230,17 +230,17 @@ impl Rig {
                     flushed: flushed.get(&group).copied().unwrap_or_default().max(checkpointed_index(&group)),
                     committed: Self::commit_index_for(last(&group)),
                 };
-                let needs = self.wal.oldest_needs(&progress, 2);
-                if needs.is_empty() {
+                let work = self.wal.pending_recycle_work(&progress, 2);
+                if work.is_empty() {
                     break;
                 }
-                flushed.extend(needs.flush.iter().copied());
-                for group in needs.rewrite_states {
+                flushed.extend(work.flush.iter().copied());
+                for group in work.rewrite_states {
                     self.wal.put_state(group, model[&group].state.as_ref().unwrap());
                     let state = model[&group].state.clone().unwrap();
                     self.record_op(Op::State(group, state));
                 }
-                for (group, range) in needs.rewrite_entries {
+                for (group, range) in work.rewrite_entries {
                     let entries: Vec<LogEntry> =
                         range.map(|index| model[&group].entries[&RaftIndex(index)].clone()).collect();
                     self.wal.rewrite_entries(group, Self::commit_index_for(last(&group)), &entries);

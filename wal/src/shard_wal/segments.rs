@@ -6,7 +6,7 @@ use std::io;
 
 use super::preparation::{SegmentPreparation, WalJob};
 use super::{ShardWal, WalConfig, WalError, slot_path};
-use crate::frame::{BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER, padded_write_len};
+use crate::frame::{BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER_BYTES, padded_write_len};
 use crate::types::WalSeq;
 
 /// A segment: one use of a slot.
@@ -227,8 +227,8 @@ impl Segments {
             Urgency::CheckpointWaiting => return false,
         };
         let next = self.requested_len.unwrap_or(0).max(config.segment_bytes);
-        let free_bytes = self.size_limit_bytes(config).saturating_sub(reserved_bytes + next);
-        self.free_slots.is_empty() && self.unretired_bytes(config) > free_bytes
+        let used_bytes_max = self.size_limit_bytes(config).saturating_sub(reserved_bytes + next);
+        self.free_slots.is_empty() && self.unretired_bytes(config) > used_bytes_max
     }
 
     /// Takes a slot for a new segment. Returns `None` if the WAL is at its size limit.
@@ -258,13 +258,13 @@ impl ShardWal {
     ///
     /// Frames that are exempt from the space check may grow the WAL even further. The suspension ends only
     /// when the corrupt replica has been replaced, and that replacement needs writes to this same WAL.
-    pub fn pin(&mut self, pinned: bool) {
-        self.segments.is_release_suspended = pinned;
+    pub fn set_release_suspended(&mut self, is_suspended: bool) {
+        self.segments.is_release_suspended = is_suspended;
     }
 
-    /// Returns the value last passed to [`ShardWal::pin`].
+    /// Returns the value last passed to [`ShardWal::set_release_suspended`].
     #[must_use]
-    pub fn is_pinned(&self) -> bool {
+    pub fn is_release_suspended(&self) -> bool {
         self.segments.is_release_suspended
     }
 
@@ -286,7 +286,7 @@ impl ShardWal {
             self.is_urgent.get() || self.segments.requested_len.is_some(),
         );
         if self.segments.preparing.is_some() {
-            return self.next_piece();
+            return self.next_chunk_job();
         }
         if self.segments.retry_at_ms.is_some_and(|at| now_ms < at) || !self.needs_new_segment() {
             return None;
@@ -307,11 +307,11 @@ impl ShardWal {
         let mut in_progress = SegmentPreparation::new(segment, free, retired, self.free_bytes_ahead());
         in_progress.has_waiter = has_waiter;
         self.segments.preparing = Some(in_progress);
-        self.next_piece()
+        self.next_chunk_job()
     }
 
     /// Returns the job for the next piece of the segment being prepared, unless one is running.
-    fn next_piece(&mut self) -> Option<WalJob> {
+    fn next_chunk_job(&mut self) -> Option<WalJob> {
         let in_progress = self.segments.preparing.as_mut().filter(|in_progress| !in_progress.is_running())?;
         let oldest_live = self.segments.live.front().expect("there is always a current segment").sequence;
         let has_direct_writes =
@@ -340,7 +340,9 @@ impl ShardWal {
         });
         // From a quarter to half of the size limit.
         let recycling = (self.used_bytes() * 400 / self.config.wal_max_bytes).saturating_sub(100);
-        preparation.max(if self.should_recycle() && !self.is_pinned() { recycling } else { 0 }).min(100)
+        preparation
+            .max(if self.should_recycle() && !self.is_release_suspended() { recycling } else { 0 })
+            .min(100)
     }
 
     /// Kept for existing callers. Returns `Some(0)` if [`ShardWal::next_job`] has another piece, which is due at once.
@@ -353,8 +355,8 @@ impl ShardWal {
     /// Whether an entry of `bytes` bytes can be added without waiting for a large enough segment. If not,
     /// such a segment is requested. Call this before proposing an entry that may be larger than a regular
     /// segment.
-    pub fn is_ready_for(&mut self, bytes: usize) -> bool {
-        let required_len = segment_len_for(bytes + FRAME_HEADER) + self.config.reserve_bytes;
+    pub fn request_space_for(&mut self, bytes: usize) -> bool {
+        let required_len = segment_len_for(bytes + FRAME_HEADER_BYTES) + self.config.reserve_bytes;
         let open_write = &self.open_write;
         let used_bytes = open_write.position + padded_write_len(open_write.body_len) as u64;
         let is_available = used_bytes + required_len <= open_write.segment_len;
@@ -421,7 +423,7 @@ impl ShardWal {
     pub fn job_done(&mut self, result: io::Result<()>, now_ms: u64) -> Result<(), WalError> {
         let mut in_progress = self.segments.preparing.take().expect("a job was handed out");
         match result {
-            Ok(()) if !in_progress.complete_piece() => self.segments.preparing = Some(in_progress),
+            Ok(()) if !in_progress.complete_chunk() => self.segments.preparing = Some(in_progress),
             Ok(()) => {
                 self.segments.oversized_lens.remove(&in_progress.segment.sequence);
                 self.segments.prepared.push_back(in_progress.segment);

@@ -43,7 +43,7 @@ impl ShardWal {
 
     /// Whether the WAL still uses short segments because its write rate is low.
     #[must_use]
-    pub fn is_quiet(&self) -> bool {
+    pub fn has_low_write_rate(&self) -> bool {
         !self.write_load.is_busy
     }
 

@@ -103,8 +103,8 @@ fn a_batch_of_the_largest_size_fits() {
     // Space for the first large entry is requested in advance, as a leader does. The second is appended
     // without such a request, as on a follower.
     let largest = 3 * config.segment_bytes as usize;
-    assert!(!rig.wal.is_ready_for(largest) && !rig.wal.has_capacity(largest));
-    while !rig.wal.is_ready_for(largest) {
+    assert!(!rig.wal.request_space_for(largest) && !rig.wal.has_capacity(largest));
+    while !rig.wal.request_space_for(largest) {
         assert!(rig.prepare_segment().unwrap(), "a segment is prepared for the entry");
     }
     assert!(rig.wal.has_capacity(largest));
@@ -163,7 +163,7 @@ fn write_that_fails_on_a_full_disk_is_retried_when_there_is_space() {
     for _ in 0..20 {
         let error = perform_write_blocking(&rig.disk, &wal_write).unwrap_err();
         assert!(error.is_transient() && error.is_full_disk(), "{error}");
-        rig.wal.on_write_rejected();
+        rig.wal.on_transient_write_error();
         assert!(!rig.wal.has_capacity(1) && rig.wal.disk_is_full(), "producers are rejected");
         let recovered = recover(&rig.disk.crash(CrashPolicy::All), &small_config()).unwrap();
         assert!(recovered.damage.is_empty(), "a partial write is a torn tail");
@@ -198,7 +198,7 @@ fn slot_is_overwritten_only_when_nothing_depends_on_it() {
             rig.disk.set_faults(SimFaults::default());
             rig.now_ms += 1_000;
         } else {
-            assert!(!rig.wal.is_ready_for(3 * small_config().segment_bytes as usize));
+            assert!(!rig.wal.request_space_for(3 * small_config().segment_bytes as usize));
         }
         rig.disk.crash_after(1 + seed / 2 % 5);
         while let Some(job) = rig.wal.next_job(rig.now_ms) {
@@ -300,10 +300,10 @@ fn size_limit_is_doubled_while_segments_are_retained() {
     };
     let size_limit = small_config().wal_max_bytes;
     assert!(fill(&mut rig) <= size_limit);
-    rig.wal.pin(true);
+    rig.wal.set_release_suspended(true);
     rig.prepare_segment().unwrap();
     assert!((size_limit + 1..=2 * size_limit).contains(&fill(&mut rig)));
-    rig.wal.pin(false);
+    rig.wal.set_release_suspended(false);
     while rig.wal.should_recycle() {
         rig.recycle().unwrap();
     }
@@ -314,14 +314,14 @@ fn size_limit_is_doubled_while_segments_are_retained() {
 #[test]
 fn exempt_frames_exceed_the_limit_while_segments_are_retained() {
     let mut rig = Rig::fresh(7);
-    rig.wal.pin(true);
+    rig.wal.set_release_suspended(true);
     while rig.wal.usage().1 <= 3 * small_config().wal_max_bytes {
         assert!(rig.wal.usage().1 <= 2 * small_config().wal_max_bytes || !rig.wal.has_capacity(1));
         rig.append(A, 3000);
         rig.drain().unwrap();
         assert!(!rig.wal.has_pending(), "a frame is waiting for a release that cannot happen");
     }
-    rig.wal.pin(false);
+    rig.wal.set_release_suspended(false);
     while rig.wal.should_recycle() {
         rig.recycle().unwrap();
     }
@@ -400,35 +400,35 @@ fn progress(committed: u64, flushed: u64) -> impl Fn(RaftGroupId) -> GroupProgre
 }
 
 #[test]
-fn oldest_needs_lists_the_work_to_release_a_segment() {
+fn pending_recycle_work_lists_the_work_to_release_a_segment() {
     let mut rig = with_an_old_segment();
-    let needs = rig.wal.oldest_needs(&progress(100, 0), 100);
-    assert_eq!(needs.rewrite_states, [B]);
-    assert_eq!(needs.rewrite_entries, [(B, 1..=1)]);
-    assert!(matches!(needs.flush[..], [(A, RaftIndex(index))] if (1..16).contains(&index)));
-    let first = rig.wal.oldest_needs(&progress(100, 0), 1);
-    assert_eq!(first, Needs { rewrite_states: vec![B], ..Needs::default() }, "bounded");
-    let needs = rig.wal.oldest_needs(&progress(100, 100), 100);
-    assert!(needs.flush.is_empty());
+    let work = rig.wal.pending_recycle_work(&progress(100, 0), 100);
+    assert_eq!(work.rewrite_states, [B]);
+    assert_eq!(work.rewrite_entries, [(B, 1..=1)]);
+    assert!(matches!(work.flush[..], [(A, RaftIndex(index))] if (1..16).contains(&index)));
+    let first = rig.wal.pending_recycle_work(&progress(100, 0), 1);
+    assert_eq!(first, RecycleWork { rewrite_states: vec![B], ..RecycleWork::default() }, "bounded");
+    let work = rig.wal.pending_recycle_work(&progress(100, 100), 100);
+    assert!(work.flush.is_empty());
     rig.remove(B);
-    assert!(rig.wal.oldest_needs(&progress(100, 100), 100).is_empty());
+    assert!(rig.wal.pending_recycle_work(&progress(100, 100), 100).is_empty());
 }
 
 #[test]
 fn nothing_is_released_that_is_still_needed() {
     let mut rig = with_an_old_segment();
     let point = |index| FlushPoint { index: RaftIndex(index), ..FlushPoint::default() };
-    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::NoCheckpoint));
+    assert_eq!(rig.wal.release_oldest(), Err(ReleaseError::NoCheckpoint));
     rig.wal.put_checkpoint(&[(A, point(100))]);
     let wal_write = rig.wal.filling_turn();
-    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::NotDurable(wal_write)));
+    assert_eq!(rig.wal.release_oldest(), Err(ReleaseError::NotDurable(wal_write)));
     rig.drain().unwrap();
-    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::State(B)));
+    assert_eq!(rig.wal.release_oldest(), Err(ReleaseError::State(B)));
     rig.put_state(B, 1, LogStart::default());
     let wal_write = rig.wal.filling_turn();
-    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::NotDurable(wal_write)));
+    assert_eq!(rig.wal.release_oldest(), Err(ReleaseError::NotDurable(wal_write)));
     rig.drain().unwrap();
-    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::Entries(B)));
+    assert_eq!(rig.wal.release_oldest(), Err(ReleaseError::Entries(B)));
     let entry = LogEntry {
         index: RaftIndex(1),
         term: crate::types::Term(1),
@@ -440,7 +440,7 @@ fn nothing_is_released_that_is_still_needed() {
     rig.drain().unwrap();
     rig.wal.put_checkpoint(&[(A, point(0))]);
     rig.drain().unwrap();
-    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::Entries(A)), "the newest checkpoint decides");
+    assert_eq!(rig.wal.release_oldest(), Err(ReleaseError::Entries(A)), "the newest checkpoint decides");
     rig.wal.put_checkpoint(&[(A, point(100))]);
     rig.drain().unwrap();
     let oldest = rig.wal.segments.oldest().sequence;
@@ -453,8 +453,8 @@ fn the_current_segment_is_never_released() {
     let mut rig = Rig::fresh(9);
     rig.wal.put_checkpoint(&[]);
     rig.drain().unwrap();
-    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::Current));
-    assert!(rig.wal.oldest_needs(&progress(0, 0), 10).is_empty());
+    assert_eq!(rig.wal.release_oldest(), Err(ReleaseError::Current));
+    assert!(rig.wal.pending_recycle_work(&progress(0, 0), 10).is_empty());
 }
 
 #[test]
@@ -466,7 +466,7 @@ fn truncated_entries_do_not_keep_a_segment() {
     }
     rig.put_entry(A, RaftIndex(1), 2, 10);
     rig.drain().unwrap();
-    assert!(rig.wal.oldest_needs(&progress(0, 0), 10).is_empty());
+    assert!(rig.wal.pending_recycle_work(&progress(0, 0), 10).is_empty());
 }
 
 #[test]
@@ -496,7 +496,7 @@ fn a_configuration_that_cannot_work_is_rejected() {
         WalConfig { reserve_bytes: 60 << 10, ..good.clone() },
     ] {
         assert!(bad.check().is_err(), "{bad:?}");
-        let mut recovered = crate::recovery::Recovered::nothing();
+        let mut recovered = crate::recovery::Recovered::empty();
         assert!(ShardWal::open(&SimDisk::new(0), bad, &mut recovered).is_err());
     }
 }

@@ -11,8 +11,8 @@ use zerocopy::IntoBytes;
 
 use crate::direct_write::DirectWrite;
 use crate::frame::{
-    FRAME_HEADER, FrameHeader, FrameInfo, WAL_WRITE_HEADER, WalIdentity, WalWriteHeader, WalWriteInfo,
-    padded_write_len,
+    FRAME_HEADER_BYTES, FrameHeader, FrameInfo, WAL_WRITE_HEADER_BYTES, WalIdentity, WalWriteHeader,
+    WalWriteInfo, padded_write_len,
 };
 use crate::types::{WalSeq, WalWriteNumber};
 
@@ -45,7 +45,7 @@ pub(crate) struct Frame {
 
 impl Frame {
     pub(crate) fn len(&self) -> usize {
-        FRAME_HEADER + self.payload.len()
+        FRAME_HEADER_BYTES + self.payload.len()
     }
 }
 
@@ -86,7 +86,7 @@ impl WalWrite {
         let buf = &mut buf[..self.padded_len];
         let seed = self.identity.seed(self.sequence);
         let mut frames_crc = seed;
-        let mut at = WAL_WRITE_HEADER;
+        let mut at = WAL_WRITE_HEADER_BYTES;
         let mut paused_at = 0;
         for frame in &self.frames {
             if at - paused_at >= ENCODE_STEP_BYTES {
@@ -95,12 +95,12 @@ impl WalWrite {
             }
             let header = FrameHeader::new(seed, &frame.info, &frame.payload);
             frames_crc = crc32c::crc32c_append(frames_crc, header.as_bytes());
-            buf[at..at + FRAME_HEADER].copy_from_slice(header.as_bytes());
-            at += FRAME_HEADER;
+            buf[at..at + FRAME_HEADER_BYTES].copy_from_slice(header.as_bytes());
+            at += FRAME_HEADER_BYTES;
             copy_in_steps(&mut buf[at..], &frame.payload, pause).await;
             at += frame.payload.len();
         }
-        assert_eq!(at, WAL_WRITE_HEADER + self.body_len, "all frames were encoded");
+        assert_eq!(at, WAL_WRITE_HEADER_BYTES + self.body_len, "all frames were encoded");
         buf[at..].fill(0);
         let info = WalWriteInfo {
             turn: self.turn,
@@ -110,7 +110,7 @@ impl WalWrite {
             frames_crc,
         };
         let header = WalWriteHeader::new(seed, self.sequence, &info);
-        buf[..WAL_WRITE_HEADER].copy_from_slice(header.as_bytes());
+        buf[..WAL_WRITE_HEADER_BYTES].copy_from_slice(header.as_bytes());
     }
 
     /// Returns the encoded WAL write, for callers that need no aligned buffer.

@@ -11,9 +11,9 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::wire::{FormatError, get_level, get_list, put_list, require, strip_checksum};
+use super::wire::{FormatError, check_format_version, get_list, put_list, require, strip_checksum};
 
-pub(super) const LEVEL: u8 = 1;
+pub(super) const FORMAT_VERSION: u8 = 1;
 
 /// The content of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl Backup {
     /// If a part has 4 GiB or more.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![LEVEL];
+        let mut out = vec![FORMAT_VERSION];
         out.put_i64_le(self.wall_ms);
         put_list(&mut out, &self.parts, |part, out| {
             out.put_u32_le(u32::try_from(part.len()).expect("a part fits in a frame"));
@@ -47,7 +47,7 @@ impl Backup {
     /// If the bytes are corrupt or have a newer format level.
     pub fn decode(data: &Bytes) -> Result<Self, FormatError> {
         let bytes = &mut strip_checksum(data)?;
-        get_level(bytes, LEVEL)?;
+        check_format_version(bytes, FORMAT_VERSION)?;
         let wall_ms = bytes.try_get_i64_le()?;
         let parts = get_list(bytes, |bytes| {
             let size = bytes.try_get_u32_le()? as usize;

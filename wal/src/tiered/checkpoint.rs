@@ -11,11 +11,11 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::list::ObjectList;
-use super::wire::{FormatError, get_level, get_list, get_offset, put_list};
+use super::wire::{FormatError, check_format_version, get_list, get_offset, put_list};
 use crate::epochs::EpochStart;
 use crate::types::{KafkaOffset, LeaderEpoch, RaftIndex};
 
-pub(super) const LEVEL: u8 = 2;
+pub(super) const FORMAT_VERSION: u8 = 2;
 
 /// The tiered state of a partition after the entry at `index`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +34,8 @@ pub struct Checkpoint {
 impl Checkpoint {
     /// Encodes the checkpoint, followed by the encoded producer state.
     #[must_use]
-    pub fn encode_before(&self, producers: &[u8]) -> Bytes {
-        let mut out = vec![LEVEL];
+    pub fn encode_with_producer_state(&self, producers: &[u8]) -> Bytes {
+        let mut out = vec![FORMAT_VERSION];
         out.put_u64_le(self.index.0);
         out.put_i64_le(self.log_start.0);
         self.list.encode(&mut out);
@@ -52,11 +52,11 @@ impl Checkpoint {
     /// # Errors
     /// If the checkpoint is invalid or has a newer format level. Ignoring it would lose all tiered records.
     pub fn split(mut data: &[u8]) -> Result<(Option<Self>, &[u8]), FormatError> {
-        if data.first().is_none_or(|level| *level < LEVEL) {
+        if data.first().is_none_or(|level| *level < FORMAT_VERSION) {
             return Ok((None, data));
         }
         let bytes = &mut data;
-        get_level(bytes, LEVEL)?;
+        check_format_version(bytes, FORMAT_VERSION)?;
         let checkpoint = Self {
             index: RaftIndex(bytes.try_get_u64_le()?),
             log_start: get_offset(bytes)?,

@@ -20,13 +20,15 @@ use bytes::{Buf, BufMut, Bytes};
 use super::key::{ObjectId, ObjectKey};
 use super::list::ObjectList;
 use super::row::Row;
-use super::wire::{FormatError, get_level, get_list, get_offset, put_list, require, strip_checksum};
+use super::wire::{
+    FormatError, check_format_version, get_list, get_offset, put_list, require, strip_checksum,
+};
 use crate::batch::{NO_TIMESTAMP, batches};
 use crate::planted::{Bug, is_planted};
 use crate::producer_state::AbortedTransaction;
 use crate::types::KafkaOffset;
 
-pub(super) const LEVEL: u8 = 1;
+pub(super) const FORMAT_VERSION: u8 = 1;
 const CRC_BYTES: usize = 4;
 
 /// A range of whole batches within an object.
@@ -130,7 +132,7 @@ impl Footer {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = vec![LEVEL];
+        let mut out = vec![FORMAT_VERSION];
         self.row.encode(&mut out);
         out.put_i64_le(self.log_start.0);
         put_list(&mut out, &self.blocks, Block::encode);
@@ -158,7 +160,7 @@ impl Footer {
     /// If the bytes are corrupt, have a newer format level, or belong to another object.
     pub fn decode(data: &[u8], key: &ObjectKey) -> Result<Self, FormatError> {
         let bytes = &mut strip_checksum(data)?;
-        get_level(bytes, LEVEL)?;
+        check_format_version(bytes, FORMAT_VERSION)?;
         let row = Row::decode(bytes)?;
         require(row.key == *key && row.level == 0, "key: this is another object")?;
         let footer = Self {

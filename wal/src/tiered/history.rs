@@ -106,7 +106,7 @@ impl History {
     }
 
     /// Removes the objects and the log start of abandoned histories from a listing.
-    pub fn select(&self, listing: &mut Listing) {
+    pub fn remove_abandoned(&self, listing: &mut Listing) {
         if self.generation == 0 || is_planted(Bug::AbandonedHistoryRestored) {
             return;
         }

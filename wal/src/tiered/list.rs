@@ -57,7 +57,7 @@ impl ObjectList {
 
     /// Returns whether the list reaches as far as every list that was cleared before it.
     #[must_use]
-    pub fn replaces_cleared(&self) -> bool {
+    pub fn covers_cleared_offsets(&self) -> bool {
         self.end >= self.cleared_end
     }
 

@@ -67,7 +67,7 @@ pub const IN_FLIGHT_MAX: usize = 4;
 
 /// The format levels of this module, named as in `core/docs/upgrade.md`.
 pub(crate) const FORMAT_LEVELS: [(&str, u32); 3] = [
-    ("partition state", checkpoint::LEVEL as u32),
-    ("store object", footer::LEVEL as u32),
-    ("store backup", backup::LEVEL as u32),
+    ("partition state", checkpoint::FORMAT_VERSION as u32),
+    ("store object", footer::FORMAT_VERSION as u32),
+    ("store backup", backup::FORMAT_VERSION as u32),
 ];

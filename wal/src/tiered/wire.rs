@@ -40,7 +40,7 @@ pub(super) fn strip_checksum(data: &[u8]) -> Result<&[u8], FormatError> {
     if crc32c::crc32c(bytes) == u32::from_le_bytes(*crc) { Ok(bytes) } else { Err(FormatError::Checksum) }
 }
 
-pub(super) fn get_level(bytes: &mut &[u8], supported: u8) -> Result<(), FormatError> {
+pub(super) fn check_format_version(bytes: &mut &[u8], supported: u8) -> Result<(), FormatError> {
     let level = bytes.try_get_u8()?;
     if level == supported { Ok(()) } else { Err(FormatError::Level(level)) }
 }

@@ -24,7 +24,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use crate::disk::destroy::{self, Reason};
 use crate::disk::{Disk, OpenMode, WritableMapping, read_file, replace_file, sync_parent};
 use crate::entry::{EntryKind, LogEntry};
-use crate::frame::{BLOCK, FRAME_HEADER, FrameHeader, FrameInfo, FrameKind};
+use crate::frame::{BLOCK, FRAME_HEADER_BYTES, FrameHeader, FrameInfo, FrameKind};
 use crate::shard_wal::WalConfig;
 use crate::types::{PeerId, RaftGroupId, RaftIndex};
 
@@ -183,7 +183,7 @@ impl CacheFile {
         };
         let at = BLOCK + usize::try_from(position).expect("a position in the mapping");
         self.mapping.try_write(FrameHeader::new(self.seed, &info, &entry.data).as_bytes(), at)
-            && self.mapping.try_write(&entry.data, at + FRAME_HEADER)
+            && self.mapping.try_write(&entry.data, at + FRAME_HEADER_BYTES)
     }
 }
 
@@ -197,7 +197,7 @@ pub(super) struct CacheRecord {
 
 /// Returns the number of bytes that a batch occupies in the ring.
 pub(super) fn record_len(entry: &LogEntry) -> u64 {
-    (FRAME_HEADER + entry.data.len()).next_multiple_of(ALIGNMENT) as u64
+    (FRAME_HEADER_BYTES + entry.data.len()).next_multiple_of(ALIGNMENT) as u64
 }
 
 /// The content of a write cache at startup.
@@ -235,7 +235,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, boot_id: &[u8; 36]) -> io::Resu
     }
     let mut records = Vec::new();
     let mut at = BLOCK;
-    while at + FRAME_HEADER <= bytes.len() {
+    while at + FRAME_HEADER_BYTES <= bytes.len() {
         match record_at(bytes, at, header.seed.get()) {
             Some(record) => {
                 at += record_len(&record.entry) as usize;
@@ -249,10 +249,10 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, boot_id: &[u8; 36]) -> io::Resu
 
 fn record_at(bytes: &Bytes, at: usize, seed: u32) -> Option<CacheRecord> {
     let (header, info) = FrameHeader::read(&bytes[at..]).filter(|(_, info)| info.holds_batch())?;
-    let payload = bytes[at + FRAME_HEADER..].get(..info.len as usize)?;
+    let payload = bytes[at + FRAME_HEADER_BYTES..].get(..info.len as usize)?;
     let FrameInfo { group, index, term, entry_kind: kind, base_offset, .. } = info;
     let entry = || LogEntry { index, term, kind, base_offset, data: bytes.slice_ref(payload) };
-    header.verifies(seed, &info, payload).then(|| CacheRecord {
+    header.is_valid(seed, &info, payload).then(|| CacheRecord {
         group,
         peer: PeerId(info.commit.0),
         entry: entry(),

@@ -180,7 +180,7 @@ impl WriteCache {
 
     /// Returns the index of the group's last cached entry, if that entry belongs to `term`. The Raft log
     /// survives a process crash up to this index.
-    pub(crate) fn cached_to(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
+    pub(crate) fn last_cached_index(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
         let (index, cached_term) = self.groups.get(&group)?.last_copied_entry?;
         (cached_term == term).then_some(index)
     }

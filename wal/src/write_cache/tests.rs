@@ -42,7 +42,7 @@ struct Rig {
 impl Rig {
     fn new(seed: u64) -> Self {
         let disk = SimDisk::new(seed);
-        let mut wal = ShardWal::open(&disk, config(), &mut Recovered::nothing()).unwrap();
+        let mut wal = ShardWal::open(&disk, config(), &mut Recovered::empty()).unwrap();
         wal.set_cached(GROUP, PEER, true);
         wal.set_cache_file(wal.cache_job(77).unwrap().run(&disk).unwrap());
         let mut rig = Self { disk, wal };
@@ -65,7 +65,7 @@ impl Rig {
 
     fn fill_and_get_cached_index(&mut self, term: u64) -> u64 {
         self.wal.fill_cache(&mut Vec::new());
-        self.wal.cached_to(GROUP, Term(term)).unwrap_or_default().0
+        self.wal.last_cached_index(GROUP, Term(term)).unwrap_or_default().0
     }
 
     fn sync(&mut self) {
@@ -120,7 +120,7 @@ fn a_full_ring_delays_batches_until_a_wal_write_frees_space() {
     assert_eq!([2, 3].map(|index| rig.put_entry(index, 1, 5_000)), [2, 3]);
     let wal_write = rig.wal.start_write().unwrap();
     assert_eq!([(4, 5_000), (5, 10)].map(|(index, bytes)| rig.put_entry(index, 1, bytes)), [3, 3]);
-    assert!(!rig.wal.can_wait());
+    assert!(!rig.wal.can_delay_write());
     rig.wal.on_write_done(wal_write.turn);
     assert_eq!(rig.fill_and_get_cached_index(1), 5);
 }
@@ -142,7 +142,7 @@ fn a_batch_waits_for_the_frames_of_its_group_that_are_not_cached() {
         assert_eq!(rig.put_entry(index, term, 10), 0);
         rig.wal.on_write_done(wal_write.turn);
         assert_eq!(rig.fill_and_get_cached_index(term), index);
-        assert!(rig.wal.can_wait());
+        assert!(rig.wal.can_delay_write());
     }
 }
 
@@ -211,7 +211,7 @@ fn a_cache_of_another_boot_is_reported_and_a_newer_format_is_rejected() {
 #[test]
 fn cache_creation_on_a_full_disk_leaves_no_file() {
     let disk = SimDisk::new(7);
-    let mut wal = ShardWal::open(&disk, config(), &mut Recovered::nothing()).unwrap();
+    let mut wal = ShardWal::open(&disk, config(), &mut Recovered::empty()).unwrap();
     assert!(wal.cache_job(1).is_none(), "no group needs it");
     wal.set_cached(GROUP, PEER, true);
     disk.set_faults(SimFaults { capacity: Some(disk.used_bytes() + 100), ..SimFaults::default() });

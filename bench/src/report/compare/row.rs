@@ -63,12 +63,12 @@ impl Row {
 }
 
 pub fn rows(baseline: &RecordedReport, current: &RecordedReport) -> Vec<Row> {
-    let row = |name: &str, extract: &dyn Fn(&RecordedReport) -> Option<f64>, text| Row {
+    let row = |name: &str, extract: &dyn Fn(&RecordedReport) -> Option<f64>, format_cell| Row {
         name: name.to_owned(),
         baseline: extract(baseline),
         current: extract(current),
         is_higher_better: false,
-        format_value: text,
+        format_value: format_cell,
     };
     let rate_row = |name: &str, extract: &dyn Fn(&RecordedReport) -> Option<f64>| Row {
         is_higher_better: true,

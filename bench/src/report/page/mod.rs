@@ -116,7 +116,7 @@ fn run_sections(report: &Report, comparison: Option<&Comparison>, title: &str) -
 
 /// Renders a table with one row per run of a scenario.
 fn overview(runs: &[&NamedReport]) -> Markup {
-    let heads = [
+    let column_headers = [
         "run",
         "per second",
         "MB/s",
@@ -139,7 +139,7 @@ fn overview(runs: &[&NamedReport]) -> Markup {
         section.card id="overview" {
             h2 { "Runs" }
             table {
-                thead { tr { @for head in heads { th.number[head != "run"] { (head) } } } }
+                thead { tr { @for head in column_headers { th.number[head != "run"] { (head) } } } }
                 tbody {
                     @for (at, NamedReport { name, report }) in runs.iter().enumerate() {
                         tr {
@@ -155,8 +155,8 @@ fn overview(runs: &[&NamedReport]) -> Markup {
 }
 
 fn header(report: &Report, title: &str) -> Markup {
-    let mut load = Vec::new();
-    table::append_settings_rows(report, &mut load);
+    let mut settings_rows = Vec::new();
+    table::append_settings_rows(report, &mut settings_rows);
     let broker = report.broker_version.as_deref().unwrap_or("broker");
     html! {
         header {
@@ -165,7 +165,7 @@ fn header(report: &Report, title: &str) -> Markup {
                 (broker) " at " (report.settings.bootstrap_servers) ", finished "
                 time data-seconds=(report.finished_at) { (report.finished_at) " s after 1970" }
             }
-            @for (name, value) in load.iter().filter(|(name, _)| !["mode", "topic"].contains(name)) {
+            @for (name, value) in settings_rows.iter().filter(|(name, _)| !["mode", "topic"].contains(name)) {
                 p.load { b { (name) } " " (value) }
             }
             @for note in &report.notes { p.load.note { b { "note" } " " (note) } }
@@ -221,8 +221,8 @@ fn tiles(report: &Report, latency_name: &str) -> Markup {
                     _ => format!("{} s per GB", format_significant(cost.cpu_seconds_per_gb)),
                 };
                 (tile("broker CPU", &format_significant(cost.cpu_seconds_per_million), "µs per operation", &by_bytes))
-                @let [all, own] = [cost.resident_bytes, cost.anonymous_bytes].map(mebibytes);
-                (tile("broker memory", &all, "MiB", &format!("{own} MiB anonymous")))
+                @let [resident_mib, anonymous_mib] = [cost.resident_bytes, cost.anonymous_bytes].map(mebibytes);
+                (tile("broker memory", &resident_mib, "MiB", &format!("{anonymous_mib} MiB anonymous")))
             }
         }
     }
@@ -248,9 +248,9 @@ fn comparison_section(comparison: &Comparison) -> Markup {
                     thead { tr { th {} th.number { "then" } th.number { "now" } th.number { "ratio" } } }
                     tbody {
                         @for row in &comparison.rows {
-                            @let [then, now, ratio] = row.formatted_cells();
+                            @let [baseline_cell, current_cell, ratio] = row.formatted_cells();
                             tr {
-                                th { (row.name) } td.number { (then) } td.number { (now) }
+                                th { (row.name) } td.number { (baseline_cell) } td.number { (current_cell) }
                                 td class=(class(row.change())) { (ratio) }
                             }
                         }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use chronik_core_config::cli::{COMMAND_CONFIG_VARIABLE, ClientArgs};
-use chronik_net_client::access::{Access, Hints};
+use chronik_net_client::access::{ConnectionSettings, ErrorHints};
 
 use super::Failure;
 
@@ -13,16 +13,16 @@ use super::Failure;
 ///
 /// # Errors
 /// If the properties file cannot be read or is invalid.
-pub fn of(args: &ClientArgs) -> Result<Access, Failure> {
+pub fn from_args(args: &ClientArgs) -> Result<ConnectionSettings, Failure> {
     let file_from_env = std::env::var_os(COMMAND_CONFIG_VARIABLE);
     read(args, file_from_env.filter(|file| !file.is_empty()))
 }
 
-fn read(args: &ClientArgs, file_from_env: Option<OsString>) -> Result<Access, Failure> {
+fn read(args: &ClientArgs, file_from_env: Option<OsString>) -> Result<ConnectionSettings, Failure> {
     let file = args.command_config.clone().or(file_from_env.map(PathBuf::from));
-    let mut access = Access::from_file(args.bootstrap.as_deref(), file)?;
+    let mut access = ConnectionSettings::from_file(args.bootstrap.as_deref(), file)?;
     let flags = flags(args);
-    access.hints = Hints {
+    access.hints = ErrorHints {
         settings: "in the --command-config file",
         create_topic: Arc::new(move |topic| {
             format!("create it with: chronik-server topic create {topic}{flags}")
@@ -38,6 +38,9 @@ pub(crate) fn flags(args: &ClientArgs) -> String {
     let file = args.command_config.iter().map(|file| format!(" --command-config {}", file.display()));
     bootstrap.chain(file).collect()
 }
+
+#[doc(hidden)]
+pub use crate::former::cluster_access::*;
 
 #[cfg(test)]
 mod tests {
@@ -55,16 +58,17 @@ mod tests {
         }
     }
 
-    fn rejection(outcome: Result<Access, Failure>) -> String {
+    fn rejection(outcome: Result<ConnectionSettings, Failure>) -> String {
         outcome.err().map(|failure| failure.to_string()).unwrap_or_default()
     }
 
     #[test]
     fn bootstrap_precedence_is_flag_then_file_then_default() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("admin.properties");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("admin.properties");
         std::fs::write(&path, "bootstrap.servers = a:1,b:2\nclient.id=x\n").unwrap();
-        let bootstrap = |access: Result<Access, Failure>| access.ok().map(|access| access.bootstrap);
+        let bootstrap =
+            |access: Result<ConnectionSettings, Failure>| access.ok().map(|access| access.bootstrap);
         assert_eq!(bootstrap(read(&args(None, None), None)).as_deref(), Some(DEFAULT_BOOTSTRAP));
         assert_eq!(bootstrap(read(&args(None, Some(&path)), None)).as_deref(), Some("a:1,b:2"));
         assert_eq!(bootstrap(read(&args(Some("c:3"), Some(&path)), None)).as_deref(), Some("c:3"));
@@ -76,8 +80,8 @@ mod tests {
         );
         assert_eq!(flags(&args(None, None)), "");
         assert!(
-            !Access::plain("localhost:1, [::1]:2").is_remote_plaintext()
-                && Access::plain("localhost:1,a:1").is_remote_plaintext()
+            !ConnectionSettings::plaintext("localhost:1, [::1]:2").is_remote_plaintext()
+                && ConnectionSettings::plaintext("localhost:1,a:1").is_remote_plaintext()
         );
     }
 
@@ -88,12 +92,12 @@ mod tests {
             missing.starts_with("cannot read the client properties file /nowhere/a.properties: "),
             "{missing}"
         );
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.properties");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.properties");
         let error_for = |text: &str| {
             std::fs::write(&path, text).unwrap();
             rejection(read(&args(None, Some(&path)), None))
-                .replace(&format!("{}/", folder.path().display()), "")
+                .replace(&format!("{}/", directory.path().display()), "")
         };
         let unknown = error_for("security.protocol=SSL\nssl.truststore.locaton=ca.pem\n");
         assert!(
@@ -111,8 +115,8 @@ mod tests {
 
     #[test]
     fn latin1_and_utf8_properties_are_equivalent() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("client.properties");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("client.properties");
         let login = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
             read(&args(None, Some(&path)), None).ok().unwrap().security().login.clone()

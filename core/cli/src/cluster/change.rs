@@ -32,13 +32,13 @@ use super::view::{Partition, View};
 use super::{Failure, Outcome};
 
 /// Number of partitions reassigned concurrently: enough to keep the disks busy without starving clients.
-const MOVE_BATCH_SIZE: usize = 50;
+const REASSIGNMENT_BATCH_SIZE: usize = 50;
 /// Replication factor of internal topics, once the cluster has that many nodes.
 const INTERNAL_REPLICATION_FACTOR: usize = 3;
 /// Timeout of a single change request, in milliseconds.
 const REQUEST_TIMEOUT_MS: i32 = 30_000;
 /// Maximum number of moves listed individually.
-const LISTED_MOVES_MAX: usize = 100;
+const LISTED_REASSIGNMENTS_MAX: usize = 100;
 
 /// Executes one command that changes the cluster.
 pub(crate) struct ClusterAdmin {
@@ -62,7 +62,7 @@ impl ClusterAdmin {
                  drained: add nodes first (cluster add)"
             )));
         }
-        let moves = plan::replicate(&view, topic, replicas);
+        let moves = plan::set_replication_factor(&view, topic, replicas);
         self.reassign_in_batches(&moves)?;
         Ok(moves.len())
     }
@@ -84,7 +84,7 @@ impl ClusterAdmin {
         let text = format!(
             "node {node} is drained ({count} replicas moved); remove it with: cluster remove {node}\n"
         );
-        Ok(Outcome::done(text, json!({ "node": node, "moved": count })))
+        Ok(Outcome::success(text, json!({ "node": node, "moved": count })))
     }
 
     fn drain_plan(&mut self, node: i32, shrink: bool) -> Result<Vec<Move>, Failure> {
@@ -105,7 +105,7 @@ impl ClusterAdmin {
     /// Marks a node as draining, or clears the mark. Once a marked node has no replicas left, no new
     /// partitions are assigned to it.
     fn mark_draining(&mut self, node: i32, draining: bool) -> Result<(), Failure> {
-        let mark = tags::encode_drain_mark(node, draining);
+        let mark = tags::encode_draining_flag(node, draining);
         let request = AlterPartitionReassignmentsRequest::default().with_timeout_ms(REQUEST_TIMEOUT_MS);
         self.send_reassignment(&request.with_unknown_tagged_field(tags::DRAINING, mark))
     }
@@ -124,7 +124,7 @@ impl ClusterAdmin {
         let elected_count = self.reassign_and_elect(&moves)?;
         let text =
             format!("balanced: {} partition(s) moved, {elected_count} leader(s) changed\n", moves.len());
-        Ok(Outcome::done(text, json!({ "moved": moves.len(), "leaders_changed": elected_count })))
+        Ok(Outcome::success(text, json!({ "moved": moves.len(), "leaders_changed": elected_count })))
     }
 
     /// `cluster move-leader`: the node becomes the preferred leader, and then the leader.
@@ -134,7 +134,7 @@ impl ClusterAdmin {
         let Some(partition) = view.partition(topic, index) else {
             return Err(Failure::Refused(format!("there is no partition {topic}-{index}")));
         };
-        let Some(preferred) = plan::preferred_first(partition, node) else {
+        let Some(preferred) = plan::set_preferred_leader(partition, node) else {
             return Err(Failure::Refused(format!(
                 "node {node} has no replica of {topic}-{index} (the replicas are on nodes {:?}): reassign a \
                  replica to that node first",
@@ -146,7 +146,7 @@ impl ClusterAdmin {
         }
         self.elect(std::slice::from_ref(&preferred))?;
         let text = format!("{topic}-{index} is led by node {node}\n");
-        Ok(Outcome::done(text, json!({ "topic": topic, "partition": index, "leader": node })))
+        Ok(Outcome::success(text, json!({ "topic": topic, "partition": index, "leader": node })))
     }
 
     /// `cluster add`: waits for a newly started node, makes it a voter, and assigns it replicas of the
@@ -154,16 +154,16 @@ impl ClusterAdmin {
     pub(super) fn add(&mut self, node: i32, rebalance: bool) -> Result<Outcome, Failure> {
         let view = self.read_view()?;
         if !view.nodes.get(&node).is_some_and(|node| node.is_up) {
-            start_instructions(&view, node, self.client.is_secured()).lines().for_each(progress);
+            start_instructions(&view, node, self.client.uses_tls()).lines().for_each(print_progress);
         }
         let timeout_message = format!(
             "node {node} has not been started or was rejected by the cluster (its server log gives the \
              reason)"
         );
         self.wait_until(&timeout_message, |view| view.nodes.get(&node).is_some_and(|node| node.is_up))?;
-        progress(&format!("node {node} is registered"));
+        print_progress(&format!("node {node} is registered"));
         self.make_voter(node)?;
-        progress(&format!("node {node} is a voter in the metadata quorum"));
+        print_progress(&format!("node {node} is a voter in the metadata quorum"));
         if view.nodes.get(&node).is_some_and(|node| node.is_draining) {
             self.mark_draining(node, false)?;
             let timeout_message = format!(
@@ -172,7 +172,7 @@ impl ClusterAdmin {
             self.wait_until(&timeout_message, |view| !view.is_drained(node))?;
         }
         let view = self.read_view()?;
-        let internal_moves = plan::grow_internal(&view, INTERNAL_REPLICATION_FACTOR);
+        let internal_moves = plan::raise_internal_replication_factor(&view, INTERNAL_REPLICATION_FACTOR);
         self.reassign_in_batches(&internal_moves)?;
         let mut moved = internal_moves.len();
         if rebalance {
@@ -183,7 +183,7 @@ impl ClusterAdmin {
         }
         let hint = if rebalance { "" } else { "; move partitions to it with: cluster rebalance" };
         let text = format!("node {node} is a member ({moved} partition(s) moved){hint}\n");
-        Ok(Outcome::done(text, json!({ "node": node, "moved": moved })))
+        Ok(Outcome::success(text, json!({ "node": node, "moved": moved })))
     }
 
     /// `cluster remove`: unregisters a node that has no replicas.
@@ -212,7 +212,7 @@ impl ClusterAdmin {
             "node {node} is removed from the cluster: stop it, and empty its data directory before reusing \
              it\n"
         );
-        Ok(Outcome::done(text, json!({ "node": node })))
+        Ok(Outcome::success(text, json!({ "node": node })))
     }
 
     fn read_view(&mut self) -> Result<View, Failure> {
@@ -229,7 +229,7 @@ impl ClusterAdmin {
             if condition(&view) {
                 return Ok(view);
             }
-            if !self.deadline.pause() {
+            if !self.deadline.wait_for_next_poll() {
                 return Err(Failure::NotInTime(format!(
                     "{timeout_message}; timed out (--timeout), run the command again to continue"
                 )));
@@ -288,21 +288,25 @@ impl ClusterAdmin {
     /// Moves replicas in batches, and waits for each batch to complete.
     fn reassign_in_batches(&mut self, moves: &[Move]) -> Result<(), Failure> {
         let mut done = 0;
-        for batch in moves.chunks(MOVE_BATCH_SIZE) {
+        for batch in moves.chunks(REASSIGNMENT_BATCH_SIZE) {
             self.start_reassignments(batch)?;
             let mut printed_count = usize::MAX;
             loop {
                 let view = self.read_view()?;
                 let completed_count =
-                    batch.iter().filter(|reassignment| is_move_complete(&view, reassignment)).count();
+                    batch.iter().filter(|reassignment| is_reassignment_complete(&view, reassignment)).count();
                 if completed_count != printed_count {
-                    progress(&format!("{} of {} partition(s) moved", done + completed_count, moves.len()));
+                    print_progress(&format!(
+                        "{} of {} partition(s) moved",
+                        done + completed_count,
+                        moves.len()
+                    ));
                     printed_count = completed_count;
                 }
                 if completed_count == batch.len() {
                     break;
                 }
-                if !self.deadline.pause() {
+                if !self.deadline.wait_for_next_poll() {
                     return Err(Failure::NotInTime(format!(
                         "{} of {} partition(s) moved, {} in progress; timed out (--timeout), run the \
                          command again to continue",
@@ -377,7 +381,7 @@ impl ClusterAdmin {
             let Some(first) = pending_elections.first() else { return Ok(()) };
             let name = format!("{}-{}", first.topic, first.index);
             let reason = self.request_elections(&pending_elections)?;
-            if !self.deadline.pause() {
+            if !self.deadline.wait_for_next_poll() {
                 return Err(Failure::NotInTime(format!(
                     "{} leader(s) have not changed, including {name}{}; timed out (--timeout)",
                     pending_elections.len(),
@@ -419,7 +423,7 @@ impl ClusterAdmin {
     /// the error.
     fn backoff_or_fail(&self, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
         let is_retriable = ResponseError::try_from_code(code).is_some_and(|error| error.is_retriable());
-        match is_retriable && self.deadline.pause() {
+        match is_retriable && self.deadline.wait_for_next_poll() {
             true => Ok(()),
             false => Err(Failure::Refused(error_text(code, message))),
         }
@@ -436,9 +440,10 @@ fn check_node_exists(view: &View, node: i32) -> Result<(), Failure> {
     }
 }
 
-fn is_move_complete(view: &View, reassignment: &Move) -> bool {
+fn is_reassignment_complete(view: &View, reassignment: &Move) -> bool {
     let partition = view.partition(&reassignment.topic, reassignment.index);
-    partition.is_none_or(|partition| !partition.is_moving() && partition.replicas == reassignment.replicas)
+    partition
+        .is_none_or(|partition| !partition.is_reassigning() && partition.replicas == reassignment.replicas)
 }
 
 fn plan_outcome(view: &View, moves: &[Move]) -> Outcome {
@@ -454,9 +459,9 @@ fn plan_outcome(view: &View, moves: &[Move]) -> Outcome {
             reassignment.replicas
         )
     };
-    let mut text: String = moves.iter().take(LISTED_MOVES_MAX).map(line).collect();
-    if moves.len() > LISTED_MOVES_MAX {
-        text.push_str(&format!("and {} more\n", moves.len() - LISTED_MOVES_MAX));
+    let mut text: String = moves.iter().take(LISTED_REASSIGNMENTS_MAX).map(line).collect();
+    if moves.len() > LISTED_REASSIGNMENTS_MAX {
+        text.push_str(&format!("and {} more\n", moves.len() - LISTED_REASSIGNMENTS_MAX));
     }
     if moves.is_empty() {
         text.push_str("balanced: nothing to move\n");
@@ -464,7 +469,7 @@ fn plan_outcome(view: &View, moves: &[Move]) -> Outcome {
     let rows = moves.iter().map(
         |reassignment| json!({ "topic": reassignment.topic, "partition": reassignment.index, "from": current_replicas(reassignment), "to": reassignment.replicas }),
     );
-    Outcome::done(text, json!({ "moves": rows.collect::<Vec<_>>() }))
+    Outcome::success(text, json!({ "moves": rows.collect::<Vec<_>>() }))
 }
 
 fn start_instructions(view: &View, node: i32, is_secured: bool) -> String {
@@ -490,7 +495,7 @@ fn start_instructions(view: &View, node: i32, is_secured: bool) -> String {
 }
 
 /// Prints a line about the progress of a command to standard error.
-pub fn progress(line: &str) {
+pub fn print_progress(line: &str) {
     // A closed standard error is not a failure.
     let _ = writeln!(io::stderr(), "{}", printable(line));
 }

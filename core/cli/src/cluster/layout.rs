@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::Client;
 use chronik_net_codec::{ApiKey, tags};
 use chronik_wal_format::layout::shard_of;
@@ -34,7 +34,7 @@ pub(super) struct ShardUsage {
 
 impl ShardLayout {
     /// Queries every node that is up.
-    pub(super) fn read(view: &View, access: &Access) -> Self {
+    pub(super) fn read(view: &View, access: &ConnectionSettings) -> Self {
         let request = DescribeLogDirsRequest::default()
             .with_topics(None)
             .with_unknown_tagged_field(tags::SHARDS, Bytes::new());

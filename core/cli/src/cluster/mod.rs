@@ -29,13 +29,13 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use chronik_core_config::cli::{ClusterArgs, ClusterCommand, RecoverArgs, RestoreArgs};
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::brokers::Brokers;
 use chronik_net_client::client::Client;
 use chronik_text::terminal::{printable, printable_json, printable_lines};
 use serde_json::{Value, json};
 
-pub use self::change::progress;
+pub use self::change::print_progress;
 use self::layout::ShardLayout;
 use self::view::View;
 use crate::store_view::StoreView;
@@ -98,7 +98,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// Creates a successful outcome.
-    pub fn done(text: String, json: Value) -> Self {
+    pub fn success(text: String, json: Value) -> Self {
         Self::new(text, json, true)
     }
 
@@ -139,7 +139,7 @@ pub fn print_outcome(as_json: bool, result: Result<Outcome, Failure>) -> ExitCod
     match result {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {
-            let output = match as_json {
+            let write_result = match as_json {
                 true => writeln!(
                     io::stdout(),
                     "{}",
@@ -148,7 +148,7 @@ pub fn print_outcome(as_json: bool, result: Result<Outcome, Failure>) -> ExitCod
                 false => writeln!(io::stderr(), "chronik-server: {}", printable(&failure.to_string())),
             };
             // With the output closed, the message cannot be shown.
-            let _ = output;
+            let _ = write_result;
             ExitCode::from(failure.exit_code())
         }
     }
@@ -163,7 +163,7 @@ pub(crate) fn ignore_broken_pipe(error: io::Error) -> io::Result<()> {
 }
 
 fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
-    let access = access::of(&args.client)?;
+    let access = access::from_args(&args.client)?;
     let mut client = Client::new(&access);
     let view = match View::read(&mut client) {
         Err(Failure::Unreachable(last_error)) => return handle_unreachable(args, &access, last_error),
@@ -175,14 +175,14 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
         ClusterCommand::Health => {
             let (view, responses) = status::query_until_converged(view, &access);
             let conditions = status::conditions::read(&view, &responses, &access);
-            let certificates = status::certificates::expiry_warnings(&view, &responses, &access);
+            let certificate_warnings = status::certificates::expiry_warnings(&view, &responses, &access);
             let mut warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
             let responding = responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| *node);
             let stores = StoreView::read_from(&mut Brokers::new(access.clone()), Some(&[]), |node| {
                 responding.clone().any(|responding_node| responding_node == node)
             });
             warnings.extend(stores.iter().flat_map(StoreView::warnings));
-            Ok(status::health(&view, &responses, &conditions, certificates, warnings))
+            Ok(status::health(&view, &responses, &conditions, certificate_warnings, warnings))
         }
         // The user may not describe the cluster, so the view is incomplete. A plan based on it would be
         // wrong, and an empty plan would be reported as success.
@@ -199,7 +199,11 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
 }
 
 /// Handles the case that no node accepts clients: reports the reasons given by the nodes on this machine.
-fn handle_unreachable(args: &ClusterArgs, access: &Access, last_error: String) -> Result<Outcome, Failure> {
+fn handle_unreachable(
+    args: &ClusterArgs,
+    access: &ConnectionSettings,
+    last_error: String,
+) -> Result<Outcome, Failure> {
     let reasons = waiting::reasons(access);
     match &args.command {
         _ if reasons.is_empty() => Err(Failure::Unreachable(last_error)),
@@ -215,17 +219,17 @@ fn handle_unreachable(args: &ClusterArgs, access: &Access, last_error: String) -
 /// Formats rows as a table with a header, each column as wide as its widest cell. Control characters are
 /// escaped, so a cell cannot break its row.
 #[must_use]
-pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
-    let head: Vec<String> = head.iter().map(|cell| (*cell).to_owned()).collect();
+pub fn table(header: &[&str], rows: &[Vec<String>]) -> String {
+    let header: Vec<String> = header.iter().map(|cell| (*cell).to_owned()).collect();
     let escaped = |row: &Vec<String>| row.iter().map(|cell| printable(cell).into_owned()).collect();
     let rows: &Vec<Vec<String>> = &rows.iter().map(escaped).collect();
     let width = |column: usize| {
-        let cells = rows.iter().chain([&head]).filter_map(|row| row.get(column));
+        let cells = rows.iter().chain([&header]).filter_map(|row| row.get(column));
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     };
-    let widths: Vec<usize> = (0..head.len()).map(width).collect();
+    let widths: Vec<usize> = (0..header.len()).map(width).collect();
     let mut text = String::new();
-    for row in [&head].into_iter().chain(rows) {
+    for row in [&header].into_iter().chain(rows) {
         let cells: Vec<String> =
             row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
         text.push_str(cells.join("  ").trim_end());

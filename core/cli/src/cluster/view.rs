@@ -85,8 +85,8 @@ impl Partition {
     /// Returns the replicas that remain once any reassignment is complete.
     #[must_use]
     pub fn target(&self) -> Vec<i32> {
-        let is_leaving = |node: &i32| self.removing.contains(node) && !self.has_new_incarnation(*node);
-        self.replicas.iter().copied().filter(|node| !is_leaving(node)).collect()
+        let is_being_removed = |node: &i32| self.removing.contains(node) && !self.has_new_incarnation(*node);
+        self.replicas.iter().copied().filter(|node| !is_being_removed(node)).collect()
     }
 
     /// Whether a node that returned with an empty disk is replacing its own lost replica. Such a node is in
@@ -97,7 +97,7 @@ impl Partition {
 
     /// Whether its replicas are being moved.
     #[must_use]
-    pub fn is_moving(&self) -> bool {
+    pub fn is_reassigning(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
@@ -248,7 +248,7 @@ impl View {
 
     /// Returns the nodes that are up.
     #[must_use]
-    pub fn up(&self) -> BTreeSet<i32> {
+    pub fn live_nodes(&self) -> BTreeSet<i32> {
         self.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, _)| *id).collect()
     }
 
@@ -256,13 +256,14 @@ impl View {
     /// added again.
     #[must_use]
     pub fn is_drained(&self, node: i32) -> bool {
-        self.nodes.get(&node).is_some_and(|known| known.is_draining) && self.counts(node).1 == 0
+        self.nodes.get(&node).is_some_and(|known| known.is_draining)
+            && self.leader_and_replica_counts(node).1 == 0
     }
 
     /// Nodes that a plan may give replicas to: those that are up and not drained.
     #[must_use]
     pub fn eligible(&self) -> BTreeSet<i32> {
-        self.up().into_iter().filter(|node| !self.is_drained(*node)).collect()
+        self.live_nodes().into_iter().filter(|node| !self.is_drained(*node)).collect()
     }
 
     /// Returns the partitions that have no reachable leader.
@@ -278,8 +279,8 @@ impl View {
     }
 
     /// Partitions whose replicas are being moved.
-    pub fn moving(&self) -> impl Iterator<Item = &Partition> {
-        self.partitions.iter().filter(|partition| partition.is_moving())
+    pub fn reassigning(&self) -> impl Iterator<Item = &Partition> {
+        self.partitions.iter().filter(|partition| partition.is_reassigning())
     }
 
     /// Returns a partition by topic and index.
@@ -290,7 +291,7 @@ impl View {
 
     /// Returns the number of partitions that a node leads, and the number for which it is a target replica.
     #[must_use]
-    pub fn counts(&self, node: i32) -> (usize, usize) {
+    pub fn leader_and_replica_counts(&self, node: i32) -> (usize, usize) {
         let leader_count = self.partitions.iter().filter(|partition| partition.leader == Some(node)).count();
         let replica_count =
             self.partitions.iter().filter(|partition| partition.target().contains(&node)).count();
@@ -320,8 +321,10 @@ mod tests {
 
     #[test]
     fn node_is_a_voter_only_after_its_lost_incarnation_is_removed() {
-        let state = |id, received_ms| {
-            ReplicaState::default().with_replica_id(BrokerId(id)).with_last_fetch_timestamp(received_ms)
+        let state = |id, last_fetch_timestamp_ms| {
+            ReplicaState::default()
+                .with_replica_id(BrokerId(id))
+                .with_last_fetch_timestamp(last_fetch_timestamp_ms)
         };
         let view = |voters: Vec<ReplicaState>, observers: Vec<ReplicaState>| {
             let row = PartitionRow::default().with_current_voters(voters).with_observers(observers);

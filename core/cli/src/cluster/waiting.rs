@@ -2,7 +2,7 @@
 //! only "no node can be reached".
 //!
 //! A node opens its Kafka port once it is registered in a formed cluster. Until then, the reason is available
-//! from its admin endpoint, which `local_admin::admin_of` locates.
+//! from its admin endpoint, which `local_admin::admin_address_of` locates.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chronik_net_client::access::Access;
-use chronik_net_client::local_admin::admin_of;
+use chronik_net_client::access::ConnectionSettings;
+use chronik_net_client::local_admin::admin_address_of;
 use chronik_net_client::transport::{Transport, host_of};
-use chronik_security::client::ClientLogin;
+use chronik_security::client::SaslCredentials;
 use serde_json::Value;
 
 /// Timeout for the admin endpoint, which responds within about a second even if a shard does not reply.
@@ -23,11 +23,11 @@ const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the reasons that the bootstrap nodes give for not serving clients yet. Nodes that are not running,
 /// or run on another machine, contribute none.
-pub(super) fn reasons(access: &Access) -> Vec<String> {
+pub(super) fn reasons(access: &ConnectionSettings) -> Vec<String> {
     let mut reasons = Vec::new();
     for kafka in access.bootstrap.split(',').map(str::trim) {
         let addresses = kafka.to_socket_addrs().into_iter().flatten();
-        for admin in addresses.filter_map(admin_of) {
+        for admin in addresses.filter_map(admin_address_of) {
             for reason in query(admin, host_of(kafka), access).unwrap_or_default() {
                 let reason = match reason.contains("did not respond") {
                     true => format!(
@@ -48,7 +48,7 @@ pub(super) fn reasons(access: &Access) -> Vec<String> {
 /// command that uses TLS therefore tries HTTPS first and falls back to HTTP; other commands try only HTTP.
 /// With HTTPS, the endpoint presents the node's certificate, which is valid for the host of the Kafka
 /// address.
-fn query(admin: SocketAddr, host: &str, access: &Access) -> io::Result<Vec<String>> {
+fn query(admin: SocketAddr, host: &str, access: &ConnectionSettings) -> io::Result<Vec<String>> {
     let https_response = access.tls.as_ref().map(|tls| {
         let transport = Transport::open(connect(admin)?, host, Some(tls))?;
         get(transport, "ready", host, &authorization(access))
@@ -88,9 +88,9 @@ fn get(mut stream: Transport, check: &str, host: &str, authorization: &str) -> i
 }
 
 /// Returns the `Authorization` header. It must be sent only over TLS.
-fn authorization(access: &Access) -> String {
+fn authorization(access: &ConnectionSettings) -> String {
     match access.login() {
-        Some(ClientLogin::Password { user, password, .. }) => {
+        Some(SaslCredentials::Password { user, password, .. }) => {
             format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("{user}:{password}")))
         }
         _ => String::new(),

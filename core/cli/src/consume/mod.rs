@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use chronik_net_client::brokers::Brokers;
-use chronik_net_client::consumer::{Position, Reader};
+use chronik_net_client::consumer::{Position, TopicConsumer};
 use chronik_net_client::member::Member;
-use chronik_net_client::offsets::{extents, resolve};
+use chronik_net_client::offsets::{offset_ranges, resolve};
 use chronik_net_client::position::OffsetSpec;
 use chronik_wal_format::records::Record;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -24,7 +24,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 pub(crate) use self::format::Format;
 use crate::args::ConsumeArgs;
-use crate::cluster::change::progress;
+use crate::cluster::change::print_progress;
 use crate::cluster::{Failure, Outcome, access, ignore_broken_pipe, print_outcome};
 
 /// Maximum wait of a fetch. After each wait the command checks whether the output still has a reader.
@@ -37,10 +37,11 @@ const OUTPUT_BUFFER_BYTES: usize = 64 << 10;
 /// Runs the command.
 #[must_use]
 pub fn run(args: &ConsumeArgs) -> ExitCode {
-    let outcome = access::of(&args.client).map(Brokers::new).and_then(|mut brokers| match &args.group {
-        None => consume_standalone(&mut brokers, args),
-        Some(group) => consume_in_group(&mut brokers, args, group),
-    });
+    let outcome =
+        access::from_args(&args.client).map(Brokers::new).and_then(|mut brokers| match &args.group {
+            None => consume_standalone(&mut brokers, args),
+            Some(group) => consume_in_group(&mut brokers, args, group),
+        });
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         // Standard output is reserved for records, so errors go to standard error even with --json.
@@ -50,7 +51,9 @@ pub fn run(args: &ConsumeArgs) -> ExitCode {
 
 fn warn_deleted(topic: &str, partition: i32, offsets: std::ops::Range<i64>) {
     let (first, last) = (offsets.start, offsets.end - 1);
-    progress(&format!("{topic}-{partition}: offsets {first} to {last} were deleted before they were read"));
+    print_progress(&format!(
+        "{topic}-{partition}: offsets {first} to {last} were deleted before they were read"
+    ));
 }
 
 fn consume_standalone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
@@ -68,7 +71,7 @@ fn consume_standalone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), F
     };
     let start_position =
         args.from.unwrap_or(if args.until_end { OffsetSpec::Beginning } else { OffsetSpec::End });
-    let mut reader = Reader::new(
+    let mut reader = TopicConsumer::new(
         &args.topic,
         positions(brokers, args, &partitions, start_position)?,
         Box::new(warn_deleted),
@@ -85,7 +88,7 @@ fn consume_in_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> R
     let is_stopped = stop_flag()?;
     let mut member = Member::new(group, &args.topic);
     let mut printer = Printer::new(args);
-    let mut reader = Reader::new(&args.topic, Vec::new(), Box::new(warn_deleted));
+    let mut reader = TopicConsumer::new(&args.topic, Vec::new(), Box::new(warn_deleted));
     let mut is_member = false;
     let mut last_commit = Instant::now();
     let mut written_positions: Vec<Position> = Vec::new();
@@ -150,10 +153,12 @@ fn resume_positions(
         if let Some(offset) = committed.get(&position.partition) {
             (position.next, position.least) = (*offset, 0);
         }
-        if let Some(own) = previous_positions.iter().find(|own| own.partition == position.partition)
-            && own.next >= position.next
+        if let Some(previous_position) = previous_positions
+            .iter()
+            .find(|previous_position| previous_position.partition == position.partition)
+            && previous_position.next >= position.next
         {
-            *position = *own;
+            *position = *previous_position;
         }
     }
     Ok(positions)
@@ -166,7 +171,7 @@ fn positions(
     partitions: &[i32],
     start_position: OffsetSpec,
 ) -> Result<Vec<Position>, Failure> {
-    let extents = extents(brokers, &args.topic, partitions)?;
+    let extents = offset_ranges(brokers, &args.topic, partitions)?;
     let starts = resolve(brokers, &args.topic, &extents, start_position)?;
     let position = |(index, start): (&i32, &i64)| Position {
         partition: *index,
@@ -206,7 +211,7 @@ impl<'a> Printer<'a> {
     }
 
     /// Prints the available records, or waits briefly for some. Returns `false` when the command should stop.
-    fn poll_and_print(&mut self, brokers: &mut Brokers, reader: &mut Reader) -> Result<bool, Failure> {
+    fn poll_and_print(&mut self, brokers: &mut Brokers, reader: &mut TopicConsumer) -> Result<bool, Failure> {
         if self.remaining_count == Some(0) {
             return Ok(false);
         }

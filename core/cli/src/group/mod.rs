@@ -9,7 +9,7 @@ use std::time::Duration;
 use chronik_net_client::brokers::Brokers;
 use chronik_net_client::coordinator::{Coordinator, TopicPartition};
 use chronik_net_client::error::error_text;
-use chronik_net_client::offsets::{extents_within, resolve_topics};
+use chronik_net_client::offsets::{offset_ranges_with_timeout, resolve_topics};
 use chronik_net_client::position::OffsetSpec;
 use chronik_net_codec::ApiKey;
 use chronik_text::terminal::printable;
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use self::view::{format_description, format_list};
 use crate::args::{GroupArgs, GroupCommand};
-use crate::cluster::change::progress;
+use crate::cluster::change::print_progress;
 use crate::cluster::{Failure, Outcome, access, print_outcome, table};
 
 /// Runs one command.
@@ -29,7 +29,7 @@ pub fn run(args: &GroupArgs) -> ExitCode {
 }
 
 fn execute(args: &GroupArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(access::of(&args.client)?);
+    let mut brokers = Brokers::new(access::from_args(&args.client)?);
     match &args.command {
         GroupCommand::List => list(&mut brokers),
         GroupCommand::Describe { group } => describe(&mut brokers, group),
@@ -55,10 +55,10 @@ fn list(brokers: &mut Brokers) -> Result<Outcome, Failure> {
             Err(error) => node_errors.push(format!("node {node}: {error}")),
         }
     }
-    node_errors.iter().for_each(|reason| progress(&format!("groups may be missing; {reason}")));
+    node_errors.iter().for_each(|reason| print_progress(&format!("groups may be missing; {reason}")));
     let groups: Vec<_> = groups.into_values().collect();
     if groups.is_empty() && node_errors.is_empty() {
-        progress("there is no group yet; consumers create them");
+        print_progress("there is no group yet; consumers create them");
     }
     Ok(Outcome { is_ok: node_errors.is_empty(), ..format_list(&groups) })
 }
@@ -75,7 +75,7 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
         for (topic, partitions) in by_topic(&group.offsets) {
             // The end offsets are unknown if the topic has been deleted in the meantime, or if its partitions
             // have no leader.
-            let extents = match extents_within(brokers, &topic, &partitions, Duration::ZERO) {
+            let extents = match offset_ranges_with_timeout(brokers, &topic, &partitions, Duration::ZERO) {
                 Err(chronik_net_client::Error::Refused(_)) => continue,
                 other => other?,
             };
@@ -88,7 +88,7 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
         text.push_str(&output);
         json.push(value);
     }
-    Ok(Outcome::done(text, json!({ "groups": json })))
+    Ok(Outcome::success(text, json!({ "groups": json })))
 }
 
 fn unknown_group(group: &str) -> Failure {
@@ -148,7 +148,7 @@ fn reset(
         table(&["TOPIC", "PARTITION", "FROM", "TO"], &rows),
         printable(name)
     );
-    Ok(Outcome::done(text, json!({ "group": name, "offsets": json, "done": !dry_run })))
+    Ok(Outcome::success(text, json!({ "group": name, "offsets": json, "done": !dry_run })))
 }
 
 fn delete(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {
@@ -163,7 +163,7 @@ fn delete(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> 
             Some(ResponseError::NonEmptyGroup) => "it has members: stop them first".to_owned(),
             Some(error) => error_text(error.code(), None),
         };
-        progress(&format!("cannot delete group '{name}': {reason}"));
+        print_progress(&format!("cannot delete group '{name}': {reason}"));
         rejected.push(json!({ "group": name, "reason": reason }));
     }
     let text = deleted.iter().map(|name| format!("group {} is deleted\n", printable(name))).collect();

@@ -23,7 +23,7 @@ pub(crate) fn format_list(groups: &[ListedGroup]) -> Outcome {
     });
     let json = json!({ "groups": json.collect::<Vec<_>>() });
     let text = if rows.is_empty() { String::new() } else { table(&["GROUP", "STATE", "TYPE"], &rows) };
-    Outcome::done(text, json)
+    Outcome::success(text, json)
 }
 
 /// Formats one group for `group describe`: the committed offset, lag and assigned member of each partition.
@@ -32,9 +32,9 @@ pub(crate) fn format_description(
     group: &Group,
     ends: &BTreeMap<TopicPartition, i64>,
 ) -> (String, Value) {
-    let (readers, committed, group) = (group.readers(), &group.offsets, &group.description);
+    let (owners, committed, group) = (group.members_by_partition(), &group.offsets, &group.description);
     let mut partitions: BTreeMap<&TopicPartition, Option<i64>> =
-        readers.keys().map(|key| (key, None)).collect();
+        owners.keys().map(|key| (key, None)).collect();
     partitions.extend(committed.iter().map(|(partition, offset)| (partition, Some(*offset))));
     let number_or_dash =
         |number: Option<i64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
@@ -42,7 +42,7 @@ pub(crate) fn format_description(
     for (partition, offset) in partitions {
         let end = ends.get(partition).copied();
         let lag = end.zip(offset).map(|(end, offset)| (end - offset).max(0));
-        let owner = readers.get(partition);
+        let owner = owners.get(partition);
         let (topic, index) = partition;
         let consumer_name =
             owner.map(|member| format!("{}{}", member.client_id.as_str(), member.client_host.as_str()));

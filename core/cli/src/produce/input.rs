@@ -13,7 +13,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use chronik_net_client::producer::Record;
 use chronik_net_codec::FRAME_BYTES_MAX_DEFAULT;
-use chronik_text::file::{UTF8_MARK, Utf16};
+use chronik_text::file::{UTF8_BOM, Utf16};
 
 use super::json::from_json;
 use crate::args::ProduceArgs;
@@ -137,13 +137,13 @@ impl<R: Read> LineSplitter<R> {
             }
         }
         if self.is_text && self.line_number == 0 {
-            if Utf16::of(&line).is_some() {
+            if Utf16::from_bom(&line).is_some() {
                 let problem = "it is UTF-16; convert it with iconv -f UTF-16 -t UTF-8, or pass --delimiter to store \
                      its bytes unchanged";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
             }
-            if line.starts_with(UTF8_MARK) {
-                line.drain(..UTF8_MARK.len());
+            if line.starts_with(UTF8_BOM) {
+                line.drain(..UTF8_BOM.len());
                 if line.is_empty() && !has_delimiter {
                     return Ok(None);
                 }

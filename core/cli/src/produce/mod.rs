@@ -12,13 +12,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use chronik_net_client::brokers::Brokers;
-use chronik_net_client::producer::{Outgoing, Sender, Unsent};
+use chronik_net_client::producer::{FailedRecord, NumberedRecord, Producer};
 use chronik_wal_format::compress::Compression;
 use serde_json::{Value, json};
 
 use self::input::{Line, RecordParser, read_ahead};
 use crate::args::{Codec, ProduceArgs};
-use crate::cluster::change::progress;
+use crate::cluster::change::print_progress;
 use crate::cluster::{Failure, Outcome, access, print_outcome};
 
 /// Maximum number of failed line ranges listed in the JSON output. Further ones are only counted.
@@ -31,7 +31,7 @@ pub fn run(args: &ProduceArgs) -> ExitCode {
 }
 
 fn execute(args: &ProduceArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(access::of(&args.client)?);
+    let mut brokers = Brokers::new(access::from_args(&args.client)?);
     let partitions = brokers.leaders(&args.topic)?.len();
     if let Some(partition) = args.partition.filter(|partition| *partition as usize >= partitions) {
         let last = partitions.saturating_sub(1);
@@ -50,7 +50,7 @@ fn execute(args: &ProduceArgs) -> Result<Outcome, Failure> {
         Codec::Zstd => Compression::Zstd,
     };
     let mut sender =
-        Sender::new(&mut brokers, &args.topic, args.partition, codec, Duration::from_secs(args.timeout))?;
+        Producer::new(&mut brokers, &args.topic, args.partition, codec, Duration::from_secs(args.timeout))?;
     let mut stats = ProduceStats::default();
     for lines in read_ahead(input, args.delimiter.clone()) {
         let lines = lines.map_err(|error| Failure::Refused(format!("cannot read the input: {error}")))?;
@@ -61,12 +61,12 @@ fn execute(args: &ProduceArgs) -> Result<Outcome, Failure> {
                 continue;
             }
             match bytes.and_then(|bytes| parser.parse(bytes)) {
-                Ok(record) => records.push(Outgoing { line: number, record }),
-                Err(reason) => rejected.push(Unsent { line: number, why: reason }),
+                Ok(record) => records.push(NumberedRecord { line: number, record }),
+                Err(reason) => rejected.push(FailedRecord { line: number, why: reason }),
             }
         }
         stats.stored_count += records.len() as u64;
-        let (unsent, abort_reason) = sender.store(records);
+        let (unsent, abort_reason) = sender.send(records);
         stats.stored_count -= unsent.len() as u64;
         rejected.extend(unsent);
         stats.report_failures(rejected);
@@ -80,7 +80,7 @@ fn execute(args: &ProduceArgs) -> Result<Outcome, Failure> {
 fn open(args: &ProduceArgs) -> Result<Box<dyn Read + Send>, Failure> {
     let Some(path) = &args.file else {
         if io::stdin().is_terminal() {
-            progress("each line is a record; press Ctrl-D to finish");
+            print_progress("each line is a record; press Ctrl-D to finish");
         }
         return Ok(Box::new(io::stdin()));
     };
@@ -102,7 +102,7 @@ struct ProduceStats {
 
 impl ProduceStats {
     /// Reports the lines that were not stored, grouping consecutive lines with the same reason.
-    fn report_failures(&mut self, mut unsent: Vec<Unsent>) {
+    fn report_failures(&mut self, mut unsent: Vec<FailedRecord>) {
         self.failed_count += unsent.len() as u64;
         unsent.sort_by_key(|one| one.line);
         for run in unsent.chunk_by(|one, next| next.line == one.line + 1 && next.why == one.why) {
@@ -111,7 +111,7 @@ impl ProduceStats {
                 true => format!("line {} is", first.line),
                 false => format!("lines {} to {} are", first.line, last.line),
             };
-            progress(&format!("{lines} not stored: {}", first.why));
+            print_progress(&format!("{lines} not stored: {}", first.why));
             if self.failed_ranges.len() < FAILED_RANGES_MAX {
                 self.failed_ranges
                     .push(json!({ "first": first.line, "last": last.line, "reason": first.why }));

@@ -37,10 +37,10 @@ pub(super) fn write(directory: &Path, files: &[(PathBuf, String)]) -> Result<(),
 }
 
 fn write_new(path: &Path, text: &str, written: &mut Vec<PathBuf>) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().skip(1).take_while(|folder| is_missing(folder)).collect();
-    for folder in missing.into_iter().rev() {
-        DirBuilder::new().mode(0o700).create(folder)?;
-        written.push(folder.to_owned());
+    let missing: Vec<&Path> = path.ancestors().skip(1).take_while(|ancestor| is_missing(ancestor)).collect();
+    for ancestor in missing.into_iter().rev() {
+        DirBuilder::new().mode(0o700).create(ancestor)?;
+        written.push(ancestor.to_owned());
     }
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     written.push(path.to_owned());
@@ -50,8 +50,8 @@ fn write_new(path: &Path, text: &str, written: &mut Vec<PathBuf>) -> io::Result<
 
 /// Whether a directory must be created. The last ancestor of a relative path is empty and stands for the
 /// working directory.
-fn is_missing(folder: &Path) -> bool {
-    !folder.as_os_str().is_empty() && !folder.exists()
+fn is_missing(ancestor: &Path) -> bool {
+    !ancestor.as_os_str().is_empty() && !ancestor.exists()
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ fn escaped(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use chronik_security::client::{ClientLogin, ClientSecurity, PemSource, property};
+    use chronik_security::client::{ClientSecurity, PemSource, SaslCredentials, property};
     use proptest::prelude::*;
 
     use super::*;
@@ -92,7 +92,7 @@ mod tests {
                 trusted: Some(PemSource::Text(pem.to_owned())),
                 identity: None,
                 verify_host: false,
-                login: Some(ClientLogin::Password {
+                login: Some(SaslCredentials::Password {
                     mechanism: "SCRAM-SHA-256".to_owned(), user: "alice".to_owned(), password,
                 }),
             };

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use bytes::{Bytes, BytesMut};
 use chronik_net_codec::ApiKey;
-use chronik_security::client::{ClientLogin, ClientSecurity, Protocol};
+use chronik_security::client::{ClientSecurity, Protocol, SaslCredentials};
 use chronik_security::sasl::{Credential, Mechanism};
 use clap::{Parser, Subcommand};
 use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
@@ -62,7 +62,7 @@ fn respond(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
                 let iterations = u32::try_from(new.iterations).unwrap();
                 let salt = new.salt.to_vec();
                 let stored =
-                    Credential::of_salted_password(mechanism, salt, iterations, &new.salted_password);
+                    Credential::from_salted_password(mechanism, salt, iterations, &new.salted_password);
                 assert!(stored.unwrap().verify_password(mechanism, b"pencil"));
             }
             let changed = request.upsertions.iter().map(|new| &new.name);
@@ -118,14 +118,14 @@ fn respond(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
 }
 
 struct Fixture {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Fixture {
     /// Starts a node and writes the files needed to connect to it.
     fn new() -> Self {
         let node = Node::start(SecurityRequirements::new(Protocol::SaslSsl), respond);
-        let fixture = Self { folder: tempfile::tempdir().unwrap() };
+        let fixture = Self { directory: tempfile::tempdir().unwrap() };
         fixture.write(
             "admin.properties",
             &format!(
@@ -142,14 +142,14 @@ impl Fixture {
     }
 
     fn write(&self, name: &str, text: &str) {
-        std::fs::File::create(self.folder.path().join(name)).unwrap().write_all(text.as_bytes()).unwrap();
+        std::fs::File::create(self.directory.path().join(name)).unwrap().write_all(text.as_bytes()).unwrap();
     }
 
     /// Runs a command line. A leading `@` makes a word a path in the test directory.
     fn run(&self, line: &str) -> Result<Outcome, Failure> {
         let line = format!("chronik-server {line} --command-config @admin.properties");
         let words = line.split_whitespace().map(|word| match word.strip_prefix('@') {
-            Some(name) => self.folder.path().join(name).display().to_string(),
+            Some(name) => self.directory.path().join(name).display().to_string(),
             None => word.to_owned(),
         });
         match CommandLine::try_parse_from(words).unwrap_or_else(|error| panic!("{error}")).command {
@@ -177,11 +177,11 @@ fn users_are_created_changed_and_deleted() {
         "user bob was created (SCRAM-SHA-256, SCRAM-SHA-512)\n"
     );
     fixture.output("user add carol --password-file @password --write-config @carol.properties");
-    let carol = std::fs::read_to_string(fixture.folder.path().join("carol.properties")).unwrap();
-    let admin = std::fs::read_to_string(fixture.folder.path().join("admin.properties")).unwrap();
+    let carol = std::fs::read_to_string(fixture.directory.path().join("carol.properties")).unwrap();
+    let admin = std::fs::read_to_string(fixture.directory.path().join("admin.properties")).unwrap();
     let [carol, admin] = [carol, admin].map(|text| ClientSecurity::from_properties(&text).unwrap());
     let login = |security: &ClientSecurity| match &security.login {
-        Some(ClientLogin::Password { user, password, .. }) => [user.clone(), password.clone()],
+        Some(SaslCredentials::Password { user, password, .. }) => [user.clone(), password.clone()],
         other => panic!("{other:?}"),
     };
     assert_eq!((login(&carol), &carol.trusted), (["carol", "pencil"].map(str::to_owned), &admin.trusted));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
 
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::Client;
 use chronik_net_client::error::error_text;
 use chronik_net_codec::ApiKey;
@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use super::args::{PasswordArgs, UserArgs, UserCommand};
 use super::properties::ClientProperties;
 use super::{acl, files, password};
-use crate::cluster::change::progress;
+use crate::cluster::change::print_progress;
 use crate::cluster::{Failure, Outcome, access, print_outcome, table};
 
 /// SCRAM iteration count: twice that of Kafka's tools, and still fast enough for authentication.
@@ -46,17 +46,18 @@ pub fn run(args: &UserArgs) -> ExitCode {
 }
 
 pub(super) fn execute(args: &UserArgs) -> Result<Outcome, Failure> {
-    let access = access::of(&args.client)?;
+    let access = access::from_args(&args.client)?;
     let mut client = Client::new(&access);
     match &args.command {
         UserCommand::Add { name, mechanism, password } => {
             check_name(name)?;
             let existing_mechanisms = mechanisms_of(&mut client, name)?;
-            if let Some(taken) =
+            if let Some(existing_mechanism) =
                 mechanism.iter().find(|mechanism| existing_mechanisms.contains_key(mechanism))
             {
-                let reason =
-                    format!("user '{name}' already has a password for {taken}; change it with user passwd");
+                let reason = format!(
+                    "user '{name}' already has a password for {existing_mechanism}; change it with user passwd"
+                );
                 return Err(Failure::Refused(reason));
             }
             set_password(&mut client, &access, name, mechanism, password, "was created")
@@ -90,7 +91,9 @@ pub(super) fn execute(args: &UserArgs) -> Result<Outcome, Failure> {
 fn check_name(name: &str) -> Result<(), Failure> {
     let reject = |reason: &str| Err(Failure::Refused(format!("user '{name}' {reason}")));
     match name.strip_prefix("User:") {
-        Some(bare) => reject(&format!("must be given as '{bare}': the User: prefix is used only in ACLs")),
+        Some(unprefixed_name) => {
+            reject(&format!("must be given as '{unprefixed_name}': the User: prefix is used only in ACLs"))
+        }
         None if name.is_empty() => reject("has no name"),
         None if !name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') => {
             reject("cannot authenticate with SCRAM, which supports only ASCII names")
@@ -135,7 +138,7 @@ fn describe(client: &mut Client, user_filter: Option<&str>) -> Result<BTreeMap<S
 
 fn set_password(
     client: &mut Client,
-    access: &Access,
+    access: &ConnectionSettings,
     name: &str,
     mechanisms: &[Mechanism],
     source: &PasswordArgs,
@@ -155,7 +158,9 @@ fn set_password(
     let request = AlterUserScramCredentialsRequest::default()
         .with_upsertions(mechanisms.iter().map(credential).collect());
     if access.is_remote_plaintext() {
-        progress(&format!("this connection has no TLS: anyone who intercepts it can authenticate as {name}"));
+        print_progress(&format!(
+            "this connection has no TLS: anyone who intercepts it can authenticate as {name}"
+        ));
     }
     // ORDER: write the file first, because it may be the only copy of a generated password.
     if let Some(path) = &source.write_config {
@@ -177,13 +182,13 @@ fn set_password(
         output.push_str(&format!("password: {password}\n"));
         json["password"] = json!(password);
     }
-    Ok(Outcome::done(output, json))
+    Ok(Outcome::success(output, json))
 }
 
 /// Writes a client properties file with which the user connects to the listener that this command uses.
 fn write_config(
     path: &Path,
-    access: &Access,
+    access: &ConnectionSettings,
     user: &str,
     mechanisms: &[Mechanism],
     password: &str,
@@ -257,7 +262,7 @@ fn delete(
     let remaining_acl_count =
         if deletes_all_mechanisms { acl::count_for_principal(client, &format!("User:{name}")) } else { 0 };
     if remaining_acl_count > 0 {
-        progress(&format!(
+        print_progress(&format!(
             "{remaining_acl_count} ACL(s) for User:{name} remain; delete them with: chronik-server acl delete --principal \
              User:{name}{flags}"
         ));
@@ -267,13 +272,13 @@ fn delete(
         true => format!("user {} is deleted\n", printable(name)),
         false => format!("user {} has no password for {} any more\n", printable(name), names.join(", ")),
     };
-    Ok(Outcome::done(output, json!({ "user": name, "deleted": names, "rules_left": remaining_acl_count })))
+    Ok(Outcome::success(output, json!({ "user": name, "deleted": names, "rules_left": remaining_acl_count })))
 }
 
 fn format_list(users: &BTreeMap<String, Mechanisms>) -> Outcome {
     if users.is_empty() {
-        progress("there is no user with a password yet; create one with: chronik-server user add NAME");
-        return Outcome::done(String::new(), json!({ "users": [] }));
+        print_progress("there is no user with a password yet; create one with: chronik-server user add NAME");
+        return Outcome::success(String::new(), json!({ "users": [] }));
     }
     let names = |mechanisms: &Mechanisms| {
         mechanisms.keys().map(|mechanism| mechanism.name()).collect::<Vec<_>>().join(", ")
@@ -285,7 +290,7 @@ fn format_list(users: &BTreeMap<String, Mechanisms>) -> Outcome {
         .iter()
         .map(|(user, mechanisms)| json!({ "user": user, "mechanisms": mechanisms.iter().map(credential).collect::<Vec<_>>() }))
         .collect();
-    Outcome::done(table(&["USER", "MECHANISMS"], &rows), json!({ "users": json }))
+    Outcome::success(table(&["USER", "MECHANISMS"], &rows), json!({ "users": json }))
 }
 
 fn to_str_bytes(text: &str) -> StrBytes {

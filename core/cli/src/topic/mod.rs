@@ -5,8 +5,8 @@ pub(crate) mod view;
 
 use std::process::ExitCode;
 
-use chronik_net_client::access::Access;
-use chronik_net_client::brokers::{Brokers, PAUSE};
+use chronik_net_client::access::ConnectionSettings;
+use chronik_net_client::brokers::{Brokers, RETRY_BACKOFF};
 use chronik_net_client::client::Client;
 use chronik_net_client::error::error_text;
 use chronik_net_client::requests::topic_name;
@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 
 use self::view::{TOPIC_RESOURCE, describe, list};
 use crate::args::{TopicArgs, TopicCommand};
-use crate::cluster::change::{ClusterAdmin, progress};
+use crate::cluster::change::{ClusterAdmin, print_progress};
 use crate::cluster::{Failure, Outcome, access, print_outcome};
 
 /// Timeout of a single change request, in milliseconds.
@@ -46,7 +46,7 @@ pub fn run(args: &TopicArgs) -> ExitCode {
 }
 
 fn execute(args: &TopicArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(access::of(&args.client)?);
+    let mut brokers = Brokers::new(access::from_args(&args.client)?);
     match &args.command {
         TopicCommand::Create { topic, partitions, replicas, config: configs, if_not_exists } => {
             let config = |(name, value): &(String, String)| {
@@ -80,7 +80,7 @@ fn execute(args: &TopicArgs) -> Result<Outcome, Failure> {
                 applied_changes.push(format!("{count} replica(s) of each partition"));
             }
             let json = json!({ "topic": topic, "partitions": partitions, "replicas": replicas });
-            Ok(Outcome::done(format!("topic {topic}: {}\n", applied_changes.join(", ")), json))
+            Ok(Outcome::success(format!("topic {topic}: {}\n", applied_changes.join(", ")), json))
         }
         TopicCommand::Delete { topic, if_exists } => delete(&mut brokers, topic, *if_exists),
     }
@@ -108,7 +108,7 @@ fn create(
     let partitions = wait_for_leaders(brokers, topic, 1)?;
     let verb = if already_exists { "already exists" } else { "was created" };
     let text = format!("topic {topic} {verb}: {partitions} partition(s)\n");
-    Ok(Outcome::done(text, json!({ "topic": topic, "partitions": partitions, "made": !already_exists })))
+    Ok(Outcome::success(text, json!({ "topic": topic, "partitions": partitions, "made": !already_exists })))
 }
 
 /// Waits, for a bounded time, until a topic has at least `partitions_min` partitions and all have leaders. Returns the
@@ -121,7 +121,7 @@ fn wait_for_leaders(brokers: &mut Brokers, topic: &str, partitions_min: usize) -
         if partitions >= partitions_min && leaders.iter().all(Option::is_some) {
             break;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_BACKOFF);
     }
     Ok(partitions)
 }
@@ -153,12 +153,13 @@ fn alter_configs(
 }
 
 fn add_partitions(brokers: &mut Brokers, topic: &str, count: i32) -> Result<(), Failure> {
-    let wanted = CreatePartitionsTopic::default()
+    let request_topic = CreatePartitionsTopic::default()
         .with_name(topic_name(topic))
         .with_count(count)
         .with_assignments(None);
-    let request =
-        CreatePartitionsRequest::default().with_topics(vec![wanted]).with_timeout_ms(REQUEST_TIMEOUT_MS);
+    let request = CreatePartitionsRequest::default()
+        .with_topics(vec![request_topic])
+        .with_timeout_ms(REQUEST_TIMEOUT_MS);
     let response: CreatePartitionsResponse = brokers.client.send(ApiKey::CreatePartitions, &request)?;
     let Some(row) = response.results.first() else { return Err(missing_from_response(topic)) };
     check_error(topic, row.error_code, row.error_message.as_ref())?;
@@ -167,7 +168,7 @@ fn add_partitions(brokers: &mut Brokers, topic: &str, count: i32) -> Result<(), 
 }
 
 fn change_replication_factor(
-    access: &Access,
+    access: &ConnectionSettings,
     topic: &str,
     count: u16,
     timeout_secs: u64,
@@ -204,7 +205,7 @@ fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<O
                 true => "there is no such topic".to_owned(),
                 false => error_text(row.error_code, row.error_message.as_ref()),
             };
-            progress(&format!("cannot delete topic '{name}': {reason}"));
+            print_progress(&format!("cannot delete topic '{name}': {reason}"));
             rejected.push(json!({ "topic": name, "reason": reason }));
         }
     }

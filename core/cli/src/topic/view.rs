@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chronik_net_client::brokers::Brokers;
 use chronik_net_client::error::error_text;
-use chronik_net_client::offsets::{Extent, extents_within};
+use chronik_net_client::offsets::{OffsetRange, offset_ranges_with_timeout};
 use chronik_net_codec::ApiKey;
 use chronik_text::size::human_size;
 use chronik_text::terminal::printable;
@@ -14,7 +14,7 @@ use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 use serde_json::{Value, json};
 
-use crate::cluster::change::progress;
+use crate::cluster::change::print_progress;
 use crate::cluster::view::{Partition, View};
 use crate::cluster::{Failure, Outcome, table};
 use crate::store_view::StoreView;
@@ -29,7 +29,9 @@ pub(crate) fn list(brokers: &mut Brokers, internal: bool, flags: &str) -> Result
     let view = View::read(&mut brokers.client)?;
     let outcome = format_list(&view, internal);
     if outcome.text.is_empty() {
-        progress(&format!("there is no topic yet; create one with: chronik-server topic create NAME{flags}"));
+        print_progress(&format!(
+            "there is no topic yet; create one with: chronik-server topic create NAME{flags}"
+        ));
     }
     Ok(outcome)
 }
@@ -44,25 +46,26 @@ fn format_list(view: &View, internal: bool) -> Outcome {
         let replicas: BTreeSet<usize> = partitions.iter().map(|partition| partition.target().len()).collect();
         let replicas: Vec<String> = replicas.iter().map(ToString::to_string).collect();
         let offline = partitions.iter().filter(|partition| partition.leader.is_none()).count();
-        let lags = |partition: &&&Partition| partition.leader.is_some() && partition.is_under_replicated();
-        let lagging = partitions.iter().filter(lags).count();
-        let state = match (offline, lagging) {
+        let is_under_replicated =
+            |partition: &&&Partition| partition.leader.is_some() && partition.is_under_replicated();
+        let under_replicated_count = partitions.iter().filter(is_under_replicated).count();
+        let state = match (offline, under_replicated_count) {
             (0, 0) => "ok".to_owned(),
-            (0, lagging) => format!("{lagging} under-replicated"),
+            (0, under_replicated_count) => format!("{under_replicated_count} under-replicated"),
             (offline, _) => format!("{offline} without a leader"),
         };
         rows.push(vec![topic.to_owned(), partitions.len().to_string(), replicas.join(" to "), state]);
         json.push(json!({
             "topic": topic, "partitions": partitions.len(),
             "replicas": partitions.iter().map(|partition| partition.target().len()).min(),
-            "without_leader": offline, "under_replicated": lagging
+            "without_leader": offline, "under_replicated": under_replicated_count
         }));
     }
     let text = match rows.is_empty() {
         true => String::new(),
         false => table(&["TOPIC", "PARTITIONS", "REPLICAS", "STATE"], &rows),
     };
-    Outcome::done(text, json!({ "topics": json }))
+    Outcome::success(text, json!({ "topics": json }))
 }
 
 /// `topic describe`.
@@ -77,13 +80,13 @@ pub(crate) fn describe(brokers: &mut Brokers, topics: &[String]) -> Result<Outco
             // The list of all topics omits those that the user may not describe. A request by name returns
             // the authorization error.
             brokers.leaders(topic)?;
-            return Err(brokers.unknown(topic)?.into());
+            return Err(brokers.unknown_topic_error(topic)?.into());
         }
         let configs = configs(brokers, topic)?;
         // The offsets of a partition without a leader cannot be queried.
         let online_partitions: Vec<i32> =
             partitions.iter().filter(|one| one.leader.is_some()).map(|one| one.index).collect();
-        let extents = extents_within(brokers, topic, &online_partitions, Duration::ZERO)?;
+        let extents = offset_ranges_with_timeout(brokers, topic, &online_partitions, Duration::ZERO)?;
         if !text.is_empty() {
             text.push('\n');
         }
@@ -93,7 +96,7 @@ pub(crate) fn describe(brokers: &mut Brokers, topics: &[String]) -> Result<Outco
         text.push_str(&output);
         json.push(value);
     }
-    Ok(Outcome::done(text, json!({ "topics": json })))
+    Ok(Outcome::success(text, json!({ "topics": json })))
 }
 
 /// The configs that were set on the topic itself.
@@ -109,16 +112,17 @@ fn configs(brokers: &mut Brokers, topic: &str) -> Result<BTreeMap<String, String
         let reason = error_text(row.error_code, row.error_message.as_ref());
         return Err(Failure::Refused(format!("topic '{topic}': {reason}")));
     }
-    let own = rows.flat_map(|row| &row.configs).filter(|config| config.config_source == CONFIG_SOURCE_TOPIC);
+    let overrides =
+        rows.flat_map(|row| &row.configs).filter(|config| config.config_source == CONFIG_SOURCE_TOPIC);
     let value = |value: &Option<StrBytes>| value.as_ref().map(ToString::to_string).unwrap_or_default();
-    Ok(own.map(|config| (config.name.to_string(), value(&config.value))).collect())
+    Ok(overrides.map(|config| (config.name.to_string(), value(&config.value))).collect())
 }
 
 fn format_description(
     topic: &str,
     partitions: &[&Partition],
     configs: &BTreeMap<String, String>,
-    extents: &BTreeMap<i32, Extent>,
+    extents: &BTreeMap<i32, OffsetRange>,
     stores: &StoreView,
 ) -> (String, Value) {
     let mut text = format!("topic {topic}: {} partition(s)\n", partitions.len());
@@ -128,7 +132,7 @@ fn format_description(
     let mut json = Vec::new();
     for partition in partitions {
         let extent = extents.get(&partition.index);
-        let offset = |get_offset: fn(&Extent) -> i64| {
+        let offset = |get_offset: fn(&OffsetRange) -> i64| {
             extent.map_or_else(|| "-".to_owned(), |one| get_offset(one).to_string())
         };
         rows.push(vec![
@@ -191,7 +195,7 @@ mod tests {
     fn describe_shows_configs_and_offsets() {
         let (online, offline) = (partition("a", 0, Some(1), &[1, 2]), partition("a", 1, None, &[]));
         let configs = BTreeMap::from([("retention.ms".to_owned(), "5".to_owned())]);
-        let extents = BTreeMap::from([(0, Extent { start: 3, end: 9 })]);
+        let extents = BTreeMap::from([(0, OffsetRange { start: 3, end: 9 })]);
         let (text, json) =
             format_description("a", &[&online, &offline], &configs, &extents, &StoreView::default());
         let output = "\

@@ -58,7 +58,8 @@ impl Settings {
             if has_invalid_key || checked.is_err() {
                 errors.extend(checked.err().filter(|_| !has_invalid_key));
                 self.values.retain(|key, _| {
-                    !key.starts_with(table) && !key.ends_with(crate::tiering::SYSTEM_ENABLE)
+                    !key.starts_with(table)
+                        && !key.ends_with(crate::tiering::REMOTE_LOG_STORAGE_SYSTEM_ENABLE)
                 });
             }
         }

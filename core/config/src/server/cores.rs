@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_and_ranges_are_merged_and_mistakes_rejected() {
+    fn lists_and_ranges_are_merged_and_invalid_lists_rejected() {
         assert_eq!(parse("8, 0-2,1"), Some(vec![0, 1, 2, 8]));
         for list in ["", "3-1", "1,", "-1", "1-2-3", "0x3", "all", "0-99999999999"] {
             assert_eq!(parse(list), None, "{list}");

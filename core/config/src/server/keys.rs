@@ -52,9 +52,11 @@ fn hint(key: &str) -> String {
         return format!("; a source is a table [mirrors.NAME] with the keys {}", mirrors::KEYS.join(" and "));
     }
     let listener = key.strip_prefix("listeners.").and_then(|rest| rest.split_once('.'));
-    let (table, word) = match listener {
-        Some((name, word)) => (format!("listeners.{name}"), word),
-        None => key.split_once('.').map_or((String::new(), key), |(table, word)| (table.to_owned(), word)),
+    let (table, key_name) = match listener {
+        Some((name, key_name)) => (format!("listeners.{name}"), key_name),
+        None => {
+            key.split_once('.').map_or((String::new(), key), |(table, key_name)| (table.to_owned(), key_name))
+        }
     };
     let table_keys: Vec<&str> = match listener {
         Some(_) => LISTENER_KEYS.to_vec(),
@@ -64,7 +66,7 @@ fn hint(key: &str) -> String {
             .collect(),
     };
     if !table_keys.is_empty() {
-        return match nearest(word, table_keys.iter().copied()) {
+        return match nearest(key_name, table_keys.iter().copied()) {
             Some(suggestion) => format!("; did you mean {table}.{suggestion}?"),
             None => format!("; valid keys of [{table}] are {}", table_keys.join(", ")),
         };

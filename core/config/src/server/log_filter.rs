@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn accepts_valid_levels_and_suggests_fixes_for_invalid_ones() {
-        for right in [
+        for valid_filter in [
             "info",
             "INFO",
             "",
@@ -169,7 +169,7 @@ mod tests {
             "info,somebody=off",
             "info,[request{api=1}]=debug",
         ] {
-            assert_eq!(check(right), Ok(()), "{right}");
+            assert_eq!(check(valid_filter), Ok(()), "{valid_filter}");
         }
         for (wrong, expected) in [
             ("inof", "there is no level 'inof'; did you mean info?"),
@@ -205,9 +205,9 @@ mod tests {
         let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.lock")).unwrap();
         let logging = lock.split("\nname = \"").filter(|package| package.contains("\n \"tracing\","));
         let names = logging.filter_map(|package| package.split('"').next());
-        let ours: Vec<&str> = names.filter(|name| name.starts_with("chronik-")).collect();
-        assert!(ours.contains(&"chronik-security"), "{ours:?}");
-        for name in ours.iter().map(|name| name.replace('-', "_")) {
+        let chronik_crates: Vec<&str> = names.filter(|name| name.starts_with("chronik-")).collect();
+        assert!(chronik_crates.contains(&"chronik-security"), "{chronik_crates:?}");
+        for name in chronik_crates.iter().map(|name| name.replace('-', "_")) {
             assert_eq!(check(&format!("{name},{name}::module=debug")), Ok(()));
         }
     }

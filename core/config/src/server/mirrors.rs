@@ -22,7 +22,10 @@ pub struct SourceConfig {
 ///
 /// # Errors
 /// If the file has a syntax error, an unknown key or an invalid source.
-pub fn reread(path: &str, text: &str) -> Result<BTreeMap<String, SourceConfig>, ServerConfigError> {
+pub fn parse_mirror_sources(
+    path: &str,
+    text: &str,
+) -> Result<BTreeMap<String, SourceConfig>, ServerConfigError> {
     let mut settings = Settings::default();
     file::read(path, text, &mut settings)?;
     settings.values.keys().try_for_each(|key| settings.check_key(key))?;
@@ -57,3 +60,6 @@ impl Settings {
         Ok(sources)
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::server_mirrors::*;

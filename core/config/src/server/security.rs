@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use chronik_security::acl::AuthorizerRules;
+use chronik_security::acl::AuthorizerConfig;
 use chronik_security::client::Protocol;
 use chronik_security::sasl::{Mechanism, bearer as tokens};
 #[cfg(doc)]
@@ -111,7 +111,7 @@ pub enum LinksMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthorizationConfig {
     /// `super_users` and `allow_everyone_if_no_acl_found`.
-    pub rules: AuthorizerRules,
+    pub rules: AuthorizerConfig,
     /// Whether denied operations are rejected. Otherwise they are only logged.
     pub enforce: bool,
 }

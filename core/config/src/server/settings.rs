@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use chronik_net::rt::executor::Runtime;
 use chronik_text::path::expand_home;
-use chronik_wal_format::layout::is_storable;
+use chronik_wal_format::layout::is_valid_wal_dir;
 use chronik_wal_format::types::NodeId;
 
 use super::items::AddItem;
@@ -174,7 +174,7 @@ impl Settings {
             Ok(path) if std::path::absolute(data_dir).is_ok_and(|data_dir| path == data_dir) => {
                 Ok(Some(data_dir.to_owned()))
             }
-            Ok(path) if is_storable(&path) => Ok(Some(path)),
+            Ok(path) if is_valid_wal_dir(&path) => Ok(Some(path)),
             _ => reject(self.origin("wal_dir"), format!("wal_dir = {text:?}: must be a directory")),
         }
     }
@@ -345,16 +345,16 @@ impl Settings {
         let mut kafka = explicit_configs;
         // If the node file lists at most this node but sets a Raft address, other nodes may have joined
         // since, so the size of the cluster is unknown.
-        let may_have_grown = config.raft.is_some() && config.peers.len() <= 1;
-        let nodes = i16::try_from(config.peers.len().max(1)).ok().filter(|_| !may_have_grown);
+        let is_cluster_size_unknown = config.raft.is_some() && config.peers.len() <= 1;
+        let nodes = i16::try_from(config.peers.len().max(1)).ok().filter(|_| !is_cluster_size_unknown);
         let nodes = nodes.unwrap_or(i16::MAX);
         if let Some(factor) = self.number("replication_factor", 1, nodes)? {
             kafka.entry("default.replication.factor".into()).or_insert(factor.to_string());
         }
         let factor = kafka.get("default.replication.factor").and_then(|factor| factor.parse().ok());
         let effective_factor = factor.unwrap_or(i32::from(nodes.min(REPLICATION_FACTOR_DEFAULT)));
-        if let Some(in_sync) = self.number("min_insync_replicas", 1, effective_factor)? {
-            kafka.entry("min.insync.replicas".into()).or_insert(in_sync.to_string());
+        if let Some(min_isr) = self.number("min_insync_replicas", 1, effective_factor)? {
+            kafka.entry("min.insync.replicas".into()).or_insert(min_isr.to_string());
         }
         for (name, value) in node_configs(config) {
             kafka.insert(name.to_owned(), value);
@@ -416,6 +416,8 @@ fn node_configs(config: &ServerConfig) -> Vec<(&'static str, String)> {
         ("listener.security.protocol.map", protocols.join(",")),
     ];
     rows.extend(config.rack.clone().map(|rack| ("broker.rack", rack)));
-    rows.extend(config.store.as_ref().map(|_| (crate::tiering::SYSTEM_ENABLE, "true".to_owned())));
+    rows.extend(
+        config.store.as_ref().map(|_| (crate::tiering::REMOTE_LOG_STORAGE_SYSTEM_ENABLE, "true".to_owned())),
+    );
     rows
 }

@@ -5,7 +5,7 @@ use chronik_wal_format::store_settings::{Credentials, StoreSettings, StoreUrl, c
 
 use super::ServerConfigError;
 use super::settings::Settings;
-use crate::tiering::SYSTEM_ENABLE;
+use crate::tiering::REMOTE_LOG_STORAGE_SYSTEM_ENABLE;
 
 /// The range of `store.upload_interval_ms`.
 const UPLOAD_INTERVAL_MS: (u64, u64) = (100, 24 * 3_600_000);
@@ -34,7 +34,7 @@ impl Settings {
         let non_empty_text = |key: &str| self.text(key).map(str::trim).filter(|text| !text.is_empty());
         let invalid = |key: &str, problem: &str| self.error(key, format!("{key} {problem}"));
         let Some(url) = non_empty_text("store.url") else {
-            let system_enable_key = format!("kafka.{SYSTEM_ENABLE}");
+            let system_enable_key = format!("kafka.{REMOTE_LOG_STORAGE_SYSTEM_ENABLE}");
             let is_tiering_enabled =
                 self.text(&system_enable_key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
             let store_key =

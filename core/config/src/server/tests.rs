@@ -103,7 +103,7 @@ fn flags_override_variables_which_override_the_file() {
 }
 
 #[test]
-fn each_mistake_gets_one_line_with_location_problem_and_fix() {
+fn each_error_is_one_line_with_location_problem_and_fix() {
     let lines = [
         ("nod_id = 1", "node.toml:1: unknown key nod_id; did you mean node_id?"),
         ("\n[bind]\nkafak = \"a:1\"", "node.toml:3: unknown key bind.kafak; did you mean bind.kafka?"),
@@ -231,8 +231,8 @@ fn addresses_that_contradict_one_another_are_rejected_in_one_line() {
     assert!(from_file(&file_without_advertise).is_ok(), "advertised addresses default to the peer list");
     for (more, problem) in lines {
         let error = from_file(&format!("{file_without_advertise}\n{more}")).unwrap_err().to_string();
-        let (location, expected) = error.split_once(": ").unwrap();
-        assert_eq!(expected, problem);
+        let (location, actual_problem) = error.split_once(": ").unwrap();
+        assert_eq!(actual_problem, problem);
         assert!(location.starts_with("node.toml:"), "{location}");
     }
     for (port, other) in [("127.0.0.1:9644", "bind.admin"), ("127.0.0.1:9092", "a Kafka listener")] {

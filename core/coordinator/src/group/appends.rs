@@ -19,7 +19,7 @@ use crate::Name;
 use crate::api::{Action, AppendError, AppendToken, CallId, GroupRequest, GroupResponse, RequestKind};
 use crate::records::{Record, RecordKey};
 use crate::timers::TimerKey;
-use crate::transaction::ProducerEpoch;
+use crate::transaction::ProducerIdAndEpoch;
 
 /// Size in bytes above which an append is split into several batches. It is well below `max.message.bytes` of
 /// the offsets topic, so that deleting a group with a hundred thousand offsets is not rejected as one
@@ -121,7 +121,7 @@ impl GroupCoordinator {
     /// Like [`Self::append`], but if `producer` is set, the offsets are part of its transaction.
     pub(crate) fn append_with_producer(
         &mut self,
-        producer: Option<ProducerEpoch>,
+        producer: Option<ProducerIdAndEpoch>,
         changes: Vec<Change>,
         completion: Completion,
     ) {
@@ -162,7 +162,7 @@ impl GroupCoordinator {
         &mut self,
         token: AppendToken,
         records: Vec<Record>,
-        producer: Option<ProducerEpoch>,
+        producer: Option<ProducerIdAndEpoch>,
         completion: Completion,
     ) -> &mut InFlightAppend {
         let timeout_ms = u64::try_from(self.config.offsets_commit_timeout_ms).unwrap_or(0);
@@ -237,8 +237,8 @@ impl GroupCoordinator {
         self.send_deferred_responses(deferred, Err(ResponseError::CoordinatorNotAvailable));
         match follow_up {
             Completion::GroupsDeleted { reply, .. } => {
-                let result = Completion::GroupsDeleted { reply, groups: Vec::new() };
-                self.complete(result, Err(AppendError::TimedOut));
+                let reply_completion = Completion::GroupsDeleted { reply, groups: Vec::new() };
+                self.complete(reply_completion, Err(AppendError::TimedOut));
             }
             other => self.complete(other, Err(AppendError::TimedOut)),
         }

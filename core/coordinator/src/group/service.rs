@@ -20,7 +20,7 @@ use crate::api::{
 };
 use crate::records::{Record, RecordError};
 use crate::timers::{TimerKey, Timers};
-use crate::transaction::ProducerEpoch;
+use crate::transaction::ProducerIdAndEpoch;
 
 /// Maximum number of appends in flight. The limit exists because each append holds its keys in memory. When
 /// it is reached, requests that write get a retriable error.
@@ -117,7 +117,7 @@ impl GroupCoordinator {
     /// If the coordinator is active, because its state would diverge from the partition log.
     pub fn load(
         &mut self,
-        producer: Option<ProducerEpoch>,
+        producer: Option<ProducerIdAndEpoch>,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
@@ -132,13 +132,13 @@ impl GroupCoordinator {
 
     /// Applies a transaction marker: the offsets committed in the transaction take effect or are discarded.
     /// This happens regardless of the state of their groups, because a marker is delivered only once.
-    pub fn transaction_ended(&mut self, producer_id: i64, commits: bool) {
-        self.store.end_transaction(producer_id, commits || is_planted(Bug::AbortedOffsetsCount));
+    pub fn transaction_ended(&mut self, producer_id: i64, is_commit: bool) {
+        self.store.end_transaction(producer_id, is_commit || is_planted(Bug::AbortedOffsetsCount));
     }
 
     /// Returns the offsets of open transactions by producer. Complements [`GroupCoordinator::live_records`].
     #[must_use]
-    pub fn open_records(&self) -> Vec<(ProducerEpoch, Vec<Record>)> {
+    pub fn open_transaction_records(&self) -> Vec<(ProducerIdAndEpoch, Vec<Record>)> {
         self.store.open_transaction_records(self.clock.wall_ms)
     }
 

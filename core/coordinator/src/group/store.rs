@@ -12,7 +12,7 @@ use super::offsets::transactional::{OpenTransactionOffsets, SequencedOffset};
 use crate::Name;
 use crate::api::AppendToken;
 use crate::records::{GroupValue, OffsetAndMetadata, Record, RecordError, RecordKey};
-use crate::transaction::ProducerEpoch;
+use crate::transaction::ProducerIdAndEpoch;
 
 /// A state change to be written as a record.
 #[derive(Clone, Debug)]
@@ -122,7 +122,7 @@ impl Store {
     /// Loads a committed record. `producer` is set if the record is part of a transaction.
     pub(crate) fn load(
         &mut self,
-        producer: Option<ProducerEpoch>,
+        producer: Option<ProducerIdAndEpoch>,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
@@ -172,7 +172,7 @@ impl Store {
     pub(crate) fn stage_in_transaction(
         &mut self,
         token: AppendToken,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         changes: Vec<Change>,
     ) {
         let offset = |change: Change| {
@@ -232,7 +232,10 @@ impl Store {
     }
 
     /// Returns the offset records of open transactions, except offsets that a later commit has superseded.
-    pub(crate) fn open_transaction_records(&self, timestamp_ms: i64) -> Vec<(ProducerEpoch, Vec<Record>)> {
+    pub(crate) fn open_transaction_records(
+        &self,
+        timestamp_ms: i64,
+    ) -> Vec<(ProducerIdAndEpoch, Vec<Record>)> {
         let is_still_current = |key: &RecordKey, sequence: u64| match key {
             RecordKey::Offset { group, topic, partition } => {
                 self.offset(group, topic, *partition).is_none_or(|slot| sequence > slot.sequence)

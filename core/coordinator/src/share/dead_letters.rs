@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use chronik_wal_format::batch::{BatchInfo, batches};
-use chronik_wal_format::compress::{DecompressCaps, RATIO_FREE_BYTES};
+use chronik_wal_format::compress::{DecompressCaps, RATIO_EXEMPT_BYTES};
 use chronik_wal_format::records::{BatchBuilder, Records};
 
 use crate::Name;
@@ -62,8 +62,8 @@ impl DeadLetterJob {
     pub fn run(self) -> DeadLetterBatch {
         let (mut builder, mut end) = (BatchBuilder::new(), 0);
         let mut pending_offsets =
-            self.runs.iter().flat_map(|run| (run.first..run.end).map(move |at| (at, run))).peekable();
-        let caps = DecompressCaps { bytes_max: self.bytes_max.max(RATIO_FREE_BYTES), ..Default::default() };
+            self.runs.iter().flat_map(|range| (range.first..range.end).map(move |at| (at, range))).peekable();
+        let caps = DecompressCaps { bytes_max: self.bytes_max.max(RATIO_EXEMPT_BYTES), ..Default::default() };
         let mut originals = self.originals.iter().flat_map(|data| batches(data).flatten()).peekable();
         'batches: while let Some(&(first, _)) = pending_offsets.peek() {
             let is_before = |(info, _): &(BatchInfo, _)| info.next_offset().0 <= first;
@@ -72,12 +72,13 @@ impl DeadLetterJob {
             let batch_end_offset = original.map_or(first + 1, |(info, _)| info.next_offset().0);
             let decompressed = original.and_then(|(_, data)| Records::open(data, &caps).ok());
             let mut records = decompressed.iter().flat_map(|records| records.iter().flatten()).peekable();
-            while let Some((offset, run)) = pending_offsets.next_if(|(offset, _)| *offset < batch_end_offset)
+            while let Some((offset, range)) =
+                pending_offsets.next_if(|(offset, _)| *offset < batch_end_offset)
             {
                 while records.next_if(|record| record.offset.0 < offset).is_some() {}
                 let record = records.next_if(|record| record.offset.0 == offset);
                 let content = record.map_or((None, None), |record| (record.key, record.value));
-                if !self.push(&mut builder, offset, run, content) {
+                if !self.push(&mut builder, offset, range, content) {
                     break 'batches;
                 }
                 end = offset + 1;
@@ -91,7 +92,7 @@ impl DeadLetterJob {
         &self,
         builder: &mut BatchBuilder,
         offset: i64,
-        run: &DeadLetterRange,
+        range: &DeadLetterRange,
         (key, value): (Option<&[u8]>, Option<&[u8]>),
     ) -> bool {
         let content_bytes = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
@@ -100,12 +101,12 @@ impl DeadLetterJob {
         if !builder.is_empty() && total > self.bytes_max.min(BATCH_BYTES) {
             return false;
         }
-        let cause = match run.is_rejected {
+        let cause = match range.is_rejected {
             true => "Offset rejected by client.",
             false => "Offset delivery count exceeded the threshold.",
         };
         let [partition, offset, count] =
-            [self.source.1.into(), offset, run.count.into()].map(|n: i64| n.to_string());
+            [self.source.1.into(), offset, range.count.into()].map(|n: i64| n.to_string());
         let headers = [
             ("__dlq.errors.topic", &*self.source.0),
             ("__dlq.errors.partition", &partition),

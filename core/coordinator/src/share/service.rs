@@ -139,7 +139,7 @@ impl ShareCoordinator {
                 Operation::Ensure | Operation::Reset if self.states.len() >= STATES_MAX => {
                     return Err(ErrorCode::CoordinatorNotAvailable);
                 }
-                Operation::Ensure | Operation::Reset if self.knows_topic(key) => {
+                Operation::Ensure | Operation::Reset if self.has_topic(key) => {
                     drop(self.states.insert(key.clone(), initial_state))
                 }
                 Operation::Delete => {}
@@ -181,7 +181,7 @@ impl ShareCoordinator {
 
     /// Handles the result of an append. After a failure the in-memory state has diverged from the partition
     /// log, so the coordinator deactivates.
-    pub fn last_append(&mut self, token: AppendToken, is_committed: bool) {
+    pub fn appended(&mut self, token: AppendToken, is_committed: bool) {
         match is_committed {
             _ if token.0 <= self.last_committed_append => {}
             true => self.last_committed_append = token.0,
@@ -233,14 +233,14 @@ impl ShareCoordinator {
 
     /// Whether this node's metadata contains the topic of a state.
     #[must_use]
-    pub fn knows_topic(&self, key: &ShareKey) -> bool {
+    pub fn has_topic(&self, key: &ShareKey) -> bool {
         self.topics.topic_by_id(&key.topic_id).is_some()
     }
 
     /// Whether this node's metadata contains the topics of all states.
     #[must_use]
-    pub fn knows_all_topics(&self) -> bool {
-        self.states.keys().all(|key| self.knows_topic(key))
+    pub fn has_all_topics(&self) -> bool {
+        self.states.keys().all(|key| self.has_topic(key))
     }
 
     fn delete_where(&mut self, wall_ms: i64, should_delete: impl Fn(&ShareKey) -> bool) {

@@ -76,7 +76,7 @@ fn acknowledgements_are_atomic_and_survive_a_leader_change() {
     assert_eq!(acknowledge(&mut window, "b", 0, &[(4, 10, &[ACCEPT])]), 42);
     assert_eq!(acknowledge(&mut window, "a", 0, &[(0, 3, &[ACCEPT, RELEASE, REJECT, ACCEPT])]), 0);
     assert_eq!(acquire(&mut window, "b", 10, (10, true)), [(1, 1, 2)]);
-    let stored = window.stored(&ShareState::default(), 0);
+    let stored = window.to_share_state(&ShareState::default(), 0);
     assert_eq!((stored.start_offset, stored.done_count), (1, Some(2)));
     let mut next = Window::new(window.settings, stored.start_offset, &stored.runs);
     assert_eq!(acquire(&mut next, "c", 11, (10, true)), [(1, 1, 3), (4, 9, 2), (10, 10, 1)]);
@@ -168,7 +168,7 @@ fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
                 panic!("a successful request must append a record before it gets a reply")
             };
             log.extend_from_slice(records);
-            coordinator.last_append(*token, true);
+            coordinator.appended(*token, true);
         }
         let [Action::Reply { response, .. }] = &coordinator.take_actions()[..] else {
             panic!("expected exactly one reply")
@@ -187,20 +187,25 @@ fn records_wait_for_the_dead_letter_topic_through_a_reload_and_a_new_log_start()
     window.settings.has_dead_letters = true;
     acquire(&mut window, "one", 10, (10, true));
     assert_eq!(acknowledge(&mut window, "one", 0, &[(0, 1, &[ACCEPT]), (2, 3, &[REJECT]), (4, 4, &[0])]), 0);
-    let stored = window.stored(&ShareState::default(), 0);
+    let stored = window.to_share_state(&ShareState::default(), 0);
     assert_eq!((stored.start_offset, stored.done_count), (2, Some(1)));
     let mut window = Window::new(window.settings, stored.start_offset, &stored.runs);
-    window.follow_log_start(8);
+    window.advance_log_start(8);
     let version = window.version();
-    window.follow_log_start(8);
+    window.advance_log_start(8);
     assert_eq!(window.version(), version, "an unchanged log start causes no write");
-    assert!(window.dead_runs().eq([DeadLetterRange { first: 2, end: 4, count: 1, is_rejected: true }]));
+    assert!(window.dead_letter_ranges().eq([DeadLetterRange {
+        first: 2,
+        end: 4,
+        count: 1,
+        is_rejected: true
+    }]));
     assert_eq!(acquire(&mut window, "other", 10, (10, true)), [(8, 9, 2)]);
     window.archive(2, 3);
-    assert_eq!(window.stored(&stored, 0).start_offset, 3);
+    assert_eq!(window.to_share_state(&stored, 0).start_offset, 3);
     window.settings.has_dead_letters = false;
     window.release(|_, _| false);
-    assert_eq!(window.stored(&stored, 0).start_offset, 8);
+    assert_eq!(window.to_share_state(&stored, 0).start_offset, 8);
 }
 
 #[test]

@@ -14,7 +14,7 @@
 //! Invariant: the runs are contiguous from the start offset, and the first run is unfinished.
 
 use chronik_net_codec::modern::{Acknowledgement, Acquired};
-use chronik_net_codec::{ErrorCode, Fault};
+use chronik_net_codec::{ApiError, ErrorCode};
 use chronik_wal_format::planted::{Bug, is_planted};
 
 use super::dead_letters::DeadLetterRange;
@@ -127,13 +127,13 @@ impl Window {
     }
 
     /// Marks the window as needing to be persisted, even though nothing has changed.
-    pub fn touch(&mut self) {
+    pub fn mark_dirty(&mut self) {
         self.version += 1;
     }
 
     /// Returns the state to persist as the successor of `previous_state`.
     #[must_use]
-    pub fn stored(&self, previous_state: &ShareState, written_ms: i64) -> ShareState {
+    pub fn to_share_state(&self, previous_state: &ShareState, written_ms: i64) -> ShareState {
         let mut runs: Vec<StoredRun> = Vec::new();
         for run in &self.runs {
             let state = match run.state {
@@ -262,7 +262,7 @@ impl Window {
 
     /// Advances the window to a new log start offset. Members that hold records below it may still
     /// acknowledge them. Records that wait for the dead-letter topic stay.
-    pub fn follow_log_start(&mut self, log_start: i64) {
+    pub fn advance_log_start(&mut self, log_start: i64) {
         let mut runs_below = self.runs.iter().take_while(|run| run.first < log_start);
         if log_start > self.end() || runs_below.any(|run| !run.is_done() && !run.is_archiving()) {
             self.update_range(self.start, log_start, |run| {
@@ -276,7 +276,7 @@ impl Window {
     }
 
     /// Returns the records that wait for the dead-letter topic.
-    pub fn dead_runs(&self) -> impl Iterator<Item = DeadLetterRange> {
+    pub fn dead_letter_ranges(&self) -> impl Iterator<Item = DeadLetterRange> {
         self.runs.iter().filter_map(|&Run { first, end, delivery_count: count, ref state }| match *state {
             State::Archiving { is_rejected } => Some(DeadLetterRange { first, end, count, is_rejected }),
             _ => None,
@@ -299,7 +299,7 @@ impl Window {
         member: &str,
         batches: &[Acknowledgement],
         now_ms: u64,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ApiError> {
         batches.iter().try_for_each(|batch| self.validate_acknowledgement(member, batch))?;
         let renewed_ms = now_ms + self.settings.lock_ms;
         for batch in batches {
@@ -325,15 +325,15 @@ impl Window {
         Ok(())
     }
 
-    fn validate_acknowledgement(&self, member: &str, batch: &Acknowledgement) -> Result<(), Fault> {
+    fn validate_acknowledgement(&self, member: &str, batch: &Acknowledgement) -> Result<(), ApiError> {
         if batch.last_offset >= self.end() {
-            return Err(Fault::new(
+            return Err(ApiError::new(
                 ErrorCode::InvalidRequest,
                 format!("Offset {} was never acquired.", batch.last_offset),
             ));
         }
         if !self.settings.may_renew && batch.types.contains(&RENEW) {
-            return Err(Fault::new(
+            return Err(ApiError::new(
                 ErrorCode::InvalidRecordState,
                 "share.renew.acknowledge.enable is off for this group.",
             ));
@@ -386,7 +386,7 @@ impl Window {
         self.runs.last().map_or(self.start, |run| run.end)
     }
 
-    /// Applies `update_range` to the offsets `first..end`, ignoring offsets below the window's start.
+    /// Applies `change` to the offsets `first..end`, ignoring offsets below the window's start.
     fn update_range(&mut self, first: i64, end: i64, change: impl FnMut(&mut Run)) {
         let first = first.max(self.start);
         if first >= end {
@@ -428,11 +428,10 @@ impl Window {
         }
         let done = self.runs.iter().take_while(|run| run.is_done()).count();
         self.start = self.runs.drain(..done).next_back().map_or(self.start, |run| run.end);
-        self.runs.dedup_by(|later_runs, run| {
-            let can_merge =
-                (&later_runs.state, later_runs.delivery_count) == (&run.state, run.delivery_count);
+        self.runs.dedup_by(|next_run, run| {
+            let can_merge = (&next_run.state, next_run.delivery_count) == (&run.state, run.delivery_count);
             if can_merge {
-                run.end = later_runs.end;
+                run.end = next_run.end;
             }
             can_merge
         });
@@ -441,8 +440,8 @@ impl Window {
 
 /// Returns the error for a member that acknowledges a record it does not hold.
 #[must_use]
-pub fn not_acquired() -> Fault {
-    Fault::new(
+pub fn not_acquired() -> ApiError {
+    ApiError::new(
         ErrorCode::InvalidRecordState,
         "A record is not acquired by this member: its lock may have expired.",
     )

@@ -164,7 +164,9 @@ impl Harness {
                         self.replies.insert(call, response);
                     }
                     Action::Share(message) => self.share_requests.push(message),
-                    Action::Mark(order) => panic!("a group coordinator must not request markers: {order:?}"),
+                    Action::Mark(marker_request) => {
+                        panic!("a group coordinator must not request markers: {marker_request:?}")
+                    }
                     Action::Append { token, records, producer: _ } => {
                         assert!(!records.is_empty());
                         self.in_flight.push_back((token, records));

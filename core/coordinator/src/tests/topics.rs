@@ -80,12 +80,12 @@ fn a_commit_for_a_nonexistent_partition_is_rejected_and_not_stored() {
     // A commit to unknown partitions is rejected without checking or creating the group.
     let mut harness = Harness::new();
     let unknown_topic_commit = commit_to(&[("never", &[0])]);
-    let member = unknown_topic_commit.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
-    assert_eq!(commit_error_codes(harness.call(9, RequestKind::OffsetCommit(member))), [3]);
+    let member_request = unknown_topic_commit.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
+    assert_eq!(commit_error_codes(harness.call(9, RequestKind::OffsetCommit(member_request))), [3]);
     assert_eq!(harness.state_of("g"), "none");
     let mixed = commit_to(&[("never", &[0]), ("t", &[0, OUT_OF_RANGE_PARTITION])]);
-    let member = mixed.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
-    assert_eq!(commit_error_codes(harness.call(9, RequestKind::OffsetCommit(member))), [3, 69, 3]);
+    let member_request = mixed.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
+    assert_eq!(commit_error_codes(harness.call(9, RequestKind::OffsetCommit(member_request))), [3, 69, 3]);
     // A rejected partition keeps its error when the append for the other partitions fails.
     harness.is_stalled = true;
     let call = harness.send(9, RequestKind::OffsetCommit(commit_to(&[("t", &[0, OUT_OF_RANGE_PARTITION])])));

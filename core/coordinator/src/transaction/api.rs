@@ -9,7 +9,7 @@ use crate::Name;
 
 /// A producer id and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProducerEpoch {
+pub struct ProducerIdAndEpoch {
     /// The producer's id.
     pub id: i64,
     /// The producer epoch.
@@ -45,14 +45,14 @@ pub enum TransactionOperation {
         /// The transaction timeout.
         timeout_ms: i32,
         /// The producer's previous id and epoch, if it sent them (KIP-360).
-        former: Option<ProducerEpoch>,
+        former: Option<ProducerIdAndEpoch>,
         /// An unused producer id, in case a new one is needed.
         spare: Option<i64>,
     },
     /// Adds partitions to the transaction.
     Add {
         /// The producer.
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         /// The partitions, by name.
         partitions: Vec<(Name, i32)>,
         /// The transaction version. It is 2 for clients that leave it to the partition leaders to add
@@ -62,14 +62,14 @@ pub enum TransactionOperation {
     /// Checks whether partitions are part of the transaction.
     Verify {
         /// The producer.
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         /// The partitions, by name.
         partitions: Vec<(Name, i32)>,
     },
     /// EndTxn.
     End {
         /// The producer.
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         /// True to commit, false to abort.
         commits: bool,
         /// The transaction version: 2 for clients whose epoch is bumped at the end of each transaction.
@@ -99,7 +99,7 @@ pub struct ListFilter {
 #[derive(Clone, Debug, PartialEq)]
 pub enum TransactionResponse {
     /// The producer id and epoch that the client must use next.
-    Producer(ProducerEpoch),
+    Producer(ProducerIdAndEpoch),
     /// The request must be repeated with an unused producer id.
     NeedsProducerId,
     /// The partitions are part of the transaction.
@@ -120,7 +120,7 @@ pub struct TransactionView {
     /// The transactional id.
     pub id: Name,
     /// The current producer id and epoch.
-    pub producer: ProducerEpoch,
+    pub producer: ProducerIdAndEpoch,
     /// The transaction state.
     pub state: State,
     /// The transaction timeout.
@@ -139,7 +139,7 @@ pub struct WriteMarkerRequest {
     /// The partition.
     pub partition: TopicPartition,
     /// The producer whose transaction ends.
-    pub producer: ProducerEpoch,
+    pub producer: ProducerIdAndEpoch,
     /// The marker: commit or abort, and the coordinator epoch.
     pub marker: Marker,
     /// As in [`TransactionOperation::End`].

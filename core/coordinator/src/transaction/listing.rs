@@ -23,7 +23,7 @@ pub struct TransactionStats {
 impl TransactionStats {
     /// Combines the statistics of two coordinators.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn merge(self, other: Self) -> Self {
         Self {
             open: self.open + other.open,
             oldest_ms: self.oldest_ms.max(other.oldest_ms),
@@ -80,7 +80,7 @@ impl TransactionCoordinator {
 impl Transaction {
     pub(super) fn view(&self, id: &Name) -> Option<TransactionView> {
         let value = self.value.as_ref()?;
-        let partitions = match value.state.is_ending() {
+        let partitions = match value.state.is_preparing() {
             true => self.pending_markers.keys().cloned().collect(),
             false => value.partitions.iter().cloned().collect(),
         };

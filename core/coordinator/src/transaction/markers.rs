@@ -96,7 +96,7 @@ impl TransactionCoordinator {
     pub(super) fn complete_if_markers_written(&mut self, id: &Name) {
         let Some(transaction) = self.transactions.get(id) else { return };
         let is_done = transaction.pending_markers.is_empty() && !transaction.has_pending_transition;
-        let value = transaction.value.as_ref().filter(|value| is_done && value.state.is_ending());
+        let value = transaction.value.as_ref().filter(|value| is_done && value.state.is_preparing());
         if let Some(next) = value.map(|value| value.prepare_complete(self.wall_ms)) {
             self.begin_transition(id, Some(next), None);
         }

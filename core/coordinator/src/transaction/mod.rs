@@ -33,8 +33,8 @@ mod state;
 mod tests;
 
 pub use api::{
-    ListFilter, ProducerEpoch, TopicPartition, TransactionConfig, TransactionOperation, TransactionRequest,
-    TransactionResponse, TransactionView, WriteMarkerRequest,
+    ListFilter, ProducerIdAndEpoch, TopicPartition, TransactionConfig, TransactionOperation,
+    TransactionRequest, TransactionResponse, TransactionView, WriteMarkerRequest,
 };
 pub use listing::TransactionStats;
 pub use service::TransactionCoordinator;

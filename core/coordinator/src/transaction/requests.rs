@@ -9,14 +9,15 @@ use chronik_net_codec::{ErrorCode, STRING_BYTES_MAX};
 use chronik_wal_format::planted::{Bug, is_planted};
 
 use super::api::{
-    ListFilter, ProducerEpoch, TopicPartition, TransactionOperation, TransactionRequest, TransactionResponse,
+    ListFilter, ProducerIdAndEpoch, TopicPartition, TransactionOperation, TransactionRequest,
+    TransactionResponse,
 };
 use super::service::{TransactionCoordinator, TransactionTimer};
 use super::state::{FIRST_VERSION_WITH_EPOCH_BUMP, InitOutcome, State, TransactionValue};
 use crate::{CallId, Name};
 
 /// Maximum number of requests waiting for one transaction. Further requests get CONCURRENT_TRANSACTIONS.
-const WAITING_MAX: usize = 256;
+const QUEUED_REQUESTS_MAX: usize = 256;
 /// Maximum time that a request waits for a pending operation.
 const WAIT_TIMEOUT_MS: u64 = 1_000;
 /// Maximum number of partitions in one transaction.
@@ -35,9 +36,9 @@ impl TransactionCoordinator {
             TransactionOperation::Init {
                 timeout_ms,
                 former: previous_producer,
-                spare: spare_producer_id,
+                spare: unused_producer_id,
             } => {
-                self.init_producer_id(call, &id, timeout_ms, previous_producer, spare_producer_id);
+                self.init_producer_id(call, &id, timeout_ms, previous_producer, unused_producer_id);
             }
             TransactionOperation::Add { producer, partitions, version } => {
                 self.add_partitions(call, &id, producer, partitions, version);
@@ -50,8 +51,13 @@ impl TransactionCoordinator {
                     Err(error) => self.reject(call, error),
                 }
             }
-            TransactionOperation::End { producer, commits: is_commit, version, spare: spare_producer_id } => {
-                self.end_transaction(call, &id, producer, is_commit, version, spare_producer_id);
+            TransactionOperation::End {
+                producer,
+                commits: is_commit,
+                version,
+                spare: unused_producer_id,
+            } => {
+                self.end_transaction(call, &id, producer, is_commit, version, unused_producer_id);
             }
             TransactionOperation::Describe => {
                 let view = self.transactions.get(&id).and_then(|transaction| transaction.view(&id));
@@ -73,14 +79,14 @@ impl TransactionCoordinator {
         call: CallId,
         id: &Name,
         timeout_ms: i32,
-        previous_producer: Option<ProducerEpoch>,
-        spare_producer_id: Option<i64>,
+        previous_producer: Option<ProducerIdAndEpoch>,
+        unused_producer_id: Option<i64>,
     ) {
         if timeout_ms <= 0 || timeout_ms > self.config.max_timeout_ms {
             return self.reject(call, ErrorCode::InvalidTransactionTimeout);
         }
         let Some(transaction) = self.transactions.get(id) else {
-            let Some(producer_id) = spare_producer_id else {
+            let Some(producer_id) = unused_producer_id else {
                 return self.reply(call, TransactionResponse::NeedsProducerId);
             };
             if !self.has_capacity() {
@@ -90,7 +96,7 @@ impl TransactionCoordinator {
             return self.begin_init_transition(call, id, first);
         };
         let retry =
-            TransactionOperation::Init { timeout_ms, former: previous_producer, spare: spare_producer_id };
+            TransactionOperation::Init { timeout_ms, former: previous_producer, spare: unused_producer_id };
         let Some(value) = transaction.value.as_ref().filter(|_| !transaction.has_pending_transition) else {
             return self.queue_request(call, id, retry);
         };
@@ -102,12 +108,12 @@ impl TransactionCoordinator {
             State::Ongoing => {
                 // Abort the open transaction, which fences the previous producer.
                 let next =
-                    value.prepare_end(false, FIRST_VERSION_WITH_EPOCH_BUMP, spare_producer_id, self.wall_ms);
+                    value.prepare_end(false, FIRST_VERSION_WITH_EPOCH_BUMP, unused_producer_id, self.wall_ms);
                 self.begin_transition(id, Some(next), None);
                 self.queue_request(call, id, retry);
             }
             State::Empty | State::CompleteCommit | State::CompleteAbort => {
-                match value.prepare_init(previous_producer, spare_producer_id, timeout_ms, self.wall_ms) {
+                match value.prepare_init(previous_producer, unused_producer_id, timeout_ms, self.wall_ms) {
                     InitOutcome::Next(next) => self.begin_init_transition(call, id, next),
                     InitOutcome::NeedsProducerId => self.reply(call, TransactionResponse::NeedsProducerId),
                     InitOutcome::Fenced => self.reject(call, ErrorCode::ProducerFenced),
@@ -125,7 +131,7 @@ impl TransactionCoordinator {
         &mut self,
         call: CallId,
         id: &Name,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         partitions: Vec<(Name, i32)>,
         version: i16,
     ) {
@@ -135,7 +141,7 @@ impl TransactionCoordinator {
         let value = transaction
             .value
             .as_ref()
-            .filter(|value| !transaction.has_pending_transition && !value.state.is_ending());
+            .filter(|value| !transaction.has_pending_transition && !value.state.is_preparing());
         let Some(value) = value else {
             return self.queue_request(call, id, TransactionOperation::Add { producer, partitions, version });
         };
@@ -172,7 +178,7 @@ impl TransactionCoordinator {
     /// Whether a request refers to partitions missing from this node's metadata. They may have just been
     /// created.
     #[must_use]
-    pub fn names_unknown_topics(&self, request: &TransactionRequest) -> bool {
+    pub fn references_unknown_topics(&self, request: &TransactionRequest) -> bool {
         match &request.question {
             TransactionOperation::Add { partitions, .. } => {
                 self.is_active() && self.resolve_topic_ids(partitions).is_none()
@@ -186,7 +192,7 @@ impl TransactionCoordinator {
     fn verify(
         &self,
         id: &Name,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         partitions: &[(Name, i32)],
     ) -> Result<Vec<bool>, ErrorCode> {
         let value = self.transactions.get(id).and_then(|known| known.value.as_ref());
@@ -194,7 +200,7 @@ impl TransactionCoordinator {
         if let Some(error) = producer_mismatch(value, producer) {
             return Err(error);
         }
-        if value.state.is_ending() {
+        if value.state.is_preparing() {
             return Err(ErrorCode::ConcurrentTransactions);
         }
         let is_in_transaction = |(topic, partition): &(Name, i32)| {
@@ -245,16 +251,16 @@ impl TransactionCoordinator {
         &mut self,
         call: CallId,
         id: &Name,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         is_commit: bool,
         version: i16,
-        spare_producer_id: Option<i64>,
+        unused_producer_id: Option<i64>,
     ) {
         let Some(transaction) = self.transactions.get(id) else {
             return self.reject(call, ErrorCode::InvalidProducerIdMapping);
         };
         let retry =
-            TransactionOperation::End { producer, commits: is_commit, version, spare: spare_producer_id };
+            TransactionOperation::End { producer, commits: is_commit, version, spare: unused_producer_id };
         let Some(value) = &transaction.value else { return self.queue_request(call, id, retry) };
         let validated = match version >= FIRST_VERSION_WITH_EPOCH_BUMP {
             true if transaction.has_pending_transition => Err(ErrorCode::ConcurrentTransactions),
@@ -269,12 +275,12 @@ impl TransactionCoordinator {
                 self.reply(call, response);
             }
             Ok(EndTxnDecision::Begin)
-                if value.needs_next_producer(version) && spare_producer_id.is_none() =>
+                if value.needs_next_producer_id(version) && unused_producer_id.is_none() =>
             {
                 self.reply(call, TransactionResponse::NeedsProducerId);
             }
             Ok(EndTxnDecision::Begin) => {
-                let next = value.prepare_end(is_commit, version, spare_producer_id, self.wall_ms);
+                let next = value.prepare_end(is_commit, version, unused_producer_id, self.wall_ms);
                 let response = TransactionResponse::Producer(next.prepare_complete(self.wall_ms).producer());
                 self.begin_transition(id, Some(next), Some((call, response)));
             }
@@ -288,7 +294,7 @@ impl TransactionCoordinator {
         let transaction = self
             .transactions
             .get_mut(id)
-            .filter(|transaction| transaction.queued_requests.len() < WAITING_MAX);
+            .filter(|transaction| transaction.queued_requests.len() < QUEUED_REQUESTS_MAX);
         let Some(transaction) = transaction else {
             return self.reject(call, ErrorCode::ConcurrentTransactions);
         };
@@ -320,7 +326,7 @@ impl TransactionValue {
     /// Validates EndTxn from a client whose epoch is not bumped between transactions.
     pub(super) fn validate_end(
         &self,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         is_commit: bool,
         has_pending_transition: bool,
     ) -> Result<EndTxnDecision, ErrorCode> {
@@ -344,7 +350,7 @@ impl TransactionValue {
     /// retry from a request for the next transaction.
     pub(super) fn validate_end_with_bump(
         &self,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         is_commit: bool,
     ) -> Result<EndTxnDecision, ErrorCode> {
         let is_after_last_epoch =
@@ -386,7 +392,7 @@ impl TransactionValue {
 }
 
 /// Returns an error if the producer id or epoch is not the current one for the transactional id.
-fn producer_mismatch(value: &TransactionValue, producer: ProducerEpoch) -> Option<ErrorCode> {
+fn producer_mismatch(value: &TransactionValue, producer: ProducerIdAndEpoch) -> Option<ErrorCode> {
     match value.producer_id == producer.id {
         false => Some(ErrorCode::InvalidProducerIdMapping),
         true => (value.epoch != producer.epoch).then_some(ErrorCode::ProducerFenced),

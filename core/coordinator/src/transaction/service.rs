@@ -217,9 +217,8 @@ impl TransactionCoordinator {
 
     /// Returns the whole committed state as records.
     pub fn live_records(&self) -> impl Iterator<Item = Record> {
-        let transaction =
-            self.transactions.iter().filter_map(|(id, transaction)| Some((id, transaction.value.as_ref()?)));
-        transaction.map(|(id, value)| record(id, Some(value), value.updated_ms))
+        let values = self.transactions.iter().filter_map(|(id, values)| Some((id, values.value.as_ref()?)));
+        values.map(|(id, value)| record(id, Some(value), value.updated_ms))
     }
 
     pub(super) fn reply(&mut self, call: CallId, response: TransactionResponse) {
@@ -275,7 +274,7 @@ impl TransactionCoordinator {
             }
             let retry_ms = self.now_ms + RETRY_BACKOFF_MS;
             self.timers.schedule(TransactionTimer::Completion(id.clone()), retry_ms);
-            return self.serve_waiting(&id);
+            return self.process_queued_requests(&id);
         }
         if let Some((call, response)) = reply {
             self.reply(call, response);
@@ -315,13 +314,13 @@ impl TransactionCoordinator {
             }
             State::Empty | State::CompleteCommit | State::CompleteAbort => self.timers.cancel(&timeout),
         }
-        self.serve_waiting(id);
+        self.process_queued_requests(id);
     }
 
-    fn serve_waiting(&mut self, id: &Name) {
+    fn process_queued_requests(&mut self, id: &Name) {
         let Some(transaction) = self.transactions.get_mut(id) else { return };
         if transaction.has_pending_transition
-            || transaction.value.as_ref().is_none_or(|value| value.state.is_ending())
+            || transaction.value.as_ref().is_none_or(|value| value.state.is_preparing())
         {
             return;
         }

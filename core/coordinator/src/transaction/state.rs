@@ -7,12 +7,12 @@
 
 use std::collections::BTreeSet;
 
-use super::api::{ProducerEpoch, TopicPartition};
+use super::api::{ProducerIdAndEpoch, TopicPartition};
 
 /// First `transaction.version` in which the epoch is bumped at the end of each transaction.
 pub(super) const FIRST_VERSION_WITH_EPOCH_BUMP: i16 = 2;
 pub(super) const NO_EPOCH: i16 = -1;
-const NO_PRODUCER: i64 = -1;
+const NO_PRODUCER_ID: i64 = -1;
 
 /// A transaction state. The discriminants are the values stored in records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +66,7 @@ impl State {
     }
 
     /// Whether markers are being written.
-    pub(super) fn is_ending(self) -> bool {
+    pub(super) fn is_preparing(self) -> bool {
         matches!(self, Self::PrepareCommit | Self::PrepareAbort)
     }
 
@@ -112,8 +112,8 @@ impl TransactionValue {
     pub(super) fn new(producer_id: i64, timeout_ms: i32, wall_ms: i64) -> Self {
         Self {
             producer_id,
-            previous_producer_id: NO_PRODUCER,
-            next_producer_id: NO_PRODUCER,
+            previous_producer_id: NO_PRODUCER_ID,
+            next_producer_id: NO_PRODUCER_ID,
             epoch: 0,
             last_epoch: NO_EPOCH,
             timeout_ms,
@@ -125,8 +125,8 @@ impl TransactionValue {
         }
     }
 
-    pub(super) fn producer(&self) -> ProducerEpoch {
-        ProducerEpoch { id: self.producer_id, epoch: self.epoch }
+    pub(super) fn producer(&self) -> ProducerIdAndEpoch {
+        ProducerIdAndEpoch { id: self.producer_id, epoch: self.epoch }
     }
 
     fn is_epoch_exhausted(&self) -> bool {
@@ -140,7 +140,7 @@ impl TransactionValue {
 
     /// Whether a producer that presents its former id and epoch may continue. The id must be the current
     /// producer id. The previous producer id is accepted only if its epochs were exhausted.
-    pub(super) fn is_valid_producer(&self, previous_producer: ProducerEpoch) -> bool {
+    pub(super) fn is_valid_producer(&self, previous_producer: ProducerIdAndEpoch) -> bool {
         previous_producer.id == self.producer_id
             || (previous_producer.id == self.previous_producer_id
                 && is_epoch_exhausted(previous_producer.epoch))
@@ -149,8 +149,8 @@ impl TransactionValue {
     /// Applies InitProducerId while no transaction is in progress.
     pub(super) fn prepare_init(
         &self,
-        previous_producer: Option<ProducerEpoch>,
-        spare_producer_id: Option<i64>,
+        previous_producer: Option<ProducerIdAndEpoch>,
+        unused_producer_id: Option<i64>,
         timeout_ms: i32,
         wall_ms: i64,
     ) -> InitOutcome {
@@ -162,7 +162,7 @@ impl TransactionValue {
         };
         // Epoch `i16::MAX` is reserved for fencing and is never given to a client.
         let is_fencing_epoch = self.epoch == i16::MAX;
-        let is_retry = |previous_producer: ProducerEpoch| {
+        let is_retry = |previous_producer: ProducerIdAndEpoch| {
             previous_producer.epoch == self.last_epoch && previous_producer.epoch != self.epoch
         };
         match previous_producer {
@@ -181,7 +181,7 @@ impl TransactionValue {
         if !self.is_epoch_exhausted() {
             return InitOutcome::Next(Self { epoch: self.epoch + 1, last_epoch, ..next });
         }
-        match spare_producer_id {
+        match unused_producer_id {
             Some(producer_id) => InitOutcome::Next(Self { producer_id, epoch: 0, last_epoch, ..next }),
             None => InitOutcome::NeedsProducerId,
         }
@@ -203,13 +203,13 @@ impl TransactionValue {
         next
     }
 
-    /// Returns the value for the Prepare state. `spare_producer_id` is the producer id to use if the epochs are
+    /// Returns the value for the Prepare state. `unused_producer_id` is the producer id to use if the epochs are
     /// exhausted.
     pub(super) fn prepare_end(
         &self,
         is_commit: bool,
         version: i16,
-        spare_producer_id: Option<i64>,
+        unused_producer_id: Option<i64>,
         wall_ms: i64,
     ) -> Self {
         let state = if is_commit { State::PrepareCommit } else { State::PrepareAbort };
@@ -222,13 +222,13 @@ impl TransactionValue {
             next.started_ms = wall_ms;
         }
         next.next_producer_id =
-            spare_producer_id.filter(|_| self.needs_next_producer(version)).unwrap_or(NO_PRODUCER);
+            unused_producer_id.filter(|_| self.needs_next_producer_id(version)).unwrap_or(NO_PRODUCER_ID);
         next.client_version = version;
         next
     }
 
     /// Whether ending a transaction requires an unused producer id for a client of this version.
-    pub(super) fn needs_next_producer(&self, version: i16) -> bool {
+    pub(super) fn needs_next_producer_id(&self, version: i16) -> bool {
         version >= FIRST_VERSION_WITH_EPOCH_BUMP && self.is_epoch_exhausted()
     }
 
@@ -237,9 +237,9 @@ impl TransactionValue {
         let is_commit = self.state == State::PrepareCommit;
         let state = if is_commit { State::CompleteCommit } else { State::CompleteAbort };
         let mut next = self.transition_to(state, wall_ms);
-        if self.next_producer_id != NO_PRODUCER {
+        if self.next_producer_id != NO_PRODUCER_ID {
             next.producer_id = self.next_producer_id;
-            next.next_producer_id = NO_PRODUCER;
+            next.next_producer_id = NO_PRODUCER_ID;
             next.epoch = 0;
         }
         next.partitions.clear();

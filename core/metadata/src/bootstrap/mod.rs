@@ -42,7 +42,7 @@ const DISCOVERED_NODES_MAX: usize = 64;
 
 /// The bootstrap status that a node reports to other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hello {
+pub struct NodeBootstrapStatus {
     /// The node.
     pub node: NodeId,
     /// The id of the node's data directory.
@@ -54,7 +54,7 @@ pub struct Hello {
 
 /// A node and its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Founder {
+pub struct InitialVoter {
     /// The node.
     pub node: NodeId,
     /// The id of the node's data directory.
@@ -71,7 +71,7 @@ pub enum BootstrapStatus {
         /// The sorted list of nodes to form a cluster with, including this node.
         peers: Vec<NodeId>,
         /// The peers known to be fresh, including this node, in the same order.
-        known: Vec<Founder>,
+        known: Vec<InitialVoter>,
     },
     /// The node has a replica of the metadata Raft group.
     Member {
@@ -125,7 +125,7 @@ pub struct Bootstrap {
     /// Cluster members learned from other nodes' replies.
     discovered_nodes: BTreeSet<NodeId>,
     /// The latest status of each other node, and when it was received.
-    statuses: BTreeMap<NodeId, (u64, Hello)>,
+    statuses: BTreeMap<NodeId, (u64, NodeBootstrapStatus)>,
 }
 
 impl Bootstrap {
@@ -140,16 +140,18 @@ impl Bootstrap {
 
     /// Returns this node's status.
     #[must_use]
-    pub fn hello(&self, now_ms: u64) -> Hello {
-        let mut known = vec![Founder { node: self.node, directory: self.directory }];
-        for hello in self.recent_statuses(now_ms).filter(|hello| self.peers.contains(&hello.node)) {
-            if let BootstrapStatus::Fresh { .. } = hello.standing {
-                known.push(Founder { node: hello.node, directory: hello.directory });
+    pub fn own_status(&self, now_ms: u64) -> NodeBootstrapStatus {
+        let mut known = vec![InitialVoter { node: self.node, directory: self.directory }];
+        for node_status in
+            self.recent_statuses(now_ms).filter(|node_status| self.peers.contains(&node_status.node))
+        {
+            if let BootstrapStatus::Fresh { .. } = node_status.standing {
+                known.push(InitialVoter { node: node_status.node, directory: node_status.directory });
             }
         }
         known.sort_unstable();
         let status = BootstrapStatus::Fresh { peers: self.peers.clone(), known };
-        Hello { node: self.node, directory: self.directory, standing: status }
+        NodeBootstrapStatus { node: self.node, directory: self.directory, standing: status }
     }
 
     /// Returns the nodes to poll.
@@ -160,10 +162,10 @@ impl Bootstrap {
     }
 
     /// Records the status reported by another node.
-    pub fn on_status(&mut self, from: NodeId, hello: Hello, now_ms: u64) {
+    pub fn on_status(&mut self, from: NodeId, node_status: NodeBootstrapStatus, now_ms: u64) {
         // Ignore a status whose node id is not the sender's.
-        if hello.node == from && from != self.node {
-            if let BootstrapStatus::Member { addresses, replicas, leader, .. } = &hello.standing {
+        if node_status.node == from && from != self.node {
+            if let BootstrapStatus::Member { addresses, replicas, leader, .. } = &node_status.standing {
                 // Add the leader first, so that the size limit cannot exclude it. This node can register only
                 // through the leader, which its configuration file may not list.
                 let members = replicas.replicas.iter().map(|member| member.node);
@@ -174,13 +176,13 @@ impl Bootstrap {
                     }
                 }
             }
-            self.statuses.insert(from, (now_ms, hello));
+            self.statuses.insert(from, (now_ms, node_status));
         }
     }
 
-    fn recent_statuses(&self, now_ms: u64) -> impl Iterator<Item = &Hello> {
+    fn recent_statuses(&self, now_ms: u64) -> impl Iterator<Item = &NodeBootstrapStatus> {
         let is_stale = move |at_ms: u64| at_ms + STATUS_AGE_MAX_MS < now_ms;
-        self.statuses.values().filter(move |(at_ms, _)| !is_stale(*at_ms)).map(|(_, hello)| hello)
+        self.statuses.values().filter(move |(at_ms, _)| !is_stale(*at_ms)).map(|(_, node_status)| node_status)
     }
 
     /// Discards the status of an unreachable node, which may come back with a different directory.
@@ -191,8 +193,8 @@ impl Bootstrap {
     /// Returns the next step.
     #[must_use]
     pub fn decide(&self, now_ms: u64) -> Decision {
-        let statuses: Vec<&Hello> = self.recent_statuses(now_ms).collect();
-        if let Some(other) = statuses.iter().find(|hello| hello.directory == self.directory) {
+        let statuses: Vec<&NodeBootstrapStatus> = self.recent_statuses(now_ms).collect();
+        if let Some(other) = statuses.iter().find(|node_status| node_status.directory == self.directory) {
             return Decision::Obstructed(format!(
                 "node {} has a copy of this node's data directory (meta.properties has the same \
                  directory.id): empty one of the two",
@@ -203,12 +205,12 @@ impl Bootstrap {
     }
 
     /// Returns the decision based on replies from cluster members, or `None` if no member has replied.
-    fn decide_from_members(&self, statuses: &[&Hello]) -> Option<Decision> {
+    fn decide_from_members(&self, statuses: &[&NodeBootstrapStatus]) -> Option<Decision> {
         let members: Vec<(&Option<String>, &MetadataReplicas, Option<NodeId>, NodeId)> = statuses
             .iter()
-            .filter_map(|hello| match &hello.standing {
+            .filter_map(|node_status| match &node_status.standing {
                 BootstrapStatus::Member { cluster_id, replicas, leader, .. } => {
-                    Some((cluster_id, replicas, *leader, hello.node))
+                    Some((cluster_id, replicas, *leader, node_status.node))
                 }
                 BootstrapStatus::Fresh { .. } => None,
             })
@@ -229,26 +231,27 @@ impl Bootstrap {
         };
         for (_, replicas, ..) in &members {
             let Some(own) = own_replica(replicas) else { continue };
-            let founders = replicas.base();
-            return Some(match founders.contains(&own) {
-                true => Decision::Form { peer: own.peer, founders },
+            let initial_voters = replicas.base();
+            return Some(match initial_voters.contains(&own) {
+                true => Decision::Form { peer: own.peer, founders: initial_voters },
                 false => Decision::Join { peer: own.peer, replicas: (*replicas).clone() },
             });
         }
-        let reachable = |node: &NodeId| statuses.iter().any(|hello| hello.node == *node);
+        let reachable = |node: &NodeId| statuses.iter().any(|node_status| node_status.node == *node);
         let leader = members.iter().find_map(|(_, _, leader, _)| leader.filter(reachable));
         let (_, _, _, any_member) = members.first()?;
         Some(Decision::Register { through: leader.unwrap_or(*any_member) })
     }
 
     /// Forms a cluster if all nodes in the peer list have replied, are fresh and agree.
-    fn decide_formation(&self, statuses: &[&Hello]) -> Decision {
-        let mut founders = vec![Founder { node: self.node, directory: self.directory }];
+    fn decide_formation(&self, statuses: &[&NodeBootstrapStatus]) -> Decision {
+        let mut initial_voters = vec![InitialVoter { node: self.node, directory: self.directory }];
         let others = || self.peers.iter().copied().filter(|peer| *peer != self.node);
         let mut views = Vec::new();
         for peer in others() {
-            let Some(hello) = statuses.iter().find(|hello| hello.node == peer) else {
-                let has_no_status = |peer: &NodeId| !statuses.iter().any(|hello| hello.node == *peer);
+            let Some(node_status) = statuses.iter().find(|node_status| node_status.node == peer) else {
+                let has_no_status =
+                    |peer: &NodeId| !statuses.iter().any(|node_status| node_status.node == *peer);
                 let missing: Vec<String> =
                     others().filter(has_no_status).map(|peer| peer.to_string()).collect();
                 let nodes = if missing.len() == 1 { "node" } else { "nodes" };
@@ -257,7 +260,7 @@ impl Bootstrap {
                     "the cluster is not formed yet, waiting for {nodes} {missing}"
                 ));
             };
-            let BootstrapStatus::Fresh { peers, known } = &hello.standing else {
+            let BootstrapStatus::Fresh { peers, known } = &node_status.standing else {
                 unreachable!("members are handled first")
             };
             if *peers != self.peers {
@@ -268,20 +271,23 @@ impl Bootstrap {
                     format_nodes(&self.peers)
                 ));
             }
-            founders.push(Founder { node: peer, directory: hello.directory });
+            initial_voters.push(InitialVoter { node: peer, directory: node_status.directory });
             views.push(known);
         }
-        founders.sort_unstable();
-        if views.iter().any(|known| **known != founders) {
+        initial_voters.sort_unstable();
+        if views.iter().any(|known| **known != initial_voters) {
             return Decision::Wait(
                 "the cluster is not formed yet: its nodes are finding each other".to_owned(),
             );
         }
-        let member =
-            |(peer, Founder { node, directory })| MetadataReplica { node, peer: PeerId(peer), directory };
-        let founders: Vec<MetadataReplica> = (1..).zip(founders).map(member).collect();
-        let own = founders.iter().find(|founder| founder.node == self.node);
-        Decision::Form { peer: own.expect("this node is in its list").peer, founders }
+        let member = |(peer, InitialVoter { node, directory })| MetadataReplica {
+            node,
+            peer: PeerId(peer),
+            directory,
+        };
+        let initial_voters: Vec<MetadataReplica> = (1..).zip(initial_voters).map(member).collect();
+        let own = initial_voters.iter().find(|voter| voter.node == self.node);
+        Decision::Form { peer: own.expect("this node is in its list").peer, founders: initial_voters }
     }
 }
 

@@ -19,7 +19,7 @@ fn fresh_node(node: i32, peers: &[i32]) -> Bootstrap {
     Bootstrap::new(NodeId(node), directory(node as u128), nodes(peers))
 }
 
-fn founders(node_directories: &[(i32, u128)]) -> Vec<MetadataReplica> {
+fn initial_voters(node_directories: &[(i32, u128)]) -> Vec<MetadataReplica> {
     let founder = |(peer, (node, dir)): (u64, &(i32, u128))| MetadataReplica {
         node: NodeId(*node),
         peer: PeerId(peer),
@@ -28,33 +28,33 @@ fn founders(node_directories: &[(i32, u128)]) -> Vec<MetadataReplica> {
     (1..).zip(node_directories).map(founder).collect()
 }
 
-fn member_status(node: i32, replicas: MetadataReplicas, leader: Option<i32>) -> Hello {
+fn member_status(node: i32, replicas: MetadataReplicas, leader: Option<i32>) -> NodeBootstrapStatus {
     let status = BootstrapStatus::Member {
         cluster_id: Some("c".to_owned()),
         replicas,
         leader: leader.map(NodeId),
         addresses: Vec::new(),
     };
-    Hello { node: NodeId(node), directory: directory(node as u128), standing: status }
+    NodeBootstrapStatus { node: NodeId(node), directory: directory(node as u128), standing: status }
 }
 
 /// Returns the status of a fresh node that knows all nodes in its peer list.
-fn fresh_with_known_nodes(node: i32, peers: &[i32]) -> Hello {
+fn fresh_with_known_nodes(node: i32, peers: &[i32]) -> NodeBootstrapStatus {
     let mut bootstrap = fresh_node(node, peers);
     let others: Vec<NodeId> = bootstrap.others().into_iter().collect();
     for other in others {
-        bootstrap.on_status(other, fresh_node(other.0, peers).hello(0), 0);
+        bootstrap.on_status(other, fresh_node(other.0, peers).own_status(0), 0);
     }
-    bootstrap.hello(0)
+    bootstrap.own_status(0)
 }
 
-fn deliver_status(bootstrap: &mut Bootstrap, hello: &Hello, now_ms: u64) {
-    bootstrap.on_status(hello.node, hello.clone(), now_ms);
+fn deliver_status(bootstrap: &mut Bootstrap, node_status: &NodeBootstrapStatus, now_ms: u64) {
+    bootstrap.on_status(node_status.node, node_status.clone(), now_ms);
 }
 
 #[test]
 fn fresh_nodes_that_agree_form_the_same_cluster() {
-    let expected = founders(&[(1, 1), (2, 2), (3, 3)]);
+    let expected = initial_voters(&[(1, 1), (2, 2), (3, 3)]);
     for node in 1..=3 {
         let mut bootstrap = fresh_node(node, &[3, 1, 2]);
         for other in (1..=3).filter(|other| *other != node) {
@@ -67,7 +67,7 @@ fn fresh_nodes_that_agree_form_the_same_cluster() {
             // Replies from the other nodes are not enough. Each must also know the same directories as this
             // node.
             let mut partly_informed = bootstrap.clone();
-            deliver_status(&mut partly_informed, &fresh_node(other, &others).hello(0), 0);
+            deliver_status(&mut partly_informed, &fresh_node(other, &others).own_status(0), 0);
             assert!(matches!(partly_informed.decide(0), Decision::Wait(_)));
             deliver_status(&mut bootstrap, &fresh_with_known_nodes(other, &[1, 2, 3]), 0);
         }
@@ -79,13 +79,17 @@ fn fresh_nodes_that_agree_form_the_same_cluster() {
 #[test]
 fn different_peer_lists_form_no_cluster() {
     let mut bootstrap = fresh_node(1, &[1, 2]);
-    deliver_status(&mut bootstrap, &fresh_node(2, &[1, 2, 3]).hello(0), 0);
+    deliver_status(&mut bootstrap, &fresh_node(2, &[1, 2, 3]).own_status(0), 0);
     let Decision::Obstructed(reason) = bootstrap.decide(0) else {
         panic!("expected an obstacle for the operator to fix")
     };
     assert!(reason.contains("[1, 2, 3]") && reason.contains("[1, 2]"), "{reason}");
     let mut copied = fresh_node(1, &[1, 2]);
-    deliver_status(&mut copied, &Hello { directory: directory(1), ..fresh_with_known_nodes(2, &[1, 2]) }, 0);
+    deliver_status(
+        &mut copied,
+        &NodeBootstrapStatus { directory: directory(1), ..fresh_with_known_nodes(2, &[1, 2]) },
+        0,
+    );
     assert!(
         matches!(copied.decide(0), Decision::Obstructed(_)),
         "a copied data directory must prevent the cluster from forming"
@@ -100,13 +104,14 @@ fn stale_statuses_and_unreachable_nodes_are_ignored() {
     assert!(matches!(bootstrap.decide(STATUS_AGE_MAX_MS + 1), Decision::Wait(_)));
     bootstrap.on_unreachable(NodeId(2));
     assert!(matches!(bootstrap.decide(0), Decision::Wait(_)));
-    bootstrap.on_status(NodeId(2), fresh_node(3, &[1, 2]).hello(0), 0);
+    bootstrap.on_status(NodeId(2), fresh_node(3, &[1, 2]).own_status(0), 0);
     assert!(matches!(bootstrap.decide(0), Decision::Wait(_)), "node 2 cannot report the status of node 3");
 }
 
 #[test]
-fn a_late_founder_forms_the_cluster_but_one_with_a_new_disk_must_register() {
-    let formed = MetadataReplicas { replicas: founders(&[(1, 1), (2, 2), (3, 3)]), ..Default::default() };
+fn a_late_initial_voter_forms_the_cluster_but_one_with_a_new_disk_must_register() {
+    let formed =
+        MetadataReplicas { replicas: initial_voters(&[(1, 1), (2, 2), (3, 3)]), ..Default::default() };
     let mut late = fresh_node(3, &[1, 2, 3]);
     deliver_status(&mut late, &member_status(1, formed.clone(), Some(2)), 0);
     let expected = Decision::Form { peer: PeerId(3), founders: formed.replicas.clone() };
@@ -128,9 +133,9 @@ fn a_late_founder_forms_the_cluster_but_one_with_a_new_disk_must_register() {
 
 #[test]
 fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
-    let formed = MetadataReplicas { replicas: founders(&[(1, 1)]), ..Default::default() };
+    let formed = MetadataReplicas { replicas: initial_voters(&[(1, 1)]), ..Default::default() };
     let mut bootstrap = fresh_node(2, &[1, 2, 3]);
-    deliver_status(&mut bootstrap, &fresh_node(3, &[3]).hello(0), 0);
+    deliver_status(&mut bootstrap, &fresh_node(3, &[3]).own_status(0), 0);
     deliver_status(&mut bootstrap, &member_status(1, formed.clone(), Some(1)), 0);
     assert_eq!(bootstrap.decide(0), Decision::Register { through: NodeId(1) });
     let mut other = member_status(3, formed, Some(3));
@@ -148,7 +153,8 @@ fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
 /// node must contact it anyway, because the other members only redirect to the leader.
 #[test]
 fn a_node_registers_through_a_leader_missing_from_its_peer_list() {
-    let replicas = MetadataReplicas { replicas: founders(&[(1, 1), (2, 2), (4, 4)]), ..Default::default() };
+    let replicas =
+        MetadataReplicas { replicas: initial_voters(&[(1, 1), (2, 2), (4, 4)]), ..Default::default() };
     let mut bootstrap = Bootstrap::new(NodeId(2), directory(22), nodes(&[1, 2, 3]));
     deliver_status(&mut bootstrap, &member_status(1, replicas.clone(), Some(4)), 0);
     assert!(bootstrap.others().contains(&NodeId(4)));
@@ -199,10 +205,10 @@ proptest! {
                 }
                 _ if from != to => {
                     let hello = match &world[from] {
-                        Node::Fresh(node) => node.hello(0),
+                        Node::Fresh(node) => node.own_status(0),
                         Node::Formed(founders) => {
                             let replicas = MetadataReplicas { replicas: founders.clone(), ..Default::default() };
-                            Hello { directory: directory(dirs[from]), ..member_status(ids[from], replicas, None) }
+                            NodeBootstrapStatus { directory: directory(dirs[from]), ..member_status(ids[from], replicas, None) }
                         }
                     };
                     if let Node::Fresh(node) = &mut world[to] {

@@ -14,7 +14,7 @@ use chronik_core_config::tables::client_metrics_config;
 use kafka_protocol::error::ResponseError;
 use regex::bytes::{Regex, RegexBuilder};
 
-use crate::controller::RowError;
+use crate::controller::EntryError;
 
 /// Maximum number of subscriptions. A shard matches each new client against all of them.
 pub const SUBSCRIPTIONS_MAX: usize = 100;
@@ -140,22 +140,22 @@ impl Selection {
 }
 
 /// Checks that a subscription called `name` may be added to `count` others.
-pub(crate) fn check_new(name: &str, count: usize) -> Result<(), RowError> {
+pub(crate) fn check_new(name: &str, count: usize) -> Result<(), EntryError> {
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
         let message = format!("Subscription name can't be empty or longer than {NAME_BYTES_MAX} bytes");
-        return Err(RowError::new(ResponseError::InvalidRequest, message));
+        return Err(EntryError::new(ResponseError::InvalidRequest, message));
     }
     if count >= SUBSCRIPTIONS_MAX {
         let message = format!("At most {SUBSCRIPTIONS_MAX} client metrics subscriptions may exist.");
-        return Err(RowError::new(ResponseError::PolicyViolation, message));
+        return Err(EntryError::new(ResponseError::PolicyViolation, message));
     }
     Ok(())
 }
 
 /// Validates one value and returns it in normalized form. The error codes are Kafka's.
-pub(crate) fn check(name: &str, value: &str) -> Result<String, RowError> {
-    let invalid_request = |message| RowError::new(ResponseError::InvalidRequest, message);
-    let invalid_config = |message| RowError::new(ResponseError::InvalidConfig, message);
+pub(crate) fn check(name: &str, value: &str) -> Result<String, EntryError> {
+    let invalid_request = |message| EntryError::new(ResponseError::InvalidRequest, message);
+    let invalid_config = |message| EntryError::new(ResponseError::InvalidConfig, message);
     let definition = client_metrics_config(name).map_err(|error| invalid_request(error.to_string()))?;
     if value.len() > VALUE_BYTES_MAX {
         return Err(invalid_config(format!("The value of {name} is longer than {VALUE_BYTES_MAX} bytes")));

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::{AdminResponse, Controller, Plan, PlanContext, RowError};
+use super::{AdminResponse, Controller, EntryError, Plan, PlanContext};
 use crate::command::Command;
 
 /// Maximum number of ACL bindings in a cluster. Every node keeps all of them in memory, with an index.
@@ -50,11 +50,11 @@ impl Controller {
         let mut results = Vec::with_capacity(request.creations.len());
         for creation in &request.creations {
             let binding = self.require_security_feature().and_then(|()| {
-                binding(creation).map_err(|reason| RowError::new(ResponseError::InvalidRequest, reason))
+                binding(creation).map_err(|reason| EntryError::new(ResponseError::InvalidRequest, reason))
             });
             let binding = binding.and_then(|binding| match check_supported(&self.speculative, &binding) {
                 Ok(()) => Ok(binding),
-                Err(reason) => Err(RowError::new(ResponseError::InvalidRequest, reason)),
+                Err(reason) => Err(EntryError::new(ResponseError::InvalidRequest, reason)),
             });
             let binding =
                 binding.and_then(|binding| match existing_acls.len() + added.len() < BINDINGS_MAX {
@@ -63,7 +63,7 @@ impl Controller {
                         let reason = format!(
                             "The limit of {BINDINGS_MAX} ACLs has been reached: use prefixed patterns"
                         );
-                        Err(RowError::new(ResponseError::PolicyViolation, reason))
+                        Err(EntryError::new(ResponseError::PolicyViolation, reason))
                     }
                 });
             let row = AclCreationResult::default();
@@ -72,7 +72,7 @@ impl Controller {
                     added.extend(Some(binding).filter(|binding| !existing_acls.contains(binding)));
                     row.with_error_message(None)
                 }
-                Err(RowError { code, message }) => {
+                Err(EntryError { code, message }) => {
                     row.with_error_code(code.code()).with_error_message(Some(StrBytes::from_string(message)))
                 }
             });
@@ -93,7 +93,7 @@ impl Controller {
         for requested in &request.filters {
             let found = self.require_security_feature().and_then(|()| {
                 let filter = filter(requested)
-                    .map_err(|reason| RowError::new(ResponseError::InvalidRequest, reason))?;
+                    .map_err(|reason| EntryError::new(ResponseError::InvalidRequest, reason))?;
                 Ok(existing_acls.find(&filter))
             });
             let row = DeleteAclsFilterResult::default();
@@ -103,7 +103,7 @@ impl Controller {
                     removed.extend(found);
                     row.with_error_message(None).with_matching_acls(rows)
                 }
-                Err(RowError { code, message }) => {
+                Err(EntryError { code, message }) => {
                     row.with_error_code(code.code()).with_error_message(Some(StrBytes::from_string(message)))
                 }
             });
@@ -128,10 +128,10 @@ impl Controller {
     }
 
     /// Fails while some node would be unable to read security commands in the metadata log.
-    pub(super) fn require_security_feature(&self) -> Result<(), RowError> {
-        match self.speculative.has_security() {
+    pub(super) fn require_security_feature(&self) -> Result<(), EntryError> {
+        match self.speculative.supports_security() {
             true => Ok(()),
-            false => Err(RowError::new(ResponseError::UnsupportedVersion, SECURITY_UNSUPPORTED_MESSAGE)),
+            false => Err(EntryError::new(ResponseError::UnsupportedVersion, SECURITY_UNSUPPORTED_MESSAGE)),
         }
     }
 }

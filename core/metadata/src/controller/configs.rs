@@ -19,11 +19,11 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::{Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, RowError, unsupported_config_error};
+use super::{Controller, EntryError, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, unsupported_config_error};
 use crate::client_metrics;
 use crate::command::{CLIENT_METRICS, Command, ConfigScope, GROUPS};
 use crate::groups::CONFIGURED_GROUPS_MAX;
-use crate::mirror::FOLLOWED_CONFIGS;
+use crate::mirror::SYNCED_CONFIGS;
 use crate::names::is_internal;
 use crate::state::MetadataState;
 
@@ -60,7 +60,7 @@ struct Resource<'a> {
     name: &'a str,
     /// True for the legacy AlterConfigs, which removes every config that the request does not list.
     is_full_replacement: bool,
-    alterations: Result<Vec<Alteration<'a>>, RowError>,
+    alterations: Result<Vec<Alteration<'a>>, EntryError>,
 }
 
 impl Controller {
@@ -133,7 +133,7 @@ impl Controller {
         &self,
         resources: Vec<Resource<'_>>,
         context: &PlanContext<'_>,
-    ) -> (Vec<Command>, Vec<Option<RowError>>) {
+    ) -> (Vec<Command>, Vec<Option<EntryError>>) {
         let mut counts: BTreeMap<(i8, &str), usize> = BTreeMap::new();
         resources.iter().for_each(|r| *counts.entry((r.kind, r.name)).or_default() += 1);
         let mut bytes_left = REQUEST_CONFIG_BYTES_MAX;
@@ -147,7 +147,7 @@ impl Controller {
             let is_new_subscription = resource.kind == RESOURCE_CLIENT_METRICS
                 && !self.speculative.subscriptions.contains_key(resource.name);
             let planned = match counts[&(resource.kind, resource.name)] {
-                1 if is_new_group && group_count > CONFIGURED_GROUPS_MAX => Err(RowError::new(
+                1 if is_new_group && group_count > CONFIGURED_GROUPS_MAX => Err(EntryError::new(
                     ResponseError::PolicyViolation,
                     format!("At most {CONFIGURED_GROUPS_MAX} groups may have configs."),
                 )),
@@ -173,11 +173,11 @@ impl Controller {
     }
 }
 
-fn invalid_request(message: impl Into<String>) -> RowError {
-    RowError::new(ResponseError::InvalidRequest, message)
+fn invalid_request(message: impl Into<String>) -> EntryError {
+    EntryError::new(ResponseError::InvalidRequest, message)
 }
 
-fn parse_operation(number: i8) -> Result<Operation, RowError> {
+fn parse_operation(number: i8) -> Result<Operation, EntryError> {
     Ok(match number {
         0 => Operation::Set,
         1 => Operation::Delete,
@@ -187,12 +187,12 @@ fn parse_operation(number: i8) -> Result<Operation, RowError> {
     })
 }
 
-fn config_error(error: &ConfigError) -> RowError {
+fn config_error(error: &ConfigError) -> EntryError {
     let code = match error {
         ConfigError::ReadOnly { .. } | ConfigError::OneBrokerOnly { .. } => ResponseError::InvalidRequest,
         _ => ResponseError::InvalidConfig,
     };
-    RowError::new(code, error.to_string())
+    EntryError::new(code, error.to_string())
 }
 
 /// Returns the command for one resource, or `None` if nothing changes.
@@ -201,8 +201,8 @@ fn plan_resource(
     state: &MetadataState,
     layers: &BrokerLayers,
     bytes_left: &mut usize,
-) -> Result<Option<Command>, RowError> {
-    let alterations = resource.alterations.as_ref().map_err(RowError::clone)?;
+) -> Result<Option<Command>, EntryError> {
+    let alterations = resource.alterations.as_ref().map_err(EntryError::clone)?;
     validate_alterations(alterations, bytes_left)?;
     let (scope, current) = find_resource(resource, state)?;
     let mut changes = BTreeMap::new();
@@ -216,7 +216,7 @@ fn plan_resource(
         if let Some(message) =
             value.as_ref().and_then(|value| unsupported_config_error(state, alteration.name, value))
         {
-            return Err(RowError::new(ResponseError::InvalidConfig, message));
+            return Err(EntryError::new(ResponseError::InvalidConfig, message));
         }
         changes.insert(alteration.name.to_owned(), value);
     }
@@ -224,17 +224,17 @@ fn plan_resource(
         protect_cleanup_policy(resource.is_full_replacement, &mut changes)?;
         if changes.get("write.caching").is_some_and(|value| value.as_deref() == Some("true")) {
             let message = "write.caching cannot be turned on for an internal topic";
-            return Err(RowError::new(ResponseError::InvalidConfig, message));
+            return Err(EntryError::new(ResponseError::InvalidConfig, message));
         }
     }
     changes.retain(|name, value| current.get(name) != value.as_ref());
     if matches!(&scope, ConfigScope::Topic(id) if state.mirrors().is_mirror(id))
-        && let Some(name) = changes.keys().find(|name| FOLLOWED_CONFIGS.contains(&name.as_str()))
+        && let Some(name) = changes.keys().find(|name| SYNCED_CONFIGS.contains(&name.as_str()))
     {
         let message = format!(
             "{name} of a mirror topic follows its source. Change it there, or after `mirror promote`."
         );
-        return Err(RowError::new(ResponseError::PolicyViolation, message));
+        return Err(EntryError::new(ResponseError::PolicyViolation, message));
     }
     let mut new_configs = current.clone();
     for (name, value) in &changes {
@@ -261,7 +261,7 @@ fn plan_resource(
     Ok((!changes.is_empty()).then_some(Command::ChangeConfigs { scope, changes }))
 }
 
-fn validate_alterations(alterations: &[Alteration<'_>], bytes_left: &mut usize) -> Result<(), RowError> {
+fn validate_alterations(alterations: &[Alteration<'_>], bytes_left: &mut usize) -> Result<(), EntryError> {
     let mut seen = BTreeSet::new();
     for alteration in alterations {
         if !seen.insert(alteration.name) {
@@ -273,7 +273,7 @@ fn validate_alterations(alterations: &[Alteration<'_>], bytes_left: &mut usize) 
         let bytes = alteration.value.map_or(0, str::len);
         *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| {
             let message = "The total size of the config values in this request is too large.";
-            RowError::new(ResponseError::PolicyViolation, message)
+            EntryError::new(ResponseError::PolicyViolation, message)
         })?;
     }
     Ok(())
@@ -283,11 +283,11 @@ fn validate_alterations(alterations: &[Alteration<'_>], bytes_left: &mut usize) 
 fn find_resource<'a>(
     resource: &Resource<'_>,
     state: &'a MetadataState,
-) -> Result<(ConfigScope, &'a ConfigMap), RowError> {
+) -> Result<(ConfigScope, &'a ConfigMap), EntryError> {
     match (resource.kind, resource.name) {
         (RESOURCE_TOPIC, name) => match state.topic(name) {
             Some(topic) => Ok((ConfigScope::Topic(topic.id), &topic.configs)),
-            None => Err(RowError::new(
+            None => Err(EntryError::new(
                 ResponseError::UnknownTopicOrPartition,
                 format!("The topic '{name}' does not exist."),
             )),
@@ -300,7 +300,7 @@ fn find_resource<'a>(
             let node = NodeId(node);
             if !state.brokers().contains_key(&node) {
                 let message = format!("No broker with id {node} found.");
-                return Err(RowError::new(ResponseError::BrokerIdNotRegistered, message));
+                return Err(EntryError::new(ResponseError::BrokerIdNotRegistered, message));
             }
             Ok((ConfigScope::Broker(node), state.broker_configs_ref(node)))
         }
@@ -317,7 +317,7 @@ fn find_resource<'a>(
 }
 
 /// Returns the configs that are set for a group.
-fn find_group_configs<'a>(name: &str, state: &'a MetadataState) -> Result<&'a ConfigMap, RowError> {
+fn find_group_configs<'a>(name: &str, state: &'a MetadataState) -> Result<&'a ConfigMap, EntryError> {
     match state.group_configs.get(name) {
         Some(configs) => Ok(configs),
         None if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
@@ -334,7 +334,7 @@ fn altered_value(
     scope: &ConfigScope,
     current: &ConfigMap,
     layers: &BrokerLayers,
-) -> Result<Option<String>, RowError> {
+) -> Result<Option<String>, EntryError> {
     let is_topic_config = matches!(scope, ConfigScope::Topic(_));
     let definition = match scope {
         ConfigScope::Topic(_) => topic_config(alteration.name),
@@ -398,11 +398,11 @@ fn merged_list(
     operation: Operation,
     current_list: &str,
     requested_value: &str,
-) -> Result<String, RowError> {
+) -> Result<String, EntryError> {
     if definition.kind != Kind::List {
         let verb = if operation == Operation::Append { "APPEND to" } else { "SUBTRACT from" };
         let message = format!("Can't {verb} key {} because its type is not LIST.", definition.name);
-        return Err(RowError::new(ResponseError::InvalidConfig, message));
+        return Err(EntryError::new(ResponseError::InvalidConfig, message));
     }
     let mut items = split_list(current_list);
     let requested_value = split_list(requested_value);
@@ -423,14 +423,14 @@ fn merged_list(
 fn protect_cleanup_policy(
     replace: bool,
     changes: &mut BTreeMap<String, Option<String>>,
-) -> Result<(), RowError> {
+) -> Result<(), EntryError> {
     match changes.get("cleanup.policy") {
         None => Ok(()),
         Some(None) if replace => {
             changes.remove("cleanup.policy");
             Ok(())
         }
-        Some(_) => Err(RowError::new(
+        Some(_) => Err(EntryError::new(
             ResponseError::InvalidConfig,
             "cleanup.policy of an internal topic is set by the broker",
         )),

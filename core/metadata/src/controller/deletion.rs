@@ -10,7 +10,7 @@ use kafka_protocol::messages::{DeleteTopicsResponse, TopicName};
 use uuid::Uuid;
 
 use super::topics::{message, text};
-use super::{Controller, Plan, PlanContext, RowError};
+use super::{Controller, EntryError, Plan, PlanContext};
 use crate::command::Command;
 use crate::state::Topic;
 
@@ -37,10 +37,10 @@ impl Controller {
             let found = match is_deletion_enabled {
                 true => self.find_to_delete(target, &counts).and_then(reject_internal),
                 false if version < 3 => {
-                    Err(RowError::new(ResponseError::InvalidRequest, "Topic deletion is disabled."))
+                    Err(EntryError::new(ResponseError::InvalidRequest, "Topic deletion is disabled."))
                 }
                 false => {
-                    Err(RowError::new(ResponseError::TopicDeletionDisabled, "Topic deletion is disabled."))
+                    Err(EntryError::new(ResponseError::TopicDeletionDisabled, "Topic deletion is disabled."))
                 }
             };
             if is_retry && found.is_ok() {
@@ -75,8 +75,8 @@ impl Controller {
         &self,
         target: &DeleteTopicState,
         counts: &Occurrences,
-    ) -> Result<Arc<Topic>, RowError> {
-        let invalid = |message: &str| Err(RowError::new(ResponseError::InvalidRequest, message));
+    ) -> Result<Arc<Topic>, EntryError> {
+        let invalid = |message: &str| Err(EntryError::new(ResponseError::InvalidRequest, message));
         let key = (target.name.as_ref().map(|name| name.to_string()), target.topic_id);
         let is_duplicate = counts.get(&key).is_some_and(|count| *count > 1);
         match (&target.name, target.topic_id.is_nil()) {
@@ -89,13 +89,13 @@ impl Controller {
                     invalid("The provided topic name maps to an ID that was already supplied.")
                 }
                 Some(topic) => Ok(Arc::clone(topic)),
-                None => Err(RowError::new(
+                None => Err(EntryError::new(
                     ResponseError::UnknownTopicOrPartition,
                     "This server does not host this topic-partition.",
                 )),
             },
             (None, false) => self.speculative.topic_by_id(&target.topic_id).cloned().ok_or_else(|| {
-                RowError::new(ResponseError::UnknownTopicId, "This server does not host this topic ID.")
+                EntryError::new(ResponseError::UnknownTopicId, "This server does not host this topic ID.")
             }),
         }
     }
@@ -125,7 +125,7 @@ fn delete_targets(request: &DeleteTopicsRequest, version: i16) -> Vec<DeleteTopi
     request.topic_names.iter().map(by_name).collect()
 }
 
-fn reject_internal(topic: Arc<Topic>) -> Result<Arc<Topic>, RowError> {
+fn reject_internal(topic: Arc<Topic>) -> Result<Arc<Topic>, EntryError> {
     if !topic.is_internal() {
         return Ok(topic);
     }
@@ -133,5 +133,5 @@ fn reject_internal(topic: Arc<Topic>) -> Result<Arc<Topic>, RowError> {
         "The internal topic {} cannot be deleted: it holds the state of all groups or transactions.",
         topic.name
     );
-    Err(RowError::new(ResponseError::PolicyViolation, message))
+    Err(EntryError::new(ResponseError::PolicyViolation, message))
 }

@@ -68,11 +68,11 @@ impl Controller {
     }
 
     /// Enables the features that all brokers support. `version` is the lowest peer protocol version among
-    /// them and is at least [`GROUPS_FROM`]. `compacts_all` is whether topics without their own cleanup
+    /// them and is at least [`GROUPS_FROM`]. `is_compacted_by_default` is whether topics without their own cleanup
     /// policy are compacted.
-    pub fn plan_features(&mut self, version: u16, compacts_all: bool) -> Plan<()> {
+    pub fn plan_features(&mut self, version: u16, is_compacted_by_default: bool) -> Plan<()> {
         let write_caching_level = i16::from(version >= WRITE_CACHING_FROM);
-        let compaction = if compacts_all { COMPACTION_USED } else { 1 };
+        let compaction = if is_compacted_by_default { COMPACTION_USED } else { 1 };
         let levels = [
             (LARGE_BATCHES, 1),
             (COMPACTION, compaction),

@@ -22,7 +22,7 @@ const REPLICATION_INCREASES_MAX: usize = 10;
 impl Controller {
     /// Completes a partition's reassignment after its leader has reached this Raft membership. Ignored if the
     /// assignment has changed since.
-    pub fn plan_completed_placement(
+    pub fn plan_reassignment_completion(
         &mut self,
         topic: &Uuid,
         partition_index: i32,
@@ -49,7 +49,7 @@ impl Controller {
 
     /// Completes a membership change of the metadata quorum after Raft has reached the target. Ignored if the
     /// target has changed since.
-    pub fn plan_completed_metadata_placement(&mut self, observed_members: &MetadataReplicas) -> Plan<()> {
+    pub fn plan_quorum_change_completion(&mut self, observed_members: &MetadataReplicas) -> Plan<()> {
         let members = self.speculative.metadata_replicas();
         let mut commands = Vec::new();
         if !members.is_complete() && **members == *observed_members {
@@ -86,7 +86,7 @@ impl Controller {
     /// Draining brokers are skipped, because adding replicas would undo the drain.
     pub fn plan_replication_increase(&mut self, snapshot: &Snapshot) -> Plan<()> {
         let candidates = candidates(self, snapshot);
-        let ring = interleave_racks(&candidates);
+        let rack_interleaved_brokers = interleave_racks(&candidates);
         let mut commands = Vec::new();
         let (_, PeerId(mut peer)) = self.speculative.next_ids();
         let internal_topics: Vec<_> = [CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE]
@@ -100,14 +100,19 @@ impl Controller {
             let replication_factor =
                 internal_replication_factor(snapshot, &topic.name, self.speculative.brokers().len());
             for (partition_index, partition) in (0i32..).zip(&topic.partitions) {
-                let missing_replicas =
-                    replication_factor.min(ring.len()).saturating_sub(partition.replicas.len());
+                let missing_replicas = replication_factor
+                    .min(rack_interleaved_brokers.len())
+                    .saturating_sub(partition.replicas.len());
                 if missing_replicas == 0 || commands.len() >= REPLICATION_INCREASES_MAX {
                     continue;
                 }
                 let mut replicas = partition.replicas.to_vec();
                 let current_nodes: BTreeSet<NodeId> = replicas.iter().map(|replica| replica.node).collect();
-                let order = ring.iter().cycle().skip(partition_index as usize).take(ring.len());
+                let order = rack_interleaved_brokers
+                    .iter()
+                    .cycle()
+                    .skip(partition_index as usize)
+                    .take(rack_interleaved_brokers.len());
                 for node in order
                     .map(|candidate| candidate.node)
                     .filter(|node| !current_nodes.contains(node))

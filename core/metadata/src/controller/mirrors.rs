@@ -20,7 +20,7 @@ use super::acls::{self, BINDINGS_MAX};
 use super::placer::{Draft, Placer};
 use super::{Controller, Plan, PlanContext, REQUEST_PARTITIONS_MAX};
 use crate::command::{Command, ConfigScope, MIRRORS};
-use crate::mirror::{Link, MirrorChange, MirrorTopic, Phase, TopicId, compile, is_reserved};
+use crate::mirror::{MirrorChange, MirrorTopic, Phase, SourceSettings, TopicId, compile, is_reserved};
 use crate::names::check_topic_name;
 use crate::state::{MetadataState, Topic};
 
@@ -48,7 +48,7 @@ pub struct SourceTopic {
 #[allow(missing_docs)]
 pub enum MirrorRequest {
     /// Adds patterns to a source, and sets its options.
-    Start { source: String, link: Link },
+    Start { source: String, link: SourceSettings },
     /// Stops copying new topics, group offsets and ACLs from a source.
     Close { source: String },
     /// Forgets a source whose topics are all promoted or deleted.
@@ -66,7 +66,7 @@ pub enum MirrorRequest {
     /// Sets [`MirrorTopic::may_lack_tombstones`].
     FellBehind { topic: TopicId },
     /// Replaces a source's patterns and options, unless they have changed since the revision in `link`.
-    Alter { source: String, link: Link },
+    Alter { source: String, link: SourceSettings },
 }
 
 impl Controller {
@@ -98,38 +98,48 @@ fn commands_for(
 ) -> Result<Vec<Command>, String> {
     let state = &draft.state;
     match request {
-        MirrorRequest::Start { source, link } => start(state, source, link, is_supported),
-        MirrorRequest::Alter { source, link } => alter(state, source, link),
+        MirrorRequest::Start { source, link: settings } => start(state, source, settings, is_supported),
+        MirrorRequest::Alter { source, link: settings } => alter(state, source, settings),
         MirrorRequest::Close { source } => {
-            let Link { cluster_id, rate, revision, mut groups, .. } = link_of(state, source)?.clone();
+            let SourceSettings { cluster_id, rate, revision, mut groups, .. } =
+                source_settings(state, source)?.clone();
             // A topic that was found during the promotion still needs its offsets.
             if state.mirrors().topics_of(source).all(|(_, one)| one.phase == Phase::Promoted) {
                 groups.clear();
             }
-            Ok(vec![set_link(
+            Ok(vec![set_source_command(
                 source,
-                Some(Link { cluster_id, rate, groups, revision: revision + 1, ..Link::default() }),
+                Some(SourceSettings {
+                    cluster_id,
+                    rate,
+                    groups,
+                    revision: revision + 1,
+                    ..SourceSettings::default()
+                }),
             )])
         }
         MirrorRequest::Stop { source } => {
-            link_of(state, source)?;
+            source_settings(state, source)?;
             let mut mirrors =
                 state.mirrors().topics_of(source).filter(|(_, one)| one.phase != Phase::Promoted);
             match mirrors.find_map(|(id, _)| state.topic_by_id(id)) {
                 Some(topic) => {
                     Err(format!("topic {} still mirrors {source}: promote or delete it first", topic.name))
                 }
-                None => Ok(vec![set_link(source, None)]),
+                None => Ok(vec![set_source_command(source, None)]),
             }
         }
         MirrorRequest::Follow { source, revision, topics, is_last } => {
-            let link = link_of(state, source)?.clone();
-            if link.revision != *revision {
+            let settings = source_settings(state, source)?.clone();
+            if settings.revision != *revision {
                 return Err(format!("the settings of source {source} have changed"));
             }
             let mut commands = create_or_update_topics(draft, source, topics, context)?;
-            if *is_last && link.from_latest {
-                commands.push(set_link(source, Some(Link { from_latest: false, ..link })));
+            if *is_last && settings.from_latest {
+                commands.push(set_source_command(
+                    source,
+                    Some(SourceSettings { from_latest: false, ..settings }),
+                ));
             }
             Ok(commands)
         }
@@ -166,7 +176,7 @@ fn commands_for(
     }
 }
 
-fn link_of<'a>(state: &'a MetadataState, source: &str) -> Result<&'a Link, String> {
+fn source_settings<'a>(state: &'a MetadataState, source: &str) -> Result<&'a SourceSettings, String> {
     state
         .mirrors()
         .links
@@ -174,59 +184,65 @@ fn link_of<'a>(state: &'a MetadataState, source: &str) -> Result<&'a Link, Strin
         .ok_or_else(|| format!("nothing is mirrored from a source named {source}"))
 }
 
-fn set_link(source: &str, link: Option<Link>) -> Command {
-    Command::ChangeMirrors { change: MirrorChange::Link { source: source.to_owned(), link } }
+fn set_source_command(source: &str, settings: Option<SourceSettings>) -> Command {
+    Command::ChangeMirrors { change: MirrorChange::Link { source: source.to_owned(), link: settings } }
 }
 
 fn start(
     state: &MetadataState,
     source: &str,
-    new_link: &Link,
+    new_settings: &SourceSettings,
     is_supported: bool,
 ) -> Result<Vec<Command>, String> {
-    let (links, is_first_mirror) = (&state.mirrors().links, state.feature_level(MIRRORS) == 0);
+    let (sources, is_first_mirror) = (&state.mirrors().links, state.feature_level(MIRRORS) == 0);
     if is_first_mirror && !(is_supported && state.supports_compaction()) {
         return Err(
             "topics can be mirrored once every node of the cluster has been upgraded and is up".to_owned()
         );
     }
-    if state.cluster_id().is_some_and(|own| **own == new_link.cluster_id) {
+    if state.cluster_id().is_some_and(|own| **own == new_settings.cluster_id) {
         return Err(format!("source {source} is this cluster itself"));
     }
-    let mut link = match links.get(source) {
-        Some(link) if link.cluster_id != new_link.cluster_id => {
+    let mut settings = match sources.get(source) {
+        Some(settings) if settings.cluster_id != new_settings.cluster_id => {
             return Err(format!(
                 "source {source} was the cluster {}, but is now {}: correct its address, or run `mirror stop \
                  {source}` first",
-                link.cluster_id, new_link.cluster_id
+                settings.cluster_id, new_settings.cluster_id
             ));
         }
-        Some(link) => link.clone(),
-        None if links.len() >= SOURCES_MAX => {
+        Some(settings) => settings.clone(),
+        None if sources.len() >= SOURCES_MAX => {
             return Err(format!("a cluster may have {SOURCES_MAX} sources"));
         }
-        None => Link { cluster_id: new_link.cluster_id.clone(), ..Link::default() },
+        None => SourceSettings { cluster_id: new_settings.cluster_id.clone(), ..SourceSettings::default() },
     };
-    link.topics.extend(new_link.topics.iter().cloned());
-    link.groups.extend(new_link.groups.iter().cloned());
-    compile(&link.topics).and(compile(&link.groups))?;
-    link.copies_acls |= new_link.copies_acls;
-    link.rate = new_link.rate.or(link.rate).filter(|rate| *rate > 0);
-    (link.from_latest, link.revision) = (new_link.from_latest, link.revision + 1);
+    settings.topics.extend(new_settings.topics.iter().cloned());
+    settings.groups.extend(new_settings.groups.iter().cloned());
+    compile(&settings.topics).and(compile(&settings.groups))?;
+    settings.copies_acls |= new_settings.copies_acls;
+    settings.rate = new_settings.rate.or(settings.rate).filter(|rate| *rate > 0);
+    (settings.from_latest, settings.revision) = (new_settings.from_latest, settings.revision + 1);
     let feature = is_first_mirror.then(|| Command::SetFeature { name: MIRRORS.to_owned(), level: 1 });
-    Ok(feature.into_iter().chain([set_link(source, Some(link))]).collect())
+    Ok(feature.into_iter().chain([set_source_command(source, Some(settings))]).collect())
 }
 
-fn alter(state: &MetadataState, source: &str, new_link: &Link) -> Result<Vec<Command>, String> {
-    let Link { cluster_id, revision, from_latest, .. } = link_of(state, source)?.clone();
-    if revision != new_link.revision {
+fn alter(state: &MetadataState, source: &str, new_settings: &SourceSettings) -> Result<Vec<Command>, String> {
+    let SourceSettings { cluster_id, revision, from_latest, .. } = source_settings(state, source)?.clone();
+    if revision != new_settings.revision {
         return Err(format!("the settings of source {source} have changed; run the command again"));
     }
-    compile(&new_link.topics).and(compile(&new_link.groups))?;
-    let rate = new_link.rate.filter(|rate| *rate > 0);
-    Ok(vec![set_link(
+    compile(&new_settings.topics).and(compile(&new_settings.groups))?;
+    let rate = new_settings.rate.filter(|rate| *rate > 0);
+    Ok(vec![set_source_command(
         source,
-        Some(Link { cluster_id, revision: revision + 1, from_latest, rate, ..new_link.clone() }),
+        Some(SourceSettings {
+            cluster_id,
+            revision: revision + 1,
+            from_latest,
+            rate,
+            ..new_settings.clone()
+        }),
     )])
 }
 
@@ -362,7 +378,7 @@ fn copy_acls(
     source: &str,
     source_acls: &BTreeSet<Binding>,
 ) -> Result<Vec<Command>, String> {
-    if !link_of(state, source)?.copies_acls {
+    if !source_settings(state, source)?.copies_acls {
         return Err(format!("the ACLs of source {source} are not being copied"));
     }
     source_acls

@@ -32,8 +32,8 @@ use self::mutation_quota::MutationQuota;
 use super::command::{Command, RequestId};
 use super::names::is_internal;
 use super::placement::Load;
-use super::producer_ids::BLOCK_IDS;
-use super::security::PasswordChange;
+use super::producer_ids::PRODUCER_ID_BLOCK_SIZE;
+use super::security::CredentialChange;
 use super::snapshot::Snapshot;
 use super::state::{Broker, MetadataState};
 
@@ -93,14 +93,14 @@ pub struct PlanContext<'a> {
 
 /// The error for one entry of a response.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RowError {
+pub struct EntryError {
     /// The Kafka error code.
     pub code: ResponseError,
     /// The error message.
     pub message: String,
 }
 
-impl RowError {
+impl EntryError {
     /// Creates an error from a code and a message.
     pub fn new(code: ResponseError, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
@@ -110,8 +110,8 @@ impl RowError {
 /// Returns the error for an entry of a retried request, if the entry would still change something. The
 /// outcome of the first attempt is unknown: either it rejected the entry, or its effect has since been
 /// undone.
-fn outcome_unknown() -> RowError {
-    RowError::new(
+fn outcome_unknown() -> EntryError {
+    EntryError::new(
         ResponseError::RequestTimedOut,
         "The response to this request was lost, and its outcome is unknown.",
     )
@@ -155,13 +155,13 @@ impl Controller {
     /// restart cannot restore an old password.
     pub fn plan_cluster_id(
         &mut self,
-        initial_users: &[PasswordChange],
+        initial_users: &[CredentialChange],
         random: &mut dyn FnMut() -> Uuid,
     ) -> Plan<()> {
         let mut commands = Vec::new();
         if self.speculative.cluster_id().is_none() {
             commands.push(Command::MintClusterId { cluster_id: uuid_base64(&random()) });
-            let command = |PasswordChange { key, credential }: &PasswordChange| Command::SetCredential {
+            let command = |CredentialChange { key, credential }: &CredentialChange| Command::SetCredential {
                 key: key.clone(),
                 credential: credential.clone(),
             };
@@ -189,8 +189,8 @@ impl Controller {
     /// Allocates a block of producer ids to a node. The response is the block's first id and its size.
     pub fn plan_producer_ids(&mut self, node: NodeId) -> Plan<(i64, i64)> {
         let first = self.speculative.next_producer_id();
-        let commands = vec![Command::AllocateProducerIds { node, first, count: BLOCK_IDS }];
-        self.finish(commands, (first, BLOCK_IDS), Vec::new())
+        let commands = vec![Command::AllocateProducerIds { node, first, count: PRODUCER_ID_BLOCK_SIZE }];
+        self.finish(commands, (first, PRODUCER_ID_BLOCK_SIZE), Vec::new())
     }
 
     /// Applies the commands to the speculative state and returns the plan.
@@ -277,7 +277,7 @@ fn unsupported_config_error(state: &MetadataState, name: &str, value: &str) -> O
 
 /// Returns why topics cannot use tiered storage, if they cannot.
 fn tiering_blocked_reason(state: &MetadataState, layers: &BrokerLayers) -> Option<&'static str> {
-    if layers.effective(tiering::SYSTEM_ENABLE).as_deref() != Some("true") {
+    if layers.effective(tiering::REMOTE_LOG_STORAGE_SYSTEM_ENABLE).as_deref() != Some("true") {
         return Some("Tiered Storage functionality is disabled in the broker. Set store.url on every node.");
     }
     (state.feature_level(super::command::TIERING) == 0)

@@ -5,8 +5,8 @@
 use chronik_security::quota::{Bucket, Buckets, QuotaKey, QuotaSet};
 use kafka_protocol::error::ResponseError;
 
-use super::{PlanContext, RowError};
-use crate::requests::Mutator;
+use super::{EntryError, PlanContext};
+use crate::requests::MutationQuotaClient;
 
 /// The remaining quota of the requesting client.
 pub struct MutationQuota<'a> {
@@ -15,25 +15,30 @@ pub struct MutationQuota<'a> {
     now_ms: u64,
     /// Whether the client supports THROTTLING_QUOTA_EXCEEDED. If not, the request is carried out in full and
     /// the client is throttled.
-    may_reject: bool,
+    is_strict: bool,
     throttle_ms: u64,
 }
 
 impl<'a> MutationQuota<'a> {
     /// Returns a client's quota, or `None` if it has none.
     #[must_use]
-    pub fn find(quotas: &QuotaSet, buckets: &'a mut Buckets, mutator: &Mutator, now_ms: u64) -> Option<Self> {
+    pub fn find(
+        quotas: &QuotaSet,
+        buckets: &'a mut Buckets,
+        quota_client: &MutationQuotaClient,
+        now_ms: u64,
+    ) -> Option<Self> {
         let key = QuotaKey::ControllerMutationRate;
-        let (entity, per_second) = quotas.limit(key, &mutator.user, &mutator.client_id)?;
+        let (entity, per_second) = quotas.limit(key, &quota_client.user, &quota_client.client_id)?;
         let bucket = buckets.bucket(entity, now_ms);
-        Some(Self { bucket, per_second, now_ms, may_reject: mutator.knows_refusal, throttle_ms: 0 })
+        Some(Self { bucket, per_second, now_ms, is_strict: quota_client.knows_refusal, throttle_ms: 0 })
     }
 
-    fn charge(&mut self, partitions: u32) -> Result<(), RowError> {
-        let result = match self.may_reject {
+    fn charge(&mut self, partitions: u32) -> Result<(), EntryError> {
+        let result = match self.is_strict {
             true => self.bucket.take(partitions, self.per_second, self.now_ms),
             false => {
-                let wait_ms = self.bucket.take_anyway(partitions, self.per_second, self.now_ms);
+                let wait_ms = self.bucket.take_permissive(partitions, self.per_second, self.now_ms);
                 self.throttle_ms = self.throttle_ms.max(wait_ms);
                 Ok(())
             }
@@ -41,7 +46,7 @@ impl<'a> MutationQuota<'a> {
         result.map_err(|wait_ms| {
             self.throttle_ms = self.throttle_ms.max(wait_ms);
             let message = "The throttling quota has been exceeded.";
-            RowError::new(ResponseError::ThrottlingQuotaExceeded, message)
+            EntryError::new(ResponseError::ThrottlingQuotaExceeded, message)
         })
     }
 }
@@ -51,7 +56,7 @@ impl PlanContext<'_> {
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED, in which case the topic must not be changed.
-    pub(super) fn charge_mutation_quota(&mut self, partitions: usize) -> Result<(), RowError> {
+    pub(super) fn charge_mutation_quota(&mut self, partitions: usize) -> Result<(), EntryError> {
         let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
         self.quota.as_mut().map_or(Ok(()), |quota| quota.charge(partitions))
     }
@@ -105,14 +110,14 @@ mod tests {
             plan: impl FnOnce(&mut Controller, &mut PlanContext<'_>) -> Plan<R>,
         ) -> R {
             let Self { controller_fixture, quotas, buckets } = self;
-            let mutator = Mutator {
+            let quota_client = MutationQuotaClient {
                 user: "u".to_owned(),
                 client_id: "c".to_owned(),
                 knows_refusal: supports_rejection,
             };
             let plan = controller_fixture.plan(|controller, context| {
                 let PlanContext { snapshot, random, request, .. } = context;
-                let quota = MutationQuota::find(quotas, buckets, &mutator, now_ms);
+                let quota = MutationQuota::find(quotas, buckets, &quota_client, now_ms);
                 assert!(quota.is_some());
                 plan(
                     controller,

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{CreatePartitionsResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
 use super::placer::{Draft, Placer};
-use super::{Controller, Plan, PlanContext, REQUEST_PARTITIONS_MAX, RowError};
+use super::{Controller, EntryError, Plan, PlanContext, REQUEST_PARTITIONS_MAX};
 use crate::command::{Command, PartitionAssignment};
 use crate::state::Topic;
 
@@ -28,7 +28,7 @@ impl Controller {
         let (mut commands, mut awaited, mut rows) = (Vec::new(), Vec::new(), Vec::new());
         let mut partitions_left = REQUEST_PARTITIONS_MAX;
         for (name, _) in counts.iter().filter(|(_, count)| **count > 1) {
-            let error = RowError::new(ResponseError::InvalidRequest, "Duplicate topic name.");
+            let error = EntryError::new(ResponseError::InvalidRequest, "Duplicate topic name.");
             rows.push(row(name, Some(&error)));
         }
         for topic in request.topics.iter().filter(|topic| counts[&topic.name] == 1) {
@@ -63,7 +63,7 @@ impl Controller {
     }
 }
 
-fn row(name: &TopicName, error: Option<&RowError>) -> CreatePartitionsTopicResult {
+fn row(name: &TopicName, error: Option<&EntryError>) -> CreatePartitionsTopicResult {
     let message = error.map(|error| StrBytes::from_string(error.message.clone()));
     CreatePartitionsTopicResult::default()
         .with_name(name.clone())
@@ -82,23 +82,23 @@ fn plan_topic(
     context: &PlanContext<'_>,
     partitions_left: &mut usize,
     is_retry: bool,
-) -> Result<Option<Command>, RowError> {
+) -> Result<Option<Command>, EntryError> {
     let name: &str = &request.name;
     let Some(topic) = draft.state.topic(name) else {
         let message = "This server does not host this topic-partition.";
-        return Err(RowError::new(ResponseError::UnknownTopicOrPartition, message));
+        return Err(EntryError::new(ResponseError::UnknownTopicOrPartition, message));
     };
     if topic.is_internal() {
         let message = format!(
             "Partitions cannot be added to the internal topic {name}: its coordinators would look for their state in \
              other partitions, and lose it."
         );
-        return Err(RowError::new(ResponseError::PolicyViolation, message));
+        return Err(EntryError::new(ResponseError::PolicyViolation, message));
     }
     if draft.state.mirrors().is_mirror(&topic.id) {
         let message = "The topic is a mirror, and gets its partitions from the source. Open it for changes with \
                        `chronik-server mirror promote`.";
-        return Err(RowError::new(ResponseError::PolicyViolation, message));
+        return Err(EntryError::new(ResponseError::PolicyViolation, message));
     }
     let current_count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     if request.count == current_count && is_retry {
@@ -106,7 +106,7 @@ fn plan_topic(
     }
     if request.count == current_count {
         let message = format!("Topic already has {current_count} partition(s).");
-        return Err(RowError::new(ResponseError::InvalidPartitions, message));
+        return Err(EntryError::new(ResponseError::InvalidPartitions, message));
     }
     let Some(added_count) = request.count.checked_sub(current_count).filter(|added_count| *added_count > 0)
     else {
@@ -114,12 +114,12 @@ fn plan_topic(
             "The topic {name} currently has {current_count} partition(s); {} would not be an increase.",
             request.count
         );
-        return Err(RowError::new(ResponseError::InvalidPartitions, message));
+        return Err(EntryError::new(ResponseError::InvalidPartitions, message));
     };
     let added_count = usize::try_from(added_count).unwrap_or(usize::MAX);
     *partitions_left = partitions_left.checked_sub(added_count).ok_or_else(|| {
         let message = "Excessively large number of partitions per request.";
-        RowError::new(ResponseError::PolicyViolation, message)
+        EntryError::new(ResponseError::PolicyViolation, message)
     })?;
     let partitions = assign_new_partitions(
         request,
@@ -135,7 +135,7 @@ fn assign_new_partitions(
     topic: &Topic,
     added_count: usize,
     mut placer: Placer<'_>,
-) -> Result<Vec<PartitionAssignment>, RowError> {
+) -> Result<Vec<PartitionAssignment>, EntryError> {
     let replication_factor = topic.partitions.first().map_or(1, |partition| partition.replicas.len());
     let Some(assignments) = &request.assignments else {
         return placer.assign_automatically(added_count, replication_factor);
@@ -145,7 +145,7 @@ fn assign_new_partitions(
             "Attempted to add {added_count} additional partition(s), but only {} assignment(s) were specified.",
             assignments.len()
         );
-        return Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
+        return Err(EntryError::new(ResponseError::InvalidReplicaAssignment, message));
     }
     let first = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let mut partitions = Vec::with_capacity(added_count);

@@ -11,7 +11,7 @@ use chronik_core_config::layers::Source;
 use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId};
 use kafka_protocol::error::ResponseError;
 
-use super::{Controller, RowError};
+use super::{Controller, EntryError};
 use crate::command::{Command, PartitionAssignment, Replica};
 use crate::placement::{Assigner, Candidate, Load, interleave_racks};
 use crate::snapshot::Snapshot;
@@ -49,7 +49,7 @@ impl Draft {
     pub(super) fn default_replication_factor(&self, snapshot: &Snapshot) -> i16 {
         let factor = snapshot.config.default_replication_factor;
         let drained = self.state.brokers().len() - self.eligible_brokers().count();
-        let chain = || snapshot.layers.chain("default.replication.factor");
+        let chain = || snapshot.layers.values_by_precedence("default.replication.factor");
         if drained == 0 || chain().iter().any(|value| value.source != Source::Default) {
             return factor;
         }
@@ -115,7 +115,7 @@ impl<'a> Placer<'a> {
         &mut self,
         count: usize,
         replication_factor: usize,
-    ) -> Result<Vec<PartitionAssignment>, RowError> {
+    ) -> Result<Vec<PartitionAssignment>, EntryError> {
         let (offline, live): (Vec<_>, Vec<_>) = self
             .draft
             .eligible_brokers()
@@ -133,7 +133,7 @@ impl<'a> Placer<'a> {
         Ok(partitions)
     }
 
-    fn too_few_brokers(&self, replication_factor: usize, brokers: usize) -> RowError {
+    fn too_few_brokers(&self, replication_factor: usize, brokers: usize) -> EntryError {
         let mut message = format!(
             "Unable to replicate the partition {replication_factor} time(s): The target replication factor of \
              {replication_factor} cannot be reached because only {brokers} broker(s) are registered."
@@ -141,7 +141,7 @@ impl<'a> Placer<'a> {
         for node in self.draft.state.draining().iter().filter(|node| self.draft.is_drained(**node)) {
             message += &format!(" Broker {node} is drained; `cluster add {node}` makes it eligible again.");
         }
-        RowError::new(ResponseError::InvalidReplicationFactor, message)
+        EntryError::new(ResponseError::InvalidReplicationFactor, message)
     }
 
     /// Assigns a partition to the brokers listed in the request. `expected_replicas` is the replica count of the
@@ -151,8 +151,8 @@ impl<'a> Placer<'a> {
         partition: i32,
         nodes: &[NodeId],
         expected_replicas: Option<usize>,
-    ) -> Result<PartitionAssignment, RowError> {
-        let reject = |message: String| Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
+    ) -> Result<PartitionAssignment, EntryError> {
+        let reject = |message: String| Err(EntryError::new(ResponseError::InvalidReplicaAssignment, message));
         if nodes.is_empty() {
             return reject("The manual partition assignment includes an empty replica list.".to_owned());
         }

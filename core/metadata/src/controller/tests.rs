@@ -36,12 +36,13 @@ pub(super) struct ControllerFixture {
 }
 
 impl ControllerFixture {
-    pub(super) fn with_brokers(brokers: i32, fixed: &[(&str, &str)]) -> Self {
+    pub(super) fn with_brokers(brokers: i32, static_configs: &[(&str, &str)]) -> Self {
         // The same value as in the configuration of a single node.
-        let fixed = fixed.iter().chain(&[("offsets.topic.replication.factor", "1")]);
-        let fixed: ConfigMap = fixed.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let static_configs = static_configs.iter().chain(&[("offsets.topic.replication.factor", "1")]);
+        let static_configs: ConfigMap =
+            static_configs.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let mut state = MetadataState::default();
-        let mut builder = SnapshotBuilder::new(NodeId(1), 1, fixed);
+        let mut builder = SnapshotBuilder::new(NodeId(1), 1, static_configs);
         for node in 1..=brokers {
             let command = Command::RegisterBroker {
                 node: NodeId(node),

@@ -6,7 +6,7 @@
 use chronik_security::sasl::delegation::Token;
 use kafka_protocol::error::ResponseError;
 
-use super::{Controller, Plan, PlanContext, RowError};
+use super::{Controller, EntryError, Plan, PlanContext};
 use crate::command::Command;
 use crate::security::TokenChange;
 
@@ -22,7 +22,7 @@ impl Controller {
         &mut self,
         change: &TokenChange,
         context: &PlanContext<'_>,
-    ) -> Plan<Result<(), RowError>> {
+    ) -> Plan<Result<(), EntryError>> {
         if self.is_retry(context) {
             return self.finish(Vec::new(), Ok(()), Vec::new());
         }
@@ -32,30 +32,30 @@ impl Controller {
         }
     }
 
-    fn validate_token_change(&self, change: &TokenChange) -> Result<Command, RowError> {
-        let (fingerprint, user, now_ms, after_ms) = match change {
+    fn validate_token_change(&self, change: &TokenChange) -> Result<Command, EntryError> {
+        let (fingerprint, user, now_ms, lifetime_ms) = match change {
             TokenChange::Issue { token } => return self.validate_new_token(token),
-            TokenChange::End { fingerprint, user, now_ms, after_ms } => {
-                (fingerprint, user, *now_ms, *after_ms)
+            TokenChange::End { fingerprint, user, now_ms, after_ms: lifetime_ms } => {
+                (fingerprint, user, *now_ms, *lifetime_ms)
             }
         };
-        let rejection = |code: ResponseError| RowError::new(code, code.to_string());
+        let rejection = |code: ResponseError| EntryError::new(code, code.to_string());
         let token = self.speculative.security().token_by_fingerprint(fingerprint);
         let mut token = token.cloned().ok_or_else(|| rejection(ResponseError::DelegationTokenNotFound))?;
         if !token.grant.is_renewable_by(user) {
             return Err(rejection(ResponseError::DelegationTokenOwnerMismatch));
         }
-        let Some(after_ms) = after_ms else {
+        let Some(lifetime_ms) = lifetime_ms else {
             return Ok(Command::ChangeTokens { removed: vec![token.id], stored: None });
         };
         if token.grant.expires_at_ms < now_ms {
             return Err(rejection(ResponseError::DelegationTokenExpired));
         }
-        token.grant.expires_at_ms = now_ms.saturating_add(after_ms).min(token.grant.expires_at_ms_max);
+        token.grant.expires_at_ms = now_ms.saturating_add(lifetime_ms).min(token.grant.expires_at_ms_max);
         Ok(Command::ChangeTokens { removed: Vec::new(), stored: Some(Box::new(token)) })
     }
 
-    fn validate_new_token(&self, new_token: &Token) -> Result<Command, RowError> {
+    fn validate_new_token(&self, new_token: &Token) -> Result<Command, EntryError> {
         let all = self.speculative.security().tokens.values();
         let (expired, unexpired): (Vec<_>, Vec<_>) =
             all.partition(|token| token.grant.expires_at_ms < new_token.grant.issued_at_ms);
@@ -66,7 +66,7 @@ impl Controller {
                 "the limit of {TOKENS_MAX} tokens per cluster or {TOKENS_OF_USER_MAX} per requesting \
                      user has been reached"
             );
-            return Err(RowError::new(ResponseError::PolicyViolation, reason));
+            return Err(EntryError::new(ResponseError::PolicyViolation, reason));
         }
         let removed = expired.into_iter().map(|token| token.id.clone()).collect();
         Ok(Command::ChangeTokens { removed, stored: Some(Box::new(new_token.clone())) })

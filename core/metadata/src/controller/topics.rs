@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use chronik_core_config::broker::BrokerConfig;
-use chronik_core_config::layers::{BrokerLayers, ConfigMap, Source, topic_chain, topic_value};
+use chronik_core_config::layers::{BrokerLayers, ConfigMap, Source, topic_value, topic_values_by_precedence};
 use chronik_core_config::tables::topic_configs;
 use chronik_core_config::tiering;
 use chronik_core_config::topic::{check_consistency, check_topic_config};
@@ -18,7 +18,7 @@ use uuid::Uuid;
 use super::members::internal_replication_factor;
 use super::placer::{Draft, Placer};
 use super::{
-    Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX, RowError,
+    Controller, EntryError, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX,
     unsupported_config_error,
 };
 use crate::command::{Command, GROUPS, PartitionAssignment};
@@ -59,22 +59,22 @@ impl Controller {
                 continue;
             }
             let planned = match has_too_many_partitions {
-                true => Err(RowError::new(
+                true => Err(EntryError::new(
                     ResponseError::PolicyViolation,
                     "Excessively large number of partitions per request.",
                 )),
                 false => plan_topic(topic, &draft, context, &mut config_bytes_left),
             };
-            let planned = planned.and_then(|new| {
+            let planned = planned.and_then(|new_topic| {
                 if is_retry {
                     return Err(super::outcome_unknown());
                 }
-                let created_count = if request.validate_only { 0 } else { new.partitions.len() };
-                context.charge_mutation_quota(created_count).map(|()| new)
+                let created_count = if request.validate_only { 0 } else { new_topic.partitions.len() };
+                context.charge_mutation_quota(created_count).map(|()| new_topic)
             });
             match planned {
-                Ok(new) => {
-                    let command = create_command((context.random)(), &topic.name, new);
+                Ok(new_topic) => {
+                    let command = create_command((context.random)(), &topic.name, new_topic);
                     let created_count = apply_create(&mut draft, &command);
                     awaited.push(created_count.id);
                     rows.push(created_row(&created_count, &layers, &mut config_cache));
@@ -104,8 +104,8 @@ impl Controller {
         let mut draft = self.draft(context.snapshot);
         let (mut commands, mut awaited, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         let mut partitions = 0;
-        let links = draft.state.mirrors().links.values().filter(|_| !names.is_empty());
-        let mirror_patterns: Vec<_> = links.flat_map(|link| mirror::compile(&link.topics)).collect();
+        let sources = draft.state.mirrors().links.values().filter(|_| !names.is_empty());
+        let mirror_patterns: Vec<_> = sources.flat_map(|source| mirror::compile(&source.topics)).collect();
         for name in names {
             if let Some(existing) = draft.state.topic(name) {
                 awaited.push(existing.id);
@@ -129,8 +129,8 @@ impl Controller {
                 false => plan_topic(&topic, &draft, context, &mut config_bytes_left),
             };
             match planned {
-                Ok(new) => {
-                    let command = create_command((context.random)(), name, new);
+                Ok(new_topic) => {
+                    let command = create_command((context.random)(), name, new_topic);
                     awaited.push(apply_create(&mut draft, &command).id);
                     commands.push(command);
                 }
@@ -145,7 +145,7 @@ pub(super) fn text(value: &str) -> StrBytes {
     StrBytes::from_string(value.to_owned())
 }
 
-pub(super) fn message(error: &RowError) -> Option<StrBytes> {
+pub(super) fn message(error: &EntryError) -> Option<StrBytes> {
     Some(text(&error.message))
 }
 
@@ -176,21 +176,22 @@ fn plan_topic(
     draft: &Draft,
     context: &PlanContext<'_>,
     config_bytes_left: &mut usize,
-) -> Result<NewTopic, RowError> {
+) -> Result<NewTopic, EntryError> {
     let (name, state): (&str, _) = (&topic.name, &draft.state);
-    check_topic_name(name).map_err(|e| RowError::new(ResponseError::InvalidTopicException, e.to_string()))?;
+    check_topic_name(name)
+        .map_err(|e| EntryError::new(ResponseError::InvalidTopicException, e.to_string()))?;
     if name == CLUSTER_METADATA {
         let message = "Creation of internal topic __cluster_metadata is prohibited.";
-        return Err(RowError::new(ResponseError::InvalidRequest, message));
+        return Err(EntryError::new(ResponseError::InvalidRequest, message));
     }
     if state.topic(name).is_some() {
-        return Err(RowError::new(
+        return Err(EntryError::new(
             ResponseError::TopicAlreadyExists,
             format!("Topic '{name}' already exists."),
         ));
     }
     if let Some(other) = state.colliding_topic(name) {
-        return Err(RowError::new(
+        return Err(EntryError::new(
             ResponseError::InvalidTopicException,
             format!("Topic '{name}' collides with existing topic: {other}"),
         ));
@@ -205,7 +206,7 @@ fn plan_topic(
     if let Some(message) =
         configs.iter().find_map(|(name, value)| unsupported_config_error(state, name, value))
     {
-        return Err(RowError::new(ResponseError::InvalidConfig, message));
+        return Err(EntryError::new(ResponseError::InvalidConfig, message));
     }
     let partitions = requested_partitions(topic, draft, context)?;
     Ok(NewTopic { configs, partitions })
@@ -216,18 +217,18 @@ fn plan_internal(
     topic: &CreatableTopic,
     draft: &Draft,
     context: &PlanContext<'_>,
-) -> Result<NewTopic, RowError> {
+) -> Result<NewTopic, EntryError> {
     let (config, state) = (&context.snapshot.config, &draft.state);
     let is_transaction_state = &**topic.name == TRANSACTION_STATE;
-    if is_transaction_state && !state.has_transactions() {
+    if is_transaction_state && !state.supports_transactions() {
         let message =
             "Transactions are available once every node of the cluster has been upgraded and is up.";
-        return Err(RowError::new(ResponseError::InvalidTopicException, message));
+        return Err(EntryError::new(ResponseError::InvalidTopicException, message));
     }
     if &**topic.name == SHARE_STATE && state.feature_level(GROUPS) == 0 {
         let message =
             "Share groups are available once every node of the cluster has been upgraded and is up.";
-        return Err(RowError::new(ResponseError::InvalidTopicException, message));
+        return Err(EntryError::new(ResponseError::InvalidTopicException, message));
     }
     let mut topic = topic.clone();
     if topic.assignments.is_empty() {
@@ -264,8 +265,8 @@ fn requested_configs(
     tiering_blocked_reason: Option<&str>,
     layers: &BrokerLayers,
     bytes_left: &mut usize,
-) -> Result<ConfigMap, RowError> {
-    let reject = |message: String| RowError::new(ResponseError::InvalidConfig, message);
+) -> Result<ConfigMap, EntryError> {
+    let reject = |message: String| EntryError::new(ResponseError::InvalidConfig, message);
     let mut configs = ConfigMap::new();
     for config in &topic.configs {
         let Some(value) = &config.value else {
@@ -273,7 +274,7 @@ fn requested_configs(
         };
         *bytes_left = bytes_left.checked_sub(value.len()).ok_or_else(|| {
             let message = "The total size of the config values in this request is too large.";
-            RowError::new(ResponseError::PolicyViolation, message)
+            EntryError::new(ResponseError::PolicyViolation, message)
         })?;
         let value = check_topic_config(&config.name, value).map_err(|error| reject(error.to_string()))?;
         configs.insert(config.name.to_string(), value);
@@ -288,9 +289,9 @@ fn requested_partitions(
     topic: &CreatableTopic,
     draft: &Draft,
     context: &PlanContext<'_>,
-) -> Result<Vec<PartitionAssignment>, RowError> {
+) -> Result<Vec<PartitionAssignment>, EntryError> {
     let mut placer = Placer::new(draft, context.snapshot, None);
-    let invalid = |message: &str| Err(RowError::new(ResponseError::InvalidRequest, message));
+    let invalid = |message: &str| Err(EntryError::new(ResponseError::InvalidRequest, message));
     if !topic.assignments.is_empty() {
         if topic.replication_factor != -1 {
             return invalid(
@@ -312,12 +313,12 @@ fn requested_partitions(
     let Some(replication_factor) = usize::try_from(replication_factor).ok().filter(|factor| *factor > 0)
     else {
         let message = "Replication factor must be larger than 0, or -1 to use the default value.";
-        return Err(RowError::new(ResponseError::InvalidReplicationFactor, message));
+        return Err(EntryError::new(ResponseError::InvalidReplicationFactor, message));
     };
     let count = if topic.num_partitions == -1 { config.num_partitions } else { topic.num_partitions };
     let Some(count) = usize::try_from(count).ok().filter(|count| *count > 0) else {
         let message = "Number of partitions was set to an invalid non-positive value.";
-        return Err(RowError::new(ResponseError::InvalidPartitions, message));
+        return Err(EntryError::new(ResponseError::InvalidPartitions, message));
     };
     placer.assign_automatically(count, replication_factor)
 }
@@ -325,13 +326,13 @@ fn requested_partitions(
 fn assigned_partitions(
     topic: &CreatableTopic,
     placer: &mut Placer<'_>,
-) -> Result<Vec<PartitionAssignment>, RowError> {
+) -> Result<Vec<PartitionAssignment>, EntryError> {
     let mut sorted: Vec<_> = topic.assignments.iter().collect();
     sorted.sort_by_key(|assignment| assignment.partition_index);
     if let Some(pair) = sorted.windows(2).find(|pair| pair[0].partition_index == pair[1].partition_index) {
         let message =
             format!("Found multiple manual partition assignments for partition {}", pair[0].partition_index);
-        return Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
+        return Err(EntryError::new(ResponseError::InvalidReplicaAssignment, message));
     }
     let mut partitions: Vec<PartitionAssignment> = Vec::with_capacity(sorted.len());
     for (expected_index, assignment) in (0i32..).zip(sorted) {
@@ -340,7 +341,7 @@ fn assigned_partitions(
         let assigned = placer.assign_manually(assignment.partition_index, &nodes, expected)?;
         if assignment.partition_index != expected_index {
             let message = "partitions should be a consecutive 0-based integer sequence";
-            return Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
+            return Err(EntryError::new(ResponseError::InvalidReplicaAssignment, message));
         }
         partitions.push(assigned);
     }
@@ -366,8 +367,13 @@ fn automatic_topic(name: &str, config: &BrokerConfig) -> CreatableTopic {
         .with_replication_factor(replication_factor)
 }
 
-fn create_command(id: Uuid, name: &str, new: NewTopic) -> Command {
-    Command::CreateTopic { id, name: name.to_owned(), configs: new.configs, partitions: new.partitions }
+fn create_command(id: Uuid, name: &str, new_topic: NewTopic) -> Command {
+    Command::CreateTopic {
+        id,
+        name: name.to_owned(),
+        configs: new_topic.configs,
+        partitions: new_topic.partitions,
+    }
 }
 
 /// Applies a planned creation to the draft, so that the next topic of the same request sees it.
@@ -378,10 +384,10 @@ fn apply_create(draft: &mut Draft, command: &Command) -> Arc<Topic> {
 }
 
 fn duplicate_row(name: &TopicName) -> CreatableTopicResult {
-    failed_row(name, &RowError::new(ResponseError::InvalidRequest, "Duplicate topic name."))
+    failed_row(name, &EntryError::new(ResponseError::InvalidRequest, "Duplicate topic name."))
 }
 
-fn failed_row(name: &TopicName, error: &RowError) -> CreatableTopicResult {
+fn failed_row(name: &TopicName, error: &EntryError) -> CreatableTopicResult {
     CreatableTopicResult::default()
         .with_name(name.clone())
         .with_error_code(error.code.code())
@@ -433,7 +439,7 @@ fn created_row(
 
 fn response_configs(configs: &ConfigMap, layers: &BrokerLayers) -> Vec<CreatableTopicConfigs> {
     let row = |definition| {
-        let chain = topic_chain(definition, configs, layers);
+        let chain = topic_values_by_precedence(definition, configs, layers);
         CreatableTopicConfigs::default()
             .with_name(StrBytes::from_static_str(definition.name))
             .with_value(Some(StrBytes::from_string(topic_value(definition, configs, layers))))

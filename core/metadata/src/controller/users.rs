@@ -12,37 +12,38 @@ use kafka_protocol::messages::alter_client_quotas_response::{EntityData, EntryDa
 use kafka_protocol::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{AdminResponse, Controller, Plan, PlanContext, RowError};
+use super::{AdminResponse, Controller, EntryError, Plan, PlanContext};
 use crate::command::Command;
-use crate::security::{CREDENTIALS_MAX, PasswordChange, UserResult};
+use crate::security::{CREDENTIALS_MAX, CredentialChange, UserResult};
 
 /// Builds the result of one user's credential changes.
 #[must_use]
-pub fn result_of(user: &str, outcome: Result<(), RowError>) -> UserResult {
+pub fn result_of(user: &str, outcome: Result<(), EntryError>) -> UserResult {
     let (code, message) = match outcome {
         Ok(()) => (0, None),
-        Err(RowError { code, message }) => (code.code(), Some(message)),
+        Err(EntryError { code, message }) => (code.code(), Some(message)),
     };
     UserResult { user: user.to_owned(), code, message }
 }
 
 impl Controller {
     /// Plans AlterUserScramCredentials.
-    pub fn plan_passwords(
+    pub fn plan_scram_credentials(
         &mut self,
-        changes: &[PasswordChange],
+        changes: &[CredentialChange],
         context: &PlanContext<'_>,
     ) -> Plan<Vec<UserResult>> {
         let is_retry = self.is_retry(context);
-        let mut by_user: BTreeMap<&str, Vec<&PasswordChange>> = BTreeMap::new();
+        let mut by_user: BTreeMap<&str, Vec<&CredentialChange>> = BTreeMap::new();
         for change in changes {
             by_user.entry(&change.key.user).or_default().push(change);
         }
         let (mut commands, mut results) = (Vec::new(), Vec::with_capacity(by_user.len()));
         for (user, changes) in by_user {
-            let outcome = if is_retry { Ok(()) } else { self.validate_passwords(&changes, commands.len()) };
+            let outcome =
+                if is_retry { Ok(()) } else { self.validate_credential_changes(&changes, commands.len()) };
             if outcome.is_ok() && !is_retry {
-                let command = |change: &&PasswordChange| Command::SetCredential {
+                let command = |change: &&CredentialChange| Command::SetCredential {
                     key: change.key.clone(),
                     credential: change.credential.clone(),
                 };
@@ -53,23 +54,27 @@ impl Controller {
         self.finish_request(commands, results, Vec::new(), context.request)
     }
 
-    fn validate_passwords(&self, changes: &[&PasswordChange], planned_count: usize) -> Result<(), RowError> {
+    fn validate_credential_changes(
+        &self,
+        changes: &[&CredentialChange],
+        planned_count: usize,
+    ) -> Result<(), EntryError> {
         self.require_security_feature()?;
         let existing_credentials = &self.speculative.security().credentials;
         let mut seen = BTreeSet::new();
-        for PasswordChange { key, credential } in changes {
+        for CredentialChange { key, credential } in changes {
             if !seen.insert(key) {
                 let reason = "A user credential cannot be altered twice in the same request";
-                return Err(RowError::new(ResponseError::DuplicateResource, reason));
+                return Err(EntryError::new(ResponseError::DuplicateResource, reason));
             }
             if credential.is_none() && !existing_credentials.contains_key(key) {
                 let reason = "Attempt to delete a user credential that does not exist";
-                return Err(RowError::new(ResponseError::ResourceNotFound, reason));
+                return Err(EntryError::new(ResponseError::ResourceNotFound, reason));
             }
         }
         if existing_credentials.len() + planned_count + changes.len() > CREDENTIALS_MAX {
             let reason = format!("The limit of {CREDENTIALS_MAX} credentials has been reached");
-            return Err(RowError::new(ResponseError::PolicyViolation, reason));
+            return Err(EntryError::new(ResponseError::PolicyViolation, reason));
         }
         Ok(())
     }
@@ -85,7 +90,7 @@ impl Controller {
         let mut seen = BTreeSet::new();
         for entry in &request.entries {
             let command = self.require_security_feature().and_then(|()| {
-                let invalid = |reason: String| RowError::new(ResponseError::InvalidRequest, reason);
+                let invalid = |reason: String| EntryError::new(ResponseError::InvalidRequest, reason);
                 let (entity, changes) = parse_quota_entry(entry).map_err(invalid)?;
                 if !seen.insert(entity.clone()) {
                     return Err(invalid("An entity cannot be altered twice in the same request".to_owned()));
@@ -103,7 +108,7 @@ impl Controller {
                     commands.extend(Some(command).filter(|_| !request.validate_only && !is_retry));
                     row.with_error_message(None)
                 }
-                Err(RowError { code, message }) => {
+                Err(EntryError { code, message }) => {
                     row.with_error_code(code.code()).with_error_message(Some(StrBytes::from_string(message)))
                 }
             });

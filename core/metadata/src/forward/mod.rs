@@ -13,10 +13,10 @@ use kafka_protocol::protocol::{Decodable, Encodable};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::bootstrap::Hello;
+use super::bootstrap::NodeBootstrapStatus;
 use super::command::{Replica, RequestId, uuid_text};
-use super::requests::{ControllerReply, ControllerRequest, Mutator, ReassignmentReport};
-use super::security::{PasswordChange, TokenChange, UserResult};
+use super::requests::{ControllerReply, ControllerRequest, MutationQuotaClient, ReassignmentReport};
+use super::security::{CredentialChange, TokenChange, UserResult};
 use super::state::Broker;
 
 /// The format version that this build writes, and the newest version that it reads.
@@ -80,7 +80,7 @@ pub enum ForwardRequest {
 #[derive(Clone, Debug)]
 pub enum ForwardReply {
     /// The replying node's bootstrap status.
-    Hello(Hello),
+    Hello(NodeBootstrapStatus),
     /// The end of the replying node's metadata log.
     LogEnd {
         /// The peer id of the node's replica.
@@ -132,14 +132,14 @@ enum ForwardRequestHeader {
         /// The client whose quota applies. Older nodes neither write nor read this field, so they apply no
         /// quota.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        mutator: Option<Mutator>,
+        mutator: Option<MutationQuotaClient>,
     },
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 enum ForwardReplyHeader {
-    Hello { hello: Hello },
+    Hello { hello: NodeBootstrapStatus },
     LogEnd { peer: PeerId, end: RaftIndex },
     Done { index: RaftIndex, reply: ControllerReplyHeader },
     NotController { leader: Option<NodeId> },
@@ -154,7 +154,7 @@ enum ControllerRequestHeader {
         api_version: i16,
     },
     AlterPasswords {
-        changes: Vec<PasswordChange>,
+        changes: Vec<CredentialChange>,
     },
     AlterToken {
         change: TokenChange,

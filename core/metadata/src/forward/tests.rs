@@ -33,7 +33,7 @@ fn client_and_node_requests_round_trip() {
     let by_name = DeleteTopicsRequest::default().with_topic_names(vec![name("t")]);
     let deletion = ControllerRequest::DeleteTopics(by_name, 3);
     round_trip(deletion.clone());
-    let mutator = Mutator { user: "u".to_owned(), client_id: String::new(), knows_refusal: true };
+    let mutator = MutationQuotaClient { user: "u".to_owned(), client_id: String::new(), knows_refusal: true };
     round_trip(ControllerRequest::Limited(mutator, Box::new(deletion)));
     round_trip(ControllerRequest::AutoCreate(vec!["a".to_owned(), "é".to_owned()]));
     round_trip(ControllerRequest::ProducerIds(NodeId(3)));
@@ -71,7 +71,7 @@ fn replies_round_trip() {
         assert_eq!(format!("{decoded:?}"), format!("{response:?}"));
     }
     let status = BootstrapStatus::Fresh { peers: vec![NodeId(1)], known: Vec::new() };
-    let hello = Hello { node: NodeId(1), directory: Uuid::from_u128(1), standing: status };
+    let hello = NodeBootstrapStatus { node: NodeId(1), directory: Uuid::from_u128(1), standing: status };
     for response in [ForwardReply::Hello(hello), ForwardReply::NotController { leader: Some(NodeId(-1)) }] {
         let decoded = decode_reply(&encode_reply(&response)).expect("the reply decodes");
         assert_eq!(format!("{decoded:?}"), format!("{response:?}"));

@@ -104,7 +104,7 @@ impl Load {
         self.nodes.get(&node).map(|load| load.total).unwrap_or_default()
     }
 
-    /// Returns the load on the shards that would host `choose_group_id`. Leaders are counted only on the first of
+    /// Returns the load on the shards that would host `group`. Leaders are counted only on the first of
     /// `nodes`, and replicas are summed over all of them.
     fn counts_on_shards(&self, nodes: &[NodeId], group: RaftGroupId) -> ReplicaCounts {
         let on_shard = |node: &NodeId| {

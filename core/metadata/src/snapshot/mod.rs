@@ -23,11 +23,11 @@ use uuid::Uuid;
 use super::chunk_map::ChunkMap;
 use super::client_metrics::Subscriptions;
 use super::command::Replica;
-use super::groups::GroupRules;
+use super::groups::GroupSettings;
 use super::mirror::MirrorState;
 use super::names::is_internal;
 use super::security::SecurityState;
-use super::state::{Broker, Departed};
+use super::state::{Broker, UnregisteredBroker};
 use super::store::StoreState;
 
 pub use builder::SnapshotBuilder;
@@ -126,10 +126,10 @@ impl TopicView {
 
 /// The nodes that were removed.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Departures {
+pub struct RemovedNodes {
     /// Removed nodes that are still in the metadata quorum. Their peer connections stay open, because the
     /// quorum may need their votes.
-    pub leaving: BTreeMap<NodeId, Departed>,
+    pub leaving: BTreeMap<NodeId, UnregisteredBroker>,
     /// Directory ids of removed nodes that have left the quorum. Their peer connections are closed.
     pub removed: BTreeSet<Uuid>,
 }
@@ -152,7 +152,7 @@ pub struct Snapshot {
     /// The registered brokers.
     pub brokers: Arc<BTreeMap<NodeId, Broker>>,
     /// The nodes that were removed.
-    pub departures: Arc<Departures>,
+    pub departures: Arc<RemovedNodes>,
     /// Brokers that are being drained.
     pub draining: Arc<BTreeSet<NodeId>>,
     /// Brokers that are registered but unreachable. They are not listed to clients and get no new partitions.
@@ -181,7 +181,7 @@ pub struct Snapshot {
     /// rejected.
     pub has_groups: bool,
     /// The settings of consumer, share and streams groups.
-    pub groups: Arc<GroupRules>,
+    pub groups: Arc<GroupSettings>,
     /// Whether `write.caching` has been set. If so, nodes that do not support write caching are rejected.
     pub has_write_caching: bool,
     /// The level of [`crate::command::TIERING`]. Above 0, nodes that do not support it are rejected.
@@ -298,3 +298,6 @@ impl Snapshot {
         leader.or(this).or_else(any).unwrap_or(NodeId(-1))
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::snapshot::*;

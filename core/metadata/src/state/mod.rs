@@ -42,7 +42,7 @@ pub const REQUESTS_KEPT_MAX: usize = 1024;
 
 /// Number of removed brokers that are remembered. This is enough because brokers are rarely removed, and if a
 /// removed broker is started again, that happens within days.
-pub const DEPARTED_KEPT_MAX: usize = 256;
+pub const UNREGISTERED_BROKERS_MAX: usize = 256;
 
 /// A command that is inconsistent with the state. It occurs only if a leader planned on an incorrect state,
 /// so it is logged as an error.
@@ -69,7 +69,7 @@ pub struct Broker {
 
 /// The last known identity of a removed broker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Departed {
+pub struct UnregisteredBroker {
     /// The broker.
     pub node: NodeId,
     /// The id of its data directory. A different directory counts as a different node.
@@ -183,7 +183,7 @@ pub struct MetadataState {
     pub(super) metadata_replicas: Arc<MetadataReplicas>,
     pub(super) brokers: Arc<BTreeMap<NodeId, Broker>>,
     /// The most recently removed brokers, oldest first.
-    pub(super) departed: Arc<Vec<Departed>>,
+    pub(super) unregistered_brokers: Arc<Vec<UnregisteredBroker>>,
     /// Brokers that are being drained. Internal topics get no additional replicas on them.
     pub(super) draining: Arc<BTreeSet<NodeId>>,
     pub(super) topics: ChunkMap<Arc<str>, Arc<Topic>>,
@@ -237,26 +237,26 @@ impl MetadataState {
 
     /// Number of removed brokers that are remembered.
     #[must_use]
-    pub fn departed_count(&self) -> usize {
-        self.departed.len()
+    pub fn unregistered_broker_count(&self) -> usize {
+        self.unregistered_brokers.len()
     }
 
     /// Whether the broker with this data directory was removed.
     #[must_use]
-    pub fn is_departed(&self, directory: &Uuid) -> bool {
-        self.departed.iter().any(|departed| departed.directory == *directory)
+    pub fn is_unregistered(&self, directory: &Uuid) -> bool {
+        self.unregistered_brokers.iter().any(|unregistered| unregistered.directory == *directory)
     }
 
     /// Returns the removed brokers that have also left the metadata quorum. No node waits for messages from
     /// them.
-    pub fn removed(&self) -> impl Iterator<Item = &Departed> {
-        self.departed.iter().filter(|departed| !self.is_member(&departed.directory))
+    pub fn removed(&self) -> impl Iterator<Item = &UnregisteredBroker> {
+        self.unregistered_brokers.iter().filter(|unregistered| !self.is_member(&unregistered.directory))
     }
 
     /// Returns the removed brokers that are still in the metadata quorum. The quorum may need their votes
     /// until they have left it.
-    pub fn leaving(&self) -> impl Iterator<Item = &Departed> {
-        self.departed.iter().filter(|departed| self.is_member(&departed.directory))
+    pub fn leaving(&self) -> impl Iterator<Item = &UnregisteredBroker> {
+        self.unregistered_brokers.iter().filter(|unregistered| self.is_member(&unregistered.directory))
     }
 
     fn is_member(&self, directory: &Uuid) -> bool {
@@ -333,13 +333,13 @@ impl MetadataState {
 
     /// Whether a topic may have been compacted, so that an older node could not read its log.
     #[must_use]
-    pub fn has_compacted(&self) -> bool {
+    pub fn has_used_compaction(&self) -> bool {
         self.feature_level(COMPACTION) >= COMPACTION_USED
     }
 
     /// Whether every node of the cluster can read logs that contain transactions.
     #[must_use]
-    pub fn has_transactions(&self) -> bool {
+    pub fn supports_transactions(&self) -> bool {
         self.feature_level(TRANSACTIONS) > 0
     }
 
@@ -357,7 +357,7 @@ impl MetadataState {
 
     /// Whether every node of the cluster supports users and ACLs.
     #[must_use]
-    pub fn has_security(&self) -> bool {
+    pub fn supports_security(&self) -> bool {
         self.feature_level(SECURITY) > 0
     }
 
@@ -504,3 +504,6 @@ fn conflict<T>(what: String) -> Result<T, Conflict> {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::state::*;

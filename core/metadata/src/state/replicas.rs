@@ -27,7 +27,8 @@ use uuid::Uuid;
 
 use super::apply::has_distinct_nodes_and_peers;
 use super::{
-    Broker, Change, Conflict, DEPARTED_KEPT_MAX, Departed, MetadataState, Partition, Topic, conflict,
+    Broker, Change, Conflict, MetadataState, Partition, Topic, UNREGISTERED_BROKERS_MAX, UnregisteredBroker,
+    conflict,
 };
 use crate::command::{MetadataReplica, Replica};
 
@@ -140,10 +141,11 @@ impl MetadataState {
         let directory = broker.directory;
         let previous_directory = self.brokers.get(&node).map(|known| known.directory);
         Arc::make_mut(&mut self.brokers).insert(node, broker);
-        if self.is_departed(&directory) {
+        if self.is_unregistered(&directory) {
             // This version's controller never registers a removed broker. An older controller did not track
             // removals and may have done so.
-            Arc::make_mut(&mut self.departed).retain(|departed| departed.directory != directory);
+            Arc::make_mut(&mut self.unregistered_brokers)
+                .retain(|unregistered| unregistered.directory != directory);
         }
         self.add_to_metadata_quorum(node, directory);
         match previous_directory.is_some_and(|previous_directory| previous_directory != directory) {
@@ -179,7 +181,7 @@ impl MetadataState {
         };
         let affected = |topic: &&Arc<Topic>| topic.partitions.iter().any(is_retained);
         let topics: Vec<Uuid> = self.topics.values().filter(affected).map(|topic| topic.id).collect();
-        let mut renewed = self.replace_lost_removing_replicas(node);
+        let mut affected_partitions = self.replace_lost_removing_replicas(node);
         for id in topics {
             let Some(topic) = self.topic_by_id(&id) else { continue };
             let numbers: Vec<usize> = (0..topic.partitions.len())
@@ -189,18 +191,18 @@ impl MetadataState {
                 let peer = self.allocate_peer_id();
                 let number = i32::try_from(*number).expect("partition numbers are i32");
                 let partition = self.partition_mut(&id, number).expect("found above");
-                let renew = |replica: Replica| match replica.node == node {
+                let replace_peer_id = |replica: Replica| match replica.node == node {
                     true => Replica { node, peer },
                     false => replica,
                 };
-                let target: Vec<Replica> = partition.target().into_iter().map(renew).collect();
+                let target: Vec<Replica> = partition.target().into_iter().map(replace_peer_id).collect();
                 partition.assign(&target);
             }
             let topic = self.topic_by_id(&id).expect("found above").clone();
             let number = |number: usize| (Arc::clone(&topic), i32::try_from(number).unwrap_or(i32::MAX));
-            renewed.extend(numbers.into_iter().map(number));
+            affected_partitions.extend(numbers.into_iter().map(number));
         }
-        renewed
+        affected_partitions
     }
 
     /// Gives new peer ids to those replicas of the node that are being removed, so that an empty replica
@@ -210,7 +212,7 @@ impl MetadataState {
     /// membership until the leader removes it from the Raft group. Otherwise a joining replica would not know
     /// about the lost one, and would compute different quorums than the other members.
     fn replace_lost_removing_replicas(&mut self, node: NodeId) -> Vec<(Arc<Topic>, i32)> {
-        let mut leaving = Vec::new();
+        let mut removing_replicas = Vec::new();
         for topic in self.topics.values() {
             for (number, partition) in (0i32..).zip(&topic.partitions) {
                 // Skip the partition in two cases. If the target has another replica on this node, the node
@@ -221,33 +223,34 @@ impl MetadataState {
                 let is_created = !is_retained && has_others;
                 let being_removed =
                     partition.removing.iter().filter(|replica| is_created && replica.node == node);
-                leaving.extend(being_removed.map(|replica| (topic.id, number, *replica)));
+                removing_replicas.extend(being_removed.map(|replica| (topic.id, number, *replica)));
             }
         }
-        let mut renewed = Vec::new();
-        for (id, number, lost) in leaving {
+        let mut affected_partitions = Vec::new();
+        for (id, number, lost) in removing_replicas {
             let new_replica = Replica { node, peer: self.allocate_peer_id() };
             let partition = self.partition_mut(&id, number).expect("found above");
-            let renew = |replica: &Replica| if *replica == lost { new_replica } else { *replica };
+            let replace_peer_id = |replica: &Replica| if *replica == lost { new_replica } else { *replica };
             let base = partition.base();
             if base.contains(&lost) {
                 partition.base = base.into();
             }
             let mut adding = without(&partition.adding, &[lost]);
             adding.push(new_replica);
-            partition.replicas = partition.replicas.iter().map(renew).collect();
-            partition.removing = partition.removing.iter().map(renew).collect();
+            partition.replicas = partition.replicas.iter().map(replace_peer_id).collect();
+            partition.removing = partition.removing.iter().map(replace_peer_id).collect();
             partition.adding = adding.into();
-            renewed.push((self.topic_by_id(&id).expect("found above").clone(), number));
+            affected_partitions.push((self.topic_by_id(&id).expect("found above").clone(), number));
         }
-        renewed
+        affected_partitions
     }
 
     pub(super) fn unregister_broker(&mut self, node: NodeId) -> Result<Change, Conflict> {
         let Some(broker) = self.brokers.get(&node) else {
             return conflict(format!("broker {node} is not registered"));
         };
-        let departed = Departed { node, directory: broker.directory, raft: broker.raft.clone() };
+        let unregistered =
+            UnregisteredBroker { node, directory: broker.directory, raft: broker.raft.clone() };
         let mut target = self.metadata_replicas.target();
         target.retain(|replica| replica.node != node);
         if target.is_empty() {
@@ -256,9 +259,9 @@ impl MetadataState {
         Arc::make_mut(&mut self.metadata_replicas).assign(&target);
         Arc::make_mut(&mut self.brokers).remove(&node);
         Arc::make_mut(&mut self.draining).remove(&node);
-        let all = Arc::make_mut(&mut self.departed);
-        all.push(departed);
-        all.drain(..all.len().saturating_sub(DEPARTED_KEPT_MAX));
+        let all = Arc::make_mut(&mut self.unregistered_brokers);
+        all.push(unregistered);
+        all.drain(..all.len().saturating_sub(UNREGISTERED_BROKERS_MAX));
         Ok(Change::BrokerUnregistered(node))
     }
 
@@ -365,11 +368,11 @@ fn replica_lists_for_target<T: Copy + PartialEq>(
     target: &[T],
 ) -> (Vec<T>, Vec<T>, Vec<T>) {
     let base = without(replicas, adding);
-    let leaving = without(replicas, target);
+    let removing_replicas = without(replicas, target);
     let mut all = target.to_vec();
-    all.extend_from_slice(&leaving);
-    let joining = without(&all, &base);
-    (all, joining, leaving)
+    all.extend_from_slice(&removing_replicas);
+    let adding_replicas = without(&all, &base);
+    (all, adding_replicas, removing_replicas)
 }
 
 fn without<T: Copy + PartialEq>(all: &[T], some: &[T]) -> Vec<T> {

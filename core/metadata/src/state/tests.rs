@@ -337,10 +337,11 @@ fn a_removed_node_is_known_by_its_directory_once_it_is_out_of_the_metadata_group
     for (node, directory) in [(1, 11), (2, 22)] {
         state.apply(&register(node, directory)).unwrap();
     }
-    let nodes = |list: Vec<&Departed>| list.iter().map(|departed| departed.node.0).collect::<Vec<_>>();
+    let nodes =
+        |list: Vec<&UnregisteredBroker>| list.iter().map(|departed| departed.node.0).collect::<Vec<_>>();
     let unregister = Command::UnregisterBroker { node: NodeId(2) };
     state.apply(&unregister).unwrap();
-    assert!(state.is_departed(&Uuid::from_u128(22)));
+    assert!(state.is_unregistered(&Uuid::from_u128(22)));
     assert_eq!((nodes(state.leaving().collect()), nodes(state.removed().collect())), (vec![2], vec![]));
     let reached = state.metadata_replicas().target();
     state.apply(&Command::CompleteMetadataPlacement { replicas: reached }).unwrap();
@@ -349,14 +350,14 @@ fn a_removed_node_is_known_by_its_directory_once_it_is_out_of_the_metadata_group
     assert_eq!(bytes[8..12], 2u32.to_le_bytes());
     assert_eq!(image::decode(&bytes).unwrap(), state);
     // The node can rejoin with a new directory and be removed again, many times.
-    for directory in 100..100 + DEPARTED_KEPT_MAX as u128 {
+    for directory in 100..100 + UNREGISTERED_BROKERS_MAX as u128 {
         state.apply(&register(2, directory)).unwrap();
         state.apply(&unregister).unwrap();
     }
-    assert_eq!(state.departed.len(), DEPARTED_KEPT_MAX);
-    assert!(!state.is_departed(&Uuid::from_u128(22)) && state.is_departed(&Uuid::from_u128(100)));
+    assert_eq!(state.unregistered_brokers.len(), UNREGISTERED_BROKERS_MAX);
+    assert!(!state.is_unregistered(&Uuid::from_u128(22)) && state.is_unregistered(&Uuid::from_u128(100)));
     state.apply(&register(2, 100)).unwrap();
-    assert!(!state.is_departed(&Uuid::from_u128(100)), "a committed registration overrides the removal");
+    assert!(!state.is_unregistered(&Uuid::from_u128(100)), "a committed registration overrides the removal");
 }
 
 #[test]

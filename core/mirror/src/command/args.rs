@@ -73,8 +73,8 @@ pub struct StartMirrorArgs {
     #[command(flatten)]
     pub selection: Selection,
     /// Where the topics that exist now begin. Topics that are created later are always copied completely.
-    #[arg(long, value_enum, default_value_t = Begin::Earliest)]
-    pub from: Begin,
+    #[arg(long, value_enum, default_value_t = StartPosition::Earliest)]
+    pub from: StartPosition,
     /// Maximum bytes per second that each node fetches, such as 50MiB. 0 removes the limit.
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     pub rate: Option<u64>,
@@ -107,7 +107,7 @@ fn parse_rate(text: &str) -> Result<u64, &'static str> {
 
 /// The position at which a mirror begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Begin {
+pub enum StartPosition {
     /// The oldest record.
     #[value(alias = "beginning")]
     Earliest,
@@ -137,3 +137,6 @@ pub struct Topics {
     #[arg(long)]
     pub all: bool,
 }
+
+#[doc(hidden)]
+pub use crate::former::command_args::*;

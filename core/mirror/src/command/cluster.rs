@@ -68,7 +68,7 @@ impl View {
 impl ClusterClient {
     pub(super) fn new(args: &MirrorArgs) -> Result<Self, Failure> {
         let deadline = Deadline::after(Duration::from_secs(args.timeout.min(u32::MAX.into())));
-        Ok(Self { brokers: Brokers::new(access::of(&args.client)?), deadline })
+        Ok(Self { brokers: Brokers::new(access::from_args(&args.client)?), deadline })
     }
 
     /// Returns the status of all nodes that respond.
@@ -108,7 +108,7 @@ impl ClusterClient {
                 self.brokers.client.send(ApiKey::UpdateFeatures, &to_update_features_request(request))?;
             match (ErrorCode::from_wire(response.error_code), response.error_message) {
                 (ErrorCode::None, _) => return Ok(()),
-                (error, _) if error.retriable() && self.deadline.pause() => {}
+                (error, _) if error.retriable() && self.deadline.wait_for_next_poll() => {}
                 (ErrorCode::InvalidRequest, Some(message)) => {
                     return Err(Failure::Refused(message.to_string()));
                 }
@@ -124,7 +124,7 @@ impl ClusterClient {
         let job = JobRequest { id: rand::random(), source: source.to_owned(), work };
         loop {
             match self.poll_job(node, &job)? {
-                JobState::Running { .. } if self.deadline.pause() => {}
+                JobState::Running { .. } if self.deadline.wait_for_next_poll() => {}
                 JobState::Running { .. } => {
                     return Err(Failure::NotInTime(format!(
                         "node {node} has not finished checking source {source}"

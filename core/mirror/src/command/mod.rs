@@ -46,7 +46,7 @@ pub fn run(args: &MirrorArgs) -> ExitCode {
             cluster.send_change(&MirrorRequest::Stop { source: source.clone() })?;
             let text =
                 format!("source {source} is no longer used; remove [mirrors.{source}] from the node files\n");
-            Ok(Outcome::done(text, json!({ "stopped": source })))
+            Ok(Outcome::success(text, json!({ "stopped": source })))
         }
     });
     print_outcome(args.client.json, outcome)
@@ -61,7 +61,7 @@ fn set_phase(cluster: &mut ClusterClient, topics: &Topics, phase: Phase) -> Resu
         phase,
     })?;
     let text = selected.keys().map(|name| format!("{name} is {}\n", phase.name())).collect();
-    Ok(Outcome::done(text, json!({ "topics": selected.keys().collect::<Vec<_>>(), "state": phase })))
+    Ok(Outcome::success(text, json!({ "topics": selected.keys().collect::<Vec<_>>(), "state": phase })))
 }
 
 /// Returns a count with its noun, which gets an "s" unless the count is 1.

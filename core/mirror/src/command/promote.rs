@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use chronik_core_cli::cluster::{Failure, Outcome, progress, table};
+use chronik_core_cli::cluster::{Failure, Outcome, print_progress, table};
 use chronik_core_metadata::controller::mirrors::MirrorRequest;
 use chronik_core_metadata::mirror::Phase;
 use chronik_net_client::client::Deadline;
@@ -43,7 +43,7 @@ pub(super) fn promote(cluster: &mut ClusterClient, topics: &Topics) -> Result<Ou
     let (bar, started_at, mut last_message_at) =
         (progress_bar("copying the last records"), Instant::now(), Instant::now());
     let (mut draining_topics, mut caught_up_since) = (BTreeSet::new(), None);
-    let (mut was_searched, mut consumers) = (!topics.all, ConsumerWatch::default());
+    let (mut is_discovery_done, mut consumers) = (!topics.all, ConsumerWatch::default());
     loop {
         let (requested_at, view) = (Instant::now(), cluster.view()?);
         let selected = select_unpromoted_topics(&view, topics)?;
@@ -65,8 +65,9 @@ pub(super) fn promote(cluster: &mut ClusterClient, topics: &Topics) -> Result<Ou
             .iter()
             .find_map(|(name, topic)| Some(format!("topic {name}: {}", blocked_reason(topic, waited_ms)?)));
         // The topics that a search creates may be missing from the view that first reports the search.
-        let wait_reason = wait_reason.or_else(|| (!was_searched).then(|| unfinished_search_reason(&view)));
-        was_searched = !topics.all || has_recent_topic_search(&view, waited_ms)?;
+        let wait_reason =
+            wait_reason.or_else(|| (!is_discovery_done).then(|| unfinished_discovery_reason(&view)));
+        is_discovery_done = !topics.all || has_recent_topic_discovery(&view, waited_ms)?;
         let consumers_reason = consumers.blocked_reason(cluster, &view, &selected);
         let wait_reason = wait_reason.or(consumers_reason).or_else(|| uncopied_acls_reason(&view, &selected));
         caught_up_since = caught_up_since.or(Some(Instant::now())).filter(|_| wait_reason.is_none());
@@ -83,9 +84,9 @@ pub(super) fn promote(cluster: &mut ClusterClient, topics: &Topics) -> Result<Ou
         status::update_progress_bar(&bar, selected.values().copied());
         if last_message_at.elapsed() >= WAIT_MESSAGE_INTERVAL {
             last_message_at = Instant::now();
-            bar.suspend(|| progress(&format!("waiting: {reason}")));
+            bar.suspend(|| print_progress(&format!("waiting: {reason}")));
         }
-        if !cluster.deadline.pause() {
+        if !cluster.deadline.wait_for_next_poll() {
             return Err(Failure::NotInTime(format!(
                 "nothing was promoted: {reason}; the topics are still being copied"
             )));
@@ -97,8 +98,8 @@ pub(super) fn promote(cluster: &mut ClusterClient, topics: &Topics) -> Result<Ou
 ///
 /// # Errors
 /// If such a search has found a matching topic that cannot be mirrored.
-fn has_recent_topic_search(view: &View, waited_ms: u64) -> Result<bool, Failure> {
-    for (source, _) in view.links.iter().filter(|(_, link)| !link.topics.is_empty()) {
+fn has_recent_topic_discovery(view: &View, waited_ms: u64) -> Result<bool, Failure> {
+    for (source, _) in view.links.iter().filter(|(_, settings)| !settings.topics.is_empty()) {
         let mut reports = view.reports(source).map(|(_, report)| report);
         let Some(report) = reports.find(|report| report.search_age_ms.is_some_and(|age| age < waited_ms))
         else {
@@ -114,7 +115,7 @@ fn has_recent_topic_search(view: &View, waited_ms: u64) -> Result<bool, Failure>
     Ok(true)
 }
 
-fn unfinished_search_reason(view: &View) -> String {
+fn unfinished_discovery_reason(view: &View) -> String {
     let mut reports = view.links.keys().flat_map(|source| view.reports(source));
     let error = reports.find_map(|(_, report)| report.errors.values().next());
     format!(
@@ -125,7 +126,8 @@ fn unfinished_search_reason(view: &View) -> String {
 
 fn uncopied_acls_reason(view: &View, selected: &SelectedTopics<'_>) -> Option<String> {
     let sources = selected.values().map(|topic| &topic.mirror.source);
-    let sources = sources.filter(|source| view.links.get(*source).is_some_and(|link| link.copies_acls));
+    let sources =
+        sources.filter(|source| view.links.get(*source).is_some_and(|settings| settings.copies_acls));
     let reason = sources
         .flat_map(|source| view.reports(source))
         .find_map(|(_, report)| report.errors.get(COPY_ACLS))?;
@@ -176,7 +178,7 @@ fn uncopied_offsets_reason(
     let sources: BTreeSet<&str> = selected.values().map(|topic| &*topic.mirror.source).collect();
     sources
         .into_iter()
-        .filter(|source| view.links.get(*source).is_some_and(|link| !link.groups.is_empty()))
+        .filter(|source| view.links.get(*source).is_some_and(|settings| !settings.groups.is_empty()))
         .find_map(|source| {
             let rounds = view.reports(source).filter_map(|(_, report)| report.offsets.as_ref());
             // A node that did not know of the promotion yet has not waited for offsets in open transactions.
@@ -230,7 +232,9 @@ fn open_for_writes(
     let propagation_deadline = Deadline::after(PROPAGATION_TIMEOUT);
     let is_stale =
         |(name, phase): &(String, Phase)| selected.contains_key(name.as_str()) && *phase != Phase::Promoted;
-    while cluster.view().is_ok_and(|view| view.phases.iter().any(is_stale)) && propagation_deadline.pause() {}
+    while cluster.view().is_ok_and(|view| view.phases.iter().any(is_stale))
+        && propagation_deadline.wait_for_next_poll()
+    {}
     let lag_seconds = |topic: &TopicStatus| {
         topic.partitions.iter().map(|partition| partition.lag_ms).max().unwrap_or(0) as f64 / 1e3
     };
@@ -272,7 +276,7 @@ fn open_for_writes(
     text.extend(view.links.keys().filter_map(|source| status::acls_line(view, source)));
     text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
     let topic = |(name, topic): (&&str, &&TopicStatus)| json!({ "topic": name, "ends": ends(topic), "missing": status::lag(topic), "lag_seconds": lag_seconds(topic) });
-    Ok(Outcome::done(
+    Ok(Outcome::success(
         text,
         json!({
             "topics": selected.iter().map(topic).collect::<Vec<_>>(),

@@ -6,30 +6,35 @@ use std::fmt::Write as _;
 
 use chronik_core_cli::cluster::{Failure, Outcome, table};
 use chronik_core_metadata::controller::mirrors::MirrorRequest;
-use chronik_core_metadata::mirror::{Link, compile};
+use chronik_core_metadata::mirror::{SourceSettings, compile};
 use serde_json::json;
 
-use super::args::{AlterMirrorArgs, Begin, Selection, StartMirrorArgs};
+use super::args::{AlterMirrorArgs, Selection, StartMirrorArgs, StartPosition};
 use super::cluster::ClusterClient;
 use super::pluralize;
 use crate::jobs::{CheckReport, CheckedTopic, JobKind, JobState};
 
-fn link_of(selection: &Selection) -> Result<Link, Failure> {
+fn settings_from_selection(selection: &Selection) -> Result<SourceSettings, Failure> {
     let (topics, groups) =
         (selection.topics.iter().cloned().collect(), selection.groups.iter().cloned().collect());
-    let link = Link { topics, groups, copies_acls: selection.acls, ..Link::default() };
-    compile(&link.topics).and(compile(&link.groups)).map_err(Failure::Refused)?;
-    Ok(link)
+    let settings =
+        SourceSettings { topics, groups, copies_acls: selection.acls, ..SourceSettings::default() };
+    compile(&settings.topics).and(compile(&settings.groups)).map_err(Failure::Refused)?;
+    Ok(settings)
 }
 
 /// Runs the check on one node, and makes sure that the other nodes reach the same cluster.
-fn run_check(cluster: &mut ClusterClient, source: &str, link: &Link) -> Result<CheckReport, Failure> {
+fn run_check(
+    cluster: &mut ClusterClient,
+    source: &str,
+    settings: &SourceSettings,
+) -> Result<CheckReport, Failure> {
     let view = cluster.view()?;
     view.source_config_error(source).map_or(Ok(()), |reason| Err(Failure::Refused(reason)))?;
     let mut first_report: Option<CheckReport> = None;
     for node in view.nodes.keys() {
-        let link = if first_report.is_none() { link.clone() } else { Link::default() };
-        let JobState::Checked(report) = cluster.run_job(*node, source, JobKind::Check(link))? else {
+        let settings = if first_report.is_none() { settings.clone() } else { SourceSettings::default() };
+        let JobState::Checked(report) = cluster.run_job(*node, source, JobKind::Check(settings))? else {
             continue;
         };
         if first_report.as_ref().is_some_and(|first_report| first_report.cluster_id != report.cluster_id) {
@@ -43,12 +48,12 @@ fn run_check(cluster: &mut ClusterClient, source: &str, link: &Link) -> Result<C
 }
 
 pub(super) fn check(cluster: &mut ClusterClient, selection: &Selection) -> Result<Outcome, Failure> {
-    let mut link = link_of(selection)?;
-    if link.topics.is_empty() {
-        link.topics.insert(".*".to_owned());
-        link.groups.extend(selection.groups.is_empty().then(|| ".*".to_owned()));
+    let mut settings = settings_from_selection(selection)?;
+    if settings.topics.is_empty() {
+        settings.topics.insert(".*".to_owned());
+        settings.groups.extend(selection.groups.is_empty().then(|| ".*".to_owned()));
     }
-    let report = run_check(cluster, &selection.source, &link)?;
+    let report = run_check(cluster, &selection.source, &settings)?;
     let (source, brokers) = (&selection.source, pluralize(report.brokers, "broker"));
     let mut text = format!("source {source} is the cluster {} with {brokers}\n\n", report.cluster_id);
     let row = |(name, topic): (&String, &CheckedTopic)| {
@@ -65,7 +70,7 @@ pub(super) fn check(cluster: &mut ClusterClient, selection: &Selection) -> Resul
         false => table(&["TOPIC", "PARTITIONS", "OFFSETS", "CONFIGS NOT COPIED"], &rows),
     };
     let groups = if report.groups.is_empty() { "none".to_owned() } else { report.groups.join(", ") };
-    let acls = if link.copies_acls || report.acls == 0 { "" } else { " (copied only with --acls)" };
+    let acls = if settings.copies_acls || report.acls == 0 { "" } else { " (copied only with --acls)" };
     let _ = writeln!(text, "\ngroups: {groups}\nACLs: {}{acls}", report.acls);
     text += &format_skipped(&report.left_out);
     text += &format_problems(&report.skipped, &report.problems);
@@ -86,11 +91,14 @@ fn format_problems(skipped: &BTreeMap<String, String>, others: &[String]) -> Str
 
 pub(super) fn start(cluster: &mut ClusterClient, args: &StartMirrorArgs) -> Result<Outcome, Failure> {
     let source = &args.selection.source;
-    let link = Link { from_latest: args.from == Begin::Latest, ..link_of(&args.selection)? };
-    if link.topics.is_empty() && !cluster.view()?.links.contains_key(source) {
+    let settings = SourceSettings {
+        from_latest: args.from == StartPosition::Latest,
+        ..settings_from_selection(&args.selection)?
+    };
+    if settings.topics.is_empty() && !cluster.view()?.links.contains_key(source) {
         return Err(Failure::Refused("name the topics to mirror with --topic; '.*' matches all".to_owned()));
     }
-    let report = run_check(cluster, source, &link)?;
+    let report = run_check(cluster, source, &settings)?;
     if !report.problems.is_empty() || (report.topics.is_empty() && !report.skipped.is_empty()) {
         let problems = format_problems(&report.skipped, &report.problems).replace("problem: ", "");
         return Err(Failure::Refused(format!(
@@ -98,9 +106,9 @@ pub(super) fn start(cluster: &mut ClusterClient, args: &StartMirrorArgs) -> Resu
             problems.trim_end().replace('\n', "; ")
         )));
     }
-    let link = Link { cluster_id: report.cluster_id, rate: args.rate, ..link };
-    let previous_revision = cluster.view()?.links.get(source).map_or(0, |link| link.revision);
-    cluster.send_change(&MirrorRequest::Start { source: source.clone(), link })?;
+    let settings = SourceSettings { cluster_id: report.cluster_id, rate: args.rate, ..settings };
+    let previous_revision = cluster.view()?.links.get(source).map_or(0, |settings| settings.revision);
+    cluster.send_change(&MirrorRequest::Start { source: source.clone(), link: settings })?;
     loop {
         let view = cluster.view()?;
         if let Some((_, search_report)) =
@@ -119,7 +127,7 @@ pub(super) fn start(cluster: &mut ClusterClient, args: &StartMirrorArgs) -> Resu
             let text = text + &format_skipped(&report.left_out) + &format_problems(&skipped, &[]);
             return Ok(Outcome::new(text, json, skipped.is_empty()));
         }
-        if !cluster.deadline.pause() {
+        if !cluster.deadline.wait_for_next_poll() {
             return Err(Failure::NotInTime(
                 "the mirror is started, but its topics do not exist yet; see `mirror status`".to_owned(),
             ));
@@ -129,7 +137,7 @@ pub(super) fn start(cluster: &mut ClusterClient, args: &StartMirrorArgs) -> Resu
 
 pub(super) fn alter(cluster: &mut ClusterClient, args: &AlterMirrorArgs) -> Result<Outcome, Failure> {
     let source = &args.source;
-    let Some(previous_link) = cluster.view()?.links.remove(source) else {
+    let Some(previous_settings) = cluster.view()?.links.remove(source) else {
         return Err(Failure::Refused(format!(
             "nothing is mirrored from a source named {source}; see `mirror status`"
         )));
@@ -138,45 +146,48 @@ pub(super) fn alter(cluster: &mut ClusterClient, args: &AlterMirrorArgs) -> Resu
         true => old.clone(),
         false => new.iter().filter(|pattern| !pattern.is_empty()).cloned().collect(),
     };
-    let link = Link {
-        topics: patterns(&args.topics, &previous_link.topics),
-        groups: patterns(&args.groups, &previous_link.groups),
-        copies_acls: args.acls.unwrap_or(previous_link.copies_acls),
-        rate: args.rate.or(previous_link.rate).filter(|rate| *rate > 0),
-        ..previous_link.clone()
+    let settings = SourceSettings {
+        topics: patterns(&args.topics, &previous_settings.topics),
+        groups: patterns(&args.groups, &previous_settings.groups),
+        copies_acls: args.acls.unwrap_or(previous_settings.copies_acls),
+        rate: args.rate.or(previous_settings.rate).filter(|rate| *rate > 0),
+        ..previous_settings.clone()
     };
     // Only what is added is checked, so that a selection can be reduced while the source is down.
-    let added = Link {
-        topics: &link.topics - &previous_link.topics,
-        groups: &link.groups - &previous_link.groups,
-        copies_acls: link.copies_acls && !previous_link.copies_acls,
-        ..Link::default()
+    let added = SourceSettings {
+        topics: &settings.topics - &previous_settings.topics,
+        groups: &settings.groups - &previous_settings.groups,
+        copies_acls: settings.copies_acls && !previous_settings.copies_acls,
+        ..SourceSettings::default()
     };
     compile(&added.topics).and(compile(&added.groups)).map_err(Failure::Refused)?;
-    let report =
-        if added == Link::default() { CheckReport::default() } else { run_check(cluster, source, &added)? };
+    let report = if added == SourceSettings::default() {
+        CheckReport::default()
+    } else {
+        run_check(cluster, source, &added)?
+    };
     if !report.problems.is_empty() {
         return Err(Failure::Refused(format!("nothing was changed: {}", report.problems.join("; "))));
     }
-    cluster.send_change(&MirrorRequest::Alter { source: source.clone(), link: link.clone() })?;
+    cluster.send_change(&MirrorRequest::Alter { source: source.clone(), link: settings.clone() })?;
     let format_patterns = |patterns: &BTreeSet<String>| match patterns.is_empty() {
         true => "none".to_owned(),
         false => patterns.iter().map(|pattern| format!("'{pattern}'")).collect::<Vec<_>>().join(", "),
     };
     let text = format!(
         "source {source}\ntopics: {}\ngroups: {}\nACLs: {}\nrate: {}\n{}",
-        format_patterns(&link.topics),
-        format_patterns(&link.groups),
-        if link.copies_acls { "copied" } else { "not copied" },
-        link.rate.map_or("unlimited".to_owned(), |rate| format!("{rate} bytes per second")),
+        format_patterns(&settings.topics),
+        format_patterns(&settings.groups),
+        if settings.copies_acls { "copied" } else { "not copied" },
+        settings.rate.map_or("unlimited".to_owned(), |rate| format!("{rate} bytes per second")),
         format_problems(&report.skipped, &[])
     );
     let json = json!({
         "source": source,
-        "topic_patterns": link.topics,
-        "group_patterns": link.groups,
-        "acls": link.copies_acls,
-        "rate": link.rate,
+        "topic_patterns": settings.topics,
+        "group_patterns": settings.groups,
+        "acls": settings.copies_acls,
+        "rate": settings.rate,
         "skipped": report.skipped,
     });
     Ok(Outcome::new(text, json, report.skipped.is_empty()))

@@ -125,7 +125,7 @@ fn wait(cluster: &mut ClusterClient, names: &[String]) -> Result<(), Failure> {
             |topic: &TopicStatus| lag(topic).is_none() || !topic.partitions.iter().all(is_caught_up);
         let Some((name, topic)) = topics.iter().find(|(_, topic)| is_behind(topic)) else { break };
         update_progress_bar(&bar, topics.values().copied());
-        if !cluster.deadline.pause() {
+        if !cluster.deadline.wait_for_next_poll() {
             let reason = error(topic)
                 .or_else(|| open_transaction_reason(topic))
                 .map(|reason| format!(": {reason}"))
@@ -223,14 +223,14 @@ pub(super) fn acls_line(view: &View, source: &str) -> Option<String> {
 }
 
 fn source_json(view: &View, source: &str) -> Value {
-    let (link, (copied, locally_active_groups)) = (&view.links[source], group_summary(view, source));
+    let (settings, (copied, locally_active_groups)) = (&view.links[source], group_summary(view, source));
     json!({
         "source": source,
-        "cluster_id": link.cluster_id,
-        "topic_patterns": link.topics,
-        "group_patterns": link.groups,
-        "acls": link.copies_acls,
-        "rate": link.rate,
+        "cluster_id": settings.cluster_id,
+        "topic_patterns": settings.topics,
+        "group_patterns": settings.groups,
+        "acls": settings.copies_acls,
+        "rate": settings.rate,
         "groups_copied": copied,
         "groups_running_here": locally_active_groups,
     })

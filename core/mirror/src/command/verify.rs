@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_cli::cluster::{Failure, Outcome, table};
-use chronik_net_client::brokers::PAUSE;
+use chronik_net_client::brokers::RETRY_BACKOFF;
 use serde_json::json;
 
 use super::args::Topics;
@@ -98,7 +98,7 @@ fn run_on_all_nodes(
         }
         bar.set_length(progress.values().map(|(_, total)| *total).fold(0, u64::saturating_add));
         bar.set_position(progress.values().map(|(done, _)| *done).fold(0, u64::saturating_add));
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_BACKOFF);
     }
     bar.finish_and_clear();
     Ok(results)

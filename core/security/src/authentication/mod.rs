@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use chronik_core_metadata::security::SecurityState;
 use chronik_net_codec::{ApiKey, ErrorCode};
 use chronik_security::sasl::{
-    AuthenticationError, Exchange, Login, Mechanism, PasswordCheck, Step, Verifiers,
+    AuthenticationError, CredentialProvider, Exchange, Login, Mechanism, PasswordCheck, Step,
 };
 
 use super::ListenerSecurityContext;
@@ -46,7 +46,7 @@ pub enum FrameAction {
 
 /// The result of processing a SASL token.
 #[derive(Debug)]
-pub enum Progress {
+pub enum SaslProgress {
     /// Send this token; the exchange continues.
     More(Vec<u8>),
     /// Send this token; the client is authenticated for the given number of milliseconds (0 for no limit).
@@ -79,7 +79,7 @@ enum State {
     /// No exchange is in progress: the client is either authenticated or has not started.
     Idle,
     /// SaslHandshake has named the mechanism.
-    Exchange { exchange: Box<Exchange>, is_bare: bool },
+    Exchange { exchange: Box<Exchange>, uses_raw_tokens: bool },
     /// A password is being checked.
     CheckingPassword(Pending),
 }
@@ -158,7 +158,7 @@ impl Client {
         }
         let api = key.and_then(ApiKey::from_key);
         match (&self.state, &self.identity) {
-            (State::Exchange { is_bare: true, .. }, _) => FrameAction::Token,
+            (State::Exchange { uses_raw_tokens: true, .. }, _) => FrameAction::Token,
             (State::Exchange { .. }, _) => match api {
                 Some(ApiKey::SaslAuthenticate) => FrameAction::Authenticate,
                 _ => FrameAction::Close("the client sent another request during authentication"),
@@ -174,7 +174,9 @@ impl Client {
                 _ if identity.ends_at_ms.is_some_and(|end_ms| now_ms >= end_ms) => {
                     FrameAction::Close("the client did not reauthenticate in time")
                 }
-                _ if self.checked_security_version != state.changes && !identity.is_current(state) => {
+                _ if self.checked_security_version != state.changes
+                    && !identity.is_credential_valid(state) =>
+                {
                     FrameAction::Close("the client's password or delegation token is no longer valid")
                 }
                 _ => {
@@ -213,7 +215,8 @@ impl Client {
             listener_security.is_some_and(|listener_security| listener_security.mechanisms.contains(chosen))
         });
         let Some(chosen) = chosen else { return (ErrorCode::UnsupportedSaslMechanism, names) };
-        self.state = State::Exchange { exchange: Box::new(Exchange::new(chosen)), is_bare: version == 0 };
+        self.state =
+            State::Exchange { exchange: Box::new(Exchange::new(chosen)), uses_raw_tokens: version == 0 };
         (ErrorCode::None, names)
     }
 
@@ -231,10 +234,10 @@ impl Client {
     pub fn handle_sasl_token(
         &mut self,
         token: &[u8],
-        verifiers: &dyn Verifiers,
+        verifiers: &dyn CredentialProvider,
         state: &SecurityState,
         now_ms: u64,
-    ) -> Option<Progress> {
+    ) -> Option<SaslProgress> {
         let State::Exchange { exchange, .. } = &mut self.state else { return None };
         let constraints = AuthenticationConstraints {
             mechanism: exchange.mechanism(),
@@ -245,19 +248,19 @@ impl Client {
             previous_identity: self.identity.clone(),
         };
         Some(match exchange.step(token, verifiers, now_ms) {
-            Step::Continue(response) => Progress::More(response),
-            Step::Refused(rejection) => Progress::Refused(rejection),
+            Step::Continue(response) => SaslProgress::More(response),
+            Step::Refused(rejection) => SaslProgress::Refused(rejection),
             Step::CheckPassword(check) => {
                 let pending = Pending { constraints, identity: Arc::default() };
                 self.state = State::CheckingPassword(pending.clone());
-                Progress::Check(check, pending)
+                SaslProgress::Check(check, pending)
             }
             Step::Done { answer: response, login } => match constraints.identify(&login, state, now_ms) {
-                Err(rejection) => Progress::Refused(rejection),
+                Err(rejection) => SaslProgress::Refused(rejection),
                 Ok((identity, lifetime_ms)) => {
                     self.identity = Some(identity);
                     (self.state, self.authenticated_at_ms) = (State::Idle, now_ms);
-                    Progress::Known(response, lifetime_ms)
+                    SaslProgress::Known(response, lifetime_ms)
                 }
             },
         })
@@ -283,10 +286,10 @@ impl AuthenticationConstraints {
         let credential_lifetime_ms = login.expires_at_ms.map(|end_ms| end_ms.saturating_sub(now_ms).max(1));
         let limit_ms = Some(*limit_ms).filter(|limit_ms| *limit_ms > 0);
         let lifetime_ms = credential_lifetime_ms.into_iter().chain(limit_ms).min().unwrap_or(0);
-        let ends_at_ms = (lifetime_ms > 0).then(|| now_ms.saturating_add(lifetime_ms));
-        let identity = Identity::of_login(login, *mechanism, ends_at_ms);
+        let expires_at_ms = (lifetime_ms > 0).then(|| now_ms.saturating_add(lifetime_ms));
+        let identity = Identity::of_login(login, *mechanism, expires_at_ms);
         // The credential may have changed since the client's first token.
-        if !identity.is_current(state) {
+        if !identity.is_credential_valid(state) {
             return Err(AuthenticationError::Credentials(login.user.clone()));
         }
         Ok((identity, lifetime_ms))

@@ -26,7 +26,7 @@ fn users(user_passwords: &[(&str, &str)]) -> SecurityState {
     for (user, password) in user_passwords {
         for mechanism in [Mechanism::ScramSha256, Mechanism::ScramSha512] {
             let key = UserKey { user: (*user).to_owned(), mechanism };
-            state.set_credential(&key, Some(&Credential::of_password(mechanism, password, 4_096)));
+            state.set_credential(&key, Some(&Credential::from_password(mechanism, password, 4_096)));
         }
     }
     state
@@ -34,12 +34,12 @@ fn users(user_passwords: &[(&str, &str)]) -> SecurityState {
 
 struct TestVerifiers<'a>(&'a SecurityState);
 
-impl Verifiers for TestVerifiers<'_> {
+impl CredentialProvider for TestVerifiers<'_> {
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         self.0.credential(user, mechanism).cloned()
     }
 
-    fn bearer(&self) -> Option<&bearer::Keys> {
+    fn bearer(&self) -> Option<&bearer::TokenValidator> {
         None
     }
 }
@@ -62,7 +62,7 @@ fn authenticate(
         return Err(format!("{error:?}"));
     }
     let mut exchange = ClientExchange::new(mechanism, user_and_password.0, user_and_password.1);
-    let mut token = exchange.first();
+    let mut token = exchange.initial_response();
     loop {
         assert_eq!(
             client.classify_frame(key(ApiKey::SaslAuthenticate), state, now_ms),
@@ -72,15 +72,15 @@ fn authenticate(
             .handle_sasl_token(&token, &TestVerifiers(state), state, now_ms)
             .expect("an exchange is under way")
         {
-            Progress::More(response) => {
+            SaslProgress::More(response) => {
                 token = exchange.step(&response).unwrap().expect("the client has another token to send")
             }
-            Progress::Known(response, lifetime_ms) => {
+            SaslProgress::Known(response, lifetime_ms) => {
                 assert_eq!(exchange.step(&response), Ok(None));
                 return Ok(lifetime_ms);
             }
-            Progress::Refused(reason) => return Err(reason.to_string()),
-            Progress::Check(check, pending) => {
+            SaslProgress::Refused(reason) => return Err(reason.to_string()),
+            SaslProgress::Check(check, pending) => {
                 assert_eq!(client.is_unauthenticated(), client.identity().is_none());
                 let login = check.run(&PasswordCache::new()).map_err(|reason| reason.to_string())?;
                 return pending.complete(&login, state, now_ms).map_err(|reason| reason.to_string());
@@ -156,7 +156,7 @@ fn raw_tokens_are_never_treated_as_requests() {
     assert_eq!(client.classify_frame(key(ApiKey::Produce), &state, NOW_MS), FrameAction::Token);
     assert!(!client.may_pipeline());
     let rejected = client.handle_sasl_token(b"\0\0secret", &TestVerifiers(&state), &state, NOW_MS);
-    assert!(matches!(rejected, Some(Progress::Refused(_))), "{rejected:?}");
+    assert!(matches!(rejected, Some(SaslProgress::Refused(_))), "{rejected:?}");
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn connection_closes_when_its_user_is_deleted_or_changes_password() {
     );
     let alice = UserKey { user: "alice".to_owned(), mechanism };
     let mut changed = state.clone();
-    changed.set_credential(&alice, Some(&Credential::of_password(mechanism, "other", 4_096)));
+    changed.set_credential(&alice, Some(&Credential::from_password(mechanism, "other", 4_096)));
     assert!(matches!(one.classify_frame(key(ApiKey::Fetch), &changed, NOW_MS), FrameAction::Close(_)));
     state.set_credential(&alice, None);
     assert!(matches!(two.classify_frame(key(ApiKey::Fetch), &state, NOW_MS), FrameAction::Close(_)));
@@ -281,17 +281,22 @@ fn password_changed_during_authentication_is_rejected() {
             let mut client = Client::new(listener_security(Protocol::SaslSsl, &[mechanism], 0));
             assert_eq!(client.handle_sasl_handshake(mechanism.name(), 1, NOW_MS).0, ErrorCode::None);
             let mut exchange = ClientExchange::new(mechanism, "alice", "secret");
-            let first = client.handle_sasl_token(&exchange.first(), &TestVerifiers(&state), &state, NOW_MS);
+            let first = client.handle_sasl_token(
+                &exchange.initial_response(),
+                &TestVerifiers(&state),
+                &state,
+                NOW_MS,
+            );
             let rejected = match first.expect("an exchange is under way") {
-                Progress::More(response) => {
+                SaslProgress::More(response) => {
                     let last =
                         exchange.step(&response).unwrap().expect("the client has another token to send");
                     matches!(
                         client.handle_sasl_token(&last, &TestVerifiers(&changed), &changed, NOW_MS),
-                        Some(Progress::Refused(_))
+                        Some(SaslProgress::Refused(_))
                     )
                 }
-                Progress::Check(check, pending) => {
+                SaslProgress::Check(check, pending) => {
                     let login =
                         check.run(&PasswordCache::new()).expect("the password was correct when it arrived");
                     pending.complete(&login, &changed, NOW_MS).is_err()

@@ -15,9 +15,9 @@ use super::Partition;
 use super::request::{HeaderTrust, Now, ProduceOutcome};
 
 /// The result of checking a produced batch.
-pub enum Checked {
+pub enum AppendCheck {
     /// The batch can be proposed.
-    Append(Accepted),
+    Append(AcceptedBatch),
     /// The batch is already in the log. The original response is repeated.
     Duplicate {
         /// The base offset of the original batch.
@@ -52,7 +52,7 @@ pub enum Checked {
 }
 
 /// A valid batch, with its offset and leader epoch written into it.
-pub struct Accepted {
+pub struct AcceptedBatch {
     /// The bytes to propose.
     pub data: Bytes,
     /// Its header as proposed.
@@ -71,7 +71,7 @@ impl Partition {
         next_offset: KafkaOffset,
         term: Term,
         now: Now,
-    ) -> Checked {
+    ) -> AppendCheck {
         let limits = self.limits(now.wall_ms);
         let validated = match header {
             HeaderTrust::Checked | HeaderTrust::Mirrored(_) => batch::peek(&records),
@@ -79,36 +79,38 @@ impl Partition {
         };
         let info = match validated {
             Ok(info) => info,
-            Err(error) => return Checked::Refused(rejection(&error)),
+            Err(error) => return AppendCheck::Refused(rejection(&error)),
         };
         if self.is_tolerated_sequence_gap(&info, now.mono_ms) {
-            return Checked::Refused(ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower));
+            return AppendCheck::Refused(ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower));
         }
         // A producer that gets a new epoch for each transaction must start each one at sequence 0, even if
         // the producer is unknown here.
         let has_invalid_first_sequence = requires_zero_sequence
             && info.base_sequence != 0
-            && !self.producers.knows_epoch(info.producer_id, info.producer_epoch);
+            && !self.producers.is_current_epoch(info.producer_id, info.producer_epoch);
         match self.check_sequence(&info) {
             Ok(None) if has_invalid_first_sequence => {
-                return Checked::OutOfSequence { records, error: ErrorCode::OutOfOrderSequenceNumber };
+                return AppendCheck::OutOfSequence { records, error: ErrorCode::OutOfOrderSequenceNumber };
             }
-            Ok(None) if !self.producers.may_append(&info) => return Checked::NotAdmitted(records),
+            Ok(None) if !self.producers.may_append(&info) => return AppendCheck::NotAdmitted(records),
             Ok(None) => self.gaps.close(info.producer_id),
             Ok(Some(response)) => return response,
-            Err(error) => return Checked::OutOfSequence { records, error },
+            Err(error) => return AppendCheck::OutOfSequence { records, error },
         }
         match self.convert_to_topic_format(&mut records, &info, &limits) {
             Ok(log_append_time_ms) => {
                 batch::assign(&mut records, next_offset, term.leader_epoch());
                 match batch::peek(&records) {
-                    Ok(info) => {
-                        Checked::Append(Accepted { data: records.freeze(), info, log_append_time_ms })
-                    }
-                    Err(error) => Checked::Refused(rejection(&error)),
+                    Ok(info) => AppendCheck::Append(AcceptedBatch {
+                        data: records.freeze(),
+                        info,
+                        log_append_time_ms,
+                    }),
+                    Err(error) => AppendCheck::Refused(rejection(&error)),
                 }
             }
-            Err(error) => Checked::Refused(rejection(&error)),
+            Err(error) => AppendCheck::Refused(rejection(&error)),
         }
     }
 
@@ -129,12 +131,12 @@ impl Partition {
             }
         } else {
             // Some clients send a wrong max timestamp; Kafka stores the right one.
-            batch::store_max_timestamp(records, info);
+            batch::set_max_timestamp(records, info);
         }
         if self.config.timestamp_type == TimestampType::CreateTime {
             return Ok(-1);
         }
-        batch::stamp_log_append_time(records, limits.wall_ms);
+        batch::set_log_append_time(records, limits.wall_ms);
         Ok(limits.wall_ms)
     }
 
@@ -164,26 +166,26 @@ impl Partition {
 
     /// Returns whether earlier batches of the producer may still arrive.
     fn is_tolerated_sequence_gap(&mut self, info: &BatchInfo, mono_ms: u64) -> bool {
-        self.gaps.are_expected(mono_ms)
-            && self.producers.is_ahead(info)
+        self.gaps.is_in_tolerance_window(mono_ms)
+            && self.producers.has_sequence_gap(info)
             && self.gaps.try_tolerate(info.producer_id, mono_ms)
     }
 
-    fn check_sequence(&self, info: &BatchInfo) -> Result<Option<Checked>, ErrorCode> {
+    fn check_sequence(&self, info: &BatchInfo) -> Result<Option<AppendCheck>, ErrorCode> {
         let is_log_append_time = self.config.timestamp_type == TimestampType::LogAppendTime;
         let append_time = |timestamp| if is_log_append_time { timestamp } else { -1 };
         match self.producers.check(info) {
             ProducerCheck::New | ProducerCheck::NotAdmitted => Ok(None),
             ProducerCheck::OutsideTransaction => {
-                Ok(Some(Checked::Refused(ProduceOutcome::rejected(ErrorCode::InvalidTxnState))))
+                Ok(Some(AppendCheck::Refused(ProduceOutcome::rejected(ErrorCode::InvalidTxnState))))
             }
             ProducerCheck::Duplicate { base_offset, timestamp } => {
                 let log_append_time_ms = append_time(timestamp);
-                Ok(Some(Checked::Duplicate { base_offset, log_append_time_ms }))
+                Ok(Some(AppendCheck::Duplicate { base_offset, log_append_time_ms }))
             }
             ProducerCheck::DuplicateInFlight { index, term, base_offset, timestamp } => {
                 let log_append_time_ms = append_time(timestamp);
-                Ok(Some(Checked::InFlight { index, term, base_offset, log_append_time_ms }))
+                Ok(Some(AppendCheck::InFlight { index, term, base_offset, log_append_time_ms }))
             }
             ProducerCheck::OutOfOrder { .. } => Err(ErrorCode::OutOfOrderSequenceNumber),
             ProducerCheck::InvalidEpoch { .. } => Err(ErrorCode::InvalidProducerEpoch),

@@ -54,7 +54,7 @@ impl Partition {
                 );
                 self.high_watermark = info.next_offset();
                 self.unkept_bytes += entry.data.len() as u64;
-                match self.producers.apply_any(&info, &entry.data, entry.index, wall_ms) {
+                match self.producers.apply_batch_or_marker(&info, &entry.data, entry.index, wall_ms) {
                     Some(marker) => {
                         Applied::Marker { producer_id: info.producer_id, commits: marker.commits }
                     }
@@ -88,7 +88,7 @@ impl Partition {
         if is_advanced {
             self.log_start = offset;
             self.epochs.advance_start(offset);
-            self.producers.begin_at(offset);
+            self.producers.advance_log_start(offset);
         }
         is_advanced
     }

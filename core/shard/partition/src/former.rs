@@ -3,12 +3,24 @@
 
 #![allow(missing_docs, reason = "the current names have the documentation")]
 
+pub(crate) mod root {
+    pub use crate::WaiterKind as Waiting;
+}
+
 pub(crate) mod append {
-    pub use crate::append::rejection as refusal;
+    pub use crate::append::{AcceptedBatch as Accepted, AppendCheck as Checked, rejection as refusal};
+}
+
+pub(crate) mod in_sync {
+    pub use crate::in_sync::IsrState as InSync;
 }
 
 pub(crate) mod read {
     pub use crate::read::ReadParams as Reading;
+}
+
+pub(crate) mod sequence_gaps {
+    pub use crate::sequence_gaps::SequenceGaps as Gaps;
 }
 
 mod methods {
@@ -17,7 +29,7 @@ mod methods {
     use crate::request::FetchOutcome;
     use crate::request::HeaderTrust;
     use crate::request::ProduceOutcome;
-    use crate::sequence_gaps::Gaps;
+    use crate::sequence_gaps::SequenceGaps;
     use bytes::Bytes;
     use chronik_net_codec::ErrorCode;
     use chronik_wal::batch::ProduceLimits;
@@ -50,7 +62,7 @@ mod methods {
     }
 
     #[doc(hidden)]
-    impl Gaps {
+    impl SequenceGaps {
         pub fn may_close(&mut self, producer_id: i64, now_ms: u64) -> bool {
             self.try_tolerate(producer_id, now_ms)
         }
@@ -64,6 +76,17 @@ mod methods {
 
         pub fn read_elsewhere(&self, item: &FetchItem, term: Term, preferred: NodeId) -> FetchOutcome {
             self.redirect_to_replica(item, term, preferred)
+        }
+    }
+
+    #[doc(hidden)]
+    impl SequenceGaps {
+        pub fn expect(&mut self, now_ms: u64) {
+            self.start_tolerance_window(now_ms);
+        }
+
+        pub fn are_expected(&self, now_ms: u64) -> bool {
+            self.is_in_tolerance_window(now_ms)
         }
     }
 }

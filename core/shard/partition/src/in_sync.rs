@@ -37,7 +37,7 @@ impl Follower {
 
 /// The ISR of one partition; empty unless this replica is the leader.
 #[derive(Debug, Default)]
-pub struct InSync {
+pub struct IsrState {
     /// The progress of each follower.
     pub followers: BTreeMap<PeerId, Follower>,
     /// The nodes of the ISR.
@@ -46,7 +46,7 @@ pub struct InSync {
     pub voter_count: usize,
 }
 
-impl InSync {
+impl IsrState {
     /// Returns the in-sync nodes, in assignment order.
     #[must_use]
     pub fn nodes(&self) -> &Arc<[NodeId]> {
@@ -59,3 +59,6 @@ impl InSync {
         self.nodes.len()
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::in_sync::*;

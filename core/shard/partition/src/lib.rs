@@ -45,9 +45,9 @@ use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalW
 use uuid::Uuid;
 
 use self::early_acks::EarlyAcks;
-use self::in_sync::InSync;
+use self::in_sync::IsrState;
 pub use self::producers::{encode_start_state, replay_files};
-use self::sequence_gaps::Gaps;
+use self::sequence_gaps::SequenceGaps;
 use self::tiered::Tiered;
 use self::watchers::Watchers;
 
@@ -71,12 +71,12 @@ pub struct Waiter {
     /// The term it was proposed in.
     pub term: Term,
     /// The request.
-    pub who: Waiting,
+    pub who: WaiterKind,
 }
 
 /// The kinds of requests that wait for an entry.
 #[derive(Clone, Copy, Debug)]
-pub enum Waiting {
+pub enum WaiterKind {
     /// An item of a produce request.
     Produce {
         /// The request's number on the shard.
@@ -155,7 +155,7 @@ pub struct Partition {
     /// Idempotent producers.
     pub producers: ProducerTable,
     /// Sequence gaps that producer retries may still close. Leader only.
-    pub gaps: Gaps,
+    pub gaps: SequenceGaps,
     /// Whether this replica has ever seen a leader.
     pub has_been_led: bool,
     /// Where each leader epoch started.
@@ -171,7 +171,7 @@ pub struct Partition {
     /// Batches that were acknowledged before their commit. Leader only.
     pub early_acks: EarlyAcks,
     /// The ISR. Leader only.
-    pub in_sync: InSync,
+    pub in_sync: IsrState,
     /// Fetches (by their number on the shard) that wait for the high watermark to move.
     pub fetch_waiters: BTreeSet<u64>,
     /// The consumers to mark at the next change.
@@ -228,7 +228,7 @@ impl Partition {
             logged_start: (KafkaOffset(0), WalWriteNumber(0)),
             applied: RaftIndex(0),
             producers: ProducerTable::new(limits),
-            gaps: Gaps::default(),
+            gaps: SequenceGaps::default(),
             has_been_led: false,
             epochs: EpochTable::new(),
             files,
@@ -236,7 +236,7 @@ impl Partition {
             local_waiters: VecDeque::new(),
             lagging_waiters: VecDeque::new(),
             early_acks: EarlyAcks::default(),
-            in_sync: InSync::default(),
+            in_sync: IsrState::default(),
             fetch_waiters: BTreeSet::new(),
             watchers: Watchers::default(),
             unwritten_bytes: 0,
@@ -317,7 +317,7 @@ impl Partition {
         (self.tiered, self.raft_start) = (None, KafkaOffset(0));
         let data =
             self.restore_tiered(data, start.base_offset).expect("the leader's list of objects is valid");
-        self.producers = self.start_state(&data, start.base_offset, limits, wall_ms);
+        self.producers = self.decode_start_state(&data, start.base_offset, limits, wall_ms);
         self.unwritten_bytes = 0;
         self.unwritten_since_ms = None;
         self.trimming = false;
@@ -368,3 +368,6 @@ fn insert_sorted(waiters: &mut VecDeque<Waiter>, waiter: Waiter) {
     let index = waiters.partition_point(|other| other.index <= waiter.index);
     waiters.insert(index, waiter);
 }
+
+#[doc(hidden)]
+pub use crate::former::root::*;

@@ -3,7 +3,7 @@
 //!
 //! The state is always rebuilt from a stored *base*, by replaying the batches that follow it. The base is the
 //! newest producer snapshot file. If there is none, the base is the *log start state*: the producer state as
-//! of the log start offset, which cannot be rebuilt from the retained log ([`ProducerTable::below`]). The log
+//! of the log start offset, which cannot be rebuilt from the retained log ([`ProducerTable::state_below`]). The log
 //! start state is stored in the WAL as part of the Raft group's state, and is included in Raft snapshots.
 //!
 //! Invariant: before the replay, everything at or above the replay's first offset is removed from the base,
@@ -66,7 +66,7 @@ impl Partition {
         });
         let (base, from) = from_file.unwrap_or_else(|| {
             let start = self.files.start().base_offset;
-            (self.start_state(data, start, limits, wall_ms), start)
+            (self.decode_start_state(data, start, limits, wall_ms), start)
         });
         self.producers = base;
         // ORDER: call `apply_compacted` before the replay, not only after it. Otherwise a transaction whose
@@ -82,17 +82,17 @@ impl Partition {
         // Replayed producers count as active at the current time. A batch's timestamp cannot be used, because
         // the client chooses it and compaction may have removed it.
         replay_files(disk, &self.files, from, &mut |info, batch| {
-            producers.apply_any(info, batch, RaftIndex(0), wall_ms);
+            producers.apply_batch_or_marker(info, batch, RaftIndex(0), wall_ms);
         })?;
         self.apply_compacted();
         if is_planted(Bug::CatchUpStateLost) && !data.is_empty() {
-            self.producers.forget_aborted(self.high_watermark);
+            self.producers.remove_aborted_below(self.high_watermark);
         }
         Ok(())
     }
 
     /// Decodes the log start state of a log whose first batch is at `start`.
-    pub fn start_state(
+    pub fn decode_start_state(
         &self,
         data: &[u8],
         start: KafkaOffset,
@@ -103,7 +103,7 @@ impl Partition {
             snapshot_in(data).and_then(|bytes| self.decode_base_snapshot(bytes, start, limits, wall_ms));
         state.unwrap_or_else(|| {
             let mut empty = ProducerTable::new(limits);
-            empty.begin_at(self.log_start);
+            empty.advance_log_start(self.log_start);
             empty
         })
     }
@@ -121,16 +121,16 @@ impl Partition {
             tracing::warn!(topic, partition, %error, "cannot decode a producer snapshot; replaying the log instead");
         });
         let mut table = decoded.ok()?;
-        table.forget_from(from, from);
-        table.begin_at(self.log_start);
+        table.truncate_from(from, from);
+        table.advance_log_start(self.log_start);
         Some(table.as_of(from))
     }
 
     /// Updates the transaction state for the range that every replica has compacted. That range has no
     /// records of aborted transactions, and may have no markers.
     pub(super) fn apply_compacted(&mut self) {
-        self.producers.forget_aborted(self.compacted_everywhere);
-        self.producers.end_compacted(self.compacted_everywhere);
+        self.producers.remove_aborted_below(self.compacted_everywhere);
+        self.producers.end_compacted_transactions(self.compacted_everywhere);
     }
 
     /// Returns whether a producer snapshot file may be written, given that the WAL is durable up to write

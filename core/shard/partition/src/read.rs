@@ -89,7 +89,7 @@ impl Partition {
             Isolation::ReadCommitted => {
                 let stable = self.last_stable_offset();
                 self.producers
-                    .after_aborted(item.offset, ABORTED_PER_FETCH_MAX)
+                    .offset_after_nth_abort(item.offset, ABORTED_PER_FETCH_MAX)
                     .map_or(stable, |end| end.min(stable))
             }
         };
@@ -154,7 +154,7 @@ impl Partition {
         if is_planted(Bug::StableOffsetAhead) && self.producers.has_marker_in_flight() {
             return self.high_watermark;
         }
-        let first_open = self.producers.first_open().unwrap_or(self.high_watermark);
+        let first_open = self.producers.first_unstable_offset().unwrap_or(self.high_watermark);
         first_open.max(self.log_start).min(self.high_watermark)
     }
 

@@ -156,7 +156,7 @@ impl FetchOutcome {
     }
 
     /// Returns whether the client must act on this outcome, so that its fetch does not wait.
-    pub fn is_urgent(&self) -> bool {
+    pub fn must_complete_now(&self) -> bool {
         self.error != ErrorCode::None || self.diverging.is_some() || self.preferred.is_some()
     }
 

@@ -25,28 +25,28 @@ const OPEN_GAPS_MAX: usize = 1_000;
 
 /// The gaps of one partition.
 #[derive(Debug, Default)]
-pub struct Gaps {
+pub struct SequenceGaps {
     /// The time (monotonic ms) until which gaps are expected.
     expected_until_ms: u64,
     /// By producer id: when its gap was first seen (monotonic ms).
     open: BTreeMap<i64, u64>,
 }
 
-impl Gaps {
+impl SequenceGaps {
     /// Records an event that can cause batches to arrive out of order.
-    pub fn expect(&mut self, now_ms: u64) {
+    pub fn start_tolerance_window(&mut self, now_ms: u64) {
         self.expected_until_ms = now_ms + TOLERANCE_WINDOW_MS;
     }
 
     /// Whether gaps are expected now.
     #[must_use]
-    pub fn are_expected(&self, now_ms: u64) -> bool {
+    pub fn is_in_tolerance_window(&self, now_ms: u64) -> bool {
         now_ms < self.expected_until_ms
     }
 
     /// Whether the producer's gap may still close by itself.
     pub fn try_tolerate(&mut self, producer_id: i64, now_ms: u64) -> bool {
-        if !self.are_expected(now_ms) {
+        if !self.is_in_tolerance_window(now_ms) {
             return false;
         }
         if self.open.len() >= OPEN_GAPS_MAX {
@@ -74,28 +74,31 @@ impl Gaps {
     }
 }
 
+#[doc(hidden)]
+pub use crate::former::sequence_gaps::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn gap_is_tolerated_for_two_seconds_within_a_minute_of_the_event() {
-        let mut gaps = Gaps::default();
+        let mut gaps = SequenceGaps::default();
         assert!(!gaps.try_tolerate(1, 0), "no gap is expected yet");
-        gaps.expect(1_000);
+        gaps.start_tolerance_window(1_000);
         assert!(gaps.try_tolerate(1, 1_000) && gaps.try_tolerate(1, 2_999) && !gaps.try_tolerate(1, 3_000));
         assert!(!gaps.try_tolerate(1, 3_100), "this is still the same gap");
         gaps.close(1);
         assert!(gaps.try_tolerate(1, 60_000) && !gaps.try_tolerate(1, 61_000), "the minute is over");
-        gaps.expect(70_000);
+        gaps.start_tolerance_window(70_000);
         gaps.clear();
         assert!(!gaps.try_tolerate(1, 70_000));
     }
 
     #[test]
     fn tracked_gaps_are_bounded() {
-        let mut gaps = Gaps::default();
-        gaps.expect(0);
+        let mut gaps = SequenceGaps::default();
+        gaps.start_tolerance_window(0);
         for producer_id in 0..2_000 {
             assert!(gaps.try_tolerate(producer_id, 0), "the limit never causes a fatal error for a producer");
         }

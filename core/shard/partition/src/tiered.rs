@@ -52,8 +52,12 @@ pub fn restored_state(start: &PartitionStart) -> Option<(LogStart, Bytes)> {
         && list.replay_end() <= list.end()
         && list.end() < RESTORED_OFFSET_MAX;
     let raft_start = log_start_at(list.local_start());
-    is_valid
-        .then(|| (raft_start, Checkpoint { index, log_start, list, epochs: Vec::new() }.encode_before(&[])))
+    is_valid.then(|| {
+        (
+            raft_start,
+            Checkpoint { index, log_start, list, epochs: Vec::new() }.encode_with_producer_state(&[]),
+        )
+    })
 }
 
 impl Partition {
@@ -107,7 +111,7 @@ impl Partition {
     pub fn on_raft_start_moved(&mut self, offset: KafkaOffset) {
         if self.tiered.is_some() {
             self.raft_start = self.raft_start.max(offset);
-            self.producers.forget_aborted(offset);
+            self.producers.remove_aborted_below(offset);
         }
     }
 
@@ -178,6 +182,6 @@ impl Partition {
         let below = epochs.partition_point(|epoch| epoch.start_offset < start);
         let epochs = epochs[below.saturating_sub(STORED_EPOCHS_MAX)..below].to_vec();
         Checkpoint { index: tiered.index, log_start: self.log_start, list: tiered.list.clone(), epochs }
-            .encode_before(&producers)
+            .encode_with_producer_state(&producers)
     }
 }

@@ -1,6 +1,6 @@
 //! How a partition tells consumers that it has changed, so that a fetch visits no idle partition.
 //!
-//! The partition's shard owns its [`Watchers`], and shares each consumer's [`Marks`] with that consumer's shard.
+//! The partition's shard owns its [`Watchers`], and shares each consumer's [`ChangeNotifications`] with that consumer's shard.
 //! Invariant: a change marks a registered consumer once, and unregisters it.
 
 use std::collections::BTreeSet;
@@ -14,19 +14,19 @@ use super::request::Call;
 
 /// The partitions of one consumer that have changed. Any shard may add to them.
 #[derive(Debug)]
-pub struct Marks {
+pub struct ChangeNotifications {
     changed: SegQueue<RaftGroupId>,
     /// The part of a fetch that the next mark completes.
     waiter: ArrayQueue<Call>,
 }
 
-impl Default for Marks {
+impl Default for ChangeNotifications {
     fn default() -> Self {
         Self { changed: SegQueue::new(), waiter: ArrayQueue::new(1) }
     }
 }
 
-impl Marks {
+impl ChangeNotifications {
     /// Takes the next marked partition.
     pub fn take_changed(&self) -> Option<RaftGroupId> {
         self.changed.pop()
@@ -35,7 +35,7 @@ impl Marks {
     /// Lets the next mark complete `call`. Returns false if there is a mark already.
     pub fn wait(&self, call: Call) -> bool {
         self.waiter.force_push(call);
-        // ORDER: with the fence in `Watchers::mark`, either this side sees the mark or that side sees the waiter.
+        // ORDER: with the fence in `Watchers::notify_all`, either this side sees the mark or that side sees the waiter.
         fence(Ordering::SeqCst);
         self.changed.is_empty()
     }
@@ -52,7 +52,7 @@ const LINEAR_SCAN_MAX: usize = 32;
 /// The consumers that have read a partition since it last changed.
 #[derive(Debug, Default)]
 pub struct Watchers {
-    list: Vec<Weak<Marks>>,
+    list: Vec<Weak<ChangeNotifications>>,
     /// The addresses of the watchers after the first [`LINEAR_SCAN_MAX`]. Never iterated, because they differ between runs.
     overflow_addresses: BTreeSet<usize>,
 }
@@ -64,9 +64,9 @@ impl Watchers {
     }
 
     /// Registers a consumer for the next change, unless it is registered already.
-    pub fn register(&mut self, marks: &Arc<Marks>) {
-        let address = Arc::as_ptr(marks).addr();
-        let address_of = |watcher: &Weak<Marks>| watcher.as_ptr().addr();
+    pub fn register(&mut self, notifications: &Arc<ChangeNotifications>) {
+        let address = Arc::as_ptr(notifications).addr();
+        let address_of = |watcher: &Weak<ChangeNotifications>| watcher.as_ptr().addr();
         if self.list.iter().take(LINEAR_SCAN_MAX).any(|watcher| address_of(watcher) == address)
             || self.overflow_addresses.contains(&address)
         {
@@ -81,16 +81,16 @@ impl Watchers {
         if self.list.len() >= LINEAR_SCAN_MAX {
             self.overflow_addresses.insert(address);
         }
-        self.list.push(Arc::downgrade(marks));
+        self.list.push(Arc::downgrade(notifications));
     }
 
     /// Marks and unregisters all watchers, and adds the fetches that wait for a mark to `woken`.
-    pub fn mark(&mut self, group: RaftGroupId, woken: &mut Vec<Call>) {
+    pub fn notify_all(&mut self, group: RaftGroupId, woken: &mut Vec<Call>) {
         self.overflow_addresses.clear();
-        for marks in self.list.drain(..).filter_map(|marks| marks.upgrade()) {
-            marks.changed.push(group);
+        for notifications in self.list.drain(..).filter_map(|notifications| notifications.upgrade()) {
+            notifications.changed.push(group);
             fence(Ordering::SeqCst);
-            woken.extend(marks.waiter.pop());
+            woken.extend(notifications.waiter.pop());
         }
     }
 }
@@ -100,29 +100,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_idle_partition_keeps_no_departed_or_repeated_watchers() {
-        let (staying, mut watchers) = (Arc::<Marks>::default(), Watchers::default());
+    fn an_idle_partition_keeps_no_dropped_or_duplicate_watchers() {
+        let (long_lived, mut watchers) = (Arc::<ChangeNotifications>::default(), Watchers::default());
         for _ in 0..1_000 {
-            watchers.register(&staying);
-            watchers.register(&Arc::<Marks>::default());
+            watchers.register(&long_lived);
+            watchers.register(&Arc::<ChangeNotifications>::default());
         }
         assert!(watchers.list.len() <= 4);
-        watchers.mark(RaftGroupId(1), &mut Vec::new());
-        assert_eq!(staying.changed.len(), 1);
+        watchers.notify_all(RaftGroupId(1), &mut Vec::new());
+        assert_eq!(long_lived.changed.len(), 1);
     }
 
     #[test]
-    fn each_of_many_watchers_gets_one_mark_while_others_come_and_go() {
+    fn each_of_many_watchers_is_notified_once_while_others_register_and_drop() {
         let mut watchers = Watchers::default();
-        let staying: Vec<_> = (0..200).map(|_| Arc::<Marks>::default()).collect();
+        let long_lived: Vec<_> = (0..200).map(|_| Arc::<ChangeNotifications>::default()).collect();
         for round in 1..=2 {
-            for marks in staying.iter().cycle().take(5_000) {
-                watchers.register(&Arc::<Marks>::default());
-                watchers.register(marks);
+            for notifications in long_lived.iter().cycle().take(5_000) {
+                watchers.register(&Arc::<ChangeNotifications>::default());
+                watchers.register(notifications);
             }
-            assert!(watchers.list.len() <= 4 * staying.len());
-            watchers.mark(RaftGroupId(1), &mut Vec::new());
-            assert!(staying.iter().all(|marks| marks.changed.len() == round));
+            assert!(watchers.list.len() <= 4 * long_lived.len());
+            watchers.notify_all(RaftGroupId(1), &mut Vec::new());
+            assert!(long_lived.iter().all(|notifications| notifications.changed.len() == round));
         }
     }
 }

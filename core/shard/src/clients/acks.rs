@@ -18,7 +18,7 @@ use chronik_wal::types::{RaftGroupId, RaftIndex};
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{Acks, ProduceOutcome};
-use crate::partition::{Waiter, Waiting};
+use crate::partition::{Waiter, WaiterKind};
 
 impl ClientRequests {
     /// Makes a produce item wait for the acknowledgement level of its request.
@@ -125,7 +125,7 @@ impl ClientRequests {
                 }
                 if has_enough_copies {
                     self.on_produce_completed(context, group, first.who, true);
-                } else if let Waiting::Produce { slice, item, .. } = first.who {
+                } else if let WaiterKind::Produce { slice, item, .. } = first.who {
                     let rejected = ProduceOutcome::rejected(ErrorCode::NotEnoughReplicasAfterAppend);
                     self.complete_item(context, slice, item, rejected);
                 }

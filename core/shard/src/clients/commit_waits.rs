@@ -62,8 +62,8 @@ impl ClientRequests {
         if !self.commit_waits.has_early_acks || is_planted(Bug::LatestBehindAcknowledged) {
             return Some(request);
         }
-        let missing = uncommitted_for(context, &request);
-        if missing.is_empty() {
+        let unapplied_entries = uncommitted_for(context, &request);
+        if unapplied_entries.is_empty() {
             return Some(request);
         }
         if self.is_full(context) {
@@ -72,9 +72,7 @@ impl ClientRequests {
         }
         let since_ms = context.now.mono_ms;
         context.set_timer(since_ms + WAIT_MS_MAX, Timer::CommitWait(call));
-        self.commit_waits
-            .requests
-            .insert(call, DelayedRequest { request, since_ms, unapplied_entries: missing });
+        self.commit_waits.requests.insert(call, DelayedRequest { request, since_ms, unapplied_entries });
         None
     }
 

@@ -15,7 +15,7 @@ use chronik_wal::types::{RaftGroupId, RaftIndex, Term};
 
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
-use crate::partition::{Partition, Waiter, Waiting};
+use crate::partition::{Partition, Waiter, WaiterKind};
 
 impl ClientRequests {
     /// Acknowledges the batches that are in all the required write caches. Called when the write cache of
@@ -31,9 +31,9 @@ impl ClientRequests {
         let (has_acks_all_waiters, has_local_waiters) =
             (!partition.waiters.is_empty(), !partition.local_waiters.is_empty());
         let voter_count = context.voter_count(group);
-        let local_cached_index = context.wal.cached_to(group, term).unwrap_or_default();
+        let local_cached_index = context.wal.last_cached_index(group, term).unwrap_or_default();
         let all_cached_index = match has_acks_all_waiters && context.required_in_sync(group) <= voter_count {
-            true => context.driver.held_by_all(group, local_cached_index).unwrap_or_default(),
+            true => context.driver.min_durable_or_cached_index(group, local_cached_index).unwrap_or_default(),
             false => RaftIndex(0),
         };
         let leader_ack_index = if has_local_waiters && !context.lacks_quorum_contact(group) {
@@ -79,7 +79,7 @@ impl ClientRequests {
 /// Returns whether a waiter may be acknowledged early: it must wait for a produced, non-transactional batch,
 /// and the number of uncommitted records must stay below `flush.messages`.
 fn can_acknowledge_early(partition: &Partition, tail: &Tail, waiter: &Waiter, term: Term) -> bool {
-    if waiter.term != term || !matches!(waiter.who, Waiting::Produce { .. }) {
+    if waiter.term != term || !matches!(waiter.who, WaiterKind::Produce { .. }) {
         return false;
     }
     let Some(Ok(info)) = tail.entry(waiter.index).map(|entry| batch::peek(&entry.data)) else { return false };

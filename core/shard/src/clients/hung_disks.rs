@@ -10,17 +10,17 @@ use chronik_wal::types::RaftGroupId;
 use super::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::ProduceOutcome;
-use crate::partition::Waiting;
+use crate::partition::WaiterKind;
 
 impl ShardContext {
     pub(crate) fn needs_hung_disk(&self, group: RaftGroupId) -> bool {
         let is_hung =
-            |peer| self.node_of(group, peer).is_some_and(|node| self.fitness.is_minority_disk_hung(node));
-        self.fitness.has_hung_node() && !self.driver.is_quorum(group, |peer| !is_hung(peer))
+            |peer| self.node_of(group, peer).is_some_and(|node| self.health.is_minority_disk_hung(node));
+        self.health.has_hung_node() && !self.driver.is_quorum(group, |peer| !is_hung(peer))
     }
 
     pub(super) fn rejection_for_hung_disk(&self, group: RaftGroupId) -> Option<ProduceOutcome> {
-        (self.fitness.is_minority_disk_hung(self.node) || self.needs_hung_disk(group)).then(|| {
+        (self.health.is_minority_disk_hung(self.node) || self.needs_hung_disk(group)).then(|| {
             self.leader_term(group).err().unwrap_or(ProduceOutcome::rejected(ErrorCode::KafkaStorageError))
         })
     }
@@ -29,7 +29,7 @@ impl ShardContext {
 impl ClientRequests {
     /// Ends all requests if the local disk hangs.
     pub(crate) fn fail_produces_if_disk_hung(&mut self, context: &mut ShardContext) {
-        if context.fitness.is_minority_disk_hung(context.node) {
+        if context.health.is_minority_disk_hung(context.node) {
             let mut slices: Vec<u64> = self.produces.keys().copied().collect();
             slices.sort_unstable();
             slices.into_iter().for_each(|slice| self.produce_timed_out(context, slice));
@@ -38,17 +38,17 @@ impl ClientRequests {
 
     /// Ends the wait of the proposed batches that cannot be committed for now. Called every second.
     pub(crate) fn fail_waiters_on_hung_followers(&mut self, context: &mut ShardContext) {
-        if !context.fitness.has_hung_node() {
+        if !context.health.has_hung_node() {
             return;
         }
-        let stuck = context
+        let blocked_partitions = context
             .partitions
             .values()
             .filter(|partition| !partition.waiters.is_empty() && context.needs_hung_disk(partition.group));
-        let waiting: Vec<Waiting> =
-            stuck.flat_map(|partition| &partition.waiters).map(|waiter| waiter.who).collect();
+        let waiting: Vec<WaiterKind> =
+            blocked_partitions.flat_map(|partition| &partition.waiters).map(|waiter| waiter.who).collect();
         for waiting_request in waiting {
-            if let Waiting::Produce { slice, item, .. } = waiting_request {
+            if let WaiterKind::Produce { slice, item, .. } = waiting_request {
                 self.complete_item(
                     context,
                     slice,

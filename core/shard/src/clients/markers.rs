@@ -17,7 +17,7 @@ use chronik_wal::types::{NodeId, RaftGroupId};
 use super::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{Call, MarkerItem, PeerMessage, Reply, TransactionMessage};
-use crate::partition::{Partition, Waiter, Waiting};
+use crate::partition::{Partition, Waiter, WaiterKind};
 
 /// The requester of a marker.
 #[derive(Clone, Copy, Debug)]
@@ -133,7 +133,7 @@ impl ClientRequests {
         let number = context.allocate_number();
         context.wait_until_applied(
             group,
-            Waiter { index, term, who: Waiting::Marker { producer_id: producer.id, number } },
+            Waiter { index, term, who: WaiterKind::Marker { producer_id: producer.id, number } },
         );
         Ok(number)
     }

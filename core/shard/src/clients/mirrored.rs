@@ -17,7 +17,7 @@ use chronik_wal::types::{RaftGroupId, Term};
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{Call, MirrorPosition, MirrorQuery, ProduceOutcome, Reply};
-use crate::partition::append::{Accepted, Checked, rejection};
+use crate::partition::append::{AcceptedBatch, AppendCheck, rejection};
 
 impl ShardContext {
     /// Returns whether a partition belongs to a mirror topic, and is therefore closed to clients' writes.
@@ -55,20 +55,20 @@ pub(super) fn check_mirrored_batch(
     group: RaftGroupId,
     mut records: BytesMut,
     term: Term,
-) -> Checked {
+) -> AppendCheck {
     if !context.is_mirroring_in_term(group, term) {
-        return Checked::Refused(ProduceOutcome::rejected(ErrorCode::FencedLeaderEpoch));
+        return AppendCheck::Refused(ProduceOutcome::rejected(ErrorCode::FencedLeaderEpoch));
     }
     let mut info = match batch::peek(&records) {
         Ok(info) => info,
-        Err(error) => return Checked::Refused(rejection(&error)),
+        Err(error) => return AppendCheck::Refused(rejection(&error)),
     };
     if context.driver.log_end_offset(group) != Some(info.base_offset) {
-        return Checked::Refused(ProduceOutcome::rejected(ErrorCode::OffsetOutOfRange));
+        return AppendCheck::Refused(ProduceOutcome::rejected(ErrorCode::OffsetOutOfRange));
     }
     info.leader_epoch = term.leader_epoch();
     batch::assign(&mut records, info.base_offset, info.leader_epoch);
-    Checked::Append(Accepted { data: records.freeze(), info, log_append_time_ms: -1 })
+    AppendCheck::Append(AcceptedBatch { data: records.freeze(), info, log_append_time_ms: -1 })
 }
 
 impl ClientRequests {
@@ -97,7 +97,7 @@ fn position(context: &mut ShardContext, query: &MirrorQuery) -> Option<MirrorPos
         && context.is_mirroring_in_term(query.group, term)
     {
         context.partitions.get_mut(&query.group)?.trimming = true;
-        context.propose_trim(query.group, start);
+        context.propose_log_start_without_waiter(query.group, start);
     }
     Some(position)
 }

@@ -17,7 +17,7 @@ use crate::message::{
     Call, DeleteItem, EpochOutcome, EpochQuery, Isolation, OffsetOutcome, OffsetQuery, PartitionSize, Reply,
 };
 use crate::partition::read::check_epoch;
-use crate::partition::{Partition, Waiting};
+use crate::partition::{Partition, WaiterKind};
 use crate::{Job, JobOwner, Timer};
 
 /// Minimum time allowed for a new log start offset to reach the disks of a quorum, even if the client's
@@ -139,8 +139,9 @@ impl ClientRequests {
             Lookup::InFiles(timestamp, fallback) => (timestamp, fallback),
         };
         let found = context.partitions.get(&query.group);
-        let job = found
-            .and_then(|p| p.files.find_time(timestamp, p.log_start, visible_end_offset(p, query.isolation)));
+        let job = found.and_then(|p| {
+            p.files.offset_for_timestamp(timestamp, p.log_start, visible_end_offset(p, query.isolation))
+        });
         let Some(job) = job else { return (fallback, false) };
         context.start_job(JobOwner::Offsets { request, item }, Job::File(job));
         (fallback, true)
@@ -244,7 +245,7 @@ impl ClientRequests {
             // The segment was deleted meanwhile. Restart the search from the new log start.
             Err(FilesError::Gone { .. }) => return self.search_again(context, request, item, KafkaOffset(0)),
             Err(error) => {
-                if !error.lacks_descriptor() {
+                if !error.is_out_of_descriptors() {
                     tracing::error!(%error, "searching a segment by time failed");
                 }
                 Some(OffsetOutcome::rejected(ErrorCode::KafkaStorageError))
@@ -331,7 +332,7 @@ impl ClientRequests {
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms).max(min_timeout_ms);
         let mut outcomes = Vec::with_capacity(items.len());
         for (index, item) in items.iter().enumerate() {
-            let waiting_request = Waiting::Delete { request: number, item: index as u32 };
+            let waiting_request = WaiterKind::Delete { request: number, item: index as u32 };
             let is_compact_only = context
                 .partitions
                 .get(&item.group)
@@ -351,10 +352,10 @@ impl ClientRequests {
     pub(crate) fn on_delete_completed(
         &mut self,
         context: &mut ShardContext,
-        waiting_request: Waiting,
+        waiting_request: WaiterKind,
         is_applied: bool,
     ) {
-        let Waiting::Delete { request, item } = waiting_request else { return };
+        let WaiterKind::Delete { request, item } = waiting_request else { return };
         let Some(pending) = self.deletes.get_mut(&request) else { return };
         let Some(group) = pending.groups.get(item as usize) else { return };
         let low_watermark = context.partitions.get(group).map(|partition| partition.log_start);

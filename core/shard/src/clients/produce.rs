@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use chronik_core_coordinator::share::ShareMessage;
-use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
 use chronik_net_codec::ErrorCode;
 use chronik_raft::driver::Proposal;
 use chronik_raft::error::ProposeError;
@@ -28,8 +28,8 @@ use crate::context::ShardContext;
 use crate::message::{Acks, Call, HeaderTrust, ProduceItem, ProduceOutcome, ProduceSlice, Reply};
 use crate::metrics::limits::Limit;
 use crate::metrics::pauses::Cause;
-use crate::partition::append::{Accepted, Checked};
-use crate::partition::{Waiter, Waiting};
+use crate::partition::append::{AcceptedBatch, AppendCheck};
+use crate::partition::{Waiter, WaiterKind};
 use crate::shares::DEAD_LETTER_WRITE_TIMEOUT_MS;
 
 /// Approximate overhead of an entry in the WAL and in memory.
@@ -137,11 +137,11 @@ impl ClientRequests {
                 self.complete_item(context, slice, index, outcome);
                 continue;
             }
-            // Call `is_ready_for` before `has_capacity`. If the batch is too large for a standard WAL segment,
+            // Call `request_space_for` before `has_capacity`. If the batch is too large for a standard WAL segment,
             // that call starts the creation of a larger segment.
             let lacks_space = context.lacks_space_for(item.group);
             let has_capacity = !lacks_space
-                && context.wal.is_ready_for(item.records.len())
+                && context.wal.request_space_for(item.records.len())
                 && context.has_capacity(item.records.len() as u64)
                 // A batch for a partition that another node leads needs no disk space, because it is only
                 // rejected with a leader hint.
@@ -216,9 +216,9 @@ impl ClientRequests {
         if !matches!(item.header, HeaderTrust::Mirrored(_)) && context.is_mirror(item.group) {
             return Some(mirrored::read_only_rejection());
         }
-        let is_restored =
+        let is_not_restoring =
             context.partitions.get(&item.group).is_none_or(|partition| !partition.is_being_restored());
-        let restore_check = if is_restored { Ok(()) } else { Err(ErrorCode::KafkaStorageError) };
+        let restore_check = if is_not_restoring { Ok(()) } else { Err(ErrorCode::KafkaStorageError) };
         if let Err(code) = restore_check.and_then(|()| self.check_min_isr(context, item.group, acks)) {
             context.expect_sequence_gaps(item.group);
             return Some(ProduceOutcome::rejected(code));
@@ -238,19 +238,19 @@ impl ClientRequests {
             requires_zero_sequence,
             term,
         ) {
-            Checked::Append(accepted) => accepted,
-            Checked::Refused(outcome) => return Some(outcome),
-            Checked::OutOfSequence { error, .. }
+            AppendCheck::Append(accepted) => accepted,
+            AppendCheck::Refused(outcome) => return Some(outcome),
+            AppendCheck::OutOfSequence { error, .. }
                 if is_leadership_confirmed || context.voter_count(item.group) <= 1 =>
             {
                 return Some(ProduceOutcome::rejected(error));
             }
-            Checked::OutOfSequence { records, .. } => {
+            AppendCheck::OutOfSequence { records, .. } => {
                 let item = ProduceItem { records, ..item };
                 self.hold_out_of_sequence(context, WaitingBatch { slice, index: position, acks, item });
                 return None;
             }
-            Checked::NotAdmitted(records) => {
+            AppendCheck::NotAdmitted(records) => {
                 let item = ProduceItem { records, ..item };
                 let Some(producer) = producer else {
                     return Some(ProduceOutcome::rejected(ErrorCode::TransactionalIdAuthorizationFailed));
@@ -262,12 +262,12 @@ impl ClientRequests {
                 );
                 return None;
             }
-            Checked::Duplicate { base_offset, log_append_time_ms } => {
+            AppendCheck::Duplicate { base_offset, log_append_time_ms } => {
                 return Some(self.success_outcome(context, item.group, base_offset, log_append_time_ms));
             }
-            Checked::InFlight { index, term, base_offset, log_append_time_ms } => {
+            AppendCheck::InFlight { index, term, base_offset, log_append_time_ms } => {
                 let waiting_request =
-                    Waiting::Produce { slice, item: position, base_offset, log_append_time_ms };
+                    WaiterKind::Produce { slice, item: position, base_offset, log_append_time_ms };
                 self.wait_for_acks(context, item.group, Waiter { index, term, who: waiting_request }, acks);
                 return None;
             }
@@ -279,7 +279,7 @@ impl ClientRequests {
         match self.propose_batch(context, item.group, accepted) {
             Ok((waiter, base_offset, log_append_time_ms)) => {
                 let waiting_request =
-                    Waiting::Produce { slice, item: position, base_offset, log_append_time_ms };
+                    WaiterKind::Produce { slice, item: position, base_offset, log_append_time_ms };
                 self.wait_for_acks(context, item.group, Waiter { who: waiting_request, ..waiter }, acks);
                 None
             }
@@ -295,7 +295,7 @@ impl ClientRequests {
         header: HeaderTrust,
         requires_zero_sequence: bool,
         term: Term,
-    ) -> Checked {
+    ) -> AppendCheck {
         if let HeaderTrust::Mirrored(fetch_term) = header {
             return mirrored::check_mirrored_batch(context, group, records, fetch_term);
         }
@@ -309,7 +309,7 @@ impl ClientRequests {
                 term,
                 context.now,
             ),
-            None => Checked::Refused(ProduceOutcome::rejected(context.missing_partition_error(group))),
+            None => AppendCheck::Refused(ProduceOutcome::rejected(context.missing_partition_error(group))),
         }
     }
 
@@ -317,9 +317,9 @@ impl ClientRequests {
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
-        accepted: Accepted,
+        accepted: AcceptedBatch,
     ) -> Result<(Waiter, KafkaOffset, i64), ProduceOutcome> {
-        let Accepted { data, info, log_append_time_ms } = accepted;
+        let AcceptedBatch { data, info, log_append_time_ms } = accepted;
         let proposal = Proposal { kind: EntryKind::Batch, data };
         match context.driver.propose(group, proposal) {
             Ok((index, term)) => {
@@ -329,7 +329,7 @@ impl ClientRequests {
                     partition.producers.propose(&info, index, term);
                     partition.traffic_in.add(info.size_bytes, context.now.mono_ms);
                 }
-                let waiting_request = Waiting::Coordinator { token: 0 };
+                let waiting_request = WaiterKind::Coordinator { token: 0 };
                 Ok((Waiter { index, term, who: waiting_request }, info.base_offset, log_append_time_ms))
             }
             Err(ProposeError::NotLeader) => Err(context.not_leader_outcome(group)),
@@ -368,10 +368,10 @@ impl ClientRequests {
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
-        waiting_request: Waiting,
+        waiting_request: WaiterKind,
         is_applied: bool,
     ) {
-        let Waiting::Produce { slice, item, base_offset, log_append_time_ms } = waiting_request else {
+        let WaiterKind::Produce { slice, item, base_offset, log_append_time_ms } = waiting_request else {
             return;
         };
         let outcome = if is_applied {
@@ -428,9 +428,9 @@ impl ClientRequests {
 }
 
 /// Returns the producer of a batch if the batch is transactional.
-fn producer_of(records: &[u8]) -> Option<ProducerEpoch> {
+fn producer_of(records: &[u8]) -> Option<ProducerIdAndEpoch> {
     let info = batch::peek(records).ok().filter(|info| info.is_transactional())?;
-    Some(ProducerEpoch { id: info.producer_id, epoch: info.producer_epoch })
+    Some(ProducerIdAndEpoch { id: info.producer_id, epoch: info.producer_epoch })
 }
 
 /// Returns the timeout of a request. Kafka's `timeout.ms` limits the wait for replicas, so it applies only to

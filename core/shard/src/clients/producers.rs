@@ -12,7 +12,8 @@ use crate::metrics::limits::Limit;
 
 impl ClientRequests {
     pub(crate) fn describe_producers(&self, context: &mut ShardContext, call: Call, groups: &[RaftGroupId]) {
-        let producers = |group: &_| Ok(context.leader_partition(*group)?.0.producers.views().collect());
+        let producers =
+            |group: &_| Ok(context.leader_partition(*group)?.0.producers.active_producers().collect());
         let responses = groups.iter().map(producers).collect();
         context.reply(call, Reply::Producers(responses));
     }

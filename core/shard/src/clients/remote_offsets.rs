@@ -13,7 +13,7 @@ use super::offsets::{record_outcome, visible_end_offset};
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::message::{OffsetOutcome, OffsetQuery};
-use crate::remote::Unavailable;
+use crate::remote::RemoteReadError;
 
 /// The outcome of searching a partition's objects.
 pub(super) enum RemoteSearch {
@@ -40,10 +40,10 @@ impl ClientRequests {
                 let is_visible = record.0 < visible_end_offset(partition, query.isolation);
                 RemoteSearch::Known(record_outcome(is_visible.then_some(record), partition))
             }
-            Err(Unavailable::Failed) => {
+            Err(RemoteReadError::Failed) => {
                 RemoteSearch::Known(OffsetOutcome::rejected(ErrorCode::KafkaStorageError))
             }
-            Err(Unavailable::Loading) => {
+            Err(RemoteReadError::Loading) => {
                 self.remote_searches.insert((query.group, request, item), from);
                 let timeout_ms = context.config.remote_list_offsets_request_timeout_ms.unsigned_abs();
                 let deadline_ms =

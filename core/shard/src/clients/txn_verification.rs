@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
 use chronik_core_coordinator::{GroupRequest, RequestKind};
 use chronik_core_metadata::names::TRANSACTION_STATE;
 use chronik_net_codec::ErrorCode;
@@ -80,7 +80,7 @@ impl ClientRequests {
     pub(super) fn await_verification(
         &mut self,
         context: &mut ShardContext,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         batch: WaitingBatch,
     ) {
         let Some(transaction) = batch.item.transaction.clone() else { return };
@@ -104,7 +104,7 @@ impl ClientRequests {
         request: Box<GroupRequest>,
     ) -> Option<Box<GroupRequest>> {
         let RequestKind::TxnOffsetCommit(commit) = &request.kind else { return Some(request) };
-        let producer = ProducerEpoch { id: commit.producer_id.0, epoch: commit.producer_epoch };
+        let producer = ProducerIdAndEpoch { id: commit.producer_id.0, epoch: commit.producer_epoch };
         let Ok((partition, _)) = context.leader_partition(group) else { return Some(request) };
         let is_verified = partition.producers.is_verified(producer.id, producer.epoch);
         if is_verified && !self.must_wait_for_verification(group, producer.id) {
@@ -128,7 +128,7 @@ impl ClientRequests {
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         transaction: Arc<ProduceTransaction>,
         waiting: UnverifiedWrite,
     ) {
@@ -137,7 +137,7 @@ impl ClientRequests {
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let number = partition.producers.start_verification(producer.id, producer.epoch);
-        let candidate = VerificationRequest {
+        let request = VerificationRequest {
             group,
             number,
             id: transaction.id.clone(),
@@ -146,7 +146,7 @@ impl ClientRequests {
             partition: partition.name.index,
             adds: transaction.adds,
         };
-        let coordinator = context.snapshot.coordinator_partition(TRANSACTION_STATE, &candidate.id);
+        let coordinator = context.snapshot.coordinator_partition(TRANSACTION_STATE, &request.id);
         let coordinator = coordinator.and_then(|(_, view)| Some((view.group, view.leader?.node)));
         // Without a coordinator the verification times out immediately, and the client retries later.
         let deadline_ms = context.now.mono_ms + coordinator.map_or(0, |_| TIMEOUT_MS);
@@ -155,7 +155,7 @@ impl ClientRequests {
         self.verifications.pending.insert((group, producer.id), pending);
         context.set_timer(deadline_ms, Timer::Verification(group, producer.id));
         if let Some((to, node)) = coordinator {
-            let message = TransactionMessage::MayBegin(candidate);
+            let message = TransactionMessage::MayBegin(request);
             context.send_to_node(node, PeerMessage::Transaction { group: to, message });
         }
     }

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::BytesMut;
-use chronik_wal::batch::{BatchError, ProduceLimits, store_max_timestamp, validate_produced};
+use chronik_wal::batch::{BatchError, ProduceLimits, set_max_timestamp, validate_produced};
 use chronik_wal::types::RaftGroupId;
 
 use super::waiting_batches::WaitingBatch;
@@ -95,7 +95,7 @@ impl ValidateJob {
         let validate = |(mut records, limits): (BytesMut, Option<ProduceLimits>)| {
             let validated = limits.map(|limits| {
                 let info = validate_produced(&records, &limits)?;
-                store_max_timestamp(&mut records, &info);
+                set_max_timestamp(&mut records, &info);
                 Ok(())
             });
             ValidatedBatch { records, validated }

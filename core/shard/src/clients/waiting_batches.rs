@@ -127,16 +127,16 @@ impl ClientRequests {
     /// Proposes or rejects a Raft group's out-of-sequence batches, after its quorum has responded or this
     /// replica has lost leadership.
     pub(crate) fn retry_out_of_sequence(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let Some(OutOfSequence { awaiting_current_check: requested, awaiting_next_check: later }) =
+        let Some(OutOfSequence { awaiting_current_check, awaiting_next_check }) =
             self.out_of_sequence.groups.remove(&group)
         else {
             return;
         };
-        for batch in requested {
+        for batch in awaiting_current_check {
             context.memory.held_bytes -= batch.bytes();
             self.propose_waiting(context, batch, true);
         }
-        for batch in later {
+        for batch in awaiting_next_check {
             context.memory.held_bytes -= batch.bytes();
             // This starts another quorum check if this replica is the leader and the batch is still out of
             // sequence.

@@ -5,7 +5,9 @@
 //! procedure is complete, or nothing has changed.
 
 use bytes::Bytes;
-use chronik_core_metadata::bootstrap::{Bootstrap, BootstrapStatus, Decision, Hello, POLL_INTERVAL_MS};
+use chronik_core_metadata::bootstrap::{
+    Bootstrap, BootstrapStatus, Decision, NodeBootstrapStatus, POLL_INTERVAL_MS,
+};
 use chronik_core_metadata::command::MetadataReplica;
 use chronik_core_metadata::forward::{ForwardReply, ForwardRequest, decode_request, encode_request};
 use chronik_core_metadata::image;
@@ -76,9 +78,9 @@ impl ControllerHost {
                 self.report_join_error(context, "this node is joining its cluster", false);
                 return self.register(context);
             }
-            Decision::Form { peer, founders } => {
-                tracing::info!(peer = peer.0, members = founders.len(), "forming the metadata quorum");
-                let replicas = MetadataReplicas { replicas: founders, ..MetadataReplicas::default() };
+            Decision::Form { peer, founders: initial_voters } => {
+                tracing::info!(peer = peer.0, members = initial_voters.len(), "forming the metadata quorum");
+                let replicas = MetadataReplicas { replicas: initial_voters, ..MetadataReplicas::default() };
                 self.create_metadata_group(context, peer, replicas)
             }
             Decision::Join { peer, replicas } => {
@@ -148,7 +150,7 @@ impl ControllerHost {
                     );
                     self.builder.set_joining_node(from, raft);
                 }
-                let hello = self.hello(context);
+                let hello = self.bootstrap_status(context);
                 self.respond_to_node(context, from, request_id, &ForwardReply::Hello(hello));
             }
             Ok(ForwardRequest::LogEnd) => self.report_log_end(context, from, request_id),
@@ -170,9 +172,9 @@ impl ControllerHost {
     }
 
     /// Returns this node's bootstrap state.
-    fn hello(&self, context: &ShardContext) -> Hello {
+    fn bootstrap_status(&self, context: &ShardContext) -> NodeBootstrapStatus {
         if let Some(bootstrap) = &self.bootstrap {
-            return bootstrap.hello(context.now.mono_ms);
+            return bootstrap.own_status(context.now.mono_ms);
         }
         let is_leader =
             matches!(context.driver.leadership(RaftGroupId::METADATA), Some(Leadership::Leader { .. }));
@@ -183,16 +185,25 @@ impl ControllerHost {
             leader: if is_leader { Some(context.node) } else { self.remote_metadata_leader(context) },
             addresses: brokers.filter_map(|(node, broker)| Some((*node, broker.raft.clone()?))).collect(),
         };
-        Hello { node: context.node, directory: Uuid::from_bytes(context.directory_id), standing: status }
+        NodeBootstrapStatus {
+            node: context.node,
+            directory: Uuid::from_bytes(context.directory_id),
+            standing: status,
+        }
     }
 
     /// Handles another node's report of its bootstrap state.
-    pub(crate) fn on_hello(&mut self, context: &mut ShardContext, from: NodeId, hello: Hello) {
+    pub(crate) fn on_bootstrap_status(
+        &mut self,
+        context: &mut ShardContext,
+        from: NodeId,
+        hello: NodeBootstrapStatus,
+    ) {
         let now_ms = context.now.mono_ms;
         let Some(bootstrap) = &mut self.bootstrap else { return };
-        let before = bootstrap.hello(now_ms);
+        let before = bootstrap.own_status(now_ms);
         bootstrap.on_status(from, hello, now_ms);
-        let has_changes = bootstrap.hello(now_ms) != before;
+        let has_changes = bootstrap.own_status(now_ms) != before;
         self.decide_bootstrap(context);
         if has_changes {
             // This node's state has changed, so exchange states again soon instead of at the next regular

@@ -199,7 +199,7 @@ impl ControllerHost {
             return self.schedule_periodic_tasks(context, RETRY_MS);
         };
         if forward.request.is_security_request()
-            && !self.state.has_security()
+            && !self.state.supports_security()
             && context.has_protocol_version_below(to, SECURITY_FROM)
         {
             let rejection = ControllerReply::Refused(
@@ -281,7 +281,7 @@ impl ControllerHost {
             }
         };
         match response {
-            ForwardReply::Hello(hello) => self.on_hello(context, from, hello),
+            ForwardReply::Hello(hello) => self.on_bootstrap_status(context, from, hello),
             ForwardReply::LogEnd { peer, end } => self.on_log_end(context, message_id, peer, end),
             ForwardReply::Done { index, reply } => {
                 let Some(forward) = self.forwards.find_by_message_id(message_id) else { return };
@@ -305,7 +305,7 @@ impl ControllerHost {
     /// Delivers the responses whose changes this node has published.
     pub(crate) fn complete_published_forwards(&mut self, context: &mut ShardContext) {
         let is_joining = !context.driver.contains(RaftGroupId::METADATA);
-        let readable = self.readable_index();
+        let readable = self.visible_index();
         let is_due = |(sequence, forward): (&u64, &Forward)| match &forward.stage {
             Stage::Responded { index, .. } if is_joining || *index <= readable => Some(*sequence),
             _ => None,
@@ -327,7 +327,7 @@ impl ControllerHost {
         // the metadata is complete only when this node has applied that metadata, so it times out even if it
         // was confirmed.
         if let Some(forward) = self.forwards.by_sequence.get_mut(&sequence)
-            && forward.request.is_catch_up()
+            && forward.request.is_read_barrier()
         {
             forward.stage = Stage::Waiting;
         }
@@ -361,15 +361,20 @@ impl ControllerHost {
             Requester::Coordinator(wait) => {
                 // The published snapshot is sent before this event, so the coordinator's shard already has it
                 // when the event arrives.
-                let is_known = matches!(reply, ControllerReply::AutoCreate(_));
-                context.outputs.messages.push((wait.shard, Event::MetadataKnown(wait, is_known)));
+                let is_metadata_current = matches!(reply, ControllerReply::AutoCreate(_));
+                context.outputs.messages.push((wait.shard, Event::MetadataKnown(wait, is_metadata_current)));
             }
         }
     }
 
     /// Requests the latest metadata for a coordinator of this node (shard 0 only).
     pub(crate) fn request_metadata(&mut self, context: &mut ShardContext, wait: MetadataWait) {
-        self.submit(context, Requester::Coordinator(wait), ControllerRequest::CATCH_UP, METADATA_TIMEOUT_MS);
+        self.submit(
+            context,
+            Requester::Coordinator(wait),
+            ControllerRequest::READ_BARRIER,
+            METADATA_TIMEOUT_MS,
+        );
     }
 
     /// Sends the response to another node's request.

@@ -38,7 +38,7 @@ impl ControllerHost {
             && context.driver.is_quorum(group, |peer| peer == local_peer);
         if is_sole_voter {
             let is_up_to_date = self.is_active_controller()
-                && self.readable_index() == self.applied
+                && self.visible_index() == self.applied
                 && context.outputs.publish.is_none();
             if is_up_to_date {
                 freshness.mark_always_fresh();
@@ -62,7 +62,7 @@ impl ControllerHost {
         }
         let Some(check) = &mut self.freshness_check else { return };
         if !self.freshness.is_fresh(now_ms) {
-            check.repeat(now_ms);
+            check.allow_resend(now_ms);
         }
         let members = self.state.metadata_replicas().replicas.iter().map(|member| member.node);
         for node in members.filter(|node| *node != context.node && context.nodes_up.contains(node)) {
@@ -79,7 +79,7 @@ impl ControllerHost {
     /// published on this node.
     fn confirm_freshness(&mut self, context: &ShardContext) {
         let group = RaftGroupId::METADATA;
-        let (readable_index, Some(check)) = (self.readable_index(), &self.freshness_check) else { return };
+        let (readable_index, Some(check)) = (self.visible_index(), &self.freshness_check) else { return };
         let configuration_index = context.driver.state(group).map(|state| state.configuration_index);
         // A snapshot published in this step reaches the shards only at the end of the step, so it does not
         // count yet. The entry that set the current Raft configuration must be published too. Otherwise a

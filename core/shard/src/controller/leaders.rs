@@ -69,7 +69,7 @@ impl KnownLeaders {
         if builder.has_partition(&event.topic_id, event.partition) {
             builder.leader_changed(&event.topic_id, event.partition, event.term, event.leader);
             if let Some(in_sync) = &event.in_sync {
-                builder.in_sync_changed(&event.topic_id, event.partition, event.term, in_sync);
+                builder.isr_changed(&event.topic_id, event.partition, event.term, in_sync);
             }
             return;
         }
@@ -228,11 +228,11 @@ impl ControllerHost {
         let brokers: Vec<NodeId> =
             self.state.brokers().keys().copied().filter(|node| *node != context.node).collect();
         self.leaders.down_since.retain(|node, _| brokers.contains(node));
-        self.builder.set_broker_reachable(context.node, !context.fitness.of(context.node).is_self_fenced);
+        self.builder.set_broker_reachable(context.node, !context.health.of(context.node).is_self_fenced);
         for node in brokers {
-            if context.nodes_up.contains(&node) && !context.fitness.silent_nodes.contains(&node) {
+            if context.nodes_up.contains(&node) && !context.health.silent_nodes.contains(&node) {
                 self.leaders.down_since.remove(&node);
-                self.builder.set_broker_reachable(node, !context.fitness.of(node).is_self_fenced);
+                self.builder.set_broker_reachable(node, !context.health.of(node).is_self_fenced);
                 continue;
             }
             let since_ms = *self.leaders.down_since.entry(node).or_insert(now_ms);

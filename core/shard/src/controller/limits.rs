@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use chronik_core_metadata::command::{self, Command};
 use chronik_core_metadata::mirror::MirrorChange;
 use chronik_core_metadata::names::is_internal;
-use chronik_core_metadata::state::{Change, DEPARTED_KEPT_MAX, REQUESTS_KEPT_MAX};
+use chronik_core_metadata::state::{Change, REQUESTS_KEPT_MAX, UNREGISTERED_BROKERS_MAX};
 use chronik_wal::types::RaftGroupId;
 
 use super::ControllerHost;
@@ -45,14 +45,16 @@ impl ControllerHost {
         if image as u64 + self.bytes_since_image + pending + bytes <= context.limits.metadata_bytes_max {
             return None;
         }
-        self.wants_image = self.bytes_since_image > 0;
+        self.is_image_requested = self.bytes_since_image > 0;
         Some(Limit::MetadataSize)
     }
 
     /// Counts a limit hit if the change that was just applied evicted an entry from the metadata.
     pub(super) fn record_evictions(&mut self, context: &ShardContext, change: &Change) {
         match change {
-            Change::BrokerUnregistered(_) if self.state.departed_count() == DEPARTED_KEPT_MAX => {
+            Change::BrokerUnregistered(_)
+                if self.state.unregistered_broker_count() == UNREGISTERED_BROKERS_MAX =>
+            {
                 context.record_limit_hit(Limit::RemovedBrokers, 1);
             }
             Change::RequestCompleted(_) if self.is_active_controller() => {

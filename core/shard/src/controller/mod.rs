@@ -49,7 +49,7 @@ use chronik_core_metadata::controller::Controller;
 use chronik_core_metadata::freshness::{Freshness, FreshnessCheck};
 use chronik_core_metadata::producer_ids::ProducerIds;
 pub use chronik_core_metadata::requests::{ControllerReply, ControllerRequest};
-use chronik_core_metadata::security::PasswordChange;
+use chronik_core_metadata::security::CredentialChange;
 use chronik_core_metadata::snapshot::{Snapshot, SnapshotBuilder};
 use chronik_core_metadata::state::{Broker, Change, MetadataState};
 use chronik_security::quota::Buckets;
@@ -89,7 +89,7 @@ pub struct ControllerHost {
     controller: Option<Controller>,
     pub(super) local_broker: Broker,
     /// The initial users, created if this node is the one that assigns the cluster id.
-    pub(super) initial_users: Vec<PasswordChange>,
+    pub(super) initial_users: Vec<CredentialChange>,
     changes: Vec<Change>,
     /// Snapshots still to be published, in order.
     unpublished: VecDeque<UnpublishedSnapshot>,
@@ -110,7 +110,7 @@ pub struct ControllerHost {
     bytes_since_image: u64,
     /// Whether a new metadata image should be written. Set when a change is rejected because of the estimated
     /// metadata size, since a new image may lower the estimate.
-    wants_image: bool,
+    is_image_requested: bool,
     request_times: limits::RequestTimes,
     /// The last entry in `state`. Entries applied during startup are not applied again.
     pub(super) applied: RaftIndex,
@@ -161,7 +161,7 @@ impl ControllerHost {
             producer_id_waiters: VecDeque::new(),
             random,
             bytes_since_image: 0,
-            wants_image: false,
+            is_image_requested: false,
             request_times: limits::RequestTimes::default(),
             applied,
             elections: Elections::default(),
@@ -181,7 +181,7 @@ impl ControllerHost {
     }
 
     /// Sets the initial users, which are created if this node assigns the cluster id.
-    pub fn set_initial_users(&mut self, users: Vec<PasswordChange>) {
+    pub fn set_initial_users(&mut self, users: Vec<CredentialChange>) {
         self.initial_users = users;
     }
 
@@ -208,7 +208,7 @@ impl ControllerHost {
     }
 
     /// The last entry whose changes every shard of this node can read.
-    pub(crate) fn readable_index(&self) -> RaftIndex {
+    pub(crate) fn visible_index(&self) -> RaftIndex {
         let is_published = self.unpublished.is_empty() && self.changes.is_empty();
         if is_published { self.applied } else { self.published_index }
     }

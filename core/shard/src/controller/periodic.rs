@@ -44,7 +44,7 @@ impl ControllerHost {
         self.dispatch_all(context);
         self.reannounce_and_fence(context);
         self.change_metadata_members(context, is_image_in_progress);
-        self.increase_internal_replication(context);
+        self.increase_internal_topic_replication(context);
         self.enable_supported_features(context);
         let has_pending_work = needs_freshness_check
             || !self.forwards.is_empty()
@@ -56,7 +56,7 @@ impl ControllerHost {
     }
 
     /// Adds replicas to internal topics when more brokers are available.
-    fn increase_internal_replication(&mut self, context: &mut ShardContext) {
+    fn increase_internal_topic_replication(&mut self, context: &mut ShardContext) {
         let Some(controller) = &mut self.controller else { return };
         if !self.unproposed_plans.is_empty() {
             return;
@@ -72,7 +72,7 @@ impl ControllerHost {
     /// version.
     fn enable_supported_features(&mut self, context: &mut ShardContext) {
         let Some(controller) = &mut self.controller else { return };
-        let (nodes_up, older_nodes) = (&context.nodes_up, &context.older_nodes);
+        let (nodes_up, older_nodes) = (&context.nodes_up, &context.older_protocol_versions);
         let brokers = controller.speculative_state().brokers();
         if brokers.is_empty() || !self.unproposed_plans.is_empty() {
             return;
@@ -131,8 +131,7 @@ impl ControllerHost {
             Step::Reached => {
                 let Some(controller) = &mut self.controller else { return };
                 let assigned = self.state.metadata_replicas();
-                let plan =
-                    controller.plan_completed_metadata_placement(assigned).map(|()| ControllerReply::Done);
+                let plan = controller.plan_quorum_change_completion(assigned).map(|()| ControllerReply::Done);
                 self.submit_plan(context, PlanRequester::Controller, plan, u32::MAX);
             }
             Step::Change(change) => {

@@ -21,7 +21,7 @@ use super::{ControllerHost, ControllerReply};
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::metrics::limits::Limit;
-use crate::partition::{Waiter, Waiting};
+use crate::partition::{Waiter, WaiterKind};
 
 /// Maximum number of pending plans. Further requests are answered as if this node were not the active
 /// controller, and are retried.
@@ -54,7 +54,7 @@ pub(super) struct PendingPlan {
     /// The size of the commands in the metadata log.
     pub(super) bytes: u64,
     /// Whether the plan never had any commands.
-    changes_nothing: bool,
+    is_noop: bool,
     reply: ControllerReply,
     /// Topics that may have no leaders yet.
     awaited_topics: Vec<Uuid>,
@@ -80,7 +80,7 @@ impl PendingPlan {
     }
 
     /// Returns whether another node waits for the reply.
-    pub(super) fn is_for_node(&self) -> bool {
+    pub(super) fn has_remote_requester(&self) -> bool {
         matches!(self.requester, PlanRequester::Node { .. })
     }
 }
@@ -114,7 +114,7 @@ impl ControllerHost {
             requester,
             bytes: super::limits::encoded_bytes(&plan.commands),
             commands: plan.commands,
-            changes_nothing: has_no_commands,
+            is_noop: has_no_commands,
             reply: plan.response,
             awaited_topics: plan.awaited,
             awaits_leaders: false,
@@ -146,7 +146,7 @@ impl ControllerHost {
                 continue;
             };
             let commands = std::mem::take(&mut plan.commands);
-            let proposed = self.propose_commands(context, &commands, Waiting::Metadata { plan: number });
+            let proposed = self.propose_commands(context, &commands, WaiterKind::Metadata { plan: number });
             if proposed {
                 self.unproposed_plans.pop_front();
                 continue;
@@ -163,7 +163,7 @@ impl ControllerHost {
         &mut self,
         context: &mut ShardContext,
         commands: &[Command],
-        waiting_request: Waiting,
+        waiting_request: WaiterKind,
     ) -> bool {
         let group = RaftGroupId::METADATA;
         let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { return false };
@@ -302,7 +302,7 @@ impl ControllerHost {
         let Some(plan) = self.plans.remove(&number) else { return };
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
         match plan.requester {
-            PlanRequester::Node { node, request_id } if plan.changes_nothing => {
+            PlanRequester::Node { node, request_id } if plan.is_noop => {
                 let body = encode_reply(&ForwardReply::Done { index: self.applied, reply: plan.reply });
                 let evicted = self.response_cache.insert(node, request_id, body.clone(), context.now.mono_ms);
                 context.record_limit_hit(Limit::AdminRequestIds, evicted);

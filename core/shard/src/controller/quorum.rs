@@ -60,10 +60,10 @@ pub fn describe(
     request: &DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
     let response = DescribeQuorumResponse::default().with_error_message(None);
-    let rows = request.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(move |row| (topic.topic_name.as_str(), row.partition_index))
+    let partitions = request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(move |partition| (topic.topic_name.as_str(), partition.partition_index))
     });
-    let requested: Vec<(&str, i32)> = rows.collect();
+    let requested: Vec<(&str, i32)> = partitions.collect();
     if requested != [(CLUSTER_METADATA, 0)] {
         let reject = |(name, index): &(&str, i32)| {
             quorum_topic(name, quorum_error(*index, ResponseError::UnknownTopicOrPartition))
@@ -71,21 +71,23 @@ pub fn describe(
         return response.with_topics(requested.iter().map(reject).collect());
     }
     let Some(view) = view else {
-        let row = quorum_error(0, ResponseError::NotLeaderOrFollower);
-        return response.with_topics(vec![quorum_topic(CLUSTER_METADATA, row)]);
+        let partition = quorum_error(0, ResponseError::NotLeaderOrFollower);
+        return response.with_topics(vec![quorum_topic(CLUSTER_METADATA, partition)]);
     };
     let replica_states = |is_voter: bool| {
         let members = view.members.iter().filter(move |member| member.is_voter == is_voter);
         members.map(|member| replica_state(member, view)).collect()
     };
-    let row = PartitionData::default()
+    let partition = PartitionData::default()
         .with_error_message(None)
         .with_leader_id(BrokerId(view.leader.0))
         .with_leader_epoch(view.term.leader_epoch().0)
         .with_high_watermark(offset_after(view.commit))
         .with_current_voters(replica_states(true))
         .with_observers(replica_states(false));
-    response.with_topics(vec![quorum_topic(CLUSTER_METADATA, row)]).with_nodes(quorum_nodes(view, snapshot))
+    response
+        .with_topics(vec![quorum_topic(CLUSTER_METADATA, partition)])
+        .with_nodes(quorum_nodes(view, snapshot))
 }
 
 /// Clears the fields of a response that an older version does not support.
@@ -94,8 +96,8 @@ pub fn for_version(mut response: DescribeQuorumResponse, version: i16) -> Descri
     if version < 2 {
         response.nodes.clear();
     }
-    for row in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-        for state in row.current_voters.iter_mut().chain(&mut row.observers) {
+    for partition in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        for state in partition.current_voters.iter_mut().chain(&mut partition.observers) {
             if version < 2 {
                 state.replica_directory_id = Uuid::nil();
             }
@@ -134,9 +136,9 @@ fn quorum_nodes(view: &QuorumView, snapshot: &Snapshot) -> Vec<Node> {
     view.members.iter().filter_map(node).collect()
 }
 
-fn quorum_topic(name: &str, row: PartitionData) -> TopicData {
+fn quorum_topic(name: &str, partition: PartitionData) -> TopicData {
     let name = TopicName(StrBytes::from_string(name.to_owned()));
-    TopicData::default().with_topic_name(name).with_partitions(vec![row])
+    TopicData::default().with_topic_name(name).with_partitions(vec![partition])
 }
 
 fn quorum_error(index: i32, error: ResponseError) -> PartitionData {
@@ -209,10 +211,10 @@ mod tests {
     use super::*;
 
     fn quorum_request(name: &str, index: i32) -> DescribeQuorumRequest {
-        let row = describe_quorum_request::PartitionData::default().with_partition_index(index);
+        let partition = describe_quorum_request::PartitionData::default().with_partition_index(index);
         let topic = describe_quorum_request::TopicData::default()
             .with_topic_name(TopicName(StrBytes::from_string(name.to_owned())))
-            .with_partitions(vec![row]);
+            .with_partitions(vec![partition]);
         DescribeQuorumRequest::default().with_topics(vec![topic])
     }
 
@@ -243,17 +245,23 @@ mod tests {
         let snapshot = SnapshotBuilder::new(NodeId(1), 3, ConfigMap::new());
         let request = quorum_request(CLUSTER_METADATA, 0);
         let response = describe(Some(&view()), snapshot.current(), &request);
-        let row = &response.topics[0].partitions[0];
-        assert_eq!((row.error_code, row.leader_id.0, row.leader_epoch, row.high_watermark), (0, 2, 9, 42));
+        let partition = &response.topics[0].partitions[0];
+        assert_eq!(
+            (partition.error_code, partition.leader_id.0, partition.leader_epoch, partition.high_watermark),
+            (0, 2, 9, 42)
+        );
         let states = |states: &[ReplicaState]| -> Vec<(i32, i64, i64, i64)> {
             let to_tuple = |s: &ReplicaState| {
                 (s.replica_id.0, s.log_end_offset, s.last_fetch_timestamp, s.last_caught_up_timestamp)
             };
             states.iter().map(to_tuple).collect()
         };
-        assert_eq!(states(&row.current_voters), [(1, 41, -1, -1), (2, 42, 1_000, 1_000), (3, 31, 1_000, -1)]);
-        assert_eq!(states(&row.observers), [(4, 6, 1_000, -1)]);
-        assert_eq!(row.current_voters[2].replica_directory_id, Uuid::from_u128(3));
+        assert_eq!(
+            states(&partition.current_voters),
+            [(1, 41, -1, -1), (2, 42, 1_000, 1_000), (3, 31, 1_000, -1)]
+        );
+        assert_eq!(states(&partition.observers), [(4, 6, 1_000, -1)]);
+        assert_eq!(partition.current_voters[2].replica_directory_id, Uuid::from_u128(3));
         for version in 0..=2 {
             let mut out = bytes::BytesMut::new();
             for_version(response.clone(), version).encode(&mut out, version).unwrap();
@@ -267,8 +275,8 @@ mod tests {
         assert_eq!((rejected.error_code, rejected.topics[0].partitions[0].error_code), (0, 6));
         for (name, index) in [("t", 0), (CLUSTER_METADATA, 1)] {
             let rejected = describe(Some(&view()), snapshot.current(), &quorum_request(name, index));
-            let row = &rejected.topics[0].partitions[0];
-            assert_eq!((row.error_code, row.partition_index), (3, index));
+            let partition = &rejected.topics[0].partitions[0];
+            assert_eq!((partition.error_code, partition.partition_index), (3, index));
         }
         let nothing = describe(Some(&view()), snapshot.current(), &DescribeQuorumRequest::default());
         assert_eq!(nothing.topics, []);

@@ -34,10 +34,10 @@ impl ControllerHost {
     pub(crate) fn register(&mut self, context: &mut ShardContext) {
         let (node, now_ms) = (context.node, context.now.mono_ms);
         let has_group = context.driver.contains(RaftGroupId::METADATA);
-        let knows_leader = self.remote_metadata_leader(context).is_some();
+        let has_known_leader = self.remote_metadata_leader(context).is_some();
         let reporter_suffix = match self.removal_reported_by {
             Some(reporter) => Some(format!(" (reported by node {reporter})")),
-            None => self.state.is_departed(&self.local_broker.directory).then(String::new),
+            None => self.state.is_unregistered(&self.local_broker.directory).then(String::new),
         };
         if let Some(reporter_suffix) = reporter_suffix {
             let reason = format!(
@@ -57,13 +57,13 @@ impl ControllerHost {
         let is_member = members.of_node(node).is_some_and(|own| own.directory == self.local_broker.directory);
         if has_group && !is_member && !members.replicas.is_empty() {
             // This node was unregistered or replaced, so it must not register again automatically.
-            if self.state.brokers().len() > 1 && knows_leader {
+            if self.state.brokers().len() > 1 && has_known_leader {
                 let reason = format!("node {node} was removed from the cluster: stop it");
                 self.report_join_error(context, &reason, true);
             }
             return;
         }
-        if !self.is_active_controller() && !knows_leader {
+        if !self.is_active_controller() && !has_known_leader {
             return self.warn_no_leader(context);
         }
         self.registration.in_flight = true;

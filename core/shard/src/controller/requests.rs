@@ -29,7 +29,7 @@ impl ControllerHost {
         request: &ControllerRequest,
         timeout_ms: u32,
     ) {
-        if self.plans.values().any(|plan| plan.is_for_node() && plan.requester == requester) {
+        if self.plans.values().any(|plan| plan.has_remote_requester() && plan.requester == requester) {
             // This is a duplicate of a pending request.
             return;
         }
@@ -134,7 +134,7 @@ impl ControllerHost {
                 controller.plan_delete_acls(request, &context).map(ControllerReply::DeleteAcls)
             }
             ControllerRequest::AlterPasswords(changes) => {
-                controller.plan_passwords(changes, &context).map(ControllerReply::AlterPasswords)
+                controller.plan_scram_credentials(changes, &context).map(ControllerReply::AlterPasswords)
             }
             ControllerRequest::AlterQuotas(request) => {
                 controller.plan_quotas(request, &context).map(ControllerReply::AlterQuotas)
@@ -162,7 +162,7 @@ impl ControllerHost {
                 controller.plan_registration(*node, broker).map(|()| ControllerReply::Done)
             }
             ControllerRequest::CompletePlacement { topic, partition, reached } => controller
-                .plan_completed_placement(topic, *partition, reached)
+                .plan_reassignment_completion(topic, *partition, reached)
                 .map(|()| ControllerReply::Done),
             ControllerRequest::RenewReplica { topic, partition, replica } => controller
                 .plan_replica_replacement(topic, *partition, *replica)
@@ -173,7 +173,7 @@ impl ControllerHost {
     /// Returns the rejection if a node may not register. That is the case if the node was removed, or if a
     /// live node has the same id and another data directory (core/docs/safety.md, rule 8).
     fn registration_error(&self, node: NodeId, broker: &Broker, now_ms: u64) -> Option<ControllerReply> {
-        if self.state.is_departed(&broker.directory) {
+        if self.state.is_unregistered(&broker.directory) {
             let reason =
                 format!("node {node} was removed from the cluster: start it on an empty data directory");
             return Some(ControllerReply::Refused(ResponseError::BrokerIdNotRegistered, reason));

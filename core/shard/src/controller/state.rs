@@ -94,7 +94,7 @@ impl ControllerHost {
 
     /// Encodes the current metadata state as the image for a new log start.
     pub(crate) fn create_metadata_image(&mut self) -> Vec<u8> {
-        (self.bytes_since_image, self.wants_image) = (0, false);
+        (self.bytes_since_image, self.is_image_requested) = (0, false);
         chronik_core_metadata::image::encode(&self.state)
     }
 
@@ -191,7 +191,8 @@ impl ControllerHost {
         self.complete_published_forwards(context);
         self.propose_plans(context);
         self.serve_producer_ids(context);
-        let is_image_due = self.wants_image || self.bytes_since_image >= context.limits.metadata_log_bytes;
+        let is_image_due =
+            self.is_image_requested || self.bytes_since_image >= context.limits.metadata_log_bytes;
         if self.is_active_controller() && !is_image_in_progress && is_image_due {
             propose_metadata_image(context);
         }
@@ -234,7 +235,7 @@ pub(super) fn propose_metadata_image(context: &mut ShardContext) {
     let Some(end) = context.driver.log_end_offset(group) else { return };
     let Some(partition) = context.partitions.get_mut(&group) else { return };
     if !std::mem::replace(&mut partition.trimming, true) {
-        context.propose_trim(group, end);
+        context.propose_log_start_without_waiter(group, end);
     }
 }
 

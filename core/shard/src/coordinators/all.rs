@@ -124,11 +124,11 @@ impl AllCoordinators {
         &mut self,
         context: &mut ShardContext,
         wait: MetadataWait,
-        is_known: bool,
+        is_metadata_current: bool,
     ) {
-        self.groups.on_metadata_available(context, wait, is_known);
-        self.transactions.on_metadata_available(context, wait, is_known);
-        self.shares.on_metadata_available(context, wait, is_known);
+        self.groups.on_metadata_available(context, wait, is_metadata_current);
+        self.transactions.on_metadata_available(context, wait, is_metadata_current);
+        self.shares.on_metadata_available(context, wait, is_metadata_current);
     }
 
     pub(crate) fn configure(&mut self, context: &ShardContext) {

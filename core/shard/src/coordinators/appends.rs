@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use chronik_core_coordinator::records::Record;
-use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
 use chronik_core_coordinator::{AppendError, AppendToken};
 use chronik_raft::driver::Proposal;
 use chronik_raft::leadership::Leadership;
@@ -19,7 +19,7 @@ use chronik_wal::types::RaftGroupId;
 use super::{Coordinator, CoordinatorHost, Coordinators, Phase};
 use crate::context::ShardContext;
 use crate::metrics::limits::Limit;
-use crate::partition::{Waiter, Waiting};
+use crate::partition::{Waiter, WaiterKind};
 
 /// Maximum record bytes in one batch of the live state.
 const LIVE_BATCH_BYTES_MAX: usize = 512 << 10;
@@ -27,14 +27,14 @@ const LIVE_BATCH_BYTES_MAX: usize = 512 << 10;
 /// fits in one batch. It is enough for the target assignments of about 100,000 members.
 const APPEND_BATCH_BYTES_MAX: usize = 16 << 20;
 /// The placeholder waiter for rewrites of the live state, because no request waits for them.
-const NO_WAITER: Waiting = Waiting::Coordinator { token: 0 };
+const NO_WAITER: WaiterKind = WaiterKind::Coordinator { token: 0 };
 
 /// An append that has not been proposed yet.
 pub(super) struct PendingAppend {
     pub(super) token: AppendToken,
     pub(super) records: Vec<Record>,
     /// The producer, if the records are part of a transaction.
-    pub(super) producer: Option<ProducerEpoch>,
+    pub(super) producer: Option<ProducerIdAndEpoch>,
 }
 
 impl PendingAppend {
@@ -96,7 +96,7 @@ impl<C: Coordinator> Coordinators<C> {
     fn append(&mut self, context: &mut ShardContext, group: RaftGroupId, pending: &PendingAppend) {
         let PendingAppend { token, records, producer } = pending;
         let number = context.allocate_number();
-        let waiting_request = Waiting::Coordinator { token: number };
+        let waiting_request = WaiterKind::Coordinator { token: number };
         // A marker may have ended the transaction while this append waited for capacity.
         let partition = context.partitions.get(&group);
         let has_ended = producer.is_some_and(|producer| {
@@ -133,10 +133,10 @@ impl<C: Coordinator> Coordinators<C> {
         context: &mut ShardContext,
         group: RaftGroupId,
         records: &[Record],
-        producer: Option<ProducerEpoch>,
-        waiting_request: Waiting,
+        producer: Option<ProducerIdAndEpoch>,
+        waiting_request: WaiterKind,
     ) -> Result<usize, usize> {
-        let is_live_state = matches!(waiting_request, Waiting::Coordinator { token: 0 });
+        let is_live_state = matches!(waiting_request, WaiterKind::Coordinator { token: 0 });
         let bytes_max = if is_live_state { LIVE_BATCH_BYTES_MAX } else { APPEND_BATCH_BYTES_MAX };
         let mut batches = 0;
         let mut rest = records;
@@ -251,7 +251,8 @@ impl<C: Coordinator> Coordinators<C> {
 /// Returns whether `bytes` may be proposed. Requests a larger WAL segment if they do not fit in a standard
 /// segment.
 fn has_capacity(context: &mut ShardContext, bytes: u64) -> bool {
-    context.has_capacity(bytes) || (context.wal.is_ready_for(bytes as usize) && context.has_capacity(bytes))
+    context.has_capacity(bytes)
+        || (context.wal.request_space_for(bytes as usize) && context.has_capacity(bytes))
 }
 
 fn record_bytes(record: &Record) -> usize {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_core_config::broker::BrokerConfig;
-use chronik_core_coordinator::modern::Renewal;
+use chronik_core_coordinator::modern::FastHeartbeat;
 use chronik_core_coordinator::records::{Record, RecordError};
 use chronik_core_coordinator::report::GroupReport;
 use chronik_core_coordinator::share::ShareMessage;
-use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
 use chronik_core_coordinator::{
     Action, AppendError, AppendToken, CallId, GroupConfig, GroupCoordinator, GroupRequest, GroupResponse,
 };
@@ -33,7 +33,7 @@ impl Coordinator for GroupCoordinator {
 
     fn load(
         &mut self,
-        producer: Option<ProducerEpoch>,
+        producer: Option<ProducerIdAndEpoch>,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
@@ -80,8 +80,8 @@ impl Coordinator for GroupCoordinator {
         self.live_records().collect()
     }
 
-    fn open_records(&self) -> Vec<(ProducerEpoch, Vec<Record>)> {
-        self.open_records()
+    fn open_records(&self) -> Vec<(ProducerIdAndEpoch, Vec<Record>)> {
+        self.open_transaction_records()
     }
 
     fn unreadable_count(&self) -> u64 {
@@ -101,7 +101,7 @@ impl Coordinator for GroupCoordinator {
     }
 
     fn names_unknown_topics(&self, request: &GroupRequest) -> bool {
-        self.names_unknown_topics(request)
+        self.references_unknown_topics(request)
     }
 
     fn reject(request: &GroupRequest, error: ResponseError) -> GroupResponse {
@@ -135,15 +135,15 @@ impl Coordinators<GroupCoordinator> {
         self.add(context, group, coordinator);
     }
 
-    /// Calls [`GroupCoordinator::renew`] on the coordinator of this partition.
+    /// Calls [`GroupCoordinator::try_fast_heartbeat`] on the coordinator of this partition.
     pub(crate) fn try_fast_heartbeat(
         &mut self,
         partition: RaftGroupId,
-        renewal: &Renewal<'_>,
+        heartbeat: &FastHeartbeat<'_>,
         now_ms: u64,
     ) -> Option<ModernResponse> {
         let host = self.hosts.get_mut(&partition).filter(|host| host.coordinator.is_active())?;
-        host.coordinator.renew(renewal, now_ms)
+        host.coordinator.try_fast_heartbeat(heartbeat, now_ms)
     }
 
     /// Delivers the response to a request that this partition's coordinator made about a share group's state.

@@ -2,7 +2,7 @@
 //! requests.
 
 use bytes::Bytes;
-use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
 use chronik_wal::batch::{self, BatchError};
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::partition::{FileDone, FilesError};
@@ -71,7 +71,7 @@ impl<C: Coordinator> Coordinators<C> {
                 host.phase = Phase::Loading { next: from.max(log_start), reading: false };
                 self.runnable.insert(group);
             }
-            Err(error) if error.lacks_descriptor() => {
+            Err(error) if error.is_out_of_descriptors() => {
                 host.phase = Phase::Loading { next: from, reading: false };
                 self.runnable.insert(group);
             }
@@ -99,7 +99,7 @@ impl<C: Coordinator> Coordinators<C> {
         let loading = self
             .hosts
             .iter()
-            .filter(|(_, host)| matches!(host.phase, Phase::Loading { .. } | Phase::CatchingUp { .. }));
+            .filter(|(_, host)| matches!(host.phase, Phase::Loading { .. } | Phase::AwaitingMetadata { .. }));
         loading
             .filter(move |(_, host)| host.has_read_failed || now_ms >= host.loading_since_ms + LOADING_MS_MAX)
             .map(|(group, _)| *group)
@@ -138,7 +138,7 @@ fn load_batch(coordinator: &mut impl Coordinator, batch: &[u8]) -> Result<(), Ba
         }
         return Ok(());
     }
-    let producer = ProducerEpoch { id: info.producer_id, epoch: info.producer_epoch };
+    let producer = ProducerIdAndEpoch { id: info.producer_id, epoch: info.producer_epoch };
     let producer = Some(producer).filter(|_| info.is_transactional());
     for record in &records {
         let record = record?;

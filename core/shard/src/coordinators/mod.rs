@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use chronik_core_coordinator::records::{Record, RecordError};
-use chronik_core_coordinator::transaction::{ProducerEpoch, WriteMarkerRequest};
+use chronik_core_coordinator::transaction::{ProducerIdAndEpoch, WriteMarkerRequest};
 use chronik_core_coordinator::{Action, AppendError, AppendToken, CallId};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_net_codec::ErrorCode;
@@ -56,7 +56,7 @@ pub(super) trait Coordinator {
     /// record is part of a transaction.
     fn load(
         &mut self,
-        producer: Option<ProducerEpoch>,
+        producer: Option<ProducerIdAndEpoch>,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), RecordError>;
@@ -84,7 +84,7 @@ pub(super) trait Coordinator {
     /// Returns the live state: the coordinator's whole current state as records.
     fn live_records(&self) -> Vec<Record>;
     /// Returns the records of open transactions, which are not among the live records.
-    fn open_records(&self) -> Vec<(ProducerEpoch, Vec<Record>)> {
+    fn open_records(&self) -> Vec<(ProducerIdAndEpoch, Vec<Record>)> {
         Vec::new()
     }
     /// Returns the number of records that could not be loaded. They are not among the live records, and must
@@ -120,7 +120,7 @@ enum Phase {
     /// Replaying the log from offset `next`. `reading` is set while a file read is in flight.
     Loading { next: KafkaOffset, reading: bool },
     /// Waiting for metadata that is at least as recent as the log.
-    CatchingUp { number: u64, requested_at_ms: u64 },
+    AwaitingMetadata { number: u64, requested_at_ms: u64 },
     /// Serving requests.
     Active,
 }
@@ -208,7 +208,7 @@ impl<C: Coordinator> Coordinators<C> {
     /// Returns the number of coordinators that are still loading.
     pub(super) fn loading_count(&self) -> usize {
         let is_loading = |host: &&CoordinatorHost<C>| {
-            matches!(host.phase, Phase::Loading { .. } | Phase::CatchingUp { .. })
+            matches!(host.phase, Phase::Loading { .. } | Phase::AwaitingMetadata { .. })
         };
         self.hosts.values().filter(is_loading).count()
     }
@@ -358,7 +358,7 @@ impl<C: Coordinator> Coordinators<C> {
     /// marker from the log instead.
     pub(super) fn marker_applied(&mut self, group: RaftGroupId, producer_id: i64, commits: bool) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
-        if matches!(host.phase, Phase::CatchingUp { .. } | Phase::Active) {
+        if matches!(host.phase, Phase::AwaitingMetadata { .. } | Phase::Active) {
             host.coordinator.transaction_ended(producer_id, commits);
             self.runnable.insert(group);
         }
@@ -410,7 +410,7 @@ impl<C: Coordinator> Coordinators<C> {
                         host.pending_appends.push_back(PendingAppend { token, records, producer });
                     }
                 }
-                Action::Mark(order) => request_marker(context, group, &order),
+                Action::Mark(request) => request_marker(context, group, &request),
                 Action::Share(message) => context.send_share_request(group, message),
             }
         }
@@ -452,8 +452,8 @@ impl<C: Coordinator> Coordinators<C> {
 
 /// Asks a partition's leader to write a marker. If there is no leader, the coordinator gets an error and
 /// retries soon.
-fn request_marker(context: &mut ShardContext, coordinator: RaftGroupId, order: &WriteMarkerRequest) {
-    let WriteMarkerRequest { token, partition, producer, marker, version } = order;
+fn request_marker(context: &mut ShardContext, coordinator: RaftGroupId, request: &WriteMarkerRequest) {
+    let WriteMarkerRequest { token, partition, producer, marker, version } = request;
     let view = match partition.topic_id.is_nil() {
         true => {
             context.snapshot.topic(&partition.topic).and_then(|topic| topic.partition(partition.partition))
@@ -465,7 +465,7 @@ fn request_marker(context: &mut ShardContext, coordinator: RaftGroupId, order: &
         let message = TransactionMessage::Ended { token: *token, error: ErrorCode::LeaderNotAvailable };
         return context.send_to_node(context.node, PeerMessage::Transaction { group: coordinator, message });
     };
-    let order = MarkerItem { group, producer: *producer, marker: *marker, version: *version };
-    let message = TransactionMessage::End { coordinator, order, token: *token };
+    let request = MarkerItem { group, producer: *producer, marker: *marker, version: *version };
+    let message = TransactionMessage::End { coordinator, order: request, token: *token };
     context.send_to_node(node, PeerMessage::Transaction { group, message });
 }

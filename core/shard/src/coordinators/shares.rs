@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use chronik_core_coordinator::records::{Record, RecordError};
 use chronik_core_coordinator::share::{ShareCoordinator, ShareMessage};
-use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
 use chronik_core_coordinator::{Action, AppendError, AppendToken, CallId};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_net_codec::ErrorCode;
@@ -24,7 +24,7 @@ impl Coordinator for ShareCoordinator {
 
     fn load(
         &mut self,
-        _: Option<ProducerEpoch>,
+        _: Option<ProducerIdAndEpoch>,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
@@ -48,7 +48,7 @@ impl Coordinator for ShareCoordinator {
     }
 
     fn appended(&mut self, token: AppendToken, result: Result<(), AppendError>, _: Now) {
-        self.last_append(token, result.is_ok());
+        self.appended(token, result.is_ok());
     }
 
     fn tick(&mut self, _: Now) {}
@@ -78,11 +78,11 @@ impl Coordinator for ShareCoordinator {
     }
 
     fn has_unknown_topics(&self) -> bool {
-        !self.knows_all_topics()
+        !self.has_all_topics()
     }
 
     fn names_unknown_topics(&self, request: &ShareMessage) -> bool {
-        self.is_active() && !self.knows_topic(&request.key)
+        self.is_active() && !self.has_topic(&request.key)
     }
 
     fn reject(request: &ShareMessage, error: ResponseError) -> ShareMessage {

@@ -73,7 +73,7 @@ impl<C: Coordinator> Coordinators<C> {
     fn wait_for_metadata(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Option<MetadataWait> {
         let number = context.allocate_number();
         let host = self.hosts.get_mut(&group)?;
-        host.phase = Phase::CatchingUp { number, requested_at_ms: context.now.mono_ms };
+        host.phase = Phase::AwaitingMetadata { number, requested_at_ms: context.now.mono_ms };
         Some(MetadataWait { shard: context.id, group, number })
     }
 
@@ -97,18 +97,20 @@ impl<C: Coordinator> Coordinators<C> {
         &mut self,
         context: &mut ShardContext,
         wait: MetadataWait,
-        is_known: bool,
+        is_metadata_current: bool,
     ) {
         let Some(host) = self.hosts.get_mut(&wait.group) else { return };
         if let Some((requester, request)) = host.awaiting_metadata.remove(&wait.number) {
-            if is_known {
+            if is_metadata_current {
                 return self.dispatch(context, requester, wait.group, request);
             }
             let rejected = C::reject(&request, ResponseError::CoordinatorNotAvailable);
             return self.deliver(context, requester, rejected);
         }
         // If the request failed, the coordinator repeats it later.
-        if is_known && matches!(host.phase, Phase::CatchingUp { number, .. } if number == wait.number) {
+        if is_metadata_current
+            && matches!(host.phase, Phase::AwaitingMetadata { number, .. } if number == wait.number)
+        {
             self.activate(context, wait.group);
             self.runnable.insert(wait.group);
         }
@@ -118,7 +120,7 @@ impl<C: Coordinator> Coordinators<C> {
     pub(crate) fn restart_metadata_waits(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let now_ms = context.now.mono_ms;
         let is_due = |phase: &Phase| match phase {
-            Phase::CatchingUp { requested_at_ms, .. } => requested_at_ms + RETRY_MS <= now_ms,
+            Phase::AwaitingMetadata { requested_at_ms, .. } => requested_at_ms + RETRY_MS <= now_ms,
             _ => false,
         };
         let due = self.hosts.iter().filter(|(_, host)| is_due(&host.phase));

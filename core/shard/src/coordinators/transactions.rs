@@ -5,7 +5,7 @@ use std::sync::Arc;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_coordinator::records::{Record, RecordError};
 use chronik_core_coordinator::transaction::{
-    ProducerEpoch, TransactionConfig, TransactionOperation, TransactionRequest, TransactionResponse,
+    ProducerIdAndEpoch, TransactionConfig, TransactionOperation, TransactionRequest, TransactionResponse,
     TransactionStats, TransactionView,
 };
 use chronik_core_coordinator::{Action, AppendError, AppendToken, CallId, TransactionCoordinator};
@@ -28,7 +28,7 @@ impl Coordinator for TransactionCoordinator {
 
     fn load(
         &mut self,
-        _producer: Option<ProducerEpoch>,
+        _producer: Option<ProducerIdAndEpoch>,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
@@ -84,7 +84,7 @@ impl Coordinator for TransactionCoordinator {
     }
 
     fn names_unknown_topics(&self, request: &TransactionRequest) -> bool {
-        self.names_unknown_topics(request)
+        self.references_unknown_topics(request)
     }
 
     fn reject(_request: &TransactionRequest, error: ResponseError) -> TransactionResponse {
@@ -133,9 +133,10 @@ impl Coordinators<TransactionCoordinator> {
         context: &mut ShardContext,
         node: NodeId,
         coordinator: RaftGroupId,
-        candidate: VerificationRequest,
+        verification_request: VerificationRequest,
     ) -> Option<MetadataWait> {
-        let VerificationRequest { group, number, id, producer, topic, partition, adds } = candidate;
+        let VerificationRequest { group, number, id, producer, topic, partition, adds } =
+            verification_request;
         let requester = Requester::PartitionLeader { node, group, producer_id: producer.id, number };
         // The coordinator looks up the topic name in this node's metadata, where the name may refer to a
         // deleted or recreated topic. Raft group ids are never reused, so comparing them shows whether both
@@ -179,7 +180,7 @@ impl Coordinators<TransactionCoordinator> {
     /// Returns the statistics of all transactions that this shard coordinates.
     pub(crate) fn stats(&self, wall_ms: i64) -> TransactionStats {
         let stats = self.hosts.values().map(|host| host.coordinator.stats(wall_ms));
-        stats.fold(TransactionStats::default(), TransactionStats::and)
+        stats.fold(TransactionStats::default(), TransactionStats::merge)
     }
 }
 

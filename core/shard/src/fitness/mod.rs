@@ -17,7 +17,7 @@ use chronik_wal::types::{NodeId, ShardId};
 
 use self::disk::{DiskMonitor, DiskSample};
 use self::status::NodeStatus;
-pub(crate) use self::status::{Impairment, NodeFitness};
+pub(crate) use self::status::{Impairment, NodeHealth};
 use crate::Event;
 use crate::context::ShardContext;
 use crate::message::PeerMessage;
@@ -47,37 +47,37 @@ const RECOVERY_MS_MAX: u64 = 480_000;
 
 /// The fitness of all nodes, as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ClusterFitness {
-    pub(crate) nodes: BTreeMap<NodeId, NodeFitness>,
+pub(crate) struct ClusterHealth {
+    pub(crate) nodes: BTreeMap<NodeId, NodeHealth>,
     /// Nodes to which this node has a connection, but from which it receives nothing.
     pub(crate) silent_nodes: BTreeSet<NodeId>,
 }
 
-impl ClusterFitness {
+impl ClusterHealth {
     /// Returns whether a node's disk hangs while those of a majority do not.
     pub(crate) fn is_minority_disk_hung(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|fitness| {
-            fitness.is_self_fenced && fitness.impairment == Some(Impairment::DiskStalled)
-        })
+        self.nodes
+            .get(&node)
+            .is_some_and(|health| health.is_self_fenced && health.impairment == Some(Impairment::DiskStalled))
     }
 
     pub(crate) fn has_hung_node(&self) -> bool {
         self.nodes.keys().any(|node| self.is_minority_disk_hung(*node))
     }
 
-    pub(crate) fn of(&self, node: NodeId) -> NodeFitness {
+    pub(crate) fn of(&self, node: NodeId) -> NodeHealth {
         self.nodes.get(&node).copied().unwrap_or_default()
     }
 }
 
 /// A message between the shards of a node about the fitness of nodes.
 #[derive(Debug)]
-pub struct FitnessUpdate(Update);
+pub struct HealthUpdate(Update);
 
 #[derive(Debug)]
 enum Update {
     FromShard(ShardId, ShardStatus),
-    ToShards(Arc<ClusterFitness>),
+    ToShards(Arc<ClusterHealth>),
 }
 
 #[derive(Debug)]
@@ -96,9 +96,9 @@ struct Peer {
 
 /// The state of the checks. Only shard 0 uses the fields after `disk`.
 #[derive(Debug, Default)]
-pub(crate) struct FitnessMonitor {
+pub(crate) struct HealthMonitor {
     /// The last result from shard 0.
-    cluster_fitness: Arc<ClusterFitness>,
+    cluster_health: Arc<ClusterHealth>,
     pub(crate) disk: DiskMonitor,
     shards: BTreeMap<ShardId, ShardStatus>,
     peers: BTreeMap<NodeId, Peer>,
@@ -117,7 +117,7 @@ fn update_duration(duration_ms: &mut u64, is_active: bool) -> u64 {
     *duration_ms
 }
 
-impl FitnessMonitor {
+impl HealthMonitor {
     /// Runs the check that is due every second.
     pub(crate) fn check(&mut self, context: &mut ShardContext) {
         let was_stalled = self.disk.last_sample.is_stalled;
@@ -135,7 +135,7 @@ impl FitnessMonitor {
         let is_clustered = context.snapshot.brokers.len() > 1;
         if context.id != ShardId(0) {
             self.apply_received(context);
-            let update = FitnessUpdate(Update::FromShard(context.id, status));
+            let update = HealthUpdate(Update::FromShard(context.id, status));
             return context
                 .outputs
                 .messages
@@ -144,7 +144,7 @@ impl FitnessMonitor {
         self.shards.insert(context.id, status);
         self.shards.retain(|_, _| is_clustered);
         self.check_peers(context);
-        self.update_local_fitness(context);
+        self.update_local_health(context);
         for node in context.nodes_up.clone() {
             if !context.has_protocol_version_below(node, SELF_REPAIR_FROM) {
                 context.send_to_node(node, PeerMessage::Status(self.local_status.encode()));
@@ -153,11 +153,11 @@ impl FitnessMonitor {
         self.publish(context);
     }
 
-    pub(crate) fn on_update(&mut self, context: &mut ShardContext, update: FitnessUpdate) {
+    pub(crate) fn on_update(&mut self, context: &mut ShardContext, update: HealthUpdate) {
         match update.0 {
             Update::FromShard(shard, status) => drop(self.shards.insert(shard, status)),
-            Update::ToShards(fitness) => {
-                self.cluster_fitness = fitness;
+            Update::ToShards(health) => {
+                self.cluster_health = health;
                 self.apply_received(context);
             }
         }
@@ -165,12 +165,12 @@ impl FitnessMonitor {
 
     /// Adds a stall that shard 0 has failed to confirm, because its own thread waits for the disk.
     fn apply_received(&self, context: &mut ShardContext) {
-        context.fitness = self.cluster_fitness.clone();
+        context.health = self.cluster_health.clone();
         if self.disk.last_sample.is_stalled
             && self.disk.is_long_stalled()
-            && self.cluster_fitness.of(context.node).impairment != Some(Impairment::DiskStalled)
+            && self.cluster_health.of(context.node).impairment != Some(Impairment::DiskStalled)
         {
-            Arc::make_mut(&mut context.fitness).nodes.entry(context.node).or_default().impairment =
+            Arc::make_mut(&mut context.health).nodes.entry(context.node).or_default().impairment =
                 Some(Impairment::DiskStalled);
         }
     }
@@ -265,8 +265,8 @@ impl FitnessMonitor {
         found.into_iter().find_map(|(impairment, is_present)| is_present.then_some(impairment))
     }
 
-    fn update_local_fitness(&mut self, context: &ShardContext) {
-        let (now_ms, before) = (context.now.mono_ms, self.local_status.fitness);
+    fn update_local_health(&mut self, context: &ShardContext) {
+        let (now_ms, before) = (context.now.mono_ms, self.local_status.health);
         let impairment = self.find_impairment(context);
         if let Some(impairment) = impairment {
             if before.impairment.is_none() && !before.is_recovering {
@@ -287,46 +287,46 @@ impl FitnessMonitor {
             tracing::info!("this node has recovered, and may lead its partitions again");
         }
         let is_isolated = impairment.is_some() && self.peers.values().all(|peer| peer.connected_ms == 0);
-        self.local_status.fitness = NodeFitness {
+        self.local_status.health = NodeHealth {
             impairment,
             has_overdue_io: self.shards.values().any(|shard| shard.disk.pending_ms > 0),
             is_recovering,
             is_self_fenced: (is_isolated || impairment == Some(Impairment::DiskStalled))
-                && self.is_majority(|peer| !peer.fitness.has_overdue_io),
+                && self.is_majority(|peer| !peer.health.has_overdue_io),
         };
     }
 
     /// Sends the result to the other shards, if it has changed.
     fn publish(&self, context: &mut ShardContext) {
         let silent_ms = context.limits.timing.scaled(SILENT_MS);
-        let peer_fitness =
-            self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.status.as_ref()?.fitness)));
+        let peer_health =
+            self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.status.as_ref()?.health)));
         let silent = self
             .peers
             .iter()
             .filter(|(node, peer)| peer.silent_ms >= silent_ms && context.nodes_up.contains(node));
-        let fitness = ClusterFitness {
-            nodes: peer_fitness
-                .chain([(context.node, self.local_status.fitness)])
-                .filter(|(_, fitness)| *fitness != NodeFitness::default())
+        let health = ClusterHealth {
+            nodes: peer_health
+                .chain([(context.node, self.local_status.health)])
+                .filter(|(_, health)| *health != NodeHealth::default())
                 .collect(),
             silent_nodes: silent.map(|(node, _)| *node).collect(),
         };
-        if *context.fitness == fitness {
+        if *context.health == health {
             return;
         }
-        for node in fitness.silent_nodes.difference(&context.fitness.silent_nodes) {
+        for node in health.silent_nodes.difference(&context.health.silent_nodes) {
             tracing::warn!(
                 node = node.0,
                 "a node accepts connections from this node but sends nothing; check that it can connect to this node's raft port"
             );
         }
-        context.fitness = Arc::new(fitness);
+        context.health = Arc::new(health);
         for shard in (1..context.shard_count).map(ShardId) {
             context
                 .outputs
                 .messages
-                .push((shard, Event::Fitness(FitnessUpdate(Update::ToShards(context.fitness.clone())))));
+                .push((shard, Event::Fitness(HealthUpdate(Update::ToShards(context.health.clone())))));
         }
     }
 }

@@ -41,7 +41,7 @@ impl Impairment {
 
 /// How fit a node is to lead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NodeFitness {
+pub(crate) struct NodeHealth {
     pub(crate) impairment: Option<Impairment>,
     /// Whether a disk operation is overdue, so that the node may be about to report a stall.
     pub(crate) has_overdue_io: bool,
@@ -53,7 +53,7 @@ pub(crate) struct NodeFitness {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct NodeStatus {
-    pub(super) fitness: NodeFitness,
+    pub(super) health: NodeHealth,
     /// The duration of the latest WAL writes on the node's slowest shard.
     pub(super) latency_ms: u64,
     /// The nodes with which this one has had stable connections in both directions.
@@ -62,13 +62,8 @@ pub(super) struct NodeStatus {
 
 impl NodeStatus {
     pub(super) fn encode(&self) -> Bytes {
-        let NodeFitness {
-            impairment,
-            has_overdue_io: is_overdue,
-            is_recovering,
-            is_self_fenced: is_withdrawn,
-        } = self.fitness;
-        let flags = u8::from(is_overdue) | u8::from(is_recovering) << 1 | u8::from(is_withdrawn) << 2;
+        let NodeHealth { impairment, has_overdue_io, is_recovering, is_self_fenced } = self.health;
+        let flags = u8::from(has_overdue_io) | u8::from(is_recovering) << 1 | u8::from(is_self_fenced) << 2;
         let mut body = vec![impairment.map_or(0, |impairment| impairment as u8), flags];
         body.put_u64_le(self.latency_ms);
         self.connected.iter().for_each(|node| body.put_i32_le(node.0));
@@ -78,7 +73,7 @@ impl NodeStatus {
     pub(super) fn decode(mut body: &[u8]) -> Option<Self> {
         let (code, flags, latency_ms) =
             (body.try_get_u8().ok()?, body.try_get_u8().ok()?, body.try_get_u64_le().ok()?);
-        let fitness = NodeFitness {
+        let health = NodeHealth {
             impairment: Impairment::ALL.into_iter().find(|impairment| *impairment as u8 == code),
             has_overdue_io: flags & 1 != 0,
             is_recovering: flags & 2 != 0,
@@ -86,6 +81,6 @@ impl NodeStatus {
         };
         let connected =
             body.chunks_exact(4).take(CONNECTED_MAX).map(|mut id| NodeId(id.get_i32_le())).collect();
-        Some(Self { fitness, latency_ms, connected })
+        Some(Self { health, latency_ms, connected })
     }
 }

@@ -30,7 +30,7 @@ pub mod housekeeping {
 }
 
 pub mod in_sync {
-    pub use crate::{partition::in_sync::InSync, replication::in_sync::IsrChecks as Watch};
+    pub use crate::{partition::in_sync::IsrState as InSync, replication::in_sync::IsrChecks as Watch};
 }
 
 pub mod making {

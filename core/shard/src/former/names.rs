@@ -21,7 +21,7 @@ pub(crate) mod message {
 }
 
 pub(crate) mod open {
-    pub use crate::open::ShardParams as ShardSeed;
+    pub use crate::open::{ControllerStartupState as MetadataPart, ShardParams as ShardSeed};
 }
 
 pub(crate) mod report {
@@ -35,10 +35,13 @@ pub(crate) mod shares {
 mod methods {
     use crate::Shard;
     use crate::controller::ControllerHost;
-    use chronik_core_coordinator::modern::Renewal;
+    use crate::open::OpenError;
+    use crate::replication::Budget;
+    use chronik_core_coordinator::modern::FastHeartbeat;
     use chronik_core_metadata::freshness::Freshness;
-    use chronik_core_metadata::security::PasswordChange;
+    use chronik_core_metadata::security::CredentialChange;
     use chronik_net_codec::modern::ModernResponse;
+    use chronik_wal::types::NodeId;
     use chronik_wal::types::RaftGroupId;
     use std::sync::Arc;
 
@@ -48,7 +51,7 @@ mod methods {
             self.set_freshness(freshness);
         }
 
-        pub fn greet_first(&mut self, users: Vec<PasswordChange>) {
+        pub fn greet_first(&mut self, users: Vec<CredentialChange>) {
             self.set_initial_users(users);
         }
     }
@@ -58,7 +61,7 @@ mod methods {
         pub fn renew(
             &mut self,
             partition: RaftGroupId,
-            renewal: &Renewal<'_>,
+            renewal: &FastHeartbeat<'_>,
             now_ms: u64,
         ) -> Option<ModernResponse> {
             self.try_fast_heartbeat(partition, renewal, now_ms)
@@ -70,6 +73,28 @@ mod methods {
 
         pub fn serves(&self) -> bool {
             self.is_serving()
+        }
+    }
+
+    #[doc(hidden)]
+    impl Budget {
+        pub fn is_free(&self, now_ms: u64) -> bool {
+            self.is_available(now_ms)
+        }
+
+        pub fn free_at_ms(&self) -> u64 {
+            self.available_at_ms()
+        }
+
+        pub fn forget(&self) {
+            self.reset();
+        }
+    }
+
+    #[doc(hidden)]
+    impl Shard {
+        pub fn begin_cluster(&mut self, peers: &[NodeId]) -> Result<(), OpenError> {
+            self.form_or_join_cluster(peers)
         }
     }
 }

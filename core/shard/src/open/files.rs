@@ -194,7 +194,7 @@ fn append_all(
 ) -> Result<(), FilesError> {
     let mut rest = &entries[..entries.iter().take_while(|entry| !changes_state(entry, state)).count()];
     while let Some(job) = files.append(rest, *policy, 0, &mut |_| None) {
-        match files.finished(job.run(disk)) {
+        match files.on_job_done(job.run(disk)) {
             Err(FilesError::NoSpace { .. }) => break,
             result => result?,
         }

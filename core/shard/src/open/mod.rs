@@ -114,7 +114,7 @@ pub fn recover_wal(disk: &dyn Disk, params: &ShardParams) -> Result<Recovered, O
 }
 
 /// The additional startup state of shard 0.
-pub struct MetadataPart {
+pub struct ControllerStartupState {
     /// The metadata log as it was read.
     pub log: MetadataLog,
     /// The controller host, which holds the metadata state.
@@ -160,12 +160,12 @@ impl Shard {
         params: &ShardParams,
         mut recovered: Recovered,
         snapshot: Arc<Snapshot>,
-        metadata: Option<MetadataPart>,
+        metadata: Option<ControllerStartupState>,
     ) -> Result<Self, OpenError> {
         let wal = ShardWal::open(disk, params.wal.clone(), &mut recovered)?;
         let mut shard = Self::empty(params, wal, snapshot);
-        if let Some(part) = metadata {
-            shard.load_metadata(part)?;
+        if let Some(controller_state) = metadata {
+            shard.load_metadata(controller_state)?;
         }
         shard.load_partitions(disk, params, &mut recovered)?;
         for group in recovered.groups.keys() {
@@ -215,11 +215,11 @@ impl Shard {
             partitions: BTreeMap::new(),
             corrupt: BTreeMap::new(),
             lost_files: BTreeMap::new(),
-            kept_copy_checks: Default::default(),
+            retained_replica_checks: Default::default(),
             snapshot,
             nodes_up: std::collections::BTreeSet::new(),
-            older_nodes: Default::default(),
-            fitness: Arc::default(),
+            older_protocol_versions: Default::default(),
+            health: Arc::default(),
             jobs: BTreeMap::new(),
             timers: std::collections::BTreeSet::new(),
             next_number: 0,
@@ -229,7 +229,7 @@ impl Shard {
             memory: MemoryUse::default(),
             disk_space: Default::default(),
             remote: crate::remote::Remote::new(params.budgets.clone()),
-            stopping: Stopping::No,
+            shutdown_phase: Stopping::No,
             outputs: super::Outputs::default(),
         };
         Self {
@@ -243,7 +243,7 @@ impl Shard {
             watermarks: Default::default(),
             creation: PartitionCreation::default(),
             pacing: Default::default(),
-            fitness: Default::default(),
+            health: Default::default(),
             caching: Default::default(),
             controller: None,
             start_seed: params.seed,
@@ -251,8 +251,8 @@ impl Shard {
         }
     }
 
-    fn load_metadata(&mut self, part: MetadataPart) -> Result<(), OpenError> {
-        let MetadataPart { log, mut host } = part;
+    fn load_metadata(&mut self, controller_state: ControllerStartupState) -> Result<(), OpenError> {
+        let ControllerStartupState { log, mut host } = controller_state;
         if let Some(opened) = &log.opened {
             host.record_recovered_bytes(opened.files.bytes());
         }

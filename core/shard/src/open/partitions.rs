@@ -6,7 +6,7 @@
 use chronik_core_metadata::snapshot::TopicView;
 use chronik_wal::disk::Disk;
 use chronik_wal::entry::{GroupState, LogEntry, LogSink, LogStart};
-use chronik_wal::partition::{FileDone, PartitionLog, SetAside};
+use chronik_wal::partition::{FileDone, PartitionLog, ReplacedReplicaDir};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::recovery::{Recovered, RecoveredGroup};
 use chronik_wal::tiered::FormatError;
@@ -40,7 +40,8 @@ impl Shard {
                 self.load_partition(&mut loader, topic, partition_index, recovered)?;
             }
         }
-        self.storage.recover_set_aside(&self.context, SetAside::list(disk, &self.context.store));
+        self.storage
+            .recover_replaced_dirs(&self.context, ReplacedReplicaDir::list(disk, &self.context.store));
         Ok(())
     }
 
@@ -52,7 +53,7 @@ impl Shard {
         recovered: &mut Recovered,
     ) -> Result<(), OpenError> {
         let view = &topic.partitions[partition_index];
-        let Some(local_peer) = self.context.own_replica(view) else { return Ok(()) };
+        let Some(local_peer) = self.context.local_peer_id(view) else { return Ok(()) };
         let (group, identity) = (view.group, topics::identity(topic, partition_index as i32, view.group));
         let (recovered_group, wal_corruption) =
             (recovered.groups.remove(&group), recovered.damage.reason(group));

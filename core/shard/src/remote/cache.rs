@@ -79,7 +79,7 @@ pub(crate) struct Cache {
     /// Bytes of the slots that are loading or have never been read.
     unread_bytes: u64,
     /// Bytes of loaded slots that were removed without having been read.
-    unused_bytes: u64,
+    evicted_unread_bytes: u64,
     /// Partitions whose readers wait for memory or for the rate limit.
     blocked_partitions: BTreeSet<RaftGroupId>,
     /// Partitions whose readers should try again.
@@ -92,8 +92,8 @@ impl Cache {
         (self.bytes, self.slots.len() - self.failed.len())
     }
 
-    pub(crate) fn unused_bytes(&self) -> u64 {
-        self.unused_bytes
+    pub(crate) fn evicted_unread_bytes(&self) -> u64 {
+        self.evicted_unread_bytes
     }
 
     /// Wakes the readers that wait for memory or for the rate limit.
@@ -198,7 +198,7 @@ impl Cache {
         self.bytes -= slot.bytes;
         if !slot.is_read {
             self.unread_bytes -= slot.bytes;
-            self.unused_bytes += slot.bytes;
+            self.evicted_unread_bytes += slot.bytes;
         }
         if let Some(at_ms) = slot.evictable_at_ms {
             self.evictable.remove(&(at_ms, key));

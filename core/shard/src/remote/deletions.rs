@@ -7,7 +7,7 @@ use chronik_core_config::tiering::restore_grace_ms;
 use chronik_wal::tiered::{Garbage, Selection, StoreRequest};
 use chronik_wal::types::RaftGroupId;
 
-use super::StoreOwner;
+use super::StoreRequester;
 use crate::context::ShardContext;
 use crate::tiering::Task;
 
@@ -18,7 +18,7 @@ const RESTART_GRACE_MS: i64 = 12_000;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum DeletionReason {
     /// This shard has uploaded the object, and its entry will never take effect. The records are still on disk.
-    NeverListed,
+    NeverCommitted,
     /// The objects are below the committed log start, or a committed entry has cleared their list.
     Garbage(Garbage),
     /// A user has deleted the topic.
@@ -45,7 +45,7 @@ pub(crate) struct Ownership {
     /// The newest generation in the metadata; known only on shard 0.
     pub(crate) recorded_generation: u64,
     /// Whether the store is known to belong to another cluster, or is read-only.
-    pub(crate) is_lost: bool,
+    pub(crate) is_foreign_or_read_only: bool,
     /// The Unix time in milliseconds at which the cluster was found to be an older copy.
     pub(crate) rolled_back_ms: Option<i64>,
     /// The Unix time in milliseconds at which all nodes were found to have restarted.
@@ -69,7 +69,7 @@ impl ShardContext {
     }
 
     /// Returns whether a path is in the directory of a cluster from which this one was restored.
-    pub(crate) fn is_inherited(&self, path: &str) -> bool {
+    pub(crate) fn is_in_origin_cluster(&self, path: &str) -> bool {
         !path.starts_with(&self.cluster_path(""))
     }
 
@@ -77,7 +77,7 @@ impl ShardContext {
     /// cluster may yet turn out to be a copy.
     pub(crate) fn is_in_grace_period(&self, directory: &str) -> bool {
         let Ownership { rolled_back_ms, restarted_ms, restored_ms, .. } = self.remote.ownership;
-        let since_ms = rolled_back_ms.max(restored_ms.filter(|_| self.is_inherited(directory)));
+        let since_ms = rolled_back_ms.max(restored_ms.filter(|_| self.is_in_origin_cluster(directory)));
         let is_within = |since_ms: i64, limit_ms: i64| {
             let elapsed_ms = self.now.wall_ms.saturating_sub(since_ms).max(0);
             since_ms == i64::MAX || elapsed_ms < restore_grace_ms(&self.snapshot.layers).min(limit_ms)
@@ -95,14 +95,14 @@ impl ShardContext {
         }
         let Deletion { group, task, path, reason } = deletion;
         let request = match reason {
-            DeletionReason::NeverListed => StoreRequest::Delete(path),
+            DeletionReason::NeverCommitted => StoreRequest::Delete(path),
             DeletionReason::Garbage(garbage) => StoreRequest::Sweep(path, Selection::Garbage(garbage)),
             DeletionReason::TopicDeleted => StoreRequest::Sweep(path, Selection::AllButLast(0)),
             DeletionReason::NewerBackups(keep_count) => {
                 StoreRequest::Sweep(path, Selection::AllButLast(keep_count))
             }
         };
-        self.send_to_store(StoreOwner::Task(group, task), request);
+        self.send_to_store(StoreRequester::Task(group, task), request);
         None
     }
 }

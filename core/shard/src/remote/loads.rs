@@ -9,7 +9,7 @@ use chronik_wal::tiered::{Footer, FormatError, ObjectKey, Row, StoreError, Store
 use chronik_wal::types::RaftGroupId;
 
 use super::cache::{CachedBlock, Content, Key, Kind};
-use super::{StoreOwner, Unavailable};
+use super::{RemoteReadError, StoreRequester};
 use crate::context::ShardContext;
 
 /// A GET in flight.
@@ -31,13 +31,13 @@ enum LoadRequest {
 impl ShardContext {
     /// Starts loading the footer of a row's newest object, which `key` identifies. Returns why the caller
     /// must wait.
-    pub(super) fn load_footer(&mut self, key: Key, row: &Row) -> Unavailable {
+    pub(super) fn load_footer(&mut self, key: Key, row: &Row) -> RemoteReadError {
         let range = u64::from(row.body_bytes)..row.object_bytes();
         if self.try_reserve_load(key.group, range.end - range.start, false) {
             self.remote.cache.begin_load(key, row.key.from, range.end - range.start);
             self.send_get_request(key.group, &row.key, range, LoadRequest::Footer(key, row.key));
         }
-        Unavailable::Loading
+        RemoteReadError::Loading
     }
 
     /// Starts loading consecutive blocks, none of which is in the cache. `base_key` is any key of the partition.
@@ -71,7 +71,7 @@ impl ShardContext {
 
     fn try_reserve_load(&mut self, group: RaftGroupId, bytes: u64, is_read_ahead: bool) -> bool {
         let bytes_max = self.limits.tiering.map_or(0, |limits| limits.cache_bytes_max);
-        let has_capacity = self.is_within_rate(|budgets| &budgets.downloaded)
+        let has_capacity = self.is_within_rate_limit(|budgets| &budgets.downloaded)
             && self.remote.cache.evict_for(bytes, bytes_max, self.now.mono_ms);
         if let Some(rate) = self.config.remote_log_manager_fetch_max_bytes_per_second.filter(|_| has_capacity)
         {
@@ -93,7 +93,7 @@ impl ShardContext {
         let path = self.object_path(group, object);
         // A block that covers only a gap in the offsets is empty, but stores reject an empty range.
         let range = range.start..range.end.max(range.start + 1);
-        self.send_to_store(StoreOwner::Load(Load(request)), StoreRequest::Get(path, range));
+        self.send_to_store(StoreRequester::Load(Load(request)), StoreRequest::Get(path, range));
     }
 
     /// Handles the result of a load.

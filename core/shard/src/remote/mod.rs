@@ -78,7 +78,7 @@ impl Default for TieringLimits {
 
 /// Why tiered records cannot be returned now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unavailable {
+pub(crate) enum RemoteReadError {
     /// The data is not cached yet. The partition's waiting requests are woken when they should retry.
     Loading,
     /// The object is missing or corrupt, or the store has been failing for a long time.
@@ -87,7 +87,7 @@ pub(crate) enum Unavailable {
 
 /// The purpose of a request to the store, which determines the handler of its result.
 #[derive(Debug)]
-pub(crate) enum StoreOwner {
+pub(crate) enum StoreRequester {
     /// A load into the cache.
     Load(Load),
     /// Background work for a partition.
@@ -97,7 +97,7 @@ pub(crate) enum StoreOwner {
 /// A request in flight.
 #[derive(Debug)]
 pub(crate) struct PendingStoreRequest {
-    owner: StoreOwner,
+    owner: StoreRequester,
     operation: usize,
     put_bytes: u64,
     pub(crate) sent_at_ms: u64,
@@ -153,20 +153,20 @@ impl Remote {
         &mut self,
         id: JobId,
         result: &Result<StoreResponse, StoreError>,
-    ) -> Option<StoreOwner> {
+    ) -> Option<StoreRequester> {
         let PendingStoreRequest { owner, operation, put_bytes, .. } = self.requests.remove(&id)?;
         self.counters.requests[operation] += 1;
         match result {
-            Ok(_) if matches!(owner, StoreOwner::Task(_, Task::Identity(_))) => {}
+            Ok(_) if matches!(owner, StoreRequester::Task(_, Task::Identity(_))) => {}
             Ok(StoreResponse::Data(data)) => self.counters.loaded_bytes += data.len() as u64,
             Ok(_) => self.counters.uploaded_bytes += put_bytes,
             // This is the expected answer.
             Err(StoreError::NotFound)
                 if matches!(
                     owner,
-                    StoreOwner::Task(
+                    StoreRequester::Task(
                         _,
-                        Task::Identity(Step::FindTakeOver | Step::ReadClaim | Step::ReadRestore)
+                        Task::Identity(Step::HeadTakeOver | Step::ReadClaim | Step::ReadRestore)
                     )
                 ) => {}
             Err(_) => self.counters.errors[operation] += 1,
@@ -177,7 +177,7 @@ impl Remote {
 
 impl ShardContext {
     /// Sends a request to the store. The result comes back as an event.
-    pub(crate) fn send_to_store(&mut self, owner: StoreOwner, request: StoreRequest) {
+    pub(crate) fn send_to_store(&mut self, owner: StoreRequester, request: StoreRequest) {
         let id = JobId(self.allocate_number());
         let put_bytes = match &request {
             StoreRequest::Put(_, body) => body.iter().map(|part| part.len() as u64).sum(),
@@ -240,7 +240,7 @@ impl ShardContext {
     /// Returns whether a restore could still bring back records below `log_start`.
     pub(crate) fn awaits_stored_log_start(&self, group: RaftGroupId, log_start: KafkaOffset) -> bool {
         self.partitions.get(&group).is_some_and(|partition| self.is_in_store(partition))
-            && !self.remote.ownership.is_lost
+            && !self.remote.ownership.is_foreign_or_read_only
             && self.remote.stored_log_starts.get(&group).copied().unwrap_or_default() < log_start
     }
 
@@ -274,13 +274,13 @@ impl ShardContext {
     }
 
     /// Returns whether a rate limit lets more bytes pass now. Otherwise sets a timer for when it will.
-    pub(crate) fn is_within_rate(&mut self, budget: fn(&Budgets) -> &Budget) -> bool {
-        let (free_at_ms, now_ms) = (budget(&self.remote.budgets).free_at_ms(), self.now.mono_ms);
+    pub(crate) fn is_within_rate_limit(&mut self, budget: fn(&Budgets) -> &Budget) -> bool {
+        let (available_at_ms, now_ms) = (budget(&self.remote.budgets).available_at_ms(), self.now.mono_ms);
         // A later time needs no timer yet, because the periodic tasks check again every second.
-        if (now_ms + 1..=now_ms + 1_000).contains(&free_at_ms) {
-            self.set_timer(free_at_ms, Timer::StoreRate);
+        if (now_ms + 1..=now_ms + 1_000).contains(&available_at_ms) {
+            self.set_timer(available_at_ms, Timer::StoreRate);
         }
-        free_at_ms <= now_ms
+        available_at_ms <= now_ms
     }
 
     /// Clears the charges that were made at a rate that no longer applies.
@@ -292,8 +292,8 @@ impl ShardContext {
             )
         };
         if rates(before) != rates(&self.config) {
-            self.remote.budgets.uploaded.forget();
-            self.remote.budgets.downloaded.forget();
+            self.remote.budgets.uploaded.reset();
+            self.remote.budgets.downloaded.reset();
         }
     }
 

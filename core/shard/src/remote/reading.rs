@@ -13,7 +13,7 @@ use chronik_wal::records::find_timestamp;
 use chronik_wal::tiered::{Footer, Row};
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
-use super::Unavailable;
+use super::RemoteReadError;
 use super::cache::{CachedBlock, Content, Key, Kind};
 use crate::context::ShardContext;
 
@@ -31,14 +31,14 @@ pub(crate) struct RemoteBatches {
 
 impl ShardContext {
     /// Returns the cache key for an offset of a partition. Fails if the node has no store.
-    fn cache_key(&self, group: RaftGroupId, kind: Kind, next: KafkaOffset) -> Result<Key, Unavailable> {
+    fn cache_key(&self, group: RaftGroupId, kind: Kind, next: KafkaOffset) -> Result<Key, RemoteReadError> {
         let list =
             self.limits.tiering.and(self.partitions.get(&group)).and_then(|partition| partition.objects());
-        Ok(Key { group, cleared_id: list.ok_or(Unavailable::Failed)?.cleared(), kind, end_offset: next })
+        Ok(Key { group, cleared_id: list.ok_or(RemoteReadError::Failed)?.cleared(), kind, end_offset: next })
     }
 
     /// Returns the narrowest known row that contains `offset`, or `None` at the tiered end.
-    fn row_at(&mut self, group: RaftGroupId, offset: KafkaOffset) -> Result<Option<Row>, Unavailable> {
+    fn row_at(&mut self, group: RaftGroupId, offset: KafkaOffset) -> Result<Option<Row>, RemoteReadError> {
         let lookup_key = self.cache_key(group, Kind::Footer, offset)?;
         let list = self.partitions[&group].objects();
         let Some(listed) = list.and_then(|list| Row::containing(list.rows(), offset)) else {
@@ -57,13 +57,17 @@ impl ShardContext {
                 Row::containing(&footer.earlier, offset)
             };
             self.remote.cache.mark_read(key, self.now.mono_ms);
-            return row.map(Some).ok_or(Unavailable::Failed);
+            return row.map(Some).ok_or(RemoteReadError::Failed);
         }
         Ok(Some(listed))
     }
 
     /// Returns the footer of a row's newest object.
-    pub(crate) fn footer_of(&mut self, group: RaftGroupId, row: &Row) -> Result<Arc<Footer>, Unavailable> {
+    pub(crate) fn footer_of(
+        &mut self,
+        group: RaftGroupId,
+        row: &Row,
+    ) -> Result<Arc<Footer>, RemoteReadError> {
         let key = self.cache_key(group, Kind::Footer, row.next())?;
         match self.remote.cache.get(&key) {
             Some(Content::Footer(footer)) => Ok(footer.clone()),
@@ -80,7 +84,7 @@ impl ShardContext {
         group: RaftGroupId,
         from: &mut KafkaOffset,
         should_skip: impl Fn(&Row) -> bool,
-    ) -> Result<Option<Row>, Unavailable> {
+    ) -> Result<Option<Row>, RemoteReadError> {
         while let Some(row) = self.row_at(group, *from)? {
             if should_skip(&row) {
                 *from = row.next();
@@ -94,8 +98,12 @@ impl ShardContext {
     }
 
     /// Returns the footer of the object that contains `offset`.
-    fn footer_at(&mut self, group: RaftGroupId, mut offset: KafkaOffset) -> Result<Arc<Footer>, Unavailable> {
-        let row = self.first_object(group, &mut offset, |_| false)?.ok_or(Unavailable::Failed)?;
+    fn footer_at(
+        &mut self,
+        group: RaftGroupId,
+        mut offset: KafkaOffset,
+    ) -> Result<Arc<Footer>, RemoteReadError> {
+        let row = self.first_object(group, &mut offset, |_| false)?.ok_or(RemoteReadError::Failed)?;
         self.footer_of(group, &row)
     }
 
@@ -109,7 +117,7 @@ impl ShardContext {
         &mut self,
         group: RaftGroupId,
         offset: KafkaOffset,
-    ) -> Result<(Key, KafkaOffset, Arc<CachedBlock>), Unavailable> {
+    ) -> Result<(Key, KafkaOffset, Arc<CachedBlock>), RemoteReadError> {
         let lookup_key = self.cache_key(group, Kind::Block, offset)?;
         match self.slot_at(lookup_key) {
             Some((key, from, Content::Block(block))) => {
@@ -124,7 +132,7 @@ impl ShardContext {
                 let block = footer.block_at(offset);
                 let is_loading = self.load_blocks(lookup_key, footer, block..block + 1, false);
                 self.remote.counters.cache_misses += u64::from(is_loading);
-                Err(Unavailable::Loading)
+                Err(RemoteReadError::Loading)
             }
         }
     }
@@ -138,7 +146,7 @@ impl ShardContext {
         below: KafkaOffset,
         max_bytes: usize,
         at_least_one: bool,
-    ) -> Result<RemoteBatches, Unavailable> {
+    ) -> Result<RemoteBatches, RemoteReadError> {
         let (key, block_from, block) = self.block_at(group, from)?;
         // A reader of a single block may be looking for one record, so only its second block starts a
         // read-ahead.
@@ -210,7 +218,7 @@ impl ShardContext {
         group: RaftGroupId,
         timestamp: i64,
         from: &mut KafkaOffset,
-    ) -> Result<Option<(KafkaOffset, i64)>, Unavailable> {
+    ) -> Result<Option<(KafkaOffset, i64)>, RemoteReadError> {
         let Some(partition) = self.partitions.get(&group) else { return Ok(None) };
         let end = partition.local_start();
         *from = partition.log_start.max(*from);
@@ -232,7 +240,7 @@ impl ShardContext {
                 batches(&block.data).flatten().filter(|(info, _)| info.max_timestamp >= timestamp)
             {
                 if let Some(found) =
-                    find_timestamp(batch, timestamp, *from).map_err(|_| Unavailable::Failed)?
+                    find_timestamp(batch, timestamp, *from).map_err(|_| RemoteReadError::Failed)?
                 {
                     return Ok(Some(found));
                 }
@@ -244,6 +252,6 @@ impl ShardContext {
 }
 
 /// Returns why a slot without data cannot be used.
-fn unavailable(content: &Content) -> Unavailable {
-    if matches!(content, Content::Failed(true)) { Unavailable::Failed } else { Unavailable::Loading }
+fn unavailable(content: &Content) -> RemoteReadError {
+    if matches!(content, Content::Failed(true)) { RemoteReadError::Failed } else { RemoteReadError::Loading }
 }

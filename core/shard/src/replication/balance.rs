@@ -20,7 +20,7 @@ use super::Replication;
 use super::leader_transfer::TRANSFERS_MAX;
 use crate::Timer;
 use crate::context::ShardContext;
-use crate::fitness::{Impairment, NodeFitness};
+use crate::fitness::{Impairment, NodeHealth};
 
 /// Timer interval while there is nothing to transfer. `BUSY_STEP_MS` is the interval while transfers are
 /// queued behind the concurrency limit.
@@ -41,7 +41,7 @@ const FLAP_WINDOW_MS: u64 = 15_000;
 
 /// Maximum number of times that a flapping partition's wait doubles. The longest wait is 320 seconds, which
 /// is close to Kafka's default check interval.
-const DOUBLINGS_MAX: u32 = 6;
+const BACKOFF_EXPONENT_MAX: u32 = 6;
 
 /// The last transfer of a partition.
 #[derive(Clone, Copy, Debug)]
@@ -107,7 +107,7 @@ impl Replication {
         let now_ms = context.now.mono_ms;
         let balance = &mut self.balance;
         let impairment =
-            context.fitness.of(context.node).impairment.filter(|_| !is_planted(Bug::ImpairedLeaderStays));
+            context.health.of(context.node).impairment.filter(|_| !is_planted(Bug::ImpairedLeaderStays));
         if impairment.is_some() && balance.to_check.is_empty() {
             balance.to_check = context.partitions.keys().rev().copied().collect();
         }
@@ -122,7 +122,7 @@ impl Replication {
             });
         }
         let is_transferring = |group: &RaftGroupId| {
-            matches!(context.driver.may_propose(*group, 0), Err(ProposeError::Transferring))
+            matches!(context.driver.check_proposable(*group, 0), Err(ProposeError::Transferring))
         };
         balance.in_progress.retain(is_transferring);
         while self.balance.in_progress.len() < TRANSFERS_MAX
@@ -130,7 +130,7 @@ impl Replication {
             && let Some(group) = self.balance.to_check.pop()
         {
             match impairment {
-                Some(impairment) => self.give_up_leadership(context, group, impairment),
+                Some(impairment) => self.transfer_from_impaired(context, group, impairment),
                 None => self.transfer_to_preferred(context, group),
             }
         }
@@ -139,34 +139,38 @@ impl Replication {
     }
 
     /// Transfers leadership to the most up-to-date replica on a fitter node. This needs nothing from the local disk.
-    fn give_up_leadership(&mut self, context: &mut ShardContext, group: RaftGroupId, impairment: Impairment) {
-        let fitness_of = |peer| {
+    fn transfer_from_impaired(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        impairment: Impairment,
+    ) {
+        let health_of = |peer| {
             let node = context
                 .reachable_node(group, peer)
-                .filter(|node| !context.fitness.silent_nodes.contains(node))?;
-            Some(context.fitness.of(node)).filter(|fitness| {
-                !fitness.has_overdue_io
-                    && fitness.impairment < Some(impairment)
+                .filter(|node| !context.health.silent_nodes.contains(node))?;
+            Some(context.health.of(node)).filter(|health| {
+                !health.has_overdue_io
+                    && health.impairment < Some(impairment)
                     && !context.disk_space.is_low_on(node)
             })
         };
         // A new leader would gain nothing if its quorum still needed this disk.
         if impairment != Impairment::PartialNetwork
-            && !context.driver.is_quorum(group, |peer| fitness_of(peer).is_some())
+            && !context.driver.is_quorum(group, |peer| health_of(peer).is_some())
         {
             return;
         }
         let mut voters = context.driver.progress(group);
         let commit = context.driver.commit(group).unwrap_or_default();
-        voters.retain(|member| {
-            member.is_voter && member.matched >= commit && fitness_of(member.peer).is_some()
-        });
+        voters
+            .retain(|member| member.is_voter && member.matched >= commit && health_of(member.peer).is_some());
         // Equally good replicas take turns, so that one node does not get all leaderships.
         self.balance.impairment_transfers += usize::from(!voters.is_empty());
         let first = self.balance.impairment_transfers % voters.len().max(1);
         voters.rotate_left(first);
         let best = voters.iter().min_by_key(|member| {
-            (fitness_of(member.peer).map(|fitness| fitness.impairment), std::cmp::Reverse(member.matched))
+            (health_of(member.peer).map(|health| health.impairment), std::cmp::Reverse(member.matched))
         });
         if best.is_some_and(|member| context.driver.transfer_leader(group, member.peer)) {
             self.balance.in_progress.insert(group);
@@ -185,17 +189,17 @@ impl Replication {
             return;
         };
         let last = self.balance.attempts.get(&group).filter(|last| since_ms < last.at_ms + FLAP_WINDOW_MS);
-        let flap_count = last.map_or(0, |last| (last.flap_count + 1).min(DOUBLINGS_MAX));
+        let flap_count = last.map_or(0, |last| (last.flap_count + 1).min(BACKOFF_EXPONENT_MAX));
         let from_ms = since_ms.max(up_since_ms).max(last.map_or(0, |last| last.at_ms));
         if now_ms < from_ms + (LEADER_TENURE_MIN_MS << flap_count)
-            || context.fitness.of(node) != NodeFitness::default()
+            || context.health.of(node) != NodeHealth::default()
             || now_ms < context.partitions[&group].keeps_leadership_until_ms
         {
             return;
         }
         self.refresh_isr(context, group);
         let Some((_, peer)) =
-            self.eligible_successors(context, group).into_iter().find(|(other, _)| *other == node)
+            self.eligible_transferees(context, group).into_iter().find(|(other, _)| *other == node)
         else {
             return;
         };

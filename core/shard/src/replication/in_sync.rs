@@ -21,7 +21,7 @@ use super::Replication;
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::message::LeaderEvent;
-use crate::partition::in_sync::{Follower, InSync};
+use crate::partition::in_sync::{Follower, IsrState};
 
 /// Interval at which Raft groups with a lagging follower are rechecked.
 const CHECK_EVERY_MS: u64 = 100;
@@ -47,7 +47,7 @@ impl Replication {
             |member: &MemberProgress| (member.peer, Follower::caught_up_at(now_if_reachable(member.peer)));
         let followers = members.iter().map(follower).collect();
         let Some(partition) = context.partitions.get_mut(&group) else { return };
-        partition.in_sync = InSync { followers, ..InSync::default() };
+        partition.in_sync = IsrState { followers, ..IsrState::default() };
         self.refresh_isr(context, group);
     }
 
@@ -56,7 +56,7 @@ impl Replication {
         self.in_sync.groups.remove(&group);
         self.stop_throttling(context, group);
         if let Some(partition) = context.partitions.get_mut(&group) {
-            partition.in_sync = InSync::default();
+            partition.in_sync = IsrState::default();
         }
     }
 
@@ -118,7 +118,7 @@ impl Replication {
                 follower.update(member.matched, last_index, now_ms);
             }
             if member.matched < last_index
-                && node.is_some_and(|node| node != local_node && context.fitness.is_minority_disk_hung(node))
+                && node.is_some_and(|node| node != local_node && context.health.is_minority_disk_hung(node))
             {
                 *follower = Follower::default();
             }

@@ -108,9 +108,9 @@ impl Replication {
         if node == context.node {
             return Err(ErrorCode::ElectionNotNeeded);
         }
-        let successor =
-            self.eligible_successors(context, group).into_iter().find(|(successor, _)| *successor == node);
-        let (_, peer) = successor.ok_or(ErrorCode::PreferredLeaderNotAvailable)?;
+        let transferee =
+            self.eligible_transferees(context, group).into_iter().find(|(transferee, _)| *transferee == node);
+        let (_, peer) = transferee.ok_or(ErrorCode::PreferredLeaderNotAvailable)?;
         let is_in_progress = context.driver.transfer_leader(group, peer);
         is_in_progress.then_some(peer).ok_or(ErrorCode::PreferredLeaderNotAvailable)
     }
@@ -123,7 +123,7 @@ impl Replication {
     /// Returns the other replicas that could become leader: in-sync voters whose nodes are up and no
     /// more impaired than this one, most
     /// up-to-date first.
-    pub(super) fn eligible_successors(
+    pub(super) fn eligible_transferees(
         &self,
         context: &ShardContext,
         group: RaftGroupId,
@@ -134,19 +134,19 @@ impl Replication {
             node != context.node
                 && in_sync.contains(&node)
                 && context.nodes_up.contains(&node)
-                && !context.fitness.silent_nodes.contains(&node)
-                && context.fitness.of(node).impairment <= context.fitness.of(context.node).impairment
+                && !context.health.silent_nodes.contains(&node)
+                && context.health.of(node).impairment <= context.health.of(context.node).impairment
         };
         let voters = context.driver.progress(group).into_iter().filter(|member| member.is_voter);
-        let mut successors: Vec<_> = voters
+        let mut transferees: Vec<_> = voters
             .filter_map(|member| {
                 let index = partition.members.iter().position(|assigned| assigned.peer == member.peer)?;
                 let node = partition.members[index].node;
                 is_eligible(node).then_some((std::cmp::Reverse(member.matched), index, node, member.peer))
             })
             .collect();
-        successors.sort_unstable();
-        successors.into_iter().map(|(_, _, node, peer)| (node, peer)).collect()
+        transferees.sort_unstable();
+        transferees.into_iter().map(|(_, _, node, peer)| (node, peer)).collect()
     }
 
     /// Transfers the leadership of a replica that has a corrupt segment. Returns the target.
@@ -160,7 +160,7 @@ impl Replication {
         let is_ready = |(node, peer): &(NodeId, PeerId)| {
             may_be_intact(*node) && context.driver.is_caught_up(group, *peer)
         };
-        let (node, peer) = self.eligible_successors(context, group).into_iter().find(is_ready)?;
+        let (node, peer) = self.eligible_transferees(context, group).into_iter().find(is_ready)?;
         context.driver.transfer_leader(group, peer).then_some(node)
     }
 
@@ -188,7 +188,7 @@ impl Replication {
     /// Returns the Raft groups that a shutdown must transfer: this replica is their leader or has just won
     /// their election, and they have other voters.
     fn groups_to_transfer(&self, context: &ShardContext) -> Vec<RaftGroupId> {
-        let leads = |group: &RaftGroupId| {
+        let is_leader = |group: &RaftGroupId| {
             let leadership = context.driver.leadership(*group);
             matches!(leadership, Some(Leadership::Leader { .. } | Leadership::Elected { .. }))
         };
@@ -196,7 +196,12 @@ impl Replication {
             let configuration = context.driver.configuration(*group);
             configuration.is_some_and(|configuration| configuration.voters.len() > 1)
         };
-        context.partitions.keys().copied().filter(|group| leads(group) && has_other_voters(group)).collect()
+        context
+            .partitions
+            .keys()
+            .copied()
+            .filter(|group| is_leader(group) && has_other_voters(group))
+            .collect()
     }
 
     /// Starts more transfers. Returns true when none is left or the deadline has passed.
@@ -217,11 +222,11 @@ impl Replication {
             led_groups.retain(|group| *group != RaftGroupId::METADATA);
         }
         let (in_progress, rest): (Vec<_>, Vec<_>) = led_groups.into_iter().partition(|group| {
-            matches!(context.driver.may_propose(*group, 0), Err(ProposeError::Transferring))
+            matches!(context.driver.check_proposable(*group, 0), Err(ProposeError::Transferring))
         });
         for group in rest.into_iter().take(TRANSFERS_MAX.saturating_sub(in_progress.len())) {
-            if let Some((_, successor)) = self.eligible_successors(context, group).first().copied() {
-                context.driver.transfer_leader(group, successor);
+            if let Some((_, transferee)) = self.eligible_transferees(context, group).first().copied() {
+                context.driver.transfer_leader(group, transferee);
             }
         }
         context.set_timer(context.now.mono_ms + SHUTDOWN_CHECK_INTERVAL_MS, Timer::Transfers);

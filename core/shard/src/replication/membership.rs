@@ -47,11 +47,11 @@ const CHECK_EVERY_MS: u64 = 200;
 const CATCHING_UP_LEARNERS_MAX: usize = 4;
 
 /// Timeout of a request for a new peer id.
-const RENEWAL_TIMEOUT_MS: u32 = 5_000;
+const PEER_ID_REQUEST_TIMEOUT_MS: u32 = 5_000;
 /// Interval between requests for new peer ids, while corrupt replicas still need one.
-const RENEWAL_EVERY_MS: u64 = 5_000;
+const PEER_ID_REQUEST_INTERVAL_MS: u64 = 5_000;
 /// Maximum number of new peer ids requested at a time.
-const RENEWALS_MAX: usize = 64;
+const PEER_ID_REQUESTS_MAX: usize = 64;
 
 /// Interval at which a completed reassignment is reported to the controller again.
 const REPORT_EVERY_MS: u64 = 2_000;
@@ -113,17 +113,17 @@ pub struct Membership {
     /// The request to send to the controller next.
     request: Option<TimedRequest>,
     /// When new peer ids for corrupt replicas may be requested again.
-    renewal_at_ms: u64,
+    next_peer_id_request_ms: u64,
 }
 
 impl Replication {
     /// Starts or stops driving a Raft group's reassignment, after its assignment or leader has changed.
     pub(crate) fn drive_membership(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
-        if !leads || self.reassignment_target(context, group).is_none() {
+        let is_leader = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
+        if !is_leader || self.reassignment_target(context, group).is_none() {
             self.membership.groups.remove(&group);
             self.membership.reported_ms.remove(&group);
-            context.kept_copy_checks.forget(group);
+            context.retained_replica_checks.forget(group);
             return;
         }
         self.membership.groups.insert(group);
@@ -202,31 +202,31 @@ impl Replication {
             leader.is_some_and(|leader| leader.has_quorum(context) || is_planted(Bug::UnopenedReplicaDeleted))
         };
         if !context.corrupt.keys().chain(context.lost_files.keys()).any(has_leader)
-            || now_ms < self.membership.renewal_at_ms
+            || now_ms < self.membership.next_peer_id_request_ms
         {
             return Vec::new();
         }
         // A running replica holds up its WAL and keeps its Raft group awake.
-        self.membership.renewal_at_ms =
-            now_ms + if context.lost_files.is_empty() { RENEWAL_EVERY_MS } else { 0 };
+        self.membership.next_peer_id_request_ms =
+            now_ms + if context.lost_files.is_empty() { PEER_ID_REQUEST_INTERVAL_MS } else { 0 };
         let mut requests = Vec::new();
         for topic in context.snapshot.topics.values() {
             for (partition_index, view) in (0i32..).zip(&topic.partitions) {
                 if !has_leader(&view.group) || view.replicas.len() < 2 {
                     continue;
                 }
-                if let Some(peer) = context.own_replica(view) {
+                if let Some(peer) = context.local_peer_id(view) {
                     let replica = Replica { node: context.node, peer };
                     let request = ControllerRequest::RenewReplica {
                         topic: topic.id,
                         partition: partition_index,
                         replica,
                     };
-                    requests.push((request, RENEWAL_TIMEOUT_MS));
+                    requests.push((request, PEER_ID_REQUEST_TIMEOUT_MS));
                 }
             }
         }
-        requests.truncate(RENEWALS_MAX);
+        requests.truncate(PEER_ID_REQUESTS_MAX);
         requests
     }
 
@@ -277,7 +277,7 @@ impl Replication {
             && !is_replaced
             && has_no_additions
             && !is_planted(Bug::KeptCopyUnverified)
-            && !context.verify_kept_copy(group, target)
+            && !context.verify_retained_replica(group, target)
         {
             round.made_progress = true;
             return;
@@ -293,7 +293,7 @@ impl Replication {
             // decides which. In the first case the replica restarts under a new peer id, through an ordinary
             // reassignment.
             Step::Change(MemberChange::AddLearner(peer)) if !is_reassigning => {
-                self.request_replica_renewal(context, group, peer)
+                self.request_replica_replacement(context, group, peer)
             }
             // A membership change for an earlier assignment is still pending. Wait for it, because it may add
             // a member that must then be removed.
@@ -324,7 +324,7 @@ impl Replication {
         is_allowed
     }
 
-    fn request_replica_renewal(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
+    fn request_replica_replacement(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
         let Some(node) = context.node_of(group, peer) else { return };
         let Some(name) = context.partitions.get(&group).map(|partition| partition.name.clone()) else {
             return;
@@ -332,7 +332,7 @@ impl Replication {
         if self.try_acquire_report_permit(context, group) {
             let (topic, partition, replica) = (name.topic_id, name.index, Replica { node, peer });
             let request = ControllerRequest::RenewReplica { topic, partition, replica };
-            self.membership.request = Some((request, RENEWAL_TIMEOUT_MS));
+            self.membership.request = Some((request, PEER_ID_REQUEST_TIMEOUT_MS));
         }
     }
 

@@ -14,7 +14,7 @@ use chronik_core_metadata::command::Replica;
 use chronik_raft::driver::{MemoryCapacity, Outgoing, entry_bytes};
 use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_raft::error::StepError;
-use chronik_wal::frame::BATCH_HEADER;
+use chronik_wal::frame::BATCH_HEADER_BYTES;
 use chronik_wal::identity::shard_of;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, ShardId};
@@ -81,11 +81,11 @@ impl Replication {
                     Some(false) => MemoryCapacity { bytes: 0, takes_one: false },
                     _ => capacity_for(context, &message),
                 };
-                let accepted_bytes_before = context.driver.taken_bytes();
-                let step_result = context.driver.step_within(peer, group, message, capacity);
+                let accepted_bytes_before = context.driver.received_entry_bytes();
+                let step_result = context.driver.step_with_memory_limit(peer, group, message, capacity);
                 context
                     .disk_space
-                    .record_accepted((context.driver.taken_bytes() - accepted_bytes_before) as u64);
+                    .record_accepted((context.driver.received_entry_bytes() - accepted_bytes_before) as u64);
                 if throttled.is_some() {
                     context.driver.throttle_leader(group, true);
                 }
@@ -150,7 +150,7 @@ impl Replication {
         self.update_node_uptime(context, node, true);
         for (group, peer) in context.replicas_on(node) {
             if context.reachable_node(group, peer).is_some() {
-                context.driver.peer_found(group, peer);
+                context.driver.on_peer_connected(group, peer);
             }
             self.schedule_isr_check(context, group);
         }
@@ -170,13 +170,13 @@ impl Replication {
             self.refresh_isr(context, group);
         }
         context.nodes_up.remove(&node);
-        context.older_nodes.remove(&node);
+        context.older_protocol_versions.remove(&node);
         self.update_node_uptime(context, node, false);
         for (group, peer) in context.replicas_on(node) {
             let Some(partition) = context.partitions.get(&group) else { continue };
             let others = partition.members.iter().filter(|member| member.node != node);
             let rank = others.take_while(|member| member.node != context.node).count();
-            context.driver.peer_lost(group, peer, rank, is_connection_refused);
+            context.driver.on_peer_disconnected(group, peer, rank, is_connection_refused);
             match is_connection_refused {
                 true => self.remove_from_isr(context, group, peer),
                 false => self.schedule_isr_check(context, group),
@@ -198,7 +198,7 @@ impl Replication {
         let sent_by_source = |group: RaftGroupId| shard_of(group, shard_count.max(1)) == source;
         for (group, partition) in context.partitions.iter().filter(|(group, _)| sent_by_source(**group)) {
             for member in partition.members.iter().filter(|member| member.node == node) {
-                context.driver.peer_silent(*group, member.peer);
+                context.driver.on_incoming_link_down(*group, member.peer);
             }
         }
     }
@@ -243,7 +243,7 @@ fn capacity_for(context: &ShardContext, message: &Message) -> MemoryCapacity {
     if !context.disk_space.is_low() {
         return capacity;
     }
-    let non_batch_entries = message.entries.iter().take_while(|entry| entry.data.len() < BATCH_HEADER);
+    let non_batch_entries = message.entries.iter().take_while(|entry| entry.data.len() < BATCH_HEADER_BYTES);
     MemoryCapacity {
         bytes: capacity.bytes.max(non_batch_entries.map(|entry| entry_bytes(entry) as u64).sum()),
         ..capacity
@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_is_gone_when_its_node_has_a_newer_one() {
+    fn a_replica_is_replaced_when_its_node_has_a_newer_one() {
         let replica = |peer, node| Replica { node: NodeId(node), peer: PeerId(peer) };
         let assigned = [replica(1, 1), replica(2, 2), replica(4, 3), replica(3, 3), replica(9, 7)];
         assert_eq!(

@@ -50,13 +50,13 @@ pub struct Budget {
 impl Budget {
     /// Returns whether more bytes may pass now.
     #[must_use]
-    pub fn is_free(&self, now_ms: u64) -> bool {
-        self.free_at_ms() <= now_ms
+    pub fn is_available(&self, now_ms: u64) -> bool {
+        self.available_at_ms() <= now_ms
     }
 
     /// Returns when more bytes may pass.
     #[must_use]
-    pub fn free_at_ms(&self) -> u64 {
+    pub fn available_at_ms(&self) -> u64 {
         self.available_at_us.load(Ordering::Relaxed).div_ceil(1_000)
     }
 
@@ -74,7 +74,7 @@ impl Budget {
 
     /// Clears the outstanding charges. Called when the rate changes, because they were computed with the old
     /// rate.
-    pub fn forget(&self) {
+    pub fn reset(&self) {
         self.available_at_us.store(0, Ordering::Relaxed);
     }
 
@@ -151,11 +151,11 @@ impl Replication {
         for peer in previously_throttled.iter().filter(|peer| !throttled.contains(peer)) {
             let member = self.throttle.members.remove(&(group, *peer));
             self.refund_unsent(context, member.map_or(0, |member| member.precharged_bytes));
-            context.driver.set_paced(group, *peer, false);
+            context.driver.set_member_throttled(group, *peer, false);
         }
         for peer in throttled.iter().filter(|peer| !previously_throttled.contains(peer)) {
             self.throttle.members.insert((group, *peer), ThrottledMember::default());
-            context.driver.set_paced(group, *peer, true);
+            context.driver.set_member_throttled(group, *peer, true);
             self.on_throttled_response(context, group, *peer);
         }
     }
@@ -163,7 +163,7 @@ impl Replication {
     fn throttled_members(&self, context: &ShardContext, group: RaftGroupId) -> Vec<PeerId> {
         let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
         if context.config.leader_replication_throttled_rate.is_none()
-            || !self.is_replica_listed(context, partition, &partition.config.leader_throttled)
+            || !self.is_in_throttled_replicas(context, partition, &partition.config.leader_throttled)
         {
             return Vec::new();
         }
@@ -182,13 +182,13 @@ impl Replication {
     }
 
     /// Returns whether `replicas` includes this node's replica of the partition.
-    fn is_replica_listed(
+    fn is_in_throttled_replicas(
         &self,
         context: &ShardContext,
         partition: &Partition,
         replicas: &ThrottledReplicas,
     ) -> bool {
-        replicas.covers(partition.name.index, context.node)
+        replicas.contains(partition.name.index, context.node)
     }
 
     /// Stops throttling a Raft group's members, because this replica lost leadership or was removed.
@@ -203,7 +203,7 @@ impl Replication {
         if let Some(rate) = context.config.leader_replication_throttled_rate.filter(|_| precharged_bytes > 0)
         {
             self.throttle.budgets.sent.refund(precharged_bytes, rate);
-            self.set_throttle_timer(context, self.throttle.budgets.sent.free_at_ms());
+            self.set_throttle_timer(context, self.throttle.budgets.sent.available_at_ms());
         }
     }
 
@@ -215,7 +215,7 @@ impl Replication {
         peer: PeerId,
     ) {
         let Some(throttled_member) = self.throttle.members.get_mut(&(group, peer)) else { return };
-        if !throttled_member.is_queued && context.driver.needs_paced_append(group, peer) {
+        if !throttled_member.is_queued && context.driver.needs_throttled_append(group, peer) {
             throttled_member.is_queued = true;
             self.throttle.queue.push_back((group, peer));
             self.send_throttled_appends(context);
@@ -228,14 +228,14 @@ impl Replication {
         while let Some((group, peer)) = self.throttle.queue.front().copied() {
             let rate = context.config.leader_replication_throttled_rate;
             let budget = &self.throttle.budgets.sent;
-            let free_at_ms = budget.free_at_ms();
-            if rate.is_some() && free_at_ms > now_ms {
-                return self.set_throttle_timer(context, free_at_ms);
+            let available_at_ms = budget.available_at_ms();
+            if rate.is_some() && available_at_ms > now_ms {
+                return self.set_throttle_timer(context, available_at_ms);
             }
             self.throttle.queue.pop_front();
             let Some(throttled_member) = self.throttle.members.get_mut(&(group, peer)) else { continue };
             throttled_member.is_queued = false;
-            if !context.driver.needs_paced_append(group, peer) {
+            if !context.driver.needs_throttled_append(group, peer) {
                 continue;
             }
             if let Some(rate) = rate {
@@ -244,7 +244,7 @@ impl Replication {
                 budget.charge(APPEND_PRECHARGE_BYTES, rate, now_ms);
                 throttled_member.precharged_bytes = APPEND_PRECHARGE_BYTES;
             }
-            context.driver.send_paced_append(group, peer);
+            context.driver.send_throttled_append(group, peer);
         }
     }
 
@@ -294,16 +294,16 @@ impl Replication {
             return None;
         }
         let budget = &self.throttle.budgets.received;
-        let is_free = budget.is_free(context.now.mono_ms);
-        if is_free {
+        let is_available = budget.is_available(context.now.mono_ms);
+        if is_available {
             budget.charge(bytes, rate, context.now.mono_ms);
         }
-        let free_at_ms = budget.free_at_ms();
+        let available_at_ms = budget.available_at_ms();
         if !self.throttle.paused_groups.contains(&group) {
             self.throttle.paused_groups.push_back(group);
         }
-        self.set_throttle_timer(context, free_at_ms);
-        Some(is_free)
+        self.set_throttle_timer(context, available_at_ms);
+        Some(is_available)
     }
 
     /// Resumes the paused leaders of Raft groups that need this replica for their quorum. Called when an ISR
@@ -320,7 +320,7 @@ impl Replication {
 
     fn is_follower_throttled(&self, context: &ShardContext, group: RaftGroupId) -> bool {
         let Some(partition) = context.partitions.get(&group) else { return false };
-        if !self.is_replica_listed(context, partition, &partition.config.follower_throttled) {
+        if !self.is_in_throttled_replicas(context, partition, &partition.config.follower_throttled) {
             return false;
         }
         let (Some(configuration), Some(state)) =
@@ -359,9 +359,9 @@ impl Replication {
         let now_ms = context.now.mono_ms;
         while !self.throttle.paused_groups.is_empty() {
             let is_throttled = context.config.follower_replication_throttled_rate.is_some();
-            let free_at_ms = self.throttle.budgets.received.free_at_ms();
-            if is_throttled && free_at_ms > now_ms {
-                return self.set_throttle_timer(context, free_at_ms);
+            let available_at_ms = self.throttle.budgets.received.available_at_ms();
+            if is_throttled && available_at_ms > now_ms {
+                return self.set_throttle_timer(context, available_at_ms);
             }
             let Some(group) = self.throttle.paused_groups.pop_front() else { return };
             context.driver.throttle_leader(group, false);
@@ -373,8 +373,8 @@ impl Replication {
 
     /// Applies changed or removed throttle rates.
     pub(crate) fn throttle_changed(&mut self, context: &mut ShardContext) {
-        self.throttle.budgets.sent.forget();
-        self.throttle.budgets.received.forget();
+        self.throttle.budgets.sent.reset();
+        self.throttle.budgets.received.reset();
         let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
         groups.into_iter().for_each(|group| self.refresh_throttled_members(context, group));
         self.throttle_due(context);
@@ -398,12 +398,12 @@ mod tests {
             let budget = Budget::default();
             let (mut now_ms, start_ms, mut passed) = (5_000, 5_000, 0);
             for _ in 0..100 {
-                now_ms = budget.free_at_ms().max(now_ms);
-                assert!(budget.is_free(now_ms));
+                now_ms = budget.available_at_ms().max(now_ms);
+                assert!(budget.is_available(now_ms));
                 budget.charge(bytes, rate, now_ms);
                 passed += bytes;
             }
-            let took_ms = budget.free_at_ms() - start_ms;
+            let took_ms = budget.available_at_ms() - start_ms;
             let ideal_ms = passed * 1_000 / rate;
             assert!(
                 (ideal_ms..=ideal_ms + 200).contains(&took_ms),
@@ -416,15 +416,15 @@ mod tests {
     fn unsent_bytes_are_refunded_and_idle_time_is_not_saved() {
         let budget = Budget::default();
         budget.charge(1_000, 1_000, 10_000);
-        assert_eq!(budget.free_at_ms(), 11_000);
+        assert_eq!(budget.available_at_ms(), 11_000);
         budget.refund(1_000, 1_000);
-        assert!(budget.is_free(10_000));
+        assert!(budget.is_available(10_000));
         budget.charge(1_000, 1_000, 60_000);
         budget.charge(1_000, 1_000, 60_000);
-        assert_eq!(budget.free_at_ms(), 62_000, "the idle minute gives no credit");
+        assert_eq!(budget.available_at_ms(), 62_000, "the idle minute gives no credit");
         budget.charge(1, 0, 62_000);
-        assert!(budget.is_free(63_000), "one byte is charged at the smallest rate");
-        budget.forget();
-        assert!(budget.is_free(0));
+        assert!(budget.is_available(63_000), "one byte is charged at the smallest rate");
+        budget.reset();
+        assert!(budget.is_available(0));
     }
 }

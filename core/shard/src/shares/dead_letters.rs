@@ -113,12 +113,13 @@ impl SharePartition {
             return;
         }
         let has_topic = context.snapshot.groups.settings(&self.key.group).dead_letters.is_some();
-        let window = self.window.as_ref().filter(|window| has_topic && window.dead_runs().next().is_some());
+        let window =
+            self.window.as_ref().filter(|window| has_topic && window.dead_letter_ranges().next().is_some());
         let Some(window) = window else {
             (self.outbox.selected_ranges, self.outbox.failing_since_ms) = (None, None);
             return;
         };
-        let choose = || (window.dead_runs().take(RANGES_MAX).collect(), window.version());
+        let choose = || (window.dead_letter_ranges().take(RANGES_MAX).collect(), window.version());
         if self.durable_version < self.outbox.selected_ranges.get_or_insert_with(choose).1
             && !is_planted(Bug::DeadLetterEarly)
         {
@@ -151,10 +152,10 @@ impl SharePartition {
         copies_records: bool,
         topic: &TopicView,
     ) -> Option<DeadLetterJob> {
-        let mut runs = self.outbox.selected_ranges.as_ref()?.0.clone();
+        let mut ranges = self.outbox.selected_ranges.as_ref()?.0.clone();
         let partition = context.partitions.get(&self.partition)?;
         let (name, log_start, end) = (partition.name.clone(), partition.log_start, partition.high_watermark);
-        let first = KafkaOffset(runs.first()?.first);
+        let first = KafkaOffset(ranges.first()?.first);
         let (originals, end_offset) = match copies_records && self.outbox.failed_reads < FAILED_READS_MAX {
             false => (Vec::new(), end),
             true if first < log_start => (Vec::new(), log_start),
@@ -162,12 +163,12 @@ impl SharePartition {
         };
         self.outbox.failed_reads = 0;
         let end_offset = end_offset.0.max(first.0 + 1);
-        runs.retain(|run| run.first < end_offset);
-        runs.iter_mut().for_each(|run| run.end = run.end.min(end_offset));
+        ranges.retain(|range| range.first < end_offset);
+        ranges.iter_mut().for_each(|range| range.end = range.end.min(end_offset));
         Some(DeadLetterJob {
             group: self.key.group.clone(),
             source: (name.topic, name.index),
-            runs,
+            runs: ranges,
             originals,
             bytes_max: topic.config.max_message_bytes as usize,
             wall_ms: context.now.wall_ms,
@@ -294,18 +295,19 @@ impl SharePartition {
 
     /// Archives the chosen records below `end`, and returns their number.
     fn archive_selected_ranges(&mut self, end: i64) -> u64 {
-        let Some(((runs, _), window)) = self.outbox.selected_ranges.as_mut().zip(self.window.as_mut()) else {
+        let Some(((ranges, _), window)) = self.outbox.selected_ranges.as_mut().zip(self.window.as_mut())
+        else {
             return 0;
         };
         self.outbox.failing_since_ms = None;
         let mut count = 0;
-        for run in runs.iter_mut().take_while(|run| run.first < end) {
-            let first = std::mem::replace(&mut run.first, run.end.min(end));
-            window.archive(first, run.first);
-            count += run.first.abs_diff(first);
+        for range in ranges.iter_mut().take_while(|range| range.first < end) {
+            let first = std::mem::replace(&mut range.first, range.end.min(end));
+            window.archive(first, range.first);
+            count += range.first.abs_diff(first);
         }
-        runs.retain(|run| run.first < run.end);
-        self.outbox.selected_ranges.take_if(|(runs, _)| runs.is_empty());
+        ranges.retain(|range| range.first < range.end);
+        self.outbox.selected_ranges.take_if(|(ranges, _)| ranges.is_empty());
         count
     }
 }

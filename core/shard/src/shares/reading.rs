@@ -5,7 +5,7 @@
 //! helper thread has read, or from the cache of the object store. Only their headers are inspected.
 
 use bytes::Bytes;
-use chronik_core_coordinator::modern::StartAt;
+use chronik_core_coordinator::modern::AutoOffsetReset;
 use chronik_core_coordinator::share::window::{Acquisition, Window};
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch::{BatchInfo, batches};
@@ -16,7 +16,7 @@ use chronik_wal::types::KafkaOffset;
 
 use super::state::SharePartition;
 use crate::context::ShardContext;
-use crate::remote::Unavailable;
+use crate::remote::RemoteReadError;
 use crate::{Job, JobOwner};
 
 /// Bytes read from files at a time: enough for several fetches.
@@ -55,7 +55,7 @@ impl SharePartition {
     /// different offset.
     pub(crate) fn resolve_start_offset(&mut self, context: &mut ShardContext) {
         let settings = self.settings(context);
-        if let StartAt::Age(age_ms) = settings.start_at {
+        if let AutoOffsetReset::Age(age_ms) = settings.start_at {
             let since_ms = context.now.wall_ms.saturating_sub(age_ms).max(0);
             match context.find_time_remote(self.partition, since_ms, &mut self.remote_search_offset) {
                 Ok(None) => {}
@@ -64,7 +64,7 @@ impl SharePartition {
                     return;
                 }
                 Err(reason) => {
-                    self.has_remote_read_failed = reason == Unavailable::Failed;
+                    self.has_remote_read_failed = reason == RemoteReadError::Failed;
                     return;
                 }
             }
@@ -72,14 +72,14 @@ impl SharePartition {
         let Some(partition) = context.partitions.get(&self.partition) else { return };
         let end = partition.high_watermark;
         let start = match settings.start_at {
-            StartAt::Latest => end,
-            StartAt::Earliest => partition.log_start,
-            StartAt::Age(age_ms) => {
+            AutoOffsetReset::Latest => end,
+            AutoOffsetReset::Earliest => partition.log_start,
+            AutoOffsetReset::Age(age_ms) => {
                 let since_ms = context.now.wall_ms.saturating_sub(age_ms).max(0);
                 let in_memory =
                     partition.find_time_in_memory(context.driver.tail(self.partition), since_ms, end);
                 let fallback = in_memory.map_or(end, |(offset, _)| offset);
-                if let Some(job) = partition.files.find_time(since_ms, partition.log_start, end) {
+                if let Some(job) = partition.files.offset_for_timestamp(since_ms, partition.log_start, end) {
                     self.pending_read = Some(PendingRead::StartOffset(fallback.0));
                     return context.start_job(JobOwner::Share(self.number), Job::File(job));
                 }
@@ -188,7 +188,7 @@ impl SharePartition {
         if context.partitions.get(&self.partition).is_some_and(|partition| partition.is_remote(from)) {
             self.chunk = None;
             let read = context.read_remote(self.partition, from, end_offset, CHUNK_BYTES, true);
-            self.has_remote_read_failed = matches!(read, Err(Unavailable::Failed));
+            self.has_remote_read_failed = matches!(read, Err(RemoteReadError::Failed));
             return read.ok().map(|read| (vec![read.data], read.next, Some(read.aborted)));
         }
         if let Some(chunk) =
@@ -231,7 +231,7 @@ impl SharePartition {
                 | FileDone::FoundTime(Err(FilesError::Gone { .. })),
             ) => {}
             (_, FileDone::Read(Err(error)) | FileDone::FoundTime(Err(error)))
-                if !error.lacks_descriptor() && !error.is_corruption() =>
+                if !error.is_out_of_descriptors() && !error.is_corruption() =>
             {
                 tracing::error!(%error, "reading a segment failed");
                 return Err(ErrorCode::KafkaStorageError);

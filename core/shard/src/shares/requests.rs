@@ -10,7 +10,7 @@
 use chronik_core_coordinator::Name;
 use chronik_core_coordinator::share::window::{Acquisition, Holder, Window, not_acquired};
 use chronik_net_codec::modern::{Delivery, PartitionLeader};
-use chronik_net_codec::{ErrorCode, Fault};
+use chronik_net_codec::{ApiError, ErrorCode};
 use chronik_wal::planted::{Bug, is_planted};
 
 use super::reading::ResponseBatches;
@@ -30,7 +30,7 @@ const BUDGET_RETRY_MS: u64 = 5;
 pub(super) struct PendingShareRequest {
     call: Call,
     holder: Holder,
-    rows: Vec<PartitionRow>,
+    partitions: Vec<ShareRequestPartition>,
     /// The fetch parameters; `None` once the request acquires no more records.
     fetch_params: Option<ShareFetchParams>,
     wait_ends_ms: u64,
@@ -39,7 +39,7 @@ pub(super) struct PendingShareRequest {
     timer_ms: u64,
 }
 
-struct PartitionRow {
+struct ShareRequestPartition {
     item: ShareItem,
     /// The number of the row's window; 0 if it has none.
     window_number: u64,
@@ -48,7 +48,7 @@ struct PartitionRow {
     delivery: Delivery,
 }
 
-impl PartitionRow {
+impl ShareRequestPartition {
     /// Fails the row, discarding its results.
     fn fail(&mut self, context: &ShardContext, error: ErrorCode) {
         (self.window_number, self.required_version) = (0, 0);
@@ -81,31 +81,36 @@ impl ShareLeaders {
 
     fn serve(&mut self, context: &mut ShardContext, call: Call, slice: ShareSlice) {
         let ShareSlice { group, holder, items, wish: fetch_params } = slice;
-        let (number, mut rows) = (context.allocate_number(), Vec::with_capacity(items.len()));
+        let (number, mut request_partitions) = (context.allocate_number(), Vec::with_capacity(items.len()));
         for item in items {
-            let mut row =
-                PartitionRow { item, window_number: 0, required_version: 0, delivery: Delivery::empty() };
-            match self.open(context, row.item.partition, &group) {
+            let mut request_partition = ShareRequestPartition {
+                item,
+                window_number: 0,
+                required_version: 0,
+                delivery: Delivery::empty(),
+            };
+            match self.open(context, request_partition.item.partition, &group) {
                 Ok(window) => {
-                    row.window_number = window;
-                    self.acknowledge(context, number, &holder, &mut row);
+                    request_partition.window_number = window;
+                    self.acknowledge(context, number, &holder, &mut request_partition);
                 }
-                Err(error) => row.fail(context, error),
+                Err(error) => request_partition.fail(context, error),
             }
-            rows.push(row);
+            request_partitions.push(request_partition);
         }
         let wait_ends_ms =
             context.now.mono_ms + fetch_params.as_ref().map_or(0, |fetch_params| fetch_params.max_wait_ms);
         let deadline_ms = wait_ends_ms + write_timeout_ms(context);
         // A request that has windows is processed when those windows run, so that older requests come first.
         // A request without any window is processed immediately.
-        let has_no_windows = rows.iter().all(|row| row.window_number == 0);
+        let has_no_windows =
+            request_partitions.iter().all(|request_partition| request_partition.window_number == 0);
         self.pending.insert(
             number,
             PendingShareRequest {
                 call,
                 holder,
-                rows,
+                partitions: request_partitions,
                 fetch_params,
                 wait_ends_ms,
                 deadline_ms,
@@ -123,18 +128,18 @@ impl ShareLeaders {
         context: &mut ShardContext,
         request: u64,
         holder: &Holder,
-        row: &mut PartitionRow,
+        request_partition: &mut ShareRequestPartition,
     ) {
-        let Some(share_partition) = self.partitions.get_mut(&row.window_number) else { return };
-        self.dirty_windows.insert(row.window_number);
+        let Some(share_partition) = self.partitions.get_mut(&request_partition.window_number) else { return };
+        self.dirty_windows.insert(request_partition.window_number);
         share_partition.waiting_requests.insert(request);
         share_partition.last_used_ms = context.now.mono_ms;
         // The reply waits at least for version 1 of the window, which stores the start offset.
-        row.required_version = 1;
-        if row.item.is_new {
+        request_partition.required_version = 1;
+        if request_partition.item.is_new {
             // Force a write. The coordinator's response shows whether an administrator moved the start offset
             // while the share group was empty.
-            share_partition.window.iter_mut().for_each(Window::touch);
+            share_partition.window.iter_mut().for_each(Window::mark_dirty);
             // Stop the fetches of the member's older sessions, because the client may never read their
             // responses.
             for other in &share_partition.waiting_requests {
@@ -145,7 +150,7 @@ impl ShareLeaders {
                 }
             }
         }
-        let batches = &row.item.acknowledged;
+        let batches = &request_partition.item.acknowledged;
         if batches.is_empty() {
             return;
         }
@@ -154,8 +159,8 @@ impl ShareLeaders {
         match window.and_then(|window| {
             window.acknowledge(&holder.member, batches, context.now.mono_ms).map(|()| window.version())
         }) {
-            Ok(version) => row.required_version = version,
-            Err(fault) => return row.delivery.acknowledge_fault = fault,
+            Ok(version) => request_partition.required_version = version,
+            Err(error) => return request_partition.delivery.acknowledge_fault = error,
         }
         for batch in batches {
             let records_per_type =
@@ -176,8 +181,13 @@ impl ShareLeaders {
                     continue;
                 };
                 pending.fetch_params = None;
-                let rows = pending.rows.iter_mut().filter(|row| row.window_number == share_partition.number);
-                rows.for_each(|row| release_acquired(&mut share_partition.window, &pending.holder, row));
+                let request_partitions = pending
+                    .partitions
+                    .iter_mut()
+                    .filter(|request_partition| request_partition.window_number == share_partition.number);
+                request_partitions.for_each(|request_partition| {
+                    release_acquired(&mut share_partition.window, &pending.holder, request_partition)
+                });
             }
             share_partition.window.iter_mut().for_each(|window| window.release(|holder, _| is_ended(holder)));
             self.dirty_windows.insert(share_partition.number);
@@ -195,7 +205,10 @@ impl ShareLeaders {
             let should_retry =
                 is_due && !fetch_params.only_waits && self.acquire(context, &mut pending, &fetch_params);
             let is_wait_over = is_wait_over || (is_due && fetch_params.only_waits);
-            let has_changes = pending.rows.iter().any(|row| row.delivery.has_records_or_error());
+            let has_changes = pending
+                .partitions
+                .iter()
+                .any(|request_partition| request_partition.delivery.has_records_or_error());
             pending.fetch_params =
                 Some(fetch_params).filter(|_| !has_changes && (!is_wait_over || should_retry));
         }
@@ -204,13 +217,19 @@ impl ShareLeaders {
         }
         // A partition whose coordinator is unavailable must not delay the others.
         let load_deadline_ms = pending.wait_ends_ms + WINDOW_LOAD_WAIT_MS;
-        let waits_for_all =
-            now_ms < load_deadline_ms && !pending.rows.iter().any(|row| row.delivery.has_records_or_error());
-        let mut awaited = pending.rows.iter().filter(|row| {
-            waits_for_all || !(row.item.acknowledged.is_empty() && row.delivery.acquired.is_empty())
+        let waits_for_all = now_ms < load_deadline_ms
+            && !pending
+                .partitions
+                .iter()
+                .any(|request_partition| request_partition.delivery.has_records_or_error());
+        let mut awaited = pending.partitions.iter().filter(|request_partition| {
+            waits_for_all
+                || !(request_partition.item.acknowledged.is_empty()
+                    && request_partition.delivery.acquired.is_empty())
         });
         if now_ms >= pending.deadline_ms
-            || (pending.fetch_params.is_none() && awaited.all(|row| self.is_durable(row)))
+            || (pending.fetch_params.is_none()
+                && awaited.all(|request_partition| self.is_durable(request_partition)))
         {
             return self.finish(context, number, pending);
         }
@@ -230,9 +249,13 @@ impl ShareLeaders {
         pending: &PendingShareRequest,
         fetch_params: &ShareFetchParams,
     ) -> bool {
-        let fetched = pending.rows.iter().filter(|row| row.item.is_fetched);
-        let ready = fetched.filter_map(|row| {
-            Some(self.partitions.get(&row.window_number)?.bytes_ready(context, fetch_params.min_bytes))
+        let fetched = pending.partitions.iter().filter(|request_partition| request_partition.item.is_fetched);
+        let ready = fetched.filter_map(|request_partition| {
+            Some(
+                self.partitions
+                    .get(&request_partition.window_number)?
+                    .bytes_ready(context, fetch_params.min_bytes),
+            )
         });
         fetch_params.min_bytes <= 1 || ready.sum::<usize>() >= fetch_params.min_bytes
     }
@@ -251,10 +274,12 @@ impl ShareLeaders {
         };
         let mut is_response_empty = true;
         let (mut is_reading, mut is_loading) = (false, false);
-        for row in pending.rows.iter_mut().filter(|row| row.item.is_fetched && row.delivery.fault.is_none()) {
+        for request_partition in pending.partitions.iter_mut().filter(|request_partition| {
+            request_partition.item.is_fetched && request_partition.delivery.fault.is_none()
+        }) {
             let Some(share_partition) = self
                 .partitions
-                .get_mut(&row.window_number)
+                .get_mut(&request_partition.window_number)
                 .filter(|share_partition| records_left > 0 && share_partition.is_leader(context))
             else {
                 continue;
@@ -275,7 +300,7 @@ impl ShareLeaders {
                 acquired: Vec::new(),
             };
             let mut response_batches = ResponseBatches {
-                batches: &mut row.delivery.records.0,
+                batches: &mut request_partition.delivery.records.0,
                 bytes_left: &mut bytes_left,
                 is_response_empty,
             };
@@ -284,14 +309,14 @@ impl ShareLeaders {
             is_reading |= share_partition.pending_read.is_some();
             is_loading |= share_partition.window.is_none();
             if version(share_partition) != before {
-                self.dirty_windows.insert(row.window_number);
+                self.dirty_windows.insert(request_partition.window_number);
             }
             if std::mem::take(&mut share_partition.has_remote_read_failed) && acquisition.acquired.is_empty()
             {
-                row.delivery.fault = ErrorCode::KafkaStorageError.into();
+                request_partition.delivery.fault = ErrorCode::KafkaStorageError.into();
             }
             if !acquisition.acquired.is_empty() {
-                (row.delivery.acquired, row.required_version) =
+                (request_partition.delivery.acquired, request_partition.required_version) =
                     (acquisition.acquired, version(share_partition).unwrap_or(0));
             }
         }
@@ -299,33 +324,45 @@ impl ShareLeaders {
         is_reading || (is_loading && context.now.mono_ms < pending.wait_ends_ms + WINDOW_LOAD_WAIT_MS)
     }
 
-    fn is_durable(&self, row: &PartitionRow) -> bool {
-        self.partitions
-            .get(&row.window_number)
-            .is_none_or(|share_partition| share_partition.durable_version >= row.required_version)
-            || is_planted(Bug::ShareAnsweredEarly)
+    fn is_durable(&self, request_partition: &ShareRequestPartition) -> bool {
+        self.partitions.get(&request_partition.window_number).is_none_or(|share_partition| {
+            share_partition.durable_version >= request_partition.required_version
+        }) || is_planted(Bug::ShareAnsweredEarly)
     }
 
     fn finish(&mut self, context: &mut ShardContext, number: u64, mut pending: PendingShareRequest) {
         context.timers.remove(&(pending.timer_ms, Timer::Share(number)));
-        for row in &mut pending.rows {
-            let is_durable = self.is_durable(row);
-            let Some(share_partition) = self.partitions.get_mut(&row.window_number) else { continue };
+        for request_partition in &mut pending.partitions {
+            let is_durable = self.is_durable(request_partition);
+            let Some(share_partition) = self.partitions.get_mut(&request_partition.window_number) else {
+                continue;
+            };
             share_partition.waiting_requests.remove(&number);
             if !is_durable {
-                release_acquired(&mut share_partition.window, &pending.holder, row);
-                self.dirty_windows.insert(row.window_number);
-                if !row.item.acknowledged.is_empty() && row.delivery.acknowledge_fault.is_none() {
+                release_acquired(&mut share_partition.window, &pending.holder, request_partition);
+                self.dirty_windows.insert(request_partition.window_number);
+                if !request_partition.item.acknowledged.is_empty()
+                    && request_partition.delivery.acknowledge_fault.is_none()
+                {
                     let reason = "The share coordinator did not respond in time. The acknowledgement may or may not \
                          take effect.";
-                    row.delivery.acknowledge_fault = Fault::new(ErrorCode::RequestTimedOut, reason);
+                    request_partition.delivery.acknowledge_fault =
+                        ApiError::new(ErrorCode::RequestTimedOut, reason);
                 }
             }
-            let counts =
-                row.delivery.acquired.iter().map(|range| range.last_offset.abs_diff(range.first_offset) + 1);
+            let counts = request_partition
+                .delivery
+                .acquired
+                .iter()
+                .map(|range| range.last_offset.abs_diff(range.first_offset) + 1);
             self.stats.delivered += counts.sum::<u64>();
         }
-        context.reply(pending.call, Reply::Share(pending.rows.into_iter().map(|row| row.delivery).collect()));
+        context.reply(
+            pending.call,
+            Reply::Share(
+                pending.partitions.into_iter().map(|request_partition| request_partition.delivery).collect(),
+            ),
+        );
     }
 
     /// Fails a request's rows for a closed window. Acknowledgements that are already committed still succeed.
@@ -336,35 +373,45 @@ impl ShareLeaders {
         closed: &SharePartition,
         error: ErrorCode,
     ) {
-        for row in self.rows_of(request, closed.number) {
-            if row.required_version <= closed.durable_version && row.delivery.acknowledge_fault.is_none() {
-                row.item.acknowledged.clear();
+        for request_partition in self.request_partitions_of(request, closed.number) {
+            if request_partition.required_version <= closed.durable_version
+                && request_partition.delivery.acknowledge_fault.is_none()
+            {
+                request_partition.item.acknowledged.clear();
             }
-            row.fail(context, error);
+            request_partition.fail(context, error);
         }
         self.advance(context, request, false);
     }
 
     pub(super) fn on_read_failed(&mut self, request: u64, window: u64, error: ErrorCode) {
-        let empty = self
-            .rows_of(request, window)
-            .filter(|row| row.item.is_fetched && row.delivery.acquired.is_empty());
-        empty.for_each(|row| row.delivery.fault = error.into());
+        let empty = self.request_partitions_of(request, window).filter(|request_partition| {
+            request_partition.item.is_fetched && request_partition.delivery.acquired.is_empty()
+        });
+        empty.for_each(|request_partition| request_partition.delivery.fault = error.into());
     }
 
-    fn rows_of(&mut self, request: u64, window: u64) -> impl Iterator<Item = &mut PartitionRow> {
+    fn request_partitions_of(
+        &mut self,
+        request: u64,
+        window: u64,
+    ) -> impl Iterator<Item = &mut ShareRequestPartition> {
         self.pending
             .get_mut(&request)
             .into_iter()
-            .flat_map(|pending| &mut pending.rows)
-            .filter(move |row| row.window_number == window)
+            .flat_map(|pending| &mut pending.partitions)
+            .filter(move |request_partition| request_partition.window_number == window)
     }
 }
 
 /// Releases the records that were acquired for a row, because they will not be delivered.
-fn release_acquired(window: &mut Option<Window>, holder: &Holder, row: &mut PartitionRow) {
-    row.delivery.records.0.clear();
-    let acquired = std::mem::take(&mut row.delivery.acquired);
+fn release_acquired(
+    window: &mut Option<Window>,
+    holder: &Holder,
+    request_partition: &mut ShareRequestPartition,
+) {
+    request_partition.delivery.records.0.clear();
+    let acquired = std::mem::take(&mut request_partition.delivery.acquired);
     window.iter_mut().for_each(|window| window.release_undelivered(holder, &acquired));
 }
 

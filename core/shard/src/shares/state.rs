@@ -104,7 +104,7 @@ impl SharePartition {
         let is_window_idle = |window: &Window| {
             window.version() == self.durable_version
                 && window.locks().next().is_none()
-                && window.dead_runs().next().is_none()
+                && window.dead_letter_ranges().next().is_none()
         };
         self.last_used_ms + if self.stored_state.is_some() { IDLE_MS } else { UNLOADED_IDLE_MS }
             <= context.now.mono_ms
@@ -137,7 +137,7 @@ impl SharePartition {
             return;
         };
         window.settings = settings;
-        window.follow_log_start(partition.log_start.0);
+        window.advance_log_start(partition.log_start.0);
         window.release(|_, until_ms| until_ms <= context.now.mono_ms);
     }
 
@@ -174,7 +174,7 @@ impl SharePartition {
             ),
             Some(stored) => {
                 let window = self.window.as_ref().filter(|window| window.version() > self.durable_version)?;
-                (Operation::Write, window.stored(stored, context.now.wall_ms), window.version())
+                (Operation::Write, window.to_share_state(stored, context.now.wall_ms), window.version())
             }
         };
         let number = self.allocate_request_number(context);

@@ -211,7 +211,7 @@ impl Storage {
             } else {
                 partition.compacted_everywhere.min(backup_end_offset)
             },
-            producers: partition.producers.oldest_batches(),
+            producers: partition.producers.oldest_retained_offsets(),
             aborted: partition.producers.aborted_by_producer(),
             keys_bytes_max: usize::try_from(offset_map_bytes).unwrap_or(usize::MAX),
             wall_ms: context.now.wall_ms,
@@ -331,7 +331,7 @@ impl Storage {
                 );
                 self.compactor.check_at_ms = retry_at_ms;
             }
-            error if error.lacks_descriptor() => self.compactor.check_at_ms = retry_at_ms,
+            error if error.is_out_of_descriptors() => self.compactor.check_at_ms = retry_at_ms,
             error => {
                 let Some(partition) = context.partitions.get(&group) else { return };
                 tracing::error!(

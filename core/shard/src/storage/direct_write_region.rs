@@ -106,7 +106,7 @@ impl Storage {
             }
             return;
         }
-        if self.direct_writes.direct_bytes < context.wal.kept_bytes() {
+        if self.direct_writes.direct_bytes < context.wal.retained_bytes_max() {
             return;
         }
         self.direct_writes.direct_bytes = 0;
@@ -164,8 +164,9 @@ impl Storage {
     /// a job on its files has finished.
     pub(super) fn prepare_direct_writes(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(region_request) = self.direct_writes.region_requests.get(&group) else { return };
-        let spare_bytes_per_partition =
-            context.spare_space() / SPARE_SPACE_DIVISOR / self.direct_writes.region_requests.len() as u64;
+        let spare_bytes_per_partition = context.usable_space_bytes()
+            / SPARE_SPACE_DIVISOR
+            / self.direct_writes.region_requests.len() as u64;
         let preallocation_bytes = context
             .limits
             .ahead_bytes
@@ -197,7 +198,7 @@ impl Storage {
             None => return self.flush_soon(context, group, written.index),
         }
         if partition.files.allocated_to() < written.position + preallocation_bytes / 2 {
-            if let Some(job) = partition.files.allocate_ahead(preallocation_bytes) {
+            if let Some(job) = partition.files.preallocate_blocks(preallocation_bytes) {
                 self.start_file_job(context, group, job);
             }
             return;
@@ -276,12 +277,13 @@ impl Storage {
         if self.direct_writes.in_use.is_empty() {
             return;
         }
-        let is_free = |(group, removal_write): (&RaftGroupId, &WalWriteNumber)| {
+        let deletable_group = |(group, removal_write): (&RaftGroupId, &WalWriteNumber)| {
             (*removal_write <= write_number).then_some(*group)
         };
-        let free: Vec<RaftGroupId> = self.direct_writes.in_use.iter().filter_map(is_free).collect();
+        let deletable_groups: Vec<RaftGroupId> =
+            self.direct_writes.in_use.iter().filter_map(deletable_group).collect();
         self.direct_writes.in_use.retain(|_, removal_write| *removal_write > write_number);
-        free.into_iter().for_each(|group| self.delete_unused_files(context, group));
+        deletable_groups.into_iter().for_each(|group| self.delete_unused_files(context, group));
     }
 }
 

@@ -31,10 +31,10 @@ pub(crate) enum Removal {
 }
 
 impl Removal {
-    fn job(self, files: PartitionLog, was_foreign: bool) -> Job {
+    fn job(self, files: PartitionLog, has_identity_mismatch: bool) -> Job {
         Job::File(match self {
             Self::Replaced(_) if is_planted(Bug::UnopenedReplicaDeleted) => files.delete(),
-            Self::Replaced(successor) => files.set_aside(successor, was_foreign),
+            Self::Replaced(successor) => files.set_aside(successor, has_identity_mismatch),
             Self::TopicDeleted | Self::Reassigned => files.delete(),
         })
     }
@@ -145,7 +145,7 @@ impl Storage {
             return None;
         }
         let partition = context.partitions.get(&group)?;
-        let start = partition.files.drop_point(partition.deletable_below())?;
+        let start = partition.files.log_start_after_drop(partition.deletable_below())?;
         // Raft's log start offset cannot be below the first entry, even if Kafka's is.
         Some(LogStart { offset: partition.local_start().max(start.base_offset), ..start })
     }
@@ -196,7 +196,7 @@ impl Storage {
         removal: Removal,
     ) {
         if let Some(done) = context.lost_files.remove(&group).and_then(|lost| lost.failed_job) {
-            let _ = partition.files.finished(done);
+            let _ = partition.files.on_job_done(done);
         }
         self.write_behind.forget(group);
         self.write_behind.publish_state(&mut context.memory);
@@ -242,7 +242,7 @@ impl Storage {
 
     /// Handles a finished step of deleting a removed replica. After the last step, returns the topic id and
     /// partition index, for which a new replica may now be created.
-    pub(crate) fn removed_files_done(
+    pub(crate) fn on_replica_files_deleted(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -253,7 +253,7 @@ impl Storage {
             (FileDone::Moved(Ok(Some(path))), Removal::Replaced(_))
                 if !is_planted(Bug::UnopenedReplicaDeleted) =>
             {
-                self.keep_set_aside(topic, index, path)
+                self.track_replaced_dir(topic, index, path)
             }
             (FileDone::Moved(Ok(Some(path))), _) => {
                 let job = self.with_pool(context, FileJob::remove_directory(path));

@@ -30,7 +30,7 @@ pub(crate) struct LostFiles {
     deadline_ms: u64,
     next_step_ms: u64,
     /// The target of the last leadership transfer.
-    successor: Option<NodeId>,
+    transferee: Option<NodeId>,
     /// Whether a new peer id may have been requested. The replica must then never be part of a quorum again.
     is_replacement_confirmed: bool,
     /// The result of the job that the partition's files still wait for. `None` if only a repair or a compaction
@@ -58,7 +58,7 @@ impl ShardContext {
         error: &FilesError,
     ) -> Option<&mut LostFiles> {
         self.partition_view(group).filter(|_| {
-            error.is_displaced() && self.voter_count(group) > 2 && !is_planted(Bug::LostFilesIgnored)
+            error.is_externally_removed() && self.voter_count(group) > 2 && !is_planted(Bug::LostFilesIgnored)
         })?;
         self.wal.revoke_direct_write_region(group);
         let deadline_ms = self.now.mono_ms + self.limits.timing.scaled(REPLACEMENT_TIMEOUT_MS);
@@ -70,7 +70,7 @@ impl ShardContext {
 
     /// Stops the node because it cannot write a partition's files.
     pub(super) fn fail_on_file_error(&mut self, group: RaftGroupId, error: &FilesError) {
-        let remedy = if error.is_displaced() {
+        let remedy = if error.is_externally_removed() {
             "; put back any missing files and restart the node, whose WAL has the newest records"
         } else {
             ""
@@ -97,7 +97,7 @@ impl LostFiles {
             self.leader_contact.get_or_insert_default();
             self.next_step_ms = now_ms + attempt_ms;
             // The pre-votes that follow make a quiescent leader send heartbeats.
-            context.driver.peer_silent(group, leader);
+            context.driver.on_incoming_link_down(group, leader);
         }
     }
 }
@@ -123,9 +123,9 @@ impl Shard {
             lost.toggle_quorum_probe(context, group);
             if context.leader_partition(group).is_ok() {
                 // A successor that has lost files too hands the leadership back.
-                lost.successor = self
+                lost.transferee = self
                     .replication
-                    .transfer_from_corrupt(context, group, |node| Some(node) != lost.successor);
+                    .transfer_from_corrupt(context, group, |node| Some(node) != lost.transferee);
             }
             context.lost_files.insert(group, lost);
         }

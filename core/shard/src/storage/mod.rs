@@ -54,7 +54,7 @@ pub(super) struct Storage {
     removed_logs_in_use: BTreeMap<RaftGroupId, PartitionLog>,
     /// Removed replicas whose files still exist, with their topic id and partition index.
     removed_replicas: BTreeMap<RaftGroupId, (Uuid, i32, Removal)>,
-    set_aside: set_aside::Directories,
+    replaced_dirs: set_aside::ReplacedReplicaDirs,
     /// When retention was last checked.
     last_retention_check_ms: u64,
 }

@@ -38,7 +38,7 @@ impl Storage {
     ) -> Bytes {
         let is_large = partition.producers.snapshot_bytes_max() > context.limits.producer_state_bytes_max;
         let is_in_file =
-            partition.files.has_kept_snapshot(start) && !self.deletions.has_pending_reset(partition.group);
+            partition.files.has_durable_snapshot(start) && !self.deletions.has_pending_reset(partition.group);
         match is_in_file || (is_large && is_planted(Bug::ProducerStateCut)) {
             true if is_large || self.is_start_state_large(context, partition.group) => {
                 encode_start_state(&partition.producers.transactions_below(start), start)
@@ -63,13 +63,13 @@ impl Storage {
             return;
         };
         let (start, applied) = (state.log_start.base_offset, partition.applied);
-        if partition.files.has_kept_snapshot(start) {
+        if partition.files.has_durable_snapshot(start) {
             // If very many transactions are open at the log start, the WAL's copy would not shrink, so do not
             // rewrite it.
             if self.log_start_state(context, partition, start).len() < stored_producers(state).len() {
                 self.log_start_moved(context, group, partition.log_start);
             }
-        } else if partition.files.may_keep_snapshot(partition.high_watermark) {
+        } else if partition.files.can_write_snapshot(partition.high_watermark) {
             self.write_producer_snapshot(context, group);
         } else {
             self.flush_soon(context, group, applied);
@@ -85,7 +85,7 @@ impl Storage {
         let bytes = context.limits.producer_replay_bytes.max(partition.producers.snapshot_bytes_max() as u64);
         let start = context.driver.log_start(group).unwrap_or_default().base_offset;
         let is_spill_pending =
-            self.is_start_state_large(context, group) && !partition.files.has_kept_snapshot(start);
+            self.is_start_state_large(context, group) && !partition.files.has_durable_snapshot(start);
         if partition.unkept_bytes >= bytes || is_spill_pending {
             self.write_producer_snapshot(context, group);
         }
@@ -100,13 +100,13 @@ impl Storage {
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let offset = partition.high_watermark;
-        if !partition.files.may_keep_snapshot(offset)
+        if !partition.files.can_write_snapshot(offset)
             || !partition.may_snapshot_producers(context.wal.durable_write())
         {
             return;
         }
         let bytes = partition.producers.encode_with_activity().into();
-        if let Some(job) = partition.files.keep_snapshot(ProducerSnapshot { offset, bytes }) {
+        if let Some(job) = partition.files.write_snapshot(ProducerSnapshot { offset, bytes }) {
             partition.unkept_bytes = 0;
             self.start_file_job(context, group, job);
         }
@@ -149,19 +149,19 @@ fn encode_start_state_to_fit(
     frame_bytes: usize,
 ) -> Bytes {
     let fits = |data: &Bytes| data.len() + FRAME_RESERVE_BYTES <= frame_bytes;
-    let mut state = partition.producers.below(start);
+    let mut state = partition.producers.state_below(start);
     let whole = encode_start_state(&state, start);
     if fits(&whole) {
         return whole;
     }
-    let mut producers = state.keep_last_batches();
+    let mut affected_producer_count = state.keep_last_batches();
     let mut data = encode_start_state(&state, start);
     if !fits(&data) {
         let transactions = state.transactions_below(start);
-        producers = state.len() - transactions.len();
+        affected_producer_count = state.len() - transactions.len();
         data = encode_start_state(&transactions, start);
     }
-    context.record_limit_hit(Limit::ProducerSnapshot, producers);
+    context.record_limit_hit(Limit::ProducerSnapshot, affected_producer_count);
     data
 }
 
@@ -174,6 +174,6 @@ pub(super) fn expire_producers(context: &mut ShardContext, group: RaftGroupId) {
     if !is_shard_full && !partition.producers.is_full() {
         return;
     }
-    let producers = partition.producers.evict_by_timestamp(wall_ms);
-    context.record_limit_hit(Limit::ProducersEvicted, producers);
+    let evicted_count = partition.producers.evict_by_timestamp(wall_ms);
+    context.record_limit_hit(Limit::ProducersEvicted, evicted_count);
 }

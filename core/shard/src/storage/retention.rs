@@ -45,7 +45,7 @@ impl Storage {
         if context.is_serving() {
             trimmed_groups.into_iter().for_each(|group| self.spill_producers(context, group));
         }
-        self.release_set_aside(context);
+        self.delete_unneeded_replaced_dirs(context);
         self.release_idle_regions(context);
         trim_pool(context);
         self.select_compaction(context);
@@ -95,5 +95,5 @@ fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
         log_start = start.0,
         "deleting old segments because of retention"
     );
-    context.propose_trim(group, start);
+    context.propose_log_start_without_waiter(group, start);
 }

@@ -76,15 +76,15 @@ impl Storage {
             return;
         }
         let corrupt =
-            self.repairs.segments.iter().find(|(_, segment)| segment.is_stuck()).map(|(key, _)| *key);
-        let is_outdated = corrupt != scrubber.saved_corrupt;
+            self.repairs.segments.iter().find(|(_, segment)| segment.is_unrepairable()).map(|(key, _)| *key);
+        let is_saved_position_stale = corrupt != scrubber.saved_corrupt;
         let due_ms = scrubber.last_step.0 + scrubber.last_step.1 * 1_000 / rate;
-        if now.mono_ms < due_ms && !is_outdated {
+        if now.mono_ms < due_ms && !is_saved_position_stale {
             return context.set_timer(due_ms, Timer::Scrub);
         }
         let mut position = scrubber.position.unwrap_or_default();
         let idle_ms = now.wall_ms.abs_diff(position.completed_ms);
-        if !is_outdated
+        if !is_saved_position_stale
             && position.started_ms == 0
             && position.completed_ms > 0
             && idle_ms < scrub_interval_ms(&context.snapshot.layers)
@@ -110,7 +110,7 @@ impl Storage {
         };
         scrubber.saved_corrupt = corrupt;
         let work = match next {
-            _ if is_outdated => save(position),
+            _ if is_saved_position_stale => save(position),
             None if position.started_ms == 0 && position.group == RaftGroupId::default() => {
                 scrubber.idle_until_ms = now.mono_ms + SAVE_EVERY_MS;
                 return;
@@ -136,7 +136,7 @@ impl Storage {
         let remaining_partitions =
             context.partitions.range(position.group..).filter(|_| position.started_ms > 0);
         let closed_bytes = remaining_partitions.map(|(group, partition)| {
-            let (within, after) = partition.files.bytes_around(if *group == position.group {
+            let (within, after) = partition.files.segment_and_later_bytes(if *group == position.group {
                 position.offset
             } else {
                 KafkaOffset(0)
@@ -272,7 +272,7 @@ impl Storage {
         let key = (group, bounds.base_offset);
         let is_contiguous =
             rechecked.remove(&(group, key.1, from)) || from == first_readable_offset(partition, key.1);
-        if !is_contiguous || !corrupt.get(&key).is_some_and(|segment| segment.is_stuck()) {
+        if !is_contiguous || !corrupt.get(&key).is_some_and(|segment| segment.is_unrepairable()) {
             return;
         }
         if next < bounds.next_offset {
@@ -284,7 +284,7 @@ impl Storage {
                 base_offset = key.1.0,
                 "a segment that was corrupt is intact again"
             );
-            partition.files.reopen(key.1);
+            partition.files.close_segment_readers(key.1);
             self.repairs.forget(context, key);
             self.resume_compaction(context, group);
         }

@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 
 use chronik_wal::entry::EntryKind;
-use chronik_wal::partition::SetAside;
+use chronik_wal::partition::ReplacedReplicaDir;
 use chronik_wal::types::KafkaOffset;
 use uuid::Uuid;
 
@@ -16,8 +16,8 @@ use crate::context::ShardContext;
 use crate::partition::Partition;
 use crate::{Job, JobOwner};
 
-struct SetAsideDirectory {
-    files: SetAside,
+struct TrackedReplacedDir {
+    files: ReplacedReplicaDir,
     topic: Uuid,
     index: i32,
     freed_below: KafkaOffset,
@@ -41,20 +41,20 @@ fn missing_records_end(context: &ShardContext, partition: &Partition, is_complet
 
 /// The directories that this shard will remove.
 #[derive(Default)]
-pub(super) struct Directories(Vec<SetAsideDirectory>);
+pub(super) struct ReplacedReplicaDirs(Vec<TrackedReplacedDir>);
 
 impl Storage {
     /// Resumes the replacements that a restart has interrupted. Any other directory is left to the operator: after
     /// `cluster recover`, for example, it may have more records than its successor.
-    pub(crate) fn recover_set_aside(&mut self, context: &ShardContext, found: Vec<SetAside>) {
+    pub(crate) fn recover_replaced_dirs(&mut self, context: &ShardContext, found: Vec<ReplacedReplicaDir>) {
         for files in found {
             let (Some(partition), Some(view)) =
                 (context.partitions.get(&files.group), context.partition_view(files.group))
             else {
                 continue;
             };
-            if context.own_replica(view) == Some(files.successor) && view.replicas.len() > 1 {
-                self.keep_set_aside(partition.name.topic_id, partition.name.index, files.path);
+            if context.local_peer_id(view) == Some(files.successor) && view.replicas.len() > 1 {
+                self.track_replaced_dir(partition.name.topic_id, partition.name.index, files.path);
             } else {
                 tracing::warn!(path = %files.path.display(),
                     "the files of an earlier replica are kept, and may have records that the partition lacks"
@@ -64,8 +64,8 @@ impl Storage {
     }
 
     /// Takes over a directory that was just renamed.
-    pub(super) fn keep_set_aside(&mut self, topic: Uuid, index: i32, path: PathBuf) {
-        let Some(files) = SetAside::parse(path.clone()) else {
+    pub(super) fn track_replaced_dir(&mut self, topic: Uuid, index: i32, path: PathBuf) {
+        let Some(files) = ReplacedReplicaDir::parse(path.clone()) else {
             return tracing::warn!(path = %path.display(),
                 "the files of another partition were moved aside, and are never deleted"
             );
@@ -74,7 +74,7 @@ impl Storage {
             "the files of a replaced replica are kept until the new replica is in sync"
         );
         let (freed_below, missing_below) = Default::default();
-        self.set_aside.0.push(SetAsideDirectory {
+        self.replaced_dirs.0.push(TrackedReplacedDir {
             files,
             topic,
             index,
@@ -85,15 +85,16 @@ impl Storage {
     }
 
     /// Removes what is no longer needed. Called every second.
-    pub(super) fn release_set_aside(&mut self, context: &mut ShardContext) {
-        if self.set_aside.0.is_empty()
+    pub(super) fn delete_unneeded_replaced_dirs(&mut self, context: &mut ShardContext) {
+        if self.replaced_dirs.0.is_empty()
             || context.jobs.values().any(|owner| matches!(owner, JobOwner::ReplacedFilesDeletion))
         {
             return;
         }
-        let needs_space =
-            context.disk_space.is_low() || context.spare_space() == 0 || context.memory.has_disk_full_error;
-        self.set_aside.0.retain_mut(|directory| {
+        let needs_space = context.disk_space.is_low()
+            || context.usable_space_bytes() == 0
+            || context.memory.has_disk_full_error;
+        self.replaced_dirs.0.retain_mut(|directory| {
             let view = context.snapshot.partition(&directory.topic, directory.index);
             let successor = context.partitions.get(&directory.files.group);
             let is_complete = view.is_none_or(|view| !view.is_reassigning());

@@ -46,7 +46,7 @@ pub struct Recycling {
 impl Storage {
     /// Advances recycling, if the WAL needs a free segment.
     pub(crate) fn recycle(&mut self, context: &mut ShardContext) {
-        context.wal.pin(self.is_corruption_in_wal(context));
+        context.wal.set_release_suspended(self.is_corruption_in_wal(context));
         if let Some(write_number) = self.recycling.checkpoint {
             if context.wal.durable_write() < write_number {
                 return;
@@ -88,8 +88,9 @@ impl Storage {
         let (partitions, corrupt, driver) = (&context.partitions, &context.corrupt, &context.driver);
         let progress = |group: RaftGroupId| {
             let partition = partitions.get(&group);
-            let kept = || corrupt.get(&group).and_then(|corrupt| corrupt.flushed);
-            let flushed = partition.map(|p| p.files.synced()).or_else(kept).unwrap_or_default().index;
+            let from_corrupt_replica = || corrupt.get(&group).and_then(|corrupt| corrupt.flushed);
+            let flushed =
+                partition.map(|p| p.files.synced()).or_else(from_corrupt_replica).unwrap_or_default().index;
             let applied = driver.applied(group).unwrap_or_default();
             let written = partition.map_or(RaftIndex(0), |p| p.files.written().index);
             // If a partition has only a few hundred unwritten bytes, report them as uncommitted. They are
@@ -101,7 +102,7 @@ impl Storage {
             let committed = if is_small { flushed } else { applied };
             GroupProgress { flushed, committed }
         };
-        let needs = context.wal.oldest_needs(&progress, OPERATIONS_PER_STEP_MAX);
+        let needs = context.wal.pending_recycle_work(&progress, OPERATIONS_PER_STEP_MAX);
         if needs.is_empty() || is_planted(Bug::RecycledEarly) {
             return self.checkpoint(context);
         }
@@ -109,16 +110,18 @@ impl Storage {
             self.flush_soon(context, group, up_to);
         }
         for group in needs.rewrite_states {
-            let kept = || context.corrupt.get(&group).and_then(|corrupt| corrupt.state.as_ref());
-            if let Some(state) = context.driver.state(group).or_else(kept) {
+            let from_corrupt_replica =
+                || context.corrupt.get(&group).and_then(|corrupt| corrupt.state.as_ref());
+            if let Some(state) = context.driver.state(group).or_else(from_corrupt_replica) {
                 context.wal.put_state(group, state);
             }
         }
         for (group, range) in needs.rewrite_entries {
             let commit = context.driver.commit(group).unwrap_or_default();
             let Some(tail) = context.driver.tail(group) else {
-                let kept = context.corrupt.get(&group).map_or(&[][..], |corrupt| &corrupt.entries);
-                let wanted = kept.iter().filter(|entry| range.contains(&entry.index().0));
+                let from_corrupt_replica =
+                    context.corrupt.get(&group).map_or(&[][..], |corrupt| &corrupt.entries);
+                let wanted = from_corrupt_replica.iter().filter(|entry| range.contains(&entry.index().0));
                 context.wal.rewrite_frames(group, &wanted.cloned().collect::<Vec<_>>());
                 continue;
             };

@@ -249,7 +249,7 @@ impl Storage {
         partition.files.set_bypasses_page_cache(!was_recently_read);
         partition.files.set_direct_writes(context.wal.pending_direct_batches(group));
         let job = partition.files.append(&entries, policy, context.now.wall_ms, &mut snapshot);
-        if partition.files.is_closing_segment() {
+        if partition.files.is_rolling_segment() {
             context.wal.revoke_direct_write_region(group);
         }
         self.write_behind.last_written_group = group;
@@ -295,7 +295,7 @@ impl Storage {
         }
         if let Some(files) = self.removed_logs_in_use.get_mut(&group) {
             // The partition is deleted, so the result of its last job is irrelevant.
-            let _ = files.finished(done);
+            let _ = files.on_job_done(done);
             return self.delete_unused_files(context, group);
         }
         if let Some(lost) = write_error(&done).and_then(|error| context.try_begin_replacement(group, error)) {
@@ -309,7 +309,7 @@ impl Storage {
         let is_sync = matches!(done, FileDone::Synced(_));
         let is_allocation = matches!(done, FileDone::Allocated(_));
         let is_replacement = matches!(done, FileDone::Replaced(_));
-        match partition.files.finished(done) {
+        match partition.files.on_job_done(done) {
             Ok(()) if is_deletion => {
                 self.write_behind.waiting_for_space.remove(&group);
                 return self.segments_deleted(context, group);
@@ -395,7 +395,7 @@ impl Storage {
         let bytes: u64 = entries().map(|entry| entry.data.len() as u64).sum();
         let large_bytes = large_bytes(context, entries());
         let Some(partition) = context.partitions.get_mut(&group) else { return };
-        let direct_bytes = context.wal.written_to_files(group, written);
+        let direct_bytes = context.wal.on_written_to_files(group, written);
         context.metrics.file_bytes.add(bytes - direct_bytes);
         partition.unwritten_bytes = partition.unwritten_bytes.saturating_sub(bytes);
         let has_unwritten = partition.applied > written;

@@ -108,9 +108,9 @@ impl Cluster {
         assert!(self.down.remove(&NodeId(node)), "the node must have been killed");
         let index = node as usize - 1;
         let killed = self.nodes.remove(index);
-        let disks = killed.setup.disk_replacements + 1;
-        let setup = Setup { starts_empty: true, disk_replacements: disks, ..killed.setup };
-        let seed = 100 * disks + node as u64;
+        let disk_replacements = killed.setup.disk_replacements + 1;
+        let setup = Setup { starts_empty: true, disk_replacements, ..killed.setup };
+        let seed = 100 * disk_replacements + node as u64;
         let wiped = Rig::start(Arc::new(SimDisk::new(seed)), setup, self.now, seed);
         self.nodes.insert(index, wiped);
         self.connect_node(NodeId(node));

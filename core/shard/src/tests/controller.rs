@@ -188,7 +188,7 @@ fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
     rig.create_topic("before", 1, &[]);
     rig.hold_wal_writes = true;
     let end = rig.shard.context.driver.log_end_offset(RaftGroupId::METADATA).expect("a log");
-    rig.shard.context.propose_trim(RaftGroupId::METADATA, end);
+    rig.shard.context.propose_log_start_without_waiter(RaftGroupId::METADATA, end);
     rig.send(simple_create_topic_request("after"));
     rig.run_until_idle();
     // Both entries reach the disk, but the node crashes before it sees the write complete.
@@ -298,7 +298,7 @@ fn a_catch_up_fails_while_the_node_lacks_metadata_although_the_controller_has_re
     cluster.create_topic(TOPIC, 1, &[]);
     let catch_up = |cluster: &mut Cluster| {
         let request =
-            Request::Controller { request: Box::new(ControllerRequest::CATCH_UP), timeout_ms: 1_000 };
+            Request::Controller { request: Box::new(ControllerRequest::READ_BARRIER), timeout_ms: 1_000 };
         let Reply::Controller(reply) = cluster.call(lagging_node, request) else {
             panic!("a controller response")
         };

@@ -127,7 +127,7 @@ fn mark_aborted(rig: &mut Rig, group: RaftGroupId, offset: i64) {
     for (number, batch) in (0..).zip([record.build().expect("a batch"), marker]) {
         let info = peek(&batch).expect("a header");
         let info = BatchInfo { base_offset: KafkaOffset(offset + number), ..info };
-        partition.producers.apply_any(&info, &batch, RaftIndex(0), 0);
+        partition.producers.apply_batch_or_marker(&info, &batch, RaftIndex(0), 0);
     }
 }
 

@@ -113,7 +113,7 @@ fn a_follower_with_a_hung_disk_does_not_keep_requests_waiting() {
 }
 
 #[test]
-fn a_dead_follower_of_two_replicas_does_not_cost_clients_their_connection() {
+fn a_replica_whose_only_peer_is_down_is_not_orphaned() {
     let mut cluster = Cluster::new();
     let group = cluster.create_topic_with_replicas(TOPIC, 1, 2, &[]);
     let leader = cluster.wait_for_leader(group);
@@ -151,7 +151,7 @@ fn a_very_large_batch_on_a_working_disk_is_no_stall() {
     let follower = cluster.other_running_nodes(leader)[0];
     (cluster[follower].hold_wal_writes, cluster[follower].hold_jobs) = (true, true);
     cluster.send_produce(leader, group, batch_of_values(&[&vec![7; BYTES]], WALL_MS), Acks::All);
-    let is_stalled = |cluster: &Cluster| cluster[follower].shard.fitness.disk.last_sample.is_stalled;
+    let is_stalled = |cluster: &Cluster| cluster[follower].shard.health.disk.last_sample.is_stalled;
 
     // The batch needs a longer WAL segment, of which the disk at first writes one chunk per second.
     let is_written = |cluster: &Cluster| {

@@ -39,7 +39,7 @@ fn create_topic_via(cluster: &mut Cluster, node: i32, name: &str, replicas: i16)
         panic!("expected a controller reply")
     };
     match *reply {
-        ControllerReply::CreateTopics(create_request) => create_request.topics[0].error_code,
+        ControllerReply::CreateTopics(response) => response.topics[0].error_code,
         other => panic!("expected a reply to CreateTopics, got {other:?}"),
     }
 }
@@ -87,26 +87,27 @@ fn fresh_nodes_form_one_cluster_and_any_of_them_takes_changes() {
 fn every_node_reports_new_leaders_within_a_second() {
     let mut cluster = formed_cluster();
     assert_eq!(create_topic_via(&mut cluster, 1, TOPIC, 3), 0);
-    let victim = cluster.wait_for_leader(RaftGroupId::METADATA);
-    cluster.kill(victim, true);
+    let failed_node = cluster.wait_for_leader(RaftGroupId::METADATA);
+    cluster.kill(failed_node, true);
     cluster.advance(1_000);
-    let others = cluster.other_running_nodes(victim);
+    let others = cluster.other_running_nodes(failed_node);
     let reported_leaders = leaders(&cluster, others[0], TOPIC);
     assert!(
-        reported_leaders.iter().all(|leader| leader.is_some_and(|leader| leader.0 != victim)),
+        reported_leaders.iter().all(|leader| leader.is_some_and(|leader| leader.0 != failed_node)),
         "{reported_leaders:?}"
     );
     assert_eq!(leaders(&cluster, others[1], TOPIC), reported_leaders);
     // The failed node is fenced after a while, and is listed again as soon as it returns.
-    let fenced =
-        |cluster: &Cluster, node: i32| cluster[node].shard.context.snapshot.fenced.contains(&NodeId(victim));
+    let fenced = |cluster: &Cluster, node: i32| {
+        cluster[node].shard.context.snapshot.fenced.contains(&NodeId(failed_node))
+    };
     assert!(!fenced(&cluster, others[0]));
     cluster.advance(5_000);
     assert!(others.iter().all(|node| fenced(&cluster, *node)));
-    cluster.restart(victim);
+    cluster.restart(failed_node);
     cluster.advance(1_000);
     assert!(others.iter().all(|node| !fenced(&cluster, *node)));
-    assert_eq!(leaders(&cluster, victim, TOPIC), leaders(&cluster, others[0], TOPIC));
+    assert_eq!(leaders(&cluster, failed_node, TOPIC), leaders(&cluster, others[0], TOPIC));
 }
 
 #[test]
@@ -125,12 +126,12 @@ fn change_is_resent_to_the_next_controller_and_applied_once() {
     let Reply::Controller(reply) = cluster.wait_for_reply(requester, call) else {
         panic!("expected a controller reply")
     };
-    let ControllerReply::CreateTopics(create_request) = *reply else {
+    let ControllerReply::CreateTopics(response) = *reply else {
         panic!("expected a reply to CreateTopics, got {reply:?}")
     };
     assert_eq!(
-        create_request.topics[0].error_code, 0,
-        "the retry must not fail with TOPIC_ALREADY_EXISTS: {create_request:?}"
+        response.topics[0].error_code, 0,
+        "the retry must not fail with TOPIC_ALREADY_EXISTS: {response:?}"
     );
     // Without a majority nothing is committed, and the request fails at its timeout.
     let other = cluster.other_running_nodes(requester)[0];
@@ -167,20 +168,20 @@ fn a_node_with_an_empty_disk_comes_back_as_another_peer() {
     let mut cluster = formed_cluster();
     assert_eq!(create_topic_via(&mut cluster, 1, TOPIC, 3), 0);
     let leader = cluster.wait_for_leader(RaftGroupId::METADATA);
-    let victim = cluster.other_running_nodes(leader)[0];
+    let failed_node = cluster.other_running_nodes(leader)[0];
     let peer = |cluster: &Cluster| {
-        cluster[victim].shard.context.driver.state(RaftGroupId::METADATA).map(|state| state.peer)
+        cluster[failed_node].shard.context.driver.state(RaftGroupId::METADATA).map(|state| state.peer)
     };
     let before = peer(&cluster);
-    cluster.kill(victim, true);
+    cluster.kill(failed_node, true);
     cluster.advance(200);
-    cluster.restart_wiped(victim);
+    cluster.restart_wiped(failed_node);
     cluster.wait_until("the wiped node is a member again", is_fully_formed);
     assert!(peer(&cluster) > before, "the wiped node gets a new peer id");
-    assert!(cluster[victim].shard.context.snapshot.topic(TOPIC).is_some());
-    assert_eq!(create_topic_via(&mut cluster, victim, "after", 3), 0);
-    for group in [0, 1, 2].map(|number| cluster[victim].group(TOPIC, number)) {
-        let own = cluster[victim].shard.context.driver.state(group).map(|state| state.peer);
+    assert!(cluster[failed_node].shard.context.snapshot.topic(TOPIC).is_some());
+    assert_eq!(create_topic_via(&mut cluster, failed_node, "after", 3), 0);
+    for group in [0, 1, 2].map(|number| cluster[failed_node].group(TOPIC, number)) {
+        let own = cluster[failed_node].shard.context.driver.state(group).map(|state| state.peer);
         assert!(own > before, "the wiped node's replicas get new peer ids: {own:?}");
     }
 }
@@ -188,13 +189,13 @@ fn a_node_with_an_empty_disk_comes_back_as_another_peer() {
 /// The leader restarts while the wiped node is catching up. It then finds two replicas on that node among the
 /// members: the old one and its replacement.
 #[test]
-fn wiped_node_is_refilled_despite_a_leader_restart() {
+fn wiped_node_catches_up_despite_a_leader_restart() {
     let mut cluster = formed_cluster();
     assert_eq!(create_topic_via(&mut cluster, 1, TOPIC, 3), 0);
     let group = cluster[1].group(TOPIC, 0);
     let leader = cluster.wait_for_leader(group);
-    let victim = cluster.other_running_nodes(leader)[0];
-    cluster.kill(victim, true);
+    let failed_node = cluster.other_running_nodes(leader)[0];
+    cluster.kill(failed_node, true);
     cluster.advance(200);
     // Drop all partition traffic to the wiped node for now.
     let should_drop = move |_: NodeId, to: NodeId, message: &PeerMessage| {
@@ -202,10 +203,10 @@ fn wiped_node_is_refilled_despite_a_leader_restart() {
             PeerMessage::Raft { group, .. } => *group != RaftGroupId::METADATA,
             _ => false,
         };
-        to == NodeId(victim) && is_data
+        to == NodeId(failed_node) && is_data
     };
     cluster.drop_filter = Some(Box::new(should_drop));
-    cluster.restart_wiped(victim);
+    cluster.restart_wiped(failed_node);
     cluster.wait_until("the new replica is assigned", |cluster| {
         cluster[leader].shard.context.partitions[&group].members.len() == 4
     });
@@ -213,7 +214,7 @@ fn wiped_node_is_refilled_despite_a_leader_restart() {
     cluster.advance(100);
     cluster.restart(leader);
     cluster.advance(100);
-    let known_replicas = cluster[leader].shard.context.replicas_on(NodeId(victim));
+    let known_replicas = cluster[leader].shard.context.replicas_on(NodeId(failed_node));
     let known_replicas = known_replicas.iter().filter(|(message_group, _)| *message_group == group).count();
     assert_eq!(known_replicas, 2, "the leader knows both replicas on the wiped node");
     cluster.drop_filter = None;
@@ -227,7 +228,7 @@ fn wiped_node_is_refilled_despite_a_leader_restart() {
 /// A replica remembers senders that are not in the replica assignment, up to a limit. At the limit they are
 /// evicted to make space for a new sender.
 #[test]
-fn former_members_do_not_crowd_out_a_new_one() {
+fn former_members_are_evicted_for_a_new_sender() {
     let mut cluster = formed_cluster();
     assert_eq!(create_topic_via(&mut cluster, 1, TOPIC, 3), 0);
     let group = cluster[1].group(TOPIC, 0);
@@ -271,13 +272,14 @@ fn drain_internal_topic(cluster: &mut Cluster, drained: i32) {
     use chronik_net_codec::messages::{AlterPartitionReassignmentsRequest, BrokerId, TopicName};
     let remaining_brokers: Vec<BrokerId> =
         cluster.node_ids().into_iter().filter(|node| *node != drained).map(BrokerId).collect();
-    let row = |number| {
+    let partition = |number| {
         ReassignablePartition::default()
             .with_partition_index(number)
             .with_replicas(Some(remaining_brokers.clone()))
     };
     let name = TopicName(chronik_net_codec::StrBytes::from_static_str(OFFSETS_TOPIC));
-    let topic = ReassignableTopic::default().with_name(name).with_partitions((0..50).map(row).collect());
+    let topic =
+        ReassignableTopic::default().with_name(name).with_partitions((0..50).map(partition).collect());
     let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
     let ControllerReply::Reassign(_) = cluster.admin(ControllerRequest::Reassign(request)) else {
         panic!("expected a reply to AlterPartitionReassignments")
@@ -424,11 +426,14 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     assert_eq!(create_topic_via(&mut cluster, 1, TOPIC, 3), 0);
     let group = cluster[1].group(TOPIC, 0);
     let leader = cluster.wait_for_leader(group);
-    let victim = cluster.other_running_nodes(leader)[0];
+    let failed_node = cluster.other_running_nodes(leader)[0];
     let assigned = cluster[leader].shard.context.partitions[&group].members.clone();
-    let old =
-        assigned.iter().find(|replica| replica.node == NodeId(victim)).expect("a replica on each node").peer;
-    cluster.kill(victim, true);
+    let old = assigned
+        .iter()
+        .find(|replica| replica.node == NodeId(failed_node))
+        .expect("a replica on each node")
+        .peer;
+    cluster.kill(failed_node, true);
     cluster.advance(8_000);
     // Keep the new replica from catching up for now.
     let sent = Rc::new(Cell::new(0));
@@ -441,10 +446,10 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
         };
         let group_messages = messages.iter().filter(|(message_group, _)| *message_group == group);
         count.set(count.get() + group_messages.filter(|(_, message)| message.to == old.0).count());
-        to == NodeId(victim)
+        to == NodeId(failed_node)
             && messages.iter().any(|(message_group, message)| *message_group == group && message.to != old.0)
     }));
-    cluster.restart_wiped(victim);
+    cluster.restart_wiped(failed_node);
     cluster.wait_until("the replacement replica is assigned", |cluster| {
         cluster[leader].shard.context.partitions[&group].members.len() == 4
     });

@@ -93,9 +93,8 @@ fn a_node_that_lacks_entries_is_not_fresh() {
 /// The metadata Raft group stays quiescent (rule 16), and no requests are sent if authorization is disabled.
 #[test]
 fn freshness_requests_are_few_and_wake_no_raft_group() {
-    for authorizes in [false, true] {
-        let mut cluster =
-            Cluster::with_setup(&Setup { is_authorization_enabled: authorizes, ..Setup::default() });
+    for is_authorization_enabled in [false, true] {
+        let mut cluster = Cluster::with_setup(&Setup { is_authorization_enabled, ..Setup::default() });
         cluster.advance(3 * CATCH_UP_MS);
         let counts = std::rc::Rc::new(std::cell::Cell::new((0, 0)));
         let count = counts.clone();
@@ -115,7 +114,7 @@ fn freshness_requests_are_few_and_wake_no_raft_group() {
         assert_eq!(raft_message_count, 0);
         // Each of the three nodes queries the other two ten times.
         assert!(
-            if authorizes { (50..=60).contains(&request_count) } else { request_count == 0 },
+            if is_authorization_enabled { (50..=60).contains(&request_count) } else { request_count == 0 },
             "{request_count}"
         );
     }

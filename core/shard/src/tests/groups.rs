@@ -47,9 +47,11 @@ pub(super) fn request(partition: RaftGroupId, version: i16, kind: RequestKind) -
 }
 
 fn commit_request(partition: RaftGroupId, group: &str, offset: i64) -> Request {
-    let row = OffsetCommitRequestPartition::default().with_partition_index(0).with_committed_offset(offset);
-    let topic =
-        OffsetCommitRequestTopic::default().with_name(TopicName(text(TOPIC))).with_partitions(vec![row]);
+    let partition_data =
+        OffsetCommitRequestPartition::default().with_partition_index(0).with_committed_offset(offset);
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(TopicName(text(TOPIC)))
+        .with_partitions(vec![partition_data]);
     let body = OffsetCommitRequest::default()
         .with_group_id(GroupName(text(group)))
         .with_generation_id_or_member_epoch(-1)

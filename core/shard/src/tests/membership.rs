@@ -139,18 +139,18 @@ fn many_quiescent_partitions_grow_from_one_node_to_three() {
 fn node_that_is_down_delays_only_its_own_new_replicas() {
     let mut cluster = Cluster::new();
     let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
-    let victim = cluster.other_running_nodes(controller)[0];
+    let failed_node = cluster.other_running_nodes(controller)[0];
     let other = cluster.other_running_nodes(controller)[1];
     cluster.create_topic_with_replicas(TOPIC, 24, 1, &[]);
-    cluster.kill(victim, true);
+    cluster.kill(failed_node, true);
     cluster.advance(1_000);
     let snapshot = cluster[controller].shard.context.snapshot.clone();
     let views = snapshot.topic(TOPIC).expect("the topic exists").partitions.clone();
-    let live_partitions = (0..).zip(&views).filter(|(_, view)| view.replicas[0].node != NodeId(victim));
+    let live_partitions = (0..).zip(&views).filter(|(_, view)| view.replicas[0].node != NodeId(failed_node));
     let live_partitions: Vec<i32> = live_partitions.map(|(number, _)| number).collect();
     assert!(live_partitions.len() > 8, "more partitions than may catch up concurrently: {live_partitions:?}");
     for number in &live_partitions {
-        reassign_partition(&mut cluster, *number, &[victim, controller, other]);
+        reassign_partition(&mut cluster, *number, &[failed_node, controller, other]);
     }
     cluster.wait_until("the running nodes have all their new replicas", |cluster| {
         live_partitions.iter().all(|number| {
@@ -160,7 +160,7 @@ fn node_that_is_down_delays_only_its_own_new_replicas() {
             configuration.is_some_and(|members| members.get_voters().len() == 2)
         })
     });
-    cluster.restart(victim);
+    cluster.restart(failed_node);
     cluster.wait_until("the restarted node has all its new replicas", |cluster| {
         let views =
             &cluster[controller].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions;

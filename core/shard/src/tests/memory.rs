@@ -23,7 +23,7 @@ fn tail_bytes(cluster: &Cluster, node: i32) -> usize {
     cluster[node].shard.context.driver.tail_bytes()
 }
 
-/// Three nodes with little memory, and two partitions: the node `slow_node_fixture` follows one and leads the other.
+/// Three nodes with little memory, and two partitions: the node `slow` follows one and leads the other.
 struct SlowNodeFixture {
     cluster: Cluster,
     slow: i32,
@@ -54,7 +54,7 @@ pub(super) fn transfer(cluster: &mut Cluster, from: i32, group: RaftGroupId, to:
 }
 
 impl SlowNodeFixture {
-    /// Produces to the partition that `slow_node_fixture` follows. The other two nodes form a quorum.
+    /// Produces to the partition that `slow` follows. The other two nodes form a quorum.
     fn produce(&mut self, count: usize) {
         for _ in 0..count {
             let outcome = self.cluster.produce(self.leader, self.followed_group, large_batch(), Acks::All);
@@ -69,7 +69,7 @@ impl SlowNodeFixture {
         self.cluster[self.slow].shard.context.driver.counters().appends_cut
     }
 
-    /// Advances time by `ms`, and returns how many messages with entries the leader sent to `slow_node_fixture`.
+    /// Advances time by `ms`, and returns how many messages with entries the leader sent to `slow`.
     fn count_appends_during(&mut self, ms: u64) -> usize {
         let (count, slow) = (Rc::new(Cell::new(0)), NodeId(self.slow));
         let counter = count.clone();
@@ -88,7 +88,7 @@ impl SlowNodeFixture {
         count.get()
     }
 
-    /// Checks that `slow_node_fixture` catches up and keeps every acknowledged record.
+    /// Checks that `slow` catches up and keeps every acknowledged record.
     fn assert_catches_up(&mut self, records: i64) {
         let Self { slow, followed_group: followed, .. } = *self;
         self.cluster.wait_until("the node has caught up", |cluster| {

@@ -73,7 +73,7 @@ fn lookup_by_timestamp_skips_records_below_the_log_start() {
 }
 
 #[test]
-fn epochs_end_where_the_next_one_began() {
+fn epoch_end_offset_is_the_start_offset_of_the_next_epoch() {
     let mut rig = Rig::new();
     let group = rig.create_topic(TOPIC, 1, &[]);
     rig.produce_batches(group, 2, 10);

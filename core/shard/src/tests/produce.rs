@@ -55,7 +55,7 @@ fn nothing_is_acknowledged_before_its_wal_write_is_durable() {
 }
 
 #[test]
-fn a_batch_sent_again_is_stored_once() {
+fn a_retried_batch_is_deduplicated() {
     let mut rig = Rig::new();
     let group = rig.create_topic(TOPIC, 1, &[]);
     let send = |rig: &mut Rig, epoch, sequence, count| {

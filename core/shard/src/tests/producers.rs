@@ -2,7 +2,7 @@
 //! of the size of the state.
 
 use bytes::Bytes;
-use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
 use chronik_net_codec::ErrorCode;
 use chronik_raft::driver::Proposal;
 use chronik_wal::entry::{EntryKind, offset_payload};
@@ -59,7 +59,7 @@ fn a_large_state_moves_from_the_wal_to_a_snapshot_file() {
 
 /// The producers of a replica, with their sequence numbers.
 fn producers_on(cluster: &Cluster, node: i32, group: RaftGroupId) -> Vec<(i64, i32)> {
-    let views = cluster[node].shard.partitions()[&group].producers.views();
+    let views = cluster[node].shard.partitions()[&group].producers.active_producers();
     views.map(|view| (view.producer_id, view.last_sequence)).collect()
 }
 
@@ -118,7 +118,7 @@ fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snaps
         states.push(encoded(&rig));
     }
     let marker = Marker { commits: false, coordinator_epoch: 0 };
-    let producer = ProducerEpoch { id: 7, epoch: 0 };
+    let producer = ProducerIdAndEpoch { id: 7, epoch: 0 };
     rig.call(Request::Markers(vec![MarkerItem { group, producer, marker, version: 1 }]));
     let last = encoded(&rig);
     let compacted = Proposal { kind: EntryKind::CompactedTo, data: offset_payload(KafkaOffset(1)) };
@@ -134,7 +134,11 @@ fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snaps
         let limits = ProducerLimits::default();
         partition.recover_producers(&*disk, snapshot, &Bytes::new(), end, limits, WALL_MS).unwrap();
         let listed = partition.producers.aborted(KafkaOffset(1), KafkaOffset(2));
-        assert_eq!((listed.len(), partition.producers.first_open()), (1, None), "from offset {offset}");
+        assert_eq!(
+            (listed.len(), partition.producers.first_unstable_offset()),
+            (1, None),
+            "from offset {offset}"
+        );
     }
 }
 

@@ -89,8 +89,8 @@ fn a_flipped_bit_and_a_deletion_are_not_hidden() {
 fn read_ahead_does_not_return_records_that_compaction_removed() {
     for bug in [None, Some(Bug::AheadOfOldSegment)] {
         plant(bug);
-        let compacted = [("cleanup.policy", "compact"), ("min.compaction.lag.ms", "30000")];
-        let (mut rig, group) = rig_with_backlog(&compacted);
+        let compacted_configs = [("cleanup.policy", "compact"), ("min.compaction.lag.ms", "30000")];
+        let (mut rig, group) = rig_with_backlog(&compacted_configs);
         while rig.shard.metrics().compactions.get() == 0 {
             // A smaller fetch consumes the older read-ahead, so that the one at offset 4 is always new.
             read(&mut rig, group, 4, 1).unwrap();

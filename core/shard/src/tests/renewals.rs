@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use chronik_core_coordinator::modern::Renewal;
+use chronik_core_coordinator::modern::FastHeartbeat;
 use chronik_core_coordinator::{GroupResponse, RequestKind};
 use chronik_net_codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
 use chronik_wal::types::RaftGroupId;
@@ -45,9 +45,9 @@ fn epoch_in(reply: Reply) -> i32 {
 }
 
 /// Returns whether a heartbeat sent `after_ms` after the shard's last step is answered without a step.
-fn try_renew(rig: &mut Rig, partition: RaftGroupId, epoch: i32, after_ms: u64) -> bool {
+fn try_fast_heartbeat(rig: &mut Rig, partition: RaftGroupId, epoch: i32, after_ms: u64) -> bool {
     let heartbeat = heartbeat("g", epoch);
-    let renewal = Renewal::of(&heartbeat, "client", "/127.0.0.1").unwrap();
+    let renewal = FastHeartbeat::of(&heartbeat, "client", "/127.0.0.1").unwrap();
     rig.shard.try_fast_heartbeat(partition, &renewal, rig.now.mono_ms + after_ms).is_some()
 }
 
@@ -56,18 +56,18 @@ fn stable_group() -> (Rig, RaftGroupId, i32) {
     let epoch = epoch_in(rig.call(heartbeat_request(partition, "g", 0)));
     rig.advance(STABLE_MS);
     rig.call(heartbeat_request(partition, "g", epoch));
-    assert!(try_renew(&mut rig, partition, epoch, 0));
+    assert!(try_fast_heartbeat(&mut rig, partition, epoch, 0));
     (rig, partition, epoch)
 }
 
 #[test]
-fn a_session_lasts_by_renewals_alone_and_ends_without_them() {
+fn fast_heartbeats_keep_a_session_alive_and_it_expires_without_them() {
     let (mut rig, partition, epoch) = stable_group();
     for (silent_ms, is_member) in
         [(SESSION_MS - 1_000, true), (SESSION_MS - 1_000, true), (SESSION_MS + 1_000, false)]
     {
         rig.advance(silent_ms);
-        assert_eq!(try_renew(&mut rig, partition, epoch, 0), is_member);
+        assert_eq!(try_fast_heartbeat(&mut rig, partition, epoch, 0), is_member);
     }
 }
 
@@ -85,28 +85,28 @@ fn pending_append_new_metadata_and_shutdown_each_require_a_step() {
         let (mut rig, partition, epoch) = stable_group();
         change(&mut rig, partition);
         rig.run_until_idle();
-        assert!(!try_renew(&mut rig, partition, epoch, 0), "{number}");
+        assert!(!try_fast_heartbeat(&mut rig, partition, epoch, 0), "{number}");
     }
 }
 
 #[test]
-fn only_a_leader_with_recent_quorum_contact_renews() {
+fn only_a_leader_with_recent_quorum_contact_serves_fast_heartbeats() {
     let (mut cluster, partition) = cluster_with_offsets_topic();
     let leader = cluster.wait_for_leader(partition);
     let epoch = epoch_in(cluster.call(leader, heartbeat_request(partition, "g", 0)));
     cluster.advance(STABLE_MS);
     assert_eq!(epoch_in(cluster.call(leader, heartbeat_request(partition, "g", epoch))), epoch);
     for node in cluster.node_ids() {
-        assert_eq!(try_renew(&mut cluster[node], partition, epoch, 0), node == leader);
+        assert_eq!(try_fast_heartbeat(&mut cluster[node], partition, epoch, 0), node == leader);
     }
     assert!(
-        !try_renew(&mut cluster[leader], partition, epoch, 310),
+        !try_fast_heartbeat(&mut cluster[leader], partition, epoch, 310),
         "a suspended leader has no recent quorum contact"
     );
     cluster.isolate(leader);
     cluster.advance(310);
     assert!(
-        !try_renew(&mut cluster[leader], partition, epoch, 0),
+        !try_fast_heartbeat(&mut cluster[leader], partition, epoch, 0),
         "an isolated leader has no recent quorum contact"
     );
 }

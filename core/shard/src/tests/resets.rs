@@ -16,7 +16,7 @@ fn request_image(cluster: &mut Cluster) {
     let leader = cluster.wait_for_leader(RaftGroupId::METADATA);
     let shard = &mut cluster[leader].shard;
     let end = shard.context.driver.log_end_offset(RaftGroupId::METADATA).expect("a log");
-    shard.context.propose_trim(RaftGroupId::METADATA, end);
+    shard.context.propose_log_start_without_waiter(RaftGroupId::METADATA, end);
 }
 
 /// Returns where the Raft group's log starts on a node, even if that start is not durable yet.

@@ -30,7 +30,7 @@ use super::{batch_of_values, create_topic_request, fetch_slice_of, offsets_in, p
 use crate::controller::{ControllerHost, ControllerReply, ControllerRequest};
 use crate::message::*;
 use crate::metrics::ShardMetrics;
-use crate::open::{MetadataLog, MetadataPart, ShardParams, recover_wal};
+use crate::open::{ControllerStartupState, MetadataLog, ShardParams, recover_wal};
 use crate::{Event, Job, JobId, Now, Outputs, Shard, ShardLimits};
 
 /// Unix time at which the tests begin.
@@ -39,7 +39,7 @@ pub(crate) const WALL_MS: i64 = 1_700_000_000_000;
 pub(crate) const TOPIC: &str = "orders";
 
 /// Maximum number of times that [`Rig::call`] advances time by 5 ms.
-const REPLY_TRIES: usize = 20;
+const REPLY_ATTEMPTS_MAX: usize = 20;
 
 /// The configuration of a rig.
 #[derive(Clone)]
@@ -176,7 +176,7 @@ impl Rig {
     pub(crate) fn call(&mut self, request: Request) -> Reply {
         let call = self.send(request);
         self.run_until_idle();
-        for _ in 0..REPLY_TRIES {
+        for _ in 0..REPLY_ATTEMPTS_MAX {
             if let Some(reply) = self.take_reply(call) {
                 return reply;
             }
@@ -493,10 +493,11 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, start_count: u64) -> Shard {
         SmallRng::seed_from_u64(start_count),
     );
     host.set_freshness(Arc::new(Freshness::new(setup.is_authorization_enabled)));
-    let part = MetadataPart { log, host };
-    let mut shard = Shard::open(disk, &params, recovered, snapshot, Some(part)).expect("the shard starts");
+    let controller_state = ControllerStartupState { log, host };
+    let mut shard =
+        Shard::open(disk, &params, recovered, snapshot, Some(controller_state)).expect("the shard starts");
     if setup.initial_voters.is_empty() || setup.starts_empty {
-        shard.begin_cluster(&setup.initial_voters).expect("the metadata Raft group is created");
+        shard.form_or_join_cluster(&setup.initial_voters).expect("the metadata Raft group is created");
         return shard;
     }
     let members = members(setup);
@@ -531,8 +532,8 @@ fn members(setup: &Setup) -> Vec<Replica> {
 }
 
 fn directory_id(setup: &Setup, node: NodeId) -> Uuid {
-    let disks = if node == setup.node { setup.disk_replacements } else { 0 };
-    Uuid::from_u64_pair(disks, node.0 as u64)
+    let disk_replacements = if node == setup.node { setup.disk_replacements } else { 0 };
+    Uuid::from_u64_pair(disk_replacements, node.0 as u64)
 }
 
 fn broker(setup: &Setup, node: NodeId) -> Broker {

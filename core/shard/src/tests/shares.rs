@@ -88,7 +88,7 @@ impl ShareFixture {
 
     fn outcome(&mut self, (node, call): (i32, Call)) -> Delivery {
         match self.cluster.wait_for_reply(node, call) {
-            Reply::Share(mut rows) => rows.remove(0),
+            Reply::Share(mut deliveries) => deliveries.remove(0),
             other => panic!("expected a reply to a share fetch, got {other:?}"),
         }
     }

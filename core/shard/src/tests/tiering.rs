@@ -283,10 +283,10 @@ fn a_share_group_starts_at_a_tiered_record() {
             items: vec![ShareItem { partition, acknowledged: Vec::new(), is_fetched: true, is_new: false }],
             wish: Some(fetch_params),
         };
-        let Reply::Share(rows) = rig.call(Request::Share(Box::new(ShareRequest::Serve(slice)))) else {
+        let Reply::Share(deliveries) = rig.call(Request::Share(Box::new(ShareRequest::Serve(slice)))) else {
             panic!("expected a reply to a share fetch")
         };
-        let delivered = offsets_in(&rows[0].records.0);
+        let delivered = offsets_in(&deliveries[0].records.0);
         assert!(delivered.len() == 1 && first_offsets.contains(&delivered[0]), "{group}: {delivered:?}");
     }
 }
@@ -348,7 +348,7 @@ fn a_restore_includes_an_object_that_was_in_flight_when_a_generation_began() {
         listing.add(name_of(path), object.len() as u64);
         history.add(name_of(path));
     }
-    history.select(&mut listing);
+    history.remove_abandoned(&mut listing);
     assert_eq!(listing.objects.len(), rig.store.record_objects().count());
 }
 

@@ -22,7 +22,7 @@ fn batch_of(codec: Compression, times: &[i64], max_timestamp: i64) -> BytesMut {
     }
     let mut encoded = builder.build().expect("a batch");
     let info = batch::peek(&encoded).expect("a header");
-    batch::store_max_timestamp(&mut encoded, &BatchInfo { max_timestamp, ..info });
+    batch::set_max_timestamp(&mut encoded, &BatchInfo { max_timestamp, ..info });
     encoded
 }
 
@@ -120,7 +120,7 @@ fn undecodable_batch_is_rejected() {
         let info = batch::peek(&records).expect("a header");
         records[batch::HEADER_BYTES..].fill(0xa5);
         // Give the corrupt batch a valid CRC.
-        batch::store_max_timestamp(&mut records, &BatchInfo { max_timestamp: WALL_MS, ..info });
+        batch::set_max_timestamp(&mut records, &BatchInfo { max_timestamp: WALL_MS, ..info });
         assert_eq!(rig.produce(group, records).error, ErrorCode::InvalidRecord, "{codec:?}");
         assert_eq!(rig.list_offset(group, -1).offset.0, 0);
     }

@@ -52,7 +52,7 @@ fn query_watermarks(
 }
 
 #[test]
-fn each_leader_reports_its_watermarks_and_a_silent_one_delays_no_other() {
+fn each_leader_reports_its_watermarks_and_an_unresponsive_one_delays_no_other() {
     let (mut cluster, all) = cluster_with_spread_partitions();
     let partitions = || all.iter().map(|(partition, ..)| *partition);
     let expected_without_node =

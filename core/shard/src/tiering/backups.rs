@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use chronik_core_config::tiering::expiry_defaults;
+use chronik_core_config::tiering::retention_defaults;
 use chronik_core_metadata::names::CONSUMER_OFFSETS;
 use chronik_wal::tiered::{Backup, StoreError, StoreRequest, StoreResponse, layout};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::{Task, Tiering, scrub};
 use crate::context::ShardContext;
-use crate::remote::StoreOwner;
+use crate::remote::StoreRequester;
 use crate::remote::deletions::DeletionReason;
 
 /// Number of backups that are kept of each log.
@@ -62,7 +62,7 @@ impl Backups {
             {
                 backup.check_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
                 context.send_to_store(
-                    StoreOwner::Task(*group, Task::FindBackup),
+                    StoreRequester::Task(*group, Task::HeadBackup),
                     StoreRequest::Head(backup.path_and_size.0.clone()),
                 );
             }
@@ -134,7 +134,7 @@ impl Tiering {
             return;
         };
         if group == RaftGroupId::METADATA {
-            let lines = expiry_defaults(&context.snapshot.layers)
+            let lines = retention_defaults(&context.snapshot.layers)
                 .into_iter()
                 .map(|(name, value)| format!("{name}={value}\n"));
             parts.push(lines.collect::<String>().into());
@@ -154,7 +154,7 @@ impl Tiering {
             (None, context.remote.ownership.generation, (path.clone(), body.len() as u64));
         backup.check_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
         let task = Task::Backup(backup.term, context.partitions[&group].high_watermark);
-        context.send_to_store(StoreOwner::Task(group, task), StoreRequest::Put(path, vec![body]));
+        context.send_to_store(StoreRequester::Task(group, task), StoreRequest::Put(path, vec![body]));
     }
 
     /// Handles the result of the upload of a backup, which has the state as of `high_watermark`.

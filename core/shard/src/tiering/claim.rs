@@ -55,24 +55,24 @@ pub(super) struct Claimant {
 impl Claim {
     pub(super) fn encode(&self) -> Bytes {
         let ids = |ids: &[u128]| ids.iter().flat_map(|id| id.to_le_bytes()).collect();
-        let numbers =
+        let header =
             [self.generation, self.metadata_index.0, self.restarted_ms.unwrap_or(-1).cast_unsigned()];
-        let numbers = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
+        let header = header.into_iter().flat_map(u64::to_le_bytes).collect();
         Backup {
             wall_ms: self.rolled_back_ms.unwrap_or(-1),
-            parts: vec![numbers, ids(&self.members), ids(&self.evicted)],
+            parts: vec![header, ids(&self.members), ids(&self.evicted)],
         }
         .encode()
     }
 
     pub(super) fn decode(data: &Bytes) -> Result<Self, FormatError> {
         let Backup { wall_ms, mut parts } = Backup::decode(data)?;
-        let [numbers, members, evicted, ..] = &mut parts[..] else { return Err(FormatError::Truncated) };
+        let [header, members, evicted, ..] = &mut parts[..] else { return Err(FormatError::Truncated) };
         let ids = |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(u128::from_le_bytes).collect();
         Ok(Self {
-            generation: numbers.try_get_u64_le()?,
-            metadata_index: RaftIndex(numbers.try_get_u64_le()?),
-            restarted_ms: Some(numbers.try_get_i64_le()?).filter(|ms| *ms >= 0),
+            generation: header.try_get_u64_le()?,
+            metadata_index: RaftIndex(header.try_get_u64_le()?),
+            restarted_ms: Some(header.try_get_i64_le()?).filter(|ms| *ms >= 0),
             rolled_back_ms: Some(wall_ms).filter(|ms| *ms >= 0),
             members: ids(members),
             evicted: ids(evicted),

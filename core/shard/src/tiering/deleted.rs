@@ -23,7 +23,7 @@ const SWEEPS_MAX: usize = 32;
 
 /// The sweep of one deleted topic.
 #[derive(Debug)]
-pub(crate) struct Purge {
+pub(crate) struct TopicSweep {
     id: Uuid,
     is_final_sweep: bool,
     /// The directories that are still to be emptied.
@@ -84,14 +84,14 @@ impl DeletedTopics {
                 let others = tombstone.clusters.iter().map(|cluster| format!("{cluster}/{topic}"));
                 let directories = others.chain([context.cluster_path(&topic)]).collect();
                 self.in_flight += 1;
-                self.continue_sweep(context, Purge { id: *id, is_final_sweep, directories }, Ok(()));
+                self.continue_sweep(context, TopicSweep { id: *id, is_final_sweep, directories }, Ok(()));
             }
         }
     }
 
     /// Ends a sweep that has failed, so that it begins again.
-    pub(super) fn retry(&mut self, purge: &Purge) {
-        self.started_sweeps.remove(&(purge.id, purge.is_final_sweep));
+    pub(super) fn retry(&mut self, topic_sweep: &TopicSweep) {
+        self.started_sweeps.remove(&(topic_sweep.id, topic_sweep.is_final_sweep));
         self.in_flight -= 1;
     }
 
@@ -99,15 +99,15 @@ impl DeletedTopics {
     pub(super) fn continue_sweep(
         &mut self,
         context: &mut ShardContext,
-        mut purge: Purge,
+        mut topic_sweep: TopicSweep,
         result: Result<(), StoreError>,
     ) {
-        let Purge { id, is_final_sweep, .. } = purge;
-        match (result, purge.directories.pop()) {
+        let TopicSweep { id, is_final_sweep, .. } = topic_sweep;
+        match (result, topic_sweep.directories.pop()) {
             (Ok(()), Some(directory)) => {
                 return context.queue_object_deletion(
                     RaftGroupId::METADATA,
-                    Task::Purge(purge),
+                    Task::TopicSweep(topic_sweep),
                     directory,
                     DeletionReason::TopicDeleted,
                 );
@@ -121,7 +121,7 @@ impl DeletedTopics {
                     "delete the objects of a deleted topic",
                     &error,
                 );
-                return self.retry(&purge);
+                return self.retry(&topic_sweep);
             }
             _ => self.changes.push(StoreChange::Forgotten { id }),
         }

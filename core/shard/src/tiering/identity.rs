@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::claim::{Claim, Claimant};
 use super::{RETRY_MS, Task};
 use crate::context::ShardContext;
-use crate::remote::StoreOwner;
+use crate::remote::StoreRequester;
 use crate::remote::deletions::Deletion;
 
 /// Interval between checks while nothing is deleted.
@@ -53,8 +53,8 @@ const READ_ONLY_REASON: &str = "store.read.only is set, so this cluster may not 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     WriteIdentity,
-    FindTakeOver,
-    FindIdentity,
+    HeadTakeOver,
+    HeadIdentity,
     ReadClaim,
     WriteClaim,
     ReadRestore,
@@ -156,7 +156,7 @@ impl OwnershipCheck {
         self.deletions.append(&mut context.remote.ownership.pending_deletions);
         match context.snapshot.tiering_level {
             _ if self.checked_metadata.2 => self.reject(context, READ_ONLY_REASON, CHECK_INTERVAL_MS),
-            TIERING_IDENTIFIED.. => self.send(context, Step::FindTakeOver),
+            TIERING_IDENTIFIED.. => self.send(context, Step::HeadTakeOver),
             // ORDER: the claim precedes the identity object, so that every object of a new cluster has a generation.
             _ if !self.has_written_identity && is_controller(context) => self.on_claim_read(context, None),
             _ => {}
@@ -189,8 +189,8 @@ impl OwnershipCheck {
             Step::WriteIdentity => {
                 StoreRequest::Put(context.cluster_path(layout::IDENTITY), vec![layout::IDENTITY_TEXT.into()])
             }
-            Step::FindTakeOver => StoreRequest::Head(context.cluster_path(layout::TAKEN_OVER)),
-            Step::FindIdentity => StoreRequest::Head(context.cluster_path(layout::IDENTITY)),
+            Step::HeadTakeOver => StoreRequest::Head(context.cluster_path(layout::TAKEN_OVER)),
+            Step::HeadIdentity => StoreRequest::Head(context.cluster_path(layout::IDENTITY)),
             Step::ReadClaim => StoreRequest::Get(context.cluster_path(layout::OWNER), 0..OBJECT_BYTES_MAX),
             Step::WriteClaim => {
                 StoreRequest::Put(context.cluster_path(layout::OWNER), vec![self.claim.encode()])
@@ -200,7 +200,7 @@ impl OwnershipCheck {
             }
         };
         self.is_checking = true;
-        context.send_to_store(StoreOwner::Task(RaftGroupId::METADATA, Task::Identity(step)), request);
+        context.send_to_store(StoreRequester::Task(RaftGroupId::METADATA, Task::Identity(step)), request);
     }
 
     pub(super) fn on_store_response(
@@ -212,9 +212,9 @@ impl OwnershipCheck {
         self.is_checking = false;
         match (step, result) {
             (Step::WriteIdentity, Ok(_)) => (self.has_written_identity, self.next_check_at_ms) = (true, 0),
-            (Step::FindTakeOver, Err(StoreError::NotFound)) => self.send(context, Step::FindIdentity),
+            (Step::HeadTakeOver, Err(StoreError::NotFound)) => self.send(context, Step::HeadIdentity),
             // A faulty proxy may report that every object exists, so neither result is final.
-            (Step::FindTakeOver, Ok(StoreResponse::Size(bytes))) if bytes > TAKE_OVER_BYTES_MAX => {
+            (Step::HeadTakeOver, Ok(StoreResponse::Size(bytes))) if bytes > TAKE_OVER_BYTES_MAX => {
                 self.is_owner = false;
                 let path = context.cluster_path(layout::TAKEN_OVER);
                 let reason = format!(
@@ -222,11 +222,11 @@ impl OwnershipCheck {
                 );
                 self.fail(context, step, &StoreError::Failed(reason));
             }
-            (Step::FindTakeOver, Ok(_)) => self.reject(context, TAKEN_OVER, CLAIM_INTERVAL_MS),
-            (Step::FindIdentity, Err(StoreError::NotFound)) => {
+            (Step::HeadTakeOver, Ok(_)) => self.reject(context, TAKEN_OVER, CLAIM_INTERVAL_MS),
+            (Step::HeadIdentity, Err(StoreError::NotFound)) => {
                 self.reject(context, NO_IDENTITY_REASON, RETRY_MS)
             }
-            (Step::FindIdentity, Ok(_)) => self.send(context, Step::ReadClaim),
+            (Step::HeadIdentity, Ok(_)) => self.send(context, Step::ReadClaim),
             (Step::ReadClaim, Err(StoreError::NotFound)) => self.on_claim_read(context, None),
             (Step::ReadClaim, Ok(StoreResponse::Data(data))) => match Claim::decode(&data) {
                 Ok(claim) => self.on_claim_read(context, Some(claim)),
@@ -317,7 +317,7 @@ impl OwnershipCheck {
             );
         }
         match context.remote.ownership.restored_ms.is_some()
-            || self.deletions.iter().any(|deletion| context.is_inherited(&deletion.path))
+            || self.deletions.iter().any(|deletion| context.is_in_origin_cluster(&deletion.path))
         {
             true => self.send(context, Step::ReadRestore),
             false => self.succeed(context),
@@ -327,7 +327,7 @@ impl OwnershipCheck {
     fn succeed(&mut self, context: &mut ShardContext) {
         (self.is_owner, self.has_failed, self.blocked_reason, self.other_owner_since_ms) =
             (true, false, None, None);
-        context.remote.ownership.is_lost = false;
+        context.remote.ownership.is_foreign_or_read_only = false;
         let is_restoring = context.remote.ownership.restored_ms == Some(i64::MAX);
         self.next_check_at_ms = context.now.mono_ms
             + if context.id.0 == 0 || is_restoring { CLAIM_INTERVAL_MS } else { CHECK_INTERVAL_MS };
@@ -353,7 +353,7 @@ impl OwnershipCheck {
 
     fn reject(&mut self, context: &mut ShardContext, reason: &'static str, retry_after_ms: u64) {
         (self.is_owner, self.blocked_reason) = (false, Some(reason));
-        context.remote.ownership.is_lost = reason != NO_IDENTITY_REASON;
+        context.remote.ownership.is_foreign_or_read_only = reason != NO_IDENTITY_REASON;
         context.record_store_failure(RaftGroupId::METADATA, "upload", &StoreError::Failed(reason.to_owned()));
         // The obstacle itself is reported, for exactly as long as it lasts.
         context.remote.last_failure = None;

@@ -8,7 +8,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::{RETRY_MS, Task, scrub};
 use crate::context::ShardContext;
-use crate::remote::StoreOwner;
+use crate::remote::StoreRequester;
 
 /// The marker state of one partition.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ impl Marker {
             };
             (self.path, self.next_attempt_at_ms) = (context.cluster_path(path), u64::MAX);
             context.send_to_store(
-                StoreOwner::Task(group, Task::Marker(term, generation_and_start)),
+                StoreRequester::Task(group, Task::Marker(term, generation_and_start)),
                 StoreRequest::Put(self.path.clone(), Vec::new()),
             );
         } else if self.next_attempt_at_ms == 0
@@ -58,7 +58,7 @@ impl Marker {
         {
             self.check_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
             context.send_to_store(
-                StoreOwner::Task(group, Task::FindMarker),
+                StoreRequester::Task(group, Task::HeadMarker),
                 StoreRequest::Head(self.path.clone()),
             );
         }

@@ -43,7 +43,7 @@ use chronik_wal::tiered::{Garbage, Row, StoreError, StoreResponse, TieredChange,
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
 use self::backups::Backups;
-use self::deleted::{DeletedTopics, Purge};
+use self::deleted::{DeletedTopics, TopicSweep};
 use self::identity::OwnershipCheck;
 pub(crate) use self::identity::Step;
 use self::retention::Retention;
@@ -71,15 +71,15 @@ pub(crate) enum Task {
     Identity(Step),
     /// The upload of a backup, with the leader's term and the log's high watermark.
     Backup(Term, KafkaOffset),
-    Purge(Purge),
+    TopicSweep(TopicSweep),
     /// The upload of a marker with this generation and log start.
     Marker(Term, (u64, KafkaOffset)),
     /// The check that the newest marker still exists.
-    FindMarker,
+    HeadMarker,
     /// A request of the running pass in `scrub`.
     Scrub,
     /// The check that the newest backup still exists.
-    FindBackup,
+    HeadBackup,
 }
 
 /// The state of a partition that this shard leads. It lasts for one term.
@@ -147,11 +147,11 @@ impl Tiering {
     /// Takes what the controller should record, if there is anything: whether this shard has written the
     /// identity object, and the progress with deleted topics.
     pub(super) fn take_progress(&mut self, context: &ShardContext) -> Option<(bool, Vec<StoreChange>)> {
-        let is_identified =
+        let has_written_identity =
             self.ownership_check.has_written_identity && context.snapshot.tiering_level < TIERING_IDENTIFIED;
         let mut changes = std::mem::take(&mut self.deleted_topics.changes);
         changes.extend(self.ownership_check.generation_to_propose.take().map(StoreChange::generation_began));
-        (is_identified || !changes.is_empty()).then_some((is_identified, changes))
+        (has_written_identity || !changes.is_empty()).then_some((has_written_identity, changes))
     }
 
     /// Does the work that is due. Returns the partitions whose segments may now be deleted.
@@ -178,7 +178,7 @@ impl Tiering {
                 (Task::Sweep(term, garbage, _), Some(leader_state)) if leader_state.term == term => {
                     leader_state.sweeper.retry(context, garbage)
                 }
-                (Task::Purge(purge), _) => self.deleted_topics.retry(&purge),
+                (Task::TopicSweep(topic_sweep), _) => self.deleted_topics.retry(&topic_sweep),
                 _ => {}
             }
         }
@@ -203,7 +203,7 @@ impl Tiering {
         let Some(term) = term else { return };
         let leader_state = self.leader_states.entry(group).or_insert_with(|| LeaderState {
             term,
-            uploads: Uploads::inherit(context, group),
+            uploads: Uploads::for_new_leader(context, group),
             ..LeaderState::default()
         });
         if context.partitions[&group].is_being_restored() {
@@ -272,14 +272,14 @@ impl Tiering {
                     leader_state.marker.on_put_done(context, group, generation_and_start, result.map(drop));
                 }
             }
-            Task::FindMarker => {
+            Task::HeadMarker => {
                 if let (Some(leader_state), Err(StoreError::NotFound)) = (leader_state, result) {
                     leader_state.marker.on_lost();
                     self.ownership_check.invalidate();
                 }
             }
             Task::Scrub => self.scrub_request_done(context, result),
-            Task::FindBackup => {
+            Task::HeadBackup => {
                 if self.backups.invalidate_if_lost(group, &result) {
                     self.ownership_check.invalidate();
                 }
@@ -287,7 +287,9 @@ impl Tiering {
             Task::Backup(term, offset) => {
                 self.on_backup_uploaded(context, group, (term, offset), result.map(drop))
             }
-            Task::Purge(purge) => self.deleted_topics.continue_sweep(context, purge, result.map(drop)),
+            Task::TopicSweep(topic_sweep) => {
+                self.deleted_topics.continue_sweep(context, topic_sweep, result.map(drop))
+            }
         }
     }
 }

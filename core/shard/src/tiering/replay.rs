@@ -28,7 +28,7 @@ pub(super) fn append_next_block(context: &mut ShardContext, group: RaftGroupId, 
     let Ok(read) = context.read_remote(group, from, end, usize::MAX, true) else { return };
     let bytes = read.data.len();
     let has_capacity = context.has_capacity(bytes as u64)
-        || (context.wal.is_ready_for(bytes) && context.has_capacity(bytes as u64));
+        || (context.wal.request_space_for(bytes) && context.has_capacity(bytes as u64));
     if !has_capacity || !context.has_space_to_produce() || context.lacks_space_for(group) {
         return;
     }

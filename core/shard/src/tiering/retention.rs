@@ -14,7 +14,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 use super::{entry_for, propose};
 use crate::context::ShardContext;
 use crate::partition::Partition;
-use crate::remote::Unavailable;
+use crate::remote::RemoteReadError;
 
 /// The retention state of one partition.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ fn must_clear(context: &ShardContext, partition: &Partition, list: &ObjectList) 
     // A backup keeps every value that it has uploaded, so it begins again once it is twice as large as the log.
     let slack_bytes = context.limits.tiering.map_or(0, |limits| 2 * limits.object_bytes);
     let is_backup_too_large =
-        list.listed_bytes() > 2 * partition.files.bytes() + slack_bytes && list.replaces_cleared();
+        list.listed_bytes() > 2 * partition.files.bytes() + slack_bytes && list.covers_cleared_offsets();
     !context.is_backup_enabled(partition) || is_backup_too_large
 }
 
@@ -77,8 +77,8 @@ impl Retention {
         let change = if must_clear(context, partition, list)
             || (self.lost_object_id > list.cleared() && context.is_backup_enabled(partition))
         {
-            let is_current = context.snapshot.index >= list.metadata_index();
-            is_current.then(|| TieredChange::Clear(context.next_object_id(group, term)))
+            let is_metadata_current = context.snapshot.index >= list.metadata_index();
+            is_metadata_current.then(|| TieredChange::Clear(context.next_object_id(group, term)))
         } else if config.is_enabled && unrepairable_below.is_some() {
             unrepairable_below.map(TieredChange::LocalStart)
         } else if config.is_enabled && (self.local_check_at_ms <= now_ms || should_free_disk) {
@@ -99,13 +99,13 @@ impl Retention {
             self.last_proposed_index =
                 propose(context, group, &entry_for(context, change)).unwrap_or(self.last_proposed_index);
         }
-        if self.total_check_at_ms <= now_ms && self.expire(context, group) != Err(Unavailable::Loading) {
+        if self.total_check_at_ms <= now_ms && self.expire(context, group) != Err(RemoteReadError::Loading) {
             self.total_check_at_ms = next_check_ms;
         }
     }
 
     /// Proposes the log start that `retention.ms` and `retention.bytes` require, as far as it is known.
-    fn expire(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Result<(), Unavailable> {
+    fn expire(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Result<(), RemoteReadError> {
         let (partition, wall_ms) = (&context.partitions[&group], context.now.wall_ms);
         let Some(list) = partition.objects().filter(|list| !list.rows().is_empty()) else { return Ok(()) };
         if partition.trimming || !partition.config.cleanup_delete || !partition.is_retained_in_store() {
@@ -116,7 +116,7 @@ impl Retention {
             false => (partition.config.retention_ms, partition.config.retention_bytes),
         };
         // The rest of the segment that contains the tiered end is not counted, because its size is not known.
-        let total_bytes = list.total_bytes() + partition.files.bytes_around(list.end()).1;
+        let total_bytes = list.total_bytes() + partition.files.segment_and_later_bytes(list.end()).1;
         let has_expired = |row: &Row| {
             retention_ms.is_some_and(|ms| wall_ms.saturating_sub(row.retention_timestamp) > ms)
                 || retention_bytes.is_some_and(|bytes| total_bytes.saturating_sub(row.total_bytes) >= bytes)
@@ -149,7 +149,7 @@ impl Retention {
                 log_start = start.0,
                 "deleting old objects because of retention"
             );
-            context.propose_trim(group, start);
+            context.propose_log_start_without_waiter(group, start);
         }
         result
     }

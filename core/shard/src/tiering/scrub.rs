@@ -17,7 +17,7 @@ use chronik_wal::types::{RaftGroupId, Term};
 use super::upload::{BlockJob, ReadBlock};
 use super::{Task, Tiering};
 use crate::context::ShardContext;
-use crate::remote::{StoreOwner, Unavailable};
+use crate::remote::{RemoteReadError, StoreRequester};
 use crate::{Job, JobOwner};
 
 /// Number of upload intervals between two passes: six hours by default.
@@ -79,7 +79,7 @@ impl Pass {
             self.advance_to_next_object();
             return Some(());
         }
-        let (owner, path) = (StoreOwner::Task(group, Task::Scrub), context.object_path(group, &row.key));
+        let (owner, path) = (StoreRequester::Task(group, Task::Scrub), context.object_path(group, &row.key));
         let read_to =
             self.blocks.as_ref().map(|blocks| blocks.last().map_or(row.from, |(block, _)| block.next));
         match read_to {
@@ -91,8 +91,8 @@ impl Pass {
             }
             Some(_) => match self.rebuild(context, row, run_length) {
                 Ok(body) => context.send_to_store(owner, StoreRequest::Put(path, body)),
-                Err(Unavailable::Loading) => return Some(()),
-                Err(Unavailable::Failed) => {
+                Err(RemoteReadError::Loading) => return Some(()),
+                Err(RemoteReadError::Failed) => {
                     let error = StoreError::Failed(format!(
                         "{path} needs an older object that cannot be read; run `store check`"
                     ));
@@ -111,7 +111,7 @@ impl Pass {
         context: &mut ShardContext,
         row: Row,
         run_length: u8,
-    ) -> Result<Vec<Bytes>, Unavailable> {
+    ) -> Result<Vec<Bytes>, RemoteReadError> {
         let (group, log_start) = (self.group, context.partitions[&self.group].log_start);
         let mut earlier = Vec::new();
         if row.from > log_start {
@@ -123,13 +123,13 @@ impl Pass {
                 Some(previous) => previous,
                 None => context
                     .first_object(group, &mut row.from.plus(-1), |_| false)?
-                    .ok_or(Unavailable::Failed)?,
+                    .ok_or(RemoteReadError::Failed)?,
             };
             earlier = ObjectList::rows_up_to(&*context.footer_of(group, &previous)?, run_length);
         }
         let (blocks, body) = self.blocks.iter().flatten().cloned().unzip();
         let aborted = context.partitions[&group].producers.aborted(row.from, row.next());
-        Footer { row, log_start, blocks, aborted, earlier }.rebuild(body).ok_or(Unavailable::Failed)
+        Footer { row, log_start, blocks, aborted, earlier }.rebuild(body).ok_or(RemoteReadError::Failed)
     }
 }
 

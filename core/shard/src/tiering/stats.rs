@@ -53,7 +53,7 @@ impl TieringStats {
         let lag_threshold_ms = if problem.is_some() {
             1_000
         } else {
-            shards.first().map_or(0, |of| of.upload_interval_ms) + LATE_AFTER_MS
+            shards.first().map_or(0, |shard_stats| shard_stats.upload_interval_ms) + LATE_AFTER_MS
         };
         let longest =
             shards.iter().filter_map(|shard| shard.longest_lag.as_ref()).max_by_key(|(lag_ms, _)| *lag_ms);
@@ -109,7 +109,7 @@ impl Tiering {
             .or_else(|| failure.map(|(_, reason)| reason.clone()));
         let mut stats = TieringStats {
             upload_interval_ms: context.limits.tiering?.upload_interval_ms,
-            counters: StoreCounters { unused_bytes: remote.cache.unused_bytes(), ..remote.counters },
+            counters: StoreCounters { unused_bytes: remote.cache.evicted_unread_bytes(), ..remote.counters },
             cache_bytes: remote.cache.usage().0,
             backup_lag_ms: self.backups.behind_since_ms().map_or(0, |since_ms| now_ms - since_ms),
             problem: problem.or_else(|| (waited_ms >= SLOW_REQUEST_MS).then(slow)),

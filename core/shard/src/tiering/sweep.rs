@@ -13,7 +13,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::{RETRY_MS, Task};
 use crate::context::ShardContext;
-use crate::remote::StoreOwner;
+use crate::remote::StoreRequester;
 use crate::remote::deletions::DeletionReason;
 
 /// The sweep state of one partition.
@@ -44,7 +44,7 @@ impl Sweeper {
         let (swept_garbage, swept_at_ms) = self.last_sweep;
         // A restore needs the previous backup of a compacted partition until the new one has caught up.
         let needs_previous_backup = context.is_backup_enabled(partition)
-            && !list.replaces_cleared()
+            && !list.covers_cleared_offsets()
             && !is_planted(Bug::BackupSweptEarly);
         let cleared = if needs_previous_backup { swept_garbage.cleared } else { list.cleared() };
         let garbage = Garbage { log_start: partition.log_start, cleared };
@@ -80,7 +80,7 @@ impl Sweeper {
         }
         let request =
             StoreRequest::Put(context.cluster_path(directory.start_marker(garbage.log_start)), Vec::new());
-        context.send_to_store(StoreOwner::Task(group, Task::Sweep(term, garbage, directories)), request);
+        context.send_to_store(StoreRequester::Task(group, Task::Sweep(term, garbage, directories)), request);
     }
 
     /// Handles the result of a request, and continues with the next of `directories`.
@@ -99,7 +99,7 @@ impl Sweeper {
             .or(self.skipped_directory.take());
         match (result, directories.pop()) {
             (Ok(()), Some(directory)) => {
-                let end = restored_end(context, group).filter(|_| context.is_inherited(&directory));
+                let end = restored_end(context, group).filter(|_| context.is_in_origin_cluster(&directory));
                 let log_start = end.map_or(garbage.log_start, |end| end.min(garbage.log_start));
                 context.queue_object_deletion(
                     group,

@@ -27,7 +27,7 @@ use super::{RETRY_MS, Task, Tiering, entry_for, propose};
 use crate::context::ShardContext;
 use crate::partition::Partition;
 use crate::remote::deletions::DeletionReason;
-use crate::remote::{StoreOwner, TieringLimits};
+use crate::remote::{StoreRequester, TieringLimits};
 use crate::{Job, JobOwner};
 
 /// Time after which an object is built again if the partition's files could not be read.
@@ -46,7 +46,7 @@ pub struct ReadBlock {
     pub(super) block: Block,
     pub(super) data: Bytes,
     /// Bytes of the segment after this block.
-    left_bytes: u64,
+    remaining_segment_bytes: u64,
 }
 
 impl BlockJob {
@@ -55,7 +55,11 @@ impl BlockJob {
         let read = read?;
         // Copied, because a slow PUT must not hold a mapping or one of the node's few read buffers.
         let data = Bytes::copy_from_slice(&read.data);
-        Ok(ReadBlock { block: Block::of(&data, read.next_offset), data, left_bytes: read.left_bytes })
+        Ok(ReadBlock {
+            block: Block::of(&data, read.next_offset),
+            data,
+            remaining_segment_bytes: read.left_bytes,
+        })
     }
 }
 
@@ -74,7 +78,7 @@ pub(super) struct PendingObject {
 #[derive(Debug)]
 enum Stage {
     /// The PUT is to be sent at this time.
-    Waiting(u64),
+    Scheduled(u64),
     Sending,
     Stored,
     Proposed(RaftIndex),
@@ -119,12 +123,12 @@ fn uploadable_below(partition: &Partition) -> KafkaOffset {
 
 /// Deletes an object that no entry names or will name.
 pub(super) fn discard(context: &mut ShardContext, group: RaftGroupId, path: String) {
-    context.queue_object_deletion(group, Task::Discard, path, DeletionReason::NeverListed);
+    context.queue_object_deletion(group, Task::Discard, path, DeletionReason::NeverCommitted);
 }
 
 impl Uploads {
     /// Returns the state of a new leader, and starts to find out how long its records have been waiting.
-    pub(super) fn inherit(context: &mut ShardContext, group: RaftGroupId) -> Self {
+    pub(super) fn for_new_leader(context: &mut ShardContext, group: RaftGroupId) -> Self {
         let partition = &context.partitions[&group];
         let mut uploads = Self { inherited_end: partition.last_stable_offset(), ..Self::default() };
         let from = uploads.next_offset(partition);
@@ -166,9 +170,10 @@ impl Uploads {
     /// of that offset's segment is uploaded, so it counts all of it. That causes at most one undersized
     /// object.
     fn backlog_bytes(&self, partition: &Partition, from: KafkaOffset) -> u64 {
-        let (within, after) = partition.files.bytes_around(from);
-        let before = self.position.filter(|(offset, _)| *offset == from).map_or(0, |(_, bytes)| bytes);
-        within.saturating_sub(before) + after
+        let (segment_bytes, later_segments_bytes) = partition.files.segment_and_later_bytes(from);
+        let uploaded_bytes =
+            self.position.filter(|(offset, _)| *offset == from).map_or(0, |(_, bytes)| bytes);
+        segment_bytes.saturating_sub(uploaded_bytes) + later_segments_bytes
     }
 
     /// Returns the bytes that are not in a listed object, and for how many milliseconds they have waited.
@@ -198,8 +203,8 @@ impl Uploads {
     }
 
     /// Returns the bytes of the objects that wait for their PUT to be repeated.
-    fn waiting_bytes(&self) -> u64 {
-        let waiting = self.queue.iter().filter(|upload| matches!(upload.stage, Stage::Waiting(_)));
+    fn scheduled_bytes(&self) -> u64 {
+        let waiting = self.queue.iter().filter(|upload| matches!(upload.stage, Stage::Scheduled(_)));
         waiting.map(|upload| upload.row.object_bytes()).sum()
     }
 
@@ -207,8 +212,8 @@ impl Uploads {
     pub(super) fn due_since_ms(&mut self, context: &ShardContext, group: RaftGroupId) -> Option<u64> {
         let (limits, partition, now_ms) =
             (context.limits.tiering?, context.partitions.get(&group)?, context.now.mono_ms);
-        let (from, below) = (self.next_offset(partition), uploadable_below(partition));
-        if !context.is_upload_enabled(partition) || from >= below {
+        let (from, uploadable_end) = (self.next_offset(partition), uploadable_below(partition));
+        if !context.is_upload_enabled(partition) || from >= uploadable_end {
             self.waiting_since_ms = None;
             return None;
         }
@@ -219,7 +224,7 @@ impl Uploads {
         }
         let low_space_interval_ms = if context.is_any_disk_low() { LOW_SPACE_INTERVAL_MS } else { u64::MAX };
         let is_due = from < self.inherited_end
-            || self.size_threshold_offset.is_some_and(|offset| offset <= below)
+            || self.size_threshold_offset.is_some_and(|offset| offset <= uploadable_end)
             || since_ms + limits.upload_interval_ms.min(low_space_interval_ms) <= now_ms;
         (is_due && self.queue.len() < IN_FLIGHT_MAX && self.paused_until_ms <= now_ms).then_some(since_ms)
     }
@@ -247,10 +252,10 @@ impl Uploads {
         let mut are_predecessors_proposed = true;
         for upload in &mut self.queue {
             match upload.stage {
-                Stage::Waiting(at_ms) if at_ms <= context.now.mono_ms => {
+                Stage::Scheduled(at_ms) if at_ms <= context.now.mono_ms => {
                     upload.stage = Stage::Sending;
                     *uploading_bytes += upload.row.object_bytes();
-                    let owner = StoreOwner::Task(group, Task::Upload(upload.row, upload.path.clone()));
+                    let owner = StoreRequester::Task(group, Task::Upload(upload.row, upload.path.clone()));
                     context.send_to_store(owner, StoreRequest::Put(upload.path.clone(), upload.body.clone()));
                 }
                 Stage::Stored if are_predecessors_proposed => {
@@ -275,7 +280,7 @@ impl Uploads {
         match result {
             Err(error) if !is_planted(Bug::ProposedBeforePut) => {
                 context.record_store_failure(group, "upload an object", &error);
-                upload.stage = Stage::Waiting(context.now.mono_ms + RETRY_MS);
+                upload.stage = Stage::Scheduled(context.now.mono_ms + RETRY_MS);
             }
             _ => (upload.stage, upload.body) = (Stage::Stored, Vec::new()),
         }
@@ -314,13 +319,13 @@ impl Tiering {
         else {
             return;
         };
-        let held_bytes = self.uploading_bytes
+        let buffered_bytes = self.uploading_bytes
             + self
                 .leader_states
                 .values()
-                .map(|leader_state| leader_state.uploads.waiting_bytes())
+                .map(|leader_state| leader_state.uploads.scheduled_bytes())
                 .sum::<u64>();
-        if held_bytes > 0 && held_bytes + limits.object_bytes > limits.upload_bytes_max {
+        if buffered_bytes > 0 && buffered_bytes + limits.object_bytes > limits.upload_bytes_max {
             return;
         }
         while self.pending_object.is_none()
@@ -334,7 +339,7 @@ impl Tiering {
                 continue;
             };
             let Some(list) = leader_state.uploads.predicted_list(partition) else { continue };
-            let (object, below) = (ObjectBuilder::new(list.end()), uploadable_below(partition));
+            let (object, end_offset_max) = (ObjectBuilder::new(list.end()), uploadable_below(partition));
             let compacted = partition.compacted_everywhere;
             self.pending_object = read_block(
                 context,
@@ -342,7 +347,7 @@ impl Tiering {
                     group,
                     term: leader_state.term,
                     object,
-                    end_offset_max: below,
+                    end_offset_max,
                     segment_bytes: None,
                     compacted_below: compacted,
                 },
@@ -393,14 +398,16 @@ impl Tiering {
                     &StoreError::Failed(error.to_string()),
                 );
                 uploads.paused_until_ms = context.now.mono_ms + READ_RETRY_MS;
-                return (!error.lacks_descriptor()).then_some(group);
+                return (!error.is_out_of_descriptors()).then_some(group);
             }
         };
         if let Some(rate) = context.config.remote_log_manager_copy_max_bytes_per_second {
             context.remote.budgets.uploaded.charge(read.block.bytes.into(), rate, context.now.mono_ms);
         }
-        let position =
-            (read.block.next, pending_object.segment_bytes.take()?.saturating_sub(read.left_bytes));
+        let position = (
+            read.block.next,
+            pending_object.segment_bytes.take()?.saturating_sub(read.remaining_segment_bytes),
+        );
         pending_object.object.push(read.block, read.data);
         let generation = context.generation_of(group);
         if pending_object.object.bytes() < limits.object_bytes && position.0 < pending_object.end_offset_max {
@@ -443,7 +450,7 @@ impl Uploads {
             TieredChange::Object { log_start, previous: list.last(), run_length: limits.run_length, row };
         let (entry, path) = (entry_for(context, change), context.object_path(group, &row.key));
         let since_ms = self.waiting_since_ms.unwrap_or(context.now.mono_ms);
-        self.queue.push_back(Upload { entry, row, path, body, stage: Stage::Waiting(0), since_ms });
+        self.queue.push_back(Upload { entry, row, path, body, stage: Stage::Scheduled(0), since_ms });
         self.position = Some(position);
         // Keep `size_threshold_offset` only if it is beyond this object and the remaining bytes fill another object.
         let is_full = self.backlog_bytes(partition, offsets.end) >= limits.object_bytes;
@@ -458,7 +465,7 @@ impl Uploads {
 /// Starts the job for the next block, if the rate limit allows it. Returns `None` if the files no longer have
 /// the block.
 fn read_block(context: &mut ShardContext, pending_object: PendingObject) -> Option<PendingObject> {
-    if !context.is_within_rate(|budgets| &budgets.uploaded) {
+    if !context.is_within_rate_limit(|budgets| &budgets.uploaded) {
         return Some(pending_object);
     }
     let (files, from) =

@@ -9,26 +9,30 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::{RETRY_MS, Task, Tiering};
 use crate::context::ShardContext;
-use crate::remote::StoreOwner;
+use crate::remote::StoreRequester;
 
 impl Tiering {
     /// Checks the oldest object below the committed local start that this replica has not seen.
     pub(super) fn verify(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
         let mut from = partition.deletable_below();
-        let Some(below) = partition.objects().map(|list| list.local_start()).filter(|below| from < *below)
+        let Some(local_start) =
+            partition.objects().map(|list| list.local_start()).filter(|local_start| from < *local_start)
         else {
             return;
         };
         if is_planted(Bug::DroppedUnseen) || is_planted(Bug::LocalStartAhead) {
-            return mark_verified(context, group, below);
+            return mark_verified(context, group, local_start);
         }
         if !self.next_verify_at_ms.contains_key(&group)
             && let Ok(Some(row)) = context.first_object(group, &mut from, |_| false)
         {
             self.next_verify_at_ms.insert(group, u64::MAX);
             let request = StoreRequest::Head(context.object_path(group, &row.key));
-            context.send_to_store(StoreOwner::Task(group, Task::Verify(row, below.min(row.next()))), request);
+            context.send_to_store(
+                StoreRequester::Task(group, Task::Verify(row, local_start.min(row.next()))),
+                request,
+            );
         }
     }
 

@@ -9,13 +9,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chronik_net::acceptor::{ListenerConfig, bind};
 use chronik_security::acl::{
-    AuthorizerRules, Binding, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType,
+    AuthorizerConfig, Binding, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType,
 };
 use chronik_security::client::Protocol;
 use chronik_security::quota::QuotaKey;
 use chronik_security::sasl::{Credential, Mechanism};
 use chronik_security::tls::{
-    Authority, ClientAuth, ClientSettings, Files, Issued, ServerIdentity, TlsSettings, client, server,
+    CertificateAuthority, ClientAuth, ClientSettings, Files, IssuedCertificate, ServerIdentity, TlsSettings,
+    client, server,
 };
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
@@ -30,13 +31,13 @@ const PASSWORD: &str = "never-to-be-shown";
 /// A CA, and a directory for the certificates that it signs.
 struct Fixture {
     temp_dir: tempfile::TempDir,
-    authority: Authority,
+    authority: CertificateAuthority,
 }
 
 impl Fixture {
     fn new() -> Self {
         let temp_dir = tempfile::tempdir().unwrap();
-        let fixture = Self { temp_dir, authority: Authority::new("Test CA", 100).unwrap() };
+        let fixture = Self { temp_dir, authority: CertificateAuthority::new("Test CA", 100).unwrap() };
         fixture.write("ca.pem", &fixture.authority.certificate_pem());
         fixture
     }
@@ -50,7 +51,7 @@ impl Fixture {
 
     /// Issues a node certificate that is valid for `days`.
     fn identity(&self, days: u32) -> ServerIdentity {
-        let issued = self.authority.node(&["127.0.0.1".to_owned()], days).unwrap();
+        let issued = self.authority.issue_node_certificate(&["127.0.0.1".to_owned()], days).unwrap();
         let files = Files {
             certificate: self.write("node.pem", &issued.certificate_pem),
             key: self.write("node.key", &issued.key_pem),
@@ -62,7 +63,7 @@ impl Fixture {
     }
 
     /// Returns a client that trusts this CA, with an optional client certificate.
-    fn client(&self, issued: Option<&Issued>) -> Arc<ClientConfig> {
+    fn client(&self, issued: Option<&IssuedCertificate>) -> Arc<ClientConfig> {
         let identity = issued.map(|issued| {
             (self.write("client.pem", &issued.certificate_pem), self.write("client.key", &issued.key_pem))
         });
@@ -82,7 +83,7 @@ fn http(authorization: Option<AuthorizationConfig>) -> EndpointSecurity {
 
 fn authorization(enforce: bool) -> Option<AuthorizationConfig> {
     let rules =
-        AuthorizerRules { super_users: vec!["User:CN=root".to_owned()], ..AuthorizerRules::default() };
+        AuthorizerConfig { super_users: vec!["User:CN=root".to_owned()], ..AuthorizerConfig::default() };
     Some(AuthorizationConfig { rules, enforce })
 }
 
@@ -101,7 +102,7 @@ impl TestEndpoint {
         let security = Arc::make_mut(&mut snapshot.security);
         for user in ["alice", "bob"] {
             let key = UserKey { user: user.to_owned(), mechanism: Mechanism::ScramSha256 };
-            let credential = Credential::of_password(Mechanism::ScramSha256, PASSWORD, 4096);
+            let credential = Credential::from_password(Mechanism::ScramSha256, PASSWORD, 4096);
             security.set_credential(&key, Some(&credential));
         }
         security.change_acls(&[], &[describe_cluster_acl("User:alice")]);
@@ -222,13 +223,14 @@ fn https_authenticates_clients_by_certificate() {
         assert_eq!(status, 401, "{path}");
         assert!(response.to_lowercase().contains("\r\nwww-authenticate: basic realm="), "{response}");
     }
-    let certified_client = fixture.client(Some(&fixture.authority.client("anybody", 5).unwrap()));
+    let certified_client =
+        fixture.client(Some(&fixture.authority.issue_client_certificate("anybody", 5).unwrap()));
     assert_eq!(endpoint.get_https(&certified_client, "/metrics", "").unwrap().0, 200);
     let (_, index) = endpoint.get_https(&certified_client, "/", "").unwrap();
     assert!(index.contains("/v1/transactions"), "{index}");
 
     let other = Fixture::new();
-    let untrusted_certificate = other.authority.client("anybody", 5).unwrap();
+    let untrusted_certificate = other.authority.issue_client_certificate("anybody", 5).unwrap();
     let (certificate, key) = (
         other.write("c.pem", &untrusted_certificate.certificate_pem),
         other.write("c.key", &untrusted_certificate.key_pem),
@@ -253,7 +255,7 @@ fn https_authenticates_clients_by_certificate() {
 #[test]
 fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
     use rustls::pki_types::pem::PemObject as _;
-    let issued = Fixture::new().authority.client("alice", 5).unwrap();
+    let issued = Fixture::new().authority.issue_client_certificate("alice", 5).unwrap();
     let certificate =
         rustls::pki_types::CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
     let client = ClientInfo { certificates: Some(vec![certificate]), ..anonymous_client() };
@@ -328,7 +330,8 @@ fn users_are_authenticated_and_authorized() {
         "a request head above the limit must be rejected"
     );
 
-    let client = |name: &str| fixture.client(Some(&fixture.authority.client(name, 5).unwrap()));
+    let client =
+        |name: &str| fixture.client(Some(&fixture.authority.issue_client_certificate(name, 5).unwrap()));
     assert_eq!(
         endpoint.get_https(&client("root"), "/metrics", "").unwrap().0,
         200,
@@ -369,17 +372,17 @@ fn plain_endpoint_treats_unauthenticated_clients_as_anonymous() {
 }
 
 #[test]
-fn a_silent_client_is_disconnected_at_the_deadline() {
+fn an_idle_client_is_disconnected_at_the_deadline() {
     let fixture = Fixture::new();
-    let (secured, plain) = (
+    let (https_endpoint, http_endpoint) = (
         TestEndpoint::new(https(fixture.identity(50), None)),
         TestEndpoint::new(EndpointSecurity::default()),
     );
     let clients = [
-        (&secured, &b""[..], ""),
-        (&secured, b"\x16", ""),
-        (&secured, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc", ""),
-        (&plain, b"GET /metr", "HTTP/1.1 408"),
+        (&https_endpoint, &b""[..], ""),
+        (&https_endpoint, b"\x16", ""),
+        (&https_endpoint, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc", ""),
+        (&http_endpoint, b"GET /metr", "HTTP/1.1 408"),
     ];
     let clients = clients.map(|(endpoint, sent, expected)| {
         let mut client = endpoint.connect();

@@ -39,7 +39,7 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     }
     let store_note = if recovery.uses_store() { STORE_NOTE } else { "" };
     let summary = recovery.execute().map_err(rejected)?;
-    Ok(Outcome::done(summarize(&summary) + store_note, json(&summary, !store_note.is_empty())))
+    Ok(Outcome::success(summarize(&summary) + store_note, json(&summary, !store_note.is_empty())))
 }
 
 fn warning(summary: &RecoverySummary) -> String {

@@ -33,7 +33,7 @@ const FOOTER_PREFETCH_BYTES: u64 = 16 << 10;
 pub(super) struct Bucket {
     store: Store,
     /// What the cluster says about the store.
-    pub(super) cluster: NodeStore,
+    pub(super) node_store: NodeStore,
 }
 
 /// Returns the cluster's description of its store.
@@ -71,18 +71,18 @@ impl Bucket {
             return Err(reject(&format!("the cluster has not been able to use it yet: {reason}")));
         }
         store.set_cluster(&cluster.cluster_id);
-        let bucket = Self { store, cluster };
-        match bucket.size(&format!("{}/{}", bucket.cluster.cluster_id, layout::IDENTITY))? {
+        let bucket = Self { store, node_store: cluster };
+        match bucket.size(&format!("{}/{}", bucket.node_store.cluster_id, layout::IDENTITY))? {
             Some(_) => Ok(bucket),
-            None => Err(bucket.failure(&format!(
+            None => Err(bucket.store_error(&format!(
                 "it has no identity object of cluster {}; this command needs valid keys, and the same bucket or directory as the nodes",
-                bucket.cluster.cluster_id
+                bucket.node_store.cluster_id
             ))),
         }
     }
 
     /// Returns an error that names the store.
-    pub(super) fn failure(&self, reason: &str) -> Failure {
+    pub(super) fn store_error(&self, reason: &str) -> Failure {
         Failure::Refused(format!("object store {}: {reason}", self.store.url()))
     }
 
@@ -98,7 +98,7 @@ impl Bucket {
         match result {
             Ok(response) => Ok(Some(response)),
             Err(StoreError::NotFound) => Ok(None),
-            Err(StoreError::Failed(reason)) => Err(self.failure(&reason)),
+            Err(StoreError::Failed(reason)) => Err(self.store_error(&reason)),
         }
     }
 
@@ -204,7 +204,7 @@ impl PartitionDirectory<'_> {
         }
         match Footer::decode(&end[end.len().saturating_sub(bytes as usize)..], key) {
             Err(error @ chronik_wal::tiered::FormatError::Level(_)) => {
-                Err(self.bucket.failure(&format!("{}: {error}", self.path(key))))
+                Err(self.bucket.store_error(&format!("{}: {error}", self.path(key))))
             }
             footer => Ok(footer.ok().filter(|footer| footer.row.object_bytes() == size)),
         }

@@ -39,7 +39,7 @@ struct PartitionFindings {
 }
 
 pub(super) fn run(client: &ClientArgs, args: &CheckArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(access::of(client)?);
+    let mut brokers = Brokers::new(access::from_args(client)?);
     let view = StoreView::read(&mut brokers, None)?;
     let bucket = Bucket::open(&view, &args.store)?;
     if args.delete_orphans
@@ -98,7 +98,7 @@ fn check_partition(
     let origins = topic.origins.iter().cloned().flat_map(serde_json::from_value).collect();
     let restored = RestoredTopic { origins, partitions: Vec::new() };
     let (cluster, directory) =
-        (&bucket.cluster.cluster_id, Directory { topic_id: topic.id, partition: name.1 });
+        (&bucket.node_store.cluster_id, Directory { topic_id: topic.id, partition: name.1 });
     let partition_directory = PartitionDirectory { bucket, cluster, directory, restored: Some(&restored) };
     let (listing, log_start) = (partition_directory.list()?.0, KafkaOffset(state.log_start));
     let mut audit =
@@ -112,22 +112,23 @@ fn check_partition(
         orphans: audit.orphans.len() as u64,
         ..PartitionFindings::default()
     };
-    let describe = |key: &ObjectKey, fault: &str| {
+    let describe = |key: &ObjectKey, problem_text: &str| {
         let local_copy_note = if key.from.max(log_start) >= list.local_start() {
             "; the records are still on disk"
         } else {
             ""
         };
         format!(
-            "offsets {} to {}: {} {fault}{local_copy_note}",
+            "offsets {} to {}: {} {problem_text}{local_copy_note}",
             key.from,
             key.next.plus(-1),
             partition_directory.path(key)
         )
     };
     for key in &audit.lost {
-        let fault = if listing.objects.contains_key(key) { "has the wrong size" } else { "is missing" };
-        finding.problems.push(describe(key, fault));
+        let problem_text =
+            if listing.objects.contains_key(key) { "has the wrong size" } else { "is missing" };
+        finding.problems.push(describe(key, problem_text));
     }
     for run in &audit.unreadable {
         finding.problems.push(format!(
@@ -169,7 +170,7 @@ fn check_partition(
 
 /// Returns a note for each directory of the cluster that belongs to no topic.
 fn unknown_directories(bucket: &Bucket, view: &StoreView) -> Result<Vec<String>, Failure> {
-    let cluster = &bucket.cluster.cluster_id;
+    let cluster = &bucket.node_store.cluster_id;
     let mut known: BTreeSet<String> = view.topics.values().map(|topic| layout::topic(topic.id)).collect();
     known.extend(view.nodes.values().flatten().flat_map(|store| store.deleted.iter().cloned()));
     known.extend([layout::METADATA, layout::OFFSETS].map(str::to_owned));
@@ -196,11 +197,15 @@ fn report(
             problems.extend(finding.problems.iter().map(|problem| format!("{topic}-{index}: {problem}")));
             notes.extend(finding.notes.iter().map(|note| format!("{topic}-{index}: {note}")));
         }
-        let sum = |of: fn(&PartitionFindings) -> u64| {
-            topic_findings.iter().map(|(_, finding)| of(finding)).sum::<u64>()
+        let sum = |partition_findings: fn(&PartitionFindings) -> u64| {
+            topic_findings.iter().map(|(_, finding)| partition_findings(finding)).sum::<u64>()
         };
-        let (objects, bytes, orphans) = (sum(|of| of.objects), sum(|of| of.bytes), sum(|of| of.orphans));
-        let problem_count = sum(|of| of.problems.len() as u64);
+        let (objects, bytes, orphans) = (
+            sum(|partition_findings| partition_findings.objects),
+            sum(|partition_findings| partition_findings.bytes),
+            sum(|partition_findings| partition_findings.orphans),
+        );
+        let problem_count = sum(|partition_findings| partition_findings.problems.len() as u64);
         if objects + orphans + problem_count > 0 {
             rows.push(vec![
                 topic.clone(),
@@ -212,7 +217,7 @@ fn report(
             topics.push(json!({ "topic": topic, "objects": objects, "bytes": bytes, "orphans": orphans, "problems": problem_count }));
         }
     }
-    let mut text = format!("store {}, cluster {}\n", bucket.cluster.url, bucket.cluster.cluster_id);
+    let mut text = format!("store {}, cluster {}\n", bucket.node_store.url, bucket.node_store.cluster_id);
     let orphans = if args.delete_orphans { "ORPHANS DELETED" } else { "ORPHANS" };
     text += &table(&["TOPIC", "OBJECTS", "SIZE", orphans, "PROBLEMS"], &rows);
     for (kind, lines) in [("note", &notes), ("problem", &problems)] {
@@ -225,7 +230,7 @@ fn report(
         ),
     };
     let json = json!({
-        "store": bucket.cluster.url, "cluster_id": bucket.cluster.cluster_id, "topics": topics,
+        "store": bucket.node_store.url, "cluster_id": bucket.node_store.cluster_id, "topics": topics,
         "orphans_deleted": args.delete_orphans, "problems": problems, "notes": notes
     });
     Outcome::new(text, json, problems.is_empty())

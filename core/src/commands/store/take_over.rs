@@ -18,7 +18,7 @@ use crate::config::tiering::READ_ONLY;
 const BROKER_RESOURCE: i8 = 4;
 
 pub(super) fn run(client: &ClientArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(access::of(client)?);
+    let mut brokers = Brokers::new(access::from_args(client)?);
     let store = store_of(&StoreView::read(&mut brokers, Some(&[]))?)?.clone();
     let config = AlterableConfig::default().with_name(READ_ONLY.into()).with_value(Some("false".into()));
     let resource =
@@ -36,5 +36,8 @@ pub(super) fn run(client: &ClientArgs) -> Result<Outcome, Failure> {
         "{READ_ONLY} is now false; `cluster health` warns if another cluster still owns the objects in {}\n",
         store.url
     );
-    Ok(Outcome::done(text, json!({ "store": store.url, "cluster_id": store.cluster_id, "read_only": false })))
+    Ok(Outcome::success(
+        text,
+        json!({ "store": store.url, "cluster_id": store.cluster_id, "read_only": false }),
+    ))
 }

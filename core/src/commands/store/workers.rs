@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use chronik_core_cli::cluster::{Failure, progress};
+use chronik_core_cli::cluster::{Failure, print_progress};
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// Number of worker threads. Most of their time is spent waiting for responses.
@@ -16,7 +16,7 @@ pub(super) fn progress_bar(activity: &str, count: usize) -> ProgressBar {
         .with_style(style.progress_chars("=> "))
         .with_message(activity.to_owned());
     if bar.is_hidden() && count > 0 {
-        progress(&format!("{activity} ({count})"));
+        print_progress(&format!("{activity} ({count})"));
     }
     bar
 }

@@ -29,12 +29,12 @@ use crate::handlers::users::{acls, client_quotas};
 const DENIED: ResponseError = ResponseError::ClusterAuthorizationFailed;
 
 /// First ElectLeaders version whose response has a top-level error.
-const ELECTION_ERROR_FROM: i16 = 1;
+const TOP_LEVEL_ERROR_MIN_VERSION: i16 = 1;
 
 impl RequestAuthorizer<'_> {
     /// Authorizes a request that needs `operation` on the cluster.
     pub(super) fn authorize_on_cluster(&self, operation: Operation, request: Request) -> AuthorizationResult {
-        match self.access.may_on_cluster(operation) {
+        match self.access.is_authorized_on_cluster(operation) {
             true => AuthorizationResult::Allowed(request),
             false => AuthorizationResult::Denied(denied_response(&request, self.version)),
         }
@@ -139,7 +139,7 @@ fn denied_elections(request: &ElectLeadersRequest, version: i16) -> ElectLeaders
             .with_topic(topic.topic.clone())
             .with_partition_result(topic.partitions.iter().map(row).collect())
     });
-    let top_level_code = if version >= ELECTION_ERROR_FROM { DENIED.code() } else { 0 };
+    let top_level_code = if version >= TOP_LEVEL_ERROR_MIN_VERSION { DENIED.code() } else { 0 };
     ElectLeadersResponse::default()
         .with_error_code(top_level_code)
         .with_replica_election_results(topics.collect())

@@ -20,12 +20,12 @@ use crate::metadata::controller::configs::{
 
 impl RequestAuthorizer<'_> {
     /// Returns whether the client may perform `operation` on the configs of a resource.
-    fn may_configure(&self, operation: Operation, kind: i8, name: &str) -> bool {
-        match kind {
+    fn allows_config_resource(&self, operation: Operation, resource_type: i8, name: &str) -> bool {
+        match resource_type {
             RESOURCE_TOPIC => self.allows_topic(operation, name),
             RESOURCE_GROUP => self.allows_group(operation, name),
             RESOURCE_BROKER | RESOURCE_BROKER_LOGGER | RESOURCE_CLIENT_METRICS => {
-                self.access.may_on_cluster(operation)
+                self.access.is_authorized_on_cluster(operation)
             }
             // The handler rejects unknown resource types.
             _ => true,
@@ -34,7 +34,11 @@ impl RequestAuthorizer<'_> {
 
     pub(super) fn describe_configs(&self, mut request: DescribeConfigsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.resources, |resource| {
-            self.may_configure(Operation::DescribeConfigs, resource.resource_type, &resource.resource_name)
+            self.allows_config_resource(
+                Operation::DescribeConfigs,
+                resource.resource_type,
+                &resource.resource_name,
+            )
         });
         let rows = denied.iter().map(|resource| {
             let (code, message) = denial_code_and_message(resource.resource_type);
@@ -53,7 +57,11 @@ impl RequestAuthorizer<'_> {
 
     pub(super) fn alter_configs(&self, mut request: AlterConfigsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.resources, |resource| {
-            self.may_configure(Operation::AlterConfigs, resource.resource_type, &resource.resource_name)
+            self.allows_config_resource(
+                Operation::AlterConfigs,
+                resource.resource_type,
+                &resource.resource_name,
+            )
         });
         let rows = denied.iter().map(|resource| {
             let (code, message) = denial_code_and_message(resource.resource_type);
@@ -75,7 +83,11 @@ impl RequestAuthorizer<'_> {
         mut request: IncrementalAlterConfigsRequest,
     ) -> AuthorizationResult {
         let denied = take_denied(&mut request.resources, |resource| {
-            self.may_configure(Operation::AlterConfigs, resource.resource_type, &resource.resource_name)
+            self.allows_config_resource(
+                Operation::AlterConfigs,
+                resource.resource_type,
+                &resource.resource_name,
+            )
         });
         let rows = denied.iter().map(|resource| {
             let (code, message) = denial_code_and_message(resource.resource_type);
@@ -93,8 +105,8 @@ impl RequestAuthorizer<'_> {
     }
 }
 
-fn denial_code_and_message(kind: i8) -> (i16, Option<StrBytes>) {
-    let code = match kind {
+fn denial_code_and_message(resource_type: i8) -> (i16, Option<StrBytes>) {
+    let code = match resource_type {
         RESOURCE_TOPIC => ResponseError::TopicAuthorizationFailed,
         RESOURCE_GROUP => ResponseError::GroupAuthorizationFailed,
         _ => ResponseError::ClusterAuthorizationFailed,

@@ -18,7 +18,7 @@ use crate::security::access::Access;
 pub(super) const DENIED: ResponseError = ResponseError::GroupAuthorizationFailed;
 
 /// First FindCoordinator version that names several keys.
-const BATCHED_KEYS_FROM: i16 = 4;
+const BATCHED_KEYS_MIN_VERSION: i16 = 4;
 
 impl RequestAuthorizer<'_> {
     pub(super) fn join_group(&self, request: JoinGroupRequest) -> AuthorizationResult {
@@ -106,13 +106,13 @@ impl RequestAuthorizer<'_> {
                 ResponseError::TransactionalIdAuthorizationFailed,
             ),
             2 => (
-                self.access.may_on_cluster(Operation::ClusterAction),
+                self.access.is_authorized_on_cluster(Operation::ClusterAction),
                 ResponseError::ClusterAuthorizationFailed,
             ),
             // The handler rejects unknown key types.
             _ => (true, ResponseError::InvalidRequest),
         };
-        if self.version < BATCHED_KEYS_FROM {
+        if self.version < BATCHED_KEYS_MIN_VERSION {
             return match check(&request.key) {
                 (true, _) => AuthorizationResult::Allowed(Request::FindCoordinator(request)),
                 (false, code) => {
@@ -151,8 +151,8 @@ impl RequestAuthorizer<'_> {
 
 /// Removes the groups that the client may not describe from a listing. A client that may describe the cluster
 /// sees all groups.
-pub(super) fn hide_groups(access: &Access, response: &mut ListGroupsResponse) {
-    if !access.has_on_cluster(Operation::Describe) {
+pub(super) fn remove_unauthorized_groups(access: &Access, response: &mut ListGroupsResponse) {
+    if !access.has_cluster_permission(Operation::Describe) {
         response.groups.retain(|row| access.sees(Operation::Describe, ResourceType::Group, &row.group_id));
     }
 }

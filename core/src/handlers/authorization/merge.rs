@@ -24,11 +24,15 @@ pub(crate) fn merge_response(
 /// Removes entries that the client did not request by name and may not see.
 fn remove_unauthorized(access: &Access, response: &mut Response) {
     match response {
-        Response::ListGroups(response) => groups::hide_groups(access, response),
-        Response::OffsetFetch(response) => offsets::hide_topics(access, response),
-        Response::ListTransactions(response) => transactions::hide_transactions(access, response),
-        Response::DescribeTransactions(response) => transactions::hide_topics(access, response),
-        Response::CreateTopics(response) => topics::hide_configs(access, response),
+        Response::ListGroups(response) => groups::remove_unauthorized_groups(access, response),
+        Response::OffsetFetch(response) => offsets::remove_unauthorized_topics(access, response),
+        Response::ListTransactions(response) => {
+            transactions::remove_unauthorized_transactions(access, response)
+        }
+        Response::DescribeTransactions(response) => {
+            transactions::remove_unauthorized_topics(access, response)
+        }
+        Response::CreateTopics(response) => topics::remove_unauthorized_configs(access, response),
         _ => {}
     }
 }

@@ -118,7 +118,7 @@ pub(crate) fn authorize_request(
         }
         Request::AlterClientQuotas(_) => authorizer.authorize_on_cluster(Operation::AlterConfigs, request),
         // An administrator may end a hanging transaction. In Kafka, all other markers come from brokers.
-        Request::WriteTxnMarkers(_) if access.has_on_cluster(Operation::Alter) => {
+        Request::WriteTxnMarkers(_) if access.has_cluster_permission(Operation::Alter) => {
             AuthorizationResult::Allowed(request)
         }
         Request::WriteTxnMarkers(_) => authorizer.authorize_on_cluster(Operation::ClusterAction, request),
@@ -143,7 +143,7 @@ pub(crate) fn authorize_request(
         Request::DescribeGroups(request) => authorizer.describe_groups(request),
         Request::DeleteGroups(request) => authorizer.delete_groups(request),
         Request::OffsetCommit(request) => authorizer.commit_offsets(request),
-        Request::TxnOffsetCommit(request) => authorizer.commit_offsets_in_transaction(request),
+        Request::TxnOffsetCommit(request) => authorizer.txn_offset_commit(request),
         Request::OffsetFetch(request) => authorizer.fetch_offsets(request),
         Request::OffsetDelete(request) => authorizer.delete_offsets(request),
 
@@ -160,15 +160,15 @@ pub(crate) fn authorize_request(
 
 impl RequestAuthorizer<'_> {
     fn allows_topic(&self, operation: Operation, name: &str) -> bool {
-        self.access.may(operation, ResourceType::Topic, name)
+        self.access.is_authorized(operation, ResourceType::Topic, name)
     }
 
     fn allows_group(&self, operation: Operation, id: &str) -> bool {
-        self.access.may(operation, ResourceType::Group, id)
+        self.access.is_authorized(operation, ResourceType::Group, id)
     }
 
     fn allows_transactional_id(&self, operation: Operation, id: &str) -> bool {
-        self.access.may(operation, ResourceType::TransactionalId, id)
+        self.access.is_authorized(operation, ResourceType::TransactionalId, id)
     }
 
     /// Resolves a topic id to its name. If the id is unknown here, the caller must report it as unknown

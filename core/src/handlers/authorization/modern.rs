@@ -5,7 +5,7 @@
 use chronik_net::codec::modern::{
     AlteredStart, DeletedStarts, ModernRequest, ModernResponse, Name, Start, TopicRows,
 };
-use chronik_net::codec::{ErrorCode, Fault};
+use chronik_net::codec::{ApiError, ErrorCode};
 use chronik_security::acl::{Operation, ResourceType};
 
 use crate::coordinator::modern::TopicVisibility;
@@ -21,21 +21,21 @@ pub(crate) struct RemainingChecks {
     denied_topics: Vec<(Name, Vec<i32>)>,
 }
 
-pub(crate) fn check_group(access: &Access, operation: Operation, group: &str) -> Result<(), Fault> {
-    match access.may(operation, ResourceType::Group, group) {
+pub(crate) fn check_group(access: &Access, operation: Operation, group: &str) -> Result<(), ApiError> {
+    match access.is_authorized(operation, ResourceType::Group, group) {
         true => Ok(()),
-        false => Err(Fault::new(ErrorCode::GroupAuthorizationFailed, "Group authorization failed.")),
+        false => Err(ApiError::new(ErrorCode::GroupAuthorizationFailed, "Group authorization failed.")),
     }
 }
 
-fn topic_denied() -> Fault {
-    Fault::new(ErrorCode::TopicAuthorizationFailed, "Topic authorization failed.")
+fn topic_authorization_error() -> ApiError {
+    ApiError::new(ErrorCode::TopicAuthorizationFailed, "Topic authorization failed.")
 }
 
-fn check_topics<'a>(access: &Access, mut names: impl Iterator<Item = &'a Name>) -> Result<(), Fault> {
+fn check_topics<'a>(access: &Access, mut names: impl Iterator<Item = &'a Name>) -> Result<(), ApiError> {
     let are_all_allowed = !access.is_acl_enabled()
-        || names.all(|name| access.may(Operation::Describe, ResourceType::Topic, name));
-    if are_all_allowed { Ok(()) } else { Err(topic_denied()) }
+        || names.all(|name| access.is_authorized(Operation::Describe, ResourceType::Topic, name));
+    if are_all_allowed { Ok(()) } else { Err(topic_authorization_error()) }
 }
 
 /// Authorizes a request: either rejects it or removes its unauthorized parts.
@@ -43,7 +43,7 @@ pub(crate) fn authorize_request(
     access: &Access,
     group: &str,
     request: &mut ModernRequest,
-) -> Result<RemainingChecks, Fault> {
+) -> Result<RemainingChecks, ApiError> {
     use ModernRequest as R;
     let operation = match request {
         R::ConsumerGroupDescribe(_)
@@ -54,7 +54,7 @@ pub(crate) fn authorize_request(
         _ => Operation::Read,
     };
     check_group(access, operation, group)?;
-    let is_denied = |operation, name: &str| !access.may(operation, ResourceType::Topic, name);
+    let is_denied = |operation, name: &str| !access.is_authorized(operation, ResourceType::Topic, name);
     let mut remaining_checks = RemainingChecks::default();
     match request {
         R::ConsumerGroupHeartbeat(heartbeat) => check_topics(access, heartbeat.topic_names.iter().flatten())?,
@@ -62,7 +62,7 @@ pub(crate) fn authorize_request(
         R::StreamsGroupHeartbeat(heartbeat) => {
             let names = || heartbeat.topology.iter().flat_map(|topology| topology.topics());
             if let Some(name) = names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
-                return Err(Fault::new(
+                return Err(ApiError::new(
                     ErrorCode::StreamsInvalidTopology,
                     format!(
                         "A topology cannot use {name}: it is an internal topic or an invalid topic name."
@@ -71,15 +71,15 @@ pub(crate) fn authorize_request(
             }
             check_topics(access, names())?;
         }
-        R::ConsumerGroupDescribe(requested)
-        | R::ShareGroupDescribe(requested)
-        | R::StreamsGroupDescribe(requested) => {
-            remaining_checks.operations = requested
+        R::ConsumerGroupDescribe(request_body)
+        | R::ShareGroupDescribe(request_body)
+        | R::StreamsGroupDescribe(request_body) => {
+            remaining_checks.operations = request_body
                 .include_authorized_operations
-                .then(|| access.operations(ResourceType::Group, group));
+                .then(|| access.authorized_operations(ResourceType::Group, group));
         }
-        R::DescribeShareGroupOffsets(requested) => {
-            for topics in requested.groups.iter_mut().flat_map(|group| &mut group.topics) {
+        R::DescribeShareGroupOffsets(request_body) => {
+            for topics in request_body.groups.iter_mut().flat_map(|group| &mut group.topics) {
                 remaining_checks.denied_topics.extend(
                     topics
                         .extract_if(.., |row| is_denied(Operation::Describe, &row.of))
@@ -87,14 +87,16 @@ pub(crate) fn authorize_request(
                 );
             }
         }
-        R::AlterShareGroupOffsets(requested) => {
-            let denied = requested.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
+        R::AlterShareGroupOffsets(request_body) => {
+            let denied =
+                request_body.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
             remaining_checks.denied_topics = denied
                 .map(|row| (row.topic_name, row.partitions.iter().map(|one| one.partition).collect()))
                 .collect();
         }
-        R::DeleteShareGroupOffsets(requested) => {
-            let denied = requested.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
+        R::DeleteShareGroupOffsets(request_body) => {
+            let denied =
+                request_body.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
             remaining_checks.denied_topics = denied.map(|row| (row.topic_name, Vec::new())).collect();
         }
         R::StreamsGroupTopologyDescriptionUpdate(_) => {}
@@ -110,13 +112,13 @@ impl RemainingChecks {
     pub(crate) fn filter_response(self, access: &Access, mut response: ModernResponse) -> ModernResponse {
         match self.apply(access, &mut response) {
             Ok(()) => response,
-            Err(fault) => response.failed(fault),
+            Err(error) => response.failed(error),
         }
     }
 
-    fn apply(self, access: &Access, response: &mut ModernResponse) -> Result<(), Fault> {
-        let set_operations = |fault: &Fault, operations: &mut i32| {
-            *operations = self.operations.filter(|_| fault.is_none()).unwrap_or(*operations)
+    fn apply(self, access: &Access, response: &mut ModernResponse) -> Result<(), ApiError> {
+        let set_operations = |error: &ApiError, operations: &mut i32| {
+            *operations = self.operations.filter(|_| error.is_none()).unwrap_or(*operations)
         };
         match response {
             ModernResponse::ConsumerGroupDescribe(describe_response) => {
@@ -163,22 +165,24 @@ impl RemainingChecks {
             ModernResponse::DescribeShareGroupOffsets(describe_response) => {
                 for group in describe_response.groups.iter_mut().filter(|group| group.fault.is_none()) {
                     group.topics.retain(|row| TopicVisibility::sees(access, &row.topic_name));
-                    group.topics.extend(self.denied_rows(|partition, fault| Start {
+                    group.topics.extend(self.denied_rows(|partition, error| Start {
                         partition,
                         start_offset: -1,
                         leader_epoch: -1,
                         lag: -1,
-                        fault,
+                        fault: error,
                     }));
                 }
             }
             ModernResponse::AlterShareGroupOffsets(reply) if reply.fault.is_none() => {
-                reply.topics.extend(self.denied_rows(|partition, fault| AlteredStart { partition, fault }));
+                reply
+                    .topics
+                    .extend(self.denied_rows(|partition, error| AlteredStart { partition, fault: error }));
             }
             ModernResponse::DeleteShareGroupOffsets(reply) if reply.fault.is_none() => {
                 let row = |(topic_name, _)| DeletedStarts {
                     topic_name,
-                    fault: topic_denied(),
+                    fault: topic_authorization_error(),
                     ..Default::default()
                 };
                 reply.topics.extend(self.denied_topics.into_iter().map(row));
@@ -188,9 +192,9 @@ impl RemainingChecks {
         Ok(())
     }
 
-    fn denied_rows<P: Default>(&self, row: fn(i32, Fault) -> P) -> impl Iterator<Item = TopicRows<P>> {
+    fn denied_rows<P: Default>(&self, row: fn(i32, ApiError) -> P) -> impl Iterator<Item = TopicRows<P>> {
         self.denied_topics.iter().map(move |(name, numbers)| {
-            let partitions = numbers.iter().map(|number| row(*number, topic_denied())).collect();
+            let partitions = numbers.iter().map(|number| row(*number, topic_authorization_error())).collect();
             TopicRows { topic_name: name.clone(), partitions, ..Default::default() }
         })
     }

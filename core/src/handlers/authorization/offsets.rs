@@ -27,13 +27,17 @@ use crate::security::access::Access;
 const DENIED: ResponseError = ResponseError::TopicAuthorizationFailed;
 
 /// First version of OffsetCommit and OffsetFetch that names topics by id.
-const BY_ID_FROM: i16 = 10;
+const TOPIC_IDS_MIN_VERSION: i16 = 10;
 
 impl RequestAuthorizer<'_> {
     /// Returns the error for a topic, or `None` if the operation is allowed. The request's version determines
     /// whether `name` or `id` identifies the topic.
     fn topic_error(&self, operation: Operation, name: &str, id: &uuid::Uuid) -> Option<ResponseError> {
-        self.topic_error_by_id_or_name(operation, name, (self.version >= BY_ID_FROM).then_some(*id))
+        self.topic_error_by_id_or_name(
+            operation,
+            name,
+            (self.version >= TOPIC_IDS_MIN_VERSION).then_some(*id),
+        )
     }
 
     /// Returns the error for the topic with `id`, or for the topic `name` if there is no id.
@@ -72,10 +76,7 @@ impl RequestAuthorizer<'_> {
         )
     }
 
-    pub(super) fn commit_offsets_in_transaction(
-        &self,
-        mut request: TxnOffsetCommitRequest,
-    ) -> AuthorizationResult {
+    pub(super) fn txn_offset_commit(&self, mut request: TxnOffsetCommitRequest) -> AuthorizationResult {
         if !self.allows_transactional_id(Operation::Write, &request.transactional_id) {
             let code = ResponseError::TransactionalIdAuthorizationFailed;
             return self.deny_group_request(RequestKind::TxnOffsetCommit(request), code);
@@ -206,7 +207,7 @@ impl RequestAuthorizer<'_> {
 /// Removes the topics that the client may not describe from a response. This is needed because a request for
 /// all offsets of a group names no topics. A row without a name is for a topic that was requested by id and
 /// has already been authorized.
-pub(super) fn hide_topics(access: &Access, response: &mut OffsetFetchResponse) {
+pub(super) fn remove_unauthorized_topics(access: &Access, response: &mut OffsetFetchResponse) {
     let is_visible =
         |name: &str| name.is_empty() || access.sees(Operation::Describe, ResourceType::Topic, name);
     response.topics.retain(|topic| is_visible(&topic.name));

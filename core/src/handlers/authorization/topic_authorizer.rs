@@ -28,7 +28,7 @@ const TOPICS_MAX: usize = 1_000;
 
 /// A resource as identified in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Subject<'a> {
+pub(crate) enum ResourceRef<'a> {
     /// A topic by id. An id that does not exist needs no authorization; the response is UNKNOWN_TOPIC_ID.
     TopicId(Uuid),
     /// A topic by name, whether it exists or not.
@@ -37,7 +37,7 @@ pub(crate) enum Subject<'a> {
     TransactionalId(&'a str),
 }
 
-impl<'a> Subject<'a> {
+impl<'a> ResourceRef<'a> {
     /// Returns the resource type and name used in ACLs, or `None` for an unknown topic id.
     #[must_use]
     pub(crate) fn resource(self, snapshot: &'a Snapshot) -> Option<(ResourceType, &'a str)> {
@@ -49,7 +49,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-impl<'a> From<&'a TopicRef> for Subject<'a> {
+impl<'a> From<&'a TopicRef> for ResourceRef<'a> {
     fn from(topic: &'a TopicRef) -> Self {
         match topic {
             TopicRef::Name(name) => Self::TopicName(name),
@@ -58,7 +58,7 @@ impl<'a> From<&'a TopicRef> for Subject<'a> {
     }
 }
 
-impl<'a> From<&'a TopicKey> for Subject<'a> {
+impl<'a> From<&'a TopicKey> for ResourceRef<'a> {
     fn from(topic: &'a TopicKey) -> Self {
         match topic {
             // The name was decoded from a string, so it is valid UTF-8.
@@ -88,23 +88,23 @@ impl TopicPermissionCache {
         }
     }
 
-    fn contains(&self, operation: Operation, subject: Subject<'_>) -> bool {
-        let operations = match subject {
-            Subject::TopicId(id) => self.by_id.get(&id),
-            Subject::TopicName(name) => self.by_name.get(name),
-            Subject::TransactionalId(id) => return self.transactional_id.as_deref() == Some(id),
+    fn contains(&self, operation: Operation, resource_ref: ResourceRef<'_>) -> bool {
+        let operations = match resource_ref {
+            ResourceRef::TopicId(id) => self.by_id.get(&id),
+            ResourceRef::TopicName(name) => self.by_name.get(name),
+            ResourceRef::TransactionalId(id) => return self.transactional_id.as_deref() == Some(id),
         };
         operations.is_some_and(|operations| operations & operation.bit() != 0)
     }
 
-    fn insert(&mut self, operation: Operation, subject: Subject<'_>) {
+    fn insert(&mut self, operation: Operation, resource_ref: ResourceRef<'_>) {
         let has_capacity = self.by_id.len() + self.by_name.len() < TOPICS_MAX;
-        match subject {
-            Subject::TopicId(id) if has_capacity => *self.by_id.entry(id).or_default() |= operation.bit(),
-            Subject::TopicName(name) if has_capacity => {
+        match resource_ref {
+            ResourceRef::TopicId(id) if has_capacity => *self.by_id.entry(id).or_default() |= operation.bit(),
+            ResourceRef::TopicName(name) if has_capacity => {
                 *self.by_name.entry(name.into()).or_default() |= operation.bit();
             }
-            Subject::TransactionalId(id) => self.transactional_id = Some(id.into()),
+            ResourceRef::TransactionalId(id) => self.transactional_id = Some(id.into()),
             _ => {}
         }
     }
@@ -125,20 +125,21 @@ pub(crate) struct TopicAuthorizer<'a> {
 }
 
 impl TopicAuthorizer<'_> {
-    /// Returns whether the client may perform the operation on `subject`.
-    pub(crate) fn is_allowed<'a>(&mut self, subject: impl Into<Subject<'a>>) -> bool {
+    /// Returns whether the client may perform the operation on `resource_ref`.
+    pub(crate) fn is_allowed<'a>(&mut self, resource_ref: impl Into<ResourceRef<'a>>) -> bool {
         let Some(config) = &self.context.security.authorization else { return true };
-        let subject = subject.into();
+        let resource_ref = resource_ref.into();
         self.connection.permissions.invalidate_if_stale(self.snapshot.security.changes);
-        if self.connection.permissions.contains(self.operation, subject) {
+        if self.connection.permissions.contains(self.operation, resource_ref) {
             return true;
         }
-        let Some((resource, name)) = subject.resource(self.snapshot) else { return true };
-        let is_allowed = self.connection.access(self.context, self.api).may(self.operation, resource, name);
+        let Some((resource, name)) = resource_ref.resource(self.snapshot) else { return true };
+        let is_allowed =
+            self.connection.access(self.context, self.api).is_authorized(self.operation, resource, name);
         // If ACLs are not enforced, a denied operation is logged and then allowed, so the result must not be
         // cached.
         if is_allowed && config.enforce {
-            self.connection.permissions.insert(self.operation, subject);
+            self.connection.permissions.insert(self.operation, resource_ref);
         }
         is_allowed
     }
@@ -147,7 +148,7 @@ impl TopicAuthorizer<'_> {
 /// A client whose request is waiting. Its permissions may be revoked before the response is sent.
 pub(crate) struct WaitingClient {
     identity: Arc<Identity>,
-    from: IpAddr,
+    client_ip: IpAddr,
     /// The version of the ACLs that authorized the request.
     acl_version: u64,
 }
@@ -162,13 +163,13 @@ impl WaitingClient {
     ) -> Option<Self> {
         context.security.authorization.as_ref()?;
         let identity = connection.client.identity().cloned().unwrap_or_else(Identity::anonymous);
-        Some(Self { identity, from: connection.peer.ip(), acl_version: snapshot.security.changes })
+        Some(Self { identity, client_ip: connection.peer.ip(), acl_version: snapshot.security.changes })
     }
 
     /// Returns whether a new request from this client would be rejected because the node's ACLs may be stale.
     #[must_use]
     pub(crate) fn is_rejected(&self, context: &HandlerContext) -> bool {
-        context.security.rejects(&self.identity, self.from, clock::boottime_ms)
+        context.security.rejects(&self.identity, self.client_ip, clock::boottime_ms)
     }
 
     /// Returns the client's current permissions, or `None` if the ACLs have not changed.
@@ -177,7 +178,7 @@ impl WaitingClient {
         let snapshot = context.router.snapshot();
         let state = &snapshot.security;
         let has_changed = state.changes != self.acl_version;
-        has_changed.then(|| Access::new(&context.security, state, &self.identity, self.from, api))
+        has_changed.then(|| Access::new(&context.security, state, &self.identity, self.client_ip, api))
     }
 }
 
@@ -188,16 +189,16 @@ mod tests {
     #[test]
     fn caches_operation_and_subject_until_the_acls_change() {
         let mut permissions = TopicPermissionCache::default();
-        let id = Subject::TopicId(Uuid::from_u128(7));
-        let (name, transaction) = (Subject::TopicName("a"), Subject::TransactionalId("a"));
-        for subject in [id, name, transaction] {
-            assert!(!permissions.contains(Operation::Write, subject));
-            permissions.insert(Operation::Write, subject);
-            assert!(permissions.contains(Operation::Write, subject));
+        let id = ResourceRef::TopicId(Uuid::from_u128(7));
+        let (name, transaction) = (ResourceRef::TopicName("a"), ResourceRef::TransactionalId("a"));
+        for resource_ref in [id, name, transaction] {
+            assert!(!permissions.contains(Operation::Write, resource_ref));
+            permissions.insert(Operation::Write, resource_ref);
+            assert!(permissions.contains(Operation::Write, resource_ref));
         }
         assert!(!permissions.contains(Operation::Read, id) && !permissions.contains(Operation::Read, name));
-        assert!(!permissions.contains(Operation::Write, Subject::TopicName("b")));
-        assert!(!permissions.contains(Operation::Write, Subject::TransactionalId("b")));
+        assert!(!permissions.contains(Operation::Write, ResourceRef::TopicName("b")));
+        assert!(!permissions.contains(Operation::Write, ResourceRef::TransactionalId("b")));
         permissions.invalidate_if_stale(0);
         assert!(
             permissions.contains(Operation::Write, id),
@@ -205,7 +206,9 @@ mod tests {
         );
         permissions.invalidate_if_stale(1);
         assert!(
-            [id, name, transaction].iter().all(|subject| !permissions.contains(Operation::Write, *subject))
+            [id, name, transaction]
+                .iter()
+                .all(|resource_ref| !permissions.contains(Operation::Write, *resource_ref))
         );
     }
 
@@ -213,8 +216,8 @@ mod tests {
     fn cache_holds_at_most_topics_max_entries() {
         let mut permissions = TopicPermissionCache::default();
         for number in 0..2 * TOPICS_MAX as u128 {
-            permissions.insert(Operation::Read, Subject::TopicId(Uuid::from_u128(number)));
-            permissions.insert(Operation::Read, Subject::TopicName(&number.to_string()));
+            permissions.insert(Operation::Read, ResourceRef::TopicId(Uuid::from_u128(number)));
+            permissions.insert(Operation::Read, ResourceRef::TopicName(&number.to_string()));
         }
         assert_eq!(permissions.by_id.len() + permissions.by_name.len(), TOPICS_MAX);
     }

@@ -31,7 +31,7 @@ use crate::security::access::Access;
 const DENIED: ResponseError = ResponseError::TopicAuthorizationFailed;
 
 /// First DeleteTopics version in which each topic can be identified by either name or id.
-const DELETE_BY_ID_FROM: i16 = 6;
+const DELETE_BY_ID_MIN_VERSION: i16 = 6;
 
 impl RequestAuthorizer<'_> {
     pub(super) fn list_offsets(&self, mut request: ListOffsetsRequest) -> AuthorizationResult {
@@ -59,7 +59,7 @@ impl RequestAuthorizer<'_> {
         &self,
         mut request: OffsetForLeaderEpochRequest,
     ) -> AuthorizationResult {
-        let is_broker = self.access.has_on_cluster(Operation::ClusterAction);
+        let is_broker = self.access.has_cluster_permission(Operation::ClusterAction);
         let is_allowed = |name: &str| is_broker || self.allows_topic(Operation::Describe, name);
         let denied = take_denied(&mut request.topics, |topic| is_allowed(&topic.topic));
         let rows = denied.iter().map(|topic| {
@@ -119,7 +119,11 @@ impl RequestAuthorizer<'_> {
 
     pub(super) fn create_topics(&self, mut request: CreateTopicsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.topics, |topic| {
-            self.access.may_on_resource_or_cluster(Operation::Create, ResourceType::Topic, &topic.name)
+            self.access.is_authorized_on_resource_or_cluster(
+                Operation::Create,
+                ResourceType::Topic,
+                &topic.name,
+            )
         });
         let rows = denied.iter().map(|topic| {
             CreatableTopicResult::default()
@@ -153,7 +157,7 @@ impl RequestAuthorizer<'_> {
     }
 
     pub(super) fn delete_topics(&self, mut request: DeleteTopicsRequest) -> AuthorizationResult {
-        if self.access.has_on_cluster(Operation::Delete) {
+        if self.access.has_cluster_permission(Operation::Delete) {
             return AuthorizationResult::Allowed(Request::DeleteTopics(request));
         }
         let mut rows = Vec::new();
@@ -163,7 +167,7 @@ impl RequestAuthorizer<'_> {
             rows.extend(rejected);
             is_authorized
         };
-        let allowed_count = match self.version >= DELETE_BY_ID_FROM {
+        let allowed_count = match self.version >= DELETE_BY_ID_MIN_VERSION {
             true => {
                 request.topics.retain(&mut is_authorized);
                 request.topics.len()
@@ -214,7 +218,7 @@ impl RequestAuthorizer<'_> {
 
 /// Removes the configs of a newly created topic from the response if the client lacks DescribeConfigs on that
 /// topic.
-pub(super) fn hide_configs(access: &Access, response: &mut CreateTopicsResponse) {
+pub(super) fn remove_unauthorized_configs(access: &Access, response: &mut CreateTopicsResponse) {
     let is_visible = |name: &str| access.sees(Operation::DescribeConfigs, ResourceType::Topic, name);
     for row in response.topics.iter_mut().filter(|row| row.error_code == 0 && !is_visible(&row.name)) {
         row.topic_config_error_code = DENIED.code();

@@ -29,10 +29,10 @@ impl RequestAuthorizer<'_> {
                 DENIED
             }
             Some(_) => return AuthorizationResult::Allowed(Request::InitProducerId(request)),
-            None if self.access.has_on_cluster(Operation::IdempotentWrite) => {
+            None if self.access.has_cluster_permission(Operation::IdempotentWrite) => {
                 return AuthorizationResult::Allowed(Request::InitProducerId(request));
             }
-            None if self.access.may_any(Operation::Write, ResourceType::Topic) => {
+            None if self.access.is_authorized_by_resource_type(Operation::Write, ResourceType::Topic) => {
                 return AuthorizationResult::Allowed(Request::InitProducerId(request));
             }
             None => ErrorCode::ClusterAuthorizationFailed,
@@ -111,13 +111,13 @@ impl RequestAuthorizer<'_> {
 }
 
 /// Removes the transactions that the client may not describe from a listing.
-pub(super) fn hide_transactions(access: &Access, response: &mut ListTransactionsResponse) {
+pub(super) fn remove_unauthorized_transactions(access: &Access, response: &mut ListTransactionsResponse) {
     let is_visible = |id: &str| access.sees(Operation::Describe, ResourceType::TransactionalId, id);
     response.transaction_states.retain(|row| is_visible(&row.transactional_id));
 }
 
 /// Removes the topics that the client may not describe from transaction descriptions.
-pub(super) fn hide_topics(access: &Access, response: &mut DescribeTransactionsResponse) {
+pub(super) fn remove_unauthorized_topics(access: &Access, response: &mut DescribeTransactionsResponse) {
     for state in &mut response.transaction_states {
         state.topics.retain(|row| access.sees(Operation::Describe, ResourceType::Topic, &row.topic));
     }

@@ -37,7 +37,7 @@ const MIRROR_CHANGE_BYTES_MAX: usize = 4_096;
 /// A change that a client has requested.
 pub(crate) struct RequestedChange {
     principal: Principal,
-    from: IpAddr,
+    client_ip: IpAddr,
     request: Request,
 }
 
@@ -51,14 +51,18 @@ impl RequestedChange {
         }
         let identity = connection.client.identity();
         let principal = identity.map_or_else(Principal::anonymous, |identity| identity.principal.clone());
-        Some(Self { principal, from: connection.peer.ip(), request: request.clone() })
+        Some(Self { principal, client_ip: connection.peer.ip(), request: request.clone() })
     }
 
     /// Writes the changes that took effect to the audit log.
     pub(crate) fn audit(&self, audit: &Audit, response: &Response) {
         let (action, items) = applied_changes(&self.request, response);
         for items in items.chunks(ITEMS_PER_LINE_MAX) {
-            audit.log_change(&self.principal, self.from, &format_args!("{action}: {}", items.join(", ")));
+            audit.log_change(
+                &self.principal,
+                self.client_ip,
+                &format_args!("{action}: {}", items.join(", ")),
+            );
         }
     }
 }
@@ -212,14 +216,14 @@ fn quoted(name: &str) -> String {
     format!("{name:?}")
 }
 
-fn format_configs<'a>(kind: i8, resource: &str, names: impl Iterator<Item = &'a str>) -> String {
+fn format_configs<'a>(resource_type: i8, resource: &str, names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<String> = names.map(quoted).collect();
     let names = names.join(" ");
-    match (kind, resource) {
+    match (resource_type, resource) {
         (RESOURCE_TOPIC, name) => format!("topic {name:?} ({names})"),
         (RESOURCE_BROKER, "") => format!("all brokers ({names})"),
         (RESOURCE_BROKER, name) => format!("broker {name:?} ({names})"),
-        (kind, name) => format!("resource {kind} {name:?} ({names})"),
+        (resource_type, name) => format!("resource {resource_type} {name:?} ({names})"),
     }
 }
 

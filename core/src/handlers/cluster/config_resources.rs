@@ -70,11 +70,11 @@ mod tests {
 
     /// Returns the type and name of each listed resource, or the error code.
     fn list(version: i16, kinds: &[i8], listener: &str) -> Result<Vec<(i8, String)>, i16> {
-        let mut world = MetadataFixture::new();
-        world.create_topic(7, "t", 2);
-        world.create_topic(8, "__consumer_offsets", 1);
+        let mut fixture = MetadataFixture::new();
+        fixture.create_topic(7, "t", 2);
+        fixture.create_topic(8, "__consumer_offsets", 1);
         let request = ListConfigResourcesRequest::default().with_resource_types(kinds.to_vec());
-        let response = list_config_resources(world.builder.current(), &request, version, listener);
+        let response = list_config_resources(fixture.builder.current(), &request, version, listener);
         if response.error_code != 0 {
             assert_eq!(response.config_resources, []);
             return Err(response.error_code);

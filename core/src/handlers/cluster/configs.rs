@@ -16,7 +16,9 @@ use kafka_protocol::protocol::StrBytes;
 use tracing::level_filters::LevelFilter;
 
 use crate::config::definition::{ConfigDefinition, UpdateMode};
-use crate::config::layers::{BrokerLayers, ConfigMap, Source, SourcedValue, topic_chain, topic_value};
+use crate::config::layers::{
+    BrokerLayers, ConfigMap, Source, SourcedValue, topic_value, topic_values_by_precedence,
+};
 use crate::config::tables::{broker_configs, client_metrics_configs, group_configs, topic_configs};
 use crate::metadata::controller::configs::{
     RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP, RESOURCE_TOPIC,
@@ -139,7 +141,7 @@ impl Selection<'_> {
         wanted
             .map(|definition| {
                 let value = Some(topic_value(definition, overrides, layers));
-                self.row(definition, value, topic_chain(definition, overrides, layers), false)
+                self.row(definition, value, topic_values_by_precedence(definition, overrides, layers), false)
             })
             .collect()
     }
@@ -155,12 +157,12 @@ impl Selection<'_> {
         let wanted = definitions.iter().filter(|definition| self.includes(definition.name));
         wanted
             .map(|definition| {
-                let mut chain = topic_chain(definition, overrides, layers);
-                chain
+                let mut synonym_chain = topic_values_by_precedence(definition, overrides, layers);
+                synonym_chain
                     .iter_mut()
                     .filter(|entry| entry.source == Source::Topic)
                     .for_each(|entry| entry.source = source);
-                self.row(definition, Some(topic_value(definition, overrides, layers)), chain, false)
+                self.row(definition, Some(topic_value(definition, overrides, layers)), synonym_chain, false)
             })
             .collect()
     }
@@ -170,7 +172,12 @@ impl Selection<'_> {
         wanted
             .map(|definition| {
                 let read_only = definition.update_mode == UpdateMode::ReadOnly;
-                self.row(definition, layers.own(definition.name), layers.chain(definition.name), read_only)
+                self.row(
+                    definition,
+                    layers.value_without_synonyms(definition.name),
+                    layers.values_by_precedence(definition.name),
+                    read_only,
+                )
             })
             .collect()
     }
@@ -192,11 +199,13 @@ impl Selection<'_> {
         let set = broker_configs().iter().filter(|definition| layers.cluster.contains_key(definition.name));
         set.filter(|definition| self.includes(definition.name))
             .map(|definition| {
-                let chain = layers.chain(definition.name);
-                let chain =
-                    chain.into_iter().filter(|entry| entry.source == Source::DynamicDefault).collect();
+                let synonym_chain = layers.values_by_precedence(definition.name);
+                let synonym_chain = synonym_chain
+                    .into_iter()
+                    .filter(|entry| entry.source == Source::DynamicDefault)
+                    .collect();
                 let value = layers.cluster.get(definition.name).cloned();
-                self.row(definition, value, chain, definition.update_mode == UpdateMode::ReadOnly)
+                self.row(definition, value, synonym_chain, definition.update_mode == UpdateMode::ReadOnly)
             })
             .collect()
     }
@@ -205,7 +214,7 @@ impl Selection<'_> {
         &self,
         definition: &'static ConfigDefinition,
         value: Option<String>,
-        chain: Vec<SourcedValue>,
+        synonym_chain: Vec<SourcedValue>,
         read_only: bool,
     ) -> DescribeConfigsResourceResult {
         let redact = |value: String| match definition.is_sensitive() {
@@ -213,14 +222,15 @@ impl Selection<'_> {
             false if definition.name == UNCLEAN_ELECTION_CONFIG => Some(StrBytes::from_static_str("false")),
             false => Some(StrBytes::from_string(value)),
         };
-        let source = chain.first().map_or(Source::Default, |first| first.source);
+        let source = synonym_chain.first().map_or(Source::Default, |first| first.source);
         let synonym = |entry: SourcedValue| {
             DescribeConfigsSynonym::default()
                 .with_name(StrBytes::from_static_str(entry.name))
                 .with_value(redact(entry.value))
                 .with_source(entry.source as i8)
         };
-        let synonyms = if self.synonyms { chain.into_iter().map(synonym).collect() } else { Vec::new() };
+        let synonyms =
+            if self.synonyms { synonym_chain.into_iter().map(synonym).collect() } else { Vec::new() };
         let documentation = self.documentation && !definition.documentation.is_empty();
         DescribeConfigsResourceResult::default()
             .with_name(StrBytes::from_static_str(definition.name))
@@ -229,7 +239,7 @@ impl Selection<'_> {
             .with_config_source(source as i8)
             .with_is_sensitive(definition.is_sensitive())
             .with_synonyms(synonyms)
-            .with_config_type(definition.kind.wire_number())
+            .with_config_type(definition.kind.config_type_id())
             .with_documentation(documentation.then(|| StrBytes::from_static_str(definition.documentation)))
     }
 }

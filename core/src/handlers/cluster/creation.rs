@@ -32,7 +32,7 @@ use crate::shard::controller::{ControllerReply, ControllerRequest};
 const CHUNK_PARTITIONS_MAX: usize = 64;
 
 /// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
-const QUOTA_EXCEEDED_FROM: i16 = 6;
+const QUOTA_EXCEEDED_MIN_VERSION: i16 = 6;
 
 /// Handles a CreateTopics request.
 pub(crate) async fn create_topics(
@@ -49,7 +49,7 @@ pub(crate) async fn create_topics(
         // If no time is left, the chunk is rejected and none of its topics are created.
         let controller_request = ControllerRequest::CreateTopics(chunk.clone());
         let controller_request =
-            meter.with_mutation_quota(controller_request, version >= QUOTA_EXCEEDED_FROM);
+            meter.with_mutation_quota(controller_request, version >= QUOTA_EXCEEDED_MIN_VERSION);
         match send_to_controller(context, controller_request, remaining_ms(deadline_ms)).await {
             ControllerReply::CreateTopics(created) => {
                 response.throttle_time_ms = response.throttle_time_ms.max(created.throttle_time_ms);

@@ -89,7 +89,7 @@ impl LeaderCheck {
 
     /// Returns the nodes that were found to be down.
     #[must_use]
-    pub fn into_lost(self) -> BTreeSet<NodeId> {
+    pub fn into_unreachable_nodes(self) -> BTreeSet<NodeId> {
         self.unreachable_nodes
     }
 }
@@ -105,7 +105,7 @@ pub async fn wait_for_live_leaders(
         let current_leaders = leaders(&context.router.snapshot());
         let now_ms = clock::monotonic_ms();
         match check.step(&current_leaders, now_ms) {
-            Step::Answer => return check.into_lost(),
+            Step::Answer => return check.into_unreachable_nodes(),
             Step::Wait => sleep(CHECK_INTERVAL).await,
             Step::Ask(node) => {
                 let remaining = Duration::from_millis(check.deadline_ms.saturating_sub(now_ms));
@@ -139,13 +139,13 @@ mod tests {
         assert_eq!(check.step(&leaders, 1), Step::Ask(NodeId(3)));
         check.on_response(NodeId(3), true);
         assert_eq!(check.step(&leaders, 1), Step::Answer);
-        assert!(check.into_lost().is_empty());
+        assert!(check.into_unreachable_nodes().is_empty());
         assert_eq!(LeaderCheck::new(NodeId(1), 0).step(&[leader(1, 1)], 0), Step::Answer);
         assert_eq!(LeaderCheck::new(NodeId(1), 0).step(&[], 0), Step::Answer);
     }
 
     #[test]
-    fn waits_for_and_probes_the_successor_of_a_lost_leader() {
+    fn waits_for_and_probes_the_successor_of_an_unreachable_leader() {
         let mut check = LeaderCheck::new(NodeId(1), 0);
         assert_eq!(check.step(&[leader(2, 1)], 0), Step::Ask(NodeId(2)));
         check.on_response(NodeId(2), false);
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(check.step(&[leader(3, 2)], 5), Step::Ask(NodeId(3)));
         check.on_response(NodeId(3), true);
         assert_eq!(check.step(&[leader(3, 2)], 6), Step::Answer);
-        assert_eq!(check.into_lost(), BTreeSet::from([NodeId(2)]));
+        assert_eq!(check.into_unreachable_nodes(), BTreeSet::from([NodeId(2)]));
     }
 
     #[test]

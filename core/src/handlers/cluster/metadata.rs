@@ -15,7 +15,7 @@ use chronik_wal::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use uuid::Uuid;
 
-use crate::handlers::{AUTHORIZED_OPERATIONS_OMITTED, NONE, PartitionRow, cluster_operations};
+use crate::handlers::{AUTHORIZED_OPERATIONS_OMITTED, NONE, PartitionRow, cluster_authorized_operations};
 use crate::metadata::controller::REQUEST_PARTITIONS_MAX;
 use crate::metadata::names::{check_topic_name, is_internal};
 use crate::metadata::snapshot::{Leader, Snapshot, TopicView};
@@ -96,13 +96,13 @@ impl MetadataQuery<'_> {
         self.access.sees(Operation::Describe, ResourceType::Topic, &view.name)
     }
 
-    fn may_describe(&self, topic: &str) -> bool {
-        self.access.may(Operation::Describe, ResourceType::Topic, topic)
+    fn is_describe_authorized(&self, topic: &str) -> bool {
+        self.access.is_authorized(Operation::Describe, ResourceType::Topic, topic)
     }
 
-    fn topic_operations(&self, topic: &str) -> i32 {
+    fn topic_authorized_operations(&self, topic: &str) -> i32 {
         match self.include_topic_authorized_operations {
-            true => self.access.operations(ResourceType::Topic, topic),
+            true => self.access.authorized_operations(ResourceType::Topic, topic),
             false => AUTHORIZED_OPERATIONS_OMITTED,
         }
     }
@@ -239,7 +239,10 @@ pub fn metadata(snapshot: &Arc<Snapshot>, query: &MetadataQuery<'_>) -> Metadata
     MetadataReply {
         snapshot: Arc::clone(snapshot),
         topics,
-        cluster_authorized_operations: cluster_operations(query.access, includes_cluster_operations),
+        cluster_authorized_operations: cluster_authorized_operations(
+            query.access,
+            includes_cluster_operations,
+        ),
         error_code: NONE,
         to_create,
         lost: BTreeSet::new(),
@@ -254,7 +257,7 @@ fn existing_topic_row(view: &Arc<TopicView>, query: &MetadataQuery<'_>) -> Topic
         name: Some(Arc::clone(&view.name)),
         id: view.id,
         is_internal: view.is_internal(),
-        authorized_operations: query.topic_operations(&view.name),
+        authorized_operations: query.topic_authorized_operations(&view.name),
         view: Some(Arc::clone(view)),
     }
 }
@@ -281,7 +284,7 @@ fn requested_topic_row(
 fn row_by_id(snapshot: &Snapshot, query: &MetadataQuery<'_>, id: Uuid) -> TopicRow {
     match snapshot.topic_by_id(&id) {
         None => error_row(None, id, ResponseError::UnknownTopicId),
-        Some(view) if !query.may_describe(&view.name) => {
+        Some(view) if !query.is_describe_authorized(&view.name) => {
             error_row(None, id, ResponseError::TopicAuthorizationFailed)
         }
         Some(view) => existing_topic_row(view, query),
@@ -295,14 +298,15 @@ fn row_by_name(
     to_create: &mut Vec<String>,
 ) -> TopicRow {
     let rejected = |code| error_row(Some(name), Uuid::nil(), code);
-    if !query.may_describe(name) {
+    if !query.is_describe_authorized(name) {
         return rejected(ResponseError::TopicAuthorizationFailed);
     }
     if let Some(view) = snapshot.topic(name) {
         return existing_topic_row(view, query);
     }
     let should_auto_create = query.allow_auto_topic_creation && snapshot.config.auto_create_topics_enable;
-    let may_create = || query.access.may_on_resource_or_cluster(Operation::Create, ResourceType::Topic, name);
+    let may_create =
+        || query.access.is_authorized_on_resource_or_cluster(Operation::Create, ResourceType::Topic, name);
     if should_auto_create && !may_create() {
         return TopicRow {
             is_internal: is_internal(name),
@@ -320,7 +324,7 @@ fn row_by_name(
     }
     TopicRow {
         is_internal: is_internal(name),
-        authorized_operations: query.topic_operations(name),
+        authorized_operations: query.topic_authorized_operations(name),
         ..rejected(error)
     }
 }

@@ -47,8 +47,8 @@ pub(crate) const ALTER_TIMEOUT_MS: u32 = 30_000;
 const DESCRIBE_QUORUM_TIMEOUT_MS: u32 = 2_000;
 
 /// First versions whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
-const DELETION_QUOTA_FROM: i16 = 5;
-const PARTITIONS_QUOTA_FROM: i16 = 3;
+const DELETE_TOPICS_QUOTA_MIN_VERSION: i16 = 5;
+const CREATE_PARTITIONS_QUOTA_MIN_VERSION: i16 = 3;
 
 /// Handles a metadata request. Returns `None` if the protocol has no suitable response and the connection
 /// must be closed.
@@ -119,14 +119,14 @@ async fn forward_change(
             let timeout_ms = timeout(request.timeout_ms);
             let controller_request = ControllerRequest::DeleteTopics(request.clone(), version);
             let controller_request =
-                meter.with_mutation_quota(controller_request, version >= DELETION_QUOTA_FROM);
+                meter.with_mutation_quota(controller_request, version >= DELETE_TOPICS_QUOTA_MIN_VERSION);
             (controller_request, Request::DeleteTopics(request), timeout_ms)
         }
         Request::CreatePartitions(request) => {
             let timeout_ms = timeout(request.timeout_ms);
             let controller_request = ControllerRequest::CreatePartitions(request.clone());
             let controller_request =
-                meter.with_mutation_quota(controller_request, version >= PARTITIONS_QUOTA_FROM);
+                meter.with_mutation_quota(controller_request, version >= CREATE_PARTITIONS_QUOTA_MIN_VERSION);
             (controller_request, Request::CreatePartitions(request), timeout_ms)
         }
         Request::AlterConfigs(request) => (
@@ -243,7 +243,7 @@ pub(crate) async fn send_to_controller(
 /// short timeout, and the client sees this node's current state.
 pub(crate) async fn catch_up(context: &Rc<HandlerContext>) {
     const CATCH_UP_TIMEOUT_MS: u32 = 2_000;
-    send_to_controller(context, ControllerRequest::CATCH_UP, CATCH_UP_TIMEOUT_MS).await;
+    send_to_controller(context, ControllerRequest::READ_BARRIER, CATCH_UP_TIMEOUT_MS).await;
 }
 
 /// Handles UnregisterController. A node has no registration as a controller besides its membership in the

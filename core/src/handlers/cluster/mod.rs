@@ -24,7 +24,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::{AUTHORIZED_OPERATIONS_OMITTED, cluster_operations};
+use super::{AUTHORIZED_OPERATIONS_OMITTED, cluster_authorized_operations};
 use crate::metadata::command::Replica;
 use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::security::access::Access;
@@ -67,7 +67,7 @@ pub fn describe_cluster(
         }
         Some(row)
     });
-    let operations = cluster_operations(access, request.include_cluster_authorized_operations);
+    let operations = cluster_authorized_operations(access, request.include_cluster_authorized_operations);
     DescribeClusterResponse::default()
         .with_error_message(None)
         .with_endpoint_type(ENDPOINT_TYPE_BROKER)

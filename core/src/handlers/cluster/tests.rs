@@ -15,7 +15,7 @@ fn topic_name(name: &str) -> TopicName {
 /// A partition's index, replicas, adding replicas and removing replicas.
 type Row = (i32, Vec<i32>, Vec<i32>, Vec<i32>);
 
-fn list(world: &MetadataFixture, named: Option<(&str, i32)>) -> Vec<Row> {
+fn list(fixture: &MetadataFixture, named: Option<(&str, i32)>) -> Vec<Row> {
     let topics = named.map(|(name, index)| {
         vec![
             ListPartitionReassignmentsTopics::default()
@@ -24,7 +24,7 @@ fn list(world: &MetadataFixture, named: Option<(&str, i32)>) -> Vec<Row> {
         ]
     });
     let request = ListPartitionReassignmentsRequest::default().with_topics(topics);
-    let response = list_reassignments(world.builder.current(), &request);
+    let response = list_reassignments(fixture.builder.current(), &request);
     let ids = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect();
     let rows = response.topics.iter().flat_map(|topic| &topic.partitions);
     rows.map(|row| {
@@ -34,13 +34,13 @@ fn list(world: &MetadataFixture, named: Option<(&str, i32)>) -> Vec<Row> {
 }
 
 #[test]
-fn only_partitions_that_move_are_listed() {
-    let mut world = MetadataFixture::new();
-    world.create_topic(7, "t", 2);
-    assert_eq!(list(&world, None), []);
-    let topic = world.state.topic("t").unwrap().clone();
+fn only_partitions_being_reassigned_are_listed() {
+    let mut fixture = MetadataFixture::new();
+    fixture.create_topic(7, "t", 2);
+    assert_eq!(list(&fixture, None), []);
+    let topic = fixture.state.topic("t").unwrap().clone();
     let retained_replica = topic.partitions[1].replicas[0];
-    let peer = world.state.next_ids().1;
+    let peer = fixture.state.next_ids().1;
     let command = Command::RegisterBroker {
         node: NodeId(4),
         directory: Uuid::nil(),
@@ -49,9 +49,9 @@ fn only_partitions_that_move_are_listed() {
         listeners: Default::default(),
         raft: None,
     };
-    world.apply(&command);
+    fixture.apply(&command);
     let adding = Replica { node: NodeId(4), peer: PeerId(peer.0 + 10) };
-    world.apply(&Command::PlaceReplicas {
+    fixture.apply(&Command::PlaceReplicas {
         id: topic.id,
         partition: 1,
         replicas: vec![retained_replica, adding],
@@ -59,8 +59,8 @@ fn only_partitions_that_move_are_listed() {
     let removing: Vec<i32> = topic.partitions[1].replicas[1..].iter().map(|replica| replica.node.0).collect();
     let all: Vec<i32> = [vec![retained_replica.node.0, 4], removing.clone()].concat();
     let expected = [(1, all, vec![4], removing)];
-    assert_eq!(list(&world, None), expected);
-    assert_eq!(list(&world, Some(("t", 1))), expected);
-    assert_eq!(list(&world, Some(("t", 0))), []);
-    assert_eq!(list(&world, Some(("nope", 1))), []);
+    assert_eq!(list(&fixture, None), expected);
+    assert_eq!(list(&fixture, Some(("t", 1))), expected);
+    assert_eq!(list(&fixture, Some(("t", 0))), []);
+    assert_eq!(list(&fixture, Some(("nope", 1))), []);
 }

@@ -59,7 +59,7 @@ pub fn describe_topic_partitions(
     }
     let names: BTreeSet<&str> = request.topics.iter().map(|topic| &**topic.name).collect();
     for name in names.range(from_topic.as_str()..) {
-        if !access.may(Operation::Describe, ResourceType::Topic, name) {
+        if !access.is_authorized(Operation::Describe, ResourceType::Topic, name) {
             page.response.topics.push(error_row(name, ResponseError::TopicAuthorizationFailed));
             continue;
         }
@@ -102,7 +102,7 @@ impl Page<'_> {
         let row = DescribeTopicPartitionsResponseTopic::default()
             .with_name(Some(topic_name.clone()))
             .with_is_internal(is_internal(name))
-            .with_topic_authorized_operations(self.access.operations(ResourceType::Topic, name));
+            .with_topic_authorized_operations(self.access.authorized_operations(ResourceType::Topic, name));
         let Some(view) = view else {
             let error = match check_topic_name(name) {
                 Ok(()) => ResponseError::UnknownTopicOrPartition,

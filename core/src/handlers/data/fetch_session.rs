@@ -173,7 +173,7 @@ pub struct SessionCache {
     shard: i32,
     shard_count: i32,
     next_id: i32,
-    /// Number of sessions evicted or denied for lack of capacity since the last [`Self::take_lost`].
+    /// Number of sessions evicted or denied for lack of capacity since the last [`Self::take_evicted_or_denied_count`].
     evicted_or_denied_count: usize,
 }
 
@@ -196,7 +196,7 @@ impl SessionCache {
     }
 
     /// Returns the number of sessions evicted or denied for lack of capacity since the last call.
-    pub fn take_lost(&mut self) -> usize {
+    pub fn take_evicted_or_denied_count(&mut self) -> usize {
         std::mem::take(&mut self.evicted_or_denied_count)
     }
 
@@ -445,7 +445,7 @@ mod tests {
         for added in [(1..=PARTITIONS_MAX as i32).map(key).collect(), vec![long]] {
             let id = cache.plan(request_with(0, 0, vec![key(0)]), 0).unwrap().session_id;
             assert_eq!(cache.plan(request_with(id, 1, added), 0), Err(ErrorCode::FetchSessionIdNotFound));
-            assert_eq!((cache.sizes(), cache.take_lost()), ((0, 0), 1));
+            assert_eq!((cache.sizes(), cache.take_evicted_or_denied_count()), ((0, 0), 1));
         }
     }
 

@@ -20,9 +20,9 @@ use chronik_wal::batch::{self, BatchInfo};
 use chronik_wal::compress::Compression;
 use chronik_wal::types::{NodeId, ShardId};
 
-use crate::handlers::authorization::topic_authorizer::{Subject, TopicAuthorizer};
+use crate::handlers::authorization::topic_authorizer::{ResourceRef, TopicAuthorizer};
 use crate::handlers::context::{Connection, HandlerContext, resolve};
-use crate::handlers::dispatch::{Done, Outcome, frame, frame_or_close};
+use crate::handlers::dispatch::{CompletionCallback, Outcome, frame, frame_or_close};
 use crate::handlers::gather::slice_for;
 use crate::handlers::quotas::QuotaMeter;
 use crate::metadata::snapshot::Snapshot;
@@ -71,10 +71,10 @@ struct PendingProduce {
     transaction: Option<Arc<ProduceTransaction>>,
     response: ProduceResponse,
     /// Whether one of the partitions has had no known leader on this node for some time.
-    is_orphaned: bool,
+    has_leaderless_partition: bool,
     pending_replies: usize,
     meter: QuotaMeter,
-    on_complete: Option<Done>,
+    on_complete: Option<CompletionCallback>,
 }
 
 /// Sends the batches to their owning shards. `on_complete` is called with the outcome, possibly before this function
@@ -85,7 +85,7 @@ pub fn start(
     header: RequestHeader,
     request: ProduceRequest,
     meter: QuotaMeter,
-    done: Done,
+    done: CompletionCallback,
 ) {
     let snapshot = context.router.snapshot();
     let listener = connection.listener.clone();
@@ -116,7 +116,7 @@ pub fn start(
         header_trust: trust,
         transaction,
         response: ProduceResponse::default(),
-        is_orphaned: false,
+        has_leaderless_partition: false,
         pending_replies: 0,
         meter,
         on_complete: Some(done),
@@ -129,10 +129,10 @@ pub fn start(
     }
     let pending = Rc::new(RefCell::new(pending));
     for (shard, SliceBuilder { items, slots }) in slices {
-        let part = Request::Produce(ProduceSlice { acks, timeout_ms, items });
+        let shard_request = Request::Produce(ProduceSlice { acks, timeout_ms, items });
         let pending = pending.clone();
         let on_reply = Box::new(move |reply| pending.borrow_mut().on_reply(&slots, reply));
-        context.router.request_with_callback(shard, part, on_reply);
+        context.router.request_with_callback(shard, shard_request, on_reply);
     }
 }
 
@@ -192,7 +192,7 @@ impl PendingProduce {
             _ => vec![ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower); slots.len()],
         };
         for (slot, outcome) in slots.iter().zip(outcomes) {
-            self.is_orphaned |= outcome.is_orphaned;
+            self.has_leaderless_partition |= outcome.is_orphaned;
             set_partition_outcome(&mut self.response.topics[slot.topic].partitions[slot.partition], outcome);
         }
         self.pending_replies -= 1;
@@ -212,7 +212,7 @@ impl PendingProduce {
         }
         add_leader_endpoints(&mut self.response, &self.snapshot, &self.listener);
         self.response.throttle_time_ms = self.meter.throttle_ms();
-        done(frame_or_close(self.response.encode(&self.header), self.is_orphaned));
+        done(frame_or_close(self.response.encode(&self.header), self.has_leaderless_partition));
     }
 }
 
@@ -230,8 +230,10 @@ fn transaction_of(
     let batches = partitions.filter_map(|partition| batch::peek(partition.records.as_deref()?).ok());
     let mut producers = batches.filter(BatchInfo::is_transactional).map(|info| info.producer_id);
     let Some(first) = producers.next() else { return Ok(None) };
-    let id =
-        request.transactional_id.as_ref().filter(|id| authorizer.is_allowed(Subject::TransactionalId(id)));
+    let id = request
+        .transactional_id
+        .as_ref()
+        .filter(|id| authorizer.is_allowed(ResourceRef::TransactionalId(id)));
     let Some(id) = id else {
         return Err(ErrorCode::TransactionalIdAuthorizationFailed);
     };

@@ -25,7 +25,7 @@ pub(super) async fn add_scrub_result(
 }
 
 async fn verify(context: &HandlerContext, access: &Access, field: &[u8]) -> Result<Vec<u8>, ErrorCode> {
-    if !access.may_on_cluster(Operation::Alter) {
+    if !access.is_authorized_on_cluster(Operation::Alter) {
         return Err(ErrorCode::ClusterAuthorizationFailed);
     }
     let (topic, index, from): (String, i32, i64) =

@@ -219,7 +219,7 @@ async fn describe(
         }
     }
     for group in merged.groups.iter_mut().filter(|group| includes_operations && group.error_code == 0) {
-        group.authorized_operations = access.operations(ResourceType::Group, &group.group_id);
+        group.authorized_operations = access.authorized_operations(ResourceType::Group, &group.group_id);
     }
     Response::DescribeGroups(merged)
 }

@@ -3,7 +3,7 @@
 use chronik_net::codec::{Request, Response};
 use chronik_net::connection::Service;
 use chronik_security::client::Protocol;
-use chronik_security::tls::{Authority, MappingRules};
+use chronik_security::tls::{CertificateAuthority, MappingRules};
 use futures_lite::future::{block_on, poll_once};
 use kafka_protocol::messages::AlterUserScramCredentialsRequest;
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
@@ -26,7 +26,7 @@ fn security(protocol: Protocol) -> NodeSecurity {
 
 #[test]
 fn certificate_identifies_the_client_only_without_sasl() {
-    let authority = Authority::new("tests", 1).unwrap();
+    let authority = CertificateAuthority::new("tests", 1).unwrap();
     for (protocol, subject, stays_open, user) in [
         (Protocol::Ssl, "app-billing", true, Some("billing")),
         (Protocol::Ssl, "laptop", false, None),
@@ -34,7 +34,7 @@ fn certificate_identifies_the_client_only_without_sasl() {
         (Protocol::SaslSsl, "laptop", true, None),
     ] {
         let mut harness = Harness::with_security(MetadataFixture::new(), security(protocol));
-        let pem = authority.client(subject, 1).unwrap().certificate_pem;
+        let pem = authority.issue_client_certificate(subject, 1).unwrap().certificate_pem;
         let chain = vec![CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()];
         let outcome = BrokerService(harness.context.clone()).secured(&mut harness.connection, Some(chain));
         let principal = harness.connection.client.identity().map(|identity| identity.principal.name());
@@ -50,7 +50,7 @@ fn rejects_passwords_sent_unencrypted_over_a_network() {
         .with_iterations(4_096)
         .with_salt(vec![1; 16].into())
         .with_salted_password(vec![2; 32].into());
-    for (protocol, from, is_allowed, is_accepted) in [
+    for (protocol, client_ip, is_allowed, is_accepted) in [
         (Protocol::SaslPlaintext, "192.0.2.1", false, false),
         (Protocol::Plaintext, "::ffff:192.0.2.1", false, false),
         (Protocol::SaslPlaintext, "192.0.2.1", true, true),
@@ -62,10 +62,14 @@ fn rejects_passwords_sent_unencrypted_over_a_network() {
         let harness = Harness::with_security(MetadataFixture::new(), security);
         let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![row.clone()]);
         let request = Request::AlterUserScramCredentials(request);
-        let response =
-            block_on(poll_once(users::handle(&harness.context, LISTENER, from.parse().unwrap(), request)));
+        let response = block_on(poll_once(users::handle(
+            &harness.context,
+            LISTENER,
+            client_ip.parse().unwrap(),
+            request,
+        )));
         let is_rejected = matches!(response, Some(Some(Response::AlterUserScramCredentials(all))) if all.results[0].error_code == 44);
         let has_sent_request = harness.context.router.pop_inbound().is_some();
-        assert_eq!((has_sent_request, is_rejected), (is_accepted, !is_accepted), "{protocol:?}, {from}");
+        assert_eq!((has_sent_request, is_rejected), (is_accepted, !is_accepted), "{protocol:?}, {client_ip}");
     }
 }

@@ -13,7 +13,7 @@ use chronik_net::codec::{ApiKey, EncodeError, ErrorCode, FrameReader, RequestHea
 use chronik_net::connection::ConnectionInfo;
 use chronik_net::rt::mailbox::mailbox;
 use chronik_security::acl::{
-    AuthorizerRules, Binding, CLUSTER_NAME, EVERY_NAME, Operation, PatternType, Permission, ResourceType,
+    AuthorizerConfig, Binding, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD,
 };
 use chronik_wal::types::{KafkaOffset, NodeId, ShardId};
 use futures_lite::future::{block_on, poll_once};
@@ -22,7 +22,7 @@ use super::{LISTENER, MetadataFixture};
 use crate::config::server::security::AuthorizationConfig;
 use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::data::fetch_session::SessionCache;
-use crate::handlers::dispatch::{Done, Outcome, Started, dispatch};
+use crate::handlers::dispatch::{CompletionCallback, DispatchResult, Outcome, dispatch};
 use crate::metadata::command::Command;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::peers::NodeProbe;
@@ -57,7 +57,7 @@ impl Harness {
     /// Creates a broker with ACLs enabled. `enforce` selects whether unauthorized operations are denied or
     /// only logged. The client is `User:ANONYMOUS`.
     pub(super) fn new(fixture: MetadataFixture, enforce: bool) -> Self {
-        let authorization = AuthorizationConfig { rules: AuthorizerRules::default(), enforce };
+        let authorization = AuthorizationConfig { rules: AuthorizerConfig::default(), enforce };
         Self::with_security(fixture, NodeSecurity::new(BTreeMap::new(), Some(authorization), None))
     }
 
@@ -140,18 +140,18 @@ impl Harness {
     ) -> Option<Bytes> {
         let frame = BytesMut::from(&request.unwrap().to_contiguous()[4..]);
         let deferred_outcome = Rc::new(RefCell::new(None));
-        let done = || -> Done {
+        let done = || -> CompletionCallback {
             let deferred_outcome = deferred_outcome.clone();
             Box::new(move |outcome| *deferred_outcome.borrow_mut() = Some(outcome))
         };
-        let mut later = match dispatch(&self.context, &mut self.connection, frame, done) {
-            Started::Ended(outcome) => return response_bytes(outcome),
-            Started::Later(later) => Some(later),
-            Started::Deferred => None,
+        let mut future = match dispatch(&self.context, &mut self.connection, frame, done) {
+            DispatchResult::Ended(outcome) => return response_bytes(outcome),
+            DispatchResult::Later(future) => Some(future),
+            DispatchResult::Deferred => None,
         };
         before_shard_reply(self);
         loop {
-            if let Some(outcome) = later.as_mut().and_then(|later| block_on(poll_once(later))) {
+            if let Some(outcome) = future.as_mut().and_then(|future| block_on(poll_once(future))) {
                 return response_bytes(outcome);
             }
             if let Some(outcome) = deferred_outcome.take() {
@@ -201,7 +201,7 @@ fn binding(operation: Operation, resource: ResourceType, name: &str) -> Binding 
         pattern: PatternType::Literal,
         name: if resource == ResourceType::Cluster { CLUSTER_NAME } else { name }.to_owned(),
         principal: "User:*".to_owned(),
-        host: EVERY_NAME.to_owned(),
+        host: WILDCARD.to_owned(),
         operation,
         permission: Permission::Allow,
     }
@@ -222,7 +222,7 @@ pub(super) fn header(api: ApiKey, version: i16) -> RequestHeader {
 
 /// Returns the versions of an API that the broker serves.
 pub(super) fn versions(api: ApiKey) -> impl Iterator<Item = i16> {
-    (0..=api.versions().max).filter(move |version| api.serves(*version))
+    (0..=api.versions().max).filter(move |version| api.supports_version(*version))
 }
 
 /// Returns the body of a response, ready to be decoded.

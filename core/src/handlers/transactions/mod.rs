@@ -26,7 +26,7 @@ use super::cluster::metadata_changes::{self, AUTO_CREATE_TIMEOUT_MS};
 use super::context::{HandlerContext, resolve_name};
 use crate::coordinator::Name;
 use crate::coordinator::transaction::{
-    ProducerEpoch, TransactionOperation, TransactionRequest, TransactionResponse,
+    ProducerIdAndEpoch, TransactionOperation, TransactionRequest, TransactionResponse,
 };
 use crate::metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE, is_internal};
 use crate::metadata::snapshot::Snapshot;
@@ -129,7 +129,7 @@ async fn add_partitions_to_transaction(
             rejection(topic, partition).unwrap_or(ErrorCode::OperationNotAttempted)
         });
     }
-    let producer = ProducerEpoch { id: transaction.producer_id.0, epoch: transaction.producer_epoch };
+    let producer = ProducerIdAndEpoch { id: transaction.producer_id.0, epoch: transaction.producer_epoch };
     let request = match transaction.verify_only {
         true => TransactionOperation::Verify { producer, partitions },
         false => TransactionOperation::Add { producer, partitions, version: 1 },
@@ -207,7 +207,7 @@ pub(crate) async fn add_offsets(
     let error = match partition() {
         None => ErrorCode::CoordinatorNotAvailable,
         Some(partition) => {
-            let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
+            let producer = ProducerIdAndEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
             let partitions = vec![(CONSUMER_OFFSETS.into(), partition)];
             let operation = TransactionOperation::Add { producer, partitions, version: 1 };
             match send(&context, &request.transactional_id, operation).await {
@@ -224,7 +224,7 @@ pub(crate) async fn add_offsets(
 
 /// Handles an EndTxn request, which commits or aborts the transaction.
 pub(crate) async fn end(context: Rc<HandlerContext>, version: i16, request: EndTxnRequest) -> Response {
-    let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
+    let producer = ProducerIdAndEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
     let bumps_epoch = version >= EPOCH_BUMP_MIN_VERSION;
     let operation = |new_producer_id| TransactionOperation::End {
         producer,

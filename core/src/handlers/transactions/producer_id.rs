@@ -10,7 +10,7 @@ use chronik_net::codec::messages::{InitProducerIdRequest, InitProducerIdResponse
 use chronik_net::codec::{ErrorCode, Response};
 use chronik_wal::types::ShardId;
 
-use crate::coordinator::transaction::{ProducerEpoch, TransactionOperation, TransactionResponse};
+use crate::coordinator::transaction::{ProducerIdAndEpoch, TransactionOperation, TransactionResponse};
 use crate::handlers::context::HandlerContext;
 use crate::handlers::transactions;
 use crate::shard::message::{Reply, Request as ShardRequest};
@@ -23,7 +23,7 @@ pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProduc
     let outcome = match (previous_producer(&request), &request.transactional_id) {
         (Err(error), _) => Err(error),
         // KIP-360: a producer may send its previous id. Without transactions, a new id works just as well.
-        (Ok(_), None) => allocate_producer_id(&context).await.map(|id| ProducerEpoch { id, epoch: 0 }),
+        (Ok(_), None) => allocate_producer_id(&context).await.map(|id| ProducerIdAndEpoch { id, epoch: 0 }),
         (Ok(previous), Some(id)) => {
             let timeout_ms = request.transaction_timeout_ms;
             let operation = |new_producer_id| TransactionOperation::Init {
@@ -42,7 +42,7 @@ pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProduc
     };
     let (error, producer) = match outcome {
         Ok(producer) => (ErrorCode::None, producer),
-        Err(error) => (error, ProducerEpoch { id: -1, epoch: -1 }),
+        Err(error) => (error, ProducerIdAndEpoch { id: -1, epoch: -1 }),
     };
     Response::InitProducerId(
         InitProducerIdResponse::default()
@@ -63,11 +63,11 @@ pub(crate) async fn allocate_producer_id(context: &HandlerContext) -> Result<i64
 
 /// Returns the previous id and epoch that the producer sent. Sending only one of the two is INVALID_REQUEST,
 /// which clients do not retry.
-fn previous_producer(request: &InitProducerIdRequest) -> Result<Option<ProducerEpoch>, ErrorCode> {
+fn previous_producer(request: &InitProducerIdRequest) -> Result<Option<ProducerIdAndEpoch>, ErrorCode> {
     let (id, epoch) = (request.producer_id.0, request.producer_epoch);
     match (id < 0, epoch < 0) {
         (true, true) => Ok(None),
-        (false, false) => Ok(Some(ProducerEpoch { id, epoch })),
+        (false, false) => Ok(Some(ProducerIdAndEpoch { id, epoch })),
         _ => Err(ErrorCode::InvalidRequest),
     }
 }
@@ -82,7 +82,7 @@ mod tests {
             InitProducerIdRequest::default().with_producer_id(ProducerId(id)).with_producer_epoch(epoch)
         };
         assert_eq!(previous_producer(&request(-1, -1)), Ok(None));
-        assert_eq!(previous_producer(&request(7, 3)), Ok(Some(ProducerEpoch { id: 7, epoch: 3 })));
+        assert_eq!(previous_producer(&request(7, 3)), Ok(Some(ProducerIdAndEpoch { id: 7, epoch: 3 })));
         assert_eq!(previous_producer(&request(7, -1)), Err(ErrorCode::InvalidRequest));
         assert_eq!(previous_producer(&request(-1, 3)), Err(ErrorCode::InvalidRequest));
     }

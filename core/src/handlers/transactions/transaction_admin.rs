@@ -18,7 +18,7 @@ use regex::Regex;
 
 use super::send;
 use crate::coordinator::transaction::{
-    ListFilter, ProducerEpoch, State, TransactionOperation, TransactionRequest, TransactionResponse,
+    ListFilter, ProducerIdAndEpoch, State, TransactionOperation, TransactionRequest, TransactionResponse,
     TransactionView,
 };
 use crate::handlers::context::{HandlerContext, resolve_name};
@@ -141,7 +141,10 @@ pub(crate) async fn write_markers(context: Rc<HandlerContext>, request: WriteTxn
                     Ok(group) => {
                         let item = MarkerItem {
                             group,
-                            producer: ProducerEpoch { id: marker.producer_id, epoch: marker.producer_epoch },
+                            producer: ProducerIdAndEpoch {
+                                id: marker.producer_id,
+                                epoch: marker.producer_epoch,
+                            },
                             marker: Marker {
                                 commits: marker.commits,
                                 coordinator_epoch: marker.coordinator_epoch,

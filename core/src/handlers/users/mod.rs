@@ -33,9 +33,9 @@ use kafka_protocol::ResponseError;
 use self::acls::NO_CONTROLLER_MESSAGE;
 use super::cluster::metadata_changes::{ALTER_TIMEOUT_MS, send_to_controller};
 use super::context::HandlerContext;
-use crate::metadata::controller::RowError;
+use crate::metadata::controller::EntryError;
 use crate::metadata::controller::users::result_of;
-use crate::metadata::security::{PasswordChange, SecurityState, UserKey, UserResult};
+use crate::metadata::security::{CredentialChange, SecurityState, UserKey, UserResult};
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
 const UNENCRYPTED_REQUEST_MESSAGE: &str = "This request was sent unencrypted, so its passwords may have been intercepted. Choose new passwords \
@@ -66,7 +66,7 @@ pub(crate) async fn handle(
                 let row = |name| {
                     result_of(
                         name,
-                        Err(RowError::new(ResponseError::PolicyViolation, UNENCRYPTED_REQUEST_MESSAGE)),
+                        Err(EntryError::new(ResponseError::PolicyViolation, UNENCRYPTED_REQUEST_MESSAGE)),
                     )
                 };
                 return Some(Response::AlterUserScramCredentials(response(
@@ -124,7 +124,7 @@ async fn alter(
     if !changes.is_empty() {
         let users: BTreeSet<String> = changes.iter().map(|change| change.key.user.clone()).collect();
         let reject = |code: ResponseError, reason: &str| {
-            let row = |user: &String| result_of(user, Err(RowError::new(code, reason)));
+            let row = |user: &String| result_of(user, Err(EntryError::new(code, reason)));
             users.iter().map(row).collect::<Vec<_>>()
         };
         results.extend(
@@ -142,7 +142,7 @@ async fn alter(
 
 /// Splits a request into valid changes and error results. If any change for a user is invalid, all changes
 /// for that user are rejected.
-fn validate_changes(request: &AlterUserScramCredentialsRequest) -> (Vec<PasswordChange>, Vec<UserResult>) {
+fn validate_changes(request: &AlterUserScramCredentialsRequest) -> (Vec<CredentialChange>, Vec<UserResult>) {
     let deletions =
         request.deletions.iter().map(|row| (&row.name, key(&row.name, row.mechanism).map(|key| (key, None))));
     let upsertions = request.upsertions.iter().map(|row| {
@@ -155,7 +155,7 @@ fn validate_changes(request: &AlterUserScramCredentialsRequest) -> (Vec<Password
     let (mut changes, mut rejected) = (Vec::new(), BTreeMap::new());
     for (user, change) in deletions.chain(upsertions) {
         match change {
-            Ok((key, credential)) => changes.push(PasswordChange { key, credential }),
+            Ok((key, credential)) => changes.push(CredentialChange { key, credential }),
             // Report only the user's first error.
             Err(reason) => _ = rejected.entry(user.as_str()).or_insert(reason),
         }
@@ -165,24 +165,24 @@ fn validate_changes(request: &AlterUserScramCredentialsRequest) -> (Vec<Password
     (changes, results.collect())
 }
 
-fn key(user: &StrBytes, mechanism: i8) -> Result<UserKey, RowError> {
+fn key(user: &StrBytes, mechanism: i8) -> Result<UserKey, EntryError> {
     if user.is_empty() {
-        return Err(RowError::new(ResponseError::UnacceptableCredential, "Username must not be empty"));
+        return Err(EntryError::new(ResponseError::UnacceptableCredential, "Username must not be empty"));
     }
     // Unlike Kafka, reject a user name that could not appear in an ACL.
     check_principal(&Principal::user(user).to_string())
-        .map_err(|reason| RowError::new(ResponseError::UnacceptableCredential, reason))?;
+        .map_err(|reason| EntryError::new(ResponseError::UnacceptableCredential, reason))?;
     let known = Mechanism::ALL.into_iter().find(|known| known.code() == Some(mechanism));
-    let unknown = || RowError::new(ResponseError::UnsupportedSaslMechanism, "Unknown SCRAM mechanism");
+    let unknown = || EntryError::new(ResponseError::UnsupportedSaslMechanism, "Unknown SCRAM mechanism");
     Ok(UserKey { user: user.to_string(), mechanism: known.ok_or_else(unknown)? })
 }
 
-fn credential(mechanism: Mechanism, row: &ScramCredentialUpsertion) -> Result<Credential, RowError> {
+fn credential(mechanism: Mechanism, row: &ScramCredentialUpsertion) -> Result<Credential, EntryError> {
     // A negative count is rejected as too few iterations.
     let iterations = u32::try_from(row.iterations).unwrap_or(0);
-    Credential::of_salted_password(mechanism, row.salt.to_vec(), iterations, &row.salted_password)
+    Credential::from_salted_password(mechanism, row.salt.to_vec(), iterations, &row.salted_password)
         .map(Credential::with_decoy_secret)
-        .map_err(|error| RowError::new(ResponseError::UnacceptableCredential, error.to_string()))
+        .map_err(|error| EntryError::new(ResponseError::UnacceptableCredential, error.to_string()))
 }
 
 fn response(results: Vec<UserResult>) -> AlterUserScramCredentialsResponse {
@@ -204,7 +204,7 @@ pub(super) fn rejected(
     let deleted = request.deletions.iter().map(|row| row.name.as_str());
     let users: BTreeSet<&str> =
         deleted.chain(request.upsertions.iter().map(|row| row.name.as_str())).collect();
-    let row = |user| result_of(user, Err(RowError::new(code, reason)));
+    let row = |user| result_of(user, Err(EntryError::new(code, reason)));
     response(users.into_iter().map(row).collect())
 }
 
@@ -273,11 +273,12 @@ mod tests {
             AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion("a", 1, 4096)]);
         let (changes, _) = validate_changes(&request);
         let forwarded = serde_json::to_string(&changes).unwrap();
-        let stored = Credential::of_salted_password(Mechanism::ScramSha256, b"salt".to_vec(), 4096, &[7; 32]);
+        let stored =
+            Credential::from_salted_password(Mechanism::ScramSha256, b"salt".to_vec(), 4096, &[7; 32]);
         let stored = serde_json::to_string(&stored.unwrap()).unwrap();
         assert!(forwarded.contains(stored.trim_end_matches('}')));
         let secret =
-            |changes: &[PasswordChange]| changes[0].credential.as_ref().unwrap().as_decoy().secret.to_vec();
+            |changes: &[CredentialChange]| changes[0].credential.as_ref().unwrap().as_decoy().secret.to_vec();
         assert_ne!(
             secret(&changes),
             secret(&validate_changes(&request).0),
@@ -295,7 +296,7 @@ mod tests {
             [("a", Mechanism::ScramSha256), ("a", Mechanism::ScramSha512), ("b", Mechanism::ScramSha512)]
         {
             let key = UserKey { user: user.to_owned(), mechanism };
-            state.set_credential(&key, Some(&Credential::of_password(mechanism, "secret", 4096)));
+            state.set_credential(&key, Some(&Credential::from_password(mechanism, "secret", 4096)));
         }
         let users =
             users.map(|users| users.iter().map(|user| UserName::default().with_name(text(user))).collect());

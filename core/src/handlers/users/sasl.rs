@@ -19,9 +19,9 @@ use chronik_security::sasl::{AuthenticationError, Mechanism, PasswordCheck};
 use kafka_protocol::protocol::StrBytes;
 
 use crate::handlers::context::{Connection, HandlerContext};
-use crate::handlers::dispatch::{Outcome, Started, frame};
+use crate::handlers::dispatch::{DispatchResult, Outcome, frame};
 use crate::metadata::security::SecurityState;
-use crate::security::authentication::{FrameAction, Pending, Progress};
+use crate::security::authentication::{FrameAction, Pending, SaslProgress};
 use crate::security::verifiers::CredentialSource;
 
 /// `connection.failed.authentication.delay.ms`: the time from receiving an invalid token to sending the error
@@ -42,12 +42,12 @@ pub(crate) fn handle_frame(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
     request_frame: BytesMut,
-) -> Result<Started, BytesMut> {
+) -> Result<DispatchResult, BytesMut> {
     let snapshot = context.router.snapshot();
     let key = request_frame.first_chunk::<2>().map(|key| i16::from_be_bytes(*key));
     match connection.client.classify_frame(key, &snapshot.security, wall_ms()) {
         FrameAction::Serve if has_stale_acls(context, connection) => {
-            return Ok(Started::Ended(Outcome::Reject(STALE_ACLS_REASON)));
+            return Ok(DispatchResult::Ended(Outcome::Reject(STALE_ACLS_REASON)));
         }
         FrameAction::Serve | FrameAction::Versions => return Err(request_frame),
         FrameAction::Close(reason) => return Ok(reject(context, connection, &reason)),
@@ -65,12 +65,12 @@ pub(crate) fn handle_frame(
         Request::SaslAuthenticate(request) => {
             authenticate(context, connection, &snapshot.security, &request.auth_bytes, Some(header))
         }
-        _ => Started::Ended(Outcome::Close),
+        _ => DispatchResult::Ended(Outcome::Close),
     })
 }
 
 /// Handles a SaslHandshake request.
-fn handshake(connection: &mut Connection, header: &RequestHeader, mechanism: &str) -> Started {
+fn handshake(connection: &mut Connection, header: &RequestHeader, mechanism: &str) -> DispatchResult {
     let is_authenticated = !connection.client.is_unauthenticated();
     let (error, mechanisms) =
         connection.client.handle_sasl_handshake(mechanism, header.api_version, wall_ms());
@@ -78,7 +78,7 @@ fn handshake(connection: &mut Connection, header: &RequestHeader, mechanism: &st
         .with_error_code(error.code())
         .with_mechanisms(mechanisms.into_iter().map(StrBytes::from_static_str).collect());
     let outcome = frame(encode_response(header, Response::SaslHandshake(response)));
-    Started::Ended(if error == ErrorCode::None || is_authenticated {
+    DispatchResult::Ended(if error == ErrorCode::None || is_authenticated {
         outcome
     } else {
         outcome.then_close("unsupported SASL mechanism")
@@ -93,7 +93,7 @@ fn authenticate(
     state: &SecurityState,
     token: &[u8],
     header: Option<RequestHeader>,
-) -> Started {
+) -> DispatchResult {
     let responder = SaslResponder {
         context: context.clone(),
         header,
@@ -105,16 +105,18 @@ fn authenticate(
     let credential_source = CredentialSource { security: &context.security, state };
     let progress = connection.client.handle_sasl_token(token, &credential_source, state, wall_ms());
     match progress {
-        None => Started::Ended(responder.build_outcome(ErrorCode::IllegalSaslState, None, Vec::new(), 0)),
-        Some(Progress::More(response)) => {
-            Started::Ended(responder.build_outcome(ErrorCode::None, None, response, 0))
+        None => {
+            DispatchResult::Ended(responder.build_outcome(ErrorCode::IllegalSaslState, None, Vec::new(), 0))
         }
-        Some(Progress::Known(response, lifetime_ms)) => {
-            Started::Ended(responder.succeed(response, lifetime_ms))
+        Some(SaslProgress::More(response)) => {
+            DispatchResult::Ended(responder.build_outcome(ErrorCode::None, None, response, 0))
         }
-        Some(Progress::Refused(reason)) => Started::Later(Box::pin(responder.reject(reason))),
-        Some(Progress::Check(check, pending)) => {
-            Started::Later(Box::pin(async move { responder.check_password(check, pending).await }))
+        Some(SaslProgress::Known(response, lifetime_ms)) => {
+            DispatchResult::Ended(responder.succeed(response, lifetime_ms))
+        }
+        Some(SaslProgress::Refused(reason)) => DispatchResult::Later(Box::pin(responder.reject(reason))),
+        Some(SaslProgress::Check(check, pending)) => {
+            DispatchResult::Later(Box::pin(async move { responder.check_password(check, pending).await }))
         }
     }
 }
@@ -140,7 +142,7 @@ impl SaslResponder {
     ) -> Outcome {
         let Some(header) = &self.header else {
             return match error {
-                ErrorCode::None => Outcome::Reply(ResponseFrame::bare(token)),
+                ErrorCode::None => Outcome::Reply(ResponseFrame::without_header(token)),
                 _ => Outcome::Close,
             };
         };
@@ -203,10 +205,16 @@ impl SaslResponder {
 }
 
 /// Closes a connection whose client sent a request that is not allowed in its authentication state.
-fn reject(context: &HandlerContext, connection: &Connection, reason: &dyn std::fmt::Display) -> Started {
+fn reject(
+    context: &HandlerContext,
+    connection: &Connection,
+    reason: &dyn std::fmt::Display,
+) -> DispatchResult {
     context.security.audit.counts.record_authentication(connection.client.mechanism(), false);
     context.security.audit.log_failed_authentication(connection.peer.ip(), &connection.listener, reason);
-    Started::Ended(Outcome::Reject("the request is not allowed in the connection's authentication state"))
+    DispatchResult::Ended(Outcome::Reject(
+        "the request is not allowed in the connection's authentication state",
+    ))
 }
 
 fn has_stale_acls(context: &HandlerContext, connection: &Connection) -> bool {

@@ -21,7 +21,7 @@ use chronik_net::codec::{Request, Response, StrBytes};
 use chronik_net::rt::clock;
 use chronik_security::acl::{Operation, ResourceType, check_principal};
 use chronik_security::principal::{Principal, USER};
-use chronik_security::sasl::delegation::{Grant, Secret, Token, fingerprint};
+use chronik_security::sasl::delegation::{Secret, Token, TokenInformation, fingerprint};
 use kafka_protocol::ResponseError;
 
 use crate::handlers::cluster::metadata_changes::{ALTER_TIMEOUT_MS, send_to_controller};
@@ -123,14 +123,16 @@ impl Requester<'_> {
             .with_hmac(row.hmac))
     }
 
-    fn build_grant(&self, request: &CreateDelegationTokenRequest) -> Result<Grant, ResponseError> {
+    fn build_grant(&self, request: &CreateDelegationTokenRequest) -> Result<TokenInformation, ResponseError> {
         let requester = self.identity.principal.name().to_owned();
         let owner = match request.owner_principal_name.as_deref() {
             None | Some("") => requester.clone(),
             Some(name) => user(request.owner_principal_type.as_deref().unwrap_or_default(), name)?,
         };
         let resource = Principal::user(&owner).to_string();
-        if owner != requester && !self.access.may(Operation::CreateTokens, ResourceType::User, &resource) {
+        if owner != requester
+            && !self.access.is_authorized(Operation::CreateTokens, ResourceType::User, &resource)
+        {
             return Err(ResponseError::DelegationTokenAuthorizationFailed);
         }
         if request.renewers.len() > RENEWERS_MAX {
@@ -142,7 +144,7 @@ impl Requester<'_> {
             cap_duration_ms(request.max_lifetime_ms, snapshot.config.delegation_token_max_lifetime_ms);
         let initial_expiry_ms =
             lifetime_ms.min(snapshot.config.delegation_token_expiry_time_ms.unsigned_abs());
-        Ok(Grant {
+        Ok(TokenInformation {
             owner,
             requester,
             renewers: renewers.collect::<Result<_, _>>()?,
@@ -177,7 +179,7 @@ impl Requester<'_> {
             ControllerReply::Done => Ok(()),
             ControllerReply::Refused(code, reason) => {
                 // The responses have no field for the reason, so log it.
-                if self.context.security.audit.may_log(&self.identity.principal) {
+                if self.context.security.audit.try_acquire_log_permit(&self.identity.principal) {
                     self.audit(&format_args!("delegation token not changed: {reason}"));
                 }
                 Err(code)
@@ -201,7 +203,7 @@ impl Requester<'_> {
                 let users = owners.iter().filter(|one| &*one.principal_type == USER);
                 users.map(|one| &*one.principal_name).collect()
             });
-        let is_requested = |grant: &Grant| {
+        let is_requested = |grant: &TokenInformation| {
             let mut users = [&grant.owner, &grant.requester].into_iter().chain(&grant.renewers);
             requested_owners
                 .as_ref()
@@ -212,8 +214,8 @@ impl Requester<'_> {
         let is_visible = |token: &Token| {
             let owner = Principal::user(&token.grant.owner).to_string();
             token.grant.is_visible_to(self.identity.principal.name())
-                || self.access.has(Operation::Describe, ResourceType::DelegationToken, &token.id)
-                || self.access.has(Operation::DescribeTokens, ResourceType::User, &owner)
+                || self.access.has_permission(Operation::Describe, ResourceType::DelegationToken, &token.id)
+                || self.access.has_permission(Operation::DescribeTokens, ResourceType::User, &owner)
         };
         let unexpired = snapshot.security.tokens.values().filter(|token| token.grant.expires_at_ms >= now_ms);
         unexpired

@@ -121,8 +121,8 @@ pub fn repair(
 
 fn load_identity(disk: &dyn Disk, data_dir: &Path, node: Option<NodeId>) -> Result<Identity, RepairError> {
     let loaded = match Identity::load(disk, data_dir, node.unwrap_or_default()) {
-        Err(IdentityError::OtherNode { found: recovered_group, .. }) if node.is_none() => {
-            Identity::load(disk, data_dir, recovered_group)
+        Err(IdentityError::OtherNode { found: found_node, .. }) if node.is_none() => {
+            Identity::load(disk, data_dir, found_node)
         }
         loaded => loaded,
     };

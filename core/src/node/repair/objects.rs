@@ -79,7 +79,7 @@ impl Repair<'_> {
             }
             (_, None) => return Ok(()),
         };
-        prefix.state.snapshot_data = checkpoint.encode_before(producers);
+        prefix.state.snapshot_data = checkpoint.encode_with_producer_state(producers);
         Ok(())
     }
 }

@@ -95,7 +95,7 @@ impl Repair<'_> {
         for location in locations.values() {
             prefix.highest_term = prefix.highest_term.max(location.term);
         }
-        let mut valid = true;
+        let mut is_valid = true;
         for location in locations.range(prefix.last_index.next()..).map(|(_, location)| location) {
             let entry = reader.read(partition_id.group, location);
             let end = entry.as_ref().map_or(location.base_offset, chronik_wal::entry::LogEntry::next_offset);
@@ -103,8 +103,8 @@ impl Repair<'_> {
             let is_contiguous = location.index == prefix.last_index.next()
                 && location.term >= term
                 && location.base_offset >= prefix.next_offset;
-            valid &= is_contiguous && entry.is_ok();
-            if valid {
+            is_valid &= is_contiguous && entry.is_ok();
+            if is_valid {
                 (prefix.last_index, prefix.next_offset, term) = (location.index, end, location.term);
                 prefix.entries.push(*location);
             } else if prefix.corruption.is_none() {

@@ -80,7 +80,7 @@ pub(super) fn flush(disk: &SimDisk, wal: &mut ShardWal) {
 fn node_with_records(count: u64) -> SimDisk {
     let disk = SimDisk::new(7);
     identity().store(&disk, Path::new(DATA)).unwrap();
-    let mut wal = ShardWal::open(&disk, wal_config(), &mut Recovered::nothing()).unwrap();
+    let mut wal = ShardWal::open(&disk, wal_config(), &mut Recovered::empty()).unwrap();
     let (first_group, first_peer) = MetadataState::default().next_ids();
     assert_eq!(first_group, GROUPS[0]);
     let assignment = |group: RaftGroupId| PartitionAssignment {

@@ -180,13 +180,13 @@ impl ScheduledFile {
         if buf.len() < READ_BYTES_MIN {
             return read(buf, position);
         }
-        in_pieces(&self.scheduler, position, buf.len(), |at, piece| read(&mut buf[piece], at))
+        for_each_chunk(&self.scheduler, position, buf.len(), |at, chunk| read(&mut buf[chunk], at))
     }
 }
 
 /// Runs `operation` on the pieces of `len` bytes at `position`, until one is short. It gets a piece's position
 /// in the file and its range within `len`. Returns the number of bytes done.
-fn in_pieces(
+fn for_each_chunk(
     scheduler: &IoScheduler,
     position: u64,
     len: usize,
@@ -195,7 +195,7 @@ fn in_pieces(
     let mut done = 0;
     while done < len {
         let (permit, at) = (scheduler.acquire_permit(), position + done as u64);
-        let end = done + permit.piece_len(at, len - done);
+        let end = done + permit.chunk_len(at, len - done);
         done += operation(at, done..end)?;
         if done < end {
             break;
@@ -240,12 +240,12 @@ impl DiskFile for ScheduledFile {
     fn write_past_cache_at(&self, slices: &[&[u8]], position: u64) -> io::Result<()> {
         let mut all: Vec<IoSlice<'_>> = slices.iter().map(|slice| IoSlice::new(slice)).collect();
         let mut rest = &mut all[..];
-        let write = |at, piece: Range<usize>| {
-            self.inner.write_past_cache_at(&prefix(rest, piece.len()), at)?;
-            IoSlice::advance_slices(&mut rest, piece.len());
-            Ok(piece.len())
+        let write = |at, chunk: Range<usize>| {
+            self.inner.write_past_cache_at(&prefix(rest, chunk.len()), at)?;
+            IoSlice::advance_slices(&mut rest, chunk.len());
+            Ok(chunk.len())
         };
-        in_pieces(&self.scheduler, position, total_len(slices), write).map(drop)
+        for_each_chunk(&self.scheduler, position, total_len(slices), write).map(drop)
     }
 
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
@@ -271,10 +271,10 @@ impl DiskFile for ScheduledFile {
 
     fn write_back(&self, position: u64, len: u64) -> io::Result<()> {
         let write =
-            |at, piece: Range<usize>| self.inner.write_back(at, piece.len() as u64).map(|()| piece.len());
+            |at, chunk: Range<usize>| self.inner.write_back(at, chunk.len() as u64).map(|()| chunk.len());
         // ORDER: Linux reports a lost page only once, so this error must not look like a full disk, which is retried.
         let classify = |error| if self.is_temporary { error } else { io::Error::other(error) };
-        in_pieces(&self.scheduler, position, len as usize, write).map(drop).map_err(classify)
+        for_each_chunk(&self.scheduler, position, len as usize, write).map(drop).map_err(classify)
     }
 
     fn fdatasync(&self) -> io::Result<()> {
@@ -322,10 +322,10 @@ impl Mapping for ScheduledMapping {
         if !self.scheduler.is_limited() || range.len() < self.resident_bytes(range.clone()) + READ_BYTES_MIN {
             return self.inner.populate(range);
         }
-        let populate = |_, piece: Range<usize>| {
-            self.inner.populate(range.start + piece.start..range.start + piece.end).map(|()| piece.len())
+        let populate = |_, chunk: Range<usize>| {
+            self.inner.populate(range.start + chunk.start..range.start + chunk.end).map(|()| chunk.len())
         };
-        in_pieces(&self.scheduler, range.start as u64, range.len(), populate).map(drop)
+        for_each_chunk(&self.scheduler, range.start as u64, range.len(), populate).map(drop)
     }
 
     fn resident_bytes(&self, range: Range<usize>) -> usize {

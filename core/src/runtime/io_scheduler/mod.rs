@@ -156,7 +156,7 @@ impl IoScheduler {
         }
         state.waiting.pop_front();
         self.loads[0].waited_us.fetch_add(micros(now - requested_at), Ordering::Relaxed);
-        let bytes = state.window.piece_bytes();
+        let bytes = state.window.chunk_bytes();
         state.in_flight_bytes += bytes;
         state.granted_at = now;
         state.wake_next();
@@ -190,7 +190,7 @@ impl State {
 impl Permit<'_> {
     /// Returns how many of the `left` bytes at `position` belong to this piece. Pieces end at multiples of their
     /// size, but none is shorter than half that size, so that they are worth bypassing the page cache for.
-    fn piece_len(&self, position: u64, left: usize) -> usize {
+    fn chunk_len(&self, position: u64, left: usize) -> usize {
         let Some(bytes) = self.bytes else { return left };
         let len = (position + bytes / 2).next_multiple_of(bytes) - position;
         if len + bytes / 2 > left as u64 { left } else { len as usize }

@@ -44,11 +44,11 @@ fn data_is_the_same_however_it_is_split() {
 }
 
 #[test]
-fn pieces_are_aligned_and_never_tiny() {
+fn chunks_are_aligned_and_never_tiny() {
     let scheduler = limited_scheduler();
     let permit = scheduler.acquire_permit();
     let lens = [(0, 1_000), (1, 1_000), (127, 1_000), (0, 130), (0, 3)]
-        .map(|(at, left)| permit.piece_len(at << 10, left << 10) >> 10);
+        .map(|(at, left)| permit.chunk_len(at << 10, left << 10) >> 10);
     assert_eq!(lens, [128, 127, 129, 130, 3]);
 }
 

@@ -20,7 +20,7 @@ const BYTES_MAX: u64 = 8 << 20;
 const UNPAUSED_WINDOW_BYTES_MIN: u64 = 256 << 10;
 
 /// Smaller pieces would cost more CPU time and disk operations without lowering the latency.
-const PIECE_BYTES: RangeInclusive<u64> = 128 << 10..=2 << 20;
+const CHUNK_BYTES: RangeInclusive<u64> = 128 << 10..=2 << 20;
 
 /// Background work may raise the WAL latency by half, and by this much.
 const LATENCY_TOLERANCE_US: u64 = 300;
@@ -103,20 +103,23 @@ impl Window {
             if needs_pauses { self.latency_limit_bytes.max(backlog_floor_bytes) } else { self.bytes };
     }
 
-    fn observe(&mut self, latency_us: u64, was_undisturbed: bool) {
+    fn observe(&mut self, latency_us: u64, was_background_idle: bool) {
         let baseline_us = self.baseline_latency_us.get_or_insert(latency_us);
         let is_slow = latency_us > *baseline_us * 3 / 2 + LATENCY_TOLERANCE_US;
         if latency_us < *baseline_us {
             *baseline_us -= (*baseline_us - latency_us) / 4;
-        } else if was_undisturbed || self.latency_limit_bytes == BYTES_MIN {
+        } else if was_background_idle || self.latency_limit_bytes == BYTES_MIN {
             // A latency that the smallest window does not cure has another cause.
-            *baseline_us +=
-                (latency_us - *baseline_us).min(*baseline_us).div_ceil(if was_undisturbed { 4 } else { 64 });
+            *baseline_us += (latency_us - *baseline_us).min(*baseline_us).div_ceil(if was_background_idle {
+                4
+            } else {
+                64
+            });
         }
         // Other work may follow a break, so what the disk has tolerated before says little.
         let bytes = if latency_us > 4 * (*baseline_us + LATENCY_TOLERANCE_US) {
             BYTES_MIN
-        } else if is_slow || was_undisturbed {
+        } else if is_slow || was_background_idle {
             self.latency_limit_bytes / 2
         } else {
             self.latency_limit_bytes + self.latency_limit_bytes / 64
@@ -134,18 +137,18 @@ impl Window {
     }
 
     /// Returns the size of the next piece, a power of two.
-    pub(super) fn piece_bytes(&self) -> u64 {
-        1 << self.bytes.clamp(*PIECE_BYTES.start(), *PIECE_BYTES.end()).ilog2()
+    pub(super) fn chunk_bytes(&self) -> u64 {
+        1 << self.bytes.clamp(*CHUNK_BYTES.start(), *CHUNK_BYTES.end()).ilog2()
     }
 
     /// Returns whether another piece may start.
     pub(super) fn admits(&self, in_flight_bytes: u64) -> bool {
-        in_flight_bytes == 0 || in_flight_bytes + self.piece_bytes() <= self.bytes
+        in_flight_bytes == 0 || in_flight_bytes + self.chunk_bytes() <= self.bytes
     }
 
     /// Returns the pause after a piece that took `took_us`.
     pub(super) fn pause_us(&self, took_us: u64) -> u64 {
-        let period_us = self.piece_bytes() * 1_000 / (self.wal_bytes_per_ms * WAL_RATE_MULTIPLE_MIN).max(1);
+        let period_us = self.chunk_bytes() * 1_000 / (self.wal_bytes_per_ms * WAL_RATE_MULTIPLE_MIN).max(1);
         let pause_us = |bytes| took_us * UNPAUSED_WINDOW_BYTES_MIN.saturating_sub(bytes) / bytes;
         let spread_us = pause_us(self.paced_bytes).min(period_us.saturating_sub(took_us));
         pause_us(self.bytes).max(spread_us).min(ADJUST_INTERVAL_US)
@@ -202,15 +205,15 @@ mod tests {
                 WalActivity { writes: 5, bytes: wal_bytes_per_us * ADJUST_INTERVAL_US, ..writes(2_000) },
             );
             for disk_bytes_per_us in [128, 1_024] {
-                let took_us = window.piece_bytes() / disk_bytes_per_us;
-                let rate = window.piece_bytes() / (took_us + window.pause_us(took_us));
+                let took_us = window.chunk_bytes() / disk_bytes_per_us;
+                let rate = window.chunk_bytes() / (took_us + window.pause_us(took_us));
                 assert_eq!(rate, (4 * wal_bytes_per_us).clamp(disk_bytes_per_us / 4, disk_bytes_per_us));
             }
         }
     }
 
     #[test]
-    fn a_slow_piece_is_followed_by_a_long_pause_while_the_wal_writes_little() {
+    fn a_slow_chunk_is_followed_by_a_long_pause_while_the_wal_writes_little() {
         let mut window = window_with_baseline(200);
         window.adjust(ADJUST_INTERVAL_US, WalActivity { bytes: 10 * ADJUST_INTERVAL_US, ..writes(2_000) });
         assert_eq!(window.pause_us(3_000), 9_000);

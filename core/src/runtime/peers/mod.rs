@@ -107,8 +107,11 @@ impl PeerNetwork {
         for ms in [&mut config.liveness.timeout_ms, &mut config.connect_ms, &mut config.handshake_ms] {
             *ms = timing.scaled(*ms);
         }
-        let registry =
-            Registry::secured(own_identity, members::members(&configured, snapshot, incarnation), security);
+        let registry = Registry::with_security(
+            own_identity,
+            members::members(&configured, snapshot, incarnation),
+            security,
+        );
         Arc::new(Self {
             node: NodeId(own_identity.node),
             incarnation,
@@ -198,8 +201,8 @@ impl Peers {
         notices: mpsc::Sender<Notice>,
         snapshot: &Arc<Snapshot>,
     ) -> Rc<Self> {
-        let peers = Rc::new_cyclic(|own| Self {
-            weak_self: own.clone(),
+        let peers = Rc::new_cyclic(|weak_self| Self {
+            weak_self: weak_self.clone(),
             shard: router.shard(),
             router,
             network,
@@ -362,7 +365,7 @@ impl Peers {
                 None => {
                     let link = self.start_connection(network, *node, address);
                     if let Some(configured_endpoint) = network.configured_peers.get(node) {
-                        link.set_alternative(&members::address(configured_endpoint));
+                        link.set_fallback_address(&members::address(configured_endpoint));
                     }
                     outgoing.insert(*node, Outgoing { link, address: address.clone() });
                 }
@@ -463,7 +466,7 @@ impl Peers {
             LinkReport {
                 node: *node,
                 is_up: link.shard_count().is_some(),
-                waiting: link.waiting(),
+                waiting: link.queued_frames_and_bytes(),
                 sent_frames: stats.sent_frames,
                 dropped_frames: stats.lost_frames + stats.refused_frames,
                 connections: stats.connections,

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::{Mutex, PoisonError, mpsc};
 
 use bytes::Bytes;
-use chronik_core_web::relay::{RelayCall, RelayResponse, RelayResult, Relayed};
+use chronik_core_web::relay::{RelayCall, RelayRequest, RelayResponse, RelayResult};
 use chronik_net::codec::peer_protocol::CONSOLE_FROM;
 use chronik_net::peer::Frame;
 use chronik_wal::types::NodeId;
@@ -33,7 +33,7 @@ const PENDING_MAX: usize = 256;
 const PARTS_MAX: usize = 1_024;
 
 /// Serves a request on the current shard, and passes the result to the callback.
-pub(crate) type RelayHandler = Box<dyn Fn(Relayed, Box<dyn FnOnce(RelayResult)>)>;
+pub(crate) type RelayHandler = Box<dyn Fn(RelayRequest, Box<dyn FnOnce(RelayResult)>)>;
 
 /// A node's requests that wait for a response from another node. Any shard may receive the response.
 #[derive(Debug)]
@@ -76,8 +76,8 @@ pub(super) fn is_relayed(frame: &Frame) -> bool {
 
 impl Peers {
     /// Installs the handler of relayed requests.
-    pub fn set_relay_handler(&self, serve: RelayHandler) {
-        self.serve.get_or_init(|| serve);
+    pub fn set_relay_handler(&self, handler: RelayHandler) {
+        self.serve.get_or_init(|| handler);
     }
 
     /// Serves a request of this node's console, or sends it to its node.
@@ -109,9 +109,9 @@ impl Peers {
         Ok(())
     }
 
-    fn serve_locally(&self, request: Relayed, done: Box<dyn FnOnce(RelayResult)>) {
+    fn serve_locally(&self, request: RelayRequest, done: Box<dyn FnOnce(RelayResult)>) {
         match self.serve.get() {
-            Some(serve) => serve(request, done),
+            Some(handler) => handler(request, done),
             None => done(Err("the node is starting".to_owned())),
         }
     }
@@ -127,8 +127,8 @@ impl Peers {
     }
 }
 
-fn encode_request(id: u64, request: Relayed) -> Frame {
-    let Relayed { user, from, listener, bytes_max, frame: request_frame } = request;
+fn encode_request(id: u64, request: RelayRequest) -> Frame {
+    let RelayRequest { user, from, listener, bytes_max, frame: request_frame } = request;
     let mut frame =
         Frame { parts: vec![user.into(), listener.into(), request_frame], ..Frame::new(KIND_REQUEST, 0, id) };
     let from = match from {
@@ -140,10 +140,10 @@ fn encode_request(id: u64, request: Relayed) -> Frame {
     frame
 }
 
-fn decode_request(frame: Frame) -> Option<Relayed> {
+fn decode_request(frame: Frame) -> Option<RelayRequest> {
     let [user, listener, request_frame] = <[Bytes; 3]>::try_from(frame.parts).ok()?;
     let (from, rest) = frame.small.split_first_chunk::<16>()?;
-    Some(Relayed {
+    Some(RelayRequest {
         user: String::from_utf8(user.into()).ok()?,
         from: Ipv6Addr::from(*from).to_canonical(),
         listener: String::from_utf8(listener.into()).ok()?,
@@ -180,7 +180,8 @@ mod tests {
     fn requests_and_responses_survive_their_frames() {
         for from in ["10.1.2.3", "2001:db8::1"] {
             let (user, listener, frame) = ("CN=é".into(), "CLIENTS".into(), Bytes::from("request"));
-            let request = Relayed { user, from: from.parse().unwrap(), listener, bytes_max: 70_000, frame };
+            let request =
+                RelayRequest { user, from: from.parse().unwrap(), listener, bytes_max: 70_000, frame };
             assert_eq!(decode_request(encode_request(7, request.clone())), Some(request));
         }
         let response = RelayResponse { slices: vec!["a".into(), "b".into()], mute_ms: 300 };

@@ -181,7 +181,7 @@ impl Connection<'_> {
             let (started_at, response) = (Instant::now(), site.respond(&request, &client));
             let (path, status) = (request.uri().path(), response.status().as_u16());
             tracing::debug!(path, status, millis = started_at.elapsed().as_millis() as u64, "HTTP request");
-            response.map(|body| Bytes::from_owner(PendingBody { body, _worker: worker_permit }))
+            response.map(|body| Bytes::from_owner(PendingBody { body, _worker_permit: worker_permit }))
         };
         spawn_blocking(respond).await.map_err(|_| STOPPING)
     }
@@ -190,7 +190,7 @@ impl Connection<'_> {
 /// A response body that occupies its worker slot until it has been sent, which limits the memory of responses.
 struct PendingBody {
     body: Bytes,
-    _worker: Arc<OwnedSemaphorePermit>,
+    _worker_permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl AsRef<[u8]> for PendingBody {

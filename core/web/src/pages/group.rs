@@ -46,7 +46,7 @@ fn group_page(page_request: &PageRequest<'_>, tab: &str, body: Markup) -> Page {
 pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let (_, group) = describe(page_request)?;
     let offsets: PartitionValues = group.offsets.iter().cloned().collect();
-    let ends = end_offsets(page_request, offsets.keys().chain(group.readers().keys()))?;
+    let ends = end_offsets(page_request, offsets.keys().chain(group.members_by_partition().keys()))?;
     let shows_members = page_request.params.has("members");
     let body = html! {
         @if page_request.params.has("reset") { (success_notice("The offsets were reset.")) }
@@ -67,7 +67,7 @@ fn lag_table(
     offsets: &PartitionValues,
     ends: &PartitionValues,
 ) -> Markup {
-    let assignees = group.readers();
+    let assignees = group.members_by_partition();
     let mut partitions: Vec<_> =
         offsets.keys().chain(assignees.keys()).collect::<BTreeSet<_>>().into_iter().collect();
     if partitions.is_empty() {
@@ -116,7 +116,7 @@ pub(super) fn reset_page(page_request: &mut PageRequest<'_>) -> Result<Page, Pag
     let (_, group) = describe(page_request)?;
     let plan = match page_request.params.has("to") {
         true => reset_preview(page_request, &group)
-            .map_err(|problem| page_request.failure = Some(problem))
+            .map_err(|error| page_request.failure = Some(error))
             .unwrap_or_default(),
         false => html! {},
     };

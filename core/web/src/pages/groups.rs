@@ -120,9 +120,9 @@ fn list_groups(page_request: &mut PageRequest<'_>) -> Result<Vec<ListedGroupEntr
 
 /// Returns the offsets of these groups, as far as their coordinators provide them.
 fn fetch_group_offsets(page_request: &mut PageRequest<'_>, groups: &[ListedGroupEntry]) -> Offsets {
-    let mut batches: BTreeMap<(i32, bool), Vec<&ListedGroup>> = BTreeMap::new();
+    let mut groups_by_coordinator: BTreeMap<(i32, bool), Vec<&ListedGroup>> = BTreeMap::new();
     for ListedGroupEntry { node, group } in groups {
-        batches.entry((*node, group.group_type.as_str() == SHARE)).or_default().push(group);
+        groups_by_coordinator.entry((*node, group.group_type.as_str() == SHARE)).or_default().push(group);
     }
     let mut offsets = Offsets::new();
     let mut add = |group: &str, topic: &str, partition: i32, offset: i64| {
@@ -130,7 +130,7 @@ fn fetch_group_offsets(page_request: &mut PageRequest<'_>, groups: &[ListedGroup
             offsets.entry(group.to_owned()).or_default().insert((topic.to_owned(), partition), offset);
         }
     };
-    for ((node, is_share), groups) in batches {
+    for ((node, is_share), groups) in groups_by_coordinator {
         if is_share {
             let request_group = groups.iter().map(|listed_group| DescribeShareOffsetsGroup {
                 group_id: listed_group.group_id.as_str().into(),
@@ -186,12 +186,12 @@ pub(super) fn total_lag(offsets: &PartitionValues, ends: &PartitionValues) -> Op
 }
 
 pub(super) fn state_badge(state: &str) -> Markup {
-    let tone = match state {
+    let style = match state {
         "Stable" => BadgeStyle::Good,
         "Empty" | "Dead" => BadgeStyle::Plain,
         _ => BadgeStyle::Warn,
     };
-    badge(tone, state)
+    badge(style, state)
 }
 
 pub(super) fn type_name(kind: &str) -> &str {

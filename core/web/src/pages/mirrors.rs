@@ -58,7 +58,7 @@ fn source_table(view: &View) -> Markup {
 
 fn topic_row(name: &str, topic: &TopicStatus) -> Markup {
     let (phase, partitions) = (topic.mirror.phase, &topic.partitions);
-    let tone = match phase {
+    let style = match phase {
         Phase::Following => BadgeStyle::Good,
         Phase::Paused | Phase::Draining => BadgeStyle::Warn,
         Phase::Failed => BadgeStyle::Bad,
@@ -74,7 +74,7 @@ fn topic_row(name: &str, topic: &TopicStatus) -> Markup {
     html! { tr {
         td.name { a href=(topic_link(name, "")) { (name) } }
         td { (topic.mirror.source) }
-        td { (badge(tone, phase.name())) }
+        td { (badge(style, phase.name())) }
         td.num { (count(topic.partition_count)) }
         td.num { (or_unknown(lag.filter(|_| is_lag_known), count)) }
         td.num { (or_unknown(partitions.iter().map(|status| status.lag_ms).max().filter(|_| is_lag_known), duration)) }

@@ -31,8 +31,8 @@ const START_OPTIONS: [(&str, &str); 4] =
 
 pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let topic = page_request.current_topic()?;
-    let results = search_results(page_request, topic).unwrap_or_else(|problem| {
-        page_request.failure = Some(problem);
+    let results = search_results(page_request, topic).unwrap_or_else(|error| {
+        page_request.failure = Some(error);
         html! {}
     });
     let params = &page_request.params;
@@ -105,11 +105,11 @@ fn search_results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Resul
     let seen_offsets: Ranges = parse_position(params.get("since"))?.into_iter().chain(ends).collect();
     let follow = (is_backward && !params.has("rest"))
         .then(|| params.link(&SEARCH_PARAMS, &[("since", &encode_position(&seen_offsets))]));
-    let paused_at = search_result.paused_partition.unwrap_or(0).to_string();
+    let paused_partition_text = search_result.paused_partition.unwrap_or(0).to_string();
     let next_page_link = (!search_result.remaining_ranges.is_empty()).then(|| {
         params.link(
             &SEARCH_PARAMS,
-            &[("rest", &encode_position(&search_result.remaining_ranges)), ("turn", &paused_at)],
+            &[("rest", &encode_position(&search_result.remaining_ranges)), ("turn", &paused_partition_text)],
         )
     });
     Ok(html! {
@@ -222,11 +222,11 @@ fn search(
     }
     .run(ranges);
     match search_result.failures.first() {
-        Some((_, problem)) if problem.status == 403 => return Err(problem.clone()),
-        Some((index, problem)) => page_request.warn_incomplete(&format!(
+        Some((_, error)) if error.status == 403 => return Err(error.clone()),
+        Some((index, error)) => page_request.warn_incomplete(&format!(
             "{} could not be read, among them partition {index} ({})",
             count_with_noun(search_result.failures.len(), "partition"),
-            problem.text
+            error.text
         )),
         None => {}
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes, TryGetError};
-use chronik_net_client::connection::CLIENT_ID_IN_TUNNEL;
+use chronik_net_client::connection::TUNNEL_CLIENT_ID;
 use chronik_net_client::requests::topic_name;
 use chronik_net_codec::messages::fetch_request::{FetchPartition, FetchTopic};
 use chronik_net_codec::messages::{BrokerId, FetchRequest};
@@ -65,7 +65,7 @@ impl Log for TopicLog<'_> {
                     .with_topic(topic_name(self.topic))
                     .with_partitions(vec![request_partition]),
             ]);
-        let client_id = Some(CLIENT_ID_IN_TUNNEL.into());
+        let client_id = Some(TUNNEL_CLIENT_ID.into());
         let header =
             RequestHeader { api: ApiKey::Fetch, api_version: FETCH_VERSION, correlation_id: 0, client_id };
         let frame = header.encode_request(&request).map_err(|error| to_page_error(&error))?.to_contiguous();

@@ -98,7 +98,7 @@ impl Search<'_> {
                     self.read_forward(cursor, hits_per_partition, fetch_bytes)
                 };
                 cursor.has_failed = read_result.is_err();
-                result.failures.extend(read_result.err().map(|problem| (cursor.partition, problem)));
+                result.failures.extend(read_result.err().map(|error| (cursor.partition, error)));
             }
             if result.paused_partition.is_none() && cursors.iter().any(PartitionCursor::needs_reading) {
                 continue;

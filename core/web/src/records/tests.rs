@@ -21,7 +21,7 @@ struct MemoryLog {
     aborted: Vec<(i64, i64)>,
     /// Maximum number of batches in a response; 0 for no limit.
     batches_max: usize,
-    first: i32,
+    first_partition: i32,
 }
 
 impl Log for MemoryLog {
@@ -54,7 +54,7 @@ impl MemoryLog {
 
     fn search_page(&mut self, ranges: Ranges, filter: &str, is_backward: bool, count: usize) -> SearchResult {
         let deadline = Instant::now() + Duration::from_secs(60);
-        let first = self.first;
+        let first = self.first_partition;
         let scanner = &mut Scanner::new(Filter::new(filter, false).unwrap(), DisplayLimits::ROW, deadline);
         Search { log: self, scanner, is_backward, count, first_partition: first }.run(ranges)
     }
@@ -174,7 +174,7 @@ fn partitions_with_large_records_are_read_in_rotation() {
     let mut log = MemoryLog { partitions: vec![batches; 80], ..MemoryLog::default() };
     let first = log.search_page(log.ranges(), "", true, 50);
     assert_eq!((offsets(&first.hits), first.paused_partition), (vec![2; 50], Some(68)));
-    log.first = 68;
+    log.first_partition = 68;
     let second = log.search_page(first.remaining_ranges, "no such text", true, 50);
     assert!(
         (68..80).all(|partition| second.remaining_ranges[&partition] == (0..2)),
@@ -201,7 +201,7 @@ fn large_patterns_and_a_third_search_are_rejected() {
     assert!(Filter::new(r#"(?i)"name":\s*"\w{3,40}é""#, true).is_ok());
     let searches = SearchLimiter::default();
     let (first, _second) = (searches.acquire_permit().unwrap(), searches.acquire_permit().unwrap());
-    assert_eq!(searches.acquire_permit().err().map(|problem| problem.status), Some(429));
+    assert_eq!(searches.acquire_permit().err().map(|error| error.status), Some(429));
     drop(first);
     assert!(searches.acquire_permit().is_ok());
 }

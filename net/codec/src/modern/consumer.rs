@@ -3,7 +3,7 @@
 
 use super::Name;
 use crate::flexible;
-use crate::{Fault, Uuid};
+use crate::{ApiError, Uuid};
 
 flexible! {
     /// Partitions of a topic, or tasks of a subtopology. In coordinator records, this also holds the epoch at
@@ -31,7 +31,7 @@ flexible! {
     /// The response to ConsumerGroupHeartbeat and ShareGroupHeartbeat.
     struct GroupHeartbeatResponse {
         throttle_time_ms: i32,
-        fault: Fault,
+        fault: ApiError,
         member_id: Option<Name>,
         member_epoch: i32,
         heartbeat_interval_ms: i32,
@@ -66,7 +66,7 @@ flexible! {
 
     /// A consumer group or a share group.
     struct DescribedGroup<M> {
-        fault: Fault,
+        fault: ApiError,
         group_id: Name,
         state: Name,
         group_epoch: i32,

@@ -8,7 +8,7 @@ mod consumer;
 mod share;
 mod streams;
 
-use super::{AUTHORIZED_OPERATIONS_OMITTED, ApiKey, Fault, Reader, Wire, WireError, Writer};
+use super::{AUTHORIZED_OPERATIONS_OMITTED, ApiError, ApiKey, Reader, Wire, WireError, Writer};
 pub use consumer::*;
 pub use share::*;
 pub use streams::*;
@@ -131,17 +131,17 @@ impl ModernRequest {
         }
     }
 
-    /// Creates a response that fails the whole request with `fault`.
+    /// Creates a response that fails the whole request with `error`.
     #[must_use]
-    pub fn rejected(&self, fault: impl Into<Fault>) -> ModernResponse {
-        self.empty_response().to_error_response(self.groups(), &fault.into())
+    pub fn rejected(&self, error: impl Into<ApiError>) -> ModernResponse {
+        self.empty_response().to_error_response(self.groups(), &error.into())
     }
 }
 
 impl ModernResponse {
     /// Creates an error response for the same API and groups, discarding all other content.
     #[must_use]
-    pub fn failed(&self, fault: impl Into<Fault>) -> Self {
+    pub fn failed(&self, error: impl Into<ApiError>) -> Self {
         let groups = match self {
             Self::ConsumerGroupDescribe(response) => {
                 response.groups.iter().map(|group| group.group_id.clone()).collect()
@@ -157,7 +157,7 @@ impl ModernResponse {
             }
             _ => Vec::new(),
         };
-        self.to_error_response(groups, &fault.into())
+        self.to_error_response(groups, &error.into())
     }
 
     /// Appends the groups of another response of the same API.
@@ -179,10 +179,10 @@ impl ModernResponse {
         }
     }
 
-    fn to_error_response(&self, groups: Vec<Name>, fault: &Fault) -> Self {
+    fn to_error_response(&self, groups: Vec<Name>, error: &ApiError) -> Self {
         macro_rules! error_response {
-            ($answer:ident $(, $field:ident)*) => {
-                $answer { fault: fault.clone(), $($field,)* ..Default::default() }
+            ($response:ident $(, $field:ident)*) => {
+                $response { fault: error.clone(), $($field,)* ..Default::default() }
             };
         }
         macro_rules! per_group_error_response {

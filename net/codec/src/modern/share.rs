@@ -1,7 +1,7 @@
 //! The messages of share groups: membership, fetching and acknowledging, start offsets.
 
 use super::{Assignment, Name, Partitions, TopicPartitions};
-use crate::{Batches, ErrorCode, Fault, Uuid, flexible};
+use crate::{ApiError, Batches, ErrorCode, Uuid, flexible};
 
 flexible! {
     /// ShareGroupHeartbeat.
@@ -73,7 +73,7 @@ flexible! {
     /// The ShareFetch response.
     struct ShareFetchResponse {
         throttle_time_ms: i32,
-        fault: Fault,
+        fault: ApiError,
         lock_timeout_ms: i32,
         topics: Vec<ShareTopic<Delivery>>,
         nodes: Vec<LeaderNode>,
@@ -82,8 +82,8 @@ flexible! {
     /// A partition in a ShareFetch response. The batches may hold more records than were acquired.
     struct Delivery {
         partition: i32,
-        fault: Fault,
-        acknowledge_fault: Fault,
+        fault: ApiError,
+        acknowledge_fault: ApiError,
         leader: PartitionLeader,
         records: Batches,
         acquired: Vec<Acquired>,
@@ -99,7 +99,7 @@ flexible! {
     /// The ShareAcknowledge response.
     struct ShareAcknowledgeResponse {
         throttle_time_ms: i32,
-        fault: Fault,
+        fault: ApiError,
         lock_timeout_ms: i32 [since 2],
         topics: Vec<ShareTopic<Receipt>>,
         nodes: Vec<LeaderNode>,
@@ -108,7 +108,7 @@ flexible! {
     /// A partition in a ShareAcknowledge response.
     struct Receipt {
         partition: i32,
-        fault: Fault,
+        fault: ApiError,
         leader: PartitionLeader,
     }
 
@@ -141,7 +141,7 @@ flexible! {
     struct GroupStarts {
         group_id: Name,
         topics: Vec<TopicRows<Start>>,
-        fault: Fault,
+        fault: ApiError,
     }
 
     /// A topic in a response that describes or alters share group start offsets.
@@ -157,7 +157,7 @@ flexible! {
         start_offset: i64,
         leader_epoch: i32,
         lag: i64 [since 1],
-        fault: Fault,
+        fault: ApiError,
     }
 
     /// AlterShareGroupOffsets.
@@ -181,7 +181,7 @@ flexible! {
     /// A partition in an AlterShareGroupOffsets response.
     struct AlteredStart {
         partition: i32,
-        fault: Fault,
+        fault: ApiError,
     }
 
     /// DeleteShareGroupOffsets.
@@ -199,13 +199,13 @@ flexible! {
     struct DeletedStarts {
         topic_name: Name,
         topic_id: Uuid,
-        fault: Fault,
+        fault: ApiError,
     }
 
     /// The response to AlterShareGroupOffsets and DeleteShareGroupOffsets.
     struct ChangedOffsets<T> {
         throttle_time_ms: i32,
-        fault: Fault,
+        fault: ApiError,
         topics: Vec<T>,
     }
 }
@@ -226,10 +226,10 @@ impl Delivery {
     /// acknowledgements if `has_acknowledgements` is set.
     #[must_use]
     pub fn rejected(error: ErrorCode, is_fetched: bool, has_acknowledgements: bool) -> Self {
-        let fault_if = |is_requested: bool| if is_requested { error.into() } else { Fault::default() };
+        let error_if = |is_requested: bool| if is_requested { error.into() } else { ApiError::default() };
         Self {
-            fault: fault_if(is_fetched),
-            acknowledge_fault: fault_if(has_acknowledgements),
+            fault: error_if(is_fetched),
+            acknowledge_fault: error_if(has_acknowledgements),
             ..Self::empty()
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{Name, Partitions};
 use crate::flexible;
-use crate::{Fault, Unsent};
+use crate::{ApiError, NotEncoded};
 
 /// Tasks, grouped by subtopology.
 pub type TaskIds = Vec<Partitions<Name>>;
@@ -85,7 +85,7 @@ flexible! {
     /// The StreamsGroupHeartbeat response.
     struct StreamsHeartbeatResponse {
         throttle_time_ms: i32,
-        fault: Fault,
+        fault: ApiError,
         member_id: Name,
         member_epoch: i32,
         heartbeat_interval_ms: i32,
@@ -100,7 +100,7 @@ flexible! {
         endpoint_epoch: i32,
         endpoints: Option<Vec<EndpointPartitions>>,
         /// Internal topics that the node must create, subject to the client's ACLs.
-        missing_topics: Unsent<Vec<InternalTopic>>,
+        missing_topics: NotEncoded<Vec<InternalTopic>>,
     }
 
     /// A condition that keeps an application from running normally.
@@ -118,7 +118,7 @@ flexible! {
 
     /// A group in a StreamsGroupDescribe response.
     struct DescribedStreamsGroup {
-        fault: Fault,
+        fault: ApiError,
         group_id: Name,
         state: Name,
         group_epoch: i32,
@@ -143,7 +143,7 @@ flexible! {
     /// The StreamsGroupTopologyDescriptionUpdate response.
     struct DescriptionUpdated {
         throttle_time_ms: i32,
-        fault: Fault,
+        fault: ApiError,
     }
 
     /// The processors of an application.

@@ -120,7 +120,7 @@ fn api_versions_advertises_what_is_served_and_finalises_nothing() {
 }
 
 #[test]
-fn cold_responses_have_the_right_header() {
+fn responses_encoded_by_kafka_protocol_have_the_right_header() {
     for version in 0..=4 {
         let header = header(ApiKey::Heartbeat, version);
         let response = HeartbeatResponse::default().with_error_code(ErrorCode::RebalanceInProgress.code());

@@ -240,7 +240,7 @@ fn cluster_apis_match_kafka_byte_for_byte() {
             |suffix: &str| SUPPORTED.iter().find(|range| format!("{}{suffix}", range.api.name()) == message);
         let range = find_api("Request").or(find_api("Response")).expect("a served API");
         let api = range.api;
-        assert!(api.serves(version), "{line}");
+        assert!(api.supports_version(version), "{line}");
         if message.ends_with("Request") {
             assert_eq!(check_request(api, version, &golden), Ok(golden.len()), "{line}");
         }

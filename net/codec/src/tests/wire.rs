@@ -18,7 +18,7 @@ proptest! {
         let bytes = encode_payload(true, |writer| writer.unsigned_varint(value));
         let mut reader = Reader::new(&bytes, true);
         prop_assert_eq!(reader.unsigned_varint(), Ok(value));
-        prop_assert_eq!(reader.left(), 0);
+        prop_assert_eq!(reader.remaining(), 0);
         for length in 0..bytes.len() {
             prop_assert!(Reader::new(&bytes[..length], true).unsigned_varint().is_err());
         }
@@ -35,7 +35,7 @@ proptest! {
         prop_assert_eq!(reader.nullable_string(), Ok(text.as_deref()));
         prop_assert_eq!(reader.i32_array(), Ok(numbers));
         prop_assert_eq!(reader.end_struct(), Ok(()));
-        prop_assert_eq!(reader.left(), 0);
+        prop_assert_eq!(reader.remaining(), 0);
     }
 }
 
@@ -91,7 +91,7 @@ fn tagged_fields_are_read_whole_or_skipped() {
         }
         Ok(tag == 0)
     });
-    assert_eq!((read, number, reader.left()), (Ok(()), 5, 1));
+    assert_eq!((read, number, reader.remaining()), (Ok(()), 5, 1));
 
     let short = Reader::new(&bytes, true).tagged_fields(|_, field| field.i16().map(|_| true));
     assert_eq!(short, Err(WireError::TagSize { tag: 0 }));

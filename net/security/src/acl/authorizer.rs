@@ -18,7 +18,7 @@ use crate::principal::{Principal, USER};
 
 /// A node's authorization settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AuthorizerRules {
+pub struct AuthorizerConfig {
     /// Principals that may do everything, such as `User:admin`.
     pub super_users: Vec<String>,
     /// Whether everyone may access resources that no binding matches.
@@ -91,7 +91,7 @@ impl Authorizer {
     /// the index, which takes about 0.2 ms per thousand bindings; later authorizers share that index. Create
     /// one authorizer per published metadata snapshot, not one per ACL change.
     #[must_use]
-    pub fn new(set: &AclSet, rules: &AuthorizerRules) -> Self {
+    pub fn new(set: &AclSet, rules: &AuthorizerConfig) -> Self {
         let user_name = |principal: &String| {
             let (kind, name) = principal.trim().split_once(':')?;
             (kind == USER).then(|| name.to_owned())
@@ -106,7 +106,7 @@ impl Authorizer {
 
     /// Creates an authorizer that allows only super users, for use while the ACLs may be stale.
     #[must_use]
-    pub fn without_acls(rules: &AuthorizerRules) -> Self {
+    pub fn super_users_only(rules: &AuthorizerConfig) -> Self {
         let authorizer = Self::new(&AclSet::default(), rules);
         Self { allow_everyone_if_no_acl_found: false, is_outdated: true, ..authorizer }
     }
@@ -135,7 +135,7 @@ impl Authorizer {
         resource: ResourceType,
         name: &str,
     ) -> Decision {
-        let (allowed, by) = match self.evaluate(principal, client_ip, operation, resource, name) {
+        let (allowed, reason) = match self.evaluate(principal, client_ip, operation, resource, name) {
             DecisionRef::SuperUser => (true, Reason::SuperUser),
             DecisionRef::Denied(rule) => (false, Reason::Binding(Arc::clone(&rule.binding))),
             DecisionRef::Allowed(rule) => (true, Reason::Binding(Arc::clone(&rule.binding))),
@@ -143,14 +143,14 @@ impl Authorizer {
             DecisionRef::NoAclFound => (true, Reason::OpenName),
             DecisionRef::Outdated => (false, Reason::Outdated),
         };
-        Decision { allowed, by }
+        Decision { allowed, by: reason }
     }
 
     /// Returns whether `principal` may perform `operation` on at least one possible resource of this type, that is,
     /// whether some ALLOW pattern is not fully covered by a DENY pattern. This scans every name of the type,
     /// so use it only for requests that a client sends once.
     #[must_use]
-    pub fn allows_any(
+    pub fn allows_by_resource_type(
         &self,
         principal: &Principal,
         client_ip: IpAddr,
@@ -185,7 +185,7 @@ impl Authorizer {
 
     /// Returns the `authorized_operations` bit field of `principal` for a resource. Operation N is bit N.
     #[must_use]
-    pub fn operations(
+    pub fn authorized_operations(
         &self,
         principal: &Principal,
         client_ip: IpAddr,

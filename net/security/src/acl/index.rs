@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use super::model::{EVERY_NAME, parse_ip_range};
+use super::model::{WILDCARD, parse_ip_range};
 use super::{Binding, Operation, PatternType, Permission, ResourceType};
 
 /// The prefix of every connection's principal.
@@ -71,7 +71,7 @@ impl PatternIndex {
     fn add(&mut self, binding: &Arc<Binding>) {
         let name = binding.name.as_str();
         let rules = match binding.pattern {
-            PatternType::Literal if name == EVERY_NAME => self.wildcard.get_or_insert_default(),
+            PatternType::Literal if name == WILDCARD => self.wildcard.get_or_insert_default(),
             PatternType::Literal => self.literals.entry(name.into()).or_default(),
             PatternType::Prefixed => self.rules_of_prefix(name),
         };
@@ -162,7 +162,7 @@ pub(super) struct Rule {
 impl Rule {
     fn new(binding: &Arc<Binding>) -> Self {
         let hosts = match binding.host.as_str() {
-            EVERY_NAME => Hosts::Any,
+            WILDCARD => Hosts::Any,
             host => parse_ip_range(host).map_or(Hosts::Invalid, Hosts::Range),
         };
         let operations = covered_operations(binding.operation, binding.permission);

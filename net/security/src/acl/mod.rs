@@ -20,10 +20,13 @@ mod index;
 mod model;
 mod set;
 
-pub use authorizer::{Authorizer, AuthorizerRules, Decision, Reason};
+pub use authorizer::{Authorizer, AuthorizerConfig, Decision, Reason};
 pub use enums::{Operation, PatternFilter, PatternType, Permission, ResourceType};
-pub use model::{Binding, CLUSTER_NAME, EVERY_NAME, Filter, check_principal};
+pub use model::{Binding, CLUSTER_NAME, Filter, WILDCARD, check_principal};
 pub use set::AclSet;
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::acl::*;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Operation, PatternFilter, PatternType, Permission, ResourceType};
 
 /// The wildcard: as a literal name it matches every name, and as a host every address.
-pub const EVERY_NAME: &str = "*";
+pub const WILDCARD: &str = "*";
 
 /// The only name that a resource of type CLUSTER has.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
@@ -54,7 +54,7 @@ impl Binding {
     pub fn check(&self) -> Result<(), String> {
         self.check_name()?;
         check_principal(&self.principal)?;
-        if self.host != EVERY_NAME && parse_ip_range(&self.host).is_none() {
+        if self.host != WILDCARD && parse_ip_range(&self.host).is_none() {
             return Err("The host must be an IP address, a range such as 10.0.0.0/8, or '*'".into());
         }
         if !self.resource.supports(self.operation) {
@@ -77,7 +77,7 @@ impl Binding {
         }
         // Kafka accepts this pattern, but it matches only names that start with a literal `*`. That is
         // dangerous for a DENY that was meant for every name.
-        if self.pattern == PatternType::Prefixed && self.name == EVERY_NAME {
+        if self.pattern == PatternType::Prefixed && self.name == WILDCARD {
             return Err("The prefix '*' does not mean every name: use the literal '*'".into());
         }
         Ok(())
@@ -136,9 +136,7 @@ impl Filter {
     fn matches_name(&self, name: &str, binding: &Binding) -> bool {
         match (self.pattern, binding.pattern) {
             (PatternFilter::Match, PatternType::Prefixed) => name.starts_with(&binding.name),
-            (PatternFilter::Match, PatternType::Literal) => {
-                name == binding.name || binding.name == EVERY_NAME
-            }
+            (PatternFilter::Match, PatternType::Literal) => name == binding.name || binding.name == WILDCARD,
             _ => name == binding.name,
         }
     }

@@ -34,7 +34,7 @@ fn address(text: &str) -> IpAddr {
 
 /// Returns whether the bindings allow `User:alice` to perform `operation` on the topic.
 fn is_alice_allowed(bindings: &[Binding], operation: Operation, topic: &str) -> bool {
-    let authorizer = Authorizer::new(&bindings.iter().cloned().collect(), &AuthorizerRules::default());
+    let authorizer = Authorizer::new(&bindings.iter().cloned().collect(), &AuthorizerConfig::default());
     authorizer.allows(&Principal::user("alice"), address("10.0.0.1"), operation, ResourceType::Topic, topic)
 }
 
@@ -76,15 +76,21 @@ fn only_allow_implies_other_operations() {
 #[test]
 fn stale_acls_allow_only_super_users() {
     let rules =
-        AuthorizerRules { super_users: vec!["User:root".into()], allow_everyone_if_no_acl_found: true };
-    let authorizer = Authorizer::without_acls(&rules);
+        AuthorizerConfig { super_users: vec!["User:root".into()], allow_everyone_if_no_acl_found: true };
+    let authorizer = Authorizer::super_users_only(&rules);
     let decide = |user: &str| {
-        let (principal, from) = (Principal::user(user), address("10.0.0.1"));
+        let (principal, client_ip) = (Principal::user(user), address("10.0.0.1"));
         let topic = ResourceType::Topic;
-        let decision = authorizer.decide(&principal, from, Operation::Read, topic, "t");
-        assert_eq!(authorizer.allows(&principal, from, Operation::Read, topic, "t"), decision.allowed);
-        assert_eq!(authorizer.allows_any(&principal, from, Operation::Read, topic), decision.allowed);
-        assert_eq!(authorizer.operations(&principal, from, topic, "t") != 0, decision.allowed);
+        let decision = authorizer.decide(&principal, client_ip, Operation::Read, topic, "t");
+        assert_eq!(authorizer.allows(&principal, client_ip, Operation::Read, topic, "t"), decision.allowed);
+        assert_eq!(
+            authorizer.allows_by_resource_type(&principal, client_ip, Operation::Read, topic),
+            decision.allowed
+        );
+        assert_eq!(
+            authorizer.authorized_operations(&principal, client_ip, topic, "t") != 0,
+            decision.allowed
+        );
         (decision.allowed, decision.by)
     };
     assert_eq!((decide("root"), decide("alice")), ((true, Reason::SuperUser), (false, Reason::Outdated)));
@@ -95,37 +101,43 @@ fn super_users_may_do_what_is_denied() {
     let deny = binding(Permission::Deny, Operation::All, PatternType::Literal, "*");
     let set: AclSet = [Binding { principal: "User:*".into(), ..deny }].into_iter().collect();
     let super_users = vec![" User:admin".into(), "Group:alice".into()];
-    let authorizer = Authorizer::new(&set, &AuthorizerRules { super_users, ..AuthorizerRules::default() });
-    let from = address("10.0.0.1");
+    let authorizer = Authorizer::new(&set, &AuthorizerConfig { super_users, ..AuthorizerConfig::default() });
+    let client_ip = address("10.0.0.1");
     let [admin, alice] = ["admin", "alice"].map(Principal::user);
     let (operation, resource) = (Operation::Write, ResourceType::Topic);
-    assert_eq!(authorizer.decide(&admin, from, operation, resource, "t").by, Reason::SuperUser);
-    assert!(authorizer.allows_any(&admin, from, operation, resource));
-    assert_eq!(authorizer.operations(&admin, from, ResourceType::Group, "g"), 3400);
-    assert!(!authorizer.allows(&alice, from, operation, resource, "t"));
-    assert!(!authorizer.allows_any(&alice, from, operation, resource));
-    assert_eq!(authorizer.operations(&alice, from, resource, "t"), 0);
+    assert_eq!(authorizer.decide(&admin, client_ip, operation, resource, "t").by, Reason::SuperUser);
+    assert!(authorizer.allows_by_resource_type(&admin, client_ip, operation, resource));
+    assert_eq!(authorizer.authorized_operations(&admin, client_ip, ResourceType::Group, "g"), 3400);
+    assert!(!authorizer.allows(&alice, client_ip, operation, resource, "t"));
+    assert!(!authorizer.allows_by_resource_type(&alice, client_ip, operation, resource));
+    assert_eq!(authorizer.authorized_operations(&alice, client_ip, resource, "t"), 0);
 }
 
 #[test]
 fn hosts_are_addresses() {
     let allow = binding(Permission::Allow, Operation::Read, PatternType::Literal, "t");
-    let decide = |host: &str, from: &str| {
+    let decide = |host: &str, client_ip: &str| {
         let set = [Binding { host: host.into(), ..allow.clone() }].into_iter().collect();
-        let authorizer = Authorizer::new(&set, &AuthorizerRules::default());
-        authorizer.allows(&Principal::user("alice"), address(from), Operation::Read, ResourceType::Topic, "t")
+        let authorizer = Authorizer::new(&set, &AuthorizerConfig::default());
+        authorizer.allows(
+            &Principal::user("alice"),
+            address(client_ip),
+            Operation::Read,
+            ResourceType::Topic,
+            "t",
+        )
     };
-    for (host, from) in [
+    for (host, client_ip) in [
         ("10.0.0.1", "10.0.0.1"),
         ("10.0.0.1", "::ffff:10.0.0.1"),
         ("::ffff:10.0.0.1", "10.0.0.1"),
         ("0:0:0:0:0:0:0:1", "::1"),
         ("*", "::1"),
     ] {
-        assert!(decide(host, from), "{host} from {from}");
+        assert!(decide(host, client_ip), "{host} from {client_ip}");
     }
-    for (host, from) in [("10.0.0.1", "10.0.0.2"), ("127.0.0.1", "::1"), ("localhost", "127.0.0.1")] {
-        assert!(!decide(host, from), "{host} from {from}");
+    for (host, client_ip) in [("10.0.0.1", "10.0.0.2"), ("127.0.0.1", "::1"), ("localhost", "127.0.0.1")] {
+        assert!(!decide(host, client_ip), "{host} from {client_ip}");
     }
 }
 
@@ -134,22 +146,22 @@ fn allow_everyone_applies_only_to_resources_without_acls() {
     let prefix_binding = binding(Permission::Allow, Operation::Read, PatternType::Prefixed, "bob.");
     let set: AclSet = [Binding { principal: "User:bob".into(), ..prefix_binding }].into_iter().collect();
     let allow_everyone_rules =
-        AuthorizerRules { allow_everyone_if_no_acl_found: true, ..AuthorizerRules::default() };
+        AuthorizerConfig { allow_everyone_if_no_acl_found: true, ..AuthorizerConfig::default() };
     let reason = |rules, topic| {
-        let (alice, from) = (Principal::user("alice"), address("10.0.0.1"));
-        Authorizer::new(&set, rules).decide(&alice, from, Operation::Read, ResourceType::Topic, topic).by
+        let (alice, client_ip) = (Principal::user("alice"), address("10.0.0.1"));
+        Authorizer::new(&set, rules).decide(&alice, client_ip, Operation::Read, ResourceType::Topic, topic).by
     };
     assert_eq!(reason(&allow_everyone_rules, "other"), Reason::OpenName);
     assert_eq!(reason(&allow_everyone_rules, "bob.x"), Reason::NoBinding);
-    assert_eq!(reason(&AuthorizerRules::default(), "other"), Reason::NoBinding);
+    assert_eq!(reason(&AuthorizerConfig::default(), "other"), Reason::NoBinding);
 }
 
 #[test]
 fn reason_displays_the_matching_binding() {
     let deny = binding(Permission::Deny, Operation::Read, PatternType::Prefixed, "app.");
-    let authorizer = Authorizer::new(&[deny].into_iter().collect(), &AuthorizerRules::default());
-    let (alice, from) = (Principal::user("alice"), address("10.0.0.1"));
-    let decision = authorizer.decide(&alice, from, Operation::Read, ResourceType::Topic, "app.x");
+    let authorizer = Authorizer::new(&[deny].into_iter().collect(), &AuthorizerConfig::default());
+    let (alice, client_ip) = (Principal::user("alice"), address("10.0.0.1"));
+    let decision = authorizer.decide(&alice, client_ip, Operation::Read, ResourceType::Topic, "app.x");
     assert!(!decision.allowed);
     assert_eq!(decision.by.to_string(), "DENY READ on PREFIXED TOPIC 'app.' for User:alice from *");
 }
@@ -174,9 +186,11 @@ fn copies_of_a_set_do_not_change_each_other() {
 fn authorizer_is_unaffected_by_later_changes_to_the_set() {
     let allow = binding(Permission::Allow, Operation::Read, PatternType::Literal, "t");
     let deny = Binding { permission: Permission::Deny, ..allow.clone() };
-    let (alice, from) = (Principal::user("alice"), address("10.0.0.1"));
-    let authorizer = |set: &AclSet| Authorizer::new(set, &AuthorizerRules::default());
-    let decide = |by: &Authorizer| by.allows(&alice, from, Operation::Read, ResourceType::Topic, "t");
+    let (alice, client_ip) = (Principal::user("alice"), address("10.0.0.1"));
+    let authorizer = |set: &AclSet| Authorizer::new(set, &AuthorizerConfig::default());
+    let decide = |acl_authorizer: &Authorizer| {
+        acl_authorizer.allows(&alice, client_ip, Operation::Read, ResourceType::Topic, "t")
+    };
     let mut set: AclSet = [allow].into_iter().collect();
     let before = authorizer(&set);
     set.insert(deny.clone());
@@ -227,7 +241,7 @@ impl NaiveAuthorizer<'_> {
 
     /// Tries every name in `NAMES`, and also names that contain a `z`. No pattern contains a `z`, so only
     /// prefixes and `*` match those names.
-    fn allows_any(&self, operation: Operation, resource: ResourceType) -> bool {
+    fn allows_by_resource_type(&self, operation: Operation, resource: ResourceType) -> bool {
         let longer = NAMES.map(|name| format!("{name}z"));
         let names = NAMES.into_iter().chain(longer.iter().map(String::as_str)).chain(["z"]);
         names.into_iter().any(|name| self.allows(operation, resource, name))
@@ -302,7 +316,7 @@ proptest! {
         let expected: Vec<_> = naive.iter().filter(|binding| filter.matches(binding)).cloned().collect();
         prop_assert_eq!(set.find(&filter), expected);
 
-        let rules = AuthorizerRules { allow_everyone_if_no_acl_found: open, ..AuthorizerRules::default() };
+        let rules = AuthorizerConfig { allow_everyone_if_no_acl_found: open, ..AuthorizerConfig::default() };
         let authorizer = Authorizer::new(&set, &rules);
         let (who, from) = (Principal::user(user), address(from));
         let scan = NaiveAuthorizer { bindings: &naive, user, client_ip: from, allow_everyone_if_no_acl_found: open };
@@ -317,11 +331,11 @@ proptest! {
                         reported |= operation.bit();
                     }
                 }
-                prop_assert_eq!(authorizer.operations(&who, from, resource, name), reported);
+                prop_assert_eq!(authorizer.authorized_operations(&who, from, resource, name), reported);
             }
             for operation in Operation::EVERY.iter().copied() {
-                let expected = scan.allows_any(operation, resource);
-                prop_assert_eq!(authorizer.allows_any(&who, from, operation, resource), expected);
+                let expected = scan.allows_by_resource_type(operation, resource);
+                prop_assert_eq!(authorizer.allows_by_resource_type(&who, from, operation, resource), expected);
             }
         }
     }

@@ -86,7 +86,7 @@ pub struct ClientSecurity {
     /// Whether the server's certificate must name the host that the client connected to.
     pub verify_host: bool,
     /// The SASL credentials; `Some` if and only if the protocol uses SASL.
-    pub login: Option<ClientLogin>,
+    pub login: Option<SaslCredentials>,
 }
 
 impl Default for ClientSecurity {
@@ -192,7 +192,7 @@ impl fmt::Debug for PemSource {
 
 /// A client's SASL credentials.
 #[derive(Clone, PartialEq, Eq)]
-pub enum ClientLogin {
+pub enum SaslCredentials {
     /// A user name and password.
     Password {
         /// `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`.
@@ -218,7 +218,7 @@ pub enum ClientLogin {
     },
 }
 
-impl ClientLogin {
+impl SaslCredentials {
     /// Creates the client side of one SASL exchange.
     ///
     /// # Errors
@@ -229,14 +229,14 @@ impl ClientLogin {
                 .map(|known| ClientExchange::new(known, user, password))
                 .ok_or_else(|| format!("sasl.mechanism={mechanism} is not known")),
             Self::Delegated { mechanism, id, hmac } => {
-                Ok(ClientExchange::new(*mechanism, id, hmac).by_token())
+                Ok(ClientExchange::new(*mechanism, id, hmac).with_token_auth())
             }
             Self::Bearer { token } => Ok(ClientExchange::bearer(token)),
         }
     }
 }
 
-impl fmt::Debug for ClientLogin {
+impl fmt::Debug for SaslCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Password { mechanism, user, .. } => f
@@ -281,3 +281,6 @@ impl std::error::Error for PropertiesError {}
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::client::*;

@@ -16,7 +16,7 @@ use ureq::http::Uri;
 
 use super::jaas::LoginModule;
 use super::settings::{Settings, to_unencrypted_pem};
-use super::{ClientLogin, PemSource, PropertiesError};
+use super::{PemSource, PropertiesError, SaslCredentials};
 use crate::sasl::fetch::{certificates, http_agent, with_system_cas};
 use crate::tls::stores::{FilePasswords, Usage};
 
@@ -123,7 +123,7 @@ impl TokenSource {
     ///
     /// # Errors
     /// If there is no valid token.
-    pub fn login(&self) -> Result<ClientLogin, String> {
+    pub fn login(&self) -> Result<SaslCredentials, String> {
         let state = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let is_fresh = state
             .token
@@ -140,7 +140,7 @@ impl TokenSource {
         }
         match &state.token {
             Some((token, at, lifetime)) if at.elapsed() < *lifetime => {
-                Ok(ClientLogin::Bearer { token: format!("{token}{}", self.extensions) })
+                Ok(SaslCredentials::Bearer { token: format!("{token}{}", self.extensions) })
             }
             _ => {
                 let reason =
@@ -250,7 +250,7 @@ mod tests {
     fn token(source: &TokenSource) -> Result<String, String> {
         source
             .login()
-            .map(|login| if let ClientLogin::Bearer { token } = login { token } else { unreachable!() })
+            .map(|login| if let SaslCredentials::Bearer { token } = login { token } else { unreachable!() })
     }
 
     fn advance_time(source: &TokenSource, seconds: u64) {

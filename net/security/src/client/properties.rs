@@ -9,7 +9,7 @@ use super::PropertiesError;
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
 
 /// The separator characters. Java includes the form feed, but no other white space.
-const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
+const WHITESPACE: [char; 3] = [' ', '\t', '\x0c'];
 
 /// One key with its value. It has no `Debug`: the value may be a password.
 pub(super) struct Property {
@@ -30,7 +30,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Property>, PropertiesError> {
     let mut logical_line = String::new();
     let mut start_line = 0;
     for (index, physical_line) in physical_lines(text).enumerate() {
-        let physical_line = physical_line.trim_start_matches(BLANKS);
+        let physical_line = physical_line.trim_start_matches(WHITESPACE);
         if logical_line.is_empty() {
             if physical_line.is_empty() || physical_line.starts_with(['#', '!']) {
                 continue;
@@ -71,13 +71,13 @@ fn physical_lines(text: &str) -> impl Iterator<Item = &str> {
 fn parse_property(line: usize, logical_line: &str) -> Result<Property, PropertiesError> {
     let mut escaped = false;
     let end = logical_line.find(|c: char| {
-        let is_separator = !escaped && (c == '=' || c == ':' || BLANKS.contains(&c));
+        let is_separator = !escaped && (c == '=' || c == ':' || WHITESPACE.contains(&c));
         escaped = !escaped && c == '\\';
         is_separator
     });
     let (key, rest) = logical_line.split_at(end.unwrap_or(logical_line.len()));
-    let rest = rest.trim_start_matches(BLANKS);
-    let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(BLANKS);
+    let rest = rest.trim_start_matches(WHITESPACE);
+    let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(WHITESPACE);
     let unescape_or_error = |text| {
         unescape(text).ok_or_else(|| {
             PropertiesError::new(

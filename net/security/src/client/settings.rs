@@ -11,7 +11,7 @@ use super::jaas::{self, LoginModule};
 use super::oauth::TokenSource;
 use super::pem::{self, Content};
 use super::properties::Property;
-use super::{ClientLogin, ClientSecurity, PemSource, PropertiesError, Protocol, keys};
+use super::{ClientSecurity, PemSource, PropertiesError, Protocol, SaslCredentials, keys};
 use crate::sasl::Mechanism;
 use crate::tls::stores::{self, FilePasswords, Usage};
 
@@ -196,7 +196,7 @@ impl Settings {
         }
     }
 
-    fn login(&self) -> Result<(ClientLogin, Option<TokenSource>), PropertiesError> {
+    fn login(&self) -> Result<(SaslCredentials, Option<TokenSource>), PropertiesError> {
         let jaas = self.get("sasl.jaas.config");
         let module = jaas
             .map(|property| {
@@ -220,7 +220,7 @@ impl Settings {
                 Ok((self.password_login(mechanism, jaas, module.as_ref())?, None))
             }
             "OAUTHBEARER" => Ok(match TokenSource::from_settings(self, module.as_ref())? {
-                Some(source) => (ClientLogin::Bearer { token: String::new() }, Some(source)),
+                Some(source) => (SaslCredentials::Bearer { token: String::new() }, Some(source)),
                 None => (self.bearer_login_from_file()?, None),
             }),
             _ => {
@@ -259,7 +259,7 @@ impl Settings {
         mechanism: String,
         jaas: Option<&Property>,
         module: Option<&LoginModule>,
-    ) -> Result<ClientLogin, PropertiesError> {
+    ) -> Result<SaslCredentials, PropertiesError> {
         let value = |option: &str, key: &str| {
             let value = match module {
                 Some(module) => module.option(option),
@@ -276,18 +276,18 @@ impl Settings {
             .and_then(|module| module.option("tokenauth"))
             .is_some_and(|word| word.eq_ignore_ascii_case("true"));
         match (jaas.filter(|_| is_token_auth), Mechanism::from_name(&mechanism)) {
-            (None, _) => Ok(ClientLogin::Password { mechanism, user, password }),
+            (None, _) => Ok(SaslCredentials::Password { mechanism, user, password }),
             (Some(property), Some(Mechanism::Plain) | None) => Err(property_error(
                 property,
                 "has a delegation token, which requires SCRAM",
                 "write sasl.mechanism=SCRAM-SHA-512",
             )),
-            (_, Some(mechanism)) => Ok(ClientLogin::Delegated { mechanism, id: user, hmac: password }),
+            (_, Some(mechanism)) => Ok(SaslCredentials::Delegated { mechanism, id: user, hmac: password }),
         }
     }
 
     /// Reads the OAuth bearer token from a file.
-    fn bearer_login_from_file(&self) -> Result<ClientLogin, PropertiesError> {
+    fn bearer_login_from_file(&self) -> Result<SaslCredentials, PropertiesError> {
         let key = "sasl.oauthbearer.token.endpoint.url";
         let remedy = format!("set {key} to the provider's https URL, or to file:///PATH of a token");
         let Some(url) = self.get(key) else {
@@ -306,7 +306,7 @@ impl Settings {
         {
             return Err(property_error(url, "the file does not contain exactly one token", remedy));
         }
-        Ok(ClientLogin::Bearer { token: token.to_owned() })
+        Ok(SaslCredentials::Bearer { token: token.to_owned() })
     }
 }
 

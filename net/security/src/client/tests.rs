@@ -21,9 +21,9 @@ fn file(path: &str) -> PemSource {
     PemSource::File(path.into())
 }
 
-fn login(mechanism: &str, user: &str, password: &str) -> Option<ClientLogin> {
+fn login(mechanism: &str, user: &str, password: &str) -> Option<SaslCredentials> {
     let [mechanism, user, password] = [mechanism, user, password].map(str::to_owned);
-    Some(ClientLogin::Password { mechanism, user, password })
+    Some(SaslCredentials::Password { mechanism, user, password })
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn bearer_token_is_read_from_a_file() {
     assert!(rejection(&text(&url)).contains("does not contain exactly one token"));
     assert!(std::io::Write::write_all(&mut file, b"abc.def.ghi\n").is_ok());
     let security = read(&text(&url));
-    assert_eq!(security.login, Some(ClientLogin::Bearer { token: "abc.def.ghi".to_owned() }));
+    assert_eq!(security.login, Some(SaslCredentials::Bearer { token: "abc.def.ghi".to_owned() }));
     assert!(!format!("{security:?}").contains("abc"));
     assert!(rejection(&text("https://login.example/token")).contains("has no client id"));
     assert!(rejection(&text("file:///no/such/file")).contains("cannot be read"));

@@ -29,7 +29,7 @@ impl Bucket {
     /// # Errors
     /// The time until a retry can succeed, to be returned with THROTTLING_QUOTA_EXCEEDED.
     pub fn take(&mut self, partitions: u32, tokens_per_second: f64, now_ms: u64) -> Result<(), u64> {
-        match self.wait_ms(tokens_per_second, now_ms) {
+        match self.throttle_time_ms(tokens_per_second, now_ms) {
             0 => {
                 self.used_tokens += f64::from(partitions);
                 Ok(())
@@ -40,14 +40,14 @@ impl Bucket {
 
     /// Takes tokens unconditionally and returns the throttle time. Used for older request versions, which
     /// cannot be rejected.
-    pub fn take_anyway(&mut self, partitions: u32, tokens_per_second: f64, now_ms: u64) -> u64 {
+    pub fn take_permissive(&mut self, partitions: u32, tokens_per_second: f64, now_ms: u64) -> u64 {
         self.refill(tokens_per_second, now_ms);
         self.used_tokens += f64::from(partitions);
-        self.wait_ms(tokens_per_second, now_ms)
+        self.throttle_time_ms(tokens_per_second, now_ms)
     }
 
     /// Returns the time until the balance is no longer negative.
-    fn wait_ms(&mut self, tokens_per_second: f64, now_ms: u64) -> u64 {
+    fn throttle_time_ms(&mut self, tokens_per_second: f64, now_ms: u64) -> u64 {
         self.refill(tokens_per_second, now_ms);
         let deficit = self.used_tokens - BURST_S * tokens_per_second;
         // Round up, so that a client that retries after this time succeeds.
@@ -133,9 +133,9 @@ mod tests {
     #[test]
     fn older_versions_are_admitted_and_throttled() {
         let mut bucket = Bucket::default();
-        assert_eq!(bucket.take_anyway(22, 2.0, 0), 0);
-        assert_eq!(bucket.take_anyway(1, 2.0, 0), 500);
-        assert_eq!(bucket.take_anyway(1, 2.0, 0), 1000);
+        assert_eq!(bucket.take_permissive(22, 2.0, 0), 0);
+        assert_eq!(bucket.take_permissive(1, 2.0, 0), 500);
+        assert_eq!(bucket.take_permissive(1, 2.0, 0), 1000);
     }
 
     #[test]

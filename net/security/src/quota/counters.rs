@@ -37,14 +37,19 @@ impl Counters {
     /// If the table is full, further entities share one counter, which can only make their quotas stricter.
     #[must_use]
     pub fn rate(&self, key: QuotaKey, entity: Entity, now_ms: u64) -> Arc<Rate> {
-        self.own_rate(key, entity, now_ms).unwrap_or_else(|shared| shared)
+        self.try_dedicated_rate(key, entity, now_ms).unwrap_or_else(|shared| shared)
     }
 
     /// Like [`Self::rate`], but reports whether the entity got its own counter.
     ///
     /// # Errors
     /// The shared counter, if the table is full.
-    pub fn own_rate(&self, key: QuotaKey, entity: Entity, now_ms: u64) -> Result<Arc<Rate>, Arc<Rate>> {
+    pub fn try_dedicated_rate(
+        &self,
+        key: QuotaKey,
+        entity: Entity,
+        now_ms: u64,
+    ) -> Result<Arc<Rate>, Arc<Rate>> {
         // A poisoned lock is harmless, because a thread that panicked while holding it left only complete
         // entries.
         let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,6 +1,6 @@
 //! Validates OAuth bearer tokens (JWTs) and extracts their user name.
 //!
-//! The node owns one [`Keys`], which all shards read. A background thread refreshes the identity provider's
+//! The node owns one [`TokenValidator`], which all shards read. A background thread refreshes the identity provider's
 //! public keys (`jwks_refresh`). Validation uses the current keys and never waits.
 //!
 //! # Invariants
@@ -22,7 +22,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value};
 
 use super::fetch::{JwksSource, ReadError};
-use super::jwks::{KeyLookup, SetError};
+use super::jwks::{KeyLookup, KeySetError};
 use super::jwks_refresh::{self, Shared};
 use super::server::Login;
 use crate::tls::Passwords;
@@ -63,7 +63,7 @@ pub enum SettingsError {
     Read(#[from] ReadError),
     /// The file exists but contains no usable key.
     #[error("the key set cannot be used: {0}")]
-    Set(#[from] SetError),
+    Set(#[from] KeySetError),
     /// The key refresh thread cannot be started.
     #[error("cannot start the key refresh thread: {0}")]
     Thread(#[from] std::io::Error),
@@ -106,7 +106,7 @@ pub enum TokenError {
 }
 
 /// The token validator: the settings and the identity provider's current keys.
-pub struct Keys {
+pub struct TokenValidator {
     settings: Settings,
     shared: Arc<Shared>,
     refresher: Thread,
@@ -120,7 +120,7 @@ struct Header {
     crit: Option<IgnoredAny>,
 }
 
-impl Keys {
+impl TokenValidator {
     /// Validates the settings and starts the thread that refreshes the keys.
     ///
     /// A key set in a file is read immediately, so that a wrong path fails at startup. A key set at a URL is
@@ -241,14 +241,14 @@ fn time_claim_ms(claims: &Map<String, Value>, name: &str) -> Result<u64, TokenEr
     }
 }
 
-impl Drop for Keys {
+impl Drop for TokenValidator {
     fn drop(&mut self) {
         self.shared.is_stopped.store(true, Ordering::Relaxed);
         self.refresher.unpark();
     }
 }
 
-impl fmt::Debug for Keys {
+impl fmt::Debug for TokenValidator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Keys").field("settings", &self.settings).finish_non_exhaustive()
     }
@@ -256,3 +256,6 @@ impl fmt::Debug for Keys {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::sasl_bearer::*;

@@ -20,7 +20,7 @@ pub struct ClientExchange {
     /// The password or the OAuth bearer token.
     secret: String,
     nonce: String,
-    by_token: bool,
+    with_token_auth: bool,
     state: State,
 }
 
@@ -60,7 +60,7 @@ impl ClientExchange {
             user: user.to_owned(),
             secret: password.to_owned(),
             nonce: hash::random_text(),
-            by_token: false,
+            with_token_auth: false,
             state: State::Initial,
         }
     }
@@ -74,8 +74,8 @@ impl ClientExchange {
     /// Marks the credentials as a delegation token: the user is its id, and the password is its base64 HMAC.
     /// For SCRAM only.
     #[must_use]
-    pub fn by_token(mut self) -> Self {
-        self.by_token = true;
+    pub fn with_token_auth(mut self) -> Self {
+        self.with_token_auth = true;
         self
     }
 
@@ -93,7 +93,7 @@ impl ClientExchange {
 
     /// Returns the first token to send.
     #[must_use]
-    pub fn first(&self) -> Vec<u8> {
+    pub fn initial_response(&self) -> Vec<u8> {
         match self.mechanism {
             Mechanism::Plain => format!("\0{}\0{}", self.user, self.secret).into_bytes(),
             Mechanism::OauthBearer => oauthbearer::encode_initial_response(&self.secret),
@@ -126,7 +126,7 @@ impl ClientExchange {
     }
 
     fn client_first_bare(&self) -> String {
-        let extension = if self.by_token { ",tokenauth=true" } else { "" };
+        let extension = if self.with_token_auth { ",tokenauth=true" } else { "" };
         format!("n={},r={}{extension}", scram::escape_name(&self.user), self.nonce)
     }
 

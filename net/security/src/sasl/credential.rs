@@ -54,7 +54,7 @@ pub enum CredentialError {
 impl Credential {
     /// Creates a credential for a password, with a new salt. `iterations` is clamped to [`ITERATIONS`].
     #[must_use]
-    pub fn of_password(mechanism: Mechanism, password: &str, iterations: u32) -> Self {
+    pub fn from_password(mechanism: Mechanism, password: &str, iterations: u32) -> Self {
         let iterations = iterations.clamp(*ITERATIONS.start(), *ITERATIONS.end());
         let salt = hash::random_text().into_bytes();
         let salted = hash::salted_password(mechanism, password.as_bytes(), &salt, iterations);
@@ -78,7 +78,7 @@ impl Credential {
     }
 
     /// Creates a credential from a password that the client has already salted, as sent in requests.
-    pub fn of_salted_password(
+    pub fn from_salted_password(
         mechanism: Mechanism,
         salt: Vec<u8>,
         iterations: u32,
@@ -189,7 +189,7 @@ mod tests {
     fn example() -> Credential {
         let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
         let salted = hash::salted_password(SHA_256, b"pencil", &salt, 4096);
-        Credential::of_salted_password(SHA_256, salt, 4096, &salted).unwrap()
+        Credential::from_salted_password(SHA_256, salt, 4096, &salted).unwrap()
     }
 
     #[test]
@@ -213,11 +213,11 @@ mod tests {
     #[test]
     fn only_the_correct_password_matches() {
         for mechanism in [SHA_256, SHA_512] {
-            let credential = Credential::of_password(mechanism, "pencil", 4096);
+            let credential = Credential::from_password(mechanism, "pencil", 4096);
             assert!(credential.verify_password(mechanism, b"pencil"));
             assert!(!credential.verify_password(mechanism, b"Pencil"));
             assert!(!credential.verify_password(mechanism, b""));
-            assert_ne!(credential, Credential::of_password(mechanism, "pencil", 4096), "salts are random");
+            assert_ne!(credential, Credential::from_password(mechanism, "pencil", 4096), "salts are random");
         }
         assert!(!example().verify_password(SHA_512, b"pencil"));
     }
@@ -226,7 +226,7 @@ mod tests {
     fn iterations_and_lengths_have_bounds() {
         let stored_iterations = |iterations, salt_bytes, salted_bytes| {
             let (salt, salted) = (vec![1; salt_bytes], vec![2; salted_bytes]);
-            Credential::of_salted_password(SHA_512, salt, iterations, &salted)
+            Credential::from_salted_password(SHA_512, salt, iterations, &salted)
                 .map(|credential| credential.iterations)
         };
         assert_eq!(stored_iterations(4096, 1, 64), Ok(4096));
@@ -236,8 +236,8 @@ mod tests {
         assert_eq!(stored_iterations(4096, 0, 64), Err(CredentialError::Salt));
         assert_eq!(stored_iterations(4096, 257, 64), Err(CredentialError::Salt));
         assert_eq!(stored_iterations(4096, 16, 32), Err(CredentialError::SaltedPassword));
-        assert_eq!(Credential::of_password(SHA_256, "x", 1).iterations, 4096);
-        assert_eq!(Credential::of_password(SHA_256, "x", u32::MAX).iterations, 16_384);
+        assert_eq!(Credential::from_password(SHA_256, "x", 1).iterations, 4096);
+        assert_eq!(Credential::from_password(SHA_256, "x", u32::MAX).iterations, 16_384);
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub struct Secret(Vec<u8>);
 
 /// The principals and lifetime of a token. Names are user names, and times are Unix milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
+pub struct TokenInformation {
     /// The user that the token's holder acts as.
     pub owner: String,
     /// The user who requested the token.
@@ -49,7 +49,7 @@ pub struct Token {
     /// A hash of the token's HMAC; see [`fingerprint`].
     pub fingerprint: String,
     /// The token's principals and lifetime.
-    pub grant: Grant,
+    pub grant: TokenInformation,
     sha256: Credential,
     sha512: Credential,
 }
@@ -60,7 +60,7 @@ pub fn fingerprint(hmac: &[u8]) -> String {
     scram::encode_base64(&hash::digest(Mechanism::ScramSha256, hmac))
 }
 
-impl Grant {
+impl TokenInformation {
     /// Returns whether this user may renew and expire the token.
     #[must_use]
     pub fn is_renewable_by(&self, user: &str) -> bool {
@@ -102,12 +102,12 @@ impl Secret {
 
     /// Issues a new token. This takes milliseconds, so do not call it on a thread that serves requests.
     #[must_use]
-    pub fn issue(&self, grant: Grant) -> Token {
+    pub fn issue(&self, grant: TokenInformation) -> Token {
         let id = hash::random_text();
         let hmac = self.sign(&id);
         let password = scram::encode_base64(&hmac);
         let [sha256, sha512] = [Mechanism::ScramSha256, Mechanism::ScramSha512]
-            .map(|mechanism| Credential::of_password(mechanism, &password, *ITERATIONS.start()));
+            .map(|mechanism| Credential::from_password(mechanism, &password, *ITERATIONS.start()));
         Token { id, fingerprint: fingerprint(&hmac), grant, sha256, sha512 }
     }
 
@@ -140,6 +140,9 @@ impl fmt::Debug for Secret {
     }
 }
 
+#[doc(hidden)]
+pub use crate::former::sasl_delegation::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -147,7 +150,7 @@ mod tests {
     #[test]
     fn token_is_valid_only_with_its_secret_and_is_stored_without_its_password() {
         let secret = Secret::new(b"sixteen letters!").unwrap();
-        let token = secret.issue(Grant {
+        let token = secret.issue(TokenInformation {
             owner: "alice".into(),
             requester: "alice".into(),
             renewers: Vec::new(),

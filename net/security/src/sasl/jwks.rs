@@ -34,7 +34,7 @@ pub(crate) enum KeyLookup<'a> {
 
 /// The reason why a key set is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SetError {
+pub enum KeySetError {
     /// The text is not a JSON object with a list of keys.
     #[error("it is not a JSON Web Key Set")]
     NotJwks,
@@ -50,10 +50,10 @@ struct JwksDocument {
 
 impl KeySet {
     /// Parses a key set.
-    pub(crate) fn parse(json: &[u8]) -> Result<Self, SetError> {
-        let document: JwksDocument = serde_json::from_slice(json).map_err(|_| SetError::NotJwks)?;
+    pub(crate) fn parse(json: &[u8]) -> Result<Self, KeySetError> {
+        let document: JwksDocument = serde_json::from_slice(json).map_err(|_| KeySetError::NotJwks)?;
         let keys: Vec<Key> = document.keys.into_iter().filter_map(Key::new).collect();
-        if keys.is_empty() { Err(SetError::NoKeys) } else { Ok(Self { keys }) }
+        if keys.is_empty() { Err(KeySetError::NoKeys) } else { Ok(Self { keys }) }
     }
 
     /// Returns the number of keys.
@@ -165,11 +165,11 @@ mod tests {
     #[test]
     fn set_without_a_usable_key_is_an_error() {
         for (json, error) in [
-            ("", SetError::NotJwks),
-            ("[]", SetError::NotJwks),
-            (r#"{"keys":{}}"#, SetError::NotJwks),
-            (r#"{"keys":[]}"#, SetError::NoKeys),
-            (r#"{"keys":[{"kty":"oct","k":"AQAB"}]}"#, SetError::NoKeys),
+            ("", KeySetError::NotJwks),
+            ("[]", KeySetError::NotJwks),
+            (r#"{"keys":{}}"#, KeySetError::NotJwks),
+            (r#"{"keys":[]}"#, KeySetError::NoKeys),
+            (r#"{"keys":[{"kty":"oct","k":"AQAB"}]}"#, KeySetError::NoKeys),
         ] {
             assert_eq!(KeySet::parse(json.as_bytes()).unwrap_err(), error, "{json}");
         }

@@ -12,7 +12,7 @@ use arc_swap::ArcSwapOption;
 
 use super::bearer::SettingsError;
 use super::fetch::{JwksSource, ReadError};
-use super::jwks::{KeySet, SetError};
+use super::jwks::{KeySet, KeySetError};
 
 /// Minimum interval between refreshes triggered by tokens with unknown keys, which limits the load that
 /// clients can put on the provider.
@@ -77,7 +77,7 @@ enum RefreshError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
-    Set(#[from] SetError),
+    Set(#[from] KeySetError),
 }
 
 impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Refresher<Read> {

@@ -39,7 +39,7 @@ pub use client::{ClientError, ClientExchange};
 pub use credential::{Credential, CredentialError};
 pub use hash::{random_text, salted_password};
 pub use plain::{PasswordCache, PasswordCheck};
-pub use server::{AuthenticationError, Decoy, Exchange, Login, Step, TokenCredential, Verifiers};
+pub use server::{AuthenticationError, CredentialProvider, Decoy, Exchange, Login, Step, TokenCredential};
 
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -21,7 +21,7 @@ pub(crate) struct InitialResponse<'a> {
 
 /// Reads the message.
 pub(crate) fn parse_initial_response(message: &[u8]) -> Result<InitialResponse<'_>, ParseError> {
-    let scram::SplitMessage { authzid: act_as, rest, .. } = scram::split_header(message)?;
+    let scram::SplitMessage { authzid: authorization_id, rest, .. } = scram::split_header(message)?;
     let pairs = rest.strip_prefix(SEPARATOR).ok_or("nothing follows its header")?;
     let pairs = pairs.strip_suffix("\u{1}\u{1}").ok_or("it is not terminated")?;
     let mut token = None;
@@ -31,7 +31,7 @@ pub(crate) fn parse_initial_response(message: &[u8]) -> Result<InitialResponse<'
             return Err("it has two tokens");
         }
     }
-    Ok(InitialResponse { authzid: act_as, token: token.ok_or("it has no token")? })
+    Ok(InitialResponse { authzid: authorization_id, token: token.ok_or("it has no token")? })
 }
 
 /// Writes the message.

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 use aws_lc_rs::hmac;
 
-use super::server::{self, AuthenticationError, Login, Verifiers};
+use super::server::{self, AuthenticationError, CredentialProvider, Login};
 use super::{Credential, Mechanism, hash};
 
 /// Maximum number of entries in each of the two generations of a [`PasswordCache`]. An entry takes 32 bytes,
@@ -27,7 +27,10 @@ pub struct PasswordCheck {
 }
 
 /// Parses `[name] NUL user NUL password` and looks up the credential to check against.
-pub(super) fn check(token: &[u8], verifiers: &dyn Verifiers) -> Result<PasswordCheck, AuthenticationError> {
+pub(super) fn check(
+    token: &[u8],
+    verifiers: &dyn CredentialProvider,
+) -> Result<PasswordCheck, AuthenticationError> {
     let mut parts = token.split(|byte| *byte == 0);
     let (Some(authzid), Some(user), Some(password), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
@@ -182,14 +185,14 @@ mod tests {
     #[test]
     fn a_success_is_cached_until_the_password_changes() {
         let cache = PasswordCache::new();
-        let credential = Credential::of_password(Mechanism::ScramSha512, "old", 4096);
+        let credential = Credential::from_password(Mechanism::ScramSha512, "old", 4096);
         assert_eq!(check("old", &credential).cached(&cache), None);
         assert!(check("old", &credential).run(&cache).is_ok());
         assert!(check("old", &credential).cached(&cache).is_some());
         assert_eq!(check("other", &credential).cached(&cache), None);
         assert_eq!(check("old", &credential).cached(&PasswordCache::new()), None);
 
-        let changed = Credential::of_password(Mechanism::ScramSha512, "new", 4096);
+        let changed = Credential::from_password(Mechanism::ScramSha512, "new", 4096);
         assert_eq!(check("old", &changed).cached(&cache), None);
         assert!(check("old", &changed).run(&cache).is_err());
     }
@@ -197,7 +200,7 @@ mod tests {
     #[test]
     fn a_failure_is_not_cached() {
         let cache = PasswordCache::new();
-        let credential = Credential::of_password(Mechanism::ScramSha512, "right", 4096);
+        let credential = Credential::from_password(Mechanism::ScramSha512, "right", 4096);
         for _ in 0..2 {
             assert_eq!(
                 check("wrong", &credential).run(&cache),
@@ -222,7 +225,7 @@ mod tests {
 
     #[test]
     fn debug_shows_no_password() {
-        let credential = Credential::of_password(Mechanism::ScramSha512, "secret", 4096);
+        let credential = Credential::from_password(Mechanism::ScramSha512, "secret", 4096);
         assert_eq!(format!("{:?}", check("secret", &credential)), "PasswordCheck { user: \"alice\", .. }");
     }
 }

@@ -1,7 +1,7 @@
 //! The server side of a SASL exchange: takes a token and returns the next step.
 //!
 //! The connection owns the [`Exchange`] and drops it after the last step. The node supplies users and keys
-//! through [`Verifiers`]. This module uses no clock and no socket. The only slow operation is the PLAIN
+//! through [`CredentialProvider`]. This module uses no clock and no socket. The only slow operation is the PLAIN
 //! password check, which is returned to the caller to run on a separate thread.
 //!
 //! # Invariants
@@ -90,7 +90,7 @@ pub(super) fn truncate_name(user: &str) -> String {
 }
 
 /// The credentials and keys that the node provides.
-pub trait Verifiers {
+pub trait CredentialProvider {
     /// Returns the user's stored credential for one of the two SCRAM mechanisms. PLAIN uses it too.
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential>;
 
@@ -101,7 +101,7 @@ pub trait Verifiers {
     }
 
     /// Returns the keys for validating OAuth bearer tokens.
-    fn bearer(&self) -> Option<&bearer::Keys>;
+    fn bearer(&self) -> Option<&bearer::TokenValidator>;
 
     /// Returns the parameters for the fake credential of a nonexistent user.
     ///
@@ -179,7 +179,7 @@ impl Exchange {
     }
 
     /// Takes the client's next token. `now_ms` is Unix time.
-    pub fn step(&mut self, token: &[u8], verifiers: &dyn Verifiers, now_ms: u64) -> Step {
+    pub fn step(&mut self, token: &[u8], verifiers: &dyn CredentialProvider, now_ms: u64) -> Step {
         let state = std::mem::replace(&mut self.state, State::Finished);
         if token.len() > self.mechanism.token_bytes_max() {
             return Step::Refused(AuthenticationError::TooLong);
@@ -203,7 +203,7 @@ impl Exchange {
     fn check_token(
         &mut self,
         token: &[u8],
-        verifiers: &dyn Verifiers,
+        verifiers: &dyn CredentialProvider,
         now_ms: u64,
     ) -> Result<Step, AuthenticationError> {
         let initial_response =
@@ -225,7 +225,7 @@ impl Exchange {
     fn challenge(
         &mut self,
         token: &[u8],
-        verifiers: &dyn Verifiers,
+        verifiers: &dyn CredentialProvider,
         now_ms: u64,
     ) -> Result<Step, AuthenticationError> {
         let scram::SplitMessage { header, authzid, rest } =
@@ -296,7 +296,11 @@ impl ExpectedProof {
 }
 
 /// Returns the fake credential of a nonexistent user.
-pub(super) fn decoy_credential(mechanism: Mechanism, verifiers: &dyn Verifiers, user: &str) -> Credential {
+pub(super) fn decoy_credential(
+    mechanism: Mechanism,
+    verifiers: &dyn CredentialProvider,
+    user: &str,
+) -> Credential {
     let Decoy { secret, iterations } = verifiers.decoy();
     Credential::decoy(mechanism, secret, iterations, user)
 }

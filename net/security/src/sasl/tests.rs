@@ -24,7 +24,8 @@ impl TestVerifiers {
     fn with_users(users: &[(Mechanism, &str, &str)]) -> Self {
         let users = users.iter().map(|(mechanism, user, password)| {
             let salted = hash::salted_password(*mechanism, password.as_bytes(), SALT, 4096);
-            let credential = Credential::of_salted_password(*mechanism, SALT.into(), 4096, &salted).unwrap();
+            let credential =
+                Credential::from_salted_password(*mechanism, SALT.into(), 4096, &salted).unwrap();
             ((*mechanism, (*user).to_owned()), credential)
         });
         Self { users: users.collect(), token: None }
@@ -33,7 +34,7 @@ impl TestVerifiers {
 
 const SALT: &[u8] = &[91, 109, 153, 104, 157, 18, 53, 142, 236, 160, 75, 20, 18, 54, 250, 129];
 
-impl Verifiers for TestVerifiers {
+impl CredentialProvider for TestVerifiers {
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         self.users.get(&(mechanism, user.to_owned())).cloned()
     }
@@ -42,7 +43,7 @@ impl Verifiers for TestVerifiers {
         self.token.clone().filter(|_| id == "token-id")
     }
 
-    fn bearer(&self) -> Option<&bearer::Keys> {
+    fn bearer(&self) -> Option<&bearer::TokenValidator> {
         None
     }
 }
@@ -50,7 +51,7 @@ impl Verifiers for TestVerifiers {
 /// Runs the exchange until one side ends it.
 fn authenticate(verifiers: &TestVerifiers, mut client: ClientExchange) -> Result<Login, AuthenticationError> {
     let mut server = Exchange::new(client.mechanism());
-    let mut token = client.first();
+    let mut token = client.initial_response();
     loop {
         match server.step(&token, verifiers, NOW_MS) {
             Step::Continue(response) => token = client.step(&response).unwrap().expect("more to send"),
@@ -110,9 +111,9 @@ fn scram_exchange_matches_the_test_vectors() {
         let mut client = ClientExchange::new(mechanism, "user", "pencil").with_nonce("rOprNGfwEbeRWgbNEkqO");
         let mut server = Exchange::with_nonce(mechanism, "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0".into());
 
-        assert_eq!(client.first(), b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
+        assert_eq!(client.initial_response(), b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
         let nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        let challenge = challenge_text(server.step(&client.first(), &verifiers, NOW_MS));
+        let challenge = challenge_text(server.step(&client.initial_response(), &verifiers, NOW_MS));
         assert_eq!(challenge, format!("r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"));
         let client_final = client.step(challenge.as_bytes()).unwrap().unwrap();
         assert_eq!(String::from_utf8_lossy(&client_final), format!("c=biws,r={nonce},p={proof}"));
@@ -120,8 +121,11 @@ fn scram_exchange_matches_the_test_vectors() {
             panic!("refused")
         };
         assert_eq!(String::from_utf8_lossy(&response), format!("v={signature}"));
-        let shown = verifiers.credential(mechanism, "user");
-        assert_eq!(login, Login { user: "user".into(), token: None, expires_at_ms: None, shown });
+        let verified_credential = verifiers.credential(mechanism, "user");
+        assert_eq!(
+            login,
+            Login { user: "user".into(), token: None, expires_at_ms: None, shown: verified_credential }
+        );
         assert_eq!(client.step(&response), Ok(None));
         assert_eq!(
             expect_rejection(server.step(&client_final, &verifiers, NOW_MS)),
@@ -137,8 +141,12 @@ fn each_password_mechanism_accepts_only_the_correct_password() {
         TestVerifiers::with_users(&[(SHA_256, name, "pass,word="), (SHA_512, name, "pass,word=")]);
     for mechanism in [Mechanism::Plain, SHA_256, SHA_512] {
         let login = authenticate(&verifiers, ClientExchange::new(mechanism, name, "pass,word=")).unwrap();
-        let shown = verifiers.credential(if mechanism == SHA_256 { SHA_256 } else { SHA_512 }, name);
-        assert_eq!(login, Login { user: name.into(), token: None, expires_at_ms: None, shown });
+        let verified_credential =
+            verifiers.credential(if mechanism == SHA_256 { SHA_256 } else { SHA_512 }, name);
+        assert_eq!(
+            login,
+            Login { user: name.into(), token: None, expires_at_ms: None, shown: verified_credential }
+        );
         for (user, password) in [(name, "pass,word"), ("nobody", "pass,word=")] {
             let rejection =
                 authenticate(&verifiers, ClientExchange::new(mechanism, user, password)).unwrap_err();
@@ -157,11 +165,11 @@ fn a_user_of_one_scram_mechanism_can_use_plain_but_not_the_other() {
 #[test]
 fn unknown_user_gets_a_stable_unique_salt() {
     struct Cluster(&'static [u8]);
-    impl Verifiers for Cluster {
+    impl CredentialProvider for Cluster {
         fn credential(&self, _: Mechanism, _: &str) -> Option<Credential> {
             None
         }
-        fn bearer(&self) -> Option<&bearer::Keys> {
+        fn bearer(&self) -> Option<&bearer::TokenValidator> {
             None
         }
         fn decoy(&self) -> Decoy<'_> {
@@ -185,7 +193,7 @@ fn unknown_user_gets_a_stable_unique_salt() {
     };
     assert_eq!(token_challenge(), token_challenge());
     assert_ne!(first_challenge, token_challenge(), "equal salts would reveal that the user does not exist");
-    let known = Credential::of_password(SHA_512, "x", 8192);
+    let known = Credential::from_password(SHA_512, "x", 8192);
     assert!(
         known.salt().len().abs_diff(26) < 5,
         "the salt of a real user must have about the same length as a fake salt"
@@ -227,7 +235,7 @@ fn plain_has_three_parts_with_user_and_password() {
 fn run_until_client_final(verifiers: &TestVerifiers) -> (Exchange, String) {
     let mut server = Exchange::new(SHA_512);
     let mut client = ClientExchange::new(SHA_512, "alice", "secret");
-    let challenge = challenge_text(server.step(&client.first(), verifiers, NOW_MS));
+    let challenge = challenge_text(server.step(&client.initial_response(), verifiers, NOW_MS));
     let client_final = client.step(challenge.as_bytes()).unwrap().unwrap();
     (server, String::from_utf8(client_final).unwrap())
 }
@@ -285,12 +293,12 @@ fn an_extension_in_the_last_message_is_covered_by_the_proof() {
 
 #[test]
 fn delegation_token_acts_as_its_owner_until_it_expires() {
-    let credential = Credential::of_password(SHA_256, "hmac", 4096);
+    let credential = Credential::from_password(SHA_256, "hmac", 4096);
     let mut verifiers = TestVerifiers::with_users(&[(SHA_256, "token-id", "password")]);
     verifiers.token = Some(TokenCredential { credential, owner: "alice".into(), expires_at_ms: NOW_MS + 1 });
     let client = |password| ClientExchange::new(SHA_256, "token-id", password);
 
-    let login = authenticate(&verifiers, client("hmac").by_token()).unwrap();
+    let login = authenticate(&verifiers, client("hmac").with_token_auth()).unwrap();
     let expires_at_ms = Some(NOW_MS + 1);
     assert_eq!(
         login,
@@ -298,11 +306,11 @@ fn delegation_token_acts_as_its_owner_until_it_expires() {
     );
     assert!(authenticate(&verifiers, client("hmac")).is_err(), "a token cannot authenticate as a user");
     assert!(
-        authenticate(&verifiers, client("password").by_token()).is_err(),
+        authenticate(&verifiers, client("password").with_token_auth()).is_err(),
         "a user cannot authenticate as a token"
     );
     verifiers.token.as_mut().unwrap().expires_at_ms = NOW_MS;
-    assert!(authenticate(&verifiers, client("hmac").by_token()).is_err(), "expired");
+    assert!(authenticate(&verifiers, client("hmac").with_token_auth()).is_err(), "expired");
 }
 
 #[test]
@@ -319,7 +327,7 @@ fn messages_cut_at_every_byte_are_rejected() {
         );
     }
     for mechanism in Mechanism::ALL {
-        let first = ClientExchange::new(mechanism, "alice", "secret").first();
+        let first = ClientExchange::new(mechanism, "alice", "secret").initial_response();
         for end in 0..first.len() {
             let step = Exchange::new(mechanism).step(&first[..end], &verifiers, NOW_MS);
             assert!(!matches!(step, Step::Done { .. }));
@@ -348,7 +356,7 @@ fn what_is_logged_has_no_secret() {
     for mechanism in Mechanism::ALL {
         let client = ClientExchange::new(mechanism, "alice", "s3cret");
         let mut server = Exchange::new(mechanism);
-        let step = server.step(&client.first(), &verifiers, NOW_MS);
+        let step = server.step(&client.initial_response(), &verifiers, NOW_MS);
         log_output += &format!("{client:?} {server:?} {step:?} {:?}", verifiers.users);
     }
     let rejection =

@@ -43,7 +43,7 @@ pub fn client(settings: &ClientSettings) -> Result<Arc<ClientConfig>, TlsError> 
 
 /// Builds the configuration from the settings of Kafka's tools, which may contain certificates and keys
 /// inline.
-pub fn client_of(security: &ClientSecurity) -> Result<Arc<ClientConfig>, TlsError> {
+pub fn client_config_from_security(security: &ClientSecurity) -> Result<Arc<ClientConfig>, TlsError> {
     let read = |source: &PemSource, property: &str| match source {
         PemSource::File(path) => Ok::<_, TlsError>(Pem { bytes: pem::read(path)?, path: path.clone() }),
         PemSource::Text(text) => Ok(Pem { bytes: text.clone().into_bytes(), path: property.into() }),
@@ -100,3 +100,6 @@ fn build_client_config(
     )?;
     Ok(Arc::new(builder.with_client_cert_resolver(identity.resolver)))
 }
+
+#[doc(hidden)]
+pub use crate::former::tls_client::*;

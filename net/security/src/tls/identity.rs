@@ -203,7 +203,7 @@ mod tests {
     use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose};
 
     use super::super::tests::{Fixture, HOST, connect};
-    use super::super::{Authority, ClientAuth, peer_configs, server};
+    use super::super::{CertificateAuthority, ClientAuth, peer_configs, server};
 
     /// Returns the error message for an identity with invalid files.
     fn error_text(fixture: &Fixture) -> String {
@@ -239,7 +239,7 @@ mod tests {
         );
         assert!(error_text(&fixture).contains("not meant for this use"));
 
-        let node = fixture.authority.node(&[HOST.to_owned()], 1).unwrap();
+        let node = fixture.authority.issue_node_certificate(&[HOST.to_owned()], 1).unwrap();
         fixture.write_node_identity(&node);
         fixture
             .write("node.pem", &format!("{}{}", fixture.authority.certificate_pem(), node.certificate_pem));
@@ -280,8 +280,8 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         let intermediate = params.signed_by(&key, &Issuer::new(root, root_key)).unwrap();
 
-        let authority = Authority::load(&intermediate.pem(), &key.serialize_pem()).unwrap();
-        let node = authority.node(&[HOST.to_owned()], 1).unwrap();
+        let authority = CertificateAuthority::load(&intermediate.pem(), &key.serialize_pem()).unwrap();
+        let node = authority.issue_node_certificate(&[HOST.to_owned()], 1).unwrap();
         fixture.write_node_identity(&node);
         let identity = server(&fixture.settings(ClientAuth::None)).unwrap();
         assert!(connect(&fixture.client(None), &identity.config).is_ok());

@@ -24,7 +24,7 @@ const BACKDATED_S: u64 = 60 * 60;
 const COMMON_NAME_CHARS_MAX: usize = 64;
 
 /// A CA that signs certificates for nodes and clients.
-pub struct Authority {
+pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     certificate_pem: String,
     expires_at_s: u64,
@@ -33,26 +33,26 @@ pub struct Authority {
 }
 
 /// A certificate with its key, both PEM.
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate chain, leaf first.
     pub certificate_pem: String,
     /// The private key in PKCS#8, the only format that Java reads. Secret.
     pub key_pem: String,
 }
 
-impl fmt::Debug for Issued {
+impl fmt::Debug for IssuedCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Issued").field("certificate_pem", &self.certificate_pem).finish_non_exhaustive()
     }
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authority").field("certificate_pem", &self.certificate_pem).finish_non_exhaustive()
     }
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a self-signed root CA.
     pub fn new(common_name: &str, days: u32) -> Result<Self, TlsError> {
         let (mut params, expires_at_s) = params(common_name, days, u64::MAX)?;
@@ -114,7 +114,7 @@ impl Authority {
 
     /// Issues a node certificate, for serving clients and for peer connections in both directions. `hosts`
     /// are the names and addresses at which the node is reached.
-    pub fn node(&self, hosts: &[String], days: u32) -> Result<Issued, TlsError> {
+    pub fn issue_node_certificate(&self, hosts: &[String], days: u32) -> Result<IssuedCertificate, TlsError> {
         let Some(first) = hosts.first() else {
             return Err(TlsError::new(
                 "hosts",
@@ -139,13 +139,17 @@ impl Authority {
 
     /// Issues a client certificate for the principal `User:CN=common_name`. It names no host, so it cannot be
     /// used to impersonate a node.
-    pub fn client(&self, common_name: &str, days: u32) -> Result<Issued, TlsError> {
+    pub fn issue_client_certificate(
+        &self,
+        common_name: &str,
+        days: u32,
+    ) -> Result<IssuedCertificate, TlsError> {
         let (mut params, _) = params(common_name, days, self.expires_at_s)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(params)
     }
 
-    fn issue(&self, mut params: CertificateParams) -> Result<Issued, TlsError> {
+    fn issue(&self, mut params: CertificateParams) -> Result<IssuedCertificate, TlsError> {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
@@ -155,7 +159,7 @@ impl Authority {
         if !self.is_root {
             certificate_pem.push_str(&self.certificate_pem);
         }
-        Ok(Issued { certificate_pem, key_pem: key.serialize_pem() })
+        Ok(IssuedCertificate { certificate_pem, key_pem: key.serialize_pem() })
     }
 }
 
@@ -210,14 +214,17 @@ fn issue_error(error: &rcgen::Error) -> TlsError {
     TlsError::new("new certificate", error, "check the names that it is issued for")
 }
 
+#[doc(hidden)]
+pub use crate::former::tls_issue::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn an_authority_is_the_same_after_loading() {
-        let created = Authority::new("Test CA", 10).unwrap();
-        let loaded = Authority::load(&created.certificate_pem(), &created.key_pem()).unwrap();
+        let created = CertificateAuthority::new("Test CA", 10).unwrap();
+        let loaded = CertificateAuthority::load(&created.certificate_pem(), &created.key_pem()).unwrap();
         assert_eq!(
             (loaded.certificate_pem(), loaded.key_pem()),
             (created.certificate_pem(), created.key_pem())
@@ -228,8 +235,8 @@ mod tests {
 
     #[test]
     fn certificate_expires_no_later_than_its_ca() {
-        let authority = Authority::new("Test CA", 10).unwrap();
-        let issued = authority.client("alice", 10_000).unwrap();
+        let authority = CertificateAuthority::new("Test CA", 10).unwrap();
+        let issued = authority.issue_client_certificate("alice", 10_000).unwrap();
         let leaf = CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
         assert_eq!(
             CertificateFields::parse(&leaf).unwrap().expires_at_s,
@@ -239,27 +246,29 @@ mod tests {
 
     #[test]
     fn rejects_invalid_names() {
-        let authority = Authority::new("Test CA", 10).unwrap();
-        let node = |host: &str| authority.node(&[host.to_owned()], 1);
+        let authority = CertificateAuthority::new("Test CA", 10).unwrap();
+        let node = |host: &str| authority.issue_node_certificate(&[host.to_owned()], 1);
         for host in ["", "node1:9092", "nöde", "a..b", "a b", "*.*.example"] {
             assert!(node(host).is_err(), "{host}");
         }
         for host in ["node_1", "*.example", "[::1]", "10.0.0.1", "Node1.Example."] {
             assert!(node(host).is_ok(), "{host}");
         }
-        assert!(authority.node(&[], 1).is_err());
-        assert!(authority.client(" ", 1).is_err());
-        assert!(authority.client("alice", 0).is_err());
+        assert!(authority.issue_node_certificate(&[], 1).is_err());
+        assert!(authority.issue_client_certificate(" ", 1).is_err());
+        assert!(authority.issue_client_certificate("alice", 0).is_err());
     }
 
     #[test]
     fn only_an_authority_with_its_own_key_is_loaded() {
-        let (one, other) = (Authority::new("One", 10).unwrap(), Authority::new("Other", 10).unwrap());
-        let error = Authority::load(&one.certificate_pem(), &other.key_pem()).unwrap_err().to_string();
+        let (one, other) =
+            (CertificateAuthority::new("One", 10).unwrap(), CertificateAuthority::new("Other", 10).unwrap());
+        let error =
+            CertificateAuthority::load(&one.certificate_pem(), &other.key_pem()).unwrap_err().to_string();
         assert!(error.contains("does not match the CA certificate"), "{error}");
-        let leaf = one.client("alice", 1).unwrap();
-        let error = Authority::load(&leaf.certificate_pem, &leaf.key_pem).unwrap_err().to_string();
+        let leaf = one.issue_client_certificate("alice", 1).unwrap();
+        let error = CertificateAuthority::load(&leaf.certificate_pem, &leaf.key_pem).unwrap_err().to_string();
         assert!(error.contains("is not a CA and cannot sign certificates"), "{error}");
-        assert!(Authority::load("", "").is_err());
+        assert!(CertificateAuthority::load("", "").is_err());
     }
 }

@@ -50,10 +50,10 @@ mod tests;
 mod trust;
 mod verifier;
 
-pub use client::{ClientSettings, client, client_of};
+pub use client::{ClientSettings, client, client_config_from_security};
 pub use error::TlsError;
 pub use files::{ClientAuth, Files, TlsSettings, TlsVersion};
-pub use issue::{Authority, Issued};
+pub use issue::{CertificateAuthority, IssuedCertificate};
 pub use links::{PeerIdentity, is_for_host, peer_configs};
 pub use names::{expires_at_s, principal, subject_name};
 pub use reloader::{Reloaded, Reloader};

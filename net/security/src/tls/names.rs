@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn certificate_that_matches_no_rule_has_no_principal() {
-        let authority = super::super::Authority::new("alice", 1).unwrap();
+        let authority = super::super::CertificateAuthority::new("alice", 1).unwrap();
         let leaf =
             rustls_pki_types::pem::PemObject::from_pem_slice(authority.certificate_pem().as_bytes()).unwrap();
         let name = |rules: &str| {

@@ -176,11 +176,11 @@ pub use crate::former::tls_reloader::*;
 mod tests {
     use super::*;
     use crate::tls::tests::{Fixture, HOST, connect, crl_pem, send_and_receive};
-    use crate::tls::{ClientAuth, Issued};
+    use crate::tls::{ClientAuth, IssuedCertificate};
 
-    fn node(fixture: &Fixture, hosts: &[&str]) -> Issued {
+    fn node(fixture: &Fixture, hosts: &[&str]) -> IssuedCertificate {
         let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
-        fixture.authority.node(&hosts, 3).unwrap()
+        fixture.authority.issue_node_certificate(&hosts, 3).unwrap()
     }
 
     /// Returns the certificate that the server presents to a new client.
@@ -277,7 +277,7 @@ mod tests {
         let mut settings = fixture.settings(ClientAuth::Required);
         settings.files.revoked = Some(fixture.path("revoked.pem"));
         let mut reloader = Reloader::new(settings).unwrap();
-        let mallory = fixture.authority.client("mallory", 1).unwrap();
+        let mallory = fixture.authority.issue_client_certificate("mallory", 1).unwrap();
         let client = fixture.client(Some(&mallory));
         let dial = || {
             let (mut client, mut server) = connect(&client, &reloader.current.load().config)?;

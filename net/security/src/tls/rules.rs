@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn mapped_names_match_kafka() {
         let duke = "CN=Duke,OU=ServiceUsers,O=Org,C=US";
-        for (rules, from, to) in [
+        for (rules, subject, expected) in [
             ("RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/,DEFAULT", duke, Some("Duke")),
             ("RULE:^CN=(.*?),OU=(.*?),O=(.*?),C=(.*?)$/$1@$2/L", duke, Some("duke@serviceusers")),
             ("RULE:^.*[Cc][Nn]=([a-zA-Z0-9.]*).*$/$1/U , DEFAULT", "C=US,cn=a.b", Some("A.B")),
@@ -267,7 +267,7 @@ mod tests {
             ("DEFAULT", "", None),
             ("RULE:^CN=([^,]*).*$/$1/,DEFAULT", "CN=,O=x", None),
         ] {
-            assert_eq!(name(rules, from).as_deref(), to, "{rules} on {from}");
+            assert_eq!(name(rules, subject).as_deref(), expected, "{rules} on {subject}");
         }
     }
 

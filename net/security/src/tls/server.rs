@@ -49,7 +49,7 @@ impl fmt::Debug for ServerIdentity {
 impl ServerIdentity {
     /// Returns whether a certificate covers `host`. Clients that do not verify host names connect either way.
     #[must_use]
-    pub fn serves(&self, host: &str) -> bool {
+    pub fn covers_host(&self, host: &str) -> bool {
         matches_host(&self.names, host)
     }
 }

@@ -56,7 +56,8 @@ mod tests {
     fn a_client_gets_the_certificate_of_the_host_that_it_requests() {
         let fixture = Fixture::new();
         let write = |days| {
-            let issued = fixture.authority.node(&["outside.example".to_owned()], days).unwrap();
+            let issued =
+                fixture.authority.issue_node_certificate(&["outside.example".to_owned()], days).unwrap();
             fixture.write("outside.pem", &format!("{}{}", issued.key_pem, issued.certificate_pem))
         };
         let mut settings = fixture.settings(ClientAuth::None);
@@ -68,7 +69,7 @@ mod tests {
         {
             let handshake =
                 handshake_in_memory(fixture.client(None), first.config.clone(), host.try_into().unwrap());
-            assert_eq!((handshake.is_ok(), first.serves(host)), (is_accepted, is_accepted), "{host}");
+            assert_eq!((handshake.is_ok(), first.covers_host(host)), (is_accepted, is_accepted), "{host}");
         }
         write(3);
         assert!(

@@ -1,5 +1,5 @@
 //! Tests of which clients and nodes are accepted, using complete in-memory handshakes. Valid certificates
-//! come from `write_node_identity`, and deliberately invalid ones from rcgen.
+//! come from `issue`, and deliberately invalid ones from rcgen.
 
 use std::fs::Permissions;
 use std::io::{Read, Write};
@@ -23,18 +23,18 @@ pub(super) const HOST: &str = "node1.example";
 /// A CA, a node certificate signed by it, and a directory for their files.
 pub(super) struct Fixture {
     pub directory: TempDir,
-    pub authority: Authority,
+    pub authority: CertificateAuthority,
 }
 
 impl Fixture {
     pub(crate) fn new() -> Self {
         let fixture = Self {
             directory: tempfile::tempdir().unwrap(),
-            authority: Authority::new("Test CA", 10).unwrap(),
+            authority: CertificateAuthority::new("Test CA", 10).unwrap(),
         };
         fixture.write("ca.pem", &fixture.authority.certificate_pem());
         fixture.write_node_identity(
-            &fixture.authority.node(&[HOST.to_owned(), "10.0.0.1".to_owned()], 5).unwrap(),
+            &fixture.authority.issue_node_certificate(&[HOST.to_owned(), "10.0.0.1".to_owned()], 5).unwrap(),
         );
         fixture
     }
@@ -47,7 +47,7 @@ impl Fixture {
     }
 
     /// Writes `issued` as the node's own certificate and key.
-    pub(crate) fn write_node_identity(&self, issued: &Issued) {
+    pub(crate) fn write_node_identity(&self, issued: &IssuedCertificate) {
         self.write("node.pem", &issued.certificate_pem);
         self.write("node.key", &issued.key_pem);
     }
@@ -71,26 +71,26 @@ impl Fixture {
     }
 
     /// Creates a client that trusts this CA, with an optional certificate.
-    pub(crate) fn client(&self, issued: Option<&Issued>) -> Arc<ClientConfig> {
+    pub(crate) fn client(&self, issued: Option<&IssuedCertificate>) -> Arc<ClientConfig> {
         let identity = issued.map(|issued| {
             (self.write("client.pem", &issued.certificate_pem), self.write("client.key", &issued.key_pem))
         });
         client(&ClientSettings { trusted: Some(self.path("ca.pem")), identity, verify_host: true }).unwrap()
     }
 
-    /// Issues an unusual certificate that `write_node_identity` would not issue.
-    pub(crate) fn issue_custom(&self, change: impl FnOnce(&mut CertificateParams)) -> Issued {
+    /// Issues an unusual certificate that `issue` would not issue.
+    pub(crate) fn issue_custom(&self, change: impl FnOnce(&mut CertificateParams)) -> IssuedCertificate {
         let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         change(&mut params);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &issuer(&self.authority)).unwrap();
-        Issued { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() }
+        IssuedCertificate { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() }
     }
 }
 
-fn issuer(authority: &Authority) -> Issuer<'static, KeyPair> {
+fn issuer(authority: &CertificateAuthority) -> Issuer<'static, KeyPair> {
     let key = KeyPair::from_pem(&authority.key_pem()).unwrap();
     Issuer::from_ca_cert_pem(&authority.certificate_pem(), key).unwrap()
 }
@@ -141,7 +141,7 @@ fn a_client_without_certificate_is_anonymous_unless_one_is_required() {
 #[test]
 fn a_certificate_gives_the_principal_in_both_modes_and_versions() {
     let fixture = Fixture::new();
-    let alice = fixture.client(Some(&fixture.authority.client("alice", 1).unwrap()));
+    let alice = fixture.client(Some(&fixture.authority.issue_client_certificate("alice", 1).unwrap()));
     for client_auth in [ClientAuth::Requested, ClientAuth::Required] {
         for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
             let settings = TlsSettings { versions: vec![version], ..fixture.settings(client_auth) };
@@ -154,7 +154,8 @@ fn a_certificate_gives_the_principal_in_both_modes_and_versions() {
 #[test]
 fn a_bad_certificate_ends_the_handshake_in_both_modes() {
     let fixture = Fixture::new();
-    let untrusted = Authority::new("Test CA", 10).unwrap().client("alice", 1).unwrap();
+    let untrusted =
+        CertificateAuthority::new("Test CA", 10).unwrap().issue_client_certificate("alice", 1).unwrap();
     let expired = fixture.issue_custom(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
     let servers_only =
         fixture.issue_custom(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
@@ -186,8 +187,10 @@ fn a_bad_certificate_ends_the_handshake_in_both_modes() {
 #[test]
 fn rejects_only_the_revoked_certificate() {
     let fixture = Fixture::new();
-    let (mallory, alice) =
-        (fixture.authority.client("mallory", 1).unwrap(), fixture.authority.client("alice", 1).unwrap());
+    let (mallory, alice) = (
+        fixture.authority.issue_client_certificate("mallory", 1).unwrap(),
+        fixture.authority.issue_client_certificate("alice", 1).unwrap(),
+    );
     fixture.write("revoked.pem", &crl_pem(&fixture.authority, &[&mallory]));
     let mut settings = fixture.settings(ClientAuth::Required);
     settings.files.revoked = Some(fixture.path("revoked.pem"));
@@ -199,7 +202,7 @@ fn rejects_only_the_revoked_certificate() {
 }
 
 /// Returns a CRL that revokes these certificates.
-pub(super) fn crl_pem(authority: &Authority, issued: &[&Issued]) -> String {
+pub(super) fn crl_pem(authority: &CertificateAuthority, issued: &[&IssuedCertificate]) -> String {
     let revoked_certs = issued
         .iter()
         .map(|issued| {
@@ -290,21 +293,29 @@ fn nodes_verify_each_other_and_reject_client_certificates() {
     assert!(!is_for_host(leaf, "node2.example") && !is_for_host(leaf, "10.0.0.2"));
 
     assert!(connect(&fixture.client(None), &inbound).is_err());
-    let (_, server) =
-        connect(&fixture.client(Some(&fixture.authority.client(HOST, 1).unwrap())), &inbound).unwrap();
+    let (_, server) = connect(
+        &fixture.client(Some(&fixture.authority.issue_client_certificate(HOST, 1).unwrap())),
+        &inbound,
+    )
+    .unwrap();
     assert!(
         !is_for_host(&server.peer_certificates().unwrap()[0], HOST),
         "a client's common name is not a host"
     );
 
-    let other = fixture.authority.node(&["node2.example".to_owned(), "*.example".to_owned()], 1).unwrap();
+    let other = fixture
+        .authority
+        .issue_node_certificate(&["node2.example".to_owned(), "*.example".to_owned()], 1)
+        .unwrap();
     let wildcard = der(&other.certificate_pem);
     assert!(is_for_host(&wildcard, HOST));
     assert!(
         !is_for_host(&wildcard, "example") && !is_for_host(&wildcard, "a.b.example"),
         "a wildcard matches one label"
     );
-    fixture.write_node_identity(&fixture.authority.node(&["*.example".to_owned()], 1).unwrap());
+    fixture.write_node_identity(
+        &fixture.authority.issue_node_certificate(&["*.example".to_owned()], 1).unwrap(),
+    );
     let (inbound, outbound, _) = peer_configs(&fixture.files()).unwrap();
     assert!(connect(&outbound, &inbound).is_ok(), "a wildcard certificate must work for all nodes");
     assert!(
@@ -316,7 +327,7 @@ fn nodes_verify_each_other_and_reject_client_certificates() {
 #[test]
 fn revoked_node_cannot_open_a_peer_connection() {
     let fixture = Fixture::new();
-    let other = fixture.authority.node(&["node2.example".to_owned()], 1).unwrap();
+    let other = fixture.authority.issue_node_certificate(&["node2.example".to_owned()], 1).unwrap();
     fixture.write("revoked.pem", &crl_pem(&fixture.authority, &[&other]));
     let files = Files { revoked: Some(fixture.path("revoked.pem")), ..fixture.files() };
     let (inbound, _, _) = peer_configs(&files).unwrap();
@@ -338,7 +349,9 @@ fn client_needs_a_ca_and_may_skip_host_verification() {
     assert!(error.contains("the system's list of CAs is not used"), "{error}");
 
     let identity = server(&fixture.settings(ClientAuth::None)).unwrap();
-    assert!(identity.serves(HOST) && identity.serves("10.0.0.1") && !identity.serves("example"));
+    assert!(
+        identity.covers_host(HOST) && identity.covers_host("10.0.0.1") && !identity.covers_host("example")
+    );
     let dial = |verify_host, name| {
         let settings = ClientSettings { trusted: Some(fixture.path("ca.pem")), identity: None, verify_host };
         handshake_in_memory(client(&settings).unwrap(), Arc::clone(&identity.config), host(name))
@@ -346,14 +359,14 @@ fn client_needs_a_ca_and_may_skip_host_verification() {
     assert!(dial(true, "10.0.0.1").is_ok());
     assert!(dial(true, "other.example").is_err());
     assert!(dial(false, "other.example").is_ok());
-    fixture.write("ca.pem", &Authority::new("Another CA", 1).unwrap().certificate_pem());
+    fixture.write("ca.pem", &CertificateAuthority::new("Another CA", 1).unwrap().certificate_pem());
     assert!(dial(false, HOST).is_err(), "the CA is verified even without host verification");
 }
 
 #[test]
 fn debug_output_contains_no_private_key() {
     let fixture = Fixture::new();
-    let issued = fixture.authority.client("alice", 1).unwrap();
+    let issued = fixture.authority.issue_client_certificate("alice", 1).unwrap();
     let identity = server(&fixture.settings(ClientAuth::None)).unwrap();
     let debug_output = format!("{issued:?} {:?} {identity:?} {:?}", fixture.authority, identity.config);
     assert!(!debug_output.contains("PRIVATE"));

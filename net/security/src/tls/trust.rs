@@ -43,7 +43,7 @@ pub(super) enum Role {
     Server,
 }
 
-/// The trusted certificates from the `trusted` file, with the revocation lists from the `revocations` file.
+/// The trusted certificates from the `trusted` file, with the revocation lists from the `revoked` file.
 #[derive(Debug, Default)]
 pub(super) struct TrustStore {
     anchors: Vec<(CertificateDer<'static>, AwsLcCertificate)>,

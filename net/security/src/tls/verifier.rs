@@ -1,4 +1,4 @@
-//! Connects [`Trust`] to rustls. It checks the certificate of a client or a server during the handshake, and
+//! Connects [`TrustStore`] to rustls. It checks the certificate of a client or a server during the handshake, and
 //! logs the reason for each rejection. Each verifier belongs to one configuration and is shared by the
 //! shards.
 

@@ -24,7 +24,7 @@ fn other_tasks_run_while_frames_of_any_length_keep_arriving() {
         let server = Server::start(ConnectionConfig::default());
         let (reply, longest) = mpsc::channel();
         server.commands[0].try_send(Command::MaxBytesBetweenYields(reply)).ok().unwrap();
-        server.wait_until("the shard has started measuring", || server.has_taken_commands(0));
+        server.wait_until("the shard has started measuring", || server.has_received_commands(0));
         let mut client = server.client();
         client.write_all(&framed(&vec![kind::NO_REPLY; length]).repeat(TOTAL_BYTES / length)).unwrap();
         let longest = longest.recv_timeout(Duration::from_secs(60)).unwrap();

@@ -229,7 +229,7 @@ enum Command {
 /// The initial state of one shard of a test server.
 struct ShardParams {
     accepted: Unbound<Accepted>,
-    moved: Unbound<Moved<TestConnection>>,
+    moved: Unbound<MovedConnection<TestConnection>>,
     commands: Unbound<Command>,
     close_reason_sender: mpsc::Sender<String>,
     channels: ShardChannels<TestConnection>,
@@ -367,7 +367,7 @@ impl Server {
     }
 
     /// Whether a shard has received all commands.
-    pub(super) fn has_taken_commands(&self, shard: usize) -> bool {
+    pub(super) fn has_received_commands(&self, shard: usize) -> bool {
         self.commands[shard].is_empty()
     }
 
@@ -704,7 +704,7 @@ fn idle_connections_and_half_frames_are_closed_and_busy_ones_are_not() {
 }
 
 #[test]
-fn mute_holds_the_next_request_back() {
+fn mute_delays_the_next_request() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
     // Measure from before the first request, because this thread may see its response late. The server counts

@@ -186,7 +186,7 @@ fn shutdown_during_a_pending_move_responds_to_all_received_requests() {
     client.write_all(&wire(&requests)).unwrap();
     server.wait_for_stats("the requests are in flight", |stats| stats.requests == 2);
     let drained = server.start_drain(Duration::from_secs(10));
-    server.wait_until("the shard is draining", || server.has_taken_commands(0));
+    server.wait_until("the shard is draining", || server.has_received_commands(0));
     server.release_held();
     assert_eq!(receive(&mut client), requests[0]);
     assert_eq!(receive(&mut client), requests[1]);
@@ -207,7 +207,7 @@ fn connection_arriving_at_a_draining_shard_gets_its_responses_and_is_closed() {
     server.wait_for_shard_stats(1, "the request is in flight", |stats| stats.requests == 1);
     // The stuck request keeps the shard draining until it is released.
     let drained = server.start_drain_of(1, Duration::from_secs(15));
-    server.wait_until("the shard is draining", || server.has_taken_commands(1));
+    server.wait_until("the shard is draining", || server.has_received_commands(1));
     late.write_all(&wire(&[&[kind::MOVE, 1], b"e after the move"])).unwrap();
     assert_eq!(receive(&mut late), [kind::MOVE, 1]);
     assert_eq!(receive(&mut late), b"e after the move");

@@ -20,7 +20,7 @@
 //!
 //! Invariants:
 //! - A length is validated before any memory is allocated for it.
-//! - A peer that sends only a header causes an allocation of at most [`FIRST_STEP_BYTES`]. The buffer doubles
+//! - A peer that sends only a header causes an allocation of at most [`INITIAL_CAPACITY_BYTES`]. The buffer doubles
 //!   only as bytes arrive.
 
 use std::mem::{MaybeUninit, offset_of, size_of};
@@ -37,7 +37,7 @@ pub const MAGIC: [u8; 4] = *b"CHRK";
 /// Size of the header.
 pub const HEADER_BYTES: usize = 64;
 /// Size of the header area that is reserved for the caller.
-pub const SMALL_BYTES: usize = 24;
+pub const INLINE_DATA_BYTES: usize = 24;
 /// Maximum number of parts in a frame. Enough for 1 MiB of the smallest record batches (61 bytes plus one
 /// record each).
 pub const PARTS_MAX: usize = 16_384;
@@ -49,7 +49,7 @@ pub(super) const KIND_FRAGMENT: u8 = 239;
 pub const CONTROL_BODY_BYTES_MAX: usize = 512;
 /// Maximum initial allocation for a frame. The memory is not written to until the body arrives. The size
 /// equals the amount that Raft packs into one message, so the buffer for such a message is never reallocated.
-pub const FIRST_STEP_BYTES: usize = 1 << 20;
+pub const INITIAL_CAPACITY_BYTES: usize = 1 << 20;
 /// The rest of a frame is received directly into the frame's buffer if at least this many bytes are missing.
 const DIRECT_BYTES_MIN: usize = 16 << 10;
 /// Size of the blocks that headers and tables are allocated from: one allocation per roughly 200 frames.
@@ -72,12 +72,12 @@ struct Header {
     target_shard: U16,
     group: U64,
     kind: u8,
-    zero: [u8; 7],
-    small: [u8; SMALL_BYTES],
+    reserved: [u8; 7],
+    inline_data: [u8; INLINE_DATA_BYTES],
 }
 
 const _: () = assert!(size_of::<Header>() == HEADER_BYTES);
-const _: () = assert!(offset_of!(Header, group) == 24 && offset_of!(Header, small) == 40);
+const _: () = assert!(offset_of!(Header, group) == 24 && offset_of!(Header, inline_data) == 40);
 const _: () = assert!(PARTS_MAX <= u16::MAX as usize && BODY_BYTES_MAX <= u32::MAX as usize);
 const HEADER_CHECKSUM_START: usize = offset_of!(Header, body_crc);
 
@@ -100,7 +100,7 @@ pub struct Frame {
     pub group: u64,
     /// A small fixed-size area in the header, in which the caller can send a few fields without a payload
     /// slice.
-    pub small: [u8; SMALL_BYTES],
+    pub small: [u8; INLINE_DATA_BYTES],
     /// The payload. It is sent without copying, and received as slices of one buffer.
     pub parts: Vec<Bytes>,
     /// Checksums that the sender already knows, in part order. Empty in a received frame.
@@ -128,7 +128,7 @@ impl Frame {
             source_shard: 0,
             target_shard,
             group,
-            small: [0; SMALL_BYTES],
+            small: [0; INLINE_DATA_BYTES],
             parts: Vec::new(),
             sums: Vec::new(),
         }
@@ -233,9 +233,9 @@ impl Encoder {
         put_length_table(&frame.parts, &mut self.arena);
         let mut front = self.arena.split();
         let mut body_crc = crc32c::crc32c(&front[HEADER_BYTES..]);
-        let mut sums = frame.sums.iter().peekable();
+        let mut known_checksums = frame.sums.iter().peekable();
         for (index, part) in frame.parts.iter().enumerate() {
-            let known_checksum = sums.next_if(|checksum| checksum.part == index);
+            let known_checksum = known_checksums.next_if(|checksum| checksum.part == index);
             let (front, rest) = part.split_at(known_checksum.map_or(part.len(), |checksum| checksum.from));
             body_crc = crc32c::crc32c_append(body_crc, front);
             if let Some(checksum) = known_checksum {
@@ -254,8 +254,8 @@ impl Encoder {
             target_shard: frame.target_shard.into(),
             group: frame.group.into(),
             kind: frame.kind,
-            zero: [0; 7],
-            small: frame.small,
+            reserved: [0; 7],
+            inline_data: frame.small,
         };
         header.header_crc = header.checksum().into();
         front[..HEADER_BYTES].copy_from_slice(header.as_bytes());
@@ -327,7 +327,7 @@ impl Decoder {
         }
         self.header_bytes = 0;
         let body_bytes = self.check_header()?;
-        let body = Vec::with_capacity(body_bytes.min(FIRST_STEP_BYTES));
+        let body = Vec::with_capacity(body_bytes.min(INITIAL_CAPACITY_BYTES));
         self.partial = Some(PartialFrame { header: self.header, body, body_bytes, crc: 0 });
         Ok(true)
     }
@@ -343,7 +343,7 @@ impl Decoder {
         if expected != Some(got) {
             return Err(FrameError::Version { got, expected });
         }
-        if header.kind == 0 || header.zero != [0; 7] {
+        if header.kind == 0 || header.reserved != [0; 7] {
             return Err(FrameError::Kind { kind: header.kind });
         }
         let bytes = header.body_bytes.get() as usize;
@@ -402,7 +402,7 @@ impl Decoder {
 
     /// Bytes allocated for the frame that is being received.
     #[must_use]
-    pub fn held_bytes(&self) -> usize {
+    pub fn allocated_bytes(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| partial.body.capacity())
     }
 
@@ -419,7 +419,7 @@ impl Decoder {
             source_shard: header.source_shard.get(),
             target_shard: header.target_shard.get(),
             group: header.group.get(),
-            small: header.small,
+            small: header.inline_data,
             parts: split_parts(Bytes::from(partial.body), usize::from(header.part_count.get()))?,
             sums: Vec::new(),
         }))

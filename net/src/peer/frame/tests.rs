@@ -138,7 +138,7 @@ fn lengths_out_of_bounds_are_rejected_before_anything_is_allocated() {
         });
         let error = read(&mut decoder, &header).unwrap_err();
         assert_eq!(error, FrameError::TooLong { bytes: bytes as usize, max: UNFRAGMENTED_BODY_BYTES_MAX });
-        assert_eq!(decoder.held_bytes(), 0);
+        assert_eq!(decoder.allocated_bytes(), 0);
     }
     for (bytes, parts) in [(0, 1), (3, 1), (4, 2), (1, 0), (65_536, PARTS_MAX as u16 + 1)] {
         let header = forge_header(|header| {
@@ -177,7 +177,10 @@ fn versions_kinds_and_reserved_bytes_are_checked() {
     let error = read(&mut Decoder::default(), &header_with_version(1)).unwrap_err();
     assert_eq!(error, FrameError::Version { got: 1, expected: None });
     assert!(matches!(read(&mut decoder(), &forge_header(|h| h.kind = 0)), Err(FrameError::Kind { .. })));
-    assert!(matches!(read(&mut decoder(), &forge_header(|h| h.zero[6] = 1)), Err(FrameError::Kind { .. })));
+    assert!(matches!(
+        read(&mut decoder(), &forge_header(|h| h.reserved[6] = 1)),
+        Err(FrameError::Kind { .. })
+    ));
     let control = forge_header(|header| {
         header.kind = KIND_FRAGMENT + 1;
         header.version = CONTROL_VERSION.into();
@@ -202,13 +205,13 @@ fn memory_grows_only_with_what_arrives() {
         header.part_count = 1.into();
     });
     read(&mut decoder, &header).unwrap();
-    assert!(decoder.held_bytes() <= FIRST_STEP_BYTES);
+    assert!(decoder.allocated_bytes() <= INITIAL_CAPACITY_BYTES);
     let chunk = vec![7; 60_000];
     let mut sent = 0;
-    while sent < 5 * FIRST_STEP_BYTES {
+    while sent < 5 * INITIAL_CAPACITY_BYTES {
         assert!(read(&mut decoder, &chunk).unwrap().is_empty());
         sent += chunk.len();
-        assert!(decoder.held_bytes() <= (2 * sent).max(FIRST_STEP_BYTES));
+        assert!(decoder.allocated_bytes() <= (2 * sent).max(INITIAL_CAPACITY_BYTES));
     }
 }
 
@@ -237,7 +240,7 @@ fn a_large_frame_is_received_in_place() {
 
 prop_compose! {
     fn any_frame()(
-        kind in 1..=KIND_MAX, source_shard: u16, target_shard: u16, group: u64, small: [u8; SMALL_BYTES],
+        kind in 1..=KIND_MAX, source_shard: u16, target_shard: u16, group: u64, small: [u8; INLINE_DATA_BYTES],
         parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..300), 0..6),
     ) -> Frame {
         let parts = parts.into_iter().map(Bytes::from).collect();
@@ -280,6 +283,6 @@ proptest! {
         }
         let mut decoder = decoder();
         let _ = read(&mut decoder, &bytes);
-        prop_assert!(decoder.held_bytes() <= FIRST_STEP_BYTES);
+        prop_assert!(decoder.allocated_bytes() <= INITIAL_CAPACITY_BYTES);
     }
 }

@@ -39,8 +39,8 @@ pub const ADDRESS_BYTES_MAX: usize = 264;
 /// Longest text of a refusal.
 pub const REJECTION_TEXT_BYTES_MAX: usize = 400;
 
-pub(super) const KIND_HELLO: u8 = 240;
-pub(super) const KIND_WELCOME: u8 = 241;
+pub(super) const KIND_HANDSHAKE_REQUEST: u8 = 240;
+pub(super) const KIND_HANDSHAKE_RESPONSE: u8 = 241;
 pub(super) const KIND_REJECTION: u8 = 242;
 pub(super) const KIND_KEEPALIVE: u8 = 243;
 /// A liveness probe, which the peer echoes unchanged. The group field holds the sender's probe number.

@@ -106,7 +106,7 @@ fn the_newest_common_version_is_chosen() {
 
 #[test]
 fn golden_handshake() {
-    let frame = handshake(2).to_frame(KIND_HELLO);
+    let frame = handshake(2).to_frame(KIND_HANDSHAKE_REQUEST);
     let hex: String = frame.parts[0].iter().map(|byte| format!("{byte:02x}")).collect();
     let expected = "0100010004000300".to_owned() // versions, shard count, source shard
         + "0200000001000000" // node, dialled
@@ -120,20 +120,20 @@ fn golden_handshake() {
 
 #[test]
 fn truncated_or_invalid_handshakes_are_rejected_and_extended_ones_accepted() {
-    let body = handshake(2).to_frame(KIND_HELLO).parts[0].to_vec();
+    let body = handshake(2).to_frame(KIND_HANDSHAKE_REQUEST).parts[0].to_vec();
     let parse = |body: &[u8]| {
         let parts = vec![Bytes::copy_from_slice(body)];
-        HandshakeMessage::from_frame(&Frame { parts, ..Frame::new(KIND_HELLO, 0, 0) })
+        HandshakeMessage::from_frame(&Frame { parts, ..Frame::new(KIND_HANDSHAKE_REQUEST, 0, 0) })
     };
     for length in 0..body.len() {
         assert_eq!(parse(&body[..length]).unwrap_err().code, RejectionCode::Malformed);
     }
-    assert!(HandshakeMessage::from_frame(&Frame::new(KIND_HELLO, 0, 0)).is_err());
+    assert!(HandshakeMessage::from_frame(&Frame::new(KIND_HANDSHAKE_REQUEST, 0, 0)).is_err());
     let mut longer = body.clone();
     longer.extend_from_slice(b"of a later version");
     assert_eq!(parse(&longer), Ok(handshake(2)));
     let without_address = HandshakeMessage { address: None, ..handshake(2) };
-    assert_eq!(parse(&without_address.to_frame(KIND_HELLO).parts[0]), Ok(without_address));
+    assert_eq!(parse(&without_address.to_frame(KIND_HANDSHAKE_REQUEST).parts[0]), Ok(without_address));
     for address in ["no port", "host:", ":5001", "host:70000", "ho st:1", "host\n:1"] {
         let mut body = body[..size_of::<HandshakeBytes>()].to_vec();
         body.extend_from_slice(&(address.len() as u16).to_le_bytes());
@@ -169,10 +169,10 @@ fn rejections_round_trip_and_cannot_inject_log_lines() {
 proptest! {
     #[test]
     fn any_body_decodes_to_a_handshake_or_a_rejection(body in prop::collection::vec(any::<u8>(), 0..200)) {
-        let frame = Frame { parts: vec![body.into()], ..Frame::new(KIND_HELLO, 0, 0) };
+        let frame = Frame { parts: vec![body.into()], ..Frame::new(KIND_HANDSHAKE_REQUEST, 0, 0) };
         if let Ok(handshake) = HandshakeMessage::from_frame(&frame) {
             let _ = validate_handshake(&handshake, &Members::default(), None, &handshake);
-            prop_assert_eq!(HandshakeMessage::from_frame(&handshake.to_frame(KIND_HELLO)), Ok(handshake));
+            prop_assert_eq!(HandshakeMessage::from_frame(&handshake.to_frame(KIND_HANDSHAKE_REQUEST)), Ok(handshake));
         }
         let _ = Rejection::from_frame(&frame);
     }

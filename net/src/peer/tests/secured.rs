@@ -32,7 +32,7 @@ fn tls_of(authority: &TestCa, node: usize) -> LinkTls {
 
 fn start(node: i32, mode: LinkMode, tls: LinkTls) -> Node {
     let security = LinkSecurity::new(mode, tls, is_for_host);
-    let registry = Registry::secured(&identity(node), members(), security);
+    let registry = Registry::with_security(&identity(node), members(), security);
     Node::serve(registry, long_timeout_config(), ([127, 0, 0, 1], 0).into())
 }
 
@@ -294,11 +294,11 @@ fn certificate_is_checked_against_the_known_then_advertised_then_dialled_host() 
 
 #[test]
 fn new_nodes_may_join_only_from_allowed_hosts() {
-    let may_join = |joining: &[&str], address: &str| {
-        let joining: Vec<String> = joining.iter().map(ToString::to_string).collect();
+    let may_join = |allowed_hosts: &[&str], address: &str| {
+        let allowed_hosts: Vec<String> = allowed_hosts.iter().map(ToString::to_string).collect();
         let theirs = HandshakeMessage { address: Some(address.into()), ..handshake(99) };
         LinkSecurity::default()
-            .with_joining(&joining)
+            .with_allowed_join_hosts(&allowed_hosts)
             .check_new_node_host(&theirs, ["one.example"].into_iter())
             .is_ok()
     };

@@ -66,7 +66,7 @@ impl Epoll {
     }
 
     pub(super) fn enqueue(&mut self, operation_number: usize, operation: &IoOperation) -> io::Result<()> {
-        let IoOperation::Ready(descriptor, direction) = operation else {
+        let IoOperation::PollReadiness(descriptor, direction) = operation else {
             let sent = self.disk_requests.send((operation_number as u64, operation.clone()));
             return sent.map_err(|_| io::Error::other("the disk I/O thread has exited"));
         };
@@ -193,7 +193,7 @@ fn run_disk_thread(
 fn execute(operation: &IoOperation) -> (bool, io::Result<i32>) {
     let length = |written: usize| i32::try_from(written).unwrap_or(i32::MAX);
     match operation {
-        IoOperation::Ready(..) => (false, Err(io::ErrorKind::InvalidInput.into())),
+        IoOperation::PollReadiness(..) => (false, Err(io::ErrorKind::InvalidInput.into())),
         IoOperation::Open(path) => {
             let path = Path::new(OsStr::from_bytes(path.as_bytes()));
             let opened = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path);

@@ -11,7 +11,7 @@
 //! their buffers. WAL writes and their syncs go through the io_uring. Each `IoOperation` ends with one
 //! `Completion`.
 //!
-//! Reading order: [`tasks`], [`timers`], [`operations`] (operations in flight), [`backend`] (submission),
+//! Reading order: [`tasks`], [`timers`], [`operations`] (operations in flight), [`kernel`] (submission),
 //! [`ready`] (descriptor readiness), [`file`].
 //!
 //! Invariants:
@@ -223,7 +223,7 @@ impl EventLoop {
     }
 
     fn submit(&self, operation: IoOperation) -> io::Result<usize> {
-        let is_disk_io = !matches!(operation, IoOperation::Ready(..));
+        let is_disk_io = !matches!(operation, IoOperation::PollReadiness(..));
         let mut operations = self.operations.borrow_mut();
         let number = operations.open(operation);
         if let Err(error) = self.backend.borrow_mut().enqueue(number, operations.operation(number)) {

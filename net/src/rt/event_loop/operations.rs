@@ -17,7 +17,7 @@ use super::ready::Direction;
 #[derive(Clone, Debug)]
 pub(in crate::rt) enum IoOperation {
     /// Wait until a descriptor is ready, which may never happen.
-    Ready(RawFd, Direction),
+    PollReadiness(RawFd, Direction),
     /// Open a file for O_DIRECT writes. The result is its descriptor.
     Open(CString),
     /// Write at a position. The result is the number of bytes written.
@@ -138,7 +138,7 @@ impl Operations {
         match std::mem::replace(&mut self.open[number], placeholder) {
             State::Submitted { operation, .. } => {
                 let abandoned_state = match operation {
-                    IoOperation::Ready(descriptor, _) => AbandonOutcome::Polling(descriptor),
+                    IoOperation::PollReadiness(descriptor, _) => AbandonOutcome::Polling(descriptor),
                     _ => AbandonOutcome::Running,
                 };
                 self.open[number] = State::Abandoned { _operation: operation };
@@ -165,7 +165,7 @@ mod tests {
     fn keeps_completions_until_taken_and_buffers_until_completion() {
         let mut operations = Operations::default();
         let context = Context::from_waker(Waker::noop());
-        let first = operations.open(IoOperation::Ready(0, Direction::Read));
+        let first = operations.open(IoOperation::PollReadiness(0, Direction::Read));
         assert_eq!(operations.poll(first, &context), Poll::Pending);
         assert!(operations.complete(first as u64, 7).is_some());
         assert_eq!(
@@ -179,7 +179,7 @@ mod tests {
         let file = Arc::new(File::open("/proc/self/exe").unwrap());
         let write_op = operations.open(IoOperation::Write(file.clone(), bytes.clone(), 0));
         let (waiting_op, completed_op) = (
-            operations.open(IoOperation::Ready(0, Direction::Read)),
+            operations.open(IoOperation::PollReadiness(0, Direction::Read)),
             operations.open(IoOperation::Open(path)),
         );
         assert!(operations.complete(completed_op as u64, 1).is_none());
@@ -197,7 +197,7 @@ mod tests {
         assert!(bytes.is_unique() && Arc::strong_count(&file) == 1 && operations.is_empty());
         assert!(operations.complete(u64::MAX, 0).is_none());
 
-        let linked = operations.open(IoOperation::Ready(0, Direction::Read));
+        let linked = operations.open(IoOperation::PollReadiness(0, Direction::Read));
         operations.complete(linked as u64 | WRITE_RESULT_FLAG, -5);
         assert_eq!(
             operations.poll(linked, &context),

@@ -59,7 +59,10 @@ impl Readiness {
         let submitted = match &mut *pending_poll {
             Some(submitted) => submitted,
             None => {
-                match SubmittedOperation::submit(IoOperation::Ready(descriptor.as_raw_fd(), self.direction)) {
+                match SubmittedOperation::submit(IoOperation::PollReadiness(
+                    descriptor.as_raw_fd(),
+                    self.direction,
+                )) {
                     Ok(submitted) => pending_poll.insert(submitted),
                     // The error surfaces when the descriptor is used.
                     Err(_) => return Poll::Ready(()),

@@ -48,7 +48,7 @@ impl Uring {
     pub(super) fn enqueue(&mut self, number: usize, operation: &IoOperation) -> io::Result<()> {
         let number = number as u64;
         let entry = match operation {
-            IoOperation::Ready(descriptor, direction) => {
+            IoOperation::PollReadiness(descriptor, direction) => {
                 opcode::PollAdd::new(types::Fd(*descriptor), direction.events()).build()
             }
             IoOperation::Open(path) => {

@@ -93,7 +93,7 @@ pub fn mailbox<T: Send>(capacity: usize) -> std::io::Result<(Sender<T>, Unbound<
         eventfd: wakeup,
         closed: AtomicBool::new(false),
     });
-    Ok((Sender { shared: shared.clone() }, Unbound { inbox: CloseGuard { shared } }))
+    Ok((Sender { shared: shared.clone() }, Unbound { close_guard: CloseGuard { shared } }))
 }
 
 /// The sending end. Cheap to clone, and usable from any thread.
@@ -150,7 +150,7 @@ impl<T: Send> Sender<T> {
 
 /// The receiving end before it is bound to a shard. It may be sent between threads.
 pub struct Unbound<T> {
-    inbox: CloseGuard<T>,
+    close_guard: CloseGuard<T>,
 }
 
 /// Guard that closes the mailbox when the receiving end is dropped, whether bound or not.
@@ -182,26 +182,26 @@ impl<T: Send> Unbound<T> {
     /// # Panics
     /// Outside a shard.
     pub fn bind(self) -> std::io::Result<Receiver<T>> {
-        let eventfd = match Runtime::current() {
+        let wakeup = match Runtime::current() {
             Runtime::Ring | Runtime::Epoll => {
-                let flags = rustix::fs::fcntl_getfl(&self.inbox.shared.eventfd)?;
-                rustix::fs::fcntl_setfl(&self.inbox.shared.eventfd, flags | OFlags::NONBLOCK)?;
+                let flags = rustix::fs::fcntl_getfl(&self.close_guard.shared.eventfd)?;
+                rustix::fs::fcntl_setfl(&self.close_guard.shared.eventfd, flags | OFlags::NONBLOCK)?;
                 Wakeup::EventLoop(Readiness::new(Direction::Read))
             }
             Runtime::Glommio => {
                 // The file owns a duplicate, because glommio closes it asynchronously.
-                let descriptor = rustix::io::fcntl_dupfd_cloexec(self.inbox.shared.eventfd.as_fd(), 3)?;
+                let descriptor = rustix::io::fcntl_dupfd_cloexec(self.close_guard.shared.eventfd.as_fd(), 3)?;
                 // SAFETY: the descriptor was created just above, and its ownership is transferred here.
                 let file = unsafe { BufferedFile::from_raw_fd(descriptor.into_raw_fd()) };
                 Wakeup::Glommio { file: Rc::new(file), read: None }
             }
         };
-        Ok(Receiver { wakeup: eventfd, inbox: self.inbox, stats: Rc::default() })
+        Ok(Receiver { wakeup, close_guard: self.close_guard, stats: Rc::default() })
     }
 
     /// Takes a message without binding to a shard. For tests, and for messages left at shutdown.
     pub fn try_recv(&self) -> Option<T> {
-        self.inbox.shared.queue.pop()
+        self.close_guard.shared.queue.pop()
     }
 }
 
@@ -209,7 +209,7 @@ impl<T: Send> Unbound<T> {
 #[derive(Debug, Default)]
 pub struct WakeStats {
     wakes: Cell<u64>,
-    worst_wake_ns: Cell<u64>,
+    max_wakeup_latency_ns: Cell<u64>,
 }
 
 impl WakeStats {
@@ -221,8 +221,8 @@ impl WakeStats {
 
     /// Returns the longest time between a sender's signal and the receiver's wake-up, in nanoseconds.
     #[must_use]
-    pub fn worst_wake_ns(&self) -> u64 {
-        self.worst_wake_ns.get()
+    pub fn max_wakeup_latency_ns(&self) -> u64 {
+        self.max_wakeup_latency_ns.get()
     }
 }
 
@@ -260,13 +260,18 @@ impl Wakeup {
 pub struct Receiver<T> {
     // Declared first, so that it is dropped before the eventfd that it refers to.
     wakeup: Wakeup,
-    inbox: CloseGuard<T>,
+    close_guard: CloseGuard<T>,
     stats: Rc<WakeStats>,
 }
 
 impl<T> fmt::Debug for Receiver<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Receiver({} of {})", self.inbox.shared.queue.len(), self.inbox.shared.queue.capacity())
+        write!(
+            f,
+            "Receiver({} of {})",
+            self.close_guard.shared.queue.len(),
+            self.close_guard.shared.queue.capacity()
+        )
     }
 }
 
@@ -276,25 +281,25 @@ const EVENTFD_BYTES: usize = 8;
 impl<T: Send> Receiver<T> {
     /// Takes the oldest message, if any.
     pub fn try_recv(&mut self) -> Option<T> {
-        self.inbox.shared.queue.pop()
+        self.close_guard.shared.queue.pop()
     }
 
     /// Completes when the mailbox is not empty. It may complete spuriously, so check with [`Self::try_recv`].
     /// Dropping the future does not lose a message or a wake-up.
     pub async fn wait(&mut self) {
-        if !self.inbox.shared.queue.is_empty() {
+        if !self.close_guard.shared.queue.is_empty() {
             return;
         }
         let sleep_started_ns = clock::monotonic_ns();
-        self.inbox.shared.asleep.store(true, Ordering::Relaxed);
+        self.close_guard.shared.asleep.store(true, Ordering::Relaxed);
         // The receiver's fence; see the module documentation.
         fence(Ordering::SeqCst);
-        if !self.inbox.shared.queue.is_empty() {
-            self.inbox.shared.asleep.store(false, Ordering::Relaxed);
+        if !self.close_guard.shared.queue.is_empty() {
+            self.close_guard.shared.asleep.store(false, Ordering::Relaxed);
             return;
         }
-        self.wakeup.wait_for_signal(self.inbox.shared.eventfd.as_fd()).await;
-        self.inbox.shared.asleep.store(false, Ordering::Relaxed);
+        self.wakeup.wait_for_signal(self.close_guard.shared.eventfd.as_fd()).await;
+        self.close_guard.shared.asleep.store(false, Ordering::Relaxed);
         self.record_wakeup(sleep_started_ns);
     }
 
@@ -315,15 +320,15 @@ impl<T: Send> Receiver<T> {
     }
 
     fn record_wakeup(&self, sleep_started_ns: u64) {
-        if self.inbox.shared.queue.is_empty() {
+        if self.close_guard.shared.queue.is_empty() {
             return;
         }
         // A count left over from before this sleep must not be mistaken for a late wake-up.
-        let signalled_ns = self.inbox.shared.signalled_ns.load(Ordering::Acquire).max(sleep_started_ns);
+        let signalled_ns = self.close_guard.shared.signalled_ns.load(Ordering::Acquire).max(sleep_started_ns);
         let now_ns = clock::monotonic_ns();
         let wakeup_latency_ns = now_ns.saturating_sub(signalled_ns);
         self.stats.wakes.set(self.stats.wakes.get() + 1);
-        self.stats.worst_wake_ns.set(self.stats.worst_wake_ns.get().max(wakeup_latency_ns));
+        self.stats.max_wakeup_latency_ns.set(self.stats.max_wakeup_latency_ns.get().max(wakeup_latency_ns));
         wakeup_timer::record_mailbox_wakeup(signalled_ns, now_ns);
     }
 }

@@ -204,7 +204,7 @@ impl Transport {
                 Err(failure) => {
                     // Send the alert on a best-effort basis.
                     let _ = self.try_write(tls.unsent());
-                    tls.forget_unsent();
+                    tls.discard_unsent();
                     Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, failure)))
                 }
             }

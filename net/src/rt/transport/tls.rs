@@ -128,12 +128,12 @@ impl Tls {
     pub(super) fn advance_sent(&mut self, count: usize) {
         self.sent_bytes += count;
         if self.sent_bytes == self.outgoing_ciphertext.len() {
-            self.forget_unsent();
+            self.discard_unsent();
         }
     }
 
     /// Discards the unsent ciphertext.
-    pub fn forget_unsent(&mut self) {
+    pub fn discard_unsent(&mut self) {
         (self.outgoing_ciphertext, self.sent_bytes) = (Vec::new(), 0);
     }
 

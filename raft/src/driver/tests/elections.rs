@@ -41,7 +41,7 @@ const PRE_VOTE: MessageType = MessageType::MsgRequestPreVote;
 #[test]
 fn first_ranked_replica_campaigns_at_once_when_the_leader_process_is_gone() {
     let mut replica = follower();
-    replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, true);
     assert_eq!(replica.driver.next_wake_ms(), Some(1000));
     assert_eq!(tick_and_take_sent(&mut replica, 1000), [PRE_VOTE]);
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Unknown { term: Term(3) }));
@@ -65,9 +65,9 @@ fn first_ranked_replica_campaigns_at_once_when_the_leader_process_is_gone() {
 #[test]
 fn second_ranked_replica_delays_its_election_but_votes_at_once() {
     let mut replica = follower();
-    replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 1, true);
     assert_eq!(tick_and_take_sent(&mut replica, 1050), []);
-    // Without `peer_lost`, the leader's lease would still hold and the request would be ignored.
+    // Without `on_peer_disconnected`, the leader's lease would still hold and the request would be ignored.
     replica.step(vote_request(PRE_VOTE, 3, (2, 3))).unwrap();
     assert_eq!(tick_and_take_sent(&mut replica, 1060), [MessageType::MsgRequestPreVoteResponse]);
     replica.step(vote_request(MessageType::MsgRequestVote, 3, (2, 3))).unwrap();
@@ -80,7 +80,7 @@ fn second_ranked_replica_delays_its_election_but_votes_at_once() {
 #[test]
 fn losing_another_follower_keeps_the_leader_lease() {
     let mut replica = follower();
-    replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(3), 0, true);
     replica.step(vote_request(PRE_VOTE, 3, (2, 3))).unwrap();
     assert_eq!(
         tick_and_take_sent(&mut replica, 1010),
@@ -94,7 +94,7 @@ fn losing_another_follower_keeps_the_leader_lease() {
 #[test]
 fn replica_with_a_longer_log_than_the_candidate_campaigns_at_once() {
     let mut replica = follower();
-    replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 1, true);
     replica.step(vote_request(PRE_VOTE, 3, (1, 3))).unwrap();
     assert_eq!(tick_and_take_sent(&mut replica, 1001), [MessageType::MsgRequestPreVoteResponse, PRE_VOTE]);
 }
@@ -102,7 +102,7 @@ fn replica_with_a_longer_log_than_the_candidate_campaigns_at_once() {
 #[test]
 fn late_messages_from_a_dead_leader_do_not_renew_its_lease() {
     let mut replica = follower();
-    replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 1, true);
     replica.step(append(2, 3, vec![entry(3, 3, 2)])).unwrap();
     assert_eq!(tick_and_take_sent(&mut replica, 1010), []);
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Unknown { term: Term(3) }));
@@ -113,12 +113,12 @@ fn late_messages_from_a_dead_leader_do_not_renew_its_lease() {
 #[test]
 fn election_is_delayed_if_only_the_connection_to_the_leader_is_down() {
     let mut replica = follower();
-    replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, false);
     assert_eq!(tick_and_take_sent(&mut replica, 1029), []);
     assert_eq!(tick_and_take_sent(&mut replica, 1030), [PRE_VOTE]);
 
     let mut replica = follower();
-    replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, false);
     let mut received_ms = 1000;
     while received_ms < 1500 {
         received_ms += 20;
@@ -133,22 +133,22 @@ fn election_is_delayed_if_only_the_connection_to_the_leader_is_down() {
 
     // The connection is closed first, and a reconnect is refused a moment later.
     let mut replica = follower();
-    replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
-    replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, false);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, true);
     assert_eq!(tick_and_take_sent(&mut replica, 1000), [PRE_VOTE]);
 }
 
 #[test]
 fn heartbeat_after_a_reconnect_cancels_the_election() {
     let mut replica = follower();
-    replica.driver.peer_lost(GROUP, PeerId(2), 1, false);
-    replica.driver.peer_found(GROUP, PeerId(2));
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 1, false);
+    replica.driver.on_peer_connected(GROUP, PeerId(2));
     replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
     assert_eq!(tick_and_take_sent(&mut replica, 1190), []);
     // A former leader that returns as a new process sends no heartbeat, so the election takes place.
     let mut replica = follower();
-    replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
-    replica.driver.peer_found(GROUP, PeerId(2));
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 1, true);
+    replica.driver.on_peer_connected(GROUP, PeerId(2));
     assert_eq!(tick_and_take_sent(&mut replica, 1190), [PRE_VOTE]);
 }
 
@@ -165,7 +165,7 @@ fn a_leader_that_lost_its_quorum_steps_down_within_an_election_timeout() {
         replica.driver.tick(now_ms);
     }
     for peer in [2, 3] {
-        replica.driver.peer_lost(GROUP, PeerId(peer), 0, true);
+        replica.driver.on_peer_disconnected(GROUP, PeerId(peer), 0, true);
         let mut late_response = message(MessageType::MsgHeartbeatResponse, 1);
         late_response.from = peer;
         replica.step(late_response).unwrap();
@@ -195,7 +195,7 @@ fn transfer_to_an_unreachable_peer_is_aborted() {
     let mut replica = Replica::leader();
     replica.driver.tick(1000);
     assert!(replica.driver.transfer_leader(GROUP, PeerId(3)));
-    replica.driver.peer_lost(GROUP, PeerId(3), 0, false);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(3), 0, false);
     let data = crate::test_support::batch_bytes(0, 1, 1, 5);
     let proposal = Proposal { kind: chronik_wal::entry::EntryKind::Batch, data };
     assert!(replica.driver.propose(GROUP, proposal).is_ok());
@@ -245,7 +245,7 @@ fn elections_started_per_tick_are_bounded() {
     }
     replica.run_step();
     for id in 1..=GROUPS {
-        replica.driver.peer_lost(RaftGroupId(id), PeerId(2), 0, true);
+        replica.driver.on_peer_disconnected(RaftGroupId(id), PeerId(2), 0, true);
     }
     let mut started_count = 0;
     let mut now_ms = 1000;

@@ -36,14 +36,14 @@ fn sole_voter_adds_a_learner_and_promotes_it_once_it_has_caught_up() {
     assert_eq!(change_member(&mut replica, Promote(PeerId(2))), Err(ProposeError::NotCaughtUp(PeerId(2))));
     acknowledge_up_to(&mut replica, 2, 2);
     assert!(replica.driver.is_caught_up(GROUP, PeerId(2)));
-    replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, false);
     let unreachable_result = change_member(&mut replica, Promote(PeerId(2)));
     assert_eq!(
         unreachable_result,
         Err(ProposeError::NotCaughtUp(PeerId(2))),
         "an unreachable voter would delay commits"
     );
-    replica.driver.peer_found(GROUP, PeerId(2));
+    replica.driver.on_peer_connected(GROUP, PeerId(2));
     acknowledge_up_to(&mut replica, 2, 2);
     change_member(&mut replica, Promote(PeerId(2))).unwrap();
     replica.run_step();
@@ -58,8 +58,8 @@ fn reconnected_member_counts_as_caught_up_only_after_it_responds() {
     acknowledge_up_to(&mut replica, 2, 1);
     acknowledge_up_to(&mut replica, 3, 1);
     assert!(replica.driver.is_caught_up(GROUP, PeerId(2)));
-    replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
-    replica.driver.peer_found(GROUP, PeerId(2));
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, false);
+    replica.driver.on_peer_connected(GROUP, PeerId(2));
     assert!(!replica.driver.is_caught_up(GROUP, PeerId(2)));
     assert!(replica.driver.is_caught_up(GROUP, PeerId(3)));
     acknowledge_up_to(&mut replica, 2, 1);
@@ -110,8 +110,8 @@ fn leader_transfers_leadership_before_it_is_removed() {
     assert_eq!((replica.out.messages[0].to, message_types), (PeerId(2), vec![MessageType::MsgTimeoutNow]));
     // No peer is available to take over leadership.
     let mut replica = Replica::leader();
-    replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
-    replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(3), 0, true);
     assert_eq!(change_member(&mut replica, Remove(PeerId(1))), Err(ProposeError::ConfigurationBusy));
     let mut follower = Replica::follower();
     assert_eq!(change_member(&mut follower, AddLearner(PeerId(4))), Err(ProposeError::NotLeader));
@@ -127,7 +127,7 @@ fn non_voter_starts_no_election() {
     heartbeat.to = 4;
     replica.driver.step(PeerId(2), GROUP, heartbeat).unwrap();
     replica.run_step();
-    replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, true);
     let mut timeout_now = message(MessageType::MsgTimeoutNow, 1);
     timeout_now.to = 4;
     replica.driver.step(PeerId(2), GROUP, timeout_now).unwrap();

@@ -12,7 +12,7 @@ use crate::test_support::batch_bytes;
 const NO_CAPACITY: MemoryCapacity = MemoryCapacity { bytes: 0, takes_one: false };
 
 fn step_with_capacity(replica: &mut Replica, message: Message, capacity: MemoryCapacity) {
-    replica.driver.step_within(PeerId(message.from), GROUP, message, capacity).unwrap();
+    replica.driver.step_with_memory_limit(PeerId(message.from), GROUP, message, capacity).unwrap();
 }
 
 fn last_index(replica: &Replica) -> u64 {
@@ -28,10 +28,10 @@ fn take_messages_to(replica: &mut Replica, to: u64) -> Vec<Message> {
     }
     replica.run_ready_loop();
     let sent = replica.out.messages.drain(..).chain(replica.out.heartbeats.drain(..));
-    let responses =
+    let messages =
         sent.filter(|outgoing| outgoing.to == PeerId(to)).map(|outgoing| outgoing.message).collect();
     replica.out.clear();
-    responses
+    messages
 }
 
 fn entry_bytes() -> u64 {
@@ -49,14 +49,14 @@ fn follower_accepts_the_entries_that_fit_and_signals_backpressure() {
         MemoryCapacity { bytes: 2 * entry_bytes() + 1, takes_one: false },
     );
     assert_eq!(last_index(&replica), 4);
-    assert_eq!(replica.driver.taken_bytes() as u64, 2 * entry_bytes());
+    assert_eq!(replica.driver.received_entry_bytes() as u64, 2 * entry_bytes());
     assert!(replica.driver.awaits_wal_write() && replica.driver.has_backpressure());
     let append_response = take_messages_to(&mut replica, 2).remove(0);
     assert_eq!(
         (append_response.index, append_response.reject, append_response.commit_term),
         (4, false, BACKPRESSURE_FLAG)
     );
-    assert_eq!(replica.driver.taken_bytes(), 0);
+    assert_eq!(replica.driver.received_entry_bytes(), 0);
     assert_eq!((replica.driver.tail_bytes() - before) as u64, 2 * entry_bytes());
     assert!(!replica.driver.awaits_wal_write());
 
@@ -127,13 +127,13 @@ fn truncated_append_does_not_retain_the_whole_buffer() {
 fn only_leader_tails_count_as_leader_bytes() {
     let mut leader = Replica::leader();
     assert!(leader.driver.tail_bytes() > 0);
-    assert_eq!(leader.driver.led_bytes(), leader.driver.tail_bytes());
+    assert_eq!(leader.driver.leader_tail_bytes(), leader.driver.tail_bytes());
     leader.step(message(MessageType::MsgHeartbeat, 5)).unwrap();
     leader.run_step();
-    assert_eq!(leader.driver.led_bytes(), 0, "another replica leads");
+    assert_eq!(leader.driver.leader_tail_bytes(), 0, "another replica leads");
     assert!(leader.driver.tail_bytes() > 0);
     let follower = Replica::follower();
-    assert_eq!(follower.driver.led_bytes(), 0);
+    assert_eq!(follower.driver.leader_tail_bytes(), 0);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn removing_a_group_releases_its_memory_accounting() {
         MemoryCapacity { bytes: entry_bytes(), takes_one: false },
     );
     assert!(replica.driver.remove_group(GROUP, &mut replica.sink));
-    assert_eq!((replica.driver.tail_bytes(), replica.driver.taken_bytes()), (0, 0));
+    assert_eq!((replica.driver.tail_bytes(), replica.driver.received_entry_bytes()), (0, 0));
     assert!(!replica.driver.has_backpressure());
 }
 

@@ -117,9 +117,9 @@ fn a_lagging_follower_gets_no_offer_to_quiesce() {
 fn quiescence_needs_a_quorum_but_not_unreachable_followers() {
     let mut now_ms = 0;
     let mut replica = quiescent_leader(&mut now_ms);
-    replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(3), 0, true);
     assert!(replica.driver.is_quiescent(GROUP), "the other two are a quorum");
-    replica.driver.peer_found(GROUP, PeerId(3));
+    replica.driver.on_peer_connected(GROUP, PeerId(3));
     replica.out.heartbeats.clear();
     for _ in 0..4 {
         now_ms += 30;
@@ -130,8 +130,8 @@ fn quiescence_needs_a_quorum_but_not_unreachable_followers() {
         replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message.to).collect();
     receivers.dedup();
     assert_eq!(receivers, [3], "only the peer that has reconnected is contacted");
-    replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
-    replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(3), 0, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, true);
     let round = tick_until_quiesce_offer(&mut replica, &mut now_ms);
     replica.step(quiesce_acceptance(2, round + 1)).unwrap();
     assert!(!replica.driver.is_quiescent(GROUP), "the leader alone is not a quorum");
@@ -255,9 +255,9 @@ fn quiescent_follower_grants_no_vote_while_its_leader_is_reachable() {
     replica.run_ready_loop();
     assert!(replica.out.messages.is_empty(), "the follower must not grant the pre-vote");
     assert!(replica.driver.is_quiescent(GROUP));
-    replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(3), 0, true);
     assert!(replica.driver.is_quiescent(GROUP), "losing another follower does not wake a follower");
-    replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 1, true);
     assert!(!replica.driver.is_quiescent(GROUP));
     replica.step(pre_vote_request).unwrap();
     replica.run_ready_loop();

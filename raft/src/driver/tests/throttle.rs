@@ -10,7 +10,7 @@ use super::super::*;
 use crate::test_replica::{GROUP, Replica, message};
 use crate::test_support::batch_bytes;
 
-const PACED_PEER: PeerId = PeerId(3);
+const THROTTLED_PEER: PeerId = PeerId(3);
 
 /// Size of a test batch. It is more than half of the maximum size of an append, so each append holds one
 /// batch.
@@ -24,7 +24,7 @@ fn propose(replica: &mut Replica) {
 
 fn response_message(kind: MessageType, index: u64, commit_term: u64) -> Message {
     let mut response = message(kind, 1);
-    response.from = PACED_PEER.0;
+    response.from = THROTTLED_PEER.0;
     (response.index, response.commit_term) = (index, commit_term);
     response
 }
@@ -53,14 +53,14 @@ fn leader() -> Replica {
     let mut leader = Replica::leader();
     leader.step(response_message(MessageType::MsgAppendResponse, 1, 0)).unwrap();
     leader.run_step();
-    leader.driver.set_paced(GROUP, PACED_PEER, true);
+    leader.driver.set_member_throttled(GROUP, THROTTLED_PEER, true);
     leader
 }
 
 #[test]
-fn paced_member_gets_one_append_per_call() {
+fn throttled_member_gets_one_append_per_call() {
     let mut leader = leader();
-    assert!(!leader.driver.needs_paced_append(GROUP, PACED_PEER), "the member lacks no entries");
+    assert!(!leader.driver.needs_throttled_append(GROUP, THROTTLED_PEER), "the member lacks no entries");
     (0..4).for_each(|_| propose(&mut leader));
     assert_eq!(drain_sent_indexes(&mut leader, 3), no_appends());
     assert_eq!(
@@ -71,10 +71,13 @@ fn paced_member_gets_one_append_per_call() {
     leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
     assert_eq!(drain_sent_indexes(&mut leader, 3), no_appends());
     for index in 2..=5 {
-        assert!(leader.driver.needs_paced_append(GROUP, PACED_PEER));
-        leader.driver.send_paced_append(GROUP, PACED_PEER);
+        assert!(leader.driver.needs_throttled_append(GROUP, THROTTLED_PEER));
+        leader.driver.send_throttled_append(GROUP, THROTTLED_PEER);
         assert_eq!(drain_sent_indexes(&mut leader, 3), [[index]]);
-        assert!(!leader.driver.needs_paced_append(GROUP, PACED_PEER), "the member has not responded yet");
+        assert!(
+            !leader.driver.needs_throttled_append(GROUP, THROTTLED_PEER),
+            "the member has not responded yet"
+        );
         leader.step(response_message(MessageType::MsgAppendResponse, index, 0)).unwrap();
         assert_eq!(drain_sent_indexes(&mut leader, 3), no_appends());
     }
@@ -83,38 +86,38 @@ fn paced_member_gets_one_append_per_call() {
         5,
         "the paced member's entries count towards the quorum"
     );
-    assert!(!leader.driver.needs_paced_append(GROUP, PACED_PEER));
+    assert!(!leader.driver.needs_throttled_append(GROUP, THROTTLED_PEER));
 }
 
 #[test]
-fn member_gets_the_remaining_entries_when_pacing_ends() {
+fn member_gets_the_remaining_entries_when_throttling_ends() {
     let mut leader = leader();
     (0..4).for_each(|_| propose(&mut leader));
     assert_eq!(drain_sent_indexes(&mut leader, 3), no_appends());
-    leader.driver.set_paced(GROUP, PACED_PEER, false);
+    leader.driver.set_member_throttled(GROUP, THROTTLED_PEER, false);
     assert_eq!(drain_sent_indexes(&mut leader, 3), [[2]], "the leader probes with one append first");
     leader.step(response_message(MessageType::MsgAppendResponse, 2, 0)).unwrap();
     assert_eq!(drain_sent_indexes(&mut leader, 3), [[3], [4], [5]]);
 }
 
 #[test]
-fn lost_appends_are_repeated_and_backpressure_suspends_paced_appends() {
+fn lost_appends_are_repeated_and_backpressure_suspends_throttled_appends() {
     let mut leader = leader();
     propose(&mut leader);
-    leader.driver.send_paced_append(GROUP, PACED_PEER);
+    leader.driver.send_throttled_append(GROUP, THROTTLED_PEER);
     assert_eq!(drain_sent_indexes(&mut leader, 3), [[2]]);
     let heartbeats = (0..100).take_while(|_| {
         leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
-        !leader.driver.needs_paced_append(GROUP, PACED_PEER)
+        !leader.driver.needs_throttled_append(GROUP, THROTTLED_PEER)
     });
     assert!(
         (10..30).contains(&heartbeats.count()),
         "an append may be in flight for longer than a heartbeat interval"
     );
     leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE_FLAG)).unwrap();
-    assert!(!leader.driver.needs_paced_append(GROUP, PACED_PEER));
+    assert!(!leader.driver.needs_throttled_append(GROUP, THROTTLED_PEER));
     leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
-    assert!(leader.driver.needs_paced_append(GROUP, PACED_PEER));
+    assert!(leader.driver.needs_throttled_append(GROUP, THROTTLED_PEER));
 }
 
 #[test]

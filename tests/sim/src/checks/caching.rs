@@ -220,7 +220,7 @@ impl World {
                 .power_cut_losses
                 .iter()
                 .filter(lost_the_batch)
-                .map(|outage| outage.0)
+                .map(|loss| loss.0)
                 .collect();
             if nodes_that_lost_batch.len() * 2 <= early_ack.voters.len() {
                 return Err(format!(
@@ -265,7 +265,7 @@ impl World {
     }
 
     /// Records that the node's process has exited. With `is_power_cut`, its write caches are lost too.
-    pub(crate) fn note_process_exit(&mut self, node: usize, is_power_cut: bool) {
+    pub(crate) fn record_process_exit(&mut self, node: usize, is_power_cut: bool) {
         let (mut unsynced, now_us) = (self.unsynced_ranges(node), self.now_us());
         if is_power_cut {
             self.caching_history.power_cut_losses.extend(unsynced.drain(..).map(|lost| (node, now_us, lost)));

@@ -91,11 +91,11 @@ impl World {
         if self.clients.final_read.last_log_growth.1 != ends || self.has_non_preferred_leader() {
             self.clients.final_read.last_log_growth = (self.now_us(), ends);
         }
-        let quiet_us = self.now_us() - self.clients.final_read.last_log_growth.0;
+        let idle_us = self.now_us() - self.clients.final_read.last_log_growth.0;
         let sent = self.network.raft_messages_sent;
-        if quiet_us < IDLE_US {
+        if idle_us < IDLE_US {
             self.clients.final_read.raft_messages_sent = sent;
-        } else if quiet_us > IDLE_US + QUIESCENCE_US {
+        } else if idle_us > IDLE_US + QUIESCENCE_US {
             if self.poll_permissions_check()? {
                 self.phase = Phase::Done;
             }
@@ -428,7 +428,7 @@ impl World {
                 let (log_start, high_watermark) = (responses[0].offset.0, responses[1].offset.0);
                 let reported = Bounds { log_start, high_watermark, ..Bounds::default() };
                 let known_bounds = self.model.known_bounds(topic_partition);
-                self.model.note_bounds(topic_partition, known_bounds, reported)?;
+                self.model.check_and_record_bounds(topic_partition, known_bounds, reported)?;
                 self.clients.final_read.partition_reads.insert(topic_partition, (reported, Vec::new()));
                 self.clients.final_read.tasks.pop_front();
                 if reported.log_start < reported.high_watermark {

@@ -99,7 +99,7 @@ impl Model {
     ///
     /// # Errors
     /// Fails if the partition's Raft group has changed, or belonged to another partition before.
-    pub fn note_partition(
+    pub fn check_and_record_partition(
         &mut self,
         topic_partition: TopicPartition,
         group: RaftGroupId,
@@ -127,7 +127,7 @@ impl Model {
     ///
     /// # Errors
     /// Fails if that offset holds a different record, or if this record is also stored elsewhere.
-    pub fn note_record(
+    pub fn check_and_insert_record(
         &mut self,
         topic_partition: TopicPartition,
         fetched: FetchedRecord,
@@ -187,7 +187,7 @@ impl Model {
                 batch_bytes: 0,
             };
             if known.is_none() {
-                self.note_record(topic_partition, fetched)?;
+                self.check_and_insert_record(topic_partition, fetched)?;
                 self.acknowledged += 1;
             } else if known != Some((topic_partition, offset)) {
                 return Err(format!(
@@ -207,7 +207,12 @@ impl Model {
     /// # Errors
     /// Fails if the batch is stored before one that the producer sent earlier, or after one that it sent
     /// later.
-    pub fn note_batch_order(&mut self, producer: usize, sent: &SentBatch, base: i64) -> Result<(), String> {
+    pub fn check_and_record_batch_order(
+        &mut self,
+        producer: usize,
+        sent: &SentBatch,
+        base: i64,
+    ) -> Result<(), String> {
         let base_offsets = self.batch_base_offsets.entry((producer, sent.topic_partition)).or_default();
         base_offsets.insert(sent.first_record_number, base);
         let before = base_offsets.range(..sent.first_record_number).next_back();
@@ -229,7 +234,7 @@ impl Model {
     ///
     /// # Errors
     /// Fails if a bound has moved backwards.
-    pub fn note_bounds(
+    pub fn check_and_record_bounds(
         &mut self,
         topic_partition: TopicPartition,
         known_bounds: Bounds,
@@ -275,7 +280,7 @@ impl Model {
     }
 
     /// Notes the bounds reported by a replica that may be a follower.
-    pub fn note_follower_bounds(&mut self, topic_partition: TopicPartition, reported: Bounds) {
+    pub fn record_follower_bounds(&mut self, topic_partition: TopicPartition, reported: Bounds) {
         let Some(partition) = self.partition(topic_partition) else { return };
         let follower_bounds = &mut partition.follower_bounds;
         follower_bounds.high_watermark = follower_bounds.high_watermark.max(reported.high_watermark);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use chronik_core_shard::Partition;
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::entry::{EntryKind, LogEntry};
-use chronik_wal::producer_state::{AbortedTransaction, BATCHES_KEPT, ProducerCheck};
+use chronik_wal::producer_state::{AbortedTransaction, NUM_BATCHES_TO_RETAIN, ProducerCheck};
 use chronik_wal::records::{Marker, Records};
 use chronik_wal::types::{KafkaOffset, RaftIndex};
 use chronik_wal_format::batch::{BatchInfo, peek};
@@ -136,8 +136,10 @@ impl ExpectedProducerState {
             Some((*id, producer.open_txn_batches.first()?.info.base_offset))
         };
         let expected: Vec<_> = self.producers.iter().filter_map(open).filter(is_relevant).collect();
-        let found =
-            partition.producers.views().filter_map(|view| Some((view.producer_id, view.transaction_start?)));
+        let found = partition
+            .producers
+            .active_producers()
+            .filter_map(|view| Some((view.producer_id, view.transaction_start?)));
         let found: Vec<_> = found.filter(is_relevant).collect();
         if found != expected {
             return Err(format!("the open transactions are {found:?}, the history has {expected:?}"));
@@ -166,7 +168,7 @@ impl ExpectedProducerState {
             .iter()
             .map(|(id, producer_state)| (*id, producer_state.epoch, last(producer_state)))
             .collect();
-        let views = partition.producers.views();
+        let views = partition.producers.active_producers();
         let found: Vec<_> = views.map(|view| (view.producer_id, view.epoch, view.last_sequence)).collect();
         if found != expected {
             return Err(format!(
@@ -176,7 +178,7 @@ impl ExpectedProducerState {
         let recent = self
             .producers
             .values()
-            .flat_map(|producer_state| producer_state.batches.iter().rev().take(BATCHES_KEPT));
+            .flat_map(|producer_state| producer_state.batches.iter().rev().take(NUM_BATCHES_TO_RETAIN));
         for info in recent {
             match partition.producers.check(info) {
                 ProducerCheck::Duplicate { base_offset, .. } if base_offset == info.base_offset => {}

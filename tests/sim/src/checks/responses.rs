@@ -48,9 +48,18 @@ impl World {
             }
             (PendingRequest::Fetch(items), Reply::Fetch(outcomes)) => {
                 let is_single_partition = items.len() == 1;
-                for ((topic_partition, offset, lower_bound), outcome) in items.into_iter().zip(outcomes) {
-                    let lower_bound = self.known_bounds_for(topic_partition, lower_bound, stale_groups);
-                    self.check_fetch(topic_partition, offset, lower_bound, outcome, is_single_partition)?;
+                for ((topic_partition, offset, known_before_request), outcome) in
+                    items.into_iter().zip(outcomes)
+                {
+                    let known_before_request =
+                        self.known_bounds_for(topic_partition, known_before_request, stale_groups);
+                    self.check_fetch(
+                        topic_partition,
+                        offset,
+                        known_before_request,
+                        outcome,
+                        is_single_partition,
+                    )?;
                 }
                 Ok(())
             }
@@ -58,29 +67,33 @@ impl World {
                 let outcome = outcomes.pop().ok_or("a fetch without an outcome")?;
                 self.check_follower_fetch(topic_partition, offset, outcome)
             }
-            (PendingRequest::EpochEnd(topic_partition, query, lower_bound), Reply::EpochEnds(responses)) => {
-                self.check_epoch_end(topic_partition, query, lower_bound, responses[0], stale_groups)
+            (
+                PendingRequest::EpochEnd(topic_partition, query, known_before_request),
+                Reply::EpochEnds(responses),
+            ) => {
+                self.check_epoch_end(topic_partition, query, known_before_request, responses[0], stale_groups)
             }
             (
-                PendingRequest::ListOffsets(topic_partition, timestamp, lower_bound),
+                PendingRequest::ListOffsets(topic_partition, timestamp, known_before_request),
                 Reply::Offsets(responses),
             ) => {
-                let lower_bound = self.known_bounds_for(topic_partition, lower_bound, stale_groups);
-                self.check_list_offsets(topic_partition, timestamp, lower_bound, responses[0])
+                let known_before_request =
+                    self.known_bounds_for(topic_partition, known_before_request, stale_groups);
+                self.check_list_offsets(topic_partition, timestamp, known_before_request, responses[0])
             }
             (
-                PendingRequest::DeleteRecords(topic_partition, target, lower_bound),
+                PendingRequest::DeleteRecords(topic_partition, target, known_before_request),
                 Reply::Deleted(outcomes),
             ) => match outcomes[0] {
                 Ok(KafkaOffset(low_watermark)) if low_watermark < target => Err(format!(
                     "{topic_partition:?}: deleted up to {target}, but the response has log start offset {low_watermark}"
                 )),
                 Ok(KafkaOffset(low_watermark)) => {
-                    let high_watermark = lower_bound.high_watermark.max(low_watermark);
-                    self.model.note_bounds(
+                    let high_watermark = known_before_request.high_watermark.max(low_watermark);
+                    self.model.check_and_record_bounds(
                         topic_partition,
-                        lower_bound,
-                        Bounds { high_watermark, log_start: low_watermark, ..lower_bound },
+                        known_before_request,
+                        Bounds { high_watermark, log_start: low_watermark, ..known_before_request },
                     )
                 }
                 Err(ErrorCode::OffsetOutOfRange) => {
@@ -106,9 +119,12 @@ impl World {
             (PendingRequest::OffsetCommit(group, topic_partition, offset), Reply::Group(response)) => {
                 self.check_offset_commit(group, topic_partition, offset, &response)
             }
-            (PendingRequest::OffsetFetch(group, topic_partition, lower_bound), Reply::Group(response)) => {
-                let lower_bound = lower_bound.filter(|_| stale_groups.is_empty());
-                self.check_offset_fetch(&group, topic_partition, lower_bound, &response)
+            (
+                PendingRequest::OffsetFetch(group, topic_partition, known_before_request),
+                Reply::Group(response),
+            ) => {
+                let known_before_request = known_before_request.filter(|_| stale_groups.is_empty());
+                self.check_offset_fetch(&group, topic_partition, known_before_request, &response)
             }
             (PendingRequest::Member(operation), Reply::Group(response)) => {
                 self.check_member_response(operation, &response)
@@ -123,8 +139,8 @@ impl World {
             (PendingRequest::Mirror(operation), reply) => {
                 self.check_mirror_response(operation, reply, !stale_groups.is_empty())
             }
-            (PendingRequest::TxnFetch(partition, stable), Reply::Fetch(outcomes)) => {
-                self.check_committed_fetch(partition, stable, outcomes, stale_groups)
+            (PendingRequest::TxnFetch(partition, last_stable_offset), Reply::Fetch(outcomes)) => {
+                self.check_committed_fetch(partition, last_stable_offset, outcomes, stale_groups)
             }
             (PendingRequest::Liveness, reply) => {
                 self.on_probe_response(&reply);
@@ -246,7 +262,7 @@ impl World {
         }
         self.model.acknowledged(&item.batch, base)?;
         if let Some(producer) = item.producer {
-            self.model.note_batch_order(producer, &item.batch, base)?;
+            self.model.check_and_record_batch_order(producer, &item.batch, base)?;
         }
         self.count("acknowledged");
         let Some(partition_state) = self.producer_partition(item) else { return Ok(()) };
@@ -362,7 +378,7 @@ impl World {
                     high_watermark: known_bounds.high_watermark.max(reported.log_start),
                     ..reported
                 };
-                self.model.note_bounds(topic_partition, known_bounds, reported)?;
+                self.model.check_and_record_bounds(topic_partition, known_bounds, reported)?;
                 let is_in_range = reported.log_start <= offset
                     && offset <= known_bounds.max_reported_high_watermark.max(known_bounds.high_watermark);
                 return if is_in_range {
@@ -376,7 +392,7 @@ impl World {
             code => return self.check_expected_error(topic_partition, code),
         }
         self.trace(outcome.high_watermark.0 as u64);
-        self.model.note_bounds(topic_partition, known_bounds, reported)?;
+        self.model.check_and_record_bounds(topic_partition, known_bounds, reported)?;
         if offset < reported.log_start {
             return Err(format!(
                 "{topic_partition:?}: a fetch at offset {offset} succeeded, but the log start offset is {}",
@@ -399,7 +415,7 @@ impl World {
             }
             return fetched
                 .into_iter()
-                .try_for_each(|fetched| self.model.note_record(topic_partition, fetched));
+                .try_for_each(|fetched| self.model.check_and_insert_record(topic_partition, fetched));
         }
         let Some((first, last)) = fetched.first().zip(fetched.last()) else {
             // If the fetch has a second partition, that partition may have used up the size limit. Tiered
@@ -421,7 +437,7 @@ impl World {
             ));
         }
         for fetched in fetched {
-            self.model.note_record(topic_partition, fetched)?;
+            self.model.check_and_insert_record(topic_partition, fetched)?;
         }
         Ok(())
     }
@@ -446,7 +462,7 @@ impl World {
             },
             _ => return Ok(()),
         };
-        self.model.note_bounds(topic_partition, known_bounds, reported)
+        self.model.check_and_record_bounds(topic_partition, known_bounds, reported)
     }
 
     fn check_offset_commit(

@@ -57,7 +57,7 @@ impl Store {
         let mut read = |key: &ObjectKey, _| Ok::<_, Infallible>(self.footer(directory, key));
         let (mut listing, mut history) = (self.listing(directory), History::default());
         self.objects_under(&directory.to_string()).for_each(|(name, _)| history.add(name));
-        history.select(&mut listing);
+        history.remove_abandoned(&mut listing);
         let Ok(point) = RestorePoint::find(&listing, is_compacted, &mut read);
         let audit = point.list.as_ref().map(|list| self.audit(directory, list, point.log_start, None));
         (point, audit.unwrap_or_default())
@@ -74,7 +74,7 @@ impl Store {
 
 impl World {
     /// Records the topics that a node knows to be deleted.
-    pub(crate) fn note_deleted_topics(&mut self, snapshot: &Snapshot) {
+    pub(crate) fn record_deleted_topics(&mut self, snapshot: &Snapshot) {
         for (id, _) in snapshot.store.deleted.iter() {
             self.deleted_topics.entry(*id.as_bytes()).or_insert_with(|| {
                 let topic_prefix = layout::topic(*id.as_bytes());
@@ -101,7 +101,8 @@ impl World {
             return Ok(());
         }
         let count = self.tiered_replicas().count();
-        let (chosen, hides_footer) = (self.rng.random_range(0..count.max(1)), self.rng.random_bool(0.3));
+        let (chosen, is_footer_unreadable) =
+            (self.rng.random_range(0..count.max(1)), self.rng.random_bool(0.3));
         let Some((replica, list)) =
             self.tiered_replicas().nth(chosen).and_then(|one| Some((one, one.objects()?)))
         else {
@@ -109,7 +110,7 @@ impl World {
         };
         let directory = replica.directory();
         self.check_restore(replica).map_err(|reason| format!("a restore of {directory} {reason}"))?;
-        let unreadable = list.rows().first().map(|row| row.key).filter(|_| hides_footer);
+        let unreadable = list.rows().first().map(|row| row.key).filter(|_| is_footer_unreadable);
         for orphan in self.store.audit(directory, list, replica.log_start, unreadable).orphans {
             self.count("orphans deleted");
             self.delete_object(&directory.object(&orphan))?;

@@ -146,7 +146,7 @@ impl World {
     /// Checks the tiered partitions and the cache of a shard.
     pub(crate) fn check_tiered(&mut self, node: usize, shard: usize) -> Result<(), String> {
         if let Some(snapshot) = self.nodes[node].snapshot.clone().filter(|_| self.plan.has_tiered_storage) {
-            self.note_deleted_topics(&snapshot);
+            self.record_deleted_topics(&snapshot);
         }
         let Some((host, limits)) = self.nodes[node].shards.get(shard).zip(self.tiering_limits) else {
             return Ok(());

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use chronik_core_metadata::freshness::STALENESS_MAX_MS;
 use chronik_core_metadata::requests::{ControllerReply, ControllerRequest};
-use chronik_core_metadata::security::{PasswordChange, UserKey};
+use chronik_core_metadata::security::{CredentialChange, UserKey};
 use chronik_core_shard::message::{Reply, Request};
 use chronik_net_codec::messages::create_acls_request::CreateAclsRequest;
 use chronik_net_codec::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
@@ -122,10 +122,10 @@ impl World {
         };
         let now_us = self.now_us();
         let history = self.permissions.settings.entry(setting).or_default();
-        let newest = history.latest_value();
+        let latest_value = history.latest_value();
         let grants_access = match setting {
-            Setting::Binding(_, _, Permission::Deny) => newest == 1,
-            _ => newest == 0,
+            Setting::Binding(_, _, Permission::Deny) => latest_value == 1,
+            _ => latest_value == 0,
         };
         // Grant more often than revoke, so that most users have some access. A revoked permission still stays
         // revoked for a while, because otherwise the test could not detect a node that keeps honouring it.
@@ -138,9 +138,9 @@ impl World {
             return;
         }
         let (new_value, request) = match setting {
-            Setting::Password(user) => self.password_change(user, newest),
+            Setting::Password(user) => self.password_change(user, latest_value),
             Setting::Binding(user, operation, permission) => {
-                binding_change(user, operation, permission, newest)
+                binding_change(user, operation, permission, latest_value)
             }
         };
         let Some(target) = self.random_metadata_target() else { return };
@@ -161,20 +161,20 @@ impl World {
     }
 
     /// Returns a request that changes or deletes a user's password, with the new password number.
-    fn password_change(&mut self, user: &'static str, newest: u32) -> (u32, ControllerRequest) {
+    fn password_change(&mut self, user: &'static str, latest_value: u32) -> (u32, ControllerRequest) {
         let passwords = self.permissions.passwords.entry(user).or_default();
-        let is_deletion = newest > 0 && self.rng.random_bool(0.5);
+        let is_deletion = latest_value > 0 && self.rng.random_bool(0.5);
         let (password_number, credential) = match is_deletion {
             true => (0, None),
             false => {
                 let number = passwords.len() as u32 + 1;
                 let password = password_text(user, number);
-                passwords.push(Credential::of_password(MECHANISM, &password, 0));
+                passwords.push(Credential::from_password(MECHANISM, &password, 0));
                 (number, passwords.last().cloned())
             }
         };
         let key = UserKey { user: user.to_owned(), mechanism: MECHANISM };
-        (password_number, ControllerRequest::AlterPasswords(vec![PasswordChange { key, credential }]))
+        (password_number, ControllerRequest::AlterPasswords(vec![CredentialChange { key, credential }]))
     }
 
     /// Checks the response to a change.
@@ -324,8 +324,8 @@ impl World {
         );
         let is_correct = match decision {
             _ if user == SUPER_USER => matches!(decision, Decision::Allowed(_)),
-            Decision::Allowed(password) => {
-                is_possible_value(Setting::Password(user), password)
+            Decision::Allowed(password_number) => {
+                is_possible_value(Setting::Password(user), password_number)
                     && is_possible_value(allow, 1)
                     && is_possible_value(deny, 0)
             }
@@ -397,11 +397,11 @@ fn binding_change(
     user: &str,
     operation: Operation,
     permission: Permission,
-    newest: u32,
+    latest_value: u32,
 ) -> (u32, ControllerRequest) {
     let (resource, pattern) = (ResourceType::Topic.code(), PatternType::Literal.code());
     let (principal, host, name) = (str_bytes(&format!("User:{user}")), str_bytes("*"), str_bytes("*"));
-    if newest == 0 {
+    if latest_value == 0 {
         let creation = chronik_tests::acls::binding(ResourceType::Topic, "*", user, operation, permission);
         let request = CreateAclsRequest::default().with_creations(vec![creation]);
         return (1, ControllerRequest::CreateAcls(request));

@@ -444,7 +444,7 @@ impl World {
                         "the creation of {name} was acknowledged before its partitions had leaders"
                     ));
                 }
-                self.on_topic_created(&view)
+                self.check_and_record_topic(&view)
             }
             AdminRequest::Delete(name, id) => {
                 if view.is_some_and(|view| view.id == *id) {
@@ -454,7 +454,7 @@ impl World {
                 Ok(())
             }
             AdminRequest::CreatePartitions(name, count) => match view {
-                Some(view) if view.partitions.len() as i32 == *count => self.on_topic_created(&view),
+                Some(view) if view.partitions.len() as i32 == *count => self.check_and_record_topic(&view),
                 view => Err(format!("{name} should have {count} partitions: {view:?}")),
             },
             AdminRequest::AlterConfigs(_, id, value) => {
@@ -479,7 +479,7 @@ impl World {
             .for_each(|(_, partition_state)| partition_state.is_abandoned = true);
     }
 
-    fn on_topic_created(&mut self, view: &TopicView) -> Result<(), String> {
+    fn check_and_record_topic(&mut self, view: &TopicView) -> Result<(), String> {
         let id = view.id;
         let name = view.name.to_string();
         let topic = self.model.topics.entry(id).or_insert_with(|| TopicModel {
@@ -497,7 +497,7 @@ impl World {
         }
         self.clients.topic_names.states.insert(name, NameState::Present(id));
         for (number, partition) in view.partitions.iter().enumerate() {
-            self.model.note_partition((id, number as i32), partition.group)?;
+            self.model.check_and_record_partition((id, number as i32), partition.group)?;
         }
         Ok(())
     }
@@ -530,7 +530,7 @@ impl World {
             match (known, &view, &unresolved_request) {
                 (NameState::Absent, None, _) => {}
                 (NameState::Absent, Some(view), Some(AdminRequest::Create(_))) => {
-                    self.on_topic_created(view)?
+                    self.check_and_record_topic(view)?
                 }
                 (NameState::Present(id), None, Some(AdminRequest::Delete(..))) => {
                     self.on_topic_deleted(name, id)
@@ -542,7 +542,7 @@ impl World {
                         return Err(format!("{name} had {before} partitions, now {}", view.partitions.len()));
                     }
                     self.check_config(view)?;
-                    self.on_topic_created(view)?;
+                    self.check_and_record_topic(view)?;
                 }
                 (known, view, unresolved_request) => {
                     return Err(format!(

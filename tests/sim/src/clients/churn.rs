@@ -45,8 +45,9 @@ impl World {
     pub(crate) fn has_open_churn_transaction(&self) -> bool {
         let shards = self.nodes.iter().flat_map(|node| &node.shards).map(|host| &host.shard);
         let mut partitions = shards.flat_map(|shard| shard.partitions().values());
-        partitions
-            .any(|partition| &*partition.name.topic == CHURN_TOPIC && partition.producers.open_count() > 0)
+        partitions.any(|partition| {
+            &*partition.name.topic == CHURN_TOPIC && partition.producers.open_transaction_count() > 0
+        })
     }
 
     /// Checks that each record's transaction marker matches the outcome reported to its producer, in every
@@ -56,17 +57,17 @@ impl World {
         if records_per_topic.len() > 1 {
             self.count("topics re-created under transactions");
         }
-        for (value, commits) in records_per_topic.into_iter().flatten() {
+        for (value, is_commit) in records_per_topic.into_iter().flatten() {
             let (producer, number, _) = decode_value(value);
             let transaction =
                 self.txn_producers.all.get(producer).and_then(|producer| producer.transactions.get(&number));
             let outcome = transaction.map(|(_, outcome)| *outcome);
             if outcome.is_none_or(|outcome| {
-                outcome == if commits { TxnOutcome::Aborted } else { TxnOutcome::Committed }
+                outcome == if is_commit { TxnOutcome::Aborted } else { TxnOutcome::Committed }
             }) {
                 return Err(format!(
                     "{CHURN_TOPIC}: transaction {number} of producer {producer} was reported as {outcome:?}, but its \
-                     marker has commit = {commits}"
+                     marker has commit = {is_commit}"
                 ));
             }
         }

@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use chronik_core_coordinator::modern::Renewal;
+use chronik_core_coordinator::modern::FastHeartbeat;
 use chronik_core_coordinator::{GroupResponse, RequestKind};
 use chronik_core_shard::message::{Reply, Request};
 use chronik_core_shard::{Event, Shard};
@@ -374,7 +374,7 @@ pub(crate) fn try_heartbeat_fast_path(shard: &mut Shard, event: &Event, now_ms: 
     let RequestKind::Modern(heartbeat, _) = &request.kind else { return None };
     let response = shard.try_fast_heartbeat(
         *partition,
-        &Renewal::of(heartbeat, &request.client_id, &request.client_host)?,
+        &FastHeartbeat::of(heartbeat, &request.client_id, &request.client_host)?,
         now_ms,
     )?;
     Some((call.id, Reply::Group(Box::new(GroupResponse::Modern(response)))))

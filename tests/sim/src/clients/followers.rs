@@ -83,7 +83,7 @@ impl World {
                 let reported =
                     Bounds { high_watermark: outcome.high_watermark.0, log_start, ..Bounds::default() };
                 self.check_fetch(topic_partition, offset, Bounds::default(), outcome, true)?;
-                self.model.note_follower_bounds(topic_partition, reported);
+                self.model.record_follower_bounds(topic_partition, reported);
                 if let Some(partition) = self.model.partition(topic_partition) {
                     (partition.high_watermark, partition.log_start) = (known.high_watermark, known.log_start);
                 }

@@ -57,14 +57,14 @@ impl IdleConsumer {
         let wait =
             (!std::mem::replace(&mut self.is_waiting, true)).then(|| (WAIT_CALL_ID, Vec::new(), u32::MAX));
         for (id, items, max_wait_ms) in read.into_iter().chain(wait) {
-            let elsewhere = Some(self.watch.new_shared_fetch());
+            let shared_fetch = Some(self.watch.new_shared_fetch());
             let slice = FetchSlice {
                 min_bytes: 1,
                 max_bytes: 1,
                 max_wait_ms,
                 isolation: ISOLATION,
                 items,
-                elsewhere,
+                elsewhere: shared_fetch,
             };
             let request = match self.has_rack {
                 true => Request::FetchFrom { slice, rack: "nearby".into() },
@@ -79,7 +79,7 @@ impl IdleConsumer {
         for (call, reply) in outputs.replies.extract_if(.., |(call, _)| call.id >= WAIT_CALL_ID) {
             match (call.id, reply) {
                 (WAIT_CALL_ID, _) => self.is_waiting = false,
-                (_, Reply::Fetch(outcomes)) => self.summarize(&outcomes),
+                (_, Reply::Fetch(outcomes)) => self.cache_empty_outcomes(&outcomes),
                 _ => self.in_flight_items.clear(),
             }
         }
@@ -94,10 +94,10 @@ impl IdleConsumer {
         let compared_fields = |outcome: &FetchOutcome| {
             (outcome.error, outcome.high_watermark, outcome.last_stable_offset, outcome.log_start_offset)
         };
-        for (item, summary) in self.idle_partitions.values() {
+        for (item, cached_outcome) in self.idle_partitions.values() {
             let scanned = self.scan(shard, item).as_ref().map(compared_fields);
             assert_eq!(
-                Some(compared_fields(summary)),
+                Some(compared_fields(cached_outcome)),
                 scanned,
                 "a fetch would skip a changed partition: {item:?}"
             );
@@ -105,7 +105,7 @@ impl IdleConsumer {
         self.idle_partitions.len() as u64
     }
 
-    fn summarize(&mut self, outcomes: &[FetchOutcome]) {
+    fn cache_empty_outcomes(&mut self, outcomes: &[FetchOutcome]) {
         for (item, outcome) in self.in_flight_items.drain(..).zip(outcomes) {
             self.watch.end_read(item, outcome);
             let next = FetchItem { offset: outcome.last_stable_offset, ..item };
@@ -126,11 +126,11 @@ impl IdleConsumer {
             tail: driver.tail(item.group)?,
             end: driver.log_end_offset(item.group)?,
         };
-        let reading = ReadParams { isolation: ISOLATION, max_bytes: 1, at_least_one: true };
+        let read_params = ReadParams { isolation: ISOLATION, max_bytes: 1, at_least_one: true };
         let source = match leadership {
             _ if partition.has_uncommitted_acks() => return None,
-            Leadership::Leader { .. } => partition.read(item, &reading, &log),
-            Leadership::Follower { .. } if self.has_rack => partition.read_follower(item, &reading, &log),
+            Leadership::Leader { .. } => partition.read(item, &read_params, &log),
+            Leadership::Follower { .. } if self.has_rack => partition.read_follower(item, &read_params, &log),
             _ => return None,
         };
         if let Source::Done(outcome) = source { Some(outcome) } else { None }

@@ -53,7 +53,7 @@ impl World {
             let group = OffsetFetchRequestGroup::default().with_group_id(str_bytes(GROUP).into());
             let request =
                 OffsetFetchRequest::default().with_groups(vec![group.with_topics(Some(vec![topic]))]);
-            (MirrorOperation::FetchOffset { has_run: has_own_commit }, RequestKind::OffsetFetch(request))
+            (MirrorOperation::FetchOffset { has_own_commit }, RequestKind::OffsetFetch(request))
         } else if !has_own_commit && self.clients.operations * 2 > self.plan.operations {
             (MirrorOperation::Commit { is_own: true }, RequestKind::OffsetCommit(commit(OWN_OFFSET, -1)))
         } else {
@@ -77,10 +77,7 @@ impl World {
             (MirrorOperation::Commit { is_own: true }, GroupResponse::OffsetCommit(response)) => {
                 self.mirrors.group.has_own_commit = response.topics[0].partitions[0].error_code == 0;
             }
-            (
-                MirrorOperation::FetchOffset { has_run: has_own_commit },
-                GroupResponse::OffsetFetch(response),
-            ) => {
+            (MirrorOperation::FetchOffset { has_own_commit }, GroupResponse::OffsetFetch(response)) => {
                 let topics = response
                     .groups
                     .iter()

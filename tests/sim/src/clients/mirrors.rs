@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use chronik_core_metadata::controller::mirrors::{MirrorRequest, SourceTopic};
-use chronik_core_metadata::mirror::{Link, Phase as MirrorPhase, TopicId};
+use chronik_core_metadata::mirror::{Phase as MirrorPhase, SourceSettings, TopicId};
 use chronik_core_metadata::requests::{ControllerReply, ControllerRequest};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_shard::message::{
@@ -62,7 +62,7 @@ pub enum MirrorOperation {
     /// A commit of the offset at the source, or of the group's own.
     Commit { is_own: bool },
     /// OffsetFetch, with whether the group's own commit had been acknowledged before.
-    FetchOffset { has_run: bool },
+    FetchOffset { has_own_commit: bool },
 }
 
 /// The state of one node's fetcher thread for one partition.
@@ -134,11 +134,12 @@ impl World {
         };
         let (source, is_work_phase) = (SOURCE.to_owned(), self.phase == Phase::Work);
         let is_promotion_due = self.clients.operations * 4 > self.plan.operations * (topic as u64 + 2);
-        let enter = |id, phase| MirrorRequest::Enter { topics: vec![id], phase };
+        let set_phase = |id, phase| MirrorRequest::Enter { topics: vec![id], phase };
         let request = match (snapshot.mirrors.links.get(SOURCE), phase_of(&snapshot, topic)) {
-            (None, _) => {
-                MirrorRequest::Start { source, link: Link { cluster_id: "other".into(), ..Link::default() } }
-            }
+            (None, _) => MirrorRequest::Start {
+                source,
+                link: SourceSettings { cluster_id: "other".into(), ..SourceSettings::default() },
+            },
             (Some(link), None) => {
                 let topics = TOPICS.map(|name| self.source_topic(name)).into();
                 MirrorRequest::Follow { source, revision: link.revision, topics, is_last: true }
@@ -148,9 +149,9 @@ impl World {
                 self.mirrors.topics[topic].is_promotion_requested = true;
                 MirrorRequest::Promote { topics: vec![(id, vec![-1])], is_forced: true }
             }
-            (_, Some((id, MirrorPhase::Paused))) => enter(id, MirrorPhase::Following),
+            (_, Some((id, MirrorPhase::Paused))) => set_phase(id, MirrorPhase::Following),
             (_, Some((id, _))) if is_work_phase && self.rng.random_bool(0.1) => {
-                enter(id, MirrorPhase::Paused)
+                set_phase(id, MirrorPhase::Paused)
             }
             _ => return,
         };
@@ -214,11 +215,11 @@ impl World {
             return Ok(());
         };
         let Some(target) = self.target(node, view.group) else { return Ok(()) };
-        let (Mirror { source, fetchers, .. }, starts) =
+        let (Mirror { source, fetchers, .. }, start_count) =
             (&mut self.mirrors.topics[topic], self.nodes[node].start_count);
         let fetcher = fetchers.entry(node).or_default();
-        if fetcher.node_start_count != starts {
-            *fetcher = Fetcher { node_start_count: starts, ..Fetcher::default() };
+        if fetcher.node_start_count != start_count {
+            *fetcher = Fetcher { node_start_count: start_count, ..Fetcher::default() };
         }
         let (group, start) = (view.group, KafkaOffset(source.start));
         let mut converted = Vec::new();
@@ -369,15 +370,15 @@ impl World {
     fn on_mirror_position(&mut self, topic: usize, node: usize, position: Option<MirrorPosition>) {
         let shard_0 = self.target(node, RaftGroupId::METADATA);
         let fetcher = self.fetcher(topic, node);
-        let was_open = fetcher.term_and_cursor.is_some();
+        let had_cursor = fetcher.term_and_cursor.is_some();
         fetcher.term_and_cursor.take_if(|(term, _)| position.is_none_or(|position| position.term != *term));
         match position
-            .filter(|start_position| !was_open && start_position.high_watermark == start_position.log_end)
+            .filter(|start_position| !had_cursor && start_position.high_watermark == start_position.log_end)
             .zip(shard_0)
         {
             Some((start_position, shard_0)) => {
                 let operation = MirrorOperation::AwaitMetadata(topic, node, start_position);
-                self.send_mirror_change(shard_0, operation, ControllerRequest::CATCH_UP);
+                self.send_mirror_change(shard_0, operation, ControllerRequest::READ_BARRIER);
             }
             None => fetcher.has_request = false,
         }

@@ -334,7 +334,7 @@ impl World {
     ) {
         let id = self.clients.next_call_id;
         self.clients.next_call_id += 1;
-        let (deadline_us, abandon_us) = match timeout_ms {
+        let (deadline_us, abandon_at_us) = match timeout_ms {
             u64::MAX => (u64::MAX, u64::MAX),
             ms => {
                 let timeout_us = self.now_us() + ms * 1_000;
@@ -348,7 +348,7 @@ impl World {
             groups,
             requested_us,
             deadline_us,
-            abandon_at_us: abandon_us,
+            abandon_at_us,
         };
         self.pending_requests.insert(id, pending);
         if let Some(request) = self.send_as_user(target.node, connection, target.shard, id, request) {

@@ -87,10 +87,7 @@ impl SentBatch {
             // Some clients leave the maximum timestamp unset. Lookups by timestamp must still find the
             // records.
             let info = batch::peek(&encoded).expect("a header");
-            batch::store_max_timestamp(
-                &mut encoded,
-                &BatchInfo { max_timestamp: batch::NO_TIMESTAMP, ..info },
-            );
+            batch::set_max_timestamp(&mut encoded, &BatchInfo { max_timestamp: batch::NO_TIMESTAMP, ..info });
         }
         encoded
     }

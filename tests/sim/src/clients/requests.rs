@@ -395,12 +395,12 @@ impl World {
         let member = &self.clients.member;
         let identity = if member.group() == group { member.identity() } else { None };
         let (id, generation) = identity.unwrap_or((StrBytes::default(), -1));
-        let kind = OffsetCommitRequest::default()
+        let commit_request = OffsetCommitRequest::default()
             .with_group_id(StrBytes::from_string(group.clone()).into())
             .with_member_id(id)
             .with_generation_id_or_member_epoch(generation)
             .with_topics(vec![topic]);
-        let request = group_request(target.group, RequestKind::OffsetCommit(kind), 10);
+        let request = group_request(target.group, RequestKind::OffsetCommit(commit_request), 10);
         self.send_request(
             target,
             vec![target.group],
@@ -436,8 +436,9 @@ impl World {
         let request_group = OffsetFetchRequestGroup::default()
             .with_group_id(StrBytes::from_string(group.clone()).into())
             .with_topics(Some(vec![topic]));
-        let kind = OffsetFetchRequest::default().with_groups(vec![request_group]).with_require_stable(true);
-        let request = group_request(request_target.group, RequestKind::OffsetFetch(kind), 10);
+        let fetch_request =
+            OffsetFetchRequest::default().with_groups(vec![request_group]).with_require_stable(true);
+        let request = group_request(request_target.group, RequestKind::OffsetFetch(fetch_request), 10);
         let min_offset =
             self.model.committed_offsets.get(&(group.clone(), topic_partition)).and_then(|known| known.0);
         self.send_request(

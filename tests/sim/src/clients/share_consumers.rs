@@ -64,12 +64,12 @@ pub fn configs() -> impl Iterator<Item = (String, String)> {
         ("share.coordinator.state.topic.num.partitions", 2),
         ("share.coordinator.write.timeout.ms", WRITE_TIMEOUT_US / 1_000),
     ];
-    let quick_configs = chronik_tests::groups::SHORT_GROUP_INTERVALS
+    let short_interval_configs = chronik_tests::groups::SHORT_GROUP_INTERVALS
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
     let auto_create_config =
         ("errors.deadletterqueue.auto.create.topics.enable".to_owned(), "true".to_owned());
-    quick_configs
+    short_interval_configs
         .chain(numeric_configs.map(|(name, value)| (name.to_owned(), value.to_string())))
         .chain([auto_create_config])
 }

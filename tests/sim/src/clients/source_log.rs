@@ -92,13 +92,13 @@ impl SourceLog {
         self.batches.insert(self.end, data);
     }
 
-    fn end_transaction(&mut self, producer: i64, commits: bool, wall_ms: i64) {
+    fn end_transaction(&mut self, producer: i64, is_commit: bool, wall_ms: i64) {
         let Some(offsets) = self.open_transactions.remove(&producer) else { return };
-        match commits {
+        match is_commit {
             true => self.committed.extend(offsets.into_iter().map(|offset| (offset, true))),
             false => self.aborted.push((offsets[0], self.end, producer)),
         }
-        self.append(Marker { commits, coordinator_epoch: 0 }.batch(producer, 0, wall_ms), 1);
+        self.append(Marker { commits: is_commit, coordinator_epoch: 0 }.batch(producer, 0, wall_ms), 1);
     }
 
     /// Removes the batch at `offset` if it is committed. The last stable batch stays, as in Kafka.

@@ -62,8 +62,8 @@ pub(crate) fn to_consumer_response(streams_response: ModernResponse) -> ModernRe
     }
 }
 
-fn with_topic_key<A, B: Clone>(rows: Vec<Partitions<A>>, of: B) -> Vec<Partitions<B>> {
+fn with_topic_key<A, B: Clone>(rows: Vec<Partitions<A>>, topic_key: B) -> Vec<Partitions<B>> {
     rows.into_iter()
-        .map(|row| Partitions { of: of.clone(), partitions: row.partitions, epochs: None })
+        .map(|row| Partitions { of: topic_key.clone(), partitions: row.partitions, epochs: None })
         .collect()
 }

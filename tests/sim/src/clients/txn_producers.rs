@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use chronik_core_coordinator::transaction::{
-    ProducerEpoch, TransactionOperation, TransactionRequest, TransactionResponse,
+    ProducerIdAndEpoch, TransactionOperation, TransactionRequest, TransactionResponse,
 };
 use chronik_core_coordinator::{GroupResponse, RequestKind};
 use chronik_core_metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE};
@@ -86,7 +86,7 @@ pub enum TxnProducerRequest {
 #[derive(Debug, Default)]
 pub(crate) struct TxnProducer {
     version: i16,
-    producer: Option<ProducerEpoch>,
+    producer: Option<ProducerIdAndEpoch>,
     spare_producer_id: Option<i64>,
     has_request: bool,
     /// Sequential number of the current transaction.
@@ -254,17 +254,17 @@ impl World {
                 {
                     *outcome = TxnOutcome::Unknown;
                 }
-                let spare = self.txn_producers.all[txn_producer].spare_producer_id;
+                let spare_producer_id = self.txn_producers.all[txn_producer].spare_producer_id;
                 self.send_to_txn_coordinator(
                     txn_producer,
-                    TransactionOperation::End { producer, commits, version, spare },
+                    TransactionOperation::End { producer, commits, version, spare: spare_producer_id },
                 );
             }
         }
     }
 
     fn init_txn_producer(&mut self, producer: usize) {
-        let Some(spare) = self.txn_producers.all[producer].spare_producer_id else {
+        let Some(spare_producer_id) = self.txn_producers.all[producer].spare_producer_id else {
             let Some(target) = self.random_metadata_target() else { return };
             self.txn_producers.all[producer].has_request = true;
             let pending_request = PendingRequest::TxnProducer(TxnProducerRequest::ProducerId(producer));
@@ -273,7 +273,7 @@ impl World {
         let request = TransactionOperation::Init {
             timeout_ms: TRANSACTION_TIMEOUT_MS,
             former: None,
-            spare: Some(spare),
+            spare: Some(spare_producer_id),
         };
         self.send_to_txn_coordinator(producer, request);
     }
@@ -339,7 +339,7 @@ impl World {
         &mut self,
         txn_producer: usize,
         operation: TxnProducerRequest,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         (topic, partition): (&str, i32),
         sequence: i32,
         number: u32,
@@ -349,11 +349,11 @@ impl World {
         let mut builder = BatchBuilder::new().producer(producer.id, producer.epoch, sequence).transactional();
         builder.push(WALL_START_MS + (self.now_us() / 1_000) as i64, Some(&value), Some(&value));
         let Ok(records) = builder.build() else { return };
-        let adds = self.txn_producers.all[txn_producer].version == 2;
+        let is_transaction_v2 = self.txn_producers.all[txn_producer].version == 2;
         let transaction = ProduceTransaction {
             id: transactional_id(txn_producer).as_str().into(),
-            adds,
-            knows_abortable: adds,
+            adds: is_transaction_v2,
+            knows_abortable: is_transaction_v2,
         };
         let item = ProduceItem {
             group: target.group,
@@ -376,7 +376,7 @@ impl World {
         );
     }
 
-    fn commit_txn_offset(&mut self, txn_producer: usize, producer: ProducerEpoch) {
+    fn commit_txn_offset(&mut self, txn_producer: usize, producer: ProducerIdAndEpoch) {
         let Some(snapshot) = self.random_snapshot() else { return };
         let Some(target) = self.coordinator(&transactional_id(txn_producer), &snapshot) else { return };
         let partition = TxnOffsetCommitRequestPartition::default()
@@ -425,8 +425,8 @@ impl World {
                 TxnProducerRequest::CreateTopic | TxnProducerRequest::ZombieWrite | TxnProducerRequest::Churn,
                 _,
             ) => Ok(()),
-            (TxnProducerRequest::ProducerId(producer), Reply::ProducerId(given)) => {
-                self.txn_producers.all[producer].spare_producer_id = given.ok();
+            (TxnProducerRequest::ProducerId(producer), Reply::ProducerId(allocated_id)) => {
+                self.txn_producers.all[producer].spare_producer_id = allocated_id.ok();
                 Ok(())
             }
             (TxnProducerRequest::Coordinator(producer), Reply::Transaction(result)) => {

@@ -389,7 +389,7 @@ impl World {
     }
 
     pub(super) fn terminate_process(&mut self, node: usize, is_power_cut: bool) {
-        self.note_process_exit(node, is_power_cut);
+        self.record_process_exit(node, is_power_cut);
         self.nodes[node].terminate();
         self.observer.on_node_exit(node);
         self.close_peer_connections(node, is_power_cut);
@@ -405,7 +405,7 @@ impl World {
             _ if self.maybe_wipe_disk(node) => {}
             0 => {
                 self.count("process killed");
-                self.nodes[node].disk.revive();
+                self.nodes[node].disk.restart_process();
             }
             1 | 2 => {
                 self.count("power cut");
@@ -557,11 +557,11 @@ impl World {
     }
 
     fn arm_startup_crash(&mut self, node: usize) {
-        if let Some((_, second)) = self.active_faults.scripted_crash_points {
+        if let Some((_, recovery_crash_step)) = self.active_faults.scripted_crash_points {
             if self.nodes[node].start_count == 1
-                && let Some(second) = second
+                && let Some(recovery_crash_step) = recovery_crash_step
             {
-                self.nodes[node].disk.crash_after(second);
+                self.nodes[node].disk.crash_after(recovery_crash_step);
                 self.active_faults.nodes[node].crash_cause = Some("scripted crash");
             }
             return;
@@ -585,7 +585,7 @@ impl World {
         for node in 0..self.plan.nodes {
             self.active_faults.nodes[node].crash_cause = None;
             self.active_faults.nodes[node].has_disk_fault = false;
-            self.nodes[node].disk.revive();
+            self.nodes[node].disk.restart_process();
             self.clear_disk_faults(node);
             self.resume(node);
         }

@@ -20,11 +20,11 @@ use crate::wire::Connection;
 pub(super) const P99_LIMIT_MS: f64 = 25.0;
 
 /// Seconds at the start of each run that are not measured, in which the clients connect.
-const LEAD_IN_SECONDS: u64 = 2;
+const WARM_UP_SECONDS: u64 = 2;
 
 /// The clients are warm for a scenario once their JIT compiler works for less than this share of a run. On few cores,
 /// a busy compiler dominates the p99.
-const COMPILING_SHARE_MAX: f64 = 0.15;
+const JIT_TIME_FRACTION_MAX: f64 = 0.15;
 const CLIENT_WARM_UP_ROUNDS_MAX: usize = 4;
 
 const BACKLOG_TOPIC: &str = "backlog";
@@ -156,7 +156,7 @@ impl Scenario {
         }
         let load = Self { name: WARM_UP.name, ..*self };
         sides.iter_mut().for_each(|side| load.create_topics(side, plan));
-        let limit_ms = COMPILING_SHARE_MAX * plan.load_duration.as_secs_f64() * 1e3;
+        let limit_ms = JIT_TIME_FRACTION_MAX * plan.load_duration.as_secs_f64() * 1e3;
         let mut compiling_ms =
             |side: &mut Side| number_at(&load.run(clients, side, plan).report, "/compiling_ms");
         let is_warm = (0..CLIENT_WARM_UP_ROUNDS_MAX)
@@ -193,7 +193,7 @@ impl Scenario {
             format!("topic={}", self.name),
             format!("rate={}", self.rate),
             format!("producers={}", self.producers),
-            format!("warmup={LEAD_IN_SECONDS}"),
+            format!("warmup={WARM_UP_SECONDS}"),
             format!("seconds={}", plan.load_duration.as_secs()),
         ];
         settings.extend((self.variant == Variant::Backlog).then(|| format!("backlog={BACKLOG_TOPIC}")));
@@ -226,18 +226,18 @@ impl Scenario {
         // A search writes many gigabytes.
         self.delete_topics(side);
         self.create_topics(side, plan);
-        let measure = "highest rate with an end-to-end p99 below 25 ms";
-        Metric { is_saturated, ..Metric::new(self.title, measure, "records/s", rate.into()) }
+        let metric_name = "highest rate with an end-to-end p99 below 25 ms";
+        Metric { is_saturated, ..Metric::new(self.title, metric_name, "records/s", rate.into()) }
             .with_target(Target::AtLeast(2.0))
     }
 
     fn metrics(&self, measurement: &Measurement, plan: &Plan) -> Vec<Metric> {
         let Measurement { report, broker_cpu_seconds, client_cpu_seconds, machine_cpu: machine } =
             measurement;
-        let metric = |measure, unit, value| Metric::new(self.title, measure, unit, value);
-        let latency = |measure, path| Metric {
+        let metric = |metric_name, unit, value| Metric::new(self.title, metric_name, unit, value);
+        let latency = |metric_name, path| Metric {
             is_saturated: machine.is_saturated(),
-            ..metric(measure, "ms", number_at(report, path))
+            ..metric(metric_name, "ms", number_at(report, path))
         };
         let million_records = f64::from(self.rate) * plan.load_duration.as_secs_f64() / 1e6;
         let mut metrics = vec![

@@ -65,29 +65,29 @@ fn each_planted_anomaly_is_reported_as_its_kind() {
         history.polls.truncate(1);
     });
     assert_eq!(lost, [AnomalyKind::Lost]);
-    let elsewhere = anomalies_after(|history| history.sends[0].outcome = Outcome::Acknowledged(Some(3)));
-    assert!(elsewhere.contains(&AnomalyKind::Inconsistent), "{elsewhere:?}");
+    let wrong_offset = anomalies_after(|history| history.sends[0].outcome = Outcome::Acknowledged(Some(3)));
+    assert!(wrong_offset.contains(&AnomalyKind::Inconsistent), "{wrong_offset:?}");
     let two_values = anomalies_after(|history| history.polls[0].records[1].1 = 11);
     assert_eq!(two_values, [AnomalyKind::Inconsistent]);
-    let vanished = anomalies_after(|history| {
+    let dirty_read = anomalies_after(|history| {
         history.sends.push(send(3, 30, (10, 11), Outcome::Unknown));
         history.polls[1].records.push((4, 30));
     });
-    assert_eq!(vanished, [AnomalyKind::DirtyRead]);
-    let twice = anomalies_after(|history| history.final_reads[0].1.push((4, 11)));
-    assert!(twice.contains(&AnomalyKind::Duplicate), "{twice:?}");
-    let invented = anomalies_after(|history| history.final_reads[0].1.push((4, 99)));
-    assert_eq!(invented, [AnomalyKind::NeverSent]);
+    assert_eq!(dirty_read, [AnomalyKind::DirtyRead]);
+    let duplicate = anomalies_after(|history| history.final_reads[0].1.push((4, 11)));
+    assert!(duplicate.contains(&AnomalyKind::Duplicate), "{duplicate:?}");
+    let never_sent = anomalies_after(|history| history.final_reads[0].1.push((4, 99)));
+    assert_eq!(never_sent, [AnomalyKind::NeverSent]);
     let rejected = anomalies_after(|history| history.final_reads[0].1.push((4, 22)));
     assert_eq!(rejected, [AnomalyKind::Rejected]);
     let reordered = anomalies_after(|history| history.sends.swap(0, 2));
     assert_eq!(reordered, [AnomalyKind::Reordered]);
     let late = anomalies_after(|history| history.sends[0].invoked_at = Duration::from_millis(20));
     assert_eq!(late, [AnomalyKind::RealTime]);
-    let back = anomalies_after(|history| history.polls.swap(0, 1));
-    assert_eq!(back, [AnomalyKind::Backward]);
-    let hole = anomalies_after(|history| history.polls[0].records.truncate(1));
-    assert_eq!(hole, [AnomalyKind::Skipped]);
+    let backward = anomalies_after(|history| history.polls.swap(0, 1));
+    assert_eq!(backward, [AnomalyKind::Backward]);
+    let skipped = anomalies_after(|history| history.polls[0].records.truncate(1));
+    assert_eq!(skipped, [AnomalyKind::Skipped]);
 }
 
 #[test]

@@ -167,11 +167,13 @@ fn a_node_does_not_start_without_the_write_cache_that_it_was_using() {
 fn a_replica_is_rebuilt_on_a_disk_that_cannot_hold_it_twice() {
     let _machine = lock::machine_shared();
     let Some(disk) = LoopDisk::mount(500) else { return };
-    let mut options =
-        Options::default().fixed_leaders().shards(&[1, 1, 1]).data_dir(1, &disk.path().join("data"));
+    let mut options = Options::default()
+        .without_leader_rebalance()
+        .shards(&[1, 1, 1])
+        .data_dir(1, &disk.path().join("data"));
     options.settings.push("disk_reserve = \"32MiB\"".to_owned());
     let mut cluster = Cluster::start_with("rebuild", options);
-    cluster.expect_in_log("corrupt");
+    cluster.allow_in_log("corrupt");
     create_replicated(&mut cluster.connect(1), "t", 1, &[]);
     (0..130).for_each(|_| drop(cluster.produce("t", 0, &[&"x".repeat(900_000)])));
     let segment = cluster.data_dir(1).join("data/t-0/00000000000000000000.log");
@@ -202,9 +204,9 @@ fn no_admin_operation_loses_the_state_of_an_internal_topic() {
         chronik_tests::transactions::GROUP_KEY_TYPE,
         "group",
     );
-    let mut writer = TransactionalProducer::start(&broker, "writer");
-    eventually("the offset is committed", TIMEOUT, || writer.commit_offset("group", "t", 7) == 0);
-    assert_eq!(writer.end_transaction(true), 0);
+    let mut producer = TransactionalProducer::start(&broker, "writer");
+    eventually("the offset is committed", TIMEOUT, || producer.commit_offset("group", "t", 7) == 0);
+    assert_eq!(producer.end_transaction(true), 0);
     for topic in ["__consumer_offsets", "__transaction_state", "__share_group_state"] {
         for line in
             ["alter TOPIC --partitions 64", "delete TOPIC", "alter TOPIC --config cleanup.policy=delete"]

@@ -39,9 +39,10 @@ impl Fixture {
             unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) };
         }
         let settings = vec![format!("replication_factor = {nodes}")];
-        let options = Options { settings, ..Options::default().fixed_leaders().shards(&vec![2; nodes]) };
+        let options =
+            Options { settings, ..Options::default().without_leader_rebalance().shards(&vec![2; nodes]) };
         let mut fixture = Self { cluster: Cluster::start_with("mistakes", options) };
-        fixture.cluster.expect_in_log("ERROR");
+        fixture.cluster.allow_in_log("ERROR");
         create_replicated(&mut fixture.cluster.connect(1), "t", 2, &[("segment.ms", "400")]);
         // Enough metadata to be written to its own files.
         create_replicated(&mut fixture.cluster.connect(1), "other", 6, &[]);

@@ -78,7 +78,7 @@ pub(super) fn resolve(data_dir: &Path, target: &str) -> PathBuf {
         let sequence = |file: &PathBuf| {
             let bytes = read_prefix(file).unwrap();
             let segment_sequence = u64::from_le_bytes(bytes.get(16..24)?.try_into().ok()?);
-            chronik_wal::frame::WalWriteHeader::claimed_sequence(bytes.get(4096..)?)
+            chronik_wal::frame::WalWriteHeader::unverified_sequence(bytes.get(4096..)?)
                 .filter(|claimed| claimed.0 == segment_sequence)
         };
         files.retain(|file| sequence(file).is_some());

@@ -93,8 +93,8 @@ fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_me
     }
     browser.submit("/topics/archive/send", &[("key", XSS_PAYLOAD), ("value", XSS_PAYLOAD)]);
     super::commit(&broker, "audit", "orders", 1);
-    let mut writer = TransactionalProducer::start(&broker, "checkout-1");
-    assert_eq!(writer.produce("payments", "pending"), 0);
+    let mut producer = TransactionalProducer::start(&broker, "checkout-1");
+    assert_eq!(producer.produce("payments", "pending"), 0);
     for (group, kind) in
         [("billing", "Classic"), ("shipping", "Consumer"), ("workers", "Share"), ("totals", "Streams")]
     {

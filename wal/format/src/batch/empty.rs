@@ -13,7 +13,7 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
     BatchHeader, BatchInfo, COMPRESSION_MASK, DELETE_HORIZON_BIT, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC,
-    NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP, TRANSACTIONAL_BIT, batches, store_crc,
+    NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP, TRANSACTIONAL_BIT, batches, update_crc,
 };
 use crate::compress::DecompressCaps;
 use crate::records::Records;
@@ -121,7 +121,7 @@ pub fn with_entry_count(batch: &[u8], entry_count: u64) -> Bytes {
 /// # Panics
 /// If `batch` is shorter than a header, or if no offset remains.
 #[must_use]
-pub fn beginning_at(batch: &[u8], base: KafkaOffset) -> Bytes {
+pub fn trim_below(batch: &[u8], base: KafkaOffset) -> Bytes {
     let mut header = header_of(batch);
     let skipped_offsets = base.0 - header.base_offset.get();
     let new_last_offset_delta = i64::from(header.last_offset_delta.get()) - skipped_offsets;
@@ -141,7 +141,7 @@ fn header_of(batch: &[u8]) -> BatchHeader {
 
 fn encode_with_crc(header: BatchHeader) -> Bytes {
     let mut batch = header.as_bytes().to_vec();
-    store_crc(&mut batch);
+    update_crc(&mut batch);
     batch.into()
 }
 
@@ -166,7 +166,7 @@ mod tests {
         let batch = with_entry_count(&batch, 5);
         check_crc(&batch).unwrap();
         assert_eq!(peek(&batch).unwrap().entry_count(), 5);
-        let batch = beginning_at(&batch, KafkaOffset(18));
+        let batch = trim_below(&batch, KafkaOffset(18));
         check_crc(&batch).unwrap();
         let info = peek(&batch).unwrap();
         assert_eq!((info.base_offset, info.next_offset()), (KafkaOffset(18), KafkaOffset(19)));

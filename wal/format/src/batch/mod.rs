@@ -16,7 +16,7 @@
 //!
 //! Invariants: every length is checked against the available bytes before use, and no allocation is sized by
 //! a length field. [`peek`] reads any batch, and [`validate_produced`] validates a batch from a client.
-//! [`assign`] and [`stamp_log_append_time`] are the only changes that a leader makes to a client's bytes.
+//! [`assign`] and [`set_log_append_time`] are the only changes that a leader makes to a client's bytes.
 
 pub mod empty;
 mod error;
@@ -33,9 +33,9 @@ use crate::types::{KafkaOffset, LeaderEpoch};
 pub use error::{BatchError, RecordError};
 pub use produce::{
     ProduceLimits, RECORD_ERRORS_MAX, assign, check_crc, must_decompress, remove_producer,
-    stamp_log_append_time, store_max_timestamp, validate_produced, validate_trusting_header,
+    set_log_append_time, set_max_timestamp, validate_produced, validate_trusting_header,
 };
-pub use produce::{leave_transaction, store_crc};
+pub use produce::{clear_transactional_flag, update_crc};
 
 /// Bytes of a batch header; the records begin here.
 pub const HEADER_BYTES: usize = 61;
@@ -206,13 +206,13 @@ impl BatchInfo {
         if self.base_sequence < 0 {
             return NO_SEQUENCE;
         }
-        sequence_plus(self.base_sequence, self.last_offset_delta)
+        increment_sequence(self.base_sequence, self.last_offset_delta)
     }
 }
 
 /// Returns `sequence + delta`, wrapping from 2^31−1 to 0. Neither argument may be negative.
 #[must_use]
-pub fn sequence_plus(sequence: i32, delta: i32) -> i32 {
+pub fn increment_sequence(sequence: i32, delta: i32) -> i32 {
     debug_assert!(sequence >= 0 && delta >= 0);
     let sum = i64::from(sequence) + i64::from(delta);
     (sum & i64::from(i32::MAX)) as i32

@@ -99,7 +99,7 @@ pub fn must_decompress(batch: &[u8], limits: &ProduceLimits, is_header_trusted: 
 /// that the topic accepts. Decompresses a compressed batch, which is slow but needs little memory.
 ///
 /// The result's `max_timestamp` is computed from the records. Some clients put a different value in the
-/// header, and Kafka corrects it. To do the same, call [`store_max_timestamp`] with the result before storing
+/// header, and Kafka corrects it. To do the same, call [`set_max_timestamp`] with the result before storing
 /// the batch.
 ///
 /// # Errors
@@ -324,7 +324,7 @@ pub fn remove_producer(batch: &mut [u8]) {
     header.producer_id.set(super::NO_PRODUCER_ID);
     header.producer_epoch.set(-1);
     header.base_sequence.set(super::NO_SEQUENCE);
-    store_crc(batch);
+    update_crc(batch);
 }
 
 /// Converts a batch to LogAppendTime: sets attribute bit 3, stores `wall_ms` as the max timestamp and
@@ -332,11 +332,11 @@ pub fn remove_producer(batch: &mut [u8]) {
 ///
 /// # Panics
 /// If `batch` is shorter than a header, which means that it was not validated.
-pub fn stamp_log_append_time(batch: &mut [u8], wall_ms: i64) {
+pub fn set_log_append_time(batch: &mut [u8], wall_ms: i64) {
     let header = header_mut(batch);
     header.attributes.set(header.attributes.get() | TIMESTAMP_TYPE_BIT);
     header.max_timestamp.set(wall_ms);
-    store_crc(batch);
+    update_crc(batch);
 }
 
 /// Writes the max timestamp that [`validate_produced`] found into the header and recomputes the CRC. Does
@@ -344,24 +344,24 @@ pub fn stamp_log_append_time(batch: &mut [u8], wall_ms: i64) {
 ///
 /// # Panics
 /// If `batch` is shorter than a header, which means that it was not validated.
-pub fn store_max_timestamp(batch: &mut [u8], info: &BatchInfo) {
+pub fn set_max_timestamp(batch: &mut [u8], info: &BatchInfo) {
     let header = header_mut(batch);
     if header.max_timestamp.get() == info.max_timestamp {
         return;
     }
     header.max_timestamp.set(info.max_timestamp);
-    store_crc(batch);
+    update_crc(batch);
 }
 
 /// Clears the transactional flag of a batch whose transaction was committed.
-pub fn leave_transaction(batch: &mut [u8]) {
+pub fn clear_transactional_flag(batch: &mut [u8]) {
     let header = header_mut(batch);
     header.attributes.set(header.attributes.get() & !TRANSACTIONAL_BIT);
-    store_crc(batch);
+    update_crc(batch);
 }
 
 /// Computes the CRC of a batch and writes it into the header.
-pub fn store_crc(batch: &mut [u8]) {
+pub fn update_crc(batch: &mut [u8]) {
     let crc = crc32c::crc32c(&batch[CRC_START..]);
     header_mut(batch).crc.set(crc);
 }

@@ -33,7 +33,7 @@ fn batch_of(count: i32) -> BytesMut {
 fn validate_with(change: impl FnOnce(&mut BatchHeader)) -> Result<BatchInfo, BatchError> {
     let mut batch = batch_of(3);
     change(produce::header_mut(&mut batch));
-    store_crc(&mut batch);
+    update_crc(&mut batch);
     validate_produced(&batch, &limits())
 }
 
@@ -195,12 +195,12 @@ fn compacted_topic_checks_keys_of_compressed_batches() {
 fn wrong_max_timestamp_is_detected_and_corrected() {
     let mut batch = batch_of(3);
     produce::header_mut(&mut batch).max_timestamp.set(GOLDEN_MS + 77);
-    store_crc(&mut batch);
+    update_crc(&mut batch);
     let info = validate_produced(&batch, &limits()).unwrap();
     assert_eq!(info.max_timestamp, GOLDEN_MS + 2);
-    store_max_timestamp(&mut batch, &info);
+    set_max_timestamp(&mut batch, &info);
     assert_eq!(batch, batch_of(3));
-    store_max_timestamp(&mut batch, &info);
+    set_max_timestamp(&mut batch, &info);
     assert_eq!(batch, batch_of(3));
 }
 
@@ -212,7 +212,7 @@ fn a_wrong_max_timestamp_is_found_under_every_codec() {
         for wrong in [GOLDEN_MS + 2, NO_TIMESTAMP, GOLDEN_MS + 77] {
             let mut batch = golden(name);
             produce::header_mut(&mut batch).max_timestamp.set(wrong);
-            store_crc(&mut batch);
+            update_crc(&mut batch);
             assert_eq!(must_decompress(&batch, &limits(), false), name != "none");
             let info = validate_produced(&batch, &limits()).unwrap();
             assert_eq!(
@@ -220,7 +220,7 @@ fn a_wrong_max_timestamp_is_found_under_every_codec() {
                 GOLDEN_MS + 5,
                 "codec {name}, max timestamp {wrong} in the header"
             );
-            store_max_timestamp(&mut batch, &info);
+            set_max_timestamp(&mut batch, &info);
             assert_eq!(batch, golden(name));
         }
     }
@@ -233,7 +233,7 @@ fn batch_is_not_decompressed_when_its_header_suffices() {
         builder.push(timestamp, None, Some(b"value"));
         let mut batch = builder.build().unwrap();
         produce::header_mut(&mut batch).max_timestamp.set(header);
-        store_crc(&mut batch);
+        update_crc(&mut batch);
         batch
     };
     assert!(!must_decompress(&single(GOLDEN_MS, GOLDEN_MS), &limits(), false));
@@ -288,7 +288,7 @@ fn compressed_batch_is_validated_by_streaming() {
         let last = batch.len() - 1;
         batch.truncate(last);
         produce::header_mut(&mut batch).length.set((last - LENGTH_PREFIX_BYTES) as i32);
-        store_crc(&mut batch);
+        update_crc(&mut batch);
         assert_eq!(validate_produced(&batch, &large_limits).unwrap_err().kafka_code(), 87, "{codec:?}");
     }
 }
@@ -308,7 +308,7 @@ fn assigning_offset_and_epoch_keeps_the_crc_valid() {
 fn stamping_log_append_time_updates_the_crc() {
     let mut batch = golden("zstd");
     let before = peek(&batch).unwrap();
-    stamp_log_append_time(&mut batch, 1_800_000_000_000);
+    set_log_append_time(&mut batch, 1_800_000_000_000);
     check_crc(&batch).unwrap();
     let after = peek(&batch).unwrap();
     assert_eq!(after.timestamp_type(), TimestampType::LogAppendTime);
@@ -319,11 +319,11 @@ fn stamping_log_append_time_updates_the_crc() {
 
 #[test]
 fn sequences_wrap_to_zero() {
-    assert_eq!(sequence_plus(5, 4), 9);
-    assert_eq!(sequence_plus(i32::MAX, 0), i32::MAX);
-    assert_eq!(sequence_plus(i32::MAX, 1), 0);
-    assert_eq!(sequence_plus(i32::MAX - 1, 4), 2);
-    assert_eq!(sequence_plus(i32::MAX, i32::MAX), i32::MAX - 1);
+    assert_eq!(increment_sequence(5, 4), 9);
+    assert_eq!(increment_sequence(i32::MAX, 0), i32::MAX);
+    assert_eq!(increment_sequence(i32::MAX, 1), 0);
+    assert_eq!(increment_sequence(i32::MAX - 1, 4), 2);
+    assert_eq!(increment_sequence(i32::MAX, i32::MAX), i32::MAX - 1);
 }
 
 #[test]
@@ -374,7 +374,7 @@ proptest! {
         header.attributes.set(codec);
         header.record_count.set(count);
         header.last_offset_delta.set(count - 1);
-        store_crc(&mut bytes);
+        update_crc(&mut bytes);
         let _ = validate_produced(&bytes, &ProduceLimits { key_required, ..limits() });
     }
 

@@ -78,13 +78,13 @@ const LZ4_KAFKA_DEFAULT_LEVEL: i32 = 9;
 pub struct DecompressCaps {
     /// Maximum output size in bytes.
     pub bytes_max: usize,
-    /// Maximum ratio of output size to input size. Applies once the output exceeds [`RATIO_FREE_BYTES`].
+    /// Maximum ratio of output size to input size. Applies once the output exceeds [`RATIO_EXEMPT_BYTES`].
     pub ratio_max: usize,
 }
 
 /// Output size up to which any compression ratio is allowed. A legitimate client may send a million identical
 /// bytes, which zstd compresses to a few dozen.
-pub const RATIO_FREE_BYTES: usize = 16 << 20;
+pub const RATIO_EXEMPT_BYTES: usize = 16 << 20;
 
 impl Default for DecompressCaps {
     /// Limits the output to 128 MiB, which is slightly more than the largest batch that is ever stored.
@@ -98,7 +98,7 @@ impl DecompressCaps {
     /// Returns the maximum decompressed size for a payload of `input_bytes`.
     #[must_use]
     pub fn output_max(&self, input_bytes: usize) -> usize {
-        let by_ratio = input_bytes.saturating_mul(self.ratio_max).max(RATIO_FREE_BYTES);
+        let by_ratio = input_bytes.saturating_mul(self.ratio_max).max(RATIO_EXEMPT_BYTES);
         self.bytes_max.min(by_ratio)
     }
 }
@@ -295,3 +295,6 @@ fn compress_zstd(level: i32, input: &[u8], output: &mut BytesMut) -> io::Result<
     encoder.finish()?;
     Ok(())
 }
+
+#[doc(hidden)]
+pub use crate::former::compress::*;

@@ -39,7 +39,7 @@ fn a_bomb_is_an_error_under_every_codec() {
     for codec in CODECS {
         let payload = compressed(codec, &zeros);
         let error = decompress(codec, &payload, &caps(1 << 30, 10)).unwrap_err();
-        let limit = (payload.len() * 10).max(RATIO_FREE_BYTES);
+        let limit = (payload.len() * 10).max(RATIO_EXEMPT_BYTES);
         let input = payload.len();
         assert!(limit < zeros.len());
         assert_eq!(error, CompressError::TooLarge { codec, input, limit });
@@ -51,10 +51,10 @@ fn a_bomb_is_an_error_under_every_codec() {
 
 #[test]
 fn small_output_is_exempt_from_the_ratio_limit() {
-    let zeros = vec![0; RATIO_FREE_BYTES];
+    let zeros = vec![0; RATIO_EXEMPT_BYTES];
     for codec in CODECS {
         let payload = compressed(codec, &zeros);
-        assert_eq!(decompress(codec, &payload, &caps(1 << 30, 1)).unwrap().len(), RATIO_FREE_BYTES);
+        assert_eq!(decompress(codec, &payload, &caps(1 << 30, 1)).unwrap().len(), RATIO_EXEMPT_BYTES);
     }
 }
 

@@ -6,7 +6,7 @@ use zerocopy::IntoBytes;
 use super::varint::{put_varlong, varlong_bytes};
 use crate::batch::{
     BatchError, BatchHeader, CONTROL_BIT, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC, NO_PRODUCER_ID,
-    NO_SEQUENCE, NO_TIMESTAMP, TRANSACTIONAL_BIT, store_crc,
+    NO_SEQUENCE, NO_TIMESTAMP, TRANSACTIONAL_BIT, update_crc,
 };
 use crate::compress::{Compression, CompressionLevels, compress_into};
 use crate::types::{KafkaOffset, LeaderEpoch};
@@ -213,7 +213,7 @@ pub(super) fn finish_batch(
     header.length.set(length);
     header.attributes.set(header.attributes.get() | codec as i16);
     batch[..HEADER_BYTES].copy_from_slice(header.as_bytes());
-    store_crc(&mut batch);
+    update_crc(&mut batch);
     Ok(batch)
 }
 

@@ -108,7 +108,7 @@ fn header(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::batch::{check_crc, peek, stamp_log_append_time};
+    use crate::batch::{check_crc, peek, set_log_append_time};
     use crate::compress::Compression;
     use crate::records::BatchBuilder;
     use crate::types::KafkaOffset;
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn log_append_time_is_preserved() {
         let mut original = batch(Compression::None);
-        stamp_log_append_time(&mut original, 9_000);
+        set_log_append_time(&mut original, 9_000);
         let compacted =
             retain(&original, HORIZON_MS, &DecompressCaps::default(), &mut |record| record.offset.0 < 105);
         let compacted = expect_rewritten(compacted.unwrap());

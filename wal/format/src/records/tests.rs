@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::varint::{put_varlong, varlong_bytes};
 use super::*;
 use crate::batch::tests::golden;
-use crate::batch::{ProduceLimits, check_crc, stamp_log_append_time, validate_produced};
+use crate::batch::{ProduceLimits, check_crc, set_log_append_time, validate_produced};
 use crate::compress::CompressionLevels;
 use crate::types::LeaderEpoch;
 
@@ -76,7 +76,7 @@ fn recompression_keeps_everything_but_the_codec() {
 #[test]
 fn recompression_keeps_a_log_append_time() {
     let mut batch = golden("none");
-    stamp_log_append_time(&mut batch, GOLDEN_MS + 1000);
+    set_log_append_time(&mut batch, GOLDEN_MS + 1000);
     let recompressed = recompress(&batch, Compression::Lz4, &CompressionLevels::default(), &caps()).unwrap();
     check_crc(&recompressed).unwrap();
     let info = peek(&recompressed).unwrap();
@@ -120,7 +120,7 @@ fn timestamps_are_found() {
         let later = find_timestamp(&batch, GOLDEN_MS, KafkaOffset(502)).unwrap();
         assert_eq!(later, Some((KafkaOffset(502), GOLDEN_MS + 2)));
 
-        stamp_log_append_time(&mut batch, GOLDEN_MS + 9);
+        set_log_append_time(&mut batch, GOLDEN_MS + 9);
         let found = find_timestamp(&batch, GOLDEN_MS + 6, KafkaOffset(0)).unwrap();
         assert_eq!(found, Some((KafkaOffset(500), GOLDEN_MS + 9)));
     }

@@ -94,7 +94,7 @@ pub struct SegmentRebuild {
     source: SegmentView,
     limits: FileLimits,
     replacement: Replacement,
-    /// See [`Plan::deferred_entries`].
+    /// See [`AppendPlan::deferred_entries`].
     deferred_entries: Vec<LogEntry>,
     next_index: RaftIndex,
     next_offset: KafkaOffset,
@@ -208,7 +208,7 @@ impl SegmentRebuild {
             peek(&data).ok().filter(|info| info.size_bytes == data.len() && check_crc(&data).is_ok())?;
         let mut base_offset = info.base_offset;
         if info.is_without_records() && base_offset < start && start < info.next_offset() {
-            (data, base_offset) = (empty::beginning_at(&data, start), start);
+            (data, base_offset) = (empty::trim_below(&data, start), start);
         }
         let fits = info.leader_epoch.term() == Some(term)
             && (base_offset == start || allows_gaps && base_offset > start)

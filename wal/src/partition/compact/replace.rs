@@ -70,8 +70,8 @@ impl DiscardJob {
     /// Files that cannot be removed here are removed at the next startup.
     pub(in crate::partition) fn run(self, disk: &dyn Disk) {
         self.cache.drop_segment(&self.files);
-        for part in SegmentFileKind::ALL {
-            let _ = destroy::remove_file(disk, &self.files.path(part), Reason::NeverCommitted);
+        for file_kind in SegmentFileKind::ALL {
+            let _ = destroy::remove_file(disk, &self.files.path(file_kind), Reason::NeverCommitted);
         }
     }
 }
@@ -102,9 +102,9 @@ impl ReplaceJob {
 
     pub(in crate::partition) fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
         let (dir, base) = (&self.new.dir, self.new.base_offset);
-        for part in SegmentFileKind::ALL {
-            let synced = self.cache.sync_handle(disk, &self.new, part).and_then(|file| file.fdatasync());
-            synced.map_err(|error| fatal(&self.new.path(part), "fdatasync", error))?;
+        for file_kind in SegmentFileKind::ALL {
+            let synced = self.cache.sync_handle(disk, &self.new, file_kind).and_then(|file| file.fdatasync());
+            synced.map_err(|error| fatal(&self.new.path(file_kind), "fdatasync", error))?;
         }
         sync_dir(disk, dir)?;
         let raft = file_name(base, SegmentFileKind::Raft.extension());
@@ -177,9 +177,9 @@ fn swap_in_files(
     for path in old.iter().flat_map(|base| segment_paths(dir, *base)) {
         rename_if_exists(disk, &path, &deleted_path(&path))?;
     }
-    for part in [SegmentFileKind::Log, SegmentFileKind::Index] {
-        let path = dir.join(file_name(base, part.extension()));
-        let new = dir.join(file_name(base, part.extension()) + CLEANED_SUFFIX);
+    for file_kind in [SegmentFileKind::Log, SegmentFileKind::Index] {
+        let path = dir.join(file_name(base, file_kind.extension()));
+        let new = dir.join(file_name(base, file_kind.extension()) + CLEANED_SUFFIX);
         rename_if_exists(disk, &new, &path)?;
     }
     Ok(())
@@ -194,7 +194,7 @@ fn finalize(disk: &dyn Disk, dir: &Path, base: KafkaOffset) -> Result<(), FilesE
 }
 
 fn segment_paths(dir: &Path, base: KafkaOffset) -> [PathBuf; 3] {
-    SegmentFileKind::ALL.map(|part| dir.join(file_name(base, part.extension())))
+    SegmentFileKind::ALL.map(|file_kind| dir.join(file_name(base, file_kind.extension())))
 }
 
 fn rename_if_exists(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), FilesError> {

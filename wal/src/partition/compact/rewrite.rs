@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::CompactionPolicy;
 use super::keys::OffsetMap;
-use crate::batch::{BatchError, empty, leave_transaction, peek};
+use crate::batch::{BatchError, clear_transactional_flag, empty, peek};
 use crate::compress::{CompressError, DecompressCaps};
 use crate::entry::{EntryKind, LogEntry};
 use crate::records::{Marker, Record, Records, Retained, retain};
@@ -169,13 +169,13 @@ impl Rewriter {
         Ok(match retained {
             Retained::All if info.is_transactional() => {
                 let mut batch = BytesMut::from(&batch[..]);
-                leave_transaction(&mut batch);
+                clear_transactional_flag(&mut batch);
                 Some(batch.freeze())
             }
             Retained::All => Some(batch.clone()),
             Retained::Some(mut rest) => {
                 if info.is_transactional() {
-                    leave_transaction(&mut rest);
+                    clear_transactional_flag(&mut rest);
                 }
                 Some(rest.freeze())
             }

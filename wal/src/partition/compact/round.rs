@@ -24,7 +24,7 @@ use crate::partition::raft_log_file::{
 };
 use crate::partition::read::SegmentView;
 use crate::partition::segment::SegmentSummary;
-use crate::partition::walk::EntryWalk;
+use crate::partition::walk::EntryScanner;
 use crate::partition::{FileLimits, PartitionLog};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex};
 
@@ -100,7 +100,7 @@ impl Compaction {
     pub(super) fn new(log: &PartitionLog, sources: Vec<SegmentView>, policy: CompactionPolicy) -> Self {
         let dirty_from = log.compacted_to();
         let end = sources.last().map_or(dirty_from, |source| source.summary.next_offset);
-        let keys = OffsetMap::new((end.0 - dirty_from.0).max(0).cast_unsigned(), policy.keys_bytes_max);
+        let offset_map = OffsetMap::new((end.0 - dirty_from.0).max(0).cast_unsigned(), policy.keys_bytes_max);
         Self {
             cache: Arc::clone(&log.store.cache),
             dir: log.dir.clone(),
@@ -109,7 +109,7 @@ impl Compaction {
             policy,
             sources,
             first_dirty_offset: dirty_from,
-            offset_map: keys,
+            offset_map,
             offset_map_end: None,
             next_index: RaftIndex(0),
             rewriter: Rewriter::default(),
@@ -152,7 +152,7 @@ impl Compaction {
                 self.begin_writing(end);
                 break;
             };
-            let mut walk = EntryWalk::new(view, disk, self.next_index)?;
+            let mut walk = EntryScanner::new(view, disk, self.next_index)?;
             let mut overflow_offset = None;
             while bytes < STEP_BYTES
                 && overflow_offset.is_none()
@@ -232,7 +232,7 @@ impl Compaction {
                 .iter()
                 .find(|view| view.summary.last_index >= self.next_index);
             let view = view.expect("a segment that ends at or above the next entry");
-            let mut walk = EntryWalk::new(view, disk, self.next_index)?;
+            let mut walk = EntryScanner::new(view, disk, self.next_index)?;
             while bytes < STEP_BYTES
                 && let Some(entry) = walk.next(self.next_index)?
             {

@@ -142,7 +142,7 @@ impl Model {
         for timestamp in all.iter().map(|record| record.1).step_by(5) {
             let found =
                 remaining.iter().find(|record| record.1 >= timestamp).map(|record| (record.0, record.1));
-            assert_eq!(rig.find_time(timestamp, start_offset), found, "for timestamp {timestamp}");
+            assert_eq!(rig.offset_for_timestamp(timestamp, start_offset), found, "for timestamp {timestamp}");
         }
         self.check_raft_log(&rig.read_entries_from(first as u64 + 1), first, last);
     }
@@ -179,7 +179,7 @@ fn as_appended_by_follower(entry: &LogEntry, end: KafkaOffset) -> LogEntry {
         peek(&entry.data).unwrap().is_without_records(),
         "only an empty batch overlaps the follower's log"
     );
-    LogEntry { base_offset: end, data: empty::beginning_at(&entry.data, end), ..entry.clone() }
+    LogEntry { base_offset: end, data: empty::trim_below(&entry.data, end), ..entry.clone() }
 }
 
 #[derive(Clone, Debug)]
@@ -256,7 +256,7 @@ proptest! {
                 }
                 Action::Drop => {
                     let below = KafkaOffset(rig.log.written().next_offset.0 / 2);
-                    if let Some(point) = rig.log.drop_point(below) {
+                    if let Some(point) = rig.log.log_start_after_drop(below) {
                         start = point;
                         let job = rig.drop_below(below, 0, 0).unwrap();
                         rig.run(job).unwrap();

@@ -33,7 +33,7 @@ fn run_workload(rig: &mut Rig, entries: &[LogEntry]) -> DurableState {
         }
         if round % 5 == 0 {
             let log_start = KafkaOffset(rig.log.written().next_offset.0 * 2 / 3);
-            if let Some(point) = rig.log.drop_point(log_start) {
+            if let Some(point) = rig.log.log_start_after_drop(log_start) {
                 durable.start = point;
                 let job = rig.drop_below(log_start, round, 1).unwrap();
                 if rig.run(job).is_err() {

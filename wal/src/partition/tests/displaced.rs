@@ -6,7 +6,7 @@ use super::*;
 use crate::disk::OsDisk;
 
 #[test]
-fn writes_to_a_displaced_file_never_count_as_synced() {
+fn writes_to_an_externally_removed_file_never_count_as_synced() {
     let changes: [fn(&Path, &[u8]); 4] = [
         |path, _| fs::remove_file(path).unwrap(),
         |path, _| fs::rename(path, path.with_extension("bak")).unwrap(),
@@ -38,7 +38,7 @@ fn writes_to_a_displaced_file_never_count_as_synced() {
                     let job = rig.log.sync().unwrap();
                     rig.run(job)
                 });
-            assert!(result.is_err_and(|error| error.is_displaced()), "change {number}, case {case}");
+            assert!(result.is_err_and(|error| error.is_externally_removed()), "change {number}, case {case}");
             assert_eq!(rig.log.synced(), synced);
         }
     }

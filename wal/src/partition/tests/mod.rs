@@ -135,7 +135,7 @@ impl Rig {
 
     /// Drops the segments below an offset, assuming that the corresponding log start is durable.
     fn drop_below(&mut self, offset: KafkaOffset, now_ms: u64, delay_ms: u64) -> Option<FileJob> {
-        let durable = self.log.drop_point(offset)?;
+        let durable = self.log.log_start_after_drop(offset)?;
         self.log.drop_below(durable, now_ms, delay_ms)
     }
 
@@ -145,7 +145,7 @@ impl Rig {
 
     fn run(&mut self, job: FileJob) -> Result<(), FilesError> {
         let done = job.run(&*self.disk);
-        self.log.finished(done)
+        self.log.on_job_done(done)
     }
 
     fn try_append(&mut self, entries: &[LogEntry]) -> Result<(), FilesError> {
@@ -216,8 +216,8 @@ impl Rig {
         entries
     }
 
-    fn find_time(&self, timestamp: i64, from: i64) -> Option<(i64, i64)> {
-        match self.log.find_time(timestamp, KafkaOffset(from), NO_LIMIT)?.run(&*self.disk) {
+    fn offset_for_timestamp(&self, timestamp: i64, from: i64) -> Option<(i64, i64)> {
+        match self.log.offset_for_timestamp(timestamp, KafkaOffset(from), NO_LIMIT)?.run(&*self.disk) {
             FileDone::FoundTime(result) => result.unwrap().map(|(offset, timestamp)| (offset.0, timestamp)),
             other => panic!("{other:?}"),
         }

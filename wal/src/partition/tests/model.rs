@@ -85,7 +85,7 @@ impl Model {
 
     fn drop_segments(&mut self) {
         let log_start = KafkaOffset(self.log_start);
-        if let Some(point) = self.rig.log.drop_point(log_start) {
+        if let Some(point) = self.rig.log.log_start_after_drop(log_start) {
             self.durable_start = point;
             let job = self.rig.drop_below(log_start, 0, 0).unwrap();
             self.rig.run(job).unwrap();

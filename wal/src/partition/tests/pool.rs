@@ -147,11 +147,11 @@ fn startup_keeps_only_directly_written_blocks_beyond_the_checkpoint() {
     rig.append(&batches(2, 3));
     let point = rig.sync();
     let location = BatchLocation { segment_base: KafkaOffset(0), position: 20_000, len: 15_000 };
-    let middle = location.middle().start as usize..location.middle().end as usize;
+    let aligned_range = location.aligned_range().start as usize..location.aligned_range().end as usize;
     let mut expected = disk.contents(&rig.first_log_path()).unwrap();
     expected.truncate(location.end() as usize);
-    expected[point.position as usize..middle.start].fill(0);
-    expected[middle.end..].fill(0);
+    expected[point.position as usize..aligned_range.start].fill(0);
+    expected[aligned_range.end..].fill(0);
     let direct = PendingDirectBatches::new(vec![DirectBatch { index: RaftIndex(9), place: location }], 0);
     PartitionLog::open(&disk, &store(), identity(), Some(point), direct, LogStart::default(), LIMITS)
         .unwrap();
@@ -230,7 +230,7 @@ fn a_real_file_is_reused_only_if_nothing_else_uses_it() {
         let read = rig.try_read(0, 2 * BLOCK, true).unwrap().unwrap().data;
         let (sender, mut receiver) = std::os::unix::net::UnixStream::pair().unwrap();
         if user == "socket" {
-            let (file, mut position) = crate::disk::origin_of(&read).unwrap();
+            let (file, mut position) = crate::disk::backing_file_of(&read).unwrap();
             rustix::fs::sendfile(&sender, &file, Some(&mut position), BLOCK).unwrap();
         }
         if user == "hard link" {

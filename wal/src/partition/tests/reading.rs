@@ -89,7 +89,7 @@ fn timestamp_search_matches_a_linear_scan() {
         for from in [0, 7, 100] {
             let expected = records.iter().find(|record| record.1 >= timestamp && record.0 >= from);
             assert_eq!(
-                rig.find_time(timestamp, from),
+                rig.offset_for_timestamp(timestamp, from),
                 expected.copied(),
                 "timestamp {timestamp}, from offset {from}"
             );
@@ -97,8 +97,8 @@ fn timestamp_search_matches_a_linear_scan() {
     }
     let highest = records.iter().map(|record| record.1).max().unwrap();
     assert_eq!(rig.log.max_timestamp(), highest);
-    assert_eq!(rig.find_time(highest, 0).unwrap().1, highest);
-    let job = rig.log.find_time(highest, KafkaOffset(0), KafkaOffset(10)).unwrap();
+    assert_eq!(rig.offset_for_timestamp(highest, 0).unwrap().1, highest);
+    let job = rig.log.offset_for_timestamp(highest, KafkaOffset(0), KafkaOffset(10)).unwrap();
     assert!(matches!(job.run(&*rig.disk), FileDone::FoundTime(Ok(None))));
 }
 
@@ -213,7 +213,7 @@ fn a_batch_that_the_read_ahead_cuts_off_still_bypasses_the_page_cache() {
         rig.append(&(0..8).map(|_| generator.batch(1, batch_bytes)).collect::<Vec<_>>());
         let segment = &rig.log.segments[0];
         let map = rig.store.cache.map(&*rig.disk, &segment.files, segment.summary.log_bytes, true).unwrap();
-        let mapped = map.hold(0..segment.summary.log_bytes as usize).as_ref().as_ptr_range();
+        let mapped = map.pin_range(0..segment.summary.log_bytes as usize).as_ref().as_ptr_range();
         let mut next = 0;
         while let Some(read) = rig.try_read(next, 1 << 20, true).map(Result::unwrap) {
             assert!(!mapped.contains(&read.data.as_ptr()), "batch {next} of {batch_bytes} bytes");

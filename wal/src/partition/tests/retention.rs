@@ -63,7 +63,7 @@ fn batches_without_timestamps_age_from_when_they_were_appended() {
     rig.wall_ms = 5000;
     rig.append(&[entry]);
     assert_eq!(rig.log.max_timestamp(), -1);
-    assert!(rig.log.find_time(0, KafkaOffset(0), NO_LIMIT).is_none());
+    assert!(rig.log.offset_for_timestamp(0, KafkaOffset(0), NO_LIMIT).is_none());
     assert_eq!(rig.log.retention_candidate(-1, 1000, 6000, KafkaOffset(1)), None);
     assert_eq!(rig.log.retention_candidate(-1, 1000, 6001, KafkaOffset(1)), Some(KafkaOffset(1)));
 }
@@ -73,7 +73,7 @@ fn an_expired_partition_keeps_its_end_offset_and_term() {
     let (mut rig, mut generator, _) = ten_batches();
     let candidate = rig.log.retention_candidate(-1, 1000, WEEK_MS, KafkaOffset(10)).unwrap();
     rig.append(&[generator.log_start(candidate.0)]);
-    let start = rig.log.drop_point(candidate).unwrap();
+    let start = rig.log.log_start_after_drop(candidate).unwrap();
     assert_eq!((start.index, start.term, start.offset), (RaftIndex(10), Term(1), KafkaOffset(10)));
     let job = rig.drop_below(candidate, 0, 60_000).unwrap();
     rig.run(job).unwrap();
@@ -96,7 +96,7 @@ fn an_expired_partition_keeps_its_end_offset_and_term() {
 #[test]
 fn a_log_start_within_a_segment_keeps_it() {
     let (mut rig, ..) = ten_batches();
-    assert!(rig.log.drop_point(KafkaOffset(1)).is_none());
+    assert!(rig.log.log_start_after_drop(KafkaOffset(1)).is_none());
     assert!(rig.drop_below(KafkaOffset(1), 0, 0).is_none());
     let job = rig.drop_below(KafkaOffset(3), 0, 0).unwrap();
     rig.run(job).unwrap();
@@ -157,13 +157,13 @@ fn reset_restarts_the_log_at_the_snapshot() {
 fn only_segments_below_the_durable_log_start_are_dropped() {
     let (mut rig, mut generator, _) = ten_batches();
     let end = rig.log.written().next_offset;
-    let durable = rig.log.drop_point(end).unwrap();
+    let durable = rig.log.log_start_after_drop(end).unwrap();
     let segments = rig.log.segment_count();
 
     let more: Vec<LogEntry> = (0..4).map(|_| generator.batch(1, 40)).collect();
     rig.append(&more);
     assert!(rig.log.segment_count() > segments, "the segment that was active is sealed now");
-    assert!(rig.log.drop_point(end).unwrap().index > durable.index);
+    assert!(rig.log.log_start_after_drop(end).unwrap().index > durable.index);
     let job = rig.log.drop_below(durable, 0, 0).unwrap();
     rig.run(job).unwrap();
     assert_eq!(rig.log.start(), durable);

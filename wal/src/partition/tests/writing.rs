@@ -141,7 +141,7 @@ fn without_file_descriptors_writing_waits_and_reading_is_rejected() {
         rig.sync();
         match rig.try_read(0, READ_BYTES_MAX, true) {
             Some(Err(FilesError::Read { source, .. })) => {
-                assert!(crate::disk::lacks_descriptor(&source));
+                assert!(crate::disk::is_out_of_descriptors(&source));
                 rejected += 1;
             }
             other => assert!(matches!(other, Some(Ok(_)))),
@@ -277,7 +277,7 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
     let other_identity = PartitionIdentity { topic: "gone".into(), ..identity() };
     let mut other = PartitionLog::new(&rig.store, other_identity, LogStart::default(), LIMITS);
     let job = other.append(&EntryGenerator::new().mixed_entries(3), POLICY, 0, &mut snapshot).unwrap();
-    other.finished(job.run(&*rig.disk)).unwrap();
+    other.on_job_done(job.run(&*rig.disk)).unwrap();
 
     let known = BTreeSet::from([identity()]);
     let report = sweep(&*rig.disk, &rig.store.data_dir, &known).unwrap();
@@ -339,14 +339,14 @@ fn a_successor_of_the_same_name_waits_for_the_directory() {
     let mut successor_log = PartitionLog::new(&rig.store, successor.clone(), LogStart::default(), LIMITS);
 
     let job = successor_log.append(&entries, POLICY, 0, &mut snapshot).unwrap();
-    let rejected = successor_log.finished(job.run(&*rig.disk));
+    let rejected = successor_log.on_job_done(job.run(&*rig.disk));
     assert!(matches!(rejected, Err(FilesError::Occupied { .. })), "{rejected:?}");
     assert_eq!(successor_log.written(), FlushPoint::default());
 
     let Rig { disk, store, log, .. } = rig;
     assert!(matches!(log.delete().run(&*disk), FileDone::Moved(Ok(Some(_)))));
     let job = successor_log.append(&entries, POLICY, 0, &mut snapshot).unwrap();
-    successor_log.finished(job.run(&*disk)).unwrap();
+    successor_log.on_job_done(job.run(&*disk)).unwrap();
 
     // Deleting a partition that never had files leaves the files of another partition with the same name
     // untouched.

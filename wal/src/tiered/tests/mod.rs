@@ -187,7 +187,7 @@ fn entries_and_checkpoints_survive_encoding() {
         assert_eq!(TieredEntry::decode(&payload), Ok(entry));
         assert!((0..payload.len()).all(|length| TieredEntry::decode(&payload[..length]).is_err()));
     }
-    let data = checkpoint(list.clone()).encode_before(b"\x01producers");
+    let data = checkpoint(list.clone()).encode_with_producer_state(b"\x01producers");
     assert_eq!(Checkpoint::split(&data), Ok((Some(checkpoint(list)), &b"\x01producers"[..])));
     assert_eq!(Checkpoint::split(b"\x01producers"), Ok((None, &b"\x01producers"[..])));
     assert_eq!(Checkpoint::split(b"\x03newer"), Err(FormatError::Level(3)));
@@ -223,7 +223,7 @@ fn the_formats_have_their_golden_bytes() {
         ("object-entry", entry.encode()),
         ("local-start-entry", tiered_entry(TieredChange::LocalStart(KafkaOffset(8))).encode()),
         ("clear-entry", tiered_entry(TieredChange::Clear(id(2))).encode()),
-        ("checkpoint", checkpoint(list).encode_before(&[])),
+        ("checkpoint", checkpoint(list).encode_with_producer_state(&[])),
         ("backup", Backup { wall_ms: 99, parts: vec!["key".into()] }.encode()),
     ];
     let lines = encoded.map(|(name, bytes)| format!("{name} {bytes:x}\n")).concat();
@@ -249,7 +249,7 @@ proptest! {
             prop_assert!(footer.offsets_of(footer.block_at(KafkaOffset(47))).contains(&KafkaOffset(47)));
         }
         if let (Ok((Some(mut stored), _)), Ok(entry)) = (
-            Checkpoint::split(&changed(&checkpoint(list).encode_before(&[]))),
+            Checkpoint::split(&changed(&checkpoint(list).encode_with_producer_state(&[]))),
             TieredEntry::decode(&changed(&entry.encode())),
         ) {
             stored.list.apply(&entry);

@@ -75,7 +75,7 @@ impl NodeLoad {
     }
 
     /// Whether the replica on `from` may move to `to`: no other replica is on that node or in its rack.
-    fn may_move(&self, replicas: &[i32], from: i32, to: i32) -> bool {
+    fn can_move_replica(&self, replicas: &[i32], from: i32, to: i32) -> bool {
         let same_rack = |node: &i32| self.rack(*node).is_some() && self.rack(*node) == self.rack(to);
         !replicas.contains(&to) && !replicas.iter().filter(|node| **node != from).any(same_rack)
     }
@@ -201,7 +201,9 @@ fn next_replica_move(
 ) -> Option<(i32, i32, usize)> {
     for (from, to) in unbalanced_pairs(&load.replicas) {
         let Some(hosted_partitions) = by_node.get(&from) else { continue };
-        if let Some(at) = hosted_partitions.iter().find(|at| load.may_move(&assignments[**at], from, to)) {
+        if let Some(at) =
+            hosted_partitions.iter().find(|at| load.can_move_replica(&assignments[**at], from, to))
+        {
             return Some((from, to, *at));
         }
     }
@@ -224,8 +226,9 @@ fn balance_leaders(load: &mut NodeLoad, assignments: &mut [Vec<i32>]) -> bool {
 
 fn next_leader_move(load: &NodeLoad, assignments: &[Vec<i32>]) -> Option<(i32, usize)> {
     unbalanced_pairs(&load.leaders).into_iter().find_map(|(from, to)| {
-        let fits = |replicas: &&Vec<i32>| replicas.first() == Some(&from) && replicas.contains(&to);
-        let at = assignments.iter().position(|replicas| fits(&replicas))?;
+        let can_transfer_leadership =
+            |replicas: &&Vec<i32>| replicas.first() == Some(&from) && replicas.contains(&to);
+        let at = assignments.iter().position(|replicas| can_transfer_leadership(&replicas))?;
         Some((to, at))
     })
 }
@@ -247,7 +250,7 @@ fn unbalanced_pairs(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
 /// Plans setting the replication factor of a topic to `replicas`, keeping the preferred leader first. When
 /// shrinking, out-of-sync replicas are removed first, then followers from the end of the list.
 #[must_use]
-pub fn replicate(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
+pub fn set_replication_factor(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
     let mut load = NodeLoad::from_view(view, &view.eligible());
     let mut moves = Vec::new();
     for partition in view.partitions.iter().filter(|partition| partition.topic == topic) {
@@ -275,7 +278,7 @@ pub fn replicate(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
 
 /// Plans raising the replication factor of internal topics to the number of nodes, but at most `max_replicas`.
 #[must_use]
-pub fn grow_internal(view: &View, max_replicas: usize) -> Vec<Move> {
+pub fn raise_internal_replication_factor(view: &View, max_replicas: usize) -> Vec<Move> {
     let nodes = view.eligible();
     let replication_factor = nodes.len().min(max_replicas);
     let mut load = NodeLoad::from_view(view, &nodes);
@@ -300,7 +303,7 @@ pub fn grow_internal(view: &View, max_replicas: usize) -> Vec<Move> {
 /// Returns the move that makes `node` the preferred leader, or `None` if the node has no replica of the
 /// partition.
 #[must_use]
-pub fn preferred_first(partition: &Partition, node: i32) -> Option<Move> {
+pub fn set_preferred_leader(partition: &Partition, node: i32) -> Option<Move> {
     let mut replicas = partition.target();
     let at = replicas.iter().position(|replica| *replica == node)?;
     replicas.remove(at);
@@ -310,3 +313,6 @@ pub fn preferred_first(partition: &Partition, node: i32) -> Option<Move> {
 
 #[cfg(test)]
 pub(super) mod tests;
+
+#[doc(hidden)]
+pub use crate::former::cluster_plan::*;

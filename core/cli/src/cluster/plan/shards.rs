@@ -101,7 +101,7 @@ impl Search<'_> {
         let mut found = Candidates::new();
         for at in range.filter(|at| self.counted_nodes(*at).contains(&from)) {
             let can_move = match self.target {
-                BalanceTarget::Replica => self.load.may_move(&self.assignments[at], from, to),
+                BalanceTarget::Replica => self.load.can_move_replica(&self.assignments[at], from, to),
                 BalanceTarget::Leader => self.assignments[at].contains(&to),
             };
             let shards = self.partitions[at]

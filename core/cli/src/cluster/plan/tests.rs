@@ -42,12 +42,13 @@ fn apply_moves(view: &View, moves: &[Move]) -> View {
 }
 
 fn imbalance(view: &View) -> (usize, usize) {
-    let counts: Vec<(usize, usize)> = view.up().into_iter().map(|node| view.counts(node)).collect();
-    let of = |metric: fn(&(usize, usize)) -> usize| {
+    let counts: Vec<(usize, usize)> =
+        view.live_nodes().into_iter().map(|node| view.leader_and_replica_counts(node)).collect();
+    let spread = |metric: fn(&(usize, usize)) -> usize| {
         let all = || counts.iter().map(metric);
         all().max().unwrap_or(0) - all().min().unwrap_or(0)
     };
-    (of(|counts| counts.0), of(|counts| counts.1))
+    (spread(|counts| counts.0), spread(|counts| counts.1))
 }
 
 #[test]
@@ -58,7 +59,7 @@ fn drain_moves_all_replicas_and_prefers_an_existing_replica_as_leader() {
     assert_eq!(drain.moves.len(), 2, "the second partition has no replica on node 1");
     assert_eq!(drain.moves[0].replicas, [2, 3, 4].map(i32::from), "an existing replica becomes the leader");
     let view_after = apply_moves(&view, &drain.moves);
-    assert_eq!(view_after.counts(1), (0, 0));
+    assert_eq!(view_after.leader_and_replica_counts(1), (0, 0));
     assert!(view_after.partitions.iter().all(|partition| partition.replicas.len() == 3));
 }
 
@@ -70,7 +71,7 @@ fn drain_reports_stuck_partitions_unless_shrinking() {
     assert_eq!(plan.moves.len(), 1);
     let shrunk = drain(&view, 1, true);
     assert!(shrunk.stuck.is_empty());
-    assert_eq!(apply_moves(&view, &shrunk.moves).counts(1), (0, 0));
+    assert_eq!(apply_moves(&view, &shrunk.moves).leader_and_replica_counts(1), (0, 0));
     let single_node_view = view_of(&[None], &[&[1]]);
     assert_eq!(drain(&single_node_view, 1, true).stuck, ["t-0"], "the last replica is never removed");
 }
@@ -105,7 +106,7 @@ fn a_fresh_node_gets_its_share_of_replicas_and_leaders() {
     let view = view_of(&[None; 3], &partitions);
     let moves = rebalance(&view);
     let view_after = apply_moves(&view, &moves);
-    assert_eq!(view_after.counts(3), (4, 8));
+    assert_eq!(view_after.leader_and_replica_counts(3), (4, 8));
     assert!(imbalance(&view_after).0 <= 1 && imbalance(&view_after).1 <= 1, "{:?}", imbalance(&view_after));
     assert_eq!(rebalance(&view_after), [], "a balanced cluster needs no moves");
 }
@@ -123,19 +124,19 @@ fn moves_in_progress_count_as_done() {
 fn internal_topics_grow_and_others_do_not() {
     let mut view = view_of(&[None; 3], &[&[1], &[1]]);
     view.partitions[0].is_internal = true;
-    let moves = grow_internal(&view, 3);
+    let moves = raise_internal_replication_factor(&view, 3);
     assert_eq!(moves.len(), 1);
     assert_eq!(moves[0].replicas, [1, 2, 3], "its leader stays first");
-    assert_eq!(grow_internal(&apply_moves(&view, &moves), 3), []);
+    assert_eq!(raise_internal_replication_factor(&apply_moves(&view, &moves), 3), []);
     let five_node_view = view_of(&[None; 5], &[&[1, 2, 3]]);
-    assert_eq!(grow_internal(&five_node_view, 3), []);
+    assert_eq!(raise_internal_replication_factor(&five_node_view, 3), []);
 }
 
 #[test]
 fn a_leader_moves_only_to_a_replica() {
     let view = view_of(&[None; 3], &[&[1, 2]]);
-    assert_eq!(preferred_first(&view.partitions[0], 2).unwrap().replicas, [2, 1]);
-    assert_eq!(preferred_first(&view.partitions[0], 3), None);
+    assert_eq!(set_preferred_leader(&view.partitions[0], 2).unwrap().replicas, [2, 1]);
+    assert_eq!(set_preferred_leader(&view.partitions[0], 3), None);
 }
 
 proptest! {
@@ -173,20 +174,20 @@ proptest! {
 #[test]
 fn a_topic_gets_as_many_replicas_as_requested() {
     let view = view_of(&[None; 3], &[&[1], &[1], &[2, 3]]);
-    let moves = replicate(&view, "t", 2);
+    let moves = set_replication_factor(&view, "t", 2);
     assert_eq!(moves.len(), 2, "one partition already has two replicas");
     assert!(
         moves.iter().all(|reassignment| reassignment.replicas.len() == 2 && reassignment.replicas[0] == 1),
         "{moves:?}"
     );
-    assert!(replicate(&apply_moves(&view, &moves), "t", 2).is_empty());
-    assert!(replicate(&view, "other", 2).is_empty());
+    assert!(set_replication_factor(&apply_moves(&view, &moves), "t", 2).is_empty());
+    assert!(set_replication_factor(&view, "other", 2).is_empty());
 
     let mut view = view_of(&[None; 3], &[&[1, 2, 3], &[1, 2, 3]]);
     view.partitions[0].in_sync = vec![1, 3];
     view.partitions[1].leader = Some(3);
-    let moves = replicate(&view, "t", 2);
+    let moves = set_replication_factor(&view, "t", 2);
     assert_eq!(moves[0].replicas, [1, 3], "the lagging replica is removed");
     assert_eq!(moves[1].replicas, [1, 3], "the leader stays");
-    assert_eq!(replicate(&view, "t", 0)[0].replicas.len(), 1, "at least one replica remains");
+    assert_eq!(set_replication_factor(&view, "t", 0)[0].replicas.len(), 1, "at least one replica remains");
 }

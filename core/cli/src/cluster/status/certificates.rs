@@ -1,6 +1,6 @@
 //! Checks the expiry of the certificates that the nodes present, for `cluster health`.
 
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::connection::connect;
 use chronik_net_client::transport::{Transport, host_of};
 use chronik_security::tls::expires_at_s;
@@ -13,7 +13,7 @@ use crate::cluster::view::View;
 pub(in crate::cluster) fn expiry_warnings(
     view: &View,
     responses: &Responses,
-    access: &Access,
+    access: &ConnectionSettings,
 ) -> Vec<String> {
     let now_s = jiff::Timestamp::now().as_second();
     let responding = view.nodes.iter().filter(|(id, _)| responses.get(id).is_some_and(Result::is_ok));
@@ -23,7 +23,7 @@ pub(in crate::cluster) fn expiry_warnings(
 }
 
 /// Performs a TLS handshake only to read the certificate's expiry time.
-fn expiry_s(address: &str, access: &Access) -> Option<i64> {
+fn expiry_s(address: &str, access: &ConnectionSettings) -> Option<i64> {
     let tls = access.tls.as_ref()?;
     match &Transport::open(connect(address).ok()?, host_of(address), Some(tls)).ok()? {
         Transport::Tls(stream) => expires_at_s(stream.conn.peer_certificates()?.first()?),

@@ -1,7 +1,7 @@
 //! Adds the health conditions that the nodes report to the result of `cluster health`.
 
 use chronik_core_health::{Condition, Conditions, Kind, Severity};
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::Client;
 use chronik_net_codec::{ApiKey, tags};
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
@@ -20,7 +20,11 @@ struct Report {
 /// The conditions of each node that responds to Metadata requests, or the reason why it did not report them.
 pub(in crate::cluster) type NodeConditions = Vec<(i32, Result<Conditions, String>)>;
 
-pub(in crate::cluster) fn read(view: &View, responses: &Responses, access: &Access) -> NodeConditions {
+pub(in crate::cluster) fn read(
+    view: &View,
+    responses: &Responses,
+    access: &ConnectionSettings,
+) -> NodeConditions {
     let request = DescribeLogDirsRequest::default()
         .with_topics(Some(Vec::new()))
         .with_unknown_tagged_field(tags::ACTIVITY, bytes::Bytes::new());
@@ -55,7 +59,7 @@ pub(super) fn problems(view: &View, node_conditions: &NodeConditions) -> Vec<Str
         condition.is(Kind::NoController) && view.quorum_error.is_some()
             || condition.is(Kind::PartitionsOffline) && view.offline().next().is_some()
             || condition.is(Kind::UnderReplicated)
-                && view.under_replicated().chain(view.moving()).next().is_some()
+                && view.under_replicated().chain(view.reassigning()).next().is_some()
             || condition.is(Kind::NodeUnreachable)
                 && view.nodes.get(&condition.node).is_none_or(|node| !node.is_up)
     };

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::Client;
 use chronik_net_codec::ApiKey;
 use chronik_text::terminal::printable;
@@ -33,14 +33,14 @@ pub(super) fn status(view: &View, layout: &ShardLayout) -> Outcome {
         printable(&view.cluster_id),
         view.controller.map_or("unknown".to_owned(), |node| node.to_string()),
         view.nodes.len(),
-        view.up().len(),
+        view.live_nodes().len(),
         view.partitions.len(),
         view.offline().count(),
         view.under_replicated().count(),
-        view.moving().count(),
+        view.reassigning().count(),
     );
     let row = |(id, node): (&i32, &Node)| {
-        let (leader_count, replica_count) = view.counts(*id);
+        let (leader_count, replica_count) = view.leader_and_replica_counts(*id);
         vec![
             id.to_string(),
             state(view, *id, node),
@@ -52,8 +52,8 @@ pub(super) fn status(view: &View, layout: &ShardLayout) -> Outcome {
         ]
     };
     let rows: Vec<Vec<String>> = view.nodes.iter().map(row).collect();
-    let head = ["NODE", "STATE", "KAFKA", "RACK", "METADATA QUORUM", "LEADERS", "REPLICAS"];
-    text.push_str(&table(&head, &rows));
+    let header = ["NODE", "STATE", "KAFKA", "RACK", "METADATA QUORUM", "LEADERS", "REPLICAS"];
+    text.push_str(&table(&header, &rows));
     let mut json = json(view);
     let mut rows = Vec::new();
     for (at, id) in view.nodes.keys().enumerate() {
@@ -102,7 +102,7 @@ fn quorum_role(view: &View, id: i32, node: &Node) -> String {
 
 fn json(view: &View) -> Value {
     let node = |(id, node): (&i32, &Node)| {
-        let (leader_count, replica_count) = view.counts(*id);
+        let (leader_count, replica_count) = view.leader_and_replica_counts(*id);
         json!({
             "node": id,
             "up": node.is_up,
@@ -129,11 +129,11 @@ fn json(view: &View) -> Value {
             "all": view.partitions.len(),
             "offline": view.offline().count(),
             "under_replicated": view.under_replicated().count(),
-            "moving": view.moving().count(),
+            "moving": view.reassigning().count(),
         },
         "offline": names(&mut view.offline()),
         "under_replicated": names(&mut view.under_replicated()),
-        "moving": names(&mut view.moving()),
+        "moving": names(&mut view.reassigning()),
     })
 }
 
@@ -141,7 +141,7 @@ fn json(view: &View) -> Value {
 pub(super) type Responses = BTreeMap<i32, Result<MetadataResponse, String>>;
 
 /// Sends a Metadata request to every node that is up.
-fn query_each_node(view: &View, access: &Access) -> Responses {
+fn query_each_node(view: &View, access: &ConnectionSettings) -> Responses {
     let query =
         |node: &Node| match Client::send_to_node(&node.address, access, ApiKey::Metadata, &all_topics()) {
             Ok(Some(response)) => Ok(response),
@@ -153,7 +153,7 @@ fn query_each_node(view: &View, access: &Access) -> Responses {
 
 /// Queries each node. While leaders are unknown or differ, looks again for a moment, because that is normal just
 /// after an election or the creation of a topic. Partitions that appear meanwhile are ignored.
-pub(super) fn query_until_converged(mut view: View, access: &Access) -> (View, Responses) {
+pub(super) fn query_until_converged(mut view: View, access: &ConnectionSettings) -> (View, Responses) {
     let known_partitions: BTreeSet<String> = view.partitions.iter().map(Partition::name).collect();
     let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
     loop {
@@ -316,9 +316,9 @@ fn leader_disagreements(responses: &Responses) -> Vec<String> {
 /// Returns remarks that are not faults.
 fn notes(view: &View) -> Vec<String> {
     let mut notes = Vec::new();
-    let moving = view.moving().count();
-    if moving > 0 {
-        notes.push(format!("{moving} partition(s) are being moved"));
+    let reassigning_count = view.reassigning().count();
+    if reassigning_count > 0 {
+        notes.push(format!("{reassigning_count} partition(s) are being moved"));
     }
     let non_preferred_leaders = view.partitions.iter().filter(|partition| {
         partition.leader.is_some() && partition.replicas.first().copied() != partition.leader

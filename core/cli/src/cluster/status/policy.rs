@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use chronik_core_config::tables::{broker_synonyms, topic_configs};
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::Client;
 use chronik_net_codec::ApiKey;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -37,7 +37,7 @@ const CLUSTER_WIDE_CONFIGS: [&str; 10] = [
 pub(in crate::cluster) type NodesByConfigValue = BTreeMap<String, BTreeMap<String, Vec<i32>>>;
 
 /// Queries every node that is up for its effective settings. Nodes that do not respond are omitted.
-pub(in crate::cluster) fn read(view: &View, access: &Access) -> NodesByConfigValue {
+pub(in crate::cluster) fn read(view: &View, access: &ConnectionSettings) -> NodesByConfigValue {
     let defaults = topic_configs().iter().filter_map(|config| config.server_default);
     let names = defaults.flat_map(broker_synonyms).map(|(name, _)| name).chain(CLUSTER_WIDE_CONFIGS);
     let names: Vec<StrBytes> = names.map(StrBytes::from_static_str).collect();

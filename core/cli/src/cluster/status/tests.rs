@@ -147,20 +147,23 @@ fn long_partition_list_is_truncated() {
 
 #[test]
 fn certificate_that_expires_soon_is_noted() {
-    use chronik_net_client::access::Access;
+    use chronik_net_client::access::ConnectionSettings;
 
     use crate::cluster::tests::node::{Node, SecurityRequirements, encoded};
     // The node's certificate is valid for five days.
     let requirements = SecurityRequirements::new(chronik_security::client::Protocol::Ssl);
     let node = Node::start(requirements, |_, version, _| encoded(&MetadataResponse::default(), version));
     let properties = format!("security.protocol=SSL\n{}", node.truststore_property());
-    let access = Access::with(&node.address, &properties).ok().unwrap();
+    let access = ConnectionSettings::from_properties(&node.address, &properties).ok().unwrap();
     let mut view = three_node_view();
     view.nodes.get_mut(&2).unwrap().address = node.address.clone();
     let responses = Responses::from([(2, metadata_with_leaders(&[1, 2])), (3, Err("gone".to_owned()))]);
     let text = certificates::expiry_warnings(&view, &responses, &access);
     assert!(text.len() == 1 && text[0].starts_with("the certificate for node 2 expires in "), "{text:?}");
-    assert!(certificates::expiry_warnings(&view, &responses, &Access::plain(&node.address)).is_empty());
+    assert!(
+        certificates::expiry_warnings(&view, &responses, &ConnectionSettings::plaintext(&node.address))
+            .is_empty()
+    );
     let outcome = health(&three_node_view(), &consistent_responses(), text);
     assert!(outcome.is_ok && outcome.text.starts_with("healthy\nnote: the certificate for node 2 "));
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use chronik_net_client::Error;
-use chronik_net_client::access::Access;
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::Client;
 use chronik_net_codec::ApiKey;
 use chronik_security::client::Protocol;
 use chronik_security::sasl::Mechanism;
-use chronik_security::tls::{Authority, ClientAuth};
+use chronik_security::tls::{CertificateAuthority, ClientAuth};
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 
 use self::node::{Node, SecurityRequirements, USER, encoded};
@@ -30,7 +30,7 @@ fn start(protocol: Protocol) -> Node {
 }
 
 fn client(node: &Node, properties: &str) -> Client {
-    match Access::with(&node.address, properties) {
+    match ConnectionSettings::from_properties(&node.address, properties) {
         Ok(access) => Client::new(&access),
         Err(failure) => panic!("{failure}\n{properties}"),
     }
@@ -57,9 +57,10 @@ fn rejection(node: &Node, properties: &str) -> String {
 fn client_connects_with_every_security_protocol() {
     for protocol in [Protocol::Plaintext, Protocol::Ssl, Protocol::SaslPlaintext, Protocol::SaslSsl] {
         let node = start(protocol);
-        let trust = if protocol.has_tls() { node.truststore_property() } else { String::new() };
+        let truststore_property = if protocol.has_tls() { node.truststore_property() } else { String::new() };
         let login = if protocol.has_sasl() { SCRAM } else { "" };
-        let mut client = client(&node, &format!("security.protocol={}\n{trust}{login}", protocol.name()));
+        let mut client =
+            client(&node, &format!("security.protocol={}\n{truststore_property}{login}", protocol.name()));
         assert!(send(&mut client).is_ok() && send(&mut client).is_ok(), "{protocol:?}");
         assert_eq!(node.connections.load(Ordering::Relaxed), 1);
     }
@@ -112,8 +113,8 @@ fn tls_mismatch_is_diagnosed() {
 
 #[test]
 fn certificate_errors_are_explained() {
-    let (node, other_authority) = (start(Protocol::Ssl), Authority::new("Other CA", 10).unwrap());
-    let ssl = |authority: &Authority| {
+    let (node, other_authority) = (start(Protocol::Ssl), CertificateAuthority::new("Other CA", 10).unwrap());
+    let ssl = |authority: &CertificateAuthority| {
         let pem = authority.certificate_pem().replace('\n', "\\n");
         format!("security.protocol=SSL\nssl.truststore.certificates={pem}\n")
     };
@@ -136,8 +137,8 @@ fn certificate_errors_are_explained() {
     );
     let none = rejection(&other, &ssl(&other.authority));
     assert!(none.starts_with("the listener requires a client certificate"), "{none}");
-    let identity = |authority: &Authority| {
-        let issued = authority.client("alice", 5).unwrap();
+    let identity = |authority: &CertificateAuthority| {
+        let issued = authority.issue_client_certificate("alice", 5).unwrap();
         let [certificate, key] = [issued.certificate_pem, issued.key_pem].map(|pem| pem.replace('\n', "\\n"));
         format!("ssl.keystore.certificate.chain={certificate}\nssl.keystore.key={key}\n")
     };
@@ -167,6 +168,6 @@ fn expiring_session_is_renewed_on_the_same_connection() {
 
 #[test]
 fn closed_port_is_unreachable_rather_than_refused() {
-    let failure = send(&mut Client::new(&Access::plain("127.0.0.1:1"))).unwrap_err();
+    let failure = send(&mut Client::new(&ConnectionSettings::plaintext("127.0.0.1:1"))).unwrap_err();
     assert!(matches!(failure, Error::Unreachable(_)), "{failure:?}");
 }

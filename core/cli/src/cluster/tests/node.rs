@@ -11,11 +11,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::{Bytes, BytesMut};
 use chronik_core_metadata::security::{SecurityState, UserKey};
 use chronik_core_security::ListenerSecurityContext;
-use chronik_core_security::authentication::{Client, FrameAction, Progress};
+use chronik_core_security::authentication::{Client, FrameAction, SaslProgress};
 use chronik_net_codec::{ApiKey, ApiVersionRange, SUPPORTED};
 use chronik_security::client::Protocol;
-use chronik_security::sasl::{Credential, Mechanism, Verifiers, bearer};
-use chronik_security::tls::{Authority, ClientAuth, Files, TlsSettings, server};
+use chronik_security::sasl::{Credential, CredentialProvider, Mechanism, bearer};
+use chronik_security::tls::{CertificateAuthority, ClientAuth, Files, TlsSettings, server};
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::{
     ApiVersionsResponse, RequestHeader, ResponseHeader, SaslAuthenticateRequest, SaslAuthenticateResponse,
@@ -52,7 +52,7 @@ pub(crate) struct Node {
     /// `HOST:PORT`.
     pub(crate) address: String,
     /// The CA that signed the node's certificate.
-    pub(crate) authority: Authority,
+    pub(crate) authority: CertificateAuthority,
     /// Number of connections accepted.
     pub(crate) connections: Arc<AtomicUsize>,
 }
@@ -65,12 +65,12 @@ struct MockServer {
 }
 
 impl Node {
-    pub(crate) fn start(requirements: SecurityRequirements, response: Responder) -> Self {
-        let authority = Authority::new("Test CA", 10).unwrap();
+    pub(crate) fn start(requirements: SecurityRequirements, responder: Responder) -> Self {
+        let authority = CertificateAuthority::new("Test CA", 10).unwrap();
         let tls = requirements.protocol.has_tls().then(|| tls_config(&authority, requirements.client_auth));
         let mut users = SecurityState::default();
         let key = UserKey { user: USER.0.to_owned(), mechanism: requirements.mechanism };
-        users.set_credential(&key, Some(&Credential::of_password(requirements.mechanism, USER.1, 4096)));
+        users.set_credential(&key, Some(&Credential::from_password(requirements.mechanism, USER.1, 4096)));
         let security_context = Arc::new(ListenerSecurityContext {
             protocol: requirements.protocol,
             mechanisms: vec![requirements.mechanism],
@@ -81,7 +81,7 @@ impl Node {
         let address = format!("{HOST}:{}", listener.local_addr().unwrap().port());
         let connections = Arc::new(AtomicUsize::new(0));
         let (count, mock_server) =
-            (connections.clone(), Arc::new(MockServer { tls, security_context, users, responder: response }));
+            (connections.clone(), Arc::new(MockServer { tls, security_context, users, responder }));
         thread::spawn(move || {
             for stream in listener.incoming() {
                 count.fetch_add(1, Ordering::Relaxed);
@@ -98,12 +98,12 @@ impl Node {
     }
 }
 
-fn tls_config(authority: &Authority, client_auth: ClientAuth) -> Arc<ServerConfig> {
+fn tls_config(authority: &CertificateAuthority, client_auth: ClientAuth) -> Arc<ServerConfig> {
     use std::os::unix::fs::PermissionsExt as _;
-    let folder = tempfile::tempdir().unwrap();
-    let issued = authority.node(&[HOST.to_owned()], 5).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let issued = authority.issue_node_certificate(&[HOST.to_owned()], 5).unwrap();
     let write = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::write(&path, text).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
         path
@@ -118,12 +118,12 @@ fn tls_config(authority: &Authority, client_auth: ClientAuth) -> Arc<ServerConfi
     server(&TlsSettings { files, client_auth, ..TlsSettings::default() }).unwrap().config
 }
 
-impl Verifiers for MockServer {
+impl CredentialProvider for MockServer {
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         self.users.credential(user, mechanism).cloned()
     }
 
-    fn bearer(&self) -> Option<&bearer::Keys> {
+    fn bearer(&self) -> Option<&bearer::TokenValidator> {
         None
     }
 }
@@ -193,8 +193,8 @@ impl MockServer {
                 let response = SaslAuthenticateResponse::default();
                 let response = match client.handle_sasl_token(&request.auth_bytes, self, &self.users, now_ms)
                 {
-                    Some(Progress::More(token)) => response.with_auth_bytes(token.into()),
-                    Some(Progress::Known(token, lifetime_ms)) => response
+                    Some(SaslProgress::More(token)) => response.with_auth_bytes(token.into()),
+                    Some(SaslProgress::Known(token, lifetime_ms)) => response
                         .with_auth_bytes(token.into())
                         .with_session_lifetime_ms(i64::try_from(lifetime_ms).unwrap()),
                     _ => response.with_error_code(58),

@@ -18,7 +18,7 @@ use kafka_protocol::protocol::StrBytes;
 use serde_json::json;
 
 use super::args::{AclArgs, AclCommand};
-use crate::cluster::change::progress;
+use crate::cluster::change::print_progress;
 use crate::cluster::{Failure, Outcome, access, print_outcome, table};
 
 /// Runs one command.
@@ -31,20 +31,20 @@ pub(super) fn execute(args: &AclArgs) -> Result<Outcome, Failure> {
     match &args.command {
         AclCommand::Add(rule) => {
             let bindings = rules::bindings(rule).map_err(Failure::Refused)?;
-            add(&mut Client::new(&access::of(&args.client)?), &bindings)
+            add(&mut Client::new(&access::from_args(&args.client)?), &bindings)
         }
         AclCommand::List { principal, resources } => {
             let filters = rules::list_filters(principal, resources);
-            let bindings = find(&mut Client::new(&access::of(&args.client)?), &filters)?;
+            let bindings = find(&mut Client::new(&access::from_args(&args.client)?), &filters)?;
             if bindings.is_empty() {
-                progress("there is no matching ACL");
+                print_progress("there is no matching ACL");
             }
             let text = if bindings.is_empty() { String::new() } else { format_bindings(&bindings) };
-            Ok(Outcome::done(text, json!({ "acls": bindings })))
+            Ok(Outcome::success(text, json!({ "acls": bindings })))
         }
         AclCommand::Delete { principal, rule } => {
             let filters = rules::delete_filters(principal, rule).map_err(Failure::Refused)?;
-            delete(&mut Client::new(&access::of(&args.client)?), &filters)
+            delete(&mut Client::new(&access::from_args(&args.client)?), &filters)
         }
     }
 }
@@ -59,7 +59,7 @@ fn add(client: &mut Client, bindings: &[Binding]) -> Result<Outcome, Failure> {
             0 => added.push(binding.clone()),
             code => {
                 let reason = error_with_remedy(code, row.error_message.as_ref());
-                progress(&format!("not added: {binding}: {reason}"));
+                print_progress(&format!("not added: {binding}: {reason}"));
                 rejected.push(json!({ "acl": binding, "reason": reason }));
             }
         }
@@ -119,7 +119,7 @@ fn delete(client: &mut Client, filters: &[Filter]) -> Result<Outcome, Failure> {
     }
     let deleted: Vec<Binding> = deleted.into_iter().collect();
     rejected.dedup();
-    rejected.iter().for_each(|reason| progress(&format!("some ACLs were not deleted: {reason}")));
+    rejected.iter().for_each(|reason| print_progress(&format!("some ACLs were not deleted: {reason}")));
     if deleted.is_empty() && rejected.is_empty() {
         return Err(Failure::Refused(
             "there is no matching ACL; chronik-server acl list shows all ACLs".to_owned(),

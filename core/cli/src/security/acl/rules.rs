@@ -1,8 +1,7 @@
 //! Converts command-line flags to ACL bindings and filters. Pure.
 
 use chronik_security::acl::{
-    Binding, CLUSTER_NAME, EVERY_NAME, Filter, Operation, PatternFilter, PatternType, Permission,
-    ResourceType,
+    Binding, CLUSTER_NAME, Filter, Operation, PatternFilter, PatternType, Permission, ResourceType, WILDCARD,
 };
 
 use crate::security::args::{ResourceArgs, RuleArgs};
@@ -46,7 +45,7 @@ pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
                     pattern: if resource == ResourceType::Cluster { PatternType::Literal } else { pattern },
                     name: name.to_owned(),
                     principal: principal.unwrap_or_default().to_owned(),
-                    host: host.unwrap_or(EVERY_NAME).to_owned(),
+                    host: host.unwrap_or(WILDCARD).to_owned(),
                     operation,
                     permission: permission.unwrap_or(Permission::Allow),
                 };
@@ -178,7 +177,9 @@ fn operations(args: &RuleArgs, resource: ResourceType) -> Vec<Operation> {
         _ => &[],
     };
     let roles = [(args.producer, producer_operations), (args.consumer, consumer_operations)];
-    for operation in roles.into_iter().filter(|(is_wanted, _)| *is_wanted).flat_map(|(_, needed)| needed) {
+    for operation in
+        roles.into_iter().filter(|(is_requested, _)| *is_requested).flat_map(|(_, needed)| needed)
+    {
         if !operations.contains(operation) {
             operations.push(*operation);
         }

@@ -57,8 +57,8 @@ pub(super) fn read_directory(directory: &Path) -> Result<Option<ExistingCluster>
         users: None,
         node_files: BTreeMap::new(),
     };
-    for folder in std::iter::once(directory.to_owned()).chain(entries) {
-        let file = folder.join(NODE_FILE);
+    for node_dir in std::iter::once(directory.to_owned()).chain(entries) {
+        let file = node_dir.join(NODE_FILE);
         if !file.exists() {
             continue;
         }
@@ -67,8 +67,8 @@ pub(super) fn read_directory(directory: &Path) -> Result<Option<ExistingCluster>
         existing_cluster.nodes = merge_nodes(&existing_cluster.nodes, &nodes)
             .map_err(|problem| format!("{}: {problem}", file.display()))?;
         existing_cluster.node_files.extend(node_id(&text).map(|id| (id, file)));
-        if existing_cluster.users.is_none() && folder.join(USERS).exists() {
-            existing_cluster.users = Some(read(&folder.join(USERS))?);
+        if existing_cluster.users.is_none() && node_dir.join(USERS).exists() {
+            existing_cluster.users = Some(read(&node_dir.join(USERS))?);
         }
     }
     if existing_cluster.nodes.is_empty() {

@@ -21,7 +21,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chronik_security::client::Protocol;
 use chronik_security::sasl::{Mechanism, random_text, salted_password};
-use chronik_security::tls::{Authority, Issued, TlsError, expires_at_s};
+use chronik_security::tls::{CertificateAuthority, IssuedCertificate, TlsError, expires_at_s};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
@@ -52,7 +52,7 @@ fn execute(args: &InitArgs) -> Result<Outcome, String> {
     let existing_cluster = directory::read_directory(&args.dir)?;
     let plan = plan(args, existing_cluster, now_s())?;
     files::write(&args.dir, &plan.files)?;
-    Ok(Outcome::done(plan.summary, Value::Null))
+    Ok(Outcome::success(plan.summary, Value::Null))
 }
 
 fn now_s() -> i64 {
@@ -98,15 +98,15 @@ fn plan(args: &InitArgs, existing_cluster: Option<ExistingCluster>, now_s: i64) 
             // Give the CA a unique name. Two CAs with the same name could be mistaken for each other, which
             // would make TLS errors less informative.
             let tag: String = random_text().chars().take(8).collect();
-            let authority =
-                Authority::new(&format!("chronik CA {tag}"), VALIDITY_DAYS).map_err(tls_error_text)?;
+            let authority = CertificateAuthority::new(&format!("chronik CA {tag}"), VALIDITY_DAYS)
+                .map_err(tls_error_text)?;
             let all_nodes = merge_nodes(&[], &new_nodes)?;
-            let users = add_admin_files(&authority, &all_nodes, &mut files)?;
+            let users = add_ca_and_admin_files(&authority, &all_nodes, &mut files)?;
             (authority, all_nodes, Some(users))
         }
         Some(existing_cluster) => {
             check_expiry(&args.dir.join(CA), &existing_cluster.ca, now_s)?;
-            let authority = Authority::load(&existing_cluster.ca, &existing_cluster.ca_key)
+            let authority = CertificateAuthority::load(&existing_cluster.ca, &existing_cluster.ca_key)
                 .map_err(|error| format!("{}: {error}", args.dir.join(CA_KEY).display()))?;
             (authority, merge_nodes(&existing_cluster.nodes, &new_nodes)?, existing_cluster.users.clone())
         }
@@ -167,8 +167,8 @@ fn check_expiry(path: &Path, pem: &str, now_s: i64) -> Result<(), String> {
 
 /// Adds the files of the CA and the administrator. Returns the administrator's line for the nodes' `users`
 /// file.
-fn add_admin_files(
-    authority: &Authority,
+fn add_ca_and_admin_files(
+    authority: &CertificateAuthority,
     all_nodes: &[NodeAddresses],
     files: &mut Vec<(PathBuf, String)>,
 ) -> Result<String, String> {
@@ -186,7 +186,8 @@ fn add_admin_files(
         verify_host: true,
     };
     let properties = client_properties.to_string();
-    let certificate = authority.client(ADMIN_COMMON_NAME, VALIDITY_DAYS).map_err(tls_error_text)?;
+    let certificate =
+        authority.issue_client_certificate(ADMIN_COMMON_NAME, VALIDITY_DAYS).map_err(tls_error_text)?;
     let own = [
         (CA, ca),
         (CA_KEY, authority.key_pem()),
@@ -204,7 +205,11 @@ fn add_admin_files(
     ))
 }
 
-fn certificate(args: &InitArgs, node: &NodeAddresses, authority: &Authority) -> Result<Issued, String> {
+fn certificate(
+    args: &InitArgs,
+    node: &NodeAddresses,
+    authority: &CertificateAuthority,
+) -> Result<IssuedCertificate, String> {
     let own = [&node.kafka.host, &node.raft.host].map(String::as_str);
     // Local names, for clients on the node's own machine.
     let local = ["localhost", "127.0.0.1", "::1"];
@@ -214,7 +219,7 @@ fn certificate(args: &InitArgs, node: &NodeAddresses, authority: &Authority) -> 
             hosts.push(host.to_owned());
         }
     }
-    authority.node(&hosts, VALIDITY_DAYS).map_err(tls_error_text)
+    authority.issue_node_certificate(&hosts, VALIDITY_DAYS).map_err(tls_error_text)
 }
 
 /// Returns a node's data directory. The path is absolute, because the node may be started from any working
@@ -223,12 +228,12 @@ fn data_dir(
     args: &InitArgs,
     node: &NodeAddresses,
     all_nodes: &[NodeAddresses],
-    node_folder: &Path,
+    node_dir: &Path,
 ) -> Result<PathBuf, String> {
     let is_only_node_on_host =
         all_nodes.iter().filter(|other| other.kafka.host == node.kafka.host).count() == 1;
     let path = match &args.data_dir {
-        None => args.dir.join(node_folder).join("data"),
+        None => args.dir.join(node_dir).join("data"),
         Some(data_dir) if is_only_node_on_host => data_dir.clone(),
         Some(data_dir) => data_dir.join(folder(node)),
     };

@@ -8,8 +8,10 @@ use chronik_core_config::endpoint::Endpoint;
 use chronik_core_config::server::resolve;
 use chronik_core_config::server::security::LinksMode;
 use chronik_core_metadata::initial_users;
-use chronik_security::client::{ClientLogin, ClientSecurity, Protocol};
-use chronik_security::tls::{Files, TlsSettings, client_of, is_for_host, peer_configs, server};
+use chronik_security::client::{ClientSecurity, Protocol, SaslCredentials};
+use chronik_security::tls::{
+    Files, TlsSettings, client_config_from_security, is_for_host, peer_configs, server,
+};
 
 use super::*;
 
@@ -25,8 +27,8 @@ fn args(directory: &Path, nodes: &[&str]) -> InitArgs {
 }
 
 fn files(args: &InitArgs, node: &str) -> Files {
-    let folder = args.dir.join(node);
-    let [certificate, key, trusted] = ["node.pem", "node.key", CA].map(|name| folder.join(name));
+    let node_dir = args.dir.join(node);
+    let [certificate, key, trusted] = ["node.pem", "node.key", CA].map(|name| node_dir.join(name));
     Files { certificate, key, trusted: Some(trusted), revoked: None, by_name: Vec::new() }
 }
 
@@ -40,8 +42,8 @@ fn generates_all_files_of_a_new_cluster() {
 
     let text = fs::read_to_string(args.dir.join("admin.properties")).unwrap();
     let security = ClientSecurity::from_properties(&text).unwrap();
-    assert!(security.protocol == Protocol::SaslSsl && client_of(&security).is_ok());
-    let Some(ClientLogin::Password { user, password, .. }) = security.login else { panic!("{text}") };
+    assert!(security.protocol == Protocol::SaslSsl && client_config_from_security(&security).is_ok());
+    let Some(SaslCredentials::Password { user, password, .. }) = security.login else { panic!("{text}") };
     for node in ["node-1", "node-2"] {
         let users = fs::read_to_string(args.dir.join(node).join(USERS)).unwrap();
         let users = initial_users::parse(&users).unwrap();
@@ -49,7 +51,7 @@ fn generates_all_files_of_a_new_cluster() {
         let credential = users[0].credential.as_ref().unwrap();
         assert!(credential.verify_password(Mechanism::ScramSha512, password.as_bytes()));
         let settings = TlsSettings { files: files(&args, node), ..TlsSettings::default() };
-        assert!(server(&settings).is_ok_and(|identity| identity.serves("kafka.example")));
+        assert!(server(&settings).is_ok_and(|identity| identity.covers_host("kafka.example")));
         let path = args.dir.join(node).join(NODE_FILE).display().to_string();
         let text = fs::read_to_string(&path).unwrap();
         let config = resolve(Some((&path, &text)), &BTreeMap::new(), &StartArgs::default());
@@ -144,7 +146,7 @@ fn unusable_input_is_reported() {
     let in_twenty_years = now_s() + 20 * 365 * 24 * 60 * 60;
     let expired = plan(&add_node_args, found(), in_twenty_years).err().unwrap();
     assert!(expired.contains("secured/ca.pem has expired"), "{expired}");
-    let other = Authority::new("Other CA", 1).unwrap();
+    let other = CertificateAuthority::new("Other CA", 1).unwrap();
     let wrong = ExistingCluster { ca_key: other.key_pem(), ..found().unwrap() };
     let wrong = plan(&add_node_args, Some(wrong), now_s()).err().unwrap();
     assert!(

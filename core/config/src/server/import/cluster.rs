@@ -81,7 +81,10 @@ impl ClusterTopology {
         for (broker, host_index) in brokers.iter().zip(&topology.indexes_on_host) {
             let (id, port) = (broker.id.unwrap_or_default(), RAFT_PORT + host_index.unwrap_or(0));
             let raft = match (&broker.controller, broker.inter_broker_listener()) {
-                (Some(own), _) => Some((own.bind(), voters.get(&id).cloned().unwrap_or(own.advertised()))),
+                (Some(controller_listener), _) => Some((
+                    controller_listener.bind(),
+                    voters.get(&id).cloned().unwrap_or(controller_listener.advertised()),
+                )),
                 (None, Some(Listener { bind_host, host, .. })) if brokers.len() > 1 => {
                     Some((format!("{bind_host}:{port}"), format!("{host}:{port}")))
                 }
@@ -243,9 +246,9 @@ impl Broker {
         let explicit_config = INTER_BROKER_CONFIGS
             .into_iter()
             .find(|name| !is_controller && self.unhandled_properties.contains_key(*name));
-        let reason =
+        let rejected_config =
             explicit_config.unwrap_or(if is_controller { "controller.listener.names" } else { "listeners" });
-        self.reject(reason, "nodes authenticate each other only with certificates: set [tls] links, or firewall the raft port");
+        self.reject(rejected_config, "nodes authenticate each other only with certificates: set [tls] links, or firewall the raft port");
         INTER_BROKER_CONFIGS
             .iter()
             .for_each(|name| self.ignore(name, "nodes connect to each other at [bind] raft"));

@@ -182,7 +182,7 @@ impl Broker {
         if name.starts_with("config.providers") {
             return Some("each value that needs a config provider is listed as not supported");
         }
-        if JAVA_ONLY_SUFFIXES.iter().any(|ending| name.ends_with(ending)) {
+        if JAVA_ONLY_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
             return Some("it tunes Java's TLS library");
         }
         if !name.starts_with("listener.name.") {

@@ -109,17 +109,17 @@ impl Broker {
         for (name, bind_host, bind_port) in bound {
             let found = advertised.iter().find(|(other, ..)| *other == name);
             let (host, port) = found.map_or((bind_host, bind_port), |(_, host, port)| (host, port));
-            let is_unnamed = host.is_empty() || is_wildcard(host.trim_matches(['[', ']']));
+            let is_wildcard_host = host.is_empty() || is_wildcard(host.trim_matches(['[', ']']));
             let is_controller = items(&controllers).any(|controller| controller == name);
             let mapped = items(&protocols).find_map(|item| {
                 item.split_once(':').filter(|(listener_name, _)| listener_name.trim() == name)
             });
-            let unmapped = if is_controller { DEFAULT_LISTENER } else { &name };
+            let default_protocol = if is_controller { DEFAULT_LISTENER } else { &name };
             let listener = Listener {
-                protocol: mapped.map_or(unmapped, |(_, protocol)| protocol.trim()).to_owned(),
+                protocol: mapped.map_or(default_protocol, |(_, protocol)| protocol.trim()).to_owned(),
                 bind_host: if bind_host.is_empty() { "0.0.0.0" } else { bind_host }.to_owned(),
                 bind_port: bind_port.to_owned(),
-                host: if is_unnamed { &self.host_name } else { host }.to_owned(),
+                host: if is_wildcard_host { &self.host_name } else { host }.to_owned(),
                 port: port.to_owned(),
                 name,
             };
@@ -159,9 +159,10 @@ impl Broker {
                 .unhandled_properties
                 .get(&(listener.config_prefix() + config))
                 .or(self.unhandled_properties.get(config));
-            let has = |wanted: &str| {
-                mechanisms
-                    .is_some_and(|list| items(list).any(|one| one.to_ascii_uppercase().starts_with(wanted)))
+            let has = |mechanism_prefix: &str| {
+                mechanisms.is_some_and(|list| {
+                    items(list).any(|one| one.to_ascii_uppercase().starts_with(mechanism_prefix))
+                })
             };
             let (has_plain, has_scram) = (has("PLAIN"), has("SCRAM"));
             if protocol == "SASL_PLAINTEXT" && has_plain {

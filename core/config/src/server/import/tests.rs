@@ -159,13 +159,13 @@ fn zookeeper_brokers_on_one_host_become_peers_with_ports_and_directories_of_thei
     let jaas = "// KafkaServer { comment\nKafkaServer {\n a.PlainLoginModule required /* ; */ username=\"own\" password=\"x\"\n\
                 user_alice=\"a;{,}\\\"\" user_bob=\"b\";\n};\nClient { a.DigestLoginModule required username=\"z\"; };";
     let (cluster, configs) = cluster(&[("a", &texts[0]), ("b", &texts[1]), ("c", &texts[2]), ("jaas", jaas)]);
-    for (rank, config) in (0..).zip(&configs) {
+    for (host_index, config) in (0..).zip(&configs) {
         assert_eq!(
             (&config.peers, config.raft.as_ref().unwrap().bind.port),
-            (&configs[0].peers, 5_001 + rank)
+            (&configs[0].peers, 5_001 + host_index)
         );
-        assert_eq!((config.peers.len(), config.admin.port), (3, 9_644 + rank));
-        assert_eq!(config.data_dir, Path::new(&format!("/srv/chronik-data-{rank}")));
+        assert_eq!((config.peers.len(), config.admin.port), (3, 9_644 + host_index));
+        assert_eq!(config.data_dir, Path::new(&format!("/srv/chronik-data-{host_index}")));
         assert_eq!(config.security.links.mode, crate::server::security::LinksMode::Require);
     }
     assert!(cluster.nodes.values().all(|node| node.unsupported.is_empty()), "{:?}", cluster.nodes);

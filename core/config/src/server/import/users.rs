@@ -91,8 +91,9 @@ impl Users {
     fn add_module(&mut self, text: &str) -> Result<usize, String> {
         let (class, options) =
             login_module(text).map_err(|reason| format!("a login module cannot be parsed: {reason}"))?;
-        let option =
-            |wanted: &str| options.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
+        let option = |option_name: &str| {
+            options.iter().rfind(|(name, _)| name == option_name).map(|(_, value)| value.as_str())
+        };
         let users: Vec<(&str, &str)> = match class.as_str() {
             // Its `username` is only for the broker's own connections.
             "PlainLoginModule" => options

@@ -41,8 +41,8 @@ pub(in crate::server) fn rows(config: &SecurityConfig) -> Vec<(&'static str, Str
         row("sasl.oauthbearer.sub.claim.name", Some(bearer.subject_claim.clone()));
         row("sasl.oauthbearer.clock.skew.seconds", Some(bearer.clock_skew_s.to_string()));
     }
-    let is_secured = matches!(config.links.mode, LinksMode::Dial | LinksMode::Require);
-    row("security.inter.broker.protocol", is_secured.then(|| Protocol::Ssl.name().to_owned()));
+    let uses_inter_broker_tls = matches!(config.links.mode, LinksMode::Dial | LinksMode::Require);
+    row("security.inter.broker.protocol", uses_inter_broker_tls.then(|| Protocol::Ssl.name().to_owned()));
     row("authorizer.class.name", config.authorization.as_ref().map(|_| STANDARD_AUTHORIZER.to_owned()));
     rows
 }

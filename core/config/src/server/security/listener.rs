@@ -141,12 +141,12 @@ impl ListenerView<'_> {
     /// Rejects settings that do not apply to this protocol.
     fn check_applicable(&self) -> Result<(), ServerConfigError> {
         let (name, protocol) = (self.name, self.protocol);
-        let kinds: [(bool, &[&str], &str, &str); 2] = [
+        let key_groups: [(bool, &[&str], &str, &str); 2] = [
             (protocol.has_tls(), &TLS_KEYS, "ssl.", "SSL or SASL_SSL"),
             (protocol.has_sasl(), &SASL_KEYS, "sasl.", "SASL_SSL"),
         ];
         for (_, listener_key, config_prefix, applicable_protocols) in
-            kinds.into_iter().filter(|(is_applicable, ..)| !is_applicable)
+            key_groups.into_iter().filter(|(is_applicable, ..)| !is_applicable)
         {
             let listener_key = listener_key
                 .iter()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_security::acl::AuthorizerRules;
+use chronik_security::acl::AuthorizerConfig;
 use chronik_security::client::Protocol;
 use chronik_security::sasl::Mechanism;
 use chronik_security::tls::{ClientAuth, Passwords, TlsSettings};
@@ -141,7 +141,7 @@ impl Settings {
             self.consistent_value(&allow_everyone_keys, |key| self.keyword(key, BOOLEANS))?;
         let super_user_keys = ["authorization.super_users".to_owned(), super_users];
         let super_users = self.consistent_value(&super_user_keys, |key| self.super_users(key))?;
-        let rules = AuthorizerRules {
+        let rules = AuthorizerConfig {
             super_users: super_users.map_or_else(Vec::new, |(_, users)| users),
             allow_everyone_if_no_acl_found: allow_everyone.is_some_and(|(_, allow_everyone)| allow_everyone),
         };

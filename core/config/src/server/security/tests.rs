@@ -173,7 +173,7 @@ fn paths_are_relative_to_the_node_file_or_the_working_directory() {
 }
 
 #[test]
-fn questionable_settings_get_one_warning_each() {
+fn risky_settings_get_one_warning_each() {
     let unauthenticated_listener = "[bind]\nkafka = \"0.0.0.0:9092\"\n[advertise]\nkafka = \"h:9092\"\n";
     let certificate = "[tls]\ncertificate = \"c\"\nkey = \"k\"\ntrusted = \"t\"\n";
     let node = "[bind]\nraft = \"127.0.0.1:5001\"\n[authorization]\nsuper_users = \"User:a\"\n";
@@ -209,8 +209,8 @@ fn questionable_settings_get_one_warning_each() {
         assert_eq!(warnings.len(), 1, "{text}: {warnings:?}");
         assert!(warnings[0].contains(expected) && !warnings[0].contains('\n'), "{}", warnings[0]);
     }
-    for quiet in ["", "bind.kafka = \"[::1]:1\"", "bind.kafka = \"localhost:1\""] {
-        assert_eq!(security(quiet).warnings, Vec::<String>::new(), "{quiet}");
+    for loopback_file in ["", "bind.kafka = \"[::1]:1\"", "bind.kafka = \"localhost:1\""] {
+        assert_eq!(security(loopback_file).warnings, Vec::<String>::new(), "{loopback_file}");
     }
     let required = format!("{node}{certificate}links = \"require\"");
     assert_eq!(security(&required).warnings, Vec::<String>::new());

@@ -47,11 +47,11 @@ pub(super) const VERSIONS: &Keywords<TlsVersion> =
 /// A message with the most similar keyword, or else with all valid ones.
 pub(super) fn parse_keyword<T: Copy>(word: &str, words: &Keywords<T>) -> Result<T, String> {
     let names = || words.iter().map(|(name, _)| *name);
-    if let Some((_, suggestion)) = words.iter().find(|(name, _)| name.eq_ignore_ascii_case(word.trim())) {
-        return Ok(*suggestion);
+    if let Some((_, matched)) = words.iter().find(|(name, _)| name.eq_ignore_ascii_case(word.trim())) {
+        return Ok(*matched);
     }
     let hint = match nearest(word, names()) {
-        Some(suggestion) => format!("did you mean {suggestion}?"),
+        Some(matched) => format!("did you mean {matched}?"),
         None => format!("must be one of {}", names().collect::<Vec<_>>().join(", ")),
     };
     let word = if word.is_empty() { "''" } else { word };
@@ -59,7 +59,7 @@ pub(super) fn parse_keyword<T: Copy>(word: &str, words: &Keywords<T>) -> Result<
 }
 
 impl Settings {
-    /// Parses a setting as one of `keywords`.
+    /// Parses a setting as one of `words`.
     pub(in crate::server) fn keyword<T: Copy>(
         &self,
         key: &str,
@@ -69,7 +69,7 @@ impl Settings {
         self.text(key).map(read).transpose()
     }
 
-    /// Parses a setting as a list of `keywords`, without duplicates.
+    /// Parses a setting as a list of `words`, without duplicates.
     pub(super) fn keywords<T: Copy + PartialEq>(
         &self,
         key: &str,

@@ -90,9 +90,9 @@ fn missing_audience(config: &ServerConfig) -> Option<String> {
 fn client_auth_ignored(config: &ServerConfig) -> Option<String> {
     let is_requested = config.kafka.get("ssl.client.auth").is_some_and(|requested| requested != "none");
     let ignores_client_auth = |security: &ListenerSecurity| {
-        let requires_certificate =
+        let requests_certificate =
             security.tls.as_ref().is_none_or(|tls| tls.client_auth != ClientAuth::None);
-        security.protocol == Protocol::SaslSsl && !requires_certificate
+        security.protocol == Protocol::SaslSsl && !requests_certificate
     };
     let (name, _) = config
         .security

@@ -91,7 +91,7 @@ impl GroupCoordinator {
         let member_id = context.request.member_id.as_str();
         if !self.has_capacity(group, member_id) {
             if let Some(member) = group.remove(member_id) {
-                self.end_session(group, member_id);
+                self.cancel_session_timer(group, member_id);
                 self.fail_pending_requests(member, ResponseError::GroupMaxSizeReached);
                 self.complete_join_if_all_joined(group);
             }
@@ -257,7 +257,7 @@ impl GroupCoordinator {
     ) {
         let previous_leader = group.leader.clone();
         let Some(mut previous_member) = group.replace_static_member(previous_id, new_id) else { return };
-        self.end_session(group, previous_id);
+        self.cancel_session_timer(group, previous_id);
         self.fail_pending_requests(previous_member.clone(), ResponseError::FencedInstanceId);
         previous_member.awaiting_join = None;
         previous_member.awaiting_sync = None;
@@ -332,7 +332,7 @@ impl GroupCoordinator {
         if was_leader {
             group.leader = Some(previous_id.clone());
         }
-        self.end_session(group, &rejoin.new_id);
+        self.cancel_session_timer(group, &rejoin.new_id);
         self.restart_session(group, &previous_id);
         self.reply_join(rejoin.waiter, join_error(StrBytes::new(), error));
     }
@@ -344,7 +344,7 @@ impl GroupCoordinator {
         }
         let Some(mut group) = self.take_group(name) else { return };
         for member in std::mem::take(&mut group.members).into_values() {
-            self.end_session(&group, &member.id);
+            self.cancel_session_timer(&group, &member.id);
             self.fail_pending_requests(member, error);
         }
         self.cancel_timers(&group);

@@ -122,7 +122,7 @@ impl Group {
         for member in &value.members {
             group.insert(Member::from_record(member, value.protocol.as_ref()));
         }
-        group.elect_leader_if_gone();
+        group.maybe_elect_new_leader();
         group.subscribed_topics = group.compute_subscribed_topics();
         group
     }
@@ -181,7 +181,7 @@ impl Group {
         }
         self.pending_members.remove(member_id);
         self.pending_sync.remove(member_id);
-        self.elect_leader_if_gone();
+        self.maybe_elect_new_leader();
         member
     }
 
@@ -202,7 +202,7 @@ impl Group {
         Some(old)
     }
 
-    fn elect_leader_if_gone(&mut self) {
+    fn maybe_elect_new_leader(&mut self) {
         let has_leader = self.leader.as_ref().is_some_and(|leader| self.members.contains_key(leader));
         if !has_leader {
             self.leader = self.members.keys().next().cloned();
@@ -266,7 +266,7 @@ impl Group {
         votes.iter().position(|count| count == votes_max).map(|position| candidates[position].clone())
     }
 
-    pub(crate) fn start_generation(&mut self, wall_ms: i64) {
+    pub(crate) fn init_next_generation(&mut self, wall_ms: i64) {
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.protocol = self.select_protocol();
         self.subscribed_topics = self.compute_subscribed_topics();
@@ -311,7 +311,7 @@ impl Group {
         }
     }
 
-    pub(crate) fn knows_subscriptions(&self) -> bool {
+    pub(crate) fn has_parsed_subscriptions(&self) -> bool {
         self.subscribed_topics.is_some()
     }
 

@@ -45,8 +45,9 @@ impl GroupCoordinator {
 
     /// Ends the join phase if all members have joined, unless the initial delay is running.
     pub(crate) fn complete_join_if_all_joined(&mut self, group: &mut Group) {
-        let may_complete = group.state == State::PreparingRebalance && group.previous_state != State::Empty;
-        if may_complete && group.have_all_joined() {
+        let can_complete_early =
+            group.state == State::PreparingRebalance && group.previous_state != State::Empty;
+        if can_complete_early && group.have_all_joined() {
             self.complete_join(group);
         }
     }
@@ -74,7 +75,7 @@ impl GroupCoordinator {
             self.schedule_join(group, group.rebalance_timeout_ms());
             return;
         }
-        group.start_generation(self.clock.wall_ms);
+        group.init_next_generation(self.clock.wall_ms);
         if group.members.is_empty() {
             let value = group.to_record(&Default::default());
             // If this append fails, the next coordinator loads the previous generation, whose members then
@@ -98,7 +99,7 @@ impl GroupCoordinator {
             .map(|member| member.id.clone())
             .collect();
         for member_id in missing {
-            self.end_session(group, &member_id);
+            self.cancel_session_timer(group, &member_id);
             if let Some(member) = group.remove(&member_id) {
                 self.fail_pending_requests(member, ResponseError::UnknownMemberId);
             }

@@ -213,7 +213,7 @@ impl GroupCoordinator {
             }
             leaving.member_id.as_str().into()
         };
-        self.end_session(group, &member_id);
+        self.cancel_session_timer(group, &member_id);
         if let Some(member) = group.remove(&member_id) {
             self.fail_pending_requests(member, ResponseError::UnknownMemberId);
         }
@@ -241,10 +241,10 @@ impl GroupCoordinator {
     /// Removes the members that joined the generation but sent no SyncGroup in time, and starts a rebalance.
     pub(crate) fn on_sync_timeout(&mut self, name: &Name) {
         let Some(mut group) = self.take_group(name) else { return };
-        let in_generation = matches!(group.state, State::CompletingRebalance | State::Stable);
-        if in_generation && !group.pending_sync.is_empty() {
+        let is_join_complete = matches!(group.state, State::CompletingRebalance | State::Stable);
+        if is_join_complete && !group.pending_sync.is_empty() {
             for member_id in std::mem::take(&mut group.pending_sync) {
-                self.end_session(&group, &member_id);
+                self.cancel_session_timer(&group, &member_id);
                 if let Some(member) = group.remove(&member_id) {
                     self.fail_pending_requests(member, ResponseError::UnknownMemberId);
                 }
@@ -266,7 +266,7 @@ impl GroupCoordinator {
         self.timers.schedule(key, self.clock.now_ms.saturating_add(timeout_ms));
     }
 
-    pub(crate) fn end_session(&mut self, group: &Group, member_id: &str) {
+    pub(crate) fn cancel_session_timer(&mut self, group: &Group, member_id: &str) {
         self.timers.cancel(&TimerKey::Session { group: group.id.clone(), member_id: member_id.into() });
     }
 
@@ -275,7 +275,7 @@ impl GroupCoordinator {
         self.timers.cancel(&TimerKey::Join(group.id.clone()));
         self.timers.cancel(&TimerKey::Sync(group.id.clone()));
         for member_id in group.members.keys().chain(&group.pending_members) {
-            self.end_session(group, member_id);
+            self.cancel_session_timer(group, member_id);
         }
     }
 }

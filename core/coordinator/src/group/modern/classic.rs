@@ -6,7 +6,7 @@
 //! assignment. When another step is due, Heartbeat returns REBALANCE_IN_PROGRESS, which makes the member
 //! rejoin.
 
-use chronik_net_codec::{ErrorCode, Fault};
+use chronik_net_codec::{ApiError, ErrorCode};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::leave_group_response::MemberResponse;
@@ -64,9 +64,13 @@ impl GroupCoordinator {
             }
             _ => Err(ErrorCode::InvalidRequest.into()),
         });
-        let error =
-            |fault: Fault| ResponseError::try_from_code(fault.code).unwrap_or(ResponseError::UnknownMemberId);
-        self.reply_when_committed(waiter, response.unwrap_or_else(|fault| request.rejected(error(fault))));
+        let error = |api_error: ApiError| {
+            ResponseError::try_from_code(api_error.code).unwrap_or(ResponseError::UnknownMemberId)
+        };
+        self.reply_when_committed(
+            waiter,
+            response.unwrap_or_else(|api_error| request.rejected(error(api_error))),
+        );
         true
     }
 
@@ -75,7 +79,7 @@ impl GroupCoordinator {
         group: &mut ModernGroup,
         sender: &Sender<'_>,
         request: &JoinGroupRequest,
-    ) -> Result<JoinGroupResponse, Fault> {
+    ) -> Result<JoinGroupResponse, ApiError> {
         if !(self.config.min_session_timeout_ms..=self.config.max_session_timeout_ms)
             .contains(&request.session_timeout_ms)
         {
@@ -109,7 +113,8 @@ impl GroupCoordinator {
         } else {
             request.rebalance_timeout_ms
         };
-        let mut profile = group.updated_profile(&id, sender, subscription.rack_id.as_ref(), timeout_ms);
+        let mut profile =
+            group.updated_member_metadata(&id, sender, subscription.rack_id.as_ref(), timeout_ms);
         profile.subscribe(&subscription.topic_names);
         (profile.topic_regex, profile.assignor) = (None, None);
         (profile.instance_id, profile.classic) = (instance_id.map(Name::from), Some(classic));
@@ -128,7 +133,7 @@ impl GroupCoordinator {
         &mut self,
         group: &mut ModernGroup,
         request: &SyncGroupRequest,
-    ) -> Result<SyncGroupResponse, Fault> {
+    ) -> Result<SyncGroupResponse, ApiError> {
         let id: Name = request.member_id.as_str().into();
         let (member, classic) =
             group.classic_member(&id, request.group_instance_id.as_deref(), request.generation_id)?;
@@ -153,24 +158,24 @@ impl GroupCoordinator {
         &mut self,
         group: &mut ModernGroup,
         request: &HeartbeatRequest,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ApiError> {
         let id: Name = request.member_id.as_str().into();
         group.classic_member(&id, request.group_instance_id.as_deref(), request.generation_id)?;
         self.refresh_target_assignment(group);
         let member = &group.members[&id];
-        let must_join = member.current.epoch < group.target_epoch
+        let needs_rejoin = member.current.epoch < group.target_epoch
             || match member.current.state {
                 ReconciliationState::Stable => false,
                 ReconciliationState::Unrevoked => true,
                 ReconciliationState::Unreleased => {
-                    !member.target.iter().any(|unit| group.is_held_by_other_member(&id, unit))
+                    !member.target.iter().any(|partition| group.is_held_by_other_member(&id, partition))
                 }
             };
-        if must_join && member.rebalance_deadline_ms.is_none() {
+        if needs_rejoin && member.rebalance_deadline_ms.is_none() {
             self.set_rebalance_deadline(group, &id, true);
         }
         self.renew_session(group, &id);
-        if must_join { Err(ErrorCode::RebalanceInProgress.into()) } else { Ok(()) }
+        if needs_rejoin { Err(ErrorCode::RebalanceInProgress.into()) } else { Ok(()) }
     }
 
     /// Handles LeaveGroup. Admin clients use it to remove members of either protocol, and may identify static
@@ -206,7 +211,7 @@ impl ModernGroup {
     /// Whether a classic member may join. All classic members must share a protocol, so that the group can be
     /// downgraded later.
     fn accepts_classic_member(&self, protocol_type: &str, classic: &Classic) -> bool {
-        let others = || self.members.values().filter_map(|member| member.profile.classic.as_ref());
+        let others = || self.members.values().filter_map(|member| member.metadata.classic.as_ref());
         let is_common =
             |name: &Name| others().all(|other| other.protocols.iter().any(|one| one.name == *name));
         self.kind == Kind::Consumer
@@ -222,7 +227,7 @@ impl ModernGroup {
         generation: i32,
     ) -> Result<(&Member, &Classic), ErrorCode> {
         let member = self.find_member(id, instance_id)?;
-        let classic = member.profile.classic.as_ref().ok_or(ErrorCode::UnknownMemberId)?;
+        let classic = member.metadata.classic.as_ref().ok_or(ErrorCode::UnknownMemberId)?;
         if generation == member.current.epoch {
             Ok((member, classic))
         } else {

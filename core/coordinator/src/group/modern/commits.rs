@@ -74,7 +74,7 @@ impl ModernGroup {
             return Ok(());
         }
         let member = self.members.get(request.member_id.as_str()).ok_or(ResponseError::UnknownMemberId)?;
-        if member.profile.classic.is_none()
+        if member.metadata.classic.is_none()
             && version.is_some_and(|version| version < FIRST_VERSION_WITH_MEMBER_EPOCH)
         {
             return Err(ResponseError::UnsupportedVersion);
@@ -89,7 +89,7 @@ impl ModernGroup {
             known_topics.all(|(requested, topic)| {
                 requested.partitions.iter().all(|row| {
                     self.assignment_epoch(member, topic, row.partition_index)
-                        .is_some_and(|since| since <= epoch)
+                        .is_some_and(|assignment_epoch| assignment_epoch <= epoch)
                 })
             })
         };
@@ -116,7 +116,7 @@ impl ModernGroup {
 }
 
 fn stale_epoch_error(member: &Member) -> ResponseError {
-    if member.profile.classic.is_some() {
+    if member.metadata.classic.is_some() {
         ResponseError::IllegalGeneration
     } else {
         ResponseError::StaleMemberEpoch

@@ -1,7 +1,7 @@
 //! ConsumerGroupHeartbeat: joining, heartbeating and leaving, for dynamic and static members.
 
 use chronik_net_codec::modern::{Assignment, ConsumerHeartbeat, GroupHeartbeatResponse};
-use chronik_net_codec::{ErrorCode, Fault};
+use chronik_net_codec::{ApiError, ErrorCode};
 
 use super::group::ModernGroup;
 use super::member::{
@@ -16,7 +16,7 @@ impl GroupCoordinator {
         &mut self,
         sender: &Sender<'_>,
         heartbeat: &ConsumerHeartbeat,
-    ) -> Result<GroupHeartbeatResponse, Fault> {
+    ) -> Result<GroupHeartbeatResponse, ApiError> {
         validate_heartbeat(heartbeat, sender.waiter.version)?;
         self.check_assignor_and_regex(heartbeat)?;
         let id: Name = if heartbeat.member_id.is_empty() {
@@ -35,7 +35,7 @@ impl GroupCoordinator {
         )
     }
 
-    fn check_assignor_and_regex(&self, heartbeat: &ConsumerHeartbeat) -> Result<(), Fault> {
+    fn check_assignor_and_regex(&self, heartbeat: &ConsumerHeartbeat) -> Result<(), ApiError> {
         if let Some(name) = &heartbeat.assignor {
             let supported_assignors: Vec<&str> = self
                 .topics
@@ -49,7 +49,7 @@ impl GroupCoordinator {
                     "ServerAssignor {name} is not supported. Supported assignors: {}.",
                     supported_assignors.join(", ")
                 );
-                return Err(Fault::new(ErrorCode::UnsupportedAssignor, reason));
+                return Err(ApiError::new(ErrorCode::UnsupportedAssignor, reason));
             }
         }
         let is_known = |text: &Name| {
@@ -65,22 +65,26 @@ impl GroupCoordinator {
         id: &Name,
         sender: &Sender<'_>,
         heartbeat: &ConsumerHeartbeat,
-    ) -> Result<GroupHeartbeatResponse, Fault> {
+    ) -> Result<GroupHeartbeatResponse, ApiError> {
         let owned: Option<Units> =
             heartbeat.owned.as_ref().map(|list| to_units(list, UnitSource::Topic).collect());
         self.claim_or_check_instance_id(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
         group.add_member_or_check_epoch(id, heartbeat.member_epoch, owned.as_ref())?;
-        let mut profile =
-            group.updated_profile(id, sender, heartbeat.rack_id.as_ref(), heartbeat.rebalance_timeout_ms);
-        profile.classic = None;
-        profile.instance_id = heartbeat.instance_id.clone().or(profile.instance_id);
-        profile.assignor = heartbeat.assignor.clone().or(profile.assignor);
-        profile.topic_regex =
-            heartbeat.topic_regex.clone().or(profile.topic_regex).filter(|text| !text.is_empty());
+        let mut metadata = group.updated_member_metadata(
+            id,
+            sender,
+            heartbeat.rack_id.as_ref(),
+            heartbeat.rebalance_timeout_ms,
+        );
+        metadata.classic = None;
+        metadata.instance_id = heartbeat.instance_id.clone().or(metadata.instance_id);
+        metadata.assignor = heartbeat.assignor.clone().or(metadata.assignor);
+        metadata.topic_regex =
+            heartbeat.topic_regex.clone().or(metadata.topic_regex).filter(|text| !text.is_empty());
         if let Some(names) = &heartbeat.topic_names {
-            profile.subscribe(names);
+            metadata.subscribe(names);
         }
-        group.resubscribe(id, profile);
+        group.resubscribe(id, metadata);
         self.match_topics(group, id, sender.visible_topics.as_deref());
         let has_changes = self.reconcile_member(group, id, owned.as_ref());
         // A client sends all fields again when it may have missed a response.
@@ -96,7 +100,7 @@ impl GroupCoordinator {
         id: &Name,
         instance_id: Option<&str>,
         epoch: i32,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ApiError> {
         match instance_id {
             Some(instance_id) if epoch == 0 => self.replace_static_member(group, instance_id, id, false),
             Some(_) => Ok(group.find_member(id, instance_id).map(drop)?),
@@ -113,25 +117,25 @@ impl GroupCoordinator {
         instance_id: &str,
         id: &Name,
         is_classic: bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ApiError> {
         let Some(holder) = group.static_member_of(instance_id).filter(|holder| *holder != id).cloned() else {
             return Ok(());
         };
         let old_member = &group.members[&holder];
         if old_member.current.epoch != LEAVE_GROUP_STATIC_MEMBER_EPOCH
-            && old_member.profile.classic.is_none()
+            && old_member.metadata.classic.is_none()
             && !is_classic
         {
             let reason =
                 format!("Member {holder} has instance id {instance_id}, and has not left the group.");
-            return Err(Fault::new(ErrorCode::UnreleasedInstanceId, reason));
+            return Err(ApiError::new(ErrorCode::UnreleasedInstanceId, reason));
         }
         self.remove_member(group, id);
-        if let Some(Member { profile, target, current, unauthorized_topics, .. }) = group.remove(&holder) {
+        if let Some(Member { metadata, target, current, unauthorized_topics, .. }) = group.remove(&holder) {
             group.insert(
                 id,
                 Member {
-                    profile,
+                    metadata,
                     target,
                     current: reserved_assignment(&current, 0),
                     unauthorized_topics,
@@ -149,7 +153,7 @@ impl GroupCoordinator {
         id: &Name,
         instance_id: Option<&str>,
         epoch: i32,
-    ) -> Result<GroupHeartbeatResponse, Fault> {
+    ) -> Result<GroupHeartbeatResponse, ApiError> {
         let member = group.find_member(id, instance_id)?;
         if epoch == LEAVE_GROUP_STATIC_MEMBER_EPOCH {
             let current = reserved_assignment(&member.current, LEAVE_GROUP_STATIC_MEMBER_EPOCH);
@@ -197,7 +201,7 @@ fn reserved_assignment(current: &CurrentAssignment, epoch: i32) -> CurrentAssign
     }
 }
 
-fn validate_heartbeat(heartbeat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
+fn validate_heartbeat(heartbeat: &ConsumerHeartbeat, version: i16) -> Result<(), ApiError> {
     // In version 0 the coordinator generates the id of a new member.
     let needs_id = version > 0 || heartbeat.member_epoch != 0;
     require(!(needs_id && is_blank(Some(&heartbeat.member_id))), "MemberId can't be empty.")?;

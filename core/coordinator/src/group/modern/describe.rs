@@ -6,11 +6,11 @@ use chronik_net_codec::modern::{
     Assignment, ConsumerMember, DescribeGroups, DescribedGroup, DescribedStreamsGroup, DescribedSubtopology,
     DescribedTopology, InternalTopic, ModernResponse, ShareMember, StreamsMember, TopicPartitions,
 };
-use chronik_net_codec::{AUTHORIZED_OPERATIONS_OMITTED, Fault};
+use chronik_net_codec::{AUTHORIZED_OPERATIONS_OMITTED, ApiError};
 
 use super::ModernGroups;
 use super::group::ModernGroup;
-use super::member::{Member, Profile, Unit, UnitSource, group_units_by_source, to_tasks};
+use super::member::{Member, MemberMetadata, Unit, UnitSource, group_units_by_source, to_tasks};
 use crate::report::{CommittedOffset, GroupReport};
 use crate::{Name, Topics};
 
@@ -44,30 +44,30 @@ impl ModernGroups {
 
 impl ModernGroup {
     pub(crate) fn describe_consumers(&self, topics: &dyn Topics) -> ModernResponse {
-        let group = self.describe_with(|member_id, member, profile| ConsumerMember {
+        let group = self.describe_with(|member_id, member, metadata| ConsumerMember {
             member_id,
-            instance_id: profile.instance_id,
-            rack_id: profile.rack_id,
+            instance_id: metadata.instance_id,
+            rack_id: metadata.rack_id,
             member_epoch: member.current.epoch,
-            client_id: profile.client_id,
-            client_host: profile.client_host,
-            topic_names: profile.topic_names,
-            topic_regex: Some(profile.topic_regex.unwrap_or_default()),
+            client_id: metadata.client_id,
+            client_host: metadata.client_host,
+            topic_names: metadata.topic_names,
+            topic_regex: Some(metadata.topic_regex.unwrap_or_default()),
             assignment: named_assignment(member.current.assigned.keys(), topics),
             target: named_assignment(&member.target, topics),
-            member_type: i8::from(profile.classic.is_none()),
+            member_type: i8::from(metadata.classic.is_none()),
         });
         ModernResponse::ConsumerGroupDescribe([group].into_iter().collect())
     }
 
     pub(crate) fn describe_share_members(&self, topics: &dyn Topics) -> ModernResponse {
-        let group = self.describe_with(|member_id, member, profile| ShareMember {
+        let group = self.describe_with(|member_id, member, metadata| ShareMember {
             member_id,
-            rack_id: profile.rack_id,
+            rack_id: metadata.rack_id,
             member_epoch: member.current.epoch,
-            client_id: profile.client_id,
-            client_host: profile.client_host,
-            topic_names: profile.topic_names,
+            client_id: metadata.client_id,
+            client_host: metadata.client_host,
+            topic_names: metadata.topic_names,
             assignment: named_assignment(member.current.assigned.keys(), topics),
         });
         ModernResponse::ShareGroupDescribe([group].into_iter().collect())
@@ -75,7 +75,7 @@ impl ModernGroup {
 
     pub(crate) fn describe_streams(&self, request: &DescribeGroups) -> ModernResponse {
         let DescribedGroup {
-            fault,
+            fault: error,
             group_id,
             state,
             group_epoch,
@@ -83,17 +83,17 @@ impl ModernGroup {
             members,
             authorized_operations,
             ..
-        } = self.describe_with(|member_id, member, profile| StreamsMember {
+        } = self.describe_with(|member_id, member, metadata| StreamsMember {
             member_id,
             member_epoch: member.current.epoch,
-            instance_id: profile.instance_id,
-            rack_id: profile.rack_id,
-            client_id: profile.client_id,
-            client_host: profile.client_host,
-            topology_epoch: profile.topology_epoch,
-            process_id: profile.process_id,
-            endpoint: profile.endpoint,
-            client_tags: profile.client_tags,
+            instance_id: metadata.instance_id,
+            rack_id: metadata.rack_id,
+            client_id: metadata.client_id,
+            client_host: metadata.client_host,
+            topology_epoch: metadata.topology_epoch,
+            process_id: metadata.process_id,
+            endpoint: metadata.endpoint,
+            client_tags: metadata.client_tags,
             assignment: to_tasks(member.current.assigned.keys()),
             target: to_tasks(&member.target),
             ..StreamsMember::default()
@@ -101,7 +101,7 @@ impl ModernGroup {
         // Never null, because the Java admin client fails on a null topology.
         let topology = Some(self.describe_topology());
         let group = DescribedStreamsGroup {
-            fault,
+            fault: error,
             group_id,
             state,
             group_epoch,
@@ -133,9 +133,12 @@ impl ModernGroup {
         }
     }
 
-    fn describe_with<M>(&self, describe_member: impl Fn(Name, &Member, Profile) -> M) -> DescribedGroup<M> {
+    fn describe_with<M>(
+        &self,
+        describe_member: impl Fn(Name, &Member, MemberMetadata) -> M,
+    ) -> DescribedGroup<M> {
         DescribedGroup {
-            fault: Fault::default(),
+            fault: ApiError::default(),
             group_id: self.id.clone(),
             state: self.state().into(),
             group_epoch: self.epoch,
@@ -144,7 +147,7 @@ impl ModernGroup {
             members: self
                 .members
                 .iter()
-                .map(|(id, member)| describe_member(id.clone(), member, member.profile.clone()))
+                .map(|(id, member)| describe_member(id.clone(), member, member.metadata.clone()))
                 .collect(),
             authorized_operations: AUTHORIZED_OPERATIONS_OMITTED,
         }

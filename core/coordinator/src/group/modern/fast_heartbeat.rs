@@ -17,7 +17,7 @@ use crate::{GroupCoordinator, Name};
 
 /// A consumer or share group heartbeat that contains no subscription and no settings.
 #[derive(Debug)]
-pub struct Renewal<'a> {
+pub struct FastHeartbeat<'a> {
     /// The group id.
     pub group_id: &'a Name,
     kind: Kind,
@@ -29,7 +29,7 @@ pub struct Renewal<'a> {
     client_host: &'a str,
 }
 
-impl<'a> Renewal<'a> {
+impl<'a> FastHeartbeat<'a> {
     /// Returns the request as a renewal, or `None` if it does not qualify.
     #[must_use]
     pub fn of(request: &'a ModernRequest, client_id: &'a str, client_host: &'a str) -> Option<Self> {
@@ -59,22 +59,26 @@ impl<'a> Renewal<'a> {
     }
 
     /// Whether the heartbeat matches the member's stored state and the member has no pending changes.
-    fn matches_member(&self, Member { profile, current, .. }: &Member) -> bool {
+    fn matches_member(&self, Member { metadata, current, .. }: &Member) -> bool {
         (current.epoch, current.state) == (self.epoch, ReconciliationState::Stable)
-            && profile.classic.is_none()
+            && metadata.classic.is_none()
             // The topics that an expression matches depend on the member's permissions.
-            && profile.topic_regex.is_none()
-            && (self.instance_id.is_none() || *self.instance_id == profile.instance_id)
-            && (self.rack_id.is_none() || *self.rack_id == profile.rack_id)
-            && (&*profile.client_id, &*profile.client_host) == (self.client_id, self.client_host)
+            && metadata.topic_regex.is_none()
+            && (self.instance_id.is_none() || *self.instance_id == metadata.instance_id)
+            && (self.rack_id.is_none() || *self.rack_id == metadata.rack_id)
+            && (&*metadata.client_id, &*metadata.client_host) == (self.client_id, self.client_host)
     }
 }
 
 impl GroupCoordinator {
     /// Renews a session and returns the response, which may be sent immediately. Returns `None` without
     /// changing anything if the heartbeat needs the regular path.
-    pub fn renew(&mut self, renewal: &Renewal<'_>, now_ms: u64) -> Option<ModernResponse> {
-        let &Renewal { group_id, kind, member_id, epoch, .. } = renewal;
+    pub fn try_fast_heartbeat(
+        &mut self,
+        heartbeat: &FastHeartbeat<'_>,
+        now_ms: u64,
+    ) -> Option<ModernResponse> {
+        let &FastHeartbeat { group_id, kind, member_id, epoch, .. } = heartbeat;
         if self.modern.last_append.is_some_and(|token| self.in_flight.contains_key(&token)) {
             return None;
         }
@@ -88,7 +92,7 @@ impl GroupCoordinator {
         let session_deadline_ms = now_ms + group.limits().session_timeout_ms;
         let heartbeat_interval_ms = group.limits().heartbeat_interval_ms.try_into().ok()?;
         let member = group.members.get_mut(member_id).filter(|member| {
-            renewal.matches_member(member)
+            heartbeat.matches_member(member)
                 && member.timer_ms.is_some_and(|timer_ms| timer_ms <= session_deadline_ms)
         })?;
         member.session_deadline_ms = session_deadline_ms;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use chronik_net_codec::ErrorCode;
 use uuid::Uuid;
 
-use super::member::{CurrentAssignment, Member, Profile, ReconciliationState, Unit, Units};
+use super::member::{CurrentAssignment, Member, MemberMetadata, ReconciliationState, Unit, Units};
 use super::patterns::Pattern;
 use super::records::GroupPart;
 use super::share_requests::ShareTopic;
@@ -103,7 +103,7 @@ impl ModernGroup {
     }
 
     pub(crate) fn insert(&mut self, id: &Name, member: Member) {
-        self.index_profile(id, &member.profile, true);
+        self.index_member_metadata(id, &member.metadata, true);
         self.index_owned_units(id, &member.current, true);
         self.members.insert(id.clone(), member);
         self.changed_parts.extend(GroupPart::of_member(id));
@@ -111,20 +111,20 @@ impl ModernGroup {
 
     pub(crate) fn remove(&mut self, id: &Name) -> Option<Member> {
         let member = self.members.remove(id)?;
-        self.index_profile(id, &member.profile, false);
+        self.index_member_metadata(id, &member.metadata, false);
         self.index_owned_units(id, &member.current, false);
         self.changed_parts.extend(GroupPart::of_member(id));
         Some(member)
     }
 
     /// Sets a member's profile. Returns whether it changed.
-    pub(crate) fn set_profile(&mut self, id: &Name, profile: Profile) -> bool {
-        let Some(member) = self.members.get_mut(id).filter(|member| member.profile != profile) else {
+    pub(crate) fn set_member_metadata(&mut self, id: &Name, metadata: MemberMetadata) -> bool {
+        let Some(member) = self.members.get_mut(id).filter(|member| member.metadata != metadata) else {
             return false;
         };
-        let before = std::mem::replace(&mut member.profile, profile.clone());
-        self.index_profile(id, &before, false);
-        self.index_profile(id, &profile, true);
+        let before = std::mem::replace(&mut member.metadata, metadata.clone());
+        self.index_member_metadata(id, &before, false);
+        self.index_member_metadata(id, &metadata, true);
         self.changed_parts.insert(GroupPart::Member(id.clone()));
         true
     }
@@ -192,10 +192,10 @@ impl ModernGroup {
 
     /// Returns the names of the topics that a member subscribes to, possibly with duplicates.
     pub(crate) fn subscription<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = &'a Name> {
-        let pattern = member.profile.topic_regex.as_ref().and_then(|text| self.patterns.get(text));
+        let pattern = member.metadata.topic_regex.as_ref().and_then(|text| self.patterns.get(text));
         let matched =
             pattern.into_iter().flat_map(|pattern| pattern.topics.difference(&member.unauthorized_topics));
-        member.profile.topic_names.iter().chain(matched)
+        member.metadata.topic_names.iter().chain(matched)
     }
 
     fn index_owned_units(&mut self, id: &Name, current: &CurrentAssignment, is_added: bool) {
@@ -210,23 +210,23 @@ impl ModernGroup {
         }
     }
 
-    fn index_profile(&mut self, id: &Name, profile: &Profile, is_added: bool) {
+    fn index_member_metadata(&mut self, id: &Name, metadata: &MemberMetadata, is_added: bool) {
         let adjust_count = |number: &mut usize| {
             *number = if is_added { *number + 1 } else { *number - 1 };
             *number
         };
-        for name in &profile.topic_names {
+        for name in &metadata.topic_names {
             if adjust_count(self.subscriber_counts.entry(name.clone()).or_default()) == 0 {
                 self.subscriber_counts.remove(name);
             }
         }
-        if let Some(text) = &profile.topic_regex {
+        if let Some(text) = &metadata.topic_regex {
             adjust_count(&mut self.patterns.entry(text.clone()).or_default().member_count);
         }
-        if profile.classic.is_some() {
+        if metadata.classic.is_some() {
             adjust_count(&mut self.classic_count);
         }
-        if let Some(instance_id) = &profile.instance_id {
+        if let Some(instance_id) = &metadata.instance_id {
             match is_added {
                 true => self.instances.insert(instance_id.clone(), id.clone()),
                 false => self.instances.remove(instance_id),

@@ -31,7 +31,7 @@ pub(super) type UnitsWithEpochs = BTreeMap<Unit, i32>;
 
 /// The metadata that a member sends in its heartbeats. Each kind of group uses a subset of the fields.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Profile {
+pub(super) struct MemberMetadata {
     pub instance_id: Option<Name>,
     pub rack_id: Option<Name>,
     pub client_id: Name,
@@ -75,7 +75,7 @@ pub(super) struct CurrentAssignment {
 /// fields are not persisted.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Member {
-    pub profile: Profile,
+    pub metadata: MemberMetadata,
     pub target: Units,
     pub current: CurrentAssignment,
     /// Topics that match the member's regular expression, but that the member is not authorized to describe.
@@ -97,7 +97,7 @@ impl CurrentAssignment {
     }
 }
 
-impl Profile {
+impl MemberMetadata {
     pub(crate) fn subscribe(&mut self, names: &[Name]) {
         self.topic_names = names.to_vec();
         self.topic_names.sort();

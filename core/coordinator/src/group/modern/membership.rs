@@ -1,11 +1,11 @@
 //! Heartbeat handling common to all group kinds: finding the group, checking the epoch, reconciling the
 //! member and tracking its timeouts.
 
-use chronik_net_codec::{ErrorCode, Fault};
+use chronik_net_codec::{ApiError, ErrorCode};
 use chronik_wal_format::planted::{Bug, is_planted};
 
 use super::group::ModernGroup;
-use super::member::{Member, Profile, ReconciliationState, Units};
+use super::member::{Member, MemberMetadata, ReconciliationState, Units};
 use super::{Kind, Sender};
 use crate::group::service::GROUPS_MAX;
 use crate::timers::TimerKey;
@@ -30,8 +30,8 @@ impl GroupCoordinator {
         kind: Kind,
         id: &Name,
         may_create: bool,
-        work: impl FnOnce(&mut Self, &mut ModernGroup) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
+        work: impl FnOnce(&mut Self, &mut ModernGroup) -> Result<T, ApiError>,
+    ) -> Result<T, ApiError> {
         let is_of_kind = self.modern.groups.get(id).map(|group| group.kind == kind);
         let found = match is_of_kind {
             Some(true) => self.modern.groups.remove(id),
@@ -90,7 +90,7 @@ impl GroupCoordinator {
     /// `is_awaited` is false.
     pub(super) fn set_rebalance_deadline(&self, group: &mut ModernGroup, id: &str, is_awaited: bool) {
         let Some(member) = group.members.get_mut(id) else { return };
-        let timeout_ms = u64::try_from(member.profile.rebalance_timeout_ms).unwrap_or(0);
+        let timeout_ms = u64::try_from(member.metadata.rebalance_timeout_ms).unwrap_or(0);
         member.rebalance_deadline_ms = is_awaited.then(|| self.deadline_in(timeout_ms));
     }
 
@@ -98,7 +98,7 @@ impl GroupCoordinator {
         let group_timeout_ms = group.limits().session_timeout_ms;
         let Some(member) = group.members.get_mut(id) else { return };
         let member_timeout_ms =
-            member.profile.classic.as_ref().map(|classic| classic.session_timeout_ms.unsigned_abs());
+            member.metadata.classic.as_ref().map(|classic| classic.session_timeout_ms.unsigned_abs());
         member.session_deadline_ms = self.deadline_in(member_timeout_ms.map_or(group_timeout_ms, u64::from));
         self.schedule_member_timer(&group.id, id, member);
     }
@@ -182,7 +182,7 @@ impl ModernGroup {
         id: &Name,
         epoch: i32,
         owned: Option<&Units>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ApiError> {
         let Some(member) = self.members.get(id) else {
             if epoch != 0 {
                 return Err(self.unknown_member_error(id));
@@ -193,7 +193,7 @@ impl ModernGroup {
                     "The group has reached its limit of {members_max} members (group.{}.max.size).",
                     self.kind.name()
                 );
-                return Err(Fault::new(ErrorCode::GroupMaxSizeReached, reason));
+                return Err(ApiError::new(ErrorCode::GroupMaxSizeReached, reason));
             }
             self.insert(id, Member::default());
             self.bump_epoch();
@@ -218,39 +218,42 @@ impl ModernGroup {
             "The member is at epoch {}, not {epoch}. It must abandon its assignment and rejoin the group.",
             current.epoch
         );
-        Err(Fault::new(ErrorCode::FencedMemberEpoch, reason))
+        Err(ApiError::new(ErrorCode::FencedMemberEpoch, reason))
     }
 
-    pub(crate) fn unknown_member_error(&self, id: &str) -> Fault {
-        Fault::new(ErrorCode::UnknownMemberId, format!("Member {id} is not a member of group {}.", self.id))
+    pub(crate) fn unknown_member_error(&self, id: &str) -> ApiError {
+        ApiError::new(
+            ErrorCode::UnknownMemberId,
+            format!("Member {id} is not a member of group {}.", self.id),
+        )
     }
 
     /// Returns a member's profile, updated with the client details that every request carries.
-    pub(crate) fn updated_profile(
+    pub(crate) fn updated_member_metadata(
         &self,
         id: &Name,
         sender: &Sender<'_>,
         rack_id: Option<&Name>,
         timeout_ms: i32,
-    ) -> Profile {
-        let mut profile = self.members[id].profile.clone();
-        if (&*profile.client_id, &*profile.client_host) != (sender.client_id, sender.client_host) {
-            (profile.client_id, profile.client_host) = (sender.client_id.into(), sender.client_host.into());
+    ) -> MemberMetadata {
+        let mut metadata = self.members[id].metadata.clone();
+        if (&*metadata.client_id, &*metadata.client_host) != (sender.client_id, sender.client_host) {
+            (metadata.client_id, metadata.client_host) = (sender.client_id.into(), sender.client_host.into());
         }
-        profile.rack_id = rack_id.cloned().or(profile.rack_id);
+        metadata.rack_id = rack_id.cloned().or(metadata.rack_id);
         if timeout_ms != -1 {
-            profile.rebalance_timeout_ms = timeout_ms;
+            metadata.rebalance_timeout_ms = timeout_ms;
         }
-        profile
+        metadata
     }
 
-    /// Like [`Self::set_profile`], but also increments the group epoch if the subscription changed.
-    pub(crate) fn resubscribe(&mut self, id: &Name, profile: Profile) {
-        let before = &self.members[id].profile;
-        if before.topic_names != profile.topic_names || before.topic_regex != profile.topic_regex {
+    /// Like [`Self::set_member_metadata`], but also increments the group epoch if the subscription changed.
+    pub(crate) fn resubscribe(&mut self, id: &Name, metadata: MemberMetadata) {
+        let before = &self.members[id].metadata;
+        if before.topic_names != metadata.topic_names || before.topic_regex != metadata.topic_regex {
             self.bump_epoch();
         }
-        self.set_profile(id, profile);
+        self.set_member_metadata(id, metadata);
     }
 }
 

@@ -5,13 +5,13 @@
 //! every member keeps its assignment.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use chronik_net_codec::{ErrorCode, Fault, Reader, WireError};
+use chronik_net_codec::{ApiError, ErrorCode, Reader, WireError};
 use chronik_wal_format::planted::{Bug, is_planted};
 use kafka_protocol::ResponseError;
 
 use super::Kind;
 use super::group::ModernGroup;
-use super::member::{CurrentAssignment, Member, Profile, UnitSource, Units, group_units_by_source};
+use super::member::{CurrentAssignment, Member, MemberMetadata, UnitSource, Units, group_units_by_source};
 use super::records::Classic;
 use crate::group::classic::member::Member as ClassicMember;
 use crate::group::classic::{CONSUMER_PROTOCOL_TYPE, Group, State};
@@ -25,14 +25,18 @@ const CONSUMER_PROTOCOL_VERSION_MAX: i16 = 3;
 
 impl GroupCoordinator {
     /// Replaces a classic group with a modern group.
-    pub(super) fn replace_classic_group(&mut self, kind: Kind, id: &Name) -> Result<Box<ModernGroup>, Fault> {
+    pub(super) fn replace_classic_group(
+        &mut self,
+        kind: Kind,
+        id: &Name,
+    ) -> Result<Box<ModernGroup>, ApiError> {
         let (classic, mut group) = (&self.groups[id], ModernGroup::new(id.clone(), kind));
         group.settings = self.topics.settings(id);
         match kind {
             _ if classic.state == State::Dead => return Err(ErrorCode::CoordinatorNotAvailable.into()),
             Kind::Consumer | Kind::Streams if classic.members.is_empty() => {}
             Kind::Consumer => self.upgrade(classic, &mut group).map_err(|reason| {
-                Fault::new(
+                ApiError::new(
                     ErrorCode::GroupIdNotFound,
                     format!("Cannot upgrade classic group {id} to consumer group: {reason}."),
                 )
@@ -63,22 +67,22 @@ impl GroupCoordinator {
         }
         let epoch = classic.generation;
         (group.epoch, group.target_epoch) = (epoch.max(1), epoch.max(1));
-        let mut claims = Vec::new();
+        let mut owned_by_member = Vec::new();
         for (id, member) in &classic.members {
-            let (profile, mut target, claimed) = self.convert_classic_member(member)?;
+            let (member_metadata, mut target, owned) = self.convert_classic_member(member)?;
             target.retain(|unit| !group.is_held_by_other_member(id, unit));
             let assigned = target.iter().map(|unit| (unit.clone(), epoch)).collect();
             let current =
                 CurrentAssignment { epoch, previous_epoch: epoch, assigned, ..CurrentAssignment::default() };
-            group.insert(id, Member { profile, target, current, ..Member::default() });
-            claims.push((id, claimed));
+            group.insert(id, Member { metadata: member_metadata, target, current, ..Member::default() });
+            owned_by_member.push((id, owned));
         }
         // A member that uses cooperative rebalancing keeps consuming during a rebalance. A partition that it
         // reported as owned is therefore released only when the member rejoins without that partition.
-        for (id, claimed) in claims.into_iter().filter(|_| !is_planted(Bug::ClaimsForgotten)) {
+        for (id, owned) in owned_by_member.into_iter().filter(|_| !is_planted(Bug::ClaimsForgotten)) {
             let mut current = group.members[id].current.clone();
             current.assigned.extend(
-                claimed
+                owned
                     .into_iter()
                     .filter(|unit| !group.is_held_by_other_member(id, unit))
                     .map(|unit| (unit, epoch)),
@@ -96,7 +100,7 @@ impl GroupCoordinator {
     fn convert_classic_member(
         &self,
         member: &ClassicMember,
-    ) -> Result<(Profile, Units, Units), &'static str> {
+    ) -> Result<(MemberMetadata, Units, Units), &'static str> {
         const UNREADABLE: &str = "a member's subscription or assignment cannot be decoded";
         let (_, metadata) = member.protocols.first().ok_or(UNREADABLE)?;
         let subscription = Subscription::decode(metadata, &*self.topics).map_err(|_| UNREADABLE)?;
@@ -111,17 +115,17 @@ impl GroupCoordinator {
                 return Err("its assignor uses custom user data; switch to one of Kafka's assignors first");
             }
         }
-        let mut profile = Profile {
+        let mut member_metadata = MemberMetadata {
             instance_id: member.group_instance_id.clone(),
             rack_id: subscription.rack_id,
             client_id: member.client_id.clone(),
             client_host: member.client_host.clone(),
             rebalance_timeout_ms: member.rebalance_timeout_ms,
             classic: Some(Classic::new(member.session_timeout_ms, &member.protocols)),
-            ..Profile::default()
+            ..MemberMetadata::default()
         };
-        profile.subscribe(&subscription.topic_names);
-        Ok((profile, owned, subscription.owned))
+        member_metadata.subscribe(&subscription.topic_names);
+        Ok((member_metadata, owned, subscription.owned))
     }
 
     /// Converts a group whose remaining members all use the classic protocol to a classic group, and starts a
@@ -129,14 +133,14 @@ impl GroupCoordinator {
     pub(super) fn downgrade(&mut self, group: &mut ModernGroup) {
         let mut classic = Group::new(group.id.clone(), self.clock.wall_ms);
         for (id, member) in &group.members {
-            let Profile {
+            let MemberMetadata {
                 instance_id,
                 client_id,
                 client_host,
                 rebalance_timeout_ms,
                 classic: Some(classic_metadata),
                 ..
-            } = member.profile.clone()
+            } = member.metadata.clone()
             else {
                 continue;
             };
@@ -202,7 +206,7 @@ impl ModernGroup {
         let protocols = self
             .members
             .values()
-            .flat_map(|member| &member.profile.classic)
+            .flat_map(|member| &member.metadata.classic)
             .flat_map(|classic| &classic.protocols);
         protocols.map(|protocol| protocol.metadata.len()).sum::<usize>() <= 4 << 20
     }
@@ -224,7 +228,7 @@ impl Subscription {
         let user_data_bytes = reader.i32()?;
         reader.take(usize::try_from(user_data_bytes).unwrap_or(0))?;
         // Some clients declare version 1 but omit the owned partitions.
-        let has_owned = version >= 1 && reader.left() > 0;
+        let has_owned = version >= 1 && reader.remaining() > 0;
         let owned = if has_owned { read_partitions(&mut reader, topics)? } else { Units::new() };
         let rack_id = if version >= 3 {
             reader.i32().and_then(|_generation| reader.nullable_string())?.map(Name::from)
@@ -255,7 +259,7 @@ fn read_partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units
 
 /// Encodes a classic member's assignment, using the version of its subscription.
 pub(super) fn encode_assignment(member: &Member, topics: &dyn Topics) -> Bytes {
-    let first = member.profile.classic.iter().flat_map(|classic| &classic.protocols).next();
+    let first = member.metadata.classic.iter().flat_map(|classic| &classic.protocols).next();
     let version = first.and_then(|first| record_reader(&first.metadata).i16().ok()).unwrap_or(0);
     let rows = group_units_by_source(member.current.assigned.keys(), UnitSource::topic).into_iter();
     let rows: Vec<_> =

@@ -50,12 +50,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_net_codec::modern::{ModernRequest, ModernResponse};
-use chronik_net_codec::{ErrorCode, Fault, Wire};
+use chronik_net_codec::{ApiError, ErrorCode, Wire};
 
-pub use self::fast_heartbeat::Renewal;
+pub use self::fast_heartbeat::FastHeartbeat;
 use self::group::ModernGroup;
 pub use self::settings::{
-    DEAD_LETTERS_LEVEL, DeadLetterSettings, Kind, Limits, Settings, ShareSettings, StartAt,
+    AutoOffsetReset, DEAD_LETTERS_LEVEL, DeadLetterSettings, Kind, Limits, Settings, ShareSettings,
 };
 use self::share_requests::ShareCoordinatorRequests;
 use super::classic::member::Waiter;
@@ -104,8 +104,10 @@ impl GroupCoordinator {
     pub(crate) fn handle_modern(&mut self, sender: &Sender<'_>, request: &ModernRequest) {
         use {ModernRequest as Request, ModernResponse as Response};
         let waiter = sender.waiter;
-        let renewal = Renewal::of(request, sender.client_id, sender.client_host);
-        if let Some(response) = renewal.and_then(|renewal| self.renew(&renewal, self.clock.now_ms)) {
+        let fast_heartbeat = FastHeartbeat::of(request, sender.client_id, sender.client_host);
+        if let Some(response) = fast_heartbeat
+            .and_then(|fast_heartbeat| self.try_fast_heartbeat(&fast_heartbeat, self.clock.now_ms))
+        {
             return self.reply(waiter, GroupResponse::Modern(response));
         }
         let response = match request {
@@ -128,7 +130,7 @@ impl GroupCoordinator {
                 self.single_group(Kind::Streams, request).map(|group| group.describe_streams(requested))
             }
             // Kafka's response without a plugin. Clients send this request only if a heartbeat asks for it.
-            Request::StreamsGroupTopologyDescriptionUpdate(_) => Err(Fault::new(
+            Request::StreamsGroupTopologyDescriptionUpdate(_) => Err(ApiError::new(
                 ErrorCode::UnsupportedVersion,
                 "The broker has no streams group topology description plugin configured.",
             )),
@@ -138,47 +140,47 @@ impl GroupCoordinator {
             Request::AlterShareGroupOffsets(requested) => {
                 match self.alter_share_group_offsets(waiter, requested) {
                     Ok(()) => return,
-                    Err(fault) => Err(fault),
+                    Err(error) => Err(error),
                 }
             }
             Request::DeleteShareGroupOffsets(requested) => {
                 match self.delete_share_group_offsets(waiter, requested) {
                     Ok(()) => return,
-                    Err(fault) => Err(fault),
+                    Err(error) => Err(error),
                 }
             }
             // These requests go to partition leaders, not to the coordinator.
             Request::ShareFetch(_) | Request::ShareAcknowledge(_) => Err(ErrorCode::InvalidRequest.into()),
         };
-        let response = response.unwrap_or_else(|fault| request.rejected(fault));
+        let response = response.unwrap_or_else(|error| request.rejected(error));
         self.reply_when_committed(waiter, GroupResponse::Modern(response));
     }
 
     /// Returns the group that a request refers to. The request handler has already split multi-group
     /// requests, so there is only one.
-    fn single_group(&self, kind: Kind, request: &ModernRequest) -> Result<&ModernGroup, Fault> {
+    fn single_group(&self, kind: Kind, request: &ModernRequest) -> Result<&ModernGroup, ApiError> {
         let id = request.groups().pop().filter(|id| !id.is_empty()).ok_or(ErrorCode::InvalidGroupId)?;
         let group = self.modern.groups.get(&id).filter(|group| group.kind == kind);
         group.map(Box::as_ref).ok_or_else(|| self.not_found(kind, &id))
     }
 
     /// Returns GROUP_ID_NOT_FOUND with Kafka's exact message, which Kafka's tools match on.
-    fn not_found(&self, kind: Kind, id: &str) -> Fault {
+    fn not_found(&self, kind: Kind, id: &str) -> ApiError {
         let reason = match self.modern.contains(id) || self.groups.contains_key(id) {
             true => format!("Group {id} is not a {} group.", kind.name()),
             false => format!("Group {id} not found."),
         };
-        Fault::new(ErrorCode::GroupIdNotFound, reason)
+        ApiError::new(ErrorCode::GroupIdNotFound, reason)
     }
 }
 
 /// Returns INVALID_REQUEST with the message `reason` unless `is_ok` is true.
-fn require(is_ok: bool, reason: &str) -> Result<(), Fault> {
-    if is_ok { Ok(()) } else { Err(Fault::new(ErrorCode::InvalidRequest, reason)) }
+fn require(is_ok: bool, reason: &str) -> Result<(), ApiError> {
+    if is_ok { Ok(()) } else { Err(ApiError::new(ErrorCode::InvalidRequest, reason)) }
 }
 
 /// Rejects member metadata that is too large for Kafka's coordinator to store.
-fn check_metadata_size(value: Option<&impl Wire>) -> Result<(), Fault> {
+fn check_metadata_size(value: Option<&impl Wire>) -> Result<(), ApiError> {
     let fits = value.is_none_or(|value| value.to_versioned(0).is_ok_and(|bytes| bytes.len() <= 1 << 20));
     require(fits, "A member's subscription, topology and client tags must not exceed 1 MiB each.")
 }

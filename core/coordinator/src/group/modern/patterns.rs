@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_net_codec::{ErrorCode, Fault};
+use chronik_net_codec::{ApiError, ErrorCode};
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::group::ModernGroup;
@@ -33,14 +33,14 @@ pub(super) struct Pattern {
     next_evaluation_ms: u64,
 }
 
-pub(super) fn compile(text: &str) -> Result<Regex, Fault> {
+pub(super) fn compile(text: &str) -> Result<Regex, ApiError> {
     let compiled = re2::translate(text).map_err(str::to_owned).and_then(|translated| {
         let mut builder = RegexBuilder::new(&translated);
         builder.size_limit(PROGRAM_BYTES_MAX).dfa_size_limit(PROGRAM_BYTES_MAX).unicode(false);
         builder.build().map_err(|error| error.to_string().lines().last().unwrap_or_default().to_owned())
     });
     compiled.map_err(|reason| {
-        Fault::new(
+        ApiError::new(
             ErrorCode::InvalidRegularExpression,
             format!("`{text}` is not a valid regular expression: {reason}"),
         )
@@ -56,7 +56,7 @@ impl GroupCoordinator {
         id: &Name,
         visibility: Option<&dyn TopicVisibility>,
     ) {
-        let Some(text) = group.members[id].profile.topic_regex.clone() else { return };
+        let Some(text) = group.members[id].metadata.topic_regex.clone() else { return };
         if group.patterns.get_mut(&text).is_some_and(|pattern| self.refresh_pattern(&text, pattern)) {
             group.changed_parts.insert(GroupPart::Regex(text.clone()));
             group.checked_topics_version = None;

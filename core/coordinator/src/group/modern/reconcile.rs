@@ -38,9 +38,9 @@ impl ModernGroup {
         };
         // Topics that the member has unsubscribed from are revoked immediately, before a new target is
         // computed.
-        let has_new_profile = || self.changed_parts.contains(&GroupPart::Member(id.clone()));
+        let has_new_metadata = || self.changed_parts.contains(&GroupPart::Member(id.clone()));
         match current.state {
-            ReconciliationState::Stable if current.epoch == self.target_epoch && !has_new_profile() => {
+            ReconciliationState::Stable if current.epoch == self.target_epoch && !has_new_metadata() => {
                 return None;
             }
             ReconciliationState::Unrevoked if may_own(&current.revoking) => return None,
@@ -59,19 +59,19 @@ impl ModernGroup {
                 revoking,
             });
         }
-        let (epoch, mut progress) = (self.target_epoch, ReconciliationState::Stable);
+        let (epoch, mut next_state) = (self.target_epoch, ReconciliationState::Stable);
         for unit in target.into_iter().filter(|unit| !current.assigned.contains_key(unit)) {
             if self.is_held_by_other_member(id, unit) {
-                progress = ReconciliationState::Unreleased;
+                next_state = ReconciliationState::Unreleased;
             } else {
                 assigned.insert(unit.clone(), epoch);
             }
         }
-        let has_changed = (epoch, progress, &assigned) != (current.epoch, current.state, &current.assigned);
+        let has_changed = (epoch, next_state, &assigned) != (current.epoch, current.state, &current.assigned);
         has_changed.then(|| CurrentAssignment {
             epoch,
             previous_epoch,
-            state: progress,
+            state: next_state,
             assigned,
             revoking: UnitsWithEpochs::new(),
         })
@@ -91,7 +91,7 @@ impl ModernGroup {
         if is_planted(Bug::AssignedWhileOwned) {
             return false;
         }
-        let process = |id: &Name| self.members.get(id).map(|member| &member.profile.process_id);
+        let process = |id: &Name| self.members.get(id).map(|member| &member.metadata.process_id);
         let is_in_process = |source: UnitSource| {
             self.owners_of(&(source, unit.1)).any(|other| other != id && process(other) == process(id))
         };

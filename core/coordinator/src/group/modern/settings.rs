@@ -106,7 +106,7 @@ pub struct ShareSettings {
     /// `share.partition.max.record.locks`
     pub locks_max: i64,
     /// `share.auto.offset.reset`
-    pub start_at: StartAt,
+    pub start_at: AutoOffsetReset,
     /// Whether `share.isolation.level` is `read_committed`.
     pub reads_committed: bool,
     /// `share.renew.acknowledge.enable`
@@ -117,7 +117,7 @@ pub struct ShareSettings {
 
 /// The position at which a share group starts reading a partition.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum StartAt {
+pub enum AutoOffsetReset {
     /// The end of the partition.
     Latest,
     /// The start of the partition.
@@ -154,7 +154,7 @@ impl Default for Settings {
                 lock_ms: 30_000,
                 deliveries_max: 5,
                 locks_max: 2_000,
-                start_at: StartAt::Latest,
+                start_at: AutoOffsetReset::Latest,
                 reads_committed: false,
                 may_renew: true,
                 has_dead_letters: false,

@@ -8,7 +8,7 @@ use chronik_net_codec::modern::{
     AlterShareOffsets, AlteredStart, ChangedOffsets, DeleteShareOffsets, DeletedStarts, DescribeShareOffsets,
     GroupHeartbeatResponse, GroupStarts, ModernResponse, Partitions, ShareHeartbeat, Start, TopicRows,
 };
-use chronik_net_codec::{ErrorCode, Fault};
+use chronik_net_codec::{ApiError, ErrorCode};
 use kafka_protocol::messages::DeleteGroupsRequest;
 
 use super::group::ModernGroup;
@@ -24,7 +24,7 @@ impl GroupCoordinator {
         &mut self,
         sender: &Sender<'_>,
         heartbeat: &ShareHeartbeat,
-    ) -> Result<GroupHeartbeatResponse, Fault> {
+    ) -> Result<GroupHeartbeatResponse, ApiError> {
         let (id, epoch) = (&heartbeat.member_id, heartbeat.member_epoch);
         require(
             !is_blank(Some(id)) && id.len() <= MEMBER_ID_BYTES_MAX,
@@ -41,11 +41,11 @@ impl GroupCoordinator {
                 return this.leave(group, id, None, LEAVE_GROUP_MEMBER_EPOCH);
             }
             group.add_member_or_check_epoch(id, epoch, None)?;
-            let mut profile = group.updated_profile(id, sender, heartbeat.rack_id.as_ref(), -1);
+            let mut metadata = group.updated_member_metadata(id, sender, heartbeat.rack_id.as_ref(), -1);
             if let Some(names) = &heartbeat.topic_names {
-                profile.subscribe(names);
+                metadata.subscribe(names);
             }
-            group.resubscribe(id, profile);
+            group.resubscribe(id, metadata);
             let has_changes = this.reconcile_member(group, id, None);
             Ok(this.heartbeat_response(group, id, has_changes || heartbeat.topic_names.is_some(), epoch))
         })
@@ -92,7 +92,7 @@ impl GroupCoordinator {
                 start_offset: -1,
                 leader_epoch: -1,
                 lag: -1,
-                fault: Fault::default(),
+                fault: ApiError::default(),
             };
             topics.push(TopicRows {
                 topic_name,
@@ -100,11 +100,15 @@ impl GroupCoordinator {
                 partitions: partitions.into_iter().map(unknown_start).collect(),
             });
         }
-        let group = GroupStarts { group_id: requested.group_id.clone(), topics, fault: Fault::default() };
+        let group = GroupStarts { group_id: requested.group_id.clone(), topics, fault: ApiError::default() };
         let call = self.modern.share_requests.next_call();
         let continuation = Continuation::Describe { group, missing: keys_to_describe.len() };
         for (index, key) in keys_to_describe {
-            self.queue_share_request(key, Operation::Summary, Purpose::Describe { call, place: index });
+            self.queue_share_request(
+                key,
+                Operation::Summary,
+                Purpose::Describe { call, response_index: index },
+            );
         }
         self.await_share_requests(call, waiter, &requested.group_id, continuation);
     }
@@ -114,7 +118,7 @@ impl GroupCoordinator {
         &mut self,
         waiter: Waiter,
         request: &AlterShareOffsets,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ApiError> {
         let topics = self.with_empty_share_group(&request.group_id, true, |this, group| {
             let mut topics = Vec::new();
             for requested in &request.topics {
@@ -124,13 +128,15 @@ impl GroupCoordinator {
                 }
                 let mut partitions = Vec::new();
                 for row in &requested.partitions {
-                    let fault = match known_topic
+                    let error = match known_topic
                         .as_ref()
                         .filter(|known_topic| known_topic.has_partition(row.partition))
                     {
-                        None => Fault::new(ErrorCode::UnknownTopicOrPartition, "There is no such partition."),
+                        None => {
+                            ApiError::new(ErrorCode::UnknownTopicOrPartition, "There is no such partition.")
+                        }
                         Some(_) if row.start_offset < -1 => {
-                            Fault::new(ErrorCode::InvalidRequest, "The offset is negative.")
+                            ApiError::new(ErrorCode::InvalidRequest, "The offset is negative.")
                         }
                         Some(known_topic) if group.share_topics[&known_topic.id].is_being_deleted => {
                             ErrorCode::CoordinatorLoadInProgress.into()
@@ -143,10 +149,10 @@ impl GroupCoordinator {
                                 Operation::Reset,
                                 row.start_offset,
                             );
-                            Fault::default()
+                            ApiError::default()
                         }
                     };
-                    partitions.push(AlteredStart { partition: row.partition, fault });
+                    partitions.push(AlteredStart { partition: row.partition, fault: error });
                 }
                 let topic_id = known_topic.map(|known_topic| known_topic.id).unwrap_or_default();
                 topics.push(TopicRows { topic_name: requested.topic_name.clone(), topic_id, partitions });
@@ -164,19 +170,19 @@ impl GroupCoordinator {
         &mut self,
         waiter: Waiter,
         request: &DeleteShareOffsets,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ApiError> {
         let topics = self.with_empty_share_group(&request.group_id, false, |this, group| {
             let rows = request.topics.iter().map(|requested| {
                 let topic_id =
                     this.topics.topic(&requested.topic_name).map(|topic| topic.id).unwrap_or_default();
-                let fault = match this.delete_topic_share_states(group, topic_id) {
-                    true => Fault::default(),
-                    false => Fault::new(
+                let error = match this.delete_topic_share_states(group, topic_id) {
+                    true => ApiError::default(),
+                    false => ApiError::new(
                         ErrorCode::UnknownTopicOrPartition,
                         "There is no offset information to delete.",
                     ),
                 };
-                DeletedStarts { topic_name: requested.topic_name.clone(), topic_id, fault }
+                DeletedStarts { topic_name: requested.topic_name.clone(), topic_id, fault: error }
             });
             rows.collect()
         })?;
@@ -217,13 +223,13 @@ impl GroupCoordinator {
         id: &Name,
         may_create: bool,
         work: impl FnOnce(&mut Self, &mut ModernGroup) -> T,
-    ) -> Result<T, Fault> {
+    ) -> Result<T, ApiError> {
         if id.is_empty() {
             return Err(ErrorCode::InvalidGroupId.into());
         }
         self.with_modern_group(Kind::Share, id, may_create, |this, group| {
             if !group.members.is_empty() {
-                return Err(Fault::new(ErrorCode::NonEmptyGroup, "The group is not empty."));
+                return Err(ApiError::new(ErrorCode::NonEmptyGroup, "The group is not empty."));
             }
             group.bump_epoch();
             Ok(work(this, group))

@@ -59,7 +59,7 @@ pub(super) enum Purpose {
     /// follows soon.
     Position,
     /// Fills in one partition of a DescribeShareGroupOffsets response.
-    Describe { call: u64, place: (usize, usize) },
+    Describe { call: u64, response_index: (usize, usize) },
 }
 
 /// The step that completes a client request once the share coordinators have replied.
@@ -197,8 +197,8 @@ impl GroupCoordinator {
         let key = ShareKey { group: group.id.clone(), topic_id, partition };
         let message = self.queue_share_request(key.clone(), operation, Purpose::Change);
         message.state = ShareState { state_epoch: group.epoch, start_offset, ..ShareState::default() };
-        let (number, share_requests) = (message.number, &mut self.modern.share_requests);
-        if let Some(older) = share_requests.pending_changes.insert(key, number) {
+        let (request_id, share_requests) = (message.number, &mut self.modern.share_requests);
+        if let Some(older) = share_requests.pending_changes.insert(key, request_id) {
             share_requests.in_flight.remove(&older);
         }
     }
@@ -215,37 +215,37 @@ impl GroupCoordinator {
             .share_requests
             .last_request_id
             .unwrap_or_else(|| (self.random_id().as_u128() >> 66) as i64);
-        let number = *self.modern.share_requests.last_request_id.insert(last + 1);
-        self.timers.schedule(TimerKey::ShareCoordinatorRequest(number), self.clock.now_ms);
-        let message = ShareMessage { number, operation, key, ..ShareMessage::default() };
+        let request_id = *self.modern.share_requests.last_request_id.insert(last + 1);
+        self.timers.schedule(TimerKey::ShareCoordinatorRequest(request_id), self.clock.now_ms);
+        let message = ShareMessage { number: request_id, operation, key, ..ShareMessage::default() };
         &mut self
             .modern
             .share_requests
             .in_flight
-            .entry(number)
+            .entry(request_id)
             .or_insert(ShareCoordinatorRequest { message, purpose, append_barrier: None, is_sent: false })
             .message
     }
 
     /// Sends or resends a request when its timer fires.
-    pub(crate) fn on_share_request_timer(&mut self, number: i64) {
+    pub(crate) fn on_share_request_timer(&mut self, request_id: i64) {
         let next_append_token = self.next_append_token();
-        let ShareCoordinatorRequests { in_flight: open, calls, .. } = &mut self.modern.share_requests;
-        let Some(request) = open.get_mut(&number) else { return };
+        let ShareCoordinatorRequests { in_flight, calls, .. } = &mut self.modern.share_requests;
+        let Some(request) = in_flight.get_mut(&request_id) else { return };
         let is_wanted = match request.purpose {
             Purpose::Change => true,
             Purpose::Position => !request.is_sent,
             Purpose::Describe { call, .. } => calls.contains_key(&call),
         };
         if !is_wanted {
-            return drop(open.remove(&number));
+            return drop(in_flight.remove(&request_id));
         }
         let mut wait_ms = RETRY_BACKOFF_MS / 10;
         if self.in_flight.range(..*request.append_barrier.get_or_insert(next_append_token)).next().is_none() {
             self.actions.push(Action::Share(request.message.clone()));
             (request.is_sent, wait_ms) = (true, RETRY_BACKOFF_MS * 10);
         }
-        self.timers.schedule(TimerKey::ShareCoordinatorRequest(number), self.deadline_in(wait_ms));
+        self.timers.schedule(TimerKey::ShareCoordinatorRequest(request_id), self.deadline_in(wait_ms));
     }
 
     /// Handles a share coordinator's reply.
@@ -265,7 +265,9 @@ impl GroupCoordinator {
         let ShareKey { group, topic_id, partition } = &response.key;
         match purpose {
             Purpose::Change => self.on_share_state_changed(response),
-            Purpose::Describe { call, place: index } => self.fill_described_partition(call, index, response),
+            Purpose::Describe { call, response_index: index } => {
+                self.fill_described_partition(call, index, response)
+            }
             Purpose::Position => {
                 if let Some(topic) =
                     self.modern.groups.get_mut(group).and_then(|group| group.share_topics.get_mut(topic_id))
@@ -326,7 +328,7 @@ impl GroupCoordinator {
                 self.queue_share_request(
                     response.key.clone(),
                     Operation::End,
-                    Purpose::Describe { call, place: index },
+                    Purpose::Describe { call, response_index: index },
                 )
                 .state = response.state.clone();
                 return;

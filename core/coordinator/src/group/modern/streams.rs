@@ -7,7 +7,7 @@ use chronik_net_codec::modern::{
     EndpointPartitions, Partitions, Status, StreamsHeartbeat, StreamsHeartbeatResponse, Subtopology, TaskIds,
     Tasks, Topology,
 };
-use chronik_net_codec::{Fault, Unsent};
+use chronik_net_codec::{ApiError, NotEncoded};
 
 use super::group::ModernGroup;
 use super::member::{LEAVE_GROUP_STATIC_MEMBER_EPOCH, Member, UnitSource, Units, to_tasks, to_units};
@@ -66,7 +66,7 @@ impl StreamsApplication {
     }
 
     fn on_tasks_changed(&mut self, member: &Member) {
-        self.endpoint_epoch = self.endpoint_epoch.wrapping_add(i32::from(member.profile.endpoint.is_some()));
+        self.endpoint_epoch = self.endpoint_epoch.wrapping_add(i32::from(member.metadata.endpoint.is_some()));
     }
 
     /// Returns the partitions that the given tasks read.
@@ -106,7 +106,7 @@ impl ModernGroup {
         topology: Option<&Topology>,
         owned: Option<&Units>,
         id: &Name,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ApiError> {
         let application = &self.application;
         if let (Some(group_topology), Some(member_topology)) = (&application.topology, topology) {
             let reason = "Topology updates are not supported yet: delete the group, or use a different \
@@ -136,7 +136,7 @@ impl ModernGroup {
     fn statuses(&self, member: &Member) -> Vec<Status> {
         let application = &self.application;
         let mut all = Vec::new();
-        if member.profile.topology_epoch < application.topology_epoch() {
+        if member.metadata.topology_epoch < application.topology_epoch() {
             all.push(status(Status::STALE_TOPOLOGY, "The member has an older topology than the group."));
         }
         if self.target_epoch < self.epoch {
@@ -165,7 +165,7 @@ impl ModernGroup {
     fn endpoints(&self, topics: &dyn Topics) -> Vec<EndpointPartitions> {
         let mut instances: BTreeMap<_, Units> = BTreeMap::new();
         for member in self.members.values() {
-            if let Some(endpoint) = &member.profile.endpoint {
+            if let Some(endpoint) = &member.metadata.endpoint {
                 instances.entry(endpoint).or_default().extend(member.current.assigned.keys().cloned());
             }
         }
@@ -184,7 +184,7 @@ impl GroupCoordinator {
         &mut self,
         sender: &Sender<'_>,
         heartbeat: &StreamsHeartbeat,
-    ) -> Result<StreamsHeartbeatResponse, Fault> {
+    ) -> Result<StreamsHeartbeatResponse, ApiError> {
         validate_heartbeat(heartbeat)?;
         let mut topology = heartbeat.topology.clone();
         if let Some(topology) = &mut topology {
@@ -220,7 +220,7 @@ impl GroupCoordinator {
         sender: &Sender<'_>,
         heartbeat: &StreamsHeartbeat,
         topology: Option<Topology>,
-    ) -> Result<StreamsHeartbeatResponse, Fault> {
+    ) -> Result<StreamsHeartbeatResponse, ApiError> {
         let (id, is_first) = (&heartbeat.member_id, group.members.is_empty());
         let task_lists = heartbeat.active.as_ref().zip(heartbeat.standby.as_ref());
         let owned: Option<Units> = task_lists.map(|(active, standby)| {
@@ -232,14 +232,19 @@ impl GroupCoordinator {
         if is_first {
             group.next_assignment_ms = self.deadline_in(group.settings.initial_delay_ms);
         }
-        let mut profile =
-            group.updated_profile(id, sender, heartbeat.rack_id.as_ref(), heartbeat.rebalance_timeout_ms);
-        profile.topology_epoch = topology.as_ref().map_or(profile.topology_epoch, |topology| topology.epoch);
-        profile.instance_id = heartbeat.instance_id.clone().or(profile.instance_id);
-        profile.process_id = heartbeat.process_id.clone().unwrap_or(profile.process_id);
-        profile.endpoint = heartbeat.endpoint.clone().or(profile.endpoint);
-        profile.client_tags = heartbeat.client_tags.clone().unwrap_or(profile.client_tags);
-        let has_metadata_changed = group.set_profile(id, profile);
+        let mut metadata = group.updated_member_metadata(
+            id,
+            sender,
+            heartbeat.rack_id.as_ref(),
+            heartbeat.rebalance_timeout_ms,
+        );
+        metadata.topology_epoch =
+            topology.as_ref().map_or(metadata.topology_epoch, |topology| topology.epoch);
+        metadata.instance_id = heartbeat.instance_id.clone().or(metadata.instance_id);
+        metadata.process_id = heartbeat.process_id.clone().unwrap_or(metadata.process_id);
+        metadata.endpoint = heartbeat.endpoint.clone().or(metadata.endpoint);
+        metadata.client_tags = heartbeat.client_tags.clone().unwrap_or(metadata.client_tags);
+        let has_metadata_changed = group.set_member_metadata(id, metadata);
         if has_metadata_changed {
             group.bump_epoch();
         }
@@ -292,7 +297,7 @@ impl GroupCoordinator {
             status: Some(group.statuses(member)),
             endpoint_epoch: application.endpoint_epoch,
             endpoints: has_old_endpoints.then(|| group.endpoints(&*self.topics)),
-            missing_topics: Unsent(application.layout.missing_internal_topics.clone()),
+            missing_topics: NotEncoded(application.layout.missing_internal_topics.clone()),
             ..StreamsHeartbeatResponse::default()
         };
         if includes_tasks {
@@ -304,7 +309,7 @@ impl GroupCoordinator {
     }
 }
 
-fn validate_heartbeat(heartbeat: &StreamsHeartbeat) -> Result<(), Fault> {
+fn validate_heartbeat(heartbeat: &StreamsHeartbeat) -> Result<(), ApiError> {
     require(!is_blank(Some(&heartbeat.member_id)), "MemberId can't be empty.")?;
     require(!is_blank(Some(&heartbeat.group_id)), "GroupId can't be empty.")?;
     require(!is_blank(heartbeat.rack_id.as_ref()), "RackId can't be empty.")?;

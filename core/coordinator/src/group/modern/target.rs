@@ -20,7 +20,7 @@ impl ModernGroup {
             self.topic_names().into_iter().filter_map(|name| topics.topic(name)).collect();
         for topic in known.iter_mut().filter(|_| self.kind == Kind::Share) {
             topic.partition_count =
-                self.share_topics.get(&topic.id).map_or(0, |shared| shared.initialized_count);
+                self.share_topics.get(&topic.id).map_or(0, |share_topic| share_topic.initialized_count);
         }
         known
     }
@@ -67,7 +67,7 @@ impl ModernGroup {
         let votes = |assignor: &Assignor| {
             self.members
                 .values()
-                .filter(|member| member.profile.assignor.as_deref() == Some(assignor.name()))
+                .filter(|member| member.metadata.assignor.as_deref() == Some(assignor.name()))
                 .count()
         };
         self.settings.assignors.iter().copied().rev().max_by_key(votes).unwrap_or(Assignor::Uniform)
@@ -79,7 +79,7 @@ impl ModernGroup {
         // Sort static members by instance id, so that their order is stable across restarts.
         let mut members: Vec<(&Name, &Member)> = self.members.iter().collect();
         members
-            .sort_by_key(|(_, member)| (member.profile.instance_id.is_none(), &member.profile.instance_id));
+            .sort_by_key(|(_, member)| (member.metadata.instance_id.is_none(), &member.metadata.instance_id));
         let mut subscriptions = BTreeMap::new();
         let mut subscribers = Vec::with_capacity(members.len());
         for (_, member) in &members {
@@ -90,7 +90,7 @@ impl ModernGroup {
                 indexes.into_iter().collect()
             };
             let subscription_key =
-                (&member.profile.topic_names, &member.profile.topic_regex, &member.unauthorized_topics);
+                (&member.metadata.topic_names, &member.metadata.topic_regex, &member.unauthorized_topics);
             let previous_partitions = member.target.iter().filter_map(|(source, number)| {
                 Some((*by_id.get(source.topic()?)?, usize::try_from(*number).ok()?))
             });
@@ -123,7 +123,7 @@ impl ModernGroup {
                 slots.collect()
             };
             let next = processes.len();
-            let process = *processes.entry(&member.profile.process_id).or_insert(next);
+            let process = *processes.entry(&member.metadata.process_id).or_insert(next);
             workers.push(Worker {
                 process,
                 active: previous_tasks(UnitSource::active),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_net_codec::modern::{Copartition, InternalTopic, Status, Subtopology, Topology};
-use chronik_net_codec::{ErrorCode, Fault, truncate_message};
+use chronik_net_codec::{ApiError, ErrorCode, truncate_message};
 
 use crate::{Name, Topics};
 
@@ -29,8 +29,8 @@ pub(super) struct TopologyLayout {
 }
 
 /// Rejects a topology that can never run. The subtopologies must be sorted by id.
-pub(super) fn validate_topology(topology: &Topology) -> Result<(), Fault> {
-    let invalid = |reason: String| Err(Fault::new(ErrorCode::StreamsInvalidTopology, reason));
+pub(super) fn validate_topology(topology: &Topology) -> Result<(), ApiError> {
+    let invalid = |reason: String| Err(ApiError::new(ErrorCode::StreamsInvalidTopology, reason));
     let subtopologies = &topology.subtopologies;
     if subtopologies.len() > SUBTOPOLOGIES_MAX || topology.topics().count() > TOPICS_MAX {
         return invalid(format!(

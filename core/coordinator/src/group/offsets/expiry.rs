@@ -99,7 +99,9 @@ impl GroupCoordinator {
         let since_ms = match (&group.protocol_type, group.state) {
             (None, _) => value.commit_timestamp_ms,
             (Some(_), State::Empty) => group.state_timestamp_ms.unwrap_or(value.commit_timestamp_ms),
-            (Some(_), State::Stable) if group.uses_consumer_protocol() && group.knows_subscriptions() => {
+            (Some(_), State::Stable)
+                if group.uses_consumer_protocol() && group.has_parsed_subscriptions() =>
+            {
                 value.commit_timestamp_ms
             }
             _ => return false,

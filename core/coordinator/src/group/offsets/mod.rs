@@ -38,10 +38,11 @@ use super::service::{GROUPS_MAX, GroupCoordinator};
 use super::store::{Change, Slot};
 use crate::Name;
 use crate::api::{
-    GroupRequest, GroupResponse, RequestKind, commit_error, fetch_group_error, fetch_groups, fetch_response,
+    GroupRequest, GroupResponse, RequestKind, build_offset_fetch_response, commit_error,
+    offset_fetch_group_error, offset_fetch_groups,
 };
 use crate::records::OffsetAndMetadata;
-use crate::transaction::ProducerEpoch;
+use crate::transaction::ProducerIdAndEpoch;
 
 /// First OffsetCommit version that returns GROUP_ID_NOT_FOUND for a missing group (KIP-848).
 const VERSION_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
@@ -172,7 +173,7 @@ impl GroupCoordinator {
             return self.reply(waiter, response);
         }
         self.create_group_if_missing(name);
-        let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
+        let producer = ProducerIdAndEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
         self.append_with_producer(
             Some(producer),
             changes,
@@ -295,7 +296,7 @@ impl GroupCoordinator {
 
     pub(crate) fn fetch_offsets(&mut self, waiter: Waiter, request: OffsetFetchRequest) {
         let has_pending_offsets = request.require_stable
-            && fetch_groups(&request, waiter.version)
+            && offset_fetch_groups(&request, waiter.version)
                 .iter()
                 .any(|group| self.has_pending_offsets(&group.group_id));
         if !has_pending_offsets {
@@ -317,13 +318,13 @@ impl GroupCoordinator {
     }
 
     pub(crate) fn respond_to_fetch(&mut self, waiter: Waiter, request: &OffsetFetchRequest) {
-        let groups = fetch_groups(request, waiter.version);
+        let groups = offset_fetch_groups(request, waiter.version);
         let responses = groups.iter().map(|group| self.fetch_group_offsets(group, waiter.version));
         let mut responses: Vec<OffsetFetchResponseGroup> = responses.collect();
         if request.require_stable {
             responses.iter_mut().for_each(|group| self.reject_unstable(group));
         }
-        let response = fetch_response(responses, waiter.version);
+        let response = build_offset_fetch_response(responses, waiter.version);
         self.reply(waiter, GroupResponse::OffsetFetch(response));
     }
 
@@ -347,7 +348,7 @@ impl GroupCoordinator {
         if let Err(error) =
             self.modern.check_fetch(&group.group_id, group.member_id.as_deref(), group.member_epoch)
         {
-            return fetch_group_error(group, error, version);
+            return offset_fetch_group_error(group, error, version);
         }
         let topics = match &group.topics {
             Some(topics) => {

@@ -110,7 +110,7 @@ impl GroupCoordinator {
     /// Whether a request would be rejected because it refers to topics or partitions missing from the
     /// metadata. They may be so new that this node has not learned of them yet.
     #[must_use]
-    pub fn names_unknown_topics(&self, request: &GroupRequest) -> bool {
+    pub fn references_unknown_topics(&self, request: &GroupRequest) -> bool {
         let version = request.version;
         self.is_active()
             && match &request.kind {

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use crate::Name;
 use crate::api::AppendToken;
 use crate::records::{OffsetAndMetadata, Record, RecordKey};
-use crate::transaction::ProducerEpoch;
+use crate::transaction::ProducerIdAndEpoch;
 
 /// An offset and the sequence number of its record in the partition log.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ struct OpenTransaction {
 #[derive(Default)]
 pub(crate) struct OpenTransactionOffsets {
     by_producer: BTreeMap<i64, OpenTransaction>,
-    staged: BTreeMap<AppendToken, (ProducerEpoch, Vec<(RecordKey, OffsetAndMetadata)>)>,
+    staged: BTreeMap<AppendToken, (ProducerIdAndEpoch, Vec<(RecordKey, OffsetAndMetadata)>)>,
     /// Number of transactions that have a staged or open offset for each key.
     counts: BTreeMap<RecordKey, usize>,
 }
@@ -42,7 +42,7 @@ impl OpenTransactionOffsets {
     pub(crate) fn stage(
         &mut self,
         token: AppendToken,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         offsets: Vec<(RecordKey, OffsetAndMetadata)>,
     ) {
         offsets.iter().for_each(|(key, _)| *self.counts.entry(key.clone()).or_default() += 1);
@@ -71,7 +71,7 @@ impl OpenTransactionOffsets {
     }
 
     /// Adds a transactional offset whose record is in the partition log.
-    pub(crate) fn insert(&mut self, producer: ProducerEpoch, key: RecordKey, offset: SequencedOffset) {
+    pub(crate) fn insert(&mut self, producer: ProducerIdAndEpoch, key: RecordKey, offset: SequencedOffset) {
         let transaction = self.by_producer.entry(producer.id).or_default();
         transaction.epoch = producer.epoch;
         if transaction.offsets.insert(key.clone(), offset).is_none() {
@@ -142,7 +142,7 @@ impl OpenTransactionOffsets {
         &self,
         is_still_current: impl Fn(&RecordKey, u64) -> bool,
         timestamp_ms: i64,
-    ) -> Vec<(ProducerEpoch, Vec<Record>)> {
+    ) -> Vec<(ProducerIdAndEpoch, Vec<Record>)> {
         let producer_records = |(id, transaction): (&i64, &OpenTransaction)| {
             let offsets =
                 transaction.offsets.iter().filter(|(key, offset)| is_still_current(key, offset.sequence));
@@ -151,7 +151,10 @@ impl OpenTransactionOffsets {
                 value: Some(offset.value.encode()),
                 timestamp_ms,
             };
-            (ProducerEpoch { id: *id, epoch: transaction.epoch }, offsets.map(record).collect::<Vec<_>>())
+            (
+                ProducerIdAndEpoch { id: *id, epoch: transaction.epoch },
+                offsets.map(record).collect::<Vec<_>>(),
+            )
         };
         self.by_producer.iter().map(producer_records).filter(|(_, records)| !records.is_empty()).collect()
     }

@@ -110,7 +110,7 @@ fn a_static_member_rejoins_without_a_rebalance_and_duplicates_are_fenced() {
 }
 
 #[test]
-fn an_expression_matches_whole_names_that_its_member_may_see() {
+fn a_regex_matches_whole_names_of_topics_that_the_member_may_describe() {
     #[derive(Debug)]
     struct RestrictedVisibility;
     impl crate::group::modern::TopicVisibility for RestrictedVisibility {

@@ -18,12 +18,12 @@ fn heartbeat_all(harness: &mut Harness, member: &str, member_epoch: i32) {
     let mut streams =
         StreamsHeartbeat { group_id: "streams".into(), member_epoch, ..streams::join_heartbeat(member) };
     streams.topology.take_if(|_| member_epoch != 0);
-    let faults = [
+    let errors = [
         request!(harness, ConsumerGroupHeartbeat, consumer).fault,
         request!(harness, ShareGroupHeartbeat, share).fault,
         request!(harness, StreamsGroupHeartbeat, streams).fault,
     ];
-    assert!(faults.iter().all(|fault| fault.is_none()), "{faults:?}");
+    assert!(errors.iter().all(|error| error.is_none()), "{errors:?}");
 }
 
 /// Returns the kinds of the groups that match these filters.
@@ -43,7 +43,7 @@ fn states(harness: &mut Harness) -> [(i16, String); 3] {
     let share = request!(harness, ShareGroupDescribe, describe_request("share")).groups.remove(0);
     let streams = request!(harness, StreamsGroupDescribe, describe_request("streams")).groups.remove(0);
     [(consumer.fault, consumer.state), (share.fault, share.state), (streams.fault, streams.state)]
-        .map(|(fault, state)| (fault.code, state.to_string()))
+        .map(|(error, state)| (error.code, state.to_string()))
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Opens a transaction with two partitions and returns its producer.
-fn open_transaction(harness: &mut Harness, version: i16) -> ProducerEpoch {
+fn open_transaction(harness: &mut Harness, version: i16) -> ProducerIdAndEpoch {
     let TransactionResponse::Producer(producer) = harness.init(None) else { panic!("no producer") };
     assert_eq!(harness.add_partitions(producer, version), TransactionResponse::Added);
     producer

@@ -138,7 +138,7 @@ impl Harness {
         self.process_actions();
     }
 
-    pub(super) fn init(&mut self, previous_producer: Option<ProducerEpoch>) -> TransactionResponse {
+    pub(super) fn init(&mut self, previous_producer: Option<ProducerIdAndEpoch>) -> TransactionResponse {
         self.call(TransactionOperation::Init {
             timeout_ms: TIMEOUT_MS,
             former: previous_producer,
@@ -146,20 +146,24 @@ impl Harness {
         })
     }
 
-    pub(super) fn add_partitions(&mut self, producer: ProducerEpoch, version: i16) -> TransactionResponse {
+    pub(super) fn add_partitions(
+        &mut self,
+        producer: ProducerIdAndEpoch,
+        version: i16,
+    ) -> TransactionResponse {
         let partitions = vec![("t".into(), 0), ("t".into(), 1)];
         self.call(TransactionOperation::Add { producer, partitions, version })
     }
 
     pub(super) fn end(
         &mut self,
-        producer: ProducerEpoch,
-        commits: bool,
+        producer: ProducerIdAndEpoch,
+        is_commit: bool,
         version: i16,
     ) -> TransactionResponse {
         self.call(TransactionOperation::End {
             producer,
-            commits,
+            commits: is_commit,
             version,
             spare: Some(SPARE_PRODUCER_ID + 1),
         })
@@ -181,6 +185,6 @@ impl Harness {
     }
 }
 
-pub(super) fn producer_epoch(id: i64, epoch: i16) -> ProducerEpoch {
-    ProducerEpoch { id, epoch }
+pub(super) fn producer_epoch(id: i64, epoch: i16) -> ProducerIdAndEpoch {
+    ProducerIdAndEpoch { id, epoch }
 }

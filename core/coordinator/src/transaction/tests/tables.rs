@@ -4,15 +4,15 @@ use super::*;
 
 /// Brings a transaction to `state`, as a client with this transaction version. Returns the harness, and the
 /// producer id and epoch that the client had before EndTxn.
-fn in_state(state: State, version: i16) -> (Harness, ProducerEpoch) {
+fn in_state(state: State, version: i16) -> (Harness, ProducerIdAndEpoch) {
     let mut harness = Harness::new();
     let TransactionResponse::Producer(producer) = harness.init(None) else { panic!("no producer") };
     if state != State::Empty {
         assert_eq!(harness.add_partitions(producer, version), TransactionResponse::Added);
     }
-    let commits = matches!(state, State::PrepareCommit | State::CompleteCommit);
+    let is_commit = matches!(state, State::PrepareCommit | State::CompleteCommit);
     if !matches!(state, State::Empty | State::Ongoing) {
-        assert!(matches!(harness.end(producer, commits, version), TransactionResponse::Producer(_)));
+        assert!(matches!(harness.end(producer, is_commit, version), TransactionResponse::Producer(_)));
     }
     if matches!(state, State::CompleteCommit | State::CompleteAbort) {
         harness.complete_markers(ErrorCode::None);
@@ -31,9 +31,9 @@ enum EndOutcome {
     Rejected(ErrorCode),
 }
 
-fn end(harness: &mut Harness, producer: ProducerEpoch, commits: bool, version: i16) -> EndOutcome {
+fn end(harness: &mut Harness, producer: ProducerIdAndEpoch, is_commit: bool, version: i16) -> EndOutcome {
     let before = harness.log.len();
-    match harness.end(producer, commits, version) {
+    match harness.end(producer, is_commit, version) {
         TransactionResponse::Producer(_) if harness.log.len() == before => EndOutcome::AlreadyEnded,
         TransactionResponse::Producer(_) => EndOutcome::Transitioned(harness.state()),
         TransactionResponse::Refused(error) => EndOutcome::Rejected(error),
@@ -70,10 +70,14 @@ fn end_txn_without_epoch_bump() {
         rejected(Invalid),
         EndOutcome::AlreadyEnded,
     ];
-    for (commits, row) in [(true, committed), (false, aborted)] {
+    for (is_commit, row) in [(true, committed), (false, aborted)] {
         for (state, expected) in STATES.into_iter().zip(row) {
             let (mut harness, producer) = in_state(state, 1);
-            assert_eq!(end(&mut harness, producer, commits, 1), expected, "{state:?}, commits: {commits}");
+            assert_eq!(
+                end(&mut harness, producer, is_commit, 1),
+                expected,
+                "{state:?}, commits: {is_commit}"
+            );
             let (mut harness, current_producer) = in_state(state, 1);
             let other_producers = [
                 (
@@ -83,7 +87,7 @@ fn end_txn_without_epoch_bump() {
                 (producer_epoch(current_producer.id, current_producer.epoch + 1), ErrorCode::ProducerFenced),
             ];
             for (other_producer, error) in other_producers {
-                assert_eq!(end(&mut harness, other_producer, commits, 1), rejected(error), "{state:?}");
+                assert_eq!(end(&mut harness, other_producer, is_commit, 1), rejected(error), "{state:?}");
             }
         }
     }
@@ -148,7 +152,7 @@ fn end_txn_with_epoch_bump() {
             ],
         ),
     ];
-    for (which, commits, row) in rows {
+    for (which, is_commit, row) in rows {
         for (state, expected) in STATES.into_iter().zip(row) {
             let (mut harness, first) = in_state(state, 2);
             let has_ended = !matches!(state, State::Empty | State::Ongoing);
@@ -156,9 +160,9 @@ fn end_txn_with_epoch_bump() {
             let requester =
                 if which == "current" { current } else { producer_epoch(current.id, current.epoch - 1) };
             assert_eq!(
-                end(&mut harness, requester, commits, 2),
+                end(&mut harness, requester, is_commit, 2),
                 expected,
-                "{state:?}, {which}, commits: {commits}"
+                "{state:?}, {which}, commits: {is_commit}"
             );
         }
     }

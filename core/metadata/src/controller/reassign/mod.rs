@@ -24,7 +24,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-use super::{AdminResponse, Controller, Plan, PlanContext, REQUEST_PARTITIONS_MAX, RowError};
+use super::{AdminResponse, Controller, EntryError, Plan, PlanContext, REQUEST_PARTITIONS_MAX};
 use crate::command::{Command, MetadataReplica, Replica};
 use crate::state::{MetadataState, Partition};
 
@@ -133,14 +133,14 @@ impl Controller {
         }
     }
 
-    fn check_cluster_id(&self, given: Option<&StrBytes>) -> Result<(), RowError> {
+    fn check_cluster_id(&self, given: Option<&StrBytes>) -> Result<(), EntryError> {
         let own_cluster_id = self.speculative.cluster_id().map_or("", |id| &**id);
         match given.filter(|given| given.as_str() != own_cluster_id) {
             None => Ok(()),
             Some(given) => {
                 let message =
                     format!("The given id \"{given}\" doesn't match the cluster id \"{own_cluster_id}\"");
-                Err(RowError::new(ResponseError::InconsistentClusterId, message))
+                Err(EntryError::new(ResponseError::InconsistentClusterId, message))
             }
         }
     }
@@ -151,13 +151,13 @@ impl Controller {
         node: NodeId,
         requested_directory: Uuid,
         context: &PlanContext<'_>,
-    ) -> Result<Uuid, RowError> {
+    ) -> Result<Uuid, EntryError> {
         let Some(broker) = self.speculative.brokers().get(&node) else {
             let message = format!(
                 "Node {node} has not registered: start it with the nodes of this cluster as its peers, and \
                  it joins automatically."
             );
-            return Err(RowError::new(ResponseError::InvalidRequest, message));
+            return Err(EntryError::new(ResponseError::InvalidRequest, message));
         };
         let members = self.speculative.metadata_replicas();
         if members.of_node(node).is_some() && !self.is_retry(context) {
@@ -166,12 +166,12 @@ impl Controller {
                 "The voter id for {} is already part of the set of voters {voters}.",
                 voter_key(node, &requested_directory)
             );
-            return Err(RowError::new(ResponseError::DuplicateVoter, message));
+            return Err(EntryError::new(ResponseError::DuplicateVoter, message));
         }
         if !requested_directory.is_nil() && requested_directory != broker.directory {
             let message =
                 format!("Node {node} has registered a different data directory than the one given.");
-            return Err(RowError::new(ResponseError::InvalidVoterKey, message));
+            return Err(EntryError::new(ResponseError::InvalidVoterKey, message));
         }
         Ok(broker.directory)
     }
@@ -182,7 +182,7 @@ impl Controller {
         node: NodeId,
         requested_directory: Uuid,
         context: &PlanContext<'_>,
-    ) -> Result<Vec<MetadataReplica>, RowError> {
+    ) -> Result<Vec<MetadataReplica>, EntryError> {
         let voters = self.speculative.metadata_replicas().target();
         let remaining_voters: Vec<MetadataReplica> = voters
             .iter()
@@ -198,13 +198,13 @@ impl Controller {
                 voter_key(node, &requested_directory),
                 voter_keys(&voters)
             );
-            return Err(RowError::new(ResponseError::VoterNotFound, message));
+            return Err(EntryError::new(ResponseError::VoterNotFound, message));
         }
         self.check_drained(node, context)?;
         Ok(remaining_voters)
     }
 
-    fn check_drained(&self, node: NodeId, context: &PlanContext<'_>) -> Result<(), RowError> {
+    fn check_drained(&self, node: NodeId, context: &PlanContext<'_>) -> Result<(), EntryError> {
         let hosted_replicas = replica_count(&self.speculative, node);
         if hosted_replicas == 0 || context.snapshot.fenced.contains(&node) {
             return Ok(());
@@ -212,7 +212,7 @@ impl Controller {
         let message = format!(
             "Node {node} is up and holds {hosted_replicas} replica(s): move them away first (chronik-server cluster drain {node})."
         );
-        Err(RowError::new(ResponseError::InvalidRequest, message))
+        Err(EntryError::new(ResponseError::InvalidRequest, message))
     }
 
     /// Plans UnregisterBroker, version 0. Unlike in Kafka, a reachable broker must be drained first. If it
@@ -239,17 +239,17 @@ impl Controller {
         }
     }
 
-    fn check_unregistration(&self, node: NodeId, context: &PlanContext<'_>) -> Result<(), RowError> {
+    fn check_unregistration(&self, node: NodeId, context: &PlanContext<'_>) -> Result<(), EntryError> {
         if self.is_retry(context) {
             return Ok(());
         }
         if !self.speculative.brokers().contains_key(&node) {
             let message = format!("Broker ID {node} is not currently registered");
-            return Err(RowError::new(ResponseError::BrokerIdNotRegistered, message));
+            return Err(EntryError::new(ResponseError::BrokerIdNotRegistered, message));
         }
         if self.speculative.metadata_replicas().target().iter().all(|member| member.node == node) {
             let message = format!("Broker {node} is the last one in the cluster and cannot be unregistered");
-            return Err(RowError::new(ResponseError::InvalidRequest, message));
+            return Err(EntryError::new(ResponseError::InvalidRequest, message));
         }
         self.check_drained(node, context)
     }
@@ -278,7 +278,7 @@ fn drain_mark_command(
     request: &AlterPartitionReassignmentsRequest,
     state: &MetadataState,
 ) -> Option<Command> {
-    let (node, draining) = tags::decode_drain_mark(request.unknown_tagged_fields.get(&tags::DRAINING)?)?;
+    let (node, draining) = tags::decode_draining_flag(request.unknown_tagged_fields.get(&tags::DRAINING)?)?;
     let node = NodeId(node);
     let has_changed = state.brokers().contains_key(&node) && state.draining().contains(&node) != draining;
     has_changed.then_some(Command::MarkDraining { node, draining })
@@ -314,10 +314,10 @@ fn drain_mark_commands(state: &MetadataState, command: &Command, is_cancelled: b
 fn plan_partition(
     topic: &ReassignableTopic,
     request: &ReassignablePartition,
-    factor_may_change: bool,
+    allow_replication_factor_change: bool,
     state: &MetadataState,
-) -> Result<Option<Command>, RowError> {
-    let unknown = |message: String| RowError::new(ResponseError::UnknownTopicOrPartition, message);
+) -> Result<Option<Command>, EntryError> {
+    let unknown = |message: String| EntryError::new(ResponseError::UnknownTopicOrPartition, message);
     let name: &str = &topic.name;
     let existing_topic =
         state.topic(name).ok_or_else(|| unknown(format!("Unable to find a topic named {name}.")))?;
@@ -333,9 +333,9 @@ fn plan_partition(
     check_nodes(&requested_nodes, state)?;
     let target = partition.target();
     let factor = target.len();
-    if !factor_may_change && request.replicas.is_some() && requested_nodes.len() != factor {
+    if !allow_replication_factor_change && request.replicas.is_some() && requested_nodes.len() != factor {
         let message = format!("The replication factor is changed from {factor} to {}", requested_nodes.len());
-        return Err(RowError::new(ResponseError::InvalidReplicationFactor, message));
+        return Err(EntryError::new(ResponseError::InvalidReplicationFactor, message));
     }
     let replicas = with_peer_ids(&requested_nodes, partition, state.next_ids().1);
     if replicas == target {
@@ -345,10 +345,10 @@ fn plan_partition(
 }
 
 /// Returns the brokers that held the partition before the current reassignment.
-fn original_brokers(partition: &Partition) -> Result<Vec<NodeId>, RowError> {
+fn original_brokers(partition: &Partition) -> Result<Vec<NodeId>, EntryError> {
     if !partition.is_reassigning() {
         let message = "No partition reassignment is in progress.";
-        return Err(RowError::new(ResponseError::NoReassignmentInProgress, message));
+        return Err(EntryError::new(ResponseError::NoReassignmentInProgress, message));
     }
     let mut nodes: Vec<NodeId> = Vec::new();
     for replica in partition.base() {
@@ -359,8 +359,8 @@ fn original_brokers(partition: &Partition) -> Result<Vec<NodeId>, RowError> {
     Ok(nodes)
 }
 
-fn check_nodes(nodes: &[NodeId], state: &MetadataState) -> Result<(), RowError> {
-    let reject = |message: String| Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
+fn check_nodes(nodes: &[NodeId], state: &MetadataState) -> Result<(), EntryError> {
+    let reject = |message: String| Err(EntryError::new(ResponseError::InvalidReplicaAssignment, message));
     if nodes.is_empty() {
         return reject("The manual partition assignment includes an empty replica list.".to_owned());
     }
@@ -398,7 +398,7 @@ fn with_peer_ids(nodes: &[NodeId], partition: &Partition, next: PeerId) -> Vec<R
     replicas
 }
 
-fn row(index: i32, error: Option<RowError>) -> ReassignablePartitionResponse {
+fn row(index: i32, error: Option<EntryError>) -> ReassignablePartitionResponse {
     let (code, message) = match error {
         Some(error) => (error.code.code(), Some(StrBytes::from_string(error.message))),
         None => (0, None),

@@ -244,9 +244,9 @@ fn a_report_for_an_earlier_assignment_does_not_complete_the_current_one() {
     assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(&[1, 2, 4]))), (0, None));
     let id = fixture.state.topic("t").unwrap().id;
     assert_eq!(fixture.state.topic("t").unwrap().partitions[0].target(), stale_report.replicas);
-    assert!(fixture.controller.plan_completed_placement(&id, 0, &stale_report).commands.is_empty());
+    assert!(fixture.controller.plan_reassignment_completion(&id, 0, &stale_report).commands.is_empty());
     let current_report = completion_report(&fixture);
-    let plan = fixture.controller.plan_completed_placement(&id, 0, &current_report);
+    let plan = fixture.controller.plan_reassignment_completion(&id, 0, &current_report);
     assert_eq!(plan.commands.len(), 1);
     fixture.commit(plan);
     assert!(!fixture.state.topic("t").unwrap().partitions[0].is_reassigning());

@@ -18,13 +18,13 @@ use chronik_wal_format::planted::{Bug, is_planted};
 use chronik_wal_format::types::{NodeId, RaftIndex, Term};
 use uuid::Uuid;
 
-use super::{Departures, FinalizedFeatures, Leader, PartitionView, Snapshot, TopicView};
+use super::{FinalizedFeatures, Leader, PartitionView, RemovedNodes, Snapshot, TopicView};
 use crate::chunk_map::ChunkMap;
 use crate::command::{
     CLIENT_METRICS, CLIENT_METRICS_USED, ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, KAFKA_4_4,
     MIRRORS, Replica, TIERING, TRANSACTION_VERSION, WRITE_CACHING, WRITE_CACHING_USED,
 };
-use crate::groups::GroupRules;
+use crate::groups::GroupSettings;
 use crate::state::{Change, MetadataState, Partition, Topic};
 
 /// Maximum number of joining nodes whose addresses are remembered. No more nodes than this are expected to
@@ -44,12 +44,16 @@ pub struct SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// Creates a builder with no metadata. `fixed` holds the node's startup configs, by Kafka name.
+    /// Creates a builder with no metadata. `static_configs` holds the node's startup configs, by Kafka name.
     #[must_use]
-    pub fn new(node: NodeId, shard_count: u16, fixed: ConfigMap) -> Self {
-        let layers =
-            BrokerLayers { fixed: Arc::new(fixed), is_alone: true, members: 1, ..BrokerLayers::default() };
-        let working = Snapshot {
+    pub fn new(node: NodeId, shard_count: u16, static_configs: ConfigMap) -> Self {
+        let layers = BrokerLayers {
+            fixed: Arc::new(static_configs),
+            is_alone: true,
+            members: 1,
+            ..BrokerLayers::default()
+        };
+        let next_snapshot = Snapshot {
             node,
             shard_count,
             shard_counts: Arc::default(),
@@ -83,8 +87,9 @@ impl SnapshotBuilder {
             index: RaftIndex(0),
         };
         let message_bytes_max = LEGACY_MESSAGE_BYTES_MAX;
-        let plain_config = Arc::new(resolve(&ConfigMap::new(), &working.layers, message_bytes_max));
-        Self { next_snapshot: working, dirty: true, default_topic_config: plain_config, message_bytes_max }
+        let default_topic_config =
+            Arc::new(resolve(&ConfigMap::new(), &next_snapshot.layers, message_bytes_max));
+        Self { next_snapshot, dirty: true, default_topic_config, message_bytes_max }
     }
 
     /// Returns the current view, including unpublished changes.
@@ -116,7 +121,7 @@ impl SnapshotBuilder {
         }
         self.next_snapshot.store = state.store().clone();
         self.next_snapshot.mirrors = state.mirrors().clone();
-        self.refresh_departures(state);
+        self.refresh_removed_nodes(state);
         self.refresh_configs_and_features(state);
         self.refresh_subscriptions(state);
         let before = std::mem::take(&mut self.next_snapshot.topics);
@@ -137,7 +142,7 @@ impl SnapshotBuilder {
                 | Change::BrokerUnregistered(_)
                 | Change::MetadataReplicasPlaced
         ) {
-            self.refresh_departures(state);
+            self.refresh_removed_nodes(state);
             let layers = &self.next_snapshot.layers;
             if (layers.is_alone, layers.members) != (is_single_broker(state), member_count(state)) {
                 self.refresh_configs_and_features(state);
@@ -149,10 +154,10 @@ impl SnapshotBuilder {
                 self.next_snapshot.brokers = Arc::clone(state.brokers());
                 Arc::make_mut(&mut self.next_snapshot.guests).remove(node);
             }
-            Change::BrokerReturned(node, renewed_partitions) => {
+            Change::BrokerReturned(node, affected_partitions) => {
                 self.next_snapshot.brokers = Arc::clone(state.brokers());
                 Arc::make_mut(&mut self.next_snapshot.guests).remove(node);
-                let topics: BTreeSet<Uuid> = renewed_partitions.iter().map(|(topic, _)| topic.id).collect();
+                let topics: BTreeSet<Uuid> = affected_partitions.iter().map(|(topic, _)| topic.id).collect();
                 for topic in topics.iter().filter_map(|id| state.topic_by_id(id)) {
                     self.refresh_topic(topic);
                 }
@@ -221,7 +226,7 @@ impl SnapshotBuilder {
 
     /// Records the ISR reported by the leader of a term. Returns false if that leader is not the newest known
     /// one.
-    pub fn in_sync_changed(
+    pub fn isr_changed(
         &mut self,
         topic: &Uuid,
         partition_index: i32,
@@ -307,13 +312,13 @@ impl SnapshotBuilder {
 
     /// Updates the list of removed nodes. The existing `Arc` is kept if the list is unchanged, because every
     /// change of the pointer triggers an update of the peer connections.
-    fn refresh_departures(&mut self, state: &MetadataState) {
-        let departures = Departures {
-            leaving: state.leaving().map(|departed| (departed.node, departed.clone())).collect(),
-            removed: state.removed().map(|departed| departed.directory).collect(),
+    fn refresh_removed_nodes(&mut self, state: &MetadataState) {
+        let removed_nodes = RemovedNodes {
+            leaving: state.leaving().map(|unregistered| (unregistered.node, unregistered.clone())).collect(),
+            removed: state.removed().map(|unregistered| unregistered.directory).collect(),
         };
-        if *self.next_snapshot.departures != departures {
-            self.next_snapshot.departures = Arc::new(departures);
+        if *self.next_snapshot.departures != removed_nodes {
+            self.next_snapshot.departures = Arc::new(removed_nodes);
         }
     }
 
@@ -332,7 +337,7 @@ impl SnapshotBuilder {
         };
         self.message_bytes_max = state.message_bytes_max();
         self.next_snapshot.compacts = state.supports_compaction();
-        self.next_snapshot.has_compacted = state.has_compacted();
+        self.next_snapshot.has_compacted = state.has_used_compaction();
         self.next_snapshot.has_transactions = state.has_used_transactions();
         self.next_snapshot.has_security = state.has_used_security();
         self.next_snapshot.has_groups = state.feature_level(GROUPS) >= GROUPS_USED;
@@ -341,7 +346,7 @@ impl SnapshotBuilder {
         self.next_snapshot.has_mirrors = state.feature_level(MIRRORS) > 0;
         self.next_snapshot.kafka_4_4_level = state.feature_level(KAFKA_4_4);
         self.next_snapshot.has_client_metrics = state.feature_level(CLIENT_METRICS) >= CLIENT_METRICS_USED;
-        self.next_snapshot.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
+        self.next_snapshot.groups = Arc::new(GroupSettings::new(&state.group_configs, &layers));
         self.next_snapshot.features = FinalizedFeatures {
             transaction_version: state.feature_level(TRANSACTION_VERSION),
             group_versions: Kind::ALL.map(|kind| state.feature_level(kind.feature())),

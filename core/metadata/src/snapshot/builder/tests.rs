@@ -89,10 +89,10 @@ fn the_isr_is_accepted_only_from_the_newest_leader() {
     let mut fixture = BuilderFixture::new();
     fixture.apply(&create(1, "a"));
     let id = Uuid::from_u128(1);
-    assert!(!fixture.builder.in_sync_changed(&id, 0, Term(5), &[]), "no leader yet");
+    assert!(!fixture.builder.isr_changed(&id, 0, Term(5), &[]), "no leader yet");
     fixture.builder.leader_changed(&id, 0, Term(5), NodeId(1));
-    assert!(!fixture.builder.in_sync_changed(&id, 0, Term(4), &[]));
-    assert!(fixture.builder.in_sync_changed(&id, 0, Term(5), &[NodeId(1), NodeId(2)]));
+    assert!(!fixture.builder.isr_changed(&id, 0, Term(4), &[]));
+    assert!(fixture.builder.isr_changed(&id, 0, Term(5), &[NodeId(1), NodeId(2)]));
     let snapshot = fixture.builder.publish().unwrap();
     assert_eq!(&*snapshot.topic("a").unwrap().partitions[0].in_sync, &[NodeId(1), NodeId(2)]);
     assert!(fixture.builder.publish().is_none(), "no snapshot is published if nothing changed");

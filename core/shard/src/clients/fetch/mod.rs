@@ -138,7 +138,7 @@ impl PendingFetch {
             self.gap_items(context).filter(|(.., is_marker)| *is_marker).count() as u64 * MARKER_BYTES;
         self.is_expedited
             || context.now.mono_ms >= self.deadline_ms
-            || self.outcomes.iter().any(FetchOutcome::is_urgent)
+            || self.outcomes.iter().any(FetchOutcome::must_complete_now)
             || self.publish_available_bytes().saturating_add(marker_bytes) >= u64::from(self.slice.min_bytes)
     }
 }
@@ -169,7 +169,7 @@ impl ClientRequests {
         let mut is_response_empty = true;
         let mut reads = Vec::new();
         let mut outcomes = Vec::with_capacity(slice.items.len());
-        let mut skipped = BTreeSet::new();
+        let mut advanced_items = BTreeSet::new();
         for (index, item) in slice.items.iter_mut().enumerate() {
             let (requested, max_bytes) = (item.offset, budget.min(item.max_bytes as usize));
             let params =
@@ -186,7 +186,7 @@ impl ClientRequests {
                 }
             };
             if item.offset != requested {
-                skipped.insert(index);
+                advanced_items.insert(index);
             }
             budget = budget.saturating_sub(outcome.bytes());
             is_response_empty &= outcome.records.is_empty();
@@ -201,10 +201,11 @@ impl ClientRequests {
             return self.wait_for_quorum_contact(context, call, request, unconfirmed_groups);
         }
         self.register_watcher(context, &slice);
-        let has_changed_partitions = slice.awaited_marks().is_some_and(|marks| !marks.wait(call));
+        let has_changed_partitions =
+            slice.awaited_notifications().is_some_and(|notifications| !notifications.wait(call));
         let deadline_ms = context.now.mono_ms + remote::effective_max_wait_ms(context, &slice);
         let items = slice.items.iter().zip(&outcomes);
-        let found = items
+        let available_bytes = items
             .map(|(item, outcome)| self.available_bytes(context, &slice, item, outcome.bytes(), None))
             .collect();
         let pending = PendingFetch {
@@ -212,7 +213,7 @@ impl ClientRequests {
             slice,
             rack,
             outcomes,
-            available_bytes: found,
+            available_bytes,
             published_bytes: 0,
             reads_in_flight: 0,
             held_bytes: 0,
@@ -220,7 +221,7 @@ impl ClientRequests {
             is_registered: false,
             is_expedited: has_changed_partitions,
             items_to_reread: Vec::new(),
-            advanced_items: skipped,
+            advanced_items,
             file_reads: BTreeMap::new(),
         };
         self.fetches.insert(number, pending);
@@ -334,7 +335,8 @@ impl ClientRequests {
         | Source::Memory(outcome)
         | Source::Remote(outcome, _)
         | Source::Files { outcome, .. }) = &mut source;
-        if outcome.is_urgent() || !is_in_sync || context.fitness.of(context.node).impairment.is_some() {
+        if outcome.must_complete_now() || !is_in_sync || context.health.of(context.node).impairment.is_some()
+        {
             return Source::Done(self.not_leader_fetch_outcome(context, group));
         }
         outcome.leader = context.leader_hint(group);
@@ -442,7 +444,7 @@ impl ClientRequests {
                 Some(Err(FilesError::Gone { .. })) | None => pending.items_to_reread.push(index),
                 Some(Err(error)) => {
                     // The disk layer logs a lack of file descriptors itself, and the repair logs corruption.
-                    if !error.lacks_descriptor() && !error.is_corruption() {
+                    if !error.is_out_of_descriptors() && !error.is_corruption() {
                         tracing::error!(%error, "reading a segment failed");
                     }
                     *outcome = FetchOutcome::rejected(ErrorCode::KafkaStorageError);
@@ -515,8 +517,8 @@ impl ClientRequests {
         let Some(mut pending) = self.fetches.remove(&fetch) else { return };
         self.fetch_calls.remove(&pending.call);
         self.fetch_bytes -= pending.held_bytes;
-        if let Some(marks) = pending.slice.awaited_marks() {
-            marks.stop_waiting();
+        if let Some(notifications) = pending.slice.awaited_notifications() {
+            notifications.stop_waiting();
         }
         // ORDER: filter the list of aborted transactions only when all reads have completed. A read in flight
         // could still return records that belong to those transactions.

@@ -45,7 +45,7 @@ struct ReadAhead {
 }
 
 impl ReadAhead {
-    fn is_due(&self) -> bool {
+    fn is_deliverable(&self) -> bool {
         self.outcome.is_some() && self.claimed_by.is_some()
     }
 }
@@ -95,8 +95,8 @@ impl ReadAheads {
     }
 
     /// Takes a read-ahead that has completed and is claimed.
-    fn take_due(&mut self) -> Option<(FileRead, Option<u64>, Option<ReadBatches>)> {
-        let at = self.0.iter().position(ReadAhead::is_due)?;
+    fn take_deliverable(&mut self) -> Option<(FileRead, Option<u64>, Option<ReadBatches>)> {
+        let at = self.0.iter().position(ReadAhead::is_deliverable)?;
         let ReadAhead { segment, outcome, claimed_by: claimant, .. } = self.0.remove(at);
         Some((claimant?, segment, outcome?))
     }
@@ -113,14 +113,14 @@ impl ClientRequests {
     }
 
     /// Returns whether [`Self::deliver_read_aheads`] has a result to deliver.
-    pub(crate) fn has_read_ahead_due(&self) -> bool {
-        self.read_aheads.0.iter().any(ReadAhead::is_due)
+    pub(crate) fn has_deliverable_read_ahead(&self) -> bool {
+        self.read_aheads.0.iter().any(ReadAhead::is_deliverable)
     }
 
     /// Gives the fetches the batches that were read ahead for them. Called in every step of the shard.
     pub(crate) fn deliver_read_aheads(&mut self, context: &mut ShardContext) {
         self.read_aheads.expire(context.now.mono_ms);
-        while let Some((fetch_read, segment, read)) = self.read_aheads.take_due() {
+        while let Some((fetch_read, segment, read)) = self.read_aheads.take_deliverable() {
             let current_segment =
                 context.partitions.get(&fetch_read.group).and_then(|p| p.files.segment_id(fetch_read.from));
             let fits = |read: &ReadBatches| {

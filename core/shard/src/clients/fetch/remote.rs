@@ -11,7 +11,7 @@ use chronik_wal::types::KafkaOffset;
 use crate::context::ShardContext;
 use crate::message::{FetchItem, FetchOutcome, FetchSlice, Isolation};
 use crate::partition::read::ReadParams;
-use crate::remote::{RemoteBatches, Unavailable};
+use crate::remote::{RemoteBatches, RemoteReadError};
 
 /// Returns how long a fetch may wait. If it asks for any record at all and a partition is in the store, it
 /// waits for at least `remote.fetch.max.wait.ms`, so that a client with a short timeout does not spin.
@@ -52,11 +52,11 @@ pub(super) fn read_remote(
                 outcome.aborted = aborted;
             }
         }
-        Err(Unavailable::Loading) => {}
-        Err(Unavailable::Failed) if is_planted(Bug::MissingIsOutOfRange) => {
+        Err(RemoteReadError::Loading) => {}
+        Err(RemoteReadError::Failed) if is_planted(Bug::MissingIsOutOfRange) => {
             outcome.error = ErrorCode::OffsetOutOfRange;
         }
-        Err(Unavailable::Failed) => *outcome = FetchOutcome::rejected(ErrorCode::KafkaStorageError),
+        Err(RemoteReadError::Failed) => *outcome = FetchOutcome::rejected(ErrorCode::KafkaStorageError),
     }
     None
 }

@@ -50,7 +50,7 @@ pub(super) fn needs_gap_marker(
     partition: &Partition,
     end: KafkaOffset,
     isolation: Isolation,
-    is_v11: bool,
+    is_v11_or_later: bool,
 ) -> bool {
     let readable_end = match isolation {
         Isolation::ReadUncommitted => partition.high_watermark,
@@ -58,7 +58,7 @@ pub(super) fn needs_gap_marker(
     };
     let may_be_compacted =
         partition.config.cleanup_compact && partition.files.is_in_older_segment(end.plus(-1));
-    end >= readable_end && (is_v11 || !may_be_compacted)
+    end >= readable_end && (is_v11_or_later || !may_be_compacted)
 }
 
 /// Returns a batch that moves a consumer's position to `end`: a commit marker that belongs to no producer, or an

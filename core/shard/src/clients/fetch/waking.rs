@@ -16,14 +16,14 @@ use crate::partition::Partition;
 impl ClientRequests {
     /// Registers a fetch's consumer with the partitions that it has just read.
     pub(super) fn register_watcher(&mut self, context: &mut ShardContext, slice: &FetchSlice) {
-        let Some(marks) = slice.marks() else { return };
+        let Some(notifications) = slice.notifications() else { return };
         let mut woken = Vec::new();
         for item in &slice.items {
             let Some(partition) = context.partitions.get_mut(&item.group) else { continue };
-            partition.watchers.register(marks);
+            partition.watchers.register(notifications);
             // The next fetch must wait for the commit of these batches (core/docs/safety.md, rule 33).
             if partition.has_uncommitted_acks() {
-                partition.watchers.mark(item.group, &mut woken);
+                partition.watchers.notify_all(item.group, &mut woken);
             }
         }
         self.wake_watchers(context, woken);
@@ -41,7 +41,7 @@ impl ClientRequests {
             if !is_planted(Bug::LeaderChangeNotMarked)
                 || matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }))
             {
-                partition.watchers.mark(group, &mut woken);
+                partition.watchers.notify_all(group, &mut woken);
             }
         }
         self.wake_watchers(context, woken);
@@ -54,7 +54,7 @@ impl ClientRequests {
     /// Handles a partition that was removed from this shard.
     pub(crate) fn on_partition_removed(&mut self, context: &mut ShardContext, partition: &mut Partition) {
         let mut woken = Vec::new();
-        partition.watchers.mark(partition.group, &mut woken);
+        partition.watchers.notify_all(partition.group, &mut woken);
         self.wake_watchers(context, woken);
         for fetch in std::mem::take(&mut partition.fetch_waiters) {
             self.reread_partitions(context, fetch, &[partition.group]);

@@ -20,7 +20,7 @@ use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId, RaftGroupMap};
 
 use crate::message::{FetchItem, FetchOutcome, Isolation, SharedFetch};
-use crate::partition::watchers::Marks;
+use crate::partition::watchers::ChangeNotifications;
 
 /// What a response reports about a partition without new records.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ enum State {
 /// One consumer's summaries of the partitions that it has read.
 #[derive(Debug, Default)]
 pub struct FetchWatch {
-    marks: Arc<Marks>,
+    notifications: Arc<ChangeNotifications>,
     partitions: RaftGroupMap<State>,
 }
 
@@ -52,7 +52,7 @@ impl FetchWatch {
     /// Returns the shared state for the parts of the next fetch.
     #[must_use]
     pub fn new_shared_fetch(&self) -> SharedFetch {
-        SharedFetch::with_marks(self.marks.clone())
+        SharedFetch::with_notifications(self.notifications.clone())
     }
 
     /// Returns the number of partitions that were ever read.
@@ -65,7 +65,7 @@ impl FetchWatch {
     /// fetch must begin with this.
     pub fn take_changed(&mut self) -> Vec<u64> {
         let mut tags = Vec::new();
-        while let Some(group) = self.marks.take_changed() {
+        while let Some(group) = self.notifications.take_changed() {
             if let Some(State::Known(summary)) = self.partitions.insert(group, State::Unknown) {
                 tags.extend(summary.tag);
             }
@@ -112,7 +112,8 @@ impl FetchWatch {
     pub fn end_read(&mut self, item: FetchItem, outcome: &FetchOutcome) {
         let FetchOutcome { high_watermark, last_stable_offset, log_start_offset, .. } = *outcome;
         // A follower that names the leader decides at each fetch whether it still serves the client.
-        let is_cacheable = !outcome.is_urgent() && outcome.leader.is_none() && item.offset <= high_watermark;
+        let is_cacheable =
+            !outcome.must_complete_now() && outcome.leader.is_none() && item.offset <= high_watermark;
         if let Some(state @ State::Reading) = self.partitions.get_mut(&item.group).filter(|_| is_cacheable) {
             *state = State::Known(Summary {
                 item,
@@ -170,12 +171,12 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_during_a_read_leaves_no_summary() {
+    fn a_notification_during_a_read_leaves_no_summary() {
         for is_taken_early in [false, true] {
             let (mut watch, mut watchers) = (FetchWatch::default(), Watchers::default());
             watch.begin_read(GROUP);
-            watchers.register(&watch.marks);
-            watchers.mark(GROUP, &mut Vec::new());
+            watchers.register(&watch.notifications);
+            watchers.notify_all(GROUP, &mut Vec::new());
             if is_taken_early {
                 watch.take_changed();
             }

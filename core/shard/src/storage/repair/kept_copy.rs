@@ -23,7 +23,7 @@ const IN_FLIGHT_MAX: usize = 4;
 const RETRY_MS: u64 = 1_000;
 
 #[derive(Debug)]
-struct KeptCopyCheck {
+struct RetainedReplicaCheck {
     replica: Replica,
     /// The offsets that remain to be verified.
     next: KafkaOffset,
@@ -34,9 +34,9 @@ struct KeptCopyCheck {
 
 /// The checks of the partitions that a shard leads.
 #[derive(Debug, Default)]
-pub(crate) struct KeptCopyChecks(BTreeMap<RaftGroupId, KeptCopyCheck>);
+pub(crate) struct RetainedReplicaChecks(BTreeMap<RaftGroupId, RetainedReplicaCheck>);
 
-impl KeptCopyChecks {
+impl RetainedReplicaChecks {
     pub(crate) fn forget(&mut self, group: RaftGroupId) {
         self.0.remove(&group);
     }
@@ -44,11 +44,15 @@ impl KeptCopyChecks {
 
 impl ShardContext {
     /// Returns whether one of the `retained_replicas` replicas has been verified. If not, starts or continues its check.
-    pub(crate) fn verify_kept_copy(&mut self, group: RaftGroupId, retained_replicas: &[Replica]) -> bool {
+    pub(crate) fn verify_retained_replica(
+        &mut self,
+        group: RaftGroupId,
+        retained_replicas: &[Replica],
+    ) -> bool {
         let Some(end) = self.partitions.get(&group).map(|partition| partition.high_watermark) else {
             return false;
         };
-        let current = self.kept_copy_checks.0.get(&group).map(|check| check.replica);
+        let current = self.retained_replica_checks.0.get(&group).map(|check| check.replica);
         let is_usable = |replica: &Replica| {
             // A follower that lags for a moment keeps its progress.
             let is_ready = Some(*replica) == current || self.driver.is_caught_up(group, replica.peer);
@@ -60,11 +64,17 @@ impl ShardContext {
         let usable = retained_replicas.iter().copied().filter(is_usable);
         let best = usable.min_by_key(|replica| (Some(*replica) != current, replica.node != self.node));
         let Some(replica) = best else { return false };
-        let (checks, now_ms) = (&mut self.kept_copy_checks.0, self.now.mono_ms);
+        let (checks, now_ms) = (&mut self.retained_replica_checks.0, self.now.mono_ms);
         if current != Some(replica) {
             checks.insert(
                 group,
-                KeptCopyCheck { replica, next: KafkaOffset(0), end, is_in_flight: false, retry_at_ms: 0 },
+                RetainedReplicaCheck {
+                    replica,
+                    next: KafkaOffset(0),
+                    end,
+                    is_in_flight: false,
+                    retry_at_ms: 0,
+                },
             );
         }
         let Some(check) = checks.get(&group) else { return false };
@@ -79,7 +89,7 @@ impl ShardContext {
     }
 
     fn request_next_part(&mut self, group: RaftGroupId) {
-        let Some(check) = self.kept_copy_checks.0.get_mut(&group) else { return };
+        let Some(check) = self.retained_replica_checks.0.get_mut(&group) else { return };
         (check.is_in_flight, check.retry_at_ms) = (true, self.now.mono_ms + RESPONSE_TIMEOUT_MS);
         let (node, from) = (check.replica.node, check.next);
         send_repair_message(self, node, group, &RepairMessage::Verify { from });
@@ -93,7 +103,7 @@ impl ShardContext {
         from: KafkaOffset,
         next: KafkaOffset,
     ) {
-        let check = self.kept_copy_checks.0.get_mut(&group);
+        let check = self.retained_replica_checks.0.get_mut(&group);
         let Some(check) = check.filter(|check| (check.replica.node, check.next) == (node, from)) else {
             return;
         };

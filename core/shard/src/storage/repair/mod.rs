@@ -60,7 +60,7 @@ pub(crate) struct CorruptSegment {
 
 impl CorruptSegment {
     /// Whether the repair needs an operator, or a node that is down.
-    pub(crate) fn is_stuck(&self) -> bool {
+    pub(crate) fn is_unrepairable(&self) -> bool {
         self.failures > 1
     }
 
@@ -144,7 +144,7 @@ impl ShardContext {
 
 impl Storage {
     /// Records the failed read of any job. Returns the partition if one of its segments is corrupt.
-    pub(crate) fn on_read_failed(
+    pub(crate) fn record_read_error(
         &mut self,
         context: &ShardContext,
         job: JobId,
@@ -202,9 +202,10 @@ impl Storage {
             return self.repairs.forget(context, key);
         };
         // A mapping would hide a file that an operator has put back.
-        if let Some(partition) = partition.filter(|_| segment.is_stuck() && segment.tried_sources.is_empty())
+        if let Some(partition) =
+            partition.filter(|_| segment.is_unrepairable() && segment.tried_sources.is_empty())
         {
-            partition.files.reopen(key.1);
+            partition.files.close_segment_readers(key.1);
             // DeleteRecords may have passed the corrupt batches.
             if partition.log_start > segment.suspect_from {
                 segment.suspect_from = partition.log_start;
@@ -212,7 +213,7 @@ impl Storage {
             }
         }
         let is_only_replica = partition.is_some_and(|partition| partition.members.len() < 2);
-        if segment.is_stuck() && fall_back_on_store(context, key.0, &bounds) {
+        if segment.is_unrepairable() && fall_back_on_store(context, key.0, &bounds) {
             self.write_behind.expedite(key.0);
         }
         if is_only_replica {
@@ -245,7 +246,7 @@ impl Storage {
         }
         segment.retry_at_ms = context.now.mono_ms + crate::step::PERIODIC_TASKS_EVERY_MS / 2;
         if written.segment_base == base_offset {
-            partition.files.close_segment();
+            partition.files.request_roll();
             context.wal.revoke_direct_write_region(group);
             self.write_behind.expedite(group);
         } else if partition.files.synced().segment_base <= base_offset {
@@ -272,13 +273,13 @@ impl Storage {
             partition.members.iter().filter_map(|member| context.reachable_node(group, member.peer));
         let others = reachable.filter(|node| {
             !context.has_protocol_version_below(*node, SELF_REPAIR_FROM)
-                && !context.fitness.silent_nodes.contains(node)
+                && !context.health.silent_nodes.contains(node)
         });
         let untried = others.chain([context.node]).filter(|node| !segment.tried_sources.contains(node));
         let Some(source) = untried.min_by_key(|node| {
             (
                 *node == context.node,
-                context.fitness.of(*node).impairment,
+                context.health.of(*node).impairment,
                 segment.failed_sources.contains(node),
             )
         }) else {
@@ -438,7 +439,7 @@ fn fall_back_on_store(context: &mut ShardContext, group: RaftGroupId, bounds: &S
         return false;
     };
     if partition.files.written().segment_base == bounds.base_offset {
-        partition.files.close_segment();
+        partition.files.request_roll();
         context.wal.revoke_direct_write_region(group);
         return true;
     }

@@ -4,14 +4,14 @@
 //! cluster's default differs.
 
 use super::source::ClusterBackup;
-use crate::config::layers::{ConfigMap, Source as ValueSource, topic_chain};
+use crate::config::layers::{ConfigMap, Source as ValueSource, topic_values_by_precedence};
 use crate::config::tables::topic_config;
-use crate::config::tiering::expiry_defaults;
+use crate::config::tiering::retention_defaults;
 
 /// Returns whether a cluster-wide dynamic config sets the default of a topic config.
 fn is_dynamic(cluster: &ClusterBackup, name: &str) -> bool {
-    let chain =
-        topic_config(name).map(|definition| topic_chain(definition, &ConfigMap::new(), &cluster.layers()));
+    let chain = topic_config(name)
+        .map(|definition| topic_values_by_precedence(definition, &ConfigMap::new(), &cluster.layers()));
     chain.unwrap_or_default().first().is_some_and(|value| value.source == ValueSource::DynamicDefault)
 }
 
@@ -22,7 +22,7 @@ pub(super) fn lost_cluster_defaults(lost_cluster: &ClusterBackup) -> ConfigMap {
     if defaults.is_empty() {
         defaults.extend(["retention.ms", "retention.bytes"].map(|name| (name.to_owned(), "-1".to_owned())));
         defaults.extend(
-            expiry_defaults(&lost_cluster.layers())
+            retention_defaults(&lost_cluster.layers())
                 .into_iter()
                 .filter(|(name, _)| is_dynamic(lost_cluster, name)),
         );

@@ -44,7 +44,7 @@ use crate::config::tiering::RESTORE_GRACE;
 use crate::metadata::controller::restore::RestoreItem;
 
 /// Size above which a step takes no further items. It keeps a step far below the limits of one change.
-const STEP_BYTES: usize = 128 << 10;
+const CHUNK_BYTES_MAX: usize = 128 << 10;
 
 /// Maximum number of offsets in one commit.
 const COMMIT_OFFSETS_MAX: usize = 5_000;
@@ -53,16 +53,16 @@ const COMMIT_OFFSETS_MAX: usize = 5_000;
 const IDENTITY_WAIT: Duration = Duration::from_secs(10);
 
 /// Time that the active controller has for one step.
-const STEP_TIMEOUT_MS: i32 = 30_000;
+const CHUNK_TIMEOUT_MS: i32 = 30_000;
 
 pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, Failure> {
-    let access = access::of(&cluster.client)?;
+    let access = access::from_args(&cluster.client)?;
     let mut brokers = Brokers::new(access.clone());
     let (mut store_view, identity_deadline) =
         (StoreView::read(&mut brokers, Some(&[]))?, Deadline::after(IDENTITY_WAIT));
     while !store_of(&store_view)?.is_identified
         && store_view.warnings().is_empty()
-        && identity_deadline.pause()
+        && identity_deadline.wait_for_next_poll()
     {
         store_view = StoreView::read(&mut brokers, Some(&[]))?;
     }
@@ -84,10 +84,14 @@ pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, 
     }
     let new_cluster = own_backup(&bucket)?;
     let mut plan = Plan::new(&bucket, source, &new_cluster, view.nodes.len(), args.take_over)?;
-    let has_grace = |cluster: &ClusterBackup| cluster.state.cluster_configs().contains_key(RESTORE_GRACE);
-    let grace_ms =
-        if has_grace(&plan.source) && !has_grace(&new_cluster) { &plan.source } else { &new_cluster }
-            .numeric_config(RESTORE_GRACE);
+    let has_grace_period_config =
+        |cluster: &ClusterBackup| cluster.state.cluster_configs().contains_key(RESTORE_GRACE);
+    let grace_ms = if has_grace_period_config(&plan.source) && !has_grace_period_config(&new_cluster) {
+        &plan.source
+    } else {
+        &new_cluster
+    }
+    .numeric_config(RESTORE_GRACE);
     if args.dry_run {
         return Ok(report::report(&bucket, &plan, args, grace_ms));
     }
@@ -109,7 +113,7 @@ pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, 
     if args.take_over {
         for cluster in plan.source.successors.iter().rev().chain([&plan.source.cluster_id]) {
             let marker = format!("{cluster}/{}", layout::TAKEN_OVER);
-            bucket.execute(&StoreRequest::Put(marker, vec![bucket.cluster.cluster_id.clone().into()]))?;
+            bucket.execute(&StoreRequest::Put(marker, vec![bucket.node_store.cluster_id.clone().into()]))?;
         }
     }
     let rejections = workers::for_each(
@@ -138,18 +142,18 @@ pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, 
 fn own_backup(bucket: &Bucket) -> Result<ClusterBackup, Failure> {
     let deadline = Deadline::after(IDENTITY_WAIT);
     loop {
-        if let Some(new_cluster) = ClusterBackup::read(bucket, &bucket.cluster.cluster_id)? {
+        if let Some(new_cluster) = ClusterBackup::read(bucket, &bucket.node_store.cluster_id)? {
             return Ok(new_cluster);
         }
-        if !deadline.pause() {
-            return Err(bucket.failure("the new cluster cannot upload to it; `cluster health` says why"));
+        if !deadline.wait_for_next_poll() {
+            return Err(bucket.store_error("the new cluster cannot upload to it; `cluster health` says why"));
         }
     }
 }
 
 /// Sets the time from which the grace period counts.
 fn set_restore_time(bucket: &Bucket, wall_ms: i64) -> Result<(), Failure> {
-    let path = format!("{}/{}", bucket.cluster.cluster_id, layout::RESTORED);
+    let path = format!("{}/{}", bucket.node_store.cluster_id, layout::RESTORED);
     bucket.execute(&StoreRequest::Put(path, vec![Backup { wall_ms, parts: Vec::new() }.encode()])).map(drop)
 }
 
@@ -163,19 +167,19 @@ fn send_restore_items(
     let bar = workers::progress_bar(activity, items.len());
     let encode = |item: RestoreItem| serde_json::to_string(&item).expect("an item is plain data");
     let mut items = items.into_iter().map(encode).peekable();
-    while let Some(mut step) = items.next() {
+    while let Some(mut chunk) = items.next() {
         let mut count = 1;
-        while let Some(next) = items.next_if(|next| step.len() + next.len() <= STEP_BYTES) {
-            (step, count) = (step + "," + &next, count + 1);
+        while let Some(next) = items.next_if(|next| chunk.len() + next.len() <= CHUNK_BYTES_MAX) {
+            (chunk, count) = (chunk + "," + &next, count + 1);
         }
         let request = UpdateFeaturesRequest::default()
-            .with_timeout_ms(STEP_TIMEOUT_MS)
-            .with_unknown_tagged_field(tags::RESTORE, format!("[{step}]").into());
+            .with_timeout_ms(CHUNK_TIMEOUT_MS)
+            .with_unknown_tagged_field(tags::RESTORE, format!("[{chunk}]").into());
         loop {
             let response: UpdateFeaturesResponse = brokers.client.send(ApiKey::UpdateFeatures, &request)?;
             match ResponseError::try_from_code(response.error_code) {
                 None => break,
-                Some(error) if error.is_retriable() && deadline.pause() => {}
+                Some(error) if error.is_retriable() && deadline.wait_for_next_poll() => {}
                 Some(_) => {
                     return Err(Failure::Refused(format!(
                         "{activity}: {}",
@@ -229,7 +233,7 @@ fn wait_until_served(brokers: &mut Brokers, plan: &Plan, deadline: Deadline) -> 
             bar.finish_and_clear();
             return Ok(());
         }
-        if !deadline.pause() {
+        if !deadline.wait_for_next_poll() {
             let reasons: String = view.warnings().iter().map(|warning| format!("; {warning}")).collect();
             return Err(Failure::NotInTime(format!(
                 "{} partitions are not served yet; everything else is restored; run the command again to \

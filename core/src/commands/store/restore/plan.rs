@@ -81,7 +81,7 @@ impl Plan {
             (defaults::lost_cluster_defaults(&source), defaults::differing_defaults(&source, new));
         let default_policy = lost_defaults.get("cleanup.policy");
         let compacts_by_default =
-            default_policy.map_or(bucket.cluster.compacts_by_default, |policy| is_compacting(policy));
+            default_policy.map_or(bucket.node_store.compacts_by_default, |policy| is_compacting(policy));
         let all = state.topics().values().filter(|topic| !topic.is_internal());
         let all: Vec<(&Topic, TopicKind)> =
             all.map(|topic| (&**topic, kind_of(topic, compacts_by_default))).collect();
@@ -92,7 +92,7 @@ impl Plan {
             })
             .collect();
         let find = |(): &mut (), (topic, kind, index): &(&Topic, TopicKind, i32)| {
-            find_point(bucket, &source, topic, *kind, *index)
+            find_restore_point(bucket, &source, topic, *kind, *index)
         };
         let mut found = workers::for_each("reading partitions", &partitions, || (), find)?.into_iter();
         let mut topics = Vec::new();
@@ -170,7 +170,7 @@ pub(super) fn is_complete(point: &RestorePoint) -> bool {
 }
 
 /// Returns a partition's restore point, its initial state, and the highest term of its objects.
-fn find_point(
+fn find_restore_point(
     bucket: &Bucket,
     source: &ClusterBackup,
     topic: &Topic,
@@ -185,7 +185,7 @@ fn find_point(
     let partition_directory = PartitionDirectory { bucket, cluster: &source.cluster_id, directory, restored };
     let (mut listing, history) = partition_directory.list()?;
     let term = listing.objects.keys().map(|key| key.id.term).max().unwrap_or_default();
-    history.select(&mut listing);
+    history.remove_abandoned(&mut listing);
     let mut incomplete_transactions = Vec::new();
     // If the lost cluster was itself restored, its source may have uploaded more since. Those objects hold
     // other records at the same offsets.
@@ -199,8 +199,8 @@ fn find_point(
         incomplete_transactions.extend(start.cut_transactions());
     }
     let mut point = match kind {
-        TopicKind::Compacted => find_compacted(&partition_directory, listing)?,
-        _ => find_tiered(&partition_directory, listing)?,
+        TopicKind::Compacted => find_compacted_restore_point(&partition_directory, listing)?,
+        _ => find_tiered_restore_point(&partition_directory, listing)?,
     };
     let found_end = point.skipped.as_ref().map_or(point.end(), |skipped| skipped.end);
     point.missing.extend(Some(found_end..history.end()).filter(|offsets| !offsets.is_empty()));
@@ -221,12 +221,16 @@ fn find_point(
         incomplete_transactions.extend(new);
     }
     let list = point.list.as_ref().map(ObjectList::to_bytes).unwrap_or_default();
-    let start = PartitionStart::new(point.log_start, &list).with_cut_transactions(incomplete_transactions);
+    let start =
+        PartitionStart::new(point.log_start, &list).with_incomplete_transactions(incomplete_transactions);
     Ok((point, start, term))
 }
 
 /// Returns the restore point of a tiered partition. If its first objects are missing, it begins after them.
-fn find_tiered(directory: &PartitionDirectory<'_>, mut listing: Listing) -> Result<RestorePoint, Failure> {
+fn find_tiered_restore_point(
+    directory: &PartitionDirectory<'_>,
+    mut listing: Listing,
+) -> Result<RestorePoint, Failure> {
     let read = &mut |key: &_, size| directory.footer(key, size);
     let point = RestorePoint::find(&listing, false, read)?;
     if point.list.is_some() || point.skipped.is_none() {
@@ -246,7 +250,10 @@ fn find_tiered(directory: &PartitionDirectory<'_>, mut listing: Listing) -> Resu
 
 /// Returns the restore point of a compacted partition. Its leader must read every object before it serves any record,
 /// so the objects are verified here, and a corrupt one counts as missing.
-fn find_compacted(directory: &PartitionDirectory<'_>, mut listing: Listing) -> Result<RestorePoint, Failure> {
+fn find_compacted_restore_point(
+    directory: &PartitionDirectory<'_>,
+    mut listing: Listing,
+) -> Result<RestorePoint, Failure> {
     let (mut verified, mut end) = (BTreeSet::new(), KafkaOffset(0));
     let read = &mut |key: &_, size| directory.footer(key, size);
     loop {

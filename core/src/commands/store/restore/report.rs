@@ -219,7 +219,7 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
     let verb = if args.dry_run { "would restore" } else { "restored" };
     let mut text = format!(
         "{verb} cluster {} from {} into cluster {}\n",
-        source.cluster_id, bucket.cluster.url, bucket.cluster.cluster_id
+        source.cluster_id, bucket.node_store.url, bucket.node_store.cluster_id
     );
     let (topics, saved) = (plan.topics.len(), age(now_ms, source.wall_ms));
     let _ = writeln!(
@@ -245,7 +245,7 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
              another new cluster can be restored with --from {}/{}\n",
             if args.dry_run { "would belong" } else { "now belong" },
             duration(grace_ms),
-            bucket.cluster.url,
+            bucket.node_store.url,
             source.cluster_id
         ),
         false => {
@@ -253,7 +253,7 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
         }
     };
     let json = json!({
-        "from_cluster_id": source.cluster_id, "cluster_id": bucket.cluster.cluster_id, "dry_run": args.dry_run,
+        "from_cluster_id": source.cluster_id, "cluster_id": bucket.node_store.cluster_id, "dry_run": args.dry_run,
         "taken_over": args.take_over, "metadata_saved_ms": source.wall_ms, "offsets_saved_ms": plan.offsets_wall_ms,
         "topics": plan.topics.iter().map(TopicPlan::json).collect::<Vec<_>>(), "groups": plan.groups.len(),
         "offsets_lowered": clamped_offset_count, "users": users, "acls": acls, "quotas": quotas, "gone": lost, "problems": problems,

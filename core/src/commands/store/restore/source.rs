@@ -52,7 +52,7 @@ pub(super) struct Offsets {
 impl ClusterBackup {
     /// Finds the cluster that `--from` names.
     pub(super) fn find(bucket: &Bucket, from: &str) -> Result<Self, Failure> {
-        let (url, own_cluster_id) = (&bucket.cluster.url, &bucket.cluster.cluster_id);
+        let (url, own_cluster_id) = (&bucket.node_store.url, &bucket.node_store.cluster_id);
         let from = StoreUrl::parse(&chronik_text::path::expand_home(from).to_string_lossy())
             .map_err(|reason| Failure::Refused(format!("--from {reason}")))?
             .to_string();
@@ -68,18 +68,19 @@ impl ClusterBackup {
             )));
         };
         if cluster == own_cluster_id {
-            return Err(bucket.failure(&format!(
+            return Err(bucket.store_error(&format!(
                 "{cluster} is this cluster; restore into a new cluster with empty data directories"
             )));
         }
-        let mut source = Self::read(bucket, cluster)?
-            .ok_or_else(|| bucket.failure(&format!("it has no metadata backup of a cluster {cluster}")))?;
+        let mut source = Self::read(bucket, cluster)?.ok_or_else(|| {
+            bucket.store_error(&format!("it has no metadata backup of a cluster {cluster}"))
+        })?;
         while let Some(successor) =
             successor(bucket, source.successors.last().map_or(cluster, String::as_str))?
                 .filter(|successor| successor != cluster && !source.successors.contains(successor))
         {
             if !is_in_grace_period(bucket, &successor)? {
-                return Err(bucket.failure(&format!(
+                return Err(bucket.store_error(&format!(
                     "cluster {cluster} was taken over by cluster {successor}, which may have deleted its objects \
                      since; restore from {url}/{successor}"
                 )));
@@ -111,7 +112,7 @@ impl ClusterBackup {
     /// Finds the only other cluster in the store that has topics and was not taken over.
     fn find_sole_cluster(bucket: &Bucket) -> Result<Self, Failure> {
         let mut found = Vec::new();
-        for cluster in bucket.directories("")?.iter().filter(|id| **id != bucket.cluster.cluster_id) {
+        for cluster in bucket.directories("")?.iter().filter(|id| **id != bucket.node_store.cluster_id) {
             if successor(bucket, cluster)?.is_none() {
                 found.extend(Self::read(bucket, cluster)?);
             }
@@ -122,10 +123,12 @@ impl ClusterBackup {
             found.retain(|source| topics(source) > 0);
         }
         if found.len() <= 1 {
-            return found.pop().ok_or_else(|| bucket.failure("it has no metadata backup of another cluster"));
+            return found
+                .pop()
+                .ok_or_else(|| bucket.store_error("it has no metadata backup of another cluster"));
         }
         let line = |source: &Self| {
-            let (url, changed) = (&bucket.cluster.url, age(clock::wall_ms(), source.wall_ms));
+            let (url, changed) = (&bucket.node_store.url, age(clock::wall_ms(), source.wall_ms));
             format!("{url}/{} ({} topics, changed {changed})", source.cluster_id, topics(source))
         };
         let choices: Vec<String> = found.iter().map(line).collect();
@@ -143,11 +146,11 @@ impl ClusterBackup {
             return if backup_errors.is_empty() {
                 Ok(None)
             } else {
-                Err(bucket.failure(&backup_errors.join("; ")))
+                Err(bucket.store_error(&backup_errors.join("; ")))
             };
         };
         let state = image::decode(backup.parts.first().map_or(&[], |part| part))
-            .map_err(|error| bucket.failure(&format!("{directory}: {error}")))?;
+            .map_err(|error| bucket.store_error(&format!("{directory}: {error}")))?;
         let lines = String::from_utf8_lossy(backup.parts.get(1).map_or(&[], |part| part));
         let defaults = lines
             .lines()
@@ -206,7 +209,7 @@ impl ClusterBackup {
                     .and_then(|key| Ok((key, OffsetAndMetadata::decode(&record[1])?, is_transactional)));
                 offsets
                     .records
-                    .push(decoded.map_err(|error| bucket.failure(&format!("{directory}: {error}")))?);
+                    .push(decoded.map_err(|error| bucket.store_error(&format!("{directory}: {error}")))?);
             }
         }
         Ok(offsets)
@@ -219,7 +222,7 @@ fn successor(bucket: &Bucket, cluster: &str) -> Result<Option<String>, Failure> 
     let Some(bytes) = bucket.size(&path)? else { return Ok(None) };
     let successor =
         String::from_utf8_lossy(&bucket.read(&path, 0..bytes.min(CLUSTER_ID_BYTES_MAX))?).into_owned();
-    Ok(Some(successor).filter(|successor| *successor != bucket.cluster.cluster_id))
+    Ok(Some(successor).filter(|successor| *successor != bucket.node_store.cluster_id))
 }
 
 /// Returns whether a restored cluster has not begun to delete the objects that it has taken over.
@@ -251,7 +254,7 @@ fn read_newest_backup(
         let path = format!("{directory}/{name}");
         match Backup::decode(&bucket.read(&path, 0..BACKUP_BYTES_MAX.min(*bytes))?) {
             Ok(backup) => return Ok(Some(backup)),
-            Err(error @ FormatError::Level(_)) => return Err(bucket.failure(&format!("{path}: {error}"))),
+            Err(error @ FormatError::Level(_)) => return Err(bucket.store_error(&format!("{path}: {error}"))),
             Err(error) => backup_errors.push(format!("the backup {path} cannot be used: {error}")),
         }
     }

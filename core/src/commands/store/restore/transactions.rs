@@ -66,11 +66,11 @@ pub(super) fn find_incomplete_transactions(
         } else {
             (0, 0)
         };
-        let is_too_long =
+        let exceeds_transaction_timeout =
             |(newest_ms, oldest_ms): (i64, i64)| newest_ms.saturating_sub(oldest_ms) > timeout_ms;
         let is_old = non_transactional_run.0 >= NON_TRANSACTIONAL_OBJECTS_MIN
-            && is_too_long((newest.retention_timestamp, footer.row.retention_timestamp));
-        let is_done = search.marker_timestamps_ms.is_some_and(is_too_long)
+            && exceeds_transaction_timeout((newest.retention_timestamp, footer.row.retention_timestamp));
+        let is_done = search.marker_timestamps_ms.is_some_and(exceeds_transaction_timeout)
             || is_old
             || non_transactional_run.1 >= NON_TRANSACTIONAL_BYTES_MAX;
         next = footer.earlier.last().copied().filter(|_| !is_done);

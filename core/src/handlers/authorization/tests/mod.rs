@@ -20,7 +20,7 @@ use chronik_net::codec::messages::{
     ListGroupsResponse, ListTransactionsResponse, OffsetFetchResponse, TopicName, TransactionalId,
 };
 use chronik_net::codec::{RequestHeader, SUPPORTED, encode_response};
-use chronik_security::acl::{AclSet, AuthorizerRules, Binding, CLUSTER_NAME, PatternType, Permission};
+use chronik_security::acl::{AclSet, AuthorizerConfig, Binding, CLUSTER_NAME, PatternType, Permission};
 use chronik_security::principal::Principal;
 use regex::Regex;
 
@@ -52,33 +52,33 @@ fn client_with_enforcement(enforce: bool, permissions: &[GrantedPermission<'_>])
     };
     let state =
         SecurityState { acls: permissions.iter().map(binding).collect::<AclSet>(), ..Default::default() };
-    let authorization = AuthorizationConfig { rules: AuthorizerRules::default(), enforce };
+    let authorization = AuthorizationConfig { rules: AuthorizerConfig::default(), enforce };
     let security = NodeSecurity::new([].into(), Some(authorization), None);
     let alice = Identity::of_certificate(Principal::user("alice"), None);
     Access::new(&security, &state, &alice, IpAddr::from([10, 0, 0, 1]), "test")
 }
 
-/// Returns a client with the permissions in `required`, for a request that names `parts`.
-fn client_with(required: &[RequiredPermission], parts: &[&'static str]) -> Access {
+/// Returns a client with the permissions in `required`, for a request that names `resource_names`.
+fn client_with(required: &[RequiredPermission], resource_names: &[&'static str]) -> Access {
     let permissions = required.iter().flat_map(|(operation, resource, name, _)| {
-        let names = if *name == EACH_RESOURCE { parts.to_vec() } else { vec![*name] };
+        let names = if *name == EACH_RESOURCE { resource_names.to_vec() } else { vec![*name] };
         names.into_iter().map(|name| (*operation, *resource, name))
     });
     client(&permissions.collect::<Vec<_>>())
 }
 
-fn world() -> MetadataFixture {
-    let mut world = MetadataFixture::new();
-    world.create_topic(7, "mine", 1);
-    world.create_topic(8, "theirs", 1);
-    world
+fn fixture_with_topics() -> MetadataFixture {
+    let mut fixture = MetadataFixture::new();
+    fixture.create_topic(7, "mine", 1);
+    fixture.create_topic(8, "theirs", 1);
+    fixture
 }
 
 /// Returns the error codes in a response.
 fn errors(response: &Response) -> BTreeSet<i16> {
     let code = Regex::new(r"error_code: (-?\d+)").unwrap();
-    let shown = format!("{response:?}");
-    let codes = code.captures_iter(&shown).map(|found| found[1].parse().unwrap());
+    let debug_text = format!("{response:?}");
+    let codes = code.captures_iter(&debug_text).map(|found| found[1].parse().unwrap());
     codes.filter(|code| *code != 0).collect()
 }
 
@@ -110,11 +110,11 @@ fn every_api_has_a_rule() {
 
 #[test]
 fn required_permissions_are_sufficient() {
-    let world = world();
+    let fixture = fixture_with_topics();
     for_each_rule(|rule, version| {
         let access = client_with(rule.required, &["mine"]);
         let request = (rule.build)(version, &["mine"]);
-        match authorize_request(&access, world.builder.current(), version, request.clone()) {
+        match authorize_request(&access, fixture.builder.current(), version, request.clone()) {
             AuthorizationResult::Allowed(allowed) => assert_eq!(allowed, request),
             other => panic!("{} {version}: {other:?}", rule.api.name()),
         }
@@ -125,21 +125,21 @@ fn required_permissions_are_sufficient() {
 /// response must have the error for that permission, and must not depend on which resources exist.
 #[test]
 fn each_missing_permission_gives_its_error() {
-    let (world, empty) = (world(), MetadataFixture::new());
+    let (fixture, empty) = (fixture_with_topics(), MetadataFixture::new());
     for_each_rule(|rule, version| {
         for (missing, (operation, resource, name, code)) in rule.required.iter().enumerate() {
             let mut others = rule.required.to_vec();
             others.remove(missing);
             let lacking_client = client_with(&others, &["mine"]);
-            let mut elsewhere = others.clone();
+            let mut misdirected_permissions = others.clone();
             if *name != CLUSTER_NAME {
-                elsewhere.push((*operation, *resource, "elsewhere", 0));
+                misdirected_permissions.push((*operation, *resource, "elsewhere", 0));
             }
-            for access in [lacking_client, client_with(&elsewhere, &["mine"])] {
+            for access in [lacking_client, client_with(&misdirected_permissions, &["mine"])] {
                 let case = format!("{} {version} without {operation} on {resource}", rule.api.name());
-                let rejection = |world: &MetadataFixture| {
+                let rejection = |fixture: &MetadataFixture| {
                     let request = (rule.build)(version, &["mine"]);
-                    match authorize_request(&access, world.builder.current(), version, request) {
+                    match authorize_request(&access, fixture.builder.current(), version, request) {
                         AuthorizationResult::Denied(Some(response)) => response,
                         AuthorizationResult::PartlyAllowed(allowed_request, response) => {
                             assert!(
@@ -151,7 +151,7 @@ fn each_missing_permission_gives_its_error() {
                         other => panic!("{case}: {other:?}"),
                     }
                 };
-                let response = rejection(&world);
+                let response = rejection(&fixture);
                 assert_eq!(errors(&response), BTreeSet::from([*code]), "{case}: {response:?}");
                 let bytes = encoded(rule, version, response);
                 let is_by_id =
@@ -172,10 +172,10 @@ fn each_missing_permission_gives_its_error() {
 /// resource, and the response has rows for both.
 #[test]
 fn partly_authorized_request_continues_with_its_allowed_part() {
-    let world = world();
+    let fixture = fixture_with_topics();
     for_each_rule(|rule, version| {
         let authorize = |access: &Access, parts: &[&str]| {
-            authorize_request(access, world.builder.current(), version, (rule.build)(version, parts))
+            authorize_request(access, fixture.builder.current(), version, (rule.build)(version, parts))
         };
         if !rule.required.iter().any(|(_, _, name, _)| *name == EACH_RESOURCE) {
             return;
@@ -212,11 +212,11 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
 /// Covers both disabled ACLs and ACLs that are not enforced.
 #[test]
 fn everything_is_allowed_unless_acls_are_enforced() {
-    let world = world();
+    let fixture = fixture_with_topics();
     for access in [Access::default(), client_with_enforcement(false, &[])] {
         for_each_rule(|rule, version| {
             let request = (rule.build)(version, &["mine", "theirs"]);
-            let result = authorize_request(&access, world.builder.current(), version, request.clone());
+            let result = authorize_request(&access, fixture.builder.current(), version, request.clone());
             assert!(
                 matches!(result, AuthorizationResult::Allowed(allowed) if allowed == request),
                 "{}",
@@ -245,10 +245,10 @@ fn a_producer_that_may_write_to_one_topic_gets_its_id() {
 
 #[test]
 fn delete_topics_errors_reveal_only_what_the_client_may_describe() {
-    let world = world();
+    let fixture = fixture_with_topics();
     let rows = |permissions: &[GrantedPermission<'_>], request: Request| match authorize_request(
         &client(permissions),
-        world.builder.current(),
+        fixture.builder.current(),
         6,
         request,
     ) {

@@ -192,7 +192,7 @@ fn cluster_rules() -> Vec<Rule> {
         rule(Api::DescribeUserScramCredentials, DESCRIBE_CLUSTER, |_, _| {
             Request::DescribeUserScramCredentials(Default::default())
         }),
-        rule(Api::AlterUserScramCredentials, ALTER_CLUSTER, requests::alter_users),
+        rule(Api::AlterUserScramCredentials, ALTER_CLUSTER, requests::alter_user_scram_credentials),
         rule(Api::DescribeQuorum, DESCRIBE_CLUSTER, |_, _| Request::DescribeQuorum(Default::default())),
         rule(Api::UpdateFeatures, ALTER_CLUSTER, |_, _| Request::UpdateFeatures(Default::default())),
         rule(Api::UnregisterBroker, ALTER_CLUSTER, |_, _| Request::UnregisterBroker(Default::default())),

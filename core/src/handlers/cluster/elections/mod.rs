@@ -78,9 +78,9 @@ impl ElectionPlan {
         index: i32,
         partition: &PartitionView,
         snapshot: &Snapshot,
-        kind: i8,
+        election_type: i8,
     ) {
-        let (error, election) = match choose_leader(snapshot, partition, kind) {
+        let (error, election) = match choose_leader(snapshot, partition, election_type) {
             Ok(to) => {
                 (None, Some(Election { topic_id: view.id, partition: index, group: partition.group, to }))
             }
@@ -94,11 +94,11 @@ impl ElectionPlan {
 
 fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> ElectionPlan {
     let mut plan = ElectionPlan::default();
-    let kind = request.election_type;
+    let election_type = request.election_type;
     let Some(requested_topics) = &request.topic_partitions else {
         for view in snapshot.topics.values() {
             for (partition, index) in view.partitions.iter().zip(0..) {
-                plan.add(view, index, partition, snapshot, kind);
+                plan.add(view, index, partition, snapshot, election_type);
             }
         }
         return plan;
@@ -108,7 +108,7 @@ fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> Electio
         for index in &topic.partitions {
             let name: &str = &topic.topic;
             match view.and_then(|view| Some((view, view.partition(*index)?))) {
-                Some((view, partition)) => plan.add(view, *index, partition, snapshot, kind),
+                Some((view, partition)) => plan.add(view, *index, partition, snapshot, election_type),
                 None => {
                     let message = match view {
                         None => format!("No such topic as {name}"),
@@ -127,13 +127,13 @@ fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> Electio
 fn choose_leader(
     snapshot: &Snapshot,
     partition: &PartitionView,
-    kind: i8,
+    election_type: i8,
 ) -> Result<chronik_wal::types::NodeId, (ResponseError, String)> {
     let reject = |code: ResponseError, message: &str| Err((code, message.to_owned()));
     let is_up = |node| snapshot.brokers.contains_key(&node) && !snapshot.fenced.contains(&node);
     let leader = partition.leader.filter(|leader| is_up(leader.node));
     let not_needed = "Leader election not needed for topic partition.";
-    if kind == UNCLEAN {
+    if election_type == UNCLEAN {
         return match leader {
             Some(_) => reject(ResponseError::ElectionNotNeeded, not_needed),
             None => reject(

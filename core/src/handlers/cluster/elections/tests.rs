@@ -9,25 +9,25 @@ use crate::handlers::tests::MetadataFixture;
 
 /// Creates partitions `t-0` to `t-3`, each with replicas on nodes 1, 2 and 3. Node 1 leads `t-0`, and node 2
 /// leads the others.
-fn world() -> MetadataFixture {
-    let mut world = MetadataFixture::new();
-    world.create_topic(7, "t", 4);
+fn fixture_with_leaders() -> MetadataFixture {
+    let mut fixture = MetadataFixture::new();
+    fixture.create_topic(7, "t", 4);
     for index in 0..4 {
-        world.builder.leader_changed(
+        fixture.builder.leader_changed(
             &Uuid::from_u128(7),
             index,
             Term(1),
             NodeId(if index == 0 { 1 } else { 2 }),
         );
     }
-    world
+    fixture
 }
 
-fn preferred(world: &MetadataFixture, index: i32) -> NodeId {
-    world.builder.current().topic("t").unwrap().partition(index).unwrap().replicas[0].node
+fn preferred(fixture: &MetadataFixture, index: i32) -> NodeId {
+    fixture.builder.current().topic("t").unwrap().partition(index).unwrap().replicas[0].node
 }
 
-fn elect_request(kind: i8, named: Option<&[(&str, i32)]>) -> ElectLeadersRequest {
+fn elect_request(election_type: i8, named: Option<&[(&str, i32)]>) -> ElectLeadersRequest {
     let topics = named.map(|named| {
         let one = |(topic, index): &(&str, i32)| {
             TopicPartitions::default()
@@ -36,7 +36,7 @@ fn elect_request(kind: i8, named: Option<&[(&str, i32)]>) -> ElectLeadersRequest
         };
         named.iter().map(one).collect()
     });
-    ElectLeadersRequest::default().with_election_type(kind).with_topic_partitions(topics)
+    ElectLeadersRequest::default().with_election_type(election_type).with_topic_partitions(topics)
 }
 
 fn rows(response: &ElectLeadersResponse) -> Vec<(String, i32, i16, String)> {
@@ -49,8 +49,11 @@ fn rows(response: &ElectLeadersResponse) -> Vec<(String, i32, i16, String)> {
     rows.collect()
 }
 
-fn response_rows(world: &MetadataFixture, request: &ElectLeadersRequest) -> Vec<(String, i32, i16, String)> {
-    let plan = plan_elections(world.builder.current(), request);
+fn response_rows(
+    fixture: &MetadataFixture,
+    request: &ElectLeadersRequest,
+) -> Vec<(String, i32, i16, String)> {
+    let plan = plan_elections(fixture.builder.current(), request);
     rows(&response(plan.rows, request.topic_partitions.is_some()))
 }
 
@@ -60,9 +63,9 @@ fn row(topic: &str, index: i32, code: i16, message: &str) -> (String, i32, i16, 
 
 #[test]
 fn reports_why_no_election_is_held() {
-    let world = world();
+    let fixture = fixture_with_leaders();
     let index = (0..4)
-        .find(|index| preferred(&world, *index) == NodeId(1))
+        .find(|index| preferred(&fixture, *index) == NodeId(1))
         .expect("node 1 is the preferred leader of some partition");
     let named = [("t", index), ("nope", 0), ("t", 9)];
     let expected = [
@@ -70,12 +73,12 @@ fn reports_why_no_election_is_held() {
         row("nope", 0, 3, "No such topic as nope"),
         row("t", 9, 3, "No such partition as t-9"),
     ];
-    assert_eq!(response_rows(&world, &elect_request(PREFERRED, Some(&named))), expected);
-    assert_eq!(response_rows(&world, &elect_request(UNCLEAN, Some(&named))), expected);
-    let all = response_rows(&world, &elect_request(PREFERRED, None));
+    assert_eq!(response_rows(&fixture, &elect_request(PREFERRED, Some(&named))), expected);
+    assert_eq!(response_rows(&fixture, &elect_request(UNCLEAN, Some(&named))), expected);
+    let all = response_rows(&fixture, &elect_request(PREFERRED, None));
     assert!(all.iter().all(|row| row.1 != index && row.2 == 0), "{all:?}");
     assert_eq!(
-        response_rows(&world, &elect_request(UNCLEAN, None)),
+        response_rows(&fixture, &elect_request(UNCLEAN, None)),
         [],
         "a request for all partitions omits those that need no election"
     );
@@ -83,12 +86,12 @@ fn reports_why_no_election_is_held() {
 
 #[test]
 fn a_preferred_leader_is_elected_if_it_can_take_over() {
-    let mut world = world();
+    let mut fixture = fixture_with_leaders();
     let index = 1;
-    let to = preferred(&world, index);
+    let to = preferred(&fixture, index);
     let request = elect_request(PREFERRED, Some(&[("t", index)]));
-    let mut plan = plan_elections(world.builder.current(), &request);
-    let view = world.builder.current().topic("t").unwrap().partition(index).unwrap();
+    let mut plan = plan_elections(fixture.builder.current(), &request);
+    let view = fixture.builder.current().topic("t").unwrap().partition(index).unwrap();
     let election = Election { topic_id: Uuid::from_u128(7), partition: index, group: view.group, to };
     assert_eq!(plan.elections, [(0, election)]);
     plan.mark_unfinished(Some(&[]));
@@ -97,32 +100,32 @@ fn a_preferred_leader_is_elected_if_it_can_take_over() {
     let late = format!("Broker {to} did not become the leader in time.");
     assert_eq!(rows(&response(plan.rows, true)), [row("t", index, 80, &late)]);
 
-    world.builder.in_sync_changed(&Uuid::from_u128(7), index, Term(1), &[NodeId(2)]);
+    fixture.builder.isr_changed(&Uuid::from_u128(7), index, Term(1), &[NodeId(2)]);
     assert_eq!(
-        response_rows(&world, &request),
+        response_rows(&fixture, &request),
         [row("t", index, 80, "The preferred leader is not in sync.")]
     );
-    world.builder.set_broker_reachable(to, false);
+    fixture.builder.set_broker_reachable(to, false);
     assert_eq!(
-        response_rows(&world, &request),
+        response_rows(&fixture, &request),
         [row("t", index, 80, "The preferred leader cannot be reached.")]
     );
 }
 
 #[test]
 fn an_unclean_leader_is_never_elected() {
-    let mut world = world();
-    world.builder.set_broker_reachable(NodeId(1), false);
-    let reported = response_rows(&world, &elect_request(UNCLEAN, Some(&[("t", 0)])));
+    let mut fixture = fixture_with_leaders();
+    fixture.builder.set_broker_reachable(NodeId(1), false);
+    let reported = response_rows(&fixture, &elect_request(UNCLEAN, Some(&[("t", 0)])));
     assert_eq!(reported[0].2, 83);
     assert!(reported[0].3.contains("recover --unsafe"), "{}", reported[0].3);
-    assert!(plan_elections(world.builder.current(), &elect_request(UNCLEAN, None)).elections.is_empty());
+    assert!(plan_elections(fixture.builder.current(), &elect_request(UNCLEAN, None)).elections.is_empty());
 }
 
 #[test]
 fn elections_fail_when_shard_0_does_not_reply() {
-    let world = world();
-    let mut plan = plan_elections(world.builder.current(), &elect_request(PREFERRED, None));
+    let fixture = fixture_with_leaders();
+    let mut plan = plan_elections(fixture.builder.current(), &elect_request(PREFERRED, None));
     assert!(!plan.elections.is_empty());
     plan.mark_unfinished(None);
     assert!(rows(&response(plan.rows, false)).iter().all(|row| row.2 == 80));

@@ -28,9 +28,9 @@ use self::response::Responder;
 pub(crate) use self::watches::FetchWatches;
 use self::watches::{ConnectionWatch, SessionPosition};
 use super::fetch_session::{PartitionFetchParams, PartitionKey, Plan, SessionRequest, TopicKey, next_epoch};
-use crate::handlers::authorization::topic_authorizer::{Subject, TopicAuthorizer, WaitingClient};
-use crate::handlers::context::{Connection, HandlerContext, group_of, resolve_topic};
-use crate::handlers::dispatch::{Later, Outcome, frame, frame_or_close};
+use crate::handlers::authorization::topic_authorizer::{ResourceRef, TopicAuthorizer, WaitingClient};
+use crate::handlers::context::{Connection, HandlerContext, raft_group_of, resolve_topic};
+use crate::handlers::dispatch::{Outcome, OutcomeFuture, frame, frame_or_close};
 use crate::handlers::quotas::QuotaMeter;
 use crate::handlers::users::sasl::STALE_ACLS_REASON;
 use crate::metadata::snapshot::Snapshot;
@@ -39,15 +39,15 @@ use crate::shard::clients::trim;
 use crate::shard::message::{FetchOutcome, FetchSlice, Isolation};
 
 /// First version with topic ids.
-const BY_ID_FROM: i16 = 13;
+const TOPIC_IDS_MIN_VERSION: i16 = 13;
 /// First version in which a client sends its rack.
-const RACK_FROM: i16 = 11;
+const RACK_MIN_VERSION: i16 = 11;
 /// First Fetch version to which a batch without records may be sent. kafka-go supports versions up to 10, and
 /// would rewind to offset 1 if a response contained only such a batch.
-const EMPTY_BATCH_FROM: i16 = 11;
+const EMPTY_BATCH_MIN_VERSION: i16 = 11;
 /// First version with fetch sessions. In earlier versions the session fields have defaults that mean "no
 /// session".
-const SESSIONS_FROM: i16 = 7;
+const SESSIONS_MIN_VERSION: i16 = 7;
 
 /// Delay of an empty response while the response memory budget is exhausted, so that the client does not
 /// spin.
@@ -60,12 +60,12 @@ pub fn start(
     header: RequestHeader,
     request: FetchRequest,
     meter: QuotaMeter,
-) -> Later {
+) -> OutcomeFuture {
     let snapshot = context.router.snapshot();
     let principal = connection.client.identity().map(|identity| &identity.principal);
     let session = session_request(&request, header.api_version, principal);
     let planned = context.sessions.borrow_mut().accept(session, clock::monotonic_ms());
-    context.count_sessions();
+    context.update_fetch_session_metrics();
     let (plan, slots) = match planned {
         Ok(accepted) => accepted,
         Err(error) => {
@@ -77,7 +77,7 @@ pub fn start(
     connection.session_id = plan.session_id;
     let max_bytes = request.max_bytes.min(snapshot.config.fetch_max_bytes);
     let max_bytes = u32::try_from(max_bytes).unwrap_or(0).min(meter.fetch_bytes_max());
-    let max_bytes = max_bytes.min(context.response_allowance().max(1));
+    let max_bytes = max_bytes.min(context.response_bytes_available().max(1));
     let limits = slice_limits(&request, max_bytes);
     let position = SessionPosition {
         id: plan.session_id,
@@ -87,7 +87,7 @@ pub fn start(
     };
     let next_position = SessionPosition { epoch: next_epoch(position.epoch), ..position };
     let (api, is_incremental, connection_id) = (header.api.name(), plan.incremental, connection.id);
-    let rack = Some(&*request.rack_id).filter(|_| header.api_version >= RACK_FROM);
+    let rack = Some(&*request.rack_id).filter(|_| header.api_version >= RACK_MIN_VERSION);
     let partition_count = context.sessions.borrow().plan_partition_count(&plan);
     let watch = context.watches.borrow_mut().take(connection_id, rack, &snapshot, partition_count);
     let mut authorizer =
@@ -107,10 +107,11 @@ pub fn start(
             reject_unauthorized(&access, &snapshot, &mut pending_fetch);
         }
         fit_records(&context, &mut pending_fetch.outcomes, header.api_version, max_bytes).await;
-        let may_send = meter.try_charge_fetch(|| record_bytes(&pending_fetch.outcomes));
-        let is_orphaned = may_send && pending_fetch.outcomes.iter().any(|outcome| outcome.is_orphaned);
+        let is_within_quota = meter.try_charge_fetch(|| record_bytes(&pending_fetch.outcomes));
+        let has_leaderless_partition =
+            is_within_quota && pending_fetch.outcomes.iter().any(|outcome| outcome.is_orphaned);
         let responder = Responder { context: &context, next_position, is_incremental };
-        let mut response = match may_send {
+        let mut response = match is_within_quota {
             true => responder.respond(&mut pending_fetch, &snapshot, &listener),
             false => responder.throttled_response(&mut pending_fetch),
         };
@@ -119,19 +120,19 @@ pub fn start(
             context.watches.borrow_mut().put(connection_id, pending_fetch.watch);
         }
         response.throttle_time_ms = meter.throttle_ms();
-        frame_or_close(response.encode(&header), is_orphaned)
+        frame_or_close(response.encode(&header), has_leaderless_partition)
     })
 }
 
 /// Removes the records that the client's version, its byte limit or the memory budget does not allow.
 async fn fit_records(context: &HandlerContext, outcomes: &mut [FetchOutcome], version: i16, max_bytes: u32) {
-    if version < EMPTY_BATCH_FROM {
+    if version < EMPTY_BATCH_MIN_VERSION {
         let is_empty = |chunk: &Bytes| batch::peek(chunk).is_ok_and(|info| info.is_without_records());
         outcomes.iter_mut().for_each(|outcome| outcome.records.retain(|chunk| !is_empty(chunk)));
     }
-    let allowance = context.response_allowance();
-    trim(outcomes, max_bytes.min(allowance) as usize);
-    if allowance == 0 {
+    let available_bytes = context.response_bytes_available();
+    trim(outcomes, max_bytes.min(available_bytes) as usize);
+    if available_bytes == 0 {
         outcomes.iter_mut().for_each(|outcome| outcome.records = Vec::new());
         sleep(NO_MEMORY_PAUSE).await;
     }
@@ -147,7 +148,7 @@ fn session_request<'a>(
     principal: Option<&'a Principal>,
 ) -> SessionRequest<'a> {
     let (id, epoch) =
-        if version >= SESSIONS_FROM { (request.session_id, request.session_epoch) } else { (0, -1) };
+        if version >= SESSIONS_MIN_VERSION { (request.session_id, request.session_epoch) } else { (0, -1) };
     let mut partitions = Vec::new();
     for topic in &request.topics {
         let key = topic_key(&topic.topic);
@@ -162,7 +163,7 @@ fn session_request<'a>(
         let keys = topic.partitions.iter().map(|p| PartitionKey { topic: key.clone(), partition: *p });
         forgotten.extend(keys);
     }
-    SessionRequest { principal, id, epoch, by_id: version >= BY_ID_FROM, partitions, forgotten }
+    SessionRequest { principal, id, epoch, by_id: version >= TOPIC_IDS_MIN_VERSION, partitions, forgotten }
 }
 
 /// Copies a topic's name or id out of the request frame, because the session outlives the frame.
@@ -234,7 +235,7 @@ fn prepare(
             true => (key.topic.clone(), resolve_topic(snapshot, &key.topic)),
             false => (key.topic.clone(), Err(ErrorCode::TopicAuthorizationFailed)),
         });
-        let group = topic.and_then(|topic| group_of(topic, key.partition));
+        let group = topic.and_then(|topic| raft_group_of(topic, key.partition));
         pending_fetch.add(&context.router, slot, (key, params), group);
     }
     pending_fetch
@@ -243,8 +244,9 @@ fn prepare(
 /// Replaces the results that the client is no longer authorized to read with an error.
 fn reject_unauthorized(access: &Access, snapshot: &Snapshot, pending_fetch: &mut PendingFetch) {
     for (entry, outcome) in pending_fetch.entries.iter().zip(&mut pending_fetch.outcomes) {
-        let acl_resource = Subject::from(&entry.key.topic).resource(snapshot);
-        if acl_resource.is_some_and(|(resource, name)| !access.may(Operation::Read, resource, name)) {
+        let acl_resource = ResourceRef::from(&entry.key.topic).resource(snapshot);
+        if acl_resource.is_some_and(|(resource, name)| !access.is_authorized(Operation::Read, resource, name))
+        {
             *outcome = FetchOutcome::rejected(ErrorCode::TopicAuthorizationFailed);
         }
     }

@@ -67,7 +67,7 @@ pub(super) struct PendingFetch {
     /// Number of the fetch's partitions that no shard is reading.
     idle_count: usize,
     /// The slots that were added while waiting. The entries before theirs are sorted by slot.
-    late_slots: BTreeSet<u64>,
+    slots_added_while_waiting: BTreeSet<u64>,
     unsent: Vec<(ShardId, Vec<usize>)>,
     pending_slices: Vec<PendingSlice>,
     change_wait: Option<PendingSlice>,
@@ -94,7 +94,7 @@ impl PendingFetch {
             is_rejected: false,
             deadline_ms: clock::monotonic_ms() + u64::from(wait_ms),
             idle_count: partition_count,
-            late_slots: BTreeSet::new(),
+            slots_added_while_waiting: BTreeSet::new(),
             unsent: Vec::new(),
             pending_slices: Vec::new(),
             change_wait: None,
@@ -180,20 +180,20 @@ impl PendingFetch {
         snapshot: &Snapshot,
         next_position: Option<SessionPosition>,
     ) {
-        let mut is_due = false;
+        let mut is_response_due = false;
         while !self.pending_slices.is_empty() || self.change_wait.is_some() {
             let replies = std::future::poll_fn(|task_context| self.poll_replies(task_context)).await;
-            if is_due {
+            if is_response_due {
                 continue;
             }
-            is_due = replies.has_outcomes || self.is_rejected || self.limits.has_enough();
+            is_response_due = replies.has_outcomes || self.is_rejected || self.limits.has_min_bytes();
             if replies.has_changes {
                 let left_ms = self.deadline_ms.saturating_sub(clock::monotonic_ms());
                 self.limits.max_wait_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
                 self.queue_changed(context, snapshot, next_position);
-                self.send(&context.router, is_due);
+                self.send(&context.router, is_response_due);
             }
-            if is_due {
+            if is_response_due {
                 for pending_slice in self.pending_slices.iter().chain(&self.change_wait.take()) {
                     context
                         .router
@@ -251,11 +251,11 @@ impl PendingFetch {
         }
         slots.sort_unstable();
         for slot in slots {
-            let sorted = &self.entries[..self.entries.len() - self.late_slots.len()];
+            let sorted = &self.entries[..self.entries.len() - self.slots_added_while_waiting.len()];
             if let Ok(index) = sorted.binary_search_by_key(&slot, |entry| entry.slot) {
                 self.queue_read(&context.router, index);
             } else if let Some(partition) = session.and_then(|id| sessions.partition(id, slot))
-                && self.late_slots.insert(slot)
+                && self.slots_added_while_waiting.insert(slot)
             {
                 // An idle partition was authorized under the same ACLs as this request.
                 let group = resolve_key(snapshot, &partition.0);

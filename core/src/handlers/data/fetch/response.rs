@@ -87,7 +87,7 @@ impl Responder<'_> {
     pub(super) fn throttled_response(&self, pending_fetch: &mut PendingFetch) -> FetchResponse {
         if !self.is_incremental {
             drop(self.context.sessions.borrow_mut().take(self.next_position.id));
-            self.context.count_sessions();
+            self.context.update_fetch_session_metrics();
             return FetchResponse::default();
         }
         pending_fetch.watch.active_slots.extend(pending_fetch.entries.iter().map(|entry| entry.slot));

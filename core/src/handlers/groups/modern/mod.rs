@@ -23,18 +23,18 @@ use chronik_net::codec::modern::{
     StreamsHeartbeatResponse,
 };
 use chronik_net::codec::{
-    ErrorCode, Fault, RequestHeader, Response, StrBytes, encode_response, truncate_message,
+    ApiError, ErrorCode, RequestHeader, Response, StrBytes, encode_response, truncate_message,
 };
 use chronik_net::rt::clock;
 use chronik_security::acl::{Operation, ResourceType};
 use chronik_wal::types::RaftGroupId;
 
-use crate::coordinator::modern::{Kind, Renewal, TopicVisibility};
+use crate::coordinator::modern::{FastHeartbeat, Kind, TopicVisibility};
 use crate::coordinator::{GroupResponse, RequestKind};
 use crate::handlers::authorization::modern as authorization;
 use crate::handlers::cluster::metadata_changes::send_to_controller;
 use crate::handlers::context::{Connection, HandlerContext};
-use crate::handlers::dispatch::{Later, Outcome, frame};
+use crate::handlers::dispatch::{Outcome, OutcomeFuture, frame};
 use crate::handlers::groups::{self, Caller};
 use crate::handlers::quotas::QuotaMeter;
 use crate::metadata::command::KAFKA_4_4_USED;
@@ -53,10 +53,10 @@ pub(crate) fn start(
     header: RequestHeader,
     request: Box<ModernRequest>,
     meter: &QuotaMeter,
-) -> ControlFlow<Outcome, Later> {
+) -> ControlFlow<Outcome, OutcomeFuture> {
     let (access, snapshot) = (connection.access(context, header.api.name()), context.router.snapshot());
     let fast_heartbeat =
-        Renewal::of(&request, header.client_id.as_deref().unwrap_or_default(), &connection.host);
+        FastHeartbeat::of(&request, header.client_id.as_deref().unwrap_or_default(), &connection.host);
     let Some(fast_heartbeat) = fast_heartbeat.filter(|_| check_enabled(&snapshot, kind_of(&request)).is_ok())
     else {
         let (context, caller, meter) = (context.clone(), Caller::new(&header, connection), meter.clone());
@@ -65,8 +65,8 @@ pub(crate) fn start(
         }));
     };
     let group = fast_heartbeat.group_id;
-    if let Err(fault) = authorization::check_group(&access, Operation::Read, group) {
-        return Break(encode(&header, meter, request.rejected(fault)));
+    if let Err(error) = authorization::check_group(&access, Operation::Read, group) {
+        return Break(encode(&header, meter, request.rejected(error)));
     }
     let partition = snapshot.coordinator_partition(CONSUMER_OFFSETS, group).map(|(_, view)| view.group);
     let started =
@@ -75,7 +75,7 @@ pub(crate) fn start(
             None => {
                 let (caller, group, meter) = (Caller::new(&header, connection), group.clone(), meter.clone());
                 let reply = send_to_coordinator(context, &caller, &access, &group, *request);
-                Continue(Box::pin(async move { encode(&header, &meter, reply.await) }) as Later)
+                Continue(Box::pin(async move { encode(&header, &meter, reply.await) }) as OutcomeFuture)
             }
         };
     connection.record_owners(&context.router, partition.into_iter().map(|group| context.router.owner(group)));
@@ -88,7 +88,7 @@ pub(crate) fn start(
 fn try_fast_heartbeat(
     context: &HandlerContext,
     partition: RaftGroupId,
-    fast_heartbeat: &Renewal<'_>,
+    fast_heartbeat: &FastHeartbeat<'_>,
 ) -> Option<ModernResponse> {
     let shard = context.own_shard.upgrade().filter(|_| !context.router.has_inbound())?;
     shard.borrow_mut().try_fast_heartbeat(partition, fast_heartbeat, clock::boottime_ms())
@@ -107,12 +107,12 @@ async fn handle(
     meter: &QuotaMeter,
     request: ModernRequest,
 ) -> ModernResponse {
-    if let Err(fault) = check_enabled(&context.router.snapshot(), kind_of(&request)) {
-        return request.rejected(fault);
+    if let Err(error) = check_enabled(&context.router.snapshot(), kind_of(&request)) {
+        return request.rejected(error);
     }
     if is_static_streams_member(&request) && context.router.snapshot().kafka_4_4_level == 0 {
         let reason = "A streams group can have static members once every node of the cluster has been upgraded and is up.";
-        return request.rejected(Fault::new(ErrorCode::InvalidRequest, reason));
+        return request.rejected(ApiError::new(ErrorCode::InvalidRequest, reason));
     }
     let Some((empty_request, group_requests)) = split_by_group(&request) else {
         let mut response = handle_one(context, caller, access, request).await;
@@ -137,16 +137,22 @@ fn is_static_streams_member(request: &ModernRequest) -> bool {
 /// the response is started, and one request per distinct group. Returns `None` for APIs that take a single
 /// group.
 fn split_by_group(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernRequest>)> {
-    let (requested, wrap): (_, fn(DescribeGroups) -> ModernRequest) = match request {
-        ModernRequest::ConsumerGroupDescribe(requested) => (requested, ModernRequest::ConsumerGroupDescribe),
-        ModernRequest::ShareGroupDescribe(requested) => (requested, ModernRequest::ShareGroupDescribe),
-        ModernRequest::StreamsGroupDescribe(requested) => (requested, ModernRequest::StreamsGroupDescribe),
-        ModernRequest::DescribeShareGroupOffsets(requested) => {
+    let (describe_request, wrap): (_, fn(DescribeGroups) -> ModernRequest) = match request {
+        ModernRequest::ConsumerGroupDescribe(describe_request) => {
+            (describe_request, ModernRequest::ConsumerGroupDescribe)
+        }
+        ModernRequest::ShareGroupDescribe(describe_request) => {
+            (describe_request, ModernRequest::ShareGroupDescribe)
+        }
+        ModernRequest::StreamsGroupDescribe(describe_request) => {
+            (describe_request, ModernRequest::StreamsGroupDescribe)
+        }
+        ModernRequest::DescribeShareGroupOffsets(describe_request) => {
             let request_for =
                 |groups| ModernRequest::DescribeShareGroupOffsets(DescribeShareOffsets { groups });
             return Some((
                 request_for(Vec::new()),
-                BTreeSet::from_iter(&requested.groups)
+                BTreeSet::from_iter(&describe_request.groups)
                     .into_iter()
                     .map(|group| request_for(vec![group.clone()]))
                     .collect(),
@@ -155,10 +161,10 @@ fn split_by_group(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernR
         _ => return None,
     };
     let (request_for, mut seen) =
-        (|group_ids| wrap(DescribeGroups { group_ids, ..*requested }), BTreeSet::new());
+        (|group_ids| wrap(DescribeGroups { group_ids, ..*describe_request }), BTreeSet::new());
     Some((
         request_for(Vec::new()),
-        requested
+        describe_request
             .group_ids
             .iter()
             .filter(|id| seen.insert(*id))
@@ -176,7 +182,7 @@ async fn handle_one(
     let group = request.groups().pop().unwrap_or_default();
     let remaining_checks = match authorization::authorize_request(access, &group, &mut request) {
         Ok(remaining_checks) => remaining_checks,
-        Err(fault) => return request.rejected(fault),
+        Err(error) => return request.rejected(error),
     };
     if !ensure_group_prerequisites(context, &request).await {
         return request.rejected(ErrorCode::CoordinatorNotAvailable);
@@ -216,7 +222,7 @@ fn kind_of(request: &ModernRequest) -> Kind {
     }
 }
 
-fn check_enabled(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
+fn check_enabled(snapshot: &Snapshot, kind: Kind) -> Result<(), ApiError> {
     let reason = if snapshot.features.group_versions[kind as usize] == 0 {
         format!(
             "{} is 0: it was turned off, or not every node of the cluster has been upgraded and is up.",
@@ -227,7 +233,7 @@ fn check_enabled(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
     } else {
         return Ok(());
     };
-    Err(Fault::new(ErrorCode::UnsupportedVersion, reason))
+    Err(ApiError::new(ErrorCode::UnsupportedVersion, reason))
 }
 
 /// Asks the active controller for the metadata changes that must precede the first group of a type. Returns
@@ -282,7 +288,9 @@ async fn create_internal_topics(
     };
     let names = topics.iter().map(|topic| &*topic.name);
     let denied: Vec<&str> = names
-        .filter(|name| !access.may_on_resource_or_cluster(Operation::Create, ResourceType::Topic, name))
+        .filter(|name| {
+            !access.is_authorized_on_resource_or_cluster(Operation::Create, ResourceType::Topic, name)
+        })
         .collect();
     if !denied.is_empty() {
         status.detail = truncate_message(&format!(

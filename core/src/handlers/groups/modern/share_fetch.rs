@@ -19,7 +19,7 @@ use chronik_net::codec::modern::{
     ShareFetch, ShareFetchResponse, ShareTopic,
 };
 use chronik_net::codec::{
-    ApiKey, ErrorCode, Fault, RequestHeader, Response, TopicRef, Uuid, encode_response,
+    ApiError, ApiKey, ErrorCode, RequestHeader, Response, TopicRef, Uuid, encode_response,
 };
 use chronik_net::rt::executor::sleep;
 use chronik_security::acl::{Operation, ResourceType};
@@ -34,8 +34,8 @@ use crate::coordinator::share::window::RENEW;
 use crate::handlers::authorization::modern as authorization;
 use crate::handlers::authorization::topic_authorizer::WaitingClient;
 use crate::handlers::context::{Connection, HandlerContext, resolve};
-use crate::handlers::dispatch::{Later, Outcome, frame};
-use crate::handlers::gather::{First, first, slice_for};
+use crate::handlers::dispatch::{Outcome, OutcomeFuture, frame};
+use crate::handlers::gather::{FirstCompleted, first, slice_for};
 use crate::handlers::quotas::QuotaMeter;
 use crate::handlers::users::sasl::STALE_ACLS_REASON;
 use crate::metadata::snapshot::Snapshot;
@@ -63,10 +63,10 @@ pub(crate) fn start(
     header: RequestHeader,
     request: ModernRequest,
     meter: QuotaMeter,
-) -> Later {
+) -> OutcomeFuture {
     let (snapshot, api) = (context.router.snapshot(), header.api);
     let (rejection, request) = (request.rejected(ErrorCode::None), as_fetch(request));
-    let bytes_max = meter.fetch_bytes_max().min(context.response_allowance().max(1));
+    let bytes_max = meter.fetch_bytes_max().min(context.response_bytes_available().max(1));
     let (fetch_params, is_final_epoch) =
         (fetch_params(&request, &snapshot, bytes_max), request.session_epoch == FINAL_EPOCH);
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
@@ -89,12 +89,12 @@ pub(crate) fn start(
                 }
                 // The client must not get these records. Closing the connection ends the session, which
                 // releases the records that the session has just acquired.
-                let is_withheld = |client: &WaitingClient| {
+                let is_read_revoked = |client: &WaitingClient| {
                     client
                         .changed_access(&context, api.name())
-                        .is_some_and(|access| !plan.may_read_acquired(&access, &snapshot))
+                        .is_some_and(|access| !plan.is_authorized_for_acquired(&access, &snapshot))
                 };
-                if client.is_some_and(|client| client.is_rejected(&context) || is_withheld(&client)) {
+                if client.is_some_and(|client| client.is_rejected(&context) || is_read_revoked(&client)) {
                     return Outcome::Reject(STALE_ACLS_REASON);
                 }
                 meter.charge_share_fetch(
@@ -102,12 +102,12 @@ pub(crate) fn start(
                 );
                 plan.into_response(api, &snapshot, &listener)
             }
-            Err(fault) => {
-                if fault.code == ErrorCode::ShareSessionLimitReached.code() {
+            Err(error) => {
+                if error.code == ErrorCode::ShareSessionLimitReached.code() {
                     // Delay the response, because clients retry immediately.
                     sleep(max_wait).await;
                 }
-                rejection.failed(fault)
+                rejection.failed(error)
             }
         });
         meter.set_throttle(&mut response);
@@ -127,12 +127,12 @@ pub(crate) fn release(context: &HandlerContext, session: &Session) {
 fn as_fetch(request: ModernRequest) -> ShareFetch {
     match request {
         ModernRequest::ShareFetch(request) => request,
-        ModernRequest::ShareAcknowledge(requested) => ShareFetch {
-            group_id: requested.group_id,
-            member_id: requested.member_id,
-            session_epoch: requested.session_epoch,
-            is_renewal: requested.is_renewal,
-            topics: requested.topics,
+        ModernRequest::ShareAcknowledge(acknowledge_request) => ShareFetch {
+            group_id: acknowledge_request.group_id,
+            member_id: acknowledge_request.member_id,
+            session_epoch: acknowledge_request.session_epoch,
+            is_renewal: acknowledge_request.is_renewal,
+            topics: acknowledge_request.topics,
             ..ShareFetch::default()
         },
         other => unreachable!("{} must be sent to a group coordinator", other.api().name()),
@@ -140,7 +140,7 @@ fn as_fetch(request: ModernRequest) -> ShareFetch {
 }
 
 fn fetch_params(request: &ShareFetch, snapshot: &Snapshot, bytes_max: u32) -> Option<ShareFetchParams> {
-    let positive = |partition_index: i32| u32::try_from(partition_index).unwrap_or(0);
+    let positive = |value: i32| u32::try_from(value).unwrap_or(0);
     let bytes = positive(request.max_bytes.min(snapshot.config.fetch_max_bytes)).min(bytes_max);
     (request.max_records > 0 && request.session_epoch != FINAL_EPOCH).then(|| ShareFetchParams {
         min_bytes: positive(request.min_bytes).min(bytes) as usize,
@@ -158,9 +158,9 @@ fn validate_and_resolve_session(
     access: &Access,
     api: ApiKey,
     request: &ShareFetch,
-) -> Result<Arc<Session>, Fault> {
+) -> Result<Arc<Session>, ApiError> {
     let (snapshot, invalid) =
-        (context.router.snapshot(), |reason| Fault::new(ErrorCode::InvalidRequest, reason));
+        (context.router.snapshot(), |reason| ApiError::new(ErrorCode::InvalidRequest, reason));
     check_enabled(&snapshot, Kind::Share)?;
     let group = request.group_id.clone().ok_or_else(|| invalid("The request has no group id."))?;
     authorization::check_group(access, Operation::Read, &group)?;
@@ -234,24 +234,27 @@ impl PendingShareFetch {
         let first = state.fetch_count % requested.len().max(1);
         requested.rotate_left(first);
         state.fetch_count += usize::from(is_fetching);
-        for (key, (mut acknowledged, is_new)) in requested {
-            if !is_well_formed(&acknowledged, request.is_renewal) {
-                acknowledged.clear();
-                plan.row(key).acknowledge_fault = Fault::new(
+        for (key, (mut acknowledgements, is_new)) in requested {
+            if !is_well_formed(&acknowledgements, request.is_renewal) {
+                acknowledgements.clear();
+                plan.row(key).acknowledge_fault = ApiError::new(
                     ErrorCode::InvalidRequest,
                     "The acknowledgements are out of order or have an unknown type.",
                 );
             }
             let is_fetched = is_fetching && state.partitions.contains(&key);
-            let resolved_group = match may_read(access, snapshot, &key.0) {
+            let resolved_group = match is_read_authorized(access, snapshot, &key.0) {
                 true => resolve(snapshot, &TopicRef::Id(key.0), key.1, true),
                 false => Err(ErrorCode::TopicAuthorizationFailed),
             };
             match resolved_group {
                 Ok(partition) => slice_for(&mut plan.slices, snapshot.shard_of(partition), Vec::new)
-                    .push((key, ShareItem { partition, acknowledged, is_fetched, is_new })),
+                    .push((key, ShareItem { partition, acknowledged: acknowledgements, is_fetched, is_new })),
                 Err(error) => {
-                    plan.record_outcome(key, Delivery::rejected(error, is_fetched, !acknowledged.is_empty()));
+                    plan.record_outcome(
+                        key,
+                        Delivery::rejected(error, is_fetched, !acknowledgements.is_empty()),
+                    );
                     state.evict_if_over_threshold(&key);
                 }
             }
@@ -309,7 +312,7 @@ impl PendingShareFetch {
         // If there is already something to report, no shard was asked to wait.
         let mut has_ended_waits = self.has_records_or_error();
         while !waiting.is_empty() {
-            let First { index: key, value } =
+            let FirstCompleted { index: key, value } =
                 first(waiting.iter_mut().map(|(_, _, (_, response))| response)).await;
             let mut outcomes =
                 if let Some(Reply::Share(outcomes)) = value { outcomes } else { Vec::new() }.into_iter();
@@ -336,9 +339,9 @@ impl PendingShareFetch {
 
     fn record_outcome(&mut self, key: PartitionKey, outcome: Delivery) {
         if outcome.has_records_or_error() {
-            let earlier_fault = std::mem::replace(self.row(key), outcome).acknowledge_fault;
-            if !earlier_fault.is_none() {
-                self.row(key).acknowledge_fault = earlier_fault;
+            let earlier_error = std::mem::replace(self.row(key), outcome).acknowledge_fault;
+            if !earlier_error.is_none() {
+                self.row(key).acknowledge_fault = earlier_error;
             }
         }
     }
@@ -349,9 +352,9 @@ impl PendingShareFetch {
 
     /// Returns whether the client may still read the records that it acquired, after the ACLs changed during
     /// the wait.
-    fn may_read_acquired(&self, access: &Access, snapshot: &Snapshot) -> bool {
+    fn is_authorized_for_acquired(&self, access: &Access, snapshot: &Snapshot) -> bool {
         let mut with_records = self.rows.iter().filter(|(_, row)| !row.acquired.is_empty());
-        with_records.all(|((topic_id, _), _)| may_read(access, snapshot, topic_id))
+        with_records.all(|((topic_id, _), _)| is_read_authorized(access, snapshot, topic_id))
     }
 
     fn into_response(self, api: ApiKey, snapshot: &Snapshot, listener: &str) -> ModernResponse {
@@ -411,8 +414,11 @@ fn by_topic<P>(rows: BTreeMap<PartitionKey, Delivery>, create: fn(i32, Delivery)
 }
 
 /// Returns whether the client may read the topic. An unknown id passes, and is reported as unknown later.
-fn may_read(access: &Access, snapshot: &Snapshot, topic_id: &Uuid) -> bool {
-    snapshot.names.get(topic_id).is_none_or(|name| access.may(Operation::Read, ResourceType::Topic, name))
+fn is_read_authorized(access: &Access, snapshot: &Snapshot, topic_id: &Uuid) -> bool {
+    snapshot
+        .names
+        .get(topic_id)
+        .is_none_or(|name| access.is_authorized(Operation::Read, ResourceType::Topic, name))
 }
 
 fn is_well_formed(batches: &[Acknowledgement], may_renew: bool) -> bool {

@@ -20,7 +20,7 @@ use chronik_raft::sole_voter_configuration;
 use chronik_wal::disk::Disk;
 use chronik_wal::entry::LogStart;
 use chronik_wal::identity::Identity;
-use chronik_wal::partition::{PartitionIdentity, PartitionLog, SetAside};
+use chronik_wal::partition::{PartitionIdentity, PartitionLog, ReplacedReplicaDir};
 use chronik_wal::reshard::{RepairedGroup, finish_switch, repair_wals};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
@@ -128,7 +128,7 @@ impl Recovery<'_> {
     fn plan_partitions(&mut self, mut state: MetadataState) -> Result<MetadataState, RepairError> {
         let node = self.identity.node;
         let snapshot = self.repair.checked_snapshot(&self.identity, &state)?;
-        let set_aside = SetAside::list(self.repair.disk, &self.repair.store);
+        let set_aside = ReplacedReplicaDir::list(self.repair.disk, &self.repair.store);
         for topic in snapshot.topics.values() {
             for (partition, index) in topic.partitions.iter().zip(0..) {
                 let group = partition.group;

@@ -44,7 +44,7 @@ fn group_state_with_voters(peers: &[u64]) -> GroupState {
 fn node_of_three() -> SimDisk {
     let disk = SimDisk::new(7);
     identity().store(&disk, Path::new(DATA)).unwrap();
-    let mut wal = ShardWal::open(&disk, wal_config(), &mut Recovered::nothing()).unwrap();
+    let mut wal = ShardWal::open(&disk, wal_config(), &mut Recovered::empty()).unwrap();
     let mut planned = MetadataState::default();
     let mut commands = vec![Command::MintClusterId { cluster_id: CLUSTER.to_owned() }];
     commands.extend((1..=3).map(register));
@@ -140,7 +140,7 @@ fn each_replica_becomes_sole_voter_with_a_new_peer_id_and_all_its_entries() {
     let members = metadata.metadata_replicas();
     assert!(members.is_complete() && members.of_node(NODE).unwrap().peer == group.peer);
     let topic = metadata.topic("orders").unwrap();
-    for (at, id) in GROUPS.iter().enumerate().take(2) {
+    for (index, id) in GROUPS.iter().enumerate().take(2) {
         let recovered_group = &after.groups[id];
         let (state, old_state) =
             (recovered_group.state.as_ref().unwrap(), before.groups[id].state.as_ref().unwrap());
@@ -158,7 +158,7 @@ fn each_replica_becomes_sole_voter_with_a_new_peer_id_and_all_its_entries() {
             RaftIndex(7),
             "earlier membership changes in the log are superseded"
         );
-        let partition = &topic.partitions[at];
+        let partition = &topic.partitions[index];
         assert_eq!(*partition.replicas, [Replica { node: NODE, peer: state.peer }]);
         assert!(!partition.is_reassigning());
     }

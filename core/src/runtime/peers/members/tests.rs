@@ -2,8 +2,8 @@ use uuid::Uuid;
 
 use super::*;
 use crate::config::layers::ConfigMap;
-use crate::metadata::snapshot::{Departures, SnapshotBuilder};
-use crate::metadata::state::{Broker, Departed};
+use crate::metadata::snapshot::{RemovedNodes, SnapshotBuilder};
+use crate::metadata::state::{Broker, UnregisteredBroker};
 
 fn endpoint(host: &str, port: u16) -> Endpoint {
     Endpoint { host: host.to_owned(), port }
@@ -60,16 +60,16 @@ fn unknown_nodes_are_accepted_until_a_cluster_has_formed() {
 #[test]
 fn removed_node_stays_connected_until_it_has_left_the_metadata_quorum() {
     let directory = Uuid::from_u128(4);
-    let departed = Departed { node: NodeId(4), directory, raft: Some(endpoint("d", 4)) };
+    let departed = UnregisteredBroker { node: NodeId(4), directory, raft: Some(endpoint("d", 4)) };
     let mut snapshot = snapshot(Some("c"), &[(2, None)]);
     let leaving = [(NodeId(4), departed)].into();
-    snapshot.departures = Arc::new(Departures { leaving, ..Departures::default() });
+    snapshot.departures = Arc::new(RemovedNodes { leaving, ..RemovedNodes::default() });
     let now = members(&configured(), &snapshot, Uuid::nil());
     assert_eq!((now.nodes[&4], now.removed.len()), (Some(directory), 0));
     assert_eq!(&*known_addresses(NodeId(1), &configured(), &snapshot)[&NodeId(4)], "d:4");
 
     let removed = [directory, Uuid::from_u128(3)].into();
-    snapshot.departures = Arc::new(Departures { removed, ..Departures::default() });
+    snapshot.departures = Arc::new(RemovedNodes { removed, ..RemovedNodes::default() });
     let now = members(&configured(), &snapshot, Uuid::nil());
     assert!(!now.nodes.contains_key(&4) && now.removed.contains(&directory));
     assert!(

@@ -26,7 +26,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use chronik_net::codec::{Reader, Wire};
 use chronik_net::peer::{Frame, KnownChecksum};
 use chronik_raft::eraftpb::{Message, MessageType};
-use chronik_raft::frames::{self, Encoded, FrameFault};
+use chronik_raft::frames::{self, Encoded, FrameDecodeError};
 use chronik_wal::batch;
 use chronik_wal::identity::shard_of;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
@@ -65,23 +65,23 @@ const ISR_MAX: usize = 1_024;
 const LEADERS_VERSION: u8 = 1;
 
 /// Encoded size of a leader event without its ISR.
-const LEADER_BYTES: usize = 16 + 4 + 8 + 4 + 2;
+const LEADER_EVENT_BYTES: usize = 16 + 4 + 8 + 4 + 2;
 
 /// Encoded size of a compaction report, which consists of a peer id and an offset.
-const COMPACTED_BYTES: usize = 16;
+const COMPACTION_REPORT_BYTES: usize = 16;
 
 /// Encoded size of a report of cached entries.
-const CACHED_BYTES: usize = 32;
+const CACHE_REPORT_BYTES: usize = 32;
 
 /// Maximum number of cache reports per frame (128 KiB).
-const CACHED_PER_FRAME_MAX: usize = 4_096;
+const CACHE_REPORTS_PER_FRAME_MAX: usize = 4_096;
 
 /// The body of a frame is not valid for the frame's kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     /// The body is not a valid Raft message.
     #[error(transparent)]
-    Raft(#[from] FrameFault),
+    Raft(#[from] FrameDecodeError),
     /// Any other decoding error.
     #[error("malformed: {0}")]
     Other(&'static str),
@@ -107,7 +107,7 @@ pub(crate) fn encode(message: PeerMessage, shard_count: u16, mut emit: impl FnMu
             events.chunks(LEADERS_PER_FRAME_MAX).for_each(|events| emit(encode_leaders(events)));
         }
         PeerMessage::Compacted { group, peer, up_to } => {
-            let mut body = BytesMut::with_capacity(COMPACTED_BYTES);
+            let mut body = BytesMut::with_capacity(COMPACTION_REPORT_BYTES);
             body.put_u64_le(peer.0);
             body.put_i64_le(up_to.0);
             let target = shard_of(group, shard_count).0;
@@ -116,7 +116,9 @@ pub(crate) fn encode(message: PeerMessage, shard_count: u16, mut emit: impl FnMu
         PeerMessage::Cached(reports) => {
             let by_group = reports.into_iter().map(|report| (report.group, report)).collect();
             for (target, reports) in by_shard(by_group, shard_count) {
-                reports.chunks(CACHED_PER_FRAME_MAX).for_each(|reports| emit(encode_cached(target, reports)));
+                reports
+                    .chunks(CACHE_REPORTS_PER_FRAME_MAX)
+                    .for_each(|reports| emit(encode_cache_reports(target, reports)));
             }
         }
         PeerMessage::DiskLow => (0..shard_count).for_each(|shard| emit(Frame::new(KIND_DISK_LOW, shard, 0))),
@@ -161,14 +163,14 @@ pub(crate) fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
             Ok(PeerMessage::Heartbeats(frames::decode_heartbeats(&frame.small, &frame.parts)?))
         }
         KIND_LEADERS => Ok(PeerMessage::Leaders(decode_leaders(frame)?)),
-        KIND_STATUS => Ok(PeerMessage::Status(sole_part(frame)?)),
-        KIND_REPAIR => Ok(PeerMessage::Repair { group: RaftGroupId(frame.group), body: sole_part(frame)? }),
-        KIND_REQUEST => Ok(PeerMessage::Ask { id: frame.group, body: sole_part(frame)? }),
-        KIND_RESPONSE => Ok(PeerMessage::Answer { id: frame.group, body: sole_part(frame)? }),
+        KIND_STATUS => Ok(PeerMessage::Status(single_part(frame)?)),
+        KIND_REPAIR => Ok(PeerMessage::Repair { group: RaftGroupId(frame.group), body: single_part(frame)? }),
+        KIND_REQUEST => Ok(PeerMessage::Ask { id: frame.group, body: single_part(frame)? }),
+        KIND_RESPONSE => Ok(PeerMessage::Answer { id: frame.group, body: single_part(frame)? }),
         KIND_COMPACTED => {
             let group = RaftGroupId(frame.group);
-            let mut body = sole_part(frame)?;
-            if body.len() != COMPACTED_BYTES {
+            let mut body = single_part(frame)?;
+            if body.len() != COMPACTION_REPORT_BYTES {
                 return Err(Malformed::Other("expected a replica and an offset"));
             }
             Ok(PeerMessage::Compacted {
@@ -177,23 +179,23 @@ pub(crate) fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
                 up_to: KafkaOffset(body.get_i64_le()),
             })
         }
-        KIND_CACHED => decode_cached(&sole_part(frame)?).map(PeerMessage::Cached),
+        KIND_CACHED => decode_cache_reports(&single_part(frame)?).map(PeerMessage::Cached),
         KIND_DISK_LOW if frame.parts.is_empty() => Ok(PeerMessage::DiskLow),
         KIND_DISK_LOW => Err(Malformed::Other("unexpected body in a report of low disk space")),
         KIND_LOG_START => {
             let group = RaftGroupId(frame.group);
             let offset =
-                sole_part(frame)?[..].try_into().map_err(|_| Malformed::Other("expected an offset"))?;
+                single_part(frame)?[..].try_into().map_err(|_| Malformed::Other("expected an offset"))?;
             Ok(PeerMessage::LogStart { group, offset: KafkaOffset(i64::from_le_bytes(offset)) })
         }
         KIND_TRANSACTION => {
             let group = RaftGroupId(frame.group);
-            let message = transactions::decode(sole_part(frame)?);
+            let message = transactions::decode(single_part(frame)?);
             let message = message.ok_or(Malformed::Other("invalid transaction message"))?;
             Ok(PeerMessage::Transaction { group, message })
         }
         KIND_SHARE => {
-            let (group, part) = (RaftGroupId(frame.group), sole_part(frame)?);
+            let (group, part) = (RaftGroupId(frame.group), single_part(frame)?);
             let message =
                 part.strip_prefix(&[0, 0]).and_then(|body| Wire::read(&mut Reader::new(body, true), 0).ok());
             Ok(PeerMessage::Share {
@@ -224,7 +226,7 @@ fn batch_crcs(parts: &[Bytes]) -> Vec<KnownChecksum> {
     crcs.collect()
 }
 
-fn sole_part(frame: Frame) -> Result<Bytes, Malformed> {
+fn single_part(frame: Frame) -> Result<Bytes, Malformed> {
     let [part]: [Bytes; 1] =
         frame.parts.try_into().map_err(|_| Malformed::Other("expected exactly one part"))?;
     Ok(part)
@@ -243,16 +245,18 @@ fn by_shard<T>(list: Vec<(RaftGroupId, T)>, shard_count: u16) -> Vec<(ShardId, V
     shards.filter(|(_, list)| !list.is_empty()).collect()
 }
 
-fn encode_cached(target: ShardId, reports: &[(RaftGroupId, CacheReport)]) -> Frame {
-    let mut body = BytesMut::with_capacity(reports.len() * CACHED_BYTES);
+fn encode_cache_reports(target: ShardId, reports: &[(RaftGroupId, CacheReport)]) -> Frame {
+    let mut body = BytesMut::with_capacity(reports.len() * CACHE_REPORT_BYTES);
     for (_, CacheReport { group, peer, index, term }) in reports {
         [group.0, peer.0, index.0, term.0].into_iter().for_each(|field| body.put_u64_le(field));
     }
     Frame { parts: vec![body.freeze()], ..Frame::new(KIND_CACHED, target.0, 0) }
 }
 
-fn decode_cached(body: &[u8]) -> Result<Vec<CacheReport>, Malformed> {
-    if !body.len().is_multiple_of(CACHED_BYTES) || body.len() > CACHED_PER_FRAME_MAX * CACHED_BYTES {
+fn decode_cache_reports(body: &[u8]) -> Result<Vec<CacheReport>, Malformed> {
+    if !body.len().is_multiple_of(CACHE_REPORT_BYTES)
+        || body.len() > CACHE_REPORTS_PER_FRAME_MAX * CACHE_REPORT_BYTES
+    {
         return Err(Malformed::Other("expected a list of cache reports"));
     }
     let report = |mut row: &[u8]| CacheReport {
@@ -261,11 +265,11 @@ fn decode_cached(body: &[u8]) -> Result<Vec<CacheReport>, Malformed> {
         index: RaftIndex(row.get_u64_le()),
         term: Term(row.get_u64_le()),
     };
-    Ok(body.chunks_exact(CACHED_BYTES).map(report).collect())
+    Ok(body.chunks_exact(CACHE_REPORT_BYTES).map(report).collect())
 }
 
 fn encode_leaders(events: &[LeaderEvent]) -> Frame {
-    let mut body = BytesMut::with_capacity(events.len() * (LEADER_BYTES + 12));
+    let mut body = BytesMut::with_capacity(events.len() * (LEADER_EVENT_BYTES + 12));
     for event in events {
         body.extend_from_slice(event.topic_id.as_bytes());
         body.put_i32_le(event.partition);
@@ -292,8 +296,8 @@ fn decode_leaders(frame: Frame) -> Result<Vec<LeaderEvent>, Malformed> {
         return Err(Malformed::Other("unsupported version of the leader list"));
     }
     let count = u32::from_le_bytes([frame.small[4], frame.small[5], frame.small[6], frame.small[7]]) as usize;
-    let mut body = sole_part(frame)?;
-    if count > LEADERS_PER_FRAME_MAX || count * LEADER_BYTES > body.len() {
+    let mut body = single_part(frame)?;
+    if count > LEADERS_PER_FRAME_MAX || count * LEADER_EVENT_BYTES > body.len() {
         return Err(Malformed::Other("leader count exceeds the frame body"));
     }
     let events = (0..count).map(|_| decode_leader(&mut body).ok_or(Malformed::Other("invalid leader entry")));

@@ -25,9 +25,9 @@ fn leaders_round_trip_and_long_lists_are_split() {
     let PeerMessage::Leaders(decoded) = decode(frame).unwrap() else { panic!() };
     assert_eq!(decoded, few);
     let many: Vec<LeaderEvent> = (0..10_000).map(|partition| leader(partition, Some(&[1, 2]))).collect();
-    let cut = frames(PeerMessage::Leaders(many.clone()), 1);
-    assert_eq!(cut.len(), 3);
-    let decoded = cut.into_iter().flat_map(|frame| match decode(frame).unwrap() {
+    let split_frames = frames(PeerMessage::Leaders(many.clone()), 1);
+    assert_eq!(split_frames.len(), 3);
+    let decoded = split_frames.into_iter().flat_map(|frame| match decode(frame).unwrap() {
         PeerMessage::Leaders(events) => events,
         other => panic!("{other:?}"),
     });
@@ -41,8 +41,8 @@ fn corrupt_leader_lists_are_rejected_at_any_length_and_byte() {
     let [good] = <[Frame; 1]>::try_from(frames(PeerMessage::Leaders(events), 1)).unwrap();
     let body = good.parts[0].clone();
     for length in 0..body.len() {
-        let cut = Frame { parts: vec![body.slice(..length)], ..good.clone() };
-        assert!(decode(cut).is_err(), "cut at {length}");
+        let truncated = Frame { parts: vec![body.slice(..length)], ..good.clone() };
+        assert!(decode(truncated).is_err(), "cut at {length}");
     }
     let mut longer = body.to_vec();
     longer.push(0);
@@ -134,12 +134,12 @@ fn append_reuses_the_checksums_of_its_large_batches() {
     };
     let append = PeerMessage::Raft { group: RaftGroupId(1), message: message(MessageType::MsgAppend) };
     let [frame] = <[Frame; 1]>::try_from(frames(append, 1)).unwrap();
-    let reported: Vec<usize> = frame.sums.iter().map(|sum| sum.part).collect();
+    let reported: Vec<usize> = frame.sums.iter().map(|checksum| checksum.part).collect();
     assert_eq!(reported, [1, 4], "the small batch and the non-batch payload have no checksum");
-    for sum in &frame.sums {
-        let part = &frame.parts[sum.part];
+    for checksum in &frame.sums {
+        let part = &frame.parts[checksum.part];
         batch::check_crc(part).unwrap();
-        assert_eq!((sum.from, sum.crc), (batch::CRC_START, batch::peek(part).unwrap().crc));
+        assert_eq!((checksum.from, checksum.crc), (batch::CRC_START, batch::peek(part).unwrap().crc));
     }
 }
 

@@ -17,35 +17,35 @@ use chronik_net::codec::ErrorCode;
 use chronik_wal::records::Marker;
 use chronik_wal::types::RaftGroupId;
 
-use crate::coordinator::transaction::ProducerEpoch;
+use crate::coordinator::transaction::ProducerIdAndEpoch;
 use crate::shard::message::{MarkerItem, TransactionMessage, VerificationRequest};
 
-const MAY_BEGIN: u8 = 1;
-const BEGIN: u8 = 2;
-const END: u8 = 3;
-const ENDED: u8 = 4;
+const VERIFY_REQUEST: u8 = 1;
+const VERIFY_RESPONSE: u8 = 2;
+const WRITE_MARKER_REQUEST: u8 = 3;
+const WRITE_MARKER_RESPONSE: u8 = 4;
 
 pub(super) fn encode(message: &TransactionMessage) -> Bytes {
     let mut body = BytesMut::with_capacity(96);
     match message {
-        TransactionMessage::MayBegin(candidate) => {
-            body.put_u8(MAY_BEGIN);
-            body.put_u64_le(candidate.group.0);
-            body.put_u64_le(candidate.number);
-            put_producer(&mut body, candidate.producer);
-            body.put_i32_le(candidate.partition);
-            body.put_u8(u8::from(candidate.adds));
-            put_string(&mut body, &candidate.id);
-            put_string(&mut body, &candidate.topic);
+        TransactionMessage::MayBegin(request) => {
+            body.put_u8(VERIFY_REQUEST);
+            body.put_u64_le(request.group.0);
+            body.put_u64_le(request.number);
+            put_producer(&mut body, request.producer);
+            body.put_i32_le(request.partition);
+            body.put_u8(u8::from(request.adds));
+            put_string(&mut body, &request.id);
+            put_string(&mut body, &request.topic);
         }
         TransactionMessage::Begin { producer_id, number, error } => {
-            body.put_u8(BEGIN);
+            body.put_u8(VERIFY_RESPONSE);
             body.put_i64_le(*producer_id);
             body.put_u64_le(*number);
             body.put_i16_le(error.code());
         }
         TransactionMessage::End { coordinator, order: marker_item, token } => {
-            body.put_u8(END);
+            body.put_u8(WRITE_MARKER_REQUEST);
             body.put_u64_le(coordinator.0);
             body.put_u64_le(*token);
             body.put_u64_le(marker_item.group.0);
@@ -55,7 +55,7 @@ pub(super) fn encode(message: &TransactionMessage) -> Bytes {
             body.put_i16_le(marker_item.version);
         }
         TransactionMessage::Ended { token, error } => {
-            body.put_u8(ENDED);
+            body.put_u8(WRITE_MARKER_RESPONSE);
             body.put_u64_le(*token);
             body.put_i16_le(error.code());
         }
@@ -66,12 +66,12 @@ pub(super) fn encode(message: &TransactionMessage) -> Bytes {
 /// Decodes a message. Returns `None` if the body is invalid or has trailing bytes.
 pub(super) fn decode(mut body: Bytes) -> Option<TransactionMessage> {
     let message = match body.try_get_u8().ok()? {
-        MAY_BEGIN => {
+        VERIFY_REQUEST => {
             let group = read_group(&mut body)?;
             let number = body.try_get_u64_le().ok()?;
             let producer = read_producer(&mut body)?;
             let partition = body.try_get_i32_le().ok()?;
-            let adds = read_bool(&mut body)?;
+            let adds_partition = read_bool(&mut body)?;
             let (id, topic) = (read_string(&mut body)?, read_string(&mut body)?);
             TransactionMessage::MayBegin(VerificationRequest {
                 group,
@@ -80,15 +80,15 @@ pub(super) fn decode(mut body: Bytes) -> Option<TransactionMessage> {
                 producer,
                 topic,
                 partition,
-                adds,
+                adds: adds_partition,
             })
         }
-        BEGIN => {
+        VERIFY_RESPONSE => {
             let producer_id = body.try_get_i64_le().ok()?;
             let number = body.try_get_u64_le().ok()?;
             TransactionMessage::Begin { producer_id, number, error: read_error_code(&mut body)? }
         }
-        END => {
+        WRITE_MARKER_REQUEST => {
             let coordinator = read_group(&mut body)?;
             let token = body.try_get_u64_le().ok()?;
             let (group, producer) = (read_group(&mut body)?, read_producer(&mut body)?);
@@ -98,7 +98,7 @@ pub(super) fn decode(mut body: Bytes) -> Option<TransactionMessage> {
             let marker_item = MarkerItem { group, producer, marker, version };
             TransactionMessage::End { coordinator, order: marker_item, token }
         }
-        ENDED => {
+        WRITE_MARKER_RESPONSE => {
             let token = body.try_get_u64_le().ok()?;
             TransactionMessage::Ended { token, error: read_error_code(&mut body)? }
         }
@@ -107,7 +107,7 @@ pub(super) fn decode(mut body: Bytes) -> Option<TransactionMessage> {
     (!body.has_remaining()).then_some(message)
 }
 
-fn put_producer(body: &mut BytesMut, producer: ProducerEpoch) {
+fn put_producer(body: &mut BytesMut, producer: ProducerIdAndEpoch) {
     body.put_i64_le(producer.id);
     body.put_i16_le(producer.epoch);
 }
@@ -123,8 +123,8 @@ fn read_group(body: &mut Bytes) -> Option<RaftGroupId> {
     body.try_get_u64_le().ok().map(RaftGroupId)
 }
 
-fn read_producer(body: &mut Bytes) -> Option<ProducerEpoch> {
-    Some(ProducerEpoch { id: body.try_get_i64_le().ok()?, epoch: body.try_get_i16_le().ok()? })
+fn read_producer(body: &mut Bytes) -> Option<ProducerIdAndEpoch> {
+    Some(ProducerIdAndEpoch { id: body.try_get_i64_le().ok()?, epoch: body.try_get_i16_le().ok()? })
 }
 
 fn read_error_code(body: &mut Bytes) -> Option<ErrorCode> {
@@ -150,10 +150,10 @@ mod tests {
     use super::*;
 
     fn messages() -> Vec<TransactionMessage> {
-        let producer = ProducerEpoch { id: 4_000, epoch: 3 };
+        let producer = ProducerIdAndEpoch { id: 4_000, epoch: 3 };
         let marker = Marker { commits: true, coordinator_epoch: 9 };
         let marker_item = MarkerItem { group: RaftGroupId(5), producer, marker, version: 2 };
-        let candidate = VerificationRequest {
+        let request = VerificationRequest {
             group: RaftGroupId(5),
             number: 77,
             id: "payments-ü".into(),
@@ -163,7 +163,7 @@ mod tests {
             adds: true,
         };
         vec![
-            TransactionMessage::MayBegin(candidate),
+            TransactionMessage::MayBegin(request),
             TransactionMessage::Begin { producer_id: 4_000, number: 77, error: ErrorCode::ProducerFenced },
             TransactionMessage::End { coordinator: RaftGroupId(8), order: marker_item, token: 12 },
             TransactionMessage::Ended { token: 12, error: ErrorCode::None },

@@ -12,7 +12,9 @@ use proptest::prelude::*;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::super::{AuthenticationError, ClientExchange, Credential, Exchange, Mechanism, Step, Verifiers};
+use super::super::{
+    AuthenticationError, ClientExchange, Credential, CredentialProvider, Exchange, Mechanism, Step,
+};
 use super::*;
 
 const NOW_S: u64 = 1_800_000_000;
@@ -62,7 +64,7 @@ fn check_with(jwk: &Value, token: &str, change: impl FnOnce(&mut Settings)) -> R
     write!(file, "\u{feff}{}\r\n", json!({ "keys": [jwk] })).unwrap();
     let mut settings = settings(file.path().to_str().unwrap());
     change(&mut settings);
-    Keys::start(settings, None).unwrap().check(token, NOW_S * 1_000).map(|login| login.user)
+    TokenValidator::start(settings, None).unwrap().check(token, NOW_S * 1_000).map(|login| login.user)
 }
 
 #[test]
@@ -123,14 +125,14 @@ fn settings(jwks: &str) -> Settings {
     }
 }
 
-fn keys_of(providers: &[&Provider]) -> Keys {
+fn keys_of(providers: &[&Provider]) -> TokenValidator {
     let mut file = NamedTempFile::new().unwrap();
     let keys: Vec<Value> = providers.iter().map(|provider| provider.jwk()).collect();
     file.write_all(json!({ "keys": keys }).to_string().as_bytes()).unwrap();
-    Keys::start(settings(file.path().to_str().unwrap()), None).unwrap()
+    TokenValidator::start(settings(file.path().to_str().unwrap()), None).unwrap()
 }
 
-fn check(keys: &Keys, token: &str) -> Result<Login, TokenError> {
+fn check(keys: &TokenValidator, token: &str) -> Result<Login, TokenError> {
     keys.check(token, NOW_S * 1000)
 }
 
@@ -237,7 +239,7 @@ fn settings_without_issuer_or_safe_key_set_are_rejected() {
     let start = |change: fn(&mut Settings)| {
         let mut settings = settings("/nowhere/jwks.json");
         change(&mut settings);
-        Keys::start(settings, None).unwrap_err()
+        TokenValidator::start(settings, None).unwrap_err()
     };
     assert!(matches!(start(|settings| settings.audience.push(String::new())), SettingsError::Audience));
     assert!(matches!(start(|settings| settings.issuer.clear()), SettingsError::Issuer));
@@ -245,18 +247,18 @@ fn settings_without_issuer_or_safe_key_set_are_rejected() {
     assert!(matches!(start(|_| ()), SettingsError::Read(_)));
     for jwks in ["", "http://id.example/keys", "file:///etc/keys", "https://user:password@id.example/keys"] {
         let settings = settings(jwks);
-        assert!(matches!(Keys::start(settings, None), Err(SettingsError::Jwks)), "{jwks}");
+        assert!(matches!(TokenValidator::start(settings, None), Err(SettingsError::Jwks)), "{jwks}");
     }
 }
 
-struct TestVerifiers(Option<Keys>);
+struct TestVerifiers(Option<TokenValidator>);
 
-impl Verifiers for TestVerifiers {
+impl CredentialProvider for TestVerifiers {
     fn credential(&self, _: Mechanism, _: &str) -> Option<Credential> {
         None
     }
 
-    fn bearer(&self) -> Option<&Keys> {
+    fn bearer(&self) -> Option<&TokenValidator> {
         self.0.as_ref()
     }
 }
@@ -269,7 +271,7 @@ fn exchange_accepts_a_valid_token_and_rejects_an_invalid_one_in_two_steps() {
 
     let mut client = ClientExchange::bearer(&provider.sign(&claims()));
     let Step::Done { answer: response, login } =
-        step(&mut Exchange::new(client.mechanism()), &client.first())
+        step(&mut Exchange::new(client.mechanism()), &client.initial_response())
     else {
         panic!("refused")
     };
@@ -280,19 +282,27 @@ fn exchange_accepts_a_valid_token_and_rejects_an_invalid_one_in_two_steps() {
     for reply in [&b"\x01"[..], b"", b"n,,"] {
         let mut server = Exchange::new(Mechanism::OauthBearer);
         let mut client = ClientExchange::bearer(&expired);
-        let Step::Continue(response) = step(&mut server, &client.first()) else { panic!("no answer") };
+        let Step::Continue(response) = step(&mut server, &client.initial_response()) else {
+            panic!("no answer")
+        };
         assert_eq!(response, br#"{"status":"invalid_token"}"#);
         assert_eq!(client.step(&response), Ok(Some(vec![1])));
         let Step::Refused(rejection) = step(&mut server, reply) else { panic!("not refused") };
         assert_eq!(rejection == AuthenticationError::Token(TokenError::Expired), reply == [1]);
-        assert!(matches!(step(&mut server, &client.first()), Step::Refused(AuthenticationError::Over)));
+        assert!(matches!(
+            step(&mut server, &client.initial_response()),
+            Step::Refused(AuthenticationError::Over)
+        ));
     }
 
     let impersonating_message = format!("n,a=admin,\u{1}auth=Bearer {}\u{1}\u{1}", provider.sign(&claims()));
     let rejected = step(&mut Exchange::new(Mechanism::OauthBearer), impersonating_message.as_bytes());
     assert!(matches!(rejected, Step::Refused(AuthenticationError::ActAsOther(_))));
-    let step_without_keys =
-        Exchange::new(Mechanism::OauthBearer).step(&client.first(), &TestVerifiers(None), NOW_S * 1000);
+    let step_without_keys = Exchange::new(Mechanism::OauthBearer).step(
+        &client.initial_response(),
+        &TestVerifiers(None),
+        NOW_S * 1000,
+    );
     assert!(matches!(step_without_keys, Step::Refused(AuthenticationError::NoTokens)));
 }
 
@@ -329,7 +339,7 @@ fn a_token_of_100_kb_passes_the_exchange() {
     let token = provider.sign(&claims_with("groups", json!("g".repeat(77_000))));
     assert!(token.len() > 100 * 1024);
     let (verifiers, first) =
-        (TestVerifiers(Some(keys_of(&[&provider]))), ClientExchange::bearer(&token).first());
+        (TestVerifiers(Some(keys_of(&[&provider]))), ClientExchange::bearer(&token).initial_response());
     let step = Exchange::new(Mechanism::OauthBearer).step(&first, &verifiers, NOW_S * 1000);
     assert!(matches!(step, Step::Done { .. }));
 }

@@ -80,7 +80,7 @@ enum StoreError {
     Malformed,
 }
 
-const KEY_BEGIN: &str = "-----BEGIN ";
+const PEM_BEGIN: &str = "-----BEGIN ";
 const ENCRYPTED_KEY_MARKERS: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
 
 /// Returns whether the contents are a binary store.
@@ -129,11 +129,13 @@ fn convert_store(bytes: &[u8], usage: Usage, passwords: &FilePasswords) -> Resul
 
 /// Replaces the encrypted key in a PEM text with the decrypted one.
 fn decrypt_key(text: &str, passwords: &FilePasswords) -> Result<Option<String>, StoreError> {
-    let Some(mark) = ENCRYPTED_KEY_MARKERS.iter().find_map(|mark| Some(text.find(mark)? + mark.len())) else {
+    let Some(marker) =
+        ENCRYPTED_KEY_MARKERS.iter().find_map(|marker| Some(text.find(marker)? + marker.len()))
+    else {
         return Ok(None);
     };
-    let start = text[..mark].rfind(KEY_BEGIN).ok_or(StoreError::Malformed)?;
-    let end_line = mark + text[mark..].find("-----END ").ok_or(StoreError::Malformed)?;
+    let start = text[..marker].rfind(PEM_BEGIN).ok_or(StoreError::Malformed)?;
+    let end_line = marker + text[marker..].find("-----END ").ok_or(StoreError::Malformed)?;
     let end = text[end_line..].find('\n').map_or(text.len(), |length| end_line + length + 1);
     let password = passwords.key.as_ref().or(passwords.store.as_ref()).ok_or(StoreError::KeyPassword)?;
     let key = aws_lc::decrypt_pem(&text[start..end], password)?;

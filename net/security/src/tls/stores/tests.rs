@@ -5,7 +5,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::*;
 use crate::client::ClientSecurity;
-use crate::tls::{Files, Reloader, TlsSettings, client_of};
+use crate::tls::{Files, Reloader, TlsSettings, client_config_from_security};
 
 const STORE_PASSWORD: Option<&str> = Some("store-secret");
 
@@ -66,7 +66,7 @@ fn every_key_store_and_encrypted_key_serves_a_listener_and_a_client() {
             key_password.unwrap_or_default(),
         );
         let security = ClientSecurity::from_properties(&text).unwrap();
-        client_of(&security).unwrap();
+        client_config_from_security(&security).unwrap();
         assert!(!format!("{security:?} {passwords:?}").contains("secret"));
         let mut reloader =
             Reloader::with_passwords(TlsSettings { files, ..TlsSettings::default() }, &passwords).unwrap();

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use chronik_core_coordinator::transaction::{
-    ProducerEpoch, TransactionOperation, TransactionRequest, TransactionResponse,
+    ProducerIdAndEpoch, TransactionOperation, TransactionRequest, TransactionResponse,
 };
 use chronik_core_coordinator::{GroupResponse, RequestKind};
 use chronik_core_metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE};
@@ -70,7 +70,7 @@ pub(super) struct Prober {
     in_flight: Option<(u64, u64)>,
     last_reply: String,
     producer_id: Option<i64>,
-    producer: Option<ProducerEpoch>,
+    producer: Option<ProducerIdAndEpoch>,
 }
 
 impl Prober {

@@ -286,9 +286,9 @@ struct AbortedTransactions {
 }
 
 impl AbortedTransactions {
-    fn new(mut ahead: Vec<(KafkaOffset, i64)>) -> Self {
-        ahead.sort_unstable_by(|one, other| other.cmp(one));
-        Self { upcoming: ahead, producers: BTreeSet::new() }
+    fn new(mut aborted_transactions: Vec<(KafkaOffset, i64)>) -> Self {
+        aborted_transactions.sort_unstable_by(|one, other| other.cmp(one));
+        Self { upcoming: aborted_transactions, producers: BTreeSet::new() }
     }
 
     /// Returns whether a consumer gets records from the next batch of the response.

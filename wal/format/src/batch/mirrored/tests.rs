@@ -1,7 +1,7 @@
 //! Tests of the conversion, with hand-made responses.
 
 use super::*;
-use crate::batch::{assign, peek, store_crc};
+use crate::batch::{assign, peek, update_crc};
 use crate::records::{BatchBuilder, Marker};
 
 fn with_base_offset(offset: i64, mut batch: BytesMut) -> BytesMut {
@@ -123,7 +123,7 @@ fn the_last_batch_is_compared_with_the_source() {
     );
     let mut other = plain_batch(4, 2);
     *other.iter_mut().rfind(|byte| **byte == b'e').unwrap() = b'E';
-    store_crc(&mut other);
+    update_crc(&mut other);
     for changed in [other, plain_batch(4, 1), plain_batch(3, 3), marker(4, 1, true)] {
         assert!(convert(&mut resumed_cursor(), &[changed], &[], 8).contains("at offset 4 differ"));
     }
@@ -135,7 +135,7 @@ fn an_invalid_batch_ends_the_conversion_after_the_valid_ones() {
         let mut batch = plain_batch(2, 2);
         batch[position..][..bytes.len()].copy_from_slice(bytes);
         if !keeps_crc {
-            store_crc(&mut batch);
+            update_crc(&mut batch);
         }
         batch
     };

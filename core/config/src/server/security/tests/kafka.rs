@@ -3,7 +3,7 @@
 
 use super::*;
 
-/// The settings of `SECURED` that have Kafka config names, written with those names.
+/// The settings of `SECURED_NODE_FILE` that have Kafka config names, written with those names.
 const NODE_FILE_WITH_KAFKA_NAMES: &str = r#"
 [listeners.CLIENTS]
 bind = "0.0.0.0:9093"

@@ -115,19 +115,20 @@ impl AssignmentBuilder<'_> {
     /// Distributes topics among members that all subscribe to every one of them.
     fn assign_homogeneous(&mut self, topics: &[usize], subscribers: &[usize], is_shared: bool) {
         let total: usize = topics.iter().map(|topic| self.partition_counts[*topic]).sum();
-        let copies = if is_shared { subscribers.len().div_ceil(total.max(1)) } else { 1 };
-        let quota = |index| member_quota(total * copies, subscribers.len(), index);
+        let members_per_partition = if is_shared { subscribers.len().div_ceil(total.max(1)) } else { 1 };
+        let quota = |index| member_quota(total * members_per_partition, subscribers.len(), index);
         // The larger quotas go to the members that previously had the most partitions.
         let mut slots_by_member: Vec<(usize, Vec<Slot>)> =
             subscribers.iter().map(|one| (*one, self.previous_partitions(*one, topics))).collect();
         slots_by_member.sort_by_key(|(_, previous_slots)| std::cmp::Reverse(previous_slots.len()));
         for (index, (_, member_slots)) in slots_by_member.iter_mut().enumerate() {
-            member_slots.retain(|(topic, partition)| self.owner_counts[*topic][*partition] < copies);
+            member_slots
+                .retain(|(topic, partition)| self.owner_counts[*topic][*partition] < members_per_partition);
             member_slots.truncate(quota(index));
             member_slots.iter().for_each(|(topic, partition)| self.owner_counts[*topic][*partition] += 1);
         }
         let mut unassigned_slots = VecDeque::new();
-        for copy in 0..copies {
+        for copy in 0..members_per_partition {
             let all = topics
                 .iter()
                 .flat_map(|topic| (0..self.partition_counts[*topic]).map(|partition| (*topic, partition)));
@@ -136,8 +137,9 @@ impl AssignmentBuilder<'_> {
         }
         for (index, (_, member_slots)) in slots_by_member.iter_mut().enumerate() {
             while member_slots.len() < quota(index)
-                && let Some(at) =
-                    unassigned_slots.iter().position(|slot| copies == 1 || !member_slots.contains(slot))
+                && let Some(at) = unassigned_slots
+                    .iter()
+                    .position(|slot| members_per_partition == 1 || !member_slots.contains(slot))
             {
                 member_slots.extend(unassigned_slots.remove(at));
             }

@@ -34,14 +34,14 @@ pub fn sticky(
         .enumerate()
         .flat_map(|(subtopology, (count, _))| (0..*count).map(move |number| (subtopology, number)));
     let tasks: Vec<Slot> = all.collect();
-    let holders = |role: fn(&Worker) -> &Vec<Slot>| {
-        let mut holders: BTreeMap<Slot, Vec<usize>> = BTreeMap::new();
+    let owners = |role: fn(&Worker) -> &Vec<Slot>| {
+        let mut owners: BTreeMap<Slot, Vec<usize>> = BTreeMap::new();
         for (index, worker) in previous_workers.iter().enumerate() {
-            role(worker).iter().for_each(|task| holders.entry(*task).or_default().push(index));
+            role(worker).iter().for_each(|task| owners.entry(*task).or_default().push(index));
         }
-        holders
+        owners
     };
-    let previous_owners = [holders(|worker| &worker.active), holders(|worker| &worker.standby)];
+    let previous_owners = [owners(|worker| &worker.active), owners(|worker| &worker.standby)];
     let mut assignment = TaskAssignment::new(previous_workers);
     let standbys_per_task = standby_count.min(assignment.processes.len() - 1);
     let stateful_tasks = tasks.iter().filter(|(subtopology, _)| subtopologies[*subtopology].1);
@@ -94,20 +94,20 @@ impl TaskAssignment {
             .saturating_sub(all_workers.filter(|worker_index| self.load(*worker_index) > quota).count());
         // Sort by task number, so that an overloaded worker keeps some tasks of each subtopology.
         tasks.sort_by_key(|(subtopology, number)| (*number, *subtopology));
-        for holders in previous_owners {
+        for owners in previous_owners {
             tasks.retain(|task| {
                 let has_capacity =
                     |worker_index: &usize| self.load(*worker_index) < quota + larger_quota_count.min(1);
-                let is_on_other_process = |worker_index: &usize| {
+                let is_task_absent_from_process = |worker_index: &usize| {
                     !self.processes[self.workers[*worker_index].process].1.contains(task)
                 };
-                let eligible = holders
+                let eligible = owners
                     .get(task)
                     .into_iter()
                     .flatten()
                     .copied()
                     .filter(has_capacity)
-                    .filter(is_on_other_process);
+                    .filter(is_task_absent_from_process);
                 let Some(worker) = eligible.min_by_key(|worker_index| self.load(*worker_index)) else {
                     return true;
                 };

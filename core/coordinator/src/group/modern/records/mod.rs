@@ -102,7 +102,7 @@ impl Key {
             _ => return Ok(None),
         };
         let group = Name::from(reader.string()?);
-        let parts = match reader.left() {
+        let parts = match reader.remaining() {
             0 => vec![GroupPart::Group, GroupPart::Topics, GroupPart::TargetEpoch],
             _ => {
                 let name = Name::from(reader.string()?);

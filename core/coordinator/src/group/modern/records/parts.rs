@@ -8,7 +8,7 @@ use super::values::*;
 use crate::group::modern::Kind;
 use crate::group::modern::group::ModernGroup;
 use crate::group::modern::member::{
-    CurrentAssignment, Profile, ReconciliationState, UnitSource, Units, UnitsWithEpochs,
+    CurrentAssignment, MemberMetadata, ReconciliationState, UnitSource, Units, UnitsWithEpochs,
     group_units_by_source, to_tasks, to_units,
 };
 use crate::group::modern::share_requests::ShareTopic;
@@ -22,7 +22,9 @@ impl ModernGroup {
     /// Returns the record value for a part, or `None` if the part has been removed.
     pub(crate) fn encode_part(&self, part: &GroupPart) -> Option<Bytes> {
         Some(match part {
-            GroupPart::Member(id) => write_profile(self.kind, self.members.get(id)?.profile.clone()),
+            GroupPart::Member(id) => {
+                encode_member_metadata(self.kind, self.members.get(id)?.metadata.clone())
+            }
             GroupPart::Target(id) if self.kind == Kind::Streams => {
                 encode_value(&to_tasks(&self.members.get(id)?.target))
             }
@@ -65,7 +67,7 @@ impl ModernGroup {
         let (kind, value) = (self.kind, (part.record_type(self.kind), bytes));
         match part {
             GroupPart::Member(id) => {
-                self.members.entry(id.clone()).or_default().profile = read_profile(kind, value)?
+                self.members.entry(id.clone()).or_default().metadata = decode_member_metadata(kind, value)?
             }
             GroupPart::Target(id) => {
                 self.members.entry(id.clone()).or_default().target = read_target(kind, value)?
@@ -152,41 +154,41 @@ macro_rules! copy_fields {
     ($from:ident => $to:ident: $($field:ident)*; $($rest:tt)*) => { $to { $($field: $from.$field,)* $($rest)* } };
 }
 
-fn write_profile(kind: Kind, profile: Profile) -> Bytes {
+fn encode_member_metadata(kind: Kind, metadata: MemberMetadata) -> Bytes {
     match kind {
-        Kind::Consumer => encode_value(&copy_fields!(profile => ConsumerProfile:
+        Kind::Consumer => encode_value(&copy_fields!(metadata => ConsumerProfile:
             instance_id rack_id client_id client_host topic_names rebalance_timeout_ms assignor;
-            topic_regex: Some(profile.topic_regex.unwrap_or_default()), classic: Some(OptionalClassicMetadata(profile.classic)))),
+            topic_regex: Some(metadata.topic_regex.unwrap_or_default()), classic: Some(OptionalClassicMetadata(metadata.classic)))),
         Kind::Share => {
-            encode_value(&copy_fields!(profile => ShareProfile: rack_id client_id client_host topic_names;))
+            encode_value(&copy_fields!(metadata => ShareProfile: rack_id client_id client_host topic_names;))
         }
-        Kind::Streams => encode_value(&copy_fields!(profile => StreamsProfile:
+        Kind::Streams => encode_value(&copy_fields!(metadata => StreamsProfile:
             instance_id rack_id client_id client_host rebalance_timeout_ms topology_epoch process_id endpoint client_tags;)),
     }
 }
 
-fn read_profile(kind: Kind, value: TypedValue<'_>) -> Result<Profile, RecordError> {
-    let mut profile = match kind {
+fn decode_member_metadata(kind: Kind, value: TypedValue<'_>) -> Result<MemberMetadata, RecordError> {
+    let mut metadata = match kind {
         Kind::Consumer => {
             let decoded: ConsumerProfile = decode_value(value)?;
             let topic_regex = decoded.topic_regex.filter(|text| !text.is_empty());
             let classic =
                 decoded.classic.and_then(|maybe| maybe.0).filter(|classic| !classic.protocols.is_empty());
-            copy_fields!(decoded => Profile: instance_id rack_id client_id client_host topic_names rebalance_timeout_ms assignor;
-                topic_regex, classic, ..Profile::default())
+            copy_fields!(decoded => MemberMetadata: instance_id rack_id client_id client_host topic_names rebalance_timeout_ms assignor;
+                topic_regex, classic, ..MemberMetadata::default())
         }
         Kind::Share => {
             let decoded: ShareProfile = decode_value(value)?;
-            copy_fields!(decoded => Profile: rack_id client_id client_host topic_names; ..Profile::default())
+            copy_fields!(decoded => MemberMetadata: rack_id client_id client_host topic_names; ..MemberMetadata::default())
         }
         Kind::Streams => {
             let decoded: StreamsProfile = decode_value(value)?;
-            copy_fields!(decoded => Profile: instance_id rack_id client_id client_host rebalance_timeout_ms topology_epoch
-                process_id endpoint client_tags; ..Profile::default())
+            copy_fields!(decoded => MemberMetadata: instance_id rack_id client_id client_host rebalance_timeout_ms topology_epoch
+                process_id endpoint client_tags; ..MemberMetadata::default())
         }
     };
-    profile.topic_names.sort();
-    Ok(profile)
+    metadata.topic_names.sort();
+    Ok(metadata)
 }
 
 fn read_target(kind: Kind, value: TypedValue<'_>) -> Result<Units, RecordError> {
@@ -277,12 +279,12 @@ fn read_current(kind: Kind, value: TypedValue<'_>) -> Result<CurrentAssignment, 
     };
     // Check for pending revocations first, so that an unknown state from a newer version cannot release units
     // too early.
-    let progress = match state == stable_state_code(kind) {
+    let reconciliation_state = match state == stable_state_code(kind) {
         _ if !revoking.is_empty() => ReconciliationState::Unrevoked,
         true => ReconciliationState::Stable,
         false => ReconciliationState::Unreleased,
     };
-    Ok(CurrentAssignment { epoch, previous_epoch, state: progress, assigned, revoking })
+    Ok(CurrentAssignment { epoch, previous_epoch, state: reconciliation_state, assigned, revoking })
 }
 
 fn partitions_with_epochs<K: Clone + PartialEq>(

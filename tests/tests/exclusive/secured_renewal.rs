@@ -19,9 +19,9 @@ fn clients_reauthenticate_while_producing() {
     let options = Options::nodes(1).kafka("connections.max.reauth.ms", SESSION_LIFETIME_MS);
     let cluster = SecuredCluster::start("secured-renewal", &options);
     cluster.add_user(USER.0, USER.1);
-    let ready =
+    let installed_programs =
         REAUTHENTICATING_PRODUCERS.into_iter().filter(|(_, toolchain, _)| toolchain.ensure_installed());
-    let mut loads: Vec<Load> = ready
+    let mut loads: Vec<Load> = installed_programs
         .map(|(topic, _, program)| {
             cluster.run_ok(&format!("topic create {topic} --partitions 1"));
             cluster

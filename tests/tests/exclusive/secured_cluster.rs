@@ -22,9 +22,9 @@ fn three_secured_nodes_restart_and_change_under_load() {
     let _machine = lock::machine_exclusive();
     let mut cluster = SecuredCluster::start("secured-cluster", &Options::nodes(3));
     cluster.add_user(USER.0, USER.1);
-    let ready =
+    let installed_programs =
         REAUTHENTICATING_PRODUCERS.into_iter().filter(|(_, toolchain, _)| toolchain.ensure_installed());
-    let mut loads: Vec<Load> = ready
+    let mut loads: Vec<Load> = installed_programs
         .map(|(topic, _, program)| {
             cluster.run_ok(&format!("topic create {topic} --partitions 1"));
             cluster
