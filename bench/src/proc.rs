@@ -1,7 +1,6 @@
 //! Reads a broker's CPU and memory usage from `/proc`.
 
-use std::fs;
-use std::io;
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 

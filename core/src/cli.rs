@@ -3,13 +3,13 @@
 
 use std::ffi::OsString;
 
+use chronik_core_cli::args::{ConsumeArgs, GroupArgs, ProduceArgs, TopicArgs};
+use chronik_core_cli::security::args::{AclArgs, SecurityCommand, UserArgs};
 use chronik_core_mirror::command::args::MirrorArgs;
 use clap::{Parser, Subcommand};
 
 use crate::commands::config::ConfigCommand;
 use crate::config::cli::{ClusterArgs, LogCommand, StartArgs, StoreArgs};
-use chronik_core_cli::args::{ConsumeArgs, GroupArgs, ProduceArgs, TopicArgs};
-use chronik_core_cli::security::args::{AclArgs, SecurityCommand, UserArgs};
 
 /// A Kafka-compatible broker.
 #[derive(Clone, Debug, Parser)]

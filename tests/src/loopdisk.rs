@@ -1,11 +1,13 @@
 //! A small loop-mounted file system (usually ext4) that one test can safely fill or make read-only. Mounting
 //! requires root.
 
-use crate::{paths, toolchain};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
 use tempfile::TempDir;
+
+use crate::{paths, toolchain};
 
 /// The smallest unit of allocation, in KiB.
 const FILE_SYSTEM_BLOCK_KIB: u64 = 4;

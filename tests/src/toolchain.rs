@@ -5,10 +5,11 @@
 //! is up to date. If a required program (`java`, `go`, …) is missing, the test fails with a one-line message
 //! that names the program, unless the toolchain is listed in `CHRONIK_SKIP_CLIENTS`.
 
-use crate::{lock, paths};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+
+use crate::{lock, paths};
 
 /// The Go module of the S3 server.
 const S3_SERVER: &str = "github.com/versity/versitygw/cmd/versitygw@v1.7.0";

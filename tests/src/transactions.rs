@@ -1,11 +1,9 @@
 //! A transactional producer and a `read_committed` reader built on the test client. The test controls every
 //! request, so it can send requests in an order that no client library would use.
 
-use crate::broker::Broker;
-use crate::process::eventually;
-use crate::records::transactional_batch;
-use crate::topics::str_bytes;
-use crate::wire::Connection;
+use std::collections::HashMap;
+use std::time::Duration;
+
 use chronik_net::codec::ApiKey;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -20,8 +18,12 @@ use kafka_protocol::messages::{
     ListOffsetsResponse, OffsetFetchRequest, OffsetFetchResponse, ProduceRequest, ProduceResponse,
     TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
-use std::collections::HashMap;
-use std::time::Duration;
+
+use crate::broker::Broker;
+use crate::process::eventually;
+use crate::records::transactional_batch;
+use crate::topics::str_bytes;
+use crate::wire::Connection;
 
 /// Time limit for waits, long enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(20);

@@ -2,6 +2,10 @@
 //! afford the delays of a client library, and by tests that send bytes that no client library would send. It
 //! uses one connection, sends one request at a time and never retries.
 
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use chronik_net::codec::modern::{ModernRequest, ModernResponse};
@@ -13,9 +17,6 @@ use chronik_net::codec::{
 };
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse};
 use kafka_protocol::protocol::{Decodable, Encodable};
-use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
 
 /// Maximum time to wait for a response, long enough for a machine busy with other tests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

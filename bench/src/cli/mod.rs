@@ -7,8 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chronik_text::path::expand_home;
-use clap::builder::{PathBufValueParser, TypedValueParser as _};
-use clap::builder::{RangedI64ValueParser, RangedU64ValueParser};
+use clap::builder::{PathBufValueParser, RangedI64ValueParser, RangedU64ValueParser, TypedValueParser as _};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Parser, ValueEnum};
 use serde::Serialize;

@@ -36,7 +36,6 @@
 
 mod caching;
 pub mod clients;
-mod commit_pacing;
 mod conditions;
 mod context;
 pub mod controller;
@@ -75,7 +74,6 @@ use chronik_wal::types::{NodeId, RaftGroupId};
 
 use self::caching::Caching;
 use self::clients::{ClientRequests, MarkerRequester};
-use self::commit_pacing::CommitPacing;
 use self::context::ShardContext;
 use self::controller::ControllerHost;
 use self::coordinators::{AllCoordinators, MetadataWait, Requester};
@@ -94,6 +92,7 @@ pub use self::tiering::{PartitionObjects, TieringStats};
 use chronik_core_coordinator::GroupRequest;
 use chronik_core_coordinator::modern::FastHeartbeat;
 use chronik_core_coordinator::share::{Operation, ShareMessage};
+use chronik_wal::shard_wal::commit_pacing::CommitPacing;
 
 use self::replication::Replication;
 use self::shares::ShareLeaders;

@@ -6,7 +6,7 @@
 //!                               ▲────────────── new proposals ───────────────┘
 //! ```
 //! Group commit needs no timer: while one WAL write is in flight, the data for the next one accumulates. Only
-//! write caching and throttling (`commit_pacing.rs`) delay a write.
+//! write caching and throttling (`CommitPacing`) delay a write.
 
 use chronik_core_metadata::image;
 use chronik_raft::driver::{DriverOutput, Installed, Outgoing};

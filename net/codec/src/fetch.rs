@@ -4,13 +4,14 @@
 //! Hot path. Topics are identified by name up to version 12, and by id from 13. They are served in request
 //! order.
 
+use kafka_protocol::protocol::StrBytes;
+use uuid::Uuid;
+
 use super::api::ApiKey;
 use super::header::RequestHeader;
 use super::shared::TopicRef;
 use super::wire::{FrameReader, Reader, WireError};
 use super::writer::{EncodeError, ResponseFrame, Writer};
-use kafka_protocol::protocol::StrBytes;
-use uuid::Uuid;
 
 /// First version that identifies topics by id.
 pub(super) const BY_ID_FROM: i16 = 13;

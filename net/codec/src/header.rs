@@ -5,10 +5,11 @@
 //! fields. A response header holds the correlation id, and header version 1 adds tagged fields. No supported
 //! API uses request header version 0.
 
+use kafka_protocol::protocol::{Encodable, StrBytes};
+
 use super::api::ApiKey;
 use super::wire::{FrameReader, WireError};
 use super::writer::{EncodeError, ResponseFrame, Writer};
-use kafka_protocol::protocol::{Encodable, StrBytes};
 
 /// A request header.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,5 +1,8 @@
 //! Decodes a Metadata response, as a client does. `metadata::MetadataWriter` encodes responses.
 
+use kafka_protocol::protocol::StrBytes;
+use uuid::Uuid;
+
 use super::api::ApiKey;
 use super::error::ErrorCode;
 use super::metadata::{
@@ -8,8 +11,6 @@ use super::metadata::{
     OFFLINE_REPLICAS_FROM, THROTTLE_FROM, TOPIC_ID_FROM,
 };
 use super::wire::{FrameReader, Reader, WireError};
-use kafka_protocol::protocol::StrBytes;
-use uuid::Uuid;
 
 /// A decoded Metadata response that owns its data.
 #[derive(Debug, Clone, PartialEq, Eq)]

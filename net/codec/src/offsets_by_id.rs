@@ -3,12 +3,13 @@
 //!
 //! The layout is that of version 9, with the topic id in place of the name.
 
-use super::wire::{FrameReader, WireError};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest, OffsetFetchRequest};
+
+use super::wire::{FrameReader, WireError};
 
 /// First version of both APIs that identifies topics by id.
 pub(super) const BY_ID_FROM: i16 = 10;

@@ -4,8 +4,9 @@
 //! `kafka_protocol` lacks version 2. That version adds the transaction version, which determines how the
 //! producer epoch is validated.
 
-use super::wire::{FrameReader, WireError};
 use kafka_protocol::protocol::StrBytes;
+
+use super::wire::{FrameReader, WireError};
 
 /// First version that includes a marker's transaction version.
 const FIRST_VERSION_WITH_TRANSACTION_VERSION: i16 = 2;

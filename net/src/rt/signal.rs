@@ -4,8 +4,7 @@
 //! An OS thread named `signals` receives the signals and passes the first one to a callback. The callback
 //! typically sends a message to the shards' mailboxes, which any thread may do.
 
-use std::io;
-use std::thread;
+use std::{io, thread};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};

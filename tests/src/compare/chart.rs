@@ -1,9 +1,10 @@
 //! Draws the end-to-end p99 against the rate as SVG, with logarithmic axes. Pure.
 
+use std::collections::BTreeMap;
+
 use super::fixed_rate::P99_LIMIT_MS;
 use super::side::SystemKind;
 use super::table::{format_number, median};
-use std::collections::BTreeMap;
 
 /// The edges of the plot area, in pixels.
 const LEFT: f64 = 70.0;

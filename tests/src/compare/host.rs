@@ -1,8 +1,9 @@
 //! The state of the whole machine: its dirty pages, and its CPU use, which tells whether it was saturated.
 
-use crate::process::Process;
 use std::process::Command;
 use std::time::Duration;
+
+use crate::process::Process;
 
 /// Share of all cores, including stolen time, from which threads often wait for a core.
 const SATURATED_PERCENT: f64 = 85.0;

@@ -1,11 +1,13 @@
 //! Kafka's own load generator, `kafka-producer-perf-test.sh`, with the producer's default configs.
 
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
 use super::side::Side;
 use crate::program::run;
 use crate::toolchain;
-use serde_json::{Value, json};
-use std::process::Command;
-use std::time::Duration;
 
 /// The tool's approximate rate on two cores. It is used to convert a duration to a record count, because the
 /// tool can only be told how many records to send.

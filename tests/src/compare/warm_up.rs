@@ -1,8 +1,9 @@
 //! Decides when the warm-up of a side (chronik or Kafka) is over: when its throughput has stopped rising, or
 //! when the maximum number of warm-up runs is reached.
 
-use super::Plan;
 use std::time::Duration;
+
+use super::Plan;
 
 /// A side is warm when this many consecutive runs have not beaten the earlier best run by more than
 /// [`BEST_GAIN_MAX`]. Two similar runs are not enough, because a JVM gets faster in steps.

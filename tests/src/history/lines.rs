@@ -3,9 +3,10 @@
 //! The program produces the values 0, 1, 2… to one partition and prints `acked VALUE OFFSET` and
 //! `sent COUNT`, as `chaos` in `tests/clients` does.
 
-use super::{Outcome, Send, TopicPartition};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use super::{Outcome, Send, TopicPartition};
 
 /// Returns the sends that a producer printed as `lines`. The output has no times, so all sends count as
 /// concurrent and always pass the real-time order check.

@@ -1,16 +1,18 @@
 //! A rate-limited, idempotent producer that records every send and its outcome.
 
-use super::{Options, Shared, client_config};
-use crate::history::{Outcome, Send, TopicPartition};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
 use rdkafka::ClientContext;
 use rdkafka::bindings::{rd_kafka_message_status, rd_kafka_msg_status_t};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::message::{DeliveryResult, Message};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, ProducerContext};
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+
+use super::{Options, Shared, client_config};
+use crate::history::{Outcome, Send, TopicPartition};
 
 /// Maximum number of unacknowledged records per producer. The limit bounds memory use, and ensures that the
 /// records in flight during a fault were sent recently.

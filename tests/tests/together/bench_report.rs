@@ -1,13 +1,14 @@
 //! Renders the page from `chronik-bench --report` in headless Chromium, and compares the result with the JSON
 //! report of the same run.
 
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
 use chronik_tests::broker::{Broker, bench_binary};
 use chronik_tests::program::run;
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::{lock, paths};
 use serde_json::Value;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// The probe: a script that is injected into the page to collect values that only a browser can compute.
 /// These are the size of each SVG path, and the tooltip shown when the pointer is over the middle of a chart.

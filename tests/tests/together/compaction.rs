@@ -1,8 +1,9 @@
 //! Every client must read the latest record of each key from a compacted topic, without stalling at the
 //! offsets of removed records. It must also read a topic whose records are only in the object store.
 
-use super::client_java::{all_files, dump};
-use super::compacted_cluster::{TOPIC, read_replica};
+use std::process::Command;
+use std::time::Duration;
+
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{Broker, Options};
@@ -13,8 +14,9 @@ use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::create;
 use chronik_tests::{lock, store, wire::Connection};
 use chronik_wal::records::BatchBuilder;
-use std::process::Command;
-use std::time::Duration;
+
+use super::client_java::{all_files, dump};
+use super::compacted_cluster::{TOPIC, read_replica};
 
 const OLD_RECORD_COUNT: usize = 400;
 

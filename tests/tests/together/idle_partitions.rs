@@ -1,6 +1,9 @@
 //! Tests that fetches, which skip unchanged partitions, miss no change. Each test runs on three shards, with and
 //! without a fetch session.
 
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
 use chronik_net::codec::{
     ApiKey, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FrameReader, RequestHeader,
     TopicRef,
@@ -14,8 +17,6 @@ use chronik_tests::wire::Connection;
 use chronik_wal::batch::batches;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
 const TOPIC: &str = "idle";
 const PARTITIONS: usize = 90;

@@ -1,15 +1,16 @@
 //! MirrorMaker 2 copies a topic from one cluster to another and is killed partway through. The copy must
 //! contain each record exactly once, because records and offsets are written in one transaction.
 
+use std::fmt::Write as _;
+use std::path::Path;
+use std::time::Duration;
+
 use chronik_tests::broker::Broker;
 use chronik_tests::process::{Process, eventually, free_port};
 use chronik_tests::program::{committed_lines, java_service};
 use chronik_tests::records::batch;
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::{lock, paths};
-use std::fmt::Write as _;
-use std::path::Path;
-use std::time::Duration;
 
 /// Time limit for a JVM to start three connectors on two busy cores and copy thousands of records.
 const COPY_TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,6 +1,8 @@
 //! Tests what consumers and zombie producers see at transaction boundaries. The tests send requests in orders
 //! that no client library would use.
 
+use std::time::{Duration, Instant};
+
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::Broker;
 use chronik_tests::lock;
@@ -13,7 +15,6 @@ use chronik_tests::transactions::{
 };
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
-use std::time::{Duration, Instant};
 
 #[test]
 fn read_committed_consumer_waits_at_the_last_stable_offset() {

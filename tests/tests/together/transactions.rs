@@ -2,10 +2,11 @@
 //! produces them again, and commits its group's offsets in the same transaction. It occasionally aborts, and
 //! must finally find each of its records exactly once.
 
+use std::process::Command;
+
 use chronik_tests::program::{go, java, node, python, run};
 use chronik_tests::topics::create;
 use chronik_tests::{broker::Broker, lock, toolchain::Toolchain};
-use std::process::Command;
 
 /// A transactional client program: its toolchain, its scenario name and its command.
 pub(super) type TxnClient = (Toolchain, &'static str, fn() -> Command);

@@ -40,6 +40,7 @@ use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 use crate::write_cache::WriteCache;
 
 mod caching;
+pub mod commit_pacing;
 mod config;
 mod direct_writes;
 pub(crate) mod live_data;

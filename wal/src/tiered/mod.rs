@@ -19,6 +19,7 @@
 //!    finds the records that a lost cluster has left there.
 //! 9. `replay`: the batches with which a restored compacted partition is filled.
 //! 10. `history`: which objects a cluster has abandoned by going back to a backup. `rebuild`: replaces a lost object.
+//! 11. `claim`: which copy of a cluster owns the objects. `cache`: the data that a shard has loaded from them.
 //!
 //! All numbers are little-endian.
 //!
@@ -30,7 +31,9 @@
 
 mod audit;
 mod backup;
+pub mod cache;
 mod checkpoint;
+pub mod claim;
 mod entry;
 mod footer;
 mod history;

@@ -29,7 +29,6 @@ use super::names::is_internal;
 use super::security::SecurityState;
 use super::state::{Broker, UnregisteredBroker};
 use super::store::StoreState;
-
 pub use builder::SnapshotBuilder;
 
 /// The leader of a partition, as far as this node knows.

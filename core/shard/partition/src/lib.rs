@@ -17,6 +17,7 @@
 
 pub mod append;
 pub mod apply;
+pub mod deletion_plan;
 pub mod early_acks;
 mod former;
 pub mod in_sync;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_wal::producer_state::AbortedTransaction;
+use chronik_wal::tiered::cache::{CachedBlock, Content, Key, Kind};
 use chronik_wal::tiered::{Footer, FormatError, ObjectKey, Row, StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::RaftGroupId;
 
-use super::cache::{CachedBlock, Content, Key, Kind};
 use super::{RemoteReadError, StoreRequester};
 use crate::context::ShardContext;
 

@@ -5,14 +5,14 @@
 //! [`Unavailable::Loading`]. The load belongs to the cache, so it outlives the request that started it. When
 //! it ends, the partition's waiting requests are woken and read again.
 //!
-//! `cache` holds the loaded data within its memory limit, `loads` fills it, and `reading` walks the object
+//! `wal/src/tiered/cache.rs` holds the loaded data within its memory limit, `loads` fills it, and
+//! `reading` walks the object
 //! list.
 //!
 //! Invariants: a block is verified before it is used. A missing or corrupt object is an error, and is never
 //! skipped or reported as out of range (core/docs/safety.md, rule 35). Requests to the store are not jobs, so
 //! a shutdown never waits for them.
 
-mod cache;
 pub(crate) mod deletions;
 mod loads;
 mod reading;
@@ -25,10 +25,10 @@ use std::sync::atomic::Ordering;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_metadata::store::PartitionStart;
 use chronik_text::rate_limit::LogRateLimit;
+use chronik_wal::tiered::cache::Cache;
 use chronik_wal::tiered::{ObjectId, ObjectKey, ObjectList, StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
-use self::cache::Cache;
 use self::loads::Load;
 pub(crate) use self::reading::RemoteBatches;
 use crate::context::ShardContext;

@@ -10,11 +10,11 @@ use chronik_wal::batch::batches;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::producer_state::AbortedTransaction;
 use chronik_wal::records::find_timestamp;
+use chronik_wal::tiered::cache::{CachedBlock, Content, Key, Kind};
 use chronik_wal::tiered::{Footer, Row};
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::RemoteReadError;
-use super::cache::{CachedBlock, Content, Key, Kind};
 use crate::context::ShardContext;
 
 /// Maximum number of full-sized GETs that are read ahead of one reader.

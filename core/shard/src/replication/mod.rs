@@ -17,9 +17,6 @@ use std::sync::Arc;
 
 use chronik_wal::types::RaftGroupId;
 
-pub(super) use self::messages::replaced_replicas;
-pub use self::throttle::{Budget, Budgets};
-
 use self::balance::LeaderBalancer;
 use self::catch_up::CatchUp;
 use self::in_sync::IsrChecks;
@@ -27,7 +24,9 @@ use self::leader_transfer::LeaderTransfers;
 pub(crate) use self::membership::LeaderContact;
 use self::membership::Membership;
 use self::messages::EarlyMessages;
+pub(super) use self::messages::replaced_replicas;
 use self::throttle::Throttle;
+pub use self::throttle::{Budget, Budgets};
 
 /// A shard's replication state that is not stored in its partitions.
 pub(super) struct Replication {

@@ -1,10 +1,11 @@
 //! Deletes partition files: segments below the log start, all files of a log that is reset, and all files of
 //! a removed replica.
 //!
-//! Files are deleted only after the Raft group's durable state reflects the deletion (`deletion_plan.rs`). A
+//! Files are deleted only after the Raft group's durable state reflects the deletion (`DeletionPlan`). A
 //! log is reset in two cases: the metadata log at a new image, and a follower's log at a Raft snapshot.
 //! Otherwise only whole segments below the log start are deleted.
 
+use chronik_core_shard_partition::deletion_plan::Deletion;
 use chronik_raft::driver::{Compacted, Installed};
 use chronik_wal::entry::LogStart;
 use chronik_wal::partition::{FileDone, FileJob, FileLimits, FilesError, PartitionLog};
@@ -13,7 +14,6 @@ use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, WalWriteNu
 use uuid::Uuid;
 
 use super::Storage;
-use super::deletion_plan::Deletion;
 use crate::context::ShardContext;
 use crate::open::CorruptReplica;
 use crate::partition::Partition;

@@ -11,7 +11,6 @@
 //! Invariant: at most one job at a time modifies a partition's files.
 
 mod compaction;
-mod deletion_plan;
 mod direct_write_region;
 mod file_deletion;
 pub(crate) mod integrity_job;
@@ -27,16 +26,15 @@ pub(crate) mod write_behind;
 
 use std::collections::BTreeMap;
 
+use chronik_core_shard_partition::deletion_plan::DeletionPlan;
 use chronik_wal::partition::PartitionLog;
 use chronik_wal::types::RaftGroupId;
 use uuid::Uuid;
 
+use self::compaction::Compactor;
+use self::direct_write_region::DirectWrites;
 pub(super) use self::file_deletion::{Removal, on_files_deleted};
 pub(super) use self::producers::fill_snapshot_producer_state;
-
-use self::compaction::Compactor;
-use self::deletion_plan::DeletionPlan;
-use self::direct_write_region::DirectWrites;
 use self::wal_recycling::Recycling;
 use self::write_behind::WriteBehind;
 

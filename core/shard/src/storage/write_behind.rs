@@ -8,7 +8,7 @@
 //! recycling requires it.
 //!
 //! ORDER: only applied entries are written, so the files hold only committed entries (core/docs/safety.md,
-//! rule 6). Nothing is written while the files are about to be reset (`deletion_plan.rs`).
+//! rule 6). Nothing is written while the files are about to be reset (`DeletionPlan`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,5 +1,5 @@
 //! Checks that this node's store is its cluster's store, and that the cluster still owns its directory. Runs on every
-//! shard; the active controller also writes the identity object, once, and the claim (`claim.rs`).
+//! shard; the active controller also writes the identity object, once, and the claim (`wal/src/tiered/claim.rs`).
 //!
 //! ```text
 //! no take-over ─▶ identity object ─▶ claim ─▶ time of a restore ─▶ uploads, and the deletions that have waited
@@ -12,11 +12,11 @@ use std::sync::atomic::Ordering;
 use chronik_core_config::tiering::READ_ONLY;
 use chronik_core_metadata::command::TIERING_IDENTIFIED;
 use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::tiered::claim::{Claim, Claimant};
 use chronik_wal::tiered::{Backup, StoreError, StoreRequest, StoreResponse, layout};
 use chronik_wal::types::{RaftGroupId, RaftIndex};
 use uuid::Uuid;
 
-use super::claim::{Claim, Claimant};
 use super::{RETRY_MS, Task};
 use crate::context::ShardContext;
 use crate::remote::StoreRequester;

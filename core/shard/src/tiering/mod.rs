@@ -8,8 +8,7 @@
 //! deletes objects, and `verify` is each replica's own check. Reads are in [`crate::remote`].
 //!
 //! `ownership_check` checks that the store is the right one, and `deleted_topics` empties the directories of deleted topics.
-//! `claim` decides which copy of a cluster owns the objects, `marker` records the log start, and `scrub` replaces
-//! lost objects.
+//! `marker` records the log start, and `scrub` replaces lost objects.
 //! `backups` copies the metadata and the committed offsets for a restore. Compacted partitions are uploaded
 //! for that purpose too, but never leave the disks; `replay` fills them after a restore.
 //!
@@ -20,7 +19,6 @@
 //! term. It cannot commit new entries. It deletes only objects that no later leader can need.
 
 mod backups;
-mod claim;
 mod deleted;
 mod identity;
 mod marker;

@@ -2,8 +2,7 @@
 //! protocols.
 
 use super::Name;
-use crate::flexible;
-use crate::{ApiError, Uuid};
+use crate::{ApiError, Uuid, flexible};
 
 flexible! {
     /// Partitions of a topic, or tasks of a subtopology. In coordinator records, this also holds the epoch at

@@ -1,8 +1,7 @@
 //! StreamsGroupHeartbeat, StreamsGroupDescribe and StreamsGroupTopologyDescriptionUpdate.
 
 use super::{Name, Partitions};
-use crate::flexible;
-use crate::{ApiError, NotEncoded};
+use crate::{ApiError, NotEncoded, flexible};
 
 /// Tasks, grouped by subtopology.
 pub type TaskIds = Vec<Partitions<Name>>;

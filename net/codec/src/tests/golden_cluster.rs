@@ -2,9 +2,6 @@
 //! classes. `kafka_protocol` must produce exactly these bytes and must decode them completely. The requests
 //! must also pass shape validation.
 
-use super::super::{SUPPORTED, check_request};
-use super::golden::unhex;
-use super::*;
 use messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
@@ -18,6 +15,10 @@ use messages::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 use messages::{add_raft_voter_request, describe_quorum_request, *};
+
+use super::super::{SUPPORTED, check_request};
+use super::golden::unhex;
+use super::*;
 
 const ID: Uuid = Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 

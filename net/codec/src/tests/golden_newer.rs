@@ -1,10 +1,6 @@
 //! Golden tests of the versions that `kafka_protocol` lacks, against bytes that `GoldenNewer.java` generated
 //! from Kafka's own classes. Requests must decode completely, and responses must encode byte for byte.
 
-use super::cold::frame_of;
-use super::golden::unhex;
-use super::*;
-use crate::{Request, Response, TxnMarker, WriteTxnMarkersRequest, decode_request, encode_response};
 use messages::add_raft_voter_request::Listener;
 use messages::describe_log_dirs_request::DescribableLogDirTopic;
 use messages::describe_log_dirs_response::{
@@ -16,6 +12,11 @@ use messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
 use messages::*;
+
+use super::cold::frame_of;
+use super::golden::unhex;
+use super::*;
+use crate::{Request, Response, TxnMarker, WriteTxnMarkersRequest, decode_request, encode_response};
 
 fn orders() -> TopicName {
     TopicName(text("orders"))

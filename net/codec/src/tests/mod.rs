@@ -14,11 +14,12 @@ mod speed;
 mod versions;
 mod wire;
 
-use super::{ApiKey, FrameReader, RequestHeader, ResponseFrame, StrBytes, Uuid};
 use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::{self, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable};
 use proptest::prelude::*;
+
+use super::{ApiKey, FrameReader, RequestHeader, ResponseFrame, StrBytes, Uuid};
 
 /// The header that test requests carry.
 pub(super) fn header(api: ApiKey, api_version: i16) -> RequestHeader {

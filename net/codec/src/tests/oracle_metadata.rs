@@ -1,8 +1,5 @@
 //! Tests every version of Metadata and ApiVersions against `kafka_protocol`.
 
-use super::super::*;
-use super::oracle_produce::any_error;
-use super::*;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic as OracleTopic;
 use kafka_protocol::messages::metadata_response::{
@@ -12,6 +9,10 @@ use kafka_protocol::messages::{
     ApiVersionsRequest as OracleApiVersionsRequest, ApiVersionsResponse as OracleApiVersions,
     MetadataRequest as OracleRequest, MetadataResponse as OracleResponse,
 };
+
+use super::super::*;
+use super::oracle_produce::any_error;
+use super::*;
 
 fn any_request() -> impl Strategy<Value = (i16, MetadataRequest)> {
     (0i16..=13).prop_flat_map(|version| {

@@ -1,7 +1,5 @@
 //! Tests every version of Produce against `kafka_protocol`.
 
-use super::super::*;
-use super::*;
 use bytes::Bytes;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::produce_response::{
@@ -9,6 +7,9 @@ use kafka_protocol::messages::produce_response::{
     TopicProduceResponse,
 };
 use kafka_protocol::messages::{ProduceRequest as OracleRequest, ProduceResponse as OracleResponse};
+
+use super::super::*;
+use super::*;
 
 pub(super) fn any_topic(by_id: bool) -> impl Strategy<Value = TopicRef> {
     (any_text(), any_uuid()).prop_map(move |(name, id)| match by_id {

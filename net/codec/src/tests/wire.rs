@@ -1,9 +1,10 @@
 //! Tests of the primitives: values round-trip, and each limit is enforced at its boundary.
 
-use super::super::*;
-use super::payload;
 use bytes::BytesMut;
 use proptest::prelude::*;
+
+use super::super::*;
+use super::payload;
 
 fn encode_payload(flexible: bool, write_values: impl FnOnce(&mut Writer)) -> BytesMut {
     let mut writer = Writer::new(flexible, 0);

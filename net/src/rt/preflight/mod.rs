@@ -3,10 +3,9 @@
 //! The checks run once on the main thread, before any shard exists. Each is a separate function, so that it
 //! can be tested on its own.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -1,13 +1,15 @@
 //! The Java clients of the fixed-rate scenarios: one process of `FixedRate.java`, which serves all runs.
 
+use std::io::{BufRead, BufReader, Lines, Write};
+use std::process::{ChildStdout, Command, Stdio};
+
+use serde_json::Value;
+
 use crate::compare::cpu_seconds;
 use crate::compare::host::{CpuTimes, CpuUse};
 use crate::compare::side::Side;
 use crate::process::Process;
 use crate::toolchain;
-use serde_json::Value;
-use std::io::{BufRead, BufReader, Lines, Write};
-use std::process::{ChildStdout, Command, Stdio};
 
 /// A small young generation whose survivors are promoted early, so that the clients pause for only 2 to 4 ms.
 const JVM_OPTIONS: [&str; 8] = [

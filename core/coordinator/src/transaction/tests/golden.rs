@@ -1,9 +1,10 @@
 //! Compares the record encoding with bytes produced by Kafka's own classes.
 
+use uuid::Uuid;
+
 use super::*;
 use crate::transaction::records::{decode_key, encode_key};
 use crate::transaction::state::TransactionValue;
-use uuid::Uuid;
 
 fn golden(wanted: &str) -> Vec<u8> {
     let lines = include_str!("golden_records.txt").lines();

@@ -72,9 +72,9 @@ struct Spacing {
 
 /// The timing of one shard's WAL writes.
 #[derive(Debug, Default)]
-pub(crate) struct CommitPacing {
+pub struct CommitPacing {
     /// When the last WAL write began.
-    pub(crate) write_started_ms: u64,
+    pub write_started_ms: u64,
     sample_from_ms: u64,
     sample: Sample,
     /// Number of WAL writes since the last stall.
@@ -89,16 +89,17 @@ pub(crate) struct CommitPacing {
 
 impl CommitPacing {
     /// Returns the minimum time between the starts of two WAL writes.
-    pub(crate) fn interval_ms(&self) -> u64 {
+    pub fn interval_ms(&self) -> u64 {
         self.spacing.map_or(0, |spacing| spacing.interval_ms)
     }
 
-    pub(crate) fn record_committed(&mut self, records: u64) {
+    /// Counts records that have been committed.
+    pub fn record_committed(&mut self, records: u64) {
         self.sample.records += records;
     }
 
     /// Records that the last WAL write is durable.
-    pub(crate) fn write_done(&mut self, now_ms: u64) {
+    pub fn write_done(&mut self, now_ms: u64) {
         self.sample.writes += 1;
         self.sample.longest_write_ms = self.sample.longest_write_ms.max(now_ms - self.write_started_ms);
         self.sample.elapsed_ms = now_ms - self.sample_from_ms;

@@ -17,43 +17,50 @@
 //! processes.
 
 use bytes::{Buf as _, Bytes};
-use chronik_wal::tiered::{Backup, FormatError, History};
-use chronik_wal::types::RaftIndex;
+
+use crate::tiered::{Backup, FormatError, History};
+use crate::types::RaftIndex;
 
 /// The content of the object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Claim {
-    pub(super) generation: u64,
+pub struct Claim {
+    /// The generation of the cluster that owns the directory.
+    pub generation: u64,
     /// When an older copy of the cluster was last found, in Unix milliseconds.
-    pub(super) rolled_back_ms: Option<i64>,
+    pub rolled_back_ms: Option<i64>,
     /// When a cluster last took the directory from processes that it did not know to be gone.
-    pub(super) restarted_ms: Option<i64>,
+    pub restarted_ms: Option<i64>,
     metadata_index: RaftIndex,
     members: Vec<u128>,
     evicted: Vec<u128>,
 }
 
 /// What a shard knows about its cluster.
-pub(super) struct Claimant {
-    /// The incarnation ids of this process, of all registered nodes, and of those that are up. A node that has just
-    /// started is still registered with the id of its previous process, or that of the node that was copied.
-    pub(super) own_incarnation: u128,
-    pub(super) registered_incarnations: Vec<u128>,
-    pub(super) live_incarnations: Vec<u128>,
+pub struct Claimant {
+    /// The incarnation id of this process.
+    pub own_incarnation: u128,
+    /// The incarnation ids of all registered nodes. A node that has just started is still registered with the id of
+    /// its previous process, or that of the node that was copied.
+    pub registered_incarnations: Vec<u128>,
+    /// The incarnation ids of the nodes that are up.
+    pub live_incarnations: Vec<u128>,
     /// The ids that were registered earlier, as far as this process has seen them.
-    pub(super) former_incarnations: Vec<u128>,
-    pub(super) metadata_index: RaftIndex,
+    pub former_incarnations: Vec<u128>,
+    /// The index of this node's metadata.
+    pub metadata_index: RaftIndex,
     /// The last index of the metadata log when this process started.
-    pub(super) startup_index: RaftIndex,
+    pub startup_index: RaftIndex,
     /// The newest generation that this process has owned, or 0.
-    pub(super) generation: u64,
+    pub generation: u64,
     /// The newest generation in the metadata, or 0.
-    pub(super) recorded_generation: u64,
-    pub(super) wall_ms: i64,
+    pub recorded_generation: u64,
+    /// The current Unix time in milliseconds.
+    pub wall_ms: i64,
 }
 
 impl Claim {
-    pub(super) fn encode(&self) -> Bytes {
+    /// Returns the bytes of the object.
+    pub fn encode(&self) -> Bytes {
         let ids = |ids: &[u128]| ids.iter().flat_map(|id| id.to_le_bytes()).collect();
         let header =
             [self.generation, self.metadata_index.0, self.restarted_ms.unwrap_or(-1).cast_unsigned()];
@@ -65,7 +72,11 @@ impl Claim {
         .encode()
     }
 
-    pub(super) fn decode(data: &Bytes) -> Result<Self, FormatError> {
+    /// Decodes the object.
+    ///
+    /// # Errors
+    /// If it is corrupt or truncated.
+    pub fn decode(data: &Bytes) -> Result<Self, FormatError> {
         let Backup { wall_ms, mut parts } = Backup::decode(data)?;
         let [header, members, evicted, ..] = &mut parts[..] else { return Err(FormatError::Truncated) };
         let ids = |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(u128::from_le_bytes).collect();
@@ -79,16 +90,18 @@ impl Claim {
         })
     }
 
-    pub(super) fn has_member(&self, incarnation: u128) -> bool {
+    /// Returns whether the claim lists this process.
+    pub fn has_member(&self, incarnation: u128) -> bool {
         self.members.contains(&incarnation)
     }
 
-    pub(super) fn belongs_to(&self, claimant: &Claimant) -> bool {
+    /// Returns whether the claim lists one of the claimant's running nodes.
+    pub fn belongs_to(&self, claimant: &Claimant) -> bool {
         claimant.live_incarnations.iter().any(|incarnation| self.has_member(*incarnation))
     }
 
     /// Returns the claim that the active controller should store, or `None` if its cluster was evicted.
-    pub(super) fn next_claim(&self, claimant: &Claimant) -> Option<Self> {
+    pub fn next_claim(&self, claimant: &Claimant) -> Option<Self> {
         let mut next = Self {
             members: claimant.live_incarnations.clone(),
             metadata_index: claimant.metadata_index,

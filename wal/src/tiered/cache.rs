@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::producer_state::AbortedTransaction;
-use chronik_wal::tiered::{Footer, ObjectId};
-use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+use crate::planted::{Bug, is_planted};
+use crate::producer_state::AbortedTransaction;
+use crate::tiered::{Footer, ObjectId};
+use crate::types::{KafkaOffset, RaftGroupId};
 
 /// Time for which loaded data is safe from eviction while it waits for its first read.
 const UNREAD_TTL_MS: u64 = 5_000;
@@ -26,34 +27,45 @@ const FAILURE_TTL_MS: u64 = 500;
 
 /// The two kinds of cached data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub enum Kind {
+    /// An object's footer.
     Footer,
+    /// A range of an object's batches.
     Block,
 }
 
 /// Identifies cached data by the offset at which its object or block ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Key {
-    pub(super) group: RaftGroupId,
+pub struct Key {
+    /// The partition's Raft group.
+    pub group: RaftGroupId,
     /// The list's `cleared` id. After tiered storage was disabled, other objects may cover the same offsets.
-    pub(super) cleared_id: ObjectId,
-    pub(super) kind: Kind,
-    pub(super) end_offset: KafkaOffset,
+    pub cleared_id: ObjectId,
+    /// Whether the data is a footer or a block.
+    pub kind: Kind,
+    /// The offset after the last record that the data covers.
+    pub end_offset: KafkaOffset,
 }
 
 /// A verified block, with everything that is needed to serve it.
 #[derive(Debug)]
-pub(super) struct CachedBlock {
-    pub(super) data: Bytes,
-    pub(super) aborted: Vec<AbortedTransaction>,
+pub struct CachedBlock {
+    /// Whole batches.
+    pub data: Bytes,
+    /// The aborted transactions that overlap the batches.
+    pub aborted: Vec<AbortedTransaction>,
     /// Whether the block was loaded before a reader needed it.
-    pub(super) is_read_ahead: bool,
+    pub is_read_ahead: bool,
 }
 
+/// The state of one entry of the cache.
 #[derive(Clone, Debug)]
-pub(super) enum Content {
+pub enum Content {
+    /// A request to the store is in flight.
     Loading,
+    /// A loaded footer.
     Footer(Arc<Footer>),
+    /// A loaded block.
     Block(Arc<CachedBlock>),
     /// The load failed. The flag is set if clients must get an error.
     Failed(bool),
@@ -70,7 +82,7 @@ struct Slot {
 
 /// The cache of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct Cache {
+pub struct Cache {
     slots: BTreeMap<Key, Slot>,
     evictable: BTreeSet<(u64, Key)>,
     /// The slots of failed loads, by the time at which they are removed.
@@ -83,30 +95,32 @@ pub(crate) struct Cache {
     /// Partitions whose readers wait for memory or for the rate limit.
     blocked_partitions: BTreeSet<RaftGroupId>,
     /// Partitions whose readers should try again.
-    pub(crate) woken_partitions: BTreeSet<RaftGroupId>,
+    pub woken_partitions: BTreeSet<RaftGroupId>,
 }
 
 impl Cache {
     /// Returns the bytes that are cached or being loaded, and the number of slots that hold them.
-    pub(crate) fn usage(&self) -> (u64, usize) {
+    pub fn usage(&self) -> (u64, usize) {
         (self.bytes, self.slots.len() - self.failed.len())
     }
 
-    pub(crate) fn evicted_unread_bytes(&self) -> u64 {
+    /// Returns the total size of the data that was evicted before anything read it.
+    pub fn evicted_unread_bytes(&self) -> u64 {
         self.evicted_unread_bytes
     }
 
     /// Wakes the readers that wait for memory or for the rate limit.
-    pub(crate) fn wake_blocked(&mut self) {
+    pub fn wake_blocked(&mut self) {
         self.woken_partitions.append(&mut self.blocked_partitions);
     }
 
-    pub(super) fn unread_bytes(&self) -> u64 {
+    /// Returns the size of the data that nothing has read yet.
+    pub fn unread_bytes(&self) -> u64 {
         self.unread_bytes
     }
 
     /// Returns the first slot that ends above `after.next`, with its first offset.
-    pub(super) fn first_above(&self, after: Key) -> Option<(Key, KafkaOffset, &Content)> {
+    pub fn first_above(&self, after: Key) -> Option<(Key, KafkaOffset, &Content)> {
         let range = Key { end_offset: after.end_offset.plus(1), ..after }..=Key {
             end_offset: KafkaOffset(i64::MAX),
             ..after
@@ -114,12 +128,13 @@ impl Cache {
         self.slots.range(range).next().map(|(key, slot)| (*key, slot.start_offset, &slot.content))
     }
 
-    pub(super) fn get(&self, key: &Key) -> Option<&Content> {
+    /// Returns the entry with exactly this key.
+    pub fn get(&self, key: &Key) -> Option<&Content> {
         self.slots.get(key).map(|slot| &slot.content)
     }
 
     /// Evicts data until `bytes` more fit within `bytes_max`. Returns false if that is not possible yet.
-    pub(super) fn evict_for(&mut self, bytes: u64, bytes_max: u64, now_ms: u64) -> bool {
+    pub fn evict_for(&mut self, bytes: u64, bytes_max: u64, now_ms: u64) -> bool {
         while self.bytes > 0 && self.bytes + bytes > bytes_max && !is_planted(Bug::RemoteCacheUnbounded) {
             match self.evictable.first().copied() {
                 Some((at_ms, key)) if at_ms <= now_ms => self.remove(key),
@@ -130,12 +145,12 @@ impl Cache {
     }
 
     /// Wakes the partition's readers when memory may have become available.
-    pub(super) fn wait_for_memory(&mut self, group: RaftGroupId) {
+    pub fn wait_for_memory(&mut self, group: RaftGroupId) {
         self.blocked_partitions.insert(group);
     }
 
     /// Reserves memory for a load. The key must not be in the cache.
-    pub(super) fn begin_load(&mut self, key: Key, from: KafkaOffset, bytes: u64) {
+    pub fn begin_load(&mut self, key: Key, from: KafkaOffset, bytes: u64) {
         self.bytes += bytes;
         self.unread_bytes += bytes;
         let slot = Slot {
@@ -149,7 +164,7 @@ impl Cache {
     }
 
     /// Stores the result of a load, and wakes the partition's readers.
-    pub(super) fn end_load(&mut self, key: Key, content: Content, now_ms: u64) {
+    pub fn end_load(&mut self, key: Key, content: Content, now_ms: u64) {
         let Some(slot) = self.slots.get_mut(&key) else { return };
         slot.content = content;
         if matches!(slot.content, Content::Failed(_)) {
@@ -165,7 +180,7 @@ impl Cache {
     }
 
     /// Records a read of loaded data. The least recently read data is evicted first.
-    pub(super) fn mark_read(&mut self, key: Key, now_ms: u64) {
+    pub fn mark_read(&mut self, key: Key, now_ms: u64) {
         let Some(slot) = self.slots.get_mut(&key) else { return };
         let Some(at_ms) = &mut slot.evictable_at_ms else { return };
         self.evictable.remove(&(std::mem::replace(at_ms, now_ms), key));
@@ -177,7 +192,7 @@ impl Cache {
     }
 
     /// Drops unused data and old failures. Called every second.
-    pub(crate) fn expire(&mut self, now_ms: u64) {
+    pub fn expire(&mut self, now_ms: u64) {
         while let Some((at_ms, key)) = self.evictable.first().copied()
             && at_ms + UNUSED_TTL_MS <= now_ms
         {

@@ -22,7 +22,7 @@ use chronik_wal::types::{RaftGroupId, RaftIndex, WalWriteNumber};
 
 /// The part of a partition's files to delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Deletion {
+pub enum Deletion {
     /// The segments wholly below this log start, which is durable.
     Below(LogStart),
     /// All files: the log is reset to this start.
@@ -31,7 +31,7 @@ pub(super) enum Deletion {
 
 /// The pending deletions of a shard's partitions.
 #[derive(Debug, Default)]
-pub(super) struct DeletionPlan {
+pub struct DeletionPlan {
     /// Deletions that wait for the WAL write that makes their log start durable.
     by_wal_write: BTreeMap<WalWriteNumber, Vec<(RaftGroupId, Deletion)>>,
     /// Deletions that may start now.
@@ -46,40 +46,35 @@ pub(super) struct DeletionPlan {
 impl DeletionPlan {
     /// Stops writes to a Raft group's files. They are obsolete, because the log is reset to continue after
     /// index `log_start_index`.
-    pub(super) fn begin_reset(&mut self, group: RaftGroupId, log_start_index: RaftIndex) {
+    pub fn begin_reset(&mut self, group: RaftGroupId, log_start_index: RaftIndex) {
         let newest = self.pending_resets.entry(group).or_default();
         *newest = log_start_index.max(*newest);
     }
 
     /// Returns whether the Raft group's files are about to be reset.
-    pub(super) fn has_pending_reset(&self, group: RaftGroupId) -> bool {
+    pub fn has_pending_reset(&self, group: RaftGroupId) -> bool {
         self.pending_resets.contains_key(&group)
     }
 
     /// Returns whether a pending deletion blocks writes to the Raft group's files.
-    pub(super) fn blocks_writes(&self, group: RaftGroupId) -> bool {
+    pub fn blocks_writes(&self, group: RaftGroupId) -> bool {
         self.has_pending_reset(group) || self.ready.contains_key(&group)
     }
 
     /// Schedules a deletion for when WAL write `write_number` is durable.
-    pub(super) fn schedule_after(
-        &mut self,
-        write_number: WalWriteNumber,
-        group: RaftGroupId,
-        deletion: Deletion,
-    ) {
+    pub fn schedule_after(&mut self, write_number: WalWriteNumber, group: RaftGroupId, deletion: Deletion) {
         self.by_wal_write.entry(write_number).or_default().push((group, deletion));
     }
 
     /// Schedules a deletion that may start immediately.
-    pub(super) fn schedule_now(&mut self, group: RaftGroupId, deletion: Deletion) {
+    pub fn schedule_now(&mut self, group: RaftGroupId, deletion: Deletion) {
         if self.is_still_needed(group, deletion) {
             self.ready.insert(group, deletion);
         }
     }
 
     /// Marks as ready the deletions that waited for WAL writes up to `write_number`.
-    pub(super) fn on_wal_durable(&mut self, write_number: WalWriteNumber) {
+    pub fn on_wal_durable(&mut self, write_number: WalWriteNumber) {
         while let Some(entry) = self.by_wal_write.first_entry()
             && *entry.key() <= write_number
         {
@@ -88,24 +83,24 @@ impl DeletionPlan {
     }
 
     /// Returns the Raft groups that have a deletion ready.
-    pub(super) fn ready(&self) -> Vec<RaftGroupId> {
+    pub fn ready(&self) -> Vec<RaftGroupId> {
         self.ready.keys().copied().collect()
     }
 
     /// Takes the Raft group's ready deletion.
-    pub(super) fn take(&mut self, group: RaftGroupId) -> Option<Deletion> {
+    pub fn take(&mut self, group: RaftGroupId) -> Option<Deletion> {
         let deletion = self.ready.remove(&group)?;
         self.is_still_needed(group, deletion).then_some(deletion)
     }
 
     /// Records that a deletion has started.
-    pub(super) fn mark_running(&mut self, group: RaftGroupId, deletion: Deletion) {
+    pub fn mark_running(&mut self, group: RaftGroupId, deletion: Deletion) {
         self.running.insert(group, deletion);
     }
 
     /// Records that the Raft group's deletion has finished. Returns true if that completed a reset, so the
     /// files may be written again.
-    pub(super) fn mark_done(&mut self, group: RaftGroupId) -> bool {
+    pub fn mark_done(&mut self, group: RaftGroupId) -> bool {
         let Some(Deletion::All(start)) = self.running.remove(&group) else { return false };
         let completes_reset = self.pending_resets.get(&group).is_some_and(|newest| *newest <= start.index);
         if completes_reset {
@@ -115,7 +110,7 @@ impl DeletionPlan {
     }
 
     /// Reschedules the Raft group's deletion, which failed without changing anything.
-    pub(super) fn mark_failed(&mut self, group: RaftGroupId) {
+    pub fn mark_failed(&mut self, group: RaftGroupId) {
         if let Some(deletion) = self.running.remove(&group)
             && !self.ready.contains_key(&group)
         {
@@ -125,7 +120,7 @@ impl DeletionPlan {
 
     /// Drops all state of a removed replica. A new replica of the same Raft group may be created later, with
     /// its own files.
-    pub(super) fn forget(&mut self, group: RaftGroupId) {
+    pub fn forget(&mut self, group: RaftGroupId) {
         self.ready.remove(&group);
         self.running.remove(&group);
         self.pending_resets.remove(&group);
