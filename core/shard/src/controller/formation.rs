@@ -71,11 +71,11 @@ impl ControllerHost {
         let now_ms = context.now.mono_ms;
         let Some(bootstrap) = &self.bootstrap else { return };
         let created = match bootstrap.decide(now_ms) {
-            Decision::Wait(reason) => return self.report_join_error(context, &reason, false),
-            Decision::Obstructed(reason) => return self.report_join_error(context, &reason, true),
+            Decision::Wait(reason) => return self.report_join_status(context, &reason, false),
+            Decision::Obstructed(reason) => return self.report_join_status(context, &reason, true),
             Decision::Register { through } => {
                 self.forwards.set_leader_hint(Some(through));
-                self.report_join_error(context, "this node is joining its cluster", false);
+                self.report_join_status(context, "this node is joining its cluster", false);
                 return self.register(context);
             }
             Decision::Form { peer, founders: initial_voters } => {
@@ -214,7 +214,7 @@ impl ControllerHost {
 
     /// Reports why this node cannot join its cluster: immediately in `/health`, and rate-limited in the
     /// server log.
-    pub(crate) fn report_join_error(&mut self, context: &mut ShardContext, reason: &str, is_error: bool) {
+    pub(crate) fn report_join_status(&mut self, context: &mut ShardContext, reason: &str, is_error: bool) {
         let now_ms = context.now.mono_ms;
         let is_new = self.blocked_reason.as_deref() != Some(reason);
         if is_new {

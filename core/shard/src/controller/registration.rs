@@ -44,7 +44,7 @@ impl ControllerHost {
                 "node {node} was removed from the cluster{reporter_suffix}: stop it, or start it on an empty data directory to let \
                  it join again"
             );
-            return self.report_join_error(context, &reason, true);
+            return self.report_join_status(context, &reason, true);
         }
         if self.is_registered(node) {
             self.blocked_reason = None;
@@ -59,7 +59,7 @@ impl ControllerHost {
             // This node was unregistered or replaced, so it must not register again automatically.
             if self.state.brokers().len() > 1 && has_known_leader {
                 let reason = format!("node {node} was removed from the cluster: stop it");
-                self.report_join_error(context, &reason, true);
+                self.report_join_status(context, &reason, true);
             }
             return;
         }
@@ -110,7 +110,7 @@ impl ControllerHost {
         registration.next_at_ms = now_ms + registration.backoff_ms;
         if let ControllerReply::Refused(_, reason) = reply {
             let reason = format!("this node is not registered: {reason}");
-            self.report_join_error(context, &reason, true);
+            self.report_join_status(context, &reason, true);
         }
     }
 }
