@@ -36,7 +36,7 @@ const CRATES: [&str; 26] = [
 ];
 
 /// Module paths that filters may name, and the log target of each one's code.
-const ALIASES: [(&str, &str); 15] = [
+const ALIASES: [(&str, &str); 14] = [
     ("chronik_core::admin::signpost", "chronik_net_client::signpost"),
     ("chronik_core::config", "chronik_core_config"),
     ("chronik_core::coordinator", "chronik_core_coordinator"),
@@ -44,7 +44,6 @@ const ALIASES: [(&str, &str); 15] = [
     ("chronik_core::handlers::metadata_changes", "chronik_core::handlers::cluster::metadata_changes"),
     ("chronik_core::handlers::rights", "chronik_core::handlers::authorization"),
     ("chronik_core::handlers::transaction_admin", "chronik_core::handlers::transactions::transaction_admin"),
-    ("chronik_core::http", "chronik_core_web::http"),
     ("chronik_core::metadata", "chronik_core_metadata"),
     ("chronik_core::metrics", "chronik_core_shard::metrics"),
     ("chronik_core::mirror", "chronik_core_mirror"),
@@ -148,7 +147,7 @@ mod tests {
             log_filter(
                 "chronik_core::security::keepers=debug,chronik_core::mirror::fetcher,chronik_core::http"
             ),
-            "chronik_core_security::reloaders=debug,chronik_core_mirror::fetcher,chronik_core_web::http"
+            "chronik_core_security::reloaders=debug,chronik_core_mirror::fetcher,chronik_core::http"
         );
     }
 

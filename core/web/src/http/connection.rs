@@ -25,6 +25,9 @@ use tokio_rustls::TlsAcceptor;
 
 use super::{ClientInfo, ConnectionActivity, Port, Request, Response};
 
+/// The admin endpoint uses this server too, so a `--log` filter for the console must not select its lines.
+const LOG_TARGET: &str = "chronik_core::http::connection";
+
 /// Time within which the TLS handshake and the head of the first request must arrive.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -69,7 +72,7 @@ pub(super) async fn serve(port: &Port, socket: TcpStream, client: SocketAddr, ac
             connection.run(Box::new(stream), deadline).await;
         }
         Ok(Err((error, socket))) => {
-            tracing::debug!(%client, %error, "TLS handshake of an HTTP connection failed");
+            tracing::debug!(target: LOG_TARGET, %client, %error, "TLS handshake of an HTTP connection failed");
             if error.kind() == std::io::ErrorKind::InvalidData {
                 port.site.handshake_finished(false);
                 close(socket, b"").await;
@@ -180,7 +183,8 @@ impl Connection<'_> {
         let respond = move || {
             let (started_at, response) = (Instant::now(), site.respond(&request, &client));
             let (path, status) = (request.uri().path(), response.status().as_u16());
-            tracing::debug!(path, status, millis = started_at.elapsed().as_millis() as u64, "HTTP request");
+            let millis = started_at.elapsed().as_millis() as u64;
+            tracing::debug!(target: LOG_TARGET, path, status, millis, "HTTP request");
             response.map(|body| Bytes::from_owner(PendingBody { body, _worker_permit: worker_permit }))
         };
         spawn_blocking(respond).await.map_err(|_| STOPPING)
