@@ -89,7 +89,7 @@ pub(crate) fn create_groups(prefix: &str, mut send: impl FnMut(&ModernRequest) -
         ] {
             let mut response = || format!("{:?}", send(&request));
             assert!(
-                poll_until(TIMEOUT, || response().contains("Fault { code: 0")),
+                poll_until(TIMEOUT, || response().contains("ApiError { code: 0")),
                 "{request:?}: {}",
                 response()
             );
