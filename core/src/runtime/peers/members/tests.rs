@@ -1,3 +1,5 @@
+//! Tests of the list of nodes to which this node connects.
+
 use uuid::Uuid;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Tests of the encoding of messages between nodes.
+
 use std::sync::Arc;
 
 use chronik_raft::eraftpb::{Entry, MessageType};
