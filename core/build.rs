@@ -9,15 +9,8 @@ use std::path::Path;
 use std::process::Command;
 
 /// The sources and manifests of the server, as pathspecs relative to this directory.
-const SOURCES: [&str; 7] = [
-    "*src/*",
-    "../net/*src/*",
-    "../raft/src/*",
-    "../wal/*src/*",
-    "*Cargo.toml",
-    "../Cargo.toml",
-    "../Cargo.lock",
-];
+const SOURCES: [&str; 6] =
+    ["*src/*", "../net/*src/*", "../raft/src/*", "../wal/*src/*", "../*Cargo.toml", "../Cargo.lock"];
 
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
