@@ -52,6 +52,8 @@ pub enum Command {
     Consume(ConsumeArgs),
     /// Inspect consumer groups, reset their offsets or delete them.
     Group(GroupArgs),
+    /// List, show, register, check or delete the schemas of a schema registry.
+    Schema(chronik_core_cli::schema::SchemaArgs),
     /// Inspect and manage a running cluster.
     ///
     /// Exit status: 0 on success or if the cluster is healthy; 1 on failure or if it is unhealthy; 2 if the

@@ -3,6 +3,7 @@
 
 use chronik_core_health::{Conditions, Kind};
 use chronik_core_mirror::status::NodeStatus;
+use chronik_core_registry::Registry;
 
 use crate::metadata::mirror::Phase;
 use crate::metadata::snapshot::Snapshot;
@@ -15,6 +16,7 @@ pub(crate) struct NodeState<'a> {
     /// The totals of the shards that have responded.
     pub(crate) shards: Vec<&'a Totals>,
     pub(crate) mirrors: NodeStatus,
+    pub(crate) registry: &'a Registry,
     pub(crate) store_url: Option<&'a str>,
     /// Whether the store's address, its errors and the partitions that wait for it may be named.
     pub(crate) shows_store_details: bool,
@@ -51,6 +53,7 @@ impl NodeState<'_> {
                 "this node cannot copy from a source of mirror topics; see `mirror status`",
             );
         }
+        self.registry.add_conditions(node, &mut found);
         let stats: Vec<_> = self.shards.iter().filter_map(|shard| shard.tiering.as_ref()).collect();
         let store_warnings = match self.store_url {
             Some(url) => TieringStats::warnings(url, &stats, self.shows_store_details),

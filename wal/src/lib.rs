@@ -63,7 +63,7 @@ pub(crate) mod test_batch;
 pub mod tiered;
 pub mod write_cache;
 
-pub use chronik_wal_format::{batch, compress, planted, records, store_settings, types};
+pub use chronik_wal_format::{batch, compress, planted, records, schema_id, store_settings, types};
 
 #[doc(hidden)]
 pub use crate::former::root::*;

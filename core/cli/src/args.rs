@@ -129,12 +129,13 @@ pub enum GroupCommand {
     #[command(after_help = "\
 Examples:
   chronik-server group reset readers --to earliest --dry-run
+  chronik-server group reset readers --topic orders:1 --to 501
   chronik-server group reset readers --topic orders --to 2026-01-31T12:00")]
     Reset {
         /// The group id.
         group: String,
-        /// Reset only this topic. May be repeated. Default: all topics for which the group has committed
-        /// offsets.
+        /// Reset only this topic, or with TOPIC:0,2 only these partitions. May be repeated. Default: all topics for
+        /// which the group has committed offsets.
         #[arg(long, value_name = "TOPIC")]
         topic: Vec<String>,
         /// The new position: earliest, latest, an offset, -N for N records before the end, a time
@@ -225,7 +226,8 @@ FORMAT is `value`, `key-value` (separated by a tab), or a template with these pl
 Examples:
   chronik-server consume orders --from beginning --until-end
   chronik-server consume orders --from 10m --format '%p %o %k: %s'
-  chronik-server consume orders --json | jq .value")]
+  chronik-server consume orders --json | jq .value
+  chronik-server consume orders --decode value")]
 pub struct ConsumeArgs {
     /// Connection and output flags.
     #[command(flatten)]
@@ -257,4 +259,12 @@ pub struct ConsumeArgs {
     /// Text to print after each record. Default: a newline.
     #[arg(long, value_name = "TEXT", value_parser = unescape, conflicts_with = "json")]
     pub delimiter: Option<Bytes>,
+    /// Print keys, values or both as JSON, using their schemas. One that cannot be decoded is printed unchanged, and
+    /// the exit status is then 1.
+    #[arg(long, value_name = "PART", num_args = 0..=1, default_missing_value = "value", value_parser = ["key", "value", "both"])]
+    pub decode: Option<String>,
+    /// URL of the schema registry for --decode. Default: schema.registry.url from --command-config, otherwise port 8081
+    /// of the bootstrap host.
+    #[arg(long, value_name = "URL", requires = "decode")]
+    pub registry: Option<String>,
 }

@@ -2,11 +2,12 @@
 //!
 //! - [`topic`], [`produce`], [`consume`] and [`group`]: everyday operations. [`args`] defines their flags, and `text`
 //!   handles escape sequences, and bytes as JSON.
+//! - [`schema`]: the client of a schema registry.
 //! - [`security`]: `security`, `user` and `acl`.
 //! - [`cluster`]: `cluster`, and the output and exit codes that all commands share.
 //! - [`store_view`]: what the nodes report about tiered storage.
 //!
-//! They run on the main thread and reach the cluster only through `chronik-net-client`, so they can do nothing
+//! They run on the main thread and reach the cluster only as its clients, so they can do nothing
 //! that the user's ACLs do not allow. Data goes to standard output, and everything else to standard error.
 
 #![warn(unreachable_pub)]
@@ -18,6 +19,7 @@ mod former;
 pub mod group;
 pub mod ping;
 pub mod produce;
+pub mod schema;
 pub mod security;
 pub mod store_view;
 mod text;

@@ -264,6 +264,12 @@ pub struct StartArgs {
     /// Let the web console listen on an address other than loopback without TLS and enforced ACLs.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub console_allow_insecure: Option<String>,
+    /// Path under which a reverse proxy serves the web console, such as /kafka.
+    #[arg(long, value_name = "PATH")]
+    pub console_path: Option<String>,
+    /// Address of the schema registry, such as 127.0.0.1:8081. Default: off.
+    #[arg(long, value_name = "ADDR")]
+    pub registry: Option<String>,
     /// Number of shards (threads that serve partitions). Default: one per core within the cgroup's CPU quota,
     /// but only 1 on two cores. With an existing data directory, the default is the number that the directory
     /// already has.
@@ -359,6 +365,9 @@ pub struct StartArgs {
     /// Serve the web console over HTTPS.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub tls_console: Option<String>,
+    /// Serve the schema registry over HTTPS.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub tls_registry: Option<String>,
     /// Enable ACLs, and make these users (separated by semicolons) super users, who may perform every
     /// operation.
     #[arg(long, value_name = "USERS")]
@@ -457,6 +466,8 @@ settings! {
     "console.read_only" "--console-read-only" "CHRONIK_CONSOLE_READ_ONLY" console_read_only;
     "console.hosts" "--console-hosts" "CHRONIK_CONSOLE_HOSTS" console_hosts;
     "console.allow_insecure" "--console-allow-insecure" "CHRONIK_CONSOLE_ALLOW_INSECURE" console_allow_insecure;
+    "console.path" "--console-path" "CHRONIK_CONSOLE_PATH" console_path;
+    "bind.registry" "--registry" "CHRONIK_REGISTRY" registry;
     "advertise.kafka" "--advertise" "CHRONIK_ADVERTISE" advertise;
     "advertise.raft" "--advertise-raft" "CHRONIK_ADVERTISE_RAFT" advertise_raft;
     "tls.certificate" "--tls-certificate" "CHRONIK_TLS_CERTIFICATE" tls_certificate;
@@ -468,6 +479,7 @@ settings! {
     "tls.joining" "--tls-joining" "CHRONIK_TLS_JOINING" tls_joining;
     "tls.admin" "--tls-admin" "CHRONIK_TLS_ADMIN" tls_admin;
     "tls.console" "--tls-console" "CHRONIK_TLS_CONSOLE" tls_console;
+    "tls.registry" "--tls-registry" "CHRONIK_TLS_REGISTRY" tls_registry;
     "authorization.super_users" "--super-users" "CHRONIK_SUPER_USERS" super_users;
     "authorization.allow_everyone_if_no_acl_found" "--allow-everyone-if-no-acl-found" "CHRONIK_ALLOW_EVERYONE_IF_NO_ACL_FOUND" allow_everyone_if_no_acl_found;
     "authorization.enforce" "--enforce-acls" "CHRONIK_ENFORCE_ACLS" enforce_acls;

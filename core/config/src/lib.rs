@@ -23,6 +23,7 @@ mod former;
 pub use chronik_text::suggest;
 pub mod group;
 pub mod layers;
+pub mod schema_validation;
 pub mod scrub;
 pub mod server;
 pub mod size;

@@ -8,6 +8,7 @@ use chronik_wal_format::compress::{self, CompressionLevels};
 
 use super::definition::{ConfigError, split_list};
 use super::layers::{BrokerLayers, ConfigMap, topic_value};
+use super::schema_validation::{SchemaValidation, SubjectStrategy, is_strategy};
 use super::tables::topic_config;
 use super::throttled::ThrottledReplicas;
 use super::tiering::TieringConfig;
@@ -96,6 +97,8 @@ pub struct TopicConfig {
     pub follower_throttled: ThrottledReplicas,
     /// The topic's use of tiered storage.
     pub tiering: TieringConfig,
+    /// The validation of the schema ids in produced records.
+    pub schema_validation: SchemaValidation,
 }
 
 impl TopicConfig {
@@ -197,6 +200,7 @@ impl TopicConfig {
             leader_throttled: ThrottledReplicas::read(&text("leader.replication.throttled.replicas")),
             follower_throttled: ThrottledReplicas::read(&text("follower.replication.throttled.replicas")),
             tiering,
+            schema_validation: SchemaValidation::resolve(overrides),
         }
     }
 }
@@ -218,6 +222,12 @@ pub fn check_topic_config(name: &str, value: &str) -> Result<String, ConfigError
         "max.message.bytes" if value.parse::<i32>().is_ok_and(|bytes| bytes > MESSAGE_BYTES_MAX) => {
             let reason = format!("Value must be no more than {MESSAGE_BYTES_MAX}");
             Err(ConfigError::BadValue { name: definition.name, value, reason })
+        }
+        name if is_strategy(name) && SubjectStrategy::parse(&value).is_none() => {
+            let reason =
+                "String must be one of: TopicNameStrategy, RecordNameStrategy, TopicRecordNameStrategy"
+                    .to_owned();
+            Err(ConfigError::BadValue { name, value, reason })
         }
         _ => Ok(value),
     }

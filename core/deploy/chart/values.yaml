@@ -75,6 +75,10 @@ console:
   hosts: []
   readOnly: false
 
+# The schema registry, on port 8081 of the bootstrap Service. With `security.enabled`, it uses HTTPS and needs a user.
+registry:
+  enabled: false
+
 # A PodMonitor for the Prometheus Operator.
 podMonitor:
   enabled: false

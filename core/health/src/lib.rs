@@ -81,6 +81,7 @@ kinds! {
     CoordinatorLoading "coordinator_loading" Critical "see the server log for errors of the coordinator's partition",
     AclsStale "acls_stale" Critical "start or reconnect a majority of the nodes",
     MirrorFailed "mirror_failed" Critical "correct the error that `mirror status` shows",
+    RegistryUnavailable "registry_unavailable" Critical "check the replicas and the configs of the topic _schemas",
     NodeUnreachable "node_unreachable" Degraded "start the node, or allow connections between the raft ports in both directions",
     PartialNetwork "partial_network" Degraded "allow connections between the raft ports of all nodes in both directions",
     DiskSlow "disk_slow" Degraded "check the node's disk, and its limits on I/O and CPU",
@@ -88,6 +89,7 @@ kinds! {
     SegmentCorrupt "segment_corrupt" Degraded "wait for the repair, and check the disk",
     MirrorStalled "mirror_stalled" Degraded "check the source cluster and the connection to it",
     StoreProblem "store_problem" Warning "run `store check`",
+    RegistryProblem "registry_problem" Warning "see the page on the schema registry in the manual",
     CertificateExpiring "certificate_expiring" Warning "renew the certificate",
     Reassigning "reassigning" Warning "wait until the reassignment is complete",
 }

@@ -132,7 +132,10 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
     }
 
     /// Iterates over the entries whose key is at least `from`.
-    pub fn range_from<'a, Q: Ord + ?Sized>(&'a self, from: &Q) -> impl Iterator<Item = (&'a K, &'a V)>
+    pub fn range_from<'a, Q: Ord + ?Sized>(
+        &'a self,
+        from: &Q,
+    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, Q, K, V>
     where
         K: std::borrow::Borrow<Q>,
     {

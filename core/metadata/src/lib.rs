@@ -38,6 +38,7 @@ pub mod names;
 #[doc(hidden)]
 pub mod placement;
 pub mod producer_ids;
+pub mod registry;
 pub mod requests;
 pub mod security;
 pub mod snapshot;

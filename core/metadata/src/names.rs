@@ -10,6 +10,8 @@ pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
 pub const TRANSACTION_STATE: &str = "__transaction_state";
 /// The topic of share group state.
 pub const SHARE_STATE: &str = "__share_group_state";
+/// The topic of the schema registry. It is not internal, so it is compacted, mirrored and restored like any other.
+pub const SCHEMAS: &str = "_schemas";
 /// Kafka's limit: the name, a dash and the partition index must fit in a file name of 255 bytes.
 pub const NAME_LENGTH_MAX: usize = 249;
 

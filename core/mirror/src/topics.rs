@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_core_config::schema_validation::{is_strategy, is_switch};
 use chronik_core_config::topic::{MESSAGE_BYTES_MAX, check_topic_config};
 use chronik_core_metadata::controller::REQUEST_PARTITIONS_MAX;
 use chronik_core_metadata::controller::mirrors::{MirrorRequest, SourceTopic};
@@ -17,6 +18,12 @@ use super::source::{Configs, OffsetSpec, SourceClient, SourceMetadata};
 /// The configs that a new mirror gets if its source topic sets them. They decide when records expire after the
 /// promotion.
 const INITIAL_CONFIGS: [&str; 2] = ["segment.bytes", "segment.ms"];
+
+/// Schema id validation is copied too, unless it would reject every record because the registry is off.
+fn is_initial(config: &str, snapshot: &Snapshot) -> bool {
+    INITIAL_CONFIGS.contains(&config)
+        || (snapshot.registry.is_on() && (is_switch(config) || is_strategy(config)))
+}
 
 /// Maximum number of topics in one change.
 const TOPICS_PER_CHANGE: usize = 100;
@@ -81,11 +88,15 @@ pub(super) fn discover_topics(
             all_configs.remove(name).unwrap_or_else(|| Err("the source sends no configs".to_owned()));
         match configs.and_then(|configs| Ok((mirror_configs(&configs)?, configs))) {
             Ok((mut copied, configs)) => {
-                let initial = INITIAL_CONFIGS.into_iter().filter_map(|config| {
-                    let (value, _) =
-                        configs.get(config).filter(|(_, is_topic_override)| *is_topic_override)?;
-                    Some((config.to_owned(), check_topic_config(config, value).ok()?))
-                });
+                let initial = configs
+                    .keys()
+                    .map(String::as_str)
+                    .filter(|config| is_initial(config, snapshot))
+                    .filter_map(|config| {
+                        let (value, _) =
+                            configs.get(config).filter(|(_, is_topic_override)| *is_topic_override)?;
+                        Some((config.to_owned(), check_topic_config(config, value).ok()?))
+                    });
                 copied.extend(initial.filter(|_| snapshot.topic(name).is_none()));
                 let (name, id, partitions) =
                     (name.to_owned(), TopicId(topic_metadata.id), topic_metadata.leaders.len());

@@ -41,6 +41,7 @@ pub struct CertificateReloaders {
     listeners: Vec<(String, Reloader<ServerIdentity>)>,
     admin: Option<Reloader<ServerIdentity>>,
     console: Option<Reloader<ServerIdentity>>,
+    registry: Option<Reloader<ServerIdentity>>,
     links: Option<Reloader<PeerIdentity>>,
 }
 
@@ -67,12 +68,16 @@ impl CertificateReloaders {
             security_by_listener.insert(name.clone(), Arc::new(listener_security));
             listeners.extend(reloader.map(|reloader| (location(), reloader)));
         }
-        let admin = config.admin.clone().map(open).transpose();
-        let admin =
-            admin.map_err(|source| SecurityError::Certificate { place: "admin endpoint".into(), source })?;
-        let console = config.console.clone().map(open).transpose();
-        let console =
-            console.map_err(|source| SecurityError::Certificate { place: "console".into(), source })?;
+        let open_http = |place: &str, settings: &Option<_>| {
+            settings
+                .clone()
+                .map(open)
+                .transpose()
+                .map_err(|source| SecurityError::Certificate { place: place.into(), source })
+        };
+        let admin = open_http("admin endpoint", &config.admin)?;
+        let console = open_http("console", &config.console)?;
+        let registry = open_http("schema registry", &config.registry)?;
         let files = config.links.files.clone().filter(|_| config.links.mode != LinksMode::Plain);
         let links =
             files.map(|files| Reloader::for_peers_with_passwords(files, &config.passwords)).transpose();
@@ -88,7 +93,7 @@ impl CertificateReloaders {
         security.token_secret = secret.transpose().map_err(SecurityError::TokenSecret)?;
         security.sets_users_without_tls = config.sets_users_without_tls;
         security.limits.clone_from(&config.limits);
-        Ok((Self { listeners, admin, console, links }, security))
+        Ok((Self { listeners, admin, console, registry, links }, security))
     }
 
     /// Returns the TLS identity of the admin endpoint.
@@ -101,6 +106,12 @@ impl CertificateReloaders {
     #[must_use]
     pub fn console(&self) -> Option<Arc<arc_swap::ArcSwap<ServerIdentity>>> {
         self.console.as_ref().map(Reloader::current)
+    }
+
+    /// Returns the TLS identity of the schema registry.
+    #[must_use]
+    pub fn registry(&self) -> Option<Arc<arc_swap::ArcSwap<ServerIdentity>>> {
+        self.registry.as_ref().map(Reloader::current)
     }
 
     /// Returns the TLS identity that this node presents to peers.
@@ -121,11 +132,12 @@ impl CertificateReloaders {
         for (location, reloader) in &mut self.listeners {
             reload_and_log(location, reloader, is_forced);
         }
-        if let Some(reloader) = &mut self.admin {
-            reload_and_log("admin endpoint", reloader, is_forced);
-        }
-        if let Some(reloader) = &mut self.console {
-            reload_and_log("console", reloader, is_forced);
+        for (place, reloader) in [
+            ("admin endpoint", &mut self.admin),
+            ("console", &mut self.console),
+            ("schema registry", &mut self.registry),
+        ] {
+            reloader.iter_mut().for_each(|reloader| reload_and_log(place, reloader, is_forced));
         }
         if let Some(reloader) = &mut self.links {
             reload_and_log("links", reloader, is_forced);

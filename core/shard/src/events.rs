@@ -21,6 +21,7 @@ use chronik_wal::write_cache::{CacheFile, CacheJob};
 use super::clients::{ValidateJob, ValidatedBatch};
 use super::coordinators::MetadataWait;
 use super::message::{Call, LeaderEvent, PeerMessage, PeerOut, Reply, Request};
+use super::partition::schema_ids::{CheckedBatch, SchemaCheck};
 use super::remote::TieringLimits;
 use super::storage::integrity_job::{IntegrityDone, IntegrityJob};
 use super::storage::scrub::Verification;
@@ -42,6 +43,8 @@ pub enum Event {
     TurnRefused,
     /// A job has finished.
     JobDone(JobId, JobDone),
+    /// The schema registry has checked a batch of [`Outputs::schema_checks`].
+    SchemaIdsChecked(Box<CheckedBatch>),
     /// A request to the object store has ended.
     StoreDone(JobId, Result<StoreResponse, StoreError>),
     /// A new metadata snapshot, and the changes that led to it.
@@ -221,6 +224,8 @@ pub struct Outputs {
     /// Requests to the object store. They must not run on the helper threads, or a slow store would delay
     /// Produce requests.
     pub store: Vec<(JobId, StoreRequest)>,
+    /// Batches whose schema ids the registry must check. Each must get a result.
+    pub schema_checks: Vec<SchemaCheck>,
     /// A new metadata snapshot for all shards, and what changed (shard 0 only).
     pub publish: Option<(Arc<Snapshot>, Arc<[Change]>)>,
     /// A fatal error. The process must exit immediately, without another write.

@@ -146,6 +146,9 @@ impl Shard {
                 self.context.wal.on_transient_write_error();
             }
             Event::JobDone(id, done) => self.job_done(id, done),
+            Event::SchemaIdsChecked(checked) => {
+                self.clients.on_schema_ids_checked(&mut self.context, *checked)
+            }
             Event::StoreDone(id, result) => match self.context.remote.finish(id, &result) {
                 Some(StoreRequester::Load(load)) => self.context.on_load_done(load, result),
                 Some(StoreRequester::Task(group, task)) => {
@@ -251,7 +254,7 @@ impl Shard {
                 self.clients.mirror_positions(&mut self.context, call, &queries)
             }
             Request::Activity => {
-                let reply = Reply::Activity(Box::new(self.totals()), self.busiest_partitions());
+                let reply = Reply::Activity(Box::new(self.totals()), self.busy_partitions());
                 self.context.reply(call, reply);
             }
             Request::Scrub { group, from } => {

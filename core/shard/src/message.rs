@@ -277,7 +277,7 @@ pub enum Request {
     Sizes,
     /// The objects in tiered storage of each partition that the shard leads.
     Objects,
-    /// Requests the shard's totals and its busiest partitions.
+    /// Requests the shard's totals and the partitions that have traffic.
     Activity,
     /// A group request, to the coordinator of this `__consumer_offsets` partition.
     Group {

@@ -305,15 +305,13 @@ impl Shard {
         }
     }
 
-    /// Returns the partitions with the most client traffic, with their bytes per second in and out.
-    pub(crate) fn busiest_partitions(&self) -> Vec<(PartitionName, [u64; 2])> {
+    /// Returns the partitions that have client traffic, with their bytes per second in and out.
+    pub(crate) fn busy_partitions(&self) -> Vec<(PartitionName, [u64; 2])> {
         let rates = |one: &Partition| {
             [one.traffic_in, one.traffic_out].map(|traffic| traffic.per_second(self.context.now.mono_ms))
         };
         let all = self.context.partitions.values().map(|partition| (&partition.name, rates(partition)));
-        let mut busy: Vec<_> = all.filter(|(_, rates)| *rates != [0, 0]).collect();
-        busy.sort_unstable_by_key(|(_, [bytes_in, bytes_out])| std::cmp::Reverse(bytes_in + bytes_out));
-        busy.into_iter().take(BUSIEST_MAX).map(|(name, rates)| (name.clone(), rates)).collect()
+        all.filter(|(_, rates)| *rates != [0, 0]).map(|(name, rates)| (name.clone(), rates)).collect()
     }
 
     pub(crate) fn totals(&self) -> Totals {

@@ -7,7 +7,7 @@
 //! HTTPS                           needs a certificate, password or bearer token, and DESCRIBE if ACLs are on
 //! ```
 //! Runs on the endpoint's threads. Passwords and ACLs are those of the Kafka listeners (`crate::security`), taken
-//! from this node's latest metadata. The console verifies credentials with an instance of its own.
+//! from this node's latest metadata. The console and the schema registry each have an instance of their own.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -47,8 +47,8 @@ pub struct EndpointSecurity {
     pub(super) identity: Option<Arc<ArcSwap<ServerIdentity>>>,
     /// The TLS identity that the node presents on peer connections.
     pub(super) peer_identity: Option<Arc<ArcSwap<PeerIdentity>>>,
-    /// The certificate of the console, whose expiry the admin endpoint reports.
-    pub(super) console_identity: Option<Arc<ArcSwap<ServerIdentity>>>,
+    /// The certificates of the other HTTP ports, whose expiry the admin endpoint reports.
+    pub(super) other_identities: Vec<(&'static str, Arc<ArcSwap<ServerIdentity>>)>,
     /// The name of the port in the audit log; `None` for the admin endpoint.
     name: Option<&'static str>,
     /// Lock that allows only one password verification at a time. A verification takes milliseconds of CPU
@@ -74,11 +74,14 @@ impl EndpointSecurity {
         Self { security, identity, peer_identity, ..Self::default() }
     }
 
-    /// Returns these settings together with those of the console, which uses HTTPS if `identity` is set.
-    pub(crate) fn with_console(self, identity: Option<Arc<ArcSwap<ServerIdentity>>>) -> (Self, Self) {
-        let console =
-            Self { name: Some("console"), ..Self::new(self.security.clone(), identity.clone(), None) };
-        (Self { console_identity: identity, ..self }, console)
+    /// Returns the settings of another HTTP port, which uses HTTPS if `identity` is set.
+    pub(crate) fn add_port(
+        &mut self,
+        name: &'static str,
+        identity: Option<Arc<ArcSwap<ServerIdentity>>>,
+    ) -> Self {
+        self.other_identities.extend(identity.clone().map(|identity| (name, identity)));
+        Self { name: Some(name), ..Self::new(self.security.clone(), identity, None) }
     }
 
     /// Whether authentication is on.
@@ -182,6 +185,10 @@ impl EndpointSecurity {
 impl Authenticator for EndpointSecurity {
     fn tls(&self) -> Option<Arc<rustls::ServerConfig>> {
         self.identity.as_ref().map(|identity| identity.load().config.clone())
+    }
+
+    fn security(&self) -> &NodeSecurity {
+        &self.security
     }
 
     fn accepts_tokens(&self) -> bool {

@@ -10,7 +10,8 @@ use super::access::EndpointSecurity;
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Certificate {
-    /// Where the certificate is used: `listener NAME`, `peer_tls` (peer connections), `admin` or `console`.
+    /// Where the certificate is used: `listener NAME`, `peer_tls` (peer connections), `admin`, `console` or
+    /// `registry`.
     pub(super) usage: String,
     /// Expiry time, in seconds since 1970.
     pub(super) expires_at_s: i64,
@@ -30,11 +31,9 @@ pub(super) fn in_use(endpoint_security: &EndpointSecurity) -> Vec<Certificate> {
         .peer_identity
         .iter()
         .map(|peer_tls| certificate("links".into(), peer_tls.load().expires_at_s));
-    let http = [("admin", &endpoint_security.identity), ("console", &endpoint_security.console_identity)]
-        .into_iter();
-    let http = http.filter_map(|(location, identity)| {
-        Some(certificate(location.into(), identity.as_ref()?.load().expires_at_s))
-    });
+    let admin = endpoint_security.identity.clone().map(|identity| ("admin", identity));
+    let http = admin.iter().chain(&endpoint_security.other_identities);
+    let http = http.map(|(location, identity)| certificate((*location).into(), identity.load().expires_at_s));
     listeners.chain(peer_tls).chain(http).collect()
 }
 

@@ -241,6 +241,7 @@ fn conditions(state: &State, view: &NodeView, replies: &Replies) -> Conditions {
     let node = NodeState {
         snapshot: &snapshot,
         shards: replies.reports.iter().map(|report| &report.totals).collect(),
+        registry: &view.registry,
         mirrors: view.mirrors.status(&snapshot),
         store_url: view.store_url.as_deref(),
         shows_store_details: !state.endpoint_security.is_enabled(),

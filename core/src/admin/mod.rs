@@ -36,6 +36,7 @@ mod mirrors;
 mod process;
 mod prometheus;
 mod raft_metrics;
+mod registry;
 mod request;
 mod security_metrics;
 mod shares;
@@ -51,6 +52,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use chronik_core_mirror::Mirrors;
+use chronik_core_registry::Registry;
 use chronik_core_web::http::{ClientInfo, Limits, Server, Site};
 use chronik_core_web::{Authenticator as _, http};
 use chronik_net::acceptor::{AcceptorStats, BoundListener};
@@ -99,6 +101,8 @@ pub struct NodeView {
     pub store_url: Option<String>,
     /// The node's mirror threads.
     pub mirrors: Arc<Mirrors>,
+    /// The node's schema registry.
+    pub registry: Arc<Registry>,
     /// The metrics that clients push to the node.
     pub client_metrics: Arc<ClientMetrics>,
 }
@@ -155,7 +159,15 @@ impl Site for State {
     fn limits(&self) -> Limits {
         let head_bytes =
             if self.endpoint_security.is_enabled() { HEAD_WITH_TOKEN_BYTES_MAX } else { HEAD_BYTES_MAX };
-        Limits { head_bytes, body_bytes: 0, workers: WORKERS_MAX, keeps_alive: false, niceness: 0 }
+        Limits {
+            head_bytes,
+            body_bytes: 0,
+            workers: WORKERS_MAX,
+            keeps_alive: false,
+            niceness: 0,
+            connections_factor: 1,
+            accepts_chunks: false,
+        }
     }
 
     fn respond(&self, request: &http::Request, client: &ClientInfo) -> http::Response {

@@ -82,6 +82,7 @@ impl TestNode {
             acceptor: Arc::default(),
             store_url: None,
             mirrors: Arc::default(),
+            registry: Arc::default(),
             client_metrics: Arc::default(),
         };
         state.view.set(view).unwrap();
@@ -448,6 +449,7 @@ fn empty_view() -> NodeView {
         acceptor: Arc::default(),
         store_url: None,
         mirrors: Arc::default(),
+        registry: Arc::default(),
         client_metrics: Arc::default(),
     }
 }

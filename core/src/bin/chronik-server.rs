@@ -34,6 +34,7 @@ fn main() -> ExitCode {
         Command::Topic(args) => return topic::run(&args),
         Command::Produce(args) => return produce::run(&args),
         Command::Consume(args) => return consume::run(&args),
+        Command::Schema(args) => return chronik_core_cli::schema::run(&args),
         Command::Group(args) => return group::run(&args),
         Command::Security(SecurityCommand::Init(args)) => return security::init(&args),
         Command::User(args) => return security::user(&args),

@@ -8,6 +8,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use chronik_core_mirror::Mirrors;
+use chronik_core_registry::Registry;
 use chronik_core_web::activity::History;
 use chronik_net::codec::{ErrorCode, StrBytes, TopicRef};
 use chronik_net::connection::{ConnectionInfo, ResponseBudget};
@@ -69,6 +70,8 @@ pub struct HandlerContext {
     pub store: Option<chronik_wal_remote::StoreSettings>,
     /// The node's mirror threads.
     pub mirrors: Arc<Mirrors>,
+    /// The node's schema registry.
+    pub registry: Arc<Registry>,
     /// The node's recent activity.
     pub history: Arc<History>,
     /// The node's client metrics.

@@ -281,7 +281,8 @@ fn start_slow_path(
         AuthorizationResult::Denied(Some(response)) => return respond_now(&header, response),
         AuthorizationResult::Denied(None) => return Box::pin(std::future::ready(Outcome::Close)),
     };
-    let change = audit::RequestedChange::new(connection, &request);
+    let change =
+        audit::RequestedChange::new(connection, header.client_id.as_deref().unwrap_or_default(), &request);
     let caller = groups::Caller::new(&header, connection);
     let listener = connection.listener.clone();
     let context = context.clone();

@@ -2,12 +2,14 @@
 //!
 //! Runs on any shard. Each request gets a connection state of its own, and passes through [`dispatch`] like a
 //! client's request. ACLs, quotas and the audit log therefore apply without a second copy of their rules.
+//! The schema registry's own requests go straight to the shard of `_schemas`.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
+use chronik_core_registry::relayed;
 use chronik_core_web::relay::{RelayRequest, RelayResponse, RelayResult};
 use chronik_net::connection::ConnectionInfo;
 use chronik_net::rt::event::oneshot;
@@ -19,20 +21,23 @@ use super::dispatch::{CompletionCallback, DispatchResult, Outcome, dispatch};
 use crate::runtime::peers::relay::RelayHandler;
 use crate::security::identity::Identity;
 
-/// Maximum number of relayed requests that a shard serves at once.
+/// Maximum number of console requests that a shard serves at once.
 const IN_FLIGHT_MAX: usize = 64;
+/// The same for the schema registry, for which every node keeps a read waiting.
+const REGISTRY_IN_FLIGHT_MAX: usize = 4_096;
 
 /// The name of the connection's listener for the metrics and security settings, which no real listener can have.
 pub(super) const NO_LISTENER: &str = "";
 
 /// Returns the handler of relayed requests for a shard.
 pub(crate) fn request_handler(context: &Rc<HandlerContext>) -> RelayHandler {
-    let (context, in_flight) = (Rc::downgrade(context), Rc::new(Cell::new(0)));
+    let (context, in_flight) = (Rc::downgrade(context), [(); 2].map(|()| Rc::new(Cell::new(0))));
     Box::new(move |request, done| {
-        let Some(context) = context.upgrade().filter(|_| in_flight.get() < IN_FLIGHT_MAX) else {
-            return done(Err("the node is serving too many console requests".to_owned()));
+        let in_flight = in_flight[usize::from(request.is_from_registry)].clone();
+        let in_flight_max = if request.is_from_registry { REGISTRY_IN_FLIGHT_MAX } else { IN_FLIGHT_MAX };
+        let Some(context) = context.upgrade().filter(|_| in_flight.get() < in_flight_max) else {
+            return done(Err("the node is serving too many relayed requests".to_owned()));
         };
-        let in_flight = in_flight.clone();
         in_flight.set(in_flight.get() + 1);
         spawn(async move {
             done(serve(&context, request).await);
@@ -42,6 +47,11 @@ pub(crate) fn request_handler(context: &Rc<HandlerContext>) -> RelayHandler {
 }
 
 async fn serve(context: &Rc<HandlerContext>, request: RelayRequest) -> RelayResult {
+    if request.is_from_registry {
+        let (router, unknown) = (&context.router, "it does not know the topic yet");
+        let (group, request) = relayed::to_shard_request(request.frame, &router.snapshot()).ok_or(unknown)?;
+        return Ok(relayed::to_response(router.request(router.owner(group), request).1.await));
+    }
     let peer = SocketAddr::new(request.from, 0);
     let info = ConnectionInfo { id: 0, peer, local: peer, listener: NO_LISTENER.into() };
     let mut connection = Connection::new(&info, &context.security);

@@ -129,6 +129,7 @@ impl NoticeHandler<'_> {
         published: &ArcSwap<Snapshot>,
         metrics: &[Arc<ShardMetrics>],
         history: &History,
+        registry: &Arc<chronik_core_registry::Registry>,
     ) -> Result<StopSignal, StartError> {
         let (mut trimmer, mut trim_checked_at, mut certificates_checked_at) =
             (Trimmer::new(), Instant::now(), Instant::now());
@@ -140,6 +141,7 @@ impl NoticeHandler<'_> {
                 Ok(Notice::Stop(name)) => return Ok(name),
                 Err(RecvTimeoutError::Timeout) => {
                     sampler.sample(Instant::now());
+                    registry.follow_if_on();
                     if trim_checked_at.elapsed() < TRIM_CHECK_INTERVAL {
                         continue;
                     }

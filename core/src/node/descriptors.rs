@@ -60,9 +60,11 @@ impl DescriptorBudget {
 
     /// Takes the descriptors for further HTTP connections from those of client connections, as far as those can be
     /// spared.
-    pub(super) fn with_http(self, has_console: bool) -> Self {
-        let wanted =
-            http::connections_max(self.limit as u64) * (1 + usize::from(has_console)) - http::CONNECTIONS_MIN;
+    pub(super) fn with_http(self, has_console: bool, has_registry: bool) -> Self {
+        let shares = 1
+            + usize::from(has_console)
+            + usize::from(has_registry) * chronik_core_registry::CONNECTIONS_FACTOR;
+        let wanted = http::connections_max(self.limit as u64) * shares - http::CONNECTIONS_MIN;
         Self { connections: self.connections.saturating_sub(wanted).max(CONNECTIONS_MIN), ..self }
     }
 

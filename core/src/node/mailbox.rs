@@ -1,4 +1,4 @@
-//! A shard's mailbox as the mirror threads and the console use it. Runs on their threads, never on a shard.
+//! A shard's mailbox as the mirrors, the console and the schema registry use it. Never runs on a shard.
 
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 use chronik_core_mirror::local::ShardSender;
 use chronik_core_web::relay::{Relay, RelayCall};
 use chronik_net::rt::mailbox::{Full, Sender};
+use chronik_wal::types::ShardId;
 
 use crate::runtime::pump::MailboxItem;
-use crate::shard::message::{Reply, Request};
+use crate::shard::Event;
+use crate::shard::message::{Message, Reply, Request};
 
 /// Pause before a full mailbox is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
@@ -18,8 +20,13 @@ pub(super) struct ShardMailbox(pub(super) Sender<MailboxItem>);
 
 impl ShardSender for ShardMailbox {
     fn send(&self, request: Request, reply: mpsc::Sender<Reply>, timeout: Duration) {
+        self.send_item(MailboxItem::Request(request, reply), timeout);
+    }
+}
+
+impl ShardMailbox {
+    fn send_item(&self, mut item: MailboxItem, timeout: Duration) {
         let started_at = Instant::now();
-        let mut item = MailboxItem::Request(request, reply);
         while let Err(Full(rejected)) = self.0.try_send(item) {
             if self.0.is_closed() || started_at.elapsed() > timeout {
                 break;
@@ -33,5 +40,22 @@ impl ShardSender for ShardMailbox {
 impl Relay for ShardMailbox {
     fn try_send(&self, call: RelayCall) -> bool {
         self.0.try_send(MailboxItem::Relay(Box::new(call))).is_ok()
+    }
+}
+
+/// The mailboxes of all shards, in order.
+pub(super) struct NodeMailboxes(pub(super) Vec<ShardMailbox>);
+
+impl chronik_core_registry::Shards for NodeMailboxes {
+    fn relay(&self, call: RelayCall) {
+        self.0[self.0.len() - 1].try_send(call);
+    }
+
+    fn send_to_first(&self, request: Request, reply: mpsc::Sender<Reply>, timeout: Duration) {
+        self.0[0].send(request, reply, timeout);
+    }
+
+    fn deliver(&self, shard: ShardId, event: Event) {
+        self.0[usize::from(shard.0)].send_item(MailboxItem::Message(Message::Event(event)), Duration::MAX);
     }
 }

@@ -111,6 +111,11 @@ impl MemoryBudget {
         (self.total_bytes / 16).min(256 << 20) as usize
     }
 
+    /// Returns the node's budget for the schemas of the registry.
+    pub(super) fn registry_bytes(&self) -> usize {
+        (self.total_bytes / 16).min(1 << 30) as usize
+    }
+
     /// Returns the maximum number of connections to the node.
     pub(super) fn connections_max(&self) -> usize {
         usize::try_from(self.total_bytes / 8 / CONNECTION_BYTES).unwrap_or(usize::MAX)

@@ -36,13 +36,14 @@ mod watchdog;
 use std::sync::{Arc, mpsc};
 
 use chronik_core_mirror::local::LocalShards;
+use chronik_core_registry::Registry;
 use chronik_net::acceptor::{AcceptorStats, ConnectionLimits, ReservedPort};
 use chronik_net::peer::listener::serve_port;
 use chronik_net::rt::executor::ShardsError;
 use chronik_net::rt::signal;
 
 use self::accept_clients::{ClientPorts, NoticeHandler};
-use self::mailbox::ShardMailbox;
+use self::mailbox::{NodeMailboxes, ShardMailbox};
 use self::shards::{RunningShards, SharedState};
 use self::start::{OpenedNode, StartError};
 use self::watchdog::Watchdog;
@@ -85,7 +86,9 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
     let addresses: Vec<_> =
         view.listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
     let client_ports = client_ports(&mut opened, &shared, &shards, view.acceptor.clone());
-    let OpenedNode { admin, console, local_admin_sockets, locks, disk, metrics, .. } = opened;
+    let OpenedNode {
+        admin, console, registry, registry_port, local_admin_sockets, locks, disk, metrics, ..
+    } = opened;
     admin.set_running(view);
     let senders =
         shards.mailboxes.iter().map(|mailbox| Box::new(ShardMailbox(mailbox.clone())) as _).collect();
@@ -107,13 +110,23 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
             if let Some(stop_signal) = stop_signal {
                 return Ok(stop_signal);
             }
+            let mailboxes =
+                Box::new(NodeMailboxes(shards.mailboxes.iter().cloned().map(ShardMailbox).collect()));
+            registry.attach(
+                mailboxes,
+                shared.snapshot.clone(),
+                registry_port.is_some(),
+                opened.memory.registry_bytes(),
+            );
             acceptor = Some(client_ports.start_accepting(&shared.snapshot)?);
             admin.set_accepting_clients();
             tracing::info!(node = config.node_id.0, shards = metrics.len(), listeners = ?addresses, "ready");
-            if let (Some(console), Some(node)) = (&console, console_handle(config, &shared, &shards)) {
+            if let (Some(console), Some(node)) =
+                (&console, console_handle(config, &shared, &shards, &registry))
+            {
                 console.attach_node(node);
             }
-            notices.wait_for_stop(&shared.snapshot, &metrics, &shared.history)
+            notices.wait_for_stop(&shared.snapshot, &metrics, &shared.history, &registry)
         });
     tracing::info!(
         signal = stop_signal.as_ref().ok().copied(),
@@ -121,7 +134,7 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
     );
     shared.mirrors.stop();
     admin.set_stopping();
-    drop((acceptor, console));
+    drop((acceptor, console, registry_port));
     shards.stop(&*disk);
     // ORDER: close the peer port last, because other nodes take a refused connection to mean that this
     // process has exited.
@@ -150,6 +163,7 @@ fn node_view(
         acceptor: Arc::default(),
         store_url: opened.store.as_ref().map(|store| store.url().to_owned()),
         mirrors: shared.mirrors.clone(),
+        registry: opened.registry.clone(),
         client_metrics: shared.client_metrics.clone(),
     }
 }
@@ -178,10 +192,16 @@ fn client_ports(
 }
 
 /// The last shard takes the console's requests, because the first one also keeps the metadata.
-fn console_handle(config: &ServerConfig, shared: &SharedState, shards: &RunningShards) -> Option<NodeHandle> {
+fn console_handle(
+    config: &ServerConfig,
+    shared: &SharedState,
+    shards: &RunningShards,
+    registry: &Arc<Registry>,
+) -> Option<NodeHandle> {
     Some(NodeHandle {
         shard: Box::new(ShardMailbox(shards.mailboxes.last()?.clone())),
         snapshot: shared.snapshot.clone(),
+        schemas: registry.clone(),
         listener: config.listeners.keys().next()?.clone(),
     })
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use chronik_core_mirror::Mirrors;
+use chronik_core_registry::Registry;
 use chronik_core_web::activity::History;
 use chronik_net::acceptor::Accepted;
 use chronik_net::connection::{
@@ -88,6 +89,8 @@ pub struct ShardTask {
     pub store_settings: Option<StoreSettings>,
     /// The node's mirror threads.
     pub mirrors: Arc<Mirrors>,
+    /// The node's schema registry.
+    pub registry: Arc<Registry>,
     /// The node's recent activity.
     pub history: Arc<History>,
     /// The metrics that clients push to the node.
@@ -132,6 +135,7 @@ impl ShardTask {
             store,
             store_settings,
             mirrors,
+            registry,
             history,
             client_metrics,
             uses_dsync,
@@ -181,6 +185,7 @@ impl ShardTask {
             store: store_settings,
             mirrors,
             history,
+            registry: registry.clone(),
             telemetry: Telemetry::new(client_metrics),
             data_dir: params.data_dir.clone(),
         });
@@ -225,6 +230,7 @@ impl ShardTask {
         let marker_disk = disk.clone();
         pump.on_outdated = Box::new(move |reason| exit_outdated(&*marker_disk, &params.data_dir, reason));
         pump.load = load;
+        pump.registry = registry;
         pump.queues = JobQueues::new(params.shard, own_sender.clone());
         pump.uses_dsync = uses_dsync;
         pump.store = store.map(|store| (store, own_sender.clone()));

@@ -110,6 +110,7 @@ impl RunningShards {
                 store: opened.store.clone(),
                 store_settings: config.store.as_ref().map(|store| store.settings.clone()),
                 mirrors: shared.mirrors.clone(),
+                registry: opened.registry.clone(),
                 history: shared.history.clone(),
                 client_metrics: shared.client_metrics.clone(),
                 uses_dsync,

@@ -10,7 +10,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use chronik_core_mirror::Sources;
+use chronik_core_registry::Registry;
 use chronik_core_web::Console;
+use chronik_core_web::http::Server;
 use chronik_net::acceptor::{self, BindError, BoundListener, ListenerConfig, ReservedPort};
 use chronik_net::peer::ClusterId;
 use chronik_net::peer::security::{LinkMode, LinkSecurity};
@@ -69,8 +71,9 @@ const CORES_PER_STORE_THREAD: usize = 4;
 /// The name of the admin port in messages.
 const ADMIN_LISTENER: &str = "admin";
 
-/// The name of the console's port in messages.
+/// The names of the other HTTP ports in messages.
 const CONSOLE_LISTENER: &str = "console";
+const REGISTRY_LISTENER: &str = "registry";
 
 /// The reason why a node cannot start. Each message is one line and includes the fix.
 #[derive(Debug, thiserror::Error)]
@@ -132,6 +135,8 @@ pub enum StartError {
     Admin(io::Error),
     #[error("cannot start the console: {0}")]
     Console(io::Error),
+    #[error("cannot start the schema registry: {0}")]
+    Registry(io::Error),
     #[error("cannot start the acceptor: {0}")]
     Acceptor(io::Error),
     #[error("cannot install signal handlers: {0}")]
@@ -162,6 +167,9 @@ pub struct OpenedNode {
     pub admin: AdminEndpoint,
     /// The web console, if it is on.
     pub console: Option<Console>,
+    pub(super) registry: Arc<Registry>,
+    /// The port of the schema registry, if this node serves it.
+    pub(super) registry_port: Option<Server>,
     /// Unix sockets whose names let the `cluster` commands find this node's admin address from its Kafka
     /// address.
     pub local_admin_sockets: AdminAdvertisements,
@@ -221,13 +229,16 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
     }
     let listeners = reserve_client_ports(config)?;
     let raft = bind_peer_port(config)?;
-    let endpoint_security =
+    let mut endpoint_security =
         EndpointSecurity::new(security.clone(), reloaders.admin(), reloaders.peer_identity());
-    let (endpoint_security, console_security) = endpoint_security.with_console(reloaders.console());
+    let console_security = endpoint_security.add_port(CONSOLE_LISTENER, reloaders.console());
+    let registry_security = endpoint_security.add_port(REGISTRY_LISTENER, reloaders.registry());
     // ORDER: raise the limit first, because the HTTP servers derive their connection limit from it.
     let open_file_limit = preflight::raise_open_files();
     let admin = open_admin(config, endpoint_security)?;
     let console = open_console(config, console_security)?;
+    let registry = Arc::<Registry>::default();
+    let registry_port = open_registry(config, &registry, registry_security)?;
     log_startup(config, &listeners, raft.as_ref(), admin.address());
     config
         .security
@@ -247,7 +258,7 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
         .map_err(|source| PreflightError::NotWritable { path: wal_root.to_owned(), source })?;
     let shards = config.shards.unwrap_or(identity.shards);
     let descriptors = DescriptorBudget::divide(open_file_limit, shards, config.raft.is_some())?
-        .with_http(console.is_some());
+        .with_http(console.is_some(), registry_port.is_some());
     let descriptors = if store.is_some() { descriptors.with_store() } else { descriptors };
     descriptors.log();
     let memory = MemoryBudget::choose(config.memory, shards);
@@ -287,6 +298,8 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
         network,
         admin,
         console,
+        registry,
+        registry_port,
         local_admin_sockets,
         disk,
         scheduler,
@@ -498,6 +511,23 @@ fn open_console(
         }
         Err(error) => Err(error.into()),
     }
+}
+
+fn open_registry(
+    config: &ServerConfig,
+    registry: &Arc<Registry>,
+    security: EndpointSecurity,
+) -> Result<Option<Server>, StartError> {
+    let Some(bind) = &config.registry else { return Ok(None) };
+    let address = resolve(REGISTRY_LISTENER, bind)?;
+    let listener = acceptor::bind(&ListenerConfig { name: REGISTRY_LISTENER.to_owned(), address })?;
+    let server = chronik_core_registry::serve(
+        listener,
+        registry.clone(),
+        Box::new(security),
+        config.security.requires_login(),
+    );
+    server.map(Some).map_err(StartError::Registry)
 }
 
 /// Writes the first lines of the server log: version, data directory and addresses. A startup failure before

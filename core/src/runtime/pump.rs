@@ -121,6 +121,8 @@ pub struct Pump {
     pub on_outdated: Box<dyn Fn(&str)>,
     /// Whether WAL writes use `RWF_DSYNC` instead of a sync. glommio does not support this.
     pub uses_dsync: bool,
+    /// The schema registry, which checks schema ids.
+    pub registry: Arc<chronik_core_registry::Registry>,
     /// The object store, and the shard's own mailbox for the results.
     pub store: Option<(Arc<Store>, Sender<MailboxItem>)>,
     is_leadership_transfer_counted: bool,
@@ -166,6 +168,7 @@ impl Pump {
             on_outdated: Box::new(|_| std::process::abort()),
             uses_dsync: false,
             store: None,
+            registry: Arc::default(),
             is_leadership_transfer_counted: false,
             is_stop_counted: false,
             step_budget: StepBudget::default(),
@@ -369,6 +372,11 @@ impl Pump {
             // The queue is empty, because the shard starts a WAL write only after the previous write is
             // durable. By then the WAL task has dequeued the previous write.
             assert!(self.wal_writes.push(wal_write).is_ok(), "at most one WAL write is in flight");
+        }
+        for check in outputs.schema_checks {
+            if let Some(failure) = self.registry.check(self.router.shard(), check) {
+                self.router.push_inbound(Inbound::Event(failure));
+            }
         }
         for (id, request) in outputs.store {
             let (store, mailbox) =

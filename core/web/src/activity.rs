@@ -3,7 +3,8 @@
 //! The main thread samples the shards' counters once a second, whether or not this node has a console, because the
 //! console of any node shows all nodes. A shard reads the samples only to serve a console's request.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -78,6 +79,27 @@ pub struct NodeActivity {
     pub busiest: Vec<BusyPartition>,
     /// The samples, oldest first.
     pub samples: Vec<Sample>,
+    /// The bytes per second in and out of the busiest topics that the user may describe.
+    #[serde(default)]
+    pub topic_traffic: Vec<(String, u64)>,
+}
+
+/// Maximum number of topics whose traffic a node reports.
+const BUSY_TOPICS_MAX: usize = 500;
+
+impl NodeActivity {
+    /// Sums the traffic of the partitions by topic, and then keeps only the `count` busiest partitions.
+    pub fn keep_busiest(&mut self, count: usize) {
+        let mut by_topic: BTreeMap<&str, u64> = BTreeMap::new();
+        self.busiest
+            .iter()
+            .for_each(|one| *by_topic.entry(&one.topic).or_default() += one.bytes_in + one.bytes_out);
+        self.topic_traffic = by_topic.into_iter().map(|(topic, bytes)| (topic.to_owned(), bytes)).collect();
+        self.topic_traffic.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        self.topic_traffic.truncate(BUSY_TOPICS_MAX);
+        self.busiest.sort_by_key(|one| Reverse(one.bytes_in + one.bytes_out));
+        self.busiest.truncate(count);
+    }
 }
 
 /// The samples of a node, oldest first.

@@ -4,7 +4,9 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use hyper::header::{ALLOW, CONTENT_TYPE, HOST, HeaderName, HeaderValue, LOCATION, ORIGIN};
+use hyper::header::{
+    ALLOW, CONTENT_DISPOSITION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, LOCATION, ORIGIN,
+};
 use hyper::http::uri::Authority;
 use hyper::{Method, StatusCode};
 use maud::Markup;
@@ -40,10 +42,21 @@ pub(super) fn check(request: &Request, allowed_hosts: &[String]) -> Result<(), P
     }
     // The scheme is ignored, because a proxy may terminate TLS.
     let origin = single_header(request, ORIGIN).and_then(|origin| origin.split_once("://"));
+    // A proxy may change the host, or make the browser hide the origin. No page can set this header.
+    let is_same_origin =
+        single_header(request, HeaderName::from_static("sec-fetch-site")) == Some("same-origin");
     match *request.method() {
         Method::GET | Method::HEAD => Ok(()),
-        Method::POST if origin.is_some_and(|(_, origin)| origin.eq_ignore_ascii_case(&host)) => Ok(()),
-        Method::POST => Err(PageError::new(403, "The form was not sent from a page of this console.")),
+        Method::POST
+            if is_same_origin || origin.is_some_and(|(_, origin)| origin.eq_ignore_ascii_case(&host)) =>
+        {
+            Ok(())
+        }
+        Method::POST => Err(PageError::new(
+            403,
+            "The form was not sent from a page of this console. A proxy without HTTPS must pass on the Host header \
+             with its port, and must not set Referrer-Policy: no-referrer.",
+        )),
         _ => Err(PageError::new(405, "The console accepts only GET, HEAD and POST.")),
     }
 }
@@ -73,6 +86,16 @@ pub(super) fn response(status: u16, media_type: &'static str, body: impl Into<By
 /// Creates the response for a page.
 pub(super) fn html(status: u16, page: Markup) -> Response {
     response(status, "text/html; charset=utf-8", page.into_string())
+}
+
+/// Creates a response that the browser saves, and never shows.
+pub(super) fn download(file_name: &str, content: Vec<u8>) -> Response {
+    let mut response = response(200, "application/octet-stream", content);
+    let disposition = HeaderValue::from_str(&format!("attachment; filename=\"{file_name}\""));
+    response
+        .headers_mut()
+        .insert(CONTENT_DISPOSITION, disposition.unwrap_or(HeaderValue::from_static("attachment")));
+    response
 }
 
 /// Redirects to a page of the console. Any other location is replaced by the first page.
@@ -118,6 +141,14 @@ mod tests {
         assert_eq!(status("POST", &[host, ("origin", "http://localhost:9680")]), 200);
         for origin in ["null", "http://localhost:9681", "http://localhost", "http://other.example", ""] {
             assert_eq!(status("POST", &[host, ("origin", origin)]), 403, "{origin}");
+        }
+        for (site, expected) in [("same-origin", 200), ("same-site", 403), ("cross-site", 403), ("none", 403)]
+        {
+            assert_eq!(
+                status("POST", &[host, ("origin", "null"), ("sec-fetch-site", site)]),
+                expected,
+                "{site}"
+            );
         }
         assert_eq!([status("POST", &[host]), status("DELETE", &[host])], [403, 405]);
     }

@@ -16,7 +16,7 @@ pub(super) const READ_ONLY_NOTICE: &str = "This console is read-only (console.re
 const ROWS_PER_PAGE: usize = 50;
 
 /// The entries of the navigation: path, name, and the outline of the icon.
-const SECTIONS: [(&str, &str, &str); 7] = [
+const SECTIONS: [(&str, &str, &str); 8] = [
     ("/", "Cluster", "M2 10h3l2.5-6 5 12 2.5-6h3"),
     ("/topics", "Topics", "M10 3l7 3.5-7 3.5-7-3.5zM3 10l7 3.5 7-3.5M3 13.5l7 3.5 7-3.5"),
     (
@@ -24,6 +24,7 @@ const SECTIONS: [(&str, &str, &str); 7] = [
         "Groups",
         "M7.5 9a2.75 2.75 0 100-5.5 2.75 2.75 0 000 5.5zM2.5 16.5c0-3 2-4.5 5-4.5s5 1.5 5 4.5M13 3.8a2.7 2.7 0 010 5M15 12.5c1.6.6 2.5 2 2.5 4",
     ),
+    ("/schemas", "Schemas", "M7 3C3 3 6.5 10 3 10c3.5 0 0 7 4 7M13 3c4 0 .5 7 4 7-3.5 0 0 7-4 7"),
     ("/transactions", "Transactions", "M3 7h13l-3-3M17 13H4l3 3"),
     ("/security", "Users and ACLs", "M10 2.5l6 2v5c0 4-2.5 6.5-6 8-3.5-1.5-6-4-6-8v-5zM7.5 10l2 2 3-4"),
     ("/mirrors", "Mirrors", "M7 7h10v10H7zM13 7V3H3v10h4"),
@@ -197,6 +198,11 @@ pub(super) fn select_menu(params: &Params, name: &str, options: &[(&str, &str)])
             @for (value, text) in options { option value=(value) selected[params.get(name) == *value] { (text) } }
         }
     }
+}
+
+/// Returns the menu for the order of a list, which is the parameter `sort`.
+pub(super) fn sort_menu(params: &Params, options: &[(&str, &str)]) -> Markup {
+    html! { label { span.hidden { "Order" } (select_menu(params, "sort", options)) } }
 }
 
 /// Returns the form that filters a list by the parameter `q`, with further fields.

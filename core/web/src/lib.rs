@@ -10,7 +10,8 @@
 //!
 //! Invariants:
 //! - A page learns about the cluster, and changes it, only through Kafka requests in the name of the user. The
-//!   console has no authorization rules, and opens no network connection.
+//!   console has no authorization rules, and opens no network connection. Schemas come from the node's
+//!   registry, with that registry's rules.
 //! - Text from outside reaches a page only through `maud`, which escapes it.
 //! - GET changes nothing. Every page has a deadline.
 
@@ -19,6 +20,7 @@
 pub mod activity;
 mod charts;
 pub mod credentials;
+mod diff;
 mod format;
 mod guard;
 pub mod http;
@@ -30,7 +32,9 @@ mod params;
 mod queries;
 mod records;
 pub mod relay;
+mod schemas;
 mod sessions;
+mod sub_path;
 mod tunnel;
 
 use std::io;
@@ -50,13 +54,21 @@ use self::page_request::{PageError, PageRequest};
 use self::params::Params;
 use self::records::SearchLimiter;
 use self::relay::Relay;
+pub use self::schemas::{SchemaSource, SubjectAcls};
 use self::sessions::Sessions;
 use self::tunnel::Throttles;
 use crate::http::{ClientInfo, Limits, Request, Response, Server, Site};
 
 /// The head has room for a bearer token, or for the position of a search in a thousand partitions.
-const LIMITS: Limits =
-    Limits { head_bytes: 60 << 10, body_bytes: 1 << 20, workers: 16, keeps_alive: true, niceness: 10 };
+const LIMITS: Limits = Limits {
+    head_bytes: 60 << 10,
+    body_bytes: 1 << 20,
+    workers: 16,
+    keeps_alive: true,
+    niceness: 10,
+    connections_factor: 1,
+    accepts_chunks: false,
+};
 
 /// The files that pages refer to: path, media type and content.
 const ASSETS: [(&str, &str, &str); 3] = [
@@ -73,6 +85,8 @@ pub struct NodeHandle {
     pub snapshot: Arc<ArcSwap<Snapshot>>,
     /// The name of the Kafka listener whose addresses the pages show.
     pub listener: String,
+    /// The node's schema registry.
+    pub schemas: Arc<dyn SchemaSource>,
 }
 
 /// The running console. Dropping it closes the port.
@@ -136,14 +150,15 @@ impl Site for State {
     }
 
     fn respond(&self, request: &Request, client: &ClientInfo) -> Response {
-        self.try_respond(request, client).unwrap_or_else(|error| self.reject(error.status, &error.text))
+        match self.try_respond(&sub_path::remove(&self.config.path, request), client) {
+            Ok(response) => sub_path::add(&self.config.path, response),
+            Err(error) => self.reject(error.status, &error.text),
+        }
     }
 
     fn reject(&self, status: u16, reason: &str) -> Response {
-        guard::html(
-            status,
-            layout::bare_page("Error", &layout::error_content(&PageError::new(status, reason))),
-        )
+        let page = layout::bare_page("Error", &layout::error_content(&PageError::new(status, reason)));
+        sub_path::add(&self.config.path, guard::html(status, page))
     }
 }
 
@@ -202,6 +217,9 @@ impl State {
             page_request.failure = Some(error);
             Page::failed()
         });
+        if let Some((name, content)) = page_request.download {
+            return guard::download(&name, content);
+        }
         let failure = failure.or(page_request.failure);
         let chrome = PageChrome {
             section: route.section,

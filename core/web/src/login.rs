@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use chronik_core_metadata::security::SecurityState;
+use chronik_core_security::NodeSecurity;
 use chronik_core_security::identity::Identity;
 use chronik_net::rt::clock;
 use hyper::Method;
@@ -25,10 +26,13 @@ pub(super) const PATH: &str = "/login";
 
 const INVALID_CREDENTIALS_TEXT: &str = "The user name, password or token is not valid.";
 
-/// The node's TLS settings for the console, and its checks of credentials.
+/// The node's TLS settings for an HTTP port, and its checks of credentials.
 pub trait Authenticator: Send + Sync {
     /// Returns the TLS configuration for a new connection, or `None` for plain HTTP.
     fn tls(&self) -> Option<Arc<rustls::ServerConfig>>;
+
+    /// Returns the node's authorization settings and audit log.
+    fn security(&self) -> &NodeSecurity;
 
     /// Returns whether the node can verify OAuth bearer tokens.
     fn accepts_tokens(&self) -> bool;
@@ -146,10 +150,11 @@ impl State {
     }
 }
 
-/// Sets the session cookie. The request's origin shows whether the browser uses HTTPS, also through a proxy.
+/// Sets the session cookie. The request's origin shows whether the browser uses HTTPS, also through a proxy. A
+/// hidden origin is accepted only with `Sec-Fetch-Site`, which browsers send only to secure sites.
 fn with_cookie(mut response: Response, request: &Request, node: &NodeHandle, value: &str) -> Response {
     let is_https =
-        request.headers().get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
+        request.headers().get(ORIGIN).is_some_and(|origin| !origin.as_bytes().starts_with(b"http://"));
     let secure = if is_https { "; Secure" } else { "" };
     let cookie = format!("{}={value}; Path=/; HttpOnly; SameSite=Strict{secure}", cookie_name(node));
     response.headers_mut().extend(HeaderValue::from_str(&cookie).map(|cookie| (SET_COOKIE, cookie)));

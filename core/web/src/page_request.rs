@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use chronik_core_cli::cluster::Failure;
+use chronik_core_security::access::Access;
 use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::brokers::Brokers;
 use chronik_net_client::error::error_text;
@@ -15,7 +17,7 @@ use super::login::User;
 use super::params::Params;
 use super::records::SearchLimiter;
 use super::tunnel::NodeTunnel;
-use super::{NodeHandle, State};
+use super::{NodeHandle, State, SubjectAcls};
 
 /// Time within which the requests of a page must complete.
 pub(super) const PAGE_TIME_LIMIT: Duration = Duration::from_secs(8);
@@ -61,6 +63,13 @@ impl From<chronik_net_client::Error> for PageError {
     }
 }
 
+impl From<Failure> for PageError {
+    fn from(failure: Failure) -> Self {
+        let text = failure.to_string();
+        Self::new(if is_authorization_error(&text) { 403 } else { 400 }, text)
+    }
+}
+
 /// A change. Returns the address of the page that shows its result.
 pub(super) type Action = fn(&mut PageRequest<'_>) -> Result<String, PageError>;
 
@@ -80,6 +89,11 @@ pub(super) struct PageRequest<'a> {
     pub(super) warnings: BTreeSet<String>,
     /// The reason why the page's form has failed. The rest of the page is still shown.
     pub(super) failure: Option<PageError>,
+    /// The name and content of a file that is sent instead of the page.
+    pub(super) download: Option<(String, Vec<u8>)>,
+    pub(super) subject_acls: SubjectAcls,
+    /// Whether a form may set a password, by the rule for Kafka clients.
+    pub(super) accepts_passwords: bool,
 }
 
 impl<'a> PageRequest<'a> {
@@ -99,6 +113,9 @@ impl<'a> PageRequest<'a> {
             deadline: Mutex::new(Instant::now() + PAGE_TIME_LIMIT),
             unresponsive_nodes: Mutex::default(),
         });
+        let security = state.authenticator.security();
+        let access =
+            Access::new(security, &node.snapshot.load().security, &user.identity, client_ip, "console");
         Self {
             params,
             topic,
@@ -109,6 +126,11 @@ impl<'a> PageRequest<'a> {
             is_read_only: state.config.is_read_only,
             warnings: BTreeSet::new(),
             failure: None,
+            download: None,
+            subject_acls: SubjectAcls::new(access),
+            accepts_passwords: state.authenticator.tls().is_some()
+                || client_ip.to_canonical().is_loopback()
+                || security.sets_users_without_tls,
         }
     }
 

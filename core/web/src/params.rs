@@ -89,3 +89,8 @@ pub(super) fn topic_link(topic: &str, tab: &str) -> String {
 pub(super) fn group_link(group: &str) -> String {
     link("/group", &[("id", group)])
 }
+
+/// Returns the link to a version of a subject.
+pub(super) fn subject_link(subject: &str, version: i32) -> String {
+    link("/subject", &[("name", subject), ("version", &version.to_string())])
+}

@@ -1,4 +1,5 @@
-//! The requests that the console passes to a shard, and their responses. Plain data, which moves between threads.
+//! The requests that the console and the schema registry pass to a shard, and their responses. Plain data,
+//! which moves between threads.
 
 use std::net::IpAddr;
 use std::sync::mpsc;
@@ -25,6 +26,8 @@ pub struct RelayRequest {
     pub bytes_max: u32,
     /// The request, without its length prefix.
     pub frame: Bytes,
+    /// Whether the frame is instead the schema registry's own request for `_schemas`, which has no user.
+    pub is_from_registry: bool,
 }
 
 /// The response to a [`RelayRequest`] request.

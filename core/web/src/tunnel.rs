@@ -77,6 +77,7 @@ impl NodeTunnel {
             listener: self.node.listener.clone(),
             bytes_max,
             frame,
+            is_from_registry: false,
         };
         let (reply, result) = mpsc::channel();
         if !self.node.shard.try_send(RelayCall { node: NodeId(node), request, reply }) {

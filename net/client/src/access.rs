@@ -98,6 +98,11 @@ impl ConnectionSettings {
         Self::from_text(Some(bootstrap), None, properties)
     }
 
+    /// Returns any other property of the properties file.
+    pub fn property(&self, key: &str) -> Option<String> {
+        property(&file::read(self.properties_file.as_ref()?, Latin1::Everywhere).ok()?, key).ok()?
+    }
+
     /// Returns the client's TLS and SASL settings.
     pub fn security(&self) -> &ClientSecurity {
         &self.security
@@ -113,7 +118,7 @@ impl ConnectionSettings {
     }
 
     /// Returns the SASL credentials for a new session. May request a token from an identity provider.
-    pub(crate) fn current_credentials(&self) -> Result<Option<SaslCredentials>, String> {
+    pub fn current_credentials(&self) -> Result<Option<SaslCredentials>, String> {
         self.token_source.as_ref().map_or_else(|| Ok(self.login()), |tokens| tokens.login().map(Some))
     }
 

@@ -93,20 +93,36 @@ pub fn resolve(
     Ok(ranges.iter().map(|(index, range)| (*index, offset(index, range))).collect())
 }
 
-/// Resolves `position` to an offset in every partition of these topics.
+/// Resolves `position` to an offset in these topics. As in Kafka's tools, `TOPIC:0,2` selects partitions.
 pub fn resolve_topics<'a>(
     brokers: &mut Brokers,
     topics: impl IntoIterator<Item = &'a str>,
     position: OffsetSpec,
 ) -> Result<Vec<(TopicPartition, i64)>, Error> {
-    let mut offsets = Vec::new();
+    let mut offsets = BTreeMap::new();
     for topic in topics {
-        let partitions: Vec<i32> = (0..).take(brokers.leaders(topic)?.len()).collect();
+        let (topic, selection) =
+            topic.split_once(':').map_or((topic, None), |(topic, list)| (topic, Some(list)));
+        let all = 0..i32::try_from(brokers.leaders(topic)?.len()).unwrap_or(i32::MAX);
+        let parse = |text: &str| {
+            text.trim().parse().ok().filter(|index| all.contains(index)).ok_or_else(|| {
+                Error::Refused(format!(
+                    "topic '{topic}' has no partition '{text}'; its partitions are 0 to {}",
+                    all.end - 1
+                ))
+            })
+        };
+        let mut partitions: Vec<i32> = match selection {
+            Some(list) => list.split(',').map(parse).collect::<Result<_, _>>()?,
+            None => all.clone().collect(),
+        };
+        partitions.sort_unstable();
+        partitions.dedup();
         let extents = offset_ranges(brokers, topic, &partitions)?;
         let positions = resolve(brokers, topic, &extents, position)?;
         offsets.extend(positions.into_iter().map(|(index, offset)| ((topic.to_owned(), index), offset)));
     }
-    Ok(offsets)
+    Ok(offsets.into_iter().collect())
 }
 
 /// Queries the leader of each partition, until all have responded or `timeout` has elapsed.

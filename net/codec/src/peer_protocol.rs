@@ -6,7 +6,7 @@
 pub const VERSION_MIN: u16 = 1;
 /// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in fragments
 /// ([`FRAGMENTS_FROM`]).
-pub const VERSION_MAX: u16 = REPLICA_VERIFICATION_FROM;
+pub const VERSION_MAX: u16 = REGISTRY_FROM;
 /// First protocol version that supports sending frames in fragments.
 pub const FRAGMENTS_FROM: u16 = 2;
 /// First version whose nodes can read the logs of compacted topics.
@@ -35,6 +35,8 @@ pub const CONSOLE_FROM: u16 = 13;
 pub const SELF_REPAIR_FROM: u16 = 14;
 /// First version whose nodes verify a replica for its leader, before the number of replicas is reduced.
 pub const REPLICA_VERIFICATION_FROM: u16 = 15;
+/// First version whose nodes support the schema registry and schema id validation.
+pub const REGISTRY_FROM: u16 = 16;
 
 /// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request
 /// (core/docs/safety.md, rule 24), so the limit allows for one such batch plus 2 MiB of metadata. Raft

@@ -40,7 +40,11 @@ pub const ACTIVITY: i32 = DRAINING + 6;
 /// verifies its replica from there, and the response has the result (both JSON).
 pub const SCRUB: i32 = DRAINING + 7;
 
-/// Encodes the value of the [`DRAINING`] field in a request.
+/// The tag with which a node reports whether it serves the schema registry, in an UpdateFeatures request without feature
+/// updates.
+pub const REGISTRY: i32 = DRAINING + 8;
+
+/// Encodes the value of the [`DRAINING`] or [`REGISTRY`] field in a request.
 pub fn encode_draining_flag(node: i32, draining: bool) -> Bytes {
     [&node.to_be_bytes()[..], &[u8::from(draining)]].concat().into()
 }

@@ -19,5 +19,6 @@ mod former;
 pub mod layout;
 pub mod planted;
 pub mod records;
+pub mod schema_id;
 pub mod store_settings;
 pub mod types;

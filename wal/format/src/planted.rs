@@ -203,6 +203,14 @@ pub enum Bug {
     LostFilesIgnored,
     /// A reassignment removes replicas without verifying one that stays.
     KeptCopyUnverified,
+    /// The schema registry's batch is appended although the log has grown since it was planned.
+    AppendConditionIgnored,
+    /// The highest schema id is known only from the schemas that still exist.
+    HighestSchemaIdForgotten,
+    /// Schema ids continue without a gap after a restore or a failover.
+    LostSchemaIdsReused,
+    /// A batch that has waited for the schema ids of another one is appended without a check of its own.
+    WaitingBatchUnchecked,
 }
 
 #[cfg(debug_assertions)]

@@ -38,26 +38,32 @@ impl Format {
         matches!(self.0.last(), Some(Part::Text(last)) if last.ends_with(text))
     }
 
-    /// Writes one record. Keys and values are written unmodified.
+    /// Writes one record. Keys and values are written unmodified, unless `decoded` has their JSON.
     pub(super) fn write(
         &self,
         out: &mut dyn Write,
         topic: &str,
         partition: i32,
         record: &Record<'_>,
+        decoded: &[Option<String>; 2],
     ) -> io::Result<()> {
+        let [key, value] = decoded.each_ref().map(|json| json.as_deref().map(printable_json));
         for part in &self.0 {
             match part {
                 Part::Text(text) => out.write_all(text)?,
-                Part::Key => out.write_all(record.key.unwrap_or_default())?,
-                Part::Value => out.write_all(record.value.unwrap_or_default())?,
+                Part::Key => {
+                    out.write_all(key.as_deref().map(str::as_bytes).or(record.key).unwrap_or_default())?
+                }
+                Part::Value => {
+                    out.write_all(value.as_deref().map(str::as_bytes).or(record.value).unwrap_or_default())?
+                }
                 Part::Headers => write_headers(out, record)?,
                 Part::Topic => out.write_all(topic.as_bytes())?,
                 Part::Partition => write!(out, "{partition}")?,
                 Part::Offset => write!(out, "{}", record.offset)?,
                 Part::Timestamp => write!(out, "{}", record.timestamp)?,
                 Part::Json => {
-                    out.write_all(printable_json(&to_json(topic, partition, record).to_string()).as_bytes())?;
+                    out.write_all(record_json(topic, partition, record, decoded).as_bytes())?;
                 }
             }
         }
@@ -123,18 +129,26 @@ fn write_headers(out: &mut dyn Write, record: &Record<'_>) -> io::Result<()> {
     Ok(())
 }
 
-fn to_json(topic: &str, partition: i32, record: &Record<'_>) -> Value {
+/// Returns a record as one line of JSON. `decoded` has the JSON of its key and value, if they have a schema.
+#[must_use]
+pub fn record_json(
+    topic: &str,
+    partition: i32,
+    record: &Record<'_>,
+    decoded: &[Option<String>; 2],
+) -> String {
     let header =
         |(name, value): (&[u8], Option<&[u8]>)| json!([bytes_to_json(Some(name)), bytes_to_json(value)]);
-    json!({
-        "topic": topic,
-        "partition": partition,
-        "offset": record.offset.0,
-        "timestamp": record.timestamp,
-        "key": bytes_to_json(record.key),
-        "value": bytes_to_json(record.value),
-        "headers": record.headers.map(header).collect::<Vec<_>>(),
-    })
+    let (headers, topic): (Value, Value) = (record.headers.map(header).collect(), topic.into());
+    let part =
+        |bytes, decoded: &Option<String>| decoded.clone().unwrap_or_else(|| bytes_to_json(bytes).to_string());
+    let (key, value, Record { offset, timestamp, .. }) =
+        (part(record.key, &decoded[0]), part(record.value, &decoded[1]), record);
+    let line = format!(
+        "{{\"headers\":{headers},\"key\":{key},\"offset\":{offset},\"partition\":{partition},\"timestamp\":{timestamp},\
+         \"topic\":{topic},\"value\":{value}}}"
+    );
+    printable_json(&line).into_owned()
 }
 
 #[cfg(test)]
@@ -152,7 +166,7 @@ mod tests {
         let records = Records::open(&batch, &DecompressCaps::default()).unwrap();
         let record = records.iter().next().unwrap().unwrap();
         let mut out = Vec::new();
-        format.parse::<Format>().unwrap().write(&mut out, "t", 3, &record).unwrap();
+        format.parse::<Format>().unwrap().write(&mut out, "t", 3, &record, &[None, None]).unwrap();
         out
     }
 
@@ -192,7 +206,9 @@ mod tests {
         let batch = builder.build().unwrap();
         let records = Records::open(&batch, &DecompressCaps::default()).unwrap();
         let mut out = Vec::new();
-        Format::json().write(&mut out, "t", 0, &records.iter().next().unwrap().unwrap()).unwrap();
+        Format::json()
+            .write(&mut out, "t", 0, &records.iter().next().unwrap().unwrap(), &[None, None])
+            .unwrap();
         let line = String::from_utf8(out).unwrap();
         assert_eq!(chronik_text::terminal::printable(&line), line);
         let json: Value = serde_json::from_str(&line).unwrap();

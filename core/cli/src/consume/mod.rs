@@ -4,6 +4,7 @@
 //! immediately. If that process exits, the command exits too, even if no records arrive. Offsets are
 //! committed only for records that have been written out.
 
+mod decode;
 mod format;
 
 use std::io::{self, BufWriter, Write};
@@ -22,10 +23,13 @@ use chronik_wal_format::records::Record;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
+use self::decode::Decoder;
 pub(crate) use self::format::Format;
+pub use self::format::record_json;
 use crate::args::ConsumeArgs;
 use crate::cluster::change::print_progress;
 use crate::cluster::{Failure, Outcome, access, ignore_broken_pipe, print_outcome};
+use crate::schema::client::RegistryClient;
 
 /// Maximum wait of a fetch. After each wait the command checks whether the output still has a reader.
 const FETCH_WAIT: Duration = Duration::from_millis(200);
@@ -76,9 +80,9 @@ fn consume_standalone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), F
         positions(brokers, args, &partitions, start_position)?,
         Box::new(warn_deleted),
     );
-    let mut printer = Printer::new(args);
+    let mut printer = Printer::new(args, brokers)?;
     while !reader.is_done() && printer.poll_and_print(brokers, &mut reader)? {}
-    Ok(())
+    printer.finish()
 }
 
 /// Reads the partitions that the group assigns to this member, until the limit is reached or a signal
@@ -87,7 +91,7 @@ fn consume_in_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> R
     brokers.leaders(&args.topic)?;
     let is_stopped = stop_flag()?;
     let mut member = Member::new(group, &args.topic);
-    let mut printer = Printer::new(args);
+    let mut printer = Printer::new(args, brokers)?;
     let mut reader = TopicConsumer::new(&args.topic, Vec::new(), Box::new(warn_deleted));
     let mut is_member = false;
     let mut last_commit = Instant::now();
@@ -125,7 +129,7 @@ fn consume_in_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> R
         member.leave(brokers);
         committed?;
     }
-    outcome.map(|_| ())
+    outcome.and_then(|_| printer.finish())
 }
 
 /// Returns a flag that the first SIGINT or SIGTERM sets. A second signal exits immediately.
@@ -195,6 +199,7 @@ struct Printer<'a> {
     out: BufWriter<io::Stdout>,
     topic: &'a str,
     format: Format,
+    decoder: Option<Decoder>,
     delimiter: &'a [u8],
     remaining_count: Option<u64>,
     /// Whether every record taken from the reader has been written.
@@ -202,12 +207,28 @@ struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    fn new(args: &'a ConsumeArgs) -> Self {
+    fn new(args: &'a ConsumeArgs, brokers: &Brokers) -> Result<Self, Failure> {
+        let decoder = |selection| {
+            Decoder::new(RegistryClient::new(args.registry.as_deref(), &brokers.access)?, selection)
+        };
+        let decoder = args.decode.as_deref().map(decoder).transpose()?;
         let format = if args.client.json { Format::json() } else { args.format.clone() };
         let delimiter = args.delimiter.as_deref().unwrap_or(b"\n");
         let delimiter = if format.ends_with(delimiter) { b"" } else { delimiter };
         let out = BufWriter::with_capacity(OUTPUT_BUFFER_BYTES, io::stdout());
-        Self { out, topic: &args.topic, format, delimiter, remaining_count: args.count, is_flushed: true }
+        Ok(Self {
+            out,
+            topic: &args.topic,
+            format,
+            decoder,
+            delimiter,
+            remaining_count: args.count,
+            is_flushed: true,
+        })
+    }
+
+    fn finish(&self) -> Result<(), Failure> {
+        self.decoder.as_ref().map_or(Ok(()), Decoder::finish)
     }
 
     /// Prints the available records, or waits briefly for some. Returns `false` when the command should stop.
@@ -225,17 +246,25 @@ impl<'a> Printer<'a> {
         });
         match flushed {
             Ok(has_records) => Ok(self.remaining_count != Some(0) && (has_records || !is_stdout_closed())),
-            Err(Failure::Output(error)) => {
-                ignore_broken_pipe(error)?;
-                Ok(false)
-            }
+            Err(Failure::Output(error)) => match error.downcast::<Failure>() {
+                Ok(registry_failure) => Err(registry_failure),
+                Err(error) => Ok(ignore_broken_pipe(error).map(|()| false)?),
+            },
             Err(failure) => Err(failure),
         }
     }
 
     /// Prints one record. Returns `Break` once `--count` is reached.
     fn print(&mut self, partition: i32, record: &Record<'_>) -> io::Result<ControlFlow<()>> {
-        self.format.write(&mut self.out, self.topic, partition, record)?;
+        let decoded =
+            self.decoder.as_mut().map_or(Ok([None, None]), |decoder| decoder.decode(partition, record));
+        self.format.write(
+            &mut self.out,
+            self.topic,
+            partition,
+            record,
+            &decoded.map_err(io::Error::other)?,
+        )?;
         self.out.write_all(self.delimiter)?;
         self.remaining_count = self.remaining_count.map(|left| left - 1);
         Ok(if self.remaining_count == Some(0) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })

@@ -64,6 +64,10 @@ pub struct InitArgs {
     /// port: 5000 plus the node id.
     #[arg(long, value_name = "ADDR", value_parser = address)]
     pub raft: Option<Endpoint>,
+    /// Serve the schema registry on this port, over HTTPS. Further nodes on one host use the next ports. Default with
+    /// the flag alone: 8081.
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "8081")]
+    pub registry: Option<u16>,
     /// Data directory of the nodes. Default: next to each node file.
     #[arg(long, value_name = "DIR")]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]

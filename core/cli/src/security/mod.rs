@@ -25,4 +25,4 @@ mod user;
 
 pub use acl::run as acl;
 pub use init::run as init;
-pub use user::run as user;
+pub use user::{add_user, delete_user, run as user};

@@ -136,6 +136,36 @@ fn describe(client: &mut Client, user_filter: Option<&str>) -> Result<BTreeMap<S
     Ok(users)
 }
 
+fn credential(name: &str, mechanism: Mechanism, password: &str) -> ScramCredentialUpsertion {
+    let salt = random_text().into_bytes();
+    let salted = salted_password(mechanism, password.as_bytes(), &salt, ITERATIONS);
+    ScramCredentialUpsertion::default()
+        .with_name(to_str_bytes(name))
+        .with_mechanism(mechanism.code().unwrap_or_default())
+        .with_iterations(i32::try_from(ITERATIONS).unwrap_or(i32::MAX))
+        .with_salt(salt.into())
+        .with_salted_password(salted.into())
+}
+
+/// Creates a user with a SCRAM-SHA-512 password, for the console.
+pub fn add_user(client: &mut Client, name: &str, password: &str) -> Result<(), Failure> {
+    check_name(name)?;
+    if password.is_empty() {
+        return Err(Failure::Refused("the password is empty".to_owned()));
+    }
+    if !mechanisms_of(client, name)?.is_empty() {
+        return Err(Failure::Refused(format!("user '{name}' already exists")));
+    }
+    let upsertions = vec![credential(name, Mechanism::ScramSha512, password)];
+    alter(client, name, &AlterUserScramCredentialsRequest::default().with_upsertions(upsertions))
+}
+
+/// Deletes all passwords of a user, for the console.
+pub fn delete_user(client: &mut Client, name: &str) -> Result<(), Failure> {
+    let mechanisms: Vec<_> = mechanisms_of(client, name)?.into_keys().collect();
+    if mechanisms.is_empty() { Err(unknown_user(name)) } else { delete_passwords(client, name, &mechanisms) }
+}
+
 fn set_password(
     client: &mut Client,
     access: &ConnectionSettings,
@@ -145,18 +175,9 @@ fn set_password(
     success_message: &str,
 ) -> Result<Outcome, Failure> {
     let password = password::obtain(source, name).map_err(Failure::Refused)?;
-    let credential = |mechanism: &Mechanism| {
-        let salt = random_text().into_bytes();
-        let salted = salted_password(*mechanism, password.as_bytes(), &salt, ITERATIONS);
-        ScramCredentialUpsertion::default()
-            .with_name(to_str_bytes(name))
-            .with_mechanism(mechanism.code().unwrap_or_default())
-            .with_iterations(i32::try_from(ITERATIONS).unwrap_or(i32::MAX))
-            .with_salt(salt.into())
-            .with_salted_password(salted.into())
-    };
-    let request = AlterUserScramCredentialsRequest::default()
-        .with_upsertions(mechanisms.iter().map(credential).collect());
+    let request = AlterUserScramCredentialsRequest::default().with_upsertions(
+        mechanisms.iter().map(|mechanism| credential(name, *mechanism, &password)).collect(),
+    );
     if access.is_remote_plaintext() {
         print_progress(&format!(
             "this connection has no TLS: anyone who intercepts it can authenticate as {name}"
@@ -229,6 +250,17 @@ fn alter(client: &mut Client, name: &str, request: &AlterUserScramCredentialsReq
     }
 }
 
+fn delete_passwords(client: &mut Client, name: &str, mechanisms: &[Mechanism]) -> Result<(), Failure> {
+    let deletion = |mechanism: &Mechanism| {
+        ScramCredentialDeletion::default()
+            .with_name(to_str_bytes(name))
+            .with_mechanism(mechanism.code().unwrap_or_default())
+    };
+    let request =
+        AlterUserScramCredentialsRequest::default().with_deletions(mechanisms.iter().map(deletion).collect());
+    alter(client, name, &request)
+}
+
 fn delete(
     client: &mut Client,
     name: &str,
@@ -249,14 +281,7 @@ fn delete(
     } else {
         selected_mechanisms.to_vec()
     };
-    let deletion = |mechanism: &Mechanism| {
-        ScramCredentialDeletion::default()
-            .with_name(to_str_bytes(name))
-            .with_mechanism(mechanism.code().unwrap_or_default())
-    };
-    let request = AlterUserScramCredentialsRequest::default()
-        .with_deletions(deleted_mechanisms.iter().map(deletion).collect());
-    alter(client, name, &request)?;
+    delete_passwords(client, name, &deleted_mechanisms)?;
     let deletes_all_mechanisms = deleted_mechanisms.len() == existing_mechanisms.len();
     // A future user with the same name would inherit these ACLs.
     let remaining_acl_count =

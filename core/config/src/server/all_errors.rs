@@ -9,7 +9,7 @@ use super::settings::Settings;
 use super::{Origin, ServerConfig, ServerConfigError};
 
 /// The keys whose absence causes no error elsewhere.
-const INDEPENDENT_KEYS: [&str; 12] = [
+const INDEPENDENT_KEYS: [&str; 13] = [
     "shards",
     "cores",
     "memory",
@@ -21,6 +21,7 @@ const INDEPENDENT_KEYS: [&str; 12] = [
     "log_format",
     "bind.admin",
     "bind.console",
+    "bind.registry",
     "heartbeat_interval_ms",
 ];
 

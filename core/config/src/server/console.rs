@@ -2,9 +2,9 @@
 
 use chronik_security::tls::ClientAuth;
 
-use super::security::ListenerSecurity;
 use super::security::values::BOOLEANS;
 use super::security::warnings::is_loopback;
+use super::security::{ListenerSecurity, SecurityConfig};
 use super::settings::Settings;
 use super::{ServerConfig, ServerConfigError};
 use crate::endpoint::Endpoint;
@@ -12,9 +12,9 @@ use crate::endpoint::Endpoint;
 /// The port of the console on a node that has nothing configured.
 const DEFAULT_PORT: u16 = 9680;
 
-/// The settings that leave the console on by default, because they say nothing about who may reach the node.
-const KEYS_ALLOWING_DEFAULT_CONSOLE: [&str; 6] =
-    ["data_dir", "shards", "memory", "runtime", "log", "log_format"];
+/// The settings that leave the console on by default, because they say nothing about who may read records.
+const KEYS_ALLOWING_DEFAULT_CONSOLE: [&str; 7] =
+    ["data_dir", "shards", "memory", "runtime", "log", "log_format", "bind.registry"];
 
 /// The settings of a console that is on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,9 +29,11 @@ pub struct ConsoleConfig {
     pub requires_login: bool,
     /// The lower-case host names by which browsers may address the console, besides `localhost` and IP addresses.
     pub hosts: Vec<String>,
+    /// The prefix of all links, such as `/kafka`, or nothing.
+    pub path: String,
 }
 
-/// Whether `bind.console` turns the console off.
+/// Whether an address turns the console or the schema registry off.
 pub(super) fn is_off(value: &str) -> bool {
     value.is_empty() || value.eq_ignore_ascii_case("off")
 }
@@ -42,8 +44,6 @@ impl Settings {
         let is_read_only = self.keyword("console.read_only", BOOLEANS)?.unwrap_or(false);
         let allows_insecure = self.keyword("console.allow_insecure", BOOLEANS)?.unwrap_or(false);
         let mut hosts = self.list("console.hosts").unwrap_or_default();
-        let is_name =
-            |host: &&String| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
         if let Some(host) = hosts.iter().find(|host| !is_name(host)) {
             let problem = format!(
                 "console.hosts has '{host}': write host names such as console.example.com, without a scheme, port or \
@@ -79,13 +79,37 @@ impl Settings {
         hosts.extend(config.listeners.values().map(|listener| listener.advertise.host.clone()));
         hosts.push(bind.host.clone());
         hosts.iter_mut().for_each(|host| host.make_ascii_lowercase());
+        let (requires_login, path) = (config.security.requires_login(), self.console_path()?);
+        Ok(Some(ConsoleConfig { bind, is_default, is_read_only, requires_login, hosts, path }))
+    }
+
+    fn console_path(&self) -> Result<String, ServerConfigError> {
+        let text = self.text("console.path").unwrap_or_default();
+        let segments = text.trim_matches('/').split_terminator('/');
+        if !segments.clone().all(|segment| is_name(segment) && !matches!(segment, "" | "." | "..")) {
+            let problem = format!(
+                "console.path = {text}: write a path such as /kafka, with letters, digits, '.', '-' and '_'"
+            );
+            return Err(self.error("console.path", problem));
+        }
+        Ok(segments.flat_map(|segment| ["/", segment]).collect())
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+}
+
+impl SecurityConfig {
+    /// Returns whether users of the console and the schema registry must identify themselves, because the node has ACLs
+    /// or authenticates some Kafka clients.
+    #[must_use]
+    pub fn requires_login(&self) -> bool {
         let authenticates = |listener: &ListenerSecurity| {
             listener.protocol.has_sasl()
                 || listener.tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::Required)
         };
-        let requires_login =
-            config.security.authorization.is_some() || config.security.listeners.values().any(authenticates);
-        Ok(Some(ConsoleConfig { bind, is_default, is_read_only, requires_login, hosts }))
+        self.authorization.is_some() || self.listeners.values().any(authenticates)
     }
 }
 

@@ -6,7 +6,7 @@ use crate::suggest::nearest;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// The crates that log, and the audit log's target.
-const CRATES: [&str; 26] = [
+const CRATES: [&str; 27] = [
     "audit",
     "chronik_core",
     "chronik_core_cli",
@@ -14,6 +14,7 @@ const CRATES: [&str; 26] = [
     "chronik_core_coordinator",
     "chronik_core_metadata",
     "chronik_core_mirror",
+    "chronik_core_registry",
     "chronik_core_security",
     "chronik_core_shard",
     "chronik_core_shard_metrics",

@@ -142,6 +142,8 @@ pub struct ServerConfig {
     pub admin: Endpoint,
     /// The web console; `None` if it is off.
     pub console: Option<console::ConsoleConfig>,
+    /// The address of the schema registry; `None` if this node does not serve it.
+    pub registry: Option<Endpoint>,
     /// The nodes of the cluster, including this one; empty for a single node.
     pub peers: BTreeMap<NodeId, Peer>,
     /// Log levels, in the filter syntax of `tracing`.

@@ -37,6 +37,8 @@ pub struct SecurityConfig {
     pub admin: Option<TlsSettings>,
     /// The TLS settings of the web console; `None` for plain HTTP.
     pub console: Option<TlsSettings>,
+    /// The TLS settings of the schema registry; `None` for plain HTTP.
+    pub registry: Option<TlsSettings>,
     /// The ACL settings; `None` if every client may do everything.
     pub authorization: Option<AuthorizationConfig>,
     /// The settings for verifying OAuth bearer tokens.

@@ -108,7 +108,7 @@ impl Settings {
             ["runtime"] => self.runtime().map(drop),
             ["log"] => self.log_levels().map(drop),
             ["log_format"] => self.log_format().map(drop),
-            ["bind", "console"] if super::console::is_off(value) => Ok(()),
+            ["bind", "console" | "registry"] if super::console::is_off(value) => Ok(()),
             ["bind" | "advertise", _] | ["listeners", _, "bind" | "advertise"] | ["peers", _, _]
                 if !value.is_empty() =>
             {
@@ -151,6 +151,10 @@ impl Settings {
             raft,
             admin,
             console: None,
+            registry: match self.text("bind.registry") {
+                Some(value) if !super::console::is_off(value) => self.endpoint("bind.registry")?,
+                _ => None,
+            },
             peers,
             log: self.log_levels()?,
             log_format: self.log_format()?,

@@ -31,6 +31,9 @@ spec:
     {{- include "chronik.selector" . | nindent 4 }}
   ports:
     - {name: kafka, port: {{ include "chronik.kafkaPort" . }}, targetPort: kafka}
+    {{- if (.Values.registry).enabled }}
+    - {name: registry, port: 8081, targetPort: registry}
+    {{- end }}
 {{- if .Values.external.enabled }}
 {{- range $index, $node := .Values.external.nodes }}
 ---

@@ -142,6 +142,10 @@ spec:
             - name: CHRONIK_{{ $suffix }}
               value: {{ quote $value }}
             {{- end }}
+            {{- if (.Values.registry).enabled }}
+            - {name: CHRONIK_REGISTRY, value: "0.0.0.0:8081"}
+            - {name: CHRONIK_TLS_REGISTRY, value: {{ quote $secured }}}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -154,6 +158,9 @@ spec:
             {{- end }}
             {{- if .Values.console.service }}
             - {name: console, containerPort: 9680}
+            {{- end }}
+            {{- if (.Values.registry).enabled }}
+            - {name: registry, containerPort: 8081}
             {{- end }}
           # A node is live during recovery, so it needs no startup probe. Both checks wait a second for the shards.
           livenessProbe:

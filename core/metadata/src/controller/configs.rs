@@ -236,6 +236,11 @@ fn plan_resource(
         );
         return Err(EntryError::new(ResponseError::PolicyViolation, message));
     }
+    if changes.contains_key("cleanup.policy")
+        && state.topic(resource.name).is_some_and(|topic| state.is_registry_topic(topic))
+    {
+        return Err(EntryError::new(ResponseError::PolicyViolation, crate::registry::OWNED_REASON));
+    }
     let mut new_configs = current.clone();
     for (name, value) in &changes {
         match value {

@@ -12,7 +12,8 @@ use uuid::Uuid;
 use super::topics::{message, text};
 use super::{Controller, EntryError, Plan, PlanContext};
 use crate::command::Command;
-use crate::state::Topic;
+use crate::registry::OWNED_REASON;
+use crate::state::{MetadataState, Topic};
 
 impl Controller {
     /// Plans DeleteTopics, versions 1 to 6, by name or by id.
@@ -35,7 +36,9 @@ impl Controller {
                 continue;
             }
             let found = match is_deletion_enabled {
-                true => self.find_to_delete(target, &counts).and_then(reject_internal),
+                true => self
+                    .find_to_delete(target, &counts)
+                    .and_then(|topic| check_deletable(&self.speculative, topic)),
                 false if version < 3 => {
                     Err(EntryError::new(ResponseError::InvalidRequest, "Topic deletion is disabled."))
                 }
@@ -125,7 +128,11 @@ fn delete_targets(request: &DeleteTopicsRequest, version: i16) -> Vec<DeleteTopi
     request.topic_names.iter().map(by_name).collect()
 }
 
-fn reject_internal(topic: Arc<Topic>) -> Result<Arc<Topic>, EntryError> {
+fn check_deletable(state: &MetadataState, topic: Arc<Topic>) -> Result<Arc<Topic>, EntryError> {
+    // A mirror has nothing that its source lacks.
+    if state.is_registry_topic(&topic) && !state.mirrors().is_mirror(&topic.id) {
+        return Err(EntryError::new(ResponseError::PolicyViolation, OWNED_REASON));
+    }
     if !topic.is_internal() {
         return Ok(topic);
     }

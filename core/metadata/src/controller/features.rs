@@ -16,6 +16,8 @@ use chronik_net_codec::peer_protocol::{
     CLIENT_METRICS_FROM, COMPACTION_FROM, GROUPS_FROM, KAFKA_4_4_FROM, SECURITY_FROM, TRANSACTIONS_FROM,
     WRITE_CACHING_FROM,
 };
+use chronik_net_codec::tags;
+use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
@@ -27,6 +29,7 @@ use crate::command::{
     WRITE_CACHING_USED,
 };
 use crate::names::{SHARE_STATE, TRANSACTION_STATE};
+use crate::registry::{REGISTRY, node_feature};
 use crate::store::StoreChange;
 
 /// Kafka's upgrade type code for an upgrade; 2 and 3 are downgrades.
@@ -107,6 +110,27 @@ impl Controller {
         let raise =
             (self.speculative.feature_level(TIERING) < level).then(|| set_feature_command(TIERING, level));
         self.finish(raise.into_iter().collect(), (), Vec::new())
+    }
+
+    /// Records whether a node serves the schema registry. `flag` is the field [`tags::REGISTRY`], and `is_supported`
+    /// means that every node is known to support the registry.
+    pub fn plan_registry_node(&mut self, flag: &[u8], is_supported: bool) -> Plan<Result<(), String>> {
+        let state = &self.speculative;
+        let is_allowed = state.feature_level(REGISTRY) > 0 || (is_supported && state.supports_compaction());
+        match tags::decode_draining_flag(flag) {
+            Some((node, serves)) if is_allowed && state.brokers().contains_key(&NodeId(node)) => {
+                let commands = vec![
+                    set_feature_command(REGISTRY, 1),
+                    set_feature_command(&node_feature(NodeId(node)), serves.into()),
+                ];
+                self.finish(commands, Ok(()), Vec::new())
+            }
+            _ => self.finish(
+                Vec::new(),
+                Err("the cluster does not support the schema registry yet".into()),
+                Vec::new(),
+            ),
+        }
     }
 
     /// Records the progress of deleting the objects of deleted topics.

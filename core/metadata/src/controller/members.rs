@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::{Controller, Plan};
 use crate::command::{Command, Replica};
-use crate::names::{CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
+use crate::names::{CONSUMER_OFFSETS, SCHEMAS, SHARE_STATE, TRANSACTION_STATE};
 use crate::placement::{Candidate, interleave_racks};
 use crate::requests::ReassignmentReport;
 use crate::snapshot::Snapshot;
@@ -92,6 +92,7 @@ impl Controller {
         let internal_topics: Vec<_> = [CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE]
             .iter()
             .filter_map(|name| self.speculative.topic(name))
+            .chain(self.speculative.topic(SCHEMAS).filter(|topic| self.speculative.is_registry_topic(topic)))
             .collect();
         if internal_topics.iter().flat_map(|topic| &topic.partitions).any(Partition::is_reassigning) {
             return self.finish(Vec::new(), (), Vec::new());

@@ -17,8 +17,8 @@
 use std::sync::Arc;
 
 use chronik_core_config::layers::BrokerLayers;
-use chronik_core_config::tiering;
 use chronik_core_config::topic::is_compacting;
+use chronik_core_config::{schema_validation, tiering};
 use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
@@ -33,6 +33,7 @@ use super::command::{Command, RequestId};
 use super::names::is_internal;
 use super::placement::Load;
 use super::producer_ids::PRODUCER_ID_BLOCK_SIZE;
+use super::registry::RegistryNodes;
 use super::security::CredentialChange;
 use super::snapshot::Snapshot;
 use super::state::{Broker, MetadataState};
@@ -257,6 +258,9 @@ fn unsupported_config_error(state: &MetadataState, name: &str, value: &str) -> O
         || (chronik_core_config::tables::is_new_in_kafka_4_4(name) && lacks(super::command::KAFKA_4_4))
     {
         return Some(format!("{name} can be set once every node of the cluster has been upgraded and is up"));
+    }
+    if schema_validation::is_switch(name) && value == "true" && !RegistryNodes::of(state).is_on() {
+        return Some(format!("{name} needs the schema registry: set bind.registry on at least one node"));
     }
     let is_policy = matches!(name, "cleanup.policy" | "log.cleanup.policy");
     if is_policy && is_compacting(value) && !state.supports_compaction() {

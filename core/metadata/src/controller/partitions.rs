@@ -95,6 +95,9 @@ fn plan_topic(
         );
         return Err(EntryError::new(ResponseError::PolicyViolation, message));
     }
+    if draft.state.is_registry_topic(topic) {
+        return Err(EntryError::new(ResponseError::PolicyViolation, crate::registry::OWNED_REASON));
+    }
     if draft.state.mirrors().is_mirror(&topic.id) {
         let message = "The topic is a mirror, and gets its partitions from the source. Open it for changes with \
                        `chronik-server mirror promote`.";

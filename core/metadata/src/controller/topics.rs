@@ -24,8 +24,10 @@ use super::{
 use crate::command::{Command, GROUPS, PartitionAssignment};
 use crate::mirror;
 use crate::names::{
-    CLUSTER_METADATA, CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE, check_topic_name, is_internal,
+    CLUSTER_METADATA, CONSUMER_OFFSETS, SCHEMAS, SHARE_STATE, TRANSACTION_STATE, check_topic_name,
+    is_internal,
 };
+use crate::registry::RegistryNodes;
 use crate::state::Topic;
 
 /// A topic that passed every check.
@@ -117,14 +119,20 @@ impl Controller {
                 continue;
             }
             let mut config_bytes_left = REQUEST_CONFIG_BYTES_MAX;
-            let topic = automatic_topic(name, &context.snapshot.config);
+            let mut topic = automatic_topic(name, &context.snapshot.config);
+            let is_registry_topic = *name == SCHEMAS && RegistryNodes::of(&draft.state).is_on();
+            if is_registry_topic {
+                topic.num_partitions = 1;
+            }
             partitions += usize::try_from(topic.num_partitions).unwrap_or(1);
             if partitions > REQUEST_PARTITIONS_MAX {
                 // The client retries for the topics that are still missing.
                 failed.push(((*name).to_owned(), ResponseError::UnknownTopicOrPartition));
                 continue;
             }
-            let planned = match is_internal(name) {
+            let planned = match is_internal(name)
+                || (is_registry_topic && draft.state.colliding_topic(name).is_none())
+            {
                 true => plan_internal(&topic, &draft, context),
                 false => plan_topic(&topic, &draft, context, &mut config_bytes_left),
             };
@@ -212,7 +220,7 @@ fn plan_topic(
     Ok(NewTopic { configs, partitions })
 }
 
-/// Plans an internal topic. The broker sets its configs, because the coordinators rely on them.
+/// Plans an internal topic or the registry's. The broker sets its configs, because it relies on them.
 fn plan_internal(
     topic: &CreatableTopic,
     draft: &Draft,

@@ -26,6 +26,7 @@ use super::command::Replica;
 use super::groups::GroupSettings;
 use super::mirror::MirrorState;
 use super::names::is_internal;
+use super::registry::RegistryNodes;
 use super::security::SecurityState;
 use super::state::{Broker, UnregisteredBroker};
 use super::store::StoreState;
@@ -199,6 +200,8 @@ pub struct Snapshot {
     pub subscriptions: Arc<Subscriptions>,
     /// The sources and the mirror topics.
     pub mirrors: MirrorState,
+    /// The nodes that serve the schema registry.
+    pub registry: RegistryNodes,
     /// Users, ACLs, tokens and quotas.
     pub security: Arc<SecurityState>,
     /// The feature levels reported to clients.

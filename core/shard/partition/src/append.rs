@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch::{BatchError, BatchInfo, ProduceLimits, TimestampType};
 use chronik_wal::compress::DecompressCaps;
+use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::producer_state::ProducerCheck;
 use chronik_wal::types::{KafkaOffset, RaftIndex, Term};
 use chronik_wal::{batch, records};
@@ -74,13 +75,20 @@ impl Partition {
     ) -> AppendCheck {
         let limits = self.limits(now.wall_ms);
         let validated = match header {
-            HeaderTrust::Checked | HeaderTrust::Mirrored(_) => batch::peek(&records),
+            HeaderTrust::Checked | HeaderTrust::Mirrored(_) | HeaderTrust::Registry => batch::peek(&records),
             HeaderTrust::Known | HeaderTrust::Claimed => batch::validate_trusting_header(&records, &limits),
         };
         let info = match validated {
             Ok(info) => info,
             Err(error) => return AppendCheck::Refused(rejection(&error)),
         };
+        // core/docs/safety.md, rule 38.
+        if header == HeaderTrust::Registry
+            && info.base_offset != next_offset
+            && !is_planted(Bug::AppendConditionIgnored)
+        {
+            return AppendCheck::Refused(ProduceOutcome::rejected(ErrorCode::OffsetOutOfRange));
+        }
         if self.is_tolerated_sequence_gap(&info, now.mono_ms) {
             return AppendCheck::Refused(ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower));
         }

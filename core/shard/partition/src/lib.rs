@@ -24,6 +24,7 @@ pub mod in_sync;
 mod producers;
 pub mod read;
 pub mod request;
+pub mod schema_ids;
 pub mod sequence_gaps;
 pub mod tiered;
 pub mod traffic;
@@ -36,7 +37,7 @@ use bytes::Bytes;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_config::topic::TopicConfig;
 use chronik_core_metadata::command::Replica;
-use chronik_core_metadata::names::is_internal;
+use chronik_core_metadata::names::{SCHEMAS, is_internal};
 use chronik_wal::entry::{EntryKind, GroupState, LogEntry, LogStart};
 use chronik_wal::epochs::EpochTable;
 use chronik_wal::partition::PartitionLog;
@@ -157,6 +158,8 @@ pub struct Partition {
     pub producers: ProducerTable,
     /// Sequence gaps that producer retries may still close. Leader only.
     pub gaps: SequenceGaps,
+    /// The schema ids that the registry has accepted for the topic.
+    pub schema_ids: Option<Arc<schema_ids::AcceptedIds>>,
     /// Whether this replica has ever seen a leader.
     pub has_been_led: bool,
     /// Where each leader epoch started.
@@ -230,6 +233,7 @@ impl Partition {
             applied: RaftIndex(0),
             producers: ProducerTable::new(limits),
             gaps: SequenceGaps::default(),
+            schema_ids: None,
             has_been_led: false,
             epochs: EpochTable::new(),
             files,
@@ -294,7 +298,9 @@ impl Partition {
     /// `None` if acknowledgements always wait for the commit, as on internal topics.
     #[must_use]
     pub fn write_caching_ms(&self) -> Option<u64> {
-        self.config.write_caching_ms().filter(|_| !is_internal(&self.name.topic))
+        self.config
+            .write_caching_ms()
+            .filter(|_| !is_internal(&self.name.topic) && *self.name.topic != *SCHEMAS)
     }
 
     /// Returns whether a batch with `acks=all` is acknowledged but not yet below the high watermark.

@@ -37,6 +37,8 @@ pub enum HeaderTrust {
     Checked,
     /// The batch comes from the source of a mirror topic, has its offset, and may be appended only in this term.
     Mirrored(Term),
+    /// The batch comes from the schema registry, and may be appended only at its base offset.
+    Registry,
 }
 
 /// The result of a produced batch.
@@ -61,6 +63,12 @@ pub struct ProduceOutcome {
 }
 
 impl ProduceOutcome {
+    /// Creates an outcome that rejects the batch with a reason.
+    #[must_use]
+    pub fn with_message(error: ErrorCode, message: &str) -> Self {
+        Self { message: Some(message.to_owned()), ..Self::rejected(error) }
+    }
+
     /// Creates an outcome that rejects the batch with `error`.
     #[must_use]
     pub fn rejected(error: ErrorCode) -> Self {

@@ -43,10 +43,7 @@ impl ShardContext {
 pub(super) fn read_only_rejection() -> ProduceOutcome {
     let message =
         "The topic is a mirror of another cluster. Open it for writes with `chronik-server mirror promote`.";
-    ProduceOutcome {
-        message: Some(message.to_owned()),
-        ..ProduceOutcome::rejected(ErrorCode::PolicyViolation)
-    }
+    ProduceOutcome::with_message(ErrorCode::PolicyViolation, message)
 }
 
 /// Checks that a batch which was fetched for `term` continues the log.

@@ -21,6 +21,7 @@ pub(crate) mod produce;
 mod producers;
 pub(crate) mod quorum_check;
 mod remote_offsets;
+mod schema_ids;
 mod txn_verification;
 mod validation;
 pub(crate) mod waiting_batches;
@@ -55,6 +56,7 @@ pub(super) struct ClientRequests {
     /// The time since which the first stalled request has been waiting.
     stalled_since_ms: Option<u64>,
     validation: ValidationQueue,
+    schema_id_queues: schema_ids::SchemaIdQueues,
     held_batches: HeldBatches,
     out_of_sequence: OutOfSequenceBatches,
     verifications: Verifications,

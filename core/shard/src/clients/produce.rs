@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use bytes::BytesMut;
 use chronik_core_coordinator::share::ShareMessage;
 use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
+use chronik_core_metadata::registry::OWNED_REASON;
 use chronik_net_codec::ErrorCode;
 use chronik_raft::driver::Proposal;
 use chronik_raft::error::ProposeError;
@@ -157,7 +158,7 @@ impl ClientRequests {
                 context.metrics.pauses.record(Cause::Room, context.now.mono_ms.saturating_sub(since_ms));
             }
             let outcome = match has_capacity {
-                true => self.propose_item(context, slice, index, acks, item),
+                true => self.validate_and_propose(context, WaitingBatch { slice, index, acks, item }),
                 // Waiting does not help until disk space is freed. Return an error, which the client retries.
                 false => {
                     context.record_limit_hit(Limit::DiskSpace, lacks_space.into());
@@ -171,18 +172,11 @@ impl ClientRequests {
         }
     }
 
-    /// Proposes one batch, after validation on a helper thread if needed. Returns the outcome if it is
-    /// already known.
-    fn propose_item(
-        &mut self,
-        context: &mut ShardContext,
-        slice: u64,
-        index: u32,
-        acks: Acks,
-        item: ProduceItem,
-    ) -> Option<ProduceOutcome> {
-        let waiting_batch = self.queue_for_validation(context, WaitingBatch { slice, index, acks, item })?;
-        self.hold_or_propose(context, waiting_batch)
+    /// Returns whether a batch is part of a client's request, unlike a dead letter.
+    pub(super) fn is_from_client(&self, slice: u64) -> bool {
+        self.produces
+            .get(&slice)
+            .is_some_and(|pending| matches!(pending.requester, ProduceRequester::Client(_)))
     }
 
     /// Proposes one batch, or holds it while its Raft group accepts no proposals. Returns the outcome if it
@@ -301,6 +295,12 @@ impl ClientRequests {
         }
         let next_offset = context.driver.log_end_offset(group).unwrap_or_default();
         match context.partitions.get_mut(&group) {
+            Some(partition)
+                if context.snapshot.is_registry_topic(&partition.name.topic)
+                    && header != HeaderTrust::Registry =>
+            {
+                AppendCheck::Refused(ProduceOutcome::with_message(ErrorCode::PolicyViolation, OWNED_REASON))
+            }
             Some(partition) => partition.check_append(
                 records,
                 header,

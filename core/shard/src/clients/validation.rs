@@ -10,9 +10,10 @@
 //! decompressed size. Because only one job runs at a time, the shard's other helper thread stays free.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::BytesMut;
-use chronik_wal::batch::{BatchError, ProduceLimits, set_max_timestamp, validate_produced};
+use chronik_wal::batch::{BatchError, ProduceLimits, is_slow_to_read, set_max_timestamp, validate_produced};
 use chronik_wal::types::RaftGroupId;
 
 use super::waiting_batches::WaitingBatch;
@@ -20,6 +21,7 @@ use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{HeaderTrust, ProduceItem, ProduceOutcome};
 use crate::partition::append::rejection;
+use crate::partition::schema_ids::AcceptedIds;
 use crate::{Job, JobOwner};
 
 /// Batches are added to a job until it has this many bytes.
@@ -28,11 +30,19 @@ const JOB_BYTES: usize = 1 << 20;
 /// Maximum number of batches per job.
 const JOB_BATCHES_MAX: usize = 256;
 
+/// What a batch still needs. One that needs nothing is queued only to preserve the order.
+#[derive(Debug, Default)]
+struct Checks {
+    limits: Option<ProduceLimits>,
+    needs_schema_ids: bool,
+    known_ids: Option<Arc<AcceptedIds>>,
+}
+
 /// The batches that are awaiting or undergoing validation, and those queued behind them.
 #[derive(Debug, Default)]
 pub(crate) struct ValidationQueue {
-    /// Queued batches in arrival order. Those that need validation carry the limits to check.
-    waiting: VecDeque<(WaitingBatch, Option<ProduceLimits>)>,
+    /// Queued batches in arrival order.
+    waiting: VecDeque<(WaitingBatch, Checks)>,
     /// The batches of the running job, without their bytes.
     in_flight: Vec<WaitingBatch>,
     /// Number of batches per Raft group in `waiting` and `in_flight` together.
@@ -40,9 +50,9 @@ pub(crate) struct ValidationQueue {
 }
 
 impl ValidationQueue {
-    fn push(&mut self, waiting_batch: WaitingBatch, limits: Option<ProduceLimits>) {
+    fn push(&mut self, waiting_batch: WaitingBatch, checks: Checks) {
         *self.batch_counts.entry(waiting_batch.item.group).or_default() += 1;
-        self.waiting.push_back((waiting_batch, limits));
+        self.waiting.push_back((waiting_batch, checks));
     }
 
     /// Returns the next job, or `None` while one is running.
@@ -54,11 +64,11 @@ impl ValidationQueue {
         let mut bytes = 0;
         while bytes < JOB_BYTES
             && batches.len() < JOB_BATCHES_MAX
-            && let Some((mut waiting_batch, limits)) = self.waiting.pop_front()
+            && let Some((mut waiting_batch, checks)) = self.waiting.pop_front()
         {
             let records = std::mem::take(&mut waiting_batch.item.records);
             bytes += records.len();
-            batches.push((records, limits));
+            batches.push((records, checks));
             self.in_flight.push(waiting_batch);
         }
         (!batches.is_empty()).then_some(ValidateJob(batches))
@@ -75,10 +85,9 @@ impl ValidationQueue {
     }
 }
 
-/// Batches for a helper thread to validate. A batch with `None` for its limits is not validated, and is
-/// included only to preserve order.
+/// Batches for a helper thread to validate.
 #[derive(Debug)]
-pub struct ValidateJob(Vec<(BytesMut, Option<ProduceLimits>)>);
+pub struct ValidateJob(Vec<(BytesMut, Checks)>);
 
 /// A batch returned by a [`ValidateJob`].
 #[derive(Debug)]
@@ -86,45 +95,56 @@ pub struct ValidatedBatch {
     records: BytesMut,
     /// The validation result; `None` if the batch needed no validation.
     validated: Option<Result<(), BatchError>>,
+    needs_schema_ids: bool,
 }
 
 impl ValidateJob {
     /// Validates the batches and corrects their headers. Can take a long time.
     #[must_use]
     pub fn run(self) -> Vec<ValidatedBatch> {
-        let validate = |(mut records, limits): (BytesMut, Option<ProduceLimits>)| {
-            let validated = limits.map(|limits| {
+        let validate = |(mut records, checks): (BytesMut, Checks)| {
+            let validated = checks.limits.map(|limits| {
                 let info = validate_produced(&records, &limits)?;
                 set_max_timestamp(&mut records, &info);
                 Ok(())
             });
-            ValidatedBatch { records, validated }
+            let needs_schema_ids =
+                checks.needs_schema_ids && !checks.known_ids.is_some_and(|ids| ids.cover(&records));
+            ValidatedBatch { records, validated, needs_schema_ids }
         };
         self.0.into_iter().map(validate).collect()
     }
 }
 
 impl ClientRequests {
-    /// Queues the batch and returns `None` if the batch needs validation, or if an earlier batch of its Raft
-    /// group is still queued. Otherwise returns the batch unchanged.
-    pub(crate) fn queue_for_validation(
+    /// Proposes one batch, after validation on a helper thread if needed. Returns the outcome if it is already known.
+    pub(super) fn validate_and_propose(
         &mut self,
         context: &mut ShardContext,
         waiting_batch: WaitingBatch,
-    ) -> Option<WaitingBatch> {
-        let item = &waiting_batch.item;
-        let limits = match context.partitions.get(&item.group) {
-            Some(partition) if matches!(item.header, HeaderTrust::Claimed | HeaderTrust::Known) => {
-                partition.must_decompress(&item.records, item.header, context.now.wall_ms)
+    ) -> Option<ProduceOutcome> {
+        let (item, mut checks) = (&waiting_batch.item, Checks::default());
+        if let Some(partition) = context.partitions.get(&item.group)
+            && matches!(item.header, HeaderTrust::Claimed | HeaderTrust::Known)
+        {
+            checks.limits = partition.must_decompress(&item.records, item.header, context.now.wall_ms);
+            if partition.config.schema_validation.is_on() && self.is_from_client(waiting_batch.slice) {
+                checks.needs_schema_ids = true;
+                checks.known_ids =
+                    partition.current_schema_ids().filter(|_| is_slow_to_read(&item.records)).cloned();
             }
-            _ => None,
-        };
-        let has_queued_batches = self.validation.batch_counts.contains_key(&item.group);
-        if !has_queued_batches && (limits.is_none() || !self.may_be_accepted(context, item)) {
-            return Some(waiting_batch);
+        }
+        let needs_helper = checks.limits.is_some() || checks.known_ids.is_some();
+        if !self.validation.batch_counts.contains_key(&item.group) {
+            if (needs_helper || checks.needs_schema_ids) && !self.may_be_accepted(context, item) {
+                return self.hold_or_propose(context, waiting_batch);
+            }
+            if !needs_helper {
+                return self.check_schema_ids(context, waiting_batch, checks.needs_schema_ids);
+            }
         }
         context.memory.validating_bytes += waiting_batch.item.records.len() as u64;
-        self.validation.push(waiting_batch, limits);
+        self.validation.push(waiting_batch, checks);
         self.start_next_validation(context);
         None
     }
@@ -144,7 +164,9 @@ impl ClientRequests {
     pub(crate) fn on_validated(&mut self, context: &mut ShardContext, batches: Vec<ValidatedBatch>) {
         let in_flight = std::mem::take(&mut self.validation.in_flight);
         assert_eq!(in_flight.len(), batches.len(), "a validation job returns every batch");
-        for (mut waiting_batch, ValidatedBatch { records, validated }) in in_flight.into_iter().zip(batches) {
+        for (mut waiting_batch, ValidatedBatch { records, validated, needs_schema_ids }) in
+            in_flight.into_iter().zip(batches)
+        {
             self.validation.finish_batch(waiting_batch.item.group);
             context.memory.validating_bytes -= records.len() as u64;
             waiting_batch.item.records = records;
@@ -159,9 +181,9 @@ impl ClientRequests {
                 }
                 Some(Ok(())) => {
                     waiting_batch.item.header = HeaderTrust::Checked;
-                    self.hold_or_propose(context, waiting_batch)
+                    self.check_schema_ids(context, waiting_batch, needs_schema_ids)
                 }
-                None => self.hold_or_propose(context, waiting_batch),
+                None => self.check_schema_ids(context, waiting_batch, needs_schema_ids),
             };
             if let Some(outcome) = outcome {
                 self.complete_item(context, slice, index, outcome);

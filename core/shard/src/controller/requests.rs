@@ -5,7 +5,7 @@ use chronik_core_metadata::controller::mutation_quota::MutationQuota;
 use chronik_core_metadata::controller::{Plan, PlanContext};
 use chronik_core_metadata::state::Broker;
 use chronik_net_codec::messages::UpdateFeaturesResponse;
-use chronik_net_codec::peer_protocol::MIRRORS_FROM;
+use chronik_net_codec::peer_protocol::{MIRRORS_FROM, REGISTRY_FROM};
 use chronik_net_codec::tags;
 use chronik_wal::types::NodeId;
 use kafka_protocol::ResponseError;
@@ -48,13 +48,16 @@ impl ControllerHost {
             );
         }
         let now_ms = context.now.mono_ms;
-        let supports_mirrors = self.state.brokers().keys().all(|node| {
-            *node == context.node
-                || (context.nodes_up.contains(node)
-                    && !context.has_protocol_version_below(*node, MIRRORS_FROM))
-        });
+        let all_support = |version| {
+            self.state.brokers().keys().all(|node| {
+                *node == context.node
+                    || (context.nodes_up.contains(node)
+                        && !context.has_protocol_version_below(*node, version))
+            })
+        };
+        let support = [MIRRORS_FROM, REGISTRY_FROM].map(all_support);
         let previous_controller = self.controller.clone();
-        let Some(mut plan) = self.plan(request, id, now_ms, supports_mirrors) else { return };
+        let Some(mut plan) = self.plan(request, id, now_ms, support) else { return };
         context.record_limit_hit(Limit::MutationQuotas, self.mutation_quota_buckets.take_evicted());
         if let Some(limit) = self.exceeded_limit(context, &plan.commands) {
             context.record_limit_hit(limit, 1);
@@ -70,7 +73,7 @@ impl ControllerHost {
         request: &ControllerRequest,
         id: RequestId,
         now_ms: u64,
-        supports_mirrors: bool,
+        [supports_mirrors, supports_registry]: [bool; 2],
     ) -> Option<Plan<ControllerReply>> {
         if let ControllerRequest::Register(node, broker) = request
             && let Some(rejection) = self.registration_error(*node, broker, now_ms)
@@ -115,14 +118,19 @@ impl ControllerHost {
                 controller.plan_voter_removal(request, &context).map(ControllerReply::RemoveVoter)
             }
             ControllerRequest::UpdateFeatures(request, version) => {
-                match [tags::RESTORE, tags::MIRROR].map(|tag| request.unknown_tagged_fields.get(&tag)) {
-                    [Some(json), _] => {
+                match [tags::RESTORE, tags::MIRROR, tags::REGISTRY]
+                    .map(|tag| request.unknown_tagged_fields.get(&tag))
+                {
+                    [Some(json), ..] => {
                         super::store::plan_restore(controller, json, snapshot).map(tagged_reply)
                     }
-                    [_, Some(json)] => {
+                    [_, Some(json), _] => {
                         controller.plan_mirrors(json, supports_mirrors, &mut context).map(tagged_reply)
                     }
-                    [None, None] => controller
+                    [.., Some(flag)] => {
+                        controller.plan_registry_node(flag, supports_registry).map(tagged_reply)
+                    }
+                    [None, None, None] => controller
                         .plan_feature_updates(request, *version, &context)
                         .map(ControllerReply::UpdateFeatures),
                 }

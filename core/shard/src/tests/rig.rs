@@ -195,8 +195,18 @@ impl Rig {
     pub(crate) fn step(&mut self) -> bool {
         let more = self.shard.step(self.now);
         let outputs = self.shard.take_outputs();
-        let Outputs { replies, messages, peer, turn: wal_write, jobs, publish, fatal, outdated, store } =
-            outputs;
+        let Outputs {
+            replies,
+            messages,
+            peer,
+            turn: wal_write,
+            jobs,
+            publish,
+            fatal,
+            outdated,
+            store,
+            schema_checks: _,
+        } = outputs;
         assert_eq!(outdated, None);
         assert!(
             peer.is_empty() || !self.setup.initial_voters.is_empty(),

@@ -17,7 +17,9 @@ use chronik_net::codec::messages::delete_acls_response::DeleteAclsMatchingAcl;
 use chronik_net::codec::messages::{
     AlterClientQuotasRequest, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, TopicName,
 };
+use chronik_net::codec::modern::{ModernRequest, ModernResponse};
 use chronik_net::codec::{Request, Response, tags};
+use chronik_net_client::connection::{CLIENT_ID, TUNNEL_CLIENT_ID};
 use chronik_security::principal::Principal;
 use chronik_security::sasl::Mechanism;
 use kafka_protocol::ResponseError;
@@ -45,8 +47,8 @@ impl RequestedChange {
     /// Captures what is needed to log the changes of a request. Returns `None` if the request makes no
     /// audited change.
     #[must_use]
-    pub(crate) fn new(connection: &Connection, request: &Request) -> Option<Self> {
-        if !is_change(request) {
+    pub(crate) fn new(connection: &Connection, client_id: &str, request: &Request) -> Option<Self> {
+        if !is_change(request) && !is_offset_reset(client_id, request) {
             return None;
         }
         let identity = connection.client.identity();
@@ -82,6 +84,7 @@ fn is_change(request: &Request) -> bool {
                     .any(|tag| request.unknown_tagged_fields.contains_key(tag))
         }
         Request::DeleteTopics(_)
+        | Request::DeleteGroups(_)
         | Request::AlterPartitionReassignments(_)
         | Request::CreateAcls(_)
         | Request::DeleteAcls(_)
@@ -89,6 +92,19 @@ fn is_change(request: &Request) -> bool {
         | Request::UnregisterBroker(_)
         | Request::AddRaftVoter(_)
         | Request::RemoveRaftVoter(_) => true,
+        _ => false,
+    }
+}
+
+/// A consumer that assigns its own partitions commits in the same way, so only admin clients count.
+fn is_offset_reset(client_id: &str, request: &Request) -> bool {
+    match request {
+        Request::OffsetCommit(request) => {
+            request.member_id.is_empty()
+                && ([CLIENT_ID, TUNNEL_CLIENT_ID].contains(&client_id)
+                    || client_id.starts_with("adminclient"))
+        }
+        Request::Modern(request) => matches!(**request, ModernRequest::AlterShareGroupOffsets(_)),
         _ => false,
     }
 }
@@ -130,6 +146,40 @@ fn applied_changes(request: &Request, response: &Response) -> (&'static str, Vec
                 (row.error_code, format_configs(resource.resource_type, &resource.resource_name, names))
             });
             ("configs changed", applied_items(rows))
+        }
+        _ => group_changes(request, response),
+    }
+}
+
+fn group_changes(request: &Request, response: &Response) -> (&'static str, Vec<String>) {
+    let position = |group: &str, topic: &str, partition: i32| {
+        format!("group {} {} {partition}", quoted(group), quoted(topic))
+    };
+    match (request, response) {
+        (_, Response::DeleteGroups(response)) => (
+            "groups deleted",
+            applied_items(response.results.iter().map(|row| (row.error_code, quoted(&row.group_id)))),
+        ),
+        (Request::OffsetCommit(request), Response::OffsetCommit(response)) => {
+            let rows = request.topics.iter().zip(&response.topics).flat_map(|(topic, results)| {
+                let name =
+                    if topic.name.is_empty() { topic.topic_id.to_string() } else { topic.name.to_string() };
+                topic.partitions.iter().zip(&results.partitions).map(move |(one, row)| {
+                    (
+                        row.error_code,
+                        format!(
+                            "{} to {}",
+                            position(&request.group_id, &name, one.partition_index),
+                            one.committed_offset
+                        ),
+                    )
+                })
+            });
+            ("offsets reset", applied_items(rows))
+        }
+        (Request::Modern(request), Response::Modern(ModernResponse::AlterShareGroupOffsets(response))) => {
+            let groups = request.groups().into_iter().filter(|_| response.fault.is_none());
+            ("offsets reset", groups.map(|group| format!("share group {}", quoted(&group))).collect())
         }
         _ => security_changes(request, response),
     }
@@ -180,8 +230,9 @@ fn membership_changes(request: &Request, response: &Response) -> (&'static str, 
             )
         }
         (Request::UpdateFeatures(request), Response::UpdateFeatures(response))
-            if let Some(json) = request.unknown_tagged_fields.get(&tags::MIRROR) =>
+            if request.unknown_tagged_fields.contains_key(&tags::MIRROR) =>
         {
+            let json = &request.unknown_tagged_fields[&tags::MIRROR];
             let change = String::from_utf8_lossy(&json[..json.len().min(MIRROR_CHANGE_BYTES_MAX)]);
             (
                 "mirrors changed",

@@ -171,7 +171,9 @@ async fn forward_cluster_change(
         Request::UnregisterBroker(request) => {
             (ControllerRequest::UnregisterBroker(request), ALTER_TIMEOUT_MS)
         }
-        Request::UpdateFeatures(request) => {
+        Request::UpdateFeatures(mut request) => {
+            // Only a node itself may report that it serves the registry.
+            request.unknown_tagged_fields.remove(&tags::REGISTRY);
             let timeout_ms = timeout(request.timeout_ms);
             (ControllerRequest::UpdateFeatures(request, version), timeout_ms)
         }

@@ -2,8 +2,6 @@
 //!
 //! Runs on the connection's shard; each shard reports its own partitions.
 
-use std::cmp::Reverse;
-
 use chronik_core_web::activity::{BusyPartition, NodeActivity};
 use chronik_net::codec::messages::DescribeLogDirsResponse;
 use chronik_net::codec::tags;
@@ -50,6 +48,7 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
     let state = NodeState {
         snapshot: &snapshot,
         shards: shards.iter().collect(),
+        registry: &context.registry,
         mirrors: context.mirrors.status(&snapshot),
         store_url: store_url.as_deref(),
         shows_store_details: !access.is_acl_enabled(),
@@ -57,8 +56,7 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
     };
     report.conditions = state.conditions();
     report.conditions.retain_topics(is_visible);
-    report.busiest.sort_by_key(|one| Reverse(one.bytes_in + one.bytes_out));
-    report.busiest.truncate(BUSIEST_MAX);
+    report.keep_busiest(BUSIEST_MAX);
     for topic in snapshot.topics.values() {
         if !topic.is_internal() && is_visible(&topic.name) {
             report.topics += 1;

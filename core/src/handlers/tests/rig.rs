@@ -81,6 +81,7 @@ impl Harness {
             password_thread: None,
             store: None,
             mirrors: Arc::default(),
+            registry: Arc::default(),
             history: Arc::default(),
             telemetry: Default::default(),
             data_dir: "".into(),

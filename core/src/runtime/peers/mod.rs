@@ -31,6 +31,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
 use chronik_net::acceptor::Accepted;
+use chronik_net::codec::peer_protocol::REGISTRY_FROM;
 use chronik_net::peer::handshake::{
     CLIENT_METRICS_FROM, COMPACTION_FROM, GROUPS_FROM, KAFKA_4_4_FROM, MIRRORS_FROM, SECURITY_FROM,
     TIERING_FROM, TRANSACTIONS_FROM, WRITE_CACHING_FROM,
@@ -300,6 +301,7 @@ impl Peers {
                 && before.has_groups == snapshot.has_groups
                 && before.has_write_caching == snapshot.has_write_caching
                 && before.tiering_level == snapshot.tiering_level
+                && before.registry == snapshot.registry
                 && before.has_mirrors == snapshot.has_mirrors
                 && before.has_client_metrics == snapshot.has_client_metrics
                 && before.kafka_4_4_level == snapshot.kafka_4_4_level
@@ -317,7 +319,9 @@ impl Peers {
             let _ = self.notices.send(Notice::Cluster(id.clone()));
         }
         let Some(network) = &self.network else { return };
-        if snapshot.has_client_metrics {
+        if snapshot.registry.has_been_on() {
+            network.registry.raise_min_version(REGISTRY_FROM);
+        } else if snapshot.has_client_metrics {
             network.registry.raise_min_version(CLIENT_METRICS_FROM);
         } else if snapshot.kafka_4_4_level >= KAFKA_4_4_USED {
             network.registry.raise_min_version(KAFKA_4_4_FROM);

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! kind 12 request   group = the sender's request id; small[0..16] = the client's address as IPv6,
-//!                   small[16..20] = maximum response size; parts: user name, listener name, request frame
+//!                   small[16..20] = maximum response size, small[20] = 1 for a request of the schema registry;
+//!                   parts: user name, listener name, request frame
 //! kind 13 response  group = the request id; small[0] = 1 for a failure, small[4..8] = throttle time in ms;
 //!                   parts: the response frame or the reason                                (all little-endian)
 //! ```
@@ -16,7 +17,7 @@ use std::sync::{Mutex, PoisonError, mpsc};
 
 use bytes::Bytes;
 use chronik_core_web::relay::{RelayCall, RelayRequest, RelayResponse, RelayResult};
-use chronik_net::codec::peer_protocol::CONSOLE_FROM;
+use chronik_net::codec::peer_protocol::{CONSOLE_FROM, REGISTRY_FROM};
 use chronik_net::peer::Frame;
 use chronik_wal::types::NodeId;
 
@@ -120,15 +121,19 @@ impl Peers {
         const DOWN: &str = "the node is unreachable";
         let outgoing = self.outgoing.borrow();
         let link = &outgoing.get(&node).ok_or(DOWN)?.link;
-        if link.peer().ok_or(DOWN)?.version < CONSOLE_FROM {
-            return Err("the node runs a version of chronik without the console");
+        match link.peer().ok_or(DOWN)?.version {
+            ..CONSOLE_FROM => return Err("the node runs a version of chronik without the console"),
+            version if version < REGISTRY_FROM && frame.small[20] == 1 => {
+                return Err("the node has no schema registry");
+            }
+            _ => {}
         }
         link.try_send(frame).map_err(|_| "the connection to the node is congested")
     }
 }
 
 fn encode_request(id: u64, request: RelayRequest) -> Frame {
-    let RelayRequest { user, from, listener, bytes_max, frame: request_frame } = request;
+    let RelayRequest { user, from, listener, bytes_max, frame: request_frame, is_from_registry } = request;
     let mut frame =
         Frame { parts: vec![user.into(), listener.into(), request_frame], ..Frame::new(KIND_REQUEST, 0, id) };
     let from = match from {
@@ -137,6 +142,7 @@ fn encode_request(id: u64, request: RelayRequest) -> Frame {
     };
     frame.small[..16].copy_from_slice(&from.octets());
     frame.small[16..20].copy_from_slice(&bytes_max.to_le_bytes());
+    frame.small[20] = is_from_registry.into();
     frame
 }
 
@@ -149,6 +155,7 @@ fn decode_request(frame: Frame) -> Option<RelayRequest> {
         listener: String::from_utf8(listener.into()).ok()?,
         bytes_max: u32::from_le_bytes(*rest.first_chunk()?),
         frame: request_frame,
+        is_from_registry: frame.small[20] == 1,
     })
 }
 
@@ -178,10 +185,16 @@ mod tests {
 
     #[test]
     fn requests_and_responses_survive_their_frames() {
-        for from in ["10.1.2.3", "2001:db8::1"] {
+        for (from, is_from_registry) in [("10.1.2.3", false), ("2001:db8::1", true)] {
             let (user, listener, frame) = ("CN=é".into(), "CLIENTS".into(), Bytes::from("request"));
-            let request =
-                RelayRequest { user, from: from.parse().unwrap(), listener, bytes_max: 70_000, frame };
+            let request = RelayRequest {
+                user,
+                from: from.parse().unwrap(),
+                listener,
+                bytes_max: 70_000,
+                frame,
+                is_from_registry,
+            };
             assert_eq!(decode_request(encode_request(7, request.clone())), Some(request));
         }
         let response = RelayResponse { slices: vec!["a".into(), "b".into()], mute_ms: 300 };

@@ -18,12 +18,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
-use super::{ClientInfo, ConnectionActivity, Port, Request, Response};
+use super::{ClientInfo, ConnectionActivity, Port, Request, Response, Workload};
 
 /// The admin endpoint uses this server too, so a `--log` filter for the console must not select its lines.
 const LOG_TARGET: &str = "chronik_core::http::connection";
@@ -36,7 +36,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Size up to which a request body does not count against the port's budget, so that large uploads cannot delay a
 /// login.
-const SMALL_BODY_BYTES: u32 = 8 << 10;
+const SMALL_BODY_BYTES: usize = 8 << 10;
 
 /// After the last response, remaining client input is read and discarded, up to these limits of time and size.
 /// Closing with unread input would reset the connection, and the client's kernel could then discard the response
@@ -49,6 +49,12 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// Maximum number of headers in a request.
 const HEADERS_MAX: usize = 256;
+
+/// A status and its reason.
+type Rejection = (u16, &'static str);
+
+const STOPPING: Rejection = (503, "the server is stopping");
+const TOO_LARGE: Rejection = (413, "the request body is too large");
 
 /// Serves a connection until it ends. An error closes only this connection.
 pub(super) async fn serve(port: &Port, socket: TcpStream, client: SocketAddr, activity: &ConnectionActivity) {
@@ -146,8 +152,7 @@ impl Connection<'_> {
         result.unwrap_or_else(|(status, reason)| self.port.site.reject(status, reason))
     }
 
-    async fn try_handle(&self, request: hyper::Request<Incoming>) -> Result<Response, (u16, &'static str)> {
-        const STOPPING: (u16, &str) = (503, "the server is stopping");
+    async fn try_handle(&self, request: hyper::Request<Incoming>) -> Result<Response, Rejection> {
         let (port, (head, body)) = (self.port, request.into_parts());
         if let Some(reason) = self.rejection_reason {
             return Err((400, reason));
@@ -160,34 +165,59 @@ impl Connection<'_> {
         {
             return Err((431, "the request headers are too long"));
         }
-        let (mut body_bytes, mut _body_permits) = (Bytes::new(), None);
-        if port.limits.body_bytes > 0 {
-            let length = body.size_hint().exact().filter(|_| !head.headers.contains_key(TRANSFER_ENCODING));
-            let length =
-                length.ok_or((411, "a request body needs Content-Length and no Transfer-Encoding"))?;
-            let length =
-                u32::try_from(length).ok().filter(|length| *length as usize <= port.limits.body_bytes);
-            let length = length.ok_or((413, "the request body is too large"))?;
-            if length > SMALL_BODY_BYTES {
-                _body_permits = Some(port.body_budget.acquire_many(length).await.map_err(|_| STOPPING)?);
-            }
-            body_bytes =
-                body.collect().await.map_err(|_| (400, "the request body is incomplete"))?.to_bytes();
-        }
+        let (body, _body_permits) =
+            self.read_body(body, head.headers.contains_key(TRANSFER_ENCODING)).await?;
+        let request = Request::from_parts(head, body);
         self.activity.waiting_since.set(None);
+        let slow_permit = match port.site.workload(&request) {
+            Workload::Done(response) => return Ok(response),
+            Workload::Ordinary => None,
+            Workload::Slow => Some(port.slow_permits.clone().acquire_owned().await.map_err(|_| STOPPING)?),
+        };
         let worker_permit =
             Arc::new(port.worker_permits.clone().acquire_owned().await.map_err(|_| STOPPING)?);
         self.activity.response_permit.replace(Arc::downgrade(&worker_permit));
-        let (site, client, request) =
-            (port.site.clone(), self.client.clone(), Request::from_parts(head, body_bytes));
+        let (site, client) = (port.site.clone(), self.client.clone());
         let respond = move || {
             let (started_at, response) = (Instant::now(), site.respond(&request, &client));
+            drop(slow_permit);
             let (path, status) = (request.uri().path(), response.status().as_u16());
             let millis = started_at.elapsed().as_millis() as u64;
             tracing::debug!(target: LOG_TARGET, path, status, millis, "HTTP request");
             response.map(|body| Bytes::from_owner(PendingBody { body, _worker_permit: worker_permit }))
         };
         spawn_blocking(respond).await.map_err(|_| STOPPING)
+    }
+
+    /// Returns a request's body, and its share of the port's budget.
+    async fn read_body(
+        &self,
+        mut body: Incoming,
+        is_chunked: bool,
+    ) -> Result<(Bytes, Option<SemaphorePermit<'_>>), Rejection> {
+        let (limits, mut bytes, mut permits) = (self.port.limits, Vec::new(), None);
+        let bytes_max = match body.size_hint().exact().filter(|_| !is_chunked) {
+            _ if limits.body_bytes == 0 => return Ok((Bytes::new(), None)),
+            Some(length) if length > limits.body_bytes as u64 => return Err(TOO_LARGE),
+            Some(length) => length as usize,
+            None if limits.accepts_chunks => limits.body_bytes,
+            None => return Err((411, "a request body needs Content-Length and no Transfer-Encoding")),
+        };
+        while let Some(frame) = body.frame().await {
+            let data =
+                frame.map_err(|_| (400, "the request body is incomplete"))?.into_data().unwrap_or_default();
+            let length = bytes.len() + data.len();
+            if length > bytes_max {
+                return Err(TOO_LARGE);
+            }
+            if length > SMALL_BODY_BYTES && permits.is_none() {
+                permits =
+                    Some(self.port.body_budget.acquire_many(bytes_max as u32).await.map_err(|_| STOPPING)?);
+                bytes.reserve_exact(bytes_max - bytes.len());
+            }
+            bytes.extend_from_slice(&data);
+        }
+        Ok((bytes.into(), permits))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The HTTP/1 server of the admin endpoint and the console, on `hyper`.
+//! The HTTP/1 server of the admin endpoint, the console and the schema registry, on `hyper`.
 //!
 //! Each port has one thread for its sockets, and starts worker threads on demand, on which a [`Site`] may block.
 //! None of these threads is a shard. This file accepts connections, and `connection.rs` serves one.
@@ -69,6 +69,21 @@ pub struct Limits {
     pub keeps_alive: bool,
     /// The amount by which the scheduling priority of the port's threads is lowered.
     pub niceness: i32,
+    /// The port serves this many times [`connections_max`].
+    pub connections_factor: usize,
+    /// Whether a request body may be chunked. Otherwise it gets 411.
+    pub accepts_chunks: bool,
+}
+
+/// The work that a request needs.
+#[non_exhaustive]
+pub enum Workload {
+    /// None: this is the response.
+    Done(Response),
+    /// A worker.
+    Ordinary,
+    /// A worker that may wait for long. Such requests get at most half of the workers.
+    Slow,
 }
 
 /// The application behind a port.
@@ -81,6 +96,11 @@ pub trait Site: Send + Sync {
 
     /// Called when a TLS handshake has finished.
     fn handshake_finished(&self, _succeeded: bool) {}
+
+    /// Classifies a request on the port's own thread. Must not block.
+    fn workload(&self, _request: &Request) -> Workload {
+        Workload::Ordinary
+    }
 
     /// Handles a request on a worker thread.
     fn respond(&self, request: &Request, client: &ClientInfo) -> Response;
@@ -164,6 +184,7 @@ struct Port {
     site: Arc<dyn Site>,
     limits: Limits,
     worker_permits: Arc<Semaphore>,
+    slow_permits: Arc<Semaphore>,
     /// One permit per byte of a large request body.
     body_budget: Semaphore,
     connections: RefCell<BTreeMap<u64, (Rc<ConnectionActivity>, AbortHandle)>>,
@@ -177,6 +198,7 @@ impl Port {
             site,
             limits,
             worker_permits: Arc::new(Semaphore::new(limits.workers)),
+            slow_permits: Arc::new(Semaphore::new(limits.workers / 2)),
             body_budget: Semaphore::new(BODIES_BYTES_MAX.max(limits.body_bytes)),
             connections: RefCell::default(),
             connection_closed: Notify::new(),
@@ -185,7 +207,8 @@ impl Port {
 
     async fn accept_loop(self: Rc<Self>, listener: TcpListener) {
         let open_files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-        let connections_max = connections_max(open_files.unwrap_or(u64::MAX));
+        let connections_max =
+            connections_max(open_files.unwrap_or(u64::MAX)) * self.limits.connections_factor;
         for id in 0.. {
             let Ok((socket, client)) = listener.accept().await else {
                 sleep(ACCEPT_BACKOFF).await;

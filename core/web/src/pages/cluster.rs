@@ -152,7 +152,7 @@ fn node_table(nodes: &Nodes, reports: &Reports) -> Markup {
                 @let report = reports.get(&node.broker_id.0);
                 @let activity = report.map(|report| &report.activity);
                 tr {
-                    td { b { (node.broker_id.0) } }
+                    td { b { (node.broker_id.0) } " " a href={ "/node?id=" (node.broker_id.0) } { "Configs" } }
                     td {
                         @if node.is_fenced { (badge(BadgeStyle::Bad, "Down")) }
                         @else if nodes.can_describe_cluster && report.is_none() { (badge(BadgeStyle::Warn, "No response")) }

@@ -78,7 +78,11 @@ fn lag_table(
     }
     let lag = |key: &TopicPartition| Some(ends.get(key)?.saturating_sub(*offsets.get(key)?).max(0));
     let lag_max = partitions.iter().filter_map(|key| lag(key)).max().unwrap_or(0).max(1);
-    let pager = paginate(&mut partitions, &page_request.params, &["id"]);
+    let params = &page_request.params;
+    if params.has("sort") {
+        partitions.sort_by_cached_key(|key| std::cmp::Reverse(lag(key)));
+    }
+    let pager = paginate(&mut partitions, params, &["id", "sort"]);
     let rows = html! {
         @for key in partitions { tr {
             td.name { a href=(topic_link(&key.0, "")) { (key.0) } }
@@ -91,7 +95,11 @@ fn lag_table(
         } }
     };
     let offset = if group.kind == SHARE { "#Start offset" } else { "#Committed offset" };
-    html! { (table("Offsets", &["Topic", "#Partition", "#Lag", "Relative lag", offset, "#End offset", "Client"], &rows)) (pager) }
+    let (order, text) = if params.has("sort") { ("", "Sort by partition") } else { ("lag", "Sort by lag") };
+    html! {
+        p { a href=(params.link(&["id"], &[("sort", order)])) { (text) } }
+        (table("Offsets", &["Topic", "#Partition", "#Lag", "Relative lag", offset, "#End offset", "Client"], &rows)) (pager)
+    }
 }
 
 fn member_table(page_request: &PageRequest<'_>, group: &Group) -> Markup {
@@ -130,6 +138,7 @@ pub(super) fn reset_page(page_request: &mut PageRequest<'_>) -> Result<Page, Pag
             input type="hidden" name="id" value=(value("id"));
             label { "Topic" input name="topic" value=(value("topic")) list="topics" placeholder="All its topics"; }
             datalist #topics { @for topic in topics { option value=(topic) {} } }
+            label.short { "Partitions" input name="partition" value=(value("partition")) placeholder="All"; }
             label.grow {
                 "Reset to"
                 input name="to" value=(value("to")) list="places" required placeholder="beginning, end, an offset, 2026-01-31T12:00 (UTC) or an age such as 15m";
@@ -154,7 +163,18 @@ fn reset_preview(page_request: &mut PageRequest<'_>, group: &Group) -> Result<Ma
     if topics.is_empty() {
         return Err(PageError::new(400, "The group has no committed offsets, so name a topic."));
     }
-    let offsets = resolve_topics(&mut page_request.brokers, topics, position)?;
+    let selections: Vec<String> = match page_request.params.get("partition").trim() {
+        "" => topics.into_iter().map(str::to_owned).collect(),
+        list if topics.len() == 1 => topics.into_iter().map(|topic| format!("{topic}:{list}")).collect(),
+        _ => {
+            return Err(PageError::new(
+                400,
+                "The group has several topics, so name the topic of these partitions.",
+            ));
+        }
+    };
+    let offsets = resolve_topics(&mut page_request.brokers, selections.iter().map(String::as_str), position)
+        .map_err(chronik_core_cli::cluster::Failure::from)?;
     let rows = html! {
         @for (key, offset) in &offsets { tr {
             td.name { (key.0) } td.num { (key.1) } td.num { (or_unknown(current_offsets.get(key), i64::to_string)) } td.num { b { (offset) } }

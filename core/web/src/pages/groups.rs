@@ -1,6 +1,7 @@
 //! The list of groups of all types, and the groups of one topic.
 //!
-//! The list is filtered and cut into pages first. Offsets and lag are requested only for the rows that are shown.
+//! The list is filtered and cut into pages first. Offsets and lag are requested only for the rows that are shown,
+//! unless it is sorted by lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,8 @@ use maud::{Markup, html};
 use super::topic::topic_page;
 use crate::format::{UNKNOWN, count, count_with_noun, or_unknown};
 use crate::layout::{
-    BadgeStyle, Page, badge, empty, filter_form, name_matcher, paginate, select_menu, success_notice, table,
+    BadgeStyle, Page, badge, empty, filter_form, name_matcher, paginate, select_menu, sort_menu,
+    success_notice, table,
 };
 use crate::page_request::{PageError, PageRequest};
 use crate::params::{group_link, topic_link};
@@ -54,11 +56,16 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
         matches(&entry.group.group_id) && (kind.is_empty() || entry.group.group_type.as_str() == kind)
     });
     let (group_count, is_filtered) = (groups.len(), page_request.params.has("q") || !kind.is_empty());
-    let pager = paginate(&mut groups, &page_request.params, &["q", "type"]);
+    if page_request.params.get("sort") == "lag" {
+        sort_by_lag(page_request, &mut groups)?;
+    }
+    let pager = paginate(&mut groups, &page_request.params, &["q", "type", "sort"]);
     let offsets = fetch_group_offsets(page_request, &groups);
     let rows = rows(page_request, &groups, &offsets)?;
-    let types =
-        html! { label { span.hidden { "Type" } (select_menu(&page_request.params, "type", &GROUP_TYPES)) } };
+    let types = html! {
+        label { span.hidden { "Type" } (select_menu(&page_request.params, "type", &GROUP_TYPES)) }
+        (sort_menu(&page_request.params, &[("", "By id"), ("lag", "Highest lag first")]))
+    };
     let body = html! {
         @if page_request.params.has("deleted") { (success_notice("The group was deleted.")) }
         (filter_form(&page_request.params, "Group id", &types))
@@ -76,6 +83,21 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
         &html! {},
         body,
     ))
+}
+
+fn sort_by_lag(page_request: &mut PageRequest<'_>, groups: &mut [ListedGroupEntry]) -> Result<(), PageError> {
+    let (mut lags, mut ends) = (BTreeMap::new(), PartitionValues::new());
+    for chunk in groups.chunks(GROUPS_PER_REQUEST) {
+        let offsets = fetch_group_offsets(page_request, chunk);
+        let unknown = offsets.values().flat_map(BTreeMap::keys).filter(|key| !ends.contains_key(key));
+        let new_ends = end_offsets(page_request, unknown)?;
+        ends.extend(new_ends);
+        lags.extend(
+            offsets.into_iter().filter_map(|(group, offsets)| Some((group, total_lag(&offsets, &ends)?))),
+        );
+    }
+    groups.sort_by_key(|entry| std::cmp::Reverse(lags.get(entry.group.group_id.as_str())));
+    Ok(())
 }
 
 pub(super) fn topic_groups_page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {

@@ -6,7 +6,9 @@ mod group;
 mod groups;
 mod mirrors;
 mod records;
+mod schemas;
 mod security;
+mod security_forms;
 mod send;
 mod tiering;
 mod topic;
@@ -52,6 +54,21 @@ pub(super) fn route(path: &str) -> Route<'_> {
         ("/transactions", _) => ("/transactions", transactions::page, None),
         ("/security", _) => ("/security", security::users, None),
         ("/security/acls", _) => ("/security", security::acls, None),
+        ("/security/new-user", _) => {
+            ("/security", security_forms::add_user_page, Some(security_forms::add_user))
+        }
+        ("/security/delete-user", _) => {
+            ("/security", security_forms::delete_user_page, Some(security_forms::delete_user))
+        }
+        ("/security/new-acl", _) => {
+            ("/security", security_forms::add_acl_page, Some(security_forms::add_acl))
+        }
+        ("/security/delete-acl", _) => {
+            ("/security", security_forms::delete_acl_page, Some(security_forms::delete_acl))
+        }
+        ("/schemas", _) => ("/schemas", schemas::list, None),
+        ("/subject", _) => ("/schemas", schemas::subject, None),
+        ("/node", _) => ("/", configs::page, Some(configs::alter_config)),
         ("/mirrors", _) => ("/mirrors", mirrors::page, None),
         ("/tiering", _) => ("/tiering", tiering::page, None),
         _ => ("", |_| Err(PageError::new(404, "There is no page at this address.")), None),

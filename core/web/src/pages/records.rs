@@ -19,15 +19,23 @@ use crate::records::scan::{DisplayLimits, Filter, Scanner};
 use crate::records::search::{Ranges, Search, SearchResult, TIME_MAX};
 use crate::records::view;
 use crate::records::view::Encoding;
+use crate::schemas::RecordDecoder;
 
 /// Number of records on a page.
 const RECORDS_PER_PAGE: usize = 50;
+/// Maximum number of records in a download.
+const DOWNLOADED_RECORDS_MAX: usize = 10_000;
 /// Maximum number of partitions in one search, whose position must fit into an address.
 const PARTITIONS_MAX: usize = 1_000;
 /// The parameters that describe a search.
 const SEARCH_PARAMS: [&str; 7] = ["from", "at", "partition", "q", "regex", "committed", "as"];
-const START_OPTIONS: [(&str, &str); 4] =
-    [("", "Newest"), ("oldest", "Oldest"), ("offset", "From offset"), ("time", "From time")];
+const START_OPTIONS: [(&str, &str); 5] = [
+    ("", "Newest"),
+    ("each", "Newest of each partition"),
+    ("oldest", "Oldest"),
+    ("offset", "From offset"),
+    ("time", "From time"),
+];
 
 pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let topic = page_request.current_topic()?;
@@ -70,7 +78,7 @@ fn search_results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Resul
     let params = page_request.params.clone();
     let filter = Filter::new(params.get("q"), params.has("regex"))?;
     select_partition(&params, &mut topic)?;
-    let is_backward = !START_OPTIONS[1..].iter().any(|(value, _)| *value == params.get("from"));
+    let is_backward = !START_OPTIONS[2..].iter().any(|(value, _)| *value == params.get("from"));
     let mut ranges = requested_ranges(page_request, &topic)?;
     let lacks_response = |index: &i32| {
         topic.partitions.iter().any(|row| row.partition_index == *index) && !ranges.contains_key(index)
@@ -95,7 +103,12 @@ fn search_results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Resul
     for (index, seen_offsets) in parse_position(params.get("since"))? {
         ranges.entry(index).and_modify(|range| range.start = range.start.max(seen_offsets.end));
     }
-    let mut scanner = Scanner::new(filter, DisplayLimits::ROW, Instant::now() + TIME_MAX);
+    let mut scanner = scanner(page_request, filter, DisplayLimits::ROW);
+    if scanner.exported_topic.is_some() {
+        let found = search(page_request, &topic, ranges, &mut scanner, is_backward, DOWNLOADED_RECORDS_MAX)?;
+        download_records(page_request, "", found);
+        return Ok(html! {});
+    }
     let mut search_result =
         search(page_request, &topic, ranges, &mut scanner, is_backward, RECORDS_PER_PAGE)?;
     search_result.remaining_ranges.extend(postponed_ranges);
@@ -118,7 +131,10 @@ fn search_results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Resul
                 (count_with_noun(search_result.hits.len(), "record"))
                 @if params.has("q") { " among the " (count_with_noun(scanner.records, "record")) " examined (" (size(scanner.scanned_bytes)) ")" }
             }
-            @if follow.is_some() { button #follow type="button" aria-pressed="false" hidden { "Follow" } }
+            div.actions {
+                @if !search_result.hits.is_empty() { a.button href=(params.link(&SEARCH_PARAMS, &[("rest", params.get("rest")), ("download", "json")])) { "Download" } }
+                @if follow.is_some() { button #follow type="button" aria-pressed="false" hidden { "Follow" } }
+            }
         }
         div.records {
             div.columns aria-hidden="true" { span { "Time (UTC)" } span { "Partition" } span { "Offset" } span { "Key" } span { "Value" } }
@@ -139,6 +155,30 @@ fn search_results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Resul
             }
         }
     })
+}
+
+fn scanner(page_request: &PageRequest<'_>, filter: Filter, limits: DisplayLimits) -> Scanner {
+    let (params, topic) = (&page_request.params, page_request.topic);
+    let decodes = Encoding::parse(params.get("as")) == Encoding::Auto;
+    let decoder =
+        || RecordDecoder::new(&page_request.tunnel.node.schemas, page_request.subject_acls.clone(), topic);
+    Scanner {
+        decoder: decodes.then(decoder).flatten(),
+        has_integer_keys: params.get("as") == "integer",
+        exported_topic: (params.get("download") == "json").then(|| topic.to_owned()),
+        ..Scanner::new(filter, limits, Instant::now() + TIME_MAX)
+    }
+}
+
+/// Sends the hits as lines of JSON. The name of the file says if any are missing.
+fn download_records(page_request: &mut PageRequest<'_>, name_suffix: &str, found: SearchResult) {
+    let is_complete = found.remaining_ranges.is_empty()
+        && page_request.warnings.is_empty()
+        && found.hits.iter().all(|hit| hit.exported.is_some());
+    let name =
+        format!("{}{name_suffix}{}.jsonl", page_request.topic, if is_complete { "" } else { "-incomplete" });
+    let lines: String = found.hits.into_iter().filter_map(|hit| Some(hit.exported? + "\n")).collect();
+    page_request.download = Some((name, lines.into()));
 }
 
 /// Removes all partitions but the requested one.
@@ -213,7 +253,18 @@ fn search(
         leaders,
         is_read_committed: page_request.params.has("committed"),
     };
+    let is_first_page = !["rest", "since", "download"].iter().any(|name| page_request.params.has(name));
+    let share = match page_request.params.get("from") {
+        "each" => count,
+        // The other half of the page stays for the newest timestamps.
+        _ => usize::from(
+            is_backward
+                && is_first_page
+                && ranges.values().filter(|range| !range.is_empty()).count() <= count / 2,
+        ),
+    };
     let search_result = Search {
+        share,
         log,
         scanner,
         is_backward,
@@ -264,26 +315,38 @@ pub(super) fn record_page(page_request: &mut PageRequest<'_>) -> Result<Page, Pa
         .get(&index)
         .is_some_and(|range| range.contains(&offset));
     let record_range = Ranges::from_iter(is_stored.then_some((index, offset..offset + 1)));
-    let search_result = search(
-        page_request,
-        &topic,
-        record_range,
-        &mut Scanner::new(Filter::All, DisplayLimits::PAGE, Instant::now() + TIME_MAX),
-        false,
-        1,
-    )?;
+    let (download, position) = (page_request.params.get("download").to_owned(), format!("-{index}-{offset}"));
+    let mut scanner = match download.as_str() {
+        "key" | "value" => Scanner::new(Filter::All, DisplayLimits::WHOLE, Instant::now() + TIME_MAX),
+        _ => scanner(page_request, Filter::All, DisplayLimits::PAGE),
+    };
+    let search_result = search(page_request, &topic, record_range, &mut scanner, false, 1)?;
     let Some(hit) = search_result.hits.first() else {
         return Err(PageError::new(
             404,
             format!("Partition {index} of '{}' has no record at offset {offset}.", page_request.topic),
         ));
     };
+    let parts = [("key", &hit.key), ("value", &hit.value)];
+    if let Some((name, Some(field))) = parts.iter().find(|(name, _)| *name == download) {
+        page_request.download =
+            Some((format!("{}{position}.{name}", page_request.topic), field.bytes.clone()));
+        return Ok(Page::with_title("Download", html! {}));
+    }
+    if download == "json" && hit.unreadable.is_none() {
+        download_records(page_request, &position, search_result);
+        return Ok(Page::with_title("Download", html! {}));
+    }
+    let download_link =
+        |what| page_request.params.link(&["partition", "offset", "as"], &[("download", what)]);
     let body = html! {
         form.toolbar action=(topic_link(page_request.topic, "/record")) {
             label.short { "Partition" input name="partition" value=(index) inputmode="numeric"; }
             label { "Offset" input name="offset" value=(offset) inputmode="numeric"; }
             label { "Show as" (select_menu(&page_request.params, "as", &Encoding::OPTIONS)) }
             button { "Show" }
+            @if hit.unreadable.is_none() { a.button href=(download_link("json")) { "Download as JSON" } }
+            @for (name, _) in parts.iter().filter(|(_, field)| field.is_some()) { a.button href=(download_link(name)) { "Download the " (name) } }
         }
         section.card.detail { (view::details(hit, Encoding::parse(page_request.params.get("as")))) }
     };

@@ -1,6 +1,7 @@
-//! The lists of users and ACLs. The console does not change them.
+//! The lists of users and ACLs.
 
 use chronik_net_client::requests::all_acls;
+use chronik_net_codec::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
 use chronik_net_codec::messages::{
     DescribeAclsResponse, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
 };
@@ -8,14 +9,43 @@ use chronik_net_codec::{ApiKey, ErrorCode};
 use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
 use maud::{Markup, html};
 
+use super::security_forms::ACL_PARAMS;
 use crate::format::{UNKNOWN, count, count_with_noun};
-use crate::layout::{BadgeStyle, Page, badge, empty, filter_form, name_matcher, paginate, table, tabs};
+use crate::layout::{
+    BadgeStyle, Page, badge, empty, filter_form, name_matcher, paginate, success_notice, table, tabs,
+};
 use crate::page_request::{PageError, PageRequest};
 use crate::params::link;
 
-fn security_page(tab: &str, count_label: &str, body: Markup) -> Page {
+fn security_page(page_request: &PageRequest<'_>, tab: &str, count_label: &str, body: Markup) -> Page {
     let links = [("/security".to_owned(), "Users"), ("/security/acls".to_owned(), "ACLs")];
-    Page::new("Users and ACLs", &html! { span.muted { (count_label) } }, &tabs(&links, tab), body)
+    let (noun, form) =
+        if tab == "Users" { ("user", "/security/new-user") } else { ("ACL", "/security/new-acl") };
+    let actions = html! {
+        span.muted { (count_label) }
+        @if !page_request.is_read_only && !count_label.is_empty() { a.button.primary href=(form) { "Create " (noun) } }
+    };
+    let change = ["created", "deleted"].into_iter().find(|change| page_request.params.has(change));
+    let body = html! { @if let Some(change) = change { (success_notice(&format!("The {noun} was {change}."))) } (body) };
+    Page::new("Users and ACLs", &actions, &tabs(&links, tab), body)
+}
+
+/// Returns the names of the columns, without the last one on a read-only console.
+fn columns<'a>(page_request: &PageRequest<'_>, all: &'a [&'a str]) -> &'a [&'a str] {
+    &all[..all.len() - usize::from(page_request.is_read_only)]
+}
+
+fn delete_link(resource: &DescribeAclsResource, acl: &AclDescription) -> Option<String> {
+    let values = [
+        acl.principal.as_str(),
+        Permission::from_code(acl.permission_type)?.name(),
+        Operation::from_code(acl.operation)?.name(),
+        ResourceType::from_code(resource.resource_type)?.name(),
+        PatternType::from_code(resource.pattern_type)?.name(),
+        resource.resource_name.as_str(),
+        acl.host.as_str(),
+    ];
+    Some(link("/security/delete-acl", &ACL_PARAMS.into_iter().zip(values).collect::<Vec<_>>()))
 }
 
 pub(super) fn users(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
@@ -35,6 +65,7 @@ pub(super) fn users(page_request: &mut PageRequest<'_>) -> Result<Page, PageErro
                 " " span.muted { (count(credential.iterations)) " iterations" }
             } } }
             td { a href=(link("/security/acls", &[("q", &format!("User:{}", user.user.as_str()))])) { "Show ACLs" } }
+            @if !page_request.is_read_only { td { a href=(link("/security/delete-user", &[("user", &user.user)])) { "Delete" } } }
         } }
     };
     let body = html! {
@@ -42,17 +73,17 @@ pub(super) fn users(page_request: &mut PageRequest<'_>) -> Result<Page, PageErro
         @if users.is_empty() {
             (empty("No users found", &html! { "Users with a password are listed here. " code { "chronik-server security init" } " sets up a cluster with users and ACLs." }))
         } @else {
-            (table("Users", &["User", "Credentials", "ACLs"], &rows)) (pager)
+            (table("Users", columns(page_request, &["User", "Credentials", "ACLs", "Change"]), &rows)) (pager)
         }
     };
-    Ok(security_page("Users", &count_label, body))
+    Ok(security_page(page_request, "Users", &count_label, body))
 }
 
 pub(super) fn acls(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
     let response: DescribeAclsResponse = page_request.send(ApiKey::DescribeAcls, &all_acls())?;
     if response.error_code == ErrorCode::SecurityDisabled.code() {
         let hint = html! { "Every client may do everything. The table " code { "[authorization]" } " in the node file turns ACLs on." };
-        return Ok(security_page("ACLs", "", empty("ACLs are off", &hint)));
+        return Ok(security_page(page_request, "ACLs", "", empty("ACLs are off", &hint)));
     }
     PageError::check(response.error_code, response.error_message.as_ref())?;
     let matches = name_matcher(&page_request.params);
@@ -75,6 +106,7 @@ pub(super) fn acls(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
                 @if resource.pattern_type == PatternType::Prefixed.code() { " " (badge(BadgeStyle::Plain, "Prefix")) }
             }
             td { code { (acl.host.as_str()) } }
+            @if !page_request.is_read_only { td { a href=[delete_link(resource, acl)] { "Delete" } } }
         } }
     };
     let body = html! {
@@ -82,8 +114,8 @@ pub(super) fn acls(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
         @if acls.is_empty() {
             (empty("No ACLs found", &html! { "Super users need none. " code { "chronik-server acl" } " grants permissions to other users." }))
         } @else {
-            (table("ACLs", &["Principal", "Permission", "Operation", "Resource type", "Resource", "Host"], &rows)) (pager)
+            (table("ACLs", columns(page_request, &["Principal", "Permission", "Operation", "Resource type", "Resource", "Host", "Change"]), &rows)) (pager)
         }
     };
-    Ok(security_page("ACLs", &count_label, body))
+    Ok(security_page(page_request, "ACLs", &count_label, body))
 }

@@ -1,22 +1,25 @@
 //! The list of topics, and the form that creates one.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::Duration;
 
 use chronik_net_client::requests::topic_name;
-use chronik_net_codec::ApiKey;
 use chronik_net_codec::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use chronik_net_codec::messages::{CreateTopicsRequest, CreateTopicsResponse};
+use chronik_net_codec::{ApiKey, tags};
 use maud::html;
 
 use super::topic::{offset_count_text, replication_factor, state_badge};
-use crate::format::{count, count_with_noun, or_unknown, size};
+use crate::activity::NodeActivity;
+use crate::format::{byte_rate, count, count_with_noun, or_unknown, size};
 use crate::layout::{
-    BadgeStyle, Page, badge, empty, filter_form, name_matcher, paginate, success_notice, table,
+    BadgeStyle, Page, badge, empty, filter_form, name_matcher, paginate, sort_menu, success_notice, table,
 };
 use crate::page_request::{CHANGE_TIMEOUT_MS, PageError, PageRequest};
 use crate::params::topic_link;
-use crate::queries::{EARLIEST, LATEST, name_of, sum_over_partitions};
+use crate::queries::{EARLIEST, LATEST, Nodes, Topic, name_of, sum_over_partitions};
 
 /// How often, and at which interval, a change checks whether the new partitions have leaders.
 const LEADER_CHECKS_MAX: usize = 60;
@@ -27,10 +30,22 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
     let (matches, shows_internal) = (name_matcher(&page_request.params), page_request.params.has("internal"));
     topics.retain(|topic| (shows_internal || !topic.is_internal) && matches(name_of(topic)));
     let topic_count = topics.len();
-    let pager = paginate(&mut topics, &page_request.params, &["q", "internal"]);
+    let traffic = traffic(page_request, &nodes);
+    let traffic_of =
+        |topic: &Topic| traffic.as_ref().map(|all| all.get(name_of(topic)).copied().unwrap_or(0));
+    let all_sizes =
+        (page_request.params.get("sort") == "size").then(|| page_request.partition_sizes(&nodes, &topics));
+    match &all_sizes {
+        Some(sizes) => topics.sort_by_cached_key(|topic| Reverse(sum_over_partitions(topic, sizes))),
+        None if page_request.params.get("sort") == "traffic" => {
+            topics.sort_by_cached_key(|topic| Reverse(traffic_of(topic)))
+        }
+        None => {}
+    }
+    let pager = paginate(&mut topics, &page_request.params, &["q", "internal", "sort"]);
     let [starts, ends] =
         [EARLIEST, LATEST].map(|timestamp| page_request.list_offsets(&topics, timestamp, false));
-    let sizes = page_request.partition_sizes(&nodes, &topics);
+    let sizes = all_sizes.unwrap_or_else(|| page_request.partition_sizes(&nodes, &topics));
     let rows = html! {
         @for topic in &topics { tr {
             td.name {
@@ -42,14 +57,18 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
             td.num { (replication_factor(topic)) }
             td.num { (offset_count_text(topic, &starts, &ends)) }
             td.num { (or_unknown(sum_over_partitions(topic, &sizes), size)) }
+            td.num { (or_unknown(traffic_of(topic), |bytes| byte_rate(bytes as f64))) }
         } }
     };
-    let internal_checkbox = html! { label.check { input type="checkbox" name="internal" checked[shows_internal]; "Internal topics" } };
+    let options = html! {
+        (sort_menu(&page_request.params, &[("", "By name"), ("size", "Largest first"), ("traffic", "Busiest first")]))
+        label.check { input type="checkbox" name="internal" checked[shows_internal]; "Internal topics" }
+    };
     let body = html! {
         @if page_request.params.has("deleted") { (success_notice("The topic was deleted.")) }
-        (filter_form(&page_request.params, "Topic name", &internal_checkbox))
+        (filter_form(&page_request.params, "Topic name", &options))
         @if topic_count > 0 {
-            (table("Topics", &["Name", "State", "#Partitions", "#Replicas", "#Records", "#On disk"], &rows))
+            (table("Topics", &["Name", "State", "#Partitions", "#Replicas", "#Records", "#On disk", "#Traffic"], &rows))
             (pager)
         } @else if page_request.params.has("q") {
             (empty("No topic matches the filter", &html! { "The filter matches any part of a name, in any case." }))
@@ -62,6 +81,20 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
         @if !page_request.is_read_only { a.button.primary href="/new-topic" { "Create topic" } }
     };
     Ok(Page::new("Topics", &actions, &html! {}, body))
+}
+
+/// Returns the bytes per second in and out of each busy topic, if the user may describe the cluster.
+fn traffic(page_request: &mut PageRequest<'_>, nodes: &Nodes) -> Option<BTreeMap<String, u64>> {
+    let responses =
+        nodes.can_describe_cluster.then(|| page_request.fetch_reports(nodes, tags::ACTIVITY, &[]))?.ok()?;
+    let mut traffic = BTreeMap::new();
+    for json in responses.values().filter_map(|response| response.unknown_tagged_fields.get(&tags::ACTIVITY))
+    {
+        for (topic, bytes) in serde_json::from_slice::<NodeActivity>(json).ok()?.topic_traffic {
+            *traffic.entry(topic).or_default() += bytes;
+        }
+    }
+    Some(traffic)
 }
 
 pub(super) fn create_page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {

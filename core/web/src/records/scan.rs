@@ -6,15 +6,18 @@ use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 use std::time::Instant;
 
+use chronik_core_cli::consume::record_json;
 use chronik_text::size::human_size;
 use chronik_wal::batch::{BatchError, BatchInfo, batches, peek};
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::records::{Marker, Record, Records};
+use chronik_wal::schema_id::Part;
 use memchr::memmem::Finder;
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::fetch::{BATCH_BYTES_MAX, FetchedBatches};
 use crate::page_request::PageError;
+use crate::schemas::{RecordDecoder, SchemaLabel};
 
 /// Maximum size of a decompressed batch. One scan also stops once it has decompressed this much.
 const DECOMPRESS_CAPS: DecompressCaps = DecompressCaps { bytes_max: 8 << 20, ratio_max: usize::MAX };
@@ -24,6 +27,9 @@ const PATTERN_BYTES_MAX: usize = 1_000;
 const REGEX_BYTES_MAX: usize = 64 << 10;
 /// Number of bytes of a record, at most, that a regular expression is matched against.
 const REGEX_INPUT_BYTES_MAX: usize = 64 << 10;
+
+/// Maximum number of headers in a downloaded record. Their JSON needs a hundred times their memory.
+const EXPORTED_HEADERS_MAX: usize = 10_000;
 
 /// The test for a record's key, value and headers.
 pub(crate) enum Filter {
@@ -78,20 +84,24 @@ impl DisplayLimits {
     /// For a row of a list.
     pub(crate) const ROW: Self = Self { field_bytes: 2 << 10, headers: 10, header_bytes: 128 };
     /// For the page of one record.
-    pub(crate) const PAGE: Self = Self { field_bytes: 64 << 10, headers: 200, header_bytes: 1 << 10 };
+    pub(crate) const PAGE: Self = Self { field_bytes: 64 << 10, headers: 200, header_bytes: 8 << 10 };
+    /// For the download of a key or a value.
+    pub(crate) const WHOLE: Self = Self { field_bytes: usize::MAX, headers: 0, header_bytes: 0 };
 }
 
 /// The beginning of a key, a value or a header.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FieldPrefix {
-    pub(super) bytes: Vec<u8>,
+    pub(crate) bytes: Vec<u8>,
     /// The length of the whole field.
     pub(super) full_length: usize,
+    /// The schema, if the field is the JSON of a decoded key or value.
+    pub(super) schema: Option<SchemaLabel>,
 }
 
 impl FieldPrefix {
     pub(super) fn new(bytes: &[u8], bytes_max: usize) -> Self {
-        Self { bytes: bytes[..bytes.len().min(bytes_max)].to_vec(), full_length: bytes.len() }
+        Self { bytes: bytes[..bytes.len().min(bytes_max)].to_vec(), full_length: bytes.len(), schema: None }
     }
 }
 
@@ -102,14 +112,16 @@ pub(crate) struct Hit {
     /// The offset of the record, or the offsets of the batch.
     pub(crate) offsets: Range<i64>,
     pub(super) timestamp: i64,
-    pub(super) key: Option<FieldPrefix>,
-    pub(super) value: Option<FieldPrefix>,
+    pub(crate) key: Option<FieldPrefix>,
+    pub(crate) value: Option<FieldPrefix>,
     pub(super) headers: Vec<(FieldPrefix, Option<FieldPrefix>)>,
     pub(super) header_count: usize,
     pub(super) codec: u8,
     pub(super) is_transactional: bool,
     /// The reason why the batch cannot be read.
-    pub(super) unreadable: Option<String>,
+    pub(crate) unreadable: Option<String>,
+    /// The whole record as a line of JSON, in a search for a download.
+    pub(crate) exported: Option<String>,
 }
 
 /// The settings and the counters of a search's scans.
@@ -117,7 +129,12 @@ pub(crate) struct Scanner {
     pub(crate) filter: Filter,
     pub(crate) detail: DisplayLimits,
     pub(crate) deadline: Instant,
-    /// Bytes fetched and bytes decompressed so far.
+    pub(crate) decoder: Option<RecordDecoder>,
+    /// Whether keys of 2, 4 or 8 bytes are read as big-endian integers.
+    pub(crate) has_integer_keys: bool,
+    /// The topic's name, if the hits are for a download.
+    pub(crate) exported_topic: Option<String>,
+    /// Bytes fetched, decompressed and decoded so far.
     pub(crate) scanned_bytes: usize,
     /// Number of records examined so far.
     pub(crate) records: usize,
@@ -125,7 +142,16 @@ pub(crate) struct Scanner {
 
 impl Scanner {
     pub(crate) fn new(filter: Filter, display_limits: DisplayLimits, deadline: Instant) -> Self {
-        Self { filter, detail: display_limits, deadline, scanned_bytes: 0, records: 0 }
+        Self {
+            filter,
+            detail: display_limits,
+            deadline,
+            decoder: None,
+            has_integer_keys: false,
+            exported_topic: None,
+            scanned_bytes: 0,
+            records: 0,
+        }
     }
 
     /// Passes the hits among `offset_range` to `on_hit`, in offset order. Returns the offsets that were examined completely,
@@ -193,31 +219,87 @@ impl Scanner {
                 continue;
             }
             self.records += 1;
-            let should_stop = self.filter.matches(&record) && on_hit(self.hit(&record, batch_hit)).is_break();
-            if should_stop || (matches!(self.filter, Filter::Regex(_)) && Instant::now() >= self.deadline) {
+            let should_stop = self.examine(&record, batch_hit).is_some_and(|hit| on_hit(hit).is_break());
+            let is_slow = matches!(self.filter, Filter::Regex(_))
+                || self.decoder.is_some()
+                || self.exported_topic.is_some();
+            if should_stop
+                || (is_slow && Instant::now() >= self.deadline)
+                || self.scanned_bytes >= 2 * super::search::BYTES_MAX
+            {
                 return Ok(Some(record.offset.0 + 1));
             }
         }
         Ok(None)
     }
 
-    fn hit(&self, record: &Record<'_>, batch_hit: &Hit) -> Hit {
+    /// Returns the JSON of a key or value that has a schema or is an integer.
+    fn decode(&mut self, part: Part, record: &Record<'_>) -> (Option<String>, Option<SchemaLabel>) {
+        let (json, label) = match part {
+            Part::Key if self.has_integer_keys => {
+                (record.key.and_then(integer).map(|key| key.to_string()), None)
+            }
+            _ => self.decoder.as_mut().and_then(|decoder| decoder.decode(part, record)).unzip(),
+        };
+        self.scanned_bytes += json.as_ref().map_or(0, String::len);
+        (json, label)
+    }
+
+    /// Returns the hit for a record, if it matches the filter once it is decoded.
+    fn examine(&mut self, record: &Record<'_>, batch_hit: &Hit) -> Option<Hit> {
+        let [(key, key_label), (value, value_label)] = Part::ALL.map(|part| self.decode(part, record));
+        let shown = Record {
+            key: key.as_deref().map(str::as_bytes).or(record.key),
+            value: value.as_deref().map(str::as_bytes).or(record.value),
+            ..*record
+        };
+        if !self.filter.matches(&shown) {
+            return None;
+        }
+        let hit = Hit {
+            offsets: record.offset.0..record.offset.0 + 1,
+            timestamp: record.timestamp,
+            ..batch_hit.clone()
+        };
+        let Some(topic) = &self.exported_topic else {
+            return Some(self.with_fields(hit, &shown, [key_label, value_label]));
+        };
+        let exported = (record.headers.len() <= EXPORTED_HEADERS_MAX)
+            .then(|| record_json(topic, hit.partition, record, &[key, value]));
+        self.scanned_bytes += exported.as_ref().map_or(0, String::len);
+        Some(Hit { exported, ..hit })
+    }
+
+    fn with_fields(
+        &self,
+        hit: Hit,
+        record: &Record<'_>,
+        [key_label, value_label]: [Option<SchemaLabel>; 2],
+    ) -> Hit {
         let DisplayLimits { field_bytes, headers, header_bytes } = self.detail;
         let header = |bytes| FieldPrefix::new(bytes, header_bytes);
         Hit {
-            offsets: record.offset.0..record.offset.0 + 1,
-            timestamp: record.timestamp,
-            key: record.key.map(|key| FieldPrefix::new(key, field_bytes)),
-            value: record.value.map(|value| FieldPrefix::new(value, field_bytes)),
+            key: record
+                .key
+                .map(|key| FieldPrefix { schema: key_label, ..FieldPrefix::new(key, field_bytes) }),
+            value: record
+                .value
+                .map(|value| FieldPrefix { schema: value_label, ..FieldPrefix::new(value, field_bytes) }),
             headers: record
                 .headers
                 .take(headers)
                 .map(|(name, value)| (header(name), value.map(header)))
                 .collect(),
             header_count: record.headers.len(),
-            ..batch_hit.clone()
+            ..hit
         }
     }
+}
+
+/// Reads what Kafka's serializers for shorts, integers and longs write.
+pub(super) fn integer(bytes: &[u8]) -> Option<i64> {
+    let (first, rest) = bytes.split_first().filter(|_| matches!(bytes.len(), 2 | 4 | 8))?;
+    Some(rest.iter().fold(first.cast_signed().into(), |number, byte| (number << 8) | i64::from(*byte)))
 }
 
 /// Tracks which producers are within an aborted transaction, as a `read_committed` consumer does.

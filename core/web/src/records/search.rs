@@ -8,6 +8,7 @@
 //! - A search ends by offsets, never by a count of records.
 //! - Continuing with [`SearchResult::remaining_ranges`] returns every hit exactly once.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
@@ -17,7 +18,7 @@ use super::scan::{Hit, Scanner};
 use crate::page_request::PageError;
 
 /// A search stops once it has fetched and decompressed this many bytes, or has run for this long.
-const BYTES_MAX: usize = 64 << 20;
+pub(super) const BYTES_MAX: usize = 64 << 20;
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Number of bytes that one fetch from each partition requests in total, and the bounds for one partition.
@@ -50,6 +51,8 @@ struct PartitionCursor {
     /// The number of offsets in the next window of a backward search.
     window_offsets: i64,
     has_failed: bool,
+    /// The number of its hits in the result.
+    merged_count: usize,
 }
 
 impl PartitionCursor {
@@ -67,6 +70,9 @@ pub(crate) struct Search<'a> {
     pub(crate) count: usize,
     /// The partition to read first, so that pages that all reach the limit still cover every partition.
     pub(crate) first_partition: i32,
+    /// The number of hits that each partition contributes to a backward search before timestamps decide. Producers set
+    /// the timestamps, so a wrong clock would otherwise hide a partition's newest records.
+    pub(crate) share: usize,
 }
 
 impl Search<'_> {
@@ -81,6 +87,7 @@ impl Search<'_> {
             hits: VecDeque::new(),
             window_offsets: 1,
             has_failed: false,
+            merged_count: 0,
         };
         let (mut cursors, mut result): (Vec<PartitionCursor>, _) =
             (ranges.into_iter().map(cursor).collect(), SearchResult::default());
@@ -106,12 +113,18 @@ impl Search<'_> {
             let candidates =
                 cursors.iter_mut().filter_map(|cursor| Some((cursor.hits.front()?.timestamp, cursor)));
             let next = if self.is_backward {
-                candidates.max_by_key(|candidate| candidate.0)
+                candidates.max_by_key(|(timestamp, cursor)| {
+                    (Reverse(cursor.merged_count.min(self.share)), *timestamp)
+                })
             } else {
                 candidates.min_by_key(|candidate| candidate.0)
             };
             let Some((_, cursor)) = next else { break };
+            cursor.merged_count += 1;
             result.hits.extend(cursor.hits.pop_front());
+        }
+        if self.share > 0 && cursor_count > 1 {
+            result.hits.sort_by_key(|hit| Reverse((hit.timestamp, hit.partition)));
         }
         for PartitionCursor { partition, unread_range: unread, hits, .. } in cursors {
             let rest = match hits.front() {

@@ -56,7 +56,7 @@ impl MemoryLog {
         let deadline = Instant::now() + Duration::from_secs(60);
         let first = self.first_partition;
         let scanner = &mut Scanner::new(Filter::new(filter, false).unwrap(), DisplayLimits::ROW, deadline);
-        Search { log: self, scanner, is_backward, count, first_partition: first }.run(ranges)
+        Search { log: self, scanner, is_backward, count, first_partition: first, share: 0 }.run(ranges)
     }
 
     /// Returns the hits of all pages, and the number of pages.

@@ -7,9 +7,9 @@ use std::fmt::Write as _;
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
 
-use super::scan::{FieldPrefix, Hit};
+use super::scan::{FieldPrefix, Hit, integer};
 use crate::format::{UNKNOWN, count, size, time};
-use crate::params::{link, topic_link};
+use crate::params::{link, subject_link, topic_link};
 
 /// Number of characters in the one-line preview of a key or value.
 const PREVIEW_CHARS: usize = 160;
@@ -28,7 +28,8 @@ pub(crate) enum Encoding {
 
 impl Encoding {
     /// The values and names of the parameter `as`.
-    pub(crate) const OPTIONS: [(&str, &str); 3] = [("", "Automatic"), ("text", "Text"), ("hex", "Hex")];
+    pub(crate) const OPTIONS: [(&str, &str); 4] =
+        [("", "Automatic"), ("integer", "Integer keys"), ("text", "Text"), ("hex", "Hex")];
 
     pub(crate) fn parse(value: &str) -> Self {
         match value {
@@ -47,8 +48,9 @@ impl Encoding {
             Err(error) => error.error_len().is_none() && field.bytes.len() < field.full_length,
         };
         let text = String::from_utf8_lossy(&field.bytes);
-        let is_shown_as_text =
-            self == Self::Text || (self == Self::Auto && is_text && text.chars().all(is_printable));
+        let is_shown_as_text = field.schema.is_some()
+            || self == Self::Text
+            || (self == Self::Auto && is_text && text.chars().all(is_printable));
         is_shown_as_text.then(|| text.replace(|c| !is_printable(c), "\u{fffd}"))
     }
 }
@@ -118,7 +120,10 @@ fn inline(field: Option<&FieldPrefix>, encoding: Encoding, chars_max: usize) -> 
     let Some(field) = field else { return html! { i.muted { "null" } } };
     let text = encoding.text(field).unwrap_or_else(|| hex(&field.bytes[..field.bytes.len().min(chars_max)]));
     let preview_text: String = text.chars().take(chars_max).collect();
+    let number =
+        integer(&field.bytes).filter(|_| encoding == Encoding::Auto && encoding.text(field).is_none());
     html! {
+        @if let Some(number) = number { (number) " · " }
         @if field.full_length == 0 { i.muted { "empty" } }
         bdi { (preview_text) } @if preview_text.len() < text.len() || field.bytes.len() < field.full_length { "…" }
     }
@@ -130,6 +135,11 @@ fn block(name: &str, field: Option<&FieldPrefix>, encoding: Encoding) -> Markup 
     let json = text.as_deref().filter(|_| encoding == Encoding::Auto && !is_truncated).and_then(json);
     html! {
         h2 { (name) small { @if is_truncated { "the first " (size(field.bytes.len())) " of " } (size(field.full_length)) } }
+        @if let Some(schema) = &field.schema { p.muted {
+            "Decoded with schema " (schema.id)
+            @if let Some((subject, version)) = &schema.version { ": " a href=(subject_link(subject, *version)) { bdi { (**subject) } ", version " (version) } }
+        } }
+        @if let Some(number) = integer(&field.bytes).filter(|_| text.is_none() && !is_truncated) { p.muted { "As an integer: " (number) } }
         @match (json, text) {
             (Some(json), _) => pre { (json) },
             // HTML drops a line break that directly follows the tag.

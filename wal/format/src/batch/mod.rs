@@ -32,7 +32,7 @@ use crate::compress::Compression;
 use crate::types::{KafkaOffset, LeaderEpoch};
 pub use error::{BatchError, RecordError};
 pub use produce::{
-    ProduceLimits, RECORD_ERRORS_MAX, assign, check_crc, must_decompress, remove_producer,
+    ProduceLimits, RECORD_ERRORS_MAX, assign, check_crc, is_slow_to_read, must_decompress, remove_producer,
     set_log_append_time, set_max_timestamp, validate_produced, validate_trusting_header,
 };
 pub use produce::{clear_transactional_flag, update_crc};

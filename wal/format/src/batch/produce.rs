@@ -95,6 +95,13 @@ pub fn must_decompress(batch: &[u8], limits: &ProduceLimits, is_header_trusted: 
     !is_max_timestamp_exact || !is_lower_bound_met || timestamp_error(info.max_timestamp, limits).is_some()
 }
 
+/// Returns whether a batch is compressed or large, so that a shard must not read its records.
+#[must_use]
+pub fn is_slow_to_read(batch: &[u8]) -> bool {
+    batch.len() > OFFLOAD_BYTES_MIN
+        || peek(batch).is_ok_and(|info| info.compression() != Ok(Compression::None))
+}
+
 /// Validates the data that a producer sent for one partition: it must be exactly one complete, valid batch
 /// that the topic accepts. Decompresses a compressed batch, which is slow but needs little memory.
 ///

@@ -34,6 +34,7 @@ pub use marker::Marker;
 pub use partitioner::partition_of_key;
 pub use recompress::recompress;
 pub use retain::{Retained, retain};
+pub(crate) use stream::scan_schema_prefixes;
 pub use stream::{RecordSummary, STREAMED_BYTES_MAX, find_timestamp, scan_records};
 use varint::Reader;
 

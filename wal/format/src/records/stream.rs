@@ -1,4 +1,5 @@
-//! Streams records from a decoder: reads offsets and timestamps, and skips keys, values and headers.
+//! Streams records from a decoder: reads offsets and timestamps, and skips keys, values and headers, apart
+//! from their schema ids.
 //!
 //! For callers that need only these fields of a compressed batch. Memory use is one output buffer, however
 //! large the decompressed batch is. Records are validated by the same rules as in [`super::RecordIter`].
@@ -8,6 +9,7 @@ use std::io::{ErrorKind, Read};
 use super::varint::{VARINT_BYTES_MAX, VARLONG_BYTES_MAX};
 use crate::batch::{BatchError, BatchInfo, HEADER_BYTES, TimestampType, peek};
 use crate::compress::{CompressError, Compression, corrupt, with_decoder};
+use crate::schema_id::{PREFIX_BYTES_MAX, Part};
 use crate::types::KafkaOffset;
 
 /// Size of the output buffer.
@@ -40,6 +42,34 @@ pub fn scan_records<B>(
     batch: &[u8],
     mut on_record: impl FnMut(RecordSummary) -> Result<Option<B>, BatchError>,
 ) -> Result<Option<B>, BatchError> {
+    scan(batch, 0, |record, _| on_record(record))
+}
+
+/// Implements [`crate::schema_id::scan_prefixes`] for a compressed batch.
+pub(crate) fn scan_schema_prefixes(
+    batch: &[u8],
+    on_prefix: &mut dyn FnMut(i32, Part, &[u8]) -> bool,
+) -> Result<bool, BatchError> {
+    let stopped = scan(batch, PREFIX_BYTES_MAX, |record, prefixes| {
+        let mut parts = Part::ALL.into_iter().zip(prefixes).filter(|(_, prefix)| prefix.is_present);
+        Ok(parts.find(|(part, prefix)| !on_prefix(record.offset_delta, *part, &prefix.bytes)).map(drop))
+    });
+    stopped.map(|stopped| stopped.is_none())
+}
+
+/// The first bytes of a key or value, or of the header that has its schema id.
+#[derive(Default)]
+struct Prefix {
+    /// Whether the key or value is not null.
+    is_present: bool,
+    bytes: Vec<u8>,
+}
+
+fn scan<B>(
+    batch: &[u8],
+    prefix_bytes: usize,
+    mut on_record: impl FnMut(RecordSummary, &[Prefix; 2]) -> Result<Option<B>, BatchError>,
+) -> Result<Option<B>, BatchError> {
     let info = peek(batch)?;
     let Some(payload) = batch.get(HEADER_BYTES..info.size_bytes) else {
         return Err(BatchError::Truncated { needed: info.size_bytes, have: batch.len() });
@@ -47,13 +77,13 @@ pub fn scan_records<B>(
     let codec = info.compression()?;
     let mut early_result = None;
     let scan_result: Result<(), BatchError> = with_decoder(codec, payload, |decoder| {
-        let mut stream = RecordStream::new(codec, payload.len(), decoder);
+        let mut stream = RecordStream { prefix_bytes, ..RecordStream::new(codec, payload.len(), decoder) };
         let mut last_delta = -1;
         for index in 0..info.record_count {
             let record =
                 stream.record(&info, last_delta).map_err(|read_error| read_error.into_batch_error(index))?;
             last_delta = record.offset_delta;
-            early_result = on_record(record)?;
+            early_result = on_record(record, &stream.prefixes)?;
             if early_result.is_some() {
                 return Ok(());
             }
@@ -121,6 +151,10 @@ struct RecordStream<'d> {
     decoded_bytes: u64,
     /// Number of unread bytes in the current record.
     record_bytes_remaining: usize,
+    /// Number of bytes that are kept of each skipped byte string.
+    prefix_bytes: usize,
+    last_prefix: Vec<u8>,
+    prefixes: [Prefix; 2],
 }
 
 impl<'d> RecordStream<'d> {
@@ -135,6 +169,9 @@ impl<'d> RecordStream<'d> {
             filled: 0,
             decoded_bytes: 0,
             record_bytes_remaining: 0,
+            prefix_bytes: 0,
+            last_prefix: Vec::new(),
+            prefixes: Default::default(),
         }
     }
 
@@ -170,8 +207,11 @@ impl<'d> RecordStream<'d> {
         if offset_delta <= last_delta || offset_delta > info.last_offset_delta {
             return Err(ReadError::Record("its offset is out of order"));
         }
-        let has_key = self.skip_nullable("its key is truncated")?;
-        self.skip_nullable("its value is truncated")?;
+        for (part, reason) in Part::ALL.into_iter().zip(["its key is truncated", "its value is truncated"]) {
+            self.prefixes[part as usize].is_present = self.skip_nullable(reason)?;
+            self.keep_prefix(part);
+        }
+        let has_key = self.prefixes[Part::Key as usize].is_present;
         self.skip_headers()?;
         let timestamp = match info.timestamp_type() {
             TimestampType::LogAppendTime => info.max_timestamp,
@@ -197,12 +237,19 @@ impl<'d> RecordStream<'d> {
             let key_bytes =
                 usize::try_from(self.varint(TRUNCATED)?).map_err(|_| ReadError::Record(TRUNCATED))?;
             self.skip(key_bytes, TRUNCATED)?;
-            self.skip_nullable(TRUNCATED)?;
+            let part = Part::ALL.into_iter().find(|part| part.header_name() == self.last_prefix);
+            if let (true, Some(part)) = (self.skip_nullable(TRUNCATED)?, part) {
+                self.keep_prefix(part);
+            }
         }
         match self.record_bytes_remaining {
             0 => Ok(()),
             _ => Err(ReadError::Record("bytes follow its headers")),
         }
+    }
+
+    fn keep_prefix(&mut self, part: Part) {
+        std::mem::swap(&mut self.prefixes[part as usize].bytes, &mut self.last_prefix);
     }
 
     /// Skips a length-prefixed byte string. Returns false if it is null.
@@ -218,11 +265,15 @@ impl<'d> RecordStream<'d> {
             return Err(ReadError::Record(truncation_reason));
         }
         self.record_bytes_remaining -= count;
+        self.last_prefix.clear();
         while count > 0 {
             if self.refill_and_check_eof()? {
                 return Err(ReadError::Record("it is longer than the batch"));
             }
             let step_bytes = count.min(self.filled - self.chunk_position);
+            if let kept_bytes @ 1.. = step_bytes.min(self.prefix_bytes - self.last_prefix.len()) {
+                self.last_prefix.extend_from_slice(&self.chunk[self.chunk_position..][..kept_bytes]);
+            }
             self.chunk_position += step_bytes;
             count -= step_bytes;
         }

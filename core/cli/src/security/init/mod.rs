@@ -114,8 +114,14 @@ fn plan(args: &InitArgs, existing_cluster: Option<ExistingCluster>, now_s: i64) 
     for (node, name) in new_nodes.iter().zip(&node_names) {
         let folder = if is_single_node { PathBuf::new() } else { folder(node) };
         let bind_addresses = match name {
-            NodeName::WithAddresses(_) => BindAddresses::default(),
-            NodeName::Id(_) => BindAddresses { kafka: Some(&args.kafka), raft: args.raft.as_ref() },
+            NodeName::WithAddresses(_) => {
+                BindAddresses { registry_port: args.registry, ..BindAddresses::default() }
+            }
+            NodeName::Id(_) => BindAddresses {
+                kafka: Some(&args.kafka),
+                raft: args.raft.as_ref(),
+                registry_port: args.registry,
+            },
         };
         let data_dir = data_dir(args, node, &all_nodes, &folder)?;
         let mut node_files = vec![(NODE_FILE, nodes::file(node, &all_nodes, &data_dir, &bind_addresses)?)];

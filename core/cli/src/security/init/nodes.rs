@@ -170,6 +170,8 @@ pub(super) fn merge_nodes(
 pub(super) struct BindAddresses<'a> {
     pub(super) kafka: Option<&'a Endpoint>,
     pub(super) raft: Option<&'a Endpoint>,
+    /// The port of the schema registry on the first node of a host.
+    pub(super) registry_port: Option<u16>,
 }
 
 /// Returns the text of a node file. The certificates and the users file are in the same directory.
@@ -186,7 +188,14 @@ pub(super) fn file(
     // Nodes on the same machine each need their own admin port.
     let earlier_nodes_on_host =
         all.iter().take_while(|other| other.id != *id).filter(|other| other.kafka.host == kafka.host);
-    let admin_port = ADMIN_PORT.saturating_add(u16::try_from(earlier_nodes_on_host.count()).unwrap_or(0));
+    let port_offset = u16::try_from(earlier_nodes_on_host.count()).unwrap_or(0);
+    let admin_port = ADMIN_PORT.saturating_add(port_offset);
+    let kafka_bind = bind_addresses.kafka.cloned().unwrap_or_else(|| bind(kafka));
+    let registry = bind_addresses
+        .registry_port
+        .map(|port| Endpoint { port: port.saturating_add(port_offset), ..kafka_bind.clone() });
+    let registry =
+        registry.map(|address| format!("registry = \"{}\"\n", Address(&address))).unwrap_or_default();
     let replicas = match all.len() >= REPLICATED_NODES_MIN {
         true => "replication_factor = 3\nmin_insync_replicas = 2\n",
         false => "",
@@ -205,7 +214,7 @@ data_dir = {data_dir}
 [bind]
 raft = "{raft_bind}"
 admin = "127.0.0.1:{admin_port}"
-
+{registry}
 # The certificate that this node presents to clients, to other nodes and on the admin endpoint.
 [tls]
 certificate = "node.pem"
@@ -215,7 +224,7 @@ links = "require"
 # This CA puts host names only into node certificates.
 joining = ["*"]
 admin = true
-
+{registry_tls}
 [listeners.CLIENTS]
 bind = "{kafka_bind}"
 advertise = "{advertise}"
@@ -232,7 +241,8 @@ first = "users"
 
 # Initial addresses of the nodes.{peers}"#,
         raft_bind = Address(&bind_addresses.raft.cloned().unwrap_or_else(|| bind(raft))),
-        kafka_bind = Address(&bind_addresses.kafka.cloned().unwrap_or_else(|| bind(kafka))),
+        kafka_bind = Address(&kafka_bind),
+        registry_tls = if registry.is_empty() { "" } else { "registry = true\n" },
         advertise = Address(kafka),
     ))
 }

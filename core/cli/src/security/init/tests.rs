@@ -17,6 +17,7 @@ use super::*;
 
 fn args(directory: &Path, nodes: &[&str]) -> InitArgs {
     InitArgs {
+        registry: None,
         dir: directory.join("secured"),
         node: nodes.iter().map(|node| NodeName::parse(node).unwrap()).collect(),
         host: vec!["kafka.example".to_owned()],

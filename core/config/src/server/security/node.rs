@@ -43,6 +43,7 @@ impl Settings {
             links: self.peer_security(&configured_files)?,
             admin: self.http_tls("tls.admin", &configured_files)?,
             console: self.http_tls("tls.console", &configured_files)?,
+            registry: self.http_tls("tls.registry", &configured_files)?,
             authorization: self.authorization()?,
             bearer,
             first_users: self.path("users.first"),

@@ -134,11 +134,12 @@ fn ineffective_acl_settings(config: &ServerConfig) -> Option<String> {
 
 /// Warns about a certificate that nothing uses.
 fn unused_certificate(config: &ServerConfig) -> Option<String> {
-    let SecurityConfig { listeners, links, admin, console, .. } = &config.security;
+    let SecurityConfig { listeners, links, admin, console, registry, .. } = &config.security;
     let is_used = listeners.values().any(|listener| listener.protocol.has_tls())
         || links.mode != LinksMode::Plain
         || admin.is_some()
-        || console.is_some();
+        || console.is_some()
+        || registry.is_some();
     (links.files.is_some() && !is_used).then(|| {
         "the certificate of [tls] is not used: no listener has a security_protocol with SSL, tls.links is \
          plain, and tls.admin is false"

@@ -300,7 +300,8 @@ fn drain_mark_commands(state: &MetadataState, command: &Command, is_cancelled: b
     };
     let gaining_nodes = node_difference(replicas, &previous_target).into_iter().map(|node| (node, false));
     let losing_nodes = node_difference(&previous_target, replicas).into_iter().map(|node| (node, true));
-    let is_internal = state.topic_by_id(id).is_some_and(|topic| topic.is_internal());
+    let is_internal =
+        state.topic_by_id(id).is_some_and(|topic| topic.is_internal() || state.is_registry_topic(topic));
     let losing_nodes =
         losing_nodes.filter(|_| is_internal && replicas.len() < previous_target.len() && !is_cancelled);
     let has_changed = |(node, draining): &(NodeId, bool)| {

@@ -25,6 +25,7 @@ use crate::command::{
     MIRRORS, Replica, TIERING, TRANSACTION_VERSION, WRITE_CACHING, WRITE_CACHING_USED,
 };
 use crate::groups::GroupSettings;
+use crate::registry::RegistryNodes;
 use crate::state::{Change, MetadataState, Partition, Topic};
 
 /// Maximum number of joining nodes whose addresses are remembered. No more nodes than this are expected to
@@ -81,6 +82,7 @@ impl SnapshotBuilder {
             has_client_metrics: false,
             subscriptions: Arc::default(),
             mirrors: Default::default(),
+            registry: RegistryNodes::default(),
             groups: Arc::default(),
             security: Arc::default(),
             features: FinalizedFeatures::default(),
@@ -143,6 +145,7 @@ impl SnapshotBuilder {
                 | Change::MetadataReplicasPlaced
         ) {
             self.refresh_removed_nodes(state);
+            self.next_snapshot.registry = RegistryNodes::of(state);
             let layers = &self.next_snapshot.layers;
             if (layers.is_alone, layers.members) != (is_single_broker(state), member_count(state)) {
                 self.refresh_configs_and_features(state);
@@ -344,6 +347,7 @@ impl SnapshotBuilder {
         self.next_snapshot.has_write_caching = state.feature_level(WRITE_CACHING) >= WRITE_CACHING_USED;
         self.next_snapshot.tiering_level = state.feature_level(TIERING);
         self.next_snapshot.has_mirrors = state.feature_level(MIRRORS) > 0;
+        self.next_snapshot.registry = RegistryNodes::of(state);
         self.next_snapshot.kafka_4_4_level = state.feature_level(KAFKA_4_4);
         self.next_snapshot.has_client_metrics = state.feature_level(CLIENT_METRICS) >= CLIENT_METRICS_USED;
         self.next_snapshot.groups = Arc::new(GroupSettings::new(&state.group_configs, &layers));

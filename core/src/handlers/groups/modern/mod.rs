@@ -32,6 +32,7 @@ use chronik_wal::types::RaftGroupId;
 use crate::coordinator::modern::{FastHeartbeat, Kind, TopicVisibility};
 use crate::coordinator::{GroupResponse, RequestKind};
 use crate::handlers::authorization::modern as authorization;
+use crate::handlers::cluster::audit::RequestedChange;
 use crate::handlers::cluster::metadata_changes::send_to_controller;
 use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::dispatch::{Outcome, OutcomeFuture, frame};
@@ -60,8 +61,18 @@ pub(crate) fn start(
     let Some(fast_heartbeat) = fast_heartbeat.filter(|_| check_enabled(&snapshot, kind_of(&request)).is_ok())
     else {
         let (context, caller, meter) = (context.clone(), Caller::new(&header, connection), meter.clone());
+        let is_reset = matches!(*request, ModernRequest::AlterShareGroupOffsets(_));
+        let change = is_reset
+            .then(|| {
+                RequestedChange::new(connection, "", &chronik_net::codec::Request::Modern(request.clone()))
+            })
+            .flatten();
         return Continue(Box::pin(async move {
-            encode(&header, &meter, handle(&context, &caller, &access, &meter, *request).await)
+            let response = handle(&context, &caller, &access, &meter, *request).await;
+            change.iter().for_each(|change| {
+                change.audit(&context.security.audit, &Response::Modern(response.clone()))
+            });
+            encode(&header, &meter, response)
         }));
     };
     let group = fast_heartbeat.group_id;

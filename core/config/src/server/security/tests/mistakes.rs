@@ -128,7 +128,7 @@ fn misspelled_keys_and_values_get_a_suggestion() {
         (
             "tls.ca = \"c\"",
             "node.toml:1: unknown key tls.ca; valid keys of [tls] are certificate, key, trusted, revoked, \
-             by_name, links, joining, admin, console",
+             by_name, links, joining, admin, console, registry",
         ),
         (
             "authorization = true",

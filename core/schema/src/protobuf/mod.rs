@@ -1,0 +1,97 @@
+//! Protobuf schemas: proto2, proto3 and editions, as text or as a `FileDescriptorProto`.
+//!
+//! ```text
+//! text ─▶ lexer, parse ─┐                  ┌─▶ print
+//!                       ├─▶ model ─▶ pool ─┼─▶ to_descriptor
+//! from_descriptor ──────┘                  └─▶ compatibility, decode
+//! ```
+//! Invariant: nothing changes the index of a message among its siblings, because records identify it by that index.
+
+mod compatibility;
+mod decode;
+mod from_descriptor;
+mod lexer;
+mod model;
+mod options;
+mod parse;
+mod pool;
+mod print;
+mod to_descriptor;
+mod wire;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::encoding::decode_varint;
+
+pub(crate) use self::compatibility::check;
+use self::model::{File, join};
+use self::pool::Pool;
+pub(crate) use self::wire::unzigzag;
+use crate::{Budget, Error, Result, in_reference};
+
+pub(crate) struct Schema {
+    file: File,
+    pool: Pool,
+    descriptor: Vec<u8>,
+}
+
+fn load(pool: &mut Pool, name: &str, text: &str, budget: &Budget) -> Result<File> {
+    budget.spend_on(text)?;
+    // Every statement of a text has a character that base64 lacks.
+    let mut file = match STANDARD.decode(text.trim()) {
+        Ok(bytes) => from_descriptor::decode(&bytes, budget)
+            .map_err(|error| Error(format!("it is neither Protobuf text nor a valid descriptor: {error}")))?,
+        Err(_) => parse::file(text, budget)?,
+    };
+    pool.declare(name, &file, budget)?;
+    pool.link(name, &mut file, budget)?;
+    Ok(file)
+}
+
+impl Schema {
+    pub(crate) fn parse(text: &str, references: &[(&str, &str)], budget: &Budget) -> Result<Self> {
+        let mut pool = Pool::with_builtin_files()?;
+        for (name, text) in references {
+            in_reference(name, load(&mut pool, name, text, budget))?;
+        }
+        let mut file = load(&mut pool, "", text, budget)?;
+        file.visit_options(&mut |kind, options| options::interpret(&pool, kind, options, budget))?;
+        let descriptor = to_descriptor::encode(&file, &pool, false, budget)?;
+        Ok(Self { file, pool, descriptor })
+    }
+
+    pub(crate) fn print(&self, normalize: bool) -> Result<String> {
+        if normalize { print::file(&self.file.normalized()?) } else { print::file(&self.file) }
+    }
+
+    pub(crate) fn serialized(&self) -> String {
+        STANDARD.encode(&self.descriptor)
+    }
+
+    /// Other registries store a text in which oneofs and nested messages follow the fields. Their position among the
+    /// fields is therefore ignored.
+    pub(crate) fn canonical_form(&self, normalize: bool) -> Result<Vec<u8>> {
+        let mut file = if normalize { self.file.normalized()? } else { self.file.clone() };
+        file.imports.sort_by_key(|(_, modifier)| *modifier);
+        file.body.visit_mut("", &mut |_, message| {
+            message.fields.sort_by_key(|field| field.oneof);
+            message.messages.sort_by_cached_key(|nested| nested.is_map_entry.then(|| nested.name.clone()));
+            Ok(())
+        })?;
+        to_descriptor::encode(&file, &self.pool, true, &Budget::default())
+    }
+
+    /// Reads the message indexes of a record, and returns the full name of that message.
+    pub(crate) fn message_at(&self, bytes: &mut &[u8]) -> Result<String> {
+        let invalid = || Error("the message indexes name no message of the Protobuf schema".into());
+        let mut next = || decode_varint(bytes).ok().and_then(|number| usize::try_from(unzigzag(number)).ok());
+        let count = next().ok_or_else(invalid)?;
+        let (mut name, mut message) = (self.file.body.name.clone(), &self.file.body);
+        for _ in 0..count.max(1) {
+            let index = if count == 0 { Some(0) } else { next() };
+            message = index.and_then(|index| message.messages.get(index)).ok_or_else(invalid)?;
+            name = join(&name, &message.name);
+        }
+        Ok(name)
+    }
+}
