@@ -81,7 +81,7 @@ kinds! {
     CoordinatorLoading "coordinator_loading" Critical "see the server log for errors of the coordinator's partition",
     AclsStale "acls_stale" Critical "start or reconnect a majority of the nodes",
     MirrorFailed "mirror_failed" Critical "correct the error that `mirror status` shows",
-    RegistryUnavailable "registry_unavailable" Critical "check the replicas and the configs of the topic _schemas",
+    RegistryUnavailable "registry_unavailable" Critical "check bind.registry, and the replicas and configs of _schemas",
     NodeUnreachable "node_unreachable" Degraded "start the node, or allow connections between the raft ports in both directions",
     PartialNetwork "partial_network" Degraded "allow connections between the raft ports of all nodes in both directions",
     DiskSlow "disk_slow" Degraded "check the node's disk, and its limits on I/O and CPU",

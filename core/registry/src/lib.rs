@@ -132,7 +132,20 @@ impl Registry {
 
     /// Adds the registry's health conditions. Does not block.
     pub fn add_conditions(&self, node: i32, conditions: &mut Conditions) {
-        let Some(follower) = self.active_follower() else { return };
+        let Some(follower) = self.follower.get() else { return };
+        if !follower.is_needed() {
+            let snapshot = follower.log.snapshot.load();
+            if snapshot.registry.has_been_on()
+                && snapshot.topics.values().any(|topic| topic.config.schema_validation.is_on())
+            {
+                conditions.add(
+                    Kind::RegistryUnavailable,
+                    node,
+                    "topics that validate schema ids reject all records, because no node has bind.registry",
+                );
+            }
+            return;
+        }
         if let Some(error) = follower.failure_lasting(requests::STALE_AFTER) {
             // A rolling upgrade must be able to go on while the registry waits for its end.
             let kind = if follower.log.snapshot.load().registry.is_on() {

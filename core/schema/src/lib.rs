@@ -202,13 +202,13 @@ impl Schema {
         Ok(found)
     }
 
-    /// Returns the name that the record name strategies use. `indexes` begins with Protobuf's message indexes.
+    /// Returns the names that the record name strategies may use. `indexes` begins with Protobuf's message indexes.
     #[must_use]
-    pub fn record_name(&self, mut indexes: &[u8]) -> Option<String> {
+    pub fn record_names(&self, mut indexes: &[u8]) -> Vec<String> {
         match &self.0 {
-            Parsed::Avro(schema) => schema.record_name().map(str::to_owned),
-            Parsed::Protobuf(schema) => schema.message_at(&mut indexes).ok(),
-            Parsed::Json(schema) => schema.title().map(str::to_owned),
+            Parsed::Avro(schema) => Vec::from_iter(schema.record_name().map(str::to_owned)),
+            Parsed::Protobuf(schema) => schema.messages_at(&mut indexes),
+            Parsed::Json(schema) => Vec::from_iter(schema.title().map(str::to_owned)),
         }
     }
 
@@ -219,11 +219,18 @@ impl Schema {
         match &self.0 {
             Parsed::Avro(schema) => avro::decode(schema, payload, &mut output)?,
             Parsed::Protobuf(schema) => {
-                let message = match indexes {
-                    Some(mut indexes) => schema.message_at(&mut indexes)?,
-                    None => schema.message_at(&mut payload)?,
+                let messages = match indexes {
+                    Some(mut indexes) => schema.messages_at(&mut indexes),
+                    None => schema.messages_at(&mut payload),
                 };
-                schema.decode(&message, payload, &mut output)?;
+                match &messages[..] {
+                    [] => bail!("the message indexes name no message of the Protobuf schema"),
+                    [message] => schema.decode(message, payload, &mut output)?,
+                    _ => bail!(
+                        "the message indexes name {}, depending on the serializer",
+                        messages.join(" or ")
+                    ),
+                }
             }
             Parsed::Json(_) => output.raw(&json::Json::from_slice(payload)?.to_string())?,
         }

@@ -485,7 +485,7 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     let some_value = |value: &str| Some(value.to_owned());
     let synonym = |name: &str, source: i8| (name.to_owned(), source);
     let topic = describe(&fixture, 2, "a", None).unwrap();
-    assert_eq!(topic.len(), 38);
+    assert_eq!(topic.len(), 46);
     let synonyms =
         vec![synonym("retention.ms", 1), synonym("log.retention.ms", 3), synonym("log.retention.hours", 5)];
     assert_eq!(described_config(&topic, "retention.ms"), (some_value("5"), 1, 5, false, synonyms));

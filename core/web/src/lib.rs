@@ -107,9 +107,10 @@ impl Console {
         authenticator: Box<dyn Authenticator>,
     ) -> io::Result<Self> {
         let url = format!(
-            "{}://{}",
+            "{}://{}{}",
             if authenticator.tls().is_some() { "https" } else { "http" },
-            listener.address()
+            listener.address(),
+            config.path
         );
         let state = Arc::new(State {
             config,

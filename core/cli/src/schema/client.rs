@@ -22,10 +22,12 @@ use ureq::unversioned::transport::{
 };
 
 use crate::cluster::Failure;
+use crate::cluster::change::print_progress;
 
 const DEFAULT_PORT: u16 = 8081;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// A registry without a quorum responds within this time.
+const TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
 /// An error response, or the failure to get a response.
@@ -45,6 +47,8 @@ pub(crate) struct RegistryClient {
     agent: ureq::Agent,
     /// The base URLs, each with whether it may be sent the cluster's credentials.
     urls: Vec<(String, bool)>,
+    /// The position of the URL after the last one that has failed.
+    first_url: std::cell::Cell<usize>,
     access: ConnectionSettings,
 }
 
@@ -94,6 +98,7 @@ impl RegistryClient {
         Ok(Self {
             agent: ureq::Agent::with_parts(config, TlsConnector(tls), DefaultResolver::default()),
             urls,
+            first_url: 0.into(),
             access: access.clone(),
         })
     }
@@ -122,7 +127,7 @@ impl RegistryClient {
         body: Option<&Value>,
     ) -> Result<Value, RegistryError> {
         let mut last = RegistryError { code: 0, message: String::new() };
-        for (url, is_trusted) in &self.urls {
+        for (url, is_trusted) in self.urls.iter().cycle().skip(self.first_url.get()).take(self.urls.len()) {
             let (status, json) = match self.exchange(method, &format!("{url}{path}"), *is_trusted, body) {
                 Ok((200, json)) => return Ok(json),
                 Ok(response) => response,
@@ -130,6 +135,10 @@ impl RegistryClient {
                     last.message = format!(
                         "no schema registry responds at {url} ({reason}); pass the URL of a node that has bind.registry with --registry"
                     );
+                    if self.urls.len() > 1 {
+                        print_progress(&format!("{url} does not respond ({reason})"));
+                    }
+                    self.first_url.set((self.first_url.get() + 1) % self.urls.len());
                     continue;
                 }
             };

@@ -111,6 +111,14 @@ fn request_body(args: &SchemaFile) -> Result<Value, Failure> {
     };
     let text =
         text.map_err(|error| Failure::Refused(format!("cannot read {}: {error}", args.file.display())))?;
+    if serde_json::from_str(&text)
+        .is_ok_and(|json: Value| json["schema"].is_string() && json["type"].is_null())
+    {
+        let file = args.file.display();
+        return Err(Failure::Refused(format!(
+            "{file} is a message of the REST API; pass only the text of its field \"schema\""
+        )));
+    }
     let extension = args.file.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     let format = args
         .schema_type
@@ -134,12 +142,14 @@ fn guess_format(extension: &str, text: &str) -> Format {
 
 fn register(client: &RegistryClient, args: &SchemaFile) -> Result<Outcome, Failure> {
     let path = format!("/subjects/{}/versions?normalize={}", segment(&args.subject)?, args.normalize);
-    let response = client.send("POST", &path, Some(&request_body(args)?))?;
+    let body = request_body(args)?;
+    let response = client.send("POST", &path, Some(&body))?;
     let version =
         response["version"].as_i64().map(|number| format!(" as version {number}")).unwrap_or_default();
     let text = format!(
-        "subject {} has the schema{version}, with the id {}\n",
+        "subject {} has the {} schema{version}, with the id {}\n",
         printable(&args.subject),
+        body["schemaType"].as_str().unwrap_or_default(),
         response["id"]
     );
     Ok(Outcome::success(
@@ -152,8 +162,17 @@ fn check(client: &RegistryClient, args: &SchemaFile) -> Result<Outcome, Failure>
     let (versions, subject) =
         (format!("/subjects/{}/versions", segment(&args.subject)?), printable(&args.subject));
     let path = format!("/compatibility{versions}?verbose=true&normalize={}", args.normalize);
-    let response = client.send("POST", &path, Some(&request_body(args)?))?;
+    let body = request_body(args)?;
+    let response = client.send("POST", &path, Some(&body))?;
     let is_compatible = response["is_compatible"] == true;
+    if !is_compatible
+        && let Ok(known) = client.send("POST", &format!("/subjects/{}", segment(&args.subject)?), Some(&body))
+    {
+        print_progress(&format!(
+            "this is the older version {}, so registering it would change nothing",
+            known["version"]
+        ));
+    }
     let text = match is_compatible {
         true if client.get(&versions).is_err_and(|error| error.code == 40401) => {
             format!("the schema is valid; there is no subject {subject} to compare it with\n")
@@ -178,6 +197,13 @@ fn compatibility(
         .map_or("/config".to_owned(), |subject| format!("/config/{subject}"));
     if let Some(level) = level {
         client.send("PUT", &path, Some(&json!({ "compatibility": level.to_ascii_uppercase() })))?;
+    }
+    if let Some(subject) = subject
+        && client
+            .get(&format!("/subjects/{}/versions", escaped(subject)))
+            .is_err_and(|error| error.code == 40401)
+    {
+        print_progress(&format!("there is no subject {subject} yet"));
     }
     let config = client.get(&format!("{path}?defaultToGlobal=true"))?;
     Ok(Outcome::success(format!("{}\n", config["compatibilityLevel"].as_str().unwrap_or_default()), config))

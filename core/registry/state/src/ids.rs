@@ -22,6 +22,9 @@ pub(crate) const HIGHEST_ID_SUBJECT: &str = "__chronik_highest_id";
 /// Minimum number of ids that are skipped.
 const SKIPPED_IDS: i32 = 100_000;
 
+/// The highest id that can be imported. New ids follow it, and some must be left.
+pub(crate) const IMPORTED_ID_MAX: i32 = 2_100_000_000;
+
 /// The skip also passes the number of seconds since 2026, so that two clusters that continue from the same copy get
 /// different ids. The limit keeps a wrong clock from using up the ids.
 const CLOCK_START_S: i64 = 1_767_225_600;
@@ -29,7 +32,7 @@ const CLOCK_ID_MAX: i64 = 1 << 30;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HighestId {
-    id: i32,
+    pub(crate) id: i32,
     cluster: Option<Arc<str>>,
 }
 

@@ -81,8 +81,8 @@ impl Checker<'_> {
         let (state, topic) = (self.state, self.topic);
         let schemas = state.schemas(id);
         let schema = schemas.first().ok_or_else(|| format!("has the unknown schema id {id}"))?;
-        let (subject, index_bytes) = match strategy {
-            SubjectStrategy::TopicName => (format!("{topic}-{}", part.name()), 0),
+        let (subjects, index_bytes) = match strategy {
+            SubjectStrategy::TopicName => (vec![format!("{topic}-{}", part.name())], 0),
             _ => {
                 if self.parsed.len() > PARSED_MAX {
                     self.parsed.clear();
@@ -91,23 +91,22 @@ impl Checker<'_> {
                     if schema.content.format == Format::Protobuf { message_indexes(rest) } else { &[] };
                 let parsed =
                     self.parsed.entry(schema.id).or_insert_with(|| state.parse(&schema.content).ok());
-                let name = parsed.as_ref().and_then(|parsed| parsed.record_name(indexes));
-                let name =
-                    name.ok_or_else(|| format!("has the schema id {id}, which gives it no record name"))?;
-                (
-                    if strategy == SubjectStrategy::RecordName { name } else { format!("{topic}-{name}") },
-                    indexes.len(),
-                )
+                let names = parsed.iter().flat_map(|parsed| parsed.record_names(indexes));
+                let subject = |name| {
+                    if strategy == SubjectStrategy::RecordName { name } else { format!("{topic}-{name}") }
+                };
+                (names.map(subject).collect(), indexes.len())
             }
         };
-        match state
-            .versions(&subject)
-            .any(|version| schemas.iter().any(|schema| schema.id == version.schema.id))
-        {
-            true => Ok(index_bytes),
-            false => {
+        let mut versions = subjects.iter().flat_map(|subject| state.versions(subject));
+        match subjects.first() {
+            _ if versions.any(|version| schemas.iter().any(|schema| schema.id == version.schema.id)) => {
+                Ok(index_bytes)
+            }
+            Some(subject) => {
                 Err(format!("has the schema id {id}, which is not registered under the subject '{subject}'"))
             }
+            None => Err(format!("has the schema id {id}, which gives it no record name")),
         }
     }
 }

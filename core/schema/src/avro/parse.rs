@@ -118,14 +118,15 @@ impl Parser<'_> {
         let name = self.full_name(text_of(json, "name", &format!("the {keyword}"))?, namespace)?;
         let (namespace, simple_name) = split_name(&name);
         check_name(simple_name)?;
-        let id = match self.names.get(&name).filter(|id| **id >= self.first_own) {
+        let known = self.names.get(&name).copied().filter(|id| *id >= self.first_own);
+        let id = match known {
             _ if PRIMITIVES.contains(&name.as_str()) => bail!("'{name}' is the name of a primitive type"),
-            Some(id) if matches!(self.types[*id].kind, Kind::Undefined) => *id,
-            Some(_) => bail!("the type '{name}' is defined twice"),
+            Some(id) if matches!(self.types[id].kind, Kind::Undefined) => id,
+            Some(_) => self.add(Type::default())?,
             None => self.add(Type { name: name.clone(), ..Type::default() })?,
         };
         // Marks the name as defined while its fields are parsed.
-        self.types[id].kind = Kind::Fixed(0);
+        self.types[id].kind = Kind::Fixed(usize::MAX);
         let mut properties = properties(json, &TYPE_ATTRIBUTES);
         let kind = match keyword {
             "enum" => enum_kind(json, &name, properties.shift_remove("default"))?,
@@ -138,7 +139,41 @@ impl Parser<'_> {
         let aliases =
             aliases(json)?.iter().map(|alias| self.full_name(alias, namespace)).collect::<Result<_>>()?;
         self.types[id] = Type { kind, name, doc: doc(json), aliases, properties };
-        Ok(id)
+        // As in Java, a definition may be repeated.
+        match known.unwrap_or(id) {
+            first if self.is_same(first, id) => Ok(first),
+            _ => bail!("the type '{}' has two different definitions", self.types[id].name),
+        }
+    }
+
+    fn is_same(&self, one_id: TypeId, other_id: TypeId) -> bool {
+        let (one, other) = (&self.types[one_id], &self.types[other_id]);
+        let same = |(one, other): (&TypeId, &TypeId)| {
+            one == other || (self.types[*one].name.is_empty() && self.is_same(*one, *other))
+        };
+        one_id == other_id
+            || one.properties == other.properties
+                && match (&one.kind, &other.kind) {
+                    (Kind::Primitive(one), Kind::Primitive(other)) => one == other,
+                    (Kind::Fixed(one), Kind::Fixed(other)) => one == other,
+                    (Kind::Enum { symbols, .. }, Kind::Enum { symbols: others, .. }) => {
+                        symbols.iter().eq(others)
+                    }
+                    (Kind::Array(one), Kind::Array(other)) | (Kind::Map(one), Kind::Map(other)) => {
+                        same((one, other))
+                    }
+                    (Kind::Union(all), Kind::Union(others)) => {
+                        all.len() == others.len() && all.iter().zip(others).all(same)
+                    }
+                    (Kind::Record { fields, .. }, Kind::Record { fields: others, .. }) => {
+                        let mut pairs = fields.values().zip(others.values());
+                        fields.keys().eq(others.keys())
+                            && pairs.all(|(one, other)| {
+                                one.default == other.default && same((&one.type_id, &other.type_id))
+                            })
+                    }
+                    _ => false,
+                }
     }
 
     fn fields(&mut self, json: &Json, record: &str, depth: usize) -> Result<IndexMap<String, Field>> {

@@ -85,6 +85,14 @@ impl<'a> Check<'a> {
                 None => possible.push(*id),
             }
         }
+        // Without subschemas in place, `unevaluatedProperties` applies to the same names as `additionalProperties`.
+        let is_flat = node.all_of.is_empty()
+            && node.alternatives.is_empty()
+            && node.dependencies.is_empty()
+            && node.applicators.len() == 1;
+        if certain.is_empty() && possible.is_empty() && is_flat && !node.has_additional_properties {
+            certain.extend(node.applicators.get("unevaluatedProperties"));
+        }
         if certain.is_empty() {
             certain.push(if is_reader || possible.is_empty() {
                 node.additional_properties

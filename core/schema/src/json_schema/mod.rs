@@ -58,6 +58,7 @@ struct Node {
     properties: BTreeMap<String, NodeId>,
     pattern_properties: BTreeMap<String, NodeId>,
     additional_properties: NodeId,
+    has_additional_properties: bool,
     /// The schema that an object must match if it has a property.
     dependencies: BTreeMap<String, Vec<NodeId>>,
     prefix_items: Vec<NodeId>,

@@ -193,7 +193,10 @@ impl<'a> Parser<'a> {
             "definitions" | "$defs" => _ = self.map(keyword, value, scope)?,
             "properties" => node.properties = self.map(keyword, value, scope)?,
             "patternProperties" => node.pattern_properties = self.map(keyword, value, scope)?,
-            "additionalProperties" => node.additional_properties = self.node(value, scope)?,
+            "additionalProperties" => {
+                (node.additional_properties, node.has_additional_properties) =
+                    (self.node(value, scope)?, true)
+            }
             "prefixItems" => node.prefix_items = self.list(keyword, value, scope)?,
             "items" if is_old_tuple => node.prefix_items = self.list(keyword, value, scope)?,
             "additionalItems" if !is_old_tuple => {}
@@ -230,7 +233,17 @@ impl<'a> Parser<'a> {
 
     fn assertion(&self, node: &mut Node, keyword: &str, value: &Json) -> Result<()> {
         let text_of = |value: &Json| {
-            let text = value.sorted().to_string();
+            let mut value = value.sorted();
+            // 1 and 1.0 are the same value.
+            value.visit_mut(&|one| {
+                if let Json::Number(text) = one
+                    && text.contains('.')
+                    && !text.contains(['e', 'E'])
+                {
+                    text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
+                }
+            });
+            let text = value.to_string();
             self.budget.spend(text.len() / 8).map(|()| text)
         };
         match keyword {

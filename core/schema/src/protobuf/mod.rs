@@ -81,17 +81,30 @@ impl Schema {
         to_descriptor::encode(&file, &self.pool, true, &Budget::default())
     }
 
-    /// Reads the message indexes of a record, and returns the full name of that message.
-    pub(crate) fn message_at(&self, bytes: &mut &[u8]) -> Result<String> {
-        let invalid = || Error("the message indexes name no message of the Protobuf schema".into());
+    /// Reads the message indexes of a record, and returns the full names of the messages that they can mean. Some
+    /// serializers count the entries of `map<…>` fields as nested messages, and others do not.
+    pub(crate) fn messages_at(&self, bytes: &mut &[u8]) -> Vec<String> {
+        let (mut names, start) = (Vec::new(), *bytes);
+        for counts_implicit in [true, false] {
+            let mut rest = start;
+            if let Some(name) = self.message_at(&mut rest, counts_implicit) {
+                names.push(name);
+                *bytes = rest;
+            }
+        }
+        names.dedup();
+        names
+    }
+
+    fn message_at(&self, bytes: &mut &[u8], counts_implicit: bool) -> Option<String> {
         let mut next = || decode_varint(bytes).ok().and_then(|number| usize::try_from(unzigzag(number)).ok());
-        let count = next().ok_or_else(invalid)?;
+        let count = next()?;
         let (mut name, mut message) = (self.file.body.name.clone(), &self.file.body);
         for _ in 0..count.max(1) {
-            let index = if count == 0 { Some(0) } else { next() };
-            message = index.and_then(|index| message.messages.get(index)).ok_or_else(invalid)?;
+            let mut counted = message.messages.iter().filter(|nested| counts_implicit || !nested.is_implicit);
+            message = counted.nth(if count == 0 { 0 } else { next()? })?;
             name = join(&name, &message.name);
         }
-        Ok(name)
+        (!message.is_map_entry).then_some(name)
     }
 }

@@ -46,6 +46,8 @@ pub(super) struct File {
 pub(super) struct Message {
     pub(super) name: String,
     pub(super) is_map_entry: bool,
+    /// Whether `map<…>` declares it. Clients that read the text leave such a message out of the message indexes.
+    pub(super) is_implicit: bool,
     pub(super) fields: Vec<Field>,
     pub(super) oneofs: Vec<(String, Options)>,
     pub(super) messages: Vec<Message>,
@@ -202,6 +204,7 @@ impl File {
             if message.fields.iter().all(|field| field.kind != "group") {
                 message.fields.sort_by_key(|field| field.number);
             }
+            message.is_implicit = message.is_map_entry;
             let mut oneof_order = indexmap::IndexSet::new();
             for field in message.fields.iter_mut().chain(&mut message.extensions) {
                 field.oneof = field.oneof.map(|index| oneof_order.insert_full(index).0);

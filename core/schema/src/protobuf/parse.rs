@@ -144,7 +144,13 @@ fn map(lexer: &mut Lexer<'_>, siblings: &mut Vec<Message>) -> Result<Field> {
         lexer.expect(end)?;
     }
     let name = lexer.identifier()?;
-    siblings.push(Message { name: map_entry_name(&name), is_map_entry: true, fields, ..Message::default() });
+    siblings.push(Message {
+        name: map_entry_name(&name),
+        is_map_entry: true,
+        is_implicit: true,
+        fields,
+        ..Message::default()
+    });
     Ok(Field { label: "repeated", type_name: map_entry_name(&name).into(), name, ..Field::default() })
 }
 

@@ -93,11 +93,17 @@ impl<'a> Nested<'a> {
             Self { scope, inline: BTreeMap::new(), pending: parent.messages.iter().map(Some).collect() };
         let indexes: BTreeMap<String, usize> =
             parent.messages.iter().map(|one| join(scope, &one.name)).zip(0..).collect();
+        // Printing an explicit entry as `map<…>` would change the indexes of the messages after it.
+        let last_message = parent.messages.iter().rposition(|message| !message.is_map_entry);
         for field in parent.fields.iter().chain(&parent.extensions) {
+            let is_at_end = indexes.get(&field.type_name.full).copied() > last_message;
             let is_declared_by_field = |message: &mut &Message| match field.kind {
                 "group" => message.name.to_ascii_lowercase() == field.name,
                 _ => {
-                    message.is_map_entry && field.is_repeated() && message.name == map_entry_name(&field.name)
+                    message.is_map_entry
+                        && (message.is_implicit || is_at_end)
+                        && field.is_repeated()
+                        && message.name == map_entry_name(&field.name)
                 }
             };
             match indexes

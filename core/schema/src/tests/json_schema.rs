@@ -14,7 +14,8 @@ false | {"type":"string"}
 {"allOf":[{"type":"string"},{"maxLength":3}]} | {"allOf":[{"type":"string"}]}
 {"not":{"type":"number"}} | {"not":{"type":"integer"}}
 {"enum":[1]} | {"enum":[1,"a"]}
-{"const":1} | {"enum":[1,2]}
+{"const":1} | {"enum":[1.0,2]}
+{"unevaluatedProperties":false} | {"properties":{"a":{"type":"null"}},"unevaluatedProperties":false}
 {"maximum":9007199254740992} | {"maximum":9007199254740993}
 {"minimum":1} | {"minimum":0.5}
 {"exclusiveMaximum":1} | {"maximum":1}

@@ -97,5 +97,16 @@ fn indexes_select_the_message_to_decode() {
     assert_eq!(decode(None, b"\0\x0a\x02\x01\x02\x10\x01\x08\x04").unwrap(), r#"{"a":[-1,1,2],"e":"ONE"}"#);
     assert_eq!(decode(Some(&[4, 0, 0]), b"\x0a\x05\x08\x07\x12\x01x").unwrap(), r#"{"m":{"7":"x"}}"#);
     assert!(decode(None, &[2, 4]).is_err() && decode(None, b"\0\x0a\x05").is_err());
-    assert_eq!(schema.record_name(&[2, 2]).unwrap(), "p.N");
+    assert_eq!(schema.record_names(&[2, 2]), ["p.N"]);
+}
+
+#[test]
+fn a_map_never_makes_indexes_select_the_wrong_message() {
+    let names = |schema: &Schema| [0, 2, 4].map(|index| schema.record_names(&[4, 0, index]).join(" "));
+    let implicit = parse(Format::Protobuf, &proto3("map<bool, bool> m = 1; message A {} message B {}"));
+    assert_eq!(names(&implicit), ["p.M.A", "p.M.A p.M.B", "p.M.B"]);
+    assert!(implicit.decode(None, &[4, 0, 2], 100).is_err());
+    let stored =
+        parse(Format::Protobuf, &implicit.formatted("serialized").unwrap().unwrap()).text(false).unwrap();
+    assert_eq!(names(&parse(Format::Protobuf, &stored)), ["", "p.M.A", "p.M.B"]);
 }

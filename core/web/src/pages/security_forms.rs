@@ -120,8 +120,11 @@ fn acl(params: &Params, clean: fn(&str) -> &str) -> Result<AclCreation, PageErro
 
 pub(super) fn add_acl(page_request: &mut PageRequest<'_>) -> Result<String, PageError> {
     let acl = acl(&page_request.params, str::trim)?;
-    if acl.principal.strip_prefix("User:").is_none_or(str::is_empty) {
+    if acl.principal.strip_prefix("User:").is_none_or(|name| name.is_empty() || name.starts_with(' ')) {
         return Err(PageError::new(400, "The principal must look like User:alice."));
+    }
+    if acl.resource_type == ResourceType::Topic.code() && acl.resource_name.contains([',', ' ']) {
+        return Err(PageError::new(400, "An ACL names one topic or prefix. Create one for each."));
     }
     let response: CreateAclsResponse =
         page_request.send(ApiKey::CreateAcls, &CreateAclsRequest::default().with_creations(vec![acl]))?;

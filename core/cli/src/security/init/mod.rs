@@ -101,7 +101,7 @@ fn plan(args: &InitArgs, existing_cluster: Option<ExistingCluster>, now_s: i64) 
             let authority = CertificateAuthority::new(&format!("chronik CA {tag}"), VALIDITY_DAYS)
                 .map_err(tls_error_text)?;
             let all_nodes = merge_nodes(&[], &new_nodes)?;
-            let users = add_ca_and_admin_files(&authority, &all_nodes, &mut files)?;
+            let users = add_ca_and_admin_files(&authority, &all_nodes, args.registry, &mut files)?;
             (authority, all_nodes, Some(users))
         }
         Some(existing_cluster) => {
@@ -176,6 +176,7 @@ fn check_expiry(path: &Path, pem: &str, now_s: i64) -> Result<(), String> {
 fn add_ca_and_admin_files(
     authority: &CertificateAuthority,
     all_nodes: &[NodeAddresses],
+    registry_port: Option<u16>,
     files: &mut Vec<(PathBuf, String)>,
 ) -> Result<String, String> {
     let ca = authority.certificate_pem();
@@ -191,7 +192,16 @@ fn add_ca_and_admin_files(
         trusted: Some(&ca),
         verify_host: true,
     };
-    let properties = client_properties.to_string();
+    let mut properties = client_properties.to_string();
+    if let Some(port) = registry_port {
+        let url = |node: &NodeAddresses| {
+            let mut address = node.kafka.clone();
+            address.port = port.saturating_add(nodes::port_offset(node, all_nodes));
+            format!("https://{}", Address(&address))
+        };
+        properties +=
+            &format!("schema.registry.url={}\n", Vec::from_iter(all_nodes.iter().map(url)).join(","));
+    }
     let certificate =
         authority.issue_client_certificate(ADMIN_COMMON_NAME, VALIDITY_DAYS).map_err(tls_error_text)?;
     let own = [

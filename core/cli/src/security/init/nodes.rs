@@ -174,6 +174,15 @@ pub(super) struct BindAddresses<'a> {
     pub(super) registry_port: Option<u16>,
 }
 
+/// Returns the number of earlier nodes on the same host. Each needs its own HTTP ports.
+pub(super) fn port_offset(node: &NodeAddresses, all: &[NodeAddresses]) -> u16 {
+    let earlier = all
+        .iter()
+        .take_while(|other| other.id != node.id)
+        .filter(|other| other.kafka.host == node.kafka.host);
+    u16::try_from(earlier.count()).unwrap_or(0)
+}
+
 /// Returns the text of a node file. The certificates and the users file are in the same directory.
 pub(super) fn file(
     node: &NodeAddresses,
@@ -185,15 +194,22 @@ pub(super) fn file(
     let data_dir = data_dir.to_str().ok_or_else(|| format!("{} is not valid UTF-8", data_dir.display()))?;
     // A JSON string is also a valid TOML string.
     let data_dir = serde_json::Value::from(data_dir);
-    // Nodes on the same machine each need their own admin port.
-    let earlier_nodes_on_host =
-        all.iter().take_while(|other| other.id != *id).filter(|other| other.kafka.host == kafka.host);
-    let port_offset = u16::try_from(earlier_nodes_on_host.count()).unwrap_or(0);
+    let port_offset = port_offset(node, all);
     let admin_port = ADMIN_PORT.saturating_add(port_offset);
     let kafka_bind = bind_addresses.kafka.cloned().unwrap_or_else(|| bind(kafka));
     let registry = bind_addresses
         .registry_port
         .map(|port| Endpoint { port: port.saturating_add(port_offset), ..kafka_bind.clone() });
+    let taken = all.iter().flat_map(|other| [&other.kafka, &other.raft]).filter(|one| one.host == kafka.host);
+    if let Some(port) = taken
+        .map(|one| one.port)
+        .chain([admin_port])
+        .find(|port| registry.as_ref().is_some_and(|one| one.port == *port))
+    {
+        return Err(format!(
+            "the schema registry of node {id} would get the port {port}, which is taken: change --registry"
+        ));
+    }
     let registry =
         registry.map(|address| format!("registry = \"{}\"\n", Address(&address))).unwrap_or_default();
     let replicas = match all.len() >= REPLICATED_NODES_MIN {

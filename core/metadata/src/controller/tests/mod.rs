@@ -174,7 +174,7 @@ fn topics_are_created_with_defaults_configs_and_ids() {
     assert_eq!((row.error_code, row.num_partitions, row.replication_factor), (0, 4, 2));
     assert_eq!(row.topic_id, fixture.state.topic("a").unwrap().id);
     let configs = row.configs.as_ref().unwrap();
-    assert_eq!(configs.len(), 38);
+    assert_eq!(configs.len(), 46);
     let config = |key: &str| configs.iter().find(|config| &*config.name == key).unwrap();
     assert_eq!(
         (config("retention.ms").value.as_deref(), config("retention.ms").config_source),

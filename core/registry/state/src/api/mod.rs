@@ -133,6 +133,7 @@ pub fn plan(
                 json!({ "kafka-cluster": &*cluster.id, "schema-registry-cluster": "schema-registry" });
             Ok(json!({ "id": &*cluster.id, "scope": { "path": [], "clusters": clusters } }).into())
         }
+        ("GET", ["v1", "metadata", "version"]) => Ok(json!({ "version": env!("CARGO_PKG_VERSION") }).into()),
         ("GET", ["schemas"]) => api.all_schemas(),
         ("GET", ["schemas", "types"]) => api.list(Format::ALL.iter(), |format| format.name().into()),
         ("GET", ["schemas", "ids" | "guids", _, view @ ..]) => api.schema_by_id(view),

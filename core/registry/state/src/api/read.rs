@@ -189,7 +189,13 @@ impl<'a> Api<'a> {
             )));
         }
         match view {
-            [] => self.formatted(schema_json(&first.schema), first),
+            [] => {
+                let mut fields = schema_json(&first.schema);
+                if self.request.flag("fetchMaxId") {
+                    fields["maxId"] = self.state.highest.id.into();
+                }
+                self.formatted(fields, first)
+            }
             ["schema"] => self.text(first).map(Plan::from),
             ["subjects"] => self.subject_names(&self.listed(versions.into_iter())),
             ["versions"] => self.list(

@@ -15,6 +15,7 @@ use super::read::schema_json;
 use super::request::DEFAULT_CONTEXT;
 use super::{Api, Plan, check_subject, parse_version};
 use crate::error::{ApiError, Code, Result};
+use crate::ids::IMPORTED_ID_MAX;
 use crate::record::{SchemaFields, schema_record};
 use crate::schema::{Candidate, Content, REFERENCES_MAX, StoredSchema, md5};
 use crate::state::{GLOBAL, SettingKind, Version, context_of};
@@ -168,6 +169,10 @@ impl<'a> Api<'a> {
         existing: Option<&Version>,
     ) -> Result<Plan> {
         self.authorize(Operation::Alter, GLOBAL)?;
+        if id > IMPORTED_ID_MAX {
+            return Err(Code::NotPermitted
+                .error(format!("An id above {IMPORTED_ID_MAX} would leave too few for new schemas")));
+        }
         if let Some(existing) = existing.filter(|_| number.is_some()) {
             return Err(Code::IdMismatch.error(format!(
                 "This version is already registered with the id {}, not {id}",

@@ -33,6 +33,7 @@ fn a_schema_has_one_id_in_all_subjects() {
         GET /schemas?latestOnly=true&subjectPrefix=s => [{"id":2}]
         GET /schemas/ids/1/versions => [{"subject":"a/b+c","version":1},{"subject":"s","version":1}]
         GET /schemas/guids/095d71cf-1255-6b9d-5e33-0ad575b3df5d => {"schema":"\"string\""}
+        GET /schemas/ids/1?fetchMaxId=true => {"maxId":3}
         GET /schemas/ids/4 => !40403
         GET /associations/resources/-/orders => !404"#,
     );
@@ -133,6 +134,7 @@ fn modes_control_writes_and_imports() {
         PUT /mode {"mode":"IMPORT"} => !42205 force
         PUT /mode?force=true {"mode":"IMPORT"}
         POST /subjects/s/versions <b> => !42205
+        POST /subjects/s/versions <b>,"id":2147483647 => !42205 too few
         POST /subjects/s/versions <b>,"id":1 => !42205 another schema
         POST /subjects/s/versions <a>,"id":7,"version":1 => !42207
         POST /subjects/s/versions <b>,"id":7,"version":2147483647 => {"id":7,"version":2147483647}
