@@ -29,7 +29,7 @@ use chronik_wal::records::{Detail, Records};
 use chronik_wal::recovery::recover_image;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex, ShardId, Term};
 
-use crate::{fuzz_security, fuzz_tiered};
+use crate::{fuzz_registry, fuzz_security, fuzz_tiered};
 
 /// Decompression limits, kept low because fuzzers run on small machines.
 const DECOMPRESS_LIMITS: DecompressCaps = DecompressCaps { bytes_max: 1 << 20, ratio_max: 1 << 10 };
@@ -38,7 +38,7 @@ const DECOMPRESS_LIMITS: DecompressCaps = DecompressCaps { bytes_max: 1 << 20, r
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets. The names are those of the binaries in `tests/fuzz`.
-pub const TARGETS: [Target; 21] = [
+pub const TARGETS: [Target; 24] = [
     ("request", request),
     ("shape", request_structure),
     ("produce_response", produce_response),
@@ -56,6 +56,9 @@ pub const TARGETS: [Target; 21] = [
     ("identity", node_identity),
     ("raft_frame", raft_frame),
     ("tiered", fuzz_tiered::formats),
+    ("schema", fuzz_registry::schema),
+    ("serialized", fuzz_registry::serialized),
+    ("registry", fuzz_registry::registry),
     ("tls", fuzz_security::tls),
     ("login", fuzz_security::login),
     ("certificate", fuzz_security::certificate),

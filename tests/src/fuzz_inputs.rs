@@ -21,7 +21,7 @@ use chronik_wal::shard_wal::{ShardWal, WalConfig, perform_write_blocking, slot_p
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, RaftGroupId, RaftIndex, Term};
 
 use crate::fuzz_bodies::{partition_identity, wal_identity};
-use crate::{fuzz_security, fuzz_tiered};
+use crate::{fuzz_registry, fuzz_security, fuzz_tiered};
 
 /// The wire formats, byte for byte as Kafka 4.3.1 writes them.
 const GOLDEN: &str = include_str!("../../net/codec/src/tests/golden.txt");
@@ -59,6 +59,7 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
         "identity" => vec![identity()],
         "raft_frame" => raft_frames(),
         "tiered" => fuzz_tiered::inputs(),
+        "schema" | "serialized" | "registry" => fuzz_registry::inputs(target),
         target => fuzz_security::inputs(target).unwrap_or_else(|| panic!("no inputs for {target}")),
     }
 }

@@ -38,6 +38,7 @@ pub mod container;
 pub mod documents;
 pub mod fuzz_bodies;
 pub mod fuzz_inputs;
+mod fuzz_registry;
 mod fuzz_security;
 mod fuzz_tiered;
 pub mod groups;

@@ -760,6 +760,35 @@ fn planted_bugs_of_dead_letter_topics_are_found() {
     }
 }
 
+#[test]
+fn fresh_seeds_of_the_schema_registry() {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, |seed| RunPlan {
+        has_registry: true,
+        ..RunPlan::mixed(seed, if seed % 4 == 0 { 1 } else { 3 })
+    });
+}
+
+#[cfg(debug_assertions)]
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_the_schema_registry_are_found() {
+    use chronik_sim::{Bug, PlantedBug};
+    let bugs = [
+        (Bug::AppendConditionIgnored, 1),
+        (Bug::LostSchemaIdsReused, 1),
+        (Bug::WaitingBatchUnchecked, 1),
+        (Bug::HighestSchemaIdForgotten, 9),
+    ];
+    for (bug, first) in bugs {
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+            has_registry: true,
+            has_compaction: true,
+            operations: 600,
+            ..RunPlan::fixed_cluster(seed, 3)
+        });
+    }
+}
+
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.
 #[cfg(debug_assertions)]
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]

@@ -28,6 +28,13 @@ const button = (name) => page.getByRole('button', { name }).click()
 const fill = (label, text) => page.getByLabel(label, { exact: true }).fill(text)
 const shows = (text) => page.getByText(text).first().waitFor()
 
+async function logIn (password) {
+  await fill('User name', 'admin')
+  await fill('Password', password)
+  await button('Log in')
+  await shows('User:admin')
+}
+
 // The first steps after the README's first command. kcat and the server's commands confirm each one.
 async function newcomer (url, server, bench) {
   const kcat = (words, input) => output('kcat', ['-b', '127.0.0.1:9092', '-q', ...words.split(' ')], input)
@@ -101,13 +108,19 @@ async function look (directory, password, ...urls) {
       if (await page.evaluate(() => document.documentElement.scrollWidth) > width) faults.push(`${url} is wider than ${width} pixels`)
       if (directory) await page.screenshot({ path: `${directory}/${number}-${width}-${colorScheme}.png`, fullPage: true })
     }
-    if (url.includes('/login')) {
-      await fill('User name', 'admin')
-      await fill('Password', password)
-      await button('Log in')
-      await shows('User:admin')
-    }
+    if (url.includes('/login')) await logIn(password)
   }
+}
+
+// Reads the record of the registry's manual page, and follows the link to its schema.
+async function decoded (url, password) {
+  await page.goto(url)
+  if (password) await logIn(password)
+  await page.locator('.record summary').first().click()
+  await link('Open this record')
+  assert.equal(await page.locator('pre').last().textContent(), '{\n  "item": "tea"\n}')
+  await page.getByRole('link', { name: 'orders-value' }).click()
+  await shows('"name": "Order"')
 }
 
 async function screenshot (url, path) {
@@ -117,7 +130,7 @@ async function screenshot (url, path) {
 }
 
 try {
-  await { newcomer, look, screenshot }[process.argv[2]](...process.argv.slice(3))
+  await { newcomer, look, decoded, screenshot }[process.argv[2]](...process.argv.slice(3))
   assert.deepEqual(faults, [])
 } finally {
   await browser.close()

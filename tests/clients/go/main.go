@@ -18,6 +18,7 @@ import (
 func main() {
 	scenarios := map[string]func(context.Context, string){
 		"roundtrip":           roundtrip,
+		"registry":            registry,
 		"groups":              groups,
 		"resume":              firstOffset,
 		"members":             members,

@@ -84,6 +84,8 @@ pub enum NodeOutput {
     Peer(usize, PeerOut),
     /// A request from this shard to the object store.
     Store(usize, JobId, StoreRequest),
+    /// A batch from this shard for the schema registry.
+    SchemaCheck(usize, chronik_core_shard::partition::schema_ids::SchemaCheck),
     /// A user's request needs authorization.
     Authorize(UserRequest),
     /// The process exits, with the given reason.
@@ -595,6 +597,8 @@ impl Node {
         }
         node_outputs
             .extend(outputs.store.into_iter().map(|(id, request)| NodeOutput::Store(shard, id, request)));
+        node_outputs
+            .extend(outputs.schema_checks.into_iter().map(|check| NodeOutput::SchemaCheck(shard, check)));
         if let Some((snapshot, changes)) = outputs.publish {
             self.publish(shard, &snapshot, &changes, rng, node_outputs);
         }

@@ -139,6 +139,8 @@ pub struct RunPlan {
     pub store_faults: bool,
     /// Topics are mirrored from a simulated source, and promoted.
     pub has_mirror_topics: bool,
+    /// Whether the schema registry is on, and a topic validates schema ids.
+    pub has_registry: bool,
     /// The incident of a run that has no other faults.
     pub incident: Option<Incident>,
     /// Each cache report comes with one for a longer log of the previous term, which otherwise is rare.
@@ -201,6 +203,7 @@ impl RunPlan {
             has_tiered_storage: false,
             store_faults: false,
             has_mirror_topics: false,
+            has_registry: false,
             incident: None,
             injects_stale_cache_reports: false,
             lasting_fault: None,

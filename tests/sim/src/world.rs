@@ -162,6 +162,7 @@ pub struct World {
     pub(crate) consumers: Consumers,
     pub(crate) share_consumers: ShareConsumers,
     pub(crate) mirrors: Mirrors,
+    pub(crate) registry: super::clients::registry::Registry,
     pub(crate) store: Store,
     pub(crate) tiered_histories: BTreeMap<Directory, TieredHistory>,
     pub(crate) deleted_topics: super::checks::restore::DeletedTopics,
@@ -244,6 +245,7 @@ impl World {
             consumers: Consumers::default(),
             share_consumers: ShareConsumers::default(),
             mirrors: Mirrors::default(),
+            registry: Default::default(),
             store: Store::default(),
             tiered_histories: BTreeMap::new(),
             deleted_topics: BTreeMap::new(),
@@ -397,6 +399,7 @@ impl World {
                     self.send_peer(node, shard, out);
                 }
                 NodeOutput::Store(shard, id, request) => self.call_store(node, shard, id, request),
+                NodeOutput::SchemaCheck(shard, check) => self.check_schema_ids(node, shard, check),
                 NodeOutput::Authorize(user_request) => self.authorize_request(node, user_request)?,
                 NodeOutput::Exited(reason) => return self.on_node_crashed(node, &reason),
             }

@@ -254,6 +254,11 @@ impl Cluster {
         self.node_mut(id).set_extra_config(lines);
     }
 
+    /// Sets or removes a node's `bind.registry`, effective at its next start.
+    pub fn set_registry(&mut self, id: i32, address: Option<&str>) {
+        self.node_mut(id).set_registry(address);
+    }
+
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, id: i32) {
         self.node_mut(id).kill();

@@ -76,6 +76,14 @@ impl Node {
         }
     }
 
+    /// Sets or removes `bind.registry`, effective at the next start.
+    pub(super) fn set_registry(&mut self, address: Option<&str>) {
+        let others: String =
+            self.config.split_inclusive('\n').filter(|line| !line.starts_with("registry = ")).collect();
+        let line = address.map(|address| format!("registry = {address:?}\n")).unwrap_or_default();
+        self.config = others.replace("[bind]\n", &format!("[bind]\n{line}"));
+    }
+
     /// Sets extra lines at the end of the node file, effective at the next start.
     pub(super) fn set_extra_config(&mut self, extra_config: &str) {
         self.extra_config = extra_config.to_owned();

@@ -45,6 +45,8 @@ pub struct Options {
     pub token_directory: Option<PathBuf>,
     /// Whether every node has a web console, whose address is in its server log. That of node 2 uses HTTPS.
     pub consoles: bool,
+    /// Whether every node serves the schema registry, whose address is in its server log.
+    pub registries: bool,
 }
 
 impl Options {
@@ -59,6 +61,7 @@ impl Options {
             log: "info",
             token_directory: None,
             consoles: false,
+            registries: false,
         }
     }
 
@@ -99,6 +102,7 @@ impl SecuredCluster {
             let addresses = format!("{id}=localhost:{},localhost:{}", ports.sasl_ssl, ports.raft);
             init.args(["--node", &addresses]);
         }
+        init.args(options.registries.then_some("--registry"));
         assert_success("security init", init.output().expect("chronik-server starts"));
         let mut cluster = Self { directory, ports, processes: BTreeMap::new(), expected_errors: Vec::new() };
         for (id, ports) in &cluster.ports {

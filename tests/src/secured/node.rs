@@ -43,6 +43,7 @@ pub(super) fn adapt_node_file(file: &Path, ports: Ports, options: &Options) {
             _ if line.starts_with("admin = \"127.0.0.1:") => {
                 writeln!(adapted, "admin = \"127.0.0.1:{}\"", ports.admin)
             }
+            _ if line.starts_with("registry = \"") => writeln!(adapted, "registry = \"127.0.0.1:0\""),
             _ if line == mechanisms => {
                 writeln!(adapted, "sasl_mechanisms = [\"SCRAM-SHA-512\", \"SCRAM-SHA-256\", \"PLAIN\"]")
             }

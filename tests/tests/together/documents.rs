@@ -20,7 +20,7 @@ use chronik_tests::documents::{Page, collect_files, pages, split_shell_words, ta
 use chronik_tests::paths;
 
 /// Number of rules in `core/docs/safety.md`.
-const RULES: usize = 37;
+const RULES: usize = 38;
 
 fn sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
@@ -189,7 +189,7 @@ fn generated_tables_match_the_code() {
 }
 
 /// Third-party programs. The manual may show their commands, but this test does not check their arguments.
-const THIRD_PARTY_PROGRAMS: [&str; 21] = [
+const THIRD_PARTY_PROGRAMS: [&str; 22] = [
     "apt",
     "chromium",
     "curl",
@@ -204,6 +204,7 @@ const THIRD_PARTY_PROGRAMS: [&str; 21] = [
     "pidof",
     "podman",
     "promtool",
+    "sed",
     "seq",
     "sudo",
     "systemctl",

@@ -146,6 +146,7 @@ impl World {
             || !self.poll_permissions_check()?
             || !self.poll_mirrors_check()?
             || !self.poll_dead_letters_check()?
+            || !self.poll_registry_check()?
         {
             return Ok(());
         }

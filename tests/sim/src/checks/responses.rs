@@ -136,6 +136,7 @@ impl World {
                 self.check_share_response(operation, requested_us, reply)
             }
             (PendingRequest::TxnProducer(operation), reply) => self.check_txn_response(operation, reply),
+            (PendingRequest::Registry(request), reply) => self.check_registry_response(request, reply),
             (PendingRequest::Mirror(operation), reply) => {
                 self.check_mirror_response(operation, reply, !stale_groups.is_empty())
             }

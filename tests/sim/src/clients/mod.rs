@@ -16,6 +16,7 @@ pub(crate) mod idle_consumer;
 pub(crate) mod mirrored_groups;
 pub(crate) mod mirrors;
 pub(crate) mod records;
+pub(crate) mod registry;
 pub(crate) mod requests;
 pub(crate) mod share_consumers;
 pub(crate) mod source_log;
@@ -152,6 +153,8 @@ pub enum PendingRequest {
     TxnOffsetFetch(usize),
     /// A request that concerns the mirror topics.
     Mirror(MirrorOperation),
+    /// A request that concerns the schema registry.
+    Registry(registry::RegistryRequest),
     /// A request that checks progress while a fault lasts.
     Liveness,
     /// Fetch during the final read.
@@ -238,6 +241,9 @@ impl World {
             let is_waiting = self.phase == Phase::Work
                 && self.clients.operations + 1 >= self.plan.operations
                 && !(may_end && self.poll_deletions_done()?);
+            if self.plan.has_registry && self.phase == Phase::Work && !is_waiting {
+                self.registry_step()?;
+            }
             match self.phase {
                 Phase::Work if is_waiting => self.consumers.last_disruption_us = self.now_us(),
                 Phase::Work if self.plan.has_mirror_topics => {

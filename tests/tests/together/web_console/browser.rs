@@ -55,6 +55,8 @@ fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_me
         extra_toml_tables: tables,
         ..broker::Options::default().with_short_group_intervals()
     };
+    let registry = format!("127.0.0.1:{}", chronik_tests::process::free_port());
+    let options = options.argument(&format!("--registry={registry}"));
     let flags = store::fast_upload_flags(&format!("file://{}", bucket.path().display()));
     let (broker, browser) =
         super::start("web-look", flags.iter().fold(options, |options, flag| options.argument(flag)));
@@ -93,6 +95,16 @@ fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_me
     }
     browser.submit("/topics/archive/send", &[("key", XSS_PAYLOAD), ("value", XSS_PAYLOAD)]);
     super::commit(&broker, "audit", "orders", 1);
+    for body in [r#"{"schema":"[\"int\"]"}"#, r#"{"schema":"[\"long\"]"}"#] {
+        chronik_tests::http::send(
+            &registry,
+            "POST",
+            "/subjects/orders-value/versions",
+            body,
+            chronik_tests::web::TIMEOUT,
+        )
+        .expect("a response");
+    }
     let mut producer = TransactionalProducer::start(&broker, "checkout-1");
     assert_eq!(producer.produce("payments", "pending"), 0);
     for (group, kind) in
@@ -115,12 +127,14 @@ fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_me
     let secured = Browser::from_log(|| cluster.log(1));
     let populated_pages = "/ /topics /new-topic /topics/orders /topics/archive /topics/orders/record?offset=0 /topics/orders/send \
         /topics/orders/partitions /topics/orders/configs?name=retention.ms&value=86400000 /topics/orders/groups /topics/orders/delete \
-        /groups /group?id=billing /group?id=workers&members=1 /group/reset?id=audit&to=end /transactions /mirrors /tiering /security/acls";
+        /groups /group?id=billing /group?id=workers&members=1 /group/reset?id=audit&to=end /transactions /mirrors /tiering /security/acls \
+        /schemas /subject?name=orders-value&compare=1 /node?id=1";
     let populated_pages =
         populated_pages.split_whitespace().map(|path| format!("http://{}{path}", browser.address));
     let empty_pages = [
         "/security",
         "/security/acls",
+        "/security/new-acl",
         "/topics",
         "/groups",
         "/transactions",

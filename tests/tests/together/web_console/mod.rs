@@ -4,6 +4,7 @@ mod browser;
 mod changes;
 mod cluster;
 mod measured;
+mod on_call;
 mod records;
 mod secured;
 

@@ -204,3 +204,31 @@ fn every_page_and_form_is_authorized_like_the_java_client() {
             .contains("Strict; Secure")
     );
 }
+
+#[test]
+fn users_acls_and_offsets_are_changed_with_permission_and_audited() {
+    let _machine = lock::machine_shared();
+    let (cluster, anonymous) = start("web-users", 1);
+    let admin = anonymous.log_in("admin", &read_password(&cluster.admin_properties()));
+    cluster.run_ok("topic create orders");
+    admin.submit("/security/new-user", &[("user", "bob"), ("password", "secret")]).expect(200, "bob");
+    admin.post("/security/new-user", &[("user", "bob"), ("password", "other")]).expect(400, "already exists");
+    let bob = anonymous.log_in("bob", "secret");
+    let acl = "acl?principal=User:bob&permission=ALLOW&operation=READ&type=TOPIC&pattern=LITERAL&resource=orders&host=*";
+    bob.post(&format!("/security/new-{acl}"), &[]).expect(403, "CLUSTER_AUTHORIZATION_FAILED");
+    admin.submit(&format!("/security/new-{acl}"), &[]);
+    bob.wait_for("/topics", "orders");
+    admin.submit(&format!("/security/delete-{acl}"), &[]);
+    admin.post(&format!("/security/delete-{acl}"), &[]).expect(404, "no such ACL");
+    admin.post("/security/delete-user?user=admin", &[("confirm", "admin")]).expect(400, "logged in");
+    admin.submit("/security/delete-user?user=bob", &[("confirm", "bob")]);
+    assert_eq!(bob.get("/topics").status, 303);
+    cluster.run_ok("group reset readers --topic orders:0 --to end");
+    admin.submit("/group/delete?id=readers", &[("confirm", "readers")]);
+    for change in ["ACLs deleted", "offsets reset", "groups deleted"] {
+        assert!(
+            cluster.log(1).lines().any(|line| line.contains(change) && line.contains("User:admin")),
+            "{change}"
+        );
+    }
+}

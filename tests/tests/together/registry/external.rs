@@ -1,4 +1,4 @@
-//! A schema registry stores its schemas in a topic. They must survive kill -9 of both the registry and the
+//! An external schema registry stores its schemas in a topic. They must survive kill -9 of both the registry and the
 //! broker, and a move to another cluster, with the same ids.
 
 use std::path::PathBuf;
@@ -11,9 +11,11 @@ use chronik_tests::wire::Connection;
 use chronik_tests::{lock, paths, records};
 use serde_json::Value;
 
+use super::{Api, schema};
+
 /// Time limit for a JVM to start a web server on two busy cores.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const QUICK_START: [&str; 3] = ["-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
 
 /// The topic in which the registry stores every change.
 const JOURNAL: &str = "kafkasql-journal";
@@ -23,25 +25,26 @@ const JOURNAL: &str = "kafkasql-journal";
 const READY_LINES: [&str; 2] = ["Listening on:", "KafkaSQL storage bootstrapped"];
 
 /// A registry, used through the API that serializers from all vendors support.
-struct Registry {
-    _process: Process,
-    address: String,
+pub(super) struct Apicurio {
+    pub(super) process: Process,
+    pub(super) api: Api,
     log: PathBuf,
 }
 
-impl Registry {
+impl Apicurio {
     /// Starts the registry and waits until it is ready, without sending it a request. `log` must be a new file.
-    fn start(broker: &Broker, log: PathBuf) -> Self {
+    pub(super) fn start(broker: &Broker, log: PathBuf, jvm_options: &[&str]) -> Self {
         let port = free_port();
         let mut command = toolchain::registry();
-        command.args(["-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-jar", "quarkus-run.jar"]);
+        command.args(jvm_options).args(["-jar", "quarkus-run.jar"]);
         command.env("APICURIO_STORAGE_KIND", "kafkasql");
         command.env("APICURIO_KAFKASQL_BOOTSTRAP_SERVERS", broker.address());
         command.env("QUARKUS_HTTP_HOST", "127.0.0.1").env("QUARKUS_HTTP_PORT", port.to_string());
         command.env("QUARKUS_MANAGEMENT_HOST", "127.0.0.1");
         command.env("QUARKUS_MANAGEMENT_PORT", free_port().to_string());
         let process = Process::start("registry", &mut command, &log).expect("java starts");
-        let registry = Self { _process: process, address: format!("127.0.0.1:{port}"), log };
+        let registry =
+            Self { process, api: Api::new(&format!("http://127.0.0.1:{port}/apis/ccompat/v7")), log };
         let is_ready = poll_until(START_TIMEOUT, || {
             let log = registry.log();
             READY_LINES.iter().all(|line| log.contains(line))
@@ -53,41 +56,10 @@ impl Registry {
     fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).expect("the log can be read")).into_owned()
     }
-
-    /// Sends a request, asserts that it succeeds, and returns the response body.
-    fn send(&self, method: &str, path: &str, body: &str) -> Value {
-        // The connection is kept alive, because a busy registry sometimes closes an HTTP/1.0 one without a response.
-        let agent = ureq::Agent::config_builder()
-            .proxy(None)
-            .timeout_global(Some(RESPONSE_TIMEOUT))
-            .build()
-            .new_agent();
-        let request = ureq::http::Request::builder()
-            .method(method)
-            .uri(format!("http://{}/apis/ccompat/v7{path}", self.address))
-            .header("Content-Type", "application/json");
-        match agent
-            .run(request.body(body).unwrap())
-            .and_then(|mut response| response.body_mut().read_to_string())
-        {
-            Ok(body) => serde_json::from_str(&body).expect("the response is JSON"),
-            failure => panic!("{method} {path}: {failure:?}\n{}", self.log()),
-        }
-    }
-
-    fn register(&self, subject: &str, schema: &Value) -> Value {
-        let body = serde_json::json!({ "schema": schema.to_string() }).to_string();
-        self.send("POST", &format!("/subjects/{subject}/versions"), &body)["id"].clone()
-    }
 }
 
 fn journal(broker: &Broker) -> Vec<records::ReadRecord> {
     records::read_all(&mut Connection::open(&broker.address()), JOURNAL, 0).expect("the journal can be read")
-}
-
-fn schema(field: &str) -> Value {
-    let fields = [serde_json::json!({ "name": field, "type": "long" })];
-    serde_json::json!({ "type": "record", "name": "Order", "fields": fields })
 }
 
 #[test]
@@ -99,9 +71,9 @@ fn schemas_survive_registry_and_broker_kills() {
     let _machine = lock::machine_shared();
     let mut broker = Broker::start("schema-registry");
     let directory = paths::scratch("schema-registry-files");
-    let registry = Registry::start(&broker, directory.path().join("first.log"));
-    let first = registry.register("orders-value", &schema("count"));
-    let other = registry.register("prices-value", &schema("price"));
+    let registry = Apicurio::start(&broker, directory.path().join("first.log"), &QUICK_START);
+    let first = registry.api.register("orders-value", &schema("count"));
+    let other = registry.api.register("prices-value", &schema("price"));
     assert_ne!(first, other);
     drop(registry);
     let before = journal(&broker);
@@ -111,15 +83,19 @@ fn schemas_survive_registry_and_broker_kills() {
     // The journal may have one more write at its end, which was in flight when the registry was killed.
     assert!(journal(&broker).starts_with(&before), "the broker has kept the journal");
 
-    let mirror = super::mirror_topics::start_mirror("schema-mirror", &broker.address(), Default::default());
+    let mirror = crate::mirror_topics::start_mirror("schema-mirror", &broker.address(), Default::default());
     for command in ["start old --topic .*", "promote --all"] {
-        super::mirror_topics::run_mirror_ok(&mirror.address(), command);
+        crate::mirror_topics::run_mirror_ok(&mirror.address(), command);
     }
-    let registry = Registry::start(&mirror, directory.path().join("second.log"));
+    let registry = Apicurio::start(&mirror, directory.path().join("second.log"), &QUICK_START);
     for (id, field) in [(&first, "count"), (&other, "price")] {
-        let found = registry.send("GET", &format!("/schemas/ids/{id}"), "");
+        let found = registry.api.get(&format!("/schemas/ids/{id}"));
         let text = found["schema"].as_str().expect("the schema is a string");
         assert_eq!(serde_json::from_str::<Value>(text).expect("the schema is JSON"), schema(field));
     }
-    assert_eq!(registry.register("orders-value", &schema("count")), first, "a known schema must keep its id");
+    assert_eq!(
+        registry.api.register("orders-value", &schema("count")),
+        first,
+        "a known schema must keep its id"
+    );
 }
