@@ -17,6 +17,7 @@ pub(crate) struct NodeState<'a> {
     pub(crate) shards: Vec<&'a Totals>,
     pub(crate) mirrors: NodeStatus,
     pub(crate) registry: &'a Registry,
+    pub(crate) balancer: &'a chronik_core_balancer::Service,
     pub(crate) store_url: Option<&'a str>,
     /// Whether the store's address, its errors and the partitions that wait for it may be named.
     pub(crate) shows_store_details: bool,
@@ -54,6 +55,7 @@ impl NodeState<'_> {
             );
         }
         self.registry.add_conditions(node, &mut found);
+        self.balancer.add_conditions(node, &mut found);
         let stats: Vec<_> = self.shards.iter().filter_map(|shard| shard.tiering.as_ref()).collect();
         let store_warnings = match self.store_url {
             Some(url) => TieringStats::warnings(url, &stats, self.shows_store_details),

@@ -79,13 +79,13 @@ fn run_fresh_seeds(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
 
 #[test]
 fn fresh_seeds() {
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| RunPlan::mixed(seed, 1));
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| RunPlan::mixed(seed, 1).with_services());
 }
 
 /// Three nodes, joined by a fourth in some runs.
 #[test]
 fn fresh_seeds_of_clusters() {
-    run_fresh_seeds(CLUSTER_TIME_BUDGET, |seed| RunPlan::mixed(seed, 3));
+    run_fresh_seeds(CLUSTER_TIME_BUDGET, |seed| RunPlan::mixed(seed, 3).with_services());
 }
 
 /// Simulates three nodes with one of two incidents: disks that fill up, or a node that is restored from an
@@ -785,6 +785,35 @@ fn planted_bugs_of_the_schema_registry_are_found() {
             has_compaction: true,
             operations: 600,
             ..RunPlan::fixed_cluster(seed, 3)
+        });
+    }
+}
+
+/// These seeds have a fourth node, so that replicas can move.
+#[test]
+fn fresh_seeds_of_the_balancer() {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, |seed| RunPlan {
+        has_balancer: true,
+        ..RunPlan::mixed(4 * seed + 1, 3)
+    });
+}
+
+#[cfg(debug_assertions)]
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_the_balancer_are_found() {
+    use chronik_sim::{Bug, PlantedBug};
+    for (bug, first) in [
+        (Bug::BalancerMovesWhileOff, 1),
+        (Bug::BalancerForgetsMoves, 1),
+        (Bug::BalancerOverridesReassignment, 1),
+    ] {
+        assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+            has_balancer: true,
+            crashes: 0,
+            network_partitions: false,
+            has_disk_wipes: false,
+            ..RunPlan::cluster(4 * seed + 1, 3)
         });
     }
 }

@@ -187,6 +187,7 @@ impl BrokerConfig {
 /// # Errors
 /// If the name is unknown, the value is invalid, or chronik does not support the value.
 pub fn check_static(name: &str, value: &str) -> Result<String, ConfigError> {
+    crate::balancer::check(name, value, false)?;
     check(broker_config(name)?, value)
 }
 
@@ -197,6 +198,7 @@ pub fn check_static(name: &str, value: &str) -> Result<String, ConfigError> {
 pub fn check_dynamic(name: &str, value: &str, for_all_brokers: bool) -> Result<String, ConfigError> {
     let definition = broker_config(name)?;
     check_update_mode(definition, for_all_brokers)?;
+    crate::balancer::check(name, value, !for_all_brokers)?;
     check(definition, value)
 }
 

@@ -78,6 +78,18 @@ pub enum ClusterCommand {
         /// Only show what would be moved.
         #[arg(long)]
         dry_run: bool,
+        /// What to even out: the numbers of partitions, or the measured load and the disk use.
+        #[arg(long, value_name = "MEASURE", default_value = "count", value_parser = ["count", "load"])]
+        by: String,
+    },
+    /// Show what the load balancer does, turn it on or off, or change its configs.
+    Balancer {
+        /// Set balancer.enable for the cluster.
+        #[arg(value_parser = ["on", "off"])]
+        state: Option<String>,
+        /// Set a config of the balancer, such as balancer.dead.node.ms=900000. An empty value restores the default. May be repeated.
+        #[arg(long, value_name = "NAME=VALUE")]
+        config: Vec<String>,
     },
     /// Make a node the preferred leader of a partition, and transfer leadership to it.
     MoveLeader {

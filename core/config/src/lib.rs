@@ -14,6 +14,7 @@
 
 #![warn(unreachable_pub)]
 
+pub mod balancer;
 pub mod broker;
 pub mod cli;
 pub mod definition;

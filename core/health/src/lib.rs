@@ -89,6 +89,7 @@ kinds! {
     SegmentCorrupt "segment_corrupt" Degraded "wait for the repair, and check the disk",
     MirrorStalled "mirror_stalled" Degraded "check the source cluster and the connection to it",
     StoreProblem "store_problem" Warning "run `store check`",
+    BalancerProblem "balancer_problem" Warning "run `cluster balancer`",
     RegistryProblem "registry_problem" Warning "see the page on the schema registry in the manual",
     CertificateExpiring "certificate_expiring" Warning "renew the certificate",
     Reassigning "reassigning" Warning "wait until the reassignment is complete",

@@ -21,6 +21,7 @@
 
 #![warn(unreachable_pub)]
 
+pub mod balancer;
 pub mod bootstrap;
 #[doc(hidden)]
 pub mod chunk_map;

@@ -69,19 +69,8 @@ impl std::fmt::Debug for Registry {
     }
 }
 
-/// The values of the registry's metrics.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct Status {
-    /// The state, once it is loaded.
-    pub state: Option<Arc<State>>,
-    /// The size of the state above which nothing is added.
-    pub bytes_max: usize,
-    /// The number of responses for each class of HTTP status.
-    pub responses: [(&'static str, u64); 3],
-    /// The number of batches that schema id validation has rejected.
-    pub rejected_batches: u64,
-}
+/// The name and the help text of a metric, and its value for each class of HTTP status, or its only value.
+pub type Metric = (&'static str, &'static str, Vec<(Option<&'static str>, u64)>);
 
 impl Registry {
     /// Connects the registry to its node. `is_served` is whether the node has `bind.registry`.
@@ -116,18 +105,48 @@ impl Registry {
         self.follower.get().filter(|follower| follower.is_needed())
     }
 
-    /// Returns the values of the metrics, unless the registry is off.
+    /// Returns the metrics. There are none while the registry is off.
     #[must_use]
-    pub fn status(&self) -> Option<Status> {
-        let follower = self.active_follower()?;
-        Some(Status {
-            state: follower.state(),
-            bytes_max: follower.bytes_max,
-            responses: std::array::from_fn(|index| {
-                (["2xx", "4xx", "5xx"][index], self.responses[index].load(Ordering::Relaxed))
-            }),
-            rejected_batches: self.rejected_batches.load(Ordering::Relaxed),
-        })
+    pub fn metrics(&self) -> Vec<Metric> {
+        let Some(follower) = self.active_follower() else { return Vec::new() };
+        let (state, one) = (follower.state().unwrap_or_default(), |value| vec![(None, value)]);
+        let responses = ["2xx", "4xx", "5xx"]
+            .into_iter()
+            .zip(&self.responses)
+            .map(|(class, count)| (Some(class), count.load(Ordering::Relaxed)));
+        vec![
+            (
+                "chronik_registry_requests_total",
+                "Requests to the schema registry, by class of HTTP status.",
+                responses.collect(),
+            ),
+            (
+                "chronik_registry_rejected_batches_total",
+                "Batches that schema id validation has rejected.",
+                one(self.rejected_batches.load(Ordering::Relaxed)),
+            ),
+            ("chronik_registry_schemas", "Schema ids in the registry.", one(state.schema_count() as u64)),
+            (
+                "chronik_registry_bytes",
+                "Estimated memory of the registry's schemas and subjects.",
+                one(state.bytes() as u64),
+            ),
+            (
+                "chronik_registry_bytes_max",
+                "Memory at which the registry rejects new schemas.",
+                one(follower.bytes_max as u64),
+            ),
+            (
+                "chronik_registry_offset",
+                "Offset of _schemas up to which this node has read.",
+                one(state.offset().unsigned_abs()),
+            ),
+            (
+                "chronik_registry_skipped_records",
+                "Records of _schemas that are malformed, unknown or conflicting.",
+                one(state.skipped_count()),
+            ),
+        ]
     }
 
     /// Adds the registry's health conditions. Does not block.

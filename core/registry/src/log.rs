@@ -1,6 +1,5 @@
 //! Blocking requests to the leader of `_schemas` and to the active controller. Each call makes one attempt.
 
-use std::net::Ipv4Addr;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -123,14 +122,7 @@ impl Log {
             LogRequest::Append(_) => APPEND_TIMEOUT_MS,
         };
         let deadline = Instant::now() + Duration::from_millis((wait_ms + TIMEOUT_MS).into());
-        let request = RelayRequest {
-            user: String::new(),
-            from: Ipv4Addr::UNSPECIFIED.into(),
-            listener: String::new(),
-            bytes_max: u32::MAX,
-            frame: request.encode(topic),
-            is_from_registry: true,
-        };
+        let request = RelayRequest::internal(request.encode(topic));
         let (reply, results) = mpsc::channel();
         self.shards.relay(RelayCall { node: leader.node, request, reply });
         loop {

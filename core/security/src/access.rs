@@ -73,6 +73,13 @@ impl Access {
         Self { permissions }
     }
 
+    /// Writes a change by this client to the audit log, if ACLs are enabled.
+    pub fn log_change(&self, change: &str) {
+        self.permissions
+            .iter()
+            .for_each(|one| one.audit.log_change(&one.principal, one.client_address, &change));
+    }
+
     /// Returns whether ACLs are enabled.
     #[must_use]
     pub fn is_acl_enabled(&self) -> bool {

@@ -257,6 +257,7 @@ impl Shard {
                 let reply = Reply::Activity(Box::new(self.totals()), self.busy_partitions());
                 self.context.reply(call, reply);
             }
+            Request::Load => self.report_load(call),
             Request::Scrub { group, from } => {
                 self.storage.scrub_requested(&mut self.context, call, group, from)
             }

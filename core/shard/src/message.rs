@@ -279,6 +279,8 @@ pub enum Request {
     Objects,
     /// Requests the shard's totals and the partitions that have traffic.
     Activity,
+    /// Report the partitions' load since the last such request.
+    Load,
     /// A group request, to the coordinator of this `__consumer_offsets` partition.
     Group {
         /// The Raft group of the offsets partition.
@@ -358,6 +360,8 @@ pub enum Reply {
     Objects(Vec<crate::PartitionObjects>, Option<Box<crate::TieringStats>>),
     /// The reply to [`Request::Activity`]. Each partition has its bytes per second in and out.
     Activity(Box<crate::report::Totals>, Vec<(crate::partition::PartitionName, [u64; 2])>),
+    /// The reply to [`Request::Load`], in the format of [`crate::partition::load`].
+    Load(Bytes),
     /// A group coordinator's response.
     Group(Box<GroupResponse>),
     /// The responses of all group coordinators of the shard.

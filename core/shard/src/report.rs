@@ -16,6 +16,8 @@ use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, Sh
 
 use super::Shard;
 use super::shares::ShareStats;
+use crate::message::{Call, Reply};
+use crate::partition::load::LoadWriter;
 use crate::partition::{Partition, PartitionName};
 
 /// Number of partitions in a list of the busiest ones.
@@ -312,6 +314,24 @@ impl Shard {
         };
         let all = self.context.partitions.values().map(|partition| (&partition.name, rates(partition)));
         all.filter(|(_, rates)| *rates != [0, 0]).map(|(name, rates)| (name.clone(), rates)).collect()
+    }
+
+    pub(crate) fn report_load(&mut self, call: Call) {
+        let context = &mut self.context;
+        let is_healthy = context.is_serving()
+            && context.health.of(context.node).impairment.is_none()
+            && !context.health.of(context.node).is_recovering;
+        let mut report = LoadWriter::new(
+            is_healthy,
+            context.metrics.load_permille.get(),
+            context.limits.disk_reserve_bytes,
+        );
+        for (group, partition) in &mut context.partitions {
+            let is_leader = matches!(context.driver.leadership(*group), Some(Leadership::Leader { .. }));
+            let is_moving = context.snapshot.balancer.marks.contains_key(&partition.key());
+            report.add(partition, is_leader, is_moving);
+        }
+        context.reply(call, Reply::Load(report.finish()));
     }
 
     pub(crate) fn totals(&self) -> Totals {

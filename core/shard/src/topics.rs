@@ -72,6 +72,7 @@ impl Shard {
                     }
                 }
                 Change::ConfigsChanged(ConfigScope::Group(_) | ConfigScope::ClientMetrics(_)) => {}
+                Change::FeatureChanged(name) if chronik_core_metadata::balancer::is_mark(name) => {}
                 Change::ConfigsChanged(_) | Change::FeatureChanged(_) => self.configure_all_topics(),
                 _ => {}
             }

@@ -242,6 +242,7 @@ fn conditions(state: &State, view: &NodeView, replies: &Replies) -> Conditions {
         snapshot: &snapshot,
         shards: replies.reports.iter().map(|report| &report.totals).collect(),
         registry: &view.registry,
+        balancer: &view.balancer,
         mirrors: view.mirrors.status(&snapshot),
         store_url: view.store_url.as_deref(),
         shows_store_details: !state.endpoint_security.is_enabled(),

@@ -36,9 +36,9 @@ mod mirrors;
 mod process;
 mod prometheus;
 mod raft_metrics;
-mod registry;
 mod request;
 mod security_metrics;
+mod services;
 mod shares;
 mod status;
 mod tiering;
@@ -103,6 +103,8 @@ pub struct NodeView {
     pub mirrors: Arc<Mirrors>,
     /// The node's schema registry.
     pub registry: Arc<Registry>,
+    /// The node's load balancer.
+    pub balancer: Arc<chronik_core_balancer::Service>,
     /// The metrics that clients push to the node.
     pub client_metrics: Arc<ClientMetrics>,
 }

@@ -72,7 +72,7 @@ pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
     transactions::metrics(&mut families, &replies);
     super::shares::metrics(&mut families, &replies);
     super::tiering::metrics(&mut families, &super::tiering::stats(&replies));
-    view.registry.status().iter().for_each(|status| super::registry::metrics(&mut families, status));
+    super::services::metrics(&mut families, view);
     super::mirrors::metrics(&mut families, &view.mirrors.status(&view.snapshot.load()));
     super::client_metrics::metrics(&mut families, view);
     requests(&mut families, view);

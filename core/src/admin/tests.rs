@@ -83,6 +83,7 @@ impl TestNode {
             store_url: None,
             mirrors: Arc::default(),
             registry: Arc::default(),
+            balancer: Arc::default(),
             client_metrics: Arc::default(),
         };
         state.view.set(view).unwrap();
@@ -450,6 +451,7 @@ fn empty_view() -> NodeView {
         store_url: None,
         mirrors: Arc::default(),
         registry: Arc::default(),
+        balancer: Arc::default(),
         client_metrics: Arc::default(),
     }
 }

@@ -72,6 +72,8 @@ pub struct HandlerContext {
     pub mirrors: Arc<Mirrors>,
     /// The node's schema registry.
     pub registry: Arc<Registry>,
+    /// The node's load balancer.
+    pub balancer: Arc<chronik_core_balancer::Service>,
     /// The node's recent activity.
     pub history: Arc<History>,
     /// The node's client metrics.

@@ -33,8 +33,8 @@ pub(super) const NO_LISTENER: &str = "";
 pub(crate) fn request_handler(context: &Rc<HandlerContext>) -> RelayHandler {
     let (context, in_flight) = (Rc::downgrade(context), [(); 2].map(|()| Rc::new(Cell::new(0))));
     Box::new(move |request, done| {
-        let in_flight = in_flight[usize::from(request.is_from_registry)].clone();
-        let in_flight_max = if request.is_from_registry { REGISTRY_IN_FLIGHT_MAX } else { IN_FLIGHT_MAX };
+        let in_flight = in_flight[usize::from(request.is_internal)].clone();
+        let in_flight_max = if request.is_internal { REGISTRY_IN_FLIGHT_MAX } else { IN_FLIGHT_MAX };
         let Some(context) = context.upgrade().filter(|_| in_flight.get() < in_flight_max) else {
             return done(Err("the node is serving too many relayed requests".to_owned()));
         };
@@ -47,7 +47,10 @@ pub(crate) fn request_handler(context: &Rc<HandlerContext>) -> RelayHandler {
 }
 
 async fn serve(context: &Rc<HandlerContext>, request: RelayRequest) -> RelayResult {
-    if request.is_from_registry {
+    if request.is_internal && request.frame == chronik_core_balancer::REPORT_REQUEST {
+        return Ok(RelayResponse { slices: super::data::balancer::load_report(context).await?, mute_ms: 0 });
+    }
+    if request.is_internal {
         let (router, unknown) = (&context.router, "it does not know the topic yet");
         let (group, request) = relayed::to_shard_request(request.frame, &router.snapshot()).ok_or(unknown)?;
         return Ok(relayed::to_response(router.request(router.owner(group), request).1.await));

@@ -129,7 +129,7 @@ impl NoticeHandler<'_> {
         published: &ArcSwap<Snapshot>,
         metrics: &[Arc<ShardMetrics>],
         history: &History,
-        registry: &Arc<chronik_core_registry::Registry>,
+        start_needed_threads: impl Fn(),
     ) -> Result<StopSignal, StartError> {
         let (mut trimmer, mut trim_checked_at, mut certificates_checked_at) =
             (Trimmer::new(), Instant::now(), Instant::now());
@@ -141,7 +141,7 @@ impl NoticeHandler<'_> {
                 Ok(Notice::Stop(name)) => return Ok(name),
                 Err(RecvTimeoutError::Timeout) => {
                     sampler.sample(Instant::now());
-                    registry.follow_if_on();
+                    start_needed_threads();
                     if trim_checked_at.elapsed() < TRIM_CHECK_INTERVAL {
                         continue;
                     }

@@ -1,12 +1,12 @@
-//! A shard's mailbox as the mirrors, the console and the schema registry use it. Never runs on a shard.
+//! A shard's mailbox as the node's other threads use it. Never runs on a shard.
 
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use chronik_core_mirror::local::ShardSender;
-use chronik_core_web::relay::{Relay, RelayCall};
+use chronik_core_web::relay::{Relay, RelayCall, RelayRequest};
 use chronik_net::rt::mailbox::{Full, Sender};
-use chronik_wal::types::ShardId;
+use chronik_wal::types::{NodeId, ShardId};
 
 use crate::runtime::pump::MailboxItem;
 use crate::shard::Event;
@@ -57,5 +57,23 @@ impl chronik_core_registry::Shards for NodeMailboxes {
 
     fn deliver(&self, shard: ShardId, event: Event) {
         self.0[usize::from(shard.0)].send_item(MailboxItem::Message(Message::Event(event)), Duration::MAX);
+    }
+}
+
+impl chronik_core_balancer::Link for NodeMailboxes {
+    fn request_report(&self, node: NodeId) -> chronik_core_balancer::PendingReport {
+        let (request, (reply, results)) =
+            (RelayRequest::internal(chronik_core_balancer::REPORT_REQUEST.into()), mpsc::channel());
+        self.0[self.0.len() - 1].try_send(RelayCall { node, request, reply });
+        Box::new(move |timeout| {
+            Ok(results.recv_timeout(timeout).map_err(|_| "it does not respond")??.slices.concat())
+        })
+    }
+
+    fn call(&self, request: Request, timeout: Duration) {
+        let (reply, replies) = mpsc::channel();
+        self.0[0].send(request, reply, timeout);
+        // The balancer reads the outcome from the metadata.
+        let _ = replies.recv_timeout(timeout);
     }
 }

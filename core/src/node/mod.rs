@@ -111,9 +111,10 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
                 return Ok(stop_signal);
             }
             let mailboxes =
-                Box::new(NodeMailboxes(shards.mailboxes.iter().cloned().map(ShardMailbox).collect()));
+                || Box::new(NodeMailboxes(shards.mailboxes.iter().cloned().map(ShardMailbox).collect()));
+            shared.balancer.attach(mailboxes(), shared.snapshot.clone());
             registry.attach(
-                mailboxes,
+                mailboxes(),
                 shared.snapshot.clone(),
                 registry_port.is_some(),
                 opened.memory.registry_bytes(),
@@ -126,7 +127,10 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
             {
                 console.attach_node(node);
             }
-            notices.wait_for_stop(&shared.snapshot, &metrics, &shared.history, &registry)
+            notices.wait_for_stop(&shared.snapshot, &metrics, &shared.history, || {
+                registry.follow_if_on();
+                shared.balancer.run_if_controller();
+            })
         });
     tracing::info!(
         signal = stop_signal.as_ref().ok().copied(),
@@ -164,6 +168,7 @@ fn node_view(
         store_url: opened.store.as_ref().map(|store| store.url().to_owned()),
         mirrors: shared.mirrors.clone(),
         registry: opened.registry.clone(),
+        balancer: shared.balancer.clone(),
         client_metrics: shared.client_metrics.clone(),
     }
 }

@@ -91,6 +91,8 @@ pub struct ShardTask {
     pub mirrors: Arc<Mirrors>,
     /// The node's schema registry.
     pub registry: Arc<Registry>,
+    /// The node's load balancer.
+    pub balancer: Arc<chronik_core_balancer::Service>,
     /// The node's recent activity.
     pub history: Arc<History>,
     /// The metrics that clients push to the node.
@@ -137,6 +139,7 @@ impl ShardTask {
             mirrors,
             registry,
             history,
+            balancer,
             client_metrics,
             uses_dsync,
             network,
@@ -185,6 +188,7 @@ impl ShardTask {
             store: store_settings,
             mirrors,
             history,
+            balancer,
             registry: registry.clone(),
             telemetry: Telemetry::new(client_metrics),
             data_dir: params.data_dir.clone(),

@@ -39,6 +39,7 @@ pub(super) struct SharedState {
     pub(super) snapshot: Arc<ArcSwap<Snapshot>>,
     pub(super) mirrors: Arc<Mirrors>,
     pub(super) history: Arc<History>,
+    pub(super) balancer: Arc<chronik_core_balancer::Service>,
     pub(super) client_metrics: Arc<ClientMetrics>,
 }
 
@@ -48,6 +49,7 @@ impl SharedState {
             snapshot: Arc::new(ArcSwap::new(snapshot)),
             mirrors: Arc::default(),
             history: Arc::default(),
+            balancer: Arc::default(),
             client_metrics: Arc::default(),
         }
     }
@@ -112,6 +114,7 @@ impl RunningShards {
                 mirrors: shared.mirrors.clone(),
                 registry: opened.registry.clone(),
                 history: shared.history.clone(),
+                balancer: shared.balancer.clone(),
                 client_metrics: shared.client_metrics.clone(),
                 uses_dsync,
                 network: network.clone().zip(peer_inboxes.next()),

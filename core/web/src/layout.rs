@@ -16,7 +16,7 @@ pub(super) const READ_ONLY_NOTICE: &str = "This console is read-only (console.re
 const ROWS_PER_PAGE: usize = 50;
 
 /// The entries of the navigation: path, name, and the outline of the icon.
-const SECTIONS: [(&str, &str, &str); 8] = [
+const SECTIONS: [(&str, &str, &str); 9] = [
     ("/", "Cluster", "M2 10h3l2.5-6 5 12 2.5-6h3"),
     ("/topics", "Topics", "M10 3l7 3.5-7 3.5-7-3.5zM3 10l7 3.5 7-3.5M3 13.5l7 3.5 7-3.5"),
     (
@@ -27,6 +27,7 @@ const SECTIONS: [(&str, &str, &str); 8] = [
     ("/schemas", "Schemas", "M7 3C3 3 6.5 10 3 10c3.5 0 0 7 4 7M13 3c4 0 .5 7 4 7-3.5 0 0 7-4 7"),
     ("/transactions", "Transactions", "M3 7h13l-3-3M17 13H4l3 3"),
     ("/security", "Users and ACLs", "M10 2.5l6 2v5c0 4-2.5 6.5-6 8-3.5-1.5-6-4-6-8v-5zM7.5 10l2 2 3-4"),
+    ("/balancer", "Balancer", "M10 3v14M7 17h6M5 5h10M5 5l-3 7h6zM15 5l-3 7h6z"),
     ("/mirrors", "Mirrors", "M7 7h10v10H7zM13 7V3H3v10h4"),
     ("/tiering", "Tiered storage", "M6 15.5a3.5 3.5 0 01-.6-6.95 4.8 4.8 0 019.4.5A3.25 3.25 0 0114.5 15.5z"),
 ];

@@ -26,8 +26,23 @@ pub struct RelayRequest {
     pub bytes_max: u32,
     /// The request, without its length prefix.
     pub frame: Bytes,
-    /// Whether the frame is instead the schema registry's own request for `_schemas`, which has no user.
-    pub is_from_registry: bool,
+    /// Whether the frame is instead a request of the schema registry or the balancer, which has no user.
+    pub is_internal: bool,
+}
+
+impl RelayRequest {
+    /// Creates a request of the schema registry or the balancer.
+    #[must_use]
+    pub fn internal(frame: Bytes) -> Self {
+        Self {
+            user: String::new(),
+            from: [0; 4].into(),
+            listener: String::new(),
+            bytes_max: u32::MAX,
+            frame,
+            is_internal: true,
+        }
+    }
 }
 
 /// The response to a [`RelayRequest`] request.

@@ -77,7 +77,7 @@ impl NodeTunnel {
             listener: self.node.listener.clone(),
             bytes_max,
             frame,
-            is_from_registry: false,
+            is_internal: false,
         };
         let (reply, result) = mpsc::channel();
         if !self.node.shard.try_send(RelayCall { node: NodeId(node), request, reply }) {

@@ -35,7 +35,7 @@ pub const CONSOLE_FROM: u16 = 13;
 pub const SELF_REPAIR_FROM: u16 = 14;
 /// First version whose nodes verify a replica for its leader, before the number of replicas is reduced.
 pub const REPLICA_VERIFICATION_FROM: u16 = 15;
-/// First version whose nodes support the schema registry and schema id validation.
+/// First version whose nodes support the schema registry, schema id validation and load reports.
 pub const REGISTRY_FROM: u16 = 16;
 
 /// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request

@@ -44,6 +44,13 @@ pub const SCRUB: i32 = DRAINING + 7;
 /// updates.
 pub const REGISTRY: i32 = DRAINING + 8;
 
+/// The tag of the load balancer. In a DescribeLogDirs request, the field is empty or has a request, and the active
+/// controller's response has the status. In an UpdateFeatures request, it has the balancer's own change (all JSON).
+pub const BALANCER: i32 = DRAINING + 9;
+
+/// The tag of the load balancer's whole plan in a DescribeLogDirs response (JSON).
+pub const BALANCER_PLAN: i32 = DRAINING + 10;
+
 /// Encodes the value of the [`DRAINING`] or [`REGISTRY`] field in a request.
 pub fn encode_draining_flag(node: i32, draining: bool) -> Bytes {
     [&node.to_be_bytes()[..], &[u8::from(draining)]].concat().into()

@@ -103,6 +103,17 @@ impl RunPlan {
         }
     }
 
+    /// Adds the schema registry and the load balancer for some seeds. They are not part of [`Self::mixed`], so that the
+    /// known seeds of planted bugs stay valid.
+    #[must_use]
+    pub fn with_services(self) -> Self {
+        Self {
+            has_registry: self.seed.is_multiple_of(3),
+            has_balancer: self.has_reassignments && self.seed % 5 < 3,
+            ..self
+        }
+    }
+
     /// Returns a mixed plan with write caching in which any set of nodes may lose power. Most seeds use three
     /// nodes, and some use one.
     #[must_use]

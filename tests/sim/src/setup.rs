@@ -141,6 +141,8 @@ pub struct RunPlan {
     pub has_mirror_topics: bool,
     /// Whether the schema registry is on, and a topic validates schema ids.
     pub has_registry: bool,
+    /// Whether the load balancer runs. This needs `has_reassignments`.
+    pub has_balancer: bool,
     /// The incident of a run that has no other faults.
     pub incident: Option<Incident>,
     /// Each cache report comes with one for a longer log of the previous term, which otherwise is rare.
@@ -204,6 +206,7 @@ impl RunPlan {
             store_faults: false,
             has_mirror_topics: false,
             has_registry: false,
+            has_balancer: false,
             incident: None,
             injects_stale_cache_reports: false,
             lasting_fault: None,

@@ -194,6 +194,19 @@ impl Cluster {
         self.wait_formed(FORMATION_TIMEOUT);
     }
 
+    /// Starts a further node, which joins the cluster, and returns its id. Does not work with proxies.
+    pub fn add_node(&mut self, options: &Options) -> i32 {
+        let (last, node) = self.nodes.last_key_value().expect("a node");
+        let (id, mut addresses) = (last + 1, node.addresses.clone());
+        addresses.insert(id, NodeAddresses::allocate(false));
+        self.nodes.insert(
+            id,
+            Node::new(id, options.shards[0], &self.directory().join(format!("node{id}")), addresses, options),
+        );
+        self.restart(id);
+        id
+    }
+
     /// Assigns new ports to all nodes in all node files, effective at the next start. Does not work with
     /// proxies.
     pub fn reassign_ports(&mut self) {

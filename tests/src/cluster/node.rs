@@ -48,7 +48,7 @@ pub(super) struct Node {
     pub(super) id: i32,
     directory: PathBuf,
     data_dir: PathBuf,
-    addresses: BTreeMap<i32, NodeAddresses>,
+    pub(super) addresses: BTreeMap<i32, NodeAddresses>,
     config: String,
     extra_config: String,
     process: Option<Process>,

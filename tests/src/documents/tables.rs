@@ -179,6 +179,10 @@ fn with_full_stop(text: &str) -> String {
 pub fn metrics() -> String {
     let mut files = Vec::new();
     collect_files(&paths::repository().join("core/src/admin"), "rs", &mut files);
+    files.extend(
+        ["core/registry/src/lib.rs", "core/balancer/src/service.rs"]
+            .map(|file| paths::repository().join(file)),
+    );
     let mut series: BTreeMap<String, [String; 2]> = BTreeMap::new();
     for file in files.iter().filter(|file| !file.ends_with("tests.rs")) {
         let source = fs::read_to_string(file).expect("a source file can be read");

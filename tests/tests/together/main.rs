@@ -10,6 +10,7 @@ mod backup;
 mod bad_frames;
 mod bad_peers;
 mod bad_requests;
+mod balancer;
 mod bench_modes;
 mod bench_native;
 mod bench_report;

@@ -211,6 +211,12 @@ pub enum Bug {
     LostSchemaIdsReused,
     /// A batch that has waited for the schema ids of another one is appended without a check of its own.
     WaitingBatchUnchecked,
+    /// The controller starts a move of the balancer although the partition's replicas have changed since it was planned.
+    BalancerOverridesReassignment,
+    /// The controller starts a move of the balancer after that has been turned off.
+    BalancerMovesWhileOff,
+    /// A new balancer ignores the moves that its predecessor has started.
+    BalancerForgetsMoves,
 }
 
 #[cfg(debug_assertions)]

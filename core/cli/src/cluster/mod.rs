@@ -16,6 +16,7 @@
 //! Exit codes: 0 success or healthy; 1 failure or unhealthy; 2 invalid command line; 3 no node is reachable.
 
 pub mod access;
+mod balancer;
 pub(crate) mod change;
 mod layout;
 pub mod plan;
@@ -171,7 +172,11 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
     };
     let mut cluster_admin = change::ClusterAdmin::new(client, args.timeout);
     match &args.command {
-        ClusterCommand::Status => Ok(status::status(&view, &ShardLayout::read(&view, &access))),
+        ClusterCommand::Status => Ok(balancer::with_summary(
+            status::status(&view, &ShardLayout::read(&view, &access)),
+            &view,
+            &access,
+        )),
         ClusterCommand::Health => {
             let (view, responses) = status::query_until_converged(view, &access);
             let conditions = status::conditions::read(&view, &responses, &access);
@@ -190,7 +195,13 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
         ClusterCommand::Drain { node, shrink } => cluster_admin.drain(*node, *shrink),
         ClusterCommand::Add { node, rebalance } => cluster_admin.add(*node, *rebalance),
         ClusterCommand::Remove { node } => cluster_admin.remove(*node),
-        ClusterCommand::Rebalance { dry_run } => cluster_admin.rebalance(*dry_run),
+        ClusterCommand::Balancer { state, config } => {
+            balancer::configure(&view, &access, state.as_deref(), config)
+        }
+        ClusterCommand::Rebalance { dry_run, by } if by == "load" => {
+            balancer::rebalance(&view, &access, *dry_run, args.timeout)
+        }
+        ClusterCommand::Rebalance { dry_run, .. } => cluster_admin.rebalance(*dry_run),
         ClusterCommand::MoveLeader { topic, partition, node } => {
             cluster_admin.move_leader(topic, *partition, *node)
         }

@@ -39,6 +39,7 @@ use super::snapshot::Snapshot;
 use super::state::{Broker, MetadataState};
 
 pub mod acls;
+mod balancer;
 pub mod configs;
 mod deletion;
 mod features;
@@ -128,13 +129,15 @@ pub struct Controller {
     /// The replica load of each broker in `speculative`. It is computed the first time that partitions are
     /// created.
     load: Option<Arc<Load>>,
+    /// What new partitions should avoid.
+    hints: Arc<crate::balancer::PlacementHints>,
 }
 
 impl Controller {
     /// Creates the controller for a leader that has applied all entries up to its own term.
     #[must_use]
     pub fn new(state: &MetadataState) -> Self {
-        Self { speculative: state.clone(), in_flight: 0, load: None }
+        Self { speculative: state.clone(), in_flight: 0, load: None, hints: Arc::default() }
     }
 
     /// Records that the oldest in-flight plan has been applied. `state` is the resulting state.

@@ -12,6 +12,7 @@ use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId};
 use kafka_protocol::error::ResponseError;
 
 use super::{Controller, EntryError};
+use crate::balancer::PlacementHints;
 use crate::command::{Command, PartitionAssignment, Replica};
 use crate::placement::{Assigner, Candidate, Load, interleave_racks};
 use crate::snapshot::Snapshot;
@@ -21,6 +22,7 @@ use crate::state::{MetadataState, Topic};
 pub(super) struct Draft {
     pub(super) state: MetadataState,
     load: Arc<Load>,
+    hints: Arc<PlacementHints>,
 }
 
 impl Draft {
@@ -77,7 +79,7 @@ impl Controller {
             partitions.for_each(|partition| load.add(partition.group, &partition.target()));
             Arc::new(load)
         });
-        Draft { load: Arc::clone(load), state }
+        Draft { load: Arc::clone(load), state, hints: self.hints.clone() }
     }
 
     /// Updates the cached load for a planned command.
@@ -106,7 +108,8 @@ impl<'a> Placer<'a> {
         let (next_group, next_peer) = draft.state.next_ids();
         let existing = topic.into_iter().flat_map(|topic| &topic.partitions);
         let existing = existing.map(|partition| (partition.group, &*partition.replicas));
-        let assigner = Assigner::new(Load::clone(&draft.load), existing, snapshot.node);
+        let mut assigner = Assigner::new(Load::clone(&draft.load), existing, snapshot.node);
+        assigner.hints = draft.hints.clone();
         Self { draft, snapshot, assigner, next_group, next_peer }
     }
 

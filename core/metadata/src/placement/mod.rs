@@ -3,16 +3,19 @@
 //! A replica is on shard `group id % shard count` of its broker, so the choice of the Raft group id
 //! determines the shard. Brokers and shards are both chosen by lowest load. Load is measured first by the
 //! partitions of the same topic, so that one large topic is balanced on its own. Ties are broken by the
-//! partitions of the whole cluster, so that many small topics are balanced too.
+//! partitions of the whole cluster, so that many small topics are balanced too. A hot broker or shard gets about half
+//! of its share, and a full disk gets only the replicas that the replication factor or the racks require.
 //!
 //! Invariants: replicas are in different racks as long as unused racks remain, and Raft group ids only
 //! increase.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use chronik_wal_format::layout::shard_of;
 use chronik_wal_format::types::{NodeId, RaftGroupId};
 
+use super::balancer::PlacementHints;
 use super::command::Replica;
 
 /// A broker that may get replicas.
@@ -45,6 +48,12 @@ pub fn interleave_racks(candidates: &[Candidate]) -> Vec<&Candidate> {
 struct ReplicaCounts {
     leaders: u32,
     replicas: u32,
+}
+
+impl ReplicaCounts {
+    fn weighted(self, is_hot: bool) -> Self {
+        if is_hot { Self { leaders: 2 * self.leaders + 1, replicas: 2 * self.replicas + 1 } } else { self }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,10 +115,16 @@ impl Load {
 
     /// Returns the load on the shards that would host `group`. Leaders are counted only on the first of
     /// `nodes`, and replicas are summed over all of them.
-    fn counts_on_shards(&self, nodes: &[NodeId], group: RaftGroupId) -> ReplicaCounts {
+    fn counts_on_shards(
+        &self,
+        nodes: &[NodeId],
+        group: RaftGroupId,
+        hints: &PlacementHints,
+    ) -> ReplicaCounts {
         let on_shard = |node: &NodeId| {
             let shards = &self.nodes.get(node)?.shards;
-            Some(shards[usize::from(shard_of(group, shards.len() as u16).0)])
+            let shard = shard_of(group, shards.len() as u16).0;
+            Some(shards[usize::from(shard)].weighted(hints.hot_shards.contains(&(*node, shard))))
         };
         ReplicaCounts {
             leaders: nodes.first().and_then(on_shard).map_or(0, |count| count.leaders),
@@ -131,6 +146,7 @@ pub struct Assigner {
     /// The broker that becomes the preferred leader if several have the same load. It is the active
     /// controller, because that node is the first to learn of a new partition.
     tie_breaker: NodeId,
+    pub(crate) hints: Arc<PlacementHints>,
 }
 
 impl Assigner {
@@ -142,7 +158,7 @@ impl Assigner {
     ) -> Self {
         let mut topic = Load::new(cluster.shard_counts());
         existing.for_each(|(group, replicas)| topic.add(group, replicas));
-        Self { cluster_load: cluster, topic_load: topic, tie_breaker }
+        Self { cluster_load: cluster, topic_load: topic, tie_breaker, hints: Arc::default() }
     }
 
     /// Chooses brokers for the next partition, with the preferred leader first. Unreachable (`offline`) brokers
@@ -155,10 +171,24 @@ impl Assigner {
         offline: &[&Candidate],
         count: usize,
     ) -> Option<Vec<NodeId>> {
-        let counts = |node| (self.topic_load.node_counts(node), self.cluster_load.node_counts(node));
+        let PlacementHints { full_nodes, hot_nodes, .. } = &*self.hints;
+        let counts = |node| {
+            (
+                self.topic_load.node_counts(node).weighted(hot_nodes.contains(&node)),
+                self.cluster_load.node_counts(node),
+            )
+        };
+        let has_choice =
+            live.iter().filter(|candidate| !full_nodes.contains(&candidate.node)).count() >= count;
         let leader = live.iter().min_by_key(|candidate| {
             let (topic, cluster) = counts(candidate.node);
-            (topic.leaders, cluster.leaders, topic.replicas, candidate.node != self.tie_breaker)
+            (
+                has_choice && full_nodes.contains(&candidate.node),
+                topic.leaders,
+                cluster.leaders,
+                topic.replicas,
+                candidate.node != self.tie_breaker,
+            )
         })?;
         let mut chosen = vec![leader.node];
         let mut racks = BTreeSet::from([leader.rack.as_deref()]);
@@ -170,7 +200,12 @@ impl Assigner {
             }
             let follower = remaining.min_by_key(|candidate| {
                 let (topic, cluster) = counts(candidate.node);
-                (racks.contains(&candidate.rack.as_deref()), topic.replicas, cluster.replicas)
+                (
+                    racks.contains(&candidate.rack.as_deref()),
+                    full_nodes.contains(&candidate.node),
+                    topic.replicas,
+                    cluster.replicas,
+                )
             })?;
             racks.insert(follower.rack.as_deref());
             chosen.push(follower.node);
@@ -196,8 +231,8 @@ impl Assigner {
         let candidates = (next.0..).take(shards.max().unwrap_or(1)).map(RaftGroupId);
         let load = |group: &RaftGroupId| {
             let (topic, cluster) = (
-                self.topic_load.counts_on_shards(nodes, *group),
-                self.cluster_load.counts_on_shards(nodes, *group),
+                self.topic_load.counts_on_shards(nodes, *group, &self.hints),
+                self.cluster_load.counts_on_shards(nodes, *group, &self.hints),
             );
             (topic.leaders, cluster.leaders, topic.replicas, cluster.replicas)
         };

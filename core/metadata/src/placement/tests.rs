@@ -139,3 +139,21 @@ fn the_controller_only_breaks_ties_and_an_absent_broker_never_leads() {
     assert_eq!(assigner.choose_brokers(&all, &[], 4), None);
     assert_eq!(assigner.choose_brokers(&[], &all, 1), None);
 }
+
+#[test]
+fn new_partitions_avoid_full_disks_and_hot_nodes_and_shards() {
+    let candidates = [1, 2, 3, 4].map(|node| Candidate { node: NodeId(node), rack: None });
+    let mut assigner =
+        Assigner::new(Load::new(candidates.iter().map(|one| (one.node, 2))), std::iter::empty(), NodeId(1));
+    assigner.hints = Arc::new(PlacementHints {
+        full_nodes: [NodeId(1)].into(),
+        hot_nodes: [NodeId(2)].into(),
+        hot_shards: [(NodeId(3), 0)].into(),
+    });
+    let nodes = assigner.choose_brokers(&candidates.each_ref(), &[], 3).unwrap();
+    assert_eq!(
+        (assigner.choose_group_id(&nodes, RaftGroupId(2)).0, nodes),
+        (3, [3, 4, 2].map(NodeId).into())
+    );
+    assert!(assigner.choose_brokers(&candidates.each_ref(), &[], 4).is_some());
+}

@@ -202,6 +202,8 @@ pub struct Snapshot {
     pub mirrors: MirrorState,
     /// The nodes that serve the schema registry.
     pub registry: RegistryNodes,
+    /// The configs and the moves of the load balancer.
+    pub balancer: super::balancer::BalancerView,
     /// Users, ACLs, tokens and quotas.
     pub security: Arc<SecurityState>,
     /// The feature levels reported to clients.

@@ -37,6 +37,21 @@ mod methods {
     use chronik_wal::types::Term;
 
     #[doc(hidden)]
+    impl crate::rate_budget::Budget {
+        pub fn is_free(&self, now_ms: u64) -> bool {
+            self.is_available(now_ms)
+        }
+
+        pub fn free_at_ms(&self) -> u64 {
+            self.available_at_ms()
+        }
+
+        pub fn forget(&self) {
+            self.reset();
+        }
+    }
+
+    #[doc(hidden)]
     impl FetchOutcome {
         pub fn refused(error: ErrorCode) -> Self {
             Self::rejected(error)

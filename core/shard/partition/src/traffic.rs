@@ -1,7 +1,11 @@
-//! Estimates the recent byte rates of a partition, so that the console can list the busiest ones. Pure.
+//! Estimates the recent byte rates of a partition, so that the console can list the busiest ones, and counts its load for
+//! the balancer. Pure.
 
 /// Length of a counting window. The estimate covers the current window and the previous one.
 const WINDOW_MS: u64 = 4_096;
+
+/// The number of bytes that take about as much CPU time as one more batch or fetch of a partition.
+const REQUEST_WEIGHT_BYTES: u64 = 8 << 10;
 
 /// The bytes of one direction of a partition's client traffic.
 #[derive(Clone, Copy, Debug, Default)]
@@ -9,6 +13,8 @@ pub struct Traffic {
     window: u64,
     current: u64,
     previous: u64,
+    /// The weighted bytes since the last load report.
+    pub(crate) unreported: u64,
 }
 
 impl Traffic {
@@ -16,6 +22,7 @@ impl Traffic {
     pub fn add(&mut self, bytes: usize, now_ms: u64) {
         *self = self.advanced_to(now_ms);
         self.current += bytes as u64;
+        self.unreported += bytes as u64 + REQUEST_WEIGHT_BYTES;
     }
 
     /// Returns the average bytes per second over the last four to eight seconds.
@@ -29,8 +36,8 @@ impl Traffic {
         let window = now_ms / WINDOW_MS;
         match window.wrapping_sub(self.window) {
             0 => self,
-            1 => Self { window, current: 0, previous: self.current },
-            _ => Self { window, current: 0, previous: 0 },
+            1 => Self { window, current: 0, previous: self.current, ..self },
+            _ => Self { window, current: 0, previous: 0, ..self },
         }
     }
 }

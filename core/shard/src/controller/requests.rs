@@ -118,19 +118,20 @@ impl ControllerHost {
                 controller.plan_voter_removal(request, &context).map(ControllerReply::RemoveVoter)
             }
             ControllerRequest::UpdateFeatures(request, version) => {
-                match [tags::RESTORE, tags::MIRROR, tags::REGISTRY]
+                match [tags::RESTORE, tags::MIRROR, tags::BALANCER, tags::REGISTRY]
                     .map(|tag| request.unknown_tagged_fields.get(&tag))
                 {
                     [Some(json), ..] => {
                         super::store::plan_restore(controller, json, snapshot).map(tagged_reply)
                     }
-                    [_, Some(json), _] => {
+                    [_, Some(json), ..] => {
                         controller.plan_mirrors(json, supports_mirrors, &mut context).map(tagged_reply)
                     }
+                    [.., Some(json), _] => controller.plan_balancer_change(json, &context).map(tagged_reply),
                     [.., Some(flag)] => {
                         controller.plan_registry_node(flag, supports_registry).map(tagged_reply)
                     }
-                    [None, None, None] => controller
+                    _ => controller
                         .plan_feature_updates(request, *version, &context)
                         .map(ControllerReply::UpdateFeatures),
                 }

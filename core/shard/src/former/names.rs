@@ -36,7 +36,6 @@ mod methods {
     use crate::Shard;
     use crate::controller::ControllerHost;
     use crate::open::OpenError;
-    use crate::replication::Budget;
     use chronik_core_coordinator::modern::FastHeartbeat;
     use chronik_core_metadata::freshness::Freshness;
     use chronik_core_metadata::security::CredentialChange;
@@ -73,21 +72,6 @@ mod methods {
 
         pub fn serves(&self) -> bool {
             self.is_serving()
-        }
-    }
-
-    #[doc(hidden)]
-    impl Budget {
-        pub fn is_free(&self, now_ms: u64) -> bool {
-            self.is_available(now_ms)
-        }
-
-        pub fn free_at_ms(&self) -> u64 {
-            self.available_at_ms()
-        }
-
-        pub fn forget(&self) {
-            self.reset();
         }
     }
 

@@ -1,7 +1,7 @@
 //! Throttles replicas that are catching up. `leader.replication.throttled.rate` and
 //! `follower.replication.throttled.rate` give bytes per second for the whole node, and apply to the replicas
 //! listed in the topics' `….replication.throttled.replicas`. Each rate has a [`Budget`], to which the
-//! transferred bytes are charged.
+//! transferred bytes are charged. The load balancer's moves share the leader's budget, at their own rate.
 //!
 //! ```text
 //! leader:    throttled member ─▶ paced by Raft's driver ─▶ needs entries ─▶ queued ─▶ budget available ─▶ one append is sent and charged
@@ -18,7 +18,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use chronik_core_config::throttled::ThrottledReplicas;
 use chronik_core_metadata::snapshot::PartitionView;
@@ -30,6 +30,7 @@ use super::Replication;
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::partition::Partition;
+pub use crate::partition::rate_budget::Budget;
 
 /// Bytes charged in advance for an append: the maximum size of an append with several entries. The charge is
 /// corrected when the append is sent.
@@ -38,58 +39,6 @@ const APPEND_PRECHARGE_BYTES: u64 = 1 << 20;
 /// Interval at which paused leaders are resumed. They are resumed one at a time, because the first append
 /// that arrives uses up the budget that they all share.
 const RESUME_INTERVAL_MS: u64 = 5;
-
-/// A rate limit on bytes, shared by the shards of a node.
-#[derive(Debug, Default)]
-pub struct Budget {
-    /// The time at which all bytes charged so far would have been transferred at the configured rate
-    /// (monotonic µs).
-    available_at_us: AtomicU64,
-}
-
-impl Budget {
-    /// Returns whether more bytes may pass now.
-    #[must_use]
-    pub fn is_available(&self, now_ms: u64) -> bool {
-        self.available_at_ms() <= now_ms
-    }
-
-    /// Returns when more bytes may pass.
-    #[must_use]
-    pub fn available_at_ms(&self) -> u64 {
-        self.available_at_us.load(Ordering::Relaxed).div_ceil(1_000)
-    }
-
-    /// Charges `bytes` at `rate` bytes per second.
-    pub fn charge(&self, bytes: u64, rate: u64, now_ms: u64) {
-        let add_cost =
-            |available_at_us: u64| available_at_us.max(now_ms * 1_000).saturating_add(cost_us(bytes, rate));
-        self.update(add_cost);
-    }
-
-    /// Refunds `bytes` that were charged but not transferred.
-    pub fn refund(&self, bytes: u64, rate: u64) {
-        self.update(|available_at_us| available_at_us.saturating_sub(cost_us(bytes, rate)));
-    }
-
-    /// Clears the outstanding charges. Called when the rate changes, because they were computed with the old
-    /// rate.
-    pub fn reset(&self) {
-        self.available_at_us.store(0, Ordering::Relaxed);
-    }
-
-    fn update(&self, change: impl Fn(u64) -> u64) {
-        let changed = |available_at_us| Some(change(available_at_us));
-        // The closure always returns `Some`, so this cannot fail.
-        let _ = self.available_at_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed);
-    }
-}
-
-/// Returns the time that `bytes` take at `rate`, in microseconds. A rate of 0 is treated as the smallest
-/// possible rate; the wait ends when the rate is changed.
-fn cost_us(bytes: u64, rate: u64) -> u64 {
-    bytes.saturating_mul(1_000_000) / rate.max(1)
-}
 
 /// The budgets of a node.
 #[derive(Debug, Default)]
@@ -113,6 +62,8 @@ pub struct Budgets {
 struct ThrottledMember {
     /// Bytes charged in advance for the next append.
     precharged_bytes: u64,
+    /// The rate of that charge.
+    rate: u64,
     is_queued: bool,
 }
 
@@ -141,7 +92,10 @@ impl Replication {
     /// Recomputes the throttled members of a Raft group that this shard leads, after its members, ISR or
     /// configuration changed.
     pub(crate) fn refresh_throttled_members(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        if context.config.leader_replication_throttled_rate.is_none() && self.throttle.members.is_empty() {
+        if context.config.leader_replication_throttled_rate.is_none()
+            && self.throttle.members.is_empty()
+            && context.snapshot.balancer.marks.is_empty()
+        {
             return;
         }
         let throttled = self.throttled_members(context, group);
@@ -150,7 +104,7 @@ impl Replication {
         let previously_throttled: Vec<PeerId> = previously_throttled.map(|((_, peer), _)| *peer).collect();
         for peer in previously_throttled.iter().filter(|peer| !throttled.contains(peer)) {
             let member = self.throttle.members.remove(&(group, *peer));
-            self.refund_unsent(context, member.map_or(0, |member| member.precharged_bytes));
+            self.refund_unsent(context, member.unwrap_or_default());
             context.driver.set_member_throttled(group, *peer, false);
         }
         for peer in throttled.iter().filter(|peer| !previously_throttled.contains(peer)) {
@@ -162,9 +116,7 @@ impl Replication {
 
     fn throttled_members(&self, context: &ShardContext, group: RaftGroupId) -> Vec<PeerId> {
         let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
-        if context.config.leader_replication_throttled_rate.is_none()
-            || !self.is_in_throttled_replicas(context, partition, &partition.config.leader_throttled)
-        {
+        if self.send_rate(context, group).is_none() {
             return Vec::new();
         }
         let in_sync = partition.in_sync.nodes();
@@ -181,6 +133,18 @@ impl Replication {
         members.map(|member| member.peer).filter(|peer| Some(*peer) != local_peer).collect()
     }
 
+    /// Returns the rate for the throttled members of a Raft group.
+    fn send_rate(&self, context: &ShardContext, group: RaftGroupId) -> Option<u64> {
+        let (partition, balancer) = (context.partitions.get(&group)?, &context.snapshot.balancer);
+        let is_listed = self.is_in_throttled_replicas(context, partition, &partition.config.leader_throttled);
+        context.config.leader_replication_throttled_rate.filter(|_| is_listed).or_else(|| {
+            // New records come on top, or a busy partition would never catch up. Concurrent moves take turns.
+            let new_bytes =
+                partition.traffic_in.per_second(context.now.mono_ms) * balancer.config.moves_per_node;
+            balancer.marks.contains_key(&partition.key()).then_some(balancer.config.move_rate + new_bytes)
+        })
+    }
+
     /// Returns whether `replicas` includes this node's replica of the partition.
     fn is_in_throttled_replicas(
         &self,
@@ -194,15 +158,16 @@ impl Replication {
     /// Stops throttling a Raft group's members, because this replica lost leadership or was removed.
     pub(crate) fn stop_throttling(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let members = self.throttle.members.range((group, PeerId(0))..=(group, PeerId(u64::MAX)));
-        self.refund_unsent(context, members.map(|(_, member)| member.precharged_bytes).sum());
+        for member in Vec::from_iter(members.map(|(_, member)| *member)) {
+            self.refund_unsent(context, member);
+        }
         self.throttle.members.retain(|(other, _), _| *other != group);
     }
 
     /// Refunds the advance charge of appends that will not be sent, so that the queued members do not wait for it.
-    fn refund_unsent(&mut self, context: &mut ShardContext, precharged_bytes: u64) {
-        if let Some(rate) = context.config.leader_replication_throttled_rate.filter(|_| precharged_bytes > 0)
-        {
-            self.throttle.budgets.sent.refund(precharged_bytes, rate);
+    fn refund_unsent(&mut self, context: &mut ShardContext, member: ThrottledMember) {
+        if member.precharged_bytes > 0 {
+            self.throttle.budgets.sent.refund(member.precharged_bytes, member.rate);
             self.set_throttle_timer(context, self.throttle.budgets.sent.available_at_ms());
         }
     }
@@ -226,7 +191,7 @@ impl Replication {
     fn send_throttled_appends(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         while let Some((group, peer)) = self.throttle.queue.front().copied() {
-            let rate = context.config.leader_replication_throttled_rate;
+            let rate = self.send_rate(context, group).or(context.config.leader_replication_throttled_rate);
             let budget = &self.throttle.budgets.sent;
             let available_at_ms = budget.available_at_ms();
             if rate.is_some() && available_at_ms > now_ms {
@@ -240,9 +205,9 @@ impl Replication {
             }
             if let Some(rate) = rate {
                 // Refund the advance charge of an append that was never sent.
-                budget.refund(throttled_member.precharged_bytes, rate);
+                budget.refund(throttled_member.precharged_bytes, throttled_member.rate);
                 budget.charge(APPEND_PRECHARGE_BYTES, rate, now_ms);
-                throttled_member.precharged_bytes = APPEND_PRECHARGE_BYTES;
+                (throttled_member.precharged_bytes, throttled_member.rate) = (APPEND_PRECHARGE_BYTES, rate);
             }
             context.driver.send_throttled_append(group, peer);
         }
@@ -256,15 +221,16 @@ impl Replication {
         to: PeerId,
         message: &Message,
     ) {
-        let Some(throttled_member) = self.throttle.members.get_mut(&(group, to)) else { return };
-        let (Some(rate), bytes) = (context.config.leader_replication_throttled_rate, payload_bytes(message))
+        let Some(rate) = self.throttle.members.get(&(group, to)).and_then(|_| self.send_rate(context, group))
         else {
             return;
         };
+        let (throttled_member, bytes) =
+            (self.throttle.members.entry((group, to)).or_default(), payload_bytes(message));
         // A snapshot may take the place of the append that was charged in advance.
         if bytes > 0 || (message.has_snapshot() && throttled_member.precharged_bytes > 0) {
             let budget = &self.throttle.budgets.sent;
-            budget.refund(std::mem::take(&mut throttled_member.precharged_bytes), rate);
+            budget.refund(std::mem::take(&mut throttled_member.precharged_bytes), throttled_member.rate);
             budget.charge(bytes, rate, context.now.mono_ms);
             // The append is usually smaller than the advance charge, so other members may proceed sooner.
             self.send_throttled_appends(context);

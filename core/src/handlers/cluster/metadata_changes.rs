@@ -172,8 +172,8 @@ async fn forward_cluster_change(
             (ControllerRequest::UnregisterBroker(request), ALTER_TIMEOUT_MS)
         }
         Request::UpdateFeatures(mut request) => {
-            // Only a node itself may report that it serves the registry.
-            request.unknown_tagged_fields.remove(&tags::REGISTRY);
+            // Only a node itself may send these.
+            request.unknown_tagged_fields.retain(|tag, _| ![tags::REGISTRY, tags::BALANCER].contains(tag));
             let timeout_ms = timeout(request.timeout_ms);
             (ControllerRequest::UpdateFeatures(request, version), timeout_ms)
         }

@@ -49,6 +49,7 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
         snapshot: &snapshot,
         shards: shards.iter().collect(),
         registry: &context.registry,
+        balancer: &context.balancer,
         mirrors: context.mirrors.status(&snapshot),
         store_url: store_url.as_deref(),
         shows_store_details: !access.is_acl_enabled(),

@@ -106,6 +106,9 @@ pub async fn describe(
     if let Some(field) = request.unknown_tagged_fields.get(&tags::SCRUB) {
         super::scrub::add_scrub_result(&context, access, field, &mut response).await;
     }
+    if let Some(field) = request.unknown_tagged_fields.get(&tags::BALANCER) {
+        super::balancer::add_status(&context, access, field, &mut response);
+    }
     Response::DescribeLogDirs(response)
 }
 

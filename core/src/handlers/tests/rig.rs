@@ -82,6 +82,7 @@ impl Harness {
             store: None,
             mirrors: Arc::default(),
             registry: Arc::default(),
+            balancer: Arc::default(),
             history: Arc::default(),
             telemetry: Default::default(),
             data_dir: "".into(),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! kind 12 request   group = the sender's request id; small[0..16] = the client's address as IPv6,
-//!                   small[16..20] = maximum response size, small[20] = 1 for a request of the schema registry;
+//!                   small[16..20] = maximum response size, small[20] = 1 for the registry's and the balancer's requests;
 //!                   parts: user name, listener name, request frame
 //! kind 13 response  group = the request id; small[0] = 1 for a failure, small[4..8] = throttle time in ms;
 //!                   parts: the response frame or the reason                                (all little-endian)
@@ -124,7 +124,7 @@ impl Peers {
         match link.peer().ok_or(DOWN)?.version {
             ..CONSOLE_FROM => return Err("the node runs a version of chronik without the console"),
             version if version < REGISTRY_FROM && frame.small[20] == 1 => {
-                return Err("the node has no schema registry");
+                return Err("the node runs an older version");
             }
             _ => {}
         }
@@ -133,7 +133,7 @@ impl Peers {
 }
 
 fn encode_request(id: u64, request: RelayRequest) -> Frame {
-    let RelayRequest { user, from, listener, bytes_max, frame: request_frame, is_from_registry } = request;
+    let RelayRequest { user, from, listener, bytes_max, frame: request_frame, is_internal } = request;
     let mut frame =
         Frame { parts: vec![user.into(), listener.into(), request_frame], ..Frame::new(KIND_REQUEST, 0, id) };
     let from = match from {
@@ -142,7 +142,7 @@ fn encode_request(id: u64, request: RelayRequest) -> Frame {
     };
     frame.small[..16].copy_from_slice(&from.octets());
     frame.small[16..20].copy_from_slice(&bytes_max.to_le_bytes());
-    frame.small[20] = is_from_registry.into();
+    frame.small[20] = is_internal.into();
     frame
 }
 
@@ -155,7 +155,7 @@ fn decode_request(frame: Frame) -> Option<RelayRequest> {
         listener: String::from_utf8(listener.into()).ok()?,
         bytes_max: u32::from_le_bytes(*rest.first_chunk()?),
         frame: request_frame,
-        is_from_registry: frame.small[20] == 1,
+        is_internal: frame.small[20] == 1,
     })
 }
 
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn requests_and_responses_survive_their_frames() {
-        for (from, is_from_registry) in [("10.1.2.3", false), ("2001:db8::1", true)] {
+        for (from, is_internal) in [("10.1.2.3", false), ("2001:db8::1", true)] {
             let (user, listener, frame) = ("CN=é".into(), "CLIENTS".into(), Bytes::from("request"));
             let request = RelayRequest {
                 user,
@@ -193,7 +193,7 @@ mod tests {
                 listener,
                 bytes_max: 70_000,
                 frame,
-                is_from_registry,
+                is_internal,
             };
             assert_eq!(decode_request(encode_request(7, request.clone())), Some(request));
         }

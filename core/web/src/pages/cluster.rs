@@ -43,6 +43,7 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
         div #live {
             @if nodes.can_describe_cluster {
                 (summary(&nodes, &reports))
+                (super::balancer::banner(page_request, &nodes))
                 (activity_charts(&reports))
                 h2 { "Busiest partitions" }
                 (busiest_partitions_table(&reports))

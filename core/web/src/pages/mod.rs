@@ -1,5 +1,6 @@
 //! The pages of the console, and the table that maps paths to them. A form posts to the path of its own page.
 
+mod balancer;
 mod cluster;
 mod configs;
 mod group;
@@ -69,6 +70,7 @@ pub(super) fn route(path: &str) -> Route<'_> {
         ("/schemas", _) => ("/schemas", schemas::list, None),
         ("/subject", _) => ("/schemas", schemas::subject, None),
         ("/node", _) => ("/", configs::page, Some(configs::alter_config)),
+        ("/balancer", _) => ("/balancer", balancer::page, None),
         ("/mirrors", _) => ("/mirrors", mirrors::page, None),
         ("/tiering", _) => ("/tiering", tiering::page, None),
         _ => ("", |_| Err(PageError::new(404, "There is no page at this address.")), None),

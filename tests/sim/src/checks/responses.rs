@@ -136,6 +136,10 @@ impl World {
                 self.check_share_response(operation, requested_us, reply)
             }
             (PendingRequest::TxnProducer(operation), reply) => self.check_txn_response(operation, reply),
+            (PendingRequest::Balancer(request), reply) => {
+                self.on_balancer_response(request, reply);
+                Ok(())
+            }
             (PendingRequest::Registry(request), reply) => self.check_registry_response(request, reply),
             (PendingRequest::Mirror(operation), reply) => {
                 self.check_mirror_response(operation, reply, !stale_groups.is_empty())

@@ -6,6 +6,7 @@
 
 pub(crate) mod acls;
 pub(crate) mod admin;
+pub(crate) mod balancer;
 pub(crate) mod churn;
 pub(crate) mod classic_members;
 pub(crate) mod consumers;
@@ -155,6 +156,8 @@ pub enum PendingRequest {
     Mirror(MirrorOperation),
     /// A request that concerns the schema registry.
     Registry(registry::RegistryRequest),
+    /// A request of the load balancer or its operator.
+    Balancer(Option<balancer::ReportRequest>),
     /// A request that checks progress while a fault lasts.
     Liveness,
     /// Fetch during the final read.
@@ -241,6 +244,9 @@ impl World {
             let is_waiting = self.phase == Phase::Work
                 && self.clients.operations + 1 >= self.plan.operations
                 && !(may_end && self.poll_deletions_done()?);
+            if self.plan.has_balancer && self.phase == Phase::Work && !is_waiting {
+                self.balancer_step()?;
+            }
             if self.plan.has_registry && self.phase == Phase::Work && !is_waiting {
                 self.registry_step()?;
             }

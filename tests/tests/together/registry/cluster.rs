@@ -110,7 +110,7 @@ fn every_node_validates_a_new_id_at_once_and_known_schemas_outlast_the_quorum() 
 
 #[test]
 #[ignore = "needs the server of an older commit"]
-fn on_demand_registry_waits_for_the_last_node_of_an_upgrade() {
+fn on_demand_registry_and_balancer_wait_for_the_last_node_of_an_upgrade() {
     let _machine = lock::machine_shared();
     let older =
         std::path::PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
@@ -130,6 +130,12 @@ fn on_demand_registry_waits_for_the_last_node_of_an_upgrade() {
         cluster.set_registry(node, is_new.then(|| apis[node as usize - 1].address()));
         cluster.spawn_with_binary(node, &if is_new { server_binary() } else { older.clone() });
         cluster.wait_healthy(TIMEOUT);
+        if step == 2 {
+            cluster.run_command("cluster balancer on");
+            eventually("the balancer pauses", TIMEOUT, || {
+                cluster.run_command("cluster balancer").contains("older version")
+            });
+        }
         load.wait_progress("after a step", 300, TIMEOUT);
     }
     assert_eq!(apis.map(|api| api.wait_for("/subjects").register("s", &schema("a"))), [1; 3]);

@@ -128,7 +128,7 @@ fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_me
     let populated_pages = "/ /topics /new-topic /topics/orders /topics/archive /topics/orders/record?offset=0 /topics/orders/send \
         /topics/orders/partitions /topics/orders/configs?name=retention.ms&value=86400000 /topics/orders/groups /topics/orders/delete \
         /groups /group?id=billing /group?id=workers&members=1 /group/reset?id=audit&to=end /transactions /mirrors /tiering /security/acls \
-        /schemas /subject?name=orders-value&compare=1 /node?id=1";
+        /balancer /schemas /subject?name=orders-value&compare=1 /node?id=1";
     let populated_pages =
         populated_pages.split_whitespace().map(|path| format!("http://{}{path}", browser.address));
     let empty_pages = [

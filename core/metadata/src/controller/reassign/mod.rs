@@ -25,6 +25,7 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::{AdminResponse, Controller, EntryError, Plan, PlanContext, REQUEST_PARTITIONS_MAX};
+use crate::balancer::{self, PartitionKey};
 use crate::command::{Command, MetadataReplica, Replica};
 use crate::state::{MetadataState, Partition};
 
@@ -50,6 +51,7 @@ impl Controller {
         }
         let mut state = self.speculative.clone();
         let mut commands = Vec::from_iter(drain_mark_command(request, &state));
+        let mut balancer_marks = balancer::marks(&state);
         for topic in &request.topics {
             let mut rows = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
@@ -57,6 +59,13 @@ impl Controller {
                     plan_partition(topic, partition, request.allow_replication_factor_change, &state);
                 let error = match planned {
                     Ok(command) => {
+                        // The reassignment now belongs to the operator.
+                        let key = state
+                            .topic(&topic.name)
+                            .map(|topic| PartitionKey(topic.id, partition.partition_index));
+                        commands.extend(
+                            key.and_then(|key| Some(balancer_marks.remove(&key)?.command(key, false))),
+                        );
                         let is_cancelled = partition.replicas.is_none();
                         let marks = command
                             .as_ref()
@@ -360,7 +369,7 @@ fn original_brokers(partition: &Partition) -> Result<Vec<NodeId>, EntryError> {
     Ok(nodes)
 }
 
-fn check_nodes(nodes: &[NodeId], state: &MetadataState) -> Result<(), EntryError> {
+pub(super) fn check_nodes(nodes: &[NodeId], state: &MetadataState) -> Result<(), EntryError> {
     let reject = |message: String| Err(EntryError::new(ResponseError::InvalidReplicaAssignment, message));
     if nodes.is_empty() {
         return reject("The manual partition assignment includes an empty replica list.".to_owned());
@@ -383,7 +392,7 @@ fn check_nodes(nodes: &[NodeId], state: &MetadataState) -> Result<(), EntryError
 
 /// Pairs each broker with its existing peer id or a new one. If a replica that is being removed is requested
 /// again, it keeps its id, because it retains its log, term and vote until the reassignment completes.
-fn with_peer_ids(nodes: &[NodeId], partition: &Partition, next: PeerId) -> Vec<Replica> {
+pub(super) fn with_peer_ids(nodes: &[NodeId], partition: &Partition, next: PeerId) -> Vec<Replica> {
     let mut next = next.0;
     let mut replicas = Vec::with_capacity(nodes.len());
     for node in nodes {

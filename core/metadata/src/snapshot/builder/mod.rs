@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use chronik_core_config::balancer::BalancerConfig;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_config::endpoint::Endpoint;
 use chronik_core_config::layers::{BrokerLayers, ConfigMap};
@@ -19,6 +20,7 @@ use chronik_wal_format::types::{NodeId, RaftIndex, Term};
 use uuid::Uuid;
 
 use super::{FinalizedFeatures, Leader, PartitionView, RemovedNodes, Snapshot, TopicView};
+use crate::balancer::{self, BalancerView};
 use crate::chunk_map::ChunkMap;
 use crate::command::{
     CLIENT_METRICS, CLIENT_METRICS_USED, ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, KAFKA_4_4,
@@ -83,6 +85,7 @@ impl SnapshotBuilder {
             subscriptions: Arc::default(),
             mirrors: Default::default(),
             registry: RegistryNodes::default(),
+            balancer: BalancerView::default(),
             groups: Arc::default(),
             security: Arc::default(),
             features: FinalizedFeatures::default(),
@@ -201,6 +204,9 @@ impl SnapshotBuilder {
                 }
             }
             Change::ConfigsChanged(ConfigScope::ClientMetrics(_)) => self.refresh_subscriptions(state),
+            Change::FeatureChanged(name) if balancer::is_mark(name) => {
+                self.next_snapshot.balancer.marks = balancer::marks(state).into()
+            }
             Change::ConfigsChanged(_) | Change::FeatureChanged(_) => {
                 self.refresh_configs_and_features(state);
                 self.resolve_all_topics();
@@ -348,6 +354,10 @@ impl SnapshotBuilder {
         self.next_snapshot.tiering_level = state.feature_level(TIERING);
         self.next_snapshot.has_mirrors = state.feature_level(MIRRORS) > 0;
         self.next_snapshot.registry = RegistryNodes::of(state);
+        self.next_snapshot.balancer = BalancerView {
+            config: BalancerConfig::resolve(&layers).into(),
+            marks: balancer::marks(state).into(),
+        };
         self.next_snapshot.kafka_4_4_level = state.feature_level(KAFKA_4_4);
         self.next_snapshot.has_client_metrics = state.feature_level(CLIENT_METRICS) >= CLIENT_METRICS_USED;
         self.next_snapshot.groups = Arc::new(GroupSettings::new(&state.group_configs, &layers));

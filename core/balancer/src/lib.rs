@@ -1,0 +1,228 @@
+//! The load balancer of the active controller (core/docs/balancer.md).
+//!
+//! ```text
+//! report.rs ─▶ meter.rs (averages) ─▶ model.rs ─▶ the planner's crate ─▶ proposal.rs ─▶ moves.rs ─▶ the controller
+//!              nodes.rs (health, pauses) ─┴──────────────────────────────────────────────────┘
+//! ```
+//! [`Balancer`] decides when to plan and when to move. It is pure, and the simulator runs it. `service.rs` runs it on a
+//! thread of its own. While it is off, it still measures and plans, but starts nothing.
+//!
+//! Invariant: a new active controller needs nothing but the metadata. It adopts the running moves, and measures again.
+
+#![warn(unreachable_pub)]
+
+mod meter;
+mod model;
+mod moves;
+mod nodes;
+mod proposal;
+mod report;
+mod service;
+
+use std::collections::BTreeMap;
+
+use chronik_core_balancer_plan::Reason;
+pub use chronik_core_balancer_plan::status::Request;
+use chronik_core_balancer_plan::status::Status;
+use chronik_core_metadata::balancer::PlacementHints;
+use chronik_core_metadata::requests::ControllerRequest;
+use chronik_core_metadata::snapshot::Snapshot;
+use chronik_core_shard::message::Request as ShardRequest;
+use chronik_net_codec::messages::UpdateFeaturesRequest;
+use chronik_net_codec::tags;
+use chronik_wal_format::types::NodeId;
+
+use self::meter::{Meter, SAMPLES};
+use self::model::Model;
+use self::moves::Moves;
+use self::nodes::Nodes;
+use self::proposal::NamedPlan;
+pub use self::report::{NodeReport, REPORT_REQUEST};
+pub use self::service::{Link, Metric, PendingReport, Service};
+
+const REQUEST_TIMEOUT_MS: u32 = 3_000;
+/// Time after a command's last request at which its plan stops.
+const COMMAND_LEASE_MS: u64 = 5_000;
+/// Number of windows after which the rest of an automatic plan is planned again.
+const PLAN_LIFETIME_WINDOWS: u64 = 10;
+/// Number of samples that a plan needs.
+const SAMPLES_MIN: usize = 3;
+/// A larger cluster is planned less often.
+const PARTITIONS_PER_SAMPLE: usize = 2_000;
+
+/// The state of the balancer for one term of an active controller.
+#[derive(Default)]
+pub struct Balancer {
+    meter: Meter,
+    nodes: Nodes,
+    moves: Moves,
+    plan: NamedPlan,
+    plan_count: u64,
+    samples_since_plan: usize,
+    is_plan_requested: bool,
+    /// The time since which every plan has had moves.
+    unbalanced_since_ms: Option<u64>,
+    /// The time at which the queued moves are dropped.
+    queue_expires_ms: u64,
+    /// The time until which the plan stays, because a command may want to execute it.
+    plan_held_until_ms: u64,
+    /// The hints that were last sent, and when.
+    sent_hints: (PlacementHints, u64),
+    paused: Option<String>,
+}
+
+impl Balancer {
+    /// Creates a balancer. Its plan numbers follow the Unix time, so that they differ from those of its predecessors.
+    #[must_use]
+    pub fn new(wall_ms: i64) -> Self {
+        Self { plan_count: wall_ms.unsigned_abs(), ..Self::default() }
+    }
+
+    /// Returns the nodes whose reports are needed now, if any.
+    #[must_use]
+    pub fn nodes_to_measure(&self, snapshot: &Snapshot, now_ms: u64) -> Option<Vec<NodeId>> {
+        let is_due = self
+            .meter
+            .measured_at_ms
+            .is_none_or(|at_ms| now_ms >= at_ms + snapshot.balancer.config.window_ms / SAMPLES as u64);
+        is_due.then(|| {
+            snapshot.brokers.keys().copied().filter(|node| !snapshot.fenced.contains(node)).collect()
+        })
+    }
+
+    /// Takes the report of each requested node, or the reason why there is none.
+    pub fn record(
+        &mut self,
+        snapshot: &Snapshot,
+        mut reports: BTreeMap<NodeId, Result<NodeReport, String>>,
+        now_ms: u64,
+    ) {
+        self.meter.record(snapshot, &mut reports, now_ms);
+        self.nodes.reports = reports;
+        self.samples_since_plan += 1;
+    }
+
+    /// Handles a command's request.
+    pub fn request(&mut self, request: Request, now_ms: u64) {
+        match request {
+            Request::PlanAfter(number) => {
+                self.is_plan_requested |= number == self.plan.summary.number;
+                self.plan_held_until_ms = now_ms + COMMAND_LEASE_MS;
+            }
+            Request::Execute(number) if number == self.plan.summary.number => {
+                if self.moves.plan != number {
+                    self.moves.enqueue(number, self.plan.steps.clone(), true);
+                }
+                if self.moves.is_by_command {
+                    self.queue_expires_ms = now_ms + COMMAND_LEASE_MS;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns why the measurements cannot be trusted.
+    fn obstacle(&self, snapshot: &Snapshot, now_ms: u64) -> Option<String> {
+        let is_fresh = self.meter.sampled_at_ms + snapshot.balancer.config.window_ms / 2 >= now_ms;
+        self.nodes.pause(snapshot, now_ms).or_else(|| {
+            (self.meter.sample_count < SAMPLES_MIN || !is_fresh).then(|| "the load is being measured".into())
+        })
+    }
+
+    /// Makes a new plan if one is due, and queues its moves if they may start. This can take seconds.
+    pub fn plan(&mut self, snapshot: &Snapshot, now_ms: u64) {
+        let config = &snapshot.balancer.config;
+        self.nodes.observe(snapshot, now_ms);
+        if self.obstacle(snapshot, now_ms).is_some() {
+            (self.plan, self.unbalanced_since_ms) = Default::default();
+            return;
+        }
+        let interval = (self.meter.partition_count() / PARTITIONS_PER_SAMPLE).min(if config.is_enabled {
+            SAMPLES / 6
+        } else {
+            5 * SAMPLES
+        });
+        let is_due =
+            self.samples_since_plan > interval && (config.is_enabled || now_ms >= self.plan_held_until_ms);
+        if !(is_due || (self.is_plan_requested && self.moves.most_important_queued().is_none())) {
+            return;
+        }
+        (self.samples_since_plan, self.is_plan_requested, self.plan_count) = (0, false, self.plan_count + 1);
+        let plan = Model::new(snapshot, &self.meter, &self.nodes, &self.moves, now_ms).plan(self.plan_count);
+        let (first_reason, queued) =
+            (plan.steps.first().map(|step| step.shown.reason), self.moves.most_important_queued());
+        // A burst stays in the averages for one window.
+        self.unbalanced_since_ms = first_reason.map(|_| self.unbalanced_since_ms.unwrap_or(now_ms));
+        let has_lasted =
+            self.unbalanced_since_ms.is_some_and(|since_ms| now_ms >= since_ms + config.window_ms * 3 / 2);
+        let is_urgent =
+            first_reason.is_some_and(|reason| reason < queued.unwrap_or(Reason::Load).min(Reason::Load));
+        let starts = config.is_enabled
+            && self.nodes.recent_start(snapshot).is_none()
+            && (is_urgent || (has_lasted && self.moves.is_idle(snapshot, now_ms)));
+        if starts {
+            let steps = plan.steps.iter().filter(|step| !is_urgent || step.shown.reason < Reason::Load);
+            self.moves.enqueue(self.plan_count, steps.cloned().collect(), false);
+            (self.queue_expires_ms, self.unbalanced_since_ms) =
+                (now_ms + PLAN_LIFETIME_WINDOWS * config.window_ms, None);
+        }
+        if starts || queued.is_none() {
+            for problem in plan
+                .summary
+                .problems
+                .iter()
+                .filter(|one| config.is_enabled && !self.plan.summary.problems.contains(one))
+            {
+                tracing::warn!("the balancer cannot meet a goal: {problem}");
+            }
+            self.plan = plan;
+        }
+    }
+
+    /// Advances the moves. Returns the requests for shard 0, whose replies do not matter.
+    pub fn advance(&mut self, snapshot: &Snapshot, now_ms: u64, wall_ms: i64) -> Vec<ShardRequest> {
+        let config = &snapshot.balancer.config;
+        self.nodes.observe(snapshot, now_ms);
+        let obstacle = self.obstacle(snapshot, now_ms);
+        let paused =
+            obstacle.clone().or_else(|| self.nodes.recent_start(snapshot).filter(|_| config.is_enabled));
+        if let Some(reason) = paused.as_ref().filter(|_| config.is_enabled && paused != self.paused) {
+            tracing::info!("the balancer is paused: {reason}");
+        }
+        let may_start =
+            if self.moves.is_by_command { obstacle.is_none() } else { config.is_enabled && paused.is_none() };
+        if !may_start || now_ms >= self.queue_expires_ms {
+            self.moves.drop_queue();
+        }
+        self.paused = paused;
+        let (mut change, elections) = self.moves.advance(snapshot, &self.meter, &self.nodes, now_ms, wall_ms);
+        change.hints = if obstacle.is_some() { self.sent_hints.0.clone() } else { self.plan.hints.clone() };
+        // The controller forgets the hints when it is elected again.
+        let has_news = change.hints != self.sent_hints.0
+            || (change.hints != PlacementHints::default() && now_ms >= self.sent_hints.1 + config.window_ms);
+        let mut requests = Vec::new();
+        if has_news || !change.starts.is_empty() || !snapshot.balancer.marks.is_empty() {
+            let json = serde_json::to_vec(&change).unwrap_or_default();
+            let request =
+                UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::BALANCER, json.into());
+            requests.push(ShardRequest::Controller {
+                request: ControllerRequest::UpdateFeatures(request, 1).into(),
+                timeout_ms: REQUEST_TIMEOUT_MS,
+            });
+            self.sent_hints = (change.hints, now_ms);
+        }
+        requests
+            .extend((!elections.is_empty()).then_some(ShardRequest::Elect { elections, timeout_ms: 500 }));
+        requests
+    }
+
+    fn status(&self, snapshot: &Snapshot) -> Status {
+        let mut status = self.moves.status();
+        (status.enabled, status.paused, status.plan) =
+            (snapshot.balancer.config.is_enabled, self.paused.clone(), self.plan.summary.clone());
+        status
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,247 @@
+//! The balancer with a real controller in virtual time, with the default configs. The test plays the nodes.
+
+use chronik_core_metadata::command::{Command, ConfigScope, PartitionAssignment, Replica};
+use chronik_core_metadata::controller::{Controller, PlanContext};
+use chronik_core_metadata::snapshot::{PartitionView, SnapshotBuilder};
+use chronik_core_metadata::state::MetadataState;
+use chronik_core_shard::partition::load::{ReplicaLoad, ShardLoad};
+use chronik_wal_format::types::{PeerId, RaftGroupId, RaftIndex, Term};
+use uuid::Uuid;
+
+use super::*;
+
+const TOPIC: Uuid = Uuid::from_u128(7);
+
+/// Nodes with one shard, and six partitions on the nodes 1, 2 and 3, all led by node 1.
+struct Fixture {
+    state: MetadataState,
+    builder: SnapshotBuilder,
+    balancer: Balancer,
+    now_ms: u64,
+    /// The MB per second of each partition.
+    loads: [f32; 6],
+    /// Changes the report of node 2.
+    second_report: fn(NodeReport) -> Result<NodeReport, String>,
+    completes_copies: bool,
+    assignment_count: usize,
+}
+
+impl Fixture {
+    fn new(nodes: i32) -> Self {
+        let (state, balancer, builder) = (
+            MetadataState::default(),
+            Balancer::new(0),
+            SnapshotBuilder::new(NodeId(1), 1, Default::default()),
+        );
+        let mut fixture = Self {
+            state,
+            builder,
+            balancer,
+            now_ms: 0,
+            loads: [1.0; 6],
+            second_report: Ok,
+            completes_copies: true,
+            assignment_count: 0,
+        };
+        for node in (1..=nodes).map(NodeId) {
+            fixture.apply(&Command::RegisterBroker {
+                node,
+                directory: Uuid::nil(),
+                incarnation: Uuid::nil(),
+                rack: None,
+                listeners: BTreeMap::new(),
+                raft: None,
+            });
+        }
+        let replicas = |group: u64| {
+            (1..=3)
+                .map(|node| Replica { node: NodeId(node), peer: PeerId(10 * group + node as u64) })
+                .collect()
+        };
+        let partitions = (1..=6).map(|group| PartitionAssignment {
+            group: RaftGroupId(group),
+            replicas: replicas(group),
+            first_leader: None,
+        });
+        fixture.apply(&Command::CreateTopic {
+            id: TOPIC,
+            name: "orders".into(),
+            configs: Default::default(),
+            partitions: partitions.collect(),
+        });
+        fixture.set("enable", "true");
+        fixture
+    }
+
+    fn apply(&mut self, command: &Command) {
+        self.assignment_count += usize::from(matches!(command, Command::PlaceReplicas { .. }));
+        self.builder.apply(&self.state.apply(command).unwrap(), &self.state);
+    }
+
+    fn set(&mut self, name: &str, value: &str) {
+        self.apply(&Command::ChangeConfigs {
+            scope: ConfigScope::Cluster,
+            changes: [(format!("balancer.{name}"), Some(value.into()))].into(),
+        });
+    }
+
+    fn views(&self) -> Vec<PartitionView> {
+        self.builder.current().topic_by_id(&TOPIC).unwrap().partitions.clone()
+    }
+
+    fn replicas_on(&self, node: i32) -> usize {
+        self.views().iter().filter(|view| view.target().iter().any(|replica| replica.node.0 == node)).count()
+    }
+
+    fn status(&self) -> Status {
+        self.balancer.status(self.builder.current())
+    }
+
+    fn report(&self, node: NodeId) -> Result<NodeReport, String> {
+        let mut shard = ShardLoad::default();
+        (shard.is_healthy, shard.cpu) = (true, 1.0);
+        for (view, load) in
+            self.views().iter().zip(self.loads).filter(|(view, _)| view.leader.unwrap().node == node)
+        {
+            let mut row = ReplicaLoad::default();
+            (row.group, row.is_leader, row.bytes, row.traffic) = (view.group, true, 1e6, [5e6 * load; 2]);
+            shard.replicas.push(row);
+        }
+        let report = NodeReport {
+            uptime_ms: self.now_ms,
+            capacity_bytes: 1e9,
+            shards: vec![shard],
+            ..NodeReport::default()
+        };
+        if node.0 == 2 { (self.second_report)(report) } else { Ok(report) }
+    }
+
+    /// Returns the number of changed assignments.
+    fn run(&mut self, seconds: u64) -> usize {
+        for _ in 0..seconds {
+            self.now_ms += 1_000;
+            for (partition, view) in (0..).zip(self.views()) {
+                if view.is_reassigning() && self.completes_copies {
+                    self.apply(&Command::CompletePlacement {
+                        id: TOPIC,
+                        partition,
+                        replicas: view.target(),
+                        index: RaftIndex(1),
+                    });
+                }
+                let base = self
+                    .state
+                    .partition(&TOPIC, partition)
+                    .unwrap()
+                    .base()
+                    .into_iter()
+                    .map(|replica| replica.node);
+                let in_sync =
+                    Vec::from_iter(base.filter(|node| !self.builder.current().fenced.contains(node)));
+                self.builder.leader_changed(&TOPIC, partition, Term(self.now_ms), in_sync[0]);
+                self.builder.isr_changed(&TOPIC, partition, Term(self.now_ms), &in_sync);
+            }
+            let snapshot = &self.builder.current().clone();
+            if let Some(nodes) = self.balancer.nodes_to_measure(snapshot, self.now_ms) {
+                self.balancer.record(
+                    snapshot,
+                    nodes.into_iter().map(|node| (node, self.report(node))).collect(),
+                    self.now_ms,
+                );
+            }
+            self.balancer.plan(snapshot, self.now_ms);
+            for request in self.balancer.advance(snapshot, self.now_ms, 0) {
+                if let ShardRequest::Controller { request, .. } = request
+                    && let ControllerRequest::UpdateFeatures(request, _) = *request
+                {
+                    let context =
+                        PlanContext { snapshot, random: &mut Uuid::nil, request: None, quota: None };
+                    let plan = Controller::new(&self.state)
+                        .plan_balancer_change(&request.unknown_tagged_fields[&tags::BALANCER], &context);
+                    plan.commands.iter().for_each(|command| self.apply(command));
+                }
+            }
+        }
+        std::mem::take(&mut self.assignment_count)
+    }
+}
+
+#[test]
+fn a_lasting_load_is_spread_within_three_minutes_and_a_burst_is_ignored() {
+    let mut fixture = Fixture::new(3);
+    assert_eq!((fixture.run(180), fixture.run(600)), (4, 0));
+    let views = fixture.views();
+    let skewed = std::array::from_fn(|index| if views[index].replicas[0].node.0 == 2 { 20.0 } else { 1.0 });
+    for _ in 0..5 {
+        fixture.loads = skewed;
+        assert_eq!(fixture.run(20), 0);
+        fixture.loads = [1.0; 6];
+        assert_eq!(fixture.run(100), 0);
+    }
+    fixture.loads = skewed;
+    assert!(fixture.run(180) > 0 && fixture.run(600) == 0);
+    fixture.loads[4] = 900.0;
+    fixture.run(100);
+    assert!(fixture.status().plan.notes[0].starts_with("orders-4 alone saturates shard 0"));
+}
+
+#[test]
+fn nothing_moves_while_the_cluster_is_in_doubt_or_the_operator_objects() {
+    let check = |text: &str, change: fn(&mut Fixture)| {
+        let mut fixture = Fixture::new(5);
+        change(&mut fixture);
+        assert_eq!(fixture.run(500), 0, "{text}");
+        assert!(fixture.status().summary().contains(text), "{}", fixture.status().summary());
+    };
+    check("% of the load off the busiest shard", |fixture| fixture.set("enable", "false"));
+    check("nothing to move", |fixture| fixture.set("excluded.topics", "other,ord*"));
+    check("nothing to move", |fixture| {
+        fixture.apply(&Command::MarkDraining { node: NodeId(3), draining: true })
+    });
+    check("node 2 does not report", |fixture| fixture.second_report = |_| Err("hung".into()));
+    check("node 2 runs another build", |fixture| {
+        fixture.second_report = |report| Ok(NodeReport { build: vec![1], ..report })
+    });
+    check("node 2 started", |fixture| {
+        fixture.second_report = |report| Ok(NodeReport { uptime_ms: 0, ..report })
+    });
+    check("may be restarting", |fixture| fixture.builder.set_broker_reachable(NodeId(2), false));
+    check("2 of 5 nodes are down", |fixture| {
+        fixture.set("dead.node.ms", "1000");
+        [2, 3].into_iter().for_each(|node| fixture.builder.set_broker_reachable(NodeId(node), false));
+    });
+}
+
+#[test]
+fn a_new_controller_keeps_the_limit_and_turning_it_off_cancels_the_copies() {
+    let mut fixture = Fixture::new(4);
+    fixture.set("dead.node.ms", "300000");
+    fixture.builder.set_broker_reachable(NodeId(2), false);
+    fixture.completes_copies = false;
+    assert_eq!((fixture.run(299), fixture.run(100)), (0, 2));
+    fixture.balancer = Balancer::new(1_000);
+    assert_eq!((fixture.run(400), fixture.status().running.len()), (0, 2));
+    fixture.set("enable", "false");
+    assert_eq!((fixture.run(1), fixture.replicas_on(4)), (2, 0));
+    fixture.completes_copies = true;
+    fixture.run(5);
+    assert!(fixture.views().iter().all(|view| view.nodes().eq([1, 2, 3].map(NodeId))));
+    fixture.set("enable", "true");
+    fixture.run(60);
+    assert!(fixture.replicas_on(2) == 0 && fixture.builder.current().balancer.marks.is_empty());
+    fixture.builder.set_broker_reachable(NodeId(2), true);
+    fixture.run(300);
+    assert!(fixture.replicas_on(2) >= 3);
+}
+
+#[test]
+fn an_impossible_goal_is_reported() {
+    let mut fixture = Fixture::new(3);
+    fixture.set("dead.node.ms", "1000");
+    fixture.builder.set_broker_reachable(NodeId(3), false);
+    fixture.second_report = |report| Ok(NodeReport { used_bytes: 9e8, ..report });
+    assert_eq!(fixture.run(300), 0);
+    assert!(
+        matches!(&fixture.status().plan.problems[..], [dead, disk] if dead.contains("node 3") && disk.contains("disk of node 2"))
+    );
+}

@@ -1,0 +1,278 @@
+//! `cluster balancer` and `cluster rebalance --by load`. The active controller plans and moves, and these commands show
+//! what it does. Its plan starts no further move once the command has ended.
+
+use std::time::Duration;
+
+use chronik_core_balancer_plan::status::{NodeLoad, PartitionMove, Proposal, Request, Status};
+use chronik_net_client::access::ConnectionSettings;
+use chronik_net_client::client::{Client, Deadline};
+use chronik_net_client::error::error_text;
+use chronik_net_codec::{ApiKey, tags};
+use chronik_text::size::human_size;
+use chronik_text::terminal::printable;
+use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use kafka_protocol::messages::{
+    DescribeLogDirsRequest, DescribeLogDirsResponse, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse,
+};
+use serde_json::json;
+
+use super::change::print_progress;
+use super::view::View;
+use super::{Failure, Outcome, table};
+
+const BROKER_RESOURCE: i8 = 4;
+/// Time within which a new active controller starts its balancer.
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The connection to the active controller.
+struct Controller<'a> {
+    access: &'a ConnectionSettings,
+    address: Option<String>,
+}
+
+impl<'a> Controller<'a> {
+    fn of(view: &View, access: &'a ConnectionSettings) -> Self {
+        Self { access, address: view.controller.and_then(|id| Some(view.nodes.get(&id)?.address.clone())) }
+    }
+
+    /// Returns `None` if the node does not run the balancer. The status has all moves of the plan if the response does.
+    fn try_send(&self, request: Option<Request>) -> Result<Option<Status>, Failure> {
+        let field = request.map(|request| json!(request).to_string()).unwrap_or_default();
+        let request = DescribeLogDirsRequest::default()
+            .with_topics(Some(Vec::new()))
+            .with_unknown_tagged_field(tags::BALANCER, field.into());
+        let response = self.address.as_ref().and_then(|address| {
+            Client::send_to_node(address, self.access, ApiKey::DescribeLogDirs, &request).ok()?
+        });
+        let DescribeLogDirsResponse { error_code, unknown_tagged_fields: fields, .. } =
+            response.unwrap_or_default();
+        if error_code != 0 {
+            return Err(Failure::Refused(format!(
+                "moving partitions needs ALTER permission on the cluster: {}",
+                error_text(error_code, None)
+            )));
+        }
+        let mut status: Option<Status> =
+            fields.get(&tags::BALANCER).and_then(|json| serde_json::from_slice(json).ok());
+        if let (Some(status), Some(Ok(plan))) =
+            (&mut status, fields.get(&tags::BALANCER_PLAN).map(|json| serde_json::from_slice(json)))
+        {
+            status.plan = plan;
+        }
+        Ok(status)
+    }
+
+    fn send(&mut self, request: Option<Request>) -> Result<Status, Failure> {
+        let deadline = Deadline::after(CONTROLLER_TIMEOUT);
+        loop {
+            if let Some(status) = self.try_send(request)? {
+                return Ok(status);
+            }
+            if !deadline.wait_for_next_poll() {
+                return Err(Failure::Refused(
+                    "the active controller is unreachable, or runs a version without the balancer".into(),
+                ));
+            }
+            *self = Self::of(&View::read(&mut Client::new(self.access))?, self.access);
+        }
+    }
+
+    /// Repeats a request until `waits_for` returns `None`, and prints each new text that it returns.
+    fn poll(
+        &mut self,
+        request: Option<Request>,
+        deadline: &Deadline,
+        waits_for: impl Fn(&Status) -> Option<String>,
+    ) -> Result<Status, Failure> {
+        let mut printed = String::new();
+        loop {
+            let status = self.send(request)?;
+            let Some(text) = waits_for(&status) else { return Ok(status) };
+            if text != printed && !text.is_empty() {
+                print_progress(&text);
+                printed = text;
+            }
+            if !deadline.wait_for_next_poll() {
+                return Err(Failure::NotInTime(format!(
+                    "timed out (--timeout), run the command again to continue; the balancer is {}",
+                    status.summary()
+                )));
+            }
+        }
+    }
+}
+
+/// Adds a line to `cluster status` if the balancer is on, or would help.
+pub(super) fn with_summary(mut outcome: Outcome, view: &View, access: &ConnectionSettings) -> Outcome {
+    if !view.is_denied
+        && let Ok(Some(status)) = Controller::of(view, access).try_send(None)
+    {
+        if status.enabled || status.plan.move_count + status.progress.remaining > 0 {
+            outcome.text += &format!("\n{}", summary_line(&status));
+        }
+        outcome.json["balancer"] = json!({ "enabled": status.enabled, "planned_moves": status.plan.move_count, "summary": status.summary() });
+    }
+    outcome
+}
+
+/// `cluster balancer`.
+pub(super) fn configure(
+    view: &View,
+    access: &ConnectionSettings,
+    state: Option<&str>,
+    configs: &[String],
+) -> Result<Outcome, Failure> {
+    let switch = state.map(|state| format!("balancer.enable={}", state == "on"));
+    let parse = |text: &String| match text.split_once('=').filter(|(name, _)| name.starts_with("balancer.")) {
+        Some((name, value)) => {
+            chronik_core_config::tables::broker_config(name)
+                .map_err(|error| Failure::Refused(error.to_string()))?;
+            let config = AlterableConfig::default()
+                .with_name(name.to_owned().into())
+                .with_config_operation(value.is_empty().into());
+            Ok(config.with_value(Some(value.to_owned().into())))
+        }
+        None => Err(Failure::Refused(format!("--config takes balancer.NAME=VALUE, but not '{text}'"))),
+    };
+    let changes = configs.iter().chain(&switch).map(parse).collect::<Result<Vec<_>, _>>()?;
+    let mut controller = Controller::of(view, access);
+    if changes.is_empty() {
+        let status = controller.send(None)?;
+        return Ok(Outcome::success(status_text(&status), json!(status)));
+    }
+    let line = |one: &AlterableConfig| match one.value.as_deref() {
+        None | Some("") => format!("{} has its default again\n", &*one.name),
+        Some(value) => format!("{} is now {}\n", &*one.name, printable(value)),
+    };
+    let outcome = Outcome::success(
+        changes.iter().map(line).collect(),
+        changes.iter().map(|one| (one.name.to_string(), one.value.as_deref())).collect(),
+    );
+    let resource = AlterConfigsResource::default().with_resource_type(BROKER_RESOURCE).with_configs(changes);
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    let response: IncrementalAlterConfigsResponse =
+        Client::new(access).send(ApiKey::IncrementalAlterConfigs, &request)?;
+    if let Some(row) = response.responses.iter().find(|row| row.error_code != 0) {
+        return Err(Failure::Refused(error_text(row.error_code, row.error_message.as_ref())));
+    }
+    let is_behind =
+        |status: &Status| state.is_some_and(|state| status.enabled != (state == "on")).then(String::new);
+    controller.poll(None, &Deadline::after(CONTROLLER_TIMEOUT), is_behind).map(|_| outcome)
+}
+
+/// `cluster rebalance --by load`.
+pub(super) fn rebalance(
+    view: &View,
+    access: &ConnectionSettings,
+    dry_run: bool,
+    timeout_s: u64,
+) -> Result<Outcome, Failure> {
+    let (mut controller, deadline) =
+        (Controller::of(view, access), Deadline::after(Duration::from_secs(timeout_s)));
+    loop {
+        let busy = |status: &Status| {
+            (status.progress.remaining > 0 && !dry_run)
+                .then(|| format!("waiting for {} earlier move(s)", status.progress.remaining))
+        };
+        let old = controller.poll(None, &deadline, busy)?.plan.number;
+        let planning = |Status { plan, paused, progress, .. }: &Status| match paused
+            .as_ref()
+            .filter(|_| plan.number == 0)
+        {
+            Some(reason) => Some(format!("waiting: {reason}")),
+            None => (plan.number == 0
+                || (plan.number == old && progress.remaining == 0)
+                || plan.moves.len() < plan.move_count)
+                .then(String::new),
+        };
+        let plan = controller.poll(Some(Request::PlanAfter(old)), &deadline, planning)?.plan;
+        let (mut text, mut json, count) = (plan_text(&plan), json!(plan), plan.move_count);
+        if dry_run || count == 0 {
+            (text, json["moved"]) = (text + if count == 0 { "nothing to move\n" } else { "" }, 0.into());
+            return Ok(Outcome::new(text, json, dry_run || plan.problems.is_empty()));
+        }
+        let moving = |Status { progress, plan: latest, .. }: &Status| match progress.plan == plan.number {
+            true => (progress.remaining > 0)
+                .then(|| format!("{} of {count} move(s) completed", progress.completed)),
+            false => (latest.number == plan.number).then(String::new),
+        };
+        let status = controller.poll(Some(Request::Execute(plan.number)), &deadline, moving)?;
+        if status.progress.plan == plan.number {
+            let moved = status.progress.completed;
+            text += &format!("{moved} of {count} move(s) completed\n");
+            if moved < count {
+                text += &format!(
+                    "stopped, because {}; run the command again\n",
+                    printable(status.paused.as_deref().unwrap_or("the cluster has changed"))
+                );
+            }
+            json["moved"] = moved.into();
+            return Ok(Outcome::new(text, json, moved == count && plan.problems.is_empty()));
+        }
+        print_progress("the plan or the active controller has changed; planning again");
+    }
+}
+
+fn summary_line(status: &Status) -> String {
+    format!("the balancer is {}\n", printable(&status.summary()))
+}
+
+fn status_text(status: &Status) -> String {
+    let running = status.running.iter().map(|one| (one, "running"));
+    let rows: Vec<_> = running
+        .chain(status.recent.iter().take(10).map(|(one, outcome, _)| (one, &**outcome)))
+        .map(|(one, state)| [move_row(one), vec![state.to_owned()]].concat())
+        .collect();
+    let moves = (!rows.is_empty()).then(|| table(&[&MOVE_HEADER[..], &["STATE"]].concat(), &rows));
+    let parts =
+        [Some(summary_line(status)), moves, (status.plan.number != 0).then(|| load_text(&status.plan))];
+    Vec::from_iter(parts.into_iter().flatten()).join("\n")
+}
+
+const MOVE_HEADER: [&str; 5] = ["PARTITION", "FROM", "TO", "COPIES", "REASON"];
+
+fn move_row(one: &PartitionMove) -> Vec<String> {
+    let bytes = if one.added().next().is_some() { human_size(one.bytes) } else { "-".to_owned() };
+    vec![
+        format!("{}-{}", one.topic, one.partition),
+        format!("{:?}", one.from),
+        format!("{:?}", one.to),
+        bytes,
+        one.explanation(),
+    ]
+}
+
+fn plan_text(plan: &Proposal) -> String {
+    if plan.moves.is_empty() {
+        return load_text(plan);
+    }
+    let moves = table(&MOVE_HEADER, &Vec::from_iter(plan.moves.iter().map(move_row)));
+    format!("{moves}{} move(s), {} to copy\n\n{}", plan.move_count, human_size(plan.bytes), load_text(plan))
+}
+
+fn load_text(plan: &Proposal) -> String {
+    let change =
+        |[before, after]: [String; 2]| if before == after { before } else { format!("{before} -> {after}") };
+    let rate = |bytes| human_size(bytes) + "/s";
+    let row = |one: &NodeLoad| {
+        vec![
+            one.node.to_string(),
+            change(one.average.map(rate)),
+            change(one.busiest_shard.map(rate)),
+            change(one.disk_percent.map(|percent| format!("{percent} %"))),
+        ]
+    };
+    let mut text = table(
+        &["NODE", "LOAD PER SHARD", "BUSIEST SHARD", "DISK"],
+        &Vec::from_iter(plan.nodes.iter().map(row)),
+    );
+    text.extend(
+        (plan.shard_lower_bound > 0)
+            .then(|| format!("lower bound for the busiest shard: {}\n", rate(plan.shard_lower_bound))),
+    );
+    for (kind, lines) in [("note", &plan.notes), ("problem", &plan.problems)] {
+        text.extend(lines.iter().map(|line| format!("{kind}: {}\n", printable(line))));
+    }
+    text
+}

@@ -1,0 +1,234 @@
+//! The load balancer on real nodes, with a short window.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use chronik_net::codec::ErrorCode;
+use chronik_tests::broker::server_binary;
+use chronik_tests::cluster::{Cluster, Options};
+use chronik_tests::documents::{Page, split_shell_words};
+use chronik_tests::loopdisk::LoopDisk;
+use chronik_tests::process::poll_until;
+use chronik_tests::records::batch;
+use chronik_tests::web::Browser;
+use chronik_tests::workload::{self, Load};
+use chronik_tests::{http, lock, program};
+use serde_json::Value;
+
+use crate::mirror_topics::run_cli;
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+fn options(shards: &[u16]) -> Options {
+    let options = Options { consoles: true, ..Options::default() }.shards(shards);
+    options.kafka("balancer.window.ms", "2000").kafka("offsets.topic.num.partitions", "3")
+}
+
+fn status(cluster: &Cluster) -> Value {
+    run_cli(&cluster.bootstrap(), "cluster balancer --json").1.parse().unwrap_or_default()
+}
+
+#[track_caller]
+fn wait(cluster: &Cluster, what: &str, condition: impl Fn() -> bool) {
+    let holds = poll_until(TIMEOUT, || {
+        std::thread::sleep(Duration::from_millis(150));
+        condition()
+    });
+    assert!(holds, "{what}: {}", cluster.run_command("cluster balancer"));
+}
+
+/// Returns the numbers of a topic's replicas and leaders on a node.
+fn counts(cluster: &Cluster, topic: &str, node: i32) -> (usize, usize) {
+    let view = cluster.running_ids().into_iter().find_map(|id| cluster.view(id)).expect("a node responds");
+    let partitions = || view.topics[topic].values();
+    (
+        partitions().filter(|one| one.replicas.contains(&node)).count(),
+        partitions().filter(|one| one.leader == node).count(),
+    )
+}
+
+/// Starts clients on the topic `hot`, whose leaders are all on node 1. The numbers of leaders stay even.
+fn start_skewed_load(cluster: &Cluster) -> Load {
+    cluster.run_command("topic create hot --partitions 6");
+    cluster.run_command("topic create cold --partitions 12");
+    for (topic, partition, node) in
+        (0..6).flat_map(|at| [("hot", at, 1), ("cold", at, 2), ("cold", at + 6, 3)])
+    {
+        cluster.run_command(&format!("cluster move-leader {topic} {partition} {node}"));
+    }
+    let standard = workload::Options::standard(&cluster.bootstrap(), "hot", 6);
+    Load::start(&workload::Options {
+        producers: 1,
+        readers: 1,
+        members: 1,
+        records_per_second: 100,
+        value_bytes: 2_000,
+        ..standard
+    })
+}
+
+fn finish(cluster: &Cluster, load: Load) {
+    load.finish(&Vec::from_iter(cluster.running_ids().into_iter().map(|node| cluster.address(node))))
+        .assert_clean(50);
+}
+
+#[test]
+fn the_command_does_what_the_status_suggests() {
+    let _machine = lock::machine_shared();
+    let cluster = Cluster::start_with("balancer-command", options(&[2, 2, 2]).without_leader_rebalance());
+    let load = start_skewed_load(&cluster);
+    wait(&cluster, "the status suggests moves", || {
+        run_cli(&cluster.bootstrap(), "cluster status").1.contains("off the busiest shard")
+    });
+    let browser = Browser::from_log(|| cluster.log(2));
+    browser.wait_for("/", "balancer is off");
+    let plan: Value = cluster.run_command("cluster rebalance --by load --dry-run --json").parse().unwrap();
+    let busiest = &plan["nodes"][0]["busiest_shard"];
+    assert!(
+        plan["bytes"] == 0 && busiest[1].as_u64() < busiest[0].as_u64() && counts(&cluster, "hot", 1).1 == 6,
+        "{plan}"
+    );
+    for (config, text) in
+        [("disk.percent=200", "95"), ("excluded.topics=a|b", "prefixes"), ("enabled=true", "balancer.enable")]
+    {
+        let (code, error) =
+            run_cli(&cluster.bootstrap(), &format!("cluster balancer on --config balancer.{config}"));
+        assert!(code == 1 && error.contains(text) && status(&cluster)["enabled"] == false, "{error}");
+    }
+    for line in Page::load("core/docs/balancer.md").commands().concat() {
+        program::run(
+            &line,
+            Command::new(server_binary())
+                .args(&split_shell_words(&line)[1..])
+                .args(["-b", &cluster.bootstrap()]),
+        );
+    }
+    assert!(counts(&cluster, "hot", 1).1 < 6);
+    browser.wait_for("/balancer", "takes load off node 1");
+    assert!((1..=3).any(|node| http::metric(
+        &cluster.admin_address(node),
+        "chronik_balancer_moves_total{reason=\"load\""
+    ) > 0.0));
+    finish(&cluster, load);
+}
+
+#[test]
+fn copies_are_throttled_outlast_their_controller_and_stop_when_it_is_turned_off() {
+    let _machine = lock::machine_shared();
+    let options = options(&[1, 2, 1]);
+    let mut cluster = Cluster::start_with("balancer-off", options.clone());
+    cluster.run_command("topic create t --partitions 2");
+    (0..24).for_each(|index| _ = cluster.produce("t", index % 2, &[&"x".repeat(900_000)]));
+    cluster.run_command("cluster balancer on --config balancer.move.bytes.per.second=65536");
+    let controller = cluster.view(1).unwrap().controller;
+    cluster.add_node(&options);
+    let is_copying = |cluster: &Cluster| status(cluster)["running"][0]["bytes"].as_u64() > Some(10_000_000);
+    wait(&cluster, "a copy starts", || is_copying(&cluster));
+    cluster.stop(controller);
+    cluster.restart(controller);
+    wait(&cluster, "the next controller adopts it", || is_copying(&cluster));
+    cluster.run_command("cluster balancer off");
+    wait(&cluster, "it is cancelled", || counts(&cluster, "t", 4).0 == 0);
+    cluster.run_command("cluster balancer on --config balancer.move.bytes.per.second=");
+    wait(&cluster, "it completes", || {
+        counts(&cluster, "t", 4).0 > 0
+            && (1..=4).map(|node| counts(&cluster, "t", node).0).sum::<usize>() == 6
+    });
+}
+
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn four_nodes_balance_themselves_through_growth_a_small_disk_and_a_lost_node() {
+    const DISK_MIB: u64 = 256;
+    let _machine = lock::machine_shared();
+    let Some(disk) = LoopDisk::mount(DISK_MIB) else { return };
+    let options =
+        options(&[1, 1, 1]).data_dir(3, &disk.path().join("data")).kafka("log.segment.delete.delay.ms", "0");
+    let mut cluster = Cluster::start_with("balancer-automatic", options.clone());
+    cluster.run_command("topic create bulk --partitions 4");
+    let load = start_skewed_load(&cluster);
+    cluster.run_command("cluster balancer on --config balancer.dead.node.ms=3000");
+    wait(&cluster, "hot leaders spread", || {
+        (1..=3).all(|node| (1..=3).contains(&counts(&cluster, "hot", node).1))
+    });
+    cluster.run_command("cluster balancer --config balancer.excluded.topics=bulk");
+    cluster.add_node(&options);
+    wait(&cluster, "the new node takes its share", || {
+        let (hot, cold) = (counts(&cluster, "hot", 4), counts(&cluster, "cold", 4));
+        hot.0 >= 2 && hot.0 + cold.0 >= 10 && status(&cluster)["progress"]["remaining"] == 0
+    });
+
+    // The small disk has a replica of each partition, and cannot hold them all.
+    assert_eq!(counts(&cluster, "bulk", 3).0, 4);
+    cluster.run_command("cluster balancer --config balancer.excluded.topics=");
+    let (value, started_at) = (vec![7; 1_000_000], Instant::now());
+    for index in 0..DISK_MIB as i32 {
+        std::thread::sleep((Duration::from_millis(100) * index as u32).saturating_sub(started_at.elapsed()));
+        assert!(poll_until(TIMEOUT, || {
+            let leader = cluster.leader("bulk", index % 4);
+            cluster
+                .connect(leader)
+                .produce("bulk", index % 4, batch(&[&value]))
+                .is_ok_and(|response| response.error == ErrorCode::None)
+        }));
+        assert!(
+            !http::get(&cluster.admin_address(3), "/health").unwrap().1.contains("disk_full"),
+            "after {index} MB"
+        );
+    }
+    assert!(
+        counts(&cluster, "bulk", 3).0 < 4
+            && (1..=4).any(|node| cluster.log(node).contains("the disk of node 3 is filling up"))
+    );
+    cluster.run_command("topic delete bulk");
+
+    let lost = cluster.view(1).unwrap().controller;
+    cluster.kill(lost);
+    wait(&cluster, "its replicas are rebuilt", || {
+        ["hot", "cold", "__consumer_offsets"].iter().all(|topic| counts(&cluster, topic, lost).0 == 0)
+    });
+    cluster.wait_in_sync("hot", TIMEOUT);
+    cluster.restart(lost);
+    wait(&cluster, "it takes a share again", || {
+        counts(&cluster, "hot", lost).0 + counts(&cluster, "cold", lost).0 > 0
+    });
+    cluster.run_command("cluster balancer off");
+    finish(&cluster, load);
+}
+
+/// Needs an optimised server in `CHRONIK_SERVER`.
+#[test]
+#[ignore = "measures: run it by name"]
+fn on_demand_produce_latency_during_moves() {
+    use chronik_tests::broker::bench_binary;
+    let _machine = lock::machine_exclusive();
+    let options = options(&[1, 1, 1]);
+    let mut cluster = Cluster::start_with("balancer-latency", options.clone());
+    let (bootstrap, file) = (cluster.bootstrap(), cluster.directory().join("result.json"));
+    let bench = |arguments: &str| {
+        let mut command = Command::new(bench_binary());
+        command
+            .args(["-b", &bootstrap, "-t", "t", "-s", "1024", "--json-output"])
+            .arg(&file)
+            .args(arguments.split(' '));
+        assert!(command.output().unwrap().status.success());
+        std::fs::read_to_string(&file).unwrap().parse::<Value>().unwrap()
+    };
+    cluster.run_command("topic create t --partitions 12");
+    bench("-c 2000 -n 800000 -w 0s");
+    cluster.add_node(&options);
+    let steady = || bench("-c 1000 --rate-limit 2000 -d 20s -w 3s");
+    let before = steady();
+    let (during, moved) = std::thread::scope(|scope| {
+        let producer = scope.spawn(steady);
+        std::thread::sleep(Duration::from_secs(4));
+        let started_at = Instant::now();
+        cluster.run_command("cluster rebalance --by load");
+        let moved = started_at.elapsed();
+        (producer.join().unwrap(), moved)
+    });
+    chronik_tests::report(&format!(
+        "before: {}\nduring {moved:?} of moves: {}",
+        before["latency"], during["latency"]
+    ));
+}
