@@ -10,7 +10,7 @@ use std::fmt;
 
 use crate::batch::{BatchError, peek};
 use crate::compress::{Compression, DecompressCaps};
-use crate::records::{Record, Records, scan_schema_prefixes};
+use crate::records::{Record, Records, all_keys_and_values, scan_schema_prefixes};
 
 /// Maximum length of an id with its message indexes.
 pub(crate) const PREFIX_BYTES_MAX: usize = 96;
@@ -130,6 +130,25 @@ pub fn scan_prefixes(
         }
     }
     Ok(true)
+}
+
+/// A quick check for the usual batch, which is uncompressed and has no headers. Returns whether each of the `parts` (keys,
+/// values) that is not null begins with five bytes for which `is_accepted` holds. If not, use [`scan_prefixes`].
+pub fn has_only_ids(batch: &[u8], parts: [bool; 2], is_accepted: &dyn Fn(Part, &[u8]) -> bool) -> bool {
+    let mut last_ids = [None; 2];
+    let mut accepts = |part: Part, bytes: Option<&[u8]>| {
+        let Some(bytes) = bytes.filter(|_| parts[part as usize]) else { return true };
+        let Some(&[0, a, b, c, d]) = bytes.first_chunk() else { return false };
+        let id = u32::from_ne_bytes([a, b, c, d]);
+        last_ids[part as usize].replace(id) == Some(id) || is_accepted(part, &bytes[..5])
+    };
+    peek(batch).is_ok_and(|info| info.compression() == Ok(Compression::None))
+        && Records::open(batch, &DecompressCaps::default()).is_ok_and(|records| {
+            all_keys_and_values(records.body(), |[key, value]| {
+                accepts(Part::Key, key) && accepts(Part::Value, value)
+            })
+            .is_some()
+        })
 }
 
 #[cfg(test)]

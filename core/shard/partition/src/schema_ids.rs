@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::BytesMut;
 use chronik_core_config::schema_validation::SchemaValidation;
-use chronik_wal::schema_id::{Part, scan_prefixes};
+use chronik_wal::schema_id::{Part, has_only_ids, scan_prefixes};
 use chronik_wal::types::RaftGroupId;
 
 use crate::Partition;
@@ -72,7 +72,9 @@ impl AcceptedIds {
     pub fn cover(&self, batch: &[u8]) -> bool {
         let is_accepted =
             |_, part, prefix: &[u8]| self.rules.strategy(part).is_none() || self.contains(part, prefix);
-        scan_prefixes(batch, is_accepted).unwrap_or(false)
+        has_only_ids(batch, Part::ALL.map(|part| self.rules.strategy(part).is_some()), &|part, id| {
+            self.contains(part, id)
+        }) || scan_prefixes(batch, is_accepted).unwrap_or(false)
     }
 }
 

@@ -242,6 +242,23 @@ impl<'a> Iterator for RecordIter<'a> {
     }
 }
 
+/// Returns `Some` if no record of an uncompressed body has headers, and `accepts` holds for each key and value. Faster
+/// than [`RecordIter`], because it checks nothing else.
+#[inline]
+pub(crate) fn all_keys_and_values(
+    body: &[u8],
+    mut accepts: impl FnMut([Option<&[u8]>; 2]) -> bool,
+) -> Option<()> {
+    let mut records = Reader::new(body);
+    while !records.rest().is_empty() {
+        let mut record = Reader::new(records.nullable_bytes()??.get(1..)?);
+        record.varlong().and_then(|_| record.varlong())?;
+        (accepts([record.nullable_bytes()?, record.nullable_bytes()?]) && record.rest() == [0])
+            .then_some(())?;
+    }
+    Some(())
+}
+
 /// Parses the headers, which must fill the rest of the record.
 fn parse_headers<'a>(record: &mut Reader<'a>) -> Result<Headers<'a>, &'static str> {
     let count = record.varint().ok_or("its header count is truncated")?;

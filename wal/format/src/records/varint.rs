@@ -29,18 +29,21 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a 32-bit zigzag varint. Also returns `None` if it is longer than five bytes or overflows.
+    #[inline]
     pub(super) fn varint(&mut self) -> Option<i32> {
         let raw = u32::try_from(self.unsigned_varint(VARINT_BYTES_MAX)?).ok()?;
         Some(((raw >> 1) as i32) ^ -((raw & 1) as i32))
     }
 
     /// Reads a 64-bit zigzag varint. Also returns `None` if it is longer than ten bytes.
+    #[inline]
     pub(super) fn varlong(&mut self) -> Option<i64> {
         let raw = self.unsigned_varint(VARLONG_BYTES_MAX)?;
         Some(((raw >> 1) as i64) ^ -((raw & 1) as i64))
     }
 
     /// Reads a length-prefixed byte string. As in Kafka, any negative length means null.
+    #[inline]
     pub(super) fn nullable_bytes(&mut self) -> Option<Option<&'a [u8]>> {
         match usize::try_from(self.varint()?) {
             Ok(length) => self.take(length).map(Some),
@@ -48,6 +51,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    #[inline]
     fn unsigned_varint(&mut self, bytes_max: u32) -> Option<u64> {
         // Most numbers of a record are below 64.
         let (&first, rest) = self.bytes.split_first()?;
@@ -55,6 +59,15 @@ impl<'a> Reader<'a> {
             self.bytes = rest;
             return Some(u64::from(first));
         }
+        // Most others are lengths below 8 KiB.
+        if let [second @ ..0x80, rest @ ..] = rest {
+            self.bytes = rest;
+            return Some(u64::from(first & 0x7f) | u64::from(*second) << 7);
+        }
+        self.long_unsigned_varint(bytes_max)
+    }
+
+    fn long_unsigned_varint(&mut self, bytes_max: u32) -> Option<u64> {
         let mut value = 0;
         for index in 0..bytes_max {
             let byte = *self.bytes.get(index as usize)?;
